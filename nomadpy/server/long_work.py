@@ -44,27 +44,27 @@ class LongWork:
         has started keeps its slot until it finishes, because a thread cannot be stopped. Raises
         DefiniteError with status 429 if the queue is full.
         """
-        answer: asyncio.Future[T] = asyncio.get_running_loop().create_future()
+        future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
         try:
-            self._queue.put_nowait((work, answer))
+            self._queue.put_nowait((work, future))
         except asyncio.QueueFull:
             raise DefiniteError(
                 f"this server already has {MAX_WAITING} plans, explanations, simulations and "
                 "slow filters queued; try again later",
                 status=429,
             ) from None
-        return await answer
+        return await future
 
     async def _serve(self) -> None:
         while True:
-            work, answer = await self._queue.get()
-            if answer.cancelled():
+            work, future = await self._queue.get()
+            if future.cancelled():
                 continue
             try:
                 result = await self._run_blocking(work)
             except Exception as error:  # noqa: BLE001 - the caller gets it, and the next work is done
-                if not answer.done():
-                    answer.set_exception(error)
+                if not future.done():
+                    future.set_exception(error)
             else:
-                if not answer.done():
-                    answer.set_result(result)
+                if not future.done():
+                    future.set_result(result)

@@ -35,8 +35,8 @@ class NamespaceImages:
         self._reads = reads
         self.namespace = namespace
         self.images = in_namespace(reads, namespace)
-        own = reads.namespace(namespace)
-        pools = own.node_pool_configuration if own is not None else None
+        namespace_row = reads.namespace(namespace)
+        pools = namespace_row.node_pool_configuration if namespace_row is not None else None
         self.usable = {
             node.id: node
             for node in reads.nodes()
@@ -77,11 +77,13 @@ class NamespaceImages:
 
     def sources(self, image: Image, node_id: str) -> ImageSources:
         """Return where a node can fetch each of an image's blobs."""
-        own = ready_nodes(self._reads, image)
+        image_nodes = ready_nodes(self._reads, image)
         peers = {}
         for blob in image.blobs:
-            holders = dict.fromkeys((*own, *self._holders.get(blob.digest, ())))
-            peers[blob.digest] = [one for one in holders if one != node_id][:PEERS_PER_BLOB]
+            holders = dict.fromkeys((*image_nodes, *self._holders.get(blob.digest, ())))
+            peers[blob.digest] = [holder for holder in holders if holder != node_id][
+                :PEERS_PER_BLOB
+            ]
         return ImageSources(node_id=node_id, image=image, peers=peers)
 
 
@@ -146,9 +148,11 @@ def running_job(reads: Reads, image: Image) -> str:
     """Return a job with a live allocation that uses the image, or "". An allocation can outlast its job version."""
     for job in reads.jobs(image.namespace):
         live = (
-            one for one in reads.allocs_of_job(job.namespace, job.id) if not client_terminal(one)
+            alloc
+            for alloc in reads.allocs_of_job(job.namespace, job.id)
+            if not client_terminal(alloc)
         )
-        versions = {one.job.version: one.job for one in live if one.job is not None}
+        versions = {alloc.job.version: alloc.job for alloc in live if alloc.job is not None}
         if any(image.reference in images_of(version) for version in versions.values()):
             return job.id
     return ""

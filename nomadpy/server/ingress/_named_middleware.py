@@ -118,8 +118,8 @@ class Resolver:
                 items = sorted(self._items(namespace, auth.variable).items())
                 users = [f"{user}:{hash_.strip()}" for user, hash_ in items]
                 auth = replace(auth, variable="", users=[*users, *(auth.users or ())])
-            if (own := replace(block, use=None, basic_auth=auth)) != Middleware():
-                yield own
+            if (inline := replace(block, use=None, basic_auth=auth)) != Middleware():
+                yield inline
 
     def _items(self, namespace: str, path: str) -> Items:
         if items := self._variables.setdefault((namespace, path), {}):

@@ -47,11 +47,11 @@ def tag_conflicts(
         holder = reads.job(route.namespace, route.jobs[0])
         if holder is not None and not route.problem:
             owners.add(holder, route.hosts)
-    found = (
+    errors = (
         host_rule_error(namespace, host) or owners.conflict(job.namespace, host, may_read)
         for host in hosts
     )
-    return list(filter(None, found))
+    return list(filter(None, errors))
 
 
 def with_translated_tags(
@@ -74,46 +74,46 @@ def with_translated_tags(
 
 def route_warnings(reads: Reads, job: Job, dialects: Sequence[str]) -> list[str]:
     """Return the job's blocked routes, and whether some nodes cannot serve the others."""
-    routes = [one.route for one in job_routes(job, dialects)]
-    found = [
+    routes = [declared.route for declared in job_routes(job, dialects)]
+    warnings = [
         f'the {route.source} tags of service "{route.service}" create no route: {route.problem}'
         for route in routes
         if route.problem
     ]
-    found += filter(None, (missing_certificate(reads, route) for route in routes))
+    warnings += filter(None, (missing_certificate(reads, route) for route in routes))
     if not all(route.problem for route in routes):
-        found += missing_haproxy(reads)
-    return [*found, *middleware_warnings(reads, job, dialects), *unused_limits(job)]
+        warnings += missing_haproxy(reads)
+    return [*warnings, *middleware_warnings(reads, job, dialects), *unused_limits(job)]
 
 
 def middleware_warnings(reads: Reads, job: Job, dialects: Sequence[str]) -> list[str]:
     """Return the named middleware and the variables that a job's routes lack."""
-    found = []
+    warnings = []
     for _, route in job_routes(job, dialects):
         for block in route.middleware:
             paths = [DEFINITIONS + plain_name(name) for name in block.use or ()]
             paths += [block.basic_auth.variable] if block.basic_auth else []
-            found += [
+            warnings += [
                 f'service "{route.service}" returns 503: {missing_variable(path)}'
                 for path in paths
                 if path and reads.variable(job.namespace, path) is None
             ]
-    return list(dict.fromkeys(found))
+    return list(dict.fromkeys(warnings))
 
 
 def traefik_warnings(job: Job, *, has_acme: bool) -> list[str]:
     """Return the Traefik tags that do not have their usual effect."""
-    found = []
+    warnings = []
     for group in job.task_groups or ():
         for _, service in service_blocks(group):
             tags = [] if service.ingress else service.tags or []
             if ignored := [tag.partition("=")[0][:120] for tag in tags if is_ignored(tag)]:
-                found.append(
+                warnings.append(
                     f'these tags of service "{service.name}" have no effect: {", ".join(ignored)}'
                 )
             if not has_acme and any(".tls.certresolver=" in tag.lower() for tag in tags):
-                found.append(f'service "{service.name}" names a certresolver, but {NO_ACME}')
-    return found
+                warnings.append(f'service "{service.name}" names a certresolver, but {NO_ACME}')
+    return warnings
 
 
 def missing_certificate(reads: Reads, route: Route) -> str:
@@ -143,10 +143,12 @@ def missing_haproxy(reads: Reads) -> list[str]:
 
 def node_problems(reads: Reads) -> list[str]:
     """Return what ready nodes report about their HAProxy."""
-    found = [
+    problems = [
         f"node {node.name}: {problem}"
         for node in reads.nodes()
         if node.status == "ready" and (problem := (node.attributes or {}).get(PROBLEMS_ATTRIBUTE))
     ]
-    more = len(found) - MAX_LISTED
-    return found[:MAX_LISTED] + ([f"{more} more nodes report problems"] if more > 0 else [])
+    omitted = len(problems) - MAX_LISTED
+    return problems[:MAX_LISTED] + (
+        [f"{omitted} more nodes report problems"] if omitted > 0 else []
+    )

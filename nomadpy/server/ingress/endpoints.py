@@ -38,12 +38,12 @@ class IngressRoutes:
             if context.principal.rights.allows("node:read"):
                 shared += node_problems(snapshot) + floating_problems(snapshot)
             resolver = Resolver(snapshot, self._keyring)
-            shown = [
+            api_routes = [
                 _shown(resolver.resolve(with_instances(snapshot, claimed)), shared)
                 for claimed in claimed_routes(snapshot, self._dialects)
                 if visible.shows(claimed.route)
             ]
-            return Found(index=max(map(snapshot.table_index, _TABLES)), value=shown)
+            return Found(index=max(map(snapshot.table_index, _TABLES)), value=api_routes)
 
         keys: list[Key] = [("table", name) for name in _TABLES]
         return await self._queries.answer(request.options, keys, read)
@@ -73,12 +73,12 @@ def _shown(resolved: Resolved, node_errors: list[str]) -> IngressRoute:
         middleware=names,
         instances=[
             RouteInstance(
-                alloc_id=one.alloc_id,
-                node_id=one.node_id,
-                address=one.address,
-                port=one.port,
-                canary=one.canary,
+                alloc_id=instance.alloc_id,
+                node_id=instance.node_id,
+                address=instance.address,
+                port=instance.port,
+                canary=instance.canary,
             )
-            for one in route.instances
+            for instance in route.instances
         ],
     )

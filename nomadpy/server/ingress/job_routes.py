@@ -72,8 +72,10 @@ def _group_routes(
     job: Job, group: TaskGroup, dialects: Sequence[str], only: str = ""
 ) -> Iterator[tuple[BlockKey, Route]]:
     """only: skip the `ingress` blocks of services with another name."""
-    services: list[tuple[Task | None, Service]] = [(None, one) for one in group.services or ()]
-    services += [(task, one) for task in group.tasks or () for one in task.services or ()]
+    services: list[tuple[Task | None, Service]] = [
+        (None, service) for service in group.services or ()
+    ]
+    services += [(task, service) for task in group.tasks or () for service in task.services or ()]
     tagged: list[tuple[BlockKey, Route]] = []
     for task, service in services:
         key = BlockKey(task.name if task else "", service.port_label)
@@ -105,8 +107,9 @@ def declaring_blocks(route: Route, current: Job, running: Job, group: str) -> se
     declared = _working_routes(current, group, route)
     keys = {
         key
-        for key, own in declared
-        if replace(own, namespace=route.namespace, jobs=route.jobs, number=route.number) == route
+        for key, candidate in declared
+        if replace(candidate, namespace=route.namespace, jobs=route.jobs, number=route.number)
+        == route
     }
     if running.job_modify_index == current.job_modify_index:
         return keys
@@ -115,22 +118,27 @@ def declaring_blocks(route: Route, current: Job, running: Job, group: str) -> se
         # An older version's instances may rely on a middleware that the current one has dropped.
         keys &= {key for key, _ in earlier}
     if not route.is_restricted and any(
-        own.is_restricted and _has_taken_over(route, own, declared) for _, own in earlier
+        old.is_restricted and _has_taken_over(route, old, declared) for _, old in earlier
     ):
         return set()
     if any(key in keys for key, _ in earlier):
         return keys
     # If the port or task has changed, the earlier one keeps serving the same URLs until it is replaced.
-    return {key for key, own in earlier if not set(own.prefixes).isdisjoint(route.prefixes)} or keys
+    return {key for key, old in earlier if not set(old.prefixes).isdisjoint(route.prefixes)} or keys
 
 
 def _has_taken_over(route: Route, earlier: Route, declared: list[tuple[BlockKey, Route]]) -> bool:
     """Return whether a route gets requests that went to an earlier version's route."""
-    elsewhere = {
-        prefix for _, own in declared if own.prefixes != route.prefixes for prefix in own.prefixes
+    other_prefixes = {
+        prefix
+        for _, other in declared
+        if other.prefixes != route.prefixes
+        for prefix in other.prefixes
     }
     return any(
-        prefix.startswith(route.prefixes) for prefix in earlier.prefixes if prefix not in elsewhere
+        prefix.startswith(route.prefixes)
+        for prefix in earlier.prefixes
+        if prefix not in other_prefixes
     )
 
 
@@ -194,16 +202,16 @@ def _from_traefik(job: Job, group: TaskGroup, service: Service) -> list[Route]:
 def _from_tags(
     job: Job, group: TaskGroup, service: Service, dialects: Sequence[str]
 ) -> list[Route]:
-    found: list[Route] = []
+    routes: list[Route] = []
     for dialect in dialects:
         try:
-            found += (
+            routes += (
                 _from_traefik(job, group, service)
                 if dialect == "traefik"
                 else fabio_routes(service.tags or [])
             )
         except TagError as error:
-            found.append(Route(source=dialect, problem=str(error)))
+            routes.append(Route(source=dialect, problem=str(error)))
     exposure = next(exposure_errors(service), "")
     return [
         replace(
@@ -216,7 +224,7 @@ def _from_tags(
             if service.canary_tags and service.canary_tags != service.tags
             else None,
         )
-        for number, route in enumerate(found)
+        for number, route in enumerate(routes)
     ]
 
 
@@ -236,8 +244,8 @@ def _variables(job: Job, group: TaskGroup, task: Task | None) -> dict[str, str]:
 
 def _interpolated(service: Service, variables: dict[str, str]) -> Service:
     def value(match: re.Match[str]) -> str:
-        found = variables.get(match[1], match[0])
-        return found if len(found) <= MAX_VALUE else match[0]
+        replacement = variables.get(match[1], match[0])
+        return replacement if len(replacement) <= MAX_VALUE else match[0]
 
     return replace(
         service,

@@ -42,12 +42,14 @@ def claimed_routes(reads: Reads, dialects: Sequence[str]) -> list[Claimed]:
     jobs = {(job.namespace, job.id): job for job in proxied}
     if dialects:
         jobs.update(((job.namespace, job.id), job) for job in reads.tagged_jobs())
-    declared = [(job, *one) for job in jobs.values() for one in job_routes(job, dialects)]
+    declared = [(job, *entry) for job in jobs.values() for entry in job_routes(job, dialects)]
     if not declared:
         return []
-    declared.sort(key=lambda one: (one[2].source != "ingress", one[0].create_index, one[0].id))
+    declared.sort(
+        key=lambda entry: (entry[2].source != "ingress", entry[0].create_index, entry[0].id)
+    )
     claims = _Claims(reads, proxied)
-    found: dict[Route, list[tuple[str, str]]] = {}
+    groups_by_route: dict[Route, list[tuple[str, str]]] = {}
     decided = [
         (job, group, route, route.problem or claims.claim(job, replace(route, jobs=())))
         for job, group, route in declared
@@ -66,12 +68,12 @@ def claimed_routes(reads: Reads, dialects: Sequence[str]) -> list[Claimed]:
         sibling = (
             "" if route.source == "ingress" else unprotected.get((job.namespace, job.id, group), "")
         )
-        found.setdefault(replace(route, jobs=(), problem=problem or sibling), []).append(
+        groups_by_route.setdefault(replace(route, jobs=(), problem=problem or sibling), []).append(
             (job.id, group)
         )
     return [
         Claimed(replace(route, jobs=tuple(dict.fromkeys(job for job, _ in groups))), groups)
-        for route, groups in sorted(found.items(), key=lambda one: _key(one[0]))
+        for route, groups in sorted(groups_by_route.items(), key=lambda entry: _key(entry[0]))
     ]
 
 
@@ -89,12 +91,12 @@ def _instances(reads: Reads, claimed: Claimed, *, withheld: bool = False) -> lis
     route = claimed.route
     groups = frozenset(claimed.groups)
     blocks: dict[tuple[str, int, str], set[BlockKey]] = {}
-    found: list[ProxiedInstance] = []
-    for one in direct_instances(reads, route.namespace, route.service, withheld=withheld):
-        alloc = reads.alloc(one.alloc_id) if one.alloc_id else None
+    instances: list[ProxiedInstance] = []
+    for instance in direct_instances(reads, route.namespace, route.service, withheld=withheld):
+        alloc = reads.alloc(instance.alloc_id) if instance.alloc_id else None
         if alloc is None or alloc.job is None or (alloc.job_id, alloc.task_group) not in groups:
             continue
-        if _may_lead_elsewhere(reads, alloc, route.service, one.address):
+        if _may_lead_elsewhere(reads, alloc, route.service, instance.address):
             continue
         canary = alloc.deployment_status is not None and alloc.deployment_status.canary
         if canary and route.source != "ingress" and route.canary_percent == 0:
@@ -103,14 +105,14 @@ def _instances(reads: Reads, claimed: Claimed, *, withheld: bool = False) -> lis
         if version not in blocks:
             current = reads.job(alloc.namespace, alloc.job_id) or alloc.job
             blocks[version] = declaring_blocks(route, current, alloc.job, alloc.task_group)
-        if is_declared_by(alloc, one.id, route.service, blocks[version]):
-            found.append(replace(one, canary=canary))
-    return found
+        if is_declared_by(alloc, instance.id, route.service, blocks[version]):
+            instances.append(replace(instance, canary=canary))
+    return instances
 
 
 def auth_instances(reads: Reads, namespace: str, name: str) -> tuple[ProxiedInstance, ...]:
     """Return the healthy instances of a forward auth service. Like a route, it can lead only to the namespace's own tasks."""
-    found = []
+    instances = []
     for instance in direct_instances(reads, namespace, name):
         alloc = reads.alloc(instance.alloc_id) if instance.alloc_id else None
         if alloc is None or _may_lead_elsewhere(reads, alloc, name, instance.address):
@@ -119,21 +121,27 @@ def auth_instances(reads: Reads, namespace: str, name: str) -> tuple[ProxiedInst
         if is_declared_by(
             alloc, instance.id, name, [key for key, block in blocks if not block.meshed]
         ):
-            found.append(instance)
-    return tuple(found)
+            instances.append(instance)
+    return tuple(instances)
 
 
 def _may_lead_elsewhere(reads: Reads, alloc: Allocation, name: str, address: str) -> bool:
     """Whether an instance may come from a service block of the same name that sets `address`, such as the node's loopback."""
     group = find_group(alloc.job, alloc.task_group)
     holders = (group, *(group.tasks or ())) if group is not None else ()
-    services = (one for holder in holders for one in holder.services or ())
-    if not any(one.address and (one.name == name or "${" in one.name) for one in services):
+    services = (service for holder in holders for service in holder.services or ())
+    if not any(
+        service.address and (service.name == name or "${" in service.name) for service in services
+    ):
         return False
     resources, endpoint = alloc.allocated_resources, endpoint_of(reads, alloc.id)
-    own = [port.host_ip for port in (resources.shared.ports if resources else None) or ()]
-    own += [one.address for one in (endpoint, alloc.network_status) if one is not None]
-    return address not in own
+    alloc_addresses = [
+        port.host_ip for port in (resources.shared.ports if resources else None) or ()
+    ]
+    alloc_addresses += [
+        source.address for source in (endpoint, alloc.network_status) if source is not None
+    ]
+    return address not in alloc_addresses
 
 
 def watched_by(claimed: list[Claimed], dialects: Sequence[str]) -> list[Key]:
@@ -149,9 +157,11 @@ def watched_by(claimed: list[Claimed], dialects: Sequence[str]) -> list[Key]:
 
 def wanted_certificates(reads: Reads, dialects: Sequence[str] = ()) -> Iterator[WantedCertificate]:
     """Yield the host names that are served over HTTPS. Where routes disagree, an `ingress` block chooses the certificate."""
-    routes = [one.route for one in claimed_routes(reads, dialects) if not one.route.problem]
+    routes = [
+        claimed.route for claimed in claimed_routes(reads, dialects) if not claimed.route.problem
+    ]
     sources: dict[str, str] = {}
-    for route in sorted(routes, key=lambda one: one.source != "ingress"):
+    for route in sorted(routes, key=lambda route: route.source != "ingress"):
         for host in route.hosts:
             if route.certificate is not None and host != ANY_HOST:
                 source = sources.setdefault(host, route.certificate)

@@ -43,7 +43,7 @@ _Settings = dict[str, str]
 
 def fabio_routes(tags: list[str]) -> list[Route]:
     """Return the routes of `urlprefix-` tags, which serve plain HTTP. Raises TagError."""
-    found = []
+    routes = []
     for tag in tags:
         if not tag.startswith(FABIO_PREFIX):
             continue
@@ -61,8 +61,8 @@ def fabio_routes(tags: list[str]) -> list[Route]:
                 route = replace(route, strip_path=True)
             elif option != "proto=http":
                 raise TagError(f'the option "{option.partition("=")[0][:40]}" is not supported')
-        found.append(route)
-    return _merged(found)
+        routes.append(route)
+    return _merged(routes)
 
 
 class TraefikContext(NamedTuple):
@@ -117,18 +117,18 @@ def _traefik_routes(tags: list[str], context: TraefikContext | None) -> list[Rou
     base = Route(source="traefik", timeout_s=LONGEST_TIMEOUT_S)
     for name, settings in parts["services"].items():
         base = _with_service(base, name, settings, context)
-    found: list[Route] = []
+    routes: list[Route] = []
     routers = parts["routers"] or {"default": {}}
     for name, settings in routers.items():
         target = settings.get("service", "").lower()
         if target and target not in (parts["services"] or [context and context.service.lower()]):
             raise _unsupported(f"traefik.http.routers.{name}.service")
-        found.append(_router(base, name, settings, parts["middlewares"], context))
-        _check_size(found)
+        routes.append(_router(base, name, settings, parts["middlewares"], context))
+        _check_size(routes)
     if context is not None:
-        _check_precedence(found, list(routers.values()))
-        found = _without_plain_twins(found, list(routers.values()))
-    return _merged(found)
+        _check_precedence(routes, list(routers.values()))
+        routes = _without_plain_twins(routes, list(routers.values()))
+    return _merged(routes)
 
 
 def _with_service(

@@ -61,25 +61,25 @@ class _Parser:
             raise TagError(f"the rule has a syntax error at {self._tokens[-1][:40]!r}")
 
     def alternatives(self, depth: int) -> list[_Match]:
-        found = self._conjunction(depth)
+        matches = self._conjunction(depth)
         while self._accept("||"):
-            found += self._conjunction(depth)
-            _check_count(len(found))
-        return found
+            matches += self._conjunction(depth)
+            _check_count(len(matches))
+        return matches
 
     def _conjunction(self, depth: int) -> list[_Match]:
-        found = self._matcher(depth)
+        matches = self._matcher(depth)
         while self._accept("&&"):
             right = self._matcher(depth)
-            _check_count(len(found) * len(right))
-            found = [(_only(a[0], b[0]), _only(a[1], b[1])) for a in found for b in right]
-        return found
+            _check_count(len(matches) * len(right))
+            matches = [(_only(a[0], b[0]), _only(a[1], b[1])) for a in matches for b in right]
+        return matches
 
     def _matcher(self, depth: int) -> list[_Match]:
         if depth < MAX_DEPTH and self._accept("("):
-            found = self.alternatives(depth + 1)
+            matches = self.alternatives(depth + 1)
             self.expect(")")
-            return found
+            return matches
         name = self._tokens[-1]
         if not any(map(self._accept, self._matchers)):
             raise TagError(

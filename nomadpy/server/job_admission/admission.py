@@ -116,8 +116,8 @@ def admit(
     problems += _too_new(job, snapshot, federated=federated)
     if problems:
         raise ValidationError(format_errors(problems))
-    own = snapshot.namespace(job.namespace)
-    if own is None:
+    namespace_row = snapshot.namespace(job.namespace)
+    if namespace_row is None:
         raise ValidationError(
             format_errors([f'job "{job.id}" is in nonexistent namespace "{job.namespace}"'])
         )
@@ -128,11 +128,11 @@ def admit(
     log_format = OWN[1] if snapshot.cluster_metadata() is None else snapshot.log_format()
     dialects = settings.ingress_tags if log_format >= MIDDLEWARE_FORMAT else ()
     may_read = functools.partial(rights.allows, "namespace:read-job")
-    job, unclaimed = with_translated_tags(snapshot, job, own, dialects, may_read)
-    broken = rule_errors(job, own, restrict_privileged=settings.restrict_privileged_ports)
+    job, unclaimed = with_translated_tags(snapshot, job, namespace_row, dialects, may_read)
+    broken = rule_errors(job, namespace_row, restrict_privileged=settings.restrict_privileged_ports)
     port_errors, port_warnings = undeclared_ports(job, settings, snapshot)
     strict = settings.strict_network_policy
-    network_errors, network_warnings = network_escapes(job, own, strict=strict)
+    network_errors, network_warnings = network_escapes(job, namespace_row, strict=strict)
     broken += port_errors + network_errors
     broken += cycle_error(job, snapshot.job)
     broken += plugin_errors(snapshot, job)
@@ -149,7 +149,7 @@ def admit(
     if broken:
         raise ValidationError(format_errors(broken))
     clashes = port_claims.conflicts(snapshot, job, may_read) or tag_conflicts(
-        snapshot, job, own, settings.ingress_tags, may_read
+        snapshot, job, namespace_row, settings.ingress_tags, may_read
     )
     if clashes:
         raise ValidationError(format_errors(clashes))
@@ -159,7 +159,7 @@ def admit(
         *dropped,
         *warnings(job),
         *without_effect(job, federated=federated),
-        *undefined_claims(job, own),
+        *undefined_claims(job, namespace_row),
         *port_warnings,
         *network_warnings,
         *isolation_warnings(job, snapshot, strict=strict),
@@ -219,17 +219,19 @@ def _too_new(job: Job, snapshot: Snapshot, *, federated: bool) -> list[str]:
         "the group availability block": AVAILABILITY_FORMAT if uses_availability(job) else 0,
         "an ISO 8601 repeating schedule": REPEATS_FORMAT if uses_repeats(job) else 0,
         "an ingress gateway": (
-            CATALOG_FORMAT if any(one.ingress_gateway for one in proxied_services_of(job)) else 0
+            CATALOG_FORMAT
+            if any(service.ingress_gateway for service in proxied_services_of(job))
+            else 0
         ),
         "the ingress block": (
-            INGRESS_FORMAT if any(one.ingress for one in proxied_services_of(job)) else 0
+            INGRESS_FORMAT if any(service.ingress for service in proxied_services_of(job)) else 0
         ),
         "the network_policy block": NETWORK_FORMAT if job.network_policy else 0,
         "the csi_plugin block": CSI_FORMAT if next(plugin_blocks(job), None) else 0,
         "the service proxy block": proxies.SINCE_FORMAT if proxied_services_of(job) else 0,
     }
     return [
-        needs_finalization(what, since, snapshot.log_format())
-        for what, since in wanted.items()
+        needs_finalization(feature, since, snapshot.log_format())
+        for feature, since in wanted.items()
         if snapshot.log_format() < since
     ]

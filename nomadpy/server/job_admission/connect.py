@@ -22,20 +22,20 @@ def connect_errors(service: Service, group: TaskGroup) -> list[str]:
     connect = service.connect
     if connect is None:
         return []
-    found = [*_upstream_errors(service), *_expose_errors(service, group)]
+    errors = [*_upstream_errors(service), *_expose_errors(service, group)]
     if connect.native or (connect.sidecar_service is None and connect.gateway is None):
-        found.append(_unsupported("native", "use connect { sidecar_service {} }"))
+        errors.append(_unsupported("native", "use connect { sidecar_service {} }"))
     if connect.gateway is not None:
-        found += _gateway_errors(connect.gateway)
+        errors += _gateway_errors(connect.gateway)
     transparent = service.transparent_proxy
     if transparent is not None and transparent.no_dns:
-        found.append(
+        errors.append(
             _unsupported("no_dns", "only NAME.virtual.consul goes through the proxy, so remove it")
         )
     bridged = any(network.mode == "bridge" for network in group.networks or ())
     if (transparent is not None or service.exposed_paths) and not bridged:
-        found.append('transparent_proxy and expose require network { mode = "bridge" }')
-    return list(dict.fromkeys(found))
+        errors.append('transparent_proxy and expose require network { mode = "bridge" }')
+    return list(dict.fromkeys(errors))
 
 
 def _unsupported(feature: str, advice: str) -> str:
@@ -43,23 +43,27 @@ def _unsupported(feature: str, advice: str) -> str:
 
 
 def _upstream_errors(service: Service) -> Iterator[str]:
-    places = Counter(map(_place, service.upstreams))
-    for one in service.upstreams:
-        elsewhere = one.datacenter or one.destination_peer or one.destination_partition
-        if not one.destination_name or not 0 < one.local_bind_port < 65536:
+    bindings = Counter(map(_binding, service.upstreams))
+    for upstream in service.upstreams:
+        remote = upstream.datacenter or upstream.destination_peer or upstream.destination_partition
+        if not upstream.destination_name or not 0 < upstream.local_bind_port < 65536:
             yield "an upstream requires destination_name and local_bind_port"
-        elif places[_place(one)] > 1:
-            yield f"two upstreams use local_bind_port {one.local_bind_port}"
-        elif elsewhere or one.local_bind_socket_path or one.destination_type == "prepared_query":
+        elif bindings[_binding(upstream)] > 1:
+            yield f"two upstreams use local_bind_port {upstream.local_bind_port}"
+        elif (
+            remote
+            or upstream.local_bind_socket_path
+            or upstream.destination_type == "prepared_query"
+        ):
             yield (
-                f'upstream "{one.destination_name}": only services in this cluster can be '
+                f'upstream "{upstream.destination_name}": only services in this cluster can be '
                 "reached, and only through a port; remove datacenter, destination_peer, "
                 "destination_partition, destination_type and local_bind_socket_path"
             )
 
 
-def _place(upstream: ConsulUpstream) -> tuple[str, int]:
-    """What no two upstreams may share: the port, unless they are redirected and have different addresses."""
+def _binding(upstream: ConsulUpstream) -> tuple[str, int]:
+    """Return what must be unique among upstreams: the port, and for redirected ones the address too."""
     address = upstream.local_bind_address
     return address if address.startswith(REDIRECTED_PREFIX) else "", upstream.local_bind_port
 
@@ -70,13 +74,13 @@ def _expose_errors(service: Service, group: TaskGroup) -> Iterator[str]:
         for network in group.networks or ()
         for port in (*(network.reserved_ports or ()), *(network.dynamic_ports or ()))
     }
-    for one in service.exposed_paths:
-        if one.protocol not in ("", "http"):
-            yield _unsupported(f'expose with protocol "{one.protocol}"', 'use "http"')
-        if not one.path.startswith("/") or not 0 < one.local_path_port < 65536:
+    for exposed in service.exposed_paths:
+        if exposed.protocol not in ("", "http"):
+            yield _unsupported(f'expose with protocol "{exposed.protocol}"', 'use "http"')
+        if not exposed.path.startswith("/") or not 0 < exposed.local_path_port < 65536:
             yield "an expose path requires local_path_port, and a path that starts with /"
-        if one.listener_port not in labels:
-            yield f'expose listener_port "{one.listener_port}" is not a port label of the group'
+        if exposed.listener_port not in labels:
+            yield f'expose listener_port "{exposed.listener_port}" is not a port label of the group'
 
 
 def _gateway_errors(gateway: ConsulGateway) -> Iterator[str]:
@@ -104,15 +108,15 @@ def _listener_errors(listener: ConsulIngressListener) -> Iterator[str]:
     services = listener.services or []
     if len(services) != 1 or services[0].name == "*":
         yield _unsupported("an ingress listener without exactly one named service", _ROUTE_BY_HOST)
-    for one in services:
+    for service in services:
         used = {
-            "hosts": one.hosts and one.hosts != ["*"],
-            "tls": one.tls,
-            "request_headers": one.request_headers,
-            "response_headers": one.response_headers,
-            "max_connections": one.max_connections,
-            "max_pending_requests": one.max_pending_requests,
-            "max_concurrent_requests": one.max_concurrent_requests,
+            "hosts": service.hosts and service.hosts != ["*"],
+            "tls": service.tls,
+            "request_headers": service.request_headers,
+            "response_headers": service.response_headers,
+            "max_connections": service.max_connections,
+            "max_pending_requests": service.max_pending_requests,
+            "max_concurrent_requests": service.max_concurrent_requests,
         }
         for name, value in used.items():
             if value:

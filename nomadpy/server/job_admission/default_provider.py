@@ -12,10 +12,10 @@ def with_consul_provider(block: dict[str, Any]) -> dict[str, Any]:
     changed = dict(block)
     for name in _NESTED:
         if block.get(name):
-            changed[name] = [one and with_consul_provider(one) for one in block[name]]
+            changed[name] = [child and with_consul_provider(child) for child in block[name]]
     if block.get("Services"):
         changed["Services"] = [
-            one and {**one, "Provider": one.get("Provider") or "consul"}
-            for one in block["Services"]
+            service and {**service, "Provider": service.get("Provider") or "consul"}
+            for service in block["Services"]
         ]
     return changed

@@ -109,7 +109,9 @@ class _CurrentCluster(Cluster):
         if not self._rights.allows("namespace:submit-job", self._namespace):
             return None
         workload = Workload(self._namespace, self._job_id, block.group, block.task)
-        granted = self._compiled.of(one.rules for one in bound_policies(self._snapshot, workload))
+        granted = self._compiled.of(
+            policy.rules for policy in bound_policies(self._snapshot, workload)
+        )
         return WorkloadRights(workload, granted).allows_variable(
             namespace or self._namespace, path, "read"
         )

@@ -27,7 +27,7 @@ FIRST_UNPRIVILEGED_PORT = 1024
 
 
 def with_default_pool(raw: dict[str, Any], namespace: Namespace | None) -> dict[str, Any]:
-    """Return the job as it was sent, in the namespace's own node pool when it names none."""
+    """Return the submitted job, with the namespace's default node pool if it has none."""
     pools = namespace.node_pool_configuration if namespace is not None else None
     if pools is None or not pools.default or raw.get("NodePool"):
         return raw
@@ -35,37 +35,37 @@ def with_default_pool(raw: dict[str, Any], namespace: Namespace | None) -> dict[
 
 
 def rule_errors(job: Job, namespace: Namespace, *, restrict_privileged: bool = False) -> list[str]:
-    """Return every rule that the job breaks, in Nomad's words where it has some.
+    """Return every rule violation, using Nomad's wording where it exists.
 
     restrict_privileged: the server setting `restrict_privileged_ports`.
     """
-    found: list[str] = []
+    errors: list[str] = []
     may = namespace.capabilities
     groups = job.task_groups or []
     if may is not None:
         drivers = [task.driver for group in groups for task in group.tasks or ()]
-        modes = [one.mode or HOST for group in groups for one in group.networks or ()]
+        modes = [network.mode or HOST for group in groups for network in group.networks or ()]
         disabled = list(may.disabled_task_drivers or ())
         if "exec" in disabled and not may.enabled_task_drivers:
             # These can run any command in the same sandbox.
             disabled += ["java", "qemu"]
-        found += _not_allowed(
+        errors += _not_allowed(
             "task driver",
-            _refused(drivers, may.enabled_task_drivers, disabled),
+            _disallowed(drivers, may.enabled_task_drivers, disabled),
             namespace.name,
         )
-        found += _not_allowed(
+        errors += _not_allowed(
             "group network mode",
-            _refused(modes, may.enabled_network_modes, may.disabled_network_modes),
+            _disallowed(modes, may.enabled_network_modes, may.disabled_network_modes),
             namespace.name,
         )
     pools = namespace.node_pool_configuration
     if pools is not None and not allows(pools, job.node_pool):
-        found.append(
+        errors.append(
             f'node pool "{job.node_pool}" is not allowed in namespace "{namespace.name}"; {_open(pools)}'
         )
-    found += _claim_errors(job, namespace, restrict_privileged=restrict_privileged)
-    return found
+    errors += _claim_errors(job, namespace, restrict_privileged=restrict_privileged)
+    return errors
 
 
 def _claim_errors(job: Job, namespace: Namespace, *, restrict_privileged: bool) -> Iterator[str]:
@@ -106,24 +106,26 @@ def allows(pools: Places, name: str) -> bool:
     return not any(glob_matches(pattern, name) for pattern in pools.denied or ())
 
 
-def _refused(
+def _disallowed(
     used: Iterable[str], enabled: Sequence[str] | None, disabled: Sequence[str] | None
 ) -> list[str]:
-    only, never = frozenset(enabled or ()), frozenset(disabled or ())
-    return [one for one in dict.fromkeys(used) if (only and one not in only) or one in never]
+    allowed, denied = frozenset(enabled or ()), frozenset(disabled or ())
+    return [
+        name for name in dict.fromkeys(used) if (allowed and name not in allowed) or name in denied
+    ]
 
 
-def _not_allowed(what: str, refused: list[str], namespace: str) -> list[str]:
-    if not refused:
+def _not_allowed(kind: str, rejected: list[str], namespace: str) -> list[str]:
+    if not rejected:
         return []
-    names = [json.dumps(one, ensure_ascii=False) for one in refused]
+    names = [json.dumps(name, ensure_ascii=False) for name in rejected]
     if len(names) == 1:
-        return [f'used {what} {names[0]} is not allowed in namespace "{namespace}"']
-    return [f'used {what}s [{" ".join(names)}] are not allowed in namespace "{namespace}"']
+        return [f'used {kind} {names[0]} is not allowed in namespace "{namespace}"']
+    return [f'used {kind}s [{" ".join(names)}] are not allowed in namespace "{namespace}"']
 
 
 def _open(pools: Places) -> str:
-    """What may be used instead."""
+    """Describe the node pools that can be used instead."""
     if pools.allowed is None:
         return f"allowed pools: all except {', '.join(pools.denied or ())}"
     return (

@@ -21,7 +21,7 @@ SCALED_COUNTS = 7
 def with_preserved_fields(
     job: Job, request: JobWrite, snapshot: Snapshot, *, remember: bool
 ) -> Counted:
-    """Return the job as it is registered, with sentences on its counts."""
+    """Return the job to register, with notes about its counts."""
     present = snapshot.job(job.namespace, job.id)
     # The counts of a failover are not preserved.
     present = present and given_back(present)
@@ -37,7 +37,7 @@ def with_preserved_fields(
 
 
 def reverted(earlier: Job, present: Job, snapshot: Snapshot, *, remember: bool) -> Job:
-    """Return an earlier version as it is registered again: it brings the count of its job file, not what it was scaled to."""
+    """Return an earlier version for registration, with its job file's count instead of its scaled count."""
     groups = [
         msgspec.structs.replace(group, count=policy.file_count)
         if (policy := group.scaling) and policy.enabled and policy.file_count is not None
@@ -56,7 +56,7 @@ def _with_count(raw: dict[str, Any]) -> set[str]:
 
 
 def _with_resources(job: Job, present: Job) -> Job:
-    """The job with the resources that tasks of the same names have now."""
+    """Return the job with each task's current resources, matched by name."""
     resources = {
         (group.name, task.name): task.resources
         for group in present.task_groups or []

@@ -15,7 +15,7 @@ from nomadpy.server.settings import AutoscalerSettings
 
 
 def drivers(settings: AutoscalerSettings) -> dict[str, str]:
-    """The driver of each source, by the name that checks call it."""
+    """Map each metric source's name to its driver."""
     return {name: name for name in BUILT_IN} | {n: apm.driver for n, apm in settings.apm.items()}
 
 
@@ -34,41 +34,41 @@ def evaluated(job: Job) -> dict[str, TaskGroup]:
         if group.scaling is not None
         and group.scaling.enabled
         and group.scaling.type == "horizontal"
-        # Without checks, only a connection that waits can change the count.
+        # Without checks, only a waiting connection can change the count.
         and ((group.scaling.policy or {}).get("check") or group.scaling.min == 0)
     }
 
 
 def policy_of(group: TaskGroup, settings: AutoscalerSettings, known: Mapping[str, str]) -> Read:
-    """Return a group's policy with all its errors, those of its queries included. known: from `drivers`."""
+    """Return a group's policy and its errors, including query errors. known: from `drivers`."""
     block = None if group.scaling is None else group.scaling.policy
     defaults = Defaults(
         interval_ns=round(settings.interval_s * SECOND),
         cooldown_ns=round(settings.cooldown_s * SECOND),
     )
-    found = read_policy(block, defaults, sources=known)
-    if found.problems:
-        return found
+    parsed = read_policy(block, defaults, sources=known)
+    if parsed.problems:
+        return parsed
     problems: list[str] = []
-    for check in found.policy.checks:
+    for check in parsed.policy.checks:
         if check.strategy.measures:
             try:
                 read_query(known[check.source], check.query)
             except ValueError as error:
                 problems.append(f'check "{check.name}": {error}')
-    return msgspec.structs.replace(found, problems=problems)
+    return msgspec.structs.replace(parsed, problems=problems)
 
 
 def policy_notes(job: Job, settings: AutoscalerSettings | None) -> list[str]:
-    """Sentences for the reply of a registration, on policies that cannot be evaluated as they are."""
+    """Return registration warnings for policies that cannot be evaluated."""
     if settings is None:
         return []
     known = drivers(settings)
     _, notes = read_sizings(job)
     for name, group in evaluated(job).items():
-        found = policy_of(group, settings, known)
+        parsed = policy_of(group, settings, known)
         notes += [
-            f'group "{name}": its scaling policy is not evaluated: {f}' for f in found.problems
+            f'group "{name}": its scaling policy is not evaluated: {f}' for f in parsed.problems
         ]
-        notes += [f'group "{name}": scaling policy: {ignored}' for ignored in found.ignored]
+        notes += [f'group "{name}": scaling policy: {ignored}' for ignored in parsed.ignored]
     return notes

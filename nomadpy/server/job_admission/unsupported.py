@@ -12,7 +12,7 @@ from nomadpy.server.job_admission.connect import connect_errors
 
 
 def refused(job: Job) -> list[str]:
-    """Why a job cannot be registered although it is valid; empty when it can."""
+    """Return the reasons to reject an otherwise valid job."""
     return [
         f'group "{group.name}": service "{service.name}": {reason}'
         for group in job.task_groups or []

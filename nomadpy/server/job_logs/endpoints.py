@@ -29,10 +29,10 @@ class JobLogs:
 
     async def read(self, context: CallContext, request: JobLogsRead, stream: Stream) -> None:
         """Raises InvalidRequestError for invalid filters, and NotFoundError if `node` matches no node."""
-        asked = node_request(request, self._core.clock.now_ns())
+        node_query = node_request(request, self._core.clock.now_ns())
         if not request.options.allow_stale:
             await self._queries.consistent()
-        namespace, job_id = asked.namespace, asked.job_id
+        namespace, job_id = node_query.namespace, node_query.job_id
         sees_nodes = granted(("node:read",), context.principal.rights)
         followed = _FollowedNodes(namespace, job_id, request.node)
 
@@ -44,9 +44,11 @@ class JobLogs:
                 for node in snapshot.nodes()
                 if _is_selected(node, request.node)
             ]
-            found = None if namespace == DEFAULT_NAMESPACE else snapshot.namespace(namespace)
+            namespace_row = (
+                None if namespace == DEFAULT_NAMESPACE else snapshot.namespace(namespace)
+            )
             exists = snapshot.job(namespace, job_id) is not None
-            return targets, found.create_index if found else 0, exists
+            return targets, namespace_row.create_index if namespace_row else 0, exists
 
         # A snapshot must not outlive this call, because the stream can last for days.
         targets, created, exists = plan(self._core.snapshot())
@@ -54,7 +56,7 @@ class JobLogs:
             raise NotFoundError(f'no node has the name or ID prefix "{request.node}"')
         await FanOut(
             self._router,
-            msgspec.structs.replace(asked, min_create_index=created),
+            msgspec.structs.replace(node_query, min_create_index=created),
             stream,
             job_exists=exists,
             followed=(lambda: followed.at(self._core.snapshot())) if request.follow else None,

@@ -82,7 +82,7 @@ class FanOut:
         failure: NomadError | None = None
         async with asyncio.TaskGroup() as group:
             self._group = group
-            following = {one.id for one in self._followed()} if self._followed else set()
+            following = {target.id for target in self._followed()} if self._followed else set()
             for target in targets:
                 self._merge.expect(target.id)
                 self._start(target, follow=target.id in following)
@@ -152,11 +152,11 @@ class FanOut:
             await self._read(node, follow)
         except (NomadError, TimeoutError, msgspec.DecodeError) as error:
             if not node.is_failing:
-                shown = target if target.is_visible else Target("", "")
+                visible = target if target.is_visible else Target("", "")
                 # An error's text can name the node.
                 reason = _reason(error) if target.is_visible else "it did not respond"
-                found = {"NodeID": shown.id, "NodeName": shown.name, "Reason": reason}
-                self._notices.append({"Unreachable": found})
+                notice = {"NodeID": visible.id, "NodeName": visible.name, "Reason": reason}
+                self._notices.append({"Unreachable": notice})
             node.is_failing = True
         finally:
             self._with_logs.discard(target.id)

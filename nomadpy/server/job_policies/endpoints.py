@@ -47,7 +47,7 @@ class JobPolicies:
 
         def read(snapshot: Snapshot) -> Listing[SentinelPolicy]:
             policies = snapshot.job_policies(request.options.prefix)
-            return Listing(policies, request.options, token=lambda one: one.name, row=_stub)
+            return Listing(policies, request.options, token=lambda policy: policy.name, row=_stub)
 
         return await self._queries.page(
             context, job_policies.LIST, request, (JOB_POLICIES.name,), read
@@ -64,7 +64,7 @@ class JobPolicies:
 
     async def upsert(self, _: CallContext, request: calls.JobPolicyWrite) -> Answer:
         """Create or replace a policy. Existing jobs are not rechecked."""
-        # Nomad's command line sends a file as it is.
+        # Nomad's CLI sends the file verbatim.
         source = request.policy.policy.removeprefix("\ufeff")
         policy = msgspec.structs.replace(request.policy, policy=source)
         _check(policy)

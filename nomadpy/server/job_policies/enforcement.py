@@ -40,7 +40,7 @@ class Enforcement:
         """Replaced on virtual time, which has no processes."""
 
     async def run(self) -> None:
-        """End the processes when canceled."""
+        """Stop the worker processes when canceled."""
         try:
             await asyncio.Event().wait()
         finally:
@@ -88,10 +88,12 @@ class Enforcement:
         return warnings
 
     async def _unmet(
-        self, snapshot: Snapshot, job: Job, who: Principal
+        self, snapshot: Snapshot, job: Job, principal: Principal
     ) -> list[tuple[SentinelPolicy, str]]:
         policies = list(snapshot.job_policies())
-        variables = msgspec.msgpack.encode(_variables(snapshot, job, who)) if policies else b""
+        variables = (
+            msgspec.msgpack.encode(_variables(snapshot, job, principal)) if policies else b""
+        )
         unmet = []
         for policy in policies:
             verdict = await self.evaluate(Question(policy.policy, variables))
@@ -117,18 +119,20 @@ class Enforcement:
             ) from cause
 
 
-def _variables(snapshot: Snapshot, job: Job, who: Principal) -> Variables:
-    policies = list(who.token.policies or ()) if who.token is not None else []
+def _variables(snapshot: Snapshot, job: Job, principal: Principal) -> Variables:
+    policies = list(principal.token.policies or ()) if principal.token is not None else []
     return Variables(
         job=job,
         existing_job=snapshot.job(job.namespace, job.id),
         job_namespace=snapshot.namespace(job.namespace),
-        token=Submitter(name=who.name, management=who.rights.management, policies=policies),
+        token=Submitter(
+            name=principal.name, management=principal.rights.management, policies=policies
+        ),
     )
 
 
-def _check_override(job: Job, who: Principal, names: list[str]) -> None:
-    if not who.rights.allows("namespace:sentinel-override", job.namespace):
+def _check_override(job: Job, principal: Principal, names: list[str]) -> None:
+    if not principal.rights.allows("namespace:sentinel-override", job.namespace):
         raise PermissionDeniedError(
             "Permission denied: overriding a policy requires sentinel-override in namespace "
             f'"{job.namespace}"'
@@ -138,5 +142,5 @@ def _check_override(job: Job, who: Principal, names: list[str]) -> None:
         policies=",".join(names),
         namespace=job.namespace,
         job_id=job.id,
-        accessor_id=who.accessor_id,
+        accessor_id=principal.accessor_id,
     )

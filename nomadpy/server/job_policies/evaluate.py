@@ -45,10 +45,10 @@ def evaluate(question: Question) -> Verdict:
     try:
         program = _compiled(question.source)
     except ValueError as error:
-        found = _SYNTAX.search(str(error))
+        match = _SYNTAX.search(str(error))
         return _failed(
-            f"line {found[1]}, column {found[2]}: {found[3]}"
-            if found
+            f"line {match[1]}, column {match[2]}: {match[3]}"
+            if match
             else "the expression is nested too deeply"
         )
     if question.variables is None:
@@ -72,11 +72,11 @@ def _compiled(source: str) -> Any:
 
 
 def _names_checked(program: Any, source: str) -> Verdict:
-    given = Variables.__struct_fields__
-    unknown = set(program.variables()) - {*given, *_TYPES, *_LOOP_VARIABLE.findall(source)}
+    available = Variables.__struct_fields__
+    unknown = set(program.variables()) - {*available, *_TYPES, *_LOOP_VARIABLE.findall(source)}
     if unknown:
         return _failed(
-            f'unknown variable "{min(unknown)}"; available variables: {", ".join(given)}'
+            f'unknown variable "{min(unknown)}"; available variables: {", ".join(available)}'
         )
     functions = sorted([*_BUILT_IN, *_EXTENSIONS])
     # Operators are among them, with names such as `_+_`.
@@ -92,7 +92,7 @@ def _verdict_of(result: object) -> Verdict:
     if isinstance(result, bool):
         return Verdict(passed=result)
     reasons: list[Any] = result if isinstance(result, list) else [result]
-    if not all(isinstance(one, str) for one in reasons):
+    if not all(isinstance(reason, str) for reason in reasons):
         return _failed("the result must be a boolean, a string or a list of strings")
     return _failed("; ".join(filter(None, reasons))) if any(reasons) else Verdict(passed=True)
 
@@ -102,14 +102,14 @@ def _failed(reason: str) -> Verdict:
 
 
 def _without_values(error: Exception, source: str) -> str:
-    """The library's messages can quote the job, which may hold secrets. Only a name that the policy has is kept."""
-    why = next(
+    """Library messages can quote the job, which may contain secrets. Keep only a name that appears in the policy."""
+    reason = next(
         (text for kind, text in _FAILURES.items() if isinstance(error, kind)),
         "a function received invalid arguments",
     )
     name = _QUOTED.search(str(error))
     at = f' at "{name[1]}"' if name and name[1] in re.findall(r"\w+", source) else ""
-    return f"evaluation failed{at}: {why}"
+    return f"evaluation failed{at}: {reason}"
 
 
 @functools.lru_cache(maxsize=1)
@@ -119,11 +119,11 @@ def _context(encoded: bytes) -> dict[str, Any]:
 
 
 def _document(value: Any) -> Any:
-    """A value as in the API's JSON, but without null: lists and maps are empty instead, and other fields are left out."""
+    """Convert a value to API JSON without nulls: lists and maps become empty, and other fields are omitted."""
     if isinstance(value, list):
-        return [_document(one) for one in value]
+        return [_document(item) for item in value]
     if isinstance(value, dict):
-        return {key: _document(one) for key, one in value.items()}
+        return {key: _document(item) for key, item in value.items()}
     if not isinstance(value, msgspec.Struct):
         return value
     fields = {}
@@ -137,14 +137,14 @@ def _document(value: Any) -> Any:
 
 @functools.cache
 def _fields(struct: Any) -> list[tuple[str, str, type | None]]:
-    """Name, name on the wire, and `list` or `dict` for a field that is one of these or None."""
-    found = []
+    """Return each field's name, its wire name, and its container type (`list`, `dict` or None)."""
+    fields = []
     for field in msgspec.structs.fields(struct):
-        kinds: list[Any] = [typing.get_origin(one) for one in typing.get_args(field.type)]
-        found.append(
+        kinds: list[Any] = [typing.get_origin(argument) for argument in typing.get_args(field.type)]
+        fields.append(
             (field.name, field.encode_name, next((k for k in kinds if k in (list, dict)), None))
         )
-    return found
+    return fields
 
 
 if __name__ == "__main__":

@@ -67,23 +67,25 @@ class JobChildren:
                 child, "job-register", entropy=core.entropy, now_ns=now_ns
             )
         # If two concurrent requests use the same token, the first one in the log wins.
-        named = f"dispatch/{parent.namespace}/{parent.id}/{token}" if token else ""
+        dispatch_key = f"dispatch/{parent.namespace}/{parent.id}/{token}" if token else ""
         command = commands.JobRegister(job=child, evaluation=evaluation, enforce_index=0)
         for _attempt in range(TRIES):
-            applied = await core.propose(command, request_id=named or request.options.request_id)
+            applied = await core.propose(
+                command, request_id=dispatch_key or request.options.request_id
+            )
             now = core.snapshot()
-            found = _created_at(now, child, applied.index)
-            if found or not named:
+            stored = _created_at(now, child, applied.index)
+            if stored or not dispatch_key:
                 break
             # The log remembers a dispatch whose job was collected since, or is not in the snapshot that was restored.
-            named = f"{named}/{applied.index}"
-        made = found or child
+            dispatch_key = f"{dispatch_key}/{applied.index}"
+        made = stored or child
         return _answer(
             made, evaluation_of(now, evaluation, applied.index), applied.index, applied.index
         )
 
     async def force(self, _: CallContext, request: calls.Write) -> Answer:
-        """Launch a periodic job now, whatever its schedule and its running launches are."""
+        """Launch a periodic job now, regardless of its schedule and running children."""
         core = self._core
         snapshot = core.snapshot()
         job = snapshot.job(single(request.options), request.id)
@@ -127,8 +129,8 @@ def _created_at(snapshot: Snapshot, proposed: Job, index: int) -> Job | None:
 
 
 def _dispatched_by(snapshot: Snapshot, parent: Job, token: str) -> Job | None:
-    found = select(snapshot.rows(JOBS), "dispatch_token", (parent.namespace, parent.id, token))
-    return found[0] if found else None
+    matches = select(snapshot.rows(JOBS), "dispatch_token", (parent.namespace, parent.id, token))
+    return matches[0] if matches else None
 
 
 def _answer(child: Job, eval_id: str, eval_index: int, index: int) -> Answer:

@@ -25,7 +25,7 @@ from nomadpy.state.engine.snapshot import Snapshot
 ATTEMPTS = 5
 
 Check = Callable[[Snapshot, Job], Awaitable[None]]
-"""Raises when the scaled job may not be written."""
+"""Raises an error to reject the scaled job."""
 
 
 async def scale_group(

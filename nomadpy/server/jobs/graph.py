@@ -15,14 +15,14 @@ from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import JobKey, queue_of
 
 MAX_JOBS = 2_000
-"""More are counted and not shown."""
+"""Jobs beyond this limit are only counted."""
 
 Sees = Callable[[str], bool]
 """Whether the caller may read the jobs of a namespace."""
 
 
 def graph_of_job(snapshot: Snapshot, key: JobKey, sees: Sees) -> JobGraph:
-    """What a job depends on and what depends on it, directly and indirectly; and its place in a queue, or its queue."""
+    """Return a job's transitive dependencies and dependents, and its dispatch queue or queue position."""
     dependents: dict[JobKey, list[JobKey]] = {}
     for job in snapshot.jobs_with_dependencies():
         for target in targets(job) if sees(job.namespace) else ():
@@ -32,40 +32,40 @@ def graph_of_job(snapshot: Snapshot, key: JobKey, sees: Sees) -> JobGraph:
         job = snapshot.job(*one) if sees(one[0]) else None
         return targets(job) if job is not None else []
 
-    found = _reached(key, needs)
-    found.update(_reached(key, lambda one: dependents.get(one, [])))
-    return _graph(snapshot, found, sees, queue=_queue(snapshot, key))
+    reachable = _reached(key, needs)
+    reachable.update(_reached(key, lambda job_key: dependents.get(job_key, [])))
+    return _graph(snapshot, reachable, sees, queue=_queue(snapshot, key))
 
 
 def graph_of_jobs(snapshot: Snapshot, namespace: str | None, sees: Sees) -> JobGraph:
-    """All jobs of a namespace (None: of all) that depend on others, and those others."""
-    found: dict[JobKey, None] = {}
+    """Return the dependent jobs in a namespace (None for all), and their dependencies."""
+    keys: dict[JobKey, None] = {}
     for job in snapshot.jobs_with_dependencies():
         if namespace in (None, job.namespace) and sees(job.namespace):
-            found[(job.namespace, job.id)] = None
-            found.update(dict.fromkeys(targets(job)))
-    return _graph(snapshot, found, sees, queue=[])
+            keys[(job.namespace, job.id)] = None
+            keys.update(dict.fromkeys(targets(job)))
+    return _graph(snapshot, keys, sees, queue=[])
 
 
 def _reached(start: JobKey, following: Callable[[JobKey], Iterable[JobKey]]) -> dict[JobKey, None]:
-    found = {start: None}
-    ahead = [start]
-    while ahead:
-        for one in following(ahead.pop()):
-            if one not in found:
-                found[one] = None
-                ahead.append(one)
-    return found
+    visited = {start: None}
+    pending = [start]
+    while pending:
+        for neighbor in following(pending.pop()):
+            if neighbor not in visited:
+                visited[neighbor] = None
+                pending.append(neighbor)
+    return visited
 
 
 def _graph(
-    snapshot: Snapshot, found: dict[JobKey, None], sees: Sees, *, queue: list[QueuePlace]
+    snapshot: Snapshot, keys: dict[JobKey, None], sees: Sees, *, queue: list[QueuePlace]
 ) -> JobGraph:
     known = Dependencies(snapshot)
-    shown = dict.fromkeys(list(found)[:MAX_JOBS])
+    included = dict.fromkeys(list(keys)[:MAX_JOBS])
     nodes: list[GraphNode] = []
     edges: list[GraphEdge] = []
-    for namespace, job_id in sorted(shown):
+    for namespace, job_id in sorted(included):
         job = snapshot.job(namespace, job_id)
         if not sees(namespace):
             nodes.append(GraphNode(namespace=namespace, job_id=job_id))
@@ -79,11 +79,11 @@ def _graph(
             )
         )
         if job is not None:
-            edges += [edge for edge in _edges(snapshot, job, known) if _target(edge) in shown]
+            edges += [edge for edge in _edges(snapshot, job, known) if _target(edge) in included]
     return JobGraph(
         nodes=tuple(nodes),
         edges=tuple(edges),
-        left_out=len(found) - len(shown),
+        left_out=len(keys) - len(included),
         queue=tuple(queue),
     )
 
@@ -123,21 +123,21 @@ def _edges(snapshot: Snapshot, job: Job, known: Dependencies) -> Iterable[GraphE
 
 
 def _queue(snapshot: Snapshot, key: JobKey) -> list[QueuePlace]:
-    """A child's own place, or all places of a parent."""
-    own = snapshot.queued_child(*key)
-    rows = snapshot.queued_children(*key) if own is None else [own]
+    """Return a child's queue position, or a parent's whole queue."""
+    queued = snapshot.queued_child(*key)
+    rows = snapshot.queued_children(*key) if queued is None else [queued]
     rows.sort(key=lambda row: (row.key, not row.running, row.number, row.job_id))
-    places: dict[JobKey, int] = {}
+    positions: dict[JobKey, int] = {}
     for queue in dict.fromkeys(queue_of(row) for row in rows if not row.running):
         for place, row in enumerate(snapshot.waiting_children(queue), 1):
-            places[(row.namespace, row.job_id)] = place
+            positions[(row.namespace, row.job_id)] = place
     return [
         QueuePlace(
             namespace=row.namespace,
             job_id=row.job_id,
             parent_id=row.parent_id,
             key=row.key,
-            place=places.get((row.namespace, row.job_id), 0),
+            place=positions.get((row.namespace, row.job_id), 0),
         )
         for row in rows
     ]

@@ -34,21 +34,21 @@ class JobGraphs:
         """Return the graph for one job (flags: job), or for all dependent jobs in one or all
         namespaces.
         """
-        rights, needs = context.principal.rights, context.needs
+        permissions, needs = context.principal.rights, context.needs
         namespace, job_id = request.options.namespace, request.flags.get("job", "")
 
         def sees(place: str) -> bool:
-            return granted(needs, rights, place)
+            return granted(needs, permissions, place)
 
         def gathered(snapshot: Snapshot) -> Found:
             index = snapshot.table_index(*_NAMES)
             if not job_id:
                 wanted = None if namespace == ALL_NAMESPACES else namespace
                 return Found(index=index, value=graph_of_jobs(snapshot, wanted, sees))
-            found = graph_of_job(snapshot, (namespace, job_id), sees)
-            if not found.edges and snapshot.job(namespace, job_id) is None:
+            graph = graph_of_job(snapshot, (namespace, job_id), sees)
+            if not graph.edges and snapshot.job(namespace, job_id) is None:
                 return Found(index=index, missing="job not found")
-            return Found(index=index, value=found)
+            return Found(index=index, value=graph)
 
         def reached(snapshot: Snapshot) -> Found:
             return Found(index=snapshot.table_index(*_NAMES), value=snapshot)
@@ -58,7 +58,7 @@ class JobGraphs:
         answer = await self._long_work.do(lambda: gathered(snapshot))
         if answer.value is not None:
             nodes = tuple(
-                [self._with_health(snapshot, one) async for one in in_steps(answer.value.nodes)]
+                [self._with_health(snapshot, node) async for node in in_steps(answer.value.nodes)]
             )
             answer = Found(
                 index=answer.index, value=msgspec.structs.replace(answer.value, nodes=nodes)

@@ -48,7 +48,7 @@ class PeriodicJobs(Duty):
         self._changed = asyncio.Event()
 
     def restore(self, snapshot: Snapshot) -> None:
-        """Note the periodic jobs; `run` takes them up in steps."""
+        """Queue the periodic jobs. `run` schedules them in batches."""
         self.stop()
         self._restored = snapshot.rows(JOBS).members("periodic", True)
 
@@ -61,12 +61,12 @@ class PeriodicJobs(Duty):
                 self._plan(key, job, snapshot.last_launch(*key) or job.submit_time)
 
     def stop(self) -> None:
-        """Drop the launches."""
+        """Discard the scheduled launches."""
         self._next.clear()
         self._heap.clear()
 
     def changed(self, changes: ChangeSet) -> None:
-        """Follow jobs as they come, change and go."""
+        """Track added, changed and removed jobs."""
         for change in changes.changes:
             if change.table != "jobs":
                 continue

@@ -67,8 +67,8 @@ class JobPlan:
         )
         remember = core.log_format() >= SCALED_COUNTS
         counted = with_preserved_fields(admitted.job, request, snapshot, remember=remember)
-        found = job_findings(self._services, request, snapshot, context.principal.rights)
-        return counted.job, [*admitted.notes, *found, *counted.lost, *counted.kept]
+        findings = job_findings(self._services, request, snapshot, context.principal.rights)
+        return counted.job, [*admitted.notes, *findings, *counted.lost, *counted.kept]
 
     def _planned(
         self, job: Job, notes: list[str], snapshot: Snapshot, context: CallContext, *, diff: bool
@@ -115,13 +115,13 @@ class JobPlan:
 
 def _shown(annotations: PlanAnnotations | None, context: CallContext) -> PlanAnnotations | None:
     """Omit preempted allocations that the caller cannot read, but keep their count."""
-    rights = context.principal.rights
-    if annotations is None or rights.management:
+    permissions = context.principal.rights
+    if annotations is None or permissions.management:
         return annotations
     seen = [
         alloc
         for alloc in annotations.preempted_allocs or ()
-        if rights.allows("namespace:read-job", alloc.namespace)
+        if permissions.allows("namespace:read-job", alloc.namespace)
     ]
     return msgspec.structs.replace(annotations, preempted_allocs=seen or None)
 

@@ -36,7 +36,7 @@ from nomadpy.state.schema import EVALS, JobKey
 
 
 def truth(flags: dict[str, str], name: str) -> bool:
-    """A boolean query parameter; bare means true."""
+    """Read a boolean query parameter. One without a value is true."""
     return name in flags and flags[name].lower() not in ("0", "false", "f")
 
 
@@ -45,16 +45,16 @@ def _compared_to(versions: list[Job], flags: dict[str, str]) -> Job | None:
     InvalidRequestError.
     """
     if tag := flags.get("diff_tag"):
-        found = [one for one in versions if one.version_tag and one.version_tag.name == tag]
+        matches = [job for job in versions if job.version_tag and job.version_tag.name == tag]
         missing = f"tag {go_quote(tag)} not found"
     elif number := flags.get("diff_version"):
-        found = [one for one in versions if one.version == int(number)]
+        matches = [job for job in versions if job.version == int(number)]
         missing = f"version {int(number)} not found"
     else:
         return None
-    if not found:
+    if not matches:
         raise InvalidRequestError(missing, status=500)
-    return found[0]
+    return matches[0]
 
 
 class JobReads:
@@ -80,7 +80,7 @@ class JobReads:
         register(jobs.ACTIONS, self.actions)
 
     async def list(self, context: CallContext, request: Read) -> Answer:
-        """Rows of jobs in a namespace, or in all."""
+        """List the jobs in one or all namespaces."""
         visible = visible_to(context, request.options)
         return await job_list(
             self._services,
@@ -107,19 +107,19 @@ class JobReads:
         )
 
     async def statuses(self, context: CallContext, request: Read) -> Answer:
-        """What a dashboard shows of each job, the newest change first; flags: include_children, jobs."""
+        """List job statuses for dashboards, most recently changed first. Flags: include_children, jobs."""
         visible = visible_to(context, request.options)
-        prefix, named = request.options.prefix, request.flags.get("jobs")
+        prefix, requested = request.options.prefix, request.flags.get("jobs")
         with_children = truth(request.flags, "include_children")
 
         def read(snapshot: Snapshot) -> Listing[Job]:
-            rows = _named_jobs(snapshot, named) if named else snapshot.jobs_by_change()
+            rows = _named_jobs(snapshot, requested) if requested else snapshot.jobs_by_change()
             return Listing(
                 visible.filter(rows).where(
                     lambda job: (with_children or not job.parent_id) and job.id.startswith(prefix)
                 ),
                 request.options,
-                token=_place_by_change,
+                token=_modify_order,
                 row=lambda job: encode(job_status(snapshot, job)),
                 descending=True,
                 # A row has all allocations of its job.
@@ -146,13 +146,13 @@ class JobReads:
         """List the job's allocations. With all=true, include those of earlier jobs with the same
         name.
         """
-        everything = truth(request.flags, "all")
+        include_all = truth(request.flags, "all")
 
         def read(snapshot: Snapshot) -> Listing[Allocation]:
             namespace = request.options.namespace
             job = snapshot.job(namespace, request.id)
             allocs = snapshot.allocs_of_job(namespace, request.id)
-            if job is not None and not everything:
+            if job is not None and not include_all:
                 created = job.create_index
                 allocs = allocs.where(lambda a: a.job is None or a.job.create_index == created)
             return Listing(
@@ -162,9 +162,9 @@ class JobReads:
                 row=plain_stubs(self._queries.rows),
             )
 
-        mine: list[Key] = [("by", "allocs", "job", job_key(request))]
+        watched: list[Key] = [("by", "allocs", "job", job_key(request))]
         return await self._queries.page(
-            context, jobs.ALLOCATIONS, request, ("allocs",), read, watched=mine
+            context, jobs.ALLOCATIONS, request, ("allocs",), read, watched=watched
         )
 
     async def evaluations(self, context: CallContext, request: Read) -> Answer:
@@ -176,25 +176,25 @@ class JobReads:
         """List the job's deployments. With all=true, include those of earlier jobs with the same
         name.
         """
-        everything = truth(request.flags, "all")
+        include_all = truth(request.flags, "all")
 
         def select(snapshot: Snapshot, namespace: str, job_id: str) -> list[Deployment]:
             job = snapshot.job(namespace, job_id)
             return [
                 d
                 for d in snapshot.deployments_by_job(namespace, job_id)
-                if everything or job is None or d.job_create_index == job.create_index
+                if include_all or job is None or d.job_create_index == job.create_index
             ]
 
-        return await self._of_job(request, "deployments", select)
+        return await self._read_for_job(request, "deployments", select)
 
     async def latest_deployment(self, _: CallContext, request: Read) -> Answer:
         """The newest deployment and what it waits for, or null."""
-        return await self._of_job(
+        return await self._read_for_job(
             request, "deployments", lambda s, ns, i: with_waits(s, s.latest_deployment(ns, i))
         )
 
-    async def _of_job(
+    async def _read_for_job(
         self, request: Read, table: str, select: Callable[[Snapshot, str, str], Any]
     ) -> Answer:
         def read(snapshot: Snapshot) -> Found:
@@ -259,11 +259,11 @@ class JobReads:
         version = int(request.flags.get("version", "0") or 0)
 
         def read(snapshot: Snapshot) -> Found:
-            found = snapshot.job_submission(request.options.namespace, request.id, version)
-            if found is None:
+            stored = snapshot.job_submission(request.options.namespace, request.id, version)
+            if stored is None:
                 index = snapshot.table_index("job_submissions")
                 return Found(index=index, missing="job source not found")
-            return Found(index=snapshot.table_index("job_submissions"), value=found)
+            return Found(index=snapshot.table_index("job_submissions"), value=stored)
 
         return await self._queries.answer(
             request.options, [("table", "job_submissions", (*job_key(request), version))], read
@@ -282,12 +282,12 @@ class JobReads:
             )
             return Found(index=index, value=scale_status(snapshot, job))
 
-        mine = job_key(request)
+        key = job_key(request)
         keys: list[Key] = [
-            ("table", "jobs", mine),
-            ("by", "allocs", "job", mine),
-            ("by", "deployments", "job", mine),
-            ("table", "scaling_events", mine),
+            ("table", "jobs", key),
+            ("by", "allocs", "job", key),
+            ("by", "deployments", "job", key),
+            ("table", "scaling_events", key),
         ]
         return await self._queries.answer(request.options, keys, read)
 
@@ -320,7 +320,7 @@ class JobReads:
 
 
 def job_key(request: Read) -> JobKey:
-    """The key of the job that is asked for."""
+    """Return the requested job's key."""
     return request.options.namespace, request.id
 
 
@@ -329,7 +329,7 @@ def jobs_of(snapshot: Snapshot, visible: Visible, prefix: str) -> Span[Job]:
     return visible.select(lambda namespace: snapshot.jobs_by_prefix(namespace, prefix))
 
 
-def _place_by_change(job: Job) -> tuple[int, str]:
+def _modify_order(job: Job) -> tuple[int, str]:
     # An index alone is not a unique position, because one entry can change several jobs.
     return job.modify_index, f"{job.namespace}.{job.id}"
 
@@ -340,10 +340,11 @@ def _named_jobs(snapshot: Snapshot, named: str) -> Span[Job]:
         names = msgspec.json.decode(named, type=list[dict[str, str]])
     except msgspec.MsgspecError as cause:
         raise InvalidRequestError(f"jobs must be a list of namespaces and IDs: {cause}") from cause
-    found = (
-        snapshot.job(one.get("Namespace") or DEFAULT_NAMESPACE, one.get("ID", "")) for one in names
+    matches = (
+        snapshot.job(entry.get("Namespace") or DEFAULT_NAMESPACE, entry.get("ID", ""))
+        for entry in names
     )
-    by_place = {_place_by_change(job): job for job in found if job is not None}
+    by_place = {_modify_order(job): job for job in matches if job is not None}
     return Span(SortedKeys.of(by_place), by_place.__getitem__)
 
 

@@ -67,11 +67,11 @@ class JobWrites:
         register(jobs.TAG, self.tag)
 
     async def register(self, context: CallContext, request: calls.JobWrite) -> Answer:
-        """Create a job or give it a new version, and have it evaluated."""
+        """Create or update a job, and queue an evaluation."""
         core = self._core
         snapshot = core.snapshot()
         admitted = await self._admit(context, request, snapshot, core.entropy.uuid)
-        found = await self._findings(context, request, snapshot)
+        findings = await self._findings(context, request, snapshot)
         job = admitted.job
         check_registration_enabled(snapshot)
         counted = with_preserved_fields(
@@ -90,7 +90,7 @@ class JobWrites:
             submission=request.submission,
             enforce_index=request.enforce_index,
             eval_priority=request.eval_priority,
-            warnings=format_warnings([*admitted.notes, *found, *counted.lost, *unmet]),
+            warnings=format_warnings([*admitted.notes, *findings, *counted.lost, *unmet]),
         )
 
     async def _admit(
@@ -120,13 +120,15 @@ class JobWrites:
             job_findings, self._services, request, snapshot, context.principal.rights
         )
         is_slow = is_large(request.job) or has_templates(request.job)
-        found: list[str] = await self._run_blocking(work) if is_slow else work()
-        return found
+        findings: list[str] = await self._run_blocking(work) if is_slow else work()
+        return findings
 
     def _changed_since(self, snapshot: Snapshot, job: Job) -> bool:
         """Whether another version was registered while the job was checked."""
-        then, now = (one.job(job.namespace, job.id) for one in (snapshot, self._core.snapshot()))
-        return (then and then.job_modify_index) != (now and now.job_modify_index)
+        before, after = (
+            state.job(job.namespace, job.id) for state in (snapshot, self._core.snapshot())
+        )
+        return (before and before.job_modify_index) != (after and after.job_modify_index)
 
     async def _put(
         self,
@@ -157,11 +159,11 @@ class JobWrites:
             ),
             request_id=options.request_id,
         )
-        made = evaluation_of(core.snapshot(), evaluation, applied.index)
+        eval_id = evaluation_of(core.snapshot(), evaluation, applied.index)
         return written(
             JobRegisterResponse(
-                eval_id=made,
-                eval_create_index=applied.index if made else 0,
+                eval_id=eval_id,
+                eval_create_index=applied.index if eval_id else 0,
                 job_modify_index=applied.value["job_modify_index"],
                 warnings=warnings,
                 index=applied.index,
@@ -219,11 +221,11 @@ class JobWrites:
             ),
             request_id=request.options.request_id,
         )
-        made = evaluation_of(core.snapshot(), evaluation, applied.index)
+        eval_id = evaluation_of(core.snapshot(), evaluation, applied.index)
         return written(
             JobDeregisterResponse(
-                eval_id=made,
-                eval_create_index=applied.index if made else 0,
+                eval_id=eval_id,
+                eval_create_index=applied.index if eval_id else 0,
                 job_modify_index=applied.index,
                 index=applied.index,
             ),
@@ -421,7 +423,7 @@ class JobWrites:
             "LastContact": 0,
             "NextToken": "",
         }
-        # This answer has no index header on the wire.
+        # This response has no index header.
         return written(body)
 
     def _job(self, options: WriteOptions, job_id: str) -> Job:
@@ -433,7 +435,7 @@ class JobWrites:
 
 
 def single(options: WriteOptions) -> str:
-    """The one namespace a write goes to."""
+    """Return the single namespace that a write targets."""
     if options.namespace == ALL_NAMESPACES:
         raise InvalidRequestError("writes require a specific namespace, not the wildcard")
     return options.namespace

@@ -82,7 +82,7 @@ class KeyRotation(Duty):
         self._changed.set()
 
     async def run(self) -> None:
-        """Do what is due, whenever keys change and every gc interval; canceling ends it."""
+        """Maintain the keys after each change and every GC interval, until canceled."""
         while True:
             self._changed.clear()
             wait_s = max(1.0, self._core.settings.root_key_gc_interval_s)
@@ -117,10 +117,10 @@ class KeyRotation(Duty):
             await core.propose(RootKeyDelete(key_id=key_id))
 
     async def _wrap_all(self) -> None:
-        """Wrap every key as the configuration of this leader says."""
+        """Wrap every key according to this leader's configuration."""
         snapshot = self._core.snapshot()
-        authority = snapshot.node_authority()
-        for key in [*snapshot.root_keys(), *([] if authority is None else [authority])]:
+        ca = snapshot.node_authority()
+        for key in [*snapshot.root_keys(), *([] if ca is None else [ca])]:
             if self._keyring.is_current(key):
                 continue
             try:
@@ -131,9 +131,7 @@ class KeyRotation(Duty):
                 continue
             log.info("root key wrapped", key_id=key.key_id, provider=self._keyring.provider)
             await self._core.propose(
-                NodeAuthoritySet(authority=wrapped)
-                if key is authority
-                else RootKeyUpsert(key=wrapped)
+                NodeAuthoritySet(authority=wrapped) if key is ca else RootKeyUpsert(key=wrapped)
             )
 
     async def _rotate_by_age(self, now_ns: int) -> None:
@@ -181,7 +179,7 @@ class KeyRotation(Duty):
             for key in old:
                 await VolumeSecrets(core, self._keyring).reseal(key.key_id)
             batch = self._batch(snapshot, old, active, damaged)
-            # An empty one ends the state of keys that nothing uses any more.
+            # An empty batch ends the rekeying state of keys that are no longer used.
             await core.propose(VariableReseal(variables=batch))
             done += len(batch)
             if not batch:
@@ -235,7 +233,7 @@ class KeyRotation(Duty):
                 try:
                     items = keyring.decrypt(source, *name, variable.sealed)
                 except CorruptionError as error:
-                    # The others must not wait for it; its key stays, as it does for any variable.
+                    # A damaged variable must not block the others. Its key is retained, as for any variable.
                     log.error(
                         "failed to re-encrypt variable with the active root key",
                         path=name[1],
@@ -250,9 +248,9 @@ class KeyRotation(Duty):
 
 
 def unused_keys(snapshot: Snapshot, settings: ServerSettings, *, now_ns: int) -> list[str]:
-    """Ids of retired keys that nothing can need any more."""
+    """Return the IDs of retired keys that are no longer needed."""
     kept_s = max(settings.root_key_gc_s, settings.task_certificate_ttl_s)
-    found: list[str] = []
+    unused: list[str] = []
     for key in snapshot.root_keys():
         if key.state != "inactive" or key.retired_time > now_ns - int(kept_s * SECOND):
             continue
@@ -268,5 +266,5 @@ def unused_keys(snapshot: Snapshot, settings: ServerSettings, *, now_ns: int) ->
             for a in snapshot.allocs_by_age().between(None, (key.modify_index + 1, ""))
         ):
             continue
-        found.append(key.key_id)
-    return found
+        unused.append(key.key_id)
+    return unused

@@ -46,13 +46,13 @@ class KVReads:
     async def get(self, context: CallContext, request: calls.Read) -> Answer:
         """See `kv.GET`."""
         namespace, key, flags = namespace_of(request), request.id, request.flags
-        rights = context.principal.rights
+        permissions = context.principal.rights
         is_prefix = "keys" in flags or "recurse" in flags
         check_key(key, is_prefix=is_prefix)
         capability = "list" if "keys" in flags else "read"
 
         def allowed(name: str) -> bool:
-            return rights.allows_key(namespace, name, capability)
+            return permissions.allows_key(namespace, name, capability)
 
         def namespaces(snapshot: Snapshot) -> list[str]:
             if "local" in flags:
@@ -72,41 +72,41 @@ class KVReads:
                 separator = flags.get("separator", "")
                 index, names = yield from lookup.names(snapshot, visible, key, separator, allowed)
                 return Found(index=index, value=names)
-            index, found = yield from lookup.tree(snapshot, visible, key, allowed)
-            return Found(index=index, value=(snapshot, found))
+            index, matches = yield from lookup.tree(snapshot, visible, key, allowed)
+            return Found(index=index, value=(snapshot, matches))
 
         def read(snapshot: Snapshot) -> Found | Scan:
             entries.require_namespace(snapshot, namespace)
             if is_prefix:
                 return scan(snapshot)
-            index, found = lookup.one(snapshot, namespaces(snapshot), key)
-            return Found(index=index, value=(snapshot, found))
+            index, matches = lookup.one(snapshot, namespaces(snapshot), key)
+            return Found(index=index, value=(snapshot, matches))
 
         render = None if "keys" in flags else self._decrypt
         return await self._queries.answer(request.options, watched, read, render=render)
 
     async def _decrypt(self, result: Any) -> bytes:
         """Build the response only once a query returns, and in steps if it is large."""
-        snapshot, found = result
+        snapshot, matches = result
         values = Values(self._keyring, snapshot)
-        if len(found) <= 1:
-            return _encode([values.pair(entry) for entry in found])
+        if len(matches) <= 1:
+            return _encode([values.pair(entry) for entry in matches])
         summary = _Summary()
-        await self._queries.pace.finish(summary.scan(found))
+        await self._queries.pace.finish(summary.scan(matches))
         if summary.size <= LARGE_BYTES:
-            return await self._encode_array(values, found)
+            return await self._encode_array(values, matches)
 
         async def encode_in_turn() -> Body:
             async with self._encoding:
-                return Body(await self._encode_array(values, found))
+                return Body(await self._encode_array(values, matches))
 
         # Callers who may see the same keys share the response, whatever their tokens and prefixes.
         versions = (snapshot.table_index(schema.RESTORED),)
         return (await self._bodies.get(summary.digest.digest(), versions, encode_in_turn)).body
 
-    async def _encode_array(self, values: Values, found: list[StoredEntry]) -> bytes:
+    async def _encode_array(self, values: Values, matches: list[StoredEntry]) -> bytes:
         body = io.BytesIO()
-        await self._queries.pace.finish(_write_array(body, values, found))
+        await self._queries.pace.finish(_write_array(body, values, matches))
         return body.getvalue()
 
 
@@ -126,9 +126,9 @@ class _Summary:
             yield None
 
 
-def _write_array(body: io.BytesIO, values: Values, found: list[StoredEntry]) -> Steps:
+def _write_array(body: io.BytesIO, values: Values, matches: list[StoredEntry]) -> Steps:
     size = 0
-    for position, entry in enumerate(found):
+    for position, entry in enumerate(matches):
         body.write(b"," if position else b"[")
         body.write(_encode(values.pair(entry)))
         size += stored_bytes(entry)

@@ -51,7 +51,7 @@ class _Deadlines(Generic[K]):
         heapq.heappush(self._heap, (deadline, key))
         # Every renewal leaves a stale entry in the heap.
         if len(self._heap) > 64 + 4 * len(self._deadlines):
-            self._heap = sorted((when, one) for one, when in self._deadlines.items())
+            self._heap = sorted((due, name) for name, due in self._deadlines.items())
 
     def remove(self, key: K) -> None:
         self._deadlines.pop(key, None)
@@ -135,7 +135,7 @@ class SessionTimers(Duty):
             self._changed.clear()
             await self._end_due()
             times = (self._ttls.earliest(), self._delays.earliest(), self._check_servers_at)
-            wake_at = min((when for when in times if when is not None), default=None)
+            wake_at = min((deadline for deadline in times if deadline is not None), default=None)
             wait_s = None if wake_at is None else wake_at - self._core.clock.monotonic()
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(wait_s):
@@ -170,10 +170,10 @@ class SessionTimers(Duty):
         Clients need no timer here, because their status is in the state.
         """
         core = self._core
-        found = select(core.snapshot().rows(schema.SESSIONS), "on_server", True)
-        self._check_servers_at = now + SERVER_SILENCE_S / 4 if found else None
+        server_sessions = select(core.snapshot().rows(schema.SESSIONS), "on_server", True)
+        self._check_servers_at = now + SERVER_SILENCE_S / 4 if server_sessions else None
         members = {peer.id for peer, _ in core.raft.peers()}
-        for session in found:
+        for session in server_sessions:
             if session.node_id == core.settings.id:
                 continue
             progress = core.raft.progress(session.node_id)

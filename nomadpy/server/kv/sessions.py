@@ -52,11 +52,13 @@ class KVSessions:
         def read(snapshot: Snapshot) -> Found:
             rows = snapshot.rows(schema.SESSIONS)
             if request.id:
-                found = [rows.get((namespace, request.id))]
+                candidates = [rows.get((namespace, request.id))]
             else:
-                found = [*select(rows, "namespace", namespace)]
-            shown = [_wire(one) for one in found if one and node in ("", one.node)]
-            return Found(index=snapshot.table_index(_TABLE), value=shown)
+                candidates = [*select(rows, "namespace", namespace)]
+            results = [
+                _wire(session) for session in candidates if session and node in ("", session.node)
+            ]
+            return Found(index=snapshot.table_index(_TABLE), value=results)
 
         return await self._queries.answer(request.options, [watched], read)
 
@@ -87,11 +89,11 @@ class KVSessions:
         """End a session. This changes the keys that it holds, so the caller must be able to write them."""
         check_session_id(request.id)
         name = (namespace_of(request), request.id)
-        rights = context.principal.rights
-        if not rights.allows_key_tree(name[0], "", "write"):
+        permissions = context.principal.rights
+        if not permissions.allows_key_tree(name[0], "", "write"):
             await self._queries.consistent()
             for entry in sessions.held_by(self._core.snapshot(), name):
-                if not rights.allows_key(entry.namespace, entry.key, "write"):
+                if not permissions.allows_key(entry.namespace, entry.key, "write"):
                     raise key_refusal("write", entry.namespace, "held by the session")
         applied = await self._core.propose(
             commands.SessionInvalidate(sessions=[name]), request_id=request.options.request_id
@@ -122,7 +124,8 @@ def _wire(session: Session) -> dict[str, Any]:
         "TTL": session.ttl,
         **({"Checks": session.checks} if session.checks else {}),
         "NodeChecks": session.node_checks,
-        "ServiceChecks": [{"ID": one, "Namespace": ""} for one in session.service_checks] or None,
+        "ServiceChecks": [{"ID": check_id, "Namespace": ""} for check_id in session.service_checks]
+        or None,
         "CreateIndex": session.create_index,
         "ModifyIndex": session.create_index,
     }

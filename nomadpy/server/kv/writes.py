@@ -81,22 +81,22 @@ class KVWrites:
         extra = {} if writes else _READ_FIELDS
         try:
             _check_each(operations)
-            index, found = await (self._write(request) if writes else self._read(request))
+            index, stored = await (self._write(request) if writes else self._read(request))
         except TransactionFailedError as failure:
-            errors = [{"OpIndex": at, "What": what} for at, what in failure.errors().items()]
+            errors = [{"OpIndex": at, "What": message} for at, message in failure.errors().items()]
             body = _encode({"Results": None, "Errors": errors, **extra})
             return calls.KVTransactionReply(body=body, failed=True)
         body = _encode(
-            {"Results": self._results(found, context.principal.rights), "Errors": None, **extra}
+            {"Results": self._results(stored, context.principal.rights), "Errors": None, **extra}
         )
         return calls.KVTransactionReply(body=body, index=index)
 
-    def _results(self, found: list[StoredEntry], rights: Rights) -> list[dict[str, Any]]:
+    def _results(self, stored: list[StoredEntry], permissions: Rights) -> list[dict[str, Any]]:
         values = Values(self._keyring, self._core.snapshot())
         return [
             {"KV": values.pair(entry)}
-            for entry in found
-            if rights.allows_key(entry.namespace, entry.key, "read")
+            for entry in stored
+            if permissions.allows_key(entry.namespace, entry.key, "read")
         ]
 
     async def _read(self, request: calls.KVTransaction) -> tuple[int, list[StoredEntry]]:
@@ -138,8 +138,8 @@ class KVWrites:
 
     def _excess(self, namespace: str, prefix: str) -> list[SealedOperation]:
         """Return a batch of deletes for the keys that one entry cannot delete."""
-        found = entries.tree(self._core.snapshot(), namespace, prefix)
-        beyond = itertools.islice(found, MAX_DELETED_KEYS, MAX_DELETED_KEYS + DELETE_BATCH)
+        subtree = entries.tree(self._core.snapshot(), namespace, prefix)
+        beyond = itertools.islice(subtree, MAX_DELETED_KEYS, MAX_DELETED_KEYS + DELETE_BATCH)
         return [SealedOperation(verb="delete", key=entry.key) for entry in beyond]
 
     async def _propose_once(

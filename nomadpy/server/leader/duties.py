@@ -98,7 +98,7 @@ class LeaderDuties:
         core.store.subscribe(self._on_change)
 
     def scale_by(self, autoscaler: Autoscaler) -> None:
-        """Add the autoscaler, which needs what the owner has."""
+        """Add the autoscaler, which needs dependencies from the server's owner."""
         self.autoscaler = autoscaler
         self.traffic.on_waiting = autoscaler.connections_wait
         self.add(autoscaler)
@@ -123,7 +123,7 @@ class LeaderDuties:
                 duty.stop()
 
     def loops(self) -> list[LeaderLoop]:
-        """What each duty did last, in the order of names."""
+        """Return each duty's latest activity, sorted by name."""
         summaries = [duty.rounds.summary(duty.name, running=self.active) for duty in self._duties]
         return sorted(summaries, key=lambda loop: loop.name)
 

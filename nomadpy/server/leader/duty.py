@@ -24,7 +24,7 @@ class Duty:
 
     @functools.cached_property
     def rounds(self) -> Rounds:
-        """What it did last."""
+        """The duty's latest activity."""
         return Rounds()
 
     def restore(self, snapshot: Snapshot) -> None:

@@ -20,7 +20,7 @@ class Rounds:
     def __init__(self) -> None:
         self._count = self._failures = 0
         self._under_way = 0
-        self._began_ns = self._took_ns = 0
+        self._began_ns = self._duration_ns = 0
         self._error, self._error_ns = "", 0
 
     @contextmanager
@@ -38,10 +38,10 @@ class Rounds:
             raise
         finally:
             self._under_way -= 1
-            self._took_ns = int((clock.monotonic() - began_s) * 1e9)
+            self._duration_ns = int((clock.monotonic() - began_s) * 1e9)
 
     def summary(self, name: str, *, running: bool) -> LeaderLoop:
-        """As the API shows it."""
+        """Return the activity in API form."""
         return LeaderLoop(
             name=name,
             running=running,
@@ -49,7 +49,7 @@ class Rounds:
             rounds=self._count,
             failures=self._failures,
             last_start=gotime.from_ns(self._began_ns),
-            last_duration=self._took_ns,
+            last_duration=self._duration_ns,
             last_error=self._error,
             last_error_time=gotime.from_ns(self._error_ns),
         )

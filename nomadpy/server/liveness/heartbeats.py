@@ -18,7 +18,7 @@ from nomadpy.server.settings import ServerSettings
 Expired = Callable[[list[str]], Awaitable[None]]
 EXPIRED_AT_ONCE = 100
 OUTDATED_AT_ONCE = 500
-"""Each heartbeat leaves an outdated deadline behind, and those of all nodes can follow each other."""
+"""Each heartbeat leaves a stale deadline in the heap, so there can be a long run of them."""
 
 
 class Heartbeats:
@@ -64,11 +64,11 @@ class Heartbeats:
         return max(self._settings.heartbeat_min_ttl_s, nodes / self._settings.heartbeats_per_second)
 
     def forget(self, node_id: str) -> None:
-        """The node is down or gone; it has no timer until it heartbeats again."""
+        """Remove a down or deleted node's timer, until its next heartbeat."""
         self._deadline.pop(node_id, None)
 
     def is_alive(self, node_id: str) -> bool:
-        """Whether the node has time left."""
+        """Whether the node's TTL is unexpired."""
         return node_id in self._deadline
 
     def late(self) -> int:
@@ -80,7 +80,7 @@ class Heartbeats:
         return len(self._deadline)
 
     async def run(self) -> None:
-        """Report nodes whose time has passed, in batches; canceling ends it."""
+        """Report expired nodes in batches, until canceled."""
         while True:
             now = self._clock.monotonic()
             due: list[str] = []
@@ -89,7 +89,7 @@ class Heartbeats:
                 deadline, node_id = self._heap[0]
                 current = self._deadline.get(node_id)
                 if current != deadline:
-                    # Renewed since, or forgotten; the renewed deadline has an entry of its own.
+                    # Renewed or removed since. A renewed deadline has its own entry.
                     heapq.heappop(self._heap)
                     outdated += 1
                     continue

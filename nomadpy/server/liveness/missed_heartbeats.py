@@ -46,14 +46,14 @@ class SilentNodes(Duty):
         )
         self._marked: dict[str, float] = {}
         """When the latest nodes fell silent."""
-        self._line: dict[str, float] = {}
+        self._queue: dict[str, float] = {}
         """Since when nodes wait to be marked, the longest first."""
         self._tasks: asyncio.TaskGroup | None = None
 
     def restore(self, snapshot: Snapshot) -> None:
         """Give every node that was alive the failover TTL."""
         self._marked.clear()
-        self._line.clear()
+        self._queue.clear()
         self.heartbeats.restore([n.id for n in snapshot.nodes() if n.status not in SILENT])
 
     def changed(self, changes: ChangeSet) -> None:
@@ -61,7 +61,7 @@ class SilentNodes(Duty):
         for change in changes.changes:
             if change.table == "nodes" and change.after is None:
                 self.heartbeats.forget(change.key)
-                self._line.pop(change.key, None)
+                self._queue.pop(change.key, None)
 
     async def run(self) -> None:
         """Mark nodes as their timers run out, until canceled."""
@@ -70,9 +70,9 @@ class SilentNodes(Duty):
             await self.heartbeats.run()
 
     def stop(self) -> None:
-        """Another server may lead: its metric counts from now on."""
-        self._line.clear()
-        self._show_line()
+        """Reset the metric, which the next leader reports from now on."""
+        self._queue.clear()
+        self._update_gauge()
 
     @counted
     async def _expired(self, node_ids: list[str]) -> None:
@@ -93,12 +93,12 @@ class SilentNodes(Duty):
             and node_id not in node_ids
             and not self.heartbeats.is_alive(node_id)
         }
-        if not self._line:
-            gone = len(node_ids) + len(self._marked)
-            nodes = len(self.heartbeats) + gone
+        if not self._queue:
+            silent_count = len(node_ids) + len(self._marked)
+            nodes = len(self.heartbeats) + silent_count
             # Nodes that are overdue or suspect will probably expire too.
             suspects = self._core.snapshot().rows(NODES).members("suspect", True)
-            silent = gone + max(
+            silent = silent_count + max(
                 self.heartbeats.late(), sum(map(self.heartbeats.is_alive, suspects))
             )
             if not is_slow(pace, silent=silent, nodes=nodes):
@@ -114,30 +114,32 @@ class SilentNodes(Duty):
             )
             assert self._tasks is not None, "nodes are reported while the duty runs"
             self._tasks.create_task(self._mark_slowly(interval_s), name="silent-nodes")
-        self._line.update(dict.fromkeys(node_ids, now))
-        self._show_line()
+        self._queue.update(dict.fromkeys(node_ids, now))
+        self._update_gauge()
 
     async def _mark_slowly(self, interval_s: float) -> None:
         """Mark one queued node per interval until the queue is empty."""
         returned = marked = 0
-        while self._line:
+        while self._queue:
             await asyncio.sleep(interval_s)
-            for node_id in [one for one in self._line if self.heartbeats.is_alive(one)]:
-                del self._line[node_id]
+            for node_id in [
+                queued_id for queued_id in self._queue if self.heartbeats.is_alive(queued_id)
+            ]:
+                del self._queue[node_id]
                 returned += 1
-            if self._line:
-                node_id, since = next(iter(self._line.items()))
+            if self._queue:
+                node_id, since = next(iter(self._queue.items()))
                 waited_s = round(self._core.clock.monotonic() - since)
-                details = {"waited": f"{waited_s}s", "silent_nodes": str(len(self._line))}
+                details = {"waited": f"{waited_s}s", "silent_nodes": str(len(self._queue))}
                 await self._mark([node_id], details)
                 # Only now, so that nodes that go silent in the meantime join this queue.
-                self._line.pop(node_id, None)
+                self._queue.pop(node_id, None)
                 marked += 1
-            self._show_line()
+            self._update_gauge()
         log.info("no more nodes are waiting to be marked down", returned=returned, marked=marked)
 
-    def _show_line(self) -> None:
-        self._core.metrics.gauge("nomad.nomad.heartbeat.silent_waiting", len(self._line))
+    def _update_gauge(self) -> None:
+        self._core.metrics.gauge("nomad.nomad.heartbeat.silent_waiting", len(self._queue))
 
     async def _mark(self, node_ids: list[str], details: dict[str, str] | None = None) -> None:
         """Mark nodes down or disconnected and evaluate their jobs. `details` goes into the node

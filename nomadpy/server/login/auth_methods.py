@@ -82,15 +82,17 @@ class AuthMethods:
         core = self._core
         method = merged_method(request.method, core.snapshot().acl_auth_method(request.method.name))
         settings = core.settings
-        least, most = (int(s * 1e9) for s in (settings.token_min_ttl_s, settings.token_max_ttl_s))
-        problems = method_errors(method, least, most)
+        min_ttl_ns, max_ttl_ns = (
+            int(s * 1e9) for s in (settings.token_min_ttl_s, settings.token_max_ttl_s)
+        )
+        problems = method_errors(method, min_ttl_ns, max_ttl_ns)
         if problems:
             raise InvalidRequestError(f"auth method 0 invalid: {format_errors(problems)}")
         method = with_defaults(method)
-        shown = sanitized(method)
+        redacted = sanitized(method)
         written_by_user = [
-            getattr(shown, name)
-            for name in shown.__struct_fields__
+            getattr(redacted, name)
+            for name in redacted.__struct_fields__
             if not name.endswith(("_time", "_index", "hash"))
         ]
         method = msgspec.structs.replace(method, hash=digest(written_by_user))
@@ -178,7 +180,11 @@ class BindingRules:
         snapshot = core.snapshot()
         stored = snapshot.acl_binding_rule(rule.id) or next(
             # A retried request already created its rule under another ID.
-            (one for one in snapshot.acl_binding_rules() if one.modify_index == applied.index),
+            (
+                candidate
+                for candidate in snapshot.acl_binding_rules()
+                if candidate.modify_index == applied.index
+            ),
             None,
         )
         return written(stored, applied.index)
@@ -191,7 +197,7 @@ class BindingRules:
 
 
 def method_stub(method: AuthMethod) -> AuthMethodStub:
-    """A row of the list."""
+    """Return the auth method's list stub."""
     return AuthMethodStub(
         name=method.name,
         type=method.type,
@@ -203,7 +209,7 @@ def method_stub(method: AuthMethod) -> AuthMethodStub:
 
 
 def rule_stub(rule: BindingRule) -> BindingRuleStub:
-    """A row of the list."""
+    """Return the binding rule's list stub."""
     return BindingRuleStub(
         id=rule.id,
         description=rule.description,
@@ -215,13 +221,13 @@ def rule_stub(rule: BindingRule) -> BindingRuleStub:
 
 
 def shown_method(method: AuthMethod) -> dict[str, object]:
-    """An auth method as the API shows it: without secrets, durations as Go's text, "" for none."""
-    shown: dict[str, object] = msgspec.to_builtins(sanitized(method))
-    shown["MaxTokenTTL"] = _duration(method.max_token_ttl)
-    config = shown["Config"]
+    """Return an auth method in API form, without secrets. Durations use Go's format, with "" for none."""
+    result: dict[str, object] = msgspec.to_builtins(sanitized(method))
+    result["MaxTokenTTL"] = _duration(method.max_token_ttl)
+    config = result["Config"]
     if isinstance(config, dict):
         config |= {name: _duration(config[name]) for name in _TEXT_DURATIONS}
-    return shown
+    return result
 
 
 def rule_hash(rule: BindingRule) -> str:
@@ -234,8 +240,8 @@ def rule_hash(rule: BindingRule) -> str:
         rule.bind_type,
         rule.bind_name,
     )
-    made = hashlib.blake2b("".join(fields).encode(), digest_size=32)
-    return base64.b64encode(made.digest()).decode("ascii")
+    hashed = hashlib.blake2b("".join(fields).encode(), digest_size=32)
+    return base64.b64encode(hashed.digest()).decode("ascii")
 
 
 def _duration(ns: int) -> str:

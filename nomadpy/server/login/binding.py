@@ -16,7 +16,7 @@ from nomadpy.state.engine.snapshot import Snapshot
 
 DEFAULT_NAME_FORMAT = "${auth_method_type}-${auth_method_name}"
 MAX_NAME = 256
-"""Characters of a token's name; a longer one is cut."""
+"""The maximum length of a token name. Longer names are truncated."""
 
 _NAME = re.compile(r"[a-zA-Z0-9-]{1,128}")
 _VARIABLE = re.compile(r"\$\$\{|\$\{\s*([^{}]*?)\s*\}")
@@ -36,10 +36,10 @@ class Bindings(msgspec.Struct, frozen=True):
 
 
 def bind(snapshot: Snapshot, method: AuthMethod, claims: Claims) -> Bindings:
-    """Apply all rules of an auth method. A rule grants nothing if its policy or role does not exist, or if its
-    bind name uses a mapped claim that this user lacks.
+    """Apply an auth method's rules. A rule grants nothing if its policy or role does not exist, or if its bind name
+    uses a mapped claim that this user lacks.
 
-    Raises InvalidRequestError when a rule that matches makes a name that no policy or role can have.
+    Raises InvalidRequestError if a matching rule produces an invalid name.
     """
     policies: list[str] = []
     roles: list[str] = []
@@ -73,7 +73,7 @@ def matches(selector: str, claims: Claims) -> bool:
 
 
 def selector_error(selector: str) -> str:
-    """What is wrong with a selector, "" when nothing is."""
+    """Return a selector's validation error, or ""."""
     if not selector:
         return ""
     try:
@@ -91,9 +91,9 @@ def selector_error(selector: str) -> str:
 
 
 def bind_name(rule: BindingRule, claims: Claims) -> str:
-    """The name of the policy or role that a rule gives; values come into it in lower case.
+    """Return the policy or role name that a rule grants. Interpolated values are lowercased.
 
-    Raises InvalidRequestError for a value that is not there, or a name that cannot be one.
+    Raises InvalidRequestError for a missing value or an invalid name.
     """
     values = {f"value.{name}": text.lower() for name, text in claims.value.items()}
     name = interpolate(rule.bind_name, values)

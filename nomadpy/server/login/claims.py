@@ -15,7 +15,7 @@ from nomadpy.models.access.auth_method import AuthMethodConfig
 from nomadpy.runtime.errors import InvalidRequestError
 
 Raw = Mapping[str, Any]
-"""Claims as JSON has them."""
+"""Claims as decoded from JSON."""
 
 
 class Claims(msgspec.Struct, frozen=True):
@@ -34,32 +34,32 @@ def with_user_info(identity: Raw, user_info: Raw) -> Raw:
 
 
 def map_claims(config: AuthMethodConfig, raw: Raw) -> Claims:
-    """Return the mapped claims; a claim that is not there is left out.
+    """Return the mapped claims, omitting missing ones.
 
-    Raises InvalidRequestError that names a claim which is no text, number, boolean, or list of them.
+    Raises InvalidRequestError for a claim that is not a string, number, boolean or list of those.
     """
     value: dict[str, str] = {}
     for source, name in (config.claim_mappings or {}).items():
-        found = _find(raw, source)
-        if found is None:
+        claim = _find(raw, source)
+        if claim is None:
             continue
-        text = _text(found)
+        text = _text(claim)
         if text is None:
             raise InvalidRequestError(
-                f"error converting claim '{source}' to string: it is {_kind(found)}; map it with "
+                f"error converting claim '{source}' to string: it is {_kind(claim)}; map it with "
                 "ListClaimMappings, or select a member, as in /claim/member"
             )
         value[name] = text
     lists: dict[str, list[str]] = {}
     for source, name in (config.list_claim_mappings or {}).items():
-        found = _find(raw, source)
-        if found is None:
+        claim = _find(raw, source)
+        if claim is None:
             continue
-        texts = [_text(one) for one in (found if isinstance(found, list) else [found])]
+        texts = [_text(item) for item in (claim if isinstance(claim, list) else [claim])]
         if None in texts:
             raise InvalidRequestError(
                 f'"{source}" list claim could not be converted to string list: it contains '
-                f"{_kind(found)}"
+                f"{_kind(claim)}"
             )
         lists[name] = [text for text in texts if text]
     return Claims(value, lists)
@@ -68,32 +68,32 @@ def map_claims(config: AuthMethodConfig, raw: Raw) -> Claims:
 def _find(raw: Raw, source: str) -> Any:
     if not source.startswith("/"):
         return raw.get(source)
-    found: Any = raw
+    value: Any = raw
     for part in source[1:].split("/"):
         part = part.replace("~1", "/").replace("~0", "~")
-        if isinstance(found, Mapping):
-            found = found.get(part)
-        elif isinstance(found, list) and part.isascii() and part.isdecimal() and len(part) < 10:
-            found = found[int(part)] if int(part) < len(found) else None
+        if isinstance(value, Mapping):
+            value = value.get(part)
+        elif isinstance(value, list) and part.isascii() and part.isdecimal() and len(part) < 10:
+            value = value[int(part)] if int(part) < len(value) else None
         else:
             return None
-    return found
+    return value
 
 
-def _text(found: Any) -> str | None:
-    """The text of a scalar, numbers without their fraction; None for anything else."""
-    if isinstance(found, str):
-        return found
-    if isinstance(found, bool):
-        return "true" if found else "false"
-    if isinstance(found, int):
-        return str(found)
-    if isinstance(found, float) and abs(found) < 1 << 63:
-        return str(int(found))
+def _text(value: Any) -> str | None:
+    """Convert a scalar to a string, truncating numbers to integers. Return None for other types."""
+    if isinstance(value, str):
+        return value
+    if isinstance(value, bool):
+        return "true" if value else "false"
+    if isinstance(value, int):
+        return str(value)
+    if isinstance(value, float) and abs(value) < 1 << 63:
+        return str(int(value))
     return None
 
 
-def _kind(found: Any) -> str:
-    if isinstance(found, Mapping):
+def _kind(value: Any) -> str:
+    if isinstance(value, Mapping):
         return "an object"
-    return "a list" if isinstance(found, list) else "a value with no string form"
+    return "a list" if isinstance(value, list) else "a value with no string form"

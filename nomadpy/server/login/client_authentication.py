@@ -46,10 +46,10 @@ def prove_client(
     now_ns: int,
     token_id: str,
 ) -> Proof:
-    """Return the proof that the auth method asks for. Reads the files that it names.
+    """Return the client credentials that the auth method requires, reading any files that it names.
 
-    root_key: the opened one that signs, for the key source `nomad`. token_id: a new UUID.
-    Raises InvalidRequestError when a key cannot be used.
+    root_key: the decrypted signing key, for the key source `nomad`. token_id: a new UUID. Raises InvalidRequestError
+    for an unusable key.
     """
     assertion = config.oidc_client_assertion
     if assertion is not None:

@@ -60,49 +60,53 @@ class Logins:
     async def login(self, _: CallContext, request: Login) -> Answer:
         """Exchange a JWT for a token. A retried request gets the same token."""
         body = request.request
-        _check_given(
+        _check_required(
             "login", {"auth method name": body.auth_method_name, "login token": body.login_token}
         )
         method = self._method(body.auth_method_name, JWT)
         config = method.config or AuthMethodConfig()
         # Bound to the JWT, so nobody else can get this token by reusing the request ID.
         name = f"login {request.options.request_id} {method.name} {body.login_token}"
-        with _refusals_logged(method):
-            claims = await _in_time(self.providers.claims(config, body.login_token))
+        with _logging_denials(method):
+            claims = await _with_timeout(self.providers.claims(config, body.login_token))
             check_claims(config, claims, self._core.clock.now_ns())
-            return await self._give(method, claims, hashlib.sha256(name.encode()).hexdigest())
+            return await self._issue_token(
+                method, claims, hashlib.sha256(name.encode()).hexdigest()
+            )
 
     async def auth_url(self, _: CallContext, request: AuthURL) -> Answer:
         """Return the URL where the user logs in."""
         body = request.request
-        given = {
+        fields = {
             "auth method name": body.auth_method_name,
             "client nonce": body.client_nonce,
             "redirect URI": body.redirect_uri,
         }
-        _check_given("OIDC auth-url", given, most=1024)
+        _check_required("OIDC auth-url", fields, most=1024)
         method = self._method(body.auth_method_name, OIDC)
-        with _refusals_logged(method):
-            url = await _in_time(self._oidc.auth_url(method, body.redirect_uri, body.client_nonce))
+        with _logging_denials(method):
+            url = await _with_timeout(
+                self._oidc.auth_url(method, body.redirect_uri, body.client_nonce)
+            )
         return written({"AuthURL": url})
 
     async def complete_auth(self, _: CallContext, request: CompleteAuth) -> Answer:
         """Exchange the provider's authorization code for a token."""
         body = request.request
-        given = {
+        fields = {
             "auth method name": body.auth_method_name,
             "client nonce": body.client_nonce,
             "state": body.state,
             "code": body.code,
             "redirect URI": body.redirect_uri,
         }
-        _check_given("OIDC complete-auth", given)
+        _check_required("OIDC complete-auth", fields)
         method = self._method(body.auth_method_name, OIDC)
-        with _refusals_logged(method):
-            claims, state = await _in_time(self._oidc.identity(method, body))
-            return await self._give(method, claims, f"oidc login {state.id}", once=True)
+        with _logging_denials(method):
+            claims, state = await _with_timeout(self._oidc.identity(method, body))
+            return await self._issue_token(method, claims, f"oidc login {state.id}", once=True)
 
-    # -- parts ----------------------------------------------------------------------------------------------
+    # -- helpers --
 
     def _method(self, name: str, kind: str) -> AuthMethod:
         method = self._core.snapshot().acl_auth_method(name)
@@ -112,7 +116,7 @@ class Logins:
             raise InvalidRequestError(f"unsupported auth-method type: {method.type}")
         return method
 
-    async def _give(
+    async def _issue_token(
         self, method: AuthMethod, raw: Raw, request_id: str, *, once: bool = False
     ) -> Answer:
         """Create the token that the binding rules grant. With `once`, reject a repeated request."""
@@ -163,7 +167,7 @@ class Logins:
 
 
 @contextmanager
-def _refusals_logged(method: AuthMethod) -> Iterator[None]:
+def _logging_denials(method: AuthMethod) -> Iterator[None]:
     """Log why logins fail, so that operators can help their users."""
     try:
         yield
@@ -172,19 +176,19 @@ def _refusals_logged(method: AuthMethod) -> Iterator[None]:
         raise
 
 
-def _check_given(what: str, given: dict[str, str], *, most: int = MAX_FIELD) -> None:
+def _check_required(label: str, fields: dict[str, str], *, most: int = MAX_FIELD) -> None:
     """Raise InvalidRequestError that names the fields that are missing or too long."""
-    problems = [f"missing {name}" for name, text in given.items() if not text]
+    problems = [f"missing {name}" for name, text in fields.items() if not text]
     problems += [
         f"{name} longer than {most}"
-        for name, text in given.items()
+        for name, text in fields.items()
         if len(text) > most and name not in ("login token", "state")
     ]
     if problems:
-        raise InvalidRequestError(f"invalid {what} request: {format_errors(problems)}")
+        raise InvalidRequestError(f"invalid {label} request: {format_errors(problems)}")
 
 
-async def _in_time(work: Awaitable[T]) -> T:
+async def _with_timeout(work: Awaitable[T]) -> T:
     try:
         async with asyncio.timeout(LOGIN_S):
             return await work

@@ -18,7 +18,7 @@ CLOCK_SKEW_NS = 60_000_000_000
 
 
 def check_claims(config: AuthMethodConfig, claims: Raw, now_ns: int) -> None:
-    """Raise LoginDeniedError unless issuer, audience and times are as the auth method demands."""
+    """Raise LoginDeniedError unless the issuer, audience and timestamps satisfy the auth method."""
     issuer = claims.get("iss")
     if config.bound_issuer and issuer not in config.bound_issuer:
         raise LoginDeniedError(
@@ -33,17 +33,17 @@ def check_claims(config: AuthMethodConfig, claims: Raw, now_ns: int) -> None:
 
 
 def check_times(config: AuthMethodConfig, claims: Raw, now_ns: int) -> None:
-    """Raise LoginDeniedError for a token that is expired, not valid yet, or has no time at all."""
-    issued, starts, ends = (_moment(claims, name) for name in ("iat", "nbf", "exp"))
-    if not (issued or starts or ends):
+    """Raise LoginDeniedError for a token that is expired, is not yet valid, or has no timestamps."""
+    issued, starts, expires = (_time_claim_ns(claims, name) for name in ("iat", "nbf", "exp"))
+    if not (issued or starts or expires):
         raise LoginDeniedError(
             "no issued at (iat), not before (nbf), or expiration time (exp) claims in token"
         )
-    ends = ends or max(issued, starts) + _leeway(config.expiration_leeway, LEEWAY_NS)
+    expires = expires or max(issued, starts) + _leeway(config.expiration_leeway, LEEWAY_NS)
     starts = starts or issued
     hint = ""
     if not starts:
-        starts = ends - _leeway(config.not_before_leeway, LEEWAY_NS)
+        starts = expires - _leeway(config.not_before_leeway, LEEWAY_NS)
         hint = (
             ": it has no iat or nbf claim, so it is valid only within NotBeforeLeeway of its "
             "expiration"
@@ -51,27 +51,31 @@ def check_times(config: AuthMethodConfig, claims: Raw, now_ns: int) -> None:
     skew = _leeway(config.clock_skew_leeway, CLOCK_SKEW_NS)
     if now_ns + skew < starts:
         raise LoginDeniedError("invalid not before (nbf) claim: token not yet valid" + hint)
-    if now_ns - skew > ends:
+    if now_ns - skew > expires:
         raise LoginDeniedError("invalid expiration time (exp) claim: token is expired")
     if now_ns + skew < issued:
         raise LoginDeniedError("invalid issued at (iat) claim: token issued in the future")
 
 
 def audiences_of(claims: Raw) -> list[str]:
-    """Whom a token is for."""
-    found = claims.get("aud")
-    return [one for one in (found if isinstance(found, list) else [found]) if isinstance(one, str)]
+    """Return a token's audiences."""
+    claim = claims.get("aud")
+    return [
+        audience
+        for audience in (claim if isinstance(claim, list) else [claim])
+        if isinstance(audience, str)
+    ]
 
 
 def _leeway(claimed_ns: int, default_ns: int) -> int:
     return max(claimed_ns, 0) if claimed_ns else default_ns
 
 
-def _moment(claims: Raw, name: str) -> int:
-    """Nanoseconds since 1970 of a claim in seconds, 0 without it."""
-    found = claims.get(name)
-    if found is None:
+def _time_claim_ns(claims: Raw, name: str) -> int:
+    """Convert a claim in Unix seconds to nanoseconds, or return 0 if it is missing."""
+    seconds = claims.get(name)
+    if seconds is None:
         return 0
-    if isinstance(found, bool) or not isinstance(found, (int, float)) or abs(found) > 1e12:
+    if isinstance(seconds, bool) or not isinstance(seconds, (int, float)) or abs(seconds) > 1e12:
         raise LoginDeniedError(f"the {name} claim is not a valid timestamp")
-    return int(found * SECOND)
+    return int(seconds * SECOND)

@@ -15,7 +15,7 @@ from nomadpy.runtime.errors import LoginDeniedError
 
 MAX_KEYS = 100
 MAX_JWT = 65_536
-"""Characters of a login token."""
+"""The maximum length of a login token, in characters."""
 DEFAULT_ALGORITHMS = ("RS256",)
 
 
@@ -39,7 +39,7 @@ class _KeySet(msgspec.Struct):
 
 @functools.lru_cache(maxsize=64)
 def read_pem(pem: str) -> Key:
-    """The public key in a PEM text, or in the certificate there. Raises ValueError that says why there is none."""
+    """Load the public key from a PEM key or certificate. Raises ValueError."""
     data = pem.strip().encode()
     try:
         if b"BEGIN CERTIFICATE" in data:
@@ -59,13 +59,13 @@ def is_private_pem(pem: str) -> bool:
 
 
 def read_key_set(document: Any) -> list[Key]:
-    """The keys of a JSON Web Key Set that can check signatures; those of kinds that are unknown here are passed over.
+    """Return the verification keys in a JSON Web Key Set, skipping unsupported types.
 
-    Raises msgspec.ValidationError when it is none.
+    Raises msgspec.ValidationError for an invalid document.
     """
     keys = []
     for row in msgspec.convert(document, _KeySet).keys[:MAX_KEYS]:
-        # A symmetric key in a public document could be used by everybody.
+        # Anyone could sign with a published symmetric key.
         if row.get("use", "sig") != "sig" or row.get("kty") == "oct":
             continue
         # PyJWT infers the algorithm for every other curve.
@@ -81,7 +81,7 @@ def read_key_set(document: Any) -> list[Key]:
 
 
 def key_id_of(token: str) -> str:
-    """The `kid` that a JWT names, "" without one. Raises LoginDeniedError when it is no JWT."""
+    """Return a JWT's `kid`, or "". Raises LoginDeniedError for a malformed JWT."""
     if len(token) > MAX_JWT:
         raise LoginDeniedError(f"the token is longer than {MAX_JWT} characters")
     try:
@@ -91,15 +91,15 @@ def key_id_of(token: str) -> str:
 
 
 def matching(keys: Sequence[Key], key_id: str) -> list[Key]:
-    """The keys that may have signed a JWT which names this `kid`."""
-    named = [key for key in keys if key.id == key_id] if key_id else list(keys)
-    return named or [key for key in keys if not key.id]
+    """Return the keys that could have signed a JWT with this `kid`."""
+    matches = [key for key in keys if key.id == key_id] if key_id else list(keys)
+    return matches or [key for key in keys if not key.id]
 
 
 def verified(token: str, keys: Sequence[Key], algorithms: Sequence[str]) -> dict[str, Any]:
-    """The claims of a JWT that one of the keys has signed. Times and audiences are not checked here.
+    """Verify a JWT's signature and return its claims, without checking timestamps or audiences.
 
-    Raises UnknownKeyError, LoginDeniedError.
+    Raises UnknownKeyError or LoginDeniedError.
     """
     allowed = list(algorithms or DEFAULT_ALGORITHMS)
     algorithm = jwt.get_unverified_header(token).get("alg")
@@ -118,7 +118,7 @@ def verified(token: str, keys: Sequence[Key], algorithms: Sequence[str]) -> dict
             ValueError,
             AttributeError,
         ):
-            # Another key, or one of a kind that does not go with the algorithm.
+            # The wrong key, or a key type that does not match the algorithm.
             continue
         except jwt.PyJWTError as cause:
             raise LoginDeniedError("the token is not a signed JWT") from cause

@@ -22,7 +22,7 @@ from nomadpy.state.engine.snapshot import Snapshot
 
 EXPIRY_NS = 300 * 1_000_000_000
 MAX_STATE = 8192
-"""Characters of a state."""
+"""The maximum length of the state parameter, in characters."""
 _NAMESPACE, _PATH = "", "oidc login"
 """No variable can have these values, so login states and variables cannot be confused."""
 _AGAIN = "log in again with `nomadpy login`"
@@ -41,12 +41,12 @@ class LoginState(msgspec.Struct, frozen=True):
     expires_ns: int
 
     def __repr__(self) -> str:
-        """What may be logged."""
+        """Omit secrets, so that this is safe to log."""
         return f"LoginState(id={self.id!r}, method={self.method!r})"
 
 
 def seal(state: LoginState, snapshot: Snapshot, keyring: Keyring, entropy: Entropy) -> str:
-    """The text for the URL."""
+    """Encrypt a login state for use in a URL."""
     key = snapshot.active_root_key()
     if key is None:
         raise InvalidRequestError("the cluster has no root key yet; try again", status=500)

@@ -95,7 +95,7 @@ def rule_errors(rule: BindingRule) -> list[str]:
 
 
 def merged_method(method: AuthMethod, before: AuthMethod | None) -> AuthMethod:
-    """An auth method as sent, with what it leaves out taken from the stored one; a redacted secret is the stored one."""
+    """Fill in omitted fields and redacted secrets from the stored auth method."""
     if before is None:
         return method
     config = method.config
@@ -224,8 +224,8 @@ def _texts(value: object) -> list[str]:
     if isinstance(value, str):
         return [value]
     if isinstance(value, dict):
-        return [text for pair in value.items() for one in pair for text in _texts(one)]
-    return [text for one in value for text in _texts(one)] if isinstance(value, list) else []
+        return [text for pair in value.items() for item in pair for text in _texts(item)]
+    return [text for item in value for text in _texts(item)] if isinstance(value, list) else []
 
 
 keep_former_attributes(__name__)

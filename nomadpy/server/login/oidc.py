@@ -95,9 +95,9 @@ class OidcLogins:
     async def identity(
         self, method: AuthMethod, request: CompleteAuthRequest
     ) -> tuple[Raw, LoginState]:
-        """The verified claims of who logged in, and the state, whose ID must end up as the ID of a write.
+        """Return the user's verified claims and the login state, whose ID must be the request ID of the token write.
 
-        Raises InvalidRequestError, LoginDeniedError, ProviderError.
+        Raises InvalidRequestError, LoginDeniedError or ProviderError.
         """
         config = method.config or AuthMethodConfig()
         state = self._state_of(method, request)
@@ -146,7 +146,7 @@ class OidcLogins:
         request: CompleteAuthRequest,
         state: LoginState,
     ) -> dict[str, Any]:
-        """The tokens that a code stands for."""
+        """Exchange an authorization code for tokens."""
         core = self._core
         active = core.snapshot().active_root_key()
         proof = await self._run_blocking(
@@ -219,29 +219,31 @@ class OidcLogins:
             headers={"Authorization": f"Bearer {access}"},
         )
         if reply.status == 200 and _SIGNED_JWT.fullmatch(body := reply.body.strip()):
-            found = await self._signed_user_info(config, provider, body.decode())
+            user_info = await self._signed_user_info(config, provider, body.decode())
         else:
-            found = _object(reply)
-        if reply.status != 200 or not found:
+            user_info = _object(reply)
+        if reply.status != 200 or not user_info:
             raise ProviderError(
                 f"failed to retrieve the user info claims: {host_of(provider.userinfo_endpoint)} "
                 f"returned status {reply.status}; set OIDCDisableUserInfo to skip them"
             )
-        if found.get("sub") != claims.get("sub"):
+        if user_info.get("sub") != claims.get("sub"):
             raise LoginDeniedError("the user info and the ID token are for different users")
-        return found
+        return user_info
 
     async def _signed_user_info(
         self, config: AuthMethodConfig, provider: Discovery, token: str
     ) -> Raw:
         """Verify a UserInfo response that is a JWT (OpenID Connect Core 1.0, section 5.3.2)."""
-        found = await self._providers.claims(config, token)
-        if found.get("iss") != provider.issuer or config.oidc_client_id not in audiences_of(found):
+        user_info = await self._providers.claims(config, token)
+        if user_info.get("iss") != provider.issuer or config.oidc_client_id not in audiences_of(
+            user_info
+        ):
             raise LoginDeniedError(
                 "invalid issuer (iss) or audience (aud) claim: the signed user info is from another provider "
                 "or for another client"
             )
-        return found
+        return user_info
 
 
 def used_twice() -> InvalidRequestError:
@@ -252,7 +254,7 @@ def used_twice() -> InvalidRequestError:
 
 
 def redirect_allowed(uri: str, allowed: list[str]) -> bool:
-    """Whether a login may return to a URI. On loopback any port will do (RFC 8252, 7.3)."""
+    """Whether a redirect URI is allowed. Loopback addresses can use any port (RFC 8252, 7.3)."""
     if uri in allowed:
         return True
     try:

@@ -82,7 +82,7 @@ class Discovery(msgspec.Struct, frozen=True):
     authorization_response_iss_parameter_supported: bool | None = None
 
 
-class _Kept(msgspec.Struct):
+class _CachedDocument(msgspec.Struct):
     """A cached document. `error` is set if the last fetch failed; the previous copy is used until
     it expires.
     """
@@ -103,38 +103,38 @@ class Providers:
     def __init__(self, web: Web, clock: Clock) -> None:
         self.web = web
         self._clock = clock
-        self._kept: dict[tuple[str, str], _Kept] = {}
+        self._kept: dict[tuple[str, str], _CachedDocument] = {}
         self._locks: dict[tuple[str, str], asyncio.Lock] = {}
 
     async def discovery(self, config: AuthMethodConfig) -> Discovery:
-        """The provider's own description. Raises ProviderError."""
+        """Return the provider's discovery document. Raises ProviderError."""
         issuer = config.oidc_discovery_url.rstrip("/").removesuffix(
             "/.well-known/openid-configuration"
         )
 
         def read(document: Any) -> Discovery:
-            found = msgspec.convert(document, Discovery)
-            if found.issuer.rstrip("/") != issuer:
-                raise ValueError(f"its issuer is {found.issuer[:200]}, not {issuer}")
+            parsed = msgspec.convert(document, Discovery)
+            if parsed.issuer.rstrip("/") != issuer:
+                raise ValueError(f"its issuer is {parsed.issuer[:200]}, not {issuer}")
             for url in (
-                found.jwks_uri,
-                found.authorization_endpoint,
-                found.token_endpoint,
-                found.userinfo_endpoint,
+                parsed.jwks_uri,
+                parsed.authorization_endpoint,
+                parsed.token_endpoint,
+                parsed.userinfo_endpoint,
             ):
                 if url and not (is_web_url(url) and _same_scheme(url, issuer)):
                     raise ValueError(
                         f"it lists {url[:200]}, whose scheme differs from the issuer's"
                     )
-            return found
+            return parsed
 
         url = f"{issuer}/.well-known/openid-configuration"
         return await self._document(url, discovery_ca(config), read)
 
     async def claims(self, config: AuthMethodConfig, token: str) -> dict[str, Any]:
-        """The claims of a JWT that a key of the auth method has signed; times and audiences are not checked.
+        """Verify a JWT with the auth method's keys and return its claims, without checking timestamps or audiences.
 
-        Raises LoginDeniedError, ProviderError.
+        Raises LoginDeniedError or ProviderError.
         """
         key_id, algorithms = key_id_of(token), config.signing_algs or []
         if config.jwt_validation_pub_keys:
@@ -159,11 +159,11 @@ class Providers:
     async def _document(
         self, url: str, ca_pem: str, read: Callable[[Any], T], *, refresh: bool = False
     ) -> T:
-        """Return a document parsed by `read`, which raises ValueError. `anew` bypasses the cache."""
+        """Return a document parsed by `read`, which raises ValueError. `refresh` bypasses the cache."""
         name = (url, ca_pem)
         # Concurrent callers share the result of the fetch in progress.
         async with self._locks.setdefault(name, asyncio.Lock()):
-            kept, now_s = self._kept.get(name) or _Kept(), self._clock.monotonic()
+            kept, now_s = self._kept.get(name) or _CachedDocument(), self._clock.monotonic()
             if (refresh or not kept.good(now_s)) and now_s - kept.tried_s >= REFETCH_S:
                 kept.tried_s, kept.error = now_s, ""
                 try:
@@ -177,7 +177,7 @@ class Providers:
         value: T = kept.value
         return value
 
-    def _keep(self, name: tuple[str, str], kept: _Kept) -> None:
+    def _keep(self, name: tuple[str, str], kept: _CachedDocument) -> None:
         self._kept.pop(name, None)
         self._kept[name] = kept
         while len(self._kept) > MAX_DOCUMENTS:
@@ -207,5 +207,5 @@ def host_of(url: str) -> str:
     return urlsplit(url).netloc.rpartition("@")[2]
 
 
-def _same_scheme(one: str, other: str) -> bool:
-    return urlsplit(one).scheme == urlsplit(other).scheme
+def _same_scheme(url: str, other: str) -> bool:
+    return urlsplit(url).scheme == urlsplit(other).scheme

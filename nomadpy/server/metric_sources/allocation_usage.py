@@ -43,9 +43,9 @@ class AllocationUse:
         self._nodes = nodes
 
     async def __call__(self, group: Group, check: Check, query: Query) -> Measurement:  # noqa: ARG002
-        """See Source. At least half of those that are asked must answer."""
+        """See Source. At least half of the sampled allocations must respond."""
         step = -(-len(group.running) // MAX_ASKED) or 1
-        asked = group.running[::step]
+        sampled = group.running[::step]
         slots = asyncio.Semaphore(AT_ONCE)
 
         async def ask(alloc: Allocation) -> float | str | None:
@@ -53,15 +53,15 @@ class AllocationUse:
                 return await self._value(alloc, query.metric)
 
         async with asyncio.TaskGroup() as tasks:
-            answers = [tasks.create_task(ask(a), name=f"measure-{a.id}") for a in asked]
-        results = [answer.result() for answer in answers]
+            pending = [tasks.create_task(ask(a), name=f"measure-{a.id}") for a in sampled]
+        results = [task.result() for task in pending]
         values = [value for value in results if isinstance(value, float)]
         errors = [value for value in results if isinstance(value, str)]
-        if len(errors) * 2 > len(asked):
+        if len(errors) * 2 > len(sampled):
             raise DefiniteError(
-                f"{len(errors)} of {len(asked)} allocations did not report their usage: {errors[0]}"
+                f"{len(errors)} of {len(sampled)} allocations did not report their usage: {errors[0]}"
             )
-        answered = round(len(group.running) * len(values) / (len(asked) or 1))
+        answered = round(len(group.running) * len(values) / (len(sampled) or 1))
         return over_allocations(query, values, answered)
 
     async def _value(self, alloc: Allocation, metric: str) -> float | str | None:
@@ -83,25 +83,25 @@ def _is_warming_up(alloc: Allocation, sampled_ns: int) -> bool:
 
 
 async def usage_of(nodes: NodeCaller, alloc: Allocation) -> AllocResourceUsage:
-    """Ask an allocation's agent. Raises NomadError and msgspec.MsgspecError."""
+    """Query an allocation's client. Raises NomadError or msgspec.MsgspecError."""
     request = NodeRead(alloc_id=alloc.id, namespace=alloc.namespace)
     answer = await nodes.call_node(alloc.node_id, client.ALLOC_STATS, request, timeout_s=ANSWER_S)
     return msgspec.json.decode(answer.body, type=AllocResourceUsage)
 
 
 def value_of(usage: AllocResourceUsage, alloc: Allocation, metric: str) -> float:
-    """CPU in percent of one core, memory in bytes, and both in percent of what the allocation has been given."""
-    whole = usage.resource_usage
-    cpu = None if whole is None else whole.cpu_stats
-    memory = None if whole is None else whole.memory_stats
+    """Return CPU as a percentage of one core, memory in bytes, or either as a percentage of the allocated amount."""
+    total = usage.resource_usage
+    cpu = None if total is None else total.cpu_stats
+    memory = None if total is None else total.memory_stats
     tasks = (alloc.allocated_resources.tasks if alloc.allocated_resources else None) or {}
     if metric == "cpu":
         return 0.0 if cpu is None else cpu.percent
     if metric == "cpu-allocated":
-        given = sum(task.cpu.cpu_shares for task in tasks.values())
-        return 0.0 if cpu is None or not given else 100 * cpu.total_ticks / given
+        allocated = sum(task.cpu.cpu_shares for task in tasks.values())
+        return 0.0 if cpu is None or not allocated else 100 * cpu.total_ticks / allocated
     used = 0 if memory is None else memory.held
     if metric == "memory":
         return float(used)
-    given = sum(task.memory.memory_mb for task in tasks.values()) * _MIB
-    return 100 * used / given if given else 0.0
+    allocated = sum(task.memory.memory_mb for task in tasks.values()) * _MIB
+    return 100 * used / allocated if allocated else 0.0

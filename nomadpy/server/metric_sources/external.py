@@ -25,7 +25,7 @@ from nomadpy.server.metric_sources.source import Group
 from nomadpy.server.settings import ApmSettings
 
 MAX_POINTS = 60
-"""Of a time series."""
+"""The maximum number of points in a time series."""
 
 
 class PrometheusQuery:
@@ -37,7 +37,7 @@ class PrometheusQuery:
         self._clock = clock
 
     async def __call__(self, group: Group, check: Check, query: Query) -> Measurement:  # noqa: ARG002
-        """See Source. The values of the check's window, or the present one."""
+        """See Source. Returns the values in the check's window, or the current value."""
         end_s = (self._clock.now_ns() - check.offset_ns) // SECOND
         fields: dict[str, Any] = {"query": query.metric}
         if check.window_ns:
@@ -49,8 +49,8 @@ class PrometheusQuery:
             fields["time"] = end_s
             path = "/api/v1/query"
         url = f"{self._settings.address.rstrip('/')}{path}?{urlencode(fields)}"
-        answer = await _fetch(self._web, self._settings, url, ok=(200, 400, 422, 503))
-        return Measurement(points=points_of(answer, host_of(url)))
+        response = await _fetch(self._web, self._settings, url, ok=(200, 400, 422, 503))
+        return Measurement(points=points_of(response, host_of(url)))
 
 
 class DocumentNumber:
@@ -71,7 +71,7 @@ class DocumentNumber:
 
 
 async def _fetch(web: Web, settings: ApmSettings, url: str, *, ok: tuple[int, ...]) -> Any:
-    # With headers of its own, a request follows no redirect.
+    # A request with custom headers does not follow redirects.
     headers = {"Accept": "application/json", **settings.headers}
     reply = await web(url, ca_pem=settings.ca_pem, headers=headers, peer="")
     if reply.status not in ok:
@@ -86,7 +86,7 @@ async def _fetch(web: Web, settings: ApmSettings, url: str, *, ok: tuple[int, ..
 
 
 def points_of(answer: Any, host: str) -> tuple[float, ...]:
-    """The values of an answer of Prometheus, oldest first. Raises DefiniteError."""
+    """Return the values in a Prometheus response, oldest first. Raises DefiniteError."""
     body = answer if isinstance(answer, dict) else {}
     if body.get("status") != "success":
         message = re.sub(r"\s+", " ", str(body.get("error", "no reason given")))[:300]

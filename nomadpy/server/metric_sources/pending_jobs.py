@@ -10,7 +10,7 @@ from nomadpy.server.metric_sources.source import Group
 
 
 async def pending_jobs(group: Group, check: Check, query: Query) -> Measurement:  # noqa: ARG001
-    """A Source (source.py). The job is one of the group's own namespace."""
+    """A Source (source.py). The job is looked up in the group's namespace."""
     namespace = group.job.namespace
     job = group.snapshot.job(namespace, query.name)
     if job is None or job.parameterized_job is None:

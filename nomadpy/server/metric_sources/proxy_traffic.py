@@ -27,7 +27,7 @@ class ProxyTraffic:
         self._since_s = 0.0
 
     def began(self) -> None:
-        """Nothing is known yet."""
+        """Start waiting for the nodes' first reports."""
         self._since_s = self._clock.monotonic()
 
     async def __call__(self, group: Group, check: Check, query: Query) -> Measurement:  # noqa: ARG002
@@ -39,14 +39,15 @@ class ProxyTraffic:
             raise InvalidRequestError("the group has no service with measurable traffic")
         if not self._complete:
             return Measurement(points=())
-        found = self._totals(group.job.namespace, [query.name] if query.name else names)
+        totals = self._totals(group.job.namespace, [query.name] if query.name else names)
         if query.metric in PER_REQUEST:
-            web = combined([one.ingress for one in found])
+            web = combined([total.ingress for total in totals])
             percent = 100 * web.errors_per_s / web.requests_per_s if web.requests_per_s else 0.0
             value = web.latency_ms if query.metric == "latency" else percent
             return Measurement(points=(value,), of=len(group.running) or None)
         total = sum(
-            one.requests_per_s if query.metric == "requests" else one.connections for one in found
+            total.requests_per_s if query.metric == "requests" else total.connections
+            for total in totals
         )
         return per_allocation(query, float(total), len(group.running))
 
@@ -54,10 +55,10 @@ class ProxyTraffic:
         """Return the connections to the group's services, or 1 if unknown, so that nothing in use
         is stopped.
         """
-        found = self._totals(namespace, services_of(group))
-        connections = sum(one.connections for one in found)
-        waiting = sum(one.waiting for one in found)
-        if found and not self._complete:
+        totals = self._totals(namespace, services_of(group))
+        connections = sum(total.connections for total in totals)
+        waiting = sum(total.waiting for total in totals)
+        if totals and not self._complete:
             connections = max(1, connections)
         return Use(connections, waiting)
 

@@ -33,12 +33,12 @@ class Source(Protocol):
     """Measures one value."""
 
     async def __call__(self, group: Group, check: Check, query: Query) -> Measurement:
-        """Raises NomadError that says why there is no value. A measurement without points: there is none yet."""
+        """Return a measurement, which has no points if there is no data yet. Raises NomadError on failure."""
         ...
 
 
 def group_in(snapshot: Snapshot, job: Job, group: TaskGroup) -> Group:
-    """The group with what runs of it."""
+    """Return the group with its running allocations."""
     running = tuple(
         alloc
         for alloc in snapshot.allocs_of_job(job.namespace, job.id)
@@ -50,6 +50,6 @@ def group_in(snapshot: Snapshot, job: Job, group: TaskGroup) -> Group:
 
 
 def services_of(group: TaskGroup) -> tuple[str, ...]:
-    """The names of a group's services, those of its tasks included."""
+    """Return the names of a group's services, including task-level services."""
     lists = [group.services, *(task.services for task in group.tasks or [])]
     return tuple(dict.fromkeys(service.name for services in lists for service in services or []))

@@ -15,13 +15,13 @@ _MIB = 1 << 20
 
 
 async def task_samples(nodes: NodeCaller, alloc: Allocation) -> dict[Target, float]:
-    """MHz and MiB of each task that runs; nothing when the node does not answer."""
+    """Return each running task's usage in MHz and MiB, or nothing if the node does not respond."""
     try:
-        answer = await usage_of(nodes, alloc)
+        alloc_usage = await usage_of(nodes, alloc)
     except (NomadError, msgspec.MsgspecError):
         return {}
     samples: dict[Target, float] = {}
-    for name, task in (answer.tasks or {}).items():
+    for name, task in (alloc_usage.tasks or {}).items():
         used = task.resource_usage
         if used is None or (memory := used.memory_stats) is None:
             continue
@@ -33,7 +33,7 @@ async def task_samples(nodes: NodeCaller, alloc: Allocation) -> dict[Target, flo
 
 
 def oom_kills(alloc: Allocation) -> Iterator[tuple[Target, int, int]]:
-    """When tasks ran out of memory, and their limit in MiB. No sample shows a task that dies at its start."""
+    """Yield each OOM kill's time and memory limit in MiB. Sampling misses tasks that die on startup."""
     for name, state in (alloc.task_states or {}).items():
         if not state.restarts and state.state == "running":
             continue

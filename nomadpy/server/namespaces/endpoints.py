@@ -46,7 +46,7 @@ class Namespaces:
         register(namespaces.DELETE, self.delete)
 
     async def list(self, context: CallContext, request: calls.Read) -> Answer:
-        """The namespaces in which the caller may do anything, by name."""
+        """List the namespaces in which the caller has any capability, by name."""
         prefix = request.options.prefix
 
         def read(snapshot: Snapshot) -> Listing[Namespace]:
@@ -160,7 +160,7 @@ def _entries(rules: ClaimRules | None) -> list[str]:
 
 
 def _hash(namespace: Namespace) -> str:
-    """A digest of what an operator wrote, base64."""
+    """Return a base64 digest of the operator-supplied fields."""
     written = msgspec.structs.replace(namespace, hash=None, create_index=0, modify_index=0)
     encoded = msgspec.msgpack.Encoder(order="deterministic").encode(written)
     return base64.b64encode(hashlib.blake2b(encoded, digest_size=32).digest()).decode("ascii")

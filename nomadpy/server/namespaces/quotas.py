@@ -153,21 +153,21 @@ def errors_of(quota: QuotaSpec, region: str, others: tuple[str, ...] = ()) -> li
     limits = quota.limits or []
     known = {limit.region for limit in limits} & {region, *others}
     if not limits or len(known) != len(limits):
-        found = ", ".join(f'"{limit.region}"' for limit in limits) or "none"
+        listed = ", ".join(f'"{limit.region}"' for limit in limits) or "none"
         rule = f'exactly one limit, for the cluster\'s only region, "{region}"'
         if others:
             rule = f"one limit per region for one or more of {', '.join((region, *others))}"
-        problems.append(f"a quota must have {rule}; found: {found}")
+        problems.append(f"a quota must have {rule}; found: {listed}")
     for limit in limits:
         allowed = limit.region_limit or QuotaResources()
         problems += [
-            f"limits on {what} are not supported"
-            for what, given in (
+            f"limits on {label} are not supported"
+            for label, setting in (
                 ("NUMA", allowed.numa),
                 ("secrets", allowed.secrets_mb),
                 ("individual node pools", allowed.node_pools),
             )
-            if given
+            if setting
         ]
         names = [device.name for device in allowed.devices or ()]
         problems += [
@@ -197,15 +197,15 @@ def completed(quota: QuotaSpec) -> QuotaSpec:
             allowed,
             storage=storage if storage != QuotaStorage() else allowed.storage,
             devices=[
-                one if one.count is not None else msgspec.structs.replace(one, count=1)
-                for one in allowed.devices or ()
+                device if device.count is not None else msgspec.structs.replace(device, count=1)
+                for device in allowed.devices or ()
             ]
             or None,
         )
-        plain = QuotaLimit(
+        unhashed = QuotaLimit(
             region=limit.region, region_limit=allowed, variables_limit=limit.variables_limit
         )
-        limits.append(msgspec.structs.replace(plain, hash=_digest(plain)))
+        limits.append(msgspec.structs.replace(unhashed, hash=_digest(unhashed)))
     plain_quota = QuotaSpec(name=quota.name, description=quota.description, limits=limits)
     return msgspec.structs.replace(plain_quota, hash=_digest(plain_quota))
 
@@ -216,6 +216,6 @@ def _chosen(snapshot: Snapshot, request: calls.Read) -> Span[QuotaSpec]:
 
 
 def _digest(written: msgspec.Struct) -> str:
-    """A digest of what an operator wrote, base64."""
+    """Return a base64 digest of the operator-supplied fields."""
     encoded = msgspec.msgpack.Encoder(order="deterministic").encode(written)
     return base64.b64encode(hashlib.blake2b(encoded, digest_size=32).digest()).decode("ascii")

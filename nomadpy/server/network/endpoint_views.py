@@ -47,9 +47,9 @@ class Interest(msgspec.Struct, frozen=True, kw_only=True):
     def selections(self) -> list[tuple[str, str | bool]]:
         """Return indexes and keys that together cover the endpoints that it includes."""
         namespaces = sorted({entry.partition("/")[0] for entry in self.sources})
-        found: list[tuple[str, str | bool]] = [("node", self.node_id), ("has_allow_from", True)]
-        found += [("namespace", name) for name in namespaces]
-        return found if self.isolated else [*found, ("serves", True)]
+        keys: list[tuple[str, str | bool]] = [("node", self.node_id), ("has_allow_from", True)]
+        keys += [("namespace", name) for name in namespaces]
+        return keys if self.isolated else [*keys, ("serves", True)]
 
 
 def interest_of(snapshot: Snapshot, node_id: str) -> Interest:
@@ -58,11 +58,11 @@ def interest_of(snapshot: Snapshot, node_id: str) -> Interest:
     profiles = [row.profile for row in select(snapshot.rows(ALLOC_ENDPOINTS), "node", node_id)]
     sources = frozenset(
         entry
-        for one in profiles
-        if is_isolated(one, by_default=isolated)
-        for entry in (one.names[1], *one.allow_from)
+        for profile in profiles
+        if is_isolated(profile, by_default=isolated)
+        for entry in (profile.names[1], *profile.allow_from)
     )
-    names = frozenset(name for one in profiles for name in one.names)
+    names = frozenset(name for profile in profiles for name in profile.names)
     return Interest(node_id=node_id, isolated=isolated, sources=sources - {EVERYONE}, names=names)
 
 
@@ -79,7 +79,7 @@ class Journal:
     """The recent changes to endpoints. Indexes are the same on every server, so a node can switch between them."""
 
     def __init__(self, index: int) -> None:
-        """index: that of the state when `record` was subscribed."""
+        """index: the state index when `record` was subscribed."""
         self._complete_after = index
         self._entries: deque[tuple[int, Change]] = deque()
 
@@ -89,7 +89,9 @@ class Journal:
             self._entries.clear()
             self._complete_after = changes.index
         self._entries.extend(
-            (changes.index, one) for one in changes.changes if one.table == ALLOC_ENDPOINTS.name
+            (changes.index, change)
+            for change in changes.changes
+            if change.table == ALLOC_ENDPOINTS.name
         )
         while len(self._entries) > MAX_JOURNAL:
             self._complete_after = self._entries.popleft()[0]

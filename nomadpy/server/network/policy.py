@@ -60,21 +60,21 @@ class NetworkPolicies:
 
         def read(snapshot: Snapshot) -> Found:
             nonlocal since
-            found = self._journal.changes_for(snapshot, request.node_id, since, request.mark)
-            is_news = bool(found.complete or found.changed or found.removed)
+            changes = self._journal.changes_for(snapshot, request.node_id, since, request.mark)
+            is_news = bool(changes.complete or changes.changed or changes.removed)
             closed_mark, closed = self._closed_ports(snapshot)
-            found = replace(found, closed_mark=closed_mark)
+            changes = replace(changes, closed_mark=closed_mark)
             if request.closed_mark not in (None, closed_mark):
-                found, is_news = replace(found, closed=closed), True
+                changes, is_news = replace(changes, closed=closed), True
             if not is_news:
-                since = found.index
-            return Found(index=request.options.min_index + is_news, value=found)
+                since = changes.index
+            return Found(index=request.options.min_index + is_news, value=changes)
 
         shared = [ISOLATED_ENDPOINTS] if self._closed else []
-        found = await self._queries.find(
+        result = await self._queries.find(
             request.options, lambda snapshot: watched(snapshot, request.node_id) + shared, read
         )
-        changes: EndpointChanges = found.value
+        changes: EndpointChanges = result.value
         return changes
 
     async def check(self, context: CallContext, request: calls.Read) -> Answer:

@@ -63,8 +63,8 @@ def check(
     name, port = _split_port(to)
     tracer = _Tracer(reads, namespace, may_read, port, closed, strict=strict)
     sources, targets = tracer.allocations(source), tracer.targets(name)
-    paths = [tracer.path(one, target) for one in sources for target in targets]
-    return NetworkCheck(allowed=all(one.allowed for one in paths), paths=paths)
+    paths = [tracer.path(alloc, target) for alloc in sources for target in targets]
+    return NetworkCheck(allowed=all(path.allowed for path in paths), paths=paths)
 
 
 class _Tracer:
@@ -91,19 +91,19 @@ class _Tracer:
     def allocations(self, text: str, kinds: str = "job or allocation") -> list[Allocation]:
         """Return the live allocations of [NAMESPACE/]JOB, or the one with an ID prefix."""
         namespace, name = self._qualified(text)
-        found = list(self._reads.allocs_by_job(namespace, name))
-        if not found and len(text) >= _SHORT_ID:
+        allocs = list(self._reads.allocs_by_job(namespace, name))
+        if not allocs and len(text) >= _SHORT_ID:
             matches = prefixed(self._reads.rows(ALLOCS), text)
-            found = [one for one in matches if self._may_read(one.namespace)]
-        live = [one for one in found if one.client_status not in CLIENT_TERMINAL]
+            allocs = [alloc for alloc in matches if self._may_read(alloc.namespace)]
+        live = [alloc for alloc in allocs if alloc.client_status not in CLIENT_TERMINAL]
         if not live:
             raise NotFoundError(f"no running {kinds} matches {name!r} in namespace {namespace!r}")
         # Take each group's first allocation before any group's second.
         by_group: dict[str, list[Allocation]] = {}
-        for alloc in sorted(live, key=lambda one: (one.name, one.id)):
+        for alloc in sorted(live, key=lambda alloc: (alloc.name, alloc.id)):
             by_group.setdefault(alloc.task_group, []).append(alloc)
         rounds = itertools.chain.from_iterable(itertools.zip_longest(*by_group.values()))
-        return [one for one in rounds if one is not None][:MAX_ALLOCATIONS]
+        return [alloc for alloc in rounds if alloc is not None][:MAX_ALLOCATIONS]
 
     def targets(self, text: str) -> list[_Target]:
         """Resolve a destination. A service takes precedence over a job with the same name."""
@@ -122,8 +122,8 @@ class _Tracer:
         namespace, name = self._qualified(text)
         if virtual_address(self._reads, namespace, name):
             return self._instances(namespace, name)
-        found = self.allocations(text, "service, job or allocation")
-        return [_Target(self._label(one), one) for one in found]
+        allocs = self.allocations(text, "service, job or allocation")
+        return [_Target(self._label(alloc), alloc) for alloc in allocs]
 
     def _qualified(self, text: str) -> tuple[str, str]:
         namespace, slash, name = text.partition("/")
@@ -136,10 +136,12 @@ class _Tracer:
     def _serving(self, namespace: str, name: str, address: str) -> list[AllocEndpoint]:
         reads = self._reads
         rows = select(reads.rows(SERVICES), "lowercase_name", (namespace, name.lower()))
-        endpoints = (endpoint_of(reads, one) for one in dict.fromkeys(row.alloc_id for row in rows))
+        endpoints = (
+            endpoint_of(reads, alloc_id) for alloc_id in dict.fromkeys(row.alloc_id for row in rows)
+        )
         bound = list(filter(None, endpoints))
-        healthy = [one for one in bound if address in one.serves]
-        return healthy or [one for one in bound if address in one.standby]
+        healthy = [endpoint for endpoint in bound if address in endpoint.serves]
+        return healthy or [endpoint for endpoint in bound if address in endpoint.standby]
 
     def _instances(self, namespace: str, name: str) -> list[_Target]:
         address = virtual_address(self._reads, namespace, name)
@@ -151,8 +153,10 @@ class _Tracer:
             )
             return [_Target(f"{namespace}/{name}", steps=(_blocked("service", detail),))]
         step = _passed("service", f"{name} is {address}; healthy instances: {len(serving)}")
-        allocs = (self._reads.alloc(one.alloc_id) for one in serving[:MAX_ALLOCATIONS])
-        return [_Target(self._label(one), one, (step,)) for one in allocs if one is not None]
+        allocs = (self._reads.alloc(endpoint.alloc_id) for endpoint in serving[:MAX_ALLOCATIONS])
+        return [
+            _Target(self._label(alloc), alloc, (step,)) for alloc in allocs if alloc is not None
+        ]
 
     def _label(self, alloc: Allocation) -> str:
         return f"{alloc.namespace}/{alloc.job_id} ({alloc.id[:_SHORT_ID]})"
@@ -198,7 +202,7 @@ class _Tracer:
         group = find_group(alloc.job, alloc.task_group)
         if not self._config.enabled:
             reason = "the cluster network is disabled; run `nomadpy network enable`"
-        elif group is None or [one.mode for one in group.networks or ()] != ["bridge"]:
+        elif group is None or [network.mode for network in group.networks or ()] != ["bridge"]:
             reason = 'its group needs network { mode = "bridge" }'
         elif problem := (node.attributes or {}).get(PROBLEM_ATTRIBUTE):
             reason = f"node {node.name} cannot join it: {problem}"
@@ -210,12 +214,12 @@ class _Tracer:
 
     def _policy(self, source: policy.Profile, destination: policy.Profile) -> CheckStep:
         if not policy.may_connect(source, destination, isolated=self._config.isolate_namespaces):
-            who = (
+            caller = (
                 f'job "{source.job}"' if destination.isolate else f'namespace "{source.namespace}"'
             )
             return _blocked(
                 "policy",
-                f'job "{destination.job}" does not accept connections from {who}: '
+                f'job "{destination.job}" does not accept connections from {caller}: '
                 f'add "{source.names[0]}" to allow_from in its network_policy',
             )
         if destination.implied_entry in source.names:
@@ -228,21 +232,21 @@ class _Tracer:
     def _tunnel(self, source_id: str, destination_id: str) -> CheckStep:
         if source_id == destination_id:
             return _passed("route", "same node")
-        ends = [node_subnet(self._reads, one) for one in (source_id, destination_id)]
-        known = [one for one in ends if one is not None]
-        if len(known) < len(ends):
+        subnets = [node_subnet(self._reads, node_id) for node_id in (source_id, destination_id)]
+        known = [subnet for subnet in subnets if subnet is not None]
+        if len(known) < len(subnets):
             return _blocked("route", "a node has no subnet: see `nomadpy network status`")
-        for one in known:
-            if contains("127.0.0.0/8", one.endpoint.address):
+        for subnet in known:
+            if contains("127.0.0.0/8", subnet.endpoint.address):
                 return _blocked(
                     "route",
-                    f"node {one.node_name} announces the loopback address {one.endpoint.address}: "
+                    f"node {subnet.node_name} announces the loopback address {subnet.endpoint.address}: "
                     "set client { cluster_network { address } }",
                 )
         between = f"between {known[0].node_name} and {known[1].node_name}"
-        if all(one.endpoint.public_key for one in known):
+        if all(subnet.endpoint.public_key for subnet in known):
             return _passed("route", f"WireGuard {between}")
-        if self._config.allow_unencrypted and all(one.endpoint.vxlan for one in known):
+        if self._config.allow_unencrypted and all(subnet.endpoint.vxlan for subnet in known):
             return _passed("route", f"VXLAN {between}")
         return _blocked("route", f"no tunnel {between}: see `nomadpy network status`")
 
@@ -250,7 +254,9 @@ class _Tracer:
         group, resources = find_group(alloc.job, alloc.task_group), alloc.allocated_resources
         mappings = (resources.shared.ports if resources else None) or ()
         labels = {str(self._port)} | {
-            one.label for one in mappings if (one.to if one.to > 0 else one.value) == self._port
+            port.label
+            for port in mappings
+            if (port.to if port.to > 0 else port.value) == self._port
         }
         for holder in (group, *(group.tasks or ())) if group else ():
             for service in holder.services or ():
@@ -297,8 +303,8 @@ class _Tracer:
             )
             isolated = config.isolate_namespaces
             if any(
-                one and policy.may_connect(source.profile, one.profile, isolated=isolated)
-                for one in owners
+                owner and policy.may_connect(source.profile, owner.profile, isolated=isolated)
+                for owner in owners
             ):
                 return _passed("policy", "allowed")
             return _blocked("policy", f"nothing at {address} accepts connections from this job")
@@ -309,7 +315,7 @@ class _Tracer:
         egress = source.profile.egress
         if egress is None:
             return _passed("egress", "not restricted")
-        if block := next((one for one in egress if contains(one, address)), ""):
+        if block := next((cidr for cidr in egress if contains(cidr, address)), ""):
             return _passed("egress", f"allow {block}")
         return _blocked("egress", f"{address} is not in the job's egress {{ allow }} list")
 

@@ -110,8 +110,8 @@ class NodeSubnets:
                 return Found(index=request.options.min_index + 1, value=snapshot)
             return Found(index=snapshot.table_index(*_TABLES), value=snapshot)
 
-        found = await self._queries.find(request.options, _WATCHED, read)
-        return changes_since(found.value, request.options.min_index)
+        result = await self._queries.find(request.options, _WATCHED, read)
+        return changes_since(result.value, request.options.min_index)
 
     def _finalized(self) -> Snapshot:
         snapshot = self._core.snapshot()

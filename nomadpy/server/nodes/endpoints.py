@@ -40,7 +40,7 @@ class NodeReads:
         register(nodes.ALLOCATIONS, self.allocations)
 
     async def list(self, context: CallContext, request: calls.Read) -> Answer:
-        """Rows of nodes, by ID."""
+        """List nodes by ID."""
         options = request.options
         if options.prefix:
             check_uuid_prefix(options.prefix, "node")
@@ -67,15 +67,15 @@ class NodeReads:
             node = snapshot.node(request.id)
             if node is None:
                 return Found(index=snapshot.table_index("nodes"), missing="node not found")
-            shown = msgspec.structs.replace(
+            redacted = msgspec.structs.replace(
                 node, secret_id="", drain=node.drain_strategy is not None
             )
-            return Found(index=node.modify_index, value=shown)
+            return Found(index=node.modify_index, value=redacted)
 
         return await self._queries.answer(request.options, [("table", "nodes", request.id)], read)
 
     async def allocations(self, context: CallContext, request: calls.Read) -> Answer:
-        """Whole allocations of a node, of all namespaces that the caller may read. An unknown ID of any form has none."""
+        """Return a node's full allocations in all readable namespaces. An unknown or malformed ID has none."""
         visible = visible_to(context, EVERYWHERE, "namespace:read-job")
         under = (ALLOCS, "node", request.id)
         return await self._queries.members(
@@ -96,7 +96,7 @@ class NodeWrites:
         register(nodes.PURGE, self.purge)
 
     async def drain(self, _: CallContext, request: calls.NodeDrainWrite) -> Answer:
-        """Start a drain with its deadline, change it, or end it."""
+        """Start, update or cancel a drain."""
         core = self._core
         node = self._node(request.node_id)
         now_ns = core.clock.now_ns()
@@ -240,10 +240,10 @@ class NodeWrites:
 
     def _system_evaluations(self, node: Node, now_ns: int) -> list[Evaluation]:
         core = self._core
-        made = new_evaluations.for_node(
+        evaluations = new_evaluations.for_node(
             core.snapshot(), node, entropy=core.entropy, now_ns=now_ns, new_capacity=True
         )
-        return [e for e in made if e.type in new_evaluations.SYSTEM_TYPES]
+        return [e for e in evaluations if e.type in new_evaluations.SYSTEM_TYPES]
 
 
 def known_node(snapshot: Snapshot, node_id: str, secret_id: str) -> Node:
@@ -257,7 +257,7 @@ def known_node(snapshot: Snapshot, node_id: str, secret_id: str) -> Node:
 
 
 def node_event(message: str, subsystem: str, now_ns: int) -> NodeEvent:
-    """An event of a node; its time is in whole seconds."""
+    """Build a node event, with its time in whole seconds."""
     return NodeEvent(
         message=message, subsystem=subsystem, timestamp=from_ns(now_ns - now_ns % 1_000_000_000)
     )

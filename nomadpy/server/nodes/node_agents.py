@@ -196,8 +196,8 @@ class NodeAgents:
         node = known_node(core.snapshot(), request.node_id, request.secret_id)
         now_ns = core.clock.now_ns()
         if node.status == "down":
-            came = msgspec.structs.replace(node, status=request.status)
-            require_ready_node(core.snapshot(), came, acl_enabled=core.settings.acl_enabled)
+            updated = msgspec.structs.replace(node, status=request.status)
+            require_ready_node(core.snapshot(), updated, acl_enabled=core.settings.acl_enabled)
         evaluations: list[Evaluation] = []
         if "down" in (request.status, node.status) or request.status == "ready":
             after = msgspec.structs.replace(node, status=request.status)
@@ -264,8 +264,10 @@ class NodeAgents:
             # index. Otherwise return at least the requested index, because the client treats a lower one as a
             # state rollback.
             removed = request.held not in (-1, len(wanted))
-            least = snapshot.index if removed else min(request.options.min_index, snapshot.index)
-            index = max(index, restored, least)
+            min_index = (
+                snapshot.index if removed else min(request.options.min_index, snapshot.index)
+            )
+            index = max(index, restored, min_index)
             # Never 0: index 0 does not block, so a client in a new cluster would spin.
             return Found(
                 index=index or snapshot.table_index("allocs") or 1, value=(wanted, restored)
@@ -273,9 +275,9 @@ class NodeAgents:
 
         known_node(self._core.snapshot(), request.node_id, request.secret_id)
         keys: list[Key] = [("assigned", request.node_id)]
-        found = await self._queries.find(request.options, keys, read)
-        wanted, restored = found.value
-        return calls.ClientAllocsReply(index=found.index, allocs=wanted, restored=restored)
+        result = await self._queries.find(request.options, keys, read)
+        wanted, restored = result.value
+        return calls.ClientAllocsReply(index=result.index, allocs=wanted, restored=restored)
 
     async def get_many(
         self, _: CallContext, request: calls.AllocsGetRequest
@@ -288,8 +290,8 @@ class NodeAgents:
             await self._turns.take()
         snapshot = core.snapshot()
         known_node(snapshot, request.node_id, request.secret_id)
-        found = (snapshot.alloc(identity) for identity in request.ids)
-        owned = [a for a in found if a is not None and a.node_id == request.node_id]
+        requested = (snapshot.alloc(identity) for identity in request.ids)
+        owned = [a for a in requested if a is not None and a.node_id == request.node_id]
         # Clients keep requesting the allocations that a reply lacks.
         return calls.AllocsGetReply(allocs=[a for a in owned if not is_withheld(snapshot, a)])
 
@@ -299,11 +301,13 @@ class NodeAgents:
         """Record status updates for the node's allocations."""
         snapshot = self._core.snapshot()
         known_node(snapshot, request.node_id, request.secret_id)
-        mine = [
+        node_updates = [
             update
             for update in request.allocs
             if (alloc := snapshot.alloc(update.id)) is not None and alloc.node_id == request.node_id
         ]
         return calls.IndexReply(
-            index=await self._reports.write(request.node_id, mine) if mine else snapshot.index
+            index=await self._reports.write(request.node_id, node_updates)
+            if node_updates
+            else snapshot.index
         )

@@ -77,7 +77,7 @@ class Pools:
         """Return an autoscaled pool's bounds, in-flight requests and recent events."""
         autoscaler, tables = self._core.settings.autoscaler, ("pool_scaling", "nodes")
         rules = next(
-            (one for one in (autoscaler.pools if autoscaler else ()) if one.name == request.id),
+            (pool for pool in (autoscaler.pools if autoscaler else ()) if pool.name == request.id),
             None,
         )
         if rules is None:
@@ -104,7 +104,7 @@ class Pools:
         )
 
     async def nodes(self, context: CallContext, request: calls.Read) -> Answer:
-        """Rows of the pool's nodes; the pool `all` has every node."""
+        """List the pool's nodes. The pool `all` has every node."""
         resources, os_name = truth(request.flags, "resources"), truth(request.flags, "os")
 
         pool = request.id
@@ -121,7 +121,7 @@ class Pools:
         return await self._queries.page(context, node_pools.NODES, request, ("nodes",), read)
 
     async def jobs(self, context: CallContext, request: calls.Read) -> Answer:
-        """Rows of the jobs that run in the pool."""
+        """List the pool's jobs."""
         visible = visible_to(context, request.options, "namespace:list-jobs")
 
         def select(snapshot: Snapshot) -> Span[Job]:
@@ -138,9 +138,12 @@ class Pools:
             problems.append(f'invalid name "{pool.name}", must match regex {_NAME.pattern}')
         if len(pool.description) > 256:
             problems.append("description longer than 256")
-        own = pool.scheduler_configuration
-        if own is not None and own.scheduler_algorithm not in ("", *SCHEDULER_ALGORITHMS):
-            problems.append(f'invalid scheduler algorithm "{own.scheduler_algorithm}"')
+        scheduler_config = pool.scheduler_configuration
+        if scheduler_config is not None and scheduler_config.scheduler_algorithm not in (
+            "",
+            *SCHEDULER_ALGORITHMS,
+        ):
+            problems.append(f'invalid scheduler algorithm "{scheduler_config.scheduler_algorithm}"')
         if problems:
             raise InvalidRequestError(f'invalid node pool "{pool.name}": {format_errors(problems)}')
         if pool.name in ("all", "default"):

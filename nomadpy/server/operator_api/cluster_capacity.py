@@ -27,11 +27,11 @@ def cluster_capacity(nodes: Iterable[Node], taken: Use) -> ClusterCapacity:
             continue
         ready += 1
         eligible += node.scheduling_eligibility != "ineligible"
-        has = capacity(node)
-        cpu += has.cpu
-        memory_mb += has.memory_mb
-        cores += len(has.cores)
-        core_mhz += len(has.cores) * has.mhz_per_core
+        node_capacity = capacity(node)
+        cpu += node_capacity.cpu
+        memory_mb += node_capacity.memory_mb
+        cores += len(node_capacity.cores)
+        core_mhz += len(node_capacity.cores) * node_capacity.mhz_per_core
     whole_cores = taken.get(usage.CORES, 0) * core_mhz // cores if cores else 0
     return ClusterCapacity(
         nodes=total,

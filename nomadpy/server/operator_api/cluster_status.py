@@ -49,12 +49,14 @@ class ClusterStatuses:
         servers = [self._server(peer, votes) for peer, votes in raft.peers()]
         clients = None
         if context.principal.rights.allows("node:read"):
-            clients = sorted(map(_client, snapshot.nodes()), key=lambda one: (one.name, one.id))
+            clients = sorted(
+                map(_client, snapshot.nodes()), key=lambda client: (client.name, client.id)
+            )
         status = ClusterStatus(
             cluster_id="" if metadata is None else metadata.cluster_id,
             leader="" if raft.leader is None else raft.leader.name,
             upgrade=self._formats.status(),
-            servers=sorted(servers, key=lambda one: (one.name, one.id)),
+            servers=sorted(servers, key=lambda server: (server.name, server.id)),
             clients=clients,
             backups=self._backups(),
         )
@@ -69,7 +71,7 @@ class ClusterStatuses:
     def _backups(self) -> list[BackupStatus]:
         members = self._members.all()
         configured = {
-            member.hello.name: {one.destination for one in member.hello.backups}
+            member.hello.name: {backup.destination for backup in member.hello.backups}
             for member in members
             if member.status == "alive"
         }
@@ -77,10 +79,14 @@ class ClusterStatuses:
             msgspec.structs.replace(
                 backup,
                 missing_on=sorted(
-                    n for n, own in configured.items() if backup.destination not in own
+                    n
+                    for n, destinations in configured.items()
+                    if backup.destination not in destinations
                 ),
             )
-            for backup in merge_backups(one for member in members for one in member.hello.backups)
+            for backup in merge_backups(
+                report for member in members for report in member.hello.backups
+            )
         ]
 
     def _server(self, peer: PeerSpec, votes: bool) -> ServerStatus:
@@ -105,8 +111,8 @@ def merge_backups(reports: Iterable[BackupStatus]) -> list[BackupStatus]:
         by_destination.setdefault(report.destination, []).append(report)
     merged = []
     for _destination, group in sorted(by_destination.items()):
-        saved = max(group, key=lambda one: to_ns(one.last_success))
-        failed = max(group, key=lambda one: to_ns(one.last_failure))
+        saved = max(group, key=lambda report: to_ns(report.last_success))
+        failed = max(group, key=lambda report: to_ns(report.last_failure))
         merged.append(
             msgspec.structs.replace(
                 saved,

@@ -67,10 +67,12 @@ class Operators:
         """Return the cluster's total and allocated capacity."""
 
         def read(snapshot: Snapshot) -> Found:
-            taken = usage.merged(snapshot.use_of(one.name) for one in snapshot.namespaces())
+            allocated = usage.merged(
+                snapshot.use_of(namespace.name) for namespace in snapshot.namespaces()
+            )
             return Found(
                 index=snapshot.table_index("nodes", "allocs"),
-                value=cluster_capacity(snapshot.nodes(), taken),
+                value=cluster_capacity(snapshot.nodes(), allocated),
             )
 
         watched: list[Key] = [("table", "nodes"), ("table", "allocs")]
@@ -88,7 +90,7 @@ class Operators:
         return written([server.rpc for server in self._members.configuration])
 
     async def regions(self, _: CallContext, _request: calls.Read) -> Answer:
-        """This region and those that were joined."""
+        """List this region and the federated ones."""
         return written(self._other_regions.regions())
 
     async def member_list(self, _: CallContext, _request: calls.Read) -> Answer:

@@ -27,6 +27,6 @@ class Monitor:
         address = address_of(self._core, self._members, request.server_id)
         if address == self._core.settings.rpc_address:
             await log_reader.serve(request, stream)
-        async with self._router.open_at(address, operator.MONITOR, request) as far:
-            while (chunk := await far.receive()) is not None:
+        async with self._router.open_at(address, operator.MONITOR, request) as remote:
+            while (chunk := await remote.receive()) is not None:
                 await stream.send(chunk)

@@ -49,7 +49,7 @@ class UpgradeChecks:
 
 
 def lacks_identity(job: Job) -> bool:
-    """Whether a task of the job has a vault block, but no identity for that cluster of Vault."""
+    """Whether any task has a vault block but no identity for that Vault cluster."""
     tasks = [task for group in job.task_groups or [] for task in group.tasks or []]
     return not job.stop and any(_lacks_identity(task) for task in tasks)
 

@@ -28,12 +28,12 @@ class AddressClaims:
     """Tracks dial results and the claims that conflict with them."""
 
     def __init__(self) -> None:
-        self._found: dict[str, str] = {}
+        self._owners: dict[str, str] = {}
         self._claims: dict[str, _Claim] = {}
 
     def found_at(self, address: str) -> str:
-        """The ID of the server that answered last at an address, "" when none has yet."""
-        return self._found.get(address, "")
+        """Return the ID of the server that last responded at an address, or ""."""
+        return self._owners.get(address, "")
 
     def contest(self, hello: ServerHello, *, holder: str = "") -> str:
         """Record a claim to another server's address. Return why it is rejected, or "" while
@@ -45,19 +45,19 @@ class AddressClaims:
         if claim is None or claim.rpc != hello.rpc:
             claim = self._claims[hello.id] = _Claim(hello.rpc)
         if holder:
-            _refuse(hello.id, claim, holder)
+            _reject(hello.id, claim, holder)
         return claim.refusal
 
     def answered(self, hello: ServerHello) -> None:
-        """A server was found at the address that it names: claims of others to it are refused from now on."""
-        self._found[hello.rpc] = hello.id
+        """Record that a server responded at its advertised address, and reject other claims to it."""
+        self._owners[hello.rpc] = hello.id
         self._claims.pop(hello.id, None)
         for claimant, claim in self._claims.items():
             if claim.rpc == hello.rpc:
-                _refuse(claimant, claim, hello.name)
+                _reject(claimant, claim, hello.name)
 
 
-def _refuse(claimant: str, claim: _Claim, holder: str) -> None:
+def _reject(claimant: str, claim: _Claim, holder: str) -> None:
     if claim.refusal:
         return
     claim.refusal = (

@@ -76,7 +76,7 @@ class Autopilot(Duty):
         since = self._healthy_since.get(server_id)
         return None if since is None else self._core.clock.monotonic() - since
 
-    # -- looking ------------------------------------------------------------------------------------------
+    # -- health --
 
     def _observe(self, config: AutopilotConfiguration) -> None:
         now = self._core.clock.monotonic()
@@ -114,7 +114,7 @@ class Autopilot(Duty):
         voters = [p.id for p, votes in self._core.raft.peers() if votes and p.id != server_id]
         return sum(map(self._is_alive, voters)) > len(voters) // 2
 
-    # -- changing -----------------------------------------------------------------------------------------
+    # -- membership changes --
 
     async def _move(self, _config: AutopilotConfiguration) -> bool:
         """Update the address of a server that advertises a new one."""
@@ -144,13 +144,13 @@ class Autopilot(Duty):
         wait_s = max(_seconds(config.server_stabilization_time, DEFAULT_STABLE_S), DEAD_AFTER_S)
         peers = raft.peers()
         voters = sum(votes for _, votes in peers)
-        taken = self._members.answering()
+        owners = self._members.answering()
         for peer, votes in peers:
             since = self._dead_since.get(peer.id)
             if since is None or peer.id == self._core.settings.id:
                 continue
             # Another server responds at its address, so this one has lost its data and cannot return.
-            replaced = taken.get(peer.address, peer.id) != peer.id
+            replaced = owners.get(peer.address, peer.id) != peer.id
             if not replaced and (not config.cleanup_dead_servers or now - since < wait_s):
                 continue
             if votes and not self.majority_stays_without(peer.id):
@@ -172,7 +172,7 @@ class Autopilot(Duty):
             peer = PeerSpec(hello.id, hello.name, hello.rpc)
             too_old = self._formats.too_old(hello)
             if too_old:
-                self._say(peer, too_old)
+                self._log_once(peer, too_old)
                 continue
             if await self._try("server joined as a learner", peer, raft.add_learner(peer)):
                 return True
@@ -182,13 +182,13 @@ class Autopilot(Duty):
         try:
             await change
         except NomadError as error:
-            self._say(peer, error.message)
+            self._log_once(peer, error.message)
             return False
         self._logged.pop(peer.id, None)
         log.info(text, name=peer.name, id=peer.id, address=peer.address)
         return True
 
-    def _say(self, peer: PeerSpec, reason: str) -> None:
+    def _log_once(self, peer: PeerSpec, reason: str) -> None:
         """Log each distinct reason once."""
         if self._logged.get(peer.id) != reason:
             self._logged[peer.id] = reason

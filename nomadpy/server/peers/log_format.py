@@ -48,8 +48,8 @@ class LogFormats:
         hellos = [hello for _peer, hello in self._peers()]
         if None in hellos and self._core.snapshot().cluster_metadata() is None:
             self._created_without_peer = True
-        own = self._core.settings.log_formats[1]
-        return min([own, *(1 if hello is None else hello.formats[1] for hello in hellos)])
+        local_format = self._core.settings.log_formats[1]
+        return min([local_format, *(1 if hello is None else hello.formats[1] for hello in hellos)])
 
     def too_old(self, hello: ServerHello) -> str:
         """Return why a server cannot participate, or "" if it can."""
@@ -81,7 +81,7 @@ class LogFormats:
                 state="in-progress",
                 log_format=current,
                 target_log_format=newest,
-                waiting_for=sorted(name for name, one in supported.items() if one <= current),
+                waiting_for=sorted(name for name, newest in supported.items() if newest <= current),
             )
         return UpgradeStatus(
             state="pending",
@@ -169,8 +169,8 @@ class LogFormats:
     def _peers(self) -> list[tuple[PeerSpec, ServerHello | None]]:
         """Return the other servers of the Raft configuration, each with its last report."""
         hellos = {member.hello.id: member.hello for member in self._members.all()}
-        own = self._core.settings.id
-        return [(p, hellos.get(p.id)) for p, _votes in self._core.raft.peers() if p.id != own]
+        local_id = self._core.settings.id
+        return [(p, hellos.get(p.id)) for p, _votes in self._core.raft.peers() if p.id != local_id]
 
     def _update_timer(self) -> None:
         core, timer = self._core, self._timer

@@ -101,11 +101,11 @@ class Members:
 
     @property
     def configuration(self) -> list[ServerAddress]:
-        """The servers of Raft's configuration, [] before there is one."""
+        """Return the servers in the Raft configuration, or [] before bootstrap."""
         return self._configuration()
 
     def me(self) -> ServerHello:
-        """What this server says about itself now."""
+        """Return this server's current hello message."""
         settings, raft = self._settings, self._core.raft
         leader = raft.leader
         return ServerHello(
@@ -140,13 +140,13 @@ class Members:
 
     def handle_hello(self, hello: ServerHello) -> ServerHelloReply:
         """Answer another server's hello, and remember it."""
-        refusal = self._note(hello)
+        rejection = self._note(hello)
         return ServerHelloReply(
             me=self.me(),
             members=[m.hello for m in self.all()],
             removed=hello.id in self._core.raft.removed,
             # Despite the field's name, the peer treats it as the reason it cannot participate.
-            too_old=refusal or self.too_old(hello),
+            too_old=rejection or self.too_old(hello),
         )
 
     def all(self) -> list[Member]:
@@ -169,15 +169,17 @@ class Members:
 
     def addresses(self) -> list[ServerAddress]:
         """Live servers for agents to talk to, the leader first."""
-        leader, own = self._core.raft.leader, self._settings
+        leader, settings = self._core.raft.leader, self._settings
         others = [member.hello for member in self._others() if member.status == "alive"]
-        live = [ServerAddress(name=one.name, rpc=one.rpc, id=one.id) for one in others]
-        live.append(ServerAddress(name=own.name, rpc=own.rpc_address, id=own.id))
-        live.sort(key=lambda one: (leader is None or one.id != leader.id, one.name, one.id))
+        live = [ServerAddress(name=hello.name, rpc=hello.rpc, id=hello.id) for hello in others]
+        live.append(ServerAddress(name=settings.name, rpc=settings.rpc_address, id=settings.id))
+        live.sort(
+            key=lambda server: (leader is None or server.id != leader.id, server.name, server.id)
+        )
         return live
 
     def answering(self) -> dict[str, str]:
-        """The IDs of the other live servers by the addresses at which they answered when dialed."""
+        """Map each confirmed address of another live server to its ID."""
         return {
             m.hello.rpc: m.hello.id
             for m in self.all()
@@ -186,11 +188,11 @@ class Members:
 
     def other_addresses(self) -> list[str]:
         """The RPC addresses of the other live servers."""
-        mine = self._settings.rpc_address
-        return [server.rpc for server in self.addresses() if server.rpc != mine]
+        local_address = self._settings.rpc_address
+        return [server.rpc for server in self.addresses() if server.rpc != local_address]
 
     async def run(self) -> None:
-        """Say hello to everyone until canceled."""
+        """Send hellos to all servers until canceled."""
         async with asyncio.TaskGroup() as group:
             greetings = OneForEach(group, self._greet, name="hello")
             while True:
@@ -204,7 +206,7 @@ class Members:
                     await asyncio.sleep(0.25)
 
     async def greet_all(self) -> None:
-        """Say hello to everyone once, and wait for their answers."""
+        """Send one hello to every server, and wait for the responses."""
         async with asyncio.TaskGroup() as group:
             OneForEach(group, self._greet, name="hello").start(self._targets())
 
@@ -230,7 +232,7 @@ class Members:
         try:
             await self.greet(address)
         except NomadError as error:
-            # Once: it is tried again every second.
+            # Log only once, because this is retried every second.
             log_at_level = log.debug if address in self._silent else log.warning
             self._silent[address] = isinstance(error, AddressError)
             log_at_level("server is not responding", address=address, error=error.message)
@@ -238,7 +240,7 @@ class Members:
             self._silent.pop(address, None)
 
     async def greet(self, address: str) -> None:
-        """Say hello to one address and learn what it knows. Raises NomadError when it does not answer."""
+        """Exchange hellos with one address. Raises NomadError if it does not respond."""
         reply = await self._outgoing.call(
             address, servers.HELLO, self.me(), timeout_s=HELLO_TIMEOUT_S
         )
@@ -257,14 +259,16 @@ class Members:
                 told_by=reply.me.name,
             )
         self._refused = reply.too_old
-        taken = {m.hello.rpc for m in self._members.values()} | {self._settings.rpc_address}
+        known_addresses = {m.hello.rpc for m in self._members.values()} | {
+            self._settings.rpc_address
+        }
         for hello in reply.members:
-            if hello.id not in self._members and hello.rpc not in taken:
+            if hello.id not in self._members and hello.rpc not in known_addresses:
                 # Known only secondhand. It counts once it responds, but its address is worth trying.
                 self._members[hello.id] = Member(hello, self._clock.monotonic())
 
     def _note(self, hello: ServerHello, *, found_at: str = "") -> str:
-        """Remember a hello. found_at: the address that was dialed for it. Return why its sender is refused, or ""."""
+        """Record a hello, and return why its sender is rejected, or "". found_at: the address that was dialed."""
         if hello.id == self._settings.id:
             return ""
         if hello.region != self._settings.region:
@@ -282,10 +286,10 @@ class Members:
         elif hello.rpc == self._settings.rpc_address or (
             self._claims.found_at(hello.rpc) != hello.id and self._others_at(hello)
         ):
-            mine = hello.rpc == self._settings.rpc_address
-            refusal = self._claims.contest(hello, holder=self._settings.name if mine else "")
+            is_local = hello.rpc == self._settings.rpc_address
+            rejection = self._claims.contest(hello, holder=self._settings.name if is_local else "")
             if known is None:
-                return refusal
+                return rejection
             # It is alive, so keep using its previous address.
             hello = msgspec.structs.replace(hello, rpc=known.hello.rpc)
         if known is None:
@@ -296,8 +300,8 @@ class Members:
         return ""
 
     def _compare_access_control(self, hello: ServerHello) -> None:
-        mine = self._settings.acl_enabled
-        if hello.access_control == mine or not self._core.raft.is_leader:
+        acl_enabled = self._settings.acl_enabled
+        if hello.access_control == acl_enabled or not self._core.raft.is_leader:
             self._differing.discard(hello.id)
         elif hello.id not in self._differing:
             self._differing.add(hello.id)
@@ -307,11 +311,11 @@ class Members:
                 name=hello.name,
                 id=hello.id,
                 enabled=hello.access_control,
-                enabled_on_leader=mine,
+                enabled_on_leader=acl_enabled,
             )
 
     def _others_at(self, hello: ServerHello) -> list[str]:
-        """The IDs of other servers that are known at the address that this one names."""
+        """Return the IDs of other servers known at this hello's address."""
         return [
             m.hello.id
             for m in self._members.values()
@@ -321,7 +325,7 @@ class Members:
     async def _maybe_bootstrap(self) -> None:
         if self._core.raft.initialized:
             return
-        mine = self._settings.id
+        local_id = self._settings.id
         if any(member.hello.initialized for member in self._members.values()):
             return
         expect = self._settings.bootstrap_expect
@@ -331,21 +335,21 @@ class Members:
             # It may be trying to join a cluster at a mistyped address, and could never join after
             # bootstrapping its own.
             return
-        together = {mine, *self._members}
-        if len(together) > expect:
-            self._warn_of(
-                frozenset(together),
+        all_ids = {local_id, *self._members}
+        if len(all_ids) > expect:
+            self._warn_once(
+                frozenset(all_ids),
                 "cannot bootstrap: found more servers than bootstrap_expect; start exactly that "
                 "many",
                 expect=expect,
-                found=len(together),
+                found=len(all_ids),
             )
             return
-        if len(together) < expect:
+        if len(all_ids) < expect:
             return
         for member in self._members.values():
             hello = member.hello
-            if hello.expect != expect or set(hello.known) != together:
+            if hello.expect != expect or set(hello.known) != all_ids:
                 return
         listed = [
             ServerAddress(name=h.name, rpc=h.rpc, id=h.id)
@@ -359,8 +363,8 @@ class Members:
             # A leader may have just sent us the peer list.
             log.warning("this server did not bootstrap the cluster", error=error.message)
 
-    def _warn_of(self, ids: frozenset[str], text: str, **fields: object) -> None:
-        """Once for each set of servers."""
+    def _warn_once(self, ids: frozenset[str], text: str, **fields: object) -> None:
+        """Warn once for each set of servers."""
         if ids != self._warned_of:
             self._warned_of = ids
             log.error(text, **fields)

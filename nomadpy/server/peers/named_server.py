@@ -14,13 +14,13 @@ LEADER = "leader"
 
 
 def address_of(core: Core, members: Members, name: str) -> str:
-    """The RPC address of a server: by its ID, its name, its member name, or as `leader`; "" is this one.
+    """Resolve an ID, name, member name or `leader` to an RPC address. "" means this server.
 
-    Raises InvalidRequestError for a server that nobody knows, NoLeaderError.
+    Raises InvalidRequestError for an unknown server, or NoLeaderError.
     """
-    mine = core.settings
-    if name in ("", mine.id, mine.name, mine.member_name):
-        return mine.rpc_address
+    settings = core.settings
+    if name in ("", settings.id, settings.name, settings.member_name):
+        return settings.rpc_address
     if name == LEADER:
         leader = core.raft.leader
         if leader is None:

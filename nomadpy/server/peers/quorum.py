@@ -120,8 +120,8 @@ class Quorum:
         for peer, _ in self._core.raft.peers():
             if peer.id == server_id or peer.address == address:
                 return peer
-        what = f'id "{server_id}"' if server_id else f'address "{address}"'
+        label = f'id "{server_id}"' if server_id else f'address "{address}"'
         raise NotFoundError(
-            f"{what} was not found in the Raft configuration; list the servers with `nomadpy "
+            f"{label} was not found in the Raft configuration; list the servers with `nomadpy "
             "operator raft list-peers`"
         )

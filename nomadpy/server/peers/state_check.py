@@ -35,7 +35,7 @@ log = logs.get(__name__)
 
 LOOK_S = 1.0
 PAUSE_S = 0.005
-"""Between two steps of a walk, each of which takes a few tenths of a millisecond."""
+"""The pause between checksum steps, each of which takes a few tenths of a millisecond."""
 REMEMBERED = 4
 
 Walk = Generator[None, None, Sums]
@@ -58,7 +58,7 @@ class StateCheck:
         self._run_blocking = run_blocking
         self._core = core
         self._members = members
-        self._own: dict[int, StateSums] = {}
+        self._local_sums: dict[int, StateSums] = {}
         self._due: tuple[int, Walk] | None = None
         self._wake = asyncio.Event()
         self._checkpoint_at = core.clock.monotonic()
@@ -66,15 +66,15 @@ class StateCheck:
         self.on_difference: Callable[[Verdict], None] = lambda _verdict: None
 
     def checkpoint(self, index: int, walk: Walk) -> None:
-        """The log has come to a checkpoint; an older one that still waits is passed over."""
+        """Queue a checkpoint, replacing any older one that is still pending."""
         self._due = (index, walk)
         self._checkpoint_at = self._core.clock.monotonic()
         self._wake.set()
 
     @property
     def newest(self) -> StateSums | None:
-        """The newest sums of this server."""
-        return next(reversed(self._own.values()), None)
+        """This server's latest checksums."""
+        return next(reversed(self._local_sums.values()), None)
 
     def stats(self) -> dict[str, str]:
         """What /v1/agent/self shows."""
@@ -92,12 +92,12 @@ class StateCheck:
     async def run(self) -> None:
         """Compute and compare checksums until canceled."""
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._sum_up(), name="state-sums")
+            tasks.create_task(self._compute_checksums(), name="state-sums")
             tasks.create_task(self._look(), name="state-check")
 
-    # -- summing up -----------------------------------------------------------------------------------
+    # -- checksums --
 
-    async def _sum_up(self) -> None:
+    async def _compute_checksums(self) -> None:
         while True:
             await self._wake.wait()
             self._wake.clear()
@@ -109,9 +109,9 @@ class StateCheck:
             self._core.metrics.observe_since("nomad.nomad.state_check.walk", started_s)
             # The first call inspects every type of row, which takes a tenth of a second.
             own_shape = await self._run_blocking(shape)
-            self._own[index] = StateSums(index=index, shape=own_shape, sums=sums)
-            for old in list(self._own)[:-REMEMBERED]:
-                del self._own[old]
+            self._local_sums[index] = StateSums(index=index, shape=own_shape, sums=sums)
+            for old in list(self._local_sums)[:-REMEMBERED]:
+                del self._local_sums[old]
             self._members.checked = self.newest
             self.compare()
 
@@ -138,11 +138,13 @@ class StateCheck:
             for m in self._members.all()
             if m.status == "alive" and m.hello.checked is not None
         }
-        for index in sorted(self._own, reverse=True):
-            mine = self._own[index]
-            same = (index, mine.shape)
-            group = {i: sums for i, sums in details.items() if (sums.index, sums.shape) == same}
-            group[self._core.settings.id] = mine
+        for index in sorted(self._local_sums, reverse=True):
+            local = self._local_sums[index]
+            comparable = (index, local.shape)
+            group = {
+                i: sums for i, sums in details.items() if (sums.index, sums.shape) == comparable
+            }
+            group[self._core.settings.id] = local
             if len(group) > 1:
                 self._judge(index, group)
                 return
@@ -150,7 +152,7 @@ class StateCheck:
     def _judge(self, index: int, group: dict[str, StateSums]) -> None:
         if (index, len(group)) < (self.verdict.index, self.verdict.compared):
             return
-        right = self._right(group)
+        right = self._majority(group)
         odd = {
             server_id: sorted(
                 name
@@ -177,15 +179,15 @@ class StateCheck:
         elif before.odd and not odd:
             log.info("server states are consistent again", index=index, servers=len(group))
 
-    def _right(self, group: dict[str, StateSums]) -> StateSums:
+    def _majority(self, group: dict[str, StateSums]) -> StateSums:
         """Return the majority's checksums. Ties go to the leader's, or else this server's."""
         counts = collections.Counter(_joined(sums) for sums in group.values())
-        most = max(counts.values())
+        top_count = max(counts.values())
         leader = self._core.raft.leader
         first = [leader.id] if leader is not None else []
         for server_id in (*first, self._core.settings.id, *sorted(group)):
             sums = group.get(server_id)
-            if sums is not None and counts[_joined(sums)] == most:
+            if sums is not None and counts[_joined(sums)] == top_count:
                 return sums
         raise AssertionError("the largest group of servers cannot be empty")
 

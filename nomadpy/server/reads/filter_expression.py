@@ -1,10 +1,11 @@
-"""The `?filter=` language: text to a predicate over wire structs, by their wire names.
+"""Parse `?filter=` expressions into predicates over API structs, by their wire names.
 
-Grammar (facts of go-bexpr): `Sel == Val`, `!=`, `Val in Sel`, `not in`, `Sel contains Val`, `not contains`,
-`Sel matches Re`, `not matches`, `Sel is empty`, `is not empty`, `is nil`, `is not nil`, `and`, `or`, `not`, parentheses,
-`any Sel as NAME { ... }`, `all Sel as KEY, VALUE { ... }`. One name is the item of a list or the key of a map; `_` is unused.
-Selectors: `Meta.key`, `Meta["k"]`, `TaskGroups.0.Name`, `"/Meta/key"`; values: quoted with " or `, or bare words and numbers.
-A selector that an object does not have is an error when that object is looked at, not before.
+The grammar is go-bexpr's: `Sel == Val`, `!=`, `Val in Sel`, `not in`, `Sel contains Val`, `not contains`, `Sel matches
+Re`, `not matches`, `Sel is empty`, `is not empty`, `is nil`, `is not nil`, `and`, `or`, `not`, parentheses, `any Sel as
+NAME { ... }` and `all Sel as KEY, VALUE { ... }`. A single name binds a list item or map key, and `_` discards it.
+
+Selectors look like `Meta.key`, `Meta["k"]`, `TaskGroups.0.Name` or `"/Meta/key"`. Values are bare words and numbers, or
+are quoted with " or `. An unknown selector fails during evaluation, not parsing.
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ class Filter:
         self._names = names
 
     def __call__(self, obj: object) -> bool:
-        """Whether it is true of the object. Raises InvalidRequestError (400), see filter_values.py."""
+        """Whether the object matches. Raises InvalidRequestError (400); see filter_values.py."""
         return self._test(Scope(obj, self._names))
 
     def weigh(self, obj: object) -> tuple[bool, int]:
@@ -129,8 +130,8 @@ class _Parser:
         return filter_values.each(items, [self._item_slot], test, 1, every=False)
 
     def collection(self, depth: int) -> Test:
-        """`any SELECTOR as NAME { ... }`; the names hold between the braces, over those outside."""
-        every = self._value("").text == "all"
+        """Parse `any SELECTOR as NAME { ... }`. The names are scoped to the braces, and shadow outer ones."""
+        is_all = self._value("").text == "all"
         selector = self._selector(self._value("a selector"))
         self._take_word("as")
         names = [self._name()]
@@ -146,7 +147,7 @@ class _Parser:
         self._slots = outside
         self._expect_op("}")
         weight = self._comparisons - before
-        return filter_values.each(selector, slots, inner, weight, every=every)
+        return filter_values.each(selector, slots, inner, weight, every=is_all)
 
     def match(self) -> Test:
         self._comparisons += 1
@@ -159,22 +160,22 @@ class _Parser:
         negate = self._take_word("not")
         if self._take_word("in"):
             selector = self._selector(self._value("a selector"))
-            found = filter_values.contains(selector, left.text)
+            predicate = filter_values.contains(selector, left.text)
         elif self._take_word("contains"):
-            found = filter_values.contains(self._selector(left), self._value("a value").text)
+            predicate = filter_values.contains(self._selector(left), self._value("a value").text)
         elif self._take_word("matches"):
-            found = self._matches(left, self._value("a regular expression").text)
+            predicate = self._matches(left, self._value("a regular expression").text)
         elif not negate and self._take_word("is"):
             negate = self._take_word("not")
             if self._take_word("nil"):
-                found = filter_values.is_nil(self._selector(left))
+                predicate = filter_values.is_nil(self._selector(left))
             elif self._take_word("empty"):
-                found = filter_values.is_empty(self._selector(left))
+                predicate = filter_values.is_empty(self._selector(left))
             else:
                 self._fail('"empty" or "nil"')
         else:
             self._fail(_OPERATORS)
-        return (lambda scope: not found(scope)) if negate else found
+        return (lambda scope: not predicate(scope)) if negate else predicate
 
     def expect_end(self) -> None:
         if self._next < len(self._tokens):
@@ -192,7 +193,9 @@ class _Parser:
     def _selector(self, token: _Token) -> Selector:
         if token.kind == "quoted" and token.text.startswith("/"):
             # A JSON pointer.
-            parts = [one.replace("~1", "/").replace("~0", "~") for one in token.text[1:].split("/")]
+            parts = [
+                part.replace("~1", "/").replace("~0", "~") for part in token.text[1:].split("/")
+            ]
         else:
             parts = [plain or quoted for plain, quoted in _PART.findall(token.text)]
         slot = self._slots.get(parts[0], 0) if parts else 0
@@ -203,7 +206,7 @@ class _Parser:
         return Selector(token.text, tuple(parts), slot)
 
     def _at_collection(self) -> bool:
-        """Whether `any` or `all` begins one. They are names of fields as well."""
+        """Whether `any` or `all` starts a quantifier here. They can also be field names."""
         ahead = self._tokens[self._next : self._next + 3]
         kinds = [token.kind for token in ahead]
         return (
@@ -249,14 +252,14 @@ class _Parser:
         if not self._take_op(op):
             self._fail(f'"{op}"')
 
-    def _value(self, what: str) -> _Token:
+    def _value(self, expected: str) -> _Token:
         token = self._peek()
         if (
             token is None
             or token.kind == "op"
             or (token.kind == "word" and token.text in _KEYWORDS)
         ):
-            self._fail(what)
+            self._fail(expected)
         self._next += 1
         return token
 

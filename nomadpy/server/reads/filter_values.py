@@ -19,7 +19,7 @@ from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.runtime.regexp import Pattern
 
 MAX_WORK = 100_000
-"""Comparisons that a filter may make for one object; some 50 ms."""
+"""The maximum number of comparisons per object, which takes about 50 ms."""
 ITEMS, CHARACTERS = 32, 1_024
 """The number of list items or characters that can be searched in the time of one comparison."""
 MATCH_STEPS = 20
@@ -27,9 +27,9 @@ MATCH_STEPS = 20
 comparison.
 """
 QUICK_MATCHING = 10_000 * MATCH_STEPS
-"""Steps for one object that may run on the event loop."""
+"""The per-object limit on regular expression steps that run on the event loop."""
 MAX_MATCHING = 1_000_000_000
-"""Steps for one object; at worst half a minute."""
+"""The per-object limit on regular expression steps, which takes at worst half a minute."""
 
 _PAGE = "failed to read result page: "
 _SHOWN = 60
@@ -66,7 +66,7 @@ class Scope:
             raise SlowMatchError
 
     def spend(self, comparisons: int) -> None:
-        """Count work. Raises InvalidRequestError when it is too much for one object."""
+        """Count comparisons. Raises InvalidRequestError above the per-object limit."""
         self.work += comparisons
         if self.work > MAX_WORK:
             raise InvalidRequestError(
@@ -90,7 +90,7 @@ class Selector(NamedTuple):
     slot: int = 0
 
     def reader(self) -> Callable[[Scope], Any]:
-        """The function that finds the value, or ABSENT. It raises InvalidRequestError for a field that there cannot be."""
+        """Return a function that reads the value or ABSENT, and raises InvalidRequestError for an unknown field."""
         slot, item = self.slot, self._item
         steps = tuple(enumerate(self.parts))[1 if slot else 0 :]
 
@@ -149,9 +149,9 @@ _NO_OBJECT: Final = Absent("an object")
 
 @functools.cache
 def _fields(kind: type[msgspec.Struct]) -> dict[str, tuple[str, Any]]:
-    """By wire name: the attribute, and what a None there stands for."""
-    found = msgspec.structs.fields(kind)
-    return {field.encode_name: (field.name, _for_none(field.type)) for field in found}
+    """Map each wire name to its attribute and the value that None represents."""
+    fields = msgspec.structs.fields(kind)
+    return {field.encode_name: (field.name, _for_none(field.type)) for field in fields}
 
 
 def _for_none(declared: Any) -> Any:
@@ -159,8 +159,8 @@ def _for_none(declared: Any) -> Any:
     if origin is typing.Annotated:
         return _for_none(typing.get_args(declared)[0])
     if origin in (typing.Union, types.UnionType):
-        found = [_for_none(one) for one in typing.get_args(declared)]
-        return next((one for one in found if one is not None), None)
+        candidates = [_for_none(member) for member in typing.get_args(declared)]
+        return next((candidate for candidate in candidates if candidate is not None), None)
     kind = origin or declared
     if not isinstance(kind, type):
         return None
@@ -178,7 +178,7 @@ def _is_list(value: Any) -> bool:
 
 
 def kind_of(value: Any) -> str:
-    """In words, for errors."""
+    """Name a value's type for error messages."""
     if isinstance(value, Absent):
         return value.kind
     if isinstance(value, bool):
@@ -192,7 +192,7 @@ def kind_of(value: Any) -> str:
     return "a list" if _is_list(value) else "an object"
 
 
-def _unfit(selector: Selector, operator: str, value: Any, text: str) -> NoReturn:
+def _raise_type_error(selector: Selector, operator: str, value: Any, text: str) -> NoReturn:
     """Build an error that states the field's type and the operators it supports."""
     name, kind = selector.text, kind_of(value)
     wanted = f'"{text[:_SHOWN]}"' if text else "VALUE"
@@ -230,7 +230,7 @@ class Text:
             self.number = int(text, 0)
 
     def same(self, value: Any) -> bool | None:
-        """Whether a text, number or boolean is this one; None when it cannot be."""
+        """Compare with a string, number or boolean. Return None if the types are incompatible."""
         if isinstance(value, str):
             return value == self.text
         if isinstance(value, bool):
@@ -255,22 +255,22 @@ def equals(selector: Selector, text: str) -> Test:
         value = find(scope)
         if type(value) is str:
             return value == text
-        found = wanted.same(value)
-        if found is not None:
-            return found
+        is_equal = wanted.same(value)
+        if is_equal is not None:
+            return is_equal
         if value is None or value is ABSENT:
             return False
         if isinstance(value, (int, float)):
             raise InvalidRequestError(
                 f'{_PAGE}{selector.text} is {kind_of(value)}, but "{text[:_SHOWN]}" is not'
             )
-        return _unfit(selector, "==", value, text)
+        return _raise_type_error(selector, "==", value, text)
 
     return test
 
 
 def contains(selector: Selector, text: str) -> Test:
-    """`TEXT in SELECTOR`: a part of a text, a key of a map or an item of a list."""
+    """`TEXT in SELECTOR`: a substring, a map key or a list item."""
     wanted, find = Text(text), selector.reader()
 
     def test(scope: Scope) -> bool:
@@ -284,7 +284,7 @@ def contains(selector: Selector, text: str) -> Test:
         if value is None or value is ABSENT:
             return False
         if not _is_list(value) or (value and isinstance(value[0], (msgspec.Struct, Mapping))):
-            return _unfit(selector, "in", value, text)
+            return _raise_type_error(selector, "in", value, text)
         scope.spend(len(value) // ITEMS)
         if text in value:
             return True
@@ -307,19 +307,23 @@ def matches(selector: Selector, pattern: Pattern) -> Test:
                 scope.spend(len(value) // CHARACTERS)
             scope.spend_matching(len(value) * pattern.size)
             return pattern.search(value)
-        return False if value is None or value is ABSENT else _unfit(selector, "matches", value, "")
+        return (
+            False
+            if value is None or value is ABSENT
+            else _raise_type_error(selector, "matches", value, "")
+        )
 
     return test
 
 
 def is_empty(selector: Selector) -> Test:
-    """`SELECTOR is empty`. An object is empty when there is none."""
+    """`SELECTOR is empty`. An object is empty only if it is missing."""
     find = selector.reader()
 
     def test(scope: Scope) -> bool:
         value = find(scope)
         if isinstance(value, (int, float)):
-            return _unfit(selector, "is empty", value, "")
+            return _raise_type_error(selector, "is empty", value, "")
         if value is None or isinstance(value, Absent):
             return True
         return not isinstance(value, msgspec.Struct) and not value
@@ -339,10 +343,10 @@ def is_nil(selector: Selector) -> Test:
 
 
 def each(selector: Selector, slots: list[int], inner: Test, weight: int, *, every: bool) -> Test:
-    """`any` and `all` (every) over a list or map.
+    """Build `any`, or with `every`, `all`, over a list or map.
 
-    slots: for the one name, which is the item of a list or the key of a map, or for key and value; 0 is an unused one.
-    weight: comparisons that one turn may take.
+    slots: one for a list item or map key, or two for a key and value; 0 means unused. weight: the maximum comparisons
+    per iteration.
     """
     find = selector.reader()
 
@@ -353,7 +357,7 @@ def each(selector: Selector, slots: list[int], inner: Test, weight: int, *, ever
         if isinstance(value, Mapping):
             return value.items() if len(slots) == 2 else zip(value)
         if not _is_list(value):
-            _unfit(selector, "all" if every else "any", value, "")
+            _raise_type_error(selector, "all" if every else "any", value, "")
         return enumerate(value) if len(slots) == 2 else zip(value)
 
     def test(scope: Scope) -> bool:

@@ -29,27 +29,27 @@ class Pace:
 
     def __init__(self, clock: Clock, run_beside: Callable[[Work], Awaitable[None]]) -> None:
         self._clock = clock
-        self._run_beside = run_beside
+        self._run_in_thread = run_beside
         self._new: collections.deque[_Waiting] = collections.deque()
         self._begun: collections.deque[_Waiting] = collections.deque()
         self._spent_s = 0.0
         self._is_due = False
 
     async def finish(self, steps: Steps) -> None:
-        """Take all steps. Raises what they raise, and what `run_beside` raises."""
+        """Run all steps, propagating exceptions from them and from `run_beside`."""
         while True:
             stopped: asyncio.Future[Work | None] = asyncio.get_running_loop().create_future()
             if self._spent_s < SHARE_S:
                 self._step(steps, stopped)
             else:
                 self._new.append((steps, stopped))
-            self._come_again()
+            self._schedule_iteration()
             work = await stopped
             if work is None:
                 return
-            await self._run_beside(work)
+            await self._run_in_thread(work)
 
-    def _come_again(self) -> None:
+    def _schedule_iteration(self) -> None:
         if not self._is_due:
             self._is_due = True
             asyncio.get_running_loop().call_soon(self._next_iteration)
@@ -63,7 +63,7 @@ class Pace:
                 if self._spent_s >= SHARE_S:
                     break
         if self._new or self._begun or self._spent_s:
-            self._come_again()
+            self._schedule_iteration()
 
     def _step(self, steps: Steps, stopped: asyncio.Future[Work | None]) -> None:
         if stopped.cancelled():

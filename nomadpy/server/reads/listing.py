@@ -19,17 +19,17 @@ from nomadpy.state.engine.ordered import Span
 T = TypeVar("T")
 
 Place = str | tuple[int, str] | tuple[str, str]
-"""Where an object stands in a list's order; written into a token with a dot between its parts."""
+"""An object's sort key. A page token joins its parts with a dot."""
 
 ALL_ROWS = QueryOptions()
-"""For lists that the API does not cut into pages."""
+"""Options for lists that are not paginated."""
 
 STEP = 200
-"""How many objects are looked at between two pauses: a few milliseconds of work."""
+"""The number of objects scanned between pauses, which takes a few milliseconds."""
 COMPARISONS = 5_000
 """How many comparisons a filter with `any`, `all` or `matches` makes between two pauses."""
 STEP_BYTES = 1 << 20
-"""How much is encoded between two pauses: a whole allocation holds its whole job."""
+"""The number of bytes encoded between pauses. A full allocation includes its entire job."""
 _LAST = chr(0x10FFFF)
 
 
@@ -47,12 +47,14 @@ class Listing(Generic[T]):
         descending: bool = False,
         step: int = STEP,
     ) -> None:
-        """objects: in the list's order; only what the page needs is read.
+        """Raises InvalidRequestError for an invalid filter or page size.
 
-        token: the place of an object in that order. row: what the page has of it. shown: what a filter sees of it, if not
-        the object itself. descending: the last object comes first, unless the request reverses the order.
-        step: how many objects are looked at between two pauses; fewer where a row is much work.
-        Raises InvalidRequestError for a bad filter or page size.
+        objects: sorted, and read only as far as the page needs.
+        token: returns an object's sort key.
+        row: returns an object's row in the page.
+        shown: returns what filters see, if not the object itself.
+        descending: start with the last object, unless the request reverses the order.
+        step: the number of objects between pauses. Use fewer for expensive rows.
         """
         if options.per_page < 0:
             raise InvalidRequestError("Expect a number for `per_page` query string parameter")
@@ -68,8 +70,8 @@ class Listing(Generic[T]):
         self.next_token = ""
 
     def steps(self) -> Steps:
-        """Do the work; `Pace` takes the steps."""
-        per_page, matches, shown = self._options.per_page, self._matches, self._shown
+        """Build the page incrementally. `Pace` drives the steps."""
+        per_page, matches, filter_view = self._options.per_page, self._matches, self._shown
         compared = size = number = skipped = 0
         for obj in self._begun():
             if self._keep is not None and not self._keep(obj):
@@ -82,13 +84,13 @@ class Listing(Generic[T]):
                 compared = size = 0
                 yield None
             if matches is not None:
-                seen = obj if shown is None else shown(obj)
+                seen = obj if filter_view is None else filter_view(obj)
                 try:
-                    found, work = matches.weigh(seen)
+                    is_match, work = matches.weigh(seen)
                 except SlowMatchError:
-                    found, work = (yield from beside_the_loop(matches, seen)), 0
+                    is_match, work = (yield from beside_the_loop(matches, seen)), 0
                 compared += work
-                if not found:
+                if not is_match:
                     continue
             if per_page and len(self.rows) == per_page:
                 place = self._token(obj)
@@ -102,19 +104,19 @@ class Listing(Generic[T]):
         """The objects from the token on."""
         text = self._options.next_token
         lowest = self._objects.first_place() if text else None
-        start = None if lowest is None else _place(text, lowest, falls=self._falls)
+        start = None if lowest is None else _parse_token(text, lowest, falls=self._falls)
         return self._objects.rows(start, falling=self._falls)
 
 
 def beside_the_loop(matches: Callable[[object], bool], obj: object) -> Generator[Work, None, bool]:
     """Evaluate a slow filter off the event loop."""
-    found: list[bool] = []
-    yield lambda: found.append(matches(obj))
-    return found[0]
+    result: list[bool] = []
+    yield lambda: result.append(matches(obj))
+    return result[0]
 
 
-def _place(text: str, like: Any, *, falls: bool) -> Any:
-    """The place that a token names. like: a place of the same list."""
+def _parse_token(text: str, like: Any, *, falls: bool) -> Any:
+    """Parse a page token into a sort key. like: an example key from the same list."""
     if isinstance(like, str):
         return text
     head, dot, rest = text.partition(".")
