@@ -1,4 +1,4 @@
-"""Put sites behind a login next to the production application, and replace every certificate."""
+"""Put sites behind a login on three hosts, and replace every certificate."""
 
 import json
 import re
@@ -77,7 +77,7 @@ def wait_for_status(site, name, status, *options):
 
 
 @pytest.fixture
-def provider(production):
+def provider(empty_site):
     program = python_partner("oidc-provider-mock", "oidc-provider-mock==0.3.4", "authlib==1.6.*")
     users = [f"--user-claims={json.dumps(user)}" for user in USERS]
     with subprocess.Popen([program, "--host", GATEWAY, *users]) as process:
@@ -86,9 +86,9 @@ def provider(production):
 
 
 @pytest.fixture
-def browser(production):
+def browser(empty_site):
     """It reaches only the provider, and the ingress of the host with a firewall."""
-    rules = f"MAP wiki.example {production.guarded.address}, MAP * ~NOTFOUND, EXCLUDE {GATEWAY}"
+    rules = f"MAP wiki.example {empty_site.guarded.address}, MAP * ~NOTFOUND, EXCLUDE {GATEWAY}"
     arguments = ["--no-sandbox", "--no-proxy-server", f"--host-resolver-rules={rules}"]
     with sync_playwright() as driver:
         yield driver.chromium.launch(executable_path="/usr/bin/chromium", args=arguments)
@@ -120,55 +120,53 @@ def import_oauth2_proxy(site):
         )
 
 
-def test_only_staff_can_log_in_and_the_site_fails_closed(production, provider, browser):
-    with production.step("Deploy a site before its login"):
-        (production.project / "wiki").mkdir()
-        for name, text in FILES.items():
-            (production.project / "wiki" / name).write_text(text)
-        (production.project / "wiki/whoami").chmod(0o755)
-        printed = production.nomadpy("up -f wiki/compose.yaml")
-        assert "cluster's CA" in printed
-        assert 'middleware "sso" is not defined' in printed
-        wait_for_status(production, "wiki.example", 503)
-        wait_for_status(production, "api.example", 401)
-        wait_for_status(production, "api.example", 200, "-urobot:key")
-
-    with production.step("Log in with OIDC"):
-        import_oauth2_proxy(production)
-        (production.project / "secret.txt").write_text('a "secret" #&\r\n')
-        production.nomadpy(LOGIN)
-        production.nomadpy("job run sso.nomad.hcl")
-        wait_for_status(production, "wiki.example", 302)
-        page = log_in(browser, "ada")
-        assert (page.url, page.inner_text("body")) == (PAGE, "Hello, ada@example.org")
-        for user in ("outsider", "guest"):
-            rejected = log_in(browser, user)
-            expect(rejected.locator("body")).to_contain_text("Forbidden")
-            rejected.goto(PAGE)
-            assert rejected.url.startswith(ISSUER)
-        assert "is used by" in production.nomadpy("ingress middleware delete sso", fails=True)
-
-    with production.step("Stop and restore the login"):
-        production.nomadpy("job stop sso")
-        wait_for_status(production, "wiki.example", 503)
-        assert page.reload().status == 503
-        assert "auth down" in production.nomadpy("ingress routes")
-        production.nomadpy(LOGIN)
-        production.nomadpy("job run sso.nomad.hcl")
-        wait_for_status(production, "wiki.example", 302)
-        assert page.reload().text() == "Hello, ada@example.org"
-
-
 def served_key(host):
-    command = f"openssl s_client -connect {host.address}:443 -servername ledger.example </dev/null 2>/dev/null | openssl x509 -noout -pubkey"
+    command = f"openssl s_client -connect {host.address}:443 -servername wiki.example </dev/null 2>/dev/null | openssl x509 -noout -pubkey"
     return host.run(command)
 
 
-def test_replacing_every_certificate_fails_no_request(production):
-    with production.step("Renew all certificates"):
-        leaked = served_key(production.console)
-        assert 'Renewed "ledger.example"' in production.nomadpy(
-            "ingress certificate renew -all -namespace '*'"
-        )
-        for host in production.hosts:
-            wait(lambda host=host: served_key(host) != leaked, f"a new key on {host.name}")
+def test_only_staff_can_log_in_and_the_site_fails_closed(empty_site, provider, browser):
+    site = empty_site
+
+    # Deploy a site before its login.
+    (site.project / "wiki").mkdir(parents=True)
+    for name, text in FILES.items():
+        (site.project / "wiki" / name).write_text(text)
+    (site.project / "wiki/whoami").chmod(0o755)
+    printed = site.nomadpy("up -f wiki/compose.yaml")
+    assert "cluster's CA" in printed
+    assert 'middleware "sso" is not defined' in printed
+    wait_for_status(site, "wiki.example", 503)
+    wait_for_status(site, "api.example", 401)
+    wait_for_status(site, "api.example", 200, "-urobot:key")
+
+    # Log in with OIDC.
+    import_oauth2_proxy(site)
+    (site.project / "secret.txt").write_text('a "secret" #&\r\n')
+    site.nomadpy(LOGIN)
+    site.nomadpy("job run sso.nomad.hcl")
+    wait_for_status(site, "wiki.example", 302)
+    page = log_in(browser, "ada")
+    assert (page.url, page.inner_text("body")) == (PAGE, "Hello, ada@example.org")
+    for user in ("outsider", "guest"):
+        rejected = log_in(browser, user)
+        expect(rejected.locator("body")).to_contain_text("Forbidden")
+        rejected.goto(PAGE)
+        assert rejected.url.startswith(ISSUER)
+    assert "is used by" in site.nomadpy("ingress middleware delete sso", fails=True)
+
+    # Stop and restore the login.
+    site.nomadpy("job stop sso")
+    wait_for_status(site, "wiki.example", 503)
+    assert page.reload().status == 503
+    assert "auth down" in site.nomadpy("ingress routes")
+    site.nomadpy(LOGIN)
+    site.nomadpy("job run sso.nomad.hcl")
+    wait_for_status(site, "wiki.example", 302)
+    assert page.reload().text() == "Hello, ada@example.org"
+
+    # Renew all certificates.
+    leaked = served_key(site.console)
+    assert 'Renewed "wiki.example"' in site.nomadpy("ingress certificate renew -all -namespace '*'")
+    for host in site.hosts:
+        wait(lambda host=host: served_key(host) != leaked, f"a new key on {host.name}")
