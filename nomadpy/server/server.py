@@ -209,7 +209,7 @@ _ENDPOINTS = (
     Monitor,
     Usage,
 )
-"""Those that need only `Services`. Each registers its own handlers."""
+"""The endpoints that need only `Services`. Each registers its own handlers."""
 
 
 class Server:
@@ -237,10 +237,10 @@ class Server:
         job_checks: Sequence[BlockCheck] = (),
         gate: PeerGate | None = None,
     ) -> None:
-        """bootstrap starts Raft from a list; configuration is the list Raft has, [] when not initialized.
+        """bootstrap: starts Raft from a peer list. configuration: Raft's current peers, or [] before bootstrap.
 
-        web: calls to identity providers and sources of metrics. job_checks: the client's checks of submitted jobs.
-        gate: receives the revocations and trusted CAs of the replicated state.
+        web: calls identity providers and metric sources. job_checks: the client's checks for submitted jobs. gate:
+        receives the revocations and trusted CAs from the replicated state.
         """
         self.settings = settings
         self.core = Core(
@@ -389,12 +389,12 @@ class Server:
         """
         self._replaced.clear()
         async with asyncio.TaskGroup() as group:
-            waits = [
+            waiters = [
                 group.create_task(self._following.wait(), name="until-follower"),
                 group.create_task(self._replaced.wait(), name="until-replaced"),
             ]
-            await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
-            for wait in waits:
+            await asyncio.wait(waiters, return_when=asyncio.FIRST_COMPLETED)
+            for wait in waiters:
                 wait.cancel()
 
     async def leave(self) -> None:
@@ -423,9 +423,9 @@ class Server:
     # -- connections --------------------------------------------------------------------------------------
 
     def attach_local(self, node_id: str, link: NodeLink) -> None:
-        """The agent in this process answers for its node."""
+        """Route a node's calls to the client in this process."""
         self.nodes.attach(node_id, link)
 
     def connection_ended(self, connection: Connection) -> None:
-        """For the listener: an agent's connection is gone."""
+        """Handle the listener's report that an agent disconnected."""
         self.nodes.detach(connection)

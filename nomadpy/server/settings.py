@@ -57,7 +57,7 @@ class ApmSettings(msgspec.Struct, frozen=True, kw_only=True):
     headers: dict[str, str] = {}
 
     def __repr__(self) -> str:
-        """What may be logged: headers may hold secrets, and so may the address."""
+        """Omit the headers and address, which may hold secrets."""
         return f"ApmSettings({self.driver!r})"
 
 
@@ -193,10 +193,10 @@ class ServerSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Agent settings that joining hosts copy; see config/cluster_defaults.py."""
 
     def __repr__(self) -> str:
-        """What may be logged: no token."""
+        """Omit the token, so that this is safe to log."""
         return f"ServerSettings({self.member_name!r})"
 
     @property
     def member_name(self) -> str:
-        """The name members show: node and region."""
+        """The name in member lists: `<node>.<region>`."""
         return f"{self.name}.{self.region}"

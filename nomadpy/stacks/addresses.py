@@ -20,8 +20,8 @@ _SCHEMES = {"443": "https", "8443": "https"} | dict.fromkeys(
 def addresses_of(client: Client, stack: Stack) -> list[tuple[str, str]]:
     """Return each job's URLs. A published port is open on every node, and is shown on one of them."""
     node = _node_address(client)
-    found = [(job.id, url) for job in stack.jobs for url in _urls(client, job, node)]
-    return list(dict.fromkeys(found))
+    urls = [(job.id, url) for job in stack.jobs for url in _urls(client, job, node)]
+    return list(dict.fromkeys(urls))
 
 
 def _urls(client: Client, job: JobText, node: str) -> Iterator[str]:
@@ -43,8 +43,10 @@ def _urls(client: Client, job: JobText, node: str) -> Iterator[str]:
 
 
 def _static_ports(job: JobText) -> set[int]:
-    networks = (one for group in job.job["TaskGroups"] for one in group.get("Networks") or ())
-    return {port["Value"] for one in networks for port in one.get("ReservedPorts") or ()}
+    networks = (
+        network for group in job.job["TaskGroups"] for network in group.get("Networks") or ()
+    )
+    return {port["Value"] for network in networks for port in network.get("ReservedPorts") or ()}
 
 
 def _service_urls(service: Row, node: str) -> Iterator[str]:
@@ -59,26 +61,28 @@ def _service_urls(service: Row, node: str) -> Iterator[str]:
     yield from (f"https://{host}/" for host in proxy.get("HostNames") or ())
     if port := proxy.get("Port"):
         host = node if proxy.get("Publish") else "127.0.0.1"
-        inside = str(service.get("PortLabel") or "").removeprefix("p")
-        url = _url(host, port, inside, "udp" if proxy.get("Protocol") == "udp" else "")
+        task_port = str(service.get("PortLabel") or "").removeprefix("p")
+        url = _url(host, port, task_port, "udp" if proxy.get("Protocol") == "udp" else "")
         yield url if proxy.get("Publish") else f"{url} (on any node)"
 
 
-def _url(host: str, port: int, inside: str, scheme: str = "") -> str:
+def _url(host: str, port: int, task_port: str, scheme: str = "") -> str:
     host = f"[{host}]" if ":" in host else host
-    return f"{scheme or _SCHEMES.get(inside, 'http')}://{host}:{port}"
+    return f"{scheme or _SCHEMES.get(task_port, 'http')}://{host}:{port}"
 
 
 def _node_address(client: Client) -> str:
     """Prefer the host that the user already reaches, if it is a node."""
-    own = urlsplit(client.settings.address).hostname or "127.0.0.1"
+    api_host = urlsplit(client.settings.address).hostname or "127.0.0.1"
     try:
         nodes = client.get("/v1/nodes", doing="listing nodes") or []
     except ApiError as error:
         if error.code != 403:
             raise
-        return own
-    ready = sorted(one["Address"] for one in nodes if one["Status"] == "ready" and one["Address"])
-    if client.settings.ssh and ready and own not in ready:
+        return api_host
+    ready = sorted(
+        node["Address"] for node in nodes if node["Status"] == "ready" and node["Address"]
+    )
+    if client.settings.ssh and ready and api_host not in ready:
         return str(ready[0])
-    return own if own in ready or len(nodes) == 1 or not ready else str(ready[0])
+    return api_host if api_host in ready or len(nodes) == 1 or not ready else str(ready[0])

@@ -79,7 +79,7 @@ def apply_stack(
         for candidate in namespaces
         if find(client, f"/v1/namespace/{escaped(candidate)}", candidate) is None
     ]
-    present = [job for one in namespaces if one not in new for job in listed_jobs(client, one)]
+    present = [job for name in namespaces if name not in new for job in listed_jobs(client, name)]
     left = [
         job for job in _left_over(stack, present) if (job.get("ParentID") or job["ID"]) not in keep
     ]
@@ -106,7 +106,7 @@ def apply_stack(
 
 def remove(client: Client, jobs: list[Row], report: Report) -> None:
     """Purge jobs and their imported secrets. Remove parents first so that they launch no more children."""
-    for stub in sorted(jobs, key=lambda one: bool(one.get("ParentID"))):
+    for stub in sorted(jobs, key=lambda job: bool(job.get("ParentID"))):
         path, where = f"/v1/job/{escaped(stub['ID'])}", {"namespace": stub["Namespace"]}
         imported = not stub.get("ParentID") and JOB_FILE_KEY not in (stub.get("Meta") or {})
         variables = _imported_variables(client, stub) if imported else []
@@ -128,8 +128,10 @@ def add_instance_volumes(
             for request in (group.get("Volumes") or {}).values()
             if request["Type"] == "host"
         ]
-        own = [request["Source"] for request in requests if request["PerAlloc"]]
-        if not own or count > min(MAX_MEMBERS, (group.get("Scaling") or {}).get("Max") or count):
+        per_alloc = [request["Source"] for request in requests if request["PerAlloc"]]
+        if not per_alloc or count > min(
+            MAX_MEMBERS, (group.get("Scaling") or {}).get("Max") or count
+        ):
             return
         existing = {volume["Name"] for volume in host_volumes(client, job["Namespace"])}
         shared = existing & {request["Source"] for request in requests}
@@ -139,10 +141,10 @@ def add_instance_volumes(
             if rule["LTarget"].startswith("${") and "distinct" not in rule["Operand"]
         ) | {Rule(f"attr.driver.{task['Driver']}", "is_set") for task in group["Tasks"]}
         # A gap is a lost volume, which must not silently become an empty one.
-        indexes = [index_of(name) for name in existing if name.partition("[")[0] in own]
+        indexes = [index_of(name) for name in existing if name.partition("[")[0] in per_alloc]
         first_new = max(indexes, default=-1) + 1
         for index in range(first_new, count):
-            names = frozenset({*shared, *(f"{name}[{index}]" for name in own)})
+            names = frozenset({*shared, *(f"{name}[{index}]" for name in per_alloc)})
             _create_volumes(client, VolumeSet(job["Namespace"], names, rules, False), report)
 
 
@@ -172,21 +174,23 @@ def _left_over(stack: Stack, present: list[Row]) -> list[Row]:
                 f'No changes were made: job "{job["ID"]}" already exists and belongs to {owner}, not to '
                 f'"{stack.name}". Stop it, or use a different name or namespace.'
             )
-    own = [job for job in present if stack_name(job) == stack.name]
+    stack_jobs = [job for job in present if stack_name(job) == stack.name]
     return [
-        job for job in own if (job["Namespace"], job.get("ParentID") or job["ID"]) not in wanted
+        job
+        for job in stack_jobs
+        if (job["Namespace"], job.get("ParentID") or job["ID"]) not in wanted
     ]
 
 
 def _check_secrets(client: Client, stack: Stack, new_namespaces: list[str]) -> None:
     commands = []
-    for one in (one for one in stack.variables if one.supplied):
-        stored = find(client, f"/v1/var/{one.supplied_path}", one.namespace)
-        if stored is None or not one.supplied <= set(stored["Items"]):
-            if one.namespace in new_namespaces:
-                commands.append(f"nomadpy namespace apply {shlex.quote(one.namespace)}")
+    for variable in (variable for variable in stack.variables if variable.supplied):
+        stored = find(client, f"/v1/var/{variable.supplied_path}", variable.namespace)
+        if stored is None or not variable.supplied <= set(stored["Items"]):
+            if variable.namespace in new_namespaces:
+                commands.append(f"nomadpy namespace apply {shlex.quote(variable.namespace)}")
             missing = dataclasses.replace(
-                one, supplied=one.supplied - set((stored or {}).get("Items", ()))
+                variable, supplied=variable.supplied - set((stored or {}).get("Items", ()))
             )
             commands.append(supply_command(missing))
     if commands:
@@ -207,7 +211,7 @@ def _plan(client: Client, job: JobText, pruned: list[Row]) -> Row:
         )
     except ApiError as error:
         # A renamed service requests the same port as the job that is about to be removed.
-        if not any(f'of job "{one["ID"]}"' in error.body for one in pruned):
+        if not any(f'of job "{stub["ID"]}"' in error.body for stub in pruned):
             raise CliError(f"{error}\nNo changes were made.") from error
         return {}
     return plan
@@ -217,44 +221,54 @@ def _prepare(client: Client, stack: Stack, new_namespaces: list[str], report: Re
     for name in new_namespaces:
         if create_namespace(client, name):
             report(f'Created namespace "{name}"')
-    for together in stack.volumes:
-        _create_volumes(client, together, report)
+    for volume_set in stack.volumes:
+        _create_volumes(client, volume_set, report)
     for needed in stack.csi_volumes:
         _create_csi_volume(client, needed, report)
-    for one in stack.variables:
-        if one.imported:
+    for variable in stack.variables:
+        if variable.imported:
             client.put(
-                f"/v1/var/{one.imported_path}",
-                {"Items": one.imported},
-                {"namespace": one.namespace},
+                f"/v1/var/{variable.imported_path}",
+                {"Items": variable.imported},
+                {"namespace": variable.namespace},
                 doing="storing secrets",
             )
-            report(f'Stored variable "{one.imported_path}"')
+            report(f'Stored variable "{variable.imported_path}"')
 
 
-def _create_volumes(client: Client, together: VolumeSet, report: Report) -> None:
-    where = {"namespace": together.namespace}
+def _create_volumes(client: Client, volume_set: VolumeSet, report: Report) -> None:
+    where = {"namespace": volume_set.namespace}
     listed = client.get("/v1/volumes", {**where, "type": "host"}, doing="listing volumes") or []
-    present = [(one["Name"], one["NodeID"]) for one in listed if one["Name"] in together.names]
-    if together.everywhere:
+    present = [
+        (volume["Name"], volume["NodeID"])
+        for volume in listed
+        if volume["Name"] in volume_set.names
+    ]
+    if volume_set.everywhere:
         nodes = [
-            one["ID"]
-            for one in client.get("/v1/nodes", doing="listing nodes")
-            if one["Status"] == "ready"
+            stub["ID"]
+            for stub in client.get("/v1/nodes", doing="listing nodes")
+            if stub["Status"] == "ready"
         ]
     else:
         nodes = [present[0][1] if present else ""]
     for node in nodes:
         # A second volume with the same name would let a task start without its data.
-        there = {name for name, its_node in present if its_node == node or not together.everywhere}
-        for name in sorted(together.names - there):
-            place = {"NodeID": node} if node else {"NodePool": _pool_of(client, together.namespace)}
-            body = {"Volume": {**together.request(name), **place}}
-            made = client.put(
+        existing = {
+            name
+            for name, volume_node in present
+            if volume_node == node or not volume_set.everywhere
+        }
+        for name in sorted(volume_set.names - existing):
+            place = (
+                {"NodeID": node} if node else {"NodePool": _pool_of(client, volume_set.namespace)}
+            )
+            body = {"Volume": {**volume_set.request(name), **place}}
+            created = client.put(
                 "/v1/volume/host/create", body, where, doing=f'creating volume "{name}"'
             )
-            node = made["Volume"]["NodeID"]
-            wait_until_offered(client, made["Volume"])
+            node = created["Volume"]["NodeID"]
+            wait_until_offered(client, created["Volume"])
             report(f'Created volume "{name}" on node {node[:8]}')
 
 
@@ -272,18 +286,18 @@ def _create_csi_volume(client: Client, needed: NeededVolume, report: Report) -> 
 
 def _pool_of(client: Client, namespace: str) -> str:
     """Return the node pool for imported jobs, which do not specify one."""
-    found = find(client, f"/v1/namespace/{escaped(namespace)}", namespace) or {}
-    return str((found.get("NodePoolConfiguration") or {}).get("Default") or "default")
+    namespace_row = find(client, f"/v1/namespace/{escaped(namespace)}", namespace) or {}
+    return str((namespace_row.get("NodePoolConfiguration") or {}).get("Default") or "default")
 
 
 def _register(client: Client, job: JobText, report: Report) -> Row:
     generated = {"Source": job.text, "Format": "hcl2"} if job.text else None
     body = {"Job": job.job, "Submission": job.submission or generated}
-    answer = client.put(
+    response = client.put(
         "/v1/jobs", body, {"namespace": job.namespace}, doing=f'registering job "{job.id}"'
     )
     report(f'Registered job "{job.id}"')
-    return dict(answer)
+    return dict(response)
 
 
 def deployment_after(client: Client, job: JobText, response: Row) -> str:

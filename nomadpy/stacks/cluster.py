@@ -51,7 +51,7 @@ def describe(client: Client, namespace: str, report: Callable[[str], None]) -> C
             f"{cause}, so services connect through upstreams: only on known TCP ports, "
             "and without network isolation."
         )
-    found = readable(client, f"/v1/namespace/{escaped(namespace)}")
+    namespace_row = readable(client, f"/v1/namespace/{escaped(namespace)}")
     nodes = _docker_nodes(client) or []
     sizes = [node["NodeResources"]["Memory"]["MemoryMB"] for node in nodes]
     drivers = [node["Drivers"]["docker"]["Attributes"] or {} for node in nodes]
@@ -59,7 +59,7 @@ def describe(client: Client, namespace: str, report: Callable[[str], None]) -> C
         path for row in drivers for path in row.get(ALLOWED_PATHS, "").split(",") if path
     )
     # Quotas do not count borrowed memory.
-    if found is None or found.get("Quota") or not sizes:
+    if namespace_row is None or namespace_row.get("Quota") or not sizes:
         return Cluster(bool(network), allowed_paths=paths)
     # A power of two, so that small differences between nodes do not change the jobs.
     return Cluster(
@@ -130,8 +130,8 @@ def unmet(wanted: list[tuple[str, list[Need]]], nodes: list[dict[str, str]]) -> 
     """Return the error for the jobs whose needs no node meets, or "". nodes: their Docker attributes."""
     missing: list[tuple[str, Need]] = []
     for job, needs in wanted:
-        lacking = ([one for one in needs if not one.is_met(node)] for node in nodes)
-        missing += [(job, one) for one in min(lacking, key=len, default=[])]
+        lacking = ([need for need in needs if not need.is_met(node)] for node in nodes)
+        missing += [(job, need) for need in min(lacking, key=len, default=[])]
     if not missing:
         return ""
     jobs: dict[str, dict[str, None]] = {}
@@ -145,7 +145,10 @@ def unmet(wanted: list[tuple[str, list[Need]]], nodes: list[dict[str, str]]) -> 
     return "\n".join(
         [
             "No changes were made, because no node allows the following:",
-            *(one_line(f"  {', '.join(names)}: {what}") for what, names in jobs.items()),
+            *(
+                one_line(f"  {', '.join(names)}: {requirement}")
+                for requirement, names in jobs.items()
+            ),
             "To allow it for every job on a node, add this to the client's configuration and restart it:",
             '  plugin "docker" {',
             "    config {",

@@ -26,7 +26,9 @@ def stack_job(
     """
     job["Namespace"] = namespace or job.get("Namespace") or "default"
     job["Meta"] = {**(job.get("Meta") or {}), STACK_KEY: stack, JOB_FILE_KEY: "true"}
-    for task in (one for group in job.get("TaskGroups") or () for one in group.get("Tasks") or ()):
+    for task in (
+        task for group in job.get("TaskGroups") or () for task in group.get("Tasks") or ()
+    ):
         config = task.get("Config") or {}
         image = str(config.get("image", ""))
         if task.get("Driver") != "docker" or not image or "${" in image:

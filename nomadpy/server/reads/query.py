@@ -95,7 +95,7 @@ class _JsonList:
         self._joined = 0
 
     def add(self, rows: list[bytes]) -> None:
-        """Join the rows that came since the last call."""
+        """Append the rows added since the last call."""
         if len(rows) > self._joined:
             if self._joined:
                 self._text.write(b",")
@@ -103,7 +103,7 @@ class _JsonList:
             self._joined = len(rows)
 
     def joining(self, listing: Listing[Any]) -> Steps:
-        """The steps of a list, with the rows of each one joined."""
+        """Run a listing's steps, appending the new rows after each."""
         for pause in listing.steps():
             self.add(listing.rows)
             yield pause
@@ -147,15 +147,15 @@ class Queries:
             return _not_before((yield from scan), restored)
 
         def read_since_restore(snapshot: Snapshot) -> Found | Scan:
-            found, restored = read(snapshot), snapshot.table_index(RESTORED)
-            if isinstance(found, Found):
-                return _not_before(found, restored)
-            return scan_since_restore(found, restored)
+            result, restored = read(snapshot), snapshot.table_index(RESTORED)
+            if isinstance(result, Found):
+                return _not_before(result, restored)
+            return scan_since_restore(result, restored)
 
-        found = await self.find(options, watched, read_since_restore)
+        result = await self.find(options, watched, read_since_restore)
         if render is not None:
-            found = msgspec.structs.replace(found, value=await render(found.value))
-        return self.reply(options, found)
+            result = msgspec.structs.replace(result, value=await render(result.value))
+        return self.reply(options, result)
 
     async def row(
         self,
@@ -187,7 +187,7 @@ class Queries:
         read: Callable[[Snapshot], Found],
         run: Callable[[Callable[[], Found]], Awaitable[Found]],
     ) -> Answer:
-        """The same for a long read of the whole state. run: runs it off the event loop."""
+        """Like `answer`, for a long scan of the state. run: runs it off the event loop."""
         reached = await self.find(
             options, [("index",)], lambda snapshot: Found(index=snapshot.index, value=snapshot)
         )
@@ -217,20 +217,21 @@ class Queries:
         watched: list[Key] | None = None,
         version: Callable[[], int] = lambda: 0,
     ) -> Answer:
-        """Answer with one page of a list. tables: all that it depends on. watched: what of them; None is all.
+        """Return one page of a list. It is built in steps so that other requests can run, and identical requests share it.
 
-        body_of: makes the body of the page and its index; None sends the rows as a JSON array. then: steps that follow
-        those of the list, and prepare the body. version: changes with anything else that the rows depend on.
-
-        The page is built in steps so that other requests can run, and identical requests share it.
+        tables: the tables that the list depends on.
+        watched: the keys to watch, or None for those entire tables.
+        body_of: builds the body from the page and its index. None sends the rows as a JSON array.
+        then: further steps that prepare the body.
+        version: changes with anything else that the rows depend on.
         """
         options = request.options
-        found = await self.find(
+        result = await self.find(
             options,
             [("table", name) for name in tables] if watched is None else watched,
             lambda snapshot: Found(index=snapshot.table_index(*tables), value=snapshot),
         )
-        snapshot: Snapshot = found.value
+        snapshot: Snapshot = result.value
 
         async def make() -> Body:
             listing, array = read(snapshot), _JsonList()
@@ -238,22 +239,28 @@ class Queries:
             await self.pace.finish(itertools.chain(steps, then))
             if body_of is None:
                 return Body(array.body(listing.rows), listing.next_token)
-            return Body(body_of(listing, found.index), listing.next_token)
+            return Body(body_of(listing, result.index), listing.next_token)
 
         # Callers with the same permissions share a response, whichever token they use.
-        asked = msgspec.structs.replace(
+        cache_options = msgspec.structs.replace(
             options, token="", min_index=0, wait_ns=0, allow_stale=False
         )
-        rights = context.principal.rights
+        permissions = context.principal.rights
         body = await self._bodies.get(
-            (method.name, rights, request.id, asked, tuple(sorted(request.flags.items()))),
+            (
+                method.name,
+                permissions,
+                request.id,
+                cache_options,
+                tuple(sorted(request.flags.items())),
+            ),
             (version(), *(snapshot.table_index(name) for name in tables)),
             make,
         )
         return Answer(
             body=body.body,
             # Never 0, because a query with index 0 would not block.
-            index=max(found.index, 1),
+            index=max(result.index, 1),
             next_token=body.next_token,
             **self._headers(options, 0, plain=True),
         )
@@ -268,9 +275,9 @@ class Queries:
         *,
         keep: Callable[[T], bool] = lambda _: True,
     ) -> Answer:
-        """Answer with all rows under one key of a secondary index, made in steps as a page is.
+        """Return all rows under one key of a secondary index, built in steps like a page.
 
-        under: the table, the index and its key. row: encodes one. keep: which of them the list has.
+        under: the table, the index and its key. row: encodes a row. keep: filters the rows.
         """
         table, index, key = under
 
@@ -284,7 +291,7 @@ class Queries:
     async def find(
         self, options: QueryOptions, watched: Watched, read: Callable[[Snapshot], Found | Scan]
     ) -> Found:
-        """The same, without encoding."""
+        """Like `answer`, without encoding the result."""
         if not options.allow_stale:
             await self.consistent()
         if options.min_index <= 0:
@@ -301,11 +308,11 @@ class Queries:
             keys = watched(self._core.snapshot()) if callable(watched) else watched
             handle = self._core.store.watch(keys, wake)
             try:
-                found = await self._finish(read(self._core.snapshot()))
-                if found.index > options.min_index:
-                    return found
-                # It may hold a whole state, which would stay in memory while the query waits.
-                del found
+                result = await self._finish(read(self._core.snapshot()))
+                if result.index > options.min_index:
+                    return result
+                # It can reference an entire snapshot, which would stay in memory while the query waits.
+                del result
                 async with asyncio.timeout_at(deadline):
                     await changed
             except TimeoutError:
@@ -359,17 +366,17 @@ class Queries:
     def _headers(self, options: QueryOptions, index: int, *, plain: bool = False) -> dict[str, Any]:
         raft = self._core.raft
         stale = options.allow_stale and not raft.is_leader
-        found: dict[str, Any] = {
+        headers: dict[str, Any] = {
             "last_contact_ms": int(raft.last_contact_s * 1000) if stale else 0,
             "known_leader": raft.leader is not None,
         }
         if not plain:
-            found["index"] = index
-        return found
+            headers["index"] = index
+        return headers
 
 
 def check_uuid_prefix(prefix: str, what: str) -> None:
-    """Raise the wire's errors for a prefix that cannot begin a UUID: an odd number of digits, or not hexadecimal."""
+    """Raise Nomad's error for a UUID prefix that has an odd number of digits or is not hexadecimal."""
     digits = prefix.replace("-", "")
     if len(digits) % 2:
         raise _lookup_error(what, "Input (without hyphens) must be even length")
@@ -384,16 +391,16 @@ def check_uuid_prefix(prefix: str, what: str) -> None:
 
 
 def check_uuid(identity: str, what: str) -> None:
-    """Raise the wire's error for an ID that is not 36 characters long."""
+    """Raise Nomad's error for an ID that is not 36 characters long."""
     if len(identity) != 36:
         raise _lookup_error(what, "UUID must be 36 characters")
 
 
-def _lookup_error(what: str, reason: str) -> InvalidRequestError:
-    # The API answers these with 500, as it does every error of its index.
-    return InvalidRequestError(f"{what} lookup failed: index error: {reason}", status=500)
+def _lookup_error(kind: str, reason: str) -> InvalidRequestError:
+    # The API returns 500 for these, as for every index lookup error.
+    return InvalidRequestError(f"{kind} lookup failed: index error: {reason}", status=500)
 
 
-def _not_before(found: Found, restored: int) -> Found:
+def _not_before(result: Found, restored: int) -> Found:
     """A restore brings rows back with their old indexes, and queries blocked on them must be notified."""
-    return found if found.index >= restored else msgspec.structs.replace(found, index=restored)
+    return result if result.index >= restored else msgspec.structs.replace(result, index=restored)

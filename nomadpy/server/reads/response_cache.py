@@ -16,13 +16,13 @@ import msgspec
 MAX_ROW_BYTES = 96 << 20
 MAX_BODY_BYTES = 64 << 20
 MAX_BODIES = 1024
-"""An empty list has two bytes, and its entry about a thousand."""
+"""Limits overhead: an empty list is two bytes, but its cache entry takes about a thousand."""
 
 encode = msgspec.json.Encoder(order=None).encode
 
 
 def itself(value: Any) -> Any:
-    """The builder of a row that shows a whole object."""
+    """Return the object unchanged, for lists of full objects."""
     return value
 
 
@@ -40,7 +40,7 @@ class EncodedRows:
     def row(
         self, kind: Hashable, key: Hashable, parts: tuple[Any, ...], build: Callable[..., Any]
     ) -> bytes:
-        """The encoded form of build(*parts). The parts are immutable; kind names `build` and its options."""
+        """Return build(*parts), encoded. The parts are immutable, and `kind` identifies `build` and its options."""
         place = (kind, key)
         known = self._rows.get(place)
         if known is not None and all(map(_same, known[0], parts)):
@@ -56,7 +56,7 @@ class EncodedRows:
         return body
 
     def forget(self, keys: Iterable[Hashable]) -> None:
-        """Drop the rows of deleted objects, which would keep these in memory. keys: as in their tables."""
+        """Evict deleted objects by table key, so that they can be freed."""
         if not self._rows:
             return
         for key in keys:
@@ -65,13 +65,13 @@ class EncodedRows:
                     self._bytes -= len(known[1])
 
     def clear(self) -> None:
-        """Let go of the rows, and of the objects that they were made of."""
+        """Release all rows and their source objects."""
         self._rows.clear()
         self._bytes = 0
 
 
-def _same(one: object, other: object) -> bool:
-    return one is other
+def _same(left: object, right: object) -> bool:
+    return left is right
 
 
 class Body(msgspec.Struct, frozen=True):
@@ -111,16 +111,16 @@ class SharedBodies:
         while True:
             entry = self._entries.get(key)
             if entry is None or entry.versions != versions:
-                return await self._made(key, versions, make)
+                return await self._build_body(key, versions, make)
             if entry.body is not None:
                 self._entries.move_to_end(key)
                 return entry.body
             await asyncio.wait({entry.waiting})
-            made = entry.waiting.result()
-            if made is not None:
-                return made
+            shared = entry.waiting.result()
+            if shared is not None:
+                return shared
 
-    async def _made(
+    async def _build_body(
         self, key: Hashable, versions: tuple[int, ...], make: Callable[[], Awaitable[Body]]
     ) -> Body:
         entry = _Entry(versions, asyncio.get_running_loop().create_future())
@@ -135,7 +135,7 @@ class SharedBodies:
             entry.waiting.set_result(body)
         if self._entries.get(key) is entry:
             if len(body.body) > self._max // 2:
-                # It would push out all others.
+                # It would evict everything else.
                 del self._entries[key]
             else:
                 self._keep(entry, body)

@@ -22,7 +22,7 @@ from nomadpy.state.engine.table import LAST_CHARACTER, Table, TableSpec, between
 from nomadpy.state.schema import JOBS, JobKey
 
 _Key = tuple[str, str]
-"""The policy's ID, then namespace and ID of the job: dispatched jobs have the policies of their parent."""
+"""The policy ID, then the job's namespace and ID, because dispatched jobs share their parent's policies."""
 
 
 class OwnedPolicy(NamedTuple):
@@ -61,13 +61,13 @@ class ScalingIndex:
         return between(self._built(), (policy_id, ""), (policy_id, LAST_CHARACTER))
 
     async def prepare(self) -> None:
-        """Build the index in steps. Without this, the first lookup builds all of it at once."""
+        """Build the index incrementally. Otherwise, the first lookup builds it in a single step."""
         while self._table is None or self._missing:
             self._built(IN_ONE_STEP)
             await asyncio.sleep(0)
 
     def _built(self, most_jobs: int | None = None) -> Table[_Key, OwnedPolicy]:
-        """The table after so many of the missing jobs were added; None adds all."""
+        """Index up to this many missing jobs (None for all), and return the table."""
         jobs = self._store.snapshot().rows(JOBS)
         if self._table is None:
             self._table, self._missing = table_of(_SPEC), list(jobs.members("scaled", True))

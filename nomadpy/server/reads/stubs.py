@@ -42,7 +42,7 @@ def job_stub(
 
 
 def plain_stubs(rows: EncodedRows) -> Callable[[Allocation], bytes]:
-    """Return what encodes `alloc_stub` with its defaults, sharing the rows of /v1/allocations."""
+    """Return an encoder for the default `alloc_stub`, which shares its cache with /v1/allocations."""
     kind = ("alloc stub", False, True)
     return lambda alloc: rows.row(kind, alloc.id, (alloc,), alloc_stub)
 
@@ -50,7 +50,7 @@ def plain_stubs(rows: EncodedRows) -> Callable[[Allocation], bytes]:
 def alloc_stub(
     alloc: Allocation, *, resources: bool = False, task_states: bool = True
 ) -> AllocationListStub:
-    """A row of /v1/allocations and its like."""
+    """A row of /v1/allocations and similar lists."""
     return AllocationListStub(
         id=alloc.id,
         eval_id=alloc.eval_id,
@@ -85,12 +85,12 @@ def alloc_stub(
 def node_stub(node: Node, *, resources: bool = False, os_name: bool = False) -> NodeListStub:
     """A row of /v1/nodes."""
     attributes = node.attributes or {}
-    shown: dict[str, Any] = {}
+    optional_fields: dict[str, Any] = {}
     if resources:
-        shown["node_resources"] = node.node_resources
-        shown["reserved_resources"] = node.reserved_resources
+        optional_fields["node_resources"] = node.node_resources
+        optional_fields["reserved_resources"] = node.reserved_resources
     if os_name:
-        shown["attributes"] = {k: attributes[k] for k in ("os.name",) if k in attributes}
+        optional_fields["attributes"] = {k: attributes[k] for k in ("os.name",) if k in attributes}
     return NodeListStub(
         address=node.http_addr.rpartition(":")[0],
         id=node.id,
@@ -108,5 +108,5 @@ def node_stub(node: Node, *, resources: bool = False, os_name: bool = False) -> 
         create_index=node.create_index,
         modify_index=node.modify_index,
         host_volumes=node.host_volumes,
-        **shown,
+        **optional_fields,
     )

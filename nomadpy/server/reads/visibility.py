@@ -22,7 +22,7 @@ class InNamespace(Protocol):
 
     @property
     def namespace(self) -> str:
-        """Its name."""
+        """The row's namespace."""
         ...
 
 
@@ -31,12 +31,12 @@ class Named(Protocol):
 
     @property
     def name(self) -> str:
-        """Its name."""
+        """The row's name."""
         ...
 
 
 EVERYWHERE = QueryOptions(namespace=ALL_NAMESPACES)
-"""For lists that do not ask for a namespace."""
+"""Options for lists that span all namespaces."""
 
 _VARIABLES: Needs = ("variables:list",)
 
@@ -62,48 +62,52 @@ class Visible(msgspec.Struct, frozen=True):
         return rows if self.permits is None else rows.where(self.permits)
 
     def shows(self, row: InNamespace) -> bool:
-        """Whether this row is one of them."""
+        """Whether the row is visible."""
         return self.namespace in (None, row.namespace) and (
             self.permits is None or self.permits(row)
         )
 
     def filter(self, rows: Span[T]) -> Span[T]:
-        """The visible ones of `rows`, in their order."""
+        """Return the visible rows, in order."""
         if self.namespace is not None:
             rows = rows.where(lambda row: row.namespace == self.namespace)
         return rows if self.permits is None else rows.where(self.permits)
 
 
 def visible_to(context: CallContext, options: QueryOptions, *needs: Any) -> Visible:
-    """What a read with these options shows to its caller.
+    """Return the rows that the caller can see with these options.
 
-    needs: the capabilities of which one suffices for a row; without any, those of the method.
+    needs: any one of these capabilities makes a row visible. Defaults to the method's.
     """
-    rights, needs = context.principal.rights, needs or context.needs
+    permissions, needs = context.principal.rights, needs or context.needs
     if options.namespace == ALL_NAMESPACES:
-        return Visible(None, _permits(rights, needs))
-    if needs != _VARIABLES and granted(needs, rights, options.namespace):
+        return Visible(None, _permits(permissions, needs))
+    if needs != _VARIABLES and granted(needs, permissions, options.namespace):
         return Visible(options.namespace)
-    return Visible(options.namespace, _permits(rights, needs))
+    return Visible(options.namespace, _permits(permissions, needs))
 
 
 def visible_namespaces(context: CallContext, rows: Span[N]) -> Span[N]:
     """The namespaces in which the caller has any capability."""
-    rights = context.principal.rights
-    return rows if rights.management else rows.where(lambda row: rights.sees_namespace(row.name))
+    permissions = context.principal.rights
+    return (
+        rows
+        if permissions.management
+        else rows.where(lambda row: permissions.sees_namespace(row.name))
+    )
 
 
 def visible_pools(context: CallContext, rows: Span[N]) -> Span[N]:
     """The node pools that the caller may read."""
-    rights = context.principal.rights
-    if rights.management:
+    permissions = context.principal.rights
+    if permissions.management:
         return rows
-    return rows.where(lambda row: rights.allows("node_pool:read", row.name))
+    return rows.where(lambda row: permissions.allows("node_pool:read", row.name))
 
 
-def _permits(rights: Rights, needs: Needs) -> Callable[[Any], bool] | None:
-    if rights.management:
+def _permits(permissions: Rights, needs: Needs) -> Callable[[Any], bool] | None:
+    if permissions.management:
         return None
     if needs == _VARIABLES:
-        return lambda row: rights.allows_variable(row.namespace, row.path, "list")
-    return lambda row: granted(needs, rights, row.namespace)
+        return lambda row: permissions.allows_variable(row.namespace, row.path, "list")
+    return lambda row: granted(needs, permissions, row.namespace)

@@ -36,7 +36,7 @@ class Contact(msgspec.Struct, kw_only=True):
     copies: dict[CopyKey, CopyState] = {}
 
     def answers(self, now_s: float) -> bool:
-        """Whether its last answer is recent."""
+        """Whether the region responded recently."""
         return now_s - self.answered_s <= FRESH_S
 
     def copy(self, key: CopyKey, now_s: float) -> CopyState | None:
@@ -45,18 +45,18 @@ class Contact(msgspec.Struct, kw_only=True):
 
 
 def key_of(job: Job) -> CopyKey:
-    """Return what other regions are asked about a job that has a rollout."""
+    """Return the key for querying other regions about a job's rollout."""
     assert job.multiregion is not None
     assert job.multiregion.rollout is not None
     return job.namespace, job.id, job.multiregion.rollout.id
 
 
 def failed_over(job: Job, contacts: Mapping[str, Contact], now_s: float) -> Job:
-    """Return the job with the counts that this region is to run; the same object when nothing changes."""
+    """Return the job with this region's desired counts, or the same object if nothing changes."""
     block = job.multiregion
     if block is None or block.failover is None:
         return job
-    after_s, taken = block.failover.after / 1e9, block.taken_over
+    after_s, taken_over = block.failover.after / 1e9, block.taken_over
     lost, takers = [], []
     for name in block.names:
         if name == job.region:
@@ -64,12 +64,14 @@ def failed_over(job: Job, contacts: Mapping[str, Contact], now_s: float) -> Job:
             continue
         contact = contacts[name]
         copy = contact.copy(key_of(job), now_s)
-        if taken is not None and name in taken.regions:
-            back = copy is not None and copy.complete and now_s - contact.steady_s >= after_s
+        if taken_over is not None and name in taken_over.regions:
+            has_recovered = (
+                copy is not None and copy.complete and now_s - contact.steady_s >= after_s
+            )
         else:
-            back = now_s - contact.alive_s < after_s
-        if not back:
+            has_recovered = now_s - contact.alive_s < after_s
+        if not has_recovered:
             lost.append(name)
-        elif copy.active if copy else (taken is None or name in taken.takers):
+        elif copy.active if copy else (taken_over is None or name in taken_over.takers):
             takers.append(name)
     return taking_over(job, lost, takers)

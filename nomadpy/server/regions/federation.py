@@ -45,7 +45,7 @@ class Federation:
             await self.peers.run()
 
     async def join(self, address: str) -> None:
-        """Greet a server of this region or of another. Raises NomadError."""
+        """Join a server in any region. Raises NomadError."""
         try:
             await self._members.greet(address)
         except PermissionDeniedError:
@@ -59,6 +59,6 @@ class Federation:
                 ) from error
 
     def stats(self) -> dict[str, str]:
-        """For `agent-info`."""
+        """Return statistics for `agent-info`."""
         source = self._settings.replicates_from or self._settings.region
         return {"authoritative_region": source, **self._replication.stats()}

@@ -27,7 +27,7 @@ from nomadpy.server.regions.peers import Peers, no_path
 from nomadpy.server.settings import ServerSettings
 
 ANSWER_S = 900.0
-"""Above the longest blocking query. A call to a server that fails ends sooner (peers.py)."""
+"""Exceeds the longest blocking query. Calls to a failed server are aborted sooner (peers.py)."""
 
 _LOCAL_ONLY = {
     method.name for method in (joining.SET_AUTHORITY, joining.CREATE_TOKEN, joining.JOIN)
@@ -46,8 +46,8 @@ class Forwarding:
         dispatcher.register_stream(regions.FORWARD_STREAM, self.stream)
 
     async def call(self, context: CallContext, request: Forwarded) -> ForwardedReply:
-        """Serve a call here, or in its region."""
-        if user := self._user_here(context, request):
+        """Serve a call locally, or forward it to its region."""
+        if user := self._local_context(context, request):
             body = await self._dispatcher.dispatch(request.method, request.body, user)
             return ForwardedReply(body=body)
         method = METHODS.get(request.method)
@@ -58,19 +58,19 @@ class Forwarding:
             )
 
     async def stream(self, context: CallContext, request: Forwarded, stream: Stream) -> None:
-        """The same for a stream."""
-        if user := self._user_here(context, request):
+        """Serve a stream locally, or forward it to its region."""
+        if user := self._local_context(context, request):
             await self._dispatcher.dispatch_stream(request.method, request.body, user, stream)
             return
         connection = await anext(self._peers.connections(request.region, for_user=True), None)
         if connection is None:
             raise no_path(request.region)
         with _errors_of(request.region):
-            async with connection.open(regions.FORWARD_STREAM, request) as far:
-                await Splice(stream).run(far)
+            async with connection.open(regions.FORWARD_STREAM, request) as remote:
+                await Splice(stream).run(remote)
 
-    def _user_here(self, context: CallContext, request: Forwarded) -> CallContext | None:
-        """The context in which this region serves the call; None when it is for another. Raises DefiniteError."""
+    def _local_context(self, context: CallContext, request: Forwarded) -> CallContext | None:
+        """Return the context for serving the call locally, or None if it is for another region. Raises DefiniteError."""
         settings, peer = self._settings, context.peer
         if request.region != settings.region:
             if peer.role == FEDERATED:
@@ -88,7 +88,7 @@ class Forwarding:
 
 
 def not_authoritative(settings: ServerSettings) -> DefiniteError:
-    """The error of a region that another takes for the authoritative one."""
+    """Return the error for a caller that wrongly treats this region as authoritative."""
     return DefiniteError(
         f'region "{settings.region}" is not authoritative because it replicates from '
         f'"{settings.replicates_from}"; set the same authoritative_region on all servers'

@@ -37,7 +37,7 @@ log = logs.get(__name__)
 INTERVAL_S = 1.0
 ANSWER_S = 3.0
 STEP_JOBS = 100
-"""Jobs that are looked up before other tasks get a turn."""
+"""The number of jobs to look up before yielding to the event loop."""
 
 
 class MultiregionWatcher(Duty):
@@ -50,7 +50,7 @@ class MultiregionWatcher(Duty):
         self._queries = services.queries
         self._peers = peers
         self._contacts: dict[str, Contact] = {}
-        self._asked: dict[str, list[CopyKey]] = {}
+        self._keys_by_region: dict[str, list[CopyKey]] = {}
         self._failing: set[CopyKey] = set()
         services.router.register(regions.COPIES, self.copies)
 
@@ -71,34 +71,41 @@ class MultiregionWatcher(Duty):
         self._contacts = {}
 
     async def run(self) -> None:
-        """Ask and decide until canceled."""
+        """Poll the other regions and review jobs until canceled."""
         async with asyncio.TaskGroup() as group:
-            asking = OneForEach(group, self._ask, name="region-copies")
+            pollers = OneForEach(group, self._poll_region, name="region-copies")
             while True:
                 watched = self._watched()
-                asking.start(self._asked)
+                pollers.start(self._keys_by_region)
                 await asyncio.sleep(INTERVAL_S)
                 await self._review_all(watched)
 
     def _watched(self) -> list[Job]:
-        """The jobs to follow. Notes what each region is to be asked."""
-        snapshot, own = self._core.snapshot(), self._core.settings.region
-        watched, self._asked = [], {}
+        """Return the jobs to watch, and record what to query in each region."""
+        snapshot, local_region = self._core.snapshot(), self._core.settings.region
+        watched, self._keys_by_region = [], {}
         for job in select(snapshot.rows(JOBS), "multiregion", True):
             block = job.multiregion
-            if block is None or job.stop or job.region != own or own not in block.names:
+            if (
+                block is None
+                or job.stop
+                or job.region != local_region
+                or local_region not in block.names
+            ):
                 continue
             if block.failover is not None or _active_deployment(snapshot, job) is not None:
                 watched.append(job)
                 for name in block.names:
-                    if name != own:
-                        self._asked.setdefault(name, []).append(key_of(job))
+                    if name != local_region:
+                        self._keys_by_region.setdefault(name, []).append(key_of(job))
         now_s = self._core.clock.monotonic()
-        self._contacts = {n: self._contacts.get(n) or Contact(alive_s=now_s) for n in self._asked}
+        self._contacts = {
+            n: self._contacts.get(n) or Contact(alive_s=now_s) for n in self._keys_by_region
+        }
         return watched
 
-    async def _ask(self, region: str) -> None:
-        keys, contact = self._asked[region], self._contacts[region]
+    async def _poll_region(self, region: str) -> None:
+        keys, contact = self._keys_by_region[region], self._contacts[region]
         try:
             reply = await self._peers.call(
                 region, regions.COPIES, CopiesRead(keys=keys), timeout_s=ANSWER_S, repeat=True
@@ -173,8 +180,8 @@ class MultiregionWatcher(Duty):
         core = self._core
         if too_many := count_errors(wanted, core.settings.job_max_count):
             raise ValidationError(too_many[0])
-        taken = wanted.multiregion.taken_over if wanted.multiregion else None
-        lost = ", ".join(taken.regions if taken else ())
+        taken_over = wanted.multiregion.taken_over if wanted.multiregion else None
+        lost = ", ".join(taken_over.regions if taken_over else ())
         evaluation = new_evaluations.for_job(
             wanted, "job-scaling", entropy=core.entropy, now_ns=core.clock.now_ns()
         )
@@ -196,8 +203,8 @@ def _active_deployment(snapshot: Snapshot, job: Job) -> Deployment | None:
     latest = snapshot.latest_deployment(job.namespace, job.id)
     if latest is None or latest.status not in DEPLOYMENT_ACTIVE:
         return None
-    same = (latest.job_version, latest.job_create_index) == (job.version, job.create_index)
-    return latest if same else None
+    is_current = (latest.job_version, latest.job_create_index) == (job.version, job.create_index)
+    return latest if is_current else None
 
 
 def _state_of(snapshot: Snapshot, key: CopyKey) -> CopyState:
@@ -207,7 +214,9 @@ def _state_of(snapshot: Snapshot, key: CopyKey) -> CopyState:
     if job is None or job.multiregion is None:
         return CopyState(rollout=status)
     summary = snapshot.job_summary(namespace, job_id)
-    running = {name: one.running for name, one in ((summary and summary.summary) or {}).items()}
+    running = {
+        name: counts.running for name, counts in ((summary and summary.summary) or {}).items()
+    }
     groups = given_back(job).task_groups or ()
     complete = job.stop or all(running.get(group.name, 0) >= group.count for group in groups)
     return CopyState(rollout=status, active=not job.stop, complete=complete)

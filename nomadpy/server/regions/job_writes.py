@@ -57,20 +57,22 @@ class MultiregionWrites:
     async def register(
         self, here: Handler[JobWrite, Answer], context: CallContext, request: JobWrite
     ) -> Answer:
-        """Register the job in each of its regions. The answer and an enforced index are those of `_home`."""
+        """Register the job in each of its regions. The response and any enforced index refer to the `_home` region."""
         names = self._regions_of(request)
         if not names:
             return await here(context, request)
         home = self._home(names)
         unenforced = msgspec.structs.replace(request, enforce_index=None)
         checks = {
-            name: await self._ask(name, jobs.CHECK_COPY, request if name == home else unenforced)
+            name: await self._call_region(
+                name, jobs.CHECK_COPY, request if name == home else unenforced
+            )
             for name in names
         }
         answers: dict[str, Answer] = {}
         for name, copy in _copies(request, checks).items():
             try:
-                answers[name] = await self._ask(name, jobs.REGISTER, copy)
+                answers[name] = await self._call_region(name, jobs.REGISTER, copy)
             except NomadError as error:
                 if not answers:
                     raise
@@ -78,7 +80,9 @@ class MultiregionWrites:
                     f"the job was registered only in {', '.join(answers)}, not in all of its "
                     f"regions; run it again. {error.message}"
                 ) from error
-        dropped = sorted({name for one in checks.values() for name in one.regions} - set(names))
+        dropped = sorted(
+            {name for checked in checks.values() for name in checked.regions} - set(names)
+        )
         notes = [
             f"region {go_quote(name)} is no longer listed but keeps its copy of the job; stop it "
             "with `job stop -region`. No other region takes over its count, even after a failover"
@@ -87,7 +91,7 @@ class MultiregionWrites:
         return _from_region(answers[home], home, [*notes, *count_warnings(request.job)])
 
     async def check(self, context: CallContext, request: JobWrite) -> CheckedCopy:
-        """Raise what registering this region's copy would raise."""
+        """Validate this region's copy, raising the same errors as a registration."""
         core, snapshot = self._core, self._core.snapshot()
         if self._region not in self._regions_of(request):
             raise InvalidRequestError(f'the job does not list region "{self._region}"')
@@ -98,7 +102,7 @@ class MultiregionWrites:
         present = snapshot.job(job.namespace, job.id)
         block = (present and present.multiregion) or Multiregion()
         if block.rollout is None or block.rollout.id != request.options.request_id:
-            # Otherwise an earlier try of this request has moved the index.
+            # Otherwise, an earlier attempt of this request has advanced the index.
             enforce(present, request.enforce_index)
         await self._enforcement.check(
             snapshot, job, context.principal, override=request.policy_override
@@ -133,14 +137,14 @@ class MultiregionWrites:
         if not names:
             return await here(context, request)
         if self._region not in names:
-            return await self._ask(self._home(names), method, request)
+            return await self._call_region(self._home(names), method, request)
         answer = await here(context, self._own_copy(request))
         return _from_region(answer, self._region, count_warnings(request.job))
 
     async def deregister(
         self, here: Handler[JobDeregister, Answer], context: CallContext, request: JobDeregister
     ) -> Answer:
-        """Stop the job here, and with `is_global` in each of its regions that answers."""
+        """Stop the job locally and, with `is_global`, in each of its reachable regions."""
         job = self._core.snapshot().job(request.options.namespace, request.job_id)
         block = job.multiregion if job is not None and request.is_global else None
         local = msgspec.structs.replace(request, is_global=False)
@@ -148,7 +152,7 @@ class MultiregionWrites:
         for name in block.names if block and block.rollout else ():
             try:
                 if name != self._region:
-                    await self._ask(name, jobs.DEREGISTER, local)
+                    await self._call_region(name, jobs.DEREGISTER, local)
             except NomadError as error:
                 failures.append(error.message)
         if not failures:
@@ -179,7 +183,7 @@ class MultiregionWrites:
         return self._region if self._region in names else names[0]
 
     def _own_copy(self, request: JobWrite) -> JobWrite:
-        """This region's copy with the present rollout, so that an unchanged job compares as equal."""
+        """Return this region's copy with the current rollout, so that an unchanged job compares equal."""
         present = self._core.snapshot().job(request.options.namespace, request.job.get("ID", ""))
         rollout = present.multiregion.rollout if present and present.multiregion else None
         if rollout is not None:
@@ -188,7 +192,7 @@ class MultiregionWrites:
             request, job=regional_copy(request.job, self._region, rollout)
         )
 
-    async def _ask(self, region: str, method: Method[Q, R], request: Q) -> R:
+    async def _call_region(self, region: str, method: Method[Q, R], request: Q) -> R:
         try:
             return await RegionCaller(self._router, region).call(method, request)
         except DefiniteError as error:
@@ -200,10 +204,12 @@ class MultiregionWrites:
 
 def _copies(request: JobWrite, checks: dict[str, CheckedCopy]) -> dict[str, JobWrite]:
     """The registration for each region. A job that is unchanged everywhere keeps its rollout, and so its versions."""
-    same = len({one.unchanged and one.unchanged.id for one in checks.values()}) == 1
+    same_rollout = (
+        len({checked.unchanged and checked.unchanged.id for checked in checks.values()}) == 1
+    )
     copies = {}
     for name, check in checks.items():
-        rollout = (check.unchanged if same else None) or RegionRollout(
+        rollout = (check.unchanged if same_rollout else None) or RegionRollout(
             # A retried request has the same ID, even under another leader.
             id=request.options.request_id,
             version=check.next_version,

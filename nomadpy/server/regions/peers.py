@@ -46,7 +46,7 @@ HELLO_INTERVAL_S = 2.0
 HELLO_TIMEOUT_S = 5.0
 FAILED_AFTER_S = 10.0
 MAX_SERVERS = 32
-"""Of one other region."""
+"""The limit per remote region."""
 
 
 class Peers:
@@ -64,7 +64,7 @@ class Peers:
         self._wake = asyncio.Event()
 
     def regions(self) -> list[str]:
-        """All regions that were joined, answering or not, and this one."""
+        """Return this region and all joined regions, including unreachable ones."""
         return sorted({self._core.settings.region, *self._servers})
 
     def all(self) -> list[Member]:
@@ -91,7 +91,7 @@ class Peers:
     async def call(
         self, region: str, method: Method[Q, R], request: Q, *, timeout_s: float, repeat: bool
     ) -> R:
-        """Ask the region's servers in turn. repeat: also after a try whose outcome is unknown. Raises NomadError."""
+        """Try the region's servers in order. repeat: also retry after an indefinite error. Raises NomadError."""
         failure: NomadError = no_path(region)
         async for connection in self.connections(region, for_user=method is regions.FORWARD):
             try:
@@ -106,7 +106,7 @@ class Peers:
         raise failure
 
     async def connections(self, region: str, *, for_user: bool) -> AsyncIterator[Connection]:
-        """Connect to one live server of a region after the other. Raises DefiniteError for an unknown region."""
+        """Yield a connection to each of a region's live servers. Raises DefiniteError for an unknown region."""
         if region not in self._servers:
             raise self._not_joined(region)
         addresses = self._alive(region)
@@ -138,13 +138,13 @@ class Peers:
     # -- hellos -----------------------------------------------------------------------------------------
 
     async def run(self) -> None:
-        """Greet until canceled."""
+        """Send hellos until canceled."""
         try:
             async with asyncio.TaskGroup() as group:
                 greetings = OneForEach(group, self._greet, name="region-hello")
                 storing = OneForEach(group, self._store, name="region-store")
                 while True:
-                    self._recall()
+                    self._load_stored()
                     self._wake.clear()
                     greetings.start(self._targets())
                     storing.start(sorted(self._servers))
@@ -214,20 +214,20 @@ class Peers:
         targets = {address for servers in self._servers.values() for address in servers}
         missing = [name for name in settings.federated_regions if not self._alive(name)]
         if missing and self._core.raft.initialized:
-            own = {member.hello.rpc for member in self._members.all()}
-            targets.update(set(settings.retry_join) - own)
+            local_addresses = {member.hello.rpc for member in self._members.all()}
+            targets.update(set(settings.retry_join) - local_addresses)
             targets.update(self._hints[name] for name in missing if name in self._hints)
         return sorted(targets)
 
     def _end_calls_to_failed(self) -> None:
-        """A blocking query or a stream would otherwise wait for minutes on a link that is cut."""
+        """A blocking query or stream would otherwise hang for minutes on a broken link."""
         # A new control connection carries the hello that may end the failure.
         older = [connection for connection in self._control.connections if connection.received_data]
         for connection in (*self._users.connections, *older):
             if not self._is_alive(connection.address):
                 connection.close()
 
-    def _recall(self) -> None:
+    def _load_stored(self) -> None:
         stored = self._core.snapshot().rows(REGION_SERVERS)
         for region in self._core.settings.federated_regions:
             if not self._alive(region) and (servers := stored.get(region)):
@@ -247,5 +247,5 @@ class Peers:
 
 
 def no_path(region: str, why: str = "none of its servers are responding") -> DefiniteError:
-    """The error for a region that cannot be asked. It begins with Nomad's words, which clients look for."""
+    """Return the error for an unreachable region. It starts with Nomad's message, which clients match."""
     return DefiniteError(f"No path to region {go_quote(region[:80])}: {why}")

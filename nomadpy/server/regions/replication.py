@@ -51,20 +51,20 @@ class SharedSource:
         if self._settings.replicates_from:
             raise not_authoritative(self._settings)
         await self._guard.require(request.options.token, "management")
-        found = await self._queries.find(
+        result = await self._queries.find(
             request.options,
             [("table", name) for name in SHARED_TABLES],
             lambda state: Found(index=state.table_index(*SHARED_TABLES), value=state),
         )
         # The token may have been revoked during the wait.
         await self._guard.require(request.options.token, "management")
-        snapshot: Snapshot = found.value
+        snapshot: Snapshot = result.value
         cluster = snapshot.cluster_metadata()
         if cluster is None:
             raise NoLeaderError
         return Shared(
             cluster_id=cluster.cluster_id,
-            index=found.index,
+            index=result.index,
             access_control=self._settings.acl_enabled,
             rows=shared_rows(snapshot),
         )
@@ -84,11 +84,11 @@ class Replication(Duty):
         self._troubles: dict[str, str] = {}
 
     def stats(self) -> dict[str, str]:
-        """For `agent-info`; only the leader knows them."""
+        """Return statistics for `agent-info`. Only the leader has them."""
         return {"replicated_index": str(self._index), **self._troubles} if self._troubles else {}
 
     def stop(self) -> None:
-        """The next leadership begins with a query that does not block."""
+        """Make the next leadership term start with a non-blocking query."""
         self._index = 0
         self._troubles.clear()
 
@@ -108,7 +108,7 @@ class Replication(Duty):
             await asyncio.sleep(RETRY_S if failure else PAUSE_S)
 
     async def catch_up(self, index: int) -> None:
-        """Wait a short time for a write of the authoritative region to arrive here."""
+        """Wait briefly for a write in the authoritative region to be replicated here."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(CATCH_UP_S):
                 while self._index < index:
@@ -135,13 +135,13 @@ class Replication(Duty):
         self._advanced.set()
         self._report(
             "conflicts",
-            _named(difference.conflicts),
+            _format_keys(difference.conflicts),
             "cannot replicate objects that conflict with local ones; delete them in this region "
             "or update them to match",
         )
         self._report(
             "deleted_but_in_use",
-            _named(difference.kept),
+            _format_keys(difference.kept),
             "keeping objects that were deleted in the authoritative region because this region "
             "still uses them",
         )
@@ -167,6 +167,6 @@ class Replication(Duty):
         self._troubles[name] = text
 
 
-def _named(keys: list[RowKey]) -> str:
-    more = f" and {len(keys) - NAMED_ROWS} more" if len(keys) > NAMED_ROWS else ""
-    return ", ".join("/".join(key) for key in keys[:NAMED_ROWS]) + more
+def _format_keys(keys: list[RowKey]) -> str:
+    suffix = f" and {len(keys) - NAMED_ROWS} more" if len(keys) > NAMED_ROWS else ""
+    return ", ".join("/".join(key) for key in keys[:NAMED_ROWS]) + suffix

@@ -22,7 +22,7 @@ from nomadpy.state.engine.table import values
 from nomadpy.state.tables.regions import SHARED_TABLES, in_use, is_own, keyed, row_at
 
 ENTRY_BYTES = 64 * 1024
-"""A log entry takes no further row once it is this long."""
+"""No more rows are added to a log entry once it reaches this size."""
 ENTRY_KEYS = 256
 
 _BOOKKEEPING = frozenset({"create_index", "modify_index", "create_time", "modify_time", "hash"})
@@ -49,12 +49,12 @@ def shared_rows(snapshot: Snapshot) -> SharedRows:
 
 def compare(snapshot: Snapshot, shared: Shared, region: str, now_ns: int) -> Difference:
     """Compare this region with the authoritative one."""
-    found, copies = Difference(), snapshot.rows(schema.COPIES)
+    difference, copies = Difference(), snapshot.rows(schema.COPIES)
     wanted = dict(keyed(shared.rows))
     for key in copies.keys():  # noqa: SIM118 - a table is no dict
         if key not in wanted:
             kept = copies.get(key) == shared.cluster_id and in_use(snapshot, key)
-            (found.kept if kept else found.drop).append(key)
+            (difference.kept if kept else difference.drop).append(key)
     for key, row in wanted.items():
         if key[0] == "quotas":
             row = for_log_format(for_region(row, region), snapshot.log_format())
@@ -69,14 +69,14 @@ def compare(snapshot: Snapshot, shared: Shared, region: str, now_ns: int) -> Dif
             continue
         if present is not None and _content(present) == _content(row):
             if copies.get(key) != shared.cluster_id:
-                found.put.append((key, row))
+                difference.put.append((key, row))
         elif is_own(snapshot, key) or _clashes(
-            snapshot, key[0], row, shared.cluster_id, found.conflicts
+            snapshot, key[0], row, shared.cluster_id, difference.conflicts
         ):
-            found.conflicts.append(key)
+            difference.conflicts.append(key)
         else:
-            found.put.append((key, row))
-    return found
+            difference.put.append((key, row))
+    return difference
 
 
 def _content(row: msgspec.Struct) -> list[object]:
@@ -86,7 +86,7 @@ def _content(row: msgspec.Struct) -> list[object]:
 def _clashes(
     snapshot: Snapshot, table: str, row: Any, source: str, conflicts: list[RowKey]
 ) -> bool:
-    """Whether an own row under another key stands in the way."""
+    """Whether the row conflicts with a local row that has a different key."""
     if table == "acl_roles":
         role = snapshot.acl_role_by_name(row.name)
         if role is None or role.id == row.id:
@@ -95,7 +95,7 @@ def _clashes(
     if table == "acl_tokens":
         token = snapshot.acl_token_by_secret(row.secret_id)
         return token is not None and is_own(snapshot, (table, token.accessor_id))
-    # The rule would give rights to the users of another identity provider.
+    # The rule would grant permissions to the users of another identity provider.
     return table == "acl_binding_rules" and ("acl_auth_methods", row.auth_method) in conflicts
 
 

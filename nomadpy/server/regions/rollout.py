@@ -26,25 +26,27 @@ UNDER_WAY = frozenset({"pending", "running", "paused"})
 
 
 def rollout_status(snapshot: Snapshot, job: Job | None, rollout_id: str) -> str:
-    """Return how far a rollout is in this region: the status of its deployment, DONE or ABSENT."""
+    """Return a rollout's local status: its deployment's status, DONE or ABSENT."""
     if job is None:
         return ABSENT
     versions = {
-        one.version: one
-        for one in snapshot.job_versions(job.namespace, job.id)
-        if one.multiregion and one.multiregion.rollout and one.multiregion.rollout.id == rollout_id
+        version.version: version
+        for version in snapshot.job_versions(job.namespace, job.id)
+        if version.multiregion
+        and version.multiregion.rollout
+        and version.multiregion.rollout.id == rollout_id
     }
     if not versions:
         return ABSENT
     deployments = [
-        one
-        for one in snapshot.deployments_by_job(job.namespace, job.id)
-        if one.job_create_index == job.create_index and one.job_version in versions
+        deployment
+        for deployment in snapshot.deployments_by_job(job.namespace, job.id)
+        if deployment.job_create_index == job.create_index and deployment.job_version in versions
     ]
     if not deployments:
         newest = versions[max(versions)]
         return "pending" if _deploys(newest) and not newest.stable else DONE
-    latest = max(deployments, key=lambda one: one.create_index)
+    latest = max(deployments, key=lambda deployment: deployment.create_index)
     return DONE if latest.status == "successful" and not latest.is_multiregion else latest.status
 
 
@@ -58,30 +60,30 @@ def _deploys(job: Job) -> bool:
 def next_status(
     deployment: Deployment, block: Multiregion, region: str, others: Mapping[str, str]
 ) -> tuple[str, str]:
-    """Return the status and description that an active deployment is to have. others: `rollout_status`, or SILENT."""
+    """Return an active deployment's next status and description. others: each region's `rollout_status`, or SILENT."""
     strategy = block.strategy or MultiregionStrategy()
     earlier = block.names[: block.names.index(region)]
     fatal = {"fail_all": list(others), "fail_local": []}.get(strategy.on_failure or "", earlier)
     if failed := [name for name in fatal if others[name] == "failed"]:
         return "failed", f'Failed because the deployment in region "{failed[0]}" failed'
-    waits: list[str] = []
+    waiting_for: list[str] = []
     if deployment.status == "pending":
-        waits = [name for name in earlier if others[name] not in {*SETTLED, "failed"}]
-        if not strategy.max_parallel or len(waits) < strategy.max_parallel:
-            waits = [name for name, status in others.items() if status == ABSENT]
+        waiting_for = [name for name in earlier if others[name] not in {*SETTLED, "failed"}]
+        if not strategy.max_parallel or len(waiting_for) < strategy.max_parallel:
+            waiting_for = [name for name, status in others.items() if status == ABSENT]
     elif deployment.status != "blocked":
         return deployment.status, deployment.status_description
     elif "successful" not in others.values():
         # A region that is successful has seen all others settled, or an operator has unblocked it.
-        waits = [name for name, status in others.items() if status not in SETTLED]
-    if not waits:
+        waiting_for = [name for name, status in others.items() if status not in SETTLED]
+    if not waiting_for:
         return unblocked(deployment)
-    named = ", ".join(f"{name} ({others[name]})" for name in waits)
-    return deployment.status, f"Deployment waits for other regions: {named}"
+    listed = ", ".join(f"{name} ({others[name]})" for name in waiting_for)
+    return deployment.status, f"Deployment waits for other regions: {listed}"
 
 
 def unblocked(deployment: Deployment) -> tuple[str, str]:
-    """Return the status and description of a pending or blocked deployment that waits no longer."""
+    """Return the status and description for unblocking a pending or blocked deployment."""
     if deployment.status == "blocked":
         return "successful", DEPLOYMENT_SUCCESSFUL
     with_canaries = described(deployment)

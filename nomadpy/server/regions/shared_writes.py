@@ -26,7 +26,7 @@ from nomadpy.state.tables.regions import SHARED_TABLES, is_own
 _IsLocal = Callable[[Snapshot, Any], bool]
 
 
-def _own(table: str, field: str = "id") -> _IsLocal:
+def _locally_owned(table: str, field: str = "id") -> _IsLocal:
     key_of = attrgetter(field)
     return lambda snapshot, request: is_own(snapshot, (table, key_of(request)))
 
@@ -39,7 +39,7 @@ def _local_token(snapshot: Snapshot, request: TokenWrite) -> bool:
 
 
 def _local_deletion(snapshot: Snapshot, request: Write) -> bool:
-    # An unknown token may be a local one of the authoritative region, which this request does not mean.
+    # An unknown token may be local to the authoritative region, and this request must not delete it.
     return snapshot.acl_token(request.id) is None or is_own(snapshot, ("acl_tokens", request.id))
 
 
@@ -59,27 +59,27 @@ def _local_login(snapshot: Snapshot, request: Login | AuthURL | CompleteAuth) ->
 _WRITES: dict[Method[Any, Answer], _IsLocal] = {
     # Otherwise anyone could claim the first management token of a replicating region.
     acl.BOOTSTRAP: lambda _snapshot, _request: False,
-    acl.UPSERT_POLICY: _own("acl_policies", "policy.name"),
-    acl.DELETE_POLICY: _own("acl_policies"),
-    acl.UPSERT_ROLE: _own("acl_roles", "role.id"),
-    acl.DELETE_ROLE: _own("acl_roles"),
+    acl.UPSERT_POLICY: _locally_owned("acl_policies", "policy.name"),
+    acl.DELETE_POLICY: _locally_owned("acl_policies"),
+    acl.UPSERT_ROLE: _locally_owned("acl_roles", "role.id"),
+    acl.DELETE_ROLE: _locally_owned("acl_roles"),
     acl.UPSERT_TOKEN: _local_token,
     acl.DELETE_TOKEN: _local_deletion,
-    logins.UPSERT_METHOD: _own("acl_auth_methods", "method.name"),
-    logins.DELETE_METHOD: _own("acl_auth_methods"),
+    logins.UPSERT_METHOD: _locally_owned("acl_auth_methods", "method.name"),
+    logins.DELETE_METHOD: _locally_owned("acl_auth_methods"),
     logins.UPSERT_RULE: _local_rule,
-    logins.DELETE_RULE: _own("acl_binding_rules"),
+    logins.DELETE_RULE: _locally_owned("acl_binding_rules"),
     logins.LOGIN: _local_login,
     logins.AUTH_URL: _local_login,
     logins.COMPLETE_AUTH: _local_login,
-    namespaces.UPSERT: _own("namespaces", "namespace.name"),
-    namespaces.DELETE: _own("namespaces"),
-    node_pools.UPSERT: _own("node_pools", "pool.name"),
-    node_pools.DELETE: _own("node_pools"),
-    quotas.UPSERT: _own("quotas", "quota.name"),
-    quotas.DELETE: _own("quotas"),
-    job_policies.UPSERT: _own("job_policies", "policy.name"),
-    job_policies.DELETE: _own("job_policies"),
+    namespaces.UPSERT: _locally_owned("namespaces", "namespace.name"),
+    namespaces.DELETE: _locally_owned("namespaces"),
+    node_pools.UPSERT: _locally_owned("node_pools", "pool.name"),
+    node_pools.DELETE: _locally_owned("node_pools"),
+    quotas.UPSERT: _locally_owned("quotas", "quota.name"),
+    quotas.DELETE: _locally_owned("quotas"),
+    job_policies.UPSERT: _locally_owned("job_policies", "policy.name"),
+    job_policies.DELETE: _locally_owned("job_policies"),
 }
 
 

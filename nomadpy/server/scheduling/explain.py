@@ -37,23 +37,23 @@ class Explain:
         services.router.register(evals.EXPLAIN, self.evaluation)
 
     async def job(self, _: CallContext, request: Read) -> Answer:
-        """A registered job (flags: nodes, how many verdicts to list for a group)."""
-        shown = _shown(request.flags.get("nodes", ""))
+        """Explain a registered job. The `nodes` flag limits the verdicts listed per group."""
+        limit = _shown(request.flags.get("nodes", ""))
 
         def explained(snapshot: Snapshot) -> Found:
             job = snapshot.job(request.options.namespace, request.id)
             if job is None:
                 return Found(index=snapshot.table_index("jobs"), missing="job not found")
             index = snapshot.table_index(*_NAMES)
-            found = explain_job(job, snapshot, self._core.entropy, nodes_shown=shown)
-            return Found(index=index, value=_with_waiting(snapshot, found))
+            explanation = explain_job(job, snapshot, self._core.entropy, nodes_shown=limit)
+            return Found(index=index, value=_with_waiting(snapshot, explanation))
 
         return await self._answer(request, explained)
 
     async def evaluation(self, _: CallContext, request: Read) -> Answer:
         """Explain an evaluation's job in its current state, along with the evaluation's result."""
         check_uuid(request.id, "eval")
-        shown = _shown(request.flags.get("nodes", ""))
+        limit = _shown(request.flags.get("nodes", ""))
 
         def explained(snapshot: Snapshot) -> Found:
             evaluation = snapshot.eval(request.id)
@@ -63,19 +63,19 @@ class Explain:
             if job is None:
                 return Found(index=snapshot.table_index("jobs"), missing="job not found")
             index = snapshot.table_index(*_NAMES)
-            found = explain_job(job, snapshot, self._core.entropy, nodes_shown=shown)
-            found = msgspec.structs.replace(
-                found,
+            explanation = explain_job(job, snapshot, self._core.entropy, nodes_shown=limit)
+            explanation = msgspec.structs.replace(
+                explanation,
                 eval_id=evaluation.id,
                 eval_status=evaluation.status,
                 eval_triggered_by=evaluation.triggered_by,
             )
-            return Found(index=index, value=_with_waiting(snapshot, found))
+            return Found(index=index, value=_with_waiting(snapshot, explanation))
 
         return await self._answer(request, explained)
 
     async def change(self, _: CallContext, request: JobWrite) -> Answer:
-        """A job as it would be registered."""
+        """Explain a job without registering it."""
         snapshot = self._core.snapshot()
         return await self._long_work.do(lambda: self._changed(request, snapshot))
 
@@ -93,10 +93,10 @@ class Explain:
             return Found(index=snapshot.table_index(*_NAMES), value=snapshot)
 
         snapshot = (await self._queries.find(request.options, _TABLES, reached)).value
-        found = await self._long_work.do(lambda: explained(snapshot))
+        result = await self._long_work.do(lambda: explained(snapshot))
         # The wait is over. Only encoding the response with the read headers remains.
         options = msgspec.structs.replace(request.options, min_index=0)
-        return await self._queries.answer(options, _TABLES, lambda _: found)
+        return await self._queries.answer(options, _TABLES, lambda _: result)
 
 
 _NAMES = ("jobs", "nodes", "allocs", "evals")
@@ -111,9 +111,9 @@ def _shown(text: str) -> int:
     return int(text)
 
 
-def _with_waiting(snapshot: Snapshot, found: JobExplanation) -> JobExplanation:
+def _with_waiting(snapshot: Snapshot, explanation: JobExplanation) -> JobExplanation:
     """Add the blocked evaluation that will place the missing allocations, if any."""
-    for one in snapshot.evals_by_job(found.namespace, found.job_id):
-        if one.status == "blocked":
-            return msgspec.structs.replace(found, waiting_eval=one.id)
-    return found
+    for evaluation in snapshot.evals_by_job(explanation.namespace, explanation.job_id):
+        if evaluation.status == "blocked":
+            return msgspec.structs.replace(explanation, waiting_eval=evaluation.id)
+    return explanation

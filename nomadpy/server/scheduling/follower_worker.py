@@ -52,13 +52,13 @@ class FollowerWorker(Worker):
         try:
             while self._address():
                 await self._wait_for_work()
-                await self._help()
+                await self._process_batch()
                 if self._server_id not in helping:
                     await asyncio.sleep(PAUSE_S)
         finally:
             helping.discard(self._server_id)
 
-    async def _help(self) -> None:
+    async def _process_batch(self) -> None:
         """Process one batch, after checking that the follower is up to date."""
         try:
             offered = await self._check(self._core.snapshot().index)
@@ -66,10 +66,10 @@ class FollowerWorker(Worker):
             self._failed(error)
             return
         wanted = self._types()
-        taken = self._take([kind for kind in wanted if kind in offered])
-        if taken:
+        batch = self._take([kind for kind in wanted if kind in offered])
+        if batch:
             self._parts.gate.helping.add(self._server_id)
-            await self._finish(taken)
+            await self._finish(batch)
         elif self._broker.has_ready(wanted):
             self._parts.gate.helping.discard(self._server_id)
 
@@ -87,7 +87,7 @@ class FollowerWorker(Worker):
             return None
         batch = PlanBatch(
             check=self._required(self._core.snapshot().index),
-            evaluations=[one.evaluation for one in held],
+            evaluations=[item.evaluation for item in held],
             now_ns=self._core.clock.now_ns(),
             lane=None if lane is None else (lane.number, lane.count),
         )

@@ -16,7 +16,7 @@ from nomadpy.scheduler.job_nodes import in_datacenters, in_pool
 from nomadpy.state.engine.snapshot import Snapshot
 
 SYSTEM_TYPES = ("system", "sysbatch")
-# The state machine fills in the index of a registration; the wire has none for the others.
+# The state machine fills in the index for registrations. The API has none for other triggers.
 _WITHOUT_JOB_INDEX = ("job-register", "deployment-watcher", "alloc-failure")
 
 
@@ -30,7 +30,7 @@ def for_job(
     deployment_id: str = "",
     node_id: str = "",
 ) -> Evaluation:
-    """A pending evaluation of `job`; priority 0 takes the job's."""
+    """Return a pending evaluation for a job. Priority 0 uses the job's priority."""
     return Evaluation(
         id=entropy.uuid(),
         namespace=job.namespace,
@@ -74,30 +74,34 @@ def is_schedulable(job: Job) -> bool:
 def for_node(
     snapshot: Snapshot, node: Node, *, entropy: Entropy, now_ns: int, new_capacity: bool = False
 ) -> list[Evaluation]:
-    """Evaluations `node-update` of every job that has an allocation on the node, and of every system job that could run
-    on it. new_capacity: the node became usable, so system jobs matter even when they have nothing there yet."""
-    made: list[Evaluation] = []
+    """Return a `node-update` evaluation for each job on the node, and each system job that could run on it.
+
+    new_capacity: the node became usable, so include system jobs that have no allocation there yet.
+    """
+    evaluations: list[Evaluation] = []
     seen: set[tuple[str, str]] = set()
     for alloc in snapshot.allocs_by_node(node.id):
         key = (alloc.namespace, alloc.job_id)
         if key in seen:
             continue
         job = snapshot.job(*key) or alloc.job
-        if job is None or (alloc.desired_status != "run" and _is_over(alloc.client_status)):
+        if job is None or (alloc.desired_status != "run" and _is_terminal(alloc.client_status)):
             continue
         seen.add(key)
-        made.append(for_job(job, "node-update", entropy=entropy, now_ns=now_ns, node_id=node.id))
+        evaluations.append(
+            for_job(job, "node-update", entropy=entropy, now_ns=now_ns, node_id=node.id)
+        )
     if new_capacity or node.status == "ready":
         for job in snapshot.system_jobs():
             key = (job.namespace, job.id)
             if key in seen or job.stop or not is_schedulable(job):
                 continue
             if in_pool(job, node) and in_datacenters(node.datacenter, job.datacenters):
-                made.append(
+                evaluations.append(
                     for_job(job, "node-update", entropy=entropy, now_ns=now_ns, node_id=node.id)
                 )
-    return made
+    return evaluations
 
 
-def _is_over(client_status: str) -> bool:
+def _is_terminal(client_status: str) -> bool:
     return client_status in CLIENT_TERMINAL

@@ -78,22 +78,22 @@ class PlanApplier(Duty):
         self._wake = asyncio.Event()
 
     def __len__(self) -> int:
-        """Plans that wait."""
+        """The number of queued plans."""
         return len(self._queue)
 
     async def submit(self, plan: Plan) -> PlanOutcome:
         """Queue a plan and wait for its outcome. Raises DefiniteError when the queue is full."""
         if len(self._queue) >= MAX_QUEUE:
             raise DefiniteError(f"the plan queue is full ({MAX_QUEUE} plans); try again later")
-        answer: asyncio.Future[PlanOutcome] = asyncio.get_running_loop().create_future()
-        queued = _Queued(plan, answer)
+        future: asyncio.Future[PlanOutcome] = asyncio.get_running_loop().create_future()
+        queued = _Queued(plan, future)
         # Higher priority first; among equals in order of arrival.
         position = len(self._queue)
         while position and self._queue[position - 1].plan.priority < plan.priority:
             position -= 1
         self._queue.insert(position, queued)
         self._wake.set()
-        return await answer
+        return await future
 
     async def run(self) -> None:
         """Apply plans until canceled; plans still queued then fail definitely."""
@@ -102,16 +102,16 @@ class PlanApplier(Duty):
                 while not self._queue:
                     self._wake.clear()
                     await self._wake.wait()
-                await self._apply_some()
+                await self._apply_batch()
         finally:
             while self._queue:
-                answer = self._queue.popleft().answer
-                if not answer.done():
-                    answer.set_exception(
+                future = self._queue.popleft().answer
+                if not future.done():
+                    future.set_exception(
                         DefiniteError("leadership was lost before the plan was applied")
                     )
 
-    async def _apply_some(self) -> None:
+    async def _apply_batch(self) -> None:
         batch = self._take_batch()
         if not batch:
             return
@@ -126,7 +126,7 @@ class PlanApplier(Duty):
             for queued, _, _ in batch:
                 queued.answer.cancel()
             raise
-        await self._take_out_bad_nodes()
+        await self._mark_bad_nodes_ineligible()
         for (queued, parts, rejected), reason in zip(batch, refused, strict=True):
             if rejected or reason:
                 log.info(
@@ -197,10 +197,10 @@ class PlanApplier(Duty):
                         self.table.assume(committed)
                 if rejected:
                     metrics.count("nomad.nomad.plan.node_rejected", len(rejected))
-                    # A conflict between workers is not the error of the node.
+                    # A conflict between workers does not count against the node.
                     if not (plan.tasks or self.gate.sharing or _is_outdated(snapshot, plan)):
                         self._count_rejections(snapshot, rejected)
-                parts = [self._with_evaluations(snapshot, one) for one in split_plan(committed)]
+                parts = [self._with_evaluations(snapshot, part) for part in split_plan(committed)]
                 batch.append((queued, parts, rejected))
         finally:
             self.table.forget_assumed()
@@ -224,7 +224,7 @@ class PlanApplier(Duty):
                 node_id=node_id,
             )
 
-    async def _take_out_bad_nodes(self) -> None:
+    async def _mark_bad_nodes_ineligible(self) -> None:
         core = self._core
         while self._bad:
             node_id = self._bad.pop()
@@ -244,12 +244,12 @@ class PlanApplier(Duty):
 
     def _with_evaluations(self, snapshot: Snapshot, plan: Plan) -> Plan:
         """The plan with an evaluation of every job that loses an allocation to it."""
-        made = evaluations_of_evicted(
+        evaluations = evaluations_of_evicted(
             snapshot, plan, entropy=self._core.entropy, now_ns=self._core.clock.now_ns()
         )
-        if not made:
+        if not evaluations:
             return plan
-        return msgspec.structs.replace(plan, evaluations=[*plan.evaluations, *made])
+        return msgspec.structs.replace(plan, evaluations=[*plan.evaluations, *evaluations])
 
     def restore(self, _: Snapshot) -> None:
         """Start a new node table, because the old one missed changes while another server was the
@@ -258,7 +258,7 @@ class PlanApplier(Duty):
         self.table = NodeTable()
 
     def changed(self, changes: ChangeSet) -> None:
-        """Keep the node table current, so that no plan waits until the table has seen many changes."""
+        """Keep the node table current, so that plans never wait for it to catch up."""
         self.table.note(changes)
         self.catch_up()
 
@@ -344,7 +344,7 @@ def split_plan(plan: Plan, limit: int = CHANGES_IN_ONE_ENTRY) -> list[Plan]:
 
 
 def _frees(table: NodeTable, plan: Plan) -> set[str]:
-    """The nodes on which a plan takes something away or changes what is there."""
+    """Return the nodes on which a plan removes or updates allocations."""
     nodes = {stop.node_id for stop in plan.stops}
     nodes.update(a.node_id for a in plan.placements if table.alloc(a.node_id, a.id) is not None)
     return nodes
@@ -373,7 +373,9 @@ def check_plan(
     reservations = Reservations(snapshot)
     rejected: list[str] = []
     # An allocation that is new to its node, as nearly all are, cannot have been evicted in the meantime.
-    known = {one.id for one in plan.placements if table.alloc(one.node_id, one.id) is not None}
+    known = {
+        alloc.id for alloc in plan.placements if table.alloc(alloc.node_id, alloc.id) is not None
+    }
     for node_id, wanted in plan_by_node(plan).items():
         fits, reason = table.plan_fits(node_id, wanted, known)
         if not reason and (known or wanted.stops):
@@ -410,42 +412,44 @@ def check_plan(
 def evaluations_of_evicted(
     snapshot: Snapshot, plan: Plan, *, entropy: Entropy, now_ns: int
 ) -> list[Evaluation]:
-    """Return one evaluation `preemption` for each job that loses allocations to the plan."""
-    made: dict[tuple[str, str], Evaluation] = {}
+    """Return a `preemption` evaluation for each job that loses allocations to the plan."""
+    evaluations: dict[tuple[str, str], Evaluation] = {}
     for stop in plan.stops:
         alloc = snapshot.alloc(stop.alloc_id) if stop.desired_status == "evict" else None
-        if alloc is None or (alloc.namespace, alloc.job_id) in made:
+        if alloc is None or (alloc.namespace, alloc.job_id) in evaluations:
             continue
         job = snapshot.job(alloc.namespace, alloc.job_id)
         if job is not None:
-            made[(alloc.namespace, alloc.job_id)] = new_evaluations.for_job(
+            evaluations[(alloc.namespace, alloc.job_id)] = new_evaluations.for_job(
                 job, "preemption", entropy=entropy, now_ns=now_ns
             )
-    return list(made.values())
+    return list(evaluations.values())
 
 
 def _without_needless_evictions(plan: Plan, table: NodeTable) -> Plan:
-    """The plan without evictions of what has ended since."""
-    over: set[str] = set()
+    """Drop the evictions of allocations that have already terminated."""
+    terminated: set[str] = set()
     for stop in plan.stops:
         if stop.desired_status == "evict":
             alloc = table.alloc(stop.node_id, stop.alloc_id)
             if alloc is None or terminal(alloc):
-                over.add(stop.alloc_id)
-    if not over:
+                terminated.add(stop.alloc_id)
+    if not terminated:
         return plan
 
     def cleaned(alloc: Allocation) -> Allocation:
-        named = alloc.preempted_allocations or []
-        if over.isdisjoint(named):
+        preempted = alloc.preempted_allocations or []
+        if terminated.isdisjoint(preempted):
             return alloc
         return msgspec.structs.replace(
-            alloc, preempted_allocations=[one for one in named if one not in over] or None
+            alloc,
+            preempted_allocations=[alloc_id for alloc_id in preempted if alloc_id not in terminated]
+            or None,
         )
 
     return msgspec.structs.replace(
         plan,
-        stops=[stop for stop in plan.stops if stop.alloc_id not in over],
+        stops=[stop for stop in plan.stops if stop.alloc_id not in terminated],
         placements=[cleaned(alloc) for alloc in plan.placements],
     )
 
@@ -463,17 +467,19 @@ def _stale(snapshot: Snapshot, plan: Plan, table: NodeTable, node_id: str, wante
 
 
 def _reserved(reservations: Reservations, table: NodeTable, node_id: str, wanted: NodePlan) -> str:
-    """Whose reservation the plan's new allocations on a node would take, or ""."""
+    """Return whose reservation the plan's new allocations would use on a node, or ""."""
     row = table.row(node_id)
     new = [alloc for alloc in wanted.placements if table.alloc(node_id, alloc.id) is None]
     if row is None or not new:
         return ""
     stopped = {stop.alloc_id for stop in wanted.stops if stop.desired_status != "run"}
-    live = [one for one in table.allocs(node_id) if not terminal(one) and one.id not in stopped]
-    more = ZERO
+    live = [
+        alloc for alloc in table.allocs(node_id) if not terminal(alloc) and alloc.id not in stopped
+    ]
+    added = ZERO
     for alloc in new:
-        more = more.plus(size_of(usage(alloc)))
-    return reservations.problem(node_id, row.have, live, owner_of(new[0]), more)
+        added = added.plus(size_of(usage(alloc)))
+    return reservations.problem(node_id, row.have, live, owner_of(new[0]), added)
 
 
 def _may_evict(snapshot: Snapshot, plan: Plan, table: NodeTable, stop: AllocStop) -> bool:

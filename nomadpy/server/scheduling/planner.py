@@ -42,7 +42,7 @@ class Planner:
         self.deciding = False
 
     def note(self, changes: ChangeSet) -> None:
-        """Take the changes of each entry as it is applied; from the planner's first moment on, none left out."""
+        """Record an applied entry's changes. Must be called for every entry since the planner was created."""
         self._table.note(changes)
         if not self.deciding:
             # Catch up incrementally instead of all at once when the next evaluation arrives.
@@ -75,8 +75,10 @@ class Planner:
         for evaluation in evaluations:
             metrics.observe(f"nomad.nomad.worker.invoke_scheduler_{evaluation.type}", each_ms)
         return [
-            one if isinstance(one, Exception) else Decided(one.plan, one.evaluations)
-            for one in decisions
+            decision
+            if isinstance(decision, Exception)
+            else Decided(decision.plan, decision.evaluations)
+            for decision in decisions
         ]
 
 
@@ -89,14 +91,14 @@ class _Sent(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 def encode(decisions: Decisions) -> list[bytes]:
-    """Return decisions as a follower sends them."""
-    return [msgspec.msgpack.encode(_sent(one)) for one in decisions]
+    """Encode a follower's decisions."""
+    return [msgspec.msgpack.encode(_sent(decision)) for decision in decisions]
 
 
 def decode(encoded: list[bytes]) -> Decisions:
-    """Return the decisions that a follower sent. Raises NomadError when one is damaged."""
+    """Decode a follower's decisions. Raises NomadError if one is corrupt."""
     try:
-        return [_received(msgspec.msgpack.decode(one, type=_Sent)) for one in encoded]
+        return [_received(msgspec.msgpack.decode(data, type=_Sent)) for data in encoded]
     except (msgspec.MsgspecError, UnicodeDecodeError) as cause:
         raise NomadError(f"cannot decode the scheduling decision: {cause}") from cause
 

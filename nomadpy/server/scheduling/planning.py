@@ -1,8 +1,6 @@
-"""Schedule evaluations for the leader against a follower's state. See leader/follower_worker.py for
-the caller.
+"""Schedule evaluations for the leader against a follower's state. See follower_worker.py for the caller.
 
-These calls have no side effects, so it does not matter whether the caller is still the leader
-or still waiting.
+These calls have no side effects, so it does not matter whether the caller is still the leader or still waiting.
 """
 
 from __future__ import annotations
@@ -43,7 +41,7 @@ class Planning:
         self._core.store.subscribe(self._changed)
 
     def shown(self) -> list[SchedulerWorker]:
-        """What operators see of it."""
+        """Return the scheduler's status in API form."""
         if not self._core.settings.plan_on_followers:
             return []
         return [shown_worker(self._core, self._started_ns, busy=self._passes > 0)]
@@ -59,7 +57,7 @@ class Planning:
         return PlannerTypes(types=own_types(core) if settings.plan_on_followers else [])
 
     async def plan(self, context: CallContext, request: PlanBatch) -> PlannedBatch:
-        """Decide a batch. Raises as `check`."""
+        """Schedule a batch. Raises the same errors as `check`."""
         await self.check(context, request.check)
         if self._planner is None or self._planner.deciding:
             # The thread of an abandoned pass may still use its table.
@@ -68,8 +66,10 @@ class Planning:
         lane = None if request.lane is None else Lane(*request.lane)
         self._passes += 1
         try:
-            made = await self._planner.decide(request.evaluations, now_ns=request.now_ns, lane=lane)
-            return PlannedBatch(decisions=await self._run_blocking(encode, made))
+            decisions = await self._planner.decide(
+                request.evaluations, now_ns=request.now_ns, lane=lane
+            )
+            return PlannedBatch(decisions=await self._run_blocking(encode, decisions))
         finally:
             self._passes -= 1
 

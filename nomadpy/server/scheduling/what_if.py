@@ -47,14 +47,14 @@ class WhatIf:
             admit(raw, core.settings, snapshot, namespace=str(raw.get("Namespace") or "")).job
             for raw in call.request.jobs or ()
         ]
-        found = what_if(
+        result = what_if(
             snapshot,
             call.request,
             changed,
             now_ns=core.clock.now_ns(),
             entropy=core.entropy,
         )
-        return written(found, snapshot.index)
+        return written(result, snapshot.index)
 
     async def rebalance(self, _: CallContext, call: calls.Rebalance) -> Answer:
         """Find allocations to move and, unless this is a dry run, migrate them."""
@@ -64,25 +64,25 @@ class WhatIf:
         if request.job_id and snapshot.job(request.namespace or "default", request.job_id) is None:
             raise NotFoundError("job not found")
         now_ns = core.clock.now_ns()
-        found = await self._long_work.do(
+        result = await self._long_work.do(
             lambda: rebalance(snapshot, request, entropy=core.entropy, now_ns=now_ns)
         )
-        if request.dry_run or not found.moves:
-            return written(found, snapshot.index)
+        if request.dry_run or not result.moves:
+            return written(result, snapshot.index)
         async with self._moving:
-            return await self._move(found, call)
+            return await self._move(result, call)
 
-    async def _move(self, found: RebalanceResponse, call: calls.Rebalance) -> Answer:
+    async def _move(self, result: RebalanceResponse, call: calls.Rebalance) -> Answer:
         core, snapshot = self._core, self._core.snapshot()
-        moves = still_allowed(snapshot, found.moves or (), now_ns=core.clock.now_ns())
-        found = msgspec.structs.replace(found, moves=moves)
+        moves = still_allowed(snapshot, result.moves or (), now_ns=core.clock.now_ns())
+        result = msgspec.structs.replace(result, moves=moves)
         if not moves:
-            return written(found, snapshot.index)
-        made: list[Evaluation] = []
+            return written(result, snapshot.index)
+        evaluations: list[Evaluation] = []
         for key in dict.fromkeys((move.namespace, move.job_id) for move in moves):
             job = snapshot.job(*key)
             assert job is not None, "every migrated allocation belongs to a job"
-            made.append(
+            evaluations.append(
                 new_evaluations.for_job(
                     job, "alloc-stop", entropy=core.entropy, now_ns=core.clock.now_ns()
                 )
@@ -91,12 +91,12 @@ class WhatIf:
             move.alloc_id: DesiredTransition(migrate=True, reschedule=False) for move in moves
         }
         applied = await core.propose(
-            commands.AllocTransition(transitions=transitions, evaluations=made),
+            commands.AllocTransition(transitions=transitions, evaluations=evaluations),
             request_id=call.options.request_id,
         )
-        ids = evaluations_of(core.snapshot(), made, applied.index)
+        ids = evaluations_of(core.snapshot(), evaluations, applied.index)
         return written(
-            msgspec.structs.replace(found, eval_ids=ids, index=applied.index), applied.index
+            msgspec.structs.replace(result, eval_ids=ids, index=applied.index), applied.index
         )
 
 

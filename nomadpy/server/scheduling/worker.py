@@ -89,7 +89,7 @@ class Worker(abc.ABC):
     """The label of its metrics."""
 
     def __init__(self, parts: WorkerParts, server_id: str) -> None:
-        """server_id: of the server that decides."""
+        """server_id: the server that runs the scheduler."""
         self._parts = parts
         self._core = parts.core
         self._broker = parts.queue.broker
@@ -98,11 +98,11 @@ class Worker(abc.ABC):
 
     @abc.abstractmethod
     def _types(self) -> list[str]:
-        """The types of evaluations that it takes now."""
+        """Return the evaluation types that this worker currently accepts."""
 
     @abc.abstractmethod
     async def _decide(self, held: list[Held], lane: Lane | None) -> Decisions | None:
-        """Schedule on a state that is at least the leader's present one; None leaves all to another worker."""
+        """Schedule on a snapshot at least as recent as the leader's. Return None to leave the batch to another worker."""
 
     async def _wait_for_work(self) -> None:
         ready = self._parts.queue.ready
@@ -118,20 +118,22 @@ class Worker(abc.ABC):
         """
         core = self._core
         token = core.entropy.uuid()
-        taken: list[Held] = []
-        while len(taken) < core.settings.evaluations_at_once:
-            found = self._broker.dequeue(types, token, now=core.clock.monotonic())
-            if found is None:
+        batch: list[Held] = []
+        while len(batch) < core.settings.evaluations_at_once:
+            evaluation = self._broker.dequeue(types, token, now=core.clock.monotonic())
+            if evaluation is None:
                 break
-            taken.append(Held(found, token, found.modify_index))
-        return taken
+            batch.append(Held(evaluation, token, evaluation.modify_index))
+        return batch
 
     async def _finish(self, held: list[Held]) -> None:
         """Run rounds until each evaluation is acknowledged or back in the broker."""
         queue, gate = self._parts.queue, self._parts.gate
         queue.wake()
         self._busy = True
-        of_nodes = [one.evaluation for one in held if one.evaluation.triggered_by == "node-update"]
+        node_updates = [
+            item.evaluation for item in held if item.evaluation.triggered_by == "node-update"
+        ]
         shared_left = SHARED_ROUNDS
         with self._parts.rounds.one(self._core.clock):
             while held:
@@ -140,7 +142,7 @@ class Worker(abc.ABC):
                 async with gate.shared() if shared else gate.alone():
                     held = await self._round(held, shared=shared)
                 shared_left -= 1
-            await self._cancel_redundant(of_nodes)
+            await self._cancel_redundant(node_updates)
         self._busy = False
         queue.wake()
         async with queue.ready:
@@ -154,22 +156,22 @@ class Worker(abc.ABC):
         core = self._core
         redundant = [
             waiting
-            for one in done
-            for waiting in self._broker.take_redundant(one.namespace, one.job_id)
+            for finished in done
+            for waiting in self._broker.take_redundant(finished.namespace, finished.job_id)
         ]
         for at in range(0, len(redundant), CANCELED_AT_ONCE):
             canceled = [
-                msgspec.structs.replace(one, status="canceled", status_description=REDUNDANT)
-                for one in redundant[at : at + CANCELED_AT_ONCE]
-                if not _over(core.snapshot(), one)
+                msgspec.structs.replace(evaluation, status="canceled", status_description=REDUNDANT)
+                for evaluation in redundant[at : at + CANCELED_AT_ONCE]
+                if not _over(core.snapshot(), evaluation)
             ]
             try:
                 await core.propose(EvalUpsert(evals=canceled))
             except NomadError:
                 # They may still be pending, so they are scheduled after all.
-                for one in redundant[at:]:
+                for evaluation in redundant[at:]:
                     self._broker.enqueue(
-                        one, now=core.clock.monotonic(), now_ns=core.clock.now_ns()
+                        evaluation, now=core.clock.monotonic(), now_ns=core.clock.now_ns()
                     )
                 return
 
@@ -187,76 +189,80 @@ class Worker(abc.ABC):
         """Decide and submit once; returns the evaluations that need another round."""
         core = self._core
         try:
-            await core.raft.wait_applied(max(one.newest for one in held), timeout_s=SNAPSHOT_WAIT_S)
+            await core.raft.wait_applied(
+                max(item.newest for item in held), timeout_s=SNAPSHOT_WAIT_S
+            )
         except NomadError as error:
-            for one in held:
-                self._give_back(one, error)
+            for item in held:
+                self._nack(item, error)
             return []
-        for one in [one for one in held if _over(core.snapshot(), one.evaluation)]:
-            held.remove(one)
-            self._acknowledge(one)
+        for item in [item for item in held if _over(core.snapshot(), item.evaluation)]:
+            held.remove(item)
+            self._acknowledge(item)
         decisions = await self._decide(held, self._lane() if shared else None) if held else []
         if decisions is None:
             core.metrics.count("nomad.nomad.worker.taken_back", len(held))
-            for one in held:
-                self._broker.put_back(one.evaluation.id, one.token)
+            for item in held:
+                self._broker.put_back(item.evaluation.id, item.token)
             return []
-        return await self._carry_out(held, decisions, shared=shared)
+        return await self._apply_decisions(held, decisions, shared=shared)
 
-    async def _carry_out(
+    async def _apply_decisions(
         self, held: list[Held], decisions: Decisions, *, shared: bool
     ) -> list[Held]:
-        again: list[Held] = []
+        retries: list[Held] = []
         written: list[tuple[Held, list[Evaluation]]] = []
         async with asyncio.TaskGroup() as submissions:
-            for one, decision in zip(held, decisions, strict=True):
+            for item, decision in zip(held, decisions, strict=True):
                 if isinstance(decision, Exception):
-                    self._give_back(one, decision)
+                    self._nack(item, decision)
                 elif decision.plan is not None:
-                    submissions.create_task(self._submit(one, decision.plan, again, shared=shared))
-                elif _over(self._core.snapshot(), one.evaluation):
-                    self._acknowledge(one)
+                    submissions.create_task(
+                        self._submit(item, decision.plan, retries, shared=shared)
+                    )
+                elif _over(self._core.snapshot(), item.evaluation):
+                    self._acknowledge(item)
                 else:
-                    written.append((one, decision.evaluations))
-        first_rejected = min(map(held.index, again), default=len(held))
-        for one in [one for one in again if one.attempts >= _attempts(one.evaluation)]:
-            again.remove(one)
-            written.append((one, self._given_up(one.evaluation)))
+                    written.append((item, decision.evaluations))
+        first_rejected = min(map(held.index, retries), default=len(held))
+        for item in [item for item in retries if item.attempts >= _attempts(item.evaluation)]:
+            retries.remove(item)
+            written.append((item, self._given_up(item.evaluation)))
         await self._write(written)
         # Later decisions counted the rejected plan's resources as used. No log entry frees them, so nothing
         # would unblock those evaluations.
         for decision in decisions[first_rejected + 1 :]:
             if isinstance(decision, Decided):
-                self._parts.queue.unblock(made.id for made in decision.evaluations)
-        return again
+                self._parts.queue.unblock(evaluation.id for evaluation in decision.evaluations)
+        return retries
 
-    async def _submit(self, one: Held, plan: Plan, again: list[Held], *, shared: bool) -> None:
-        """Submit one plan. If it is only partially applied, add its evaluation to `again`."""
+    async def _submit(self, item: Held, plan: Plan, retries: list[Held], *, shared: bool) -> None:
+        """Submit one plan. If it is only partially applied, add its evaluation to `retries`."""
         metrics = self._core.metrics
         try:
             if not self._broker.extend(
-                one.evaluation.id, one.token, now=self._core.clock.monotonic()
+                item.evaluation.id, item.token, now=self._core.clock.monotonic()
             ):
                 raise DeadlineError("the evaluation was reassigned to another worker")
-            plan = msgspec.structs.replace(plan, eval_token=one.token)
-            # In one process these are the same; dashboards know either name.
+            plan = msgspec.structs.replace(plan, eval_token=item.token)
+            # These are equal within one process, but dashboards use both names.
             with (
                 metrics.timed("nomad.nomad.worker.submit_plan"),
                 metrics.timed("nomad.nomad.plan.submit"),
             ):
                 outcome = await self._parts.applier.submit(plan)
         except NomadError as error:
-            self._give_back(one, error)
+            self._nack(item, error)
             return
         metrics.count("nomad.nomad.plan.submitted", planner=self.planner)
         if outcome.complete:
-            self._acknowledge(one)
+            self._acknowledge(item)
             return
         metrics.count("nomad.nomad.plan.conflicts", planner=self.planner)
         if not shared and not made_progress(plan, outcome):
-            one.attempts += 1
-        one.newest = max(outcome.refresh_index, one.newest)
-        again.append(one)
+            item.attempts += 1
+        item.newest = max(outcome.refresh_index, item.newest)
+        retries.append(item)
 
     async def _write(self, written: list[tuple[Held, list[Evaluation]]]) -> None:
         """Write evaluations that end without a plan, all in one entry."""
@@ -264,14 +270,16 @@ class Worker(abc.ABC):
             return
         try:
             await self._core.propose(
-                EvalUpsert(evals=[made for _, evaluations in written for made in evaluations])
+                EvalUpsert(
+                    evals=[evaluation for _, evaluations in written for evaluation in evaluations]
+                )
             )
         except NomadError as error:
-            for one, _ in written:
-                self._give_back(one, error)
+            for item, _ in written:
+                self._nack(item, error)
         else:
-            for one, _ in written:
-                self._acknowledge(one)
+            for item, _ in written:
+                self._acknowledge(item)
 
     def _given_up(self, evaluation: Evaluation) -> list[Evaluation]:
         return failed(
@@ -282,20 +290,22 @@ class Worker(abc.ABC):
             entropy=self._core.entropy,
         )
 
-    def _acknowledge(self, one: Held) -> None:
+    def _acknowledge(self, item: Held) -> None:
         clock = self._core.clock
-        self._broker.ack(one.evaluation.id, one.token, now=clock.monotonic(), now_ns=clock.now_ns())
+        self._broker.ack(
+            item.evaluation.id, item.token, now=clock.monotonic(), now_ns=clock.now_ns()
+        )
 
-    def _give_back(self, one: Held, error: Exception) -> None:
-        """The broker delivers it again, up to a limit."""
-        evaluation = one.evaluation
+    def _nack(self, item: Held, error: Exception) -> None:
+        """Return an evaluation to the broker, which redelivers it up to a limit."""
+        evaluation = item.evaluation
         try:
             raise error
         except NomadError as known:
             log.warning("failed to finish evaluation", eval_id=evaluation.id, error=known.message)
         except UNDECIDABLE:
             log.exception("scheduling failed", eval_id=evaluation.id, job_id=evaluation.job_id)
-        self._broker.nack(evaluation.id, one.token, now=self._core.clock.monotonic())
+        self._broker.nack(evaluation.id, item.token, now=self._core.clock.monotonic())
 
 
 class LocalWorker(Worker):
@@ -309,18 +319,18 @@ class LocalWorker(Worker):
         self._started_ns = parts.core.clock.now_ns()
 
     def note(self, changes: ChangeSet) -> None:
-        """Take the changes of each entry as it is applied."""
+        """Record an applied entry's changes."""
         self._planner.note(changes)
 
     def shown(self) -> SchedulerWorker:
-        """What operators see of it."""
+        """Return the worker's status in API form."""
         return shown_worker(self._core, self._started_ns, busy=self._busy)
 
     async def run(self) -> None:
         """Work until canceled."""
         while True:
-            if taken := self._take(self._types()):
-                await self._finish(taken)
+            if batch := self._take(self._types()):
+                await self._finish(batch)
             else:
                 await self._wait_for_work()
 
@@ -329,7 +339,7 @@ class LocalWorker(Worker):
 
     async def _decide(self, held: list[Held], lane: Lane | None) -> Decisions:
         return await self._planner.decide(
-            [one.evaluation for one in held],
+            [item.evaluation for item in held],
             now_ns=self._core.clock.now_ns(),
             lane=lane,
             contention=self._parts.contention(),
@@ -348,18 +358,18 @@ def own_types(core: Core) -> list[str]:
 def shown_worker(core: Core, started_ns: int, *, busy: bool) -> SchedulerWorker:
     """This server's scheduler as operators see it."""
     paused = _paused(core)
-    waits = "Paused" if paused else "WaitingToDequeue"
+    idle_status = "Paused" if paused else "WaitingToDequeue"
     return SchedulerWorker(
         id=core.settings.id,
         enabled_schedulers=shown_types(core.settings.scheduler_types),
         started=gotime.from_ns(started_ns),
         status="Paused" if paused else "Started",
-        workload_status="Scheduling" if busy else waits,
+        workload_status="Scheduling" if busy else idle_status,
     )
 
 
 def shown_types(types: Iterable[str]) -> list[str]:
-    """The types of jobs that are scheduled, as operators see them: the leader's housekeeping counts as one more."""
+    """Return the scheduler types in API form, which include the leader's garbage collection."""
     return [*types, CORE_TYPE]
 
 

@@ -60,7 +60,7 @@ class WorkerPool(Duty):
         self._workers = [LocalWorker(self._parts) for _ in range(count)]
 
     def configure(self, *, on: bool, types: Iterable[str]) -> None:
-        """Whether this server schedules, and jobs of which types. It holds until the process ends."""
+        """Enable or disable scheduling on this server, and set its job types, until restart."""
         core = self._core
         core.settings = msgspec.structs.replace(
             core.settings, schedulers=int(on), scheduler_types=tuple(types)
@@ -68,11 +68,11 @@ class WorkerPool(Duty):
         self._queue.wake()
 
     def shown(self) -> list[SchedulerWorker]:
-        """The workers that run here; none on a server that follows."""
+        """Return the local workers' status. A follower has none."""
         return [worker.shown() for worker in self._workers]
 
     def stop(self) -> None:
-        """They ended with the leadership."""
+        """Discard the workers, which stopped when leadership was lost."""
         self._workers = []
 
     def changed(self, changes: ChangeSet) -> None:
@@ -97,5 +97,5 @@ class WorkerPool(Duty):
                     worker = FollowerWorker(self._parts, self._outgoing, peer.id)
                     running[peer.id] = tasks.create_task(worker.run(), name=f"worker-{peer.name}")
             await asyncio.sleep(LOOK_AT_SERVERS_S)
-            # The demand of frameworks, which keeps followers out, ends without a log entry.
+            # Framework demand disables follower workers, and can end without a log entry.
             self._queue.wake()

@@ -33,17 +33,17 @@ LEAST, MOST = 2, 256
 
 _BY_ID = ("allocs", "deployment", "evals", "host_volumes", "scaling_policy", "volumes")
 """Object types that are also matched by ID prefix."""
-_OF_DRIVER = {
+_DRIVER_FIELDS = {
     "docker": ("images", "image"),
     "podman": ("images", "image"),
     "exec": ("commands", "command"),
     "raw_exec": ("commands", "command"),
     "java": ("classes", "class"),
 }
-"""The kind and the setting by which tasks of a driver are found."""
+"""The result type and the searchable config field for each driver."""
 
 Named = Iterator[tuple[str, str, tuple[str, ...]]]
-"""Kind, name, and where it belongs from the outermost: namespace, job, group, task."""
+"""A type, a name and its scope, outermost first: namespace, job, group, task."""
 
 
 class FuzzySearch:
@@ -79,23 +79,26 @@ def _search(
     snapshot: Snapshot, call: CallContext, request: calls.Read, chosen: tuple[str, ...]
 ) -> FuzzySearchResponse:
     text = request.id.casefold()
-    places: dict[str, list[tuple[int, str, tuple[str, ...]]]] = {}
+    hits_by_kind: dict[str, list[tuple[int, str, tuple[str, ...]]]] = {}
     for kind, name, scope in _names(snapshot, call, request, chosen):
         at = name.casefold().find(text)
         if at >= 0:
-            places.setdefault(kind, []).append((at, name, scope))
+            hits_by_kind.setdefault(kind, []).append((at, name, scope))
     matches = {
-        kind: [FuzzyMatch(id=name, scope=list(scope) or None) for _, name, scope in sorted(found)]
-        for kind, found in places.items()
+        kind: [FuzzyMatch(id=name, scope=list(scope) or None) for _, name, scope in sorted(hits)]
+        for kind, hits in hits_by_kind.items()
     }
     for kind in _BY_ID:
         if kind in chosen:
             ids = ids_by_prefix(snapshot, call, request, kind, most=LIMIT)
-            matches[kind] = [*matches.get(kind, []), *(FuzzyMatch(id=one) for one in ids)]
-    cut = {kind: len(found) > LIMIT for kind, found in matches.items()}
+            matches[kind] = [
+                *matches.get(kind, []),
+                *(FuzzyMatch(id=object_id) for object_id in ids),
+            ]
+    truncated = {kind: len(hits) > LIMIT for kind, hits in matches.items()}
     return FuzzySearchResponse(
-        matches={kind: found[:LIMIT] for kind, found in matches.items()},
-        truncations=dict.fromkeys(CONTEXTS, False) | cut,
+        matches={kind: hits[:LIMIT] for kind, hits in matches.items()},
+        truncations=dict.fromkeys(CONTEXTS, False) | truncated,
         index=snapshot.index,
         known_leader=True,
     )
@@ -135,10 +138,10 @@ def _names_in_job(job: Job) -> Named:
             yield "services", service.name, (*place, group.name)
         for task in group.tasks or []:
             yield "tasks", task.name, (*place, group.name)
-            inside = (*place, group.name, task.name)
+            task_scope = (*place, group.name, task.name)
             for service in task.services or []:
-                yield "services", service.name, inside
-            kind, setting = _OF_DRIVER.get(task.driver, ("", ""))
+                yield "services", service.name, task_scope
+            kind, setting = _DRIVER_FIELDS.get(task.driver, ("", ""))
             value = (task.config or {}).get(setting)
             if isinstance(value, str) and value:
-                yield kind, value, inside
+                yield kind, value, task_scope

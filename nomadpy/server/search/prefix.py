@@ -70,12 +70,12 @@ class Search:
             )
             return Found(index=index, value=value)
 
-        # It may pass over many rows of other namespaces.
+        # This can scan many rows in other namespaces.
         return await self._queries.answer_beside(request.options, read, self._run_blocking)
 
 
 def check_context(context: str) -> str:
-    """The kind of objects that is searched; "all" where none was named. Raises ValidationError for an unknown one."""
+    """Return the object type to search, which defaults to "all". Raises ValidationError for an unknown type."""
     if context not in (*CONTEXTS, "all", ""):
         raise ValidationError(
             f"context must be one of {list(CONTEXTS)} or 'all' for all contexts; got \"{context}\""
@@ -84,36 +84,33 @@ def check_context(context: str) -> str:
 
 
 def permitted(call: CallContext, namespace: str, context: str) -> tuple[str, ...]:
-    """The kinds that are searched: the one that was named, or all that the caller may see something of.
-
-    Raises PermissionDeniedError when there are none.
-    """
-    asked = CONTEXTS if context == "all" else (context,)
-    rights = call.principal.rights
-    if rights.management:
-        return asked
+    """Return the requested object types that the caller can read. Raises PermissionDeniedError if there are none."""
+    requested = CONTEXTS if context == "all" else (context,)
+    permissions = call.principal.rights
+    if permissions.management:
+        return requested
 
     def sees(kind: str) -> bool:
         if kind == "nodes":
-            return rights.allows("node:read")
+            return permissions.allows("node:read")
         if kind == "plugins":
-            return rights.allows("plugin:list")
+            return permissions.allows("plugin:list")
         if kind == "vars":
-            return namespace == ALL_NAMESPACES or rights.lists_variables(namespace)
+            return namespace == ALL_NAMESPACES or permissions.lists_variables(namespace)
         if kind in _BY_ROW or namespace == ALL_NAMESPACES:
             return True
-        return rights.allows(_NEEDS.get(kind, "namespace:read-job"), namespace)
+        return permissions.allows(_NEEDS.get(kind, "namespace:read-job"), namespace)
 
-    found = tuple(kind for kind in asked if sees(kind))
-    if not found or (context == "all" and _BY_ROW.issuperset(found)):
+    readable = tuple(kind for kind in requested if sees(kind))
+    if not readable or (context == "all" and _BY_ROW.issuperset(readable)):
         raise PermissionDeniedError
-    return found
+    return readable
 
 
 def ids_by_prefix(
     snapshot: Snapshot, call: CallContext, request: calls.Read, context: str, *, most: int = LIMIT
 ) -> list[str]:
-    """Ids of one kind that begin with the request's ID; one more than `most` when there are more."""
+    """Return the matching IDs of one type, up to `most` plus one so that truncation can be detected."""
     prefix = request.id
     visible = visible_to(call, request.options, _NEEDS.get(context, "namespace:read-job"))
     # UUIDs are looked up by whole bytes, so a trailing odd digit is ignored.
@@ -146,10 +143,10 @@ def ids_by_prefix(
             policy.id for job, policy in snapshot.scaling_policies() if visible.shows(job)
         ),
     }
-    found: list[str] = []
+    matches: list[str] = []
     for identity in sources[context]():
         if identity.startswith(even):
-            found.append(identity)
-            if len(found) > most:
+            matches.append(identity)
+            if len(matches) > most:
                 break
-    return found
+    return matches

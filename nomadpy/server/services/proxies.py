@@ -46,7 +46,7 @@ class Proxies:
         self._queries = services.queries
         self._made: tuple[tuple[int, ...], calls.ProxyTable] = ((), calls.ProxyTable())
         self._restricted = services.core.settings.restrict_service_lookups
-        self._rights = SharedRights()
+        self._permissions = SharedRights()
         self._grants: tuple[tuple[int, ...], list[LookupGrant]] = ((), [])
         self._dialects = services.core.settings.ingress_tags
         self._claimed: tuple[tuple[int, ...], list[Claimed]] = ((), [])
@@ -82,8 +82,8 @@ class Proxies:
             keys += [("table", name) for name in ("allocs", "nodes")]
         if self._restricted:
             keys += [("table", name) for name in _GRANT_TABLES]
-        found = await self._queries.find(request.options, keys, read)
-        table: calls.ProxyTable = found.value
+        result = await self._queries.find(request.options, keys, read)
+        table: calls.ProxyTable = result.value
         if request.supports_middleware or not table.routes:
             return table
         return msgspec.structs.replace(table, routes=without_middleware_support(table.routes))
@@ -148,7 +148,7 @@ class Proxies:
     def _lookups(self, snapshot: Snapshot) -> list[LookupGrant]:
         indexes = tuple(map(snapshot.table_index, _GRANT_TABLES))
         if self._grants[0] != indexes:
-            self._grants = (indexes, lookup_grants(snapshot, self._rights))
+            self._grants = (indexes, lookup_grants(snapshot, self._permissions))
         return self._grants[1]
 
 
@@ -158,14 +158,14 @@ def _contested_nodes(snapshot: Snapshot, services: set[tuple[str, str]]) -> list
 
 
 def watched(snapshot: Snapshot) -> list[Key]:
-    """What of the state the table depends on."""
+    """Return the state keys that the table depends on."""
     jobs = snapshot.proxied_jobs()
-    services = [(job.namespace, one) for job in jobs for one in proxied_services_of(job)]
-    names = {(namespace, one.name): None for namespace, one in services}
+    services = [(job.namespace, service) for job in jobs for service in proxied_services_of(job)]
+    names = {(namespace, service.name): None for namespace, service in services}
     names.update(dict.fromkeys(upstreams_of(jobs)))
     keys: list[Key] = [("by", "jobs", "proxied", True)]
-    if any(one.meshed for _, one in services):
-        # They say where their proxies are.
+    if any(service.meshed for _, service in services):
+        # Nodes report their proxies' addresses.
         keys.append(("table", "nodes"))
     if len(names) > MAX_WATCHED:
         return [*keys, ("table", "services")]

@@ -29,7 +29,7 @@ class ServiceNames:
         self._core = services.core
         self._queries = services.queries
         self._run_blocking = run_blocking
-        self._made = calls.NameTable()
+        self._cached = calls.NameTable()
         self._making = asyncio.Lock()
         services.router.register(proxies.NAMES, self.names)
 
@@ -41,16 +41,18 @@ class ServiceNames:
             changed = str(snapshot.table_index(*_TABLES)) != request.mark
             return Found(index=request.options.min_index + changed, value=changed)
 
-        found = await self._queries.find(request.options, [("table", one) for one in _TABLES], read)
-        if not found.value:
+        result = await self._queries.find(
+            request.options, [("table", table) for table in _TABLES], read
+        )
+        if not result.value:
             return calls.NameTable(mark=request.mark)
         async with self._making:
             snapshot = self._core.snapshot()
             index = snapshot.table_index(*_TABLES)
-            if not is_good(_number(self._made.mark), index, _number(request.mark)):
+            if not is_good(_number(self._cached.mark), index, _number(request.mark)):
                 packed = await self._run_blocking(lambda: pack(names_of(snapshot)))
-                self._made = calls.NameTable(mark=str(index), packed=packed)
-            return self._made
+                self._cached = calls.NameTable(mark=str(index), packed=packed)
+            return self._cached
 
 
 def is_good(made: int, index: int, known: int) -> bool:

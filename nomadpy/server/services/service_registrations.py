@@ -56,9 +56,9 @@ class ServiceRegistrations:
         register(service_registrations.REPORT, self.report)
 
     async def list(self, context: CallContext, request: calls.Read) -> Answer:
-        """Names and tags by namespace. A filter sees the registrations."""
+        """List service names and tags by namespace. Filters apply to the registrations."""
         visible = self._visible(context, request)
-        # The API does not cut this list into pages.
+        # This list is not paginated.
         options = msgspec.structs.replace(request.options, per_page=0, next_token="")
         names = _Names()
 
@@ -85,7 +85,7 @@ class ServiceRegistrations:
         visible, name = self._visible(context, request), request.id
         wanted = request.flags.get("choose", "")
         choice = Choice(wanted) if wanted else None
-        shown: Callable[[ServiceRegistration], object] = choice.add if choice else encode
+        handle_row: Callable[[ServiceRegistration], object] = choice.add if choice else encode
 
         def instances(snapshot: Snapshot) -> Span[ServiceRegistration]:
             if visible.namespace is not None:
@@ -97,7 +97,7 @@ class ServiceRegistrations:
                 instances(snapshot).where(lambda row: row.status != WITHHELD),
                 request.options,
                 token=lambda row: (row.namespace, row.id),
-                row=shown,
+                row=handle_row,
             )
 
         watched: list[Key] | None = None
@@ -148,13 +148,15 @@ class ServiceRegistrations:
         """Callers need read-job. Tasks do not in their own namespace, nor in any other unless lookups are restricted."""
         namespace, principal = namespace_of(request), context.principal
         is_task = principal.kind == "workload"
-        own = (principal.claims or {}).get("nomad_namespace") if is_task else None
+        task_namespace = (principal.claims or {}).get("nomad_namespace") if is_task else None
         if namespace == ALL_NAMESPACES:
             granted = visible_to(context, request.options)
             if not is_task:
                 return granted
-            return Visible(None, lambda row: row.namespace == own or granted.shows(row))
-        exempt = is_task and (namespace == own or not self._core.settings.restrict_service_lookups)
+            return Visible(None, lambda row: row.namespace == task_namespace or granted.shows(row))
+        exempt = is_task and (
+            namespace == task_namespace or not self._core.settings.restrict_service_lookups
+        )
         if not exempt:
             require(context.needs, principal.rights, namespace)
         return Visible(namespace)
@@ -206,7 +208,7 @@ class Choice:
         self._ranked.append((_rank(row, self._key), row))
 
     def rows(self) -> list[ServiceRegistration]:
-        """The chosen ones, the best first."""
+        """Return the selected instances in rank order."""
         return [row for _, row in heapq.nsmallest(self._number, self._ranked, key=itemgetter(0))]
 
 

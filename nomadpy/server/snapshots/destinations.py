@@ -66,8 +66,8 @@ class LocalDestination:
 
     async def newest(self, _cluster_id: str) -> Saved | None:
         """See Destination."""
-        found = await self._run_blocking(self._directory.newest)
-        return None if found is None else Saved(found[0], str(found[1]))
+        newest = await self._run_blocking(self._directory.newest)
+        return None if newest is None else Saved(newest[0], str(newest[1]))
 
     async def write(
         self, _cluster_id: str, meta: archive.Meta, now_ns: int, state: Snapshot
@@ -94,8 +94,8 @@ class S3Destination:
 
     async def newest(self, cluster_id: str) -> Saved | None:
         """See Destination."""
-        own = await self._in_thread(lambda: self._own(cluster_id))
-        return Saved(own[-1].saved_ms, self._bucket.url(own[-1].key)) if own else None
+        backups = await self._in_thread(lambda: self._cluster_backups(cluster_id))
+        return Saved(backups[-1].saved_ms, self._bucket.url(backups[-1].key)) if backups else None
 
     async def write(self, cluster_id: str, meta: archive.Meta, now_ns: int, state: Snapshot) -> str:
         """See Destination."""
@@ -122,16 +122,20 @@ class S3Destination:
         """See Destination."""
 
         def delete() -> int:
-            others = [b.key for b in self._own(cluster_id) if self._bucket.url(b.key) != just_saved]
+            others = [
+                b.key
+                for b in self._cluster_backups(cluster_id)
+                if self._bucket.url(b.key) != just_saved
+            ]
             expired = others[: max(0, len(others) - (retain - 1))]
             self._bucket.delete(expired)
             return len(expired)
 
         return await self._in_thread(delete)
 
-    def _own(self, cluster_id: str) -> list[StoredBackup]:
-        own = (self._prefix, cluster_id[:CLUSTER_DIGITS])
-        return [b for b in self._bucket.backups(self._directory) if (b.prefix, b.cluster) == own]
+    def _cluster_backups(self, cluster_id: str) -> list[StoredBackup]:
+        owner = (self._prefix, cluster_id[:CLUSTER_DIGITS])
+        return [b for b in self._bucket.backups(self._directory) if (b.prefix, b.cluster) == owner]
 
     async def _in_thread(self, work: Callable[[], T]) -> T:
         """Run in a daemon thread, so that a stalled request neither occupies a scheduler thread nor delays shutdown."""

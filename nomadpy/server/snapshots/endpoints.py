@@ -56,9 +56,9 @@ class Snapshots:
         services.router.register(servers.RESTORE_STEP, self.step)
 
     async def save(self, _: CallContext, request: calls.Read, stream: Stream) -> None:
-        """Send a head (JSON: Index, Term, Size, Digest) and then the archive of the state as applied here.
+        """Send a JSON header (Index, Term, Size, Digest), then an archive of the local state.
 
-        Unless stale reads are allowed it has every write that was acknowledged before the call.
+        Unless stale reads are allowed, it includes every write acknowledged before the call.
         """
         core = self._core
         if not request.options.allow_stale:
@@ -143,24 +143,24 @@ class Snapshots:
         while self._core.raft.last_index <= meta.index:
             # The snapshot is from another cluster with a longer log. This log's index must exceed every index
             # in it.
-            answer = await self._ask(calls.RestoreStep(reach=meta.index + 1))
+            answer = await self._send_step(calls.RestoreStep(reach=meta.index + 1))
             if answer.index > meta.index:
                 break
         restore_id = self._core.entropy.uuid()
         parts = 0
         while data := contents.state.read(PIECE):
-            await self._ask(
+            await self._send_step(
                 calls.RestoreStep(restore_id=restore_id, number=parts, parts=parts + 1, data=data)
             )
             parts += 1
-        answer = await self._ask(
+        answer = await self._send_step(
             calls.RestoreStep(
                 restore_id=restore_id, number=parts, parts=parts, sha256=contents.sha256
             )
         )
         log.warning("snapshot restored", of_index=meta.index, at_index=answer.index)
 
-    async def _ask(self, step: calls.RestoreStep) -> Answer:
+    async def _send_step(self, step: calls.RestoreStep) -> Answer:
         answer = await self._router.call(servers.RESTORE_STEP, step, timeout_s=STEP_TIMEOUT_S)
         assert isinstance(answer, Answer)
         return answer

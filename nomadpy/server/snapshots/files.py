@@ -46,7 +46,7 @@ class SnapshotFolder:
 
     def __init__(self, path: str, prefix: str) -> None:
         self._path = Path(path)
-        self._ours = re.compile(
+        self._name_pattern = re.compile(
             rf"{re.escape(prefix)}-(\d{{8}}T\d{{6}})\.(\d{{3}})Z-\d+\.snap({re.escape(UNVERIFIED)})?"
         )
         self._prefix = prefix
@@ -56,40 +56,40 @@ class SnapshotFolder:
         names = self._names()
         if not names:
             return None
-        found = self._ours.fullmatch(names[-1])
-        assert found is not None
-        taken = _taken(found[1])
-        assert taken is not None
-        return int(taken.timestamp()) * 1000 + int(found[2]), self._path / names[-1]
+        match = self._name_pattern.fullmatch(names[-1])
+        assert match is not None
+        saved_at = _parse_stamp(match[1])
+        assert saved_at is not None
+        return int(saved_at.timestamp()) * 1000 + int(match[2]), self._path / names[-1]
 
     def write(self, meta: archive.Meta, now_ns: int, chunks: Iterable[bytes]) -> Path:
         """Write and verify a snapshot atomically, and return its path. Raises OSError, CorruptionError."""
         self._path.mkdir(mode=0o700, parents=True, exist_ok=True)
-        taken = datetime.fromtimestamp(now_ns // 1_000_000_000, UTC)
+        saved_at = datetime.fromtimestamp(now_ns // 1_000_000_000, UTC)
         millis = now_ns // 1_000_000 % 1000
-        name = f"{self._prefix}-{taken.strftime(_STAMP)}.{millis:03d}Z-{meta.index}.snap"
-        path, aside = self._path / name, self._path / (name + UNVERIFIED)
+        name = f"{self._prefix}-{saved_at.strftime(_STAMP)}.{millis:03d}Z-{meta.index}.snap"
+        path, temporary = self._path / name, self._path / (name + UNVERIFIED)
         try:
             flags = os.O_RDWR | os.O_CREAT | os.O_TRUNC
-            with open(os.open(aside, flags, 0o600), "w+b") as file:
+            with open(os.open(temporary, flags, 0o600), "w+b") as file:
                 archive.write(file, meta, chunks)
                 file.flush()
                 os.fsync(file.fileno())
             # Verify what is on the disk, not what is in the page cache.
-            with aside.open("rb") as file:
-                _forget_cached(file.fileno())
+            with temporary.open("rb") as file:
+                _drop_page_cache(file.fileno())
                 read = archive.read(file)
             read.state.close()
             if read.meta != meta:
                 raise CorruptionError(
-                    f"{aside}: verification failed: the file does not match the snapshot that was "
+                    f"{temporary}: verification failed: the file does not match the snapshot that was "
                     "written"
                 )
-            aside.rename(path)
+            temporary.rename(path)
             sync_path(self._path)
         except BaseException:
             with contextlib.suppress(OSError):
-                aside.unlink(missing_ok=True)
+                temporary.unlink(missing_ok=True)
             raise
         return path
 
@@ -99,24 +99,24 @@ class SnapshotFolder:
         just_saved: the name of a snapshot that counts as the newest, even if the clock was set back.
         """
         names = sorted(self._names(), key=lambda name: name == just_saved)
-        gone = names[: max(0, len(names) - count)] + self._names(unverified=True)
-        for name in gone:
+        expired = names[: max(0, len(names) - count)] + self._names(unverified=True)
+        for name in expired:
             (self._path / name).unlink(missing_ok=True)
-        return gone
+        return expired
 
     def _names(self, *, unverified: bool = False) -> list[str]:
         try:
-            found = [self._ours.fullmatch(name) for name in os.listdir(self._path)]
+            matches = [self._name_pattern.fullmatch(name) for name in os.listdir(self._path)]
         except FileNotFoundError:
             return []
         return sorted(
             m[0]
-            for m in found
-            if m is not None and bool(m[3]) == unverified and _taken(m[1]) is not None
+            for m in matches
+            if m is not None and bool(m[3]) == unverified and _parse_stamp(m[1]) is not None
         )
 
 
-def _taken(stamp: str) -> datetime | None:
+def _parse_stamp(stamp: str) -> datetime | None:
     """Parse the time in a file name. A file with an invalid time is not ours."""
     try:
         return datetime.strptime(stamp, _STAMP).replace(tzinfo=UTC)
@@ -124,12 +124,12 @@ def _taken(stamp: str) -> datetime | None:
         return None
 
 
-def _forget_cached(descriptor: int) -> None:
-    """Let the next read of a file that was synced come from the disk, not from the kernel's memory.
+def _drop_page_cache(descriptor: int) -> None:
+    """Evict a synced file from the page cache, so that the next read comes from the disk.
 
-    The kernel drops clean pages only, and takes it as advice: on tmpfs, and on some network and FUSE file systems, it has no
-    effect. The check then reads what the kernel holds, which still finds a file that was written wrongly. O_DIRECT would not reach
-    further: those file systems refuse it, or serve it from the same memory.
+    This is advisory and drops only clean pages. It has no effect on tmpfs and some network and FUSE file systems, where
+    verification reads the cache but still detects an incorrectly written file. O_DIRECT would not help, because those
+    file systems reject it or serve it from the same cache.
     """
     with contextlib.suppress(OSError):
         os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)

@@ -46,7 +46,9 @@ class SnapshotAgent(Duty):
             destinations.append(LocalDestination(settings.path, settings.prefix, run_blocking))
         if settings.s3 is not None:
             destinations.append(S3Destination(settings.s3, settings.prefix))
-        self._status = {one: BackupStatus(destination=one.name) for one in destinations}
+        self._status = {
+            destination: BackupStatus(destination=destination.name) for destination in destinations
+        }
         self._failures = dict.fromkeys(destinations, 0)
         self.saved = 0
         self.failed = 0
@@ -75,16 +77,16 @@ class SnapshotAgent(Duty):
     def stats(self) -> dict[str, str]:
         """Return what /v1/agent/self shows."""
         reports = self.reports()
-        latest = max(reports, key=lambda one: to_ns(one.last_success))
+        latest = max(reports, key=lambda report: to_ns(report.last_success))
         return {
             "interval": f"{self._settings.interval_s:g}s",
             "retain": str(self._settings.retain),
-            "path": ", ".join(one.destination for one in reports),
+            "path": ", ".join(report.destination for report in reports),
             "saved": str(self.saved),
             "failed": str(self.failed),
             "last_snapshot": latest.last_snapshot,
             "last_snapshot_at": "" if latest.last_success == ZERO_TIME else latest.last_success,
-            "last_error": "; ".join(one.last_error for one in reports if one.failing),
+            "last_error": "; ".join(report.last_error for report in reports if report.failing),
         }
 
     async def _follow_schedule(self, destination: Destination) -> None:

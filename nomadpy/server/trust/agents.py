@@ -41,7 +41,7 @@ def servers_of(members: Members) -> Servers:
 
 def agents_of(snapshot: Snapshot, servers: Servers) -> list[Agent]:
     """All agents that are not revoked, by name."""
-    recorded = {one.id: one for one in agent_certificates(snapshot) if not one.joining}
+    recorded = {record.id: record for record in agent_certificates(snapshot) if not record.joining}
     agents = [
         Agent(server_id, "server", name, True, alive, recorded.pop(server_id, None))
         for server_id, (name, alive) in servers.items()
@@ -51,7 +51,10 @@ def agents_of(snapshot: Snapshot, servers: Servers) -> list[Agent]:
         agents.append(
             Agent(node.id, "client", node.name, True, online, recorded.pop(node.id, None))
         )
-    agents += [Agent(one.id, one.role, one.name, False, False, one) for one in recorded.values()]
+    agents += [
+        Agent(record.id, record.role, record.name, False, False, record)
+        for record in recorded.values()
+    ]
     return sorted(
         (agent for agent in agents if not is_revoked(snapshot, agent.id)),
         key=lambda agent: (agent.name, agent.role, agent.id),
@@ -60,5 +63,5 @@ def agents_of(snapshot: Snapshot, servers: Servers) -> list[Agent]:
 
 def listed(agents: list[Agent], limit: int = 5) -> str:
     """Name the first few agents, for an error message."""
-    more = f" and {len(agents) - limit} more" if len(agents) > limit else ""
-    return ", ".join(map(str, agents[:limit])) + more
+    suffix = f" and {len(agents) - limit} more" if len(agents) > limit else ""
+    return ", ".join(map(str, agents[:limit])) + suffix

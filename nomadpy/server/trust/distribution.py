@@ -163,7 +163,7 @@ class TrustDistribution:
         context: CallContext,
         request: calls.NodeAttach,
     ) -> calls.IndexReply:
-        """Clients of older releases send no report, but can be revoked all the same."""
+        """Older clients send no report, but can still be revoked."""
         reply = await attach(context, request)
         if (node := self._core.snapshot().node(request.node_id)) is not None:
             self._note_node(node.id, node.name, {context.peer.key: context.peer.not_after_ns}, None)
@@ -204,8 +204,8 @@ class TrustDistribution:
                 log.debug("failed to record certificates; retrying", error=error.message)
                 await asyncio.sleep(CHECK_S / 4)
                 continue
-            for one in batch:
-                if self._pending[one.id] is one:
-                    del self._pending[one.id]
+            for record in batch:
+                if self._pending[record.id] is record:
+                    del self._pending[record.id]
             if not self._pending:
                 self._has_pending.clear()

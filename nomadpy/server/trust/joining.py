@@ -72,17 +72,17 @@ class Joining:
 
         def read(snapshot: Snapshot) -> Found:
             index = snapshot.table_index("node_authority", "trust")
-            found = snapshot.node_authority()
-            if found is None:
+            ca = snapshot.node_authority()
+            if ca is None:
                 return Found(index=index, missing=_NONE)
             trust = trust_state(snapshot)
-            authorities = joining.TrustedAuthorities(
-                certificate=found.ca_certificate_pem.decode(),
+            trusted = joining.TrustedAuthorities(
+                certificate=ca.ca_certificate_pem.decode(),
                 trusted=[pem.decode() for pem in trusted_cas(snapshot)],
                 retired=[pem.decode() for pem in trust.retired_cas],
                 chain=b"".join(trust.chain).decode(),
             )
-            return Found(index=index, value=authorities)
+            return Found(index=index, value=trusted)
 
         return await self._queries.answer(
             request.options, [("table", "node_authority"), ("table", "trust")], read
@@ -97,27 +97,27 @@ class Joining:
             load_ca(certificate, key)
         except ConfigError as cause:
             raise InvalidRequestError(cause.message) from cause
-        authority = RootKey(
+        ca = RootKey(
             key_id=core.entropy.uuid(),
             create_time=core.clock.now_ns(),
             ca_certificate_pem=certificate,
             ca_key_pem=key,
         )
         await core.propose(
-            commands.NodeAuthoritySet(authority=self._keyring.wrap(authority, core.entropy)),
+            commands.NodeAuthoritySet(authority=self._keyring.wrap(ca, core.entropy)),
             request_id=request.options.request_id,
         )
         return done()
 
     def _signer(self) -> RootKey:
         snapshot, kept = self._core.snapshot(), self._core.kept_authority
-        found = snapshot.node_authority()
+        ca = snapshot.node_authority()
         # After a restart, the state may still be from before the last rotation.
-        if found is None or (kept is not None and kept.modify_index > snapshot.index):
-            found = kept
-        if found is None:
+        if ca is None or (kept is not None and kept.modify_index > snapshot.index):
+            ca = kept
+        if ca is None:
             raise NotFoundError(_NONE)
-        return self._keyring.open(found)
+        return self._keyring.open(ca)
 
     # -- tokens -----------------------------------------------------------------------------------------
 
@@ -132,21 +132,21 @@ class Joining:
 
     async def create(self, _: CallContext, request: joining.JoinTokenWrite) -> Answer:
         """Create a join token. Its secret appears only in this response."""
-        core, asked = self._core, request.request
-        if asked.role not in ("server", "client"):
-            raise InvalidRequestError(f"Role must be server or client, not {asked.role[:40]!r}")
-        if asked.ttl and not MIN_TTL_NS <= asked.ttl <= MAX_TTL_NS:
+        core, body = self._core, request.request
+        if body.role not in ("server", "client"):
+            raise InvalidRequestError(f"Role must be server or client, not {body.role[:40]!r}")
+        if body.ttl and not MIN_TTL_NS <= body.ttl <= MAX_TTL_NS:
             raise InvalidRequestError("TTL must be between 1 second and 7 days")
-        if not 0 <= asked.uses <= MAX_USES:
+        if not 0 <= body.uses <= MAX_USES:
             raise InvalidRequestError(f"Uses must be between 0 (unlimited) and {MAX_USES}")
-        authority = self._signer()
+        ca = self._signer()
         secret = core.entropy.token_bytes(SECRET_BYTES)
         token = joining.JoinToken(
             id=core.entropy.uuid()[:8],
-            role="server" if asked.role == "server" else "client",
+            role="server" if body.role == "server" else "client",
             secret_hash=secret_hash(secret.hex()),
-            expires_ns=core.clock.now_ns() + (asked.ttl or TTL_NS),
-            uses=asked.uses,
+            expires_ns=core.clock.now_ns() + (body.ttl or TTL_NS),
+            uses=body.uses,
         )
         # No request ID, because a retry would return the secret of a token that was never stored.
         applied = await core.propose(commands.JoinTokenUpsert(token=token))
@@ -155,12 +155,12 @@ class Joining:
             secret=secret,
             role=token.role,
             region=core.settings.region,
-            authority=requests.fingerprint(authority.ca_certificate_pem),
+            authority=requests.fingerprint(ca.ca_certificate_pem),
             servers=[*self._http_addresses()[:ADVERTISED_SERVERS]],
         )
         stub = _stub(msgspec.structs.replace(token, create_index=applied.index))
-        made = joining.MadeJoinToken(**msgspec.structs.asdict(stub), token=encode(contents))
-        return written(made, applied.index)
+        created = joining.MadeJoinToken(**msgspec.structs.asdict(stub), token=encode(contents))
+        return written(created, applied.index)
 
     async def delete(self, _: CallContext, request: calls.Write) -> Answer:
         """Delete a join token so that it can no longer be used."""
@@ -175,30 +175,30 @@ class Joining:
         """Return the live servers, this one first, because the leader can respond without
         forwarding.
         """
-        mine = self._core.settings.http_address
+        local_address = self._core.settings.http_address
         live = [m.hello.http for m in self._members.all() if m.status == "alive"]
-        return tuple(filter(None, dict.fromkeys([mine, *live])))
+        return tuple(filter(None, dict.fromkeys([local_address, *live])))
 
     # -- certificates -----------------------------------------------------------------------------------
 
     async def join(self, context: CallContext, request: joining.Join) -> Answer:
         """Verify a token, record its use, and sign the host's key."""
-        core, asked = self._core, request.request
+        core, body = self._core, request.request
         # A new leader may not have applied everything that the previous one acknowledged.
         await core.raft.wait_applied(await core.raft.read_index(), timeout_s=5)
-        token = core.snapshot().join_token(asked.id)
+        token = core.snapshot().join_token(body.id)
         digest = "" if token is None else token.secret_hash
-        if not hmac.compare_digest(digest, secret_hash(asked.secret)):
+        if not hmac.compare_digest(digest, secret_hash(body.secret)):
             raise PermissionDeniedError(
                 "unknown join token: it was deleted, has expired, predates a CA rotation, or "
                 "belongs to another cluster"
             )
-        role: joining.JoinRole = "server" if asked.role == "server" else "client"
-        signing_request = asked.signing_request.encode()
+        role: joining.JoinRole = "server" if body.role == "server" else "client"
+        signing_request = body.signing_request.encode()
         machine = requests.key_digest(signing_request)
         certificate = self._signed(signing_request, role)
-        await core.propose(commands.JoinTokenUse(id=asked.id, role=role, machine=machine))
-        log.info("host joined", role=role, token=asked.id, key=machine, via=context.peer.name)
+        await core.propose(commands.JoinTokenUse(id=body.id, role=role, machine=machine))
+        log.info("host joined", role=role, token=body.id, key=machine, via=context.peer.name)
         cluster = core.snapshot().cluster_metadata()
         admission = joining.Admission(
             certificate=certificate.decode(),
@@ -208,21 +208,21 @@ class Joining:
             servers=[server.rpc for server in self._members.addresses()],
             settings=core.settings.inherited_settings,
             cluster_id=cluster.cluster_id if cluster is not None else "",
-            introduction=self._introduction(asked),
+            introduction=self._introduction(body),
         )
         return written(admission)
 
-    def _introduction(self, asked: joining.JoinRequest) -> str:
+    def _introduction(self, body: joining.JoinRequest) -> str:
         """Return an introduction token for a joining client: its join token is an administrator's permission to register."""
         core = self._core
         key = core.snapshot().active_root_key()
-        if not asked.node_name or key is None:
+        if not body.node_name or key is None:
             return ""
         return sign_introduction(
             self._keyring.open(key),
             region=core.settings.region,
-            node_name=asked.node_name,
-            node_pool=asked.node_pool or DEFAULT_POOL,
+            node_name=body.node_name,
+            node_pool=body.node_pool or DEFAULT_POOL,
             ttl_ns=round(core.settings.introduction_ttl_s * SECOND),
             now_ns=core.clock.now_ns(),
             token_id=core.entropy.uuid(),
@@ -243,14 +243,14 @@ class Joining:
         return joining.Renewed(certificate=self._signed(request.signing_request, role))
 
     def _signed(self, signing_request: bytes, role: joining.JoinRole) -> bytes:
-        core, authority = self._core, self._signer()
-        asked = requests.names_of_request(signing_request)
+        core, ca = self._core, self._signer()
+        requested = requests.names_of_request(signing_request)
         # Users trust a server by its address, so an agent must not get a certificate for that.
-        taken = self._hosts_of_servers() if role == "client" else set()
-        names = requests.names_granted(asked, taken)
+        reserved = self._hosts_of_servers() if role == "client" else set()
+        names = requests.names_granted(requested, reserved)
         certificate = certify(
-            authority.ca_certificate_pem,
-            authority.ca_key_pem,
+            ca.ca_certificate_pem,
+            ca.ca_key_pem,
             requests.key_of_request(signing_request),
             role,
             core.settings.region,
@@ -260,7 +260,7 @@ class Joining:
             now_ns=core.clock.now_ns(),
         )
         snapshot = core.snapshot()
-        if trusted_cas(snapshot)[:1] != (authority.ca_certificate_pem,):
+        if trusted_cas(snapshot)[:1] != (ca.ca_certificate_pem,):
             return certificate
         return certificate + unexpired(trust_state(snapshot).chain, core.clock.now_ns())
 

@@ -75,31 +75,31 @@ class Revocations:
                 revocation_rules.for_certificate(request.certificate, request.serial, agents)
             ]
         # First, because a leader that is to be revoked has to hand over while it can still reach the others.
-        await self._remove_servers([one for one in revoked if one.kind == "server"])
+        await self._remove_servers([entry for entry in revoked if entry.kind == "server"])
         applied = await core.propose(commands.CertificatesRevoke(revocations=revoked))
-        for one in revoked:
-            log.warning("certificate revoked", kind=one.kind, id=one.id, name=one.name)
-            await self._purge_node(one.id)
-        ids = {one.id for one in revoked}
-        stored = [_stub(one) for one in revocations(core.snapshot()) if one.id in ids]
+        for entry in revoked:
+            log.warning("certificate revoked", kind=entry.kind, id=entry.id, name=entry.name)
+            await self._purge_node(entry.id)
+        ids = {entry.id for entry in revoked}
+        stored = [_stub(entry) for entry in revocations(core.snapshot()) if entry.id in ids]
         response = RevocationResponse(revoked=stored, warnings=self._warnings(revoked, agents))
         return written(response, applied.index)
 
     async def _remove_servers(self, revoked: list[Revocation]) -> None:
         raft, servers = self._core.raft, servers_of(self._members)
-        leaving = [one for one in revoked if one.id in servers]
+        leaving = [entry for entry in revoked if entry.id in servers]
         if not leaving:
             return
-        ids = {one.id for one in leaving}
+        ids = {server.id for server in leaving}
         voters = [peer.id for peer, votes in raft.peers() if votes and peer.id not in ids]
-        if sum(servers[one][1] for one in voters) <= len(voters) // 2:
+        if sum(servers[voter][1] for voter in voters) <= len(voters) // 2:
             raise ConflictError(
-                f"revoking {', '.join(one.name for one in leaving)} would leave the cluster "
+                f"revoking {', '.join(server.name for server in leaving)} would leave the cluster "
                 "without a quorum. Start the other servers, or add one with `nomadpy cluster "
                 "token create -server` and wait until it becomes a voter"
             )
-        for one in leaving:
-            await raft.remove_server(one.id)
+        for server in leaving:
+            await raft.remove_server(server.id)
 
     async def _purge_node(self, node_id: str) -> None:
         core = self._core
@@ -112,9 +112,11 @@ class Revocations:
 
     def _warnings(self, revoked: list[Revocation], agents: list[Agent]) -> list[str]:
         core = self._core
-        snapshot, kinds = core.snapshot(), {one.kind for one in revoked}
+        snapshot, kinds = core.snapshot(), {entry.kind for entry in revoked}
         reports = {
-            one.id: one.certificate and one.certificate.report for one in agents if one.online
+            agent.id: agent.certificate and agent.certificate.report
+            for agent in agents
+            if agent.online
         }
         warnings = []
         if "server" in kinds:
@@ -125,7 +127,7 @@ class Revocations:
                 + '. If it was stolen, replace them now: follow "Revoke a stolen server" in the manual.'
             )
         if "certificate" in kinds and not any(
-            one and one.verifies_users for one in reports.values()
+            report and report.verifies_users for report in reports.values()
         ):
             warnings.append(
                 "No agent sets tls.verify_https_client, so the HTTP API does not require "
@@ -137,8 +139,10 @@ class Revocations:
             warnings.append(
                 "Some join tokens are still valid. Delete any that this host has seen: nomadpy cluster token list"
             )
-        ids = {one.id for one in revoked}
-        if unaware := [one for one, report in reports.items() if not report and one not in ids]:
+        ids = {entry.id for entry in revoked}
+        if unaware := [
+            agent_id for agent_id, report in reports.items() if not report and agent_id not in ids
+        ]:
             warnings.append(
                 f"{len(unaware)} online agents have not reported their certificates. Agents "
                 "running older releases do not enforce revocations until they are upgraded."

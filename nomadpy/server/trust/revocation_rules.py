@@ -19,11 +19,12 @@ def for_node(
     Raises NotFoundError, InvalidRequestError if `wanted` is ambiguous, ConflictError if its certificate is unknown or
     shared.
     """
-    matches = [one for one in agents if _matches(wanted, one.id, one.name, region)]
+    matches = [agent for agent in agents if _matches(wanted, agent.id, agent.name, region)]
     revoked = [
-        one
-        for one in earlier
-        if one.kind != "certificate" and _matches(wanted, one.id, one.name, region)
+        revocation
+        for revocation in earlier
+        if revocation.kind != "certificate"
+        and _matches(wanted, revocation.id, revocation.name, region)
     ]
     if not matches:
         if revoked:
@@ -36,22 +37,22 @@ def for_node(
         raise InvalidRequestError(
             f'"{wanted}" is already revoked, and {listed(matches)} now has that name. To revoke it too, use its ID'
         )
-    for one in matches:
-        if one.certificate is None:
+    for agent in matches:
+        if agent.certificate is None:
             raise ConflictError(
-                f"the certificate of {one} is not on record. If it just joined, try again in a few seconds. Otherwise it "
+                f"the certificate of {agent} is not on record. If it just joined, try again in a few seconds. Otherwise it "
                 "has not connected over TLS since the upgrade. Remove it from the cluster, then revoke its certificate with `nomadpy cluster revoke "
                 "-cert FILE` or lock it out with `nomadpy cluster rotate-ca`"
             )
-    if len({_key(one) for one in matches}) > 1:
+    if len({_key(agent) for agent in matches}) > 1:
         raise InvalidRequestError(
             f'"{wanted}" matches several agents: {listed(matches)}. Use an ID'
         )
-    keys = {key for one in matches if one.certificate for key in one.certificate.keys}
-    users = [one for one in agents if _key(one) in keys]
+    keys = {key for agent in matches if agent.certificate for key in agent.certificate.keys}
+    users = [agent for agent in agents if _key(agent) in keys]
     if not force:
         _reject_shared(matches, users)
-    return [_revocation(one) for one in users]
+    return [_revocation(agent) for agent in users]
 
 
 def for_certificate(pem: str, serial: str, agents: list[Agent]) -> Revocation:
@@ -65,9 +66,9 @@ def for_certificate(pem: str, serial: str, agents: list[Agent]) -> Revocation:
         serial = parse_serial(serial)
         revocation = Revocation(id=serial, kind="certificate", serial=serial)
     users = [
-        one
-        for one in agents
-        if one.member and (_key(one) in revocation.keys or _serial(one) == revocation.serial)
+        agent
+        for agent in agents
+        if agent.member and (_key(agent) in revocation.keys or _serial(agent) == revocation.serial)
     ]
     if users:
         _reject_shared(users[:1], users)
@@ -80,13 +81,13 @@ def for_certificate(pem: str, serial: str, agents: list[Agent]) -> Revocation:
 
 def _reject_shared(targets: list[Agent], users: list[Agent]) -> None:
     """Raise ConflictError unless all `users` of a key are one host, now or before it lost its data directory."""
-    members = [one for one in users if one.member]
-    online_roles = [one.role for one in members if one.online]
-    names = {one.name for one in (*targets, *members)}
+    members = [agent for agent in users if agent.member]
+    online_roles = [agent.role for agent in members if agent.online]
+    names = {agent.name for agent in (*targets, *members)}
     if len(names) == 1 and len(online_roles) == len(set(online_roles)):
         return
     raise ConflictError(
-        f"this certificate is shared by {listed([one for one in users if one.member or one in targets])}. The cluster "
+        f"this certificate is shared by {listed([agent for agent in users if agent.member or agent in targets])}. The cluster "
         "cannot tell the holders of one private key apart, so revoking it would lock all of them out. Give the others "
         "certificates of their own (`nomadpy tls cert create`, then send SIGHUP) and try again, or revoke them all "
         "with `nomadpy node revoke -force NODE`"

@@ -148,11 +148,11 @@ class CaRotation(Duty):
     def _expired(self, snapshot: Snapshot) -> list[str]:
         now_ns, servers = self._core.clock.now_ns(), servers_of(self._members)
         return [
-            one.id
-            for one in agent_certificates(snapshot)
-            if max(one.keys.values(), default=0) <= now_ns
-            and one.id not in servers
-            and snapshot.node(one.id) is None
+            record.id
+            for record in agent_certificates(snapshot)
+            if max(record.keys.values(), default=0) <= now_ns
+            and record.id not in servers
+            and snapshot.node(record.id) is None
         ]
 
     def _agents(self, snapshot: Snapshot) -> list[Agent]:

@@ -23,18 +23,18 @@ _NO_REPORT = TlsReport()
 
 def check_start(agents: list[Agent], *, force: bool) -> None:
     """Raise ConflictError if the rotation would lock out an agent that is online, or users."""
-    online = [one for one in agents if one.online]
-    if silent := [one for one in online if _report(one) is _NO_REPORT]:
+    online = [agent for agent in agents if agent.online]
+    if silent := [agent for agent in online if _report(agent) is _NO_REPORT]:
         raise ConflictError(
             f"cannot rotate the CA, because these agents have not reported their certificates: {listed(silent)}. If "
             "they just started, try again in a few seconds. If they run an older release, upgrade them first"
         )
-    if manual := [one for one in online if not _report(one).auto_renew]:
+    if manual := [agent for agent in online if not _report(agent).auto_renew]:
         raise ConflictError(
             f"cannot rotate the CA, because these agents do not renew their own certificates: {listed(manual)}. Set "
             "tls { auto_renew = true } on them and restart them"
         )
-    if not force and (strict := [one for one in online if _report(one).verifies_users]):
+    if not force and (strict := [agent for agent in online if _report(agent).verifies_users]):
         raise ConflictError(
             f"tls.verify_https_client is set on {listed(strict)}. The rotation would invalidate every user "
             "certificate, and the cluster does not issue new ones. Add a separate CA for user certificates to ca_file "
@@ -45,14 +45,14 @@ def check_start(agents: list[Agent], *, force: bool) -> None:
 def blocking(snapshot: Snapshot, agents: list[Agent]) -> list[Agent]:
     """Return the agents that the current phase waits for."""
     trust, cas = trust_state(snapshot), [ca_id(pem) for pem in trusted_cas(snapshot)]
-    online = [one for one in agents if one.online]
+    online = [agent for agent in agents if agent.online]
     if trust.phase == "trust":
-        return [one for one in online if cas[1] not in _report(one).trusted]
+        return [agent for agent in online if cas[1] not in _report(agent).trusted]
     if trust.phase == "reissue":
-        return [one for one in _outdated(agents, cas[0]) if _is_awaited(one, trust)]
+        return [agent for agent in _outdated(agents, cas[0]) if _is_awaited(agent, trust)]
     if trust.phase == "retire":
         old = ca_id(trust.previous_ca)
-        return [one for one in online if old in _report(one).trusted]
+        return [agent for agent in online if old in _report(agent).trusted]
     return []
 
 
@@ -68,9 +68,9 @@ def status_of(snapshot: Snapshot, agents: list[Agent]) -> RotationStatus:
         retired=[pem.decode() for pem in trust.retired_cas],
         start_time=from_ns(trust.start_time) if trust.start_time else ZERO_TIME,
         finish_time=from_ns(trust.finish_time) if trust.finish_time else ZERO_TIME,
-        agents=sum(one.member for one in agents),
-        waiting=[_shown(one) for one in blocking(snapshot, agents)],
-        left_behind=[_shown(one) for one in outdated if not one.online],
+        agents=sum(agent.member for agent in agents),
+        waiting=[_agent_status(agent) for agent in blocking(snapshot, agents)],
+        left_behind=[_agent_status(agent) for agent in outdated if not agent.online],
         exposed=is_exposed(snapshot),
     )
 
@@ -78,13 +78,15 @@ def status_of(snapshot: Snapshot, agents: list[Agent]) -> RotationStatus:
 def _outdated(agents: list[Agent], signer: str) -> list[Agent]:
     """Agents without a certificate from `signer`, except for the earlier IDs of a host that has one."""
     current = {
-        one.certificate.key for one in agents if one.certificate and _report(one).issuer == signer
+        agent.certificate.key
+        for agent in agents
+        if agent.certificate and _report(agent).issuer == signer
     }
     return [
-        one
-        for one in agents
-        if _report(one).issuer != signer
-        and (one.online or one.certificate is None or one.certificate.key not in current)
+        agent
+        for agent in agents
+        if _report(agent).issuer != signer
+        and (agent.online or agent.certificate is None or agent.certificate.key not in current)
     ]
 
 
@@ -97,7 +99,7 @@ def _report(agent: Agent) -> TlsReport:
     return (agent.certificate.report if agent.certificate else None) or _NO_REPORT
 
 
-def _shown(agent: Agent) -> RotationAgent:
+def _agent_status(agent: Agent) -> RotationAgent:
     report = _report(agent)
     if not agent.online:
         reason = "offline"

@@ -120,13 +120,13 @@ class Usage:
 
     def _namespaces(self, context: CallContext, request: UsageRead) -> tuple[str, ...] | None:
         """Return the namespaces to query, or None for all, including deleted ones."""
-        rights, namespace = context.principal.rights, namespace_of(request)
+        permissions, namespace = context.principal.rights, namespace_of(request)
         if namespace != ALL_NAMESPACES:
             return (namespace,)
-        if rights.management:
+        if permissions.management:
             return None
         names = (row.name for row in self._core.snapshot().namespaces())
-        return tuple(name for name in names if granted(context.needs, rights, name))
+        return tuple(name for name in names if granted(context.needs, permissions, name))
 
     def _nodes(self, node_id: str) -> list[Node]:
         """Return the nodes to query. Any of them may have run an allocation that is now gone."""
@@ -151,12 +151,12 @@ class Usage:
             return merged, []
         deadline_s = self._core.clock.monotonic() + QUERY_TIMEOUT_S
         unreachable: list[UnreachableNode] = []
-        named = granted(("node:read",), context.principal.rights)
+        can_read_nodes = granted(("node:read",), context.principal.rights)
 
         async def work(waiting: Iterator[Node]) -> None:
             for node in waiting:
                 if error := await self._query_node(node, query, merged, deadline_s):
-                    name = node.name if named else ""
+                    name = node.name if can_read_nodes else ""
                     unreachable.append(
                         UnreachableNode(node_id=node.id, node_name=name, error=error)
                     )

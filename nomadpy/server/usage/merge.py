@@ -30,23 +30,25 @@ class MergedSeries:
     def check(self, series: tuple[NodeSeries, ...]) -> None:
         """Raise DefiniteError if a node's reply does not fit the query."""
         query = self._query
-        for one in series:
-            length = len(one.present)
-            lengths = [len(column) for column in one.columns]
-            in_window = 0 <= one.first <= query.window.steps - length
+        for part in series:
+            length = len(part.present)
+            lengths = [len(column) for column in part.columns]
+            in_window = 0 <= part.first <= query.window.steps - length
             if not in_window or lengths != [length] * len(query.metrics):
                 raise DefiniteError("the node returned malformed usage data")
 
     def add(self, node_id: str, node_name: str, part: NodeSeries) -> None:
         """Add one node's share of a series. Raises InvalidRequestError beyond MAX_VALUES."""
         per_node = self._query.by in ("task", "node")
-        whole = self._whole((part.key, node_name, node_id) if per_node else (part.key, "", ""))
+        merged = self._whole((part.key, node_name, node_id) if per_node else (part.key, "", ""))
         span = slice(part.first, part.first + len(part.present))
-        whole.present[span] = map(operator.or_, whole.present[span], part.present)
-        for name, ours, theirs in zip(
-            self._query.metrics, whole.columns, part.columns, strict=True
+        merged.present[span] = map(operator.or_, merged.present[span], part.present)
+        for name, merged_column, part_column in zip(
+            self._query.metrics, merged.columns, part.columns, strict=True
         ):
-            ours[span] = map(max if METRICS[name] == "max" else operator.add, ours[span], theirs)
+            merged_column[span] = map(
+                max if METRICS[name] == "max" else operator.add, merged_column[span], part_column
+            )
 
     def series(self) -> list[UsageSeries]:
         """Return the series in the order of their keys, with null for intervals without data."""
@@ -62,29 +64,29 @@ class MergedSeries:
 
     def totals(self) -> Iterator[tuple[SeriesKey, dict[str, float]]]:
         """Yield each series' metrics, for a query with a single interval."""
-        for whole in self._series.values():
-            values = (column[0] for column in whole.columns)
-            yield whole.key, dict(zip(self._query.metrics, values, strict=True))
+        for merged in self._series.values():
+            values = (column[0] for column in merged.columns)
+            yield merged.key, dict(zip(self._query.metrics, values, strict=True))
 
     def _whole(self, key: _Key) -> NodeSeries:
-        whole = self._series.get(key)
-        if whole is None:
+        merged = self._series.get(key)
+        if merged is None:
             steps, metrics = self._query.window.steps, self._query.metrics
             if (len(self._series) + 1) * steps * len(metrics) > MAX_VALUES:
                 raise too_many_values()
             # Clients store nothing for a service without traffic, so its gaps are zeros.
             present = [self._query.by == "service"] * steps
-            whole = NodeSeries(key[0], 0, present, [[0.0] * steps for _ in metrics])
-            self._series[key] = whole
-        return whole
+            merged = NodeSeries(key[0], 0, present, [[0.0] * steps for _ in metrics])
+            self._series[key] = merged
+        return merged
 
-    def _values(self, whole: NodeSeries) -> dict[str, list[float | None]]:
+    def _values(self, merged: NodeSeries) -> dict[str, list[float | None]]:
         values: dict[str, list[float | None]] = {}
-        for name, column in zip(self._query.metrics, whole.columns, strict=True):
+        for name, column in zip(self._query.metrics, merged.columns, strict=True):
             # Significant digits, because a short task is a tiny fraction of a long interval.
             fractional = name == "Tasks" or name.endswith("MHz")
             values[name] = [
                 (float(f"{value:.6g}") if fractional else round(value)) if present else None
-                for value, present in zip(column, whole.present, strict=True)
+                for value, present in zip(column, merged.present, strict=True)
             ]
         return values

@@ -69,7 +69,7 @@ class Variables:
     # -- reads ----------------------------------------------------------------------------------------
 
     async def list(self, context: CallContext, request: calls.Read) -> Answer:
-        """Metadata by namespace and path; never items, never a lock's ID."""
+        """List metadata by namespace and path, without items or lock IDs."""
         options = request.options
         visible = visible_to(context, options)
 
@@ -96,7 +96,7 @@ class Variables:
             if variable is None:
                 index = snapshot.table_index("variables")
                 return Found(index=index, missing="variable not found")
-            value = self._in_the_clear(snapshot, variable, lock=_wire_lock(variable.lock))
+            value = self._decrypted(snapshot, variable, lock=_wire_lock(variable.lock))
             return Found(index=variable.modify_index, value=value)
 
         key = (options.namespace, request.id)
@@ -111,8 +111,8 @@ class Variables:
         items written by others.
         """
         check(request)
-        namespace, rights = request.options.namespace, context.principal.rights
-        reads = rights.allows_variable(namespace, request.path, "read")
+        namespace, permissions = request.options.namespace, context.principal.rights
+        reads = permissions.allows_variable(namespace, request.path, "read")
         if request.op == "lock-renew":
             return await self._renew(request)
         applied = await self._propose(request)
@@ -177,12 +177,12 @@ class Variables:
         namespace, path = request.options.namespace, request.path
         variable = self._core.snapshot().variable(namespace, path)
         if variable is None:
-            raise _refused("variable doesn't exist", status=404)
+            raise _rejection("variable doesn't exist", status=404)
         if not self._locks.renew(namespace, path, request.lock_id):
-            return calls.VariableReply(body=_nothing(request), conflict=True)
+            return calls.VariableReply(body=_empty_conflict(request), conflict=True)
         return calls.VariableReply(body=_encode(variable_metadata(variable, with_id=True)))
 
-    # -- answers ----------------------------------------------------------------------------------------
+    # -- responses --
 
     def _output(
         self, request: calls.VariableApply, written: Written, *, with_items: bool
@@ -192,7 +192,7 @@ class Variables:
             snapshot = self._core.snapshot()
             stored = snapshot.variable(request.options.namespace, request.path)
             if stored is not None and stored.modify_index == written.modify_index:
-                items = self._in_the_clear(snapshot, stored, lock=None).items
+                items = self._decrypted(snapshot, stored, lock=None).items
         return Variable(
             namespace=request.options.namespace,
             path=request.path,
@@ -212,15 +212,15 @@ class Variables:
         """
         namespace, path = request.options.namespace, request.path
         if written.conflict == "lock" or not written.modify_index:
-            # The API names no index when the operation itself was about a lock.
+            # The API returns no index for a lock operation.
             index = 0 if request.op in ("set", "delete") else -1
-            return calls.VariableReply(body=_nothing(request), index=index, conflict=True)
+            return calls.VariableReply(body=_empty_conflict(request), index=index, conflict=True)
         snapshot = self._core.snapshot()
         stored = snapshot.variable(namespace, path)
-        shown: VariableMetadata
+        current: VariableMetadata
         if stored is None:
             # It has since been deleted, so report the conflict without its items.
-            shown = VariableMetadata(
+            current = VariableMetadata(
                 namespace=namespace,
                 path=path,
                 create_index=written.create_index,
@@ -230,11 +230,11 @@ class Variables:
             )
         elif not with_items:
             lock = _wire_lock(stored.lock, with_id=False)
-            shown = VariableMetadata(**_shared(stored), lock=lock)
+            current = VariableMetadata(**_shared(stored), lock=lock)
         else:
             lock = _wire_lock(stored.lock, with_id=False)
-            shown = self._in_the_clear(snapshot, stored, lock=lock)
-        return calls.VariableReply(body=_encode(shown), index=shown.modify_index, conflict=True)
+            current = self._decrypted(snapshot, stored, lock=lock)
+        return calls.VariableReply(body=_encode(current), index=current.modify_index, conflict=True)
 
     # -- encryption -------------------------------------------------------------------------------------
 
@@ -253,7 +253,7 @@ class Variables:
             raise UnsupportedError("the root key has no data key yet; try again", status=500)
         return self._keyring.encrypt(opened, namespace, path, items, self._core.entropy)
 
-    def _in_the_clear(
+    def _decrypted(
         self, snapshot: Snapshot, variable: StoredVariable, *, lock: VariableLock | None
     ) -> Variable:
         key: RootKey | None = snapshot.root_key(variable.sealed.key_id)
@@ -266,7 +266,7 @@ class Variables:
         items = self._keyring.decrypt(
             self._keyring.open(key), variable.namespace, variable.path, variable.sealed
         )
-        # An empty map is left out, as Go leaves it out.
+        # Omit an empty map, as Go does.
         return Variable(**_shared(variable), lock=lock, items=items or None)
 
 
@@ -278,26 +278,26 @@ def check(request: calls.VariableApply) -> None:
     _check_namespace(request.options.namespace)
     if request.op == "delete":
         if not request.path:
-            raise _refused("delete requires a Path")
+            raise _rejection("delete requires a Path")
         return
     if request.op in ("lock-release", "lock-renew"):
         if request.op == "lock-release" and request.items is not None:
-            raise _refused("lock release operation doesn't take variable items")
+            raise _rejection("lock release operation doesn't take variable items")
         if not request.lock_id:
-            raise _refused("missing lock information")
+            raise _rejection("missing lock information")
     elif request.op == "set":
         if not request.items:
-            raise _refused("empty variables are invalid")
+            raise _rejection("empty variables are invalid")
     elif request.op == "lock-acquire":
         _check_times(request.ttl or DEFAULT_TTL, request.delay or DEFAULT_DELAY)
     else:
-        raise _refused(f"unknown operation {request.op!r}")
+        raise _rejection(f"unknown operation {request.op!r}")
     size = sum(len(k.encode()) + len(v.encode()) for k, v in (request.items or {}).items())
     if size > MAX_BYTES:
-        raise _refused("variables are limited to 64KiB in total size")
+        raise _rejection("variables are limited to 64KiB in total size")
     problem = path_error(request.path) or definition_error(request.path, request.items or {})
     if problem:
-        raise _refused(problem)
+        raise _rejection(problem)
 
 
 def path_error(path: str) -> str:
@@ -333,26 +333,26 @@ def path_error(path: str) -> str:
 
 def _check_namespace(namespace: str) -> None:
     if namespace == ALL_NAMESPACES:
-        raise _refused('can not target wildcard ("*")namespace')
+        raise _rejection('can not target wildcard ("*")namespace')
 
 
 def _check_times(ttl: int, delay: int) -> None:
     if ttl < 0 or delay < 0:
-        raise _refused("Lock delay and TTL must be positive")
+        raise _rejection("Lock delay and TTL must be positive")
     if not MIN_TTL <= ttl <= MAX_TTL:
-        raise _refused("TTL must be between 10 seconds and 24 hours")
+        raise _rejection("TTL must be between 10 seconds and 24 hours")
     if delay > MAX_DELAY:
-        raise _refused("LockDelay must not be above 24 hours")
+        raise _rejection("LockDelay must not be above 24 hours")
 
 
-def _refused(reason: str, *, status: int = 400) -> InvalidRequestError:
+def _rejection(reason: str, *, status: int = 400) -> InvalidRequestError:
     # The API exposes the RPC's own error encoding, with an index of 0.
     return InvalidRequestError(
         f"RPC Error:: {status},{reason}", status=status, index=0, last_contact_ms=-1
     )
 
 
-# -- the wire -------------------------------------------------------------------------------------------
+# -- wire format --
 
 
 def _shared(variable: StoredVariable) -> dict[str, Any]:
@@ -370,7 +370,7 @@ def variable_metadata(variable: StoredVariable, *, with_id: bool = False) -> Var
     return VariableMetadata(**_shared(variable), lock=_wire_lock(variable.lock, with_id=with_id))
 
 
-def _nothing(request: calls.VariableApply) -> bytes:
+def _empty_conflict(request: calls.VariableApply) -> bytes:
     """Return a conflict that reveals only the namespace and path."""
     return _encode(VariableMetadata(namespace=request.options.namespace, path=request.path))
 

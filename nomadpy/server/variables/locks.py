@@ -58,7 +58,7 @@ class VariableLocks(Duty):
         return len(self._timers)
 
     def restore(self, snapshot: Snapshot) -> None:
-        """Begin a leadership: every lock has its full time again."""
+        """Restart every lock's timer in full."""
         self._timers.clear()
         self._heap.clear()
         for variable in snapshot.locked_variables():
@@ -66,7 +66,7 @@ class VariableLocks(Duty):
         self._active = True
 
     def stop(self) -> None:
-        """End a leadership: locks can no longer be renewed here."""
+        """Stop accepting renewals when leadership is lost."""
         self._active = False
         self._timers.clear()
         self._heap.clear()
@@ -82,12 +82,12 @@ class VariableLocks(Duty):
     ) -> None:
         variable = after or before
         assert variable is not None
-        was = None if before is None else before.lock
+        old_lock = None if before is None else before.lock
         now = None if after is None else after.lock
         if now is None:
             self._timers.pop((variable.namespace, variable.path), None)
         elif after is not None and (
-            was is None or was.id != now.id or was.expired is not now.expired
+            old_lock is None or old_lock.id != now.id or old_lock.expired is not now.expired
         ):
             self._start(after)
 
@@ -109,7 +109,7 @@ class VariableLocks(Duty):
         return True
 
     async def run(self) -> None:
-        """Propose what is due; canceling ends it."""
+        """Propose expirations as they come due, until canceled."""
         clock = self._core.clock
         while True:
             due: list[tuple[VariableKey, _Timer]] = []

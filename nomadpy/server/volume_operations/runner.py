@@ -137,18 +137,18 @@ class VolumeOperations(Duty):
         if node is None or node.status != "ready":
             state = f"{node.name} is {node.status}" if node else f"{node_id} is not registered"
             raise _WaitingError(f"node {state}; cancel the operation if it will not return")
-        there = replace(volume, node_id=node_id)
+        on_node = replace(volume, node_id=node_id)
         match operation.step:
             case "create":
-                await self._create_target(there, operation)
+                await self._create_target(on_node, operation)
             case "stop":
                 await self._stop_users(volume)
             case "cleanup":
                 # After a failure, delete only what this operation created.
                 arrival_time = operation.start_time if operation.error else 0
-                await delete_on_node(self._router, there, arrival_time)
+                await delete_on_node(self._router, on_node, arrival_time)
             case _:
-                return await self._run_task(volume, operation, there, node.node_pool)
+                return await self._run_task(volume, operation, on_node, node.node_pool)
         return progress.succeeded(volume)
 
     async def _create_target(self, target: HostVolume, operation: VolumeOperation) -> None:
@@ -163,7 +163,9 @@ class VolumeOperations(Duty):
 
     async def _stop_users(self, volume: HostVolume) -> None:
         core, snapshot = self._core, self._core.snapshot()
-        users = [alloc for one in users_of(snapshot, volume) if (alloc := snapshot.alloc(one))]
+        users = [
+            alloc for alloc_id in users_of(snapshot, volume) if (alloc := snapshot.alloc(alloc_id))
+        ]
         running = [
             alloc
             for alloc in users
@@ -172,7 +174,7 @@ class VolumeOperations(Duty):
         ]
         if running:
             job_ids = sorted({alloc.job_id for alloc in running})
-            jobs = filter(None, (snapshot.job(volume.namespace, one) for one in job_ids))
+            jobs = filter(None, (snapshot.job(volume.namespace, job_id) for job_id in job_ids))
             now_ns = core.clock.now_ns()
             await core.propose(
                 AllocTransition(
@@ -189,7 +191,7 @@ class VolumeOperations(Duty):
             raise _WaitingError(f"allocation {users[0].id} has not stopped yet")
 
     async def _run_task(
-        self, volume: HostVolume, operation: VolumeOperation, there: HostVolume, node_pool: str
+        self, volume: HostVolume, operation: VolumeOperation, on_node: HostVolume, node_pool: str
     ) -> HostVolumeOperationSet:
         reason: Reason = "scheduled" if operation.scheduled else "manual"
         keep = (volume.backup.keep if volume.backup else DEFAULT_KEEP) if operation.scheduled else 0
@@ -197,7 +199,7 @@ class VolumeOperations(Duty):
             reason, keep = "move", int(operation.step == "backup")
         request = VolumeTask(
             id=progress.task_id(operation),
-            node_id=there.node_id,
+            node_id=on_node.node_id,
             volume_id=volume.id,
             kind="restore" if operation.step == "restore" else "backup",
             reason=reason,
@@ -214,7 +216,7 @@ class VolumeOperations(Duty):
         if not command.node_id:
             return command
         # The volume exists, so this only returns its path and size.
-        target = await create_on_node(self._router, there)
+        target = await create_on_node(self._router, on_node)
         if operation.kind == "recover":
             command = replace(command, evaluations=self._evaluations(volume))
         return replace(

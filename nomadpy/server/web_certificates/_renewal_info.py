@@ -34,11 +34,11 @@ def certificate_id(chain_pem: str) -> str:
     """Return the identifier of a chain's first certificate, or "" if it does not name its issuer's key."""
     leaf = x509.load_pem_x509_certificate(chain_pem.encode())
     try:
-        authority = leaf.extensions.get_extension_for_class(x509.AuthorityKeyIdentifier).value
+        issuer_key = leaf.extensions.get_extension_for_class(x509.AuthorityKeyIdentifier).value
     except x509.ExtensionNotFound:
         return ""
     serial = leaf.serial_number.to_bytes(leaf.serial_number.bit_length() // 8 + 1, signed=True)
-    parts = (authority.key_identifier or b"", serial)
+    parts = (issuer_key.key_identifier or b"", serial)
     return ".".join(base64.urlsafe_b64encode(part).decode().rstrip("=") for part in parts)
 
 

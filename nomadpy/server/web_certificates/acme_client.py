@@ -122,7 +122,11 @@ def order_certificate(
             _register(acme, settings, account_key)
             return _order(acme, settings, account_key, host_name)
     except errors.ValidationError as failure:
-        failed = (one.error for authz in failure.failed_authzrs for one in authz.body.challenges)
+        failed = (
+            challenge.error
+            for authz in failure.failed_authzrs
+            for challenge in authz.body.challenges
+        )
         reason = next(filter(None, failed)).detail
         raise OrderError(f"validation failed: {reason}") from None
     except errors.IssuanceError as failure:
@@ -171,7 +175,11 @@ def _order(acme: client.ClientV2, settings: AcmeBlock, account_key: JWK, host_na
         for authorization in order.authorizations:
             if authorization.body.status == messages.STATUS_VALID:
                 continue
-            offered = [one for one in authorization.body.challenges if isinstance(one.chall, kind)]
+            offered = [
+                candidate
+                for candidate in authorization.body.challenges
+                if isinstance(candidate.chall, kind)
+            ]
             if not offered:
                 raise OrderError(f"the CA does not offer the {kind.typ} challenge for this name")
             response, value = offered[0].chall.response_and_validation(account_key)

@@ -74,8 +74,8 @@ class WebCertificates:
             table, now_ns = snapshot.rows(WEB_CERTIFICATES), self._core.clock.now_ns()
             rows = [row for row in values(table) if row.kind != "account" and visible.shows(row)]
             rows.sort(key=lambda row: (row.namespace, row.name, row.kind))
-            shown = [_shown(row, _served(snapshot, row), now_ns) for row in rows]
-            return Found(index=snapshot.table_index(WEB_CERTIFICATES.name), value=shown)
+            certificates = [_shown(row, _served(snapshot, row), now_ns) for row in rows]
+            return Found(index=snapshot.table_index(WEB_CERTIFICATES.name), value=certificates)
 
         return await self._queries.answer(request.options, [_WATCH], read)
 
@@ -159,10 +159,10 @@ class WebCertificates:
                 return Found(index=request.options.min_index, value=Bundles(mark=current.mark))
             return Found(index=request.options.min_index + 1, value=current)
 
-        found: Bundles = (
+        current: Bundles = (
             await self._queries.find(request.options, [_WATCH, _SETTINGS], read)
         ).value
-        return found
+        return current
 
     def _build(self, snapshot: Snapshot) -> Bundles:
         table = snapshot.rows(WEB_CERTIFICATES)

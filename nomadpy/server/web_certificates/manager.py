@@ -119,27 +119,27 @@ class CertificateManager(Duty):
             return None
         stored = {row.key: row for row in values(snapshot.rows(schema.WEB_CERTIFICATES))}
         issuers = self._issuers(snapshot)
-        found = plan(stored, self._wanted(snapshot), issuers, now_ns, self._advised_ns)
+        planned = plan(stored, self._wanted(snapshot), issuers, now_ns, self._advised_ns)
         # A row is issued once it is stored. Another namespace's unwritten rows must not hold it back.
-        unwritten = {row.key for row in found.rows}
-        issuable = [row for row in found.due if row.key not in unwritten]
+        unwritten = {row.key for row in planned.rows}
+        issuable = [row for row in planned.due if row.key not in unwritten]
         from_ca = [row for row in issuable if row.kind == "cluster"]
         rows = self._reencrypted(snapshot, stored.values()) or [
             row if row.key in unwritten else self._from_cluster_ca(snapshot, row, issuers.cluster)
-            for row in _round_robin([*found.rows, *from_ca])[:BATCH]
+            for row in _round_robin([*planned.rows, *from_ca])[:BATCH]
         ]
         account = stored.get(("", "account", issuers.acme))
         if (
             issuers.acme
-            and any(row.kind == "acme" for row in rows + found.due)
+            and any(row.kind == "acme" for row in rows + planned.due)
             and not (account and account.sealed)
         ):
             rows = [self._new_account(issuers.acme, account), *rows]
-        if rows or found.deleted:
-            await self._write(rows[:BATCH], found.deleted)
+        if rows or planned.deleted:
+            await self._write(rows[:BATCH], planned.deleted)
             unwritten.update(row.key for row in rows)
         checks_ns = self._check_advice(tasks, snapshot, issuers.acme, now_ns)
-        wait_s = (min([found.next_ns, *checks_ns]) - now_ns) / SECOND
+        wait_s = (min([planned.next_ns, *checks_ns]) - now_ns) / SECOND
         due = [
             row
             for row in issuable
@@ -210,10 +210,10 @@ class CertificateManager(Duty):
         }
 
     def _issuers(self, snapshot: Snapshot) -> Issuers:
-        acme, authority = self._core.settings.acme, snapshot.node_authority()
+        acme, ca = self._core.settings.acme, snapshot.node_authority()
         return Issuers(
             acme=self._settings.acme_directory(snapshot),
-            cluster=hashlib.sha256(authority.ca_certificate_pem).hexdigest() if authority else "",
+            cluster=hashlib.sha256(ca.ca_certificate_pem).hexdigest() if ca else "",
             has_dns_hook=bool(acme and acme.dns_hook),
         )
 
@@ -227,12 +227,12 @@ class CertificateManager(Duty):
     def _from_cluster_ca(
         self, snapshot: Snapshot, row: StoredCertificate, issuer: str
     ) -> StoredCertificate:
-        now_ns, authority = self._core.clock.now_ns(), snapshot.node_authority()
-        assert authority is not None
+        now_ns, wrapped_ca = self._core.clock.now_ns(), snapshot.node_authority()
+        assert wrapped_ca is not None
         # The backoff also keeps a certificate that an expiring CA cut short from being renewed in a loop.
         row = attempting(row, now_ns)
         try:
-            ca = self._keyring.open(authority)
+            ca = self._keyring.open(wrapped_ca)
             pair = issue_from_ca(ca.ca_certificate_pem, ca.ca_key_pem, row.name, now_ns=now_ns)
         except (ConfigError, CorruptionError, InvalidRequestError, ValueError) as cause:
             return msgspec.structs.replace(row, error=str(cause))

@@ -64,10 +64,10 @@ class OrderQueue:
         """Choose the next order and count it. Within a namespace, renewals and names that have not failed go first."""
         row = min(
             due,
-            key=lambda one: (
-                self._last_served.get(one.namespace, 0),
-                not one.chain_pem,
-                one.attempts,
+            key=lambda row: (
+                self._last_served.get(row.namespace, 0),
+                not row.chain_pem,
+                row.attempts,
             ),
         )
         self._orders += 1

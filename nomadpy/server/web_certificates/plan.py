@@ -51,8 +51,10 @@ def plan(
     advised_ns: when the CA wants each certificate chain renewed. It can only make a renewal earlier.
     """
     users: dict[CertificateKey, list[WantedCertificate]] = {}
-    for one in sorted(wanted):
-        users.setdefault((one.namespace, _kind(one, issuers), one.host_name), []).append(one)
+    for request in sorted(wanted):
+        users.setdefault(
+            (request.namespace, _kind(request, issuers), request.host_name), []
+        ).append(request)
     rows, deleted, due, times = [], [], [], [now_ns + 3600 * SECOND]
     for key, wanting in users.items():
         first, before = wanting[0], stored.get(key)
@@ -62,7 +64,9 @@ def plan(
             name=first.host_name,
             retry_ns=now_ns if key[1] == "acme" else 0,
         )
-        row = msgspec.structs.replace(row, jobs=tuple(dict.fromkeys(one.job_id for one in wanting)))
+        row = msgspec.structs.replace(
+            row, jobs=tuple(dict.fromkeys(request.job_id for request in wanting))
+        )
         renew_ns = min(
             renewal_ns(row, issuers), (advised_ns or {}).get(row.chain_pem, row.not_after_ns)
         )
