@@ -432,7 +432,7 @@ def foreign(folder: Path, name: str) -> tuple[Path, Path, Path]:
 
 def identity_of(daemon: Daemon) -> NodeIdentity:
     """A node's id and secret, out of its own state."""
-    (path,) = daemon.folder.glob("data/client/*.db")
+    path = daemon.folder / "data/client/client.db"
     with contextlib.closing(sqlite3.connect(f"file:{path}?mode=ro", uri=True)) as state:
         (value,) = state.execute("SELECT value FROM facts WHERE name = 'node'").fetchone()
     # Four bytes of checksum stand before every value.
