@@ -150,8 +150,8 @@ class AuditLog:
         return True
 
 
-def _failed(what: str) -> Answer:
-    text = f"this agent cannot write its audit log, which its configuration requires; {what}"
+def _failed(detail: str) -> Answer:
+    text = f"this agent cannot write its audit log, which its configuration requires; {detail}"
     return to_aiohttp(text_response(500, text))
 
 

@@ -96,14 +96,14 @@ def _command_first(line: list[str]) -> list[str]:
     from nomadpy.cli.core.command import GENERAL
 
     takes_value = {flag.name: flag.kind != "switch" for flag in GENERAL}
-    place = 0
-    while place < len(line) and line[place].startswith("-"):
-        name, equals, _ = line[place].lstrip("-").partition("=")
+    position = 0
+    while position < len(line) and line[position].startswith("-"):
+        name, equals, _ = line[position].lstrip("-").partition("=")
         if name not in takes_value:
             return line
-        place += 2 if takes_value[name] and not equals else 1
-    name, rest = find(line[place:])
-    return [*name.split(), *line[:place], *rest] if name else line
+        position += 2 if takes_value[name] and not equals else 1
+    name, rest = find(line[position:])
+    return [*name.split(), *line[:position], *rest] if name else line
 
 
 def _longest_group(words: list[str]) -> list[str]:
@@ -116,9 +116,11 @@ def _longest_group(words: list[str]) -> list[str]:
 def _guess(word: str, group: str) -> str:
     import difflib
 
-    place = len(group.split())
+    position = len(group.split())
     names = [*COMMANDS, *ALIASES]
-    known = {n.split()[place] for n in names if n.startswith(group) and len(n.split()) > place}
+    known = {
+        n.split()[position] for n in names if n.startswith(group) and len(n.split()) > position
+    }
     close = difflib.get_close_matches(word, known, n=1)
     return f" (did you mean `{' '.join(filter(None, (group, close[0])))}`?)" if close else ""
 

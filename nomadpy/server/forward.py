@@ -191,16 +191,16 @@ class Router:
         loop = asyncio.get_running_loop()
         timers: list[asyncio.TimerHandle] = []
 
-        def look() -> None:
+        def check_leader() -> None:
             now = self._core.raft.leader
             if now is not None and now.id != leader.id:
                 patience.reschedule(loop.time())
             else:
-                timers[:] = [loop.call_later(LOOK_S, look)]
+                timers[:] = [loop.call_later(LOOK_S, check_leader)]
 
         try:
             async with asyncio.timeout(None) as patience:
-                look()
+                check_leader()
                 return await self._pool.call(leader.address, method, request, timeout_s=timeout_s)
         except TimeoutError as cause:
             raise ConnectionLostError(

@@ -380,10 +380,10 @@ class Server:
             await self._leading.wait()
             async with asyncio.TaskGroup() as leadership:
                 duties = leadership.create_task(self.duties.run(), name="leader-duties")
-                await self._over()
+                await self._wait_for_term_end()
                 duties.cancel()
 
-    async def _over(self) -> None:
+    async def _wait_for_term_end(self) -> None:
         """Wait until this server loses leadership or its state is replaced. The duties then
         restart.
         """

@@ -89,7 +89,7 @@ class ServerSettings(msgspec.Struct, frozen=True, kw_only=True):
     the collection intervals.
 
     Nodes: see heartbeats.py for `heartbeat_*`, eviction_throttle.py for `eviction_pace`, and
-    leader/rejections.py for `plan_rejection_*` (threshold 0 disables it). `introduction_*` set
+    rejections.py for `plan_rejection_*` (threshold 0 disables it). `introduction_*` set
     whether new nodes need a token (none, warn or strict) and its lifetime.
 
     Scheduling: `scheduler_algorithm` and `preemption` apply only at bootstrap. `fair_share`
@@ -129,7 +129,7 @@ class ServerSettings(msgspec.Struct, frozen=True, kw_only=True):
     evaluations_at_once: int = 16
     """The maximum batch size, small enough that other work does not wait long."""
     plan_on_followers: bool = False
-    """Whether followers plan while a full batch waits; see leader/follower_worker.py."""
+    """Whether followers plan while a full batch waits; see scheduling/follower_worker.py."""
     heartbeat_grace_s: float = 10.0
     heartbeat_min_ttl_s: float = 10.0
     heartbeat_failover_ttl_s: float = 300.0
@@ -174,10 +174,10 @@ class ServerSettings(msgspec.Struct, frozen=True, kw_only=True):
     cluster_network: ClusterNetwork = ClusterNetwork()
     """Stored by a leader that finds no settings in the state, unless they are the defaults."""
     restrict_privileged_ports: bool = False
+    """Whether ports below 1024 are limited to the default namespace and to namespaces that list them."""
     require_declared_ports: bool = False
     isolate_namespace_history: bool = False
     strict_network_policy: bool = False
-    """Whether ports below 1024 are limited to the default namespace and to namespaces that list them."""
     ingress_tags: tuple[str, ...] = ()
     """The load balancers whose service tags create ingress routes: traefik and fabio."""
     token_min_ttl_s: float = 60.0

@@ -29,9 +29,9 @@ def _urls(client: Client, job: JobText, node: str) -> Iterator[str]:
         for holder in (group, *(group.get("Tasks") or ())):
             for service in holder.get("Services") or ():
                 yield from _service_urls(service, node)
-    path, where = f"/v1/job/{escaped(job.id)}/allocations", {"namespace": job.namespace}
+    path, scope = f"/v1/job/{escaped(job.id)}/allocations", {"namespace": job.namespace}
     imported = job.submission is None
-    for alloc in client.get(path, {**where, "resources": True}, doing="listing allocations") or ():
+    for alloc in client.get(path, {**scope, "resources": True}, doing="listing allocations") or ():
         if (alloc["DesiredStatus"], alloc["ClientStatus"]) != ("run", "running"):
             continue
         for port in ((alloc.get("AllocatedResources") or {}).get("Shared") or {}).get(

@@ -41,13 +41,13 @@ def stack_name(job: Row) -> str:
 
 def supply_command(variables: Variables) -> str:
     """Return the command that stores the secrets the files reference but do not define."""
-    where = (
+    scope = (
         ""
         if variables.namespace == "default"
         else f"-namespace={shlex.quote(variables.namespace)} "
     )
     items = " ".join(f"{key}=@FILE" for key in sorted(variables.supplied))
-    return f"nomadpy var set {where}{variables.supplied_path} {items}"
+    return f"nomadpy var set {scope}{variables.supplied_path} {items}"
 
 
 class Applied(NamedTuple):
@@ -107,12 +107,12 @@ def apply_stack(
 def remove(client: Client, jobs: list[Row], report: Report) -> None:
     """Purge jobs and their imported secrets. Remove parents first so that they launch no more children."""
     for stub in sorted(jobs, key=lambda job: bool(job.get("ParentID"))):
-        path, where = f"/v1/job/{escaped(stub['ID'])}", {"namespace": stub["Namespace"]}
+        path, scope = f"/v1/job/{escaped(stub['ID'])}", {"namespace": stub["Namespace"]}
         imported = not stub.get("ParentID") and JOB_FILE_KEY not in (stub.get("Meta") or {})
         variables = _imported_variables(client, stub) if imported else []
-        client.delete(path, {**where, "purge": True}, doing="removing job")
+        client.delete(path, {**scope, "purge": True}, doing="removing job")
         for variable in variables:
-            client.delete(f"/v1/var/{variable}", where, doing="removing secrets")
+            client.delete(f"/v1/var/{variable}", scope, doing="removing secrets")
         report(f'Removed job "{one_line(stub["ID"])}"')
 
 
@@ -237,8 +237,8 @@ def _prepare(client: Client, stack: Stack, new_namespaces: list[str], report: Re
 
 
 def _create_volumes(client: Client, volume_set: VolumeSet, report: Report) -> None:
-    where = {"namespace": volume_set.namespace}
-    listed = client.get("/v1/volumes", {**where, "type": "host"}, doing="listing volumes") or []
+    scope = {"namespace": volume_set.namespace}
+    listed = client.get("/v1/volumes", {**scope, "type": "host"}, doing="listing volumes") or []
     present = [
         (volume["Name"], volume["NodeID"])
         for volume in listed
@@ -260,12 +260,12 @@ def _create_volumes(client: Client, volume_set: VolumeSet, report: Report) -> No
             if volume_node == node or not volume_set.everywhere
         }
         for name in sorted(volume_set.names - existing):
-            place = (
+            location = (
                 {"NodeID": node} if node else {"NodePool": _pool_of(client, volume_set.namespace)}
             )
-            body = {"Volume": {**volume_set.request(name), **place}}
+            body = {"Volume": {**volume_set.request(name), **location}}
             created = client.put(
-                "/v1/volume/host/create", body, where, doing=f'creating volume "{name}"'
+                "/v1/volume/host/create", body, scope, doing=f'creating volume "{name}"'
             )
             node = created["Volume"]["NodeID"]
             wait_until_offered(client, created["Volume"])

@@ -82,17 +82,17 @@ def changed_files(
         stored[path] = variable["Items"] if variable else {}
     planned = stored | (unsaved or {})
     changes = []
-    for place in sorted(before | after):
-        path, item = (before | after)[place]
-        if place in before and place in after:
-            values = stored[before[place][0]].get(before[place][1]), planned[path].get(item)
-            if values[0] == values[1] and (values[0] is not None or before[place] == after[place]):
+    for mount in sorted(before | after):
+        path, item = (before | after)[mount]
+        if mount in before and mount in after:
+            values = stored[before[mount][0]].get(before[mount][1]), planned[path].get(item)
+            if values[0] == values[1] and (values[0] is not None or before[mount] == after[mount]):
                 continue
             action = "unknown" if None in values else "changed"
         else:
-            action = "added" if place in after else "removed"
+            action = "added" if mount in after else "removed"
         changes.append(
-            FileChange("file" if item.startswith("file_") else "secret", place[1], action)
+            FileChange("file" if item.startswith("file_") else "secret", mount[1], action)
         )
     return changes
 

@@ -87,8 +87,8 @@ def _verb(call: Call, default: Verb, by_parameter: dict[str, Verb]) -> Verb:
     query = call.request.query
     given = [name for name in by_parameter if name in query]
     if len(given) > 1:
-        shown = urlencode([(name, query[name]) for name in sorted(given)])
-        raise InvalidRequestError(f"Conflicting flags: {shown}")
+        conflicting = urlencode([(name, query[name]) for name in sorted(given)])
+        raise InvalidRequestError(f"Conflicting flags: {conflicting}")
     return by_parameter[given[0]] if given else default
 
 

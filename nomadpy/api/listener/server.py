@@ -170,8 +170,8 @@ class ApiServer:
             for sock in server.sockets:
                 with sock.dup() as listening:
                     listening.listen(BACKLOG)
-        shown = f"[{bound[0]}]" if ":" in bound[0] else bound[0]
-        self.addresses.append(f"{shown}:{bound[1]}")
+        bound_host = f"[{bound[0]}]" if ":" in bound[0] else bound[0]
+        self.addresses.append(f"{bound_host}:{bound[1]}")
 
     async def _serve_tls(self, listening: socket.socket) -> asyncio.Server:
         """Leave connections in the kernel's queue until they have sent data and can be served."""

@@ -34,7 +34,7 @@ class SlowClient:
         """The buffer is full."""
         self._limit_s = limit_s
         self._unsent = _unread(self._transport)
-        self._timer = asyncio.get_running_loop().call_later(self._limit_s, self._look)
+        self._timer = asyncio.get_running_loop().call_later(self._limit_s, self._check_progress)
 
     def resume(self) -> None:
         """The buffer has drained, or the client disconnected."""
@@ -42,7 +42,7 @@ class SlowClient:
             self._timer.cancel()
             self._timer = None
 
-    def _look(self) -> None:
+    def _check_progress(self) -> None:
         unsent = _unread(self._transport)
         if unsent < self._unsent:
             self.pause(self._limit_s)

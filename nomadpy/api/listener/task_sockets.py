@@ -57,8 +57,8 @@ class TaskSockets:
         if server is not None:
             server.close()
             # If the task replaced the socket, the replacement is removed with the allocation directory.
-            with contextlib.suppress(OSError), _pinned(folder, os.O_DIRECTORY) as place:
-                os.unlink(f"{place}/{name}")
+            with contextlib.suppress(OSError), _pinned(folder, os.O_DIRECTORY) as pinned_dir:
+                os.unlink(f"{pinned_dir}/{name}")
 
     async def stop(self) -> None:
         """Close all sockets. The next agent process reopens them when it reattaches to the tasks."""
@@ -89,8 +89,8 @@ def _bind(folder: str, name: str) -> socket.socket:
     """Create a listening socket without following symlinks, because the task can write to the directory."""
     listening = socket.socket(socket.AF_UNIX)
     try:
-        with _pinned(folder, os.O_DIRECTORY) as place:
-            path = f"{place}/{name}"
+        with _pinned(folder, os.O_DIRECTORY) as pinned_dir:
+            path = f"{pinned_dir}/{name}"
             with contextlib.suppress(FileNotFoundError):
                 os.unlink(path)
             listening.bind(path)

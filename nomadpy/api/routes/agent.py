@@ -39,13 +39,13 @@ async def health(api: Api, request: Request) -> Reply:
     state = await api.local.health()
     if state.client is not None and go_bool(request.query.get("registered", ""), "registered"):
         state = msgspec.structs.replace(state, client=api.local.registration())
-    shown = {
+    by_role = {
         name: part or AgentHealth(ok=False, message=f"{name} not enabled")
         for name, part in (("client", state.client), ("server", state.server))
         if name in kinds or (not kinds and part is not None)
     }
-    body = msgspec.json.encode(shown)
-    if all(part.ok for part in shown.values()):
+    body = msgspec.json.encode(by_role)
+    if all(part.ok for part in by_role.values()):
         return await body_response(request, body, {})
     return await body_response(request, body, {}, status=500, content_type=TEXT)
 

@@ -141,11 +141,11 @@ async def job(api: Api, request: Request) -> Reply:
     return text_response(405, "Invalid method")
 
 
-async def _read(api: Api, request: Request, job_id: str, what: str) -> Reply:
-    method, switches, words = _READS[what] if what else (jobs.GET, (), ())
+async def _read(api: Api, request: Request, job_id: str, operation: str) -> Reply:
+    method, switches, words = _READS[operation] if operation else (jobs.GET, (), ())
     options = query_options(api, request)
     read_flags = flags(request, switches=switches, words=words)
-    if what == "submission" and go_uint(read_flags.get("version", "")) is None:
+    if operation == "submission" and go_uint(read_flags.get("version", "")) is None:
         raise InvalidRequestError("Unable to parse job submission version parameter")
     if "diff_version" in read_flags and go_uint(read_flags["diff_version"]) is None:
         raise InvalidRequestError(

@@ -45,7 +45,7 @@ async def write_rule(api: Api, request: Request) -> Reply:
 
 async def log_in(api: Api, request: Request) -> Reply:
     """PUT /v1/acl/login."""
-    _count(api, request)
+    _rate_limit(api, request)
     body = await body_of(api, request, login.LoginRequest)
     call = login.Login(request=body, options=_anonymous(api, request))
     answer = await api.caller.call(logins.LOGIN, call, timeout_s=ANSWER_S)
@@ -54,7 +54,7 @@ async def log_in(api: Api, request: Request) -> Reply:
 
 async def begin_oidc(api: Api, request: Request) -> Reply:
     """PUT /v1/acl/oidc/auth-url."""
-    _count(api, request)
+    _rate_limit(api, request)
     body = await body_of(api, request, login.AuthURLRequest)
     call = login.AuthURL(request=body, options=_anonymous(api, request))
     answer = await api.caller.call(logins.AUTH_URL, call, timeout_s=ANSWER_S)
@@ -63,14 +63,14 @@ async def begin_oidc(api: Api, request: Request) -> Reply:
 
 async def complete_oidc(api: Api, request: Request) -> Reply:
     """PUT /v1/acl/oidc/complete-auth."""
-    _count(api, request)
+    _rate_limit(api, request)
     body = await body_of(api, request, login.CompleteAuthRequest)
     call = login.CompleteAuth(request=body, options=_anonymous(api, request))
     answer = await api.caller.call(logins.COMPLETE_AUTH, call, timeout_s=ANSWER_S)
     return await write_response(request, answer)
 
 
-def _count(api: Api, request: Request) -> None:
+def _rate_limit(api: Api, request: Request) -> None:
     """Raise TooManyRequestsError above the login rate limit. Logins are unauthenticated and expensive."""
     address = request.remote if isinstance(request, web.BaseRequest) else None
     api.logins.take(address, asyncio.get_running_loop().time())

@@ -243,17 +243,17 @@ def _as_json(outcome: Outcome, results: list[Row], status: int, verdict: str) ->
     }
 
 
-def _show(outcome: Outcome, found: list[Row], verdict: str) -> None:
+def _show(outcome: Outcome, results: list[Row], verdict: str) -> None:
     from nomadpy.faults.chaos.report import COLUMNS, cells, reasons
     from nomadpy.faults.checkers.result import VERDICTS
 
-    several = len({row.probe for row in found}) > 1
+    several = len({row.probe for row in results}) > 1
     visible = [position for position, name in enumerate(COLUMNS) if several or name != "probe"]
-    header = "|".join(COLUMNS[place].capitalize() for place in visible)
-    say(table(header, [[cells(row)[place] or "-" for place in visible] for row in found]))
+    header = "|".join(COLUMNS[position].capitalize() for position in visible)
+    say(table(header, [[cells(row)[position] or "-" for position in visible] for row in results]))
     failed = [
         f"{row.fault or 'no fault'}{f', {row.probe}' if several else ''}: {reasons(row)}"
-        for row in found
+        for row in results
         if row.failed
     ]
     if failed:

@@ -167,8 +167,8 @@ def _reachable_servers(call: Call) -> dict[str, str]:
         return {}
     scheme = "https" if settings.address.startswith("https:") else "http"
     reachable = {}
-    for name, place in advertised.items():
-        address = f"{scheme}://{place}"
+    for name, host_port in advertised.items():
+        address = f"{scheme}://{host_port}"
         # Through a tunnel, the address may belong to another cluster, which must not receive the token.
         anonymous = Client(settings._replace(address=address, token=""), answer_s=5.0)
         try:

@@ -87,13 +87,13 @@ def completion(call: Call) -> int:
 def install() -> int:
     """Install completion for every shell that has a configuration file in the home directory."""
     done = []
-    for shell, (settings, script) in _places().items():
+    for shell, (settings, script) in _shell_paths().items():
         if not (settings.parent if shell == "fish" else settings).exists():
             continue
         _write(script, SCRIPTS[shell])
         if shell != "fish" and _MARK not in _read(settings):
             line = f'[ -r "{script}" ] && . "{script}" {_MARK}\n'
-            _write(settings, _ended(_read(settings)) + line)
+            _write(settings, _with_newline(_read(settings)) + line)
         done.append(shell)
     if not done:
         raise CliError(
@@ -107,10 +107,10 @@ def install() -> int:
 def uninstall() -> int:
     """Undo `install`."""
     done = []
-    for shell, (settings, script) in _places().items():
+    for shell, (settings, script) in _shell_paths().items():
         existed = script.exists()
         if existed:
-            _tried(script.unlink, script)
+            _try_file_operation(script.unlink, script)
         text = "" if shell == "fish" else _read(settings)
         if _MARK in text:
             kept = [line for line in text.splitlines(keepends=True) if _MARK not in line]
@@ -121,7 +121,7 @@ def uninstall() -> int:
     return 0
 
 
-def _places() -> dict[str, tuple[pathlib.Path, pathlib.Path]]:
+def _shell_paths() -> dict[str, tuple[pathlib.Path, pathlib.Path]]:
     """Return each shell's configuration file and script path. fish loads its script directory automatically."""
     home = pathlib.Path.home()
     data = pathlib.Path(os.environ.get("XDG_DATA_HOME") or home / ".local/share") / "nomadpy"
@@ -134,7 +134,7 @@ def _places() -> dict[str, tuple[pathlib.Path, pathlib.Path]]:
     }
 
 
-def _ended(text: str) -> str:
+def _with_newline(text: str) -> str:
     return text if not text or text.endswith("\n") else text + "\n"
 
 
@@ -152,10 +152,10 @@ def _write(path: pathlib.Path, text: str) -> None:
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(text, encoding="utf-8", errors="surrogateescape")
 
-    _tried(write, path)
+    _try_file_operation(write, path)
 
 
-def _tried(operation: Callable[[], object], path: pathlib.Path) -> None:
+def _try_file_operation(operation: Callable[[], object], path: pathlib.Path) -> None:
     try:
         operation()
     except OSError as cause:

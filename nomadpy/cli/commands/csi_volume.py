@@ -57,7 +57,10 @@ def deregister(call: Call) -> int:
 )
 def detach(call: Call) -> int:
     """Detach a CSI volume from a node."""
-    volume, node = _whole(call.client, find_volume(call.client, call.operand())), call.operand(1)
+    volume, node = (
+        _read_volume(call.client, find_volume(call.client, call.operand())),
+        call.operand(1),
+    )
     # The node may have been garbage collected, so look among the attachments first.
     held = [
         attachment["NodeID"]
@@ -163,7 +166,7 @@ def show_list(call: Call, rows: list[Row]) -> int:
 
 def show(call: Call, row: Row) -> int:
     """Print a volume, its attachments, and what each is waiting for."""
-    volume = _whole(call.client, row)
+    volume = _read_volume(call.client, row)
     if call.formatted(volume):
         return 0
     problem = volume.get("StatusDescription")
@@ -253,7 +256,7 @@ def request_with_secrets(call: Call, method: str, path: str, query: Query, doing
     return json.loads(response.body) if response.body.strip() else None
 
 
-def _whole(client: Client, row: Row) -> Row:
+def _read_volume(client: Client, row: Row) -> Row:
     volume: Row = client.get(_path(row["ID"]), in_namespace(row), doing="querying volume")
     return volume
 

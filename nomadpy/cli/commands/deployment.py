@@ -158,7 +158,7 @@ def fail(call: Call) -> int:
 )
 def pause(call: Call) -> int:
     """Pause a deployment."""
-    return _set_paused(call, hold=True)
+    return _set_paused(call, paused=True)
 
 
 @command(
@@ -210,7 +210,7 @@ def _promote(call: Call, deployment: Row) -> int:
 )
 def resume(call: Call) -> int:
     """Resume a paused deployment."""
-    return _set_paused(call, hold=False)
+    return _set_paused(call, paused=False)
 
 
 @command(
@@ -232,12 +232,14 @@ def unblock(call: Call) -> int:
     return Follower.of(call).evaluation(response["EvalID"])
 
 
-def _set_paused(call: Call, *, hold: bool) -> int:
+def _set_paused(call: Call, *, paused: bool) -> int:
     deployment = find_deployment(call.client, call.operand())
-    body = {"DeploymentID": deployment["ID"], "Pause": hold}
-    action = "pausing deployment" if hold else "resuming deployment"
+    body = {"DeploymentID": deployment["ID"], "Pause": paused}
+    action = "pausing deployment" if paused else "resuming deployment"
     call.client.put(f"/v1/deployment/pause/{deployment['ID']}", body, doing=action)
-    say(f'Deployment "{short(deployment["ID"], call.id_length)}" {"paused" if hold else "resumed"}')
+    say(
+        f'Deployment "{short(deployment["ID"], call.id_length)}" {"paused" if paused else "resumed"}'
+    )
     return 0
 
 

@@ -143,7 +143,7 @@ def _event_time(event: Row) -> str:
 
 def line_of(event: Row, when: str) -> str:
     """Format an event as one line: time, index, type, topic, key, and a summary of the object."""
-    place = f"{event['Namespace']}/" if event.get("Namespace") not in ("", None, "default") else ""
+    prefix = f"{event['Namespace']}/" if event.get("Namespace") not in ("", None, "default") else ""
     key = event["Key"]
     if event["Topic"] in ("Allocation", "Evaluation", "Deployment", "Node"):
         key = short(key, 8)
@@ -153,7 +153,7 @@ def line_of(event: Row, when: str) -> str:
     summary_fields = _SUMMARY_FIELDS.get(event["Topic"], ())
     words = [f"{name}={payload[field]}" for name, field in summary_fields if payload.get(field)]
     return one_line(
-        f"{when or '-':20}  {event['Index']}  {event['Type']}  {event['Topic']} {place}{key}  {' '.join(words)}".rstrip()
+        f"{when or '-':20}  {event['Index']}  {event['Type']}  {event['Topic']} {prefix}{key}  {' '.join(words)}".rstrip()
     )
 
 

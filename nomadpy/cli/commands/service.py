@@ -72,7 +72,7 @@ def info(call: Call) -> int:
     if not rows:
         say_none(call.client, f'No service registrations found for "{name}"')
     elif options.on("verbose"):
-        say("\n\n".join(_whole(row) for row in rows))
+        say("\n\n".join(_details(row) for row in rows))
     else:
         say(table("Job ID|Address|Tags|Node ID|Alloc ID|Status", [_line(row) for row in rows]))
     token = response.headers.get("x-nomad-nexttoken", "")
@@ -156,7 +156,7 @@ def _line(row: Row) -> tuple[str, ...]:
     return (row["JobID"], _address(row), _tags(row["Tags"]), *ids, status)
 
 
-def _whole(row: Row) -> str:
+def _details(row: Row) -> str:
     return pairs(
         [
             ("ID", row["ID"]),

@@ -73,7 +73,7 @@ def _summary(result: Row) -> str:
     return f"Allocations: {', '.join(parts)}.{rest}"
 
 
-def _show(client: Client, found: Row) -> None:
+def _show(client: Client, result: Row) -> None:
     for title, key in (
         ("Moves", "Moved"),
         ("Added", "Placed"),
@@ -82,11 +82,11 @@ def _show(client: Client, found: Row) -> None:
     ):
         rows = [
             [alloc["Name"], alloc["Namespace"], alloc["FromNode"] or "-", alloc["ToNode"] or "-"]
-            for alloc in found[key] or []
+            for alloc in result[key] or []
         ]
         if rows:
             section(title, table("Name|Namespace|From|To", rows))
-    unplaced = found["Unplaced"] or []
+    unplaced = result["Unplaced"] or []
     if unplaced:
         missing: list[str] = []
         for group in unplaced:
@@ -100,7 +100,7 @@ def _show(client: Client, found: Row) -> None:
             f"{node['MemoryBeforeMB']} -> {node['MemoryAfterMB']} of {node['MemoryTotalMB']}",
             f"{node['AllocsBefore']} -> {node['AllocsAfter']}",
         ]
-        for node in found["Nodes"] or []
+        for node in result["Nodes"] or []
     ]
     if loads:
         section("Nodes", table("Node|CPU MHz|Memory MiB|Allocs", loads))

@@ -117,11 +117,11 @@ def delete_copy(call: Call) -> int:
             f"To list them, run: {proposed(call.client.settings, 'volume copy list')}"
         )
     (copy,) = matches
-    place = f"{copy['HostPath']} on node {copy['NodeName']}"
+    location = f"{copy['HostPath']} on node {copy['NodeName']}"
     if copy["PluginID"]:
-        _confirm(call, f"Delete {place}, including any writes that no backup has?", [])
+        _confirm(call, f"Delete {location}, including any writes that no backup has?", [])
     call.client.delete(f"/v1/volumes/copy/{copy['ID']}", doing="deleting the copy")
-    say(f"Deleted {place}" if copy["PluginID"] else f"Removed the record, and kept {place}")
+    say(f"Deleted {location}" if copy["PluginID"] else f"Removed the record, and kept {location}")
     return 0
 
 

@@ -226,10 +226,10 @@ def command(
 ) -> Callable[[Callable[[Call], int]], Command]:
     """Return a decorator that turns a function into a command."""
 
-    def made(function: Callable[[Call], int]) -> Command:
+    def decorate(function: Callable[[Call], int]) -> Command:
         return Command(usage, help_, flags, operands, function, **more)
 
-    return made
+    return decorate
 
 
 def _indented(text_: str) -> list[str]:

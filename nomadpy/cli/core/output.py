@@ -27,12 +27,12 @@ ZERO_TIME = "0001-01-01T00:00:00Z"
 
 def say(text: str = "") -> None:
     """Print to stdout and flush, because the reader may be a pipe."""
-    print(_shown(text, sys.stdout), flush=True)
+    print(_encodable(text, sys.stdout), flush=True)
 
 
 def warn(text: str) -> None:
     """Print to stderr."""
-    print(_shown(text, sys.stderr), file=sys.stderr, flush=True)
+    print(_encodable(text, sys.stderr), file=sys.stderr, flush=True)
 
 
 def each_line(texts: Iterable[str]) -> str:
@@ -162,7 +162,7 @@ def _cell(value: object) -> str:
     return text if text else "<none>"
 
 
-def _shown(text: str, stream: TextIO) -> str:
+def _encodable(text: str, stream: TextIO) -> str:
     """Escape characters that the stream cannot encode, using escapes that are also valid in JSON."""
     text = printable(text)
     encoding = stream.encoding or "utf-8"

@@ -152,8 +152,8 @@ def _of_command(
                 for text, description in candidates
             ]
         return [(f"-{n}", flag.help) for n, flag in sorted(flags.items()) if n.startswith(name)]
-    place = _placeholder(command.usage, len(operands))
-    return _values("", place, options, current, search, command=command.name)
+    placeholder = _placeholder(command.usage, len(operands))
+    return _values("", placeholder, options, current, search, command=command.name)
 
 
 def _pending(flags: dict[str, Flag], before: list[str]) -> Flag | None:
@@ -212,9 +212,9 @@ def _shortened(identity: str, others: list[str]) -> str:
 
 def _search_servers(options: Options, context: str, prefix: str) -> list[str]:
     """Query the servers, returning nothing on timeout."""
-    found: list[str] = []
+    results: list[str] = []
 
-    def ask() -> None:
+    def query_servers() -> None:
         from nomadpy.api_client.client import Client
         from nomadpy.cli.core.connection import settings_from
 
@@ -223,11 +223,11 @@ def _search_servers(options: Options, context: str, prefix: str) -> list[str]:
             query = {} if client.settings.namespace else {"namespace": "*"}
             body = {"Prefix": prefix, "Context": context}
             matches = client.put("/v1/search", body, query)["Matches"] or {}
-            found.extend(text for texts in matches.values() for text in texts or [])
+            results.extend(text for texts in matches.values() for text in texts or [])
         except (CliError, KeyError, TypeError, AttributeError):
             return
 
-    thread = threading.Thread(target=ask, daemon=True)
+    thread = threading.Thread(target=query_servers, daemon=True)
     thread.start()
     thread.join(ANSWER_S)
-    return list(found)
+    return list(results)

@@ -20,14 +20,14 @@ def file_functions(folder: str) -> list[Function]:
         return os.path.normpath(Path(folder, Path(path).expanduser()))
 
     def read(path: str) -> bytes:
-        where = absolute(path)
+        resolved = absolute(path)
         try:
-            with Path(where).open("rb") as file:
+            with Path(resolved).open("rb") as file:
                 data = file.read(MAX_BYTES + 1)
         except OSError as cause:
-            raise FunctionError(f"cannot read {where}: {cause.strerror}") from cause
+            raise FunctionError(f"cannot read {resolved}: {cause.strerror}") from cause
         if len(data) > MAX_BYTES:
-            raise FunctionError(f"{where} is larger than {MAX_BYTES} bytes")
+            raise FunctionError(f"{resolved} is larger than {MAX_BYTES} bytes")
         return data
 
     def read_text(path: str) -> str:
@@ -39,10 +39,10 @@ def file_functions(folder: str) -> list[Function]:
             ) from cause
 
     def exists(path: str) -> bool:
-        where = absolute(path)
-        if Path(where).is_dir():
-            raise FunctionError(f"{where} is a directory, not a file")
-        return Path(where).is_file()
+        resolved = absolute(path)
+        if Path(resolved).is_dir():
+            raise FunctionError(f"{resolved} is a directory, not a file")
+        return Path(resolved).is_file()
 
     def matching(path: str, pattern: str) -> object:
         root = Path(absolute(path))

@@ -46,8 +46,8 @@ def follow_stack(call: Call, registered: list[tuple[JobText, Row]]) -> int:
 def stop_jobs(call: Call, jobs: list[Row]) -> None:
     """Stop listed jobs, and wait up to STOP_TIMEOUT_S for their tasks to exit."""
     for job in jobs:
-        where = {"namespace": job["Namespace"]}
-        call.client.delete(f"/v1/job/{escaped(job['ID'])}", where, doing="stopping job")
+        scope = {"namespace": job["Namespace"]}
+        call.client.delete(f"/v1/job/{escaped(job['ID'])}", scope, doing="stopping job")
     deadline_ns = now_ns() + STOP_TIMEOUT_S * 10**9
     for job in jobs:
         for rows in _watch(call, job["Namespace"], job["ID"], "allocations"):

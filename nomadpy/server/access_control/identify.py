@@ -23,10 +23,10 @@ class Access:
         authenticator = self._authenticator
         if not authenticator.required and not request.without_acls:
             return AccessReply(found=True, open=True)
-        found = await authenticator.identify(request.token, newest=True, live=True)
-        principal = found.principal
+        identified = await authenticator.identify(request.token, newest=True, live=True)
+        principal = identified.principal
         if principal is None or principal.kind == "open":
-            return AccessReply(expired=found.expired)
+            return AccessReply(expired=identified.expired)
         management = principal.rights.management
         return AccessReply(
             found=True,

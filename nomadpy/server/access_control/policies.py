@@ -46,14 +46,14 @@ class Policies:
             # Identical requests share a response, so visibility must be part of the key.
             request = msgspec.structs.replace(request, flags={"own": " ".join(sorted(names))})
 
-        def shown(policy: Policy) -> bool:
+        def is_visible(policy: Policy) -> bool:
             return policy.name.startswith(prefix) and (
                 principal.rights.management or policy.name in names
             )
 
         def read(snapshot: Snapshot) -> Listing[Policy]:
             return Listing(
-                snapshot.acl_policies().where(shown),
+                snapshot.acl_policies().where(is_visible),
                 request.options,
                 token=lambda policy: policy.name,
                 row=lambda policy: encode(_stub(policy)),

@@ -52,12 +52,12 @@ class Roles:
             # Identical requests share a response, so visibility must be part of the key.
             request = msgspec.structs.replace(request, flags={"own": " ".join(sorted(own))})
 
-        def shown(role: Role) -> bool:
+        def is_visible(role: Role) -> bool:
             return role.id.startswith(prefix) and (principal.rights.management or role.id in own)
 
         def read(snapshot: Snapshot) -> Listing[Role]:
             return Listing(
-                snapshot.acl_roles().where(shown),
+                snapshot.acl_roles().where(is_visible),
                 request.options,
                 token=lambda role: role.id,
                 row=encode,

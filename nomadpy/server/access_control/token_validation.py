@@ -158,7 +158,7 @@ def _update_errors(wanted: ACLToken, expires_ns: int, before: Token) -> list[str
         "cannot update expiration TTL": wanted.expiration_ttl == before.ttl,
         "cannot update expiration time": expires_ns == before.expires_ns,
     }
-    return [problem for problem, holds in unchanged.items() if not holds]
+    return [problem for problem, is_valid in unchanged.items() if not is_valid]
 
 
 def _role_ids(wanted: ACLToken, snapshot: Snapshot) -> list[str]:

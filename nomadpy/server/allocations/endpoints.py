@@ -146,7 +146,7 @@ class Allocs:
         )
         task = _task(alloc, group, request.task)
         now_ns = core.clock.now_ns()
-        key = self._authority(now_ns)
+        key = self._ca_key(now_ns)
         identity = spiffe_id(
             core.settings.region, alloc.namespace, alloc.job_id, alloc.task_group, task.name
         )
@@ -204,7 +204,7 @@ class Allocs:
                 return node, alloc, group
         raise NotFoundError(f'allocation {alloc_id} has no group "{alloc.task_group}"')
 
-    def _authority(self, now_ns: int) -> RootKey:
+    def _ca_key(self, now_ns: int) -> RootKey:
         """Return the key that signs certificates. After a rotation, this is the old key until all
         tasks trust the new one.
         """

@@ -48,7 +48,7 @@ class AllocReports:
         self._queue: list[tuple[int, int]] = []
         """A heap: the place of a report's node, and the report's number."""
         self._waiting: dict[int, _Report] = {}
-        self._places: dict[str, int] = {}
+        self._positions: dict[str, int] = {}
         self._wake = asyncio.Event()
 
     async def write(self, node_id: str, updates: list[Allocation]) -> int:
@@ -56,7 +56,7 @@ class AllocReports:
         written: asyncio.Future[int] = asyncio.get_running_loop().create_future()
         number, size = next(self._numbers), len(msgspec.msgpack.encode(updates))
         self._waiting[number] = _Report(node_id, updates, size, written)
-        heapq.heappush(self._queue, (self._places.setdefault(node_id, number), number))
+        heapq.heappush(self._queue, (self._positions.setdefault(node_id, number), number))
         self._wake.set()
         try:
             return await written
@@ -71,7 +71,7 @@ class AllocReports:
             self._wake.clear()
             while batch := self._take_batch():
                 await self._write_batch(batch)
-            self._places.clear()
+            self._positions.clear()
 
     def _take_batch(self) -> list[_Report]:
         batch: list[_Report] = []
@@ -82,7 +82,7 @@ class AllocReports:
                     break
                 batch.append(report)
                 size += report.size
-                self._places.pop(report.node_id, None)
+                self._positions.pop(report.node_id, None)
             heapq.heappop(self._queue)
         return batch
 

@@ -1,6 +1,6 @@
 """Scale task groups according to their policies.
 
-Enabled policies are evaluated concurrently as they come due: server/measures/ collects the
+Enabled policies are evaluated concurrently as they come due: metric_sources/ collects the
 check values, and scheduler/scaling/decide.py picks the count. Changes take the same path as a
 user's (server/jobs/count_changes.py) and record the reason in a scaling event. Cooldowns are derived
 from these events, so they survive a leader change. Earlier evaluation results do not, so a new
@@ -201,8 +201,8 @@ class Autoscaler(Duty):
     def _follow(self, job: Job) -> None:
         for name, group in evaluated(job).items():
             key = (job.namespace, job.id, name)
-            found = policy_of(group, self._settings, self._drivers)
-            policy, problems = found.policy, found.problems
+            parsed = policy_of(group, self._settings, self._drivers)
+            policy, problems = parsed.policy, parsed.problems
             services = frozenset((job.namespace, service) for service in services_of(group))
             known = self._groups.get(key)
             if known is not None and (known.policy, known.problems) == (policy, problems):

@@ -72,13 +72,13 @@ class Scaling:
             for row in self._index.by_id(request.id):
                 if may_list_scaling(permissions, row.job.namespace):
                     policy = row.shown()
-                    return Found(index=policy.modify_index, value=self._shown(row.job, policy))
+                    return Found(index=policy.modify_index, value=self._api_policy(row.job, policy))
             return Found(index=snapshot.table_index("jobs"), missing="policy not found")
 
         await self._index.prepare()
         return await self._queries.answer(request.options, [("table", "jobs")], read)
 
-    def _shown(self, job: Job, policy: ScalingPolicy) -> ScalingPolicy:
+    def _api_policy(self, job: Job, policy: ScalingPolicy) -> ScalingPolicy:
         autoscaler, group = self._duties.autoscaler, (policy.target or {}).get("Group", "")
         latest = None if autoscaler is None else autoscaler.latest(job.namespace, job.id, group)
         if latest is None or policy.type != "horizontal":

@@ -123,7 +123,7 @@ class TemplateDeployments(Duty):
             self._dirty.clear()
             for key in work:
                 try:
-                    await self._look(key)
+                    await self._check_job(key)
                 except NomadError as error:
                     if not isinstance(error, ConflictError):
                         log.warning(
@@ -135,7 +135,7 @@ class TemplateDeployments(Duty):
                 self._wake.set()
 
     @counted
-    async def _look(self, key: JobKey) -> None:
+    async def _check_job(self, key: JobKey) -> None:
         core = self._core
         snapshot = core.snapshot()
         job = snapshot.job(*key)

@@ -121,7 +121,7 @@ class DeploymentWatcher(Duty):
             self._dirty.clear()
             for deployment_id in work:
                 try:
-                    await self._look(deployment_id)
+                    await self._review_deployment(deployment_id)
                 except NomadError as error:
                     log.warning(
                         "failed to check deployment",
@@ -175,7 +175,7 @@ class DeploymentWatcher(Duty):
         return True
 
     @counted
-    async def _look(self, deployment_id: str) -> None:
+    async def _review_deployment(self, deployment_id: str) -> None:
         core = self._core
         snapshot = core.snapshot()
         deployment = snapshot.deployment(deployment_id)

@@ -80,8 +80,8 @@ class Shares(Generic[K]):
 
     def _add(self, owner: K, amount: Amount, by: int) -> None:
         used = self._used.setdefault(owner, [0, 0, 0])
-        for place, value in enumerate((amount.cpu, amount.memory_mb, amount.disk_mb)):
-            used[place] += by * value
+        for dimension, value in enumerate((amount.cpu, amount.memory_mb, amount.disk_mb)):
+            used[dimension] += by * value
         if not any(used):
             del self._used[owner]
 
@@ -89,7 +89,7 @@ class Shares(Generic[K]):
         if node is None or node.status == "down":
             return
         node_capacity = capacity(node)
-        for place, value in enumerate(
+        for dimension, value in enumerate(
             (node_capacity.cpu, node_capacity.memory_mb, node_capacity.disk_mb)
         ):
-            self._capacity[place] += by * value
+            self._capacity[dimension] += by * value

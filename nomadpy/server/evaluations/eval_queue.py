@@ -194,13 +194,13 @@ class EvalQueue(Duty):
             # A controller on any node, even an ineligible one, makes volumes usable on all nodes.
             self._wake_all(index)
         usable = _usable(after)
-        was_usable = (
+        had_same_capacity = (
             before is not None
             and _usable(before)
             and before.computed_class == after.computed_class
             and _offer(before) == _offer(after)
         )
-        if usable and not was_usable:
+        if usable and not had_same_capacity:
             known = _healthy_devices(before) if before is not None and _usable(before) else set()
             if _healthy_devices(after) - known:
                 # A computed class covers device types, but not their count or health.

@@ -99,8 +99,8 @@ def quotas_with_room(snapshot: Snapshot, changes: ChangeSet) -> list[str]:
             quotas.update(
                 {version.quota: None for version in (before, after) if version is not None}
             )
-    for place in namespaces:
-        namespace = snapshot.namespace(place)
+    for namespace_name in namespaces:
+        namespace = snapshot.namespace(namespace_name)
         if namespace is not None:
             quotas[namespace.quota] = None
     return [quota for quota in quotas if quota]

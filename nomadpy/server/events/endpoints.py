@@ -124,8 +124,8 @@ class Events:
             chunk = kept.take(view, at)
             at = chunk.after
             if chunk.data:
-                for place in range(0, len(chunk.data), WINDOW):
-                    await stream.send(chunk.data[place : place + WINDOW])
+                for offset in range(0, len(chunk.data), WINDOW):
+                    await stream.send(chunk.data[offset : offset + WINDOW])
                 heartbeat_s = loop.time() + HEARTBEAT_S
             if not chunk.last:
                 # Sending does not yield while the buffer has space.

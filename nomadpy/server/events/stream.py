@@ -198,9 +198,9 @@ class EventStream:
     def _joined(self, view: View, at: Position) -> Chunk:
         pieces: list[bytes] = []
         size = seen = 0
-        place = bisect_left(self._indexes, at.entry, lo=self._start)
-        while place < len(self._entries):
-            index, entry = self._indexes[place], self._entries[place]
+        offset = bisect_left(self._indexes, at.entry, lo=self._start)
+        while offset < len(self._entries):
+            index, entry = self._indexes[offset], self._entries[offset]
             number, in_frame = (at.event, at.begun) if at.entry == index else (0, False)
             while number < len(entry):
                 if size >= CHUNK_BYTES or seen >= EVENTS_PER_STEP:
@@ -218,7 +218,7 @@ class EventStream:
             if in_frame:
                 pieces.append(b"]}\n")
             at = Position(index + 1)
-            place += 1
+            offset += 1
         return Chunk(b"".join(pieces), at, last=True)
 
     async def changed(self) -> None:

@@ -115,11 +115,11 @@ class Allocator(Duty):
             self.book.close([offer.id])
             self._wake.set()
         if not outcome.complete:
-            conflicts = (
+            message = (
                 f'node "{offer.node_name}" no longer has the offered resources. Wait for the next '
                 "offer"
             )
-            raise ConflictError(launch_refusal(self._core.snapshot(), plan) or conflicts)
+            raise ConflictError(launch_refusal(self._core.snapshot(), plan) or message)
 
     # -- shares -------------------------------------------------------------------------------------
 

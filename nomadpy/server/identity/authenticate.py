@@ -46,8 +46,8 @@ class Authenticator:
         self._core = core
         self.required = core.settings.acl_enabled
         self._queries = queries
-        self._rights = SharedRights()
-        self._workloads = Workloads(core, keyring, self._rights)
+        self._permissions = SharedRights()
+        self._workloads = Workloads(core, keyring, self._permissions)
         self._index = -1
         self._tables: tuple[Any, ...] = ()
         self._known: dict[str, Principal] = {}
@@ -143,13 +143,16 @@ class Authenticator:
         if not rules:
             return NOBODY
         return Principal(
-            kind="anonymous", rights=self._rights.of(rules), accessor_id=ANONYMOUS, name=ANONYMOUS
+            kind="anonymous",
+            rights=self._permissions.of(rules),
+            accessor_id=ANONYMOUS,
+            name=ANONYMOUS,
         )
 
     def _token_principal(self, snapshot: Snapshot, token: Token) -> Principal:
         permissions: Rights = EVERYTHING
         if token.type != MANAGEMENT:
-            permissions = self._rights.of(_rules(snapshot, policies_of(snapshot, token)))
+            permissions = self._permissions.of(_rules(snapshot, policies_of(snapshot, token)))
         return Principal(
             kind="token",
             rights=permissions,
@@ -163,7 +166,10 @@ class Authenticator:
         if is_revoked(snapshot, node.id):
             return None
         return Principal(
-            kind="node", rights=self._rights.of([_NODE_POLICY]), accessor_id=node.id, name=node.name
+            kind="node",
+            rights=self._permissions.of([_NODE_POLICY]),
+            accessor_id=node.id,
+            name=node.name,
         )
 
 

@@ -31,7 +31,7 @@ class Workloads:
         self._keys: object = None
         self._claims: dict[str, dict[str, Any]] = {}
         # One object per permission set, so that callers with the same permissions share responses.
-        self._rights: dict[tuple[Workload, Rights], Rights] = {}
+        self._permissions: dict[tuple[Workload, Rights], Rights] = {}
 
     def identify(self, snapshot: Snapshot, claims: dict[str, Any]) -> Principal | None:
         """Return the task that an identity belongs to, or None if its allocation is terminal."""
@@ -69,11 +69,11 @@ class Workloads:
 
     def _permissions_of(self, workload: Workload, policies: Rights) -> Rights:
         key = (workload, policies)
-        known = self._rights.get(key)
+        known = self._permissions.get(key)
         if known is None:
-            if len(self._rights) >= MAX_KEPT:
-                self._rights.clear()
-            known = self._rights[key] = WorkloadRights(workload, policies)
+            if len(self._permissions) >= MAX_KEPT:
+                self._permissions.clear()
+            known = self._permissions[key] = WorkloadRights(workload, policies)
         return known
 
 
@@ -90,8 +90,8 @@ def bound_policies(snapshot: Snapshot, workload: Workload) -> list[Policy]:
     scopes = {(workload.namespace, workload.job_id), (workload.namespace, "")}
     return [
         policy
-        for place in scopes
-        for policy in snapshot.acl_policies_by_job(*place)
+        for scope in scopes
+        for policy in snapshot.acl_policies_by_job(*scope)
         if workload.has(policy.job_acl)
     ]
 

@@ -39,7 +39,7 @@ class IngressRoutes:
                 shared += node_problems(snapshot) + floating_problems(snapshot)
             resolver = Resolver(snapshot, self._keyring)
             api_routes = [
-                _shown(resolver.resolve(with_instances(snapshot, claimed)), shared)
+                _api_route(resolver.resolve(with_instances(snapshot, claimed)), shared)
                 for claimed in claimed_routes(snapshot, self._dialects)
                 if visible.shows(claimed.route)
             ]
@@ -49,7 +49,7 @@ class IngressRoutes:
         return await self._queries.answer(request.options, keys, read)
 
 
-def _shown(resolved: Resolved, node_errors: list[str]) -> IngressRoute:
+def _api_route(resolved: Resolved, node_errors: list[str]) -> IngressRoute:
     route, problem, names = resolved
     down = [
         f'service "{route.service}" returns 503, because its forward auth service "{name}" has no healthy instance'

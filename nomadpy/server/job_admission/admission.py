@@ -93,11 +93,11 @@ def admit(
     too_large = size_errors(raw)
     if too_large:
         raise ValidationError(format_errors(too_large))
-    place = namespace or raw.get("Namespace") or DEFAULT_NAMESPACE
-    raw = with_default_pool(raw, snapshot.namespace(str(place)))
+    target_namespace = namespace or raw.get("Namespace") or DEFAULT_NAMESPACE
+    raw = with_default_pool(raw, snapshot.namespace(str(target_namespace)))
     if settings.external_consul:
         raw = with_consul_provider(raw)
-    previous = snapshot.job(place, str(raw["ID"]))
+    previous = snapshot.job(target_namespace, str(raw["ID"]))
     job = canonicalize(
         raw, region=settings.region, namespace=namespace, previous=previous, new_policy_id=new_id
     )

@@ -60,7 +60,7 @@ class _CurrentCluster(Cluster):
         settings: ServerSettings,
     ) -> None:
         self._snapshot = snapshot
-        self._rights = rights
+        self._permissions = rights
         self._namespace = namespace
         self._job_id = job_id
         self._acl_enabled = settings.acl_enabled
@@ -73,12 +73,12 @@ class _CurrentCluster(Cluster):
 
     def has(self, kind: str, name: str) -> bool | None:
         if kind == "csi_volume":
-            readable = self._rights.allows("namespace:csi-mount-volume", self._namespace)
+            readable = self._permissions.allows("namespace:csi-mount-volume", self._namespace)
             return (
                 self._snapshot.csi_volume(self._namespace, name) is not None if readable else None
             )
         # Without any node, everything is missing; the scheduler reports that once.
-        if not self._rights.allows("node:read") or not self._snapshot.node_count():
+        if not self._permissions.allows("node:read") or not self._snapshot.node_count():
             return None
         key = (kind, name)
         if key not in self._on_nodes and len(self._on_nodes) < MAX_NODE_SEARCHES:
@@ -89,16 +89,18 @@ class _CurrentCluster(Cluster):
         return self._external_consul
 
     def older_claim(self, service: str) -> str | None:
-        if not any(self._rights.allows(need, self._namespace) for need in _SUBMITS):
+        if not any(self._permissions.allows(need, self._namespace) for need in _SUBMITS):
             return None
         rival = older_rival(self._snapshot, self._namespace, service)
-        if rival and self._rights.sees_namespace(rival):
+        if rival and self._permissions.sees_namespace(rival):
             return f'namespace "{rival}"'
         return rival and "another namespace"
 
     def variable_exists(self, namespace: str, path: str) -> bool | None:
         namespace = namespace or self._namespace
-        if not any(self._rights.allows_variable(namespace, path, op) for op in ("list", "read")):
+        if not any(
+            self._permissions.allows_variable(namespace, path, op) for op in ("list", "read")
+        ):
             return None
         return self._snapshot.variable(namespace, path) is not None
 
@@ -106,7 +108,7 @@ class _CurrentCluster(Cluster):
         if not self._acl_enabled:
             return True
         # Whoever may submit the job could learn this by running it. Others must not learn what its policies grant.
-        if not self._rights.allows("namespace:submit-job", self._namespace):
+        if not self._permissions.allows("namespace:submit-job", self._namespace):
             return None
         workload = Workload(self._namespace, self._job_id, block.group, block.task)
         granted = self._compiled.of(

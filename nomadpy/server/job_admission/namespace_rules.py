@@ -62,7 +62,7 @@ def rule_errors(job: Job, namespace: Namespace, *, restrict_privileged: bool = F
     pools = namespace.node_pool_configuration
     if pools is not None and not allows(pools, job.node_pool):
         errors.append(
-            f'node pool "{job.node_pool}" is not allowed in namespace "{namespace.name}"; {_open(pools)}'
+            f'node pool "{job.node_pool}" is not allowed in namespace "{namespace.name}"; {_allowed_pools_hint(pools)}'
         )
     errors += _claim_errors(job, namespace, restrict_privileged=restrict_privileged)
     return errors
@@ -77,7 +77,7 @@ def _claim_errors(job: Job, namespace: Namespace, *, restrict_privileged: bool) 
     ports = [("static", port) for port in static_ports(job)]
     ports += dict.fromkeys(("proxy", port) for _, port in proxy_ports(job))
     for kind, port in ports:
-        if reason := _broken(rules, port, lambda entry, port: port in port_range(entry)):
+        if reason := _violated_rule(rules, port, lambda entry, port: port in port_range(entry)):
             yield f"{kind} port {port} {rejected}: {reason}"
         elif restricted and port < FIRST_UNPRIVILEGED_PORT:
             yield (
@@ -87,7 +87,7 @@ def _claim_errors(job: Job, namespace: Namespace, *, restrict_privileged: bool) 
     yield from filter(None, (host_rule_error(namespace, name) for name in host_names(job)))
 
 
-def _broken(rules: ClaimRules, claim: T, matches: Callable[[str, T], bool]) -> str:
+def _violated_rule(rules: ClaimRules, claim: T, matches: Callable[[str, T], bool]) -> str:
     """The rule that rejects a claim, or ""."""
     for entry in rules.denied or ():
         if matches(entry, claim):
@@ -124,7 +124,7 @@ def _not_allowed(kind: str, rejected: list[str], namespace: str) -> list[str]:
     return [f'used {kind}s [{" ".join(names)}] are not allowed in namespace "{namespace}"']
 
 
-def _open(pools: Places) -> str:
+def _allowed_pools_hint(pools: Places) -> str:
     """Describe the node pools that can be used instead."""
     if pools.allowed is None:
         return f"allowed pools: all except {', '.join(pools.denied or ())}"

@@ -94,6 +94,6 @@ def _check(policy: SentinelPolicy) -> None:
         <= MAX_DESCRIPTION,
         f"expression must be 1 to {MAX_SOURCE} characters": 0 < len(policy.policy) <= MAX_SOURCE,
     }
-    broken = [rule for rule, holds in rules.items() if not holds]
+    broken = [rule for rule, is_valid in rules.items() if not is_valid]
     if broken:
         raise InvalidRequestError(f'policy "{policy.name}": {"; ".join(broken)}')

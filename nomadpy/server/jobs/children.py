@@ -79,9 +79,9 @@ class JobChildren:
                 break
             # The log remembers a dispatch whose job was collected since, or is not in the snapshot that was restored.
             dispatch_key = f"{dispatch_key}/{applied.index}"
-        made = stored or child
+        launched = stored or child
         return _answer(
-            made, evaluation_of(now, evaluation, applied.index), applied.index, applied.index
+            launched, evaluation_of(now, evaluation, applied.index), applied.index, applied.index
         )
 
     async def force(self, _: CallContext, request: calls.Write) -> Answer:

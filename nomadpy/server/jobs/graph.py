@@ -28,8 +28,8 @@ def graph_of_job(snapshot: Snapshot, key: JobKey, sees: Sees) -> JobGraph:
         for target in targets(job) if sees(job.namespace) else ():
             dependents.setdefault(target, []).append((job.namespace, job.id))
 
-    def needs(one: JobKey) -> list[JobKey]:
-        job = snapshot.job(*one) if sees(one[0]) else None
+    def needs(job_key: JobKey) -> list[JobKey]:
+        job = snapshot.job(*job_key) if sees(job_key[0]) else None
         return targets(job) if job is not None else []
 
     reachable = _reached(key, needs)
@@ -129,8 +129,8 @@ def _queue(snapshot: Snapshot, key: JobKey) -> list[QueuePlace]:
     rows.sort(key=lambda row: (row.key, not row.running, row.number, row.job_id))
     positions: dict[JobKey, int] = {}
     for queue in dict.fromkeys(queue_of(row) for row in rows if not row.running):
-        for place, row in enumerate(snapshot.waiting_children(queue), 1):
-            positions[(row.namespace, row.job_id)] = place
+        for position, row in enumerate(snapshot.waiting_children(queue), 1):
+            positions[(row.namespace, row.job_id)] = position
     return [
         QueuePlace(
             namespace=row.namespace,

@@ -37,15 +37,15 @@ class JobGraphs:
         permissions, needs = context.principal.rights, context.needs
         namespace, job_id = request.options.namespace, request.flags.get("job", "")
 
-        def sees(place: str) -> bool:
-            return granted(needs, permissions, place)
+        def can_read(name: str) -> bool:
+            return granted(needs, permissions, name)
 
-        def gathered(snapshot: Snapshot) -> Found:
+        def build_graph(snapshot: Snapshot) -> Found:
             index = snapshot.table_index(*_NAMES)
             if not job_id:
                 wanted = None if namespace == ALL_NAMESPACES else namespace
-                return Found(index=index, value=graph_of_jobs(snapshot, wanted, sees))
-            graph = graph_of_job(snapshot, (namespace, job_id), sees)
+                return Found(index=index, value=graph_of_jobs(snapshot, wanted, can_read))
+            graph = graph_of_job(snapshot, (namespace, job_id), can_read)
             if not graph.edges and snapshot.job(namespace, job_id) is None:
                 return Found(index=index, missing="job not found")
             return Found(index=index, value=graph)
@@ -55,7 +55,7 @@ class JobGraphs:
 
         # Block like a read. A large graph is built off the event loop.
         snapshot = (await self._queries.find(request.options, _TABLES, reached)).value
-        answer = await self._long_work.do(lambda: gathered(snapshot))
+        answer = await self._long_work.do(lambda: build_graph(snapshot))
         if answer.value is not None:
             nodes = tuple(
                 [self._with_health(snapshot, node) async for node in in_steps(answer.value.nodes)]

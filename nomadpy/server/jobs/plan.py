@@ -89,7 +89,7 @@ class JobPlan:
                 entropy=core.entropy,
                 dry_run=True,
             )
-            fields["annotations"] = _shown(decision.annotations, context)
+            fields["annotations"] = _visible_annotations(decision.annotations, context)
             fields["failed_tg_allocs"] = decision.failed_tg_allocs or None
             fields["created_evals"] = decision.created or None
             fields["waits_for"] = decision.waits or None
@@ -113,7 +113,9 @@ class JobPlan:
         )
 
 
-def _shown(annotations: PlanAnnotations | None, context: CallContext) -> PlanAnnotations | None:
+def _visible_annotations(
+    annotations: PlanAnnotations | None, context: CallContext
+) -> PlanAnnotations | None:
     """Omit preempted allocations that the caller cannot read, but keep their count."""
     permissions = context.principal.rights
     if annotations is None or permissions.management:

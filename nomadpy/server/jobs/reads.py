@@ -334,10 +334,10 @@ def _modify_order(job: Job) -> tuple[int, str]:
     return job.modify_index, f"{job.namespace}.{job.id}"
 
 
-def _named_jobs(snapshot: Snapshot, named: str) -> Span[Job]:
+def _named_jobs(snapshot: Snapshot, requested: str) -> Span[Job]:
     """Return the existing jobs from a JSON list of {Namespace, ID}. Raises InvalidRequestError."""
     try:
-        names = msgspec.json.decode(named, type=list[dict[str, str]])
+        names = msgspec.json.decode(requested, type=list[dict[str, str]])
     except msgspec.MsgspecError as cause:
         raise InvalidRequestError(f"jobs must be a list of namespaces and IDs: {cause}") from cause
     matches = (

@@ -87,7 +87,7 @@ class KeyRotation(Duty):
             self._changed.clear()
             wait_s = max(1.0, self._core.settings.root_key_gc_interval_s)
             try:
-                await self._look()
+                await self._maintain_keys()
             except (NomadError, MemoryError, RuntimeError) as error:
                 # Out of memory, or no thread for a new key (RuntimeError). Both may be temporary.
                 log.warning("root key maintenance failed", error=str(error) or type(error).__name__)
@@ -102,7 +102,7 @@ class KeyRotation(Duty):
             await asyncio.sleep(0)
 
     @counted
-    async def _look(self) -> None:
+    async def _maintain_keys(self) -> None:
         core = self._core
         await self._wrap_all()
         now_ns = core.clock.now_ns()

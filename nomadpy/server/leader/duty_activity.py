@@ -20,7 +20,7 @@ class Rounds:
     def __init__(self) -> None:
         self._count = self._failures = 0
         self._under_way = 0
-        self._began_ns = self._duration_ns = 0
+        self._started_ns = self._duration_ns = 0
         self._error, self._error_ns = "", 0
 
     @contextmanager
@@ -29,7 +29,7 @@ class Rounds:
         began_s = clock.monotonic()
         self._count += 1
         self._under_way += 1
-        self._began_ns = clock.now_ns()
+        self._started_ns = clock.now_ns()
         try:
             yield
         except NomadError as error:
@@ -48,7 +48,7 @@ class Rounds:
             working=self._under_way > 0,
             rounds=self._count,
             failures=self._failures,
-            last_start=gotime.from_ns(self._began_ns),
+            last_start=gotime.from_ns(self._started_ns),
             last_duration=self._duration_ns,
             last_error=self._error,
             last_error_time=gotime.from_ns(self._error_ns),

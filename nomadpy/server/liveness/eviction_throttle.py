@@ -1,7 +1,7 @@
-"""Decide whether to throttle marking nodes down when many miss heartbeats at once.
+"""Decide whether to throttle marking nodes down when many miss heartbeats together.
 
 A switch failure, a power outage or a slow leader can make healthy nodes look dead. Rescheduling
-all of their work at once would overload the remaining nodes, and be wasted if the silent ones
+all of their work immediately would overload the remaining nodes, and be wasted if the silent ones
 return.
 """
 

@@ -82,7 +82,7 @@ class Logins:
             "client nonce": body.client_nonce,
             "redirect URI": body.redirect_uri,
         }
-        _check_required("OIDC auth-url", fields, most=1024)
+        _check_required("OIDC auth-url", fields, max_length=1024)
         method = self._method(body.auth_method_name, OIDC)
         with _logging_denials(method):
             url = await _with_timeout(
@@ -176,13 +176,13 @@ def _logging_denials(method: AuthMethod) -> Iterator[None]:
         raise
 
 
-def _check_required(label: str, fields: dict[str, str], *, most: int = MAX_FIELD) -> None:
+def _check_required(label: str, fields: dict[str, str], *, max_length: int = MAX_FIELD) -> None:
     """Raise InvalidRequestError that names the fields that are missing or too long."""
     problems = [f"missing {name}" for name, text in fields.items() if not text]
     problems += [
-        f"{name} longer than {most}"
+        f"{name} longer than {max_length}"
         for name, text in fields.items()
-        if len(text) > most and name not in ("login token", "state")
+        if len(text) > max_length and name not in ("login token", "state")
     ]
     if problems:
         raise InvalidRequestError(f"invalid {label} request: {format_errors(problems)}")

@@ -48,12 +48,12 @@ class AllocationUse:
         sampled = group.running[::step]
         slots = asyncio.Semaphore(AT_ONCE)
 
-        async def ask(alloc: Allocation) -> float | str | None:
+        async def measure(alloc: Allocation) -> float | str | None:
             async with slots:
                 return await self._value(alloc, query.metric)
 
         async with asyncio.TaskGroup() as tasks:
-            pending = [tasks.create_task(ask(a), name=f"measure-{a.id}") for a in sampled]
+            pending = [tasks.create_task(measure(a), name=f"measure-{a.id}") for a in sampled]
         results = [task.result() for task in pending]
         values = [value for value in results if isinstance(value, float)]
         errors = [value for value in results if isinstance(value, str)]

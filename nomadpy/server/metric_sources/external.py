@@ -113,19 +113,19 @@ def points_of(answer: Any, host: str) -> tuple[float, ...]:
 
 def number_at(document: Any, path: str, host: str) -> float:
     """The number at a dotted path of a document. Raises DefiniteError."""
-    here = document
+    current = document
     for step in path.split(".") if path else ():
-        if isinstance(here, dict) and step in here:
-            here = here[step]
-        elif isinstance(here, list) and step.isdecimal() and int(step[:9]) < len(here):
-            here = here[int(step)]
+        if isinstance(current, dict) and step in current:
+            current = current[step]
+        elif isinstance(current, list) and step.isdecimal() and int(step[:9]) < len(current):
+            current = current[int(step)]
         else:
             raise DefiniteError(f'the response from {host} has no "{path[:80]}"')
     try:
-        value = math.nan if isinstance(here, bool) else float(here)
+        value = math.nan if isinstance(current, bool) else float(current)
     except (TypeError, ValueError, OverflowError):
         value = math.nan
     if not math.isfinite(value):
-        where = f'"{path[:80]}" in the response' if path else "the response"
-        raise DefiniteError(f"{where} from {host} is not a number")
+        location = f'"{path[:80]}" in the response' if path else "the response"
+        raise DefiniteError(f"{location} from {host} is not a number")
     return value

@@ -117,14 +117,14 @@ class Journal:
                 for _, change in recent
                 if interest.includes(change.before) or interest.includes(change.after)
             }
-        found = {address: rows.get(address) for address in addresses}
+        by_address = {address: rows.get(address) for address in addresses}
         return EndpointChanges(
             index=snapshot.index,
             mark=current,
             complete=complete,
             isolated=interest.isolated,
-            changed=[row for row in found.values() if row and interest.includes(row)],
-            removed=[address for address, row in found.items() if not interest.includes(row)],
+            changed=[row for row in by_address.values() if row and interest.includes(row)],
+            removed=[address for address, row in by_address.items() if not interest.includes(row)],
         )
 
 

@@ -93,7 +93,7 @@ class StateCheck:
         """Compute and compare checksums until canceled."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._compute_checksums(), name="state-sums")
-            tasks.create_task(self._look(), name="state-check")
+            tasks.create_task(self._check_periodically(), name="state-check")
 
     # -- checksums --
 
@@ -115,7 +115,7 @@ class StateCheck:
             self._members.checked = self.newest
             self.compare()
 
-    async def _look(self) -> None:
+    async def _check_periodically(self) -> None:
         core = self._core
         interval_s = core.settings.state_check_interval_s
         while True:

@@ -350,7 +350,7 @@ def each(selector: Selector, slots: list[int], inner: Test, weight: int, *, ever
     """
     find = selector.reader()
 
-    def turns(scope: Scope) -> Iterable[tuple[Any, ...]]:
+    def bindings(scope: Scope) -> Iterable[tuple[Any, ...]]:
         value = find(scope)
         if value is None or value is ABSENT:
             return ()
@@ -361,9 +361,9 @@ def each(selector: Selector, slots: list[int], inner: Test, weight: int, *, ever
         return enumerate(value) if len(slots) == 2 else zip(value)
 
     def test(scope: Scope) -> bool:
-        for turn in turns(scope):
+        for binding in bindings(scope):
             scope.spend(weight)
-            for slot, value in zip(slots, turn, strict=True):
+            for slot, value in zip(slots, binding, strict=True):
                 if slot:
                     scope.values[slot] = value
             if inner(scope) is not every:

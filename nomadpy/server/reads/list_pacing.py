@@ -31,7 +31,7 @@ class Pace:
         self._clock = clock
         self._run_in_thread = run_beside
         self._new: collections.deque[_Waiting] = collections.deque()
-        self._begun: collections.deque[_Waiting] = collections.deque()
+        self._in_progress: collections.deque[_Waiting] = collections.deque()
         self._spent_s = 0.0
         self._is_due = False
 
@@ -56,13 +56,16 @@ class Pace:
 
     def _next_iteration(self) -> None:
         self._is_due, self._spent_s = False, 0.0
-        for waiting, count in ((self._new, len(self._new)), (self._begun, len(self._begun))):
+        for waiting, count in (
+            (self._new, len(self._new)),
+            (self._in_progress, len(self._in_progress)),
+        ):
             # Each queue gets at least one step, so that a stream of new lists cannot stop the others.
             for _ in range(count):
                 self._step(*waiting.popleft())
                 if self._spent_s >= SHARE_S:
                     break
-        if self._new or self._begun or self._spent_s:
+        if self._new or self._in_progress or self._spent_s:
             self._schedule_iteration()
 
     def _step(self, steps: Steps, stopped: asyncio.Future[Work | None]) -> None:
@@ -77,7 +80,7 @@ class Pace:
             stopped.set_exception(error)
         else:
             if work is None:
-                self._begun.append((steps, stopped))
+                self._in_progress.append((steps, stopped))
             else:
                 stopped.set_result(work)
         self._spent_s += self._clock.monotonic() - began_s

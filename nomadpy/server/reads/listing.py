@@ -63,7 +63,7 @@ class Listing(Generic[T]):
         self._options = options
         self._token = token
         self._row = row
-        self._shown = shown
+        self._filter_view = shown
         self._step = step
         self._falls = options.reverse is not descending
         self.rows: list[Any] = []
@@ -71,9 +71,9 @@ class Listing(Generic[T]):
 
     def steps(self) -> Steps:
         """Build the page incrementally. `Pace` drives the steps."""
-        per_page, matches, filter_view = self._options.per_page, self._matches, self._shown
+        per_page, matches, filter_view = self._options.per_page, self._matches, self._filter_view
         compared = size = number = skipped = 0
-        for obj in self._begun():
+        for obj in self._from_token():
             if self._keep is not None and not self._keep(obj):
                 skipped += 1
                 if skipped % STEP == 0:
@@ -93,14 +93,16 @@ class Listing(Generic[T]):
                 if not is_match:
                     continue
             if per_page and len(self.rows) == per_page:
-                place = self._token(obj)
-                self.next_token = place if isinstance(place, str) else f"{place[0]}.{place[1]}"
+                sort_key = self._token(obj)
+                self.next_token = (
+                    sort_key if isinstance(sort_key, str) else f"{sort_key[0]}.{sort_key[1]}"
+                )
                 return
             row = self._row(obj)
             self.rows.append(row)
             size += len(row) if type(row) is bytes else 0
 
-    def _begun(self) -> Iterator[T]:
+    def _from_token(self) -> Iterator[T]:
         """The objects from the token on."""
         text = self._options.next_token
         lowest = self._objects.first_place() if text else None

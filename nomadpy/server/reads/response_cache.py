@@ -41,15 +41,15 @@ class EncodedRows:
         self, kind: Hashable, key: Hashable, parts: tuple[Any, ...], build: Callable[..., Any]
     ) -> bytes:
         """Return build(*parts), encoded. The parts are immutable, and `kind` identifies `build` and its options."""
-        place = (kind, key)
-        known = self._rows.get(place)
+        cache_key = (kind, key)
+        known = self._rows.get(cache_key)
         if known is not None and all(map(_same, known[0], parts)):
             return known[1]
         body = encode(build(*parts))
         self.encoded += 1
         self._kinds.add(kind)
         self._bytes += len(body) - (len(known[1]) if known is not None else 0)
-        self._rows[place] = (parts, body)
+        self._rows[cache_key] = (parts, body)
         while self._bytes > self._max:
             _, (_, oldest) = self._rows.popitem(last=False)
             self._bytes -= len(oldest)

@@ -97,10 +97,14 @@ class SharedWrites:
             services.router.surround(method, functools.partial(self._write, method))
 
     async def _write(
-        self, method: Method[Q, Answer], here: Handler[Q, Answer], context: CallContext, request: Q
+        self,
+        method: Method[Q, Answer],
+        local_handler: Handler[Q, Answer],
+        context: CallContext,
+        request: Q,
     ) -> Answer:
         if _WRITES[method](self._core.snapshot(), request):
-            return await here(context, request)
+            return await local_handler(context, request)
         answer = await self._source.call(method, request)
         if not answer.index:
             return answer

@@ -38,7 +38,7 @@ class Explain:
 
     async def job(self, _: CallContext, request: Read) -> Answer:
         """Explain a registered job. The `nodes` flag limits the verdicts listed per group."""
-        limit = _shown(request.flags.get("nodes", ""))
+        limit = _node_limit(request.flags.get("nodes", ""))
 
         def explained(snapshot: Snapshot) -> Found:
             job = snapshot.job(request.options.namespace, request.id)
@@ -53,7 +53,7 @@ class Explain:
     async def evaluation(self, _: CallContext, request: Read) -> Answer:
         """Explain an evaluation's job in its current state, along with the evaluation's result."""
         check_uuid(request.id, "eval")
-        limit = _shown(request.flags.get("nodes", ""))
+        limit = _node_limit(request.flags.get("nodes", ""))
 
         def explained(snapshot: Snapshot) -> Found:
             evaluation = snapshot.eval(request.id)
@@ -103,7 +103,7 @@ _NAMES = ("jobs", "nodes", "allocs", "evals")
 _TABLES: list[Key] = [("table", name) for name in _NAMES]
 
 
-def _shown(text: str) -> int:
+def _node_limit(text: str) -> int:
     if not text:
         return NODES_SHOWN
     if not (text.isdecimal() and len(text) < 10) or int(text) > _MAX_NODES:

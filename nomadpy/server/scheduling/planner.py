@@ -45,7 +45,7 @@ class Planner:
         """Record an applied entry's changes. Must be called for every entry since the planner was created."""
         self._table.note(changes)
         if not self.deciding:
-            # Catch up incrementally instead of all at once when the next evaluation arrives.
+            # Catch up incrementally instead of in one step when the next evaluation arrives.
             self._table.catch_up(self._core.snapshot())
 
     async def decide(

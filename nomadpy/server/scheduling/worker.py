@@ -6,7 +6,7 @@ small jobs share one thread switch and one log entry. If a plan is only partiall
 evaluation is retried on a newer snapshot up to ATTEMPTS times. It is then blocked until
 capacity appears or a minute passes.
 
-All workers run on the leader. `LocalWorker` schedules locally, and leader/follower_worker.py
+All workers run on the leader. `LocalWorker` schedules locally, and follower_worker.py
 offloads to a follower. Their plans can conflict, so after SHARED_ROUNDS rounds a worker plans
 exclusively. Only exclusive rounds count as attempts.
 """
@@ -163,7 +163,7 @@ class Worker(abc.ABC):
             canceled = [
                 msgspec.structs.replace(evaluation, status="canceled", status_description=REDUNDANT)
                 for evaluation in redundant[at : at + CANCELED_AT_ONCE]
-                if not _over(core.snapshot(), evaluation)
+                if not _is_finished(core.snapshot(), evaluation)
             ]
             try:
                 await core.propose(EvalUpsert(evals=canceled))
@@ -196,7 +196,7 @@ class Worker(abc.ABC):
             for item in held:
                 self._nack(item, error)
             return []
-        for item in [item for item in held if _over(core.snapshot(), item.evaluation)]:
+        for item in [item for item in held if _is_finished(core.snapshot(), item.evaluation)]:
             held.remove(item)
             self._acknowledge(item)
         decisions = await self._decide(held, self._lane() if shared else None) if held else []
@@ -220,7 +220,7 @@ class Worker(abc.ABC):
                     submissions.create_task(
                         self._submit(item, decision.plan, retries, shared=shared)
                     )
-                elif _over(self._core.snapshot(), item.evaluation):
+                elif _is_finished(self._core.snapshot(), item.evaluation):
                     self._acknowledge(item)
                 else:
                     written.append((item, decision.evaluations))
@@ -377,7 +377,7 @@ def _attempts(evaluation: Evaluation) -> int:
     return ATTEMPTS.get(evaluation.type, 2)
 
 
-def _over(snapshot: Snapshot, evaluation: Evaluation) -> bool:
+def _is_finished(snapshot: Snapshot, evaluation: Evaluation) -> bool:
     """Whether it was canceled or collected while queued, or completed by a plan whose response was
     lost.
     """

@@ -130,15 +130,15 @@ def _names(
 
 
 def _names_in_job(job: Job) -> Named:
-    place = (job.namespace, job.id)
-    yield "jobs", job.name, place
+    job_scope = (job.namespace, job.id)
+    yield "jobs", job.name, job_scope
     for group in job.task_groups or []:
-        yield "groups", group.name, place
+        yield "groups", group.name, job_scope
         for service in group.services or []:
-            yield "services", service.name, (*place, group.name)
+            yield "services", service.name, (*job_scope, group.name)
         for task in group.tasks or []:
-            yield "tasks", task.name, (*place, group.name)
-            task_scope = (*place, group.name, task.name)
+            yield "tasks", task.name, (*job_scope, group.name)
+            task_scope = (*job_scope, group.name, task.name)
             for service in task.services or []:
                 yield "services", service.name, task_scope
             kind, setting = _DRIVER_FIELDS.get(task.driver, ("", ""))

@@ -90,7 +90,7 @@ def permitted(call: CallContext, namespace: str, context: str) -> tuple[str, ...
     if permissions.management:
         return requested
 
-    def sees(kind: str) -> bool:
+    def can_read(kind: str) -> bool:
         if kind == "nodes":
             return permissions.allows("node:read")
         if kind == "plugins":
@@ -101,7 +101,7 @@ def permitted(call: CallContext, namespace: str, context: str) -> tuple[str, ...
             return True
         return permissions.allows(_NEEDS.get(kind, "namespace:read-job"), namespace)
 
-    readable = tuple(kind for kind in requested if sees(kind))
+    readable = tuple(kind for kind in requested if can_read(kind))
     if not readable or (context == "all" and _BY_ROW.issuperset(readable)):
         raise PermissionDeniedError
     return readable

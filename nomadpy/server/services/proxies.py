@@ -44,7 +44,7 @@ class Proxies:
     def __init__(self, services: Services) -> None:
         self._core = services.core
         self._queries = services.queries
-        self._made: tuple[tuple[int, ...], calls.ProxyTable] = ((), calls.ProxyTable())
+        self._cached_table: tuple[tuple[int, ...], calls.ProxyTable] = ((), calls.ProxyTable())
         self._restricted = services.core.settings.restrict_service_lookups
         self._permissions = SharedRights()
         self._grants: tuple[tuple[int, ...], list[LookupGrant]] = ((), [])
@@ -94,7 +94,7 @@ class Proxies:
             indexes += (snapshot.table_index("variables"),)
         allocs_index = snapshot.table_index("allocs")
         uses_allocs = self._contested or self._uses_all_ports
-        if self._made[0] != indexes or (uses_allocs and self._allocs_index != allocs_index):
+        if self._cached_table[0] != indexes or (uses_allocs and self._allocs_index != allocs_index):
             rows = table_of(snapshot)
             if self._strict:
                 policy = ProxyPolicy(snapshot, rows)
@@ -126,7 +126,7 @@ class Proxies:
             }
             self._contested, self._allocs_index = _contested_nodes(snapshot, names), allocs_index
             mark = hashlib.blake2b(contents, digest_size=16).hexdigest()
-            self._made = (
+            self._cached_table = (
                 indexes,
                 calls.ProxyTable(
                     mark=mark,
@@ -137,7 +137,7 @@ class Proxies:
                     floating_peers=peers,
                 ),
             )
-        return self._made[1]
+        return self._cached_table[1]
 
     def _routes(self, snapshot: Snapshot) -> list[Claimed]:
         indexes = (snapshot.table_index("jobs"), snapshot.table_index("namespaces"))

@@ -40,7 +40,9 @@ class MergedSeries:
     def add(self, node_id: str, node_name: str, part: NodeSeries) -> None:
         """Add one node's share of a series. Raises InvalidRequestError beyond MAX_VALUES."""
         per_node = self._query.by in ("task", "node")
-        merged = self._whole((part.key, node_name, node_id) if per_node else (part.key, "", ""))
+        merged = self._merged_series(
+            (part.key, node_name, node_id) if per_node else (part.key, "", "")
+        )
         span = slice(part.first, part.first + len(part.present))
         merged.present[span] = map(operator.or_, merged.present[span], part.present)
         for name, merged_column, part_column in zip(
@@ -68,7 +70,7 @@ class MergedSeries:
             values = (column[0] for column in merged.columns)
             yield merged.key, dict(zip(self._query.metrics, values, strict=True))
 
-    def _whole(self, key: _Key) -> NodeSeries:
+    def _merged_series(self, key: _Key) -> NodeSeries:
         merged = self._series.get(key)
         if merged is None:
             steps, metrics = self._query.window.steps, self._query.metrics

@@ -74,7 +74,7 @@ class WebCertificates:
             table, now_ns = snapshot.rows(WEB_CERTIFICATES), self._core.clock.now_ns()
             rows = [row for row in values(table) if row.kind != "account" and visible.shows(row)]
             rows.sort(key=lambda row: (row.namespace, row.name, row.kind))
-            certificates = [_shown(row, _served(snapshot, row), now_ns) for row in rows]
+            certificates = [_api_certificate(row, _served(snapshot, row), now_ns) for row in rows]
             return Found(index=snapshot.table_index(WEB_CERTIFICATES.name), value=certificates)
 
         return await self._queries.answer(request.options, [_WATCH], read)
@@ -202,7 +202,7 @@ def _served(snapshot: Snapshot, row: StoredCertificate) -> StoredCertificate | N
     return snapshot.rows(WEB_CERTIFICATES).get((row.namespace, "uploaded", row.uploaded))
 
 
-def _shown(
+def _api_certificate(
     row: StoredCertificate, served: StoredCertificate | None, now_ns: int
 ) -> IngressCertificate:
     served = served or row

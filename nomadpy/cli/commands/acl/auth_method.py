@@ -57,7 +57,7 @@ def create(call: Call) -> int:
         raise UsageError(f"Missing required flags: {', '.join(missing)}")
     method = {"Name": call.options.text("name"), **_fields_from_flags(call)}
     created = call.client.put("/v1/acl/auth-method", method, doing="creating ACL auth method")
-    return _shown(call, created)
+    return _show(call, created)
 
 
 @command(
@@ -74,7 +74,7 @@ def update(call: Call) -> int:
         raise UsageError("Please provide at least one flag to update the ACL auth method")
     before = call.client.get(_path(call), doing="reading ACL auth method")
     updated = call.client.put(_path(call), {**before, **changes}, doing="updating ACL auth method")
-    return _shown(call, updated)
+    return _show(call, updated)
 
 
 @command(
@@ -85,7 +85,7 @@ def update(call: Call) -> int:
 )
 def info(call: Call) -> int:
     """Show an auth method."""
-    return _shown(call, call.client.get(_path(call), doing="reading ACL auth method"))
+    return _show(call, call.client.get(_path(call), doing="reading ACL auth method"))
 
 
 @command("acl auth-method list [options]", "List auth methods.", flags=(JSON,))
@@ -151,7 +151,7 @@ def _config(argument: str) -> dict[str, Any]:
     return dict(with_numbers(read_json(argument, "-config")))
 
 
-def _shown(call: Call, method: dict[str, Any]) -> int:
+def _show(call: Call, method: dict[str, Any]) -> int:
     if call.formatted(method):
         return 0
     rows = [

@@ -41,7 +41,7 @@ def create(call: Call) -> int:
     created = call.client.put(
         "/v1/acl/binding-rule", _fields_from_flags(call), doing="creating ACL binding rule"
     )
-    return _shown(call, created)
+    return _show(call, created)
 
 
 @command(
@@ -62,7 +62,7 @@ def update(call: Call) -> int:
     rule = {**before, **_fields_from_flags(call)}
     if rule.get("BindType") == "management" and "bind-name" not in call.options.given:
         rule["BindName"] = ""
-    return _shown(call, call.client.put(_path(call), rule, doing="updating ACL binding rule"))
+    return _show(call, call.client.put(_path(call), rule, doing="updating ACL binding rule"))
 
 
 @command(
@@ -73,7 +73,7 @@ def update(call: Call) -> int:
 )
 def info(call: Call) -> int:
     """Show a binding rule."""
-    return _shown(call, call.client.get(_path(call), doing="reading ACL binding rule"))
+    return _show(call, call.client.get(_path(call), doing="reading ACL binding rule"))
 
 
 @command("acl binding-rule list [options]", "List binding rules.", flags=(JSON,))
@@ -112,7 +112,7 @@ def _fields_from_flags(call: Call) -> dict[str, str]:
     return {wire: options.text(flag) for flag, wire in _FIELDS.items() if flag in options.given}
 
 
-def _shown(call: Call, rule: dict[str, Any]) -> int:
+def _show(call: Call, rule: dict[str, Any]) -> int:
     if call.formatted(rule):
         return 0
     rows = [

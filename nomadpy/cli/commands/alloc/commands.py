@@ -178,7 +178,7 @@ def stats(call: Call) -> int:
         return 0
     rows = []
     for name, task in sorted((alloc_stats.get("Tasks") or {}).items()):
-        cpu, memory = _figures(task)
+        cpu, memory = _format_usage(task)
         rows.append([name, cpu, memory])
     say(table("Task|CPU|Memory", rows))
     return 0
@@ -258,7 +258,7 @@ def _show_task(alloc: Row, name: str, state: Row, usage: Row | None, *, events: 
     if granted:
         mhz = granted["Cpu"]["CpuShares"]
         memory = granted["Memory"]["MemoryMB"]
-        used_cpu, used_memory = _figures(usage) if usage else ("", "")
+        used_cpu, used_memory = _format_usage(usage) if usage else ("", "")
         section(
             "Task Resources:",
             table(
@@ -306,7 +306,7 @@ def _usage(client: Client, alloc: Row) -> Row:
     return dict(alloc_stats.get("Tasks") or {})
 
 
-def _figures(usage: Row) -> tuple[str, str]:
+def _format_usage(usage: Row) -> tuple[str, str]:
     measured = usage.get("ResourceUsage") or {}
     cpu = (measured.get("CpuStats") or {}).get("TotalTicks", 0)
     memory = measured.get("MemoryStats") or {}

@@ -254,10 +254,10 @@ def _raw_terminal() -> Iterator[None]:
     import termios
     import tty
 
-    place = sys.stdin.fileno()
-    before = termios.tcgetattr(place)
+    stdin_fd = sys.stdin.fileno()
+    before = termios.tcgetattr(stdin_fd)
     try:
-        tty.setraw(place)
+        tty.setraw(stdin_fd)
         yield
     finally:
-        termios.tcsetattr(place, termios.TCSADRAIN, before)
+        termios.tcsetattr(stdin_fd, termios.TCSADRAIN, before)

@@ -59,7 +59,7 @@ def logs(call: Call) -> int:
             f"/v1/client/fs/logs/{alloc['ID']}",
             query,
             "reading logs",
-            over=lambda: _has_ended(call.client, alloc["ID"], task),
+            is_finished=lambda: _has_ended(call.client, alloc["ID"], task),
         )
     except ApiError as error:
         cause = reason((alloc.get("TaskStates") or {}).get(task) or {})
@@ -166,7 +166,7 @@ def _show(
     query: dict[str, Any],
     doing: str,
     *,
-    over: Callable[[], bool] = lambda: False,
+    is_finished: Callable[[], bool] = lambda: False,
 ) -> None:
     """Print a stream, or only its last lines if requested."""
     options = call.options
@@ -176,12 +176,12 @@ def _show(
     if tail:
         lines = 10 if lines is None and count is None else lines
         query["offset"] = count if lines is None else lines * _BYTES_A_LINE
-    chunks = _read(call.client, path, query, doing, over)
+    chunks = _read(call.client, path, query, doing, is_finished)
     task_output.write(_begin_with_last_lines(chunks, lines if tail else None))
 
 
 def _read(
-    client: Client, path: str, query: dict[str, Any], doing: str, over: Callable[[], bool]
+    client: Client, path: str, query: dict[str, Any], doing: str, is_finished: Callable[[], bool]
 ) -> Iterator[bytes]:
     """Yield data as it arrives. A followed stream stops two heartbeats after its source finishes."""
     ended = False
@@ -193,7 +193,7 @@ def _read(
             elif ended:
                 return
             elif query["follow"]:
-                ended = over()
+                ended = is_finished()
 
 
 def _begin_with_last_lines(parts: Iterator[bytes], lines: int | None) -> Iterator[bytes]:

@@ -83,8 +83,8 @@ def describe_adoption(plan: Plan) -> None:
     )
     for path, value in _leaves(generated.settings):
         if (before := _value(existing, path)) not in (None, value):
-            where = existing.origins.get(path, machine.config_dir)
-            say(f"  {where}: {path} = {quoted(before)} becomes {quoted(value)}")
+            origin = existing.origins.get(path, machine.config_dir)
+            say(f"  {origin}: {path} = {quoted(before)} becomes {quoted(value)}")
     for setting in unused_settings(plan.config):
         say(f"  No effect: {setting}")
 

@@ -76,12 +76,12 @@ def ask_admission(
         **(node or {}),
     }
 
-    def ask(address: str) -> dict[str, Any]:
+    def send_join(address: str) -> dict[str, Any]:
         server = f"server.{join_token.region}.nomad"
         response, _ = _exchange(address, "PUT", "/v1/cluster/join", context, server, body)
         return response
 
-    return _try_servers(join_token, ask)
+    return _try_servers(join_token, send_join)
 
 
 def _try_servers(join_token: JoinText, send: Callable[[str], T]) -> T:

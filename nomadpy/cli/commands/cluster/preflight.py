@@ -16,9 +16,9 @@ def preflight(network: HostNetwork, config_dir: Path) -> None:
     address = network.advertise("rpc")
     interface = network.interface_of(address)
     route = ", default route" if interface == network.default_route else ""
-    where = f" ({interface}{route})" if interface else ""
+    detail = f" ({interface}{route})" if interface else ""
     say(
-        f"Advertising {split_host_port(address)[0]}{where}. Use -advertise to choose another address."
+        f"Advertising {split_host_port(address)[0]}{detail}. Use -advertise to choose another address."
     )
     if problems := [finding for finding in check_host(network) if finding.is_problem]:
         warn(

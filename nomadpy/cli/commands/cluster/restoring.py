@@ -39,7 +39,7 @@ class Backup:
                 f"Cannot restore {path} with this command: its cluster used manually issued certificates, so it has no CA.\n"
                 "Start new servers with those certificates, then run `nomadpy operator snapshot restore`."
             )
-        self._authority = ca
+        self._ca = ca
         self._root_keys = list(state.root_keys())
         self.hosts_lost = hosts_lost
         self.has_volumes = any(True for _ in state.host_volumes())
@@ -64,7 +64,7 @@ class Backup:
             keyring = open_keyring(keyring_settings(config))
             for key in self._root_keys:
                 keyring.open(key)
-            return keyring.open(self._authority)
+            return keyring.open(self._ca)
         except (ConfigError, CorruptionError) as error:
             raise CliError(
                 f"Cannot decrypt the keys in {self.path}: {error.message}\n"

@@ -188,7 +188,11 @@ def _chown_server_files(machine: Machine) -> None:
 def _is_world_executable(path: Path) -> bool:
     """Return whether every user can execute the program and the target of its symlink."""
     paths = {path.absolute(), path.resolve()}
-    return all(part.stat().st_mode & 0o001 for place in paths for part in (place, *place.parents))
+    return all(
+        part.stat().st_mode & 0o001
+        for candidate in paths
+        for part in (candidate, *candidate.parents)
+    )
 
 
 def _run(*words: str) -> None:

@@ -49,7 +49,7 @@ def routes(call: Call) -> int:
         for instance in route["Instances"]
     }
     if call.operands and instances:
-        rows = [[*place, str(canary).lower()] for place, canary in instances.items()]
+        rows = [[*location, str(canary).lower()] for location, canary in instances.items()]
         section("Instances", table("Alloc ID|Node ID|Address|Port|Canary", rows))
     problems = {
         f"{route['Service']}: {problem}" if route["Status"] == "blocked" else problem: None

@@ -41,7 +41,7 @@ def job(call: Call) -> int:
         return _explain_file(call, operand)
     stub = find_job(call.client, operand)
     path = f"/v1/job/{escaped(stub['ID'])}/explain"
-    query = {"namespace": stub["Namespace"], "nodes": str(_shown(call))}
+    query = {"namespace": stub["Namespace"], "nodes": str(_node_limit(call))}
     explanation = call.client.get(path, query, doing="explaining job")
     if not call.wants_data:
         _show_failures(call, stub)
@@ -79,12 +79,12 @@ def _explain_file(call: Call, name: str) -> int:
 def evaluation(call: Call) -> int:
     """Explain an evaluation's placement failures."""
     stub = find_eval(call.client, call.operand())
-    query = {"nodes": str(_shown(call))}
+    query = {"nodes": str(_node_limit(call))}
     path = f"/v1/evaluation/{stub['ID']}/explain"
     return _show(call, call.client.get(path, query, doing="explaining evaluation"))
 
 
-def _shown(call: Call) -> int:
+def _node_limit(call: Call) -> int:
     wanted = call.options.number("nodes")
     return 5 if wanted is None else max(0, wanted)
 
@@ -103,10 +103,10 @@ def _show_failures(call: Call, stub: Row) -> None:
         say(each_line(failures) + "\n")
 
 
-def _show(call: Call, found: Row) -> int:
-    missing = any(group["Missing"] for group in found["Groups"] or [])
-    if not call.formatted(found):
-        say(each_line(lines(found, call.id_length, _shown(call))))
+def _show(call: Call, explanation: Row) -> int:
+    missing = any(group["Missing"] for group in explanation["Groups"] or [])
+    if not call.formatted(explanation):
+        say(each_line(lines(explanation, call.id_length, _node_limit(call))))
     return UNPLACED if missing else 0
 
 
@@ -173,13 +173,13 @@ def _verdicts(group: Row, length: int, node_limit: int) -> list[str]:
         return []
     out = ["", "  Nodes, closest match first:"]
     for verdict in listed:
-        where = f"{verdict['NodeName']} ({short(verdict['NodeID'], length)})"
+        node_label = f"{verdict['NodeName']} ({short(verdict['NodeID'], length)})"
         if verdict["Fits"]:
-            out.append(f"    {where} fits, score {verdict['Score']:.3f}")
+            out.append(f"    {node_label} fits, score {verdict['Score']:.3f}")
             continue
         count = len(verdict["Obstacles"])
         noun = "1 blocker" if count == 1 else f"{count} blockers"
-        out.append(f"    {where}: {noun}")
+        out.append(f"    {node_label}: {noun}")
         out += [f"      - {obstacle['Text']}" for obstacle in verdict["Obstacles"]]
     omitted = group["LeftOut"] + len(group["Nodes"]) - len(listed)
     if omitted:

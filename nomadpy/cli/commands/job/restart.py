@@ -130,8 +130,8 @@ def _seconds(given: str) -> float | None:
 
 def _select_allocs(call: Call, stub: Row) -> list[Row]:
     """Return the selected running allocations. Raises CliError for an unknown group or task."""
-    path, place = f"/v1/job/{escaped(stub['ID'])}", in_namespace(stub)
-    job = call.client.get(path, place, doing="querying job")
+    path, scope = f"/v1/job/{escaped(stub['ID'])}", in_namespace(stub)
+    job = call.client.get(path, scope, doing="querying job")
     groups, tasks = call.options.many("group"), call.options.many("task")
     tasks_by_group = {
         group["Name"]: [task["Name"] for task in group["Tasks"]] for group in job["TaskGroups"]
@@ -146,7 +146,7 @@ def _select_allocs(call: Call, stub: Row) -> list[Row]:
         if name not in of_groups:
             raise CliError(f'Task "{name}" not found. Available tasks: {", ".join(of_groups)}')
     rows: list[Row] = call.client.get(
-        f"{path}/allocations", place, doing="querying job allocations"
+        f"{path}/allocations", scope, doing="querying job allocations"
     )
     return sorted(
         (
@@ -219,7 +219,7 @@ def _has_restarted(before: Row, now: Row) -> bool:
 
 def _replace(call: Call, stub: Row, row: Row) -> Callable[[], None]:
     """Stop an allocation, and return a function that waits until its replacement is running."""
-    client, place = call.client, in_namespace(stub)
+    client, scope = call.client, in_namespace(stub)
     path = f"/v1/job/{escaped(stub['ID'])}/allocations"
     delay = {"no_shutdown_delay": call.options.on("no-shutdown-delay") or None}
     stopped = client.put(
@@ -229,7 +229,7 @@ def _replace(call: Call, stub: Row, row: Row) -> Callable[[], None]:
     def wait() -> None:
         index, evaluated = 0, stub["Type"] != "system"
         while True:
-            query = {**place, "index": index, "wait": _WAIT} if index else place
+            query = {**scope, "index": index, "wait": _WAIT} if index else scope
             rows, index = client.get_indexed(path, query, doing="querying job allocations")
             new = _successor(rows, row, by_node=stub["Type"] == "system")
             if new is not None and new["ClientStatus"] == "running":
@@ -241,7 +241,7 @@ def _replace(call: Call, stub: Row, row: Row) -> Callable[[], None]:
                 # A system job is placed on the node again only by an evaluation that runs after its allocation stops.
                 body = {"JobID": stub["ID"]}
                 client.put(
-                    f"/v1/job/{escaped(stub['ID'])}/evaluate", body, place, doing="evaluating job"
+                    f"/v1/job/{escaped(stub['ID'])}/evaluate", body, scope, doing="evaluating job"
                 )
                 evaluated = True
             _check_placed(client, stub, row, stopped["EvalID"])

@@ -110,8 +110,8 @@ def show_job(call: Call, stub: Row) -> None:
         if newest.get("WaitsFor"):
             lines = waits(newest["WaitsFor"])
             if any(dependency.get("Condition") == "place" for dependency in newest["WaitsFor"]):
-                place = queue_places(client, job).get(job["ID"])
-                lines = [f"{line}: position {place}" if place else line for line in lines]
+                position = queue_places(client, job).get(job["ID"])
+                lines = [f"{line}: position {position}" if position else line for line in lines]
             section("Waiting For", each_line(lines))
         if newest.get("FailedTGAllocs") or not newest.get("WaitsFor"):
             section("Placement Failure", each_line(failures(client, newest.get("FailedTGAllocs"))))

@@ -50,13 +50,13 @@ def _start_one(call: Call, name: str) -> int:
     return Follower.of(call).evaluation(response["EvalID"])
 
 
-def _submission(client: Client, path: str, place: Row, job: Row) -> Row | None:
+def _submission(client: Client, path: str, scope: Row, job: Row) -> Row | None:
     """Return the file that the job was submitted from, or None if it is not stored."""
     # Stopping a job creates a new version that has no source file.
     for version in (job["Version"], max(job["Version"] - 1, 0)):
         try:
             submission: Row = client.get(
-                f"{path}/submission", {**place, "version": version}, doing="querying the job file"
+                f"{path}/submission", {**scope, "version": version}, doing="querying the job file"
             )
         except ApiError as error:
             if error.code != 404:
@@ -82,13 +82,13 @@ def tag(call: Call) -> int:
     """Tag a job version."""
     name = _tag_name(call)
     stub = find_job(call.client, call.operand())
-    place, path = in_namespace(stub), f"/v1/job/{escaped(stub['ID'])}"
+    scope, path = in_namespace(stub), f"/v1/job/{escaped(stub['ID'])}"
     version = call.options.number("version")
     if version is None:
-        version = call.client.get(path, place, doing="querying job")["Version"]
+        version = call.client.get(path, scope, doing="querying job")["Version"]
     body = {"Version": version, "Description": call.options.text("description")}
     call.client.put(
-        f"{path}/versions/{escaped(name)}/tag", body, place, doing="tagging job version"
+        f"{path}/versions/{escaped(name)}/tag", body, scope, doing="tagging job version"
     )
     say(f'Job version {version} tagged with name "{name}"')
     return 0

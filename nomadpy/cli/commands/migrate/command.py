@@ -255,7 +255,7 @@ def _check_token(source: Client) -> list[Outcome]:
     return [Outcome("*", "*", "*", NOT_TAKEN, [note])]
 
 
-def _shown(result: str) -> str:
+def _label(result: str) -> str:
     """Return the label for a result. JSON output keeps the original value."""
     return "not copied" if result == NOT_TAKEN else result
 
@@ -268,7 +268,7 @@ def _report(call: Call, outcomes: list[Outcome]) -> None:
     if call.formatted({"DryRun": dry_run, "Objects": objects}):
         return
     rows = [
-        (outcome.kind, outcome.namespace or "-", outcome.name, _shown(outcome.result))
+        (outcome.kind, outcome.namespace or "-", outcome.name, _label(outcome.result))
         for outcome in outcomes
     ]
     say(table("Kind|Namespace|Name|Result", rows))
@@ -285,7 +285,7 @@ def _report(call: Call, outcomes: list[Outcome]) -> None:
         ]
         if lines:
             section(title, each_line(lines))
-    counts = Counter(_shown(outcome.result) for outcome in outcomes)
+    counts = Counter(_label(outcome.result) for outcome in outcomes)
     summary = (
         ", ".join(f"{count} {result}" for result, count in sorted(counts.items())) or "0 objects"
     )

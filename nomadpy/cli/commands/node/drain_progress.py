@@ -68,7 +68,7 @@ def _wait_for_drain(client: Client, identity: str, view: _Lines | _Live) -> Row:
             return node  # type: ignore[no-any-return]
 
 
-def _left(allocs: list[Row], progress: Row) -> int:
+def _remaining_count(allocs: list[Row], progress: Row) -> int:
     if progress:
         return len(progress.get("Allocations") or []) + int(progress["Hidden"])
     return sum(a["ClientStatus"] not in CLIENT_TERMINAL for a in allocs)
@@ -98,7 +98,7 @@ class _Lines:
             self._seen[alloc["ID"]] = state
             if known not in (None, state):
                 say(f"    {stamp()}: {_alloc_label(alloc)}: {known} -> {state}")
-        left = _left(allocs, progress)
+        left = _remaining_count(allocs, progress)
         text = f"{left} allocation{'' if left == 1 else 's'} left"
         if text != self._before and (progress or not self._printed):
             say(f"    {stamp()}: {text}")
@@ -134,7 +134,7 @@ class _Live:
         """Do nothing, because the display has already started."""
 
     def show(self, allocs: list[Row], progress: Row) -> None:
-        left = _left(allocs, progress)
+        left = _remaining_count(allocs, progress)
         self._peak_count = max(self._peak_count, left)
         self._count = (
             f"{self._peak_count - left} of {self._peak_count} allocations moved or stopped"

@@ -79,18 +79,18 @@ class FaultApi:
         body = {"Fault": wanted.kind, "Amount": wanted.amount, "Duration": duration_ns}
         if wanted.kind == "kill-task":
             body["Job"] = wanted.target
-        where = self._try_agents(lambda client: _target_query(client, wanted))
-        return self._clients[0].put(path, body, where, doing="injecting the fault")
+        target_query = self._try_agents(lambda client: _target_query(client, wanted))
+        return self._clients[0].put(path, body, target_query, doing="injecting the fault")
 
-    def _try_agents(self, ask: Callable[[Client], T]) -> T:
+    def _try_agents(self, send: Callable[[Client], T]) -> T:
         for _ in self._clients[1:]:
             try:
-                return ask(self._clients[0])
+                return send(self._clients[0])
             except CliError as error:
                 if isinstance(error, ApiError) and error.code < 500:
                     raise
                 self._clients.append(self._clients.pop(0))
-        return ask(self._clients[0])
+        return send(self._clients[0])
 
 
 def _target_query(client: Client, wanted: Wanted) -> Query:

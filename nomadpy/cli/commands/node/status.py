@@ -79,10 +79,10 @@ def nodes_table(call: Call, rows: list[Row]) -> str:
     allocs: dict[str, int] = {}
     if call.options.on("allocs"):
         for row in rows:
-            found = call.client.get(
+            node_allocs = call.client.get(
                 f"/v1/node/{row['ID']}/allocations", doing="querying allocations"
             )
-            allocs[row["ID"]] = sum(a["ClientStatus"] == "running" for a in found)
+            allocs[row["ID"]] = sum(a["ClientStatus"] == "running" for a in node_allocs)
     systems = call.options.on("os")
     header = (
         f"ID|Node Pool|DC|Name|Class|{'OS|' if systems else ''}Drain|Eligibility|Status"

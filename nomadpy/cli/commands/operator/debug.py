@@ -106,13 +106,13 @@ def debug(call: Call) -> int:
     if interval_s <= 0:
         raise UsageError("-interval must be greater than zero")
     name = f"nomad-debug-{stamp(now_ns()).replace('T', '-').replace(':', '')}"
-    place = call.options.text("output")
+    output_dir = call.options.text("output")
     with tempfile.TemporaryDirectory(prefix="nomadpy-debug-") as temporary:
-        root = Path(place or temporary) / name
+        root = Path(output_dir or temporary) / name
         root.mkdir(parents=True, mode=0o700)
         bundle = Bundle(call, root)
         bundle.gather(duration_s, interval_s)
-        if place:
+        if output_dir:
             say(f"Created debug directory: {root}")
         else:
             archive = Path(f"{name}.tar.gz")

@@ -197,14 +197,14 @@ def _filter(expression: str) -> Callable[[Any], bool]:
     except NomadError as error:
         raise CliError(f"Error in -filter: {error.message}") from error
 
-    def holds(row: Any) -> bool:
+    def accepts(row: Any) -> bool:
         try:
             return predicate(row)
         except NomadError:
             # The filter names a field that this table lacks.
             return False
 
-    return holds
+    return accepts
 
 
 def source_of(call: Call) -> SnapshotSource:
