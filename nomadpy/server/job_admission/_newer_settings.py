@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from typing import Any
+
 import msgspec
 
 from nomadpy.fsm.formats import needs_finalization
-from nomadpy.models.jobs.job import Job
+from nomadpy.models.jobs._stack_meta import STACK_KEY
+from nomadpy.models.jobs.job import Job, proxied_services_of
 
 _SINCE_FORMAT = 11
 _SETTINGS = {
@@ -16,6 +20,40 @@ _SETTINGS = {
 }
 
 
+def has_newer_routes(job: Job) -> bool:
+    """Whether an `ingress` block has settings that log format 10 lacks."""
+    services = proxied_services_of(msgspec.structs.replace(job, stop=False))
+    return any(
+        route.middleware is not None or route.exact_paths is not None or route.protocol == "https"
+        for service in services
+        if (route := service.ingress)
+    )
+
+
+def without_newer_routes(job: Job, log_format: int) -> tuple[Job, list[str]]:
+    """Block a Compose service's routes, with a warning, if its labels need a newer log format.
+
+    All of them are blocked, because a route for `/` would otherwise serve a protected `/admin`.
+    """
+    if (
+        log_format >= _SINCE_FORMAT
+        or STACK_KEY not in (job.meta or {})
+        or not has_newer_routes(job)
+    ):
+        return job, []
+    raw = msgspec.to_builtins(job)
+    for service in _services(raw):
+        service.pop("Ingress", None)
+    reason = needs_finalization("one of their settings", _SINCE_FORMAT, log_format)
+    return msgspec.convert(raw, Job), [f"the routes are blocked: {reason} and deploy again"]
+
+
+def _services(job: dict[str, Any]) -> Iterator[dict[str, Any]]:
+    for group in job["TaskGroups"] or ():
+        for owner in (group, *(group["Tasks"] or ())):
+            yield from owner["Services"] or ()
+
+
 def without_newer_settings(job: Job, log_format: int) -> tuple[Job, list[str]]:
     """Return the job as this log format can store it, and a warning for each dropped setting.
 
@@ -24,13 +62,7 @@ def without_newer_settings(job: Job, log_format: int) -> tuple[Job, list[str]]:
     if log_format >= _SINCE_FORMAT:
         return job, []
     raw = msgspec.to_builtins(job)
-    checks = [
-        check
-        for group in raw["TaskGroups"] or ()
-        for owner in (group, *(group["Tasks"] or ()))
-        for service in owner["Services"] or ()
-        for check in service["Checks"] or ()
-    ]
+    checks = [check for service in _services(raw) for check in service["Checks"] or ()]
     dropped = {
         f"check setting {name}"
         for check in checks

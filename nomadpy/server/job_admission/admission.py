@@ -47,7 +47,11 @@ from nomadpy.server.ingress.admission import (
 )
 from nomadpy.server.ingress.job_routes import routed_host_names
 from nomadpy.server.job_admission._exposed_ports import undeclared_ports
-from nomadpy.server.job_admission._newer_settings import without_newer_settings
+from nomadpy.server.job_admission._newer_settings import (
+    has_newer_routes,
+    without_newer_routes,
+    without_newer_settings,
+)
 from nomadpy.server.job_admission._task_networks import isolation_warnings, network_escapes
 from nomadpy.server.job_admission.default_provider import with_consul_provider
 from nomadpy.server.job_admission.namespace_rules import rule_errors, with_default_pool
@@ -113,6 +117,8 @@ def admit(
         # A copy from another federation would wait for regions that this cluster does not have.
         block = Multiregion(strategy=job.multiregion.strategy, regions=job.multiregion.regions)
         job = msgspec.structs.replace(job, multiregion=block)
+    log_format = OWN[1] if snapshot.cluster_metadata() is None else snapshot.log_format()
+    job, blocked = without_newer_routes(job, log_format)
     problems += _too_new(job, snapshot, federated=federated)
     if problems:
         raise ValidationError(format_errors(problems))
@@ -125,7 +131,6 @@ def admit(
         raise ValidationError(
             format_errors([f'job "{job.id}" is in nonexistent node pool "{job.node_pool}"'])
         )
-    log_format = OWN[1] if snapshot.cluster_metadata() is None else snapshot.log_format()
     dialects = settings.ingress_tags if log_format >= MIDDLEWARE_FORMAT else ()
     may_read = functools.partial(rights.allows, "namespace:read-job")
     job, unclaimed = with_translated_tags(snapshot, job, namespace_row, dialects, may_read)
@@ -157,6 +162,7 @@ def admit(
     job, dropped = without_newer_settings(job, log_format)
     notes = (
         *dropped,
+        *blocked,
         *warnings(job),
         *without_effect(job, federated=federated),
         *undefined_claims(job, namespace_row),
@@ -199,19 +205,9 @@ def _too_new(job: Job, snapshot: Snapshot, *, federated: bool) -> list[str]:
     """Return an error for each feature that must wait until the upgrade is finalized."""
     if snapshot.cluster_metadata() is None or snapshot.log_format() >= OWN[1]:
         return []
-    routes = [
-        service.ingress
-        for service in proxied_services_of(msgspec.structs.replace(job, stop=False))
-        if service.ingress
-    ]
     wanted = {
         'ingress middleware, exact_paths or protocol "https"': MIDDLEWARE_FORMAT
-        if any(
-            route.middleware is not None
-            or route.exact_paths is not None
-            or route.protocol == "https"
-            for route in routes
-        )
+        if has_newer_routes(job)
         else 0,
         "depends_on or max_running": DEPENDENCIES_FORMAT if uses_queue_or_dependencies(job) else 0,
         "the multiregion block": REGIONS_FORMAT if job.multiregion and federated else 0,

@@ -63,6 +63,18 @@ async def test_invalid_blocks_are_rejected():
             await rejected(world, job, reason)
 
 
+async def test_middleware_blocks_a_stacks_routes_until_the_upgrade_is_finalized():
+    job = routed_job(HostNames=[HOST], Paths=["/admin"], Middleware=[{"Use": ["sso"]}])
+    services = job["TaskGroups"][0]["Services"]
+    services.append({**services[0], "Name": "public", "Ingress": {"HostNames": [HOST]}})
+    async with running(log_formats=(1, 10)) as world:
+        node = await world.node()
+        await rejected(world, job, "requires log format 11")
+        reply = await world.register(job | {"Meta": {"nomadpy_stack": "shop"}})
+        assert "the routes are blocked" in reply["Warnings"]
+        assert not (await table(world, node)).routes
+
+
 async def test_the_block_needs_a_finalized_upgrade():
     async with running(log_formats=(1, 9)) as world:
         await rejected(world, routed_job(HostNames=[HOST]), "ingress block requires log format 10")
