@@ -1,4 +1,4 @@
-"""Policies as people write them, and what they grant."""
+"""Policy parsing, and the permissions that policies grant."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def in_lists(value: object) -> object:
     """JSON as Go's HCL library writes it: every block is a list of one."""
     if isinstance(value, dict):
         return {
-            key: [in_lists(one)] if isinstance(one, dict) else one for key, one in value.items()
+            key: [in_lists(item)] if isinstance(item, dict) else item for key, item in value.items()
         }
     return value
 
@@ -53,18 +53,18 @@ def in_lists(value: object) -> object:
 def test_hcl_and_both_forms_of_json_are_the_same_rules() -> None:
     rules = [parse_rules(text) for text in (HCL, json.dumps(JSON), json.dumps(in_lists(JSON)))]
     assert len({msgspec.json.encode(msgspec.structs.replace(r, raw="")) for r in rules}) == 1
-    rights = CompiledRights(rules[:1])
-    assert rights.allows("namespace:submit-job", "shop-eu")
-    assert not rights.allows("namespace:submit-job", "shop")
-    assert not rights.allows("namespace:alloc-exec", "shop-eu")
-    assert rights.allows("node:read")
-    assert not rights.allows("node:write")
-    assert rights.allows("operator:snapshot-save")
-    assert not rights.allows("operator:read")
-    assert rights.allows_variable("shop-eu", "nomad/jobs/web", "list")
-    assert not rights.allows_variable("shop-eu", "nomad/jobs/web", "write")
-    assert not rights.management
-    assert not rights.allows("management")
+    permissions = CompiledRights(rules[:1])
+    assert permissions.allows("namespace:submit-job", "shop-eu")
+    assert not permissions.allows("namespace:submit-job", "shop")
+    assert not permissions.allows("namespace:alloc-exec", "shop-eu")
+    assert permissions.allows("node:read")
+    assert not permissions.allows("node:write")
+    assert permissions.allows("operator:snapshot-save")
+    assert not permissions.allows("operator:read")
+    assert permissions.allows_variable("shop-eu", "nomad/jobs/web", "list")
+    assert not permissions.allows_variable("shop-eu", "nomad/jobs/web", "write")
+    assert not permissions.management
+    assert not permissions.allows("management")
 
 
 @pytest.mark.parametrize(
@@ -85,10 +85,10 @@ def test_hcl_and_both_forms_of_json_are_the_same_rules() -> None:
         ("x" * (MAX_RULES + 1), "exceed the limit"),
     ],
 )
-def test_a_mistake_is_named(text: str, words: str) -> None:
-    with pytest.raises(InvalidRequestError) as refusal:
+def test_an_invalid_policy_has_a_specific_error(text: str, words: str) -> None:
+    with pytest.raises(InvalidRequestError) as caught:
         parse_rules(text)
-    assert words in refusal.value.message
+    assert words in caught.value.message
 
 
 def test_an_unknown_name_inside_a_rule_has_no_effect_and_is_reported() -> None:
@@ -97,9 +97,9 @@ def test_an_unknown_name_inside_a_rule_has_no_effect_and_is_reported() -> None:
 
 
 def mistakes(text: str, name: str = "dev.hcl") -> str:
-    with pytest.raises(HclError) as refusal:
+    with pytest.raises(HclError) as caught:
         check_rules(text, name=name)
-    return refusal.value.message
+    return caught.value.message
 
 
 @pytest.mark.parametrize(
@@ -123,13 +123,11 @@ def mistakes(text: str, name: str = "dev.hcl") -> str:
         ),
     ],
 )
-def test_rules_that_are_written_now_must_not_have_names_without_effect(
-    text: str, words: str
-) -> None:
+def test_new_policies_reject_unknown_names(text: str, words: str) -> None:
     assert words in mistakes(text)
 
 
-def test_every_mistake_is_shown_at_its_own_place() -> None:
+def test_each_error_has_its_own_position() -> None:
     text = """namespace "shop" {
   policy       = "raed"
   capabilities = ["read-job", "submit-jobs"]
@@ -148,7 +146,7 @@ quota { policy = "reed" }
 
 
 @given(text=st.text(alphabet='namespcolicy "{}[]=*\n\\$%', max_size=60))
-def test_no_text_whatever_is_more_than_refused(text: str) -> None:
+def test_arbitrary_text_never_crashes_the_parser(text: str) -> None:
     try:
         check_rules(text)
     except (HclError, InvalidRequestError):
@@ -165,7 +163,7 @@ def test_no_text_whatever_is_more_than_refused(text: str) -> None:
         'namespace "x" {{ {} }}'.format("polcy = 1, " * 20_000),
     ],
 )
-def test_a_text_full_of_mistakes_is_refused_in_a_short_message(text: str) -> None:
+def test_many_errors_produce_a_short_message(text: str) -> None:
     assert mistakes(text).count("Did you mean") == MAX_SHOWN
     assert len(mistakes(text)) < 50_000
 
@@ -188,30 +186,30 @@ RULE = st.tuples(
 
 @settings(max_examples=40)
 @given(policies=st.lists(st.lists(RULE, min_size=1, max_size=4), min_size=1, max_size=3))
-def test_random_policies_grant_what_a_slow_reading_of_them_grants(
+def test_random_policies_match_a_reference_implementation(
     policies: list[list[tuple[str, str, list[str]]]],
 ) -> None:
     texts = [
         "\n".join(
-            f'namespace "{name}" {{ policy = "{level}", capabilities = {json.dumps(named)} }}'
-            for name, level, named in rules
+            f'namespace "{name}" {{ policy = "{level}", capabilities = {json.dumps(explicit)} }}'
+            for name, level, explicit in rules
         )
         for rules in policies
     ]
-    rights = CompiledRights([parse_rules(text) for text in texts])
+    permissions = CompiledRights([parse_rules(text) for text in texts])
     for name in ("a", "ab", "b", "a-b", "c"):
         granted = slowly([rule for rules in policies for rule in rules], name)
-        assert rights.sees_namespace(name) is bool(granted)
+        assert permissions.sees_namespace(name) is bool(granted)
         for capability in CAPABILITIES[1:]:
-            assert rights.allows(f"namespace:{capability}", name) is (capability in granted)
+            assert permissions.allows(f"namespace:{capability}", name) is (capability in granted)
 
 
 def slowly(rules: list[tuple[str, str, list[str]]], name: str) -> set[str]:
-    """The rules with the name itself count, else those with the glob that has the most letters, then the first one."""
+    """An exact match wins, then the glob with the most literal characters, then the first glob."""
     matching = sorted({rule[0] for rule in rules if glob_matches(rule[0], name)})
     best = max(matching, key=lambda n: (n == name, len(n.replace("*", ""))), default=None)
     granted: set[str] = set()
-    for glob, level, named in rules:
+    for glob, level, explicit in rules:
         if glob == best:
-            granted |= {*named, *NAMESPACE_POLICIES.get(level, ())}
+            granted |= {*explicit, *NAMESPACE_POLICIES.get(level, ())}
     return set() if "deny" in granted else granted

@@ -1,7 +1,7 @@
 """Decisions of a real Nomad server's evaluator, recorded for 198 sets of policies.
 
-`decisions.jsonl` has one set in a line: the policies, and the questions that were allowed and denied: kind, name, path and
-operation. `error` is for policies that are refused.
+`decisions.jsonl` has one set per line: the policies, and the queries (kind, name, path and operation) that were allowed
+and denied. `error` is set for rejected policies.
 """
 
 from __future__ import annotations
@@ -44,10 +44,10 @@ def denied_elsewhere(policies: list[Rules], question: str) -> bool:
     rules: dict[tuple[str, str], list[bool]] = {}
     for policy in policies:
         for place in policy.namespaces or ():
-            for one in (place.variables.paths or ()) if place.variables else ():
-                if glob_matches(place.name, namespace) and glob_matches(one.path_spec, path):
-                    denies = "deny" in (one.capabilities or ())
-                    rules.setdefault((place.name, one.path_spec), []).append(denies)
+            for path_rule in (place.variables.paths or ()) if place.variables else ():
+                if glob_matches(place.name, namespace) and glob_matches(path_rule.path_spec, path):
+                    denies = "deny" in (path_rule.capabilities or ())
+                    rules.setdefault((place.name, path_rule.path_spec), []).append(denies)
     return any(len(set(denies)) == 2 for denies in rules.values())
 
 
@@ -57,11 +57,11 @@ def test_every_recorded_decision_is_the_same() -> None:
         if "error" in row:
             continue
         policies = [parse_rules(text) for text in row["policies"]]
-        rights = CompiledRights(policies)
+        permissions = CompiledRights(policies)
         for expected in (True, False):
             for question in row["allowed" if expected else "denied"]:
                 compared += 1
-                if decide(rights, question) is expected:
+                if decide(permissions, question) is expected:
                     continue
                 if question.startswith("variable-search "):
                     # Nomad asks only whether some rule's namespace begins with this name. Rows are filtered one by one in
@@ -77,8 +77,8 @@ def test_every_recorded_decision_is_the_same() -> None:
 
 
 @pytest.mark.parametrize("row", [row for row in ROWS if "error" in row], ids=lambda r: r["error"])
-def test_what_nomad_refuses_is_refused_in_its_words(row: dict[str, object]) -> None:
-    with pytest.raises(InvalidRequestError) as refusal:
+def test_invalid_policies_get_nomads_error_messages(row: dict[str, object]) -> None:
+    with pytest.raises(InvalidRequestError) as caught:
         for text in row["policies"]:
             parse_rules(text)
-    assert row["error"] in refusal.value.message
+    assert row["error"] in caught.value.message

@@ -1,4 +1,4 @@
-"""Ephemeral disks on their way: what is packed is what is unpacked, and nothing that a strange node sends leaves its place."""
+"""Ephemeral disk archives round-trip, and a malicious archive cannot write outside its destination."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ MOST = 10 * 1024 * 1024
 
 
 def disk(root: Path) -> Path:
-    """An allocation's directory with a disk worth moving."""
+    """Create an allocation directory with data to migrate."""
     for part in ("alloc/data/deep/er", "alloc/logs", "web/local", "web/secrets", "api/local"):
         (root / part).mkdir(parents=True)
     (root / "alloc/data/deep/er/db").write_bytes(os.urandom(3 * disk_archive.CHUNK_BYTES + 17))
@@ -65,7 +65,7 @@ def entry(path: str, kind: str = "f", **more: Any) -> bytes:
 TOP = entry("alloc/data", "d")
 
 
-def test_what_was_packed_is_unpacked_with_modes_owners_and_times(tmp_path: Path) -> None:
+def test_round_trip_preserves_modes_owners_and_times(tmp_path: Path) -> None:
     old = disk(tmp_path / "old")
     new = unpacked(pack(old, ["web", "api"]), tmp_path / "new")
     assert sorted(os.listdir(new)) == ["alloc", "api", "web"]
@@ -84,12 +84,12 @@ def test_what_was_packed_is_unpacked_with_modes_owners_and_times(tmp_path: Path)
     assert (new / "web/local" / os.fsdecode(b"odd \xff name")).read_text() == "odd"
 
 
-def test_a_file_comes_without_the_right_to_become_its_owner(tmp_path: Path) -> None:
+def test_setuid_bits_are_dropped(tmp_path: Path) -> None:
     new = unpacked(pack(disk(tmp_path / "old"), ["web", "api"]), tmp_path / "new")
     assert stat.S_IMODE((new / "alloc/data/tool").stat().st_mode) == 0o755
 
 
-def test_what_was_there_before_is_replaced_only_by_a_whole_disk(tmp_path: Path) -> None:
+def test_only_a_complete_archive_replaces_existing_data(tmp_path: Path) -> None:
     chunks = list(pack(disk(tmp_path / "old"), ["web", "api"]))
     new = tmp_path / "new"
     (new / "alloc/data").mkdir(parents=True)
@@ -102,7 +102,7 @@ def test_what_was_there_before_is_replaced_only_by_a_whole_disk(tmp_path: Path) 
     assert not (new / "alloc/data/mine").exists()
 
 
-def test_any_changed_bit_is_found(tmp_path: Path) -> None:
+def test_any_flipped_bit_is_detected(tmp_path: Path) -> None:
     root = tmp_path / "old"
     (root / "alloc/data").mkdir(parents=True)
     (root / "alloc/data/db").write_text("precious rows")
@@ -137,25 +137,25 @@ def test_any_changed_bit_is_found(tmp_path: Path) -> None:
         "alloc/data/" + "x/" * 3000 + "x",
     ],
 )
-def test_paths_that_leave_the_disk_are_refused(tmp_path: Path, path: str) -> None:
+def test_escaping_paths_are_rejected(tmp_path: Path, path: str) -> None:
     with pytest.raises(ArchiveError):
         unpacked(sealed(TOP, entry(path)), tmp_path / "new")
 
 
-def test_no_file_is_put_through_a_link(tmp_path: Path) -> None:
+def test_no_file_is_written_through_a_symlink(tmp_path: Path) -> None:
     outside = tmp_path / "outside"
     outside.mkdir()
     link = entry("alloc/data/link", "l", target=str(outside).encode())
     for next_ in (entry("alloc/data/link/x"), entry("alloc/data/link/d", "d")):
         with pytest.raises(ArchiveError):
             unpacked(sealed(TOP, link, next_), tmp_path / "new")
-    # Nor is the link itself opened, or the owner of what it leads to changed.
+    # The symlink is not opened, and its target's owner is unchanged.
     with pytest.raises(ArchiveError):
         unpacked(sealed(TOP, link, entry("alloc/data/link")), tmp_path / "new")
     assert os.listdir(outside) == []
 
 
-def test_a_top_that_is_a_link_is_refused(tmp_path: Path) -> None:
+def test_a_top_level_symlink_is_rejected(tmp_path: Path) -> None:
     with pytest.raises(ArchiveError):
         unpacked(sealed(entry("alloc/data", "l", target=b"/etc")), tmp_path / "new")
 
@@ -179,9 +179,7 @@ def test_a_top_that_is_a_link_is_refused(tmp_path: Path) -> None:
         [b"Z" + b"0" * 32],
     ],
 )
-def test_what_is_no_archive_is_refused_and_leaves_nothing(
-    tmp_path: Path, chunks: list[bytes]
-) -> None:
+def test_an_invalid_archive_is_rejected_and_cleaned_up(tmp_path: Path, chunks: list[bytes]) -> None:
     with pytest.raises(ArchiveError):
         unpacked(sealed(*chunks), tmp_path / "new")
     assert os.listdir(tmp_path / "new") == []
@@ -195,7 +193,7 @@ def test_too_many_entries_are_refused(tmp_path: Path, monkeypatch: pytest.Monkey
     unpacked(sealed(TOP, *files[:2]), tmp_path / "new")
 
 
-def test_nothing_may_follow_the_end(tmp_path: Path) -> None:
+def test_trailing_data_is_rejected(tmp_path: Path) -> None:
     with pytest.raises(ArchiveError):
         unpacked([*sealed(TOP), TOP], tmp_path / "new")
 
@@ -210,7 +208,7 @@ def test_a_disk_behind_a_link_is_not_packed(tmp_path: Path) -> None:
 
 @given(st.lists(st.binary(max_size=60).map(lambda b: b"E" + b) | st.binary(max_size=60)))
 @example([b"E\x96\xa6\x00\x00\x00\x00\x00\x80"])
-def test_no_bytes_do_more_than_be_refused(
+def test_arbitrary_bytes_never_crash_the_unpacker(
     tmp_path_factory: pytest.TempPathFactory, chunks: list[bytes]
 ) -> None:
     root = tmp_path_factory.mktemp("new")

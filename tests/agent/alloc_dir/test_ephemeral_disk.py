@@ -1,4 +1,4 @@
-"""Sticky and migrating ephemeral disks: what an allocation leaves behind is with the one that follows it."""
+"""Sticky and migrating ephemeral disks pass an allocation's data to its replacement."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ class Registered:
 
 
 class Neighbours(FakeServers):
-    """Servers that know a second node's allocations and hand its streams on. cut: after so many chunks it breaks."""
+    """Fake servers that know a second node's allocations and relay its streams. cut: disconnect after this many chunks."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -70,9 +70,9 @@ class Neighbours(FakeServers):
     async def _open(self, method: StreamMethod[Any], request: Any) -> AsyncIterator[LocalStream]:
         if self.neighbour is None:
             raise UnreachableError("no path to the node")
-        ours, theirs = local_pair()
+        local, remote = local_pair()
         sent = 0
-        send = theirs.send
+        send = remote.send
 
         async def counting(chunk: bytes) -> None:
             nonlocal sent
@@ -81,20 +81,20 @@ class Neighbours(FakeServers):
             sent += 1
             await send(chunk)
 
-        theirs.send = counting  # type: ignore[method-assign]
+        remote.send = counting  # type: ignore[method-assign]
 
         async def serve(handler: Any) -> None:
             try:
-                await handler(None, request, theirs)
-                theirs.end()
+                await handler(None, request, remote)
+                remote.end()
             except NomadError as error:
-                theirs.end(error)
+                remote.end(error)
 
         serving = asyncio.create_task(serve(self.neighbour.handlers[method]))
         try:
-            yield ours
+            yield local
         finally:
-            ours.end()
+            local.end()
             await serving
 
 
@@ -134,7 +134,7 @@ def lines(alloc: Allocation) -> list[str]:
 
 @pytest.mark.real_time
 @pytest.mark.parametrize("disk", [STICKY, EphemeralDisk(migrate=True, size_mb=10)])
-async def test_the_next_allocation_on_the_node_has_the_data_and_nothing_else(
+async def test_a_local_replacement_inherits_only_the_data(
     tmp_path: Path, disk: EphemeralDisk
 ) -> None:
     world = node(tmp_path)
@@ -148,7 +148,7 @@ async def test_the_next_allocation_on_the_node_has_the_data_and_nothing_else(
 
 
 @pytest.mark.real_time
-async def test_data_moves_only_when_the_one_before_has_ended(tmp_path: Path) -> None:
+async def test_data_moves_only_after_the_previous_allocation_stops(tmp_path: Path) -> None:
     world = node(tmp_path)
     ending = (
         f"trap 'sleep 0.5; echo last >> ../alloc/data/db; exit 0' INT; {WRITE} sleep 600 & wait"
@@ -167,7 +167,7 @@ async def test_data_moves_only_when_the_one_before_has_ended(tmp_path: Path) -> 
 
 
 @pytest.mark.real_time
-async def test_data_stays_with_an_allocation_that_runs_on(tmp_path: Path) -> None:
+async def test_a_running_allocation_keeps_its_data(tmp_path: Path) -> None:
     world = node(tmp_path)
     first = shell(f"{WRITE} sleep 600")
     second = shell(NOTHING, number=2, previous_allocation=first.id)
@@ -181,7 +181,7 @@ async def test_data_stays_with_an_allocation_that_runs_on(tmp_path: Path) -> Non
         await agent.sync.remove(first.id)
 
 
-async def test_one_that_waited_for_its_predecessor_waits_on_after_a_restart_of_the_agent() -> None:
+async def test_waiting_for_the_previous_allocation_survives_an_agent_restart() -> None:
     world = World()
     world.driver.script("old", Script(stop_s=40.0))
     old = allocation(task("old", kill_timeout=60_000_000_000))
@@ -204,7 +204,7 @@ async def test_one_that_waited_for_its_predecessor_waits_on_after_a_restart_of_t
 
 
 class Two:
-    """Two nodes: `old` has an ended allocation with data, `new` is to follow it."""
+    """Two nodes: `old` has a stopped allocation with data, and `new` runs its replacement."""
 
     def __init__(self, folder: Path) -> None:
         self.servers = Neighbours()
@@ -241,41 +241,47 @@ class Two:
 
 @pytest.mark.real_time
 async def test_the_data_comes_from_the_other_node(tmp_path: Path) -> None:
-    two = Two(tmp_path)
-    async with two.running():
-        reported = await two.follow(READ)
+    nodes = Two(tmp_path)
+    async with nodes.running():
+        reported = await nodes.follow(READ)
     assert any("Migrated 11 bytes of ephemeral disk" in line for line in lines(reported))
 
 
 @pytest.mark.real_time
-async def test_a_disk_that_is_sticky_only_stays_where_it_is(tmp_path: Path) -> None:
-    two = Two(tmp_path)
-    async with two.running():
-        await two.follow(NOTHING, STICKY)
+async def test_sticky_without_migrate_does_not_copy_data(tmp_path: Path) -> None:
+    nodes = Two(tmp_path)
+    async with nodes.running():
+        await nodes.follow(NOTHING, STICKY)
 
 
 @pytest.mark.real_time
-async def test_it_waits_until_the_one_before_has_ended_on_its_node(tmp_path: Path) -> None:
-    two = Two(tmp_path)
-    async with two.running(f"trap 'echo last > local/last; exit 0' INT; {WRITE} sleep 600 & wait"):
-        ending = msgspec.structs.replace(two.first, desired_status="stop", client_status="running")
-        two.servers.others[two.first.id] = ending
+async def test_migration_waits_for_the_previous_allocation_to_stop(tmp_path: Path) -> None:
+    nodes = Two(tmp_path)
+    async with nodes.running(
+        f"trap 'echo last > local/last; exit 0' INT; {WRITE} sleep 600 & wait"
+    ):
+        ending = msgspec.structs.replace(
+            nodes.first, desired_status="stop", client_status="running"
+        )
+        nodes.servers.others[nodes.first.id] = ending
         async with asyncio.TaskGroup() as group:
-            following = group.create_task(two.follow("test -e local/last"))
-            second_id = two.first.id.replace("00000001", "00000002")
-            await two.servers.until(
+            following = group.create_task(nodes.follow("test -e local/last"))
+            second_id = nodes.first.id.replace("00000001", "00000002")
+            await nodes.servers.until(
                 lambda: (
-                    second_id in two.servers.reported
+                    second_id in nodes.servers.reported
                     and any(
-                        "Waiting for" in line for line in lines(two.servers.reported[second_id])
+                        "Waiting for" in line for line in lines(nodes.servers.reported[second_id])
                     )
                 )
             )
-            two.old.servers.want(
-                msgspec.structs.replace(two.first, desired_status="stop", alloc_modify_index=9)
+            nodes.old.servers.want(
+                msgspec.structs.replace(nodes.first, desired_status="stop", alloc_modify_index=9)
             )
-            await two.old.servers.until(lambda: two.old.servers.status(two.first.id) == "complete")
-            two.servers.others[two.first.id] = msgspec.structs.replace(
+            await nodes.old.servers.until(
+                lambda: nodes.old.servers.status(nodes.first.id) == "complete"
+            )
+            nodes.servers.others[nodes.first.id] = msgspec.structs.replace(
                 ending, client_status="complete"
             )
             await following
@@ -294,32 +300,34 @@ async def test_it_waits_until_the_one_before_has_ended_on_its_node(tmp_path: Pat
         ("running", "is not terminal"),
     ],
 )
-async def test_without_the_data_the_task_starts_and_an_event_says_why(
+async def test_a_failed_migration_emits_an_event_and_the_task_starts(
     tmp_path: Path, trouble: str, complaint: str
 ) -> None:
-    two = Two(tmp_path)
+    nodes = Two(tmp_path)
     script = f"{WRITE} sleep 600" if trouble == "running" else WRITE
-    async with two.running(script) as old:
-        first_id = two.first.id
-        known = two.servers.others[first_id]
+    async with nodes.running(script) as old:
+        first_id = nodes.first.id
+        known = nodes.servers.others[first_id]
         if trouble == "cut":
-            two.servers.cut = 3
+            nodes.servers.cut = 3
         elif trouble == "unreachable":
-            two.servers.neighbour = None
+            nodes.servers.neighbour = None
         elif trouble == "lost":
-            two.servers.others[first_id] = msgspec.structs.replace(known, client_status="lost")
+            nodes.servers.others[first_id] = msgspec.structs.replace(known, client_status="lost")
         elif trouble == "collected":
             await old.sync.remove(first_id)
         elif trouble == "forgotten":
-            del two.servers.others[first_id]
+            del nodes.servers.others[first_id]
         elif trouble == "running":
-            two.servers.others[first_id] = msgspec.structs.replace(known, client_status="complete")
+            nodes.servers.others[first_id] = msgspec.structs.replace(
+                known, client_status="complete"
+            )
         disk = EphemeralDisk(sticky=True, migrate=True) if trouble == "large" else MIGRATE
-        reported = await two.follow(NOTHING, disk)
+        reported = await nodes.follow(NOTHING, disk)
         if trouble == "running":
             await old.sync.remove(first_id)
     assert any("Failed to migrate" in line and complaint in line for line in lines(reported)), (
         lines(reported)
     )
-    root = Path(two.new.directories.root(reported.id))
+    root = Path(nodes.new.directories.root(reported.id))
     assert not (root / ".migrating").exists()

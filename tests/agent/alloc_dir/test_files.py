@@ -1,4 +1,4 @@
-"""Reading an allocation's files: the recorded answers, and every way out that a task or a user may try."""
+"""Reading an allocation's files: recorded responses and path escapes."""
 
 from __future__ import annotations
 
@@ -43,16 +43,16 @@ async def read(files: AllocFiles, path: str, *, offset: int = 0, limit: int = 0)
     return b"".join([data async for data in files.read(path, offset=offset, limit=limit)])
 
 
-async def test_listing_stat_and_reading_answer_as_recorded(root: Path) -> None:
+async def test_list_stat_and_read_match_the_recording(root: Path) -> None:
     files = AllocFiles(str(root))
     assert [(i.name, i.is_dir) for i in await files.entries("/")] == [
         ("alloc", True),
         ("task", True),
     ]
     os.chmod(root / "task/local/f", 0o644)
-    found = await files.stat("/task/local/f")
-    assert (found.name, found.size, found.file_mode) == ("f", 5, "-rw-r--r--")
-    assert found.content_type == "text/plain; charset=utf-8"
+    info = await files.stat("/task/local/f")
+    assert (info.name, info.size, info.file_mode) == ("f", 5, "-rw-r--r--")
+    assert info.content_type == "text/plain; charset=utf-8"
     assert [i.content_type for i in await files.entries("/task/local")] == ["", ""]
     assert await read(files, "/task/local/f") == b"data\n"
     assert await read(files, "/task/local/f", offset=1, limit=2) == b"at"
@@ -64,7 +64,7 @@ async def test_listing_stat_and_reading_answer_as_recorded(root: Path) -> None:
     assert [f.data for f in frames] == [b"a\n"]
 
 
-async def test_missing_and_escaping_paths_answer_as_recorded(root: Path) -> None:
+async def test_missing_and_escaping_paths_match_the_recording(root: Path) -> None:
     files = AllocFiles(str(root))
     with pytest.raises(NotFoundError) as missing:
         await files.entries("/nope")
@@ -82,7 +82,7 @@ async def test_missing_and_escaping_paths_answer_as_recorded(root: Path) -> None
         await read(files, "/task/local")
 
 
-async def test_names_of_secrets_may_be_listed_and_contents_not_read(root: Path) -> None:
+async def test_secrets_can_be_listed_but_not_read(root: Path) -> None:
     files = AllocFiles(str(root))
     assert [i.name for i in await files.entries("/task/secrets")] == ["task-key.pem"]
     os.symlink("../secrets/task-key.pem", root / "task/local/link")
@@ -96,7 +96,7 @@ async def test_names_of_secrets_may_be_listed_and_contents_not_read(root: Path) 
         assert (await files.stat(path)).content_type == ""
 
 
-async def test_links_may_lead_inside_and_never_outside(root: Path) -> None:
+async def test_symlinks_are_followed_only_within_the_allocation(root: Path) -> None:
     files = AllocFiles(str(root))
     os.symlink("f", root / "task/local/inside")
     assert await read(files, "/task/local/inside") == b"data\n"
@@ -113,7 +113,7 @@ async def test_links_may_lead_inside_and_never_outside(root: Path) -> None:
         await files.stat("/.nomadpy/sock")
 
 
-async def test_keys_of_downloads_are_hidden_and_folders_of_a_task_are_not(root: Path) -> None:
+async def test_only_the_agents_artifact_directory_is_hidden(root: Path) -> None:
     for folder in (root / ".artifacts", root / "task/local/.artifacts"):
         folder.mkdir()
         (folder / "key").write_text("key")
@@ -221,7 +221,7 @@ def test_modes_are_written_as_go_writes_them(mode: int, text: str) -> None:
     assert go_mode(mode) == text
 
 
-def test_content_types_are_recognised() -> None:
+def test_content_types_are_detected() -> None:
     assert content_type_of(b"") == "text/plain; charset=utf-8"
     assert content_type_of(b"\x00\x01") == "application/octet-stream"
     assert content_type_of(b"\x1f\x8b\x08\x00") == "application/x-gzip"
@@ -230,4 +230,6 @@ def test_content_types_are_recognised() -> None:
 
 async def test_a_name_that_is_not_utf_8_is_listed(root: Path) -> None:
     (root / "task/local" / os.fsdecode(b"caf\xe9")).touch()
-    assert "caf\ufffd" in [one.name for one in await AllocFiles(str(root)).entries("task/local")]
+    assert "caf\ufffd" in [
+        entry.name for entry in await AllocFiles(str(root)).entries("task/local")
+    ]

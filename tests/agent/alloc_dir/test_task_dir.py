@@ -1,4 +1,4 @@
-"""Directories on a real disk: layout, modes, secrets, links that lead away, removal."""
+"""Task directories on a real disk: layout, modes, secrets, escaping symlinks and removal."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ async def test_secrets_are_in_memory_where_the_agent_may_mount(tmp_path: Path) -
     assert f" {paths.secrets} " not in Path("/proc/self/mountinfo").read_text()
 
 
-async def test_files_are_written_whole_with_their_mode_and_read_back(tmp_path: Path) -> None:
+async def test_files_round_trip_with_their_mode(tmp_path: Path) -> None:
     for directories in (HostDirectories(tmp_path), MemoryDirectories()):
         assert isinstance(directories, HostDirectories | MemoryDirectories)
         await put(directories, "secrets/task-key.pem", b"one")
@@ -76,7 +76,7 @@ async def put(directories: TaskDirectories, name: str, data: bytes) -> None:
         assert mode(f"{directories.paths(ALLOC, 'web').task}/{name}") == 0o600
 
 
-async def test_a_link_that_a_task_laid_does_not_lead_us_away(tmp_path: Path) -> None:
+async def test_a_tasks_symlink_cannot_redirect_writes(tmp_path: Path) -> None:
     directories = HostDirectories(tmp_path / "alloc", mount_secrets=False)
     paths = await directories.build(ALLOC, "web", "")
     outside = tmp_path / "outside"
@@ -86,7 +86,7 @@ async def test_a_link_that_a_task_laid_does_not_lead_us_away(tmp_path: Path) -> 
     with pytest.raises(DirectoryError):
         await directories.write(ALLOC, "web", "local/away/f", b"x", mode=0o644, user="")
     assert await directories.read(ALLOC, "web", "local/away/f") is None
-    # A link in the file's own place is replaced, not followed.
+    # A symlink at the destination is replaced, not followed.
     os.symlink(outside / "f", f"{paths.local}/f")
     await directories.write(ALLOC, "web", "local/f", b"x", mode=0o644, user="")
     os.rmdir(paths.secrets)
@@ -97,7 +97,7 @@ async def test_a_link_that_a_task_laid_does_not_lead_us_away(tmp_path: Path) -> 
     assert (outside / "f").read_bytes() == b"precious"
 
 
-async def test_what_a_task_protected_against_writing_is_removed(tmp_path: Path) -> None:
+async def test_read_only_task_files_are_removed(tmp_path: Path) -> None:
     directories = HostDirectories(tmp_path, mount_secrets=False)
     paths = await directories.build(ALLOC, "web", "")
     os.makedirs(f"{paths.local}/a/b")
@@ -121,7 +121,7 @@ async def test_sticky_data_moves_to_the_next_allocation(tmp_path: Path) -> None:
 
 
 @given(name=st.text(alphabet="ab./\0", max_size=12))
-def test_no_name_leaves_the_tasks_directory(name: str) -> None:
+def test_no_path_escapes_the_task_directory(name: str) -> None:
     try:
         clean = _inside(name)
     except InvalidRequestError:
@@ -130,7 +130,7 @@ def test_no_name_leaves_the_tasks_directory(name: str) -> None:
     assert os.path.normpath(f"{top}/{clean}").startswith(f"{top}/")
 
 
-def test_tasks_of_other_users_get_through_a_folder_that_they_cannot_list(tmp_path: Path) -> None:
+def test_other_users_can_traverse_but_not_list_the_directory(tmp_path: Path) -> None:
     home = tmp_path / "data"
     (home / "alloc").mkdir(parents=True)
     home.chmod(0o700)
@@ -143,7 +143,7 @@ def test_tasks_of_other_users_get_through_a_folder_that_they_cannot_list(tmp_pat
     assert home.stat().st_mode & 0o777 == 0o755
 
 
-async def test_any_user_of_a_container_enters_the_folder_of_a_template(tmp_path: Path) -> None:
+async def test_template_directories_are_accessible_to_any_container_user(tmp_path: Path) -> None:
     directories = HostDirectories(tmp_path / "alloc", mount_secrets=False)
     paths = await directories.build(ALLOC, "web", "")
     await directories.write(ALLOC, "web", "local/conf/x", b"x", mode=0o644, user="")

@@ -1,4 +1,4 @@
-"""How the source, the checksum and the destination of an artifact are read."""
+"""Parsing artifact sources, checksums and destinations."""
 
 from __future__ import annotations
 
@@ -75,25 +75,25 @@ def test_other_sources_are_refused(text) -> None:
 
 
 def test_options_add_to_the_parameters_of_the_url() -> None:
-    found = source.parse("https://h/x?archive=false", {"archive": "zip", "token": "s"})
-    assert found == Source(kind="http", url="https://h/x?token=s", options={"archive": "false"})
+    parsed = source.parse("https://h/x?archive=false", {"archive": "zip", "token": "s"})
+    assert parsed == Source(kind="http", url="https://h/x?token=s", options={"archive": "false"})
 
 
-def test_what_people_see_of_a_source_has_no_secrets() -> None:
-    found = source.parse("https://me:secret@h/x.zip?token=secret", {})
-    assert found.shown == "https://h/x.zip"
+def test_displayed_sources_omit_secrets() -> None:
+    parsed = source.parse("https://me:secret@h/x.zip?token=secret", {})
+    assert parsed.shown == "https://h/x.zip"
 
 
-def test_a_file_name_is_no_path() -> None:
+def test_a_file_name_cannot_be_a_path() -> None:
     for name in ("../x", "..", "a/b"):
         with pytest.raises(ArtifactError):
             _ = source.parse("https://h/x", {"filename": name}).file_name
 
 
 @pytest.mark.parametrize("text", ["sha256:" + "ab" * 32, "AB" * 32, "SHA256:" + "ab" * 32])
-def test_checksums_are_read_with_and_without_their_kind(text) -> None:
-    found = checksum.parse(text)
-    assert found == checksum.Checksum("sha256", "ab" * 32)
+def test_the_checksum_type_is_optional(text) -> None:
+    parsed = checksum.parse(text)
+    assert parsed == checksum.Checksum("sha256", "ab" * 32)
 
 
 @pytest.mark.parametrize("text", ["sha256:ab", "crc:" + "ab" * 16, "zz" * 32, "md5:" + "ab" * 32])
@@ -102,18 +102,18 @@ def test_other_checksums_are_refused(text) -> None:
         checksum.parse(text)
 
 
-def test_a_list_of_checksums_is_read_in_all_its_forms() -> None:
-    one, two = "ab" * 32, "cd" * 32
+def test_all_checksum_file_formats_are_parsed() -> None:
+    first, second = "ab" * 32, "cd" * 32
     for text in (
-        f"{one}  other\n{two}  x.zip\n",
-        f"{two} *x.zip\r\n",
-        f"{two}  ./x.zip\n",
-        f"SHA256 (x.zip) = {two}\n",
-        f"{two}\n",
+        f"{first}  other\n{second}  x.zip\n",
+        f"{second} *x.zip\r\n",
+        f"{second}  ./x.zip\n",
+        f"SHA256 (x.zip) = {second}\n",
+        f"{second}\n",
     ):
-        assert checksum.from_list(text, "x.zip").digest == two
+        assert checksum.from_list(text, "x.zip").digest == second
     with pytest.raises(ArtifactError, match="has no entry for"):
-        checksum.from_list(f"{one}  other\n", "x.zip")
+        checksum.from_list(f"{first}  other\n", "x.zip")
 
 
 @pytest.mark.parametrize(
@@ -127,14 +127,14 @@ def test_a_list_of_checksums_is_read_in_all_its_forms() -> None:
         ("/a/1/web/secrets/k", PATHS.task, ["secrets", "k"]),
     ],
 )
-def test_destinations_lie_in_the_directories_of_the_task(text, top, names) -> None:
+def test_destinations_resolve_inside_the_task_directories(text, top, names) -> None:
     assert destination.destination(text, PATHS) == (Path(top), names)
 
 
 @pytest.mark.parametrize(
     "text", ["../x", "../../2/web/local", "local/../../x", "../webs/x", "a\0b"]
 )
-def test_destinations_elsewhere_are_refused(text) -> None:
+def test_escaping_destinations_are_rejected(text) -> None:
     with pytest.raises(ArtifactError, match="is outside"):
         destination.destination(text, PATHS)
 
@@ -142,7 +142,7 @@ def test_destinations_elsewhere_are_refused(text) -> None:
 @pytest.mark.parametrize(
     "ip", ["169.254.169.254", "::ffff:169.254.169.254", "fe80::1%eth0", "fd00:ec2::254"]
 )
-def test_addresses_with_credentials_of_the_host_are_denied(ip) -> None:
+def test_metadata_addresses_are_denied(ip) -> None:
     with pytest.raises(ArtifactError, match="are blocked on this node"):
         ArtifactSettings().check_address(ip)
     ArtifactSettings(denied=()).check_address(ip)
@@ -151,7 +151,7 @@ def test_addresses_with_credentials_of_the_host_are_denied(ip) -> None:
 
 def test_requests_to_s3_are_signed_as_amazon_documents() -> None:
     # The example of a GET in Amazon's documentation of signature version 4, without its Range header.
-    asked = Source(
+    s3_source = Source(
         kind="s3",
         url="https://examplebucket.s3.amazonaws.com/test.txt",
         options={
@@ -159,14 +159,14 @@ def test_requests_to_s3_are_signed_as_amazon_documents() -> None:
             "aws_access_key_secret": "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY",
         },
     )
-    url, headers = s3.request(asked, 1_369_353_600_000_000_000)
-    assert url == asked.url
+    url, headers = s3.request(s3_source, 1_369_353_600_000_000_000)
+    assert url == s3_source.url
     assert headers["x-amz-date"] == "20130524T000000Z"
     assert (
         "Credential=AKIAIOSFODNN7EXAMPLE/20130524/us-east-1/s3/aws4_request"
         in headers["authorization"]
     )
-    assert s3.request(Source(kind="s3", url=asked.url), 0) == (asked.url, {})
+    assert s3.request(Source(kind="s3", url=s3_source.url), 0) == (s3_source.url, {})
 
 
 @pytest.mark.parametrize(

@@ -72,7 +72,7 @@ def archive(**files: str) -> bytes:
     return buffer.getvalue()
 
 
-async def test_a_file_lands_under_its_name_and_can_be_started(place: Place) -> None:
+async def test_a_file_keeps_its_name_and_is_executable(place: Place) -> None:
     place.web.files["/tool"] = b"#!/bin/sh\n"
     await place.fetch("tool?token=abc", getter_headers={"X-Who": "me"})
     assert (place.local / "tool").read_bytes() == b"#!/bin/sh\n"
@@ -83,7 +83,7 @@ async def test_a_file_lands_under_its_name_and_can_be_started(place: Place) -> N
     assert (place.local / "bin/other").exists()
 
 
-async def test_an_archive_that_a_server_calls_encoded_is_not_decoded_twice(place: Place) -> None:
+async def test_an_archive_with_content_encoding_is_not_decoded_twice(place: Place) -> None:
     place.web.files["/x.tar.gz"] = data = archive(top="t")
     place.web.headers = {"Content-Encoding": "gzip"}
     await place.fetch(f"x.tar.gz?checksum={hashlib.sha256(data).hexdigest()}")
@@ -101,7 +101,7 @@ async def test_a_password_in_the_url_is_sent_and_not_shown(place: Place) -> None
     assert "hush" not in error.value.message
 
 
-async def test_an_archive_is_unpacked_into_what_is_there(place: Place) -> None:
+async def test_an_archive_merges_with_existing_files(place: Place) -> None:
     (place.local / "etc").mkdir()
     (place.local / "etc/mine").write_text("mine")
     place.web.files["/x.tar.gz"] = archive(etc__site="new", top="t")
@@ -127,7 +127,7 @@ async def test_a_wrong_checksum_leaves_nothing_and_a_right_one_is_fetched_once(
     for _ in range(2):
         await place.fetch(f"x?checksum={right}")
     assert len(place.web.asked) == 1
-    # Who knows the checksum alone does not get it.
+    # Knowing the checksum is not enough to get the cached file.
     with pytest.raises(ArtifactError, match="404"):
         await place.fetch(f"elsewhere?checksum={right}")
     place.web.files["/SUMS"] = f"{right}  x\n".encode()
@@ -144,7 +144,7 @@ async def test_a_damaged_cache_is_not_used(place: Place) -> None:
     assert (place.local / "x").read_bytes() == b"content"
 
 
-async def test_errors_name_the_source_without_its_secrets_and_say_whether_to_try_again(
+async def test_errors_redact_the_source_and_report_whether_to_retry(
     place: Place,
 ) -> None:
     place.web.status["/busy"] = 503
@@ -176,7 +176,7 @@ async def test_redirects_are_followed_without_secrets_to_another_server(place: P
         await place.fetch("file")
 
 
-async def test_denied_addresses_are_asked_neither_directly_nor_by_name_or_redirect(
+async def test_denied_addresses_are_blocked_directly_by_name_and_by_redirect(
     place: Place,
 ) -> None:
     place.web.files["/x"] = b"credentials"
@@ -190,14 +190,14 @@ async def test_denied_addresses_are_asked_neither_directly_nor_by_name_or_redire
     assert place.web.asked == []
 
 
-async def test_more_than_the_node_allows_is_refused(place: Place) -> None:
+async def test_an_artifact_over_the_node_limit_is_rejected(place: Place) -> None:
     place.web.files["/x"] = b"x" * 1000
     with pytest.raises(ArtifactError, match="exceeds 999 bytes"):
         await place.fetch("x", {"most_bytes": 999})
     assert os.listdir(place.local) == []
 
 
-async def test_links_that_a_task_has_made_lead_nowhere(place: Place) -> None:
+async def test_a_tasks_symlinks_are_not_followed(place: Place) -> None:
     place.web.files["/x"] = b"x"
     place.web.files["/x.tar.gz"] = archive(out__x="x")
     outside = place.root / "outside"
@@ -210,7 +210,7 @@ async def test_links_that_a_task_has_made_lead_nowhere(place: Place) -> None:
     assert (place.local / "out/x").read_text() == "x"
 
 
-async def test_files_of_the_host_need_the_operators_leave(place: Place) -> None:
+async def test_host_files_require_operator_opt_in(place: Place) -> None:
     (place.root / "files").mkdir()
     (place.root / "files/x").write_text("x")
     allowed = {"local_paths": (str(place.root / "files"),)}
@@ -228,9 +228,9 @@ async def test_a_repository_is_fetched_at_the_commit_that_the_job_names(place: P
     work, bare = place.root / "work", place.root / "repositories/site.git"
 
     def git(*arguments: str) -> str:
-        who = ["-c", "user.name=n", "-c", "user.email=e", "-c", "init.defaultBranch=main"]
+        git_options = ["-c", "user.name=n", "-c", "user.email=e", "-c", "init.defaultBranch=main"]
         return subprocess.run(
-            ["git", *who, *arguments], cwd=work, check=True, capture_output=True, text=True
+            ["git", *git_options, *arguments], cwd=work, check=True, capture_output=True, text=True
         ).stdout.strip()
 
     work.mkdir()
@@ -286,7 +286,7 @@ async def test_the_shared_directory_itself_is_a_destination(place: Place) -> Non
     assert (place.root / "1/alloc/x").exists()
 
 
-async def test_a_url_and_its_redirect_are_sent_as_written_but_for_spaces(place: Place) -> None:
+async def test_only_spaces_are_escaped_in_urls_and_redirects(place: Place) -> None:
     signed = "/a%2Bb%3D?sig=x%2Fy%3A%7E"
     place.web.moved["/my%20%C3%A9"] = signed
     place.web.files["/a%2Bb%3D"] = b"x"
@@ -310,7 +310,7 @@ async def test_the_agents_umask_does_not_lock_a_task_out(place: Place) -> None:
         await place.fetch("x.tgz", relative_dest="local/a")
     finally:
         os.umask(before)
-    modes = [one.stat().st_mode & 0o777 for one in sorted(place.local.rglob("*"))]
+    modes = [path.stat().st_mode & 0o777 for path in sorted(place.local.rglob("*"))]
     assert modes == [0o755, 0o755, 0o644]
 
 
@@ -353,11 +353,11 @@ async def test_a_clone_has_its_tags_and_remote_but_no_password(place: Place) -> 
     with pytest.raises(ArtifactError, match="checksum cannot be verified"):
         await place.fetch(source, getter_options={"checksum": "sha256:" + "0" * 64})
     await place.fetch(source)
-    shown = subprocess.getoutput(
+    output = subprocess.getoutput(
         f"cd {place.local}; git describe --tags; git remote get-url origin"
     )
-    assert shown.startswith("v1-1-g")
-    assert shown.endswith(f"\n{place.web.base}/r.git")
+    assert output.startswith("v1-1-g")
+    assert output.endswith(f"\n{place.web.base}/r.git")
 
 
 def listing(*keys: str) -> bytes:

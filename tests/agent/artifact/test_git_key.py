@@ -1,4 +1,4 @@
-"""git hands the path of the key to a shell, and that path contains the name of the task."""
+"""git passes the key's path to a shell, and that path contains the task name."""
 
 import os
 

@@ -1,4 +1,4 @@
-"""Archives from anywhere: what is unpacked, and what is refused."""
+"""Unpacking untrusted archives."""
 
 from __future__ import annotations
 
@@ -30,8 +30,8 @@ def member(
 def tar_of(folder: Path, *members: tarfile.TarInfo, mode: str = "w:gz") -> Path:
     path = folder / "x.tar.gz"
     with tarfile.open(path, mode) as tar:
-        for one in members:
-            tar.addfile(one, io.BytesIO(b"x" * one.size))
+        for entry in members:
+            tar.addfile(entry, io.BytesIO(b"x" * entry.size))
     return path
 
 
@@ -75,7 +75,7 @@ def test_files_folders_and_links_are_unpacked_without_setuid_bits(tmp_path: Path
         ],
     ],
 )
-def test_what_reaches_out_of_the_archive_is_refused(tmp_path: Path, members) -> None:
+def test_escaping_entries_are_rejected(tmp_path: Path, members) -> None:
     (tmp_path / "in").mkdir()
     with pytest.raises(ArtifactError):
         unpacked(tar_of(tmp_path / "in", *members))
@@ -87,9 +87,9 @@ def test_bytes_and_files_are_counted_while_they_are_written(tmp_path: Path) -> N
     assert archive.stat().st_size < 3000
     with pytest.raises(ArtifactError, match="more than 1,000 bytes"):
         unpacked(archive, most_unpacked_bytes=1000)
-    many = tar_of(tmp_path, *(member(f"f{n}") for n in range(20)))
+    many_files = tar_of(tmp_path, *(member(f"f{n}") for n in range(20)))
     with pytest.raises(ArtifactError, match="more than 10 files"):
-        unpacked(many, most_files=10)
+        unpacked(many_files, most_files=10)
 
 
 def test_zip_files_keep_modes_and_links(tmp_path: Path) -> None:
@@ -106,7 +106,7 @@ def test_zip_files_keep_modes_and_links(tmp_path: Path) -> None:
     assert os.access(into / "bin/run", os.X_OK)
 
 
-def test_a_single_compressed_file_loses_its_ending(tmp_path: Path) -> None:
+def test_a_single_compressed_file_loses_its_extension(tmp_path: Path) -> None:
     archive = tmp_path / "site.conf.gz"
     archive.write_bytes(gzip.compress(b"listen"))
     assert (unpacked(archive, "gz") / "site.conf").read_bytes() == b"listen"
@@ -124,12 +124,12 @@ def test_a_single_compressed_file_loses_its_ending(tmp_path: Path) -> None:
         ("x.zip", "true", "zip"),
     ],
 )
-def test_the_kind_of_an_archive_is_told_by_its_name_or_by_the_job(name, wanted, kind) -> None:
+def test_the_archive_type_comes_from_the_name_or_the_job(name, wanted, kind) -> None:
     assert kind_of(name, wanted) == kind
 
 
 @pytest.mark.parametrize(("name", "wanted"), [("x.tar.zst", ""), ("x", "rar")])
-def test_kinds_that_are_not_read_are_named(name, wanted) -> None:
+def test_unsupported_archive_types_are_reported(name, wanted) -> None:
     with pytest.raises(ArtifactError, match=r"tar\.xz|invalid archive ="):
         kind_of(name, wanted)
 

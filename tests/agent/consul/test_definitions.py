@@ -55,7 +55,7 @@ def test_consul_never_runs_a_script_or_probes_a_port_that_the_task_does_not_own(
 
 
 def test_a_node_owns_only_its_own_services():
-    ours = definition("172.17.0.2")
-    assert owned_alloc(ours, "node") == ALLOC
-    assert owned_alloc(ours, "another") is None
-    assert owned_alloc({**ours, "ID": f"_nomad-task-{ALLOC}-t-web-"}, "node") is None
+    own_service = definition("172.17.0.2")
+    assert owned_alloc(own_service, "node") == ALLOC
+    assert owned_alloc(own_service, "another") is None
+    assert owned_alloc({**own_service, "ID": f"_nomad-task-{ALLOC}-t-web-"}, "node") is None

@@ -105,7 +105,9 @@ def test_workloads_log_in_register_and_read_keys_and_are_cleaned_up_after_a_cras
 
     (registered,) = consul.services.values()
     assert (registered["Name"], registered["Tags"], registered["Meta"]["k"]) == ("shop", ["a"], "v")
-    assert [(one["TTL"], one["Status"]) for one in consul.checks.values()] == [("31s", "passing")]
+    assert [(check["TTL"], check["Status"]) for check in consul.checks.values()] == [
+        ("31s", "passing")
+    ]
     assert len(cluster.any_api.get("/v1/service/shop")) == 1
     variable, file = cluster.wait_log(alloc, "red").split()[:2]
     assert variable == file
@@ -134,9 +136,9 @@ def test_workloads_log_in_register_and_read_keys_and_are_cleaned_up_after_a_cras
         seconds=60,
         what="cleanup",
     )
-    shown = events(cluster, "shop") + json.dumps(cluster.api(client).get("/v1/agent/self"))
-    shown += "".join(daemon.log_text() for daemon in cluster.running())
-    assert [token for token in (AGENT_TOKEN, *tokens) if token in shown] == []
+    output = events(cluster, "shop") + json.dumps(cluster.api(client).get("/v1/agent/self"))
+    output += "".join(daemon.log_text() for daemon in cluster.running())
+    assert [token for token in (AGENT_TOKEN, *tokens) if token in output] == []
 
 
 def test_a_job_cannot_read_another_jobs_key(secured):
@@ -161,7 +163,7 @@ def test_a_deployment_waits_for_consul_and_says_why(secured):
     consul.is_down = False
     wait_for_deployment(cluster, "late")
     cluster.stop_job("late")
-    assert "late" not in [one["Name"] for one in consul.services.values()]
+    assert "late" not in [service["Name"] for service in consul.services.values()]
 
 
 @pytest.mark.long

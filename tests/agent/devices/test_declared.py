@@ -1,4 +1,4 @@
-"""Devices that the operator declares: what the node tells of them, and what tasks get."""
+"""Fingerprinting and reserving operator-declared devices."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def plugin(**changes: object) -> DeclaredPlugin:
     return DeclaredPlugin([DeclaredDevices(**values)])  # type: ignore[arg-type]
 
 
-async def test_the_node_tells_devices_with_typed_attributes_and_their_bus() -> None:
+async def test_devices_are_reported_with_typed_attributes_and_their_bus() -> None:
     (group,) = await plugin().fingerprint()
     assert (group.vendor, group.type, group.name) == ("acme", "gpu", "T4")
     assert group.attributes == {
@@ -58,7 +58,7 @@ async def test_the_node_tells_devices_with_typed_attributes_and_their_bus() -> N
     assert second.locality.pci_bus_id == "0000:3b:00.0"
 
 
-async def test_a_device_whose_node_is_gone_is_unhealthy_and_says_which(tmp_path: Path) -> None:
+async def test_a_missing_device_node_is_reported_as_unhealthy(tmp_path: Path) -> None:
     ordinary = tmp_path / "file"
     ordinary.write_text("")
     instances = [
@@ -67,40 +67,40 @@ async def test_a_device_whose_node_is_gone_is_unhealthy_and_says_which(tmp_path:
         DeclaredInstance(id="file", nodes=[node(str(ordinary))]),
     ]
     (group,) = await plugin(instances=instances).fingerprint()
-    here, gone, file = group.instances or []
-    assert here.healthy
-    assert not gone.healthy
-    assert gone.health_description == f"device node {tmp_path}/none: No such file or directory"
+    present, missing, file = group.instances or []
+    assert present.healthy
+    assert not missing.healthy
+    assert missing.health_description == f"device node {tmp_path}/none: No such file or directory"
     assert "neither a character nor a block device" in file.health_description
 
 
-async def test_all_are_unhealthy_without_the_node_that_they_share(tmp_path: Path) -> None:
+async def test_a_missing_shared_device_node_makes_all_devices_unhealthy(tmp_path: Path) -> None:
     (group,) = await plugin(nodes=[node(f"{tmp_path}/ctl")]).fingerprint()
-    assert [one.healthy for one in group.instances or []] == [False, False]
+    assert [device.healthy for device in group.instances or []] == [False, False]
 
 
-async def test_a_task_gets_the_nodes_of_its_devices_only_and_what_all_share() -> None:
-    found = await plugin().reserve([given("g1", share=250)])
-    assert [one.host_path for one in found.devices] == ["/dev/null", "/dev/zero"]
-    assert found.devices[1].task_path == "/dev/acme0"
-    assert found.mounts[0].task_path == "/usr/lib/acme"
-    assert found.env == {"ACME_VISIBLE": "g1", "ACME_SHARE": "250", "MODE": "x"}
+async def test_a_task_gets_only_its_own_and_shared_device_nodes() -> None:
+    reservation = await plugin().reserve([given("g1", share=250)])
+    assert [device.host_path for device in reservation.devices] == ["/dev/null", "/dev/zero"]
+    assert reservation.devices[1].task_path == "/dev/acme0"
+    assert reservation.mounts[0].task_path == "/usr/lib/acme"
+    assert reservation.env == {"ACME_VISIBLE": "g1", "ACME_SHARE": "250", "MODE": "x"}
     both = await plugin().reserve([given("g1", "g2")])
     assert both.env["ACME_VISIBLE"] == "g1,g2"
     assert both.env["ACME_SHARE"] == "1000"
 
 
-async def test_a_task_that_asks_twice_is_told_all_it_has() -> None:
+async def test_multiple_device_requests_are_merged() -> None:
     twice = [given("g1", share=250), given("g2", share=250), given("g1", share=500)]
-    found = await plugin().reserve(twice)
-    assert found.env == {"ACME_VISIBLE": "g1,g2", "ACME_SHARE": "750,250", "MODE": "x"}
+    reservation = await plugin().reserve(twice)
+    assert reservation.env == {"ACME_VISIBLE": "g1,g2", "ACME_SHARE": "750,250", "MODE": "x"}
     assert generic_env(twice) == {
         "NOMAD_DEVICE_ACME_GPU_T4": "g1,g2",
         "NOMAD_DEVICE_ACME_GPU_T4_SHARE": "750,250",
     }
 
 
-async def test_two_models_may_name_their_devices_in_one_variable() -> None:
+async def test_two_models_can_share_an_environment_variable() -> None:
     models = [
         DeclaredDevices(
             vendor="acme",
@@ -111,11 +111,11 @@ async def test_two_models_may_name_their_devices_in_one_variable() -> None:
         )
         for name in ("T4", "A1")
     ]
-    found = await DeclaredPlugin(models).reserve([given("T4-1"), given("A1-1", name="A1")])
-    assert found.env == {"ACME_VISIBLE": "T4-1,A1-1", "MODE": "A1"}
+    reservation = await DeclaredPlugin(models).reserve([given("T4-1"), given("A1-1", name="A1")])
+    assert reservation.env == {"ACME_VISIBLE": "T4-1,A1-1", "MODE": "A1"}
 
 
-async def test_what_the_configuration_does_not_declare_cannot_be_reserved(tmp_path: Path) -> None:
+async def test_undeclared_devices_cannot_be_reserved(tmp_path: Path) -> None:
     with pytest.raises(DeviceError, match="device 'g9' is not declared"):
         await plugin().reserve([given("g9")])
     with pytest.raises(DeviceError, match="no acme/gpu/V100 devices"):
@@ -124,7 +124,7 @@ async def test_what_the_configuration_does_not_declare_cannot_be_reserved(tmp_pa
         await plugin(nodes=[node(f"{tmp_path}/ctl")]).reserve([given("g1")])
 
 
-def test_variables_name_ids_and_shares_in_words_that_shells_can_read() -> None:
+def test_id_and_share_variables_are_shell_safe() -> None:
     assert (
         variable_name("nvidia", "gpu", "Tesla T4-16GB") == "NOMAD_DEVICE_NVIDIA_GPU_TESLA_T4_16GB"
     )

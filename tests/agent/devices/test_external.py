@@ -1,4 +1,4 @@
-"""Device plugins that are programs: the sample, and programs that die, hang, or say what they must not."""
+"""External device plugins: the sample, and plugins that crash, hang or violate the protocol."""
 
 from __future__ import annotations
 
@@ -80,7 +80,7 @@ class Host:
 
     def device(self) -> NodeDevice | None:
         groups = self.devices.groups() or []
-        return next((one for group in groups for one in group.instances or []), None)
+        return next((device for group in groups for device in group.instances or []), None)
 
     async def until(self, what: Callable[[NodeDevice], bool]) -> NodeDevice:
         async with asyncio.timeout(30):
@@ -105,7 +105,7 @@ def one_of(device: str) -> AllocatedDeviceResource:
     )
 
 
-async def test_the_sample_tells_reserves_and_measures_its_devices(tmp_path: Path) -> None:
+async def test_the_sample_fingerprints_reserves_and_reports_stats(tmp_path: Path) -> None:
     (tmp_path / "one").write_text("x" * 10)
     (tmp_path / "two").write_text("broken")
     host = Host(settings(SAMPLE, config={"folder": str(tmp_path)}, interval_s=0.1))
@@ -113,17 +113,20 @@ async def test_the_sample_tells_reserves_and_measures_its_devices(tmp_path: Path
         await host.until(is_healthy)
         (group,) = host.devices.groups() or []
         assert group.attributes == {"memory": Attribute(int_val=4, unit="GiB")}
-        assert [(one.id, one.healthy, one.health_description) for one in group.instances or []] == [
+        assert [
+            (device.id, device.healthy, device.health_description)
+            for device in group.instances or []
+        ] == [
             ("one", True, ""),
             ("two", False, "the file says so"),
         ]
-        found = await host.devices.reserve([one_of("one")])
-        assert found.env == {
+        reservation = await host.devices.reserve([one_of("one")])
+        assert reservation.env == {
             "NOMAD_DEVICE_EXAMPLE_FILE_PLAIN": "one",
             "NOMAD_DEVICE_EXAMPLE_FILE_PLAIN_SHARE": "500",
             "EXAMPLE_FILES": "one",
         }
-        assert [(m.host_path, m.task_path) for m in found.mounts] == [
+        assert [(m.host_path, m.task_path) for m in reservation.mounts] == [
             (f"{tmp_path}/one", "/devices/one")
         ]
         (measured,) = await host.devices.task_stats([one_of("one")]) or []
@@ -131,7 +134,7 @@ async def test_the_sample_tells_reserves_and_measures_its_devices(tmp_path: Path
         summary = (measured.instance_stats or {})["one"].summary
         assert summary is not None
         assert (summary.int_numerator_val, summary.int_denominator_val) == (10, 4096)
-        # Known to the agent still, gone for the plugin.
+        # The agent still knows the device, but the plugin does not.
         host.plugin._settings = settings(SAMPLE, interval_s=1000)
         (tmp_path / "one").unlink()
         with pytest.raises(DeviceError, match="device one is gone"):
@@ -140,7 +143,7 @@ async def test_the_sample_tells_reserves_and_measures_its_devices(tmp_path: Path
     assert not Path(f"/proc/{pid}").exists()
 
 
-async def test_a_program_that_is_killed_leaves_sick_devices_and_is_started_again(
+async def test_a_killed_plugin_has_unhealthy_devices_and_is_restarted(
     program: Callable[[str], Path],
 ) -> None:
     host = Host(settings(program(ANSWERS), interval_s=1000))
@@ -157,7 +160,7 @@ async def test_a_program_that_is_killed_leaves_sick_devices_and_is_started_again
         assert host.changes == 3
 
 
-async def test_a_program_that_hangs_is_killed_and_started_again(
+async def test_a_hung_plugin_is_killed_and_restarted(
     program: Callable[[str], Path], tmp_path: Path
 ) -> None:
     script = program(f"""
@@ -190,7 +193,7 @@ for line in sys.stdin:
         (f"'x' * {MAX_LINE + 10}", "output line exceeds"),
     ],
 )
-async def test_a_program_that_says_what_it_must_not_is_ended(
+async def test_a_protocol_violation_stops_the_plugin(
     program: Callable[[str], Path], line: str, reason: str
 ) -> None:
     script = program(
@@ -209,7 +212,7 @@ async def test_a_program_that_says_what_it_must_not_is_ended(
         ("", "exited with code 0"),
     ],
 )
-async def test_the_log_says_why_a_program_ended(
+async def test_the_plugins_exit_reason_is_logged(
     program: Callable[[str], Path], body: str, reason: str
 ) -> None:
     plugin = ExternalPlugin(settings(program(body)), LoopClock(), SeededEntropy(1))
@@ -217,13 +220,13 @@ async def test_the_log_says_why_a_program_ended(
         assert await plugin._live(lambda: None) == reason
 
 
-async def test_a_program_that_is_not_there_or_does_not_like_its_settings_gives_nothing(
+async def test_a_missing_or_misconfigured_plugin_has_no_devices(
     tmp_path: Path,
 ) -> None:
-    nowhere = ExternalPlugin(
+    missing = ExternalPlugin(
         settings(SAMPLE, command="/nonexistent/program"), LoopClock(), SeededEntropy(1)
     )
-    assert await nowhere._live(lambda: None) == "failed to start: No such file or directory"
+    assert await missing._live(lambda: None) == "failed to start: No such file or directory"
     refused = ExternalPlugin(
         settings(SAMPLE, config={"folder": f"{tmp_path}/none"}), LoopClock(), SeededEntropy(1)
     )
@@ -232,7 +235,7 @@ async def test_a_program_that_is_not_there_or_does_not_like_its_settings_gives_n
     assert reason == f"configuration failed: {tmp_path}/none is no folder"
 
 
-async def test_an_answer_of_the_wrong_shape_is_an_error_and_no_end(
+async def test_a_malformed_response_is_an_error_but_not_fatal(
     program: Callable[[str], Path],
 ) -> None:
     script = program("""
@@ -260,11 +263,11 @@ for line in sys.stdin:
         {"vendor": "v", "type": "t", "name": "m", "instances": [{"id": "a"}, {"id": "a"}]},
     ],
 )
-def test_devices_without_a_name_of_their_own_are_refused(group: dict[str, Any]) -> None:
+def test_devices_need_unique_names(group: dict[str, Any]) -> None:
     assert wire.problem(msgspec.convert({"devices": [group]}, wire.Fingerprint))
 
 
-async def test_a_program_may_write_null_for_what_it_does_not_know(
+async def test_a_plugin_can_send_null_for_unknown_values(
     program: Callable[[str], Path],
 ) -> None:
     script = program("""
@@ -290,18 +293,18 @@ for line in sys.stdin:
         ).map(lambda value: json.dumps({"id": 1, "result": value}).encode()),
     )
 )
-def test_whatever_a_program_writes_is_an_answer_or_a_fault_and_nothing_else(line: bytes) -> None:
+def test_arbitrary_plugin_output_never_crashes_the_parser(line: bytes) -> None:
     try:
         answer = wire.read(line)
         for kind in (wire.Fingerprint, wire.Reserved, wire.Stats):
-            found = msgspec.convert(answer.result, kind)
-            if isinstance(found, wire.Fingerprint) and not wire.problem(found):
-                msgspec.msgpack.encode([wire.node_device(one) for one in found.devices])
+            result = msgspec.convert(answer.result, kind)
+            if isinstance(result, wire.Fingerprint) and not wire.problem(result):
+                msgspec.msgpack.encode([wire.node_device(device) for device in result.devices])
     except ValueError:
         return
 
 
-async def test_a_program_may_ask_for_a_look_and_answer_in_any_order(
+async def test_a_plugin_can_request_a_fingerprint_and_respond_out_of_order(
     program: Callable[[str], Path],
 ) -> None:
     script = program("""
@@ -322,7 +325,7 @@ for line in sys.stdin:
         await host.until(is_healthy)
 
 
-async def test_a_program_that_stays_when_its_input_ends_is_killed(
+async def test_a_plugin_that_ignores_eof_is_killed(
     program: Callable[[str], Path],
 ) -> None:
     script = program(

@@ -1,4 +1,4 @@
-"""What the node makes of several plugins."""
+"""The device manager with multiple plugins."""
 
 from __future__ import annotations
 
@@ -28,10 +28,10 @@ async def running(devices: Devices) -> AsyncIterator[list[int]]:
 
 def health(devices: Devices) -> dict[str, bool]:
     groups = devices.groups() or []
-    return {one.id: one.healthy for group in groups for one in group.instances or ()}
+    return {device.id: device.healthy for group in groups for device in group.instances or ()}
 
 
-async def test_a_device_that_two_plugins_find_is_the_first_ones() -> None:
+async def test_the_first_plugin_owns_a_duplicate_device() -> None:
     first, second = Scripted("first", "a", "b"), Scripted("second", "b", "c")
     devices = Devices([first, second], LoopClock())
     async with running(devices) as changes:
@@ -41,17 +41,17 @@ async def test_a_device_that_two_plugins_find_is_the_first_ones() -> None:
     assert (first.reserved, second.reserved) == ([["b", "a"]], [["c"]])
 
 
-async def test_a_task_gets_what_all_its_plugins_say_and_the_generic_variables() -> None:
+async def test_reservations_are_merged_with_the_generic_variables() -> None:
     devices = Devices([Scripted("X", "a"), Scripted("Y", "b")], LoopClock())
     async with running(devices):
-        found = await devices.reserve([given("a", "b")])
+        reservation = await devices.reserve([given("a", "b")])
         assert await devices.reserve(None) == Reservation()
         assert await devices.reserve([]) == Reservation()
-    assert found.env == {"NOMAD_DEVICE_ACME_GPU_T4": "a,b", "OF_X": "1", "OF_Y": "1"}
-    assert [one.host_path for one in found.devices] == ["/dev/X", "/dev/Y"]
+    assert reservation.env == {"NOMAD_DEVICE_ACME_GPU_T4": "a,b", "OF_X": "1", "OF_Y": "1"}
+    assert [device.host_path for device in reservation.devices] == ["/dev/X", "/dev/Y"]
 
 
-async def test_a_device_that_is_not_here_cannot_be_reserved() -> None:
+async def test_an_unknown_device_cannot_be_reserved() -> None:
     devices = Devices([Scripted("X", "a")], LoopClock())
     async with running(devices):
         with pytest.raises(DeviceError, match="acme/gpu/T4 'z' is not on this node") as caught:
@@ -62,7 +62,7 @@ async def test_a_device_that_is_not_here_cannot_be_reserved() -> None:
 
 
 @pytest.mark.parametrize("error", [DeviceError("the bus is gone"), ZeroDivisionError("bug")])
-async def test_devices_of_a_plugin_that_fails_are_known_and_sick_until_it_works_again(
+async def test_a_failing_plugins_devices_are_unhealthy_until_it_recovers(
     error: Exception,
 ) -> None:
     plugin, other = Scripted("X", "a"), Scripted("Y", "b")
@@ -71,20 +71,20 @@ async def test_devices_of_a_plugin_that_fails_are_known_and_sick_until_it_works_
         plugin.error = error
         await asyncio.sleep(plugin.interval_s + 1)
         assert health(devices) == {"a": False, "b": True}
-        (sick, _) = devices.groups() or []
-        assert str(error) in (sick.instances or [])[0].health_description
+        (unhealthy, _) = devices.groups() or []
+        assert str(error) in (unhealthy.instances or [])[0].health_description
         plugin.error = None
         await asyncio.sleep(plugin.interval_s + 1)
         assert health(devices) == {"a": True, "b": True}
         assert len(changes) == 4
-        looks = plugin.looks
+        fingerprint_count = plugin.looks
         await asyncio.sleep(plugin.interval_s * 3)
-        assert plugin.looks > looks
+        assert plugin.looks > fingerprint_count
         assert len(changes) == 4
 
 
 class Lively(Scripted):
-    """A plugin with a life of its own, which breaks at first."""
+    """A plugin whose background loop fails at first."""
 
     lives = 0
 
@@ -96,7 +96,7 @@ class Lively(Scripted):
         await asyncio.Event().wait()
 
 
-async def test_a_plugin_whose_life_breaks_gets_another_and_the_node_goes_on() -> None:
+async def test_a_failed_plugin_loop_is_restarted() -> None:
     lively = Lively("X", "a")
     devices = Devices([lively, Scripted("Y", "b")], LoopClock())
     async with running(devices):
@@ -105,7 +105,7 @@ async def test_a_plugin_whose_life_breaks_gets_another_and_the_node_goes_on() ->
         assert lively.lives == 2
 
 
-async def test_a_slow_plugin_keeps_the_node_back_for_a_while_only() -> None:
+async def test_a_slow_plugin_delays_the_node_only_until_a_timeout() -> None:
     slow = Scripted("slow", "a")
     slow.slow_s = FIRST_LOOK_S + 5
     devices = Devices([slow, Scripted("quick", "b")], LoopClock())
@@ -117,25 +117,27 @@ async def test_a_slow_plugin_keeps_the_node_back_for_a_while_only() -> None:
         assert health(devices) == {"a": True, "b": True}
 
 
-async def test_a_task_that_starts_with_the_agent_waits_for_the_first_look() -> None:
+async def test_a_reservation_waits_for_the_first_fingerprint() -> None:
     slow = Scripted("slow", "a")
     slow.slow_s = 3.0
     devices = Devices([slow], LoopClock())
     async with asyncio.TaskGroup() as group:
         task = group.create_task(devices.run(lambda: None))
-        found = await devices.reserve([given("a")])
+        reservation = await devices.reserve([given("a")])
         task.cancel()
-    assert found.env["OF_slow"] == "1"
+    assert reservation.env["OF_slow"] == "1"
 
 
-async def test_figures_are_shared_for_a_moment_and_a_task_has_those_of_its_devices() -> None:
+async def test_stats_are_cached_and_filtered_per_task() -> None:
     plugin, broken = Scripted("X", "a", "b"), Scripted("Y", "c")
     devices = Devices([plugin, broken], LoopClock())
     async with running(devices):
         broken.error = DeviceError("no figures")
-        assert [sorted(one.instance_stats or {}) for one in await devices.stats()] == [["a", "b"]]
-        (mine,) = await devices.task_stats([given("b", "c")]) or []
-        assert list(mine.instance_stats or {}) == ["b"]
+        assert [sorted(group.instance_stats or {}) for group in await devices.stats()] == [
+            ["a", "b"]
+        ]
+        (task_stats,) = await devices.task_stats([given("b", "c")]) or []
+        assert list(task_stats.instance_stats or {}) == ["b"]
         assert plugin.measured == 1
         await asyncio.sleep(STATS_AGE_S)
         assert await devices.task_stats([given("c")]) is None
@@ -144,18 +146,18 @@ async def test_figures_are_shared_for_a_moment_and_a_task_has_those_of_its_devic
     assert await Devices().stats() == []
 
 
-async def test_the_operator_knows_better_than_the_kernel_where_a_bus_is() -> None:
-    have = NodeResources(
+async def test_configured_bus_locality_overrides_the_kernels() -> None:
+    detected = NodeResources(
         processors=NodeProcessors(
             topology=NodeTopology(bus_associativity={"0000:01:00.0": 0, "0000:02:00.0": 0})
         )
     )
     devices = Devices([Scripted("X", "a")], LoopClock(), numa_nodes={"0000:02:00.0": 1})
     async with running(devices):
-        found = devices.on_node(have)
-    assert found is not None
-    assert found.processors.topology is not None
-    assert found.processors.topology.bus_associativity == {"0000:01:00.0": 0, "0000:02:00.0": 1}
-    assert found.devices == devices.groups()
-    assert Devices().on_node(have) is have
+        resources = devices.on_node(detected)
+    assert resources is not None
+    assert resources.processors.topology is not None
+    assert resources.processors.topology.bus_associativity == {"0000:01:00.0": 0, "0000:02:00.0": 1}
+    assert resources.devices == devices.groups()
+    assert Devices().on_node(detected) is detected
     assert devices.on_node(None) is None

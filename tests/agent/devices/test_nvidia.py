@@ -1,4 +1,4 @@
-"""NVIDIA's GPUs, out of a made-up /proc and /sys and a program that answers like nvidia-smi."""
+"""NVIDIA GPU detection with a fake /proc, /sys and nvidia-smi."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ FACTS = {
 
 
 class Host:
-    """Folders like those of the kernel, and a program."""
+    """Fake kernel directories and a fake nvidia-smi."""
 
     def __init__(self, folder: Path) -> None:
         self.proc, self.sys = folder / "proc", folder / "sys"
@@ -55,7 +55,7 @@ class Host:
         )
 
     def answers(self, *rows: dict[str, str], code: int = 0) -> None:
-        """nvidia-smi prints, for each GPU, what it is asked for, in the order of the question."""
+        """Make nvidia-smi print the queried fields for each GPU, in query order."""
         lines = ["#!/bin/sh", 'columns=$(echo "${1#--query-gpu=}" | tr , " ")']
         for row in rows:
             lines.append('line=""')
@@ -89,11 +89,11 @@ def given(*ids: str) -> AllocatedDeviceResource:
     )
 
 
-async def test_without_hardware_or_driver_there_is_nothing_and_no_error(host: Host) -> None:
+async def test_missing_hardware_or_driver_is_not_an_error(host: Host) -> None:
     plugin = host.plugin(smi=False)
     assert await plugin.fingerprint() == []
     assert await plugin.stats() == []
-    # A card of another's, one that no NVIDIA driver holds, and a sound device of NVIDIA's.
+    # Another vendor's card, a card without the NVIDIA driver, and an NVIDIA audio device.
     host.card("0000:00:02.0", vendor="0x8086")
     host.card("0000:3b:00.0")
     host.card("0000:3b:00.1", kind="0x040300")
@@ -123,7 +123,7 @@ async def test_a_gpu_has_the_attributes_of_nomads_plugin(host: Host) -> None:
     assert device.locality.pci_bus_id == "0000:3b:00.0"
 
 
-async def test_without_nvidia_smi_the_kernel_says_which_gpus_there_are(
+async def test_gpus_are_detected_without_nvidia_smi(
     host: Host, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     host.card("0000:3b:00.0")
@@ -133,11 +133,11 @@ async def test_without_nvidia_smi_the_kernel_says_which_gpus_there_are(
     (group,) = await plugin.fingerprint()
     assert group.name == "Tesla T4"
     assert group.attributes is None
-    assert [(one.id, one.healthy) for one in group.instances or []] == [("GPU-1", True)]
+    assert [(gpu.id, gpu.healthy) for gpu in group.instances or []] == [("GPU-1", True)]
     assert await plugin.stats() == []
 
 
-async def test_a_warning_of_nvidia_smi_is_logged_and_what_it_printed_is_used(
+async def test_nvidia_smi_warnings_are_logged_and_its_output_is_used(
     host: Host, caplog: pytest.LogCaptureFixture
 ) -> None:
     for bus, uuid in (("0000:3b:00.0", "GPU-1"), ("0000:af:00.0", "GPU-2")):
@@ -154,17 +154,17 @@ async def test_a_warning_of_nvidia_smi_is_logged_and_what_it_printed_is_used(
             ("GPU-1", True),
             ("GPU-2", True),
         ]
-    (figures,) = await plugin.stats()
-    assert set(figures.instance_stats or {}) == {"GPU-1", "GPU-2"}
-    said = [
+    (stats,) = await plugin.stats()
+    assert set(stats.instance_stats or {}) == {"GPU-1", "GPU-2"}
+    logged = [
         str(record.__dict__) for record in caplog.records if "nvidia-smi" in record.getMessage()
     ]
-    assert len(said) == 1
-    assert "exit code 14" in said[0]
-    assert text in said[0]
+    assert len(logged) == 1
+    assert "exit code 14" in logged[0]
+    assert text in logged[0]
 
 
-async def test_gpus_are_sick_while_nvidia_smi_fails_and_keep_their_ids(host: Host) -> None:
+async def test_gpus_are_unhealthy_but_keep_their_ids_while_nvidia_smi_fails(host: Host) -> None:
     host.card("0000:3b:00.0")
     host.driver("0000:3b:00.0", "GPU-????????")
     host.answers(FACTS)
@@ -182,19 +182,19 @@ async def test_gpus_are_sick_while_nvidia_smi_fails_and_keep_their_ids(host: Hos
     assert await plugin.fingerprint() == [before]
 
 
-async def test_a_gpu_that_fell_off_its_bus_is_sick_alone(host: Host) -> None:
+async def test_only_the_gpu_that_fell_off_the_bus_is_unhealthy(host: Host) -> None:
     for bus, uuid in (("0000:3b:00.0", "GPU-1"), ("0000:af:00.0", "GPU-2")):
         host.card(bus)
         host.driver(bus, uuid)
     host.answers(FACTS)
     groups = await host.plugin().fingerprint()
-    found = {one.id: one for group in groups for one in group.instances or []}
-    assert found["GPU-1"].healthy
-    assert not found["GPU-2"].healthy
-    assert found["GPU-2"].health_description == "nvidia-smi does not list this GPU"
+    gpus = {gpu.id: gpu for group in groups for gpu in group.instances or []}
+    assert gpus["GPU-1"].healthy
+    assert not gpus["GPU-2"].healthy
+    assert gpus["GPU-2"].health_description == "nvidia-smi does not list this GPU"
 
 
-async def test_gpus_of_one_model_are_one_group_and_ignored_ones_are_in_none(host: Host) -> None:
+async def test_gpus_are_grouped_by_model_unless_ignored(host: Host) -> None:
     rows = []
     for number, bus in enumerate(("0000:3b:00.0", "0000:af:00.0", "0000:d8:00.0"), 1):
         host.card(bus)
@@ -203,25 +203,25 @@ async def test_gpus_of_one_model_are_one_group_and_ignored_ones_are_in_none(host
     host.answers(*rows)
     plugin = host.plugin(ignored_gpu_ids=["GPU-2"])
     (group,) = await plugin.fingerprint()
-    assert [one.id for one in group.instances or []] == ["GPU-1", "GPU-3"]
+    assert [gpu.id for gpu in group.instances or []] == ["GPU-1", "GPU-3"]
     (measured,) = await plugin.stats()
     assert sorted(measured.instance_stats or {}) == ["GPU-1", "GPU-3"]
     with pytest.raises(DeviceError, match="NVIDIA GPU 'GPU-2' not found"):
         await plugin.reserve([given("GPU-2")])
 
 
-async def test_a_task_is_told_its_gpus_in_the_variable_of_nvidias_runtime(host: Host) -> None:
+async def test_a_reservation_sets_the_nvidia_runtime_variable(host: Host) -> None:
     host.card("0000:3b:00.0")
     host.driver("0000:3b:00.0", "GPU-1")
     host.answers(FACTS)
     plugin = host.plugin()
     await plugin.fingerprint()
-    found = await plugin.reserve([given("GPU-1")])
-    assert found.env == {"NVIDIA_VISIBLE_DEVICES": "GPU-1"}
-    assert (found.mounts, found.devices) == ([], [])
+    reservation = await plugin.reserve([given("GPU-1")])
+    assert reservation.env == {"NVIDIA_VISIBLE_DEVICES": "GPU-1"}
+    assert (reservation.mounts, reservation.devices) == ([], [])
 
 
-async def test_figures_have_the_names_and_units_of_nomads_plugin(host: Host) -> None:
+async def test_stats_have_the_names_and_units_of_nomads_plugin(host: Host) -> None:
     host.card("0000:3b:00.0")
     host.driver("0000:3b:00.0", "GPU-1")
     host.answers(FACTS)
@@ -231,13 +231,16 @@ async def test_figures_have_the_names_and_units_of_nomads_plugin(host: Host) -> 
     assert (stats.summary.int_numerator_val, stats.summary.int_denominator_val) == (300, 15360)
     assert stats.summary.unit == "MiB"
     assert stats.stats is not None
-    figures = stats.stats.attributes or {}
-    assert sorted(figures) == ["GPU utilization", "Memory state", "Power usage", "Temperature"]
-    assert (figures["Power usage"].int_numerator_val, figures["Power usage"].unit) == (31, "W")
+    attributes = stats.stats.attributes or {}
+    assert sorted(attributes) == ["GPU utilization", "Memory state", "Power usage", "Temperature"]
+    assert (attributes["Power usage"].int_numerator_val, attributes["Power usage"].unit) == (
+        31,
+        "W",
+    )
     assert stats.timestamp.startswith("20")
 
 
-def test_bus_ids_are_equal_however_they_are_written() -> None:
+def test_bus_ids_are_normalized() -> None:
     assert bus_id("00000000:3B:00.0") == "0000:3b:00.0"
     assert bus_id("0000:3b:00.0") == "0000:3b:00.0"
     assert bus_id("3b:00.0") == "0000:3b:00.0"

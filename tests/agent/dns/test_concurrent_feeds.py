@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-# Each child starts with the decoders as a new agent has them.
+# Each child process starts with fresh decoders, like a new agent.
 RACE = """
 import os, sys, threading
 from nomadpy.models.nodes import proxy
@@ -35,7 +35,7 @@ print(failures)
 
 
 @pytest.mark.real_time
-def test_decoding_both_first_tables_at_once_does_not_crash_the_agent(tmp_path):
+def test_decoding_both_first_tables_concurrently_does_not_crash(tmp_path):
     command = [sys.executable, "-c", RACE]
     done = subprocess.run(command, capture_output=True, text=True, timeout=300, cwd=tmp_path)
     assert done.stdout == "0\n", done.stderr

@@ -86,7 +86,7 @@ async def ask(
             reader.close()
     if response.rcode():
         return dns.rcode.to_text(response.rcode())
-    return sorted(str(one) for records in response.answer for one in records)
+    return sorted(str(record) for records in response.answer for record in records)
 
 
 @pytest.mark.parametrize(

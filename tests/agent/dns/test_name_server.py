@@ -1,4 +1,4 @@
-"""Names answered by the proxy process at real sockets."""
+"""The proxy process's DNS server, on real sockets."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ WITHIN_S = 10
 
 
 class OtherServer:
-    """Knows one address for every name, by UDP and TCP; a broken one fails at all of them."""
+    """An upstream that resolves every name to one address over UDP and TCP, or fails every query if broken."""
 
     def __init__(self, *, broken: bool = False) -> None:
         self.broken = broken
@@ -38,7 +38,7 @@ class OtherServer:
         self.datagrams = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
         self.datagrams.bind((HERE, self.port))
         self.streams = socket.create_server((HERE, self.port))
-        for work in (self._by_udp, self._by_tcp):
+        for work in (self._by_udp, self._serve_tcp):
             threading.Thread(target=work, daemon=True).start()
 
     def _answer(self, data: bytes) -> bytes:
@@ -54,20 +54,20 @@ class OtherServer:
         try:
             while True:
                 data, client = self.datagrams.recvfrom(4096)
-                # An answer to somebody else's question comes first.
+                # Send a response to a different query first.
                 self.datagrams.sendto(b"\0\0" + self._answer(data)[2:], client)
                 self.datagrams.sendto(self._answer(data), client)
         except OSError:
             return
 
-    def _by_tcp(self) -> None:
+    def _serve_tcp(self) -> None:
         try:
             while True:
                 client, _ = self.streams.accept()
                 with client:
                     data = client.recv(4096)
-                    found = self._answer(data[2:])
-                    client.sendall(len(found).to_bytes(2, "big") + found)
+                    response = self._answer(data[2:])
+                    client.sendall(len(response).to_bytes(2, "big") + response)
         except OSError:
             return
 
@@ -94,29 +94,29 @@ class World:
         return await self.client.ask(Request(op="table", table=table))
 
     async def ask(self, name: str, *, stream: bool = False) -> dns.message.Message:
-        """The answer; a question without one is asked again, as resolvers do."""
+        """Return the response, retrying on timeout as resolvers do."""
         query = dns.message.make_query(name, "A")
         send = dns.query.tcp if stream else dns.query.udp
         return await asyncio.to_thread(send, query, HERE, timeout=WITHIN_S, port=self.port)
 
     async def addresses(self, name: str, *, stream: bool = False) -> list[str]:
-        found = await self.ask(name, stream=stream)
-        return sorted(str(one) for rrset in found.answer for one in rrset)
+        response = await self.ask(name, stream=stream)
+        return sorted(str(record) for rrset in response.answer for record in rrset)
 
 
 @pytest.fixture
 def world() -> Iterator[World]:
     directory = tempfile.mkdtemp(prefix="nomadpy-dns-")
     try:
-        made = World(directory)
-        asyncio.run(made.client.ensure())
-        yield made
+        world = World(directory)
+        asyncio.run(world.client.ensure())
+        yield world
     finally:
-        # It ends with its directory.
+        # The process exits when its directory is removed.
         shutil.rmtree(directory, ignore_errors=True)
 
 
-async def test_names_follow_the_table_and_a_new_process_goes_on(
+async def test_records_follow_the_table_across_a_process_replacement(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await world.serve(2)
@@ -130,7 +130,7 @@ async def test_names_follow_the_table_and_a_new_process_goes_on(
     real_ask = world.client.ask
 
     async def ask(request: Request) -> Status:
-        """The first process is as if an earlier release had started it."""
+        """Make the first process look like one from an earlier release."""
         status = await real_ask(request)
         return Status(version="earlier", pid=status.pid) if status.pid == before.pid else status
 
@@ -142,17 +142,17 @@ async def test_names_follow_the_table_and_a_new_process_goes_on(
     assert await world.addresses("db.service.nomad") == ["10.0.0.0"]
 
 
-async def test_more_than_a_datagram_takes_comes_by_tcp(world: World) -> None:
+async def test_large_responses_use_tcp(world: World) -> None:
     await world.serve(200)
     assert (await world.ask("db.service.nomad")).flags & dns.flags.TC
     assert len(await world.addresses("db.service.nomad", stream=True)) == 200
 
 
-async def test_other_names_are_asked_of_the_servers_that_answer(world: World) -> None:
+async def test_other_names_are_forwarded_to_working_upstreams(world: World) -> None:
     other, broken = OtherServer(), OtherServer(broken=True)
     try:
         (closed,) = free_ports(1)
-        # Its own address is left out: it would ask itself for ever.
+        # Its own address is skipped, to avoid a forwarding loop.
         others = [(HERE, port) for port in (world.port, closed, broken.port, other.port)]
         await world.serve(1, tuple(others))
         for stream in (False, True):
@@ -164,12 +164,12 @@ async def test_other_names_are_asked_of_the_servers_that_answer(world: World) ->
     await world.serve(1, ((HERE, closed),))
     failure = await world.ask("example.org")
     assert failure.rcode() == dns.rcode.SERVFAIL
-    assert [str(one.name) for one in failure.question] == ["example.org."]
+    assert [str(question.name) for question in failure.question] == ["example.org."]
 
 
-async def test_a_port_that_is_taken_is_said_and_tried_again(world: World) -> None:
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as taken:
-        taken.bind((HERE, world.port))
+async def test_a_busy_port_is_reported_and_retried(world: World) -> None:
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as blocker:
+        blocker.bind((HERE, world.port))
         status = await world.serve(1)
         (fault,) = status.name_errors
         assert (fault.listener.protocol, fault.reason) == (

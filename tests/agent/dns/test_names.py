@@ -1,4 +1,4 @@
-"""Names and the answers that they get, as messages."""
+"""DNS queries and responses in wire format."""
 
 from __future__ import annotations
 
@@ -64,19 +64,19 @@ def reply(data: bytes, *, came_to: str = GATEWAY, seed: int = 1, stream: bool = 
 
 
 def ask(name: str, kind: str = "A", *, came_to: str = GATEWAY) -> dns.message.Message:
-    """The answer as another implementation reads it."""
+    """Return the response as parsed by dnspython."""
     query = dns.message.make_query(name, kind)
-    found = dns.message.from_wire(reply(query.to_wire(), came_to=came_to))
-    assert query.is_response(found)
-    assert found.flags & dns.flags.AA
-    assert len(found.authority) == (0 if found.answer else 1)
-    return found
+    response = dns.message.from_wire(reply(query.to_wire(), came_to=came_to))
+    assert query.is_response(response)
+    assert response.flags & dns.flags.AA
+    assert len(response.authority) == (0 if response.answer else 1)
+    return response
 
 
 def told(name: str, kind: str = "A", *, came_to: str = GATEWAY) -> list[str]:
-    found = ask(name, kind, came_to=came_to)
-    assert found.rcode() == dns.rcode.NOERROR
-    return sorted(str(one) for rrset in found.answer for one in rrset)
+    response = ask(name, kind, came_to=came_to)
+    assert response.rcode() == dns.rcode.NOERROR
+    return sorted(str(record) for rrset in response.answer for record in rrset)
 
 
 @pytest.mark.parametrize(
@@ -89,7 +89,7 @@ def told(name: str, kind: str = "A", *, came_to: str = GATEWAY) -> list[str]:
         ("primary.db.service.nomad", ["10.0.0.0"]),
         ("primary.db.default.service.nomad", ["10.0.0.0"]),
         ("0.db.service.nomad", ["10.0.0.0"]),
-        # The healthy one of two with an index, else one that is not healthy yet.
+        # If two instances share an index, the healthy one wins; without one, an instance that is not yet healthy.
         ("1.db.service.nomad", ["10.0.0.1"]),
         ("2.db.service.nomad", ["10.0.0.2"]),
         ("7.db.team.service.nomad", ["10.0.0.7"]),
@@ -104,7 +104,7 @@ def told(name: str, kind: str = "A", *, came_to: str = GATEWAY) -> list[str]:
         ("web.proxy.nomad", [GATEWAY]),
     ],
 )
-def test_a_name_stands_for_its_instances(name: str, addresses: list[str]) -> None:
+def test_a_name_resolves_to_its_instances(name: str, addresses: list[str]) -> None:
     assert told(name) == addresses
 
 
@@ -124,13 +124,13 @@ def test_a_name_stands_for_its_instances(name: str, addresses: list[str]) -> Non
         "named.proxy.nomad",
     ],
 )
-def test_a_name_that_nothing_has_does_not_exist(name: str) -> None:
-    found = ask(name)
-    assert found.rcode() == dns.rcode.NXDOMAIN
-    assert found.authority[0].rdtype == dns.rdatatype.SOA
+def test_an_unknown_name_is_nxdomain(name: str) -> None:
+    response = ask(name)
+    assert response.rcode() == dns.rcode.NXDOMAIN
+    assert response.authority[0].rdtype == dns.rdatatype.SOA
 
 
-def test_addresses_of_the_other_family_have_their_own_type() -> None:
+def test_each_address_family_has_its_own_record_type() -> None:
     assert told("six.service.nomad", "AAAA") == ["fd00::6"]
     assert told("db.service.nomad", "AAAA") == []
     assert told("db.service.nomad", "MX") == []
@@ -138,15 +138,15 @@ def test_addresses_of_the_other_family_have_their_own_type() -> None:
 
 
 @pytest.mark.parametrize("name", ["db.service.nomad", "_db._tcp.service.nomad"])
-def test_ports_come_with_targets_that_resolve(name: str) -> None:
-    found = ask(name, "SRV")
-    assert {one.port for one in found.answer[0]} == {5000, 5001}
-    beside = {rrset.name: str(rrset[0]) for rrset in found.additional}
-    for one in found.answer[0]:
-        assert told(str(one.target)) == [beside[one.target]]
+def test_srv_targets_resolve(name: str) -> None:
+    response = ask(name, "SRV")
+    assert {record.port for record in response.answer[0]} == {5000, 5001}
+    additional = {rrset.name: str(rrset[0]) for rrset in response.additional}
+    for record in response.answer[0]:
+        assert told(str(record.target)) == [additional[record.target]]
 
 
-def test_a_proxy_is_named_where_it_listens() -> None:
+def test_a_proxy_name_resolves_to_its_listen_address() -> None:
     (port,) = ask("_web._tcp.proxy.nomad", "SRV").answer[0]
     assert port.port == 8080
     assert told(str(port.target)) == [GATEWAY]
@@ -154,87 +154,85 @@ def test_a_proxy_is_named_where_it_listens() -> None:
     assert told("open.proxy.nomad", came_to="192.168.7.4") == ["192.168.7.4"]
 
 
-def test_instances_come_in_any_order() -> None:
+def test_records_are_shuffled() -> None:
     wire = dns.message.make_query("db.service.nomad", "A").to_wire()
-    found = [dns.message.from_wire(reply(wire, seed=seed)) for seed in range(20)]
-    assert {str(one.answer[0][0]) for one in found} == {"10.0.0.0", "10.0.0.1"}
+    responses = [dns.message.from_wire(reply(wire, seed=seed)) for seed in range(20)]
+    assert {str(response.answer[0][0]) for response in responses} == {"10.0.0.0", "10.0.0.1"}
 
 
 @pytest.mark.parametrize(("payload", "limit"), [(None, 512), (100, 512), (800, 800), (4096, 1232)])
 @pytest.mark.parametrize("kind", ["A", "SRV"])
-def test_a_datagram_has_what_fits_and_says_that_there_is_more(
-    payload: int | None, limit: int, kind: str
-) -> None:
+def test_a_large_udp_response_is_truncated(payload: int | None, limit: int, kind: str) -> None:
     query = dns.message.make_query("many.service.nomad", kind)
     if payload is not None:
         query.use_edns(0, payload=payload)
-    asked = query.to_wire()
-    whole = dns.message.from_wire(reply(asked, stream=True))
-    assert len(whole.answer[0]) == answers.MAX_PLACES
-    assert not whole.flags & dns.flags.TC
-    part = reply(asked)
+    request = query.to_wire()
+    complete = dns.message.from_wire(reply(request, stream=True))
+    assert len(complete.answer[0]) == answers.MAX_PLACES
+    assert not complete.flags & dns.flags.TC
+    part = reply(request)
     assert limit - 50 < len(part) <= limit
-    found = dns.message.from_wire(part)
-    assert found.flags & dns.flags.TC
-    assert found.answer[0]
-    assert (found.edns == 0) == (payload is not None)
+    response = dns.message.from_wire(part)
+    assert response.flags & dns.flags.TC
+    assert response.answer[0]
+    assert (response.edns == 0) == (payload is not None)
 
 
-def test_what_is_not_asked_for_our_names_is_refused() -> None:
+def test_unsupported_queries_get_an_error_code() -> None:
     foreign = dns.message.make_query("example.org", "A").to_wire()
     question = answers.read(foreign)
     assert isinstance(question, Question)
     assert not answers.is_ours(question)
     other_class = dns.message.make_query("db.service.nomad", "TXT", rdclass="CH").to_wire()
-    for asked, code in (
+    for request, code in (
         (foreign, dns.rcode.REFUSED),
         (other_class, dns.rcode.REFUSED),
         (foreign[:-3], dns.rcode.FORMERR),
         (foreign[:2] + b"\x28" + foreign[3:], dns.rcode.NOTIMP),
     ):
-        found = reply(asked)
-        assert found[:2] == asked[:2]
-        assert found[3] & 0xF == code
+        response = reply(request)
+        assert response[:2] == request[:2]
+        assert response[3] & 0xF == code
     newer = dns.message.make_query("db.service.nomad", "A", use_edns=1)
-    found = reply(newer.to_wire())
-    assert dns.message.from_wire(found).rcode() == dns.rcode.BADVERS
-    # An answer to an answer could go on for ever.
-    assert reply(found) == b""
+    response = reply(newer.to_wire())
+    assert dns.message.from_wire(response).rcode() == dns.rcode.BADVERS
+    # Responding to a response could loop forever.
+    assert reply(response) == b""
 
 
-def test_any_bytes_get_a_good_answer_or_none() -> None:
-    chance = random.Random(20)
+def test_arbitrary_bytes_get_a_valid_response_or_none() -> None:
+    rng = random.Random(20)
     real = [
         dns.message.make_query(name, kind, use_edns=0, want_dnssec=True).to_wire()
         for name in ("db.service.nomad", "_db._tcp.service.nomad", "example.org")
         for kind in ("A", "SRV")
     ]
     for _ in range(4000):
-        data = bytearray(chance.choice(real))
-        for _ in range(chance.randrange(4)):
-            data[chance.randrange(len(data))] = chance.randrange(256)
-        if chance.random() < 0.3:
-            data = data[: chance.randrange(len(data))]
-        if chance.random() < 0.2:
-            data = bytearray(chance.randbytes(chance.randrange(60)))
-        found = reply(bytes(data))
-        if found:
-            assert found[:2] == data[:2]
-            assert len(found) <= PAYLOAD
-            assert dns.message.from_wire(found).flags & dns.flags.QR
+        data = bytearray(rng.choice(real))
+        for _ in range(rng.randrange(4)):
+            data[rng.randrange(len(data))] = rng.randrange(256)
+        if rng.random() < 0.3:
+            data = data[: rng.randrange(len(data))]
+        if rng.random() < 0.2:
+            data = bytearray(rng.randbytes(rng.randrange(60)))
+        response = reply(bytes(data))
+        if response:
+            assert response[:2] == data[:2]
+            assert len(response) <= PAYLOAD
+            assert dns.message.from_wire(response).flags & dns.flags.QR
 
 
 # -- settings --------------------------------------------------------------------------------------------------
 
 
-def test_an_operator_says_where_names_are_answered() -> None:
+def test_listen_addresses_are_configurable() -> None:
     assert dns_settings({}, ()) == DnsSettings()
     assert dns_settings({"dns.enabled": "false"}, ()) is None
     options = {"dns.addresses": "127.0.0.1:5300, ::1, [::1]:54", "dns.forward": "10.0.0.2"}
-    found = dns_settings(options, ())
-    assert found is not None
-    assert found.listen == (("127.0.0.1", 5300), ("::1", 53), ("::1", 54))
-    assert found.forward == (("10.0.0.2", 53),)
+    settings = dns_settings(options, ())
+    assert settings is not None
+    assert settings.listen == (("127.0.0.1", 5300), ("::1", 53), ("::1", 54))
+    assert settings.forward == (("10.0.0.2", 53),)
     refusing = dns_settings({"dns.forward": "none"}, ())
     assert refusing is not None
     assert refusing.forward is None
@@ -253,32 +251,32 @@ def test_an_operator_says_where_names_are_answered() -> None:
         ({"dns.forward": "no"}, "'no': expected ADDRESS"),
     ],
 )
-def test_settings_without_a_meaning_are_refused(options: dict[str, str], fault: str) -> None:
+def test_invalid_settings_are_rejected(options: dict[str, str], fault: str) -> None:
     with pytest.raises(ValueError, match=fault):
         dns_settings(options, (4646,))
 
 
-def test_a_service_with_the_same_port_has_it() -> None:
-    mine = ProxiedService(namespace="default", name="coredns", port=53, protocol="udp")
+def test_a_service_on_the_same_port_takes_precedence() -> None:
+    coredns = ProxiedService(namespace="default", name="coredns", port=53, protocol="udp")
     settings = DnsSettings(listen=((GATEWAY, 53),))
-    table = Table(services=[mine], addresses=(GATEWAY,), dns=settings)
+    table = Table(services=[coredns], addresses=(GATEWAY,), dns=settings)
     assert len(listeners(table)) == 1
-    assert [one.protocol for one in name_listeners(table)] == ["tcp"]
+    assert [listener.protocol for listener in name_listeners(table)] == ["tcp"]
 
 
 @pytest.mark.parametrize("edns", [-1, 0])
 def test_a_server_failure_has_an_opt_record_if_the_question_had_one(edns: int) -> None:
     query = dns.message.make_query("example.org", "A", use_edns=edns)
-    found = dns.message.from_wire(refusal(query.to_wire(), SERVER_FAILURE))
-    assert query.is_response(found)
-    assert (found.rcode(), found.edns) == (dns.rcode.SERVFAIL, edns)
+    response = dns.message.from_wire(refusal(query.to_wire(), SERVER_FAILURE))
+    assert query.is_response(response)
+    assert (response.rcode(), response.edns) == (dns.rcode.SERVFAIL, edns)
 
 
 def test_a_question_with_two_opt_records_is_a_format_error() -> None:
-    once = dns.message.make_query("db.service.nomad", "A", use_edns=0).to_wire()
-    twice = once[:11] + b"\x02" + once[12:] + once[-11:]
-    found = dns.message.from_wire(reply(twice))
-    assert (found.rcode(), found.edns, len(found.question)) == (dns.rcode.FORMERR, 0, 1)
+    single = dns.message.make_query("db.service.nomad", "A", use_edns=0).to_wire()
+    twice = single[:11] + b"\x02" + single[12:] + single[-11:]
+    response = dns.message.from_wire(reply(twice))
+    assert (response.rcode(), response.edns, len(response.question)) == (dns.rcode.FORMERR, 0, 1)
 
 
 @pytest.mark.parametrize("publish", [True, False])

@@ -1,4 +1,4 @@
-"""A task's free config map, as JSON, YAML and HCL send it, becomes the driver's typed struct."""
+"""Decoding a task's untyped config from JSON, YAML or HCL into the driver's struct."""
 
 from __future__ import annotations
 
@@ -45,38 +45,40 @@ class Everything(msgspec.Struct, kw_only=True):
         (None, ""),
     ],
 )
-def test_scalars_become_text_where_text_is_wanted(value: Any, text: str) -> None:
+def test_scalars_are_coerced_to_strings(value: Any, text: str) -> None:
     config = {"many": ["-p", value], "labels": {"a": value}, "blocks": [{"name": value}]}
     if value is not None:
         config |= {"text": value, "maybe": value}
-    found = decode(config, Everything)
-    assert found.many == ["-p", text]
-    assert found.labels == {"a": text}
-    assert found.blocks[0].name == text
+    decoded = decode(config, Everything)
+    assert decoded.many == ["-p", text]
+    assert decoded.labels == {"a": text}
+    assert decoded.blocks[0].name == text
     if value is not None:
-        assert (found.text, found.maybe) == (text, text)
+        assert (decoded.text, decoded.maybe) == (text, text)
 
 
-def test_text_becomes_a_number_or_a_flag_where_one_is_wanted() -> None:
-    found = decode({"ports": [{"http": "80"}], "flag": "true", "blocks": {"size": "7"}}, Everything)
-    assert (found.ports, found.flag, found.blocks[0].size) == ({"http": 80}, True, 7)
+def test_strings_are_coerced_to_numbers_and_booleans() -> None:
+    decoded = decode(
+        {"ports": [{"http": "80"}], "flag": "true", "blocks": {"size": "7"}}, Everything
+    )
+    assert (decoded.ports, decoded.flag, decoded.blocks[0].size) == ({"http": 80}, True, 7)
 
 
-def test_a_field_of_two_kinds_keeps_the_kind_that_was_given() -> None:
+def test_a_union_field_keeps_the_input_type() -> None:
     assert decode({"wait": 2.5}, Everything).wait == 2.5
     assert decode({"wait": "2s"}, Everything).wait == "2s"
 
 
 @pytest.mark.parametrize("value", [[1], {"a": 1}])
-def test_a_list_or_a_map_is_no_text(value: Any) -> None:
+def test_lists_and_maps_are_not_coerced_to_strings(value: Any) -> None:
     assert problems({"text": value}, Everything)
 
 
-def test_numbers_and_flags_in_arguments_and_labels_of_both_drivers_are_text() -> None:
+def test_both_drivers_coerce_args_and_labels_to_strings() -> None:
     assert decode({"command": "sleep", "args": [600]}, RawExecTaskConfig).args == ["600"]
     config = {"image": "box:1", "args": [1, True], "labels": {"tier": 1}, "sysctl": [{"a.b": 1024}]}
-    found = decode(config, DockerTaskConfig)
-    assert (found.args, found.labels, found.sysctl) == (
+    decoded = decode(config, DockerTaskConfig)
+    assert (decoded.args, decoded.labels, decoded.sysctl) == (
         ["1", "true"],
         {"tier": "1"},
         {"a.b": "1024"},
@@ -94,8 +96,8 @@ def test_numbers_and_flags_in_arguments_and_labels_of_both_drivers_are_text() ->
     )
 )
 def test_every_scalar_is_accepted_as_an_argument(values: list[Any]) -> None:
-    found = decode({"many": values}, Everything).many
-    assert all(isinstance(one, str) for one in found)
+    decoded = decode({"many": values}, Everything).many
+    assert all(isinstance(value, str) for value in decoded)
     assert [
-        float(text) for text, value in zip(found, values, strict=True) if type(value) is float
+        float(text) for text, value in zip(decoded, values, strict=True) if type(value) is float
     ] == [value for value in values if type(value) is float]

@@ -1,4 +1,4 @@
-"""Plugin blocks in, drivers out."""
+"""Building drivers from plugin blocks."""
 
 from __future__ import annotations
 
@@ -36,13 +36,13 @@ async def test_a_driver_that_breaks_or_hangs_is_undetected_and_the_others_are_fo
 
     clock = SystemClock()
     drivers = Drivers({"a": Broken(clock), "b": Hanging(clock), "c": MockDriver(clock)})
-    found = await drivers.fingerprint_all()
-    assert (found["a"].detected, found["a"].description) == (False, "no luck")
-    assert (found["b"].detected, found["c"].healthy) == (False, True)
+    fingerprints = await drivers.fingerprint_all()
+    assert (fingerprints["a"].detected, fingerprints["a"].description) == (False, "no luck")
+    assert (fingerprints["b"].detected, fingerprints["c"].healthy) == (False, True)
     assert drivers.get("d") is None
 
 
-async def test_a_block_that_cannot_be_understood_is_a_configuration_error() -> None:
+async def test_an_invalid_block_is_a_configuration_error() -> None:
     with pytest.raises(ConfigError, match=r'plugin "docker": .*volumes'):
         build({"docker": {"volumes": {"enabled": "perhaps"}}}, SystemClock())
     with pytest.raises(ConfigError, match=r'plugin "docker": gc.image_delay: .*soon'):
@@ -51,7 +51,7 @@ async def test_a_block_that_cannot_be_understood_is_a_configuration_error() -> N
         build({"raw_exec": {"enabeld": True}}, SystemClock())
 
 
-async def test_lists_of_drivers_are_obeyed() -> None:
+async def test_driver_allowlists_and_denylists_apply() -> None:
     clock = SystemClock()
     others = {"exec", "java", "podman", "qemu", "raw_exec"}
     assert set(build({}, clock, mock=True)) == {"docker", "mock_driver", *others}
@@ -71,6 +71,6 @@ async def test_lists_of_drivers_are_obeyed() -> None:
     ],
 )
 async def test_a_block_that_earlier_releases_ignored_disables_only_its_driver(plugin, block, error):
-    found = await build({plugin: block}, SystemClock())[plugin.split("-")[-1]].fingerprint()
-    assert not found.detected
-    assert error in found.description
+    fingerprint = await build({plugin: block}, SystemClock())[plugin.split("-")[-1]].fingerprint()
+    assert not fingerprint.detected
+    assert error in fingerprint.description

@@ -1,4 +1,4 @@
-"""The exec driver by itself, on a real runtime: what operators set, and hosts on which it cannot work."""
+"""The exec driver on a real runtime: operator settings and unsupported hosts."""
 
 from __future__ import annotations
 
@@ -31,17 +31,19 @@ def read_limit(task: TaskConfig, *names: str) -> str:
 
 
 def assert_reserved(task: TaskConfig, root: Path, size: int) -> None:
-    """The runtime was asked for it, and the group is as after setting it: new kernels ignore the soft limit of cgroup v1."""
+    """Check the runtime's request, and that setting the limit again changes nothing: new kernels ignore cgroup v1's
+    soft limit.
+    """
     (bundle,) = root.rglob("config.json")
     assert json.loads(bundle.read_text())["linux"]["resources"]["memory"]["reservation"] == size
     file = limit_file(task, "memory.soft_limit_in_bytes", "memory.low")
-    found = file.read_text()
+    actual = file.read_text()
     file.write_text(str(size))
-    assert found == file.read_text()
+    assert actual == file.read_text()
 
 
 def limit_file(task: TaskConfig, *names: str) -> Path:
-    """A file of the task's control groups, by its name in either version."""
+    """Return a file in the task's cgroup, by its v1 or v2 name."""
     scope = f"nomad.slice/{task.alloc_id}.{task.task}.{task.attempt}.scope"
     for folder in cgroups.container_folders(cgroups.detect(), scope):
         for name in names:
@@ -68,7 +70,7 @@ async def test_oversubscribed_memory_and_reserved_cores_are_limits(tmp_path: Pat
 
 @pytest.mark.real_time
 async def test_the_operator_chooses_what_is_in_the_root(tmp_path: Path) -> None:
-    """A directory such as an unpacked image holds; here with one static program."""
+    """The directory resembles an unpacked image with one static binary."""
     image = open_to_all(tmp_path) / "image"
     (image / "bin").mkdir(parents=True)
     busybox = shutil.which("busybox")
@@ -88,7 +90,7 @@ async def test_without_pivot_root_a_task_runs_too(tmp_path: Path) -> None:
 
 
 @pytest.mark.real_time
-async def test_a_file_of_the_network_replaces_the_hosts(tmp_path: Path) -> None:
+async def test_network_files_override_the_hosts(tmp_path: Path) -> None:
     (open_to_all(tmp_path) / "hosts").write_text("127.0.0.1 mine\n")
     mounts = [
         TaskMount(host_path=str(tmp_path / "hosts"), task_path="/etc/hosts"),
@@ -100,7 +102,7 @@ async def test_a_file_of_the_network_replaces_the_hosts(tmp_path: Path) -> None:
 
 
 @pytest.mark.real_time
-async def test_a_program_from_a_download_is_made_executable_and_found_by_its_name(
+async def test_a_downloaded_program_becomes_executable_and_is_found_by_name(
     tmp_path: Path,
 ) -> None:
     config = {"command": "mine", "args": ["x"]}
@@ -115,7 +117,7 @@ async def test_a_program_from_a_download_is_made_executable_and_found_by_its_nam
     linked = make_task(tmp_path, "", config={"command": "/local/link"}, attempt=1)
     with pytest.raises(DriverError, match="link"):
         await make_driver().start(linked)
-    # A link of the task's leads to no file of the host.
+    # A task's symlink cannot reach a host file.
     assert outside.stat().st_mode & 0o111 == 0
 
 
@@ -129,7 +131,7 @@ async def test_denied_users_are_refused(tmp_path: Path) -> None:
 
 
 @pytest.mark.real_time
-async def test_a_node_without_a_runtime_that_works_says_why(
+async def test_a_missing_or_broken_runtime_is_reported(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     crun = tmp_path / "crun"
@@ -137,13 +139,13 @@ async def test_a_node_without_a_runtime_that_works_says_why(
     crun.chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path))
     driver = make_driver()
-    found = await driver.fingerprint()
-    assert not found.detected
-    assert "runc is not installed" in found.description
-    assert "crun cannot run a container: cgroups in hybrid mode" in found.description
+    fingerprint = await driver.fingerprint()
+    assert not fingerprint.detected
+    assert "runc is not installed" in fingerprint.description
+    assert "crun cannot run a container: cgroups in hybrid mode" in fingerprint.description
     with pytest.raises(DriverError, match="exec is not available on this node: runc is not"):
         await driver.start(make_task(tmp_path, "true"))
-    # Installed later, it is found without a restart of the agent.
+    # A runtime installed later is detected without an agent restart.
     monkeypatch.undo()
     assert (await driver.fingerprint()).healthy
 
@@ -164,7 +166,7 @@ async def test_two_attempts_leave_no_state_behind(tmp_path: Path) -> None:
 # -- decisions -----------------------------------------------------------------------------------
 
 
-def test_capabilities_follow_the_job_as_far_as_the_operator_goes() -> None:
+def test_job_capabilities_are_limited_by_the_operator() -> None:
     assert grant(DEFAULT_CAPS, [], []).kept == sorted(DEFAULT_CAPS)
     assert grant(DEFAULT_CAPS, ["CAP_CHOWN"], ["all"]).kept == ["chown"]
     assert "net_admin" in grant(["all"], ["all"], ["chown"]).kept
@@ -178,7 +180,7 @@ def test_capabilities_follow_the_job_as_far_as_the_operator_goes() -> None:
         grant(DEFAULT_CAPS, ["fly"], [])
 
 
-def test_system_calls_open_with_the_capability_that_they_need() -> None:
+def test_capabilities_unlock_their_system_calls() -> None:
     def refused(*capabilities: str) -> set[str]:
         return {name for rule in profile(capabilities)["syscalls"] for name in rule["names"]}
 
@@ -188,15 +190,15 @@ def test_system_calls_open_with_the_capability_that_they_need() -> None:
     assert "keyctl" in refused("sys_admin")
 
 
-def test_every_fault_of_a_config_is_named() -> None:
+def test_all_config_errors_are_reported() -> None:
     driver = make_driver()
     assert driver.validate({"command": "/bin/true", "args": ["1"]}) == []
     assert driver.validate({"args": []}) == ["command is required"]
     assert driver.validate({"command": "x", "image": "y"}) == ["unknown key 'image'"]
-    found = driver.validate(
+    errors = driver.validate(
         {"command": "", "work_dir": "local", "pid_mode": "all", "pids_limit": 99999}
     )
-    assert found == [
+    assert errors == [
         "command must not be empty",
         "work_dir must be an absolute path, not 'local'",
         "pids_limit must be between 1 and 4096, not 99999",

@@ -128,8 +128,8 @@ def install_journal(tmp_path, monkeypatch, stopping_s, stopped_s):
 
 async def test_only_an_exit_during_dockers_shutdown_counts_as_caused_by_it(tmp_path, monkeypatch):
     install_journal(tmp_path, monkeypatch, 1000, 1010)
-    found = [await host.daemon_was_stopping(at_s * 10**9) for at_s in (998, 1001, 1009, 1011)]
-    assert found == [False, True, True, False]
+    results = [await host.daemon_was_stopping(at_s * 10**9) for at_s in (998, 1001, 1009, 1011)]
+    assert results == [False, True, True, False]
 
 
 async def test_a_docker_restart_that_no_agent_saw_interrupted_the_container(

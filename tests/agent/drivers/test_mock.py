@@ -1,4 +1,4 @@
-"""Imagined tasks on virtual time."""
+"""The mock driver on virtual time."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def make() -> MockDriver:
     return MockDriver(LoopClock(), write_logs=False)
 
 
-async def test_a_task_runs_for_its_time_and_ends_as_told() -> None:
+async def test_duration_and_exit_result_are_configurable() -> None:
     driver, loop = make(), asyncio.get_running_loop()
     config = {"run_for": "90s", "exit_code": 3, "exit_signal": 9, "start_block_for": "1s"}
     await driver.start(task(config))
@@ -58,13 +58,13 @@ async def test_a_task_runs_for_its_time_and_ends_as_told() -> None:
         await driver.wait("a/t")
 
 
-async def test_a_start_fails_as_told() -> None:
+async def test_start_errors_are_configurable() -> None:
     with pytest.raises(DriverError, match="boom") as caught:
         await make().start(task({"start_error": "boom", "start_error_recoverable": "true"}))
     assert caught.value.recoverable
 
 
-async def test_a_task_without_an_end_runs_until_it_is_stopped() -> None:
+async def test_a_task_without_a_duration_runs_until_stopped() -> None:
     driver, loop = make(), asyncio.get_running_loop()
     await driver.start(task({"kill_after": 3}))
     await driver.stop("a/t", signal="SIGINT", timeout_s=10)
@@ -77,7 +77,7 @@ async def test_a_task_without_an_end_runs_until_it_is_stopped() -> None:
     assert driver.signals("a/t") == ["SIGINT"]
 
 
-async def test_a_recovered_task_ends_when_it_would_have_ended() -> None:
+async def test_a_recovered_task_keeps_its_exit_time() -> None:
     first, loop = make(), asyncio.get_running_loop()
     started = await first.start(task({"run_for": "60s"}))
     await first.close()
@@ -90,7 +90,7 @@ async def test_a_recovered_task_ends_when_it_would_have_ended() -> None:
         await make().recover(TaskHandle(driver="mock_driver", task_id="x/t"), task({}))
 
 
-async def test_exec_answers_as_told_and_faults_are_named() -> None:
+async def test_exec_output_is_configurable_and_errors_are_reported() -> None:
     driver = make()
     await driver.start(task({"exec_command": {"stdout_string": "hi", "exit_code": 2}}))
 
@@ -98,8 +98,8 @@ async def test_exec_answers_as_told_and_faults_are_named() -> None:
         return
         yield
 
-    found = [e async for e in driver.exec("a/t", ["x"], tty=False, inputs=nothing())]
-    assert [(e.channel, e.data, e.exit_code) for e in found] == [
+    events = [e async for e in driver.exec("a/t", ["x"], tty=False, inputs=nothing())]
+    assert [(e.channel, e.data, e.exit_code) for e in events] == [
         ("stdout", b"hi", 0),
         ("exit", b"", 2),
     ]

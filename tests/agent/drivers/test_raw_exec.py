@@ -1,4 +1,4 @@
-"""Real processes. A killed agent is a driver in a process of its own that gets SIGKILL."""
+"""Real processes. To simulate an agent crash, the driver runs in a subprocess that gets SIGKILL."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ async def test_the_driver_keeps_nothing_of_a_destroyed_task(tmp_path: Path) -> N
     await until(is_released, "the client is released")
 
 
-async def test_a_supervisor_is_small_and_leaves_when_it_has_nothing_to_do(
+async def test_the_supervisor_is_small_and_exits_when_idle(
     tmp_path: Path,
 ) -> None:
     driver = make_driver()
@@ -76,7 +76,7 @@ async def test_a_supervisor_is_small_and_leaves_when_it_has_nothing_to_do(
     await until(lambda: not process.read_stat_alive(pid), "supervisor left")
 
 
-async def test_stop_signals_then_kills_what_does_not_listen(tmp_path: Path) -> None:
+async def test_stop_kills_a_task_that_ignores_the_signal(tmp_path: Path) -> None:
     driver = make_driver()
     polite = make_task(
         tmp_path, "trap 'echo bye; exit 3' INT; echo up; while :; do sleep 0.05; done"
@@ -126,13 +126,15 @@ async def test_the_stop_signal_reaches_the_main_process_alone(tmp_path: Path) ->
     await driver.destroy(task.id)
 
 
-async def test_a_process_in_a_group_that_its_task_made_ends_with_the_task(tmp_path: Path) -> None:
+async def test_a_process_in_a_nested_cgroup_dies_with_the_task(tmp_path: Path) -> None:
     if os.getuid() != 0:
         pytest.fail("needs root to make control groups")
-    found = cgroups.detect()
-    # Where the task is: the first of its groups, in the hierarchy that tracks it.
+    hierarchies = cgroups.detect()
+    # The task's first cgroup is in the hierarchy that tracks it.
     line, mount = (
-        ("0::", found.unified) if found.unified else (":freezer:", found.legacy["freezer"])
+        ("0::", hierarchies.unified)
+        if hierarchies.unified
+        else (":freezer:", hierarchies.legacy["freezer"])
     )
     script = f"""
         own={mount}$(grep '{line}' /proc/self/cgroup | cut -d: -f3)
@@ -236,13 +238,13 @@ async def test_a_task_whose_supervisor_was_killed_is_lost_and_leaves_no_process(
     await second.recover(started.handle, task)
     assert (await second.wait(task.id)).error
     await second.destroy(task.id)
-    again = await second.start(make_task(tmp_path, "exit 0", attempt=1))
-    assert again.handle.state["key"] == "web.1"
+    restarted = await second.start(make_task(tmp_path, "exit 0", attempt=1))
+    assert restarted.handle.state["key"] == "web.1"
     assert (await second.wait(task.id)).successful
     await second.destroy(task.id)
 
 
-async def test_what_runs_of_a_forgotten_allocation_is_ended_with_or_without_its_supervisor(
+async def test_orphaned_tasks_are_killed_with_or_without_their_supervisor(
     tmp_path: Path,
 ) -> None:
     root = str(tmp_path / ALLOC)
@@ -261,7 +263,7 @@ async def test_what_runs_of_a_forgotten_allocation_is_ended_with_or_without_its_
     assert await driver.end_strays("other", str(tmp_path / "other")) == 0
 
 
-async def test_a_reused_pid_is_not_shot(tmp_path: Path) -> None:
+async def test_a_reused_pid_is_not_killed(tmp_path: Path) -> None:
     with subprocess.Popen(["sleep", "300"], start_new_session=True) as bystander:
         record = {
             "pid": bystander.pid,
@@ -291,13 +293,13 @@ async def test_a_missing_program_leaves_nothing_behind(tmp_path: Path) -> None:
         await driver.start(make_task(tmp_path, "", user="nobody-of-that-name"))
 
 
-async def test_faults_of_a_config_are_all_named() -> None:
+async def test_all_config_errors_are_reported() -> None:
     driver = make_driver()
     assert driver.validate({"command": "x", "args": ["a", "b"]}) == []
-    found = driver.validate({"args": [{}], "comand": "x", "oom_score_adj": "much"})
-    assert len(found) == 4
-    assert "command is required" in found
-    assert "unknown key 'comand'" in found
+    errors = driver.validate({"args": [{}], "comand": "x", "oom_score_adj": "much"})
+    assert len(errors) == 4
+    assert "command is required" in errors
+    assert "unknown key 'comand'" in errors
     off = RawExecDriver(SystemClock(), RawExecPolicy())
     assert (await off.fingerprint()).detected is False
 
@@ -375,7 +377,7 @@ async def test_a_full_disk_does_not_stop_the_task(tmp_path: Path) -> None:
         subprocess.run(["umount", "-l", str(small)], check=True)
 
 
-async def test_links_and_pipes_in_the_log_folder_lead_nowhere(tmp_path: Path) -> None:
+async def test_links_and_fifos_in_the_log_directory_are_not_followed(tmp_path: Path) -> None:
     task = make_task(tmp_path, "echo secret; exit 4")
     victim = tmp_path / "victim"
     victim.write_text("kept")
@@ -388,7 +390,7 @@ async def test_links_and_pipes_in_the_log_folder_lead_nowhere(tmp_path: Path) ->
     await driver.destroy(task.id)
 
 
-async def test_stats_tell_memory_and_cpu_of_every_process(tmp_path: Path) -> None:
+async def test_stats_report_memory_and_cpu_per_process(tmp_path: Path) -> None:
     driver = make_driver()
     task = make_task(tmp_path, "while :; do :; done & while :; do :; done")
     await driver.start(task)
@@ -425,7 +427,7 @@ async def collect(stream: AsyncIterator[ExecOutput]) -> tuple[bytes, bytes, int]
     return out, err, code
 
 
-async def test_exec_runs_beside_the_task_on_pipes_and_on_a_terminal(tmp_path: Path) -> None:
+async def test_exec_works_with_pipes_and_a_tty(tmp_path: Path) -> None:
     driver = make_driver()
     task = make_task(tmp_path, "sleep 60")
     await driver.start(task)

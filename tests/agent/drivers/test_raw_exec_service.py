@@ -1,7 +1,7 @@
-"""Plain tasks when an init system ends the agent's service: it kills whatever is in the service's control groups.
+"""raw_exec tasks survive when the init system stops the agent's service and kills everything in its cgroups.
 
-There is no systemd here. The agent is put into groups as systemd makes them for a service, in the hierarchies where it
-looks for the service's processes, and then everything in them is killed.
+The tests simulate systemd: they put the agent in service cgroups, in the hierarchies that systemd tracks, and then kill
+every process in them.
 """
 
 from __future__ import annotations
@@ -44,9 +44,9 @@ asyncio.run(main())
 
 @pytest.fixture
 def service() -> Iterator[list[str]]:
-    """The groups of a service, empty."""
-    found = cgroups.detect()
-    mounts = [mount for mount in (found.unified, found.named) if mount]
+    """A service's empty cgroups."""
+    hierarchies = cgroups.detect()
+    mounts = [mount for mount in (hierarchies.unified, hierarchies.named) if mount]
     if os.getuid() != 0 or not mounts:
         pytest.fail("needs root and control groups")
     name = f"nomadpy-test-{SystemEntropy().uuid()[:8]}.service"
@@ -58,7 +58,7 @@ def service() -> Iterator[list[str]]:
 
 
 def end_service(groups: list[str]) -> None:
-    """What `systemctl stop` does with KillMode=control-group, without the polite part."""
+    """Simulate `systemctl stop` with KillMode=control-group, skipping SIGTERM."""
     while pids := [pid for pid in process.cgroup_pids(groups) if process.read_stat_alive(pid)]:
         for pid in pids:
             with contextlib.suppress(ProcessLookupError):
@@ -99,16 +99,16 @@ async def test_a_task_outlives_the_service_of_its_agent_with_every_log_line(
     await driver.destroy(task.id)
 
 
-async def test_a_task_of_an_earlier_version_leaves_the_service_when_it_is_found_again(
+async def test_recovery_moves_an_older_versions_task_out_of_the_service(
     service: list[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     handle = start_in_service(service, tmp_path, "exec sleep 300", earlier=True)
     pid = handle.state["pid"]
     assert pid in process.cgroup_pids(service)
     # The next agent of the service.
-    found = cgroups.detect()
-    own = {name: f"/{os.path.basename(service[0])}" for name in ("", "name=systemd")}
-    in_service = msgspec.structs.replace(found, own={**found.own, **own})
+    hierarchies = cgroups.detect()
+    membership = {name: f"/{os.path.basename(service[0])}" for name in ("", "name=systemd")}
+    in_service = msgspec.structs.replace(hierarchies, own={**hierarchies.own, **membership})
     monkeypatch.setattr(cgroups, "detect", lambda: in_service)
     driver = make_driver()
     task = make_task(tmp_path, "")

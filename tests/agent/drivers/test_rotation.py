@@ -56,7 +56,7 @@ def test_only_the_newest_files_stay(tmp_path: Path) -> None:
     assert contents(tmp_path) == b"007\n008\n009\n"
 
 
-def test_bytes_wait_for_the_disk_and_a_long_outage_leaves_one_note(tmp_path: Path) -> None:
+def test_output_is_buffered_during_a_disk_outage_and_loss_is_noted_once(tmp_path: Path) -> None:
     folder = tmp_path / "gone"
     folder.write_text("a file where the folder should be")
     log = RotatingLog(str(folder / "t.stdout"), max_files=3, max_bytes=1 << 20)
@@ -75,18 +75,18 @@ def test_bytes_wait_for_the_disk_and_a_long_outage_leaves_one_note(tmp_path: Pat
     assert not log.has_pending
 
 
-def test_a_link_for_the_folder_is_not_followed(tmp_path: Path) -> None:
-    elsewhere = tmp_path / "elsewhere"
-    elsewhere.mkdir()
-    (tmp_path / "logs").symlink_to(elsewhere)
+def test_a_symlinked_log_directory_is_not_followed(tmp_path: Path) -> None:
+    outside = tmp_path / "elsewhere"
+    outside.mkdir()
+    (tmp_path / "logs").symlink_to(outside)
     log = RotatingLog(str(tmp_path / "logs/t.stdout"), max_files=3, max_bytes=100)
     log.write(b"secret\n")
     assert log.has_pending
-    assert os.listdir(elsewhere) == []
+    assert os.listdir(outside) == []
     log.close()
 
 
-def test_lines_that_are_written_in_blocks_stay_whole_and_readable_for_other_users(
+def test_block_buffered_lines_stay_intact_and_world_readable(
     tmp_path: Path,
 ) -> None:
     data = b"123456\n" * 10_000

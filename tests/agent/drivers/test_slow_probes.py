@@ -73,8 +73,8 @@ async def test_a_start_whose_probes_all_time_out_is_recoverable(tmp_path, monkey
 
 def test_a_cni_plugin_that_was_slow_once_is_found_by_the_next_fingerprint(tmp_path, monkeypatch):
     slow_at_first(tmp_path / "bridge", "/usr/lib/cni/bridge")
-    found = plugins.Plugins([str(tmp_path)])
+    cni_plugins = plugins.Plugins([str(tmp_path)])
     with monkeypatch.context() as patch:
         patch.setattr(plugins, "_VERSION_TIMEOUT_S", 0.5)
-        assert found.versions() == {}
-    assert list(found.versions()) == ["bridge"]
+        assert cni_plugins.versions() == {}
+    assert list(cni_plugins.versions()) == ["bridge"]

@@ -1,4 +1,4 @@
-"""Drivers of other packages: what they do wrong stays theirs."""
+"""Bugs in third-party drivers do not affect the agent."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ TASK = TaskConfig(
 
 
 class Plain(TaskDriver):
-    """Does as it is told; what it answers is in its config."""
+    """A driver whose results come from its config."""
 
     host_keys = frozenset({"file"})
 
@@ -68,11 +68,11 @@ class Plain(TaskDriver):
 @pytest.fixture
 def module(monkeypatch: pytest.MonkeyPatch) -> types.ModuleType:
     """An importable module with the driver."""
-    made = types.ModuleType("plain_driver")
-    made.Plain = Plain  # type: ignore[attr-defined]
-    made.other = "no class"  # type: ignore[attr-defined]
-    monkeypatch.setitem(sys.modules, "plain_driver", made)
-    return made
+    driver_module = types.ModuleType("plain_driver")
+    driver_module.Plain = Plain  # type: ignore[attr-defined]
+    driver_module.other = "no class"  # type: ignore[attr-defined]
+    monkeypatch.setitem(sys.modules, "plain_driver", driver_module)
+    return driver_module
 
 
 def offered(value: str, name: str = "plain") -> EntryPoint:
@@ -90,7 +90,7 @@ async def test_a_driver_gets_its_name_and_its_plugin_block() -> None:
     assert isinstance(driver, Plain)
     assert (driver.name, driver.config) == ("plain", {"speed": 3})
     assert (await driver.fingerprint()).healthy
-    # What its class offers beside the base is seen, in every version of Python.
+    # Methods beyond the base class are visible in every Python version.
     assert isinstance(driver, HasOwnFiles)
 
 
@@ -104,14 +104,14 @@ async def test_a_driver_gets_its_name_and_its_plugin_block() -> None:
         ("plain_driver:Plain", {"refuse": "speed must be a number"}, "speed must be a number"),
     ],
 )
-async def test_a_driver_that_cannot_be_loaded_is_there_with_the_reason(
+async def test_a_load_failure_appears_in_the_fingerprint(
     value: str, config: dict[str, Any], reason: str
 ) -> None:
     driver = load(config, value)
-    found = await driver.fingerprint()
-    assert (found.detected, found.healthy) == (False, False)
-    assert reason in found.description
-    assert value in found.description
+    fingerprint = await driver.fingerprint()
+    assert (fingerprint.detected, fingerprint.healthy) == (False, False)
+    assert reason in fingerprint.description
+    assert value in fingerprint.description
     with pytest.raises(DriverError, match="cannot be loaded on this node"):
         await driver.start(TASK)
 
@@ -129,7 +129,7 @@ async def test_a_driver_that_cannot_be_loaded_is_there_with_the_reason(
         ),
     ],
 )
-async def test_what_a_driver_raises_or_answers_wrongly_is_an_error_of_the_task(
+async def test_driver_exceptions_and_invalid_results_become_task_errors(
     outcome: object, reason: str
 ) -> None:
     driver = load({"start": outcome})
@@ -140,7 +140,7 @@ async def test_what_a_driver_raises_or_answers_wrongly_is_an_error_of_the_task(
 
 
 @pytest.mark.usefixtures("module")
-async def test_errors_that_the_agent_understands_stay_what_they_are() -> None:
+async def test_known_errors_pass_through_unchanged() -> None:
     driver = load({"start": DriverError("no room", recoverable=True)})
     with pytest.raises(DriverError, match=r"^no room$") as caught:
         await driver.start(TASK)
@@ -150,16 +150,16 @@ async def test_errors_that_the_agent_understands_stay_what_they_are() -> None:
 
 
 @pytest.mark.usefixtures("module")
-async def test_names_of_other_drivers_are_not_given_twice() -> None:
+async def test_driver_names_cannot_be_registered_twice() -> None:
     entries = [
         offered("plain_driver:Plain", "docker"),
         offered("plain_driver:Plain"),
         offered("plain_driver:other"),
     ]
-    found = third_party.load({}, {"docker"}, offered=entries)
-    assert list(found) == ["plain"]
-    assert isinstance(found["plain"], Plain)
-    assert (await found["plain"].fingerprint()) == DriverFingerprint(
+    drivers = third_party.load({}, {"docker"}, offered=entries)
+    assert list(drivers) == ["plain"]
+    assert isinstance(drivers["plain"], Plain)
+    assert (await drivers["plain"].fingerprint()) == DriverFingerprint(
         detected=True, healthy=True, description="Healthy"
     )
 
@@ -167,7 +167,7 @@ async def test_names_of_other_drivers_are_not_given_twice() -> None:
 def test_a_driver_may_import_the_package_by_its_former_name(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As drivers do that were written for earlier releases."""
+    """Drivers written for earlier releases do this."""
     (tmp_path / "former_driver.py").write_text(
         """import agent.drivers.base
 from agent.drivers.plugin import TaskDriver

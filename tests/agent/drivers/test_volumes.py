@@ -1,4 +1,4 @@
-"""Volumes of the node in real tasks: bind mounts of containers, links of plain processes."""
+"""Host volumes in real tasks: bind mounts for containers, symlinks for plain processes."""
 
 from __future__ import annotations
 
@@ -80,9 +80,7 @@ async def exit_code(driver: DockerDriver | RawExecDriver, task: TaskConfig) -> i
 # -- containers ---------------------------------------------------------------------------------------------
 
 
-async def test_what_a_container_writes_into_a_volume_the_next_one_reads(
-    docker_host: str, tmp_path: Path
-) -> None:
+async def test_volume_data_persists_across_containers(docker_host: str, tmp_path: Path) -> None:
     driver = DockerDriver(SystemClock(), DockerPolicy(endpoint=docker_host))
     shared = tmp_path / "volume"
     shared.mkdir()
@@ -90,13 +88,13 @@ async def test_what_a_container_writes_into_a_volume_the_next_one_reads(
     assert await exit_code(driver, write) == 0
     assert (shared / "db").read_text() == "rows\n"
     read = contained("test $(cat /srv/deep/db) = rows && ! echo more > /srv/deep/db")
-    only = volume(shared, "/srv/deep", read_only=True)
-    assert await exit_code(driver, make_task(tmp_path, read, only)) == 0
+    read_only = volume(shared, "/srv/deep", read_only=True)
+    assert await exit_code(driver, make_task(tmp_path, read, read_only)) == 0
     assert (shared / "db").read_text() == "rows\n"
     await driver.close()
 
 
-async def test_a_containers_user_may_write_where_the_volume_is_its_own(
+async def test_a_container_user_can_write_to_a_volume_it_owns(
     docker_host: str, tmp_path: Path
 ) -> None:
     driver = DockerDriver(SystemClock(), DockerPolicy(endpoint=docker_host))
@@ -111,7 +109,9 @@ async def test_a_containers_user_may_write_where_the_volume_is_its_own(
     await driver.close()
 
 
-async def test_a_volume_can_lie_in_the_tasks_own_folder(docker_host: str, tmp_path: Path) -> None:
+async def test_a_volume_can_be_mounted_in_the_task_directory(
+    docker_host: str, tmp_path: Path
+) -> None:
     driver = DockerDriver(SystemClock(), DockerPolicy(endpoint=docker_host))
     shared = tmp_path / "volume"
     shared.mkdir()
@@ -170,10 +170,10 @@ def test_destinations_are_the_containers_paths(target: str, inside: str) -> None
     assert spec(volume("/srv/v", target))["Mounts"][0]["Target"] == inside
 
 
-def test_a_label_is_given_to_the_directory() -> None:
-    asked = spec(volume("/srv/v", selinux_label="Z", read_only=True))
-    assert asked["Binds"][-1] == "/srv/v:/data:ro,rprivate,Z"
-    assert "Mounts" not in asked
+def test_the_selinux_label_is_applied() -> None:
+    request = spec(volume("/srv/v", selinux_label="Z", read_only=True))
+    assert request["Binds"][-1] == "/srv/v:/data:ro,rprivate,Z"
+    assert "Mounts" not in request
     assert spec(volume("/srv/v"), label="z")["Binds"][-1] == "/srv/v:/data:rw,rprivate,z"
     with pytest.raises(ConfigRefusedError, match="colon"):
         spec(volume("/srv/v:w", selinux_label="z"))
@@ -182,7 +182,7 @@ def test_a_label_is_given_to_the_directory() -> None:
 # -- plain processes ----------------------------------------------------------------------------------------
 
 
-async def test_what_a_process_writes_into_a_volume_the_next_one_reads(tmp_path: Path) -> None:
+async def test_volume_data_persists_across_processes(tmp_path: Path) -> None:
     driver = RawExecDriver(SystemClock(), RawExecPolicy(enabled=True))
     shared = tmp_path / "volume"
     shared.mkdir()
@@ -195,7 +195,7 @@ async def test_what_a_process_writes_into_a_volume_the_next_one_reads(tmp_path: 
     await driver.close()
 
 
-async def test_a_process_cannot_be_given_a_volume_read_only_or_anywhere_on_the_host(
+async def test_raw_exec_rejects_read_only_volumes_and_host_destinations(
     tmp_path: Path,
 ) -> None:
     driver = RawExecDriver(SystemClock(), RawExecPolicy(enabled=True))
@@ -212,7 +212,7 @@ async def test_a_process_cannot_be_given_a_volume_read_only_or_anywhere_on_the_h
     await driver.close()
 
 
-def test_a_link_of_an_earlier_start_is_put_right(tmp_path: Path) -> None:
+def test_a_stale_symlink_is_replaced(tmp_path: Path) -> None:
     task = make_task(tmp_path, {}, volume("/srv/new", "a/b/data"))
     place = Path(task.paths.task, "a/b/data")
     place.parent.mkdir(parents=True)
@@ -222,7 +222,7 @@ def test_a_link_of_an_earlier_start_is_put_right(tmp_path: Path) -> None:
     assert os.readlink(place) == "/srv/new"
 
 
-def test_a_link_that_a_task_laid_does_not_lead_the_volume_elsewhere(tmp_path: Path) -> None:
+def test_a_tasks_symlink_cannot_redirect_the_volume(tmp_path: Path) -> None:
     outside = tmp_path / "outside"
     outside.mkdir()
     task = make_task(tmp_path, {}, volume("/srv/v", "a/data"))

@@ -43,9 +43,9 @@ def service(monkeypatch, tmp_path):
 
 
 def test_an_instance_has_its_attributes_and_keeps_them_when_the_service_fails(service):
-    look = aws.LastKnown()
+    fingerprinter = aws.LastKnown()
     for service.failure in (0, 503):
-        assert look(FingerprintConfig(query_aws=True)).attributes == {
+        assert fingerprinter(FingerprintConfig(query_aws=True)).attributes == {
             "unique.platform.aws.instance-id": "i-1",
             "platform.aws.placement.availability-zone": "eu-west-1a",
         }

@@ -1,4 +1,4 @@
-"""This host as a node, against the names that a recorded node of Nomad has."""
+"""This host's fingerprint, compared with the attribute names of a recorded Nomad node."""
 
 from __future__ import annotations
 
@@ -35,16 +35,16 @@ class NoDrivers:
 
 
 @pytest.mark.real_time
-async def test_a_node_has_the_names_that_clients_and_constraints_know(tmp_path: Path) -> None:
+async def test_a_node_has_nomads_attribute_names(tmp_path: Path) -> None:
     drivers = build({"raw_exec": {"enabled": True}}, SystemClock(), mock=True)
     config = FingerprintConfig(
         data_dir=str(tmp_path / "not/made/yet"), network_interface="lo", http_addr="127.0.0.1:1"
     )
-    found = await HostFingerprint(config, drivers, SystemClock()).look()
+    fingerprint = await HostFingerprint(config, drivers, SystemClock()).look()
     await drivers.close()
-    assert found.failed == []
-    assert set(EXPECTED) <= set(found.attributes)
-    node = found.node()
+    assert fingerprint.failed == []
+    assert set(EXPECTED) <= set(fingerprint.attributes)
+    node = fingerprint.node()
     assert node.attributes is not None
     assert node.attributes["nomad.version"] == "2.0.0"
     assert node.attributes["driver.raw_exec"] == "1"
@@ -62,25 +62,27 @@ async def test_a_node_has_the_names_that_clients_and_constraints_know(tmp_path: 
 
 
 @pytest.mark.real_time
-async def test_it_takes_less_than_a_third_of_a_second() -> None:
-    look = HostFingerprint(FingerprintConfig(network_interface="lo"), NoDrivers(), SystemClock())
+async def test_fingerprinting_takes_under_a_third_of_a_second() -> None:
+    fingerprinter = HostFingerprint(
+        FingerprintConfig(network_interface="lo"), NoDrivers(), SystemClock()
+    )
     started = time.monotonic()
-    await look()
+    await fingerprinter()
     assert time.monotonic() - started < 0.3
 
 
 @pytest.mark.real_time
-async def test_one_that_breaks_does_not_keep_the_others_from_looking() -> None:
+async def test_a_failing_fingerprinter_does_not_block_the_others() -> None:
     def broken(_: FingerprintConfig) -> Part:
         raise ValueError("odd hardware")
 
-    look = HostFingerprint(
+    fingerprinter = HostFingerprint(
         FingerprintConfig(), NoDrivers(), SystemClock(), {**FINGERPRINTERS, "cpu": broken}
     )
-    found = await look.look()
-    assert found.failed == ["cpu"]
-    assert found.resources.cpu.cpu_shares == 0
-    assert found.resources.memory.memory_mb > 0
+    fingerprint = await fingerprinter.look()
+    assert fingerprint.failed == ["cpu"]
+    assert fingerprint.resources.cpu.cpu_shares == 0
+    assert fingerprint.resources.memory.memory_mb > 0
 
 
 def test_an_unknown_interface_fails_with_its_name() -> None:
@@ -88,7 +90,7 @@ def test_an_unknown_interface_fails_with_its_name() -> None:
         network.fingerprint(FingerprintConfig(network_interface="nope0"))
 
 
-def test_what_an_operator_says_wins() -> None:
+def test_configuration_overrides_detected_values() -> None:
     config = FingerprintConfig(
         network_interface="lo",
         network_speed=123,
@@ -104,20 +106,20 @@ def test_what_an_operator_says_wins() -> None:
             "other": HostNetworkInfo(name="other", cidr="192.0.2.77/32"),
         },
     )
-    parts = {name: look(config) for name, look in FINGERPRINTERS.items()}
-    found = merge(config, parts, {}, 0)
-    assert found.attributes["cpu.totalcompute"] == "9000"
-    assert found.attributes["cpu.usablecompute"] == "8000"
-    assert found.resources.cpu.reservable_cpu_cores == [0]
-    assert (found.resources.memory.memory_mb, found.resources.disk.disk_mb) == (64, 77)
-    assert found.resources.node_networks is not None
-    lo = found.resources.node_networks[0]
+    parts = {name: fingerprinter(config) for name, fingerprinter in FINGERPRINTERS.items()}
+    fingerprint = merge(config, parts, {}, 0)
+    assert fingerprint.attributes["cpu.totalcompute"] == "9000"
+    assert fingerprint.attributes["cpu.usablecompute"] == "8000"
+    assert fingerprint.resources.cpu.reservable_cpu_cores == [0]
+    assert (fingerprint.resources.memory.memory_mb, fingerprint.resources.disk.disk_mb) == (64, 77)
+    assert fingerprint.resources.node_networks is not None
+    lo = fingerprint.resources.node_networks[0]
     assert lo.speed == 123
     assert lo.addresses is not None
     aliases = {(a.alias, a.reserved_ports) for a in lo.addresses if a.family == "ipv4"}
     assert aliases == {("default", ""), ("private", "80")}
-    assert found.reserved.cpu.cpu_shares == 1000
-    assert found.reserved.networks.reserved_host_ports == "22"
+    assert fingerprint.reserved.cpu.cpu_shares == 1000
+    assert fingerprint.reserved.networks.reserved_host_ports == "22"
 
 
 def test_a_host_volume_without_its_folder_is_not_offered(tmp_path: Path) -> None:
@@ -150,11 +152,11 @@ def test_the_default_routes_interface_is_the_one_with_the_lowest_metric(tmp_path
 
 
 @given(st.lists(st.integers(0, 40), unique=True).map(sorted))
-def test_lists_of_cores_have_one_reading(ids: list[int]) -> None:
+def test_core_lists_are_parsed_consistently(ids: list[int]) -> None:
     assert parse_ids(format_ids(ids)) == ids
 
 
-def test_signals_are_names_without_repetition() -> None:
+def test_signal_names_are_unique() -> None:
     assert len(set(host.SIGNALS)) == len(host.SIGNALS) == 28
     assert inspect.iscoroutinefunction(run.HostFingerprint.look)
 
@@ -169,7 +171,7 @@ def test_signals_are_names_without_repetition() -> None:
         ({}, "AMD EPYC", 3100),
     ],
 )
-def test_the_speed_of_a_core_is_the_rated_or_highest_one_and_stays(
+def test_core_speed_is_the_stable_rated_or_maximum_frequency(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, files: dict[str, int], model: str, mhz: int
 ) -> None:
     monkeypatch.setattr(cpu, "_SYSTEM", str(tmp_path))
@@ -197,7 +199,7 @@ def test_the_speed_of_a_core_is_the_rated_or_highest_one_and_stays(
     assert totals == {2 * mhz}
 
 
-def test_pci_buses_are_told_with_their_numa_node_where_the_kernel_knows_it(tmp_path: Path) -> None:
+def test_pci_buses_report_their_numa_node_if_known(tmp_path: Path) -> None:
     for bus, node in (("0000:3b:00.0", "0\n"), ("0000:af:00.0", "1\n"), ("0000:00:1f.0", "-1\n")):
         (tmp_path / bus).mkdir()
         (tmp_path / bus / "numa_node").write_text(node)
@@ -208,8 +210,8 @@ def test_pci_buses_are_told_with_their_numa_node_where_the_kernel_knows_it(tmp_p
 
 def test_a_node_without_known_buses_looks_as_nomads_does() -> None:
     assert "BusAssociativity" not in msgspec.to_builtins(NodeTopology())
-    told = NodeTopology(bus_associativity={"0000:3b:00.0": 1})
-    assert msgspec.to_builtins(told)["BusAssociativity"] == {"0000:3b:00.0": 1}
+    with_buses = NodeTopology(bus_associativity={"0000:3b:00.0": 1})
+    assert msgspec.to_builtins(with_buses)["BusAssociativity"] == {"0000:3b:00.0": 1}
 
 
 def test_a_host_with_only_ipv6_has_a_default_interface(tmp_path: Path) -> None:

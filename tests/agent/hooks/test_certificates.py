@@ -1,4 +1,4 @@
-"""Task certificates and tokens: before the start, on disk, renewed in time, waited for."""
+"""Issuing, storing and renewing task certificates and tokens."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ URI = "spiffe://global.nomad/ns/default/job/web/group/g/task/task"
 
 
 class Authority:
-    """Signs what a request asks for, at the loop's time."""
+    """A CA that signs any request, using the loop's clock."""
 
     def __init__(self, clock: LoopClock, life_s: int = LIFE_S) -> None:
         self._clock = clock
@@ -93,7 +93,7 @@ def credentials(
 
 async def test_a_task_starts_with_a_certificate_whose_key_never_left_the_node() -> None:
     world = World()
-    world.servers.sign = authority = Authority(LoopClock())
+    world.servers.sign = ca = Authority(LoopClock())
     alloc = allocation()
     agent = world.agent(credentials=credentials(world.servers, world.directories))
     async with asyncio.TaskGroup() as group:
@@ -110,36 +110,32 @@ async def test_a_task_starts_with_a_certificate_whose_key_never_left_the_node() 
         assert pem is not None
         key = serialization.load_pem_private_key(key_pem, password=None)
         assert key.public_key() == x509.load_pem_x509_certificate(pem).public_key()
-        assert key_pem not in authority.requests[0].csr_pem
+        assert key_pem not in ca.requests[0].csr_pem
         running.cancel()
 
 
-async def test_a_certificate_is_renewed_at_two_thirds_of_its_life_for_as_long_as_the_task_runs() -> (
-    None
-):
+async def test_certificates_are_renewed_at_two_thirds_of_their_lifetime() -> None:
     world = World()
-    world.servers.sign = authority = Authority(LoopClock())
+    world.servers.sign = ca = Authority(LoopClock())
     alloc = allocation()
     agent = world.agent(credentials=credentials(world.servers, world.directories))
     async with asyncio.TaskGroup() as group:
         running = group.create_task(agent.run())
         world.servers.want(alloc)
-        await world.servers.until(lambda: len(authority.requests) == 4, within_s=4 * LIFE_S)
+        await world.servers.until(lambda: len(ca.requests) == 4, within_s=4 * LIFE_S)
         assert LoopClock().monotonic() == pytest.approx(3 * LIFE_S * 2 / 3, abs=30)
         # Every renewal has a key of its own.
-        assert len({r.csr_pem for r in authority.requests}) == 4
+        assert len({r.csr_pem for r in ca.requests}) == 4
         world.servers.change(alloc.id, desired_status="stop")
         await world.servers.until(lambda: world.servers.status(alloc.id) == "complete")
         await asyncio.sleep(2 * LIFE_S)
-        assert len(authority.requests) == 4
+        assert len(ca.requests) == 4
         running.cancel()
 
 
-async def test_after_a_restart_a_fresh_certificate_stays_and_an_old_one_is_renewed_at_once() -> (
-    None
-):
+async def test_an_agent_restart_renews_only_old_certificates() -> None:
     world = World()
-    world.servers.sign = authority = Authority(LoopClock())
+    world.servers.sign = ca = Authority(LoopClock())
     alloc = allocation()
 
     async def life(seconds: float) -> None:
@@ -153,10 +149,10 @@ async def test_after_a_restart_a_fresh_certificate_stays_and_an_old_one_is_renew
     world.servers.want(alloc)
     await life(10)
     await life(10)
-    assert len(authority.requests) == 1
+    assert len(ca.requests) == 1
     await asyncio.sleep(LIFE_S)
     await life(5)
-    assert len(authority.requests) == 2
+    assert len(ca.requests) == 2
     assert world.driver.started == ["task"]
 
 
@@ -183,25 +179,27 @@ async def test_a_task_waits_for_servers_with_an_event_and_starts_only_with_its_c
         running.cancel()
 
 
-async def test_the_wait_for_servers_has_an_end_and_a_kill_ends_it_sooner() -> None:
+async def test_waiting_for_servers_ends_on_timeout_or_kill() -> None:
     world = World()
-    never, stopped = allocation(number=1), allocation(number=2)
+    timed_out, stopped = allocation(number=1), allocation(number=2)
     agent = world.agent(credentials=credentials(world.servers, world.directories, wait_s=60.0))
     async with asyncio.TaskGroup() as group:
         running = group.create_task(agent.run())
-        world.servers.want(never)
+        world.servers.want(timed_out)
         world.servers.want(stopped)
         await world.servers.until(lambda: stopped.id in world.servers.reported)
         world.servers.change(stopped.id, desired_status="stop")
         await world.servers.until(
             lambda: world.servers.status(stopped.id) == "complete", within_s=30
         )
-        await world.servers.until(lambda: world.servers.status(never.id) == "failed", within_s=60)
+        await world.servers.until(
+            lambda: world.servers.status(timed_out.id) == "failed", within_s=60
+        )
         running.cancel()
     assert world.driver.started == []
 
 
-async def test_a_cluster_without_an_authority_starts_tasks_without_certificates() -> None:
+async def test_a_cluster_without_a_ca_starts_tasks_without_certificates() -> None:
     servers, directories = FakeServers(), MemoryDirectories()
 
     def refuse(_request: calls.TaskCertificateRequest) -> calls.TaskCertificateReply:
@@ -212,7 +210,7 @@ async def test_a_cluster_without_an_authority_starts_tasks_without_certificates(
     assert await it.prepare(allocation(), task(), lambda _: None) == {}
 
 
-async def test_a_refusal_that_cannot_change_fails_at_once() -> None:
+async def test_a_permanent_rejection_fails_immediately() -> None:
     servers = FakeServers()
 
     def refuse(_request: calls.TaskCertificateRequest) -> calls.TaskCertificateReply:
@@ -227,7 +225,7 @@ async def test_a_refusal_that_cannot_change_fails_at_once() -> None:
     assert isinstance(caught.value, DefiniteError)
 
 
-async def test_tokens_go_where_the_identity_says_and_nowhere_else() -> None:
+async def test_tokens_are_exposed_only_as_configured() -> None:
     servers, directories = FakeServers(), MemoryDirectories()
     servers.identities = [
         calls.SignedIdentity(name="default", jwt="d"),
@@ -240,14 +238,14 @@ async def test_tokens_go_where_the_identity_says_and_nowhere_else() -> None:
     quiet = task(identity=WorkloadIdentity(name="default"))
     assert await it.prepare(alloc, quiet, lambda _: None) == {}
     assert await directories.known() == []
-    loud = task(
+    exposed = task(
         identity=WorkloadIdentity(name="default", env=True, file=True),
         identities=[
             WorkloadIdentity(name="vault", file=True),
             WorkloadIdentity(name="aws", env=True, file=True, filepath="local/aws.jwt"),
         ],
     )
-    env = await it.prepare(alloc, loud, lambda _: None)
+    env = await it.prepare(alloc, exposed, lambda _: None)
     assert env == {"NOMAD_TOKEN": "d", "NOMAD_TOKEN_aws": "a"}
     files = {
         name: await directories.read(alloc.id, "task", name)
@@ -272,7 +270,7 @@ async def test_a_renewed_token_restarts_the_task_when_its_identity_says_so() -> 
         running.cancel()
 
 
-async def test_each_token_is_renewed_by_its_own_life() -> None:
+async def test_each_token_is_renewed_by_its_own_ttl() -> None:
     world = World()
     world.servers.identities = [calls.SignedIdentity(name=name, jwt="1") for name in ("a", "b")]
     short = WorkloadIdentity(name="a", file=True, ttl=100 * SECOND)
@@ -291,7 +289,7 @@ async def test_each_token_is_renewed_by_its_own_life() -> None:
         assert (files, len(world.driver.started)) == ([b"2", b"1"], 1)
 
 
-async def test_a_new_agent_renews_at_once_what_became_due_without_one() -> None:
+async def test_a_restarted_agent_runs_overdue_renewals_immediately() -> None:
     world = World()
     world.servers.identities = [calls.SignedIdentity(name="a", jwt="1")]
     identity = WorkloadIdentity(
@@ -324,7 +322,7 @@ async def test_a_token_outside_of_the_tasks_directory_fails_the_task() -> None:
 
 
 @pytest.mark.real_time
-async def test_files_on_disk_are_for_the_task_alone(tmp_path: Path) -> None:
+async def test_credential_files_are_private_to_the_task(tmp_path: Path) -> None:
     directories = HostDirectories(tmp_path, mount_secrets=False)
     servers = FakeServers()
     servers.sign = Authority(LoopClock())
@@ -352,7 +350,7 @@ async def test_a_task_of_a_job_with_any_name_gets_a_certificate(job: str) -> Non
     assert variables["NOMAD_SPIFFE_ID"] == URI
 
 
-def test_the_secret_of_a_proof_does_not_show() -> None:
+def test_a_proofs_secret_is_redacted() -> None:
     assert "hush" not in repr(NodeProof(node_id="n", secret_id="hush"))
 
 

@@ -1,4 +1,4 @@
-"""When an allocation that fills its disk is ended, when it is only told, and how often its files are counted."""
+"""Disk limits: when an allocation fails, when it is only warned, and how often usage is measured."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ MIB = 1 << 20
 
 
 class Disk(MemoryDirectories):
-    """A disk whose figures a test sets."""
+    """A fake disk with adjustable usage."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -39,7 +39,7 @@ class Disk(MemoryDirectories):
 
 
 class Subject:
-    """An allocation with so much disk; keeps what is said of it."""
+    """An allocation with a given disk size that records its events."""
 
     def __init__(self, size_mb: int) -> None:
         self.alloc = allocation(group={"ephemeral_disk": EphemeralDisk(size_mb=size_mb)})
@@ -54,7 +54,7 @@ class Subject:
 
 
 async def nothing(_state: bytes) -> None:
-    """Where states go."""
+    """Discard the hook's state."""
 
 
 async def watch(subject: Any, disk: Disk, seconds: float, **more: Any) -> None:
@@ -68,16 +68,18 @@ async def watch(subject: Any, disk: Disk, seconds: float, **more: Any) -> None:
 
 
 @pytest.mark.parametrize(("size_mb", "enforced"), [(300, True), (500, False)])
-async def test_who_states_no_size_is_only_told_and_once(size_mb: int, enforced: bool) -> None:
+async def test_an_allocation_without_a_size_is_only_warned_once(
+    size_mb: int, enforced: bool
+) -> None:
     subject, disk = Subject(size_mb), Disk()
     disk.used = 600 * MIB
     await watch(subject, disk, 300, enforced=enforced)
-    (said,) = subject.said
-    assert f"uses 600 MiB of disk, but its limit is {size_mb} MiB" in said
+    (message,) = subject.said
+    assert f"uses 600 MiB of disk, but its limit is {size_mb} MiB" in message
     assert subject.failed == ""
 
 
-async def test_who_states_a_size_fails_beyond_it() -> None:
+async def test_exceeding_an_explicit_size_fails_the_allocation() -> None:
     subject, disk = Subject(500), Disk()
     disk.used = 500 * MIB
     await watch(subject, disk, 300)

@@ -1,4 +1,4 @@
-"""Hooks through a whole agent: their order, what they give and ask for, their failures, and agents that die in between."""
+"""The hook lifecycle in a full agent: ordering, results, requests, failures and agent crashes."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ class Hooked:
     """A world with two recording hooks of each kind: `net` and `dns` of allocations, `a` and `b` of tasks."""
 
     def __init__(self, **more: dict[str, Any]) -> None:
-        """more: arguments of a hook, by its name."""
+        """more: each hook's arguments, by hook name."""
         self.world = World()
         self.trail: list[str] = []
         self.allocs = [RecordingAllocHook(n, self.trail, **more.get(n, {})) for n in ("net", "dns")]
@@ -44,7 +44,7 @@ class Hooked:
         await servers.until(lambda: servers.status(alloc.id) == status, within_s=within_s)
 
 
-async def test_hooks_go_through_their_steps_in_order_and_back_in_reverse() -> None:
+async def test_hooks_run_in_order_and_stop_in_reverse() -> None:
     it = Hooked()
     alloc = allocation(task(shutdown_delay=5 * SECOND))
     async with it.world.running(hooks=it.order):
@@ -52,7 +52,7 @@ async def test_hooks_go_through_their_steps_in_order_and_back_in_reverse() -> No
         await it.until_status(alloc, "running")
         await it.world.servers.until(lambda: "run b" in it.trail)
         assert it.trail[:2] == ["prepare net", "prepare dns"]
-        assert [one for one in it.trail if one.startswith("prepare")][2:] == [
+        assert [step for step in it.trail if step.startswith("prepare")][2:] == [
             "prepare a",
             "prepare b",
         ]
@@ -60,43 +60,43 @@ async def test_hooks_go_through_their_steps_in_order_and_back_in_reverse() -> No
             "": {"net": b"made", "dns": b"made"},
             "task": {"a": b"made", "b": b"made"},
         }
-        begun = len(it.trail)
+        offset = len(it.trail)
         it.world.servers.change(alloc.id, desired_status="stop")
         await it.world.servers.until(lambda: "before_stop a" in it.trail)
-        # They are told before shutdown_delay, and the task lives on during it.
+        # Hooks are notified before shutdown_delay, while the task keeps running.
         await asyncio.sleep(4.0)
         assert it.world.driver.live() == ["task"]
         await it.until_status(alloc, "complete")
-    assert it.trail[begun:] == [
+    assert it.trail[offset:] == [
         *("before_stop dns", "before_stop net", "before_stop b", "before_stop a"),
         *("stop b", "stop a", "stop dns", "stop net"),
     ]
     assert (it.made(), await it.stored()) == (set(), {})
 
 
-async def test_a_restart_prepares_the_task_anew_and_not_the_allocation() -> None:
+async def test_a_restart_reruns_task_hooks_but_not_allocation_hooks() -> None:
     it = Hooked()
     alloc = allocation()
     async with it.world.running(hooks=it.order) as agent:
         it.world.servers.want(alloc)
         await it.world.servers.until(lambda: "run a" in it.trail and "run b" in it.trail)
-        begun = len(it.trail)
+        offset = len(it.trail)
         await agent.sync.runner(alloc.id).restart("task")
         await it.world.servers.until(lambda: len(it.world.driver.started) == 2)
-        await it.world.servers.until(lambda: "run b" in it.trail[begun:])
-    assert it.trail[begun:] == [
+        await it.world.servers.until(lambda: "run b" in it.trail[offset:])
+    assert it.trail[offset:] == [
         *("before_stop b", "before_stop a", "stop b", "stop a"),
         *("prepare a", "prepare b", "run a", "run b"),
     ]
 
 
-async def test_a_prepare_that_fails_undoes_what_was_prepared_and_says_why() -> None:
+async def test_a_failed_prepare_is_rolled_back_and_reported() -> None:
     it = Hooked(b={"fails": {"prepare"}})
     alloc = allocation()
     async with it.world.running(hooks=it.order):
         it.world.servers.want(alloc)
         await it.until_status(alloc, "failed")
-    assert [one for one in it.trail if one.endswith((" a", " b"))] == [
+    assert [step for step in it.trail if step.endswith((" a", " b"))] == [
         *("prepare a", "prepare b", "stop b", "stop a")
     ]
     events = (it.world.servers.reported[alloc.id].task_states or {})["task"].events or []
@@ -115,7 +115,7 @@ async def test_an_allocation_that_cannot_be_prepared_fails_its_tasks_with_the_re
     assert (it.made(), await it.stored(), it.world.driver.started) == (set(), {}, [])
 
 
-async def test_tasks_that_run_keep_what_they_have_while_a_new_agent_cannot_prepare_it() -> None:
+async def test_running_tasks_survive_a_failed_prepare_after_an_agent_restart() -> None:
     it = Hooked()
     it.world.driver.script("task", Script(runs_s=60.0, exit_code=1), Script())
     alloc = allocation(task(attempts=2))
@@ -123,11 +123,11 @@ async def test_tasks_that_run_keep_what_they_have_while_a_new_agent_cannot_prepa
         it.world.servers.want(alloc)
         await it.until_status(alloc, "running")
     it.allocs[1].fails = {"prepare"}
-    begun = len(it.trail)
+    offset = len(it.trail)
     async with it.world.running(hooks=it.order):
         # It is tried again, and the next start waits for it.
         await it.world.servers.until(lambda: it.trail.count("stop a") == 1)
-        await it.world.servers.until(lambda: it.trail[begun:].count("prepare dns") > 8)
+        await it.world.servers.until(lambda: it.trail[offset:].count("prepare dns") > 8)
         assert len(it.world.driver.started) == 1
         assert not {"stop net", "stop dns"} & set(it.trail)
         it.heal()
@@ -140,7 +140,7 @@ async def test_tasks_that_run_keep_what_they_have_while_a_new_agent_cannot_prepa
     assert (it.made(), await it.stored()) == (set(), {})
 
 
-async def test_a_start_that_fails_undoes_what_was_prepared() -> None:
+async def test_a_failed_start_rolls_back_the_hooks() -> None:
     it = Hooked()
     it.world.driver.script("task", Script(start_error="no such image", recoverable=False))
     alloc = allocation()
@@ -150,7 +150,7 @@ async def test_a_start_that_fails_undoes_what_was_prepared() -> None:
     assert (it.made(), await it.stored()) == (set(), {})
 
 
-async def test_a_kill_while_hooks_prepare_undoes_what_they_did() -> None:
+async def test_a_kill_during_prepare_rolls_back_the_hooks() -> None:
     it = Hooked(b={"hangs": {"prepare"}})
     alloc = allocation()
     async with it.world.running(hooks=it.order):
@@ -162,23 +162,23 @@ async def test_a_kill_while_hooks_prepare_undoes_what_they_did() -> None:
 
 
 @pytest.mark.parametrize("step", ["before_stop", "stop"])
-async def test_a_hook_that_hangs_delays_the_end_by_its_limit_alone(step: str) -> None:
+async def test_a_hung_hook_delays_shutdown_only_by_its_timeout(step: str) -> None:
     it = Hooked(b={"hangs": {step}})
     it.tasks[1].limit_s = 3.0
     alloc = allocation()
     async with it.world.running(hooks=it.order):
         it.world.servers.want(alloc)
         await it.until_status(alloc, "running")
-        begun = asyncio.get_running_loop().time()
+        started_at = asyncio.get_running_loop().time()
         it.world.servers.change(alloc.id, desired_status="stop")
         await it.until_status(alloc, "complete")
-        taken_s = asyncio.get_running_loop().time() - begun
-    # The allocation's end tries once more what a task's end has left.
+        taken_s = asyncio.get_running_loop().time() - started_at
+    # Stopping the allocation retries the task's unfinished cleanup.
     assert 3.0 <= taken_s < (4.0 if step == "before_stop" else 7.0)
     assert f"{step} a" in it.trail
 
 
-async def test_what_a_stop_left_is_undone_when_the_allocation_is_removed() -> None:
+async def test_removing_an_allocation_retries_unfinished_cleanup() -> None:
     it = Hooked(a={"fails": {"stop"}}, net={"fails": {"stop"}})
     alloc = allocation()
     async with it.world.running(hooks=it.order):
@@ -217,7 +217,7 @@ async def test_every_hook_of_an_agent_can_be_stopped_twice_and_without_a_prepare
         assert world.driver.live() == ["task"]
 
 
-async def test_a_hook_that_runs_may_ask_for_a_restart_or_a_signal() -> None:
+async def test_a_running_hook_can_request_a_restart_or_signal() -> None:
     it = Hooked(a={"works": lambda subject: subject.signal("SIGHUP")})
     alloc = allocation()
     async with it.world.running(hooks=it.order):
@@ -242,11 +242,11 @@ async def test_a_hook_that_runs_may_ask_for_a_restart_or_a_signal() -> None:
         await it.world.servers.until(lambda: len(it.world.driver.started) == 2)
         await it.until_status(alloc, "running")
     events = (it.world.servers.reported[alloc.id].task_states or {})["task"].events or []
-    asked = next(e for e in events if e.type == "Restart Signaled")
-    assert asked.restart_reason == "the template changed"
+    restart_event = next(e for e in events if e.type == "Restart Signaled")
+    assert restart_event.restart_reason == "the template changed"
 
 
-async def test_a_hook_that_runs_hears_of_an_update_in_place() -> None:
+async def test_a_running_hook_is_notified_of_in_place_updates() -> None:
     it = Hooked()
     pulses = {}
     it.allocs[0].works = lambda subject: pulses.update(alloc=subject.updates.upcoming)
@@ -257,15 +257,15 @@ async def test_a_hook_that_runs_hears_of_an_update_in_place() -> None:
         await it.until_status(alloc, "running")
         await it.world.servers.until(lambda: len(pulses) == 2)
         it.world.servers.change(alloc.id, job=allocation(job={"version": 1}).job)
-        await it.world.servers.until(lambda: all(one.is_set() for one in pulses.values()))
+        await it.world.servers.until(lambda: all(pulse.is_set() for pulse in pulses.values()))
 
 
-async def test_what_hooks_prepare_reaches_the_task_and_the_servers() -> None:
+async def test_hook_results_reach_the_task_and_the_servers() -> None:
     status = AllocNetworkStatus(interface_name="eth0", address="172.26.64.5")
     network = HookNetwork(namespace="/run/netns/x", status=status)
     shared = Prepared(env={"SHARED": "1", "OWN": "group"}, network=network)
-    own = Prepared(env={"OWN": "task", "JOBS": "hook"})
-    it = Hooked(net={"prepared": shared}, a={"prepared": own})
+    task_result = Prepared(env={"OWN": "task", "JOBS": "hook"})
+    it = Hooked(net={"prepared": shared}, a={"prepared": task_result})
     alloc = allocation(task(env={"JOBS": "job", "COPY": "${SHARED}"}))
     async with it.world.running(hooks=it.order):
         it.world.servers.want(alloc)
@@ -273,19 +273,17 @@ async def test_what_hooks_prepare_reaches_the_task_and_the_servers() -> None:
         events = (it.world.servers.reported[alloc.id].task_states or {})["task"].events or []
         assert any("does not support group networks" in e.setup_error for e in events)
         it.world.driver.joins_networks = True  # type: ignore[attr-defined]
-        again = msgspec.structs.replace(alloc, id=alloc.id.replace("1", "2", 1))
-        it.world.servers.want(again)
-        await it.until_status(again, "running")
-        assert it.world.servers.reported[again.id].network_status == status
+        second = msgspec.structs.replace(alloc, id=alloc.id.replace("1", "2", 1))
+        it.world.servers.want(second)
+        await it.until_status(second, "running")
+        assert it.world.servers.reported[second.id].network_status == status
     (config,) = it.world.driver.configs
     assert config.network_namespace == "/run/netns/x"
-    found = {name: config.env[name] for name in ("SHARED", "OWN", "JOBS", "COPY")}
-    assert found == {"SHARED": "1", "OWN": "task", "JOBS": "job", "COPY": "1"}
+    env = {name: config.env[name] for name in ("SHARED", "OWN", "JOBS", "COPY")}
+    assert env == {"SHARED": "1", "OWN": "task", "JOBS": "job", "COPY": "1"}
 
 
-async def test_hooks_know_the_network_that_the_driver_reports_also_after_a_restart_of_the_agent() -> (
-    None
-):
+async def test_hooks_see_the_driver_network_across_an_agent_restart() -> None:
     seen: list[DriverNetwork | None] = []
     it = Hooked(a={"works": lambda subject: seen.append(subject.network)})
     it.world.driver.network = DriverNetwork(ip="172.17.0.2", ports={"http": 80})
@@ -310,10 +308,10 @@ MOMENTS = [
 
 
 @pytest.mark.parametrize(("step", "name", "wanted"), MOMENTS)
-async def test_an_agent_that_dies_in_any_step_goes_on_and_leaves_nothing(
+async def test_an_agent_recovers_from_a_crash_at_any_step_without_leaks(
     step: str, name: str, wanted: str
 ) -> None:
-    """wanted: what servers want of the allocation when the next agent process begins."""
+    """wanted: the allocation's desired status when the agent restarts."""
     it = Hooked(**{name: {"hangs": {step}}})
     alloc = allocation()
     async with it.world.running(hooks=it.order):
@@ -331,15 +329,13 @@ async def test_an_agent_that_dies_in_any_step_goes_on_and_leaves_nothing(
             assert it.made() == {"net", "dns", "a", "b"}
             it.world.servers.change(alloc.id, desired_status="stop")
         await it.until_status(alloc, "complete")
-        # Tasks that had ended already are told of before everything is undone.
+        # Tasks that had already exited are reported before cleanup finishes.
         await it.world.servers.until(lambda: not it.made())
         await asyncio.sleep(0)
         assert (await it.stored(), it.world.driver.live()) == ({}, [])
 
 
-async def test_the_address_of_a_running_allocation_is_known_all_through_a_restart_of_the_agent() -> (
-    None
-):
+async def test_an_allocation_keeps_its_address_during_an_agent_restart() -> None:
     status = AllocNetworkStatus(interface_name="eth0", address="10.0.0.5")
     network = HookNetwork(namespace="/run/netns/x", status=status)
     it = Hooked(net={"prepared": Prepared(network=network)})
@@ -352,21 +348,21 @@ async def test_the_address_of_a_running_allocation_is_known_all_through_a_restar
     it.allocs[0].fails = {"prepare"}
     async with it.world.running(hooks=it.order):
         await servers.until(lambda: servers.reports)
-    assert AllocNetworkStatus() not in [one.network_status for one in servers.reports]
+    assert AllocNetworkStatus() not in [report.network_status for report in servers.reports]
 
 
-async def test_an_allocation_is_prepared_again_after_a_failure_that_may_pass() -> None:
+async def test_prepare_is_retried_after_a_transient_failure() -> None:
     it = Hooked(dns={"passing": 2})
     alloc = allocation()
     async with it.world.running(hooks=it.order):
         it.world.servers.want(alloc)
         await it.until_status(alloc, "running")
-    once = ["prepare net", "prepare dns"]
+    attempt = ["prepare net", "prepare dns"]
     undone = ["stop dns", "stop net"]
-    assert it.trail[:10] == [*once, *undone, *once, *undone, *once]
+    assert it.trail[:10] == [*attempt, *undone, *attempt, *undone, *attempt]
 
 
-async def test_an_allocation_fails_when_a_failure_does_not_pass() -> None:
+async def test_a_persistent_failure_fails_the_allocation() -> None:
     it = Hooked(dns={"passing": 100})
     alloc = allocation()
     async with it.world.running(hooks=it.order):

@@ -1,4 +1,4 @@
-"""Allocations of batch jobs end when they have run for too long."""
+"""Batch allocations are stopped when they exceed their maximum run time."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ async def test_an_allocation_that_runs_too_long_is_complete_without_its_last_tas
     assert world.driver.live() == []
 
 
-async def test_the_time_goes_on_while_no_agent_runs_and_a_new_limit_holds_at_once() -> None:
+async def test_agent_downtime_counts_and_a_new_limit_applies_immediately() -> None:
     world = World()
     alloc = allocation(kind="batch", group={"max_run_duration": 30 * SECOND})
     async with world.running():
@@ -43,7 +43,7 @@ async def test_the_time_goes_on_while_no_agent_runs_and_a_new_limit_holds_at_onc
         await world.servers.until(lambda: world.servers.status(alloc.id) == "complete", within_s=10)
 
 
-async def test_without_a_limit_it_runs_on() -> None:
+async def test_an_allocation_without_a_limit_keeps_running() -> None:
     world = World()
     alloc = allocation(kind="batch")
     async with world.running():

@@ -122,7 +122,11 @@ async def failure_when_denied(world: World, monkeypatch: pytest.MonkeyPatch, all
         report = world.servers.reported.get(alloc.id)
         states = (report.task_states if report else None) or {}
         events = [event for state in states.values() for event in state.events or []]
-        return [one.display_message for one in events if "Permission denied" in one.display_message]
+        return [
+            event.display_message
+            for event in events
+            if "Permission denied" in event.display_message
+        ]
 
     monkeypatch.setattr(world.servers, "call", denying)
     async with world.running(credentials=signed(world)):

@@ -52,17 +52,17 @@ def listing():
 @pytest.fixture
 def net(tmp_path):
     with own_network(), contextlib.ExitStack() as stack:
-        for name, device, here, there in (
+        for name, device, local_ip, peer_ip in (
             ("task", "nomad", GATEWAY, TASK),
             ("other", "eth0", "10.77.0.1", OTHER_HOST),
         ):
-            neighbor = Neighbour(tmp_path / name, device, f"{here}/24", f"{there}/24")
+            neighbor = Neighbour(tmp_path / name, device, f"{local_ip}/24", f"{peer_ip}/24")
             stack.callback(neighbor.close)
-            neighbor.run("ip", "route", "add", "default", "via", here)
+            neighbor.run("ip", "route", "add", "default", "via", local_ip)
             server = stack.enter_context(
                 socket_in(str(tmp_path / name), socket.AF_INET, socket.SOCK_STREAM)
             )
-            server.bind((there, 80))
+            server.bind((peer_ip, 80))
             server.listen()
         sh("sysctl -w net.ipv4.ip_forward=1")
         for port in (PROXY, DATABASE):

@@ -171,13 +171,15 @@ async def test_traefik_and_the_ingress_agree(tmp_path):
         try:
             await until(is_ready)
             for name, request in itertools.product(services, REQUESTS):
-                theirs, ours = [
+                expected, actual = [
                     await through(port, name, *request) for port in (traefik_port, own_port)
                 ]
-                statuses.add(theirs["status"])
-                if keys := [key for key in theirs | ours if theirs.get(key) != ours.get(key)]:
+                statuses.add(expected["status"])
+                if keys := [
+                    key for key in expected | actual if expected.get(key) != actual.get(key)
+                ]:
                     differences.append(
-                        f"{name} {request}: {[(key, theirs.get(key), ours.get(key)) for key in keys]}"
+                        f"{name} {request}: {[(key, expected.get(key), actual.get(key)) for key in keys]}"
                     )
         finally:
             traefik.kill()

@@ -89,10 +89,10 @@ def test_text_from_jobs_never_becomes_syntax(seed, tmp_path):
 def test_weights_give_canaries_their_percentage():
     for percent in range(101):
         for stable, canaries in ((1, 1), (2, 1), (10, 5), (1, 2)):
-            each, canary = weights(percent, stable, canaries)
-            share = 100 * canary * canaries / (canary * canaries + each * stable)
+            stable_weight, canary = weights(percent, stable, canaries)
+            share = 100 * canary * canaries / (canary * canaries + stable_weight * stable)
             assert share == pytest.approx(percent, abs=0.3)
-            assert max(each, canary) <= 256
+            assert max(stable_weight, canary) <= 256
     assert weights(0, 0, 1) == weights(100, 1, 0) == weights(None, 3, 1) == (1, 1)
 
 

@@ -81,7 +81,7 @@ async def test_https_has_http2_forwarded_headers_a_redirect_and_an_access_log(tm
         assert "broken.example.org is unusable" in node.attributes["unique.ingress.problems"]
 
         log = (node.haproxy.directory / "access.log").read_text()
-        (line,) = [one for one in log.splitlines() if "/page" in one]
+        (line,) = [entry for entry in log.splitlines() if "/page" in entry]
         assert line.startswith("127.0.0.9 [")
         assert " route:default:web:0/one:stable:" in line
         assert line.endswith(f'GET "{HOST}" "/page" HTTP/2.0')
@@ -116,8 +116,8 @@ async def test_strip_path_removes_the_longest_prefix(tmp_path):
 
 async def test_websockets_outlast_the_request_timeout_but_not_the_idle_timeout(tmp_path):
     async with ingress_node(tmp_path) as node, aiohttp.ClientSession() as session:
-        one = await node.instance("one")
-        await node.serve(route("web", one, timeout_s=0.5, idle_timeout_s=2.5, max_body_mb=1))
+        backend = await node.instance("one")
+        await node.serve(route("web", backend, timeout_s=0.5, idle_timeout_s=2.5, max_body_mb=1))
         await node.certify(HOST)
         async with session.ws_connect(
             f"wss://127.0.0.1:{node.https}/ws",
@@ -218,27 +218,29 @@ async def test_no_body_over_the_limit_reaches_an_instance(tmp_path):
             assert await send(limit + 1, declared=True) == 413
             assert await send(9000, declared=False) == 200
             assert await send(14_000, declared=False) == 411
-            # Headers that nearly fill HAProxy's buffer leave it no room to look at the body.
+            # Headers that nearly fill HAProxy's buffer leave no space to inspect the body.
             for padding in range(14_700, 15_300, 150):
                 assert await send(2 * limit, declared=False, padding=padding) != 200
 
 
 async def test_a_sticky_session_stays_with_its_instance_until_that_is_gone(tmp_path):
     async with ingress_node(tmp_path) as node:
-        one, two, three = [await node.instance(name) for name in ("one", "two", "three")]
-        await node.serve(route("web", one, sticky=True))
-        await node.serve(route("web", one, two, three, sticky=True))
+        backend_1, backend_2, backend_3 = [
+            await node.instance(name) for name in ("one", "two", "three")
+        ]
+        await node.serve(route("web", backend_1, sticky=True))
+        await node.serve(route("web", backend_1, backend_2, backend_3, sticky=True))
         assert await node.names(PLAIN, 6) == {"one": 2, "two": 2, "three": 2}
         replies = [await node.get(PLAIN) for _ in range(3)]
         cookies = {
-            each.seen["name"]: each.headers["set-cookie"][0].split(";")[0] for each in replies
+            reply.seen["name"]: reply.headers["set-cookie"][0].split(";")[0] for reply in replies
         }
         for name, cookie in cookies.items():
             assert await node.names(PLAIN, 6, "-b", cookie) == {name: 6}
 
         # A reload computes the same cookies as the runtime API, and so does every other node.
-        other = route("other", one, prefixes=("b.example.org/",))
-        await node.serve(route("web", one, two, sticky=True), other)
+        other = route("other", backend_1, prefixes=("b.example.org/",))
+        await node.serve(route("web", backend_1, backend_2, sticky=True), other)
         assert await node.names(PLAIN, 6, "-b", cookies["two"]) == {"two": 6}
         assert set(await node.names(PLAIN, 6, "-b", cookies["three"])) == {"one", "two"}
 

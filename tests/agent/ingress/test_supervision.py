@@ -31,8 +31,8 @@ async def reported(node, text):
 
 async def test_haproxy_outlives_the_agent_and_restarts_without_the_servers(tmp_path):
     async with ingress_node(tmp_path) as node:
-        one, two = await node.instance("one"), await node.instance("two")
-        await node.serve(route("web", one))
+        backend_1, backend_2 = await node.instance("one"), await node.instance("two")
+        await node.serve(route("web", backend_1))
         await node.certify(HOST)
         worker = await node.haproxy.api.worker()
         assert psutil.Process(worker.pid).uids().effective != 0
@@ -42,7 +42,7 @@ async def test_haproxy_outlives_the_agent_and_restarts_without_the_servers(tmp_p
         await node.stop_agent()
         assert (await node.get(SECURE)).seen["name"] == "one"
         node.start_agent()
-        await node.serve(route("web", two))
+        await node.serve(route("web", backend_2))
         assert (await node.get(SECURE)).seen["name"] == "two"
         assert await node.haproxy.api.worker() == worker
 
@@ -65,14 +65,14 @@ async def test_haproxy_outlives_the_agent_and_restarts_without_the_servers(tmp_p
 
 async def test_reloads_lose_no_request(tmp_path):
     async with ingress_node(tmp_path) as node:
-        one = await node.instance("one")
-        web = route("web", one)
+        backend = await node.instance("one")
+        web = route("web", backend)
         await node.serve(web)
         await node.certify(HOST)
 
         async def reload():
             for name in "abcde":
-                await node.serve(web, route(name, one, prefixes=(f"{name}.test/",)))
+                await node.serve(web, route(name, backend, prefixes=(f"{name}.test/",)))
 
         reloading = asyncio.create_task(reload())
         while not reloading.done():
@@ -92,7 +92,7 @@ async def test_a_busy_port_is_reported_and_taken_once_it_is_free(tmp_path):
 
 async def test_a_request_waits_for_the_first_instance_but_never_reaches_another_job(tmp_path):
     async with ingress_node(tmp_path) as node:
-        one, private = await node.instance("one"), await node.instance("private")
+        backend, private = await node.instance("one"), await node.instance("private")
         await node.serve(route("web"), services=[service("web")])
         waiting = asyncio.create_task(node.get(PLAIN))
 
@@ -100,7 +100,7 @@ async def test_a_request_waits_for_the_first_instance_but_never_reaches_another_
             return "srv=builtin" in await node.haproxy.api.command("show sess")
 
         await until(arrived)
-        await node.serve(route("web", one), services=[service("web", one)])
+        await node.serve(route("web", backend), services=[service("web", backend)])
         assert (await waiting).seen["name"] == "one"
         await node.serve(route("web"), services=[service("web", wait_s=0.1)])
         assert (await node.get(PLAIN)).status == 503
@@ -111,11 +111,11 @@ async def test_a_request_waits_for_the_first_instance_but_never_reaches_another_
 async def test_host_names_are_routed_per_request_and_keep_their_restrictions(tmp_path):
     async with ingress_node(tmp_path) as node:
         (tmp_path / "web.pem").write_text(node.pem("*.example.org"))
-        one, two = await node.instance("one"), await node.instance("two")
+        backend_1, backend_2 = await node.instance("one"), await node.instance("two")
         services = [
-            service("a", one, host_names=[HOST], publish=True),
-            service("b", two, host_names=["b.example.org"]),
-            service("c", two, host_names=["c.example.org"], publish=True, allow=["shop"]),
+            service("a", backend_1, host_names=[HOST], publish=True),
+            service("b", backend_2, host_names=["b.example.org"]),
+            service("c", backend_2, host_names=["c.example.org"], publish=True, allow=["shop"]),
         ]
         await node.serve(services=services, web_certificate=str(tmp_path / "web.pem"))
         await until(lambda: node.responds(SECURE))

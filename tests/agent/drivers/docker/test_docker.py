@@ -1,4 +1,4 @@
-"""Real containers on a real daemon. A killed agent is a driver in a process of its own that gets SIGKILL."""
+"""Real containers on a real daemon. To simulate an agent crash, the driver runs in a subprocess that gets SIGKILL."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ async def test_a_container_runs_with_its_folders_environment_and_labels(
     await driver.close()
 
 
-async def test_the_container_that_holds_a_network_goes_with_a_task_that_was_found_again(
+async def test_the_pause_container_is_removed_with_a_recovered_task(
     docker_host: str, tmp_path: Path
 ) -> None:
     namespace = str(tmp_path / "netns")
@@ -64,13 +64,13 @@ async def test_the_container_that_holds_a_network_goes_with_a_task_that_was_foun
         started = await driver.start(task)
         holder = helper_name(task)
         assert (await driver._engine.inspect(holder))["State"]["Running"]
-        # A task is found again before its allocation's network is.
+        # A task is recovered before its allocation's network.
         await later.recover(started.handle, msgspec.structs.replace(task, network_namespace=""))
         await later.stop(task.id, signal="SIGKILL", timeout_s=5)
         await later.destroy(task.id)
         with pytest.raises(EngineError, match="No such container"):
             await driver._engine.inspect(holder)
-        # An agent that dies while it removes a task leaves the holder to the next one.
+        # If the agent crashes while removing a task, the next agent removes the pause container.
         await driver._engine.remove((await driver.start(task)).handle.state["container_id"])
         await make_driver(docker_host).destroy(task.id)
         with pytest.raises(EngineError, match="No such container"):
@@ -96,18 +96,18 @@ async def test_containers_of_a_forgotten_allocation_are_removed_and_others_stay(
     assert await other.end_strays(task.alloc_id, str(tmp_path)) == 0
     absent = make_driver(f"unix://{tmp_path}/nothing-here")
     assert await absent.end_strays(task.alloc_id, str(tmp_path)) == 0
-    for one in (driver, other, absent):
-        await one.close()
+    for open_driver in (driver, other, absent):
+        await open_driver.close()
 
 
-async def test_the_daemon_is_described_and_an_absent_one_is_undetected(docker_host: str) -> None:
+async def test_the_daemon_is_fingerprinted_or_undetected_if_absent(docker_host: str) -> None:
     driver = make_driver(docker_host, allow_privileged=True)
-    found = await driver.fingerprint()
-    assert found.healthy
-    assert found.attributes["driver.docker.os_type"] == "linux"
-    assert "runc" in found.attributes["driver.docker.runtimes"]
-    assert found.attributes["driver.docker.privileged.enabled"] == "true"
-    assert "driver.docker.volumes.enabled" not in found.attributes
+    fingerprint = await driver.fingerprint()
+    assert fingerprint.healthy
+    assert fingerprint.attributes["driver.docker.os_type"] == "linux"
+    assert "runc" in fingerprint.attributes["driver.docker.runtimes"]
+    assert fingerprint.attributes["driver.docker.privileged.enabled"] == "true"
+    assert "driver.docker.volumes.enabled" not in fingerprint.attributes
     await driver.close()
     absent = make_driver("unix:///nonexistent/docker.sock")
     assert (await absent.fingerprint()).detected is False
@@ -151,7 +151,9 @@ async def test_a_container_over_its_memory_is_reported_as_out_of_memory(
     await driver.close()
 
 
-async def test_a_missing_image_says_which_and_why(docker_host: str, tmp_path: Path) -> None:
+async def test_a_missing_image_error_has_the_name_and_reason(
+    docker_host: str, tmp_path: Path
+) -> None:
     driver = make_driver(docker_host, image_pull_timeout="20s")
     config = {"image": "127.0.0.1:1/no/such:tag", "command": "true"}
     with pytest.raises(
@@ -177,12 +179,12 @@ async def test_a_container_left_by_an_unfinished_start_is_found_and_replaced(
 ) -> None:
     first = make_driver(docker_host)
     task = make_task(tmp_path, "sleep 300")
-    one = await first.start(task)
+    original = await first.start(task)
     await first.close()
     second = make_driver(docker_host)
     await second.recover(TaskHandle(driver="docker", task_id=task.id), task)
-    two = await second.start(task)
-    assert one.handle.state["container_id"] != two.handle.state["container_id"]
+    replacement = await second.start(task)
+    assert original.handle.state["container_id"] != replacement.handle.state["container_id"]
     await second.stop(task.id, signal="SIGKILL", timeout_s=5)
     await second.destroy(task.id)
     await second.close()
@@ -207,7 +209,7 @@ async def test_a_container_that_was_created_but_never_started_is_not_recovered(
     await second.close()
 
 
-async def test_a_published_port_answers_and_the_driver_tells_its_network(
+async def test_a_published_port_is_reachable_and_the_network_is_reported(
     private_docker: PrivateDocker, tmp_path: Path
 ) -> None:
     if not private_docker.has_bridge:
@@ -237,7 +239,7 @@ async def test_a_published_port_answers_and_the_driver_tells_its_network(
     await driver.close()
 
 
-async def test_stats_tell_cpu_and_memory(docker_host: str, tmp_path: Path) -> None:
+async def test_stats_report_cpu_and_memory(docker_host: str, tmp_path: Path) -> None:
     driver = make_driver(docker_host)
     task = make_task(tmp_path, "while :; do :; done")
     await driver.start(task)
@@ -314,10 +316,10 @@ asyncio.run(main())
 
 async def agent_killed_after(root: Path, endpoint: str, script: str, lines: int) -> TaskHandle:
     """Start the task in an agent process, kill it when the log has `lines` lines."""
-    here = Path(__file__).parents[1]
+    tests_dir = Path(__file__).parents[1]
     source = _AGENT.format(
-        tests=str(here.parent.parent),
-        agent=str(here.parent),
+        tests=str(tests_dir.parent.parent),
+        agent=str(tests_dir.parent),
         root=str(root),
         script=script,
         endpoint=endpoint,
@@ -332,7 +334,7 @@ async def agent_killed_after(root: Path, endpoint: str, script: str, lines: int)
     return msgspec.json.decode(line, type=TaskHandle)
 
 
-async def test_a_container_outlives_a_killed_agent_and_no_line_is_lost_or_doubled(
+async def test_a_container_survives_an_agent_crash_with_exact_logs(
     docker_host: str, tmp_path: Path
 ) -> None:
     script = "i=0; while [ $i -lt 3000 ]; do echo line $i; [ $((i%3)) = 0 ] && echo err $i >&2; i=$((i+1)); [ $((i%10)) = 0 ] && sleep 0.01; done; exit 5"
@@ -344,7 +346,7 @@ async def test_a_container_outlives_a_killed_agent_and_no_line_is_lost_or_double
     facts = await driver._engine.inspect(handle.state["container_id"])
     assert facts["State"]["Running"]
     await asyncio.sleep(0.3)
-    # A second agent is stopped in order, a third one finishes.
+    # The second agent stops gracefully, and a third sees the task finish.
     await driver.close()
     driver = make_driver(docker_host)
     await driver.recover(handle, task)
@@ -381,7 +383,7 @@ async def test_a_later_attempt_appends_to_the_log(docker_host: str, tmp_path: Pa
     await driver.close()
 
 
-async def test_a_container_outlives_its_daemon_and_is_waited_for_through_the_restart(
+async def test_wait_survives_a_daemon_restart(
     private_docker: PrivateDocker, tmp_path: Path
 ) -> None:
     driver = make_driver(private_docker.endpoint)
@@ -439,15 +441,15 @@ async def test_host_paths_need_volumes_and_a_symbolic_link_does_not_help(
     with pytest.raises(DriverError, match="volumes are not enabled"):
         await driver.start(make_task(tmp_path, "", more={"volumes": ["/etc:/x"]}))
     await driver.close()
-    inside = make_driver(docker_host)
+    restricted = make_driver(docker_host)
     (tmp_path / "web/local/data").mkdir()
     (tmp_path / "web/local/data/f").write_text("x")
     task = make_task(tmp_path, "ls /x", more={"volumes": ["local/data:/x:ro"]})
-    await inside.start(task)
-    assert (await inside.wait(task.id)).successful
+    await restricted.start(task)
+    assert (await restricted.wait(task.id)).successful
     assert log_text(tmp_path) == "f\n"
-    await inside.destroy(task.id)
-    await inside.close()
+    await restricted.destroy(task.id)
+    await restricted.close()
 
 
 async def test_an_empty_volume_gets_the_images_files_and_a_used_one_keeps_its_own(

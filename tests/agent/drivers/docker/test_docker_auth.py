@@ -27,7 +27,7 @@ def test_a_helper_that_prints_no_credentials_is_a_driver_error(
 
 
 @pytest.mark.parametrize("text", ["[1]", '{"auths": [1]}', '{"auths": {"r": {"auth": null}}}'])
-def test_a_config_file_of_another_form_is_a_driver_error(tmp_path: Path, text: str) -> None:
+def test_a_malformed_config_file_is_a_driver_error(tmp_path: Path, text: str) -> None:
     config = tmp_path / "config.json"
     config.write_text(text)
     with pytest.raises(DriverError, match="failed to find docker auth"):

@@ -1,4 +1,4 @@
-"""A task and a policy in, the daemon's create call out."""
+"""Translating a task and a policy into Docker's create request."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ def host(config: dict[str, Any], policy: DockerPolicy | None = None, **changes: 
     return spec(config, policy, **changes).body["HostConfig"]
 
 
-def test_the_plain_case_binds_the_three_folders_and_limits_resources() -> None:
+def test_defaults_bind_the_three_directories_and_limit_resources() -> None:
     body = spec({"command": "serve", "args": ["-p", "1"]}).body
     assert body["Image"] == "sha256:1"
     assert body["Cmd"] == ["serve", "-p", "1"]
@@ -91,30 +91,30 @@ def test_the_plain_case_binds_the_three_folders_and_limits_resources() -> None:
     assert "ExposedPorts" not in body
 
 
-def test_a_folder_of_the_task_is_the_containers_on_the_right_side_of_a_volume() -> None:
+def test_task_directories_in_volume_targets_are_container_paths() -> None:
     config = {
         "volumes": [f"{ROOT}/web/local/a:{ROOT}/web/local/b"],
         "mount": {"type": "tmpfs", "target": f"{ROOT}/alloc/fast"},
     }
-    found = host(config)
-    assert f"{ROOT}/web/local/a:/local/b" in found["Binds"]
-    assert found["Mounts"][0]["Target"] == "/alloc/fast"
+    host_config = host(config)
+    assert f"{ROOT}/web/local/a:/local/b" in host_config["Binds"]
+    assert host_config["Mounts"][0]["Target"] == "/alloc/fast"
 
 
-def test_ports_are_published_where_the_network_is_the_containers_own() -> None:
-    found = spec({"ports": ["http", "admin"]})
-    assert found.ports == {"http": 8080, "admin": 20002}
-    assert found.body["HostConfig"]["PortBindings"]["8080/tcp"] == [
+def test_ports_are_published_if_the_container_has_its_own_network() -> None:
+    container = spec({"ports": ["http", "admin"]})
+    assert container.ports == {"http": 8080, "admin": 20002}
+    assert container.body["HostConfig"]["PortBindings"]["8080/tcp"] == [
         {"HostIp": "10.0.0.1", "HostPort": "20001"}
     ]
-    assert "8080/udp" in found.body["ExposedPorts"]
+    assert "8080/udp" in container.body["ExposedPorts"]
     shared = spec({"ports": ["http"], "network_mode": "host"})
     assert "PortBindings" not in shared.body["HostConfig"]
     with pytest.raises(ConfigRefusedError, match="Port 'nope' not found, check network block"):
         spec({"ports": ["nope"]})
 
 
-def test_ports_of_the_tasks_own_network_are_published_as_port_map_says() -> None:
+def test_task_network_ports_follow_port_map() -> None:
     resources = AllocatedTaskResources(
         networks=[
             NetworkResource(
@@ -153,15 +153,13 @@ def test_ports_of_the_tasks_own_network_are_published_as_port_map_says() -> None
         ({"cpu_hard_limit": True, "cpu_cfs_period": 5}, "cpu_cfs_period"),
     ],
 )
-def test_what_reaches_out_of_the_container_is_refused_by_default(
-    config: dict[str, Any], reason: str
-) -> None:
+def test_host_access_is_rejected_by_default(config: dict[str, Any], reason: str) -> None:
     assert config_errors({"image": "i", **config}) == []
     with pytest.raises(ConfigRefusedError, match=reason):
         spec(config)
 
 
-def test_an_operator_can_allow_it() -> None:
+def test_an_operator_can_allow_host_access() -> None:
     policy = DockerPolicy(
         allow_privileged=True,
         allow_caps=["all"],
@@ -179,7 +177,7 @@ def test_an_operator_can_allow_it() -> None:
     assert host({"pid_mode": "host"}, shared)["PidMode"] == "host"
 
 
-def test_paths_inside_the_allocation_may_be_mounted_unless_a_link_leads_out() -> None:
+def test_allocation_paths_can_be_mounted_unless_a_symlink_escapes() -> None:
     assert f"{ROOT}/web/local/d:/x" in host({"volumes": ["local/d:/x"]})["Binds"]
     assert f"{ROOT}/alloc/d:/x" in host({"volumes": ["../alloc/d:x"]})["Binds"]
     with pytest.raises(ConfigRefusedError):
@@ -190,7 +188,7 @@ def test_paths_inside_the_allocation_may_be_mounted_unless_a_link_leads_out() ->
             resolve=lambda path: "/etc" if path.endswith("/d") else path,
         )
     with pytest.raises(ConfigRefusedError):
-        # A neighbour whose name begins with ours.
+        # A sibling directory with the same name prefix.
         host({"volumes": ["/allocs/a10/x:/x"]})
 
 
@@ -233,8 +231,8 @@ def test_mounts_of_every_kind_are_translated() -> None:
     ]
 
 
-def test_the_smaller_options_reach_the_daemon() -> None:
-    found = spec(
+def test_miscellaneous_options_reach_the_daemon() -> None:
+    container = spec(
         {
             "entrypoint": ["/init"],
             "hostname": "h",
@@ -262,7 +260,7 @@ def test_the_smaller_options_reach_the_daemon() -> None:
         },
         user="1000",
     )
-    body, hosted = found.body, found.body["HostConfig"]
+    body, hosted = container.body, container.body["HostConfig"]
     assert (body["Entrypoint"], body["Hostname"], body["Tty"]) == (["/init"], "h", True)
     assert (body["WorkingDir"], body["User"], body["OpenStdin"]) == ("/w", "1000", True)
     assert body["Labels"]["a"] == "b"
@@ -279,22 +277,22 @@ def test_the_smaller_options_reach_the_daemon() -> None:
     assert (hosted["CpuPeriod"], hosted["CpuQuota"]) == (100_000, 25_000)
     assert hosted["Memory"] == 1024 * 1024 * 1024
     assert hosted["LogConfig"] == {"Type": "syslog", "Config": {"tag": "x"}}
-    assert found.tty
+    assert container.tty
 
 
-def test_what_is_dropped_beside_all_capabilities_is_dropped() -> None:
+def test_cap_drop_applies_with_cap_add_all() -> None:
     policy = DockerPolicy(allow_caps=["all"])
-    found = host({"cap_add": ["ALL"], "cap_drop": ["CAP_NET_RAW", "mknod"]}, policy)
-    assert (found["CapAdd"], found["CapDrop"]) == (["ALL"], ["MKNOD", "NET_RAW"])
+    host_config = host({"cap_add": ["ALL"], "cap_drop": ["CAP_NET_RAW", "mknod"]}, policy)
+    assert (host_config["CapAdd"], host_config["CapDrop"]) == (["ALL"], ["MKNOD", "NET_RAW"])
     assert "CapDrop" not in host({"cap_add": ["all"], "cap_drop": ["all"]}, policy)
 
 
 def test_memory_without_a_hard_limit_is_only_reserved() -> None:
     memory = AllocatedMemoryResources(memory_mb=256, memory_max_mb=-1)
     resources = AllocatedTaskResources(memory=memory)
-    found = host({}, resources=resources)
-    assert found["MemoryReservation"] == 256 * 1024 * 1024
-    assert not {"Memory", "MemorySwap"} & found.keys()
+    host_config = host({}, resources=resources)
+    assert host_config["MemoryReservation"] == 256 * 1024 * 1024
+    assert not {"Memory", "MemorySwap"} & host_config.keys()
     limited = host({"memory_hard_limit": 512}, resources=resources)
     assert limited["Memory"] == limited["MemorySwap"] == 512 * 1024 * 1024
 
@@ -323,11 +321,13 @@ def test_reserved_cores_become_a_cpu_set() -> None:
     assert host({}, resources=cores)["CpuShares"] == 2
 
 
-def test_every_fault_of_a_config_is_named() -> None:
-    found = config_errors({"imag": "x", "args": {"a": 1}, "tty": "perhaps", "port_map": {"a": "b"}})
-    assert len(found) == 5
-    assert "image is required" in found
-    assert "unknown key 'imag'" in found
+def test_all_config_errors_are_reported() -> None:
+    errors = config_errors(
+        {"imag": "x", "args": {"a": 1}, "tty": "perhaps", "port_map": {"a": "b"}}
+    )
+    assert len(errors) == 5
+    assert "image is required" in errors
+    assert "unknown key 'imag'" in errors
     later = config_errors(
         {
             "image": "i",
@@ -352,9 +352,9 @@ def test_every_fault_of_a_config_is_named() -> None:
         ({"auth": [{"variable": "v", "password": "p"}]}, "only one of password and variable"),
     ],
 )
-def test_what_has_no_meaning_is_refused_by_name(config: dict[str, Any], fault: str) -> None:
-    (found,) = config_errors({"image": "i", **config})
-    assert fault in found
+def test_invalid_options_are_rejected_by_name(config: dict[str, Any], fault: str) -> None:
+    (error,) = config_errors({"image": "i", **config})
+    assert fault in error
 
 
 def test_the_plugin_block_of_nomads_documentation_is_understood() -> None:
@@ -375,7 +375,7 @@ def test_credentials_are_not_printed() -> None:
 
 
 @pytest.mark.parametrize("value", ["1:2:3", "--1", "1:--2"])
-def test_a_ulimit_that_is_not_one_or_two_numbers_is_a_fault(value: str) -> None:
+def test_a_ulimit_must_be_one_or_two_numbers(value: str) -> None:
     assert config_errors({"image": "i", "ulimit": {"nofile": value}}) == [
         f"ulimit nofile={value!r} must be SOFT or SOFT:HARD"
     ]
@@ -392,5 +392,5 @@ def test_a_mac_address_is_set_where_old_and_new_daemons_read_it() -> None:
 @pytest.mark.parametrize(("mode", "sent"), [("", ":z"), (":ro", ":ro,z"), (":ro,Z", ":ro,Z")])
 def test_a_volume_gets_the_selinux_label_unless_it_has_its_own(mode: str, sent: str) -> None:
     policy = DockerPolicy(volumes=VolumesPolicy(enabled=True, selinuxlabel="z"))
-    made = container_spec(task({"volumes": [f"/srv/v:/data{mode}"]}), policy, image="i")
-    assert f"/srv/v:/data{sent}" in made.body["HostConfig"]["Binds"]
+    container = container_spec(task({"volumes": [f"/srv/v:/data{mode}"]}), policy, image="i")
+    assert f"/srv/v:/data{sent}" in container.body["HostConfig"]["Binds"]

@@ -1,4 +1,4 @@
-"""What device plugins give a container."""
+"""Device plugin reservations in containers."""
 
 from __future__ import annotations
 
@@ -37,20 +37,20 @@ IN_CONTAINER = {
 }
 
 
-def test_device_nodes_come_in_with_their_permissions_and_need_no_privilege() -> None:
+def test_plugin_devices_keep_their_permissions_and_need_no_privilege() -> None:
     assert host(devices=[NODE])["Devices"] == [IN_CONTAINER]
 
 
-def test_what_the_job_itself_asks_for_needs_privilege_as_before() -> None:
-    own = {"devices": [{"host_path": "/dev/fuse"}]}
+def test_devices_in_the_task_config_need_privilege() -> None:
+    config = {"devices": [{"host_path": "/dev/fuse"}]}
     with pytest.raises(ConfigRefusedError, match="allow_privileged"):
-        host(own, devices=[NODE])
-    both = host(own, DockerPolicy(allow_privileged=True), devices=[NODE])["Devices"]
-    assert [one["PathOnHost"] for one in both] == ["/dev/fuse", "/dev/acme0"]
+        host(config, devices=[NODE])
+    devices = host(config, DockerPolicy(allow_privileged=True), devices=[NODE])["Devices"]
+    assert [device["PathOnHost"] for device in devices] == ["/dev/fuse", "/dev/acme0"]
 
 
 @pytest.mark.parametrize("enabled", [False, True])
-def test_mounts_come_in_whether_or_not_jobs_may_mount_paths_of_the_host(enabled: bool) -> None:
+def test_plugin_mounts_ignore_the_host_path_policy(enabled: bool) -> None:
     policy = DockerPolicy(volumes=VolumesPolicy(enabled=enabled))
     mount = TaskMount(host_path="/opt/acme", task_path="/usr/lib/acme", read_only=True)
     assert host(policy=policy, mounts=[mount])["Mounts"] == [

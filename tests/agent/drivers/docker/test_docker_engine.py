@@ -1,4 +1,4 @@
-"""Endpoints of the daemon, and errors within its streams."""
+"""Docker daemon endpoints and in-stream errors."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def test_an_endpoint_has_dockers_defaults(endpoint: str, ca: str, url: str) -> N
 
 
 @pytest.mark.parametrize("endpoint", ["ssh://ann@docker.test", "tcp://docker.test:x", "tcp://[::1"])
-def test_an_endpoint_of_another_form_is_refused_by_name(endpoint: str) -> None:
+def test_an_invalid_endpoint_is_rejected_by_name(endpoint: str) -> None:
     with pytest.raises(EngineUnreachableError, match="use unix:///PATH or tcp://HOST:PORT"):
         DockerEngine(endpoint)._tcp_base()
 

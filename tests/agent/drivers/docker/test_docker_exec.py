@@ -33,9 +33,10 @@ RUNNING = {"Running": True, "ExitCode": None}
 def daemon(
     states: list[dict[str, Any]], tls: ssl.SSLContext | None = None, *, resets: bool = False
 ) -> Iterator[str]:
-    """Yield the endpoint of a daemon whose command prints its input at the end of that input.
+    """Yield the endpoint of a daemon whose command echoes its input at EOF.
 
-    states: the answers about the command; the last one repeats. resets: the connection breaks instead."""
+    states: successive exec inspect responses; the last one repeats. resets: reset the connection instead.
+    """
 
     class Handler(BaseHTTPRequestHandler):
         timeout = 5
@@ -123,7 +124,7 @@ async def test_the_end_of_input_reaches_a_command_through_tls(
             assert await run(endpoint, data, files) == (data, 9)
 
 
-async def test_no_command_is_sent_to_a_daemon_of_another_authority(tmp_path: Path) -> None:
+async def test_no_command_is_sent_to_a_daemon_with_an_untrusted_ca(tmp_path: Path) -> None:
     context, _ = certificates(tmp_path / "theirs")
     _, files = certificates(tmp_path / "ours")
     with daemon([ENDED], context) as endpoint, pytest.raises(DriverError, match="verify failed"):

@@ -1,4 +1,4 @@
-"""When images are pulled and when they go: a real daemon, and a registry on loopback."""
+"""Image pulls and garbage collection, with a real daemon and a registry on loopback."""
 
 from __future__ import annotations
 
@@ -27,12 +27,12 @@ pytestmark = pytest.mark.real_time
 
 @pytest.fixture
 def images() -> Iterator[Registry]:
-    with registry() as found:
-        yield found
+    with registry() as server:
+        yield server
 
 
 async def says(driver: DockerDriver, root: Path, image: str, **more: Any) -> tuple[str, list[str]]:
-    """What a task with this image prints, and the warnings of its start."""
+    """Return the output and startup warnings of a task with this image."""
     before = log_text(root) if (root / "alloc/logs").exists() else ""
     task = make_task(root, "cat /says", more={"image": image, **more})
     started = await driver.start(task)
@@ -41,7 +41,7 @@ async def says(driver: DockerDriver, root: Path, image: str, **more: Any) -> tup
     return log_text(root).removeprefix(before), started.warnings
 
 
-async def test_latest_is_asked_for_at_every_start_and_another_tag_or_a_digest_once(
+async def test_only_latest_is_pulled_at_every_start(
     docker_host: str, tmp_path: Path, images: Registry
 ) -> None:
     driver = make_driver(docker_host)
@@ -85,7 +85,7 @@ async def test_an_image_is_loaded_only_from_a_regular_file_of_the_allocation(
     await driver.close()
 
 
-async def test_a_registry_without_the_image_is_a_warning_when_the_image_is_here(
+async def test_an_image_missing_from_the_registry_only_warns_if_cached(
     docker_host: str, tmp_path: Path, images: Registry
 ) -> None:
     driver = make_driver(docker_host)
@@ -109,10 +109,10 @@ async def test_tasks_that_start_together_share_one_pull(
     await says(driver, tmp_path / "first", name)
     images.asked.clear()
     await says(driver, tmp_path / "first", name)
-    once = len(images.asked)
+    requests_per_pull = len(images.asked)
     images.asked.clear()
     await asyncio.gather(*(says(driver, tmp_path / str(n), name) for n in range(5)))
-    assert len(images.asked) <= 2 * once
+    assert len(images.asked) <= 2 * requests_per_pull
     await driver.close()
 
 
@@ -131,7 +131,7 @@ async def gone(driver: DockerDriver, name: str) -> None:
             await asyncio.sleep(0.1)
 
 
-async def test_an_image_goes_when_no_task_has_used_it_for_the_delay(
+async def test_an_unused_image_is_removed_after_the_delay(
     docker_host: str, tmp_path: Path, images: Registry
 ) -> None:
     driver = collecting(docker_host, tmp_path)
@@ -143,7 +143,7 @@ async def test_an_image_goes_when_no_task_has_used_it_for_the_delay(
     first = (await driver._engine.image(old) or {})["Id"]
     images.push("old", "latest", says="new\n")
     await says(driver, tmp_path / "short", old)
-    # The name has moved on; what it was before is ours as well.
+    # The tag has moved, but the driver still owns the old image.
     await gone(driver, old)
     await gone(driver, first)
     assert await present(driver, used)
@@ -167,14 +167,14 @@ async def test_a_task_that_starts_while_its_image_is_removed_gets_it_again(
     name = images.push("raced", "1", says="again\n")
     await says(driver, tmp_path, name)
     engine = driver._engine
-    look, removed = engine.image, []
+    inspect_image, removed = engine.image, []
 
     async def seen_then_removed(wanted: str) -> dict[str, Any] | None:
-        found = await look(wanted)
-        if found is not None and not removed:
+        info = await inspect_image(wanted)
+        if info is not None and not removed:
             removed.append(wanted)
             await engine.remove_image(wanted)
-        return found
+        return info
 
     monkeypatch.setattr(engine, "image", seen_then_removed)
     assert await says(driver, tmp_path, name) == ("again\n", [])
@@ -205,7 +205,7 @@ async def test_a_container_of_the_same_name_left_by_a_stopped_daemon_is_replaced
     await driver.close()
 
 
-async def test_images_of_others_and_those_of_any_container_stay(
+async def test_foreign_and_in_use_images_are_kept(
     docker_host: str, tmp_path: Path, images: Registry
 ) -> None:
     driver = collecting(docker_host, tmp_path)
@@ -213,12 +213,12 @@ async def test_images_of_others_and_those_of_any_container_stay(
     kept = images.push("kept", "latest", says="kept\n")
     async for _ in engine.pull(kept):
         pass
-    taken = images.push("taken", "1", says="taken\n")
+    in_use = images.push("taken", "1", says="taken\n")
     last = images.push("last", "1", says="last\n")
     await says(driver, tmp_path / "a", kept)
-    long = make_task(tmp_path / "c", "sleep 300", more={"image": taken})
+    long = make_task(tmp_path / "c", "sleep 300", more={"image": in_use})
     await driver.start(long)
-    container = await engine.create(f"others-{tmp_path.name}", {"Image": taken, "Cmd": ["sleep"]})
+    container = await engine.create(f"others-{tmp_path.name}", {"Image": in_use, "Cmd": ["sleep"]})
     await driver.stop(long.id, signal="SIGKILL", timeout_s=5)
     await driver.destroy(long.id)
     task = make_task(tmp_path / "b", "true", config={"image": IMAGE, "command": "true"})
@@ -226,16 +226,16 @@ async def test_images_of_others_and_those_of_any_container_stay(
     await driver.wait(task.id)
     await driver.destroy(task.id)
     await says(driver, tmp_path / "a", last)
-    # Younger than the others, so they had their time too.
+    # This image is the newest, so the delay has passed for the others too.
     await gone(driver, last)
-    assert [await present(driver, name) for name in (kept, IMAGE, taken)] == [True] * 3
+    assert [await present(driver, name) for name in (kept, IMAGE, in_use)] == [True] * 3
     await engine.remove(container)
-    await gone(driver, taken)
+    await gone(driver, in_use)
     await driver.close()
 
 
 @pytest.mark.parametrize("content", [b"", b"[]", b'{"\xff": {}}', b'{"a": {"names": 1}}'])
-async def test_a_damaged_list_of_pulled_images_costs_room_and_not_the_driver(
+async def test_a_corrupt_pull_list_does_not_break_the_driver(
     tmp_path: Path, content: bytes
 ) -> None:
     (tmp_path / "docker-images.json").write_bytes(content)
@@ -261,7 +261,7 @@ def test_a_name_without_a_tag_means_latest(image: str, name: str, latest: bool) 
 
 
 class Preparation:
-    """What a driver may do for a task; variables as a test sets them."""
+    """A fake `Preparing` with preset variables."""
 
     def __init__(self, **variables: dict[str, str]) -> None:
         self.variables = variables
@@ -282,7 +282,7 @@ async def test_credentials_come_from_a_variable_and_are_shown_nowhere(
     driver = make_driver(docker_host)
     name = images.push("private", "1", says="private\n")
     images.login = "robot:hunter2"
-    given = Preparation(
+    preparation = Preparation(
         good={"username": "robot", "password": "hunter2"},
         old={"username": "robot", "password": "hunter1"},
         empty={"user": "robot"},
@@ -292,39 +292,39 @@ async def test_credentials_come_from_a_variable_and_are_shown_nowhere(
         auth = [{"variable": variable}]
         return make_task(tmp_path, "cat /says", more={"image": name, "auth": auth, **more})
 
-    said = []
+    messages = []
     for variable, reason in (
         ("none", "variable 'none': variable not found"),
         ("empty", "add the items username and password"),
         ("old", "Failed to pull"),
     ):
         with pytest.raises(DriverError, match=reason) as caught:
-            await driver.make_ready(task(variable), given)
+            await driver.make_ready(task(variable), preparation)
         assert caught.value.recoverable
-        said.append(caught.value.message)
+        messages.append(caught.value.message)
     with pytest.raises(DriverError, match="Failed to pull"):
-        await driver.make_ready(task("none", auth_soft_fail=True), given)
-    ready = await driver.make_ready(task("good"), given)
+        await driver.make_ready(task("none", auth_soft_fail=True), preparation)
+    ready = await driver.make_ready(task("good"), preparation)
     await driver.start(ready)
     assert (await driver.wait(ready.id)).successful
     assert log_text(tmp_path) == "private\n"
     await driver.destroy(ready.id)
     await driver.close()
-    shown = [*said, *given.said, repr(ready), *(repr(vars(r)) for r in caplog.records)]
-    assert not any("hunter" in text for text in shown)
-    assert any(text.startswith("Pulling without credentials") for text in given.said)
+    outputs = [*messages, *preparation.said, repr(ready), *(repr(vars(r)) for r in caplog.records)]
+    assert not any("hunter" in text for text in outputs)
+    assert any(text.startswith("Pulling without credentials") for text in preparation.said)
 
 
-async def test_a_start_that_is_given_up_ends_the_download(
+async def test_canceling_a_start_aborts_the_pull(
     docker_host: str, tmp_path: Path, images: Registry
 ) -> None:
     driver = make_driver(docker_host)
     name = images.push("large", "1", says="large\n")
     images.flows.clear()
     tasks = [make_task(tmp_path / str(n), "cat /says", more={"image": name}) for n in range(2)]
-    given = Preparation()
-    starts = [asyncio.create_task(driver.make_ready(task, given)) for task in tasks]
-    await until(lambda: images.halves and len(given.said) == 2)
+    preparation = Preparation()
+    starts = [asyncio.create_task(driver.make_ready(task, preparation)) for task in tasks]
+    await until(lambda: images.halves and len(preparation.said) == 2)
     starts[0].cancel()
     await asyncio.wait(starts[:1])
     images.flows.set()
@@ -333,7 +333,7 @@ async def test_a_start_that_is_given_up_ends_the_download(
     images.flows.clear()
     images.halves = 0
     last = asyncio.create_task(
-        driver.make_ready(make_task(tmp_path, "true", more={"image": other}), given)
+        driver.make_ready(make_task(tmp_path, "true", more={"image": other}), preparation)
     )
     await until(lambda: images.halves)
     last.cancel()

@@ -1,4 +1,4 @@
-"""Containers whose allocation is gone, and those of others: a real daemon."""
+"""Orphaned container cleanup on a real daemon."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ pytestmark = pytest.mark.real_time
 
 
 @pytest.mark.parametrize("dry_run", [False, True])
-async def test_containers_go_when_the_directory_of_their_allocation_is_gone(
+async def test_containers_without_an_allocation_directory_are_removed(
     docker_host: str, tmp_path: Path, dry_run: bool
 ) -> None:
     first = make_driver(docker_host)
@@ -66,4 +66,4 @@ async def test_orphans_are_found_when_the_data_directory_is_a_symbolic_link(
     running = await driver._engine.containers_with("com.hashicorp.nomad.alloc_id")
     await driver.destroy(task.id)
     await driver.close()
-    assert container not in {found["Id"] for found in running}
+    assert container not in {entry["Id"] for entry in running}

@@ -1,4 +1,4 @@
-"""The follower against a daemon of the imagination that keeps every message, and agents that die anywhere."""
+"""The log follower against a fake daemon that keeps every message, with agent crashes at any point."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ BASE_NS = 1_795_393_293_000_000_000
 
 
 class Imagined:
-    """Gives the messages from `since` on, in batches; `dies_after` batches the agent is killed."""
+    """Yields batches of messages starting at `since`, and kills the agent after `dies_after` batches."""
 
     def __init__(self, frames: list[LogFrame], batch: int, dies_after: int | None) -> None:
         self.frames = frames
@@ -40,7 +40,7 @@ class Imagined:
 
 
 class KilledError(BaseException):
-    """The agent is gone in this moment."""
+    """Simulates an agent crash."""
 
 
 def text(folder: Path, stream: str) -> str:
@@ -51,7 +51,7 @@ def text(folder: Path, stream: str) -> str:
 @pytest.mark.parametrize(
     ("numbers", "stamps"),
     [
-        # A daemon that rotates its files gives some messages again.
+        # The daemon repeats some messages when it rotates its files.
         ([0, 1, 2, 3, 2, 3, 4], [0, 5, 7, 9, 7, 9, 12]),
         ([0, 1, 2, 3, 1, 2, 3, 4], [0, 5, 5, 9, 5, 5, 9, 12]),
         # The clock of the host was set back.
@@ -119,7 +119,7 @@ def test_output_that_is_copied_later_keeps_the_time_docker_recorded(tmp_path: Pa
     deaths=st.lists(st.tuples(st.integers(1, 5), st.integers(0, 6), st.booleans()), max_size=5),
     max_bytes=st.integers(min_value=8, max_value=60),
 )
-def test_no_message_is_lost_or_doubled_wherever_agents_die(
+def test_agent_crashes_never_lose_or_duplicate_messages(
     tmp_path_factory: pytest.TempPathFactory,
     steps: list[tuple[str, int, int]],
     deaths: list[tuple[int, int, bool]],
@@ -163,40 +163,40 @@ def test_no_message_is_lost_or_doubled_wherever_agents_die(
 
 
 @given(st.binary(max_size=30), st.lists(st.integers(1, 9), max_size=20))
-def test_framed_messages_survive_any_cutting(data: bytes, cuts: list[int]) -> None:
+def test_framed_messages_survive_any_chunking(data: bytes, cuts: list[int]) -> None:
     message = b"2026-11-23T06:40:45.488790819Z " + data
     raw = b"".join(bytes([n, 0, 0, 0]) + len(message).to_bytes(4, "big") + message for n in (1, 2))
-    parser, found = _FramedLog(), []
+    parser, parsed = _FramedLog(), []
     for cut in [*cuts, len(raw)]:
-        found += parser.feed(raw[:cut])
+        parsed += parser.feed(raw[:cut])
         raw = raw[cut:]
-    assert [(f.stream, f.data) for f in found] == [("stdout", data), ("stderr", data)]
-    assert {f.timestamp_ns for f in found} == {parse_timestamp("2026-11-23T06:40:45.488790819Z")}
+    assert [(f.stream, f.data) for f in parsed] == [("stdout", data), ("stderr", data)]
+    assert {f.timestamp_ns for f in parsed} == {parse_timestamp("2026-11-23T06:40:45.488790819Z")}
 
 
 def test_times_are_exact_to_the_nanosecond() -> None:
     assert parse_timestamp("2026-11-23T00:21:33.848282077Z") == 1_795_393_293_848_282_077
     assert parse_timestamp("2026-11-23T00:21:33Z") == 1_795_393_293_000_000_000
     assert parse_timestamp("2026-11-23T00:21:33.5Z") == 1_795_393_293_500_000_000
-    # The daemon's local time, as the log driver `local` tells it.
+    # The `local` log driver reports the daemon's local time.
     assert parse_timestamp("2026-11-23T05:51:33.5+05:30") == 1_795_393_293_500_000_000
     with pytest.raises(ValueError):
         parse_timestamp("yesterday")
 
 
 @given(st.lists(st.integers(1, 90), min_size=1, max_size=9), st.integers(1, 50))
-def test_a_long_line_of_a_terminal_has_no_time_within(sizes: list[int], chunk: int) -> None:
+def test_a_long_tty_line_has_no_embedded_timestamps(sizes: list[int], chunk: int) -> None:
     stamp = b"2026-11-23T05:51:33.123456789+05:30 "
     parts = [bytes([97 + n]) * size for n, size in enumerate(sizes)]
     raw = b"".join(stamp + part for part in parts) + b"\r\n" + stamp + b"next\r\n"
-    parser, found = _TerminalLog(), []
+    parser, parsed = _TerminalLog(), []
     for start in range(0, len(raw), chunk):
-        found += parser.feed(raw[start : start + chunk])
-    assert [f.data for f in found] == [*parts[:-1], parts[-1] + b"\r\n", b"next\r\n"]
-    assert len({f.timestamp_ns for f in found}) == 1
+        parsed += parser.feed(raw[start : start + chunk])
+    assert [f.data for f in parsed] == [*parts[:-1], parts[-1] + b"\r\n", b"next\r\n"]
+    assert len({f.timestamp_ns for f in parsed}) == 1
 
 
-def test_lines_of_a_terminal_lose_their_times() -> None:
+def test_timestamps_are_stripped_from_tty_lines() -> None:
     parser = _TerminalLog()
     frames = parser.feed(b"2026-11-23T00:21:33Z one\r\n2026-11-23T00:21:3")
     frames += parser.feed(b"4Z two")

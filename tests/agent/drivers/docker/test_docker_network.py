@@ -1,4 +1,4 @@
-"""What the Docker driver reports of a container's network."""
+"""The container network that the Docker driver reports."""
 
 from __future__ import annotations
 
@@ -27,11 +27,11 @@ PORTS = {"http": 8080}
         ({"advertise_ipv6_address": True}, "fd00::2", True),
     ],
 )
-def test_the_address_of_a_network_that_is_not_the_bridge_is_to_be_advertised(
+def test_non_bridge_addresses_are_advertised(
     config: dict[str, Any], ip: str, advertise: bool
 ) -> None:
-    found = driver_network(DockerTaskConfig(image="app", **config), FACTS, PORTS)
-    assert found == DriverNetwork(ip=ip, auto_advertise=advertise, ports=PORTS)
+    network = driver_network(DockerTaskConfig(image="app", **config), FACTS, PORTS)
+    assert network == DriverNetwork(ip=ip, auto_advertise=advertise, ports=PORTS)
 
 
 def test_a_container_in_the_hosts_network_has_no_address_of_its_own() -> None:
@@ -48,7 +48,7 @@ def test_a_container_in_the_hosts_network_has_no_address_of_its_own() -> None:
         ({"ports": ["http"]}, {}),
     ],
 )
-def test_a_port_map_counts_where_ports_are_mapped(
+def test_port_map_applies_only_if_ports_are_mapped(
     config: dict[str, Any], ports: dict[str, int]
 ) -> None:
     assert port_map({"image": "app", **config}) == ports

@@ -1,6 +1,6 @@
-"""What an image or a job asks for beside the program, and where output goes: seen on a real daemon.
+"""Image settings, task options and log drivers on a real daemon.
 
-The daemon's time zone is not UTC, which some log drivers show.
+The daemon's time zone is not UTC, which affects some log drivers.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ pytestmark = pytest.mark.real_time
 
 
 @pytest.mark.parametrize(("stop_signal", "heard"), [("SIGUSR1", "usr1"), ("", "term")])
-async def test_a_container_gets_the_signal_that_its_image_names(
+async def test_a_container_gets_its_images_stop_signal(
     docker_host: str, tmp_path: Path, stop_signal: str, heard: str
 ) -> None:
     driver = make_driver(docker_host)
@@ -52,9 +52,7 @@ async def test_a_task_without_a_hard_limit_may_use_more_memory_than_its_share(
     await driver.close()
 
 
-async def test_a_capability_that_is_dropped_beside_all_is_missing(
-    docker_host: str, tmp_path: Path
-) -> None:
+async def test_cap_drop_applies_with_cap_add_all(docker_host: str, tmp_path: Path) -> None:
     driver = make_driver(docker_host, allow_caps=["all"])
     # Some virtual machines withhold sys_resource. Docker 20.10 needs it dropped there, and later versions reject that.
     version = (await driver._engine._json("GET", "/version"))["Version"]
@@ -79,7 +77,7 @@ async def test_a_capability_that_is_dropped_beside_all_is_missing(
     ids=lambda logging: str(logging["type"]),
 )
 @pytest.mark.parametrize("tty", [False, True])
-async def test_every_line_is_there_once_after_restarts_of_the_agent(
+async def test_each_line_is_logged_once_across_agent_restarts(
     docker_host: str, tmp_path: Path, logging: dict[str, object], tty: bool
 ) -> None:
     script = "i=0; while [ $i -lt 200 ]; do echo line $i; i=$((i+1)); sleep 0.01; done"
@@ -97,7 +95,7 @@ async def test_every_line_is_there_once_after_restarts_of_the_agent(
     await driver.close()
 
 
-async def test_a_log_that_docker_does_not_keep_is_given_up(
+async def test_log_collection_stops_if_docker_keeps_no_log(
     docker_host: str, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     driver = make_driver(docker_host)
@@ -112,9 +110,7 @@ async def test_a_log_that_docker_does_not_keep_is_given_up(
     await driver.close()
 
 
-async def test_a_long_line_of_a_terminal_arrives_as_it_was_written(
-    docker_host: str, tmp_path: Path
-) -> None:
+async def test_a_long_tty_line_arrives_intact(docker_host: str, tmp_path: Path) -> None:
     driver = make_driver(docker_host)
     # Docker stores it in pieces of 16 KiB.
     script = "head -c 100000 /dev/zero | busybox tr '\\0' x; echo; echo end"
@@ -140,7 +136,7 @@ async def test_a_container_with_few_labels_is_found_after_an_unfinished_start(
     await second.close()
 
 
-async def test_the_health_check_of_an_image_is_followed_through_a_restart_of_the_agent(
+async def test_image_health_checks_are_followed_across_an_agent_restart(
     docker_host: str, tmp_path: Path
 ) -> None:
     driver = make_driver(docker_host)
@@ -156,8 +152,8 @@ async def test_the_health_check_of_an_image_is_followed_through_a_restart_of_the
         task = make_task(tmp_path, "sleep 300", more={"image": name})
         handle = (await driver.start(task)).handle
     assert driver.failing_check(task.id)
-    said = await anext(driver.notices(task.id))
-    assert said.startswith("Image health check failed: exit code 1: cat: ")
+    notice = await anext(driver.notices(task.id))
+    assert notice.startswith("Image health check failed: exit code 1: cat: ")
     assert "exit code 1" in driver.failing_check(task.id)
     await driver.close()
     driver = make_driver(docker_host)
@@ -171,7 +167,7 @@ async def test_the_health_check_of_an_image_is_followed_through_a_restart_of_the
     off = make_task(tmp_path, "true", more={"image": name, "healthchecks": [{"disable": True}]})
     await driver.start(off)
     assert driver.failing_check(off.id) == ""
-    assert [said async for said in driver.notices(off.id)] == []
+    assert [notice async for notice in driver.notices(off.id)] == []
     await driver.wait(off.id)
     await driver.destroy(off.id)
     await driver.close()
@@ -187,7 +183,7 @@ async def test_a_seccomp_profile_is_read_from_a_file_of_the_task(
         script = "busybox mkdir /tmp/x && echo made"
         return make_task(tmp_path, script, more={"security_opt": [f"seccomp={option}"]})
 
-    # Everything that is usual would be a long list, so what is not named is allowed here.
+    # Allow by default, because a realistic allowlist would be long.
     rule = {"names": ["mkdir", "mkdirat"], "action": "SCMP_ACT_ERRNO"}
     text = json.dumps({"defaultAction": "SCMP_ACT_ALLOW", "syscalls": [rule]})
     for option, reason in (

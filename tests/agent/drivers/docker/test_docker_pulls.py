@@ -1,4 +1,4 @@
-"""Who waits for a pull, what users hear of it, and how it ends: a fetch that a test scripts, on virtual time."""
+"""Shared pulls, progress events and timeouts, with a scripted fetch on virtual time."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ IMAGE = "host/app:1"
 
 
 class Daemon:
-    """One layer of 100 MiB in 100 seconds. refuses: the credentials with which it fails; stalls: after so many seconds."""
+    """Serves one 100 MiB layer in 100 seconds. refuses: the credentials to reject. stalls: seconds until it hangs."""
 
     def __init__(self, *, refuses: str | None = None, stalls: int = 1000) -> None:
         self.began: list[str] = []
@@ -44,10 +44,10 @@ class Daemon:
             raise
 
 
-async def test_a_long_pull_says_a_few_times_how_far_it_is() -> None:
-    said: list[str] = []
-    await Pulls(Daemon().fetch, 60).pull(IMAGE, "", limit_s=300, tell=said.append)
-    assert said == [
+async def test_a_long_pull_reports_progress() -> None:
+    messages: list[str] = []
+    await Pulls(Daemon().fetch, 60).pull(IMAGE, "", limit_s=300, tell=messages.append)
+    assert messages == [
         "Downloading image host/app:1",
         "Downloading image host/app:1: 9.0 MiB of 100 MiB, 922 KiB/s, about 1m41s left",
         "Downloading image host/app:1: 39 MiB of 100 MiB, 998 KiB/s, about 1m3s left",
@@ -55,39 +55,39 @@ async def test_a_long_pull_says_a_few_times_how_far_it_is() -> None:
     ]
 
 
-async def test_tasks_that_want_one_image_wait_for_one_pull_whatever_their_credentials() -> None:
+async def test_tasks_share_a_pull_regardless_of_credentials() -> None:
     daemon = Daemon()
     pulls = Pulls(daemon.fetch, 60)
-    said: dict[str, list[str]] = {}
+    messages: dict[str, list[str]] = {}
 
     async def wait(task: str, header: str) -> None:
-        await pulls.pull(IMAGE, header, limit_s=300, tell=said.setdefault(task, []).append)
+        await pulls.pull(IMAGE, header, limit_s=300, tell=messages.setdefault(task, []).append)
 
     await asyncio.gather(*(wait(str(n), "abc"[n % 3]) for n in range(9)))
     assert daemon.began == ["a"]
-    assert all(texts[0] == "Downloading image host/app:1" for texts in said.values())
+    assert all(texts[0] == "Downloading image host/app:1" for texts in messages.values())
     await wait("later", "a")
     assert daemon.began == ["a", "a"]
 
 
-async def test_credentials_that_fail_fail_only_the_tasks_that_have_them() -> None:
+async def test_bad_credentials_fail_only_their_own_tasks() -> None:
     daemon = Daemon(refuses="bad")
     pulls = Pulls(daemon.fetch, 60)
-    found = await asyncio.gather(
+    results = await asyncio.gather(
         *(
             pulls.pull(IMAGE, header, limit_s=300, tell=lambda _: None)
             for header in ("bad", "good", "bad", "good")
         ),
         return_exceptions=True,
     )
-    assert [str(error) for error in found if error] == [
+    assert [str(error) for error in results if error] == [
         f"Failed to pull `{IMAGE}`: unauthorized"
     ] * 2
-    assert [found[1], found[3]] == [None, None]
+    assert [results[1], results[3]] == [None, None]
     assert daemon.began == ["bad", "good"]
 
 
-async def test_a_pull_ends_with_the_last_task_that_waits_for_it() -> None:
+async def test_a_pull_is_canceled_with_its_last_waiter() -> None:
     daemon = Daemon()
     pulls = Pulls(daemon.fetch, 60)
     waiting = [
@@ -105,7 +105,7 @@ async def test_a_pull_ends_with_the_last_task_that_waits_for_it() -> None:
     assert len(daemon.began) == 2
 
 
-async def test_each_task_has_a_time_limit_of_its_own() -> None:
+async def test_each_task_has_its_own_timeout() -> None:
     daemon = Daemon()
     pulls = Pulls(daemon.fetch, 60)
     short, long = await asyncio.gather(
@@ -120,7 +120,7 @@ async def test_each_task_has_a_time_limit_of_its_own() -> None:
     assert len(daemon.began) == 1
 
 
-async def test_a_pull_that_stands_still_fails_and_says_so() -> None:
+async def test_a_stalled_pull_fails_with_the_reason() -> None:
     pulls = Pulls(Daemon(stalls=30).fetch, 60)
     with pytest.raises(DriverError, match=r"stalled.*pull_activity_timeout of 1m0s") as caught:
         await pulls.pull(IMAGE, "", limit_s=300, tell=lambda _: None)
@@ -139,16 +139,16 @@ async def test_a_repeated_status_is_not_progress() -> None:
         await Pulls(repeating, 60).pull(IMAGE, "", limit_s=300, tell=lambda _: None)
 
 
-async def test_comparing_an_image_that_is_here_says_nothing() -> None:
+async def test_an_up_to_date_image_reports_no_progress() -> None:
     async def up_to_date(name: str, header: str) -> AsyncIterator[dict[str, Any]]:
         yield {"status": "Pulling from host/app", "id": "latest"}
         yield {"status": f"Status: Image is up to date for {name}"}
 
-    said: list[str] = []
-    await Pulls(up_to_date, 60).pull(IMAGE, "", limit_s=9, tell=said.append, quiet=True)
-    assert said == []
-    await Pulls(Daemon().fetch, 60).pull(IMAGE, "", limit_s=300, tell=said.append, quiet=True)
-    assert said[0] == "Downloading image host/app:1"
+    messages: list[str] = []
+    await Pulls(up_to_date, 60).pull(IMAGE, "", limit_s=9, tell=messages.append, quiet=True)
+    assert messages == []
+    await Pulls(Daemon().fetch, 60).pull(IMAGE, "", limit_s=300, tell=messages.append, quiet=True)
+    assert messages[0] == "Downloading image host/app:1"
 
 
 def test_a_total_is_a_lower_bound_until_all_layers_have_begun() -> None:
@@ -169,5 +169,5 @@ def test_a_total_is_a_lower_bound_until_all_layers_have_begun() -> None:
 @pytest.mark.parametrize(
     ("size", "text"), [(0, "0 B"), (1023, "1023 B"), (1536, "1.5 KiB"), (9 << 40, "9216 GiB")]
 )
-def test_sizes_read_well(size: int, text: str) -> None:
+def test_sizes_are_human_readable(size: int, text: str) -> None:
     assert size_text(size) == text

@@ -1,4 +1,4 @@
-"""What users of other orchestrators reported of containers: exit codes, memory, last words, ports. On a real daemon."""
+"""Container bugs reported against other orchestrators, on a real daemon: exit codes, memory, final output and ports."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from tests.support.docker_daemon import IMAGE, PrivateDocker, import_image
 pytestmark = pytest.mark.real_time
 
 
-async def test_the_last_words_arrive_without_a_newline(docker_host: str, tmp_path: Path) -> None:
+async def test_final_output_without_a_newline_is_logged(docker_host: str, tmp_path: Path) -> None:
     driver = make_driver(docker_host)
     task = make_task(tmp_path, "echo hello; printf world; printf why >&2; exit 3")
     await driver.start(task)
@@ -47,7 +47,7 @@ async def test_a_container_killed_by_a_signal_is_not_out_of_memory(
     await driver.close()
 
 
-async def test_a_task_that_outlives_a_child_without_memory_ends_well_and_says_so(
+async def test_an_oom_killed_child_is_reported_but_the_task_succeeds(
     docker_host: str, tmp_path: Path
 ) -> None:
     driver = make_driver(docker_host)
@@ -61,7 +61,7 @@ async def test_a_task_that_outlives_a_child_without_memory_ends_well_and_says_so
     await driver.close()
 
 
-async def test_each_line_is_there_once_when_docker_rotates_its_files(
+async def test_each_line_is_logged_once_across_docker_rotation(
     docker_host: str, tmp_path: Path
 ) -> None:
     driver = make_driver(docker_host)
@@ -70,20 +70,20 @@ async def test_each_line_is_there_once_when_docker_rotates_its_files(
     task = make_task(tmp_path, script, log_max_files=100)
     await driver.start(task)
     assert (await driver.wait(task.id)).successful
-    found = [text.split(" ", 1)[0] for text in log_text(tmp_path).splitlines()]
-    assert found == [str(number) for number in range(30000)]
+    numbers = [text.split(" ", 1)[0] for text in log_text(tmp_path).splitlines()]
+    assert numbers == [str(number) for number in range(30000)]
     await driver.destroy(task.id)
     await driver.close()
 
 
-async def test_a_port_that_is_taken_for_a_while_is_tried_again(
+async def test_a_temporarily_busy_port_is_retried(
     private_docker: PrivateDocker, tmp_path: Path
 ) -> None:
     if not private_docker.has_bridge:
         pytest.skip("this host lets no container have a network of its own")
     driver = make_driver(private_docker.endpoint)
-    with socket.create_server(("127.0.0.1", 0)) as taken:
-        port = taken.getsockname()[1]
+    with socket.create_server(("127.0.0.1", 0)) as blocker:
+        port = blocker.getsockname()[1]
         ports = [PortMapping(label="http", value=port, to=80, host_ip="127.0.0.1")]
         task = make_task(tmp_path, "sleep 300", ports=ports, more={"ports": ["http"]})
         with pytest.raises(DriverError, match=str(port)) as caught:
@@ -104,7 +104,7 @@ def namespace() -> Iterator[str]:
     subprocess.run(["ip", "netns", "delete", name], check=True)
 
 
-async def test_a_task_survives_the_container_that_holds_its_network_and_can_start_again(
+async def test_a_task_survives_its_pause_container_and_can_restart(
     docker_host: str, tmp_path: Path, namespace: str
 ) -> None:
     driver = make_driver(docker_host)
@@ -124,7 +124,7 @@ async def test_a_task_survives_the_container_that_holds_its_network_and_can_star
     await driver.close()
 
 
-async def test_a_task_that_docker_ended_with_itself_has_not_done_its_work(tmp_path: Path) -> None:
+async def test_a_task_stopped_by_docker_shutdown_is_not_successful(tmp_path: Path) -> None:
     docker = PrivateDocker(live_restore=False)
     try:
         await asyncio.to_thread(docker.start)
@@ -170,7 +170,7 @@ async def test_the_user_of_an_image_reads_its_secrets(docker_host: str, tmp_path
 
 
 @pytest.mark.parametrize("ours", [False, True])
-async def test_a_reload_signal_does_not_hide_that_another_stopped_the_container(
+async def test_a_reload_signal_does_not_mask_an_external_stop(
     docker_host: str, tmp_path: Path, ours: bool
 ) -> None:
     driver = make_driver(docker_host)

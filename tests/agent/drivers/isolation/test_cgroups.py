@@ -1,4 +1,4 @@
-"""Where control groups are, from the kernel's tables."""
+"""Locating cgroups from the kernel's tables."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def tables(folder: Path, mounts: str, membership: str) -> Hierarchies:
     return detect(str(folder / "mounts"), str(folder / "cgroup"))
 
 
-def test_version_1_hybrid_and_version_2_are_told_apart(tmp_path: Path) -> None:
+def test_v1_hybrid_and_v2_are_detected(tmp_path: Path) -> None:
     v1 = "cgroup /c/memory cgroup rw,memory 0 0\ncgroup /c/freezer cgroup rw,freezer 0 0\n"
     v2 = "cgroup2 /c cgroup2 rw,nsdelegate 0 0\n"
     assert tables(tmp_path, v1, "4:memory:/own\n").version == "1"
@@ -32,7 +32,7 @@ def test_version_1_hybrid_and_version_2_are_told_apart(tmp_path: Path) -> None:
     assert detect("/nonexistent", "/nonexistent") == Hierarchies()
 
 
-def test_folders_of_a_task_lie_where_it_can_be_tracked(tmp_path: Path) -> None:
+def test_task_cgroups_use_a_hierarchy_that_can_track_them(tmp_path: Path) -> None:
     for name in ("memory/own", "freezer", "unified"):
         (tmp_path / name).mkdir(parents=True)
     legacy = {"memory": str(tmp_path / "memory"), "freezer": str(tmp_path / "freezer")}
@@ -41,8 +41,8 @@ def test_folders_of_a_task_lie_where_it_can_be_tracked(tmp_path: Path) -> None:
         f"{tmp_path}/freezer/nomad.slice/t",
         f"{tmp_path}/memory/own/nomad.slice/t",
     ]
-    both = Hierarchies(unified=str(tmp_path / "unified"), legacy=legacy)
-    assert task_folders(both, "/nomad", "t")[0] == f"{tmp_path}/unified/nomad/t"
+    hybrid = Hierarchies(unified=str(tmp_path / "unified"), legacy=legacy)
+    assert task_folders(hybrid, "/nomad", "t")[0] == f"{tmp_path}/unified/nomad/t"
     assert task_folders(Hierarchies(unified="/proc/nowhere"), "p", "t") == []
     assert task_folders(Hierarchies(), "p", "t") == []
 
@@ -56,7 +56,7 @@ def test_supervisors_leave_the_service_in_every_hierarchy_that_systemd_looks_at(
     memory = f"cgroup {tmp_path}/memory cgroup rw,memory 0 0\n"
     unified = f"cgroup2 {tmp_path}/unified cgroup2 rw 0 0\n"
     service = "2:memory:/\n1:name=systemd:/system.slice/x\n0::/system.slice/x\n"
-    found = {
+    directories = {
         kind: supervisor_folders(tables(tmp_path, mounts, service), "/nomad.slice")
         for kind, mounts in (
             ("version 1", memory + named),
@@ -66,7 +66,7 @@ def test_supervisors_leave_the_service_in_every_hierarchy_that_systemd_looks_at(
     }
     in_named = f"{tmp_path}/systemd/nomad.slice/supervisors"
     in_unified = f"{tmp_path}/unified/nomad.slice/supervisors"
-    assert found == {
+    assert directories == {
         "version 1": [in_named],
         "hybrid": [in_unified, in_named],
         "version 2": [in_unified],
@@ -75,29 +75,29 @@ def test_supervisors_leave_the_service_in_every_hierarchy_that_systemd_looks_at(
     assert not is_in_service(tables(tmp_path, named, "1:name=systemd:/\n"))
 
 
-def test_an_override_names_a_folder_of_a_mounted_hierarchy_only() -> None:
-    found = Hierarchies(unified="/c/u", legacy={"memory": "/c/m"})
-    assert overrides(found, "custom.slice/x", []) == ["/c/u/custom.slice/x"]
-    assert overrides(found, "", [("memory", "app"), ("pids", "app")]) == ["/c/m/app"]
+def test_an_override_must_be_in_a_mounted_hierarchy() -> None:
+    hierarchies = Hierarchies(unified="/c/u", legacy={"memory": "/c/m"})
+    assert overrides(hierarchies, "custom.slice/x", []) == ["/c/u/custom.slice/x"]
+    assert overrides(hierarchies, "", [("memory", "app"), ("pids", "app")]) == ["/c/m/app"]
 
 
 def test_only_empty_groups_of_the_allocation_are_removed(tmp_path: Path) -> None:
     top = tmp_path / "unified/nomad.slice"
     for name in ("a1.task.1.scope", "a1.task.2.scope/child", "a1.busy.1.scope", "a10.task.1.scope"):
         (top / name).mkdir(parents=True)
-    # A group with a process cannot be removed, and neither can a folder with a file.
+    # A nonempty directory stands in for a cgroup with a process: neither can be removed.
     (top / "a1.busy.1.scope/cgroup.procs").write_text("7\n")
     memory = tmp_path / "memory/own/nomad.slice/a1.task.1.scope"
     memory.mkdir(parents=True)
-    found = Hierarchies(
+    hierarchies = Hierarchies(
         mounts=[str(tmp_path / "unified"), str(tmp_path / "memory")],
         legacy={"memory": str(tmp_path / "memory")},
         own={"memory": "/own"},
     )
-    removed = remove_empty(found, "nomad.slice", "a1")
+    removed = remove_empty(hierarchies, "nomad.slice", "a1")
     assert removed == [str(memory), f"{top}/a1.task.1.scope", f"{top}/a1.task.2.scope"]
     assert sorted(path.name for path in top.iterdir()) == ["a1.busy.1.scope", "a10.task.1.scope"]
-    assert remove_empty(found, "nomad.slice", "a1") == []
+    assert remove_empty(hierarchies, "nomad.slice", "a1") == []
 
 
 def test_the_memory_controller_is_enabled_from_the_root_down(tmp_path: Path) -> None:

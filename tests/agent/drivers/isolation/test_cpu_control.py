@@ -51,9 +51,9 @@ def weight_file(task):
 async def test_tasks_of_all_drivers_are_weighted_siblings_and_avoid_reserved_cores(
     tmp_path, docker_host
 ):
-    everything = os.sched_getaffinity(0)
-    assert len(everything) > 1, "this test needs two CPUs"
-    core = max(everything)
+    all_cores = os.sched_getaffinity(0)
+    assert len(all_cores) > 1, "this test needs two CPUs"
+    core = max(all_cores)
     plugins = {"raw_exec": {"enabled": True}, "docker": {"endpoint": docker_host}}
     drivers = build(plugins, SystemClock())
     shares = {"raw_exec": 100, "exec": 400, "docker": 800}
@@ -70,12 +70,12 @@ async def test_tasks_of_all_drivers_are_weighted_siblings_and_avoid_reserved_cor
         assert [weight / weights[0] for weight in weights] == pytest.approx([1, 4, 8], rel=0.05)
         assert os.sched_getaffinity(pid_of(holder)) == {core}
         for name, task in tasks.items():
-            assert os.sched_getaffinity(pid_of(task)) == everything - {core}, name
+            assert os.sched_getaffinity(pid_of(task)) == all_cores - {core}, name
             memory = (await drivers[name].stats(task.id)).memory_stats
             assert memory.max_usage >= memory.usage > 0, name
         await started.pop()[0].destroy(holder.id)
         for name, task in tasks.items():
-            assert os.sched_getaffinity(pid_of(task)) == everything, name
+            assert os.sched_getaffinity(pid_of(task)) == all_cores, name
     finally:
         for driver, task in started:
             await driver.destroy(task.id)
@@ -132,8 +132,8 @@ def test_the_parent_is_written_as_the_daemons_cgroup_driver_expects(
 def test_max_usage_is_the_peak_when_docker_omits_it():
     meter = stats.Meter(SystemClock(), 1000)
     samples = ((50, 0), (20, 0), (20, 70))
-    found = [meter.read({"memory_stats": {"usage": usage}}, peak) for usage, peak in samples]
-    assert [one.memory_stats.max_usage for one in found] == [50, 50, 70]
+    readings = [meter.read({"memory_stats": {"usage": usage}}, peak) for usage, peak in samples]
+    assert [reading.memory_stats.max_usage for reading in readings] == [50, 50, 70]
 
 
 @pytest.mark.parametrize("in_kernel_log", [True, False])

@@ -138,11 +138,13 @@ async def run_in(driver, task, script, *, tty=False):
         await asyncio.Event().wait()
 
     command = ["sh", "-c", script]
-    events = [one async for one in driver.exec(task.id, command, tty=tty, inputs=inputs())]
-    return b"".join(one.data for one in events).decode(), events[-1].exit_code
+    events = [event async for event in driver.exec(task.id, command, tty=tty, inputs=inputs())]
+    return b"".join(event.data for event in events).decode(), events[-1].exit_code
 
 
-@pytest.mark.parametrize("kind", [*QUICK, *(one for one in ALL if one.values[0] not in QUICK)])
+@pytest.mark.parametrize(
+    "kind", [*QUICK, *(param for param in ALL if param.values[0] not in QUICK)]
+)
 @closing
 async def test_a_task_outlives_its_agent_and_stops_gracefully_under_the_next(subject):
     first, task = subject.driver(), await subject.task()

@@ -79,7 +79,7 @@ def dispatch(cluster, command, *payload):
     )[0]
 
     def started():
-        return [one for one in cluster.allocs(child) if one["ClientStatus"] != "pending"]
+        return [alloc for alloc in cluster.allocs(child) if alloc["ClientStatus"] != "pending"]
 
     return until(started, seconds=PATIENCE_S, what=command, every_s=1)[0]
 
@@ -99,7 +99,7 @@ def node_with_maps(cluster):
     """A node other than the master's whose containers do not include the first, which is the ApplicationMaster."""
     for node in cluster.clients[1:]:
         containers = [
-            one.name for one in node.folder.glob("data/alloc/*/alloc/data/containers/*/*")
+            path.name for path in node.folder.glob("data/alloc/*/alloc/data/containers/*/*")
         ]
         if containers and not any(name.endswith("_000001") for name in containers):
             return node.name
@@ -111,7 +111,7 @@ def node_with_maps(cluster):
 def test_a_word_count_is_exact_although_a_worker_is_killed_halfway(cluster, files):
     expected = write_text(files / "text", 20_000)
     cluster.wait_allocs("hadoop", "running", 4, seconds=PATIENCE_S)
-    (master,) = [one for one in cluster.allocs("hadoop") if one["TaskGroup"] == "master"]
+    (master,) = [alloc for alloc in cluster.allocs("hadoop") if alloc["TaskGroup"] == "master"]
     for task, text in (
         ("namenode", "Adding new storage ID"),
         ("resourcemanager", "registered with capability"),

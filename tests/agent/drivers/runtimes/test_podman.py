@@ -1,4 +1,4 @@
-"""Podman's own options and habits, on a real service."""
+"""Podman-specific options and behavior, on a real service."""
 
 from __future__ import annotations
 
@@ -79,7 +79,9 @@ OPTIONS = [
 ]
 
 
-@pytest.mark.parametrize(("config", "script", "expected"), OPTIONS, ids=lambda one: str(one)[:30])
+@pytest.mark.parametrize(
+    ("config", "script", "expected"), OPTIONS, ids=lambda value: str(value)[:30]
+)
 async def test_an_option_takes_effect(podman, tmp_path, config, script, expected):
     task = make_task(tmp_path, script, more=config)
     Path(task.paths.local, "file").write_text("mine\n")

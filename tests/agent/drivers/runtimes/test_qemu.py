@@ -59,12 +59,14 @@ def test_the_command_line_is_nomads(tmp_path, config, expected):
     assert arguments(task) == expected
 
 
-def test_job_validation_names_what_no_node_supports_but_not_what_is_unknown_yet():
+def test_validation_rejects_unsupported_options_but_skips_interpolated_ones():
     args = ["-netdev", "bridge,id=a"]
-    (found,) = config_problems("qemu", {"image_path": "a", "args": args, "emulator": "${meta.e}"})
-    assert "`-netdev bridge` is not supported" in found
-    (found,) = config_problems("podman", {"image": "a", "init_path": "/x", "shm_size": "${meta.s}"})
-    assert "init_path is not supported" in found
+    (problem,) = config_problems("qemu", {"image_path": "a", "args": args, "emulator": "${meta.e}"})
+    assert "`-netdev bridge` is not supported" in problem
+    (problem,) = config_problems(
+        "podman", {"image": "a", "init_path": "/x", "shm_size": "${meta.s}"}
+    )
+    assert "init_path is not supported" in problem
 
 
 def test_in_a_group_network_qemu_listens_on_the_mapped_port(tmp_path):

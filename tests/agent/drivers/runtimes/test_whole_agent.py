@@ -52,7 +52,7 @@ def test_tasks_survive_a_killed_agent_and_then_stop_gracefully(podman, tmp_path)
         Volumes={"files": {"Name": "files", "Type": "host", "Source": "files"}},
         Networks=[{"Mode": "bridge", "DynamicPorts": [{"Label": "http", "To": 8080}]}],
     )
-    names = [one["Name"] for one in tasks["Tasks"]]
+    names = [entry["Name"] for entry in tasks["Tasks"]]
     extra = CONFIGURATION.format(files=tmp_path, socket=podman.endpoint)
     with real_cluster(servers=1, clients=1, client_extra=extra) as cluster:
         (alloc,) = cluster.run(job("three", tasks))
@@ -66,8 +66,8 @@ def test_tasks_survive_a_killed_agent_and_then_stop_gracefully(podman, tmp_path)
         agent.start()
 
         def measured():
-            found = cluster.any_api.get(f"/v1/client/allocation/{alloc['ID']}/stats")["Tasks"]
-            used = [one["ResourceUsage"]["MemoryStats"]["Usage"] for one in found.values()]
+            task_stats = cluster.any_api.get(f"/v1/client/allocation/{alloc['ID']}/stats")["Tasks"]
+            used = [stats["ResourceUsage"]["MemoryStats"]["Usage"] for stats in task_stats.values()]
             return len(used) == len(names) and all(used)
 
         until(measured, seconds=60, what="statistics of every task")
