@@ -34,7 +34,7 @@ export interface News {
 
 const HOUR_NS = 3600e9;
 
-/** Current problems, most severe first. A list is undefined if the token cannot read it. Job, node and server states show at once, before they become alerts. */
+/** Current problems, most severe first. A list is undefined if the token cannot read it. Job, node and server states show immediately, before they become alerts. */
 export function attention(
   jobs: readonly JobStub[],
   deployments: readonly Deployment[],
