@@ -166,11 +166,13 @@ def test_only_an_expendable_replica_that_stands_still_is_rebuilt(
     monkeypatch, role, oldest_wal, advance, rebuilt_at_s
 ):
     cluster = {"members": [{"name": "a", "role": "leader"}, {"name": "b", "role": role}]}
-    rebuilt, now_s = [], 0
+    calls, now_s = {}, 0
     monkeypatch.setattr(rebuild, "time", SimpleNamespace(monotonic=lambda: now_s))
     monkeypatch.setattr(rebuild, "get", lambda path: cluster)
     monkeypatch.setattr(rebuild, "_oldest_wal", lambda leader: oldest_wal)
-    monkeypatch.setattr(rebuild, "request", lambda *_, method: (rebuilt.append(now_s), ""))
+    monkeypatch.setattr(
+        rebuild, "request", lambda path, *_, **__: (calls.setdefault(path, now_s), "")
+    )
     member = monitor.Monitor("b", backups.Schedule())
     patroni = {"role": "replica", "state": "running"}
     monkeypatch.setattr(monitor, "get", lambda path: patroni)
@@ -179,4 +181,5 @@ def test_only_an_expendable_replica_that_stands_still_is_rebuilt(
         # Each failed attempt to stream is visible for an instant.
         patroni["replication_state"] = "streaming" if now_s % 20 else None
         assert "member" in member.observe(settings(database()))["problems"]
-    assert next(iter(rebuilt), None) == rebuilt_at_s
+    assert calls.get("/reinitialize") == rebuilt_at_s
+    assert calls.get("/restart") == (30 if oldest_wal == 0 else None)

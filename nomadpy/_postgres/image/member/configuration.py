@@ -37,6 +37,7 @@ def patroni(settings: Settings, name: str, address: str, memory_mb: int, *, has_
             "data_dir": str(DATA),
             "pgpass": "/secrets/pgpass",
             "use_unix_socket": True,
+            "use_unix_socket_repl": True,
             "bin_name": {"pg_rewind": "marked_rewind"},
             "authentication": {
                 "superuser": {"username": "postgres", "password": settings["postgres_password"]},

@@ -10,6 +10,7 @@ from urllib.parse import urlsplit
 from .local import Json, MemberError, get, log, read_settings, request, run
 
 STUCK_S = 120
+RESTART_S = 20
 WITHOUT_WAL_S = 5
 _SEGMENT_BYTES = 16 << 20
 _OLDEST = "SELECT min(substr(name, 9)) FROM pg_ls_waldir() WHERE name ~ '^[0-9A-F]{24}$'"
@@ -21,31 +22,39 @@ class Rebuilder:
     def __init__(self, name: str) -> None:
         self._name = name
         self._position: int | None = None
-        self._since_s = 0.0
+        self._since_s = self._observed_s = 0.0
+        self._has_restarted = False
 
     def reset(self) -> None:
         """The member works, or is being cloned."""
-        self._position = None
+        self._position, self._has_restarted = None, False
 
     def observe(self, patroni: Json) -> None:
         """Replace the data only if recovery stands still, and a working primary does not rely on this copy."""
         position = patroni.get("xlog", {}).get("replayed_location") or _position_in_title()
+        now_s = time.monotonic()
+        elapsed_s, self._observed_s = now_s - self._observed_s, now_s
         if position != self._position:
-            self._position, self._since_s = position, time.monotonic()
-        if (stuck_s := time.monotonic() - self._since_s) < WITHOUT_WAL_S:
+            self._position, self._since_s = position, now_s
+        if (stuck_s := now_s - self._since_s) < WITHOUT_WAL_S:
             return
         members = get("/cluster").get("members", [])
         roles = {member["name"]: member["role"] for member in members}
         leader = next((member for member in members if member["role"] == "leader"), None)
         oldest = _oldest_wal(leader) if leader and roles.get(self._name) == "replica" else None
         if oldest is None:
-            # Without a primary, standing still is normal.
-            self._since_s = time.monotonic()
+            # Without a primary, standing still is normal, so that time does not count.
+            self._since_s += elapsed_s
         elif 0 < position < oldest or stuck_s > STUCK_S:
             # Patroni declines while it is rewinding or recovering from a crash.
             _, answer = request("/reinitialize", {}, method="POST")
             log(f"this replica cannot catch up, so it needs a new copy: {answer}")
             self.reset()
+        elif stuck_s > RESTART_S and patroni.get("state") == "running" and not self._has_restarted:
+            # After a failover, recovery can loop on an invalid record without reconnecting.
+            self._has_restarted = True
+            log("this replica is not following the primary; restarting PostgreSQL")
+            request("/restart", {"role": "replica"}, method="POST", timeout_s=30)
 
 
 def _oldest_wal(leader: Json) -> int | None:
