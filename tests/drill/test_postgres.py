@@ -31,7 +31,8 @@ def team(_site):
         s3.client.create_bucket(Bucket="backups")
         team = Team(site, s3.environment | PASSPHRASE)
         team.s3 = s3
-        assert "synchronous, strict" in team.run(f"postgres create -memory 512 {BACKUP} db")
+        # The hosts' disks are tmpfs, so the data and WAL count as the members' memory.
+        assert "synchronous, strict" in team.run(f"postgres create -memory 2048 {BACKUP} db")
         team.sql("CREATE TABLE visits (path text)")
         team.run("postgres attach db visits-web")
         team.run("up")
@@ -117,8 +118,8 @@ def test_a_replica_whose_wal_is_gone_is_copied_again(team):
 def test_an_update_replaces_members_and_keeps_edits_to_the_job(team):
     team.run("postgres job db | sed '/nomadpy_postgres/a owner = \"ann\"' > ../db.hcl")
     team.run("job run -detach ../db.hcl")
-    team.outage_s("Update", lambda: team.run("postgres update -memory 640 db"))
-    assert team.sql("SHOW shared_buffers") == "160MB"
+    team.outage_s("Update", lambda: team.run("postgres update -memory 2560 db"))
+    assert team.sql("SHOW shared_buffers") == "640MB"
     assert team.site.get("/v1/job/db", namespace="shop")["Meta"]["owner"] == "ann"
 
 
