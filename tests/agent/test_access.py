@@ -1,4 +1,4 @@
-"""The tokens of an agent's own users: judged by a server, and by what it said as long as none answers."""
+"""An agent resolves API tokens through a server, and uses its cache while no server responds."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ TTL_S = 30.0
 
 
 class Servers:
-    """Knows tokens; answers nothing while `down`."""
+    """Resolves tokens unless `down` is set."""
 
     def __init__(self, **tokens: AccessReply) -> None:
         self.tokens = tokens
@@ -46,13 +46,13 @@ def check(servers: Servers, **more: Any) -> TokenCheck:
 
 
 async def reads(tokens: TokenCheck, token: str, *, newest: bool = False) -> bool:
-    found = await tokens.identify(token, newest=newest, live=True)
-    return found.principal is not None and found.principal.rights.allows(
+    principal = await tokens.identify(token, newest=newest, live=True)
+    return principal.principal is not None and principal.principal.rights.allows(
         "namespace:read-job", "default"
     )
 
 
-async def test_a_revoked_token_is_good_for_seconds_at_most() -> None:
+async def test_a_revoked_token_stops_working_within_seconds() -> None:
     servers = Servers(reader=READER)
     tokens = check(servers)
     assert await reads(tokens, "reader")
@@ -64,7 +64,7 @@ async def test_a_revoked_token_is_good_for_seconds_at_most() -> None:
     assert not await reads(tokens, "reader")
 
 
-async def test_a_refusal_asks_again_whatever_is_known() -> None:
+async def test_a_denial_bypasses_the_cache() -> None:
     servers = Servers(reader=AccessReply(found=True, rules=['node { policy = "read" }']))
     tokens = check(servers)
     assert not await reads(tokens, "reader")
@@ -72,7 +72,7 @@ async def test_a_refusal_asks_again_whatever_is_known() -> None:
     assert await reads(tokens, "reader", newest=True)
 
 
-async def test_without_servers_what_is_known_is_good_for_a_while_and_nothing_else() -> None:
+async def test_only_recently_cached_tokens_work_without_servers() -> None:
     servers = Servers(reader=READER)
     tokens = check(servers)
     assert await reads(tokens, "reader")
@@ -101,7 +101,7 @@ async def test_one_unresponsive_server_does_not_deny_a_token() -> None:
         await reads(tokens, "other")
 
 
-async def test_an_expired_token_ends_although_no_server_says_so() -> None:
+async def test_tokens_expire_without_servers() -> None:
     servers = Servers()
     tokens = check(servers)
     now_ns = SimClock(asyncio.get_running_loop()).now_ns()
@@ -118,11 +118,11 @@ async def test_an_expired_token_ends_although_no_server_says_so() -> None:
 async def test_an_agent_tells_an_expired_token_from_an_unknown_one() -> None:
     tokens = check(Servers(old=AccessReply(expired=True)))
     for token, expired in (("old", True), ("garbage", False)):
-        found = await tokens.identify(token, newest=False, live=True)
-        assert (found.principal, found.expired) == (None, expired)
+        principal = await tokens.identify(token, newest=False, live=True)
+        assert (principal.principal, principal.expired) == (None, expired)
 
 
-async def test_tokens_are_needed_until_a_server_has_said_that_they_are_not() -> None:
+async def test_tokens_are_required_until_a_server_reports_acls_disabled() -> None:
     state = MemoryState()
     tokens = check(Servers(), enabled=False, state=state)
     assert tokens.required
@@ -130,9 +130,9 @@ async def test_tokens_are_needed_until_a_server_has_said_that_they_are_not() -> 
     assert not tokens.required
     await tokens.hear(True)
     assert tokens.required
-    # After a restart without servers it is known still.
-    again = check(Servers(), enabled=False, state=state)
-    await again.load()
-    assert again.required
-    await again.hear(False)
-    assert not again.required
+    # The setting survives a restart without servers.
+    restarted = check(Servers(), enabled=False, state=state)
+    await restarted.load()
+    assert restarted.required
+    await restarted.hear(False)
+    assert not restarted.required

@@ -1,4 +1,4 @@
-"""The life of allocations through a whole agent: from the servers' wish to the driver and back."""
+"""The allocation lifecycle in a full agent, from desired state to the driver and back."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ async def test_a_stopped_allocation_is_killed_and_complete() -> None:
     assert world.driver.live() == []
 
 
-async def test_a_batch_task_that_ends_well_is_complete_and_a_failing_one_failed() -> None:
+async def test_batch_status_follows_the_exit_code() -> None:
     world = World()
     world.driver.script("good", Script(runs_s=1.0))
     world.driver.script("bad", Script(runs_s=1.0, exit_code=3))
@@ -74,7 +74,7 @@ async def test_a_batch_task_that_ends_well_is_complete_and_a_failing_one_failed(
     assert (state.events or [])[-1].restart_reason == "Policy allows no restarts"
 
 
-async def test_a_workload_survives_the_agents_death_and_is_taken_up_again() -> None:
+async def test_a_workload_is_recovered_after_an_agent_crash() -> None:
     world = World()
     alloc = allocation()
     async with world.running():
@@ -90,7 +90,7 @@ async def test_a_workload_survives_the_agents_death_and_is_taken_up_again() -> N
     assert "recover task" in world.driver.calls
 
 
-async def test_an_end_during_the_agents_absence_is_seen_afterwards() -> None:
+async def test_an_exit_while_the_agent_is_down_is_detected() -> None:
     world = World()
     world.driver.script("task", Script(runs_s=5.0, exit_code=4))
     alloc = allocation(kind="batch")
@@ -120,7 +120,7 @@ async def test_a_finished_batch_task_does_not_run_again_after_a_restart_of_the_a
     assert world.driver.started == ["task"]
 
 
-async def test_a_task_lost_with_the_host_starts_again_only_after_servers_were_heard() -> None:
+async def test_a_task_lost_in_a_reboot_restarts_only_after_server_contact() -> None:
     world = World()
     alloc = allocation()
     async with world.running():
@@ -138,7 +138,7 @@ async def test_a_task_lost_with_the_host_starts_again_only_after_servers_were_he
         assert world.servers.index == start
 
 
-async def test_states_of_a_time_without_servers_arrive_when_they_are_back() -> None:
+async def test_updates_from_a_server_outage_are_sent_afterward() -> None:
     world = World()
     world.driver.script("task", Script(runs_s=20.0))
     alloc = allocation(kind="batch")
@@ -195,7 +195,7 @@ async def test_the_node_keeps_its_identity_over_restarts() -> None:
     assert (first.id, first.secret_id) == (second.id, second.secret_id)
 
 
-async def test_dynamic_metadata_registers_the_node_and_survives() -> None:
+async def test_dynamic_metadata_reregisters_the_node_and_survives_a_restart() -> None:
     world = World()
     async with world.running(meta={"rack": "r1", "tier": "gold"}) as agent:
         await world.servers.until(lambda: world.servers.beats)
@@ -253,13 +253,13 @@ async def test_an_allocation_waits_for_a_stopping_one_that_has_its_port() -> Non
         assert world.servers.status(old.id) == "complete"
 
 
-async def test_a_disconnected_agent_stops_what_must_not_run_alone() -> None:
+async def test_a_disconnected_agent_follows_the_disconnect_policy() -> None:
     world = World()
     disconnect = DisconnectStrategy(stop_on_client_after=30 * SECOND)
-    alone = allocation(task("alone"), number=1, group={"disconnect": disconnect})
+    fenced = allocation(task("alone"), number=1, group={"disconnect": disconnect})
     free = allocation(task("free"), number=2)
     async with world.running():
-        world.servers.want(alone)
+        world.servers.want(fenced)
         world.servers.want(free)
         await world.servers.until(lambda: world.driver.live() == ["alone", "free"])
         await world.servers.until(lambda: len(world.servers.beats) > 10, within_s=300)
@@ -267,7 +267,7 @@ async def test_a_disconnected_agent_stops_what_must_not_run_alone() -> None:
         world.servers.stop(up=False)
         await world.servers.until(lambda: world.driver.live() == ["free"])
         world.servers.stop(up=True)
-        await world.servers.until(lambda: world.servers.status(alone.id) == "complete")
+        await world.servers.until(lambda: world.servers.status(fenced.id) == "complete")
 
 
 async def test_an_allocation_becomes_healthy_after_min_healthy_time() -> None:
@@ -283,7 +283,7 @@ async def test_an_allocation_becomes_healthy_after_min_healthy_time() -> None:
         status = world.servers.reported[alloc.id].deployment_status
         assert status is not None
         assert status.healthy is True
-        # An update in place for the next deployment is judged anew.
+        # Health is reevaluated after an in-place update for a new deployment.
         world.servers.change(alloc.id, deployment_id="d2")
         await world.servers.until(
             lambda: (
@@ -294,7 +294,7 @@ async def test_an_allocation_becomes_healthy_after_min_healthy_time() -> None:
     assert world.driver.started == ["task"]
 
 
-async def test_a_failing_allocation_is_unhealthy_at_once_and_a_canary_stays_one() -> None:
+async def test_a_failing_canary_is_immediately_unhealthy_and_remains_a_canary() -> None:
     world = World()
     world.driver.script("task", Script(runs_s=1.0, exit_code=1))
     alloc = allocation(
@@ -330,7 +330,7 @@ async def test_an_allocation_that_keeps_restarting_is_unhealthy_at_the_deadline(
     assert status.healthy is False
 
 
-async def test_updates_of_many_allocations_travel_in_few_batches() -> None:
+async def test_allocation_updates_are_batched() -> None:
     world = World()
     allocs = [allocation(number=n) for n in range(1, 41)]
     async with world.running():
@@ -342,7 +342,7 @@ async def test_updates_of_many_allocations_travel_in_few_batches() -> None:
     assert max(world.servers.batches) >= 20
 
 
-async def test_a_throw_away_agent_takes_its_workloads_with_it() -> None:
+async def test_an_ephemeral_agent_stops_its_workloads_on_exit() -> None:
     world = World()
     alloc = allocation()
     async with world.running(destroy_on_exit=True):
@@ -353,7 +353,7 @@ async def test_a_throw_away_agent_takes_its_workloads_with_it() -> None:
     assert await world.state.allocs() == []
 
 
-async def test_an_allocation_that_must_stop_and_never_came_is_acknowledged() -> None:
+async def test_stopping_an_unknown_allocation_is_acknowledged() -> None:
     world = World()
     alloc = allocation(desired_status="stop")
     async with world.running():
@@ -373,7 +373,7 @@ async def test_a_job_without_the_group_fails_its_allocation_and_nothing_else() -
         await world.servers.until(lambda: world.servers.status(fine.id) == "running")
 
 
-async def test_a_returning_node_tells_the_truth_about_what_servers_called_unknown() -> None:
+async def test_a_reconnected_node_reports_the_status_of_unknown_allocations() -> None:
     world = World()
     alloc = allocation()
     async with world.running():
@@ -414,7 +414,7 @@ async def test_no_shutdown_delay_skips_a_delay_that_has_begun() -> None:
         await world.servers.until(lambda: world.servers.status(alloc.id) == "complete", within_s=20)
 
 
-async def test_old_ended_allocations_are_collected_when_there_are_too_many() -> None:
+async def test_excess_terminal_allocations_are_garbage_collected() -> None:
     world = World()
     world.driver.script("task", Script(runs_s=0.5))
     async with world.running(garbage=GarbageLimits(max_allocs=3, interval_s=10.0)) as agent:

@@ -1,4 +1,4 @@
-"""What an allocation leaves is removed in the end: after failures, after deaths of the agent, and with a full disk."""
+"""Allocations are eventually cleaned up despite failures, agent crashes and full disks."""
 
 from __future__ import annotations
 
@@ -26,54 +26,54 @@ from tests.support.agent.hook_world import RecordingAllocHook
 
 
 class FullState(MemoryState):
-    """Its disk can be full."""
+    """Local state that can simulate a full disk."""
 
     full = False
 
     async def put_alloc(self, alloc: Any, *, since_ns: int) -> None:
-        self._need_room()
+        self._raise_if_full()
         await super().put_alloc(alloc, since_ns=since_ns)
 
     async def put_task(self, alloc_id: str, task: str, record: TaskRecord) -> None:
-        self._need_room()
+        self._raise_if_full()
         await super().put_task(alloc_id, task, record)
 
     async def put_hook(self, alloc_id: str, task: str, hook: str, state: bytes) -> None:
-        self._need_room()
+        self._raise_if_full()
         await super().put_hook(alloc_id, task, hook, state)
 
     async def delete_alloc(self, alloc_id: str) -> None:
-        self._need_room()
+        self._raise_if_full()
         await super().delete_alloc(alloc_id)
 
-    def _need_room(self) -> None:
+    def _raise_if_full(self) -> None:
         if self.full:
             raise OSError(errno.ENOSPC, "no space left on device")
 
 
-async def test_a_task_is_removed_from_its_driver_when_the_agent_died_between_its_end_and_that(
+async def test_an_exited_task_is_destroyed_after_an_agent_crash(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     world = World()
     world.driver.script("task", Script(runs_s=1.0))
     alloc = allocation(kind="batch")
-    asked = asyncio.Event()
+    destroy_called = asyncio.Event()
 
     async def hang(_: str) -> None:
-        asked.set()
+        destroy_called.set()
         await asyncio.get_running_loop().create_future()
 
     with monkeypatch.context() as broken:
         broken.setattr(world.driver, "destroy", hang)
         async with world.running():
             world.servers.want(alloc)
-            await asked.wait()
+            await destroy_called.wait()
     assert list(world.driver.processes) == [f"{alloc.id}/task"]
     async with world.running():
         await world.servers.until(lambda: not world.driver.processes)
 
 
-async def test_a_task_that_its_driver_does_not_remove_at_once_is_removed_later(
+async def test_a_failed_destroy_is_retried(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     world = World()
@@ -95,11 +95,9 @@ async def test_a_task_that_its_driver_does_not_remove_at_once_is_removed_later(
         await world.servers.until(lambda: not world.driver.processes)
 
 
-async def test_the_last_task_to_end_is_removed_though_others_of_its_group_wake_the_allocation() -> (
-    None
-):
+async def test_the_last_task_is_destroyed_despite_concurrent_sibling_updates() -> None:
     world = World()
-    # Its writes take a moment, in which others go on.
+    # Writes are slow, so other tasks run during them.
     world.state = ProcessStorage(SeededEntropy(1), DamageableState(), HostDirectories()).state
     world.driver.script("one", Script(runs_s=1.0))
     world.driver.script("two", Script(runs_s=1.0))
@@ -110,7 +108,7 @@ async def test_the_last_task_to_end_is_removed_though_others_of_its_group_wake_t
         assert not world.driver.processes
 
 
-async def test_a_hook_that_cannot_undo_its_work_is_asked_again() -> None:
+async def test_failed_hook_cleanup_is_retried() -> None:
     world = World()
     trail: list[str] = []
     hook = RecordingAllocHook("net", trail, fails={"stop"})
@@ -125,7 +123,7 @@ async def test_a_hook_that_cannot_undo_its_work_is_asked_again() -> None:
         await world.servers.until(lambda: not hook.made)
 
 
-async def test_what_a_hook_cannot_undo_keeps_an_allocation_that_servers_have_forgotten() -> None:
+async def test_a_purged_allocation_is_kept_until_hook_cleanup_succeeds() -> None:
     world = World()
     trail: list[str] = []
     hook = RecordingAllocHook("net", trail, fails={"stop"})
@@ -142,7 +140,7 @@ async def test_what_a_hook_cannot_undo_keeps_an_allocation_that_servers_have_for
         assert not hook.made
 
 
-async def test_with_a_full_disk_allocations_stop_and_go_all_the_same() -> None:
+async def test_allocations_stop_and_are_removed_on_a_full_disk() -> None:
     world = World()
     world.state = state = FullState()
     alloc = allocation()
@@ -161,18 +159,18 @@ async def test_with_a_full_disk_allocations_stop_and_go_all_the_same() -> None:
         assert not await state.allocs()
 
 
-async def test_what_a_full_disk_did_not_take_of_a_task_is_stored_when_there_is_room() -> None:
+async def test_unsaved_task_state_is_written_once_the_disk_has_space() -> None:
     world = World()
     world.state = state = FullState()
     world.driver.script("task", Script(start_s=1.0))
     world.driver.script("short", Script(start_s=1.0, runs_s=1.0))
-    lives, ends = allocation(number=1), allocation(task("short"), number=2, kind="batch")
+    service, batch = allocation(number=1), allocation(task("short"), number=2, kind="batch")
     async with world.running():
-        world.servers.want(lives)
-        world.servers.want(ends)
+        world.servers.want(service)
+        world.servers.want(batch)
         await asyncio.sleep(1.0)
         state.full = True
-        await world.servers.until(lambda: world.servers.status(ends.id) == "complete")
+        await world.servers.until(lambda: world.servers.status(batch.id) == "complete")
         assert [r.tasks and r.tasks.popitem()[1].state.state for r in await state.allocs()] == [
             "pending",
             "pending",

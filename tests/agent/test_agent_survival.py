@@ -1,4 +1,4 @@
-"""An agent process on a real disk with real tasks, killed at bad moments: the tasks must not notice."""
+"""Real tasks are unaffected when their agent process is killed at any point."""
 
 from __future__ import annotations
 
@@ -81,12 +81,12 @@ asyncio.run(main())
 
 
 class AgentProcess:
-    """One agent process; `until` reads what it says of its allocations."""
+    """An agent process. `until` reads its allocation reports."""
 
     def __init__(
         self, base: Path, jobs: list[tuple[str, str, str]], *, stop: bool = False, dies: str = ""
     ) -> None:
-        """dies: the moment of a hook at which the process kills itself."""
+        """dies: the hook step at which the process kills itself."""
         plan = json.dumps({"jobs": jobs, "stop": stop, "dies": dies})
         self._process = subprocess.Popen(
             [sys.executable, "-c", AGENT, str(base), plan],
@@ -135,7 +135,7 @@ def pid_in(path: Path, within_s: float = 10.0) -> int:
     return int(path.read_text())
 
 
-def test_a_task_keeps_its_process_over_kill_9_of_the_agent_and_stops_when_told(
+def test_a_task_survives_sigkill_of_the_agent_and_can_be_stopped(
     tmp_path: Path,
 ) -> None:
     jobs = [("web", f"echo $$ > {tmp_path}/pid; exec sleep 600", "service")]
@@ -156,9 +156,7 @@ def test_a_task_keeps_its_process_over_kill_9_of_the_agent_and_stops_when_told(
 
 
 @pytest.mark.parametrize("damage", ["zeros", "row"])
-def test_when_local_state_is_damaged_a_task_is_ended_and_started_anew_and_never_runs_twice(
-    tmp_path: Path, damage: str
-) -> None:
+def test_corrupt_state_restarts_a_task_without_duplicating_it(tmp_path: Path, damage: str) -> None:
     script = f"echo $$ > {tmp_path}/pid.new; mv {tmp_path}/pid.new {tmp_path}/pid; exec sleep 600"
     jobs = [("web", script, "service")]
     first = AgentProcess(tmp_path, jobs)
@@ -177,18 +175,18 @@ def test_when_local_state_is_damaged_a_task_is_ended_and_started_anew_and_never_
         database.close()
     second = AgentProcess(tmp_path, jobs)
     second.until(lambda s: s.get("web/web") == "running")
-    again = pid_in(tmp_path / "pid")
-    assert again != pid
+    new_pid = pid_in(tmp_path / "pid")
+    assert new_pid != pid
     assert not is_alive(pid)
     assert "stopped tasks of an unknown allocation" in (tmp_path / "agent.log").read_text()
     second.kill()
     third = AgentProcess(tmp_path, jobs, stop=True)
     third.until(lambda s: s.get("web/web") == "complete")
     third.kill()
-    assert not is_alive(again)
+    assert not is_alive(new_pid)
 
 
-def test_an_exit_code_is_not_lost_when_the_agent_is_dead_at_the_end(tmp_path: Path) -> None:
+def test_an_exit_code_is_kept_while_the_agent_is_down(tmp_path: Path) -> None:
     jobs = [("bad", "sleep 1; exit 7", "batch"), ("good", "sleep 1", "batch")]
     first = AgentProcess(tmp_path, jobs)
     first.until(lambda s: s.get("web/bad") == "running" and s.get("web/good") == "running")
@@ -201,22 +199,22 @@ def test_an_exit_code_is_not_lost_when_the_agent_is_dead_at_the_end(tmp_path: Pa
 
 def test_kill_9_between_any_two_steps_of_a_hook_leaves_nothing_behind(tmp_path: Path) -> None:
     jobs = [("web", f"echo $$ > {tmp_path}/pid; exec sleep 600", "service")]
-    made = tmp_path / "made"
-    for moment in ("stored", "made", "run"):
-        AgentProcess(tmp_path, jobs, dies=moment).until_dead()
-        assert made.exists() == (moment != "stored")
+    created = tmp_path / "made"
+    for step in ("stored", "made", "run"):
+        AgentProcess(tmp_path, jobs, dies=step).until_dead()
+        assert created.exists() == (step != "stored")
     pid = pid_in(tmp_path / "pid")
     agent = AgentProcess(tmp_path, jobs)
     agent.until(lambda s: s.get("web/web") == "running")
     agent.kill()
     assert is_alive(pid)
-    for moment in ("before_stop", "stop", "undone"):
-        AgentProcess(tmp_path, jobs, stop=True, dies=moment).until_dead()
-        assert made.exists() == (moment != "undone")
+    for step in ("before_stop", "stop", "undone"):
+        AgentProcess(tmp_path, jobs, stop=True, dies=step).until_dead()
+        assert created.exists() == (step != "undone")
     last = AgentProcess(tmp_path, jobs, stop=True)
     last.until(lambda s: s.get("web/web") == "complete")
     last.kill()
-    assert not made.exists()
+    assert not created.exists()
     assert not is_alive(pid)
     with sqlite3.connect(tmp_path / "data" / "client.db") as database:
         assert database.execute("SELECT name FROM facts WHERE name LIKE 'hook/%'").fetchall() == []
@@ -225,15 +223,15 @@ def test_kill_9_between_any_two_steps_of_a_hook_leaves_nothing_behind(tmp_path: 
 
 @pytest.mark.slow
 def test_a_batch_task_runs_once_at_a_time_whenever_the_agent_dies(tmp_path: Path) -> None:
-    """Kill the agent at many moments around the start: at no time two copies, and at last it is done."""
+    """Kill the agent at many points around the start. Two copies never run, and the task eventually completes."""
     script = (
         f"mkdir {tmp_path}/lock || {{ echo twice >> {tmp_path}/twice; exit 1; }};"
         f" trap 'rmdir {tmp_path}/lock' EXIT; echo run >> {tmp_path}/runs; sleep 0.4"
     )
     jobs = [("once", script, "batch")]
-    for moment in (0.35, 0.45, 0.5, 0.55, 0.6, 0.65, 0.7, 0.8, 1.0):
+    for delay_s in (0.35, 0.45, 0.5, 0.55, 0.6, 0.65, 0.7, 0.8, 1.0):
         agent = AgentProcess(tmp_path, jobs)
-        time.sleep(moment)
+        time.sleep(delay_s)
         agent.kill()
     last = AgentProcess(tmp_path, jobs)
     last.until(lambda s: s.get("web/once") in ("complete", "failed"))

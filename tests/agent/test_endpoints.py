@@ -1,4 +1,4 @@
-"""What a node answers, held against the recorded answers of a real Nomad."""
+"""A node's responses, compared with recordings of a real Nomad."""
 
 from __future__ import annotations
 
@@ -46,15 +46,15 @@ class Node:
     async def stream(
         self, method: StreamMethod[Any], request: msgspec.Struct, *sent: bytes, finish: bool = True
     ) -> list[bytes]:
-        found = []
+        received = []
         async with self.dispatcher.open_local(method, request, ME) as stream:
             for chunk in sent:
                 await stream.send(chunk)
             if finish:
                 await stream.finish()
             while (chunk_ := await stream.receive()) is not None:
-                found.append(chunk_)
-        return found
+                received.append(chunk_)
+        return received
 
 
 async def until_running(world: World) -> None:
@@ -65,7 +65,7 @@ async def until_running(world: World) -> None:
 async def test_every_method_of_a_node_is_served() -> None:
     world = World()
     async with world.running() as agent:
-        # The process answers what is about itself (nomadpy/daemon/diagnostics/debug_endpoints.py, nomadpy/daemon/faults/).
+        # The daemon serves these itself (nomadpy/daemon/diagnostics/debug_endpoints.py, nomadpy/daemon/faults/).
         served = set(Node(agent).dispatcher.methods) | {
             "Client.Doctor",
             "Client.Fault",
@@ -82,7 +82,7 @@ async def test_every_method_of_a_node_is_served() -> None:
         await world.servers.until(lambda: world.servers.beats)
 
 
-async def test_metadata_answers_as_recorded() -> None:
+async def test_metadata_matches_the_recording() -> None:
     world = World()
     async with world.running(meta={"rack": "r1", "tier": "gold"}) as agent:
         await world.servers.until(lambda: world.servers.beats)
@@ -99,14 +99,14 @@ async def test_metadata_answers_as_recorded() -> None:
             "Meta": {"colour": "green", "tier": "gold"},
             "Static": static,
         }
-        back = calls.ClientMetaApply(meta={"colour": None, "rack": "r2"})
-        assert (await node.ask(client.META_APPLY, back))["Dynamic"] == {"rack": "r2"}
+        revert = calls.ClientMetaApply(meta={"colour": None, "rack": "r2"})
+        assert (await node.ask(client.META_APPLY, revert))["Dynamic"] == {"rack": "r2"}
         for bad in ({}, {"": "x"}, {"a..b": "x"}):
             status, _ = await node.refused(client.META_APPLY, calls.ClientMetaApply(meta=bad))
             assert status == 400
 
 
-async def test_signal_and_restart_answer_as_recorded() -> None:
+async def test_signal_and_restart_match_the_recording() -> None:
     world = World()
     async with world.running() as agent:
         node = Node(agent)
@@ -128,11 +128,11 @@ async def test_stats_cover_all_tasks_or_one() -> None:
     async with world.running() as agent:
         node = Node(agent)
         await until_running(world)
-        found = await node.ask(client.ALLOC_STATS, calls.NodeRead(alloc_id=ALLOC.id))
-        assert found["ResourceUsage"]["MemoryStats"]["RSS"] == 1000
-        assert list(found["Tasks"]) == ["task"]
-        one = calls.NodeRead(alloc_id=ALLOC.id, flags={"task": "nope"})
-        assert (await node.refused(client.ALLOC_STATS, one))[0] == 500
+        stats = await node.ask(client.ALLOC_STATS, calls.NodeRead(alloc_id=ALLOC.id))
+        assert stats["ResourceUsage"]["MemoryStats"]["RSS"] == 1000
+        assert list(stats["Tasks"]) == ["task"]
+        unknown_task = calls.NodeRead(alloc_id=ALLOC.id, flags={"task": "nope"})
+        assert (await node.refused(client.ALLOC_STATS, unknown_task))[0] == 500
         host = await node.ask(client.STATS, calls.NodeRead())
         assert (host["Uptime"], "Allocations" in host) == (5, False)
         host = await node.ask(client.STATS, calls.NodeRead(flags={"allocations": "true"}))
@@ -141,7 +141,7 @@ async def test_stats_cover_all_tasks_or_one() -> None:
         assert await node.ask(client.ALLOC_CHECKS, calls.NodeRead(alloc_id=ALLOC.id)) is None
 
 
-async def test_an_allocation_that_is_not_here_is_not_found() -> None:
+async def test_an_unknown_allocation_is_not_found() -> None:
     world = World()
     async with world.running() as agent:
         node = Node(agent)
@@ -157,7 +157,7 @@ async def test_an_allocation_that_is_not_here_is_not_found() -> None:
             assert await node.refused(method, request) == (404, 'Unknown allocation "x"')
 
 
-async def test_logs_come_framed_or_plain_and_unknown_tasks_are_named() -> None:
+async def test_logs_are_framed_or_plain_and_unknown_tasks_are_reported() -> None:
     world = World()
     world.driver.script("later", Script(start_s=1000.0))
     async with world.running() as agent:
@@ -179,7 +179,7 @@ async def test_logs_come_framed_or_plain_and_unknown_tasks_are_named() -> None:
         assert (status, text) == (404, 'task "later" not started yet. No logs available')
 
 
-async def test_no_exec_session_begins_where_the_operator_forbids_it() -> None:
+async def test_the_operator_can_disable_exec() -> None:
     world = World()
     async with world.running(remote_exec=False) as agent:
         node = Node(agent)
@@ -188,7 +188,7 @@ async def test_no_exec_session_begins_where_the_operator_forbids_it() -> None:
         assert await node.refused(client.ALLOC_EXEC, start) == (403, "Permission denied")
 
 
-async def test_an_exec_session_speaks_the_messages_of_the_wire() -> None:
+async def test_an_exec_session_uses_the_wire_format() -> None:
     world = World()
     async with world.running() as agent:
         node = Node(agent)
@@ -207,7 +207,7 @@ async def test_an_exec_session_speaks_the_messages_of_the_wire() -> None:
             {"stderr": {"data": "QUJD"}},
             {"exited": True, "result": {"exit_code": 3}},
         ]
-        # The end of what the user sends closes the input.
+        # EOF from the user closes stdin.
         assert len(await node.stream(client.ALLOC_EXEC, start)) == 2
         for task_, status in (("nope", 404), ("", 400)):
             bad = calls.ExecStart(alloc_id=ALLOC.id, task=task_, command=[] if not task_ else ["x"])
@@ -216,7 +216,7 @@ async def test_an_exec_session_speaks_the_messages_of_the_wire() -> None:
             await node.stream(client.ALLOC_EXEC, start, b"garbage", finish=False)
 
 
-async def test_only_ended_allocations_are_collected_on_request() -> None:
+async def test_only_terminal_allocations_are_collected_on_request() -> None:
     world = World()
     world.driver.script("quick", Script(runs_s=0.5))
     quick = allocation(task("quick"), number=9, kind="batch")
@@ -234,12 +234,12 @@ async def test_only_ended_allocations_are_collected_on_request() -> None:
         assert list(agent.sync.runners) == [ALLOC.id]
 
 
-async def test_rules_find_the_allocations_of_the_node_and_no_others() -> None:
+async def test_acl_rules_see_only_local_allocations() -> None:
     world = World()
     async with world.running() as agent:
         await until_running(world)
         held = HeldAllocations(agent.sync.runners)
-        found = held.alloc(ALLOC.id)
-        assert found is not None
-        assert found.namespace == ALLOC.namespace
+        alloc = held.alloc(ALLOC.id)
+        assert alloc is not None
+        assert alloc.namespace == ALLOC.namespace
         assert held.alloc("f" * 36) is None

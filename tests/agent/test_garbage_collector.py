@@ -1,4 +1,4 @@
-"""Which ended allocations go."""
+"""Which terminal allocations are garbage collected."""
 
 from __future__ import annotations
 
@@ -20,27 +20,27 @@ def ask(found: list[Ended], limits: GarbageLimits, *, total: int, disk: float = 
     return choose(found, limits, total=total, disk_percent=disk, now_ns=NOW)
 
 
-def test_the_oldest_go_when_there_are_too_many() -> None:
+def test_the_oldest_are_collected_above_the_limit() -> None:
     limits = GarbageLimits(max_allocs=3)
     assert ask(ended(10, 30, 20), limits, total=5) == ["1", "2"]
     assert ask(ended(10, 30, 20), limits, total=3) == []
 
 
-def test_what_ended_long_ago_goes() -> None:
+def test_expired_allocations_are_collected() -> None:
     limits = GarbageLimits(max_age_s=15.0)
     assert ask(ended(10, 30, 20), limits, total=3) == ["1", "2"]
 
 
-def test_a_full_disk_costs_the_oldest_one_at_a_time() -> None:
+def test_a_full_disk_collects_the_oldest_one_at_a_time() -> None:
     assert ask(ended(10, 30, 20), GarbageLimits(), total=3, disk=95.0) == ["1"]
     assert ask([], GarbageLimits(), total=3, disk=95.0) == []
 
 
-def test_failed_ones_stay_while_others_can_go() -> None:
-    one, two, three = ended(30, 20, 10)
-    found = [msgspec.structs.replace(one, failed=True), two, three]
-    assert ask(found, GarbageLimits(max_allocs=1), total=3) == ["1", "2"]
-    assert ask(found, GarbageLimits(), total=3, disk=95.0) == ["1"]
+def test_failed_allocations_are_collected_last() -> None:
+    oldest, middle, newest = ended(30, 20, 10)
+    allocs = [msgspec.structs.replace(oldest, failed=True), middle, newest]
+    assert ask(allocs, GarbageLimits(max_allocs=1), total=3) == ["1", "2"]
+    assert ask(allocs, GarbageLimits(), total=3, disk=95.0) == ["1"]
 
 
 @given(
@@ -48,12 +48,10 @@ def test_failed_ones_stay_while_others_can_go() -> None:
     live=st.integers(0, 20),
     most=st.integers(0, 20),
 )
-def test_no_more_go_than_are_too_many_and_no_older_one_stays(
-    ages: list[int], live: int, most: int
-) -> None:
-    found = ended(*ages)
-    gone = ask(found, GarbageLimits(max_allocs=most), total=len(found) + live)
-    assert len(gone) == min(max(len(found) + live - most, 0), len(found))
-    times = {e.alloc_id: e.finished_ns for e in found}
-    kept = [t for i, t in times.items() if i not in gone]
-    assert all(times[i] <= min(kept, default=NOW) for i in gone)
+def test_only_the_excess_is_collected_oldest_first(ages: list[int], live: int, most: int) -> None:
+    allocs = ended(*ages)
+    collected = ask(allocs, GarbageLimits(max_allocs=most), total=len(allocs) + live)
+    assert len(collected) == min(max(len(allocs) + live - most, 0), len(allocs))
+    times = {e.alloc_id: e.finished_ns for e in allocs}
+    kept = [t for i, t in times.items() if i not in collected]
+    assert all(times[i] <= min(kept, default=NOW) for i in collected)

@@ -1,4 +1,4 @@
-"""What a job says of a task, as the task itself finds it: real containers and processes under an agent."""
+"""A task's definition as seen from inside real containers and processes."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ class Node:
             self.world.drivers["docker"] = DockerDriver(clock, policy)
 
     async def run(self, *tasks: Task, **more: Any) -> Allocation:
-        """The allocation when all its tasks have ended."""
+        """Return the allocation after all its tasks have exited."""
         alloc = allocation(*tasks, id=SystemEntropy().uuid(), kind="batch", **more)
         servers = self.world.servers
         async with self.world.running(task_certificates=False):
@@ -101,7 +101,7 @@ async def test_a_plain_task_can_build_on_variables_of_its_host(tmp_path: Path) -
     assert node.output(alloc) == "/opt/bin:/usr/bin:/bin\nshell shell\n${MY_TOKEN}\n"
 
 
-async def test_a_variable_that_stands_for_nothing_is_said_when_the_task_starts(
+async def test_an_undefined_variable_is_reported_at_task_start(
     tmp_path: Path,
 ) -> None:
     node = Node(tmp_path)
@@ -110,15 +110,13 @@ async def test_a_variable_that_stands_for_nothing_is_said_when_the_task_starts(
     )
     assert "Task hook message" in kinds(alloc)
     assert alloc.task_states is not None
-    said = [event.message for event in alloc.task_states["task"].events or []]
-    assert any("${DB_HOST} in Env; ${meta.rak} in Config" in text for text in said)
+    messages = [event.message for event in alloc.task_states["task"].events or []]
+    assert any("${DB_HOST} in Env; ${meta.rak} in Config" in text for text in messages)
     silent = await node.run(plain("echo", "$${HOME} ${NOMAD_DC}"))
     assert "Task hook message" not in kinds(silent)
 
 
-async def test_a_file_of_a_task_can_be_named_where_docker_reads_it(
-    docker_host: str, tmp_path: Path
-) -> None:
+async def test_docker_options_can_reference_task_files(docker_host: str, tmp_path: Path) -> None:
     node = Node(tmp_path, docker_host)
     mount = {"type": "bind", "source": "${NOMAD_ALLOC_DIR}/data", "target": "/data"}
     alloc = await node.run(contained("ls", "-d", "/data", config={"mount": [mount]}))

@@ -1,4 +1,4 @@
-"""The environment of a task and what `${...}` stands for."""
+"""Task environment variables and `${...}` interpolation."""
 
 from __future__ import annotations
 
@@ -56,10 +56,10 @@ def resources(**shared: Any) -> AllocatedResources:
     )
 
 
-def test_a_task_learns_who_it_is_and_what_it_may_use() -> None:
+def test_the_environment_has_the_tasks_identity_and_limits() -> None:
     alloc = allocation(number=3, allocated_resources=resources(), job={"parent_id": "parent"})
-    found = environment(alloc, {"NOMAD_TOKEN": "jwt"}).variables
-    assert found == {
+    variables = environment(alloc, {"NOMAD_TOKEN": "jwt"}).variables
+    assert variables == {
         "NOMAD_ALLOC_ID": alloc.id,
         "NOMAD_SHORT_ALLOC_ID": alloc.id[:8],
         "NOMAD_ALLOC_NAME": "web.g[2]",
@@ -85,13 +85,15 @@ def test_a_task_learns_who_it_is_and_what_it_may_use() -> None:
     }
 
 
-def test_ports_of_the_group_and_of_old_networks_become_variables() -> None:
+def test_group_and_legacy_task_ports_become_variables() -> None:
     network = NetworkResource(
         mode="host", ip="fe80::1", dynamic_ports=[Port(label="admin-ui", value=25000)]
     )
     ports = [PortMapping(label="http", value=20000, to=8080, host_ip="10.0.0.1")]
-    found = environment(allocation(allocated_resources=resources(ports=ports, networks=[network])))
-    variables = found.variables
+    task_env = environment(
+        allocation(allocated_resources=resources(ports=ports, networks=[network]))
+    )
+    variables = task_env.variables
     assert variables["NOMAD_PORT_http"] == variables["NOMAD_ALLOC_PORT_http"] == "8080"
     assert variables["NOMAD_HOST_PORT_http"] == "20000"
     assert variables["NOMAD_ADDR_http"] == variables["NOMAD_HOST_ADDR_http"] == "10.0.0.1:20000"
@@ -100,19 +102,19 @@ def test_ports_of_the_group_and_of_old_networks_become_variables() -> None:
     assert variables["NOMAD_ADDR_admin_ui"] == "[fe80::1]:25000"
 
 
-def test_a_port_map_of_the_driver_says_at_which_port_the_task_listens() -> None:
+def test_the_drivers_port_map_sets_the_listen_port() -> None:
     ports = [
         PortMapping(label="http", value=20000, host_ip="10.0.0.1"),
         PortMapping(label="db", value=20001, to=5432, host_ip="10.0.0.1"),
     ]
     alloc = allocation(allocated_resources=resources(ports=ports))
-    found = environment(alloc, ports_inside={"http": 8080}).variables
-    assert (found["NOMAD_PORT_http"], found["NOMAD_HOST_PORT_http"]) == ("8080", "20000")
-    assert found["NOMAD_ADDR_http"] == "10.0.0.1:20000"
-    assert found["NOMAD_PORT_db"] == "5432"
+    variables = environment(alloc, ports_inside={"http": 8080}).variables
+    assert (variables["NOMAD_PORT_http"], variables["NOMAD_HOST_PORT_http"]) == ("8080", "20000")
+    assert variables["NOMAD_ADDR_http"] == "10.0.0.1:20000"
+    assert variables["NOMAD_PORT_db"] == "5432"
 
 
-def test_the_nearest_meta_wins_and_the_jobs_env_wins_over_ours() -> None:
+def test_the_most_specific_meta_wins_and_job_env_overrides_builtins() -> None:
     alloc = allocation(
         task(
             meta={"b": "task", "we-ird.key": "x"}, env={"NOMAD_REGION": "mine", "A": "${meta.rack}"}
@@ -120,11 +122,11 @@ def test_the_nearest_meta_wins_and_the_jobs_env_wins_over_ours() -> None:
         group={"meta": {"a": "group", "b": "group"}},
         job={"meta": {"a": "job", "c": "${node.class}"}},
     )
-    found = environment(alloc).variables
-    assert found["NOMAD_META_a"] == found["NOMAD_META_A"] == "group"
-    assert (found["NOMAD_META_B"], found["NOMAD_META_c"]) == ("task", "big")
-    assert found["NOMAD_META_we_ird_key"] == found["NOMAD_META_we_ird.key"] == "x"
-    assert (found["NOMAD_REGION"], found["A"]) == ("mine", "r1")
+    variables = environment(alloc).variables
+    assert variables["NOMAD_META_a"] == variables["NOMAD_META_A"] == "group"
+    assert (variables["NOMAD_META_B"], variables["NOMAD_META_c"]) == ("task", "big")
+    assert variables["NOMAD_META_we_ird_key"] == variables["NOMAD_META_we_ird.key"] == "x"
+    assert (variables["NOMAD_REGION"], variables["A"]) == ("mine", "r1")
 
 
 @pytest.mark.parametrize(
@@ -153,7 +155,7 @@ def test_references_are_replaced_and_unknown_ones_stay(text: str, expected: str)
         ("$$ {x}", "$$ {x}"),
     ],
 )
-def test_a_doubled_dollar_sign_hands_a_reference_on(text: str, expected: str) -> None:
+def test_a_double_dollar_sign_escapes_a_reference(text: str, expected: str) -> None:
     assert environment(allocation()).resolve(text) == expected
 
 
@@ -170,7 +172,7 @@ def test_optional_meta_that_a_dispatch_left_out_is_empty() -> None:
     assert (variables["NOMAD_META_given"], variables["NOMAD_META_left"]) == ("1", "")
 
 
-def test_a_dot_stays_in_a_meta_variable_and_the_form_for_shells_is_there_too() -> None:
+def test_dotted_meta_keys_also_get_a_shell_safe_name() -> None:
     alloc = allocation(task(meta={"a.b": "dot", "a_b": "line", "c.d": "${NOMAD_DC}"}))
     it = environment(alloc)
     assert (it.variables["NOMAD_META_a.b"], it.variables["NOMAD_META_A.B"]) == ("dot", "dot")
@@ -178,14 +180,14 @@ def test_a_dot_stays_in_a_meta_variable_and_the_form_for_shells_is_there_too() -
     assert it.resolve("${NOMAD_META_a.b}") == "dot"
 
 
-def test_paths_are_those_that_the_task_sees_except_for_what_is_about_the_host() -> None:
+def test_paths_use_the_tasks_view_except_in_host_options() -> None:
     alloc = allocation(task(env={"DATA": "--data=${NOMAD_TASK_DIR}/d", "CERT": "${CERT_FILE}"}))
     assert alloc.job is not None
     assert alloc.job.task_groups is not None
-    (one,) = alloc.job.task_groups[0].tasks or []
+    (definition,) = alloc.job.task_groups[0].tasks or []
     seen = TaskPaths(alloc="/alloc", task="/", local="/local", secrets="/secrets", logs="/l")
     extra = {"CERT_FILE": "/a/t/secrets/cert.pem"}
-    it = build(alloc, one, NODE, PATHS, region="eu", extra=extra, seen=seen)
+    it = build(alloc, definition, NODE, PATHS, region="eu", extra=extra, seen=seen)
     assert it.variables["NOMAD_TASK_DIR"] == "/local"
     assert it.variables["DATA"] == "--data=/local/d"
     assert it.variables["CERT"] == it.variables["CERT_FILE"] == "/secrets/cert.pem"
@@ -197,13 +199,13 @@ def test_variables_of_the_host_resolve_without_being_set_twice() -> None:
     alloc = allocation(task(env={"PATH": "/opt/bin:${PATH}", "NO": "${NOPE}"}))
     assert alloc.job is not None
     assert alloc.job.task_groups is not None
-    (one,) = alloc.job.task_groups[0].tasks or []
+    (definition,) = alloc.job.task_groups[0].tasks or []
     inherited = {"PATH": "/bin", "HOME": "/home/x"}
-    it = build(alloc, one, NODE, PATHS, region="eu", extra={}, inherited=inherited)
+    it = build(alloc, definition, NODE, PATHS, region="eu", extra={}, inherited=inherited)
     assert it.variables["PATH"] == "/opt/bin:/bin"
     assert "HOME" not in it.variables
     assert it.resolve("cd /; echo ${HOME}") == "cd /; echo /home/x"
-    assert it.unknown(one.env) == ["NOPE"]
+    assert it.unknown(definition.env) == ["NOPE"]
     script = "${HOME} ${x%.txt} ${file} $${word} ${file} ${attr.none} ${node.pool}"
     assert it.unknown({"args": ["-c", script]}) == ["file", "attr.none"]
 
@@ -215,12 +217,12 @@ def test_the_index_is_the_last_number_in_brackets() -> None:
 
 @given(st.sets(st.integers(0, 40)))
 def test_core_lists_name_exactly_the_cores(cores: set[int]) -> None:
-    named: set[int] = set()
+    listed: set[int] = set()
     for part in core_list(list(cores)).split(","):
         if part:
             first, _, last = part.partition("-")
-            named |= set(range(int(first), int(last or first) + 1))
-    assert named == cores
+            listed |= set(range(int(first), int(last or first) + 1))
+    assert listed == cores
 
 
 def test_a_job_without_the_allocations_group_is_an_error() -> None:
@@ -232,8 +234,8 @@ def test_a_job_without_the_allocations_group_is_an_error() -> None:
 def test_entries_refer_to_each_other_but_not_to_themselves() -> None:
     env = {"A": "${B}!", "B": "${NOMAD_META_full}", "SELF": "x${SELF}"}
     meta = {"full": "${NOMAD_META_name}.example", "name": "${node.datacenter}"}
-    found = environment(allocation(task(env=env, meta=meta))).variables
-    assert (found["A"], found["SELF"]) == ("dc7.example!", "x${SELF}")
+    variables = environment(allocation(task(env=env, meta=meta))).variables
+    assert (variables["A"], variables["SELF"]) == ("dc7.example!", "x${SELF}")
 
 
 def test_expressions_are_reported_as_unknown_and_shell_syntax_is_not() -> None:
@@ -254,5 +256,8 @@ def test_expressions_are_reported_as_unknown_and_shell_syntax_is_not() -> None:
     ],
 )
 def test_expressions_in_config_are_evaluated_or_stay(text: str, expected: str) -> None:
-    one = msgspec.structs.replace(task(), config={"args": [text]})
-    assert environment(allocation(one, allocated_resources=resources())).resolve(text) == expected
+    definition = msgspec.structs.replace(task(), config={"args": [text]})
+    assert (
+        environment(allocation(definition, allocated_resources=resources())).resolve(text)
+        == expected
+    )

@@ -1,4 +1,4 @@
-"""Every route, asked with every kind of token, of a leader, a follower and a client agent (access_table.py)."""
+"""Every route with every kind of token, on a leader, a follower and a client (see access_table.py)."""
 
 from __future__ import annotations
 
@@ -63,13 +63,13 @@ POLICIES = {
 }
 LEVELS = ("node", "agent", "operator", "quota")
 GRANTED: dict[str, set[str]] = {
-    "reader": {f"namespace:{one}" for one in (*READ_CAPABILITIES, "*")}
-    | {f"{one}:read" for one in (*LEVELS, "node_pool", "variables")}
+    "reader": {f"namespace:{capability}" for capability in (*READ_CAPABILITIES, "*")}
+    | {f"{scope}:read" for scope in (*LEVELS, "node_pool", "variables")}
     | {"operator:keyring-read", "plugin:list", "kv:list", "kv:read"},
-    "writer": {f"namespace:{one}" for one in (*WRITE_CAPABILITIES, "*")}
+    "writer": {f"namespace:{capability}" for capability in (*WRITE_CAPABILITIES, "*")}
     | {
-        f"{one}:{level}"
-        for one in (*LEVELS, "node_pool", "variables")
+        f"{scope}:{level}"
+        for scope in (*LEVELS, "node_pool", "variables")
         for level in ("read", "write")
     }
     | {
@@ -82,7 +82,7 @@ GRANTED: dict[str, set[str]] = {
         "plugin:list",
         "plugin:read",
     }
-    | {f"operator:keyring-{one}" for one in ("read", "rotate", "delete")},
+    | {f"operator:keyring-{action}" for action in ("read", "rotate", "delete")},
     "outsider": set(),
 }
 """What the policies grant in the namespace red."""
@@ -94,7 +94,7 @@ CALLERS = ("nobody", "garbage", "expired", *POLICIES, "management")
 
 
 class Cluster(NamedTuple):
-    """nodes: their APIs by role. tokens: secrets by caller. names: of objects that exist, for the placeholders."""
+    """nodes: API addresses by role. tokens: secrets by caller. names: existing objects for the placeholders."""
 
     nodes: dict[str, str]
     tokens: dict[str, str]
@@ -108,13 +108,15 @@ class Answer(NamedTuple):
 
 
 def may(caller: str, needs: str) -> bool:
-    """What the table expects."""
+    """Whether the table expects access to be granted."""
     if needs == OPEN or caller == "management":
         return True
     if needs == ANY:
         return caller not in ("garbage", "expired")
     granted = GRANTED.get(caller, set())
-    return all(any(one in granted for one in part.split("|")) for part in needs.split("&"))
+    return all(
+        any(capability in granted for capability in part.split("|")) for part in needs.split("&")
+    )
 
 
 # -- the cluster ----------------------------------------------------------------------------------------------
@@ -122,14 +124,14 @@ def may(caller: str, needs: str) -> bool:
 
 def free_ports(count: int) -> list[int]:
     sockets = [socket.create_server(("127.0.0.1", 0)) for _ in range(count)]
-    ports = [one.getsockname()[1] for one in sockets]
-    for one in sockets:
-        one.close()
+    ports = [sock.getsockname()[1] for sock in sockets]
+    for sock in sockets:
+        sock.close()
     return ports
 
 
 def configuration(folder: Path, number: int, ports: list[int], rpc: list[int]) -> str:
-    """Of a server, or of the agent, which is told by the servers that tokens are needed."""
+    """Return the config of a server, or of the client, which learns from the servers that ACLs are enabled."""
     servers = ", ".join(f'"127.0.0.1:{port}"' for port in rpc[:2])
     role = (
         f"server {{\n enabled = true\n bootstrap_expect = 2\n retry_join = [{servers}]\n}}\n"
@@ -156,9 +158,9 @@ async def ask(
     data = body if body is None or isinstance(body, str) else json.dumps(body)
     async with session.request(
         method, url, data=data, headers=headers, allow_redirects=False
-    ) as answer:
-        read = answer.content.readline if endless and answer.status == 200 else answer.read
-        return Answer(answer.status, (await read()).decode("utf-8", "replace"))
+    ) as response:
+        read = response.content.readline if endless and response.status == 200 else response.read
+        return Answer(response.status, (await read()).decode("utf-8", "replace"))
 
 
 @asynccontextmanager
@@ -179,11 +181,11 @@ async def cluster(folder: Path) -> AsyncIterator[Cluster]:
                 while True:
                     try:
                         answer = await ask(session, method, apis[2] + path, token)
-                        found = look(json.loads(answer.body)) if answer.status == 200 else None
+                        value = look(json.loads(answer.body)) if answer.status == 200 else None
                     except (aiohttp.ClientError, ValueError):
-                        found = None
-                    if found:
-                        return found
+                        value = None
+                    if value:
+                        return value
                     await asyncio.sleep(0.1)
 
         root = await until("/v1/acl/bootstrap", lambda body: body["SecretID"], method="PUT")
@@ -199,10 +201,10 @@ async def cluster(folder: Path) -> AsyncIterator[Cluster]:
         tokens["management"] = root
         for name, rules in POLICIES.items():
             await put(f"/v1/acl/policy/{name}", {"Name": name, "Rules": rules})
-            made = await put("/v1/acl/token", {"Type": "client", "Policies": [name]})
-            tokens[name] = made["SecretID"]
+            created = await put("/v1/acl/token", {"Type": "client", "Policies": [name]})
+            tokens[name] = created["SecretID"]
         await until("/v1/nodes", lambda rows: rows and rows[0]["Status"] == "ready", root)
-        # The node was there before the key that signs its identity.
+        # The node registered before its identity's signing key existed.
         await until("/v1/client/identity", lambda claims: claims, root)
         task = {"Name": "t", "Driver": "mock_driver", "Config": {"run_for": "1h"}}
         group = {"Name": "g", "Tasks": [{**task, "Resources": {"CPU": 20, "MemoryMB": 10}}]}
@@ -241,7 +243,7 @@ async def cluster(folder: Path) -> AsyncIterator[Cluster]:
         try:
             yield Cluster(nodes, tokens, names, session)
         finally:
-            # An agent leaves its tasks alone when it ends, and their directories hold mounts.
+            # Tasks outlive their agent, and their directories contain mounts.
             await ask(session, "DELETE", f"{apis[0]}/v1/job/web?namespace=red", root)
             await until(
                 "/v1/job/web/allocations?namespace=red",
@@ -256,9 +258,9 @@ async def cluster(folder: Path) -> AsyncIterator[Cluster]:
 
 
 def filled(value: Any, names: dict[str, str]) -> Any:
-    """A path or body with names in the place of its placeholders."""
+    """Fill in the placeholders of a path or body."""
     if isinstance(value, dict):
-        return {key: filled(one, names) for key, one in value.items()}
+        return {key: filled(item, names) for key, item in value.items()}
     if isinstance(value, str):
         for name, real in names.items():
             value = value.replace("{" + name + "}", real)
@@ -283,7 +285,7 @@ class Cell(NamedTuple):
 
     async def ask(self, cluster: Cluster, namespace: str = "red") -> Answer:
         row = self.row
-        # The node that is asked about its files is there, whatever else is missing.
+        # File requests always target an existing node, even if the other objects are missing.
         names = dict(cluster.names)
         if not self.exists:
             names = dict.fromkeys(names, MISSING_ID)
@@ -294,7 +296,7 @@ class Cell(NamedTuple):
 
 
 def cells() -> list[Cell]:
-    found = []
+    matrix = []
     for row in ROWS:
         for method in row.methods.split():
             for node in ("leader", "follower", "client"):
@@ -302,8 +304,8 @@ def cells() -> list[Cell]:
                     for exists in (True, False) if row.missing is not None else (True,):
                         if exists and row.writes and may(caller, row.needs):
                             continue
-                        found.append(Cell(row, method, node, caller, exists))
-    return found
+                        matrix.append(Cell(row, method, node, caller, exists))
+    return matrix
 
 
 async def wrong(cluster: Cluster, cell: Cell, limit: asyncio.Semaphore) -> str:
@@ -321,7 +323,7 @@ async def wrong(cluster: Cluster, cell: Cell, limit: asyncio.Semaphore) -> str:
 
 
 async def differs(cluster: Cluster, row: Row, node: str) -> str:
-    """What tells an outsider, who asks in a namespace of its own, an object of another namespace from one that is not there."""
+    """Describe any difference that reveals to an outsider whether an object exists in another namespace."""
     answers = []
     for exists in (True, False):
         answer = await Cell(row, row.methods.split()[0], node, "outsider", exists).ask(
@@ -346,7 +348,7 @@ async def status_for(api: str, line: str, token: bytes) -> int:
 
 
 async def refused_exec(cluster: Cluster, node: str, caller: str) -> bool:
-    """Whether a command beside the task is refused; a websocket says so when it closes."""
+    """Whether exec is denied, which a WebSocket reports in its close frame."""
     url = f"{cluster.nodes[node]}/v1/client/allocation/{cluster.names['alloc']}/exec"
     query = {"task": "t", "command": '["true"]', "namespace": "red"}
     headers = {"X-Nomad-Token": cluster.tokens[caller]}
@@ -357,43 +359,47 @@ async def refused_exec(cluster: Cluster, node: str, caller: str) -> bool:
 
 
 async def ends_in_s(cluster: Cluster, node: str, path: str) -> float:
-    """How long a stream goes on after its token was revoked."""
+    """Return how long a stream stays open after its token is revoked."""
     root, api = cluster.tokens["management"], cluster.nodes["leader"]
     wanted = {"Type": "client", "Policies": ["writer"]}
-    made = json.loads((await ask(cluster.session, "PUT", f"{api}/v1/acl/token", root, wanted)).body)
-    headers = {"X-Nomad-Token": made["SecretID"]}
+    created = json.loads(
+        (await ask(cluster.session, "PUT", f"{api}/v1/acl/token", root, wanted)).body
+    )
+    headers = {"X-Nomad-Token": created["SecretID"]}
     url = f"{cluster.nodes[node]}{filled(path, cluster.names)}"
-    async with cluster.session.get(url, headers=headers) as answer:
-        assert answer.status == 200
-        token = f"{api}/v1/acl/token/{made['AccessorID']}"
+    async with cluster.session.get(url, headers=headers) as response:
+        assert response.status == 200
+        token = f"{api}/v1/acl/token/{created['AccessorID']}"
         assert (await ask(cluster.session, "DELETE", token, root)).status == 200
         loop = asyncio.get_running_loop()
         revoked_s = loop.time()
         with contextlib.suppress(aiohttp.ClientError):
             # A stream that fails on the way ends without its last chunk.
             async with asyncio.timeout(30):
-                while await answer.content.readany():
+                while await response.content.readany():
                     pass
         return loop.time() - revoked_s
 
 
 @pytest.mark.real_time
-async def test_every_route_answers_every_caller_as_the_table_says(tmp_path: Path) -> None:
+async def test_every_route_matches_the_access_table(tmp_path: Path) -> None:
     async with cluster(tmp_path) as running:
         limit = asyncio.Semaphore(TOGETHER)
-        found = await asyncio.gather(*(wrong(running, cell, limit) for cell in cells()))
-        assert [text for text in found if text] == []
-        named = [row for row in ROWS if row.missing is not None and "{pool}" not in row.path]
+        results = await asyncio.gather(*(wrong(running, cell, limit) for cell in cells()))
+        assert [text for text in results if text] == []
+        object_rows = [row for row in ROWS if row.missing is not None and "{pool}" not in row.path]
         hidden = [
             await differs(running, row, node)
-            for row in named
+            for row in object_rows
             for node in ("leader", "follower", "client")
             if "node" not in row.needs
         ]
         assert [text for text in hidden if text] == []
         for node in running.nodes:
-            refused = [one for one in CALLERS if await refused_exec(running, node, one)]
-            assert refused == [one for one in CALLERS if not may(one, "namespace:alloc-exec")]
+            refused = [caller for caller in CALLERS if await refused_exec(running, node, caller)]
+            assert refused == [
+                caller for caller in CALLERS if not may(caller, "namespace:alloc-exec")
+            ]
             for line in ("GET /v1/node/pools", "PUT /v1/system/gc", "GET /v1/agent/self"):
                 assert await status_for(running.nodes[node], line, b"\xff\xfe") == 403
         lasted = await asyncio.gather(
@@ -405,15 +411,15 @@ async def test_every_route_answers_every_caller_as_the_table_says(tmp_path: Path
 def test_every_route_has_a_row() -> None:
     routes = [*(route for module in _MODULES for route in module.ROUTES), *ui.ROUTES]
     router = Router(routes)
-    asked = set()
+    covered = set()
     for row in ROWS:
         for method in row.methods.split():
-            found = router.find(row.path)
-            assert found is not None, row.path
-            route = found.by_method.get(method) or found.by_method["*"]
-            asked.add((method if "*" not in route.methods else "*", route.path))
-    every = {(method, route.path) for route in routes for method in route.methods.split()}
-    assert {one for one in every - asked if one[1] not in NOT_ASKED} == set()
+            match = router.find(row.path)
+            assert match is not None, row.path
+            route = match.by_method.get(method) or match.by_method["*"]
+            covered.add((method if "*" not in route.methods else "*", route.path))
+    all_routes = {(method, route.path) for route in routes for method in route.methods.split()}
+    assert {endpoint for endpoint in all_routes - covered if endpoint[1] not in NOT_ASKED} == set()
 
 
 def test_every_view_of_a_job_has_a_row() -> None:

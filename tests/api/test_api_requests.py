@@ -1,4 +1,4 @@
-"""What of a request reaches the Caller, and what is refused before."""
+"""Request parsing and validation before the Caller."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ async def test_every_query_option_reaches_the_call() -> None:
         assert flags == {"meta": "true"}
 
 
-async def test_the_bearer_token_counts_when_there_is_no_token_header() -> None:
+async def test_the_bearer_token_is_used_without_a_token_header() -> None:
     async with serving(FakeCaller(Job__List=answer([]))) as api:
         await api.get("/v1/jobs", headers={"Authorization": "Bearer abc"})
         assert api.caller.last.options.token == "abc"
@@ -67,8 +67,8 @@ async def test_a_bad_option_is_answered_with_nomads_text(
     query: str, status: int, text: str
 ) -> None:
     async with serving() as api:
-        got, headers, body = await api.get(f"/v1/jobs?{query}")
-        assert (got, body.decode()) == (status, text)
+        actual_status, headers, body = await api.get(f"/v1/jobs?{query}")
+        assert (actual_status, body.decode()) == (status, text)
         assert headers["Content-Type"] == "text/plain; charset=utf-8"
         assert api.caller.calls == []
 
@@ -113,7 +113,7 @@ async def test_namespace_precedence_is_query_body_job_default(
         assert api.caller.last.job["Namespace"] == found
 
 
-async def test_global_as_the_jobs_region_is_the_agents_own() -> None:
+async def test_the_global_region_means_the_agents_region() -> None:
     local = FakeLocal()
     local.region = "mars"
     async with serving(FakeCaller(Job__Register=answer(REGISTERED)), local) as api:
@@ -159,7 +159,7 @@ async def test_a_bad_body_is_400_and_never_reaches_the_caller(
         assert api.caller.calls == []
 
 
-async def test_a_body_over_the_limit_is_413_whether_or_not_its_length_is_told() -> None:
+async def test_an_oversized_body_is_413_with_or_without_content_length() -> None:
     async def endless() -> Any:
         for _ in range(64):
             yield b" " * 1024
@@ -299,15 +299,15 @@ async def test_a_write_becomes_its_call(
     caller = FakeCaller()
     caller.replies[called] = answer({})
     async with serving(caller) as api:
-        more = {} if body is None else {"json": body}
-        status, _, text = await api.ask(method, path, **more)
+        options = {} if body is None else {"json": body}
+        status, _, text = await api.ask(method, path, **options)
         assert (status, text) == (200, b"{}")
         name, call = api.caller.calls[-1]
         assert name == called
         assert {key: getattr(call, key) for key in check} == check
 
 
-async def test_statuses_with_a_body_asks_in_all_namespaces() -> None:
+async def test_statuses_with_a_body_queries_all_namespaces() -> None:
     async with serving(FakeCaller(Job__Statuses=answer([]))) as api:
         jobs = [{"Namespace": "default", "ID": "web"}]
         await api.ask("POST", "/v1/jobs/statuses?namespace=other&per_page=1", json={"Jobs": jobs})
@@ -355,8 +355,8 @@ async def test_a_route_answers_as_nomads_does(
     method: str, path: str, status: int, text: bytes
 ) -> None:
     async with serving() as api:
-        got, headers, body = await api.ask(method, path)
-        assert (got, body) == (status, text)
+        actual_status, headers, body = await api.ask(method, path)
+        assert (actual_status, body) == (status, text)
         assert ("Content-Type" in headers) == bool(text)
 
 
@@ -384,7 +384,7 @@ async def test_an_error_has_its_status_its_bare_text_and_the_index_of_its_detail
         assert (await api.get("/v1/nodes"))[2] == b"No cluster leader"
 
 
-async def test_a_fault_of_our_own_is_a_500_that_tells_no_secrets() -> None:
+async def test_an_internal_error_is_a_500_without_secrets() -> None:
     async def broken(_: Any) -> None:
         raise KeyError("hunter2")
 
@@ -412,7 +412,7 @@ async def test_a_number_of_any_length_or_script_is_refused_as_a_bad_request(path
         assert api.caller.calls == []
 
 
-async def test_what_nomads_command_line_leaves_empty_or_zero_is_not_set() -> None:
+async def test_empty_and_zero_values_from_nomads_cli_mean_unset() -> None:
     caller = FakeCaller(Job__Deregister=answer({}), NodePool__Upsert=answer({}))
     async with serving(caller) as api:
         assert (await api.ask("DELETE", "/v1/job/web?eval_priority=0&purge=true"))[0] == 200
@@ -423,7 +423,7 @@ async def test_what_nomads_command_line_leaves_empty_or_zero_is_not_set() -> Non
         assert api.caller.last.pool.node_identity_ttl == 0
 
 
-async def test_only_a_repetition_of_the_same_write_has_the_same_request_id() -> None:
+async def test_only_a_retry_of_the_same_write_has_the_same_request_id() -> None:
     replies = {"Job__Register": answer(REGISTERED), "Namespace__Upsert": answer(None)}
     async with serving(FakeCaller(**replies)) as api:
 
@@ -445,7 +445,7 @@ async def test_only_a_repetition_of_the_same_write_has_the_same_request_id() -> 
         assert await sent("/v1/jobs", {"Job": JOB}, "idempotency_token=") == ""
 
 
-async def test_a_write_with_other_parameters_is_no_repetition() -> None:
+async def test_a_write_with_different_parameters_is_not_a_retry() -> None:
     async with serving(FakeCaller(Job__Deregister=answer(REGISTERED))) as api:
 
         async def sent(query: str) -> str:
@@ -475,7 +475,7 @@ async def test_a_scaling_target_with_an_empty_job_means_the_job_in_the_path() ->
         assert (api.caller.last.job_id, api.caller.last.group) == ("web", "g")
 
 
-async def test_the_count_of_evaluations_is_not_cut_into_pages() -> None:
+async def test_the_evaluation_count_is_not_paginated() -> None:
     async with serving(FakeCaller(Eval__Count=answer({"Count": 3}))) as api:
         await api.get("/v1/evaluations/count?per_page=1&next_token=5.a&prefix=ab")
         options = api.caller.last.options

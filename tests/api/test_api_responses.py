@@ -1,4 +1,4 @@
-"""How answers are dressed: headers, pretty, gzip, streams, and what the node says about itself."""
+"""HTTP responses: headers, pretty printing, gzip, streams and agent endpoints."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ async def test_a_read_has_the_three_index_headers_also_at_index_0() -> None:
         assert headers["Vary"] == "Accept-Encoding"
 
 
-async def test_a_refusal_says_why_in_a_header_and_its_text_stays() -> None:
+async def test_a_denial_has_its_reason_in_a_header_and_an_unchanged_body() -> None:
     refused = refusal(("namespace:read-job",), "a\r\nX-More: é%")
     async with serving(FakeCaller(Job__Get=refused)) as api:
         status, headers, body = await api.get("/v1/job/web")
@@ -68,10 +68,10 @@ async def test_revert_alone_among_writes_has_read_headers() -> None:
 async def test_pretty_indents_unless_it_is_0(query: str, pretty: bool) -> None:
     body = recorded("jobs", "read")
     async with serving(FakeCaller(Job__Get=answer(body))) as api:
-        _, _, got = await api.get(f"/v1/job/web?{query}")
-        assert json.loads(got) == body
-        assert got.endswith(b"\n") == pretty
-        assert (b"\n    " in got) == pretty
+        _, _, response = await api.get(f"/v1/job/web?{query}")
+        assert json.loads(response) == body
+        assert response.endswith(b"\n") == pretty
+        assert (b"\n    " in response) == pretty
 
 
 @pytest.mark.parametrize("size", [10, 300_000])
@@ -100,7 +100,7 @@ async def test_configured_headers_are_on_every_answer() -> None:
         assert (await api.get("/v1/nothing"))[1]["X-Site"] == "a"
 
 
-async def test_a_client_that_goes_cancels_its_blocking_call() -> None:
+async def test_a_disconnect_cancels_its_blocking_call() -> None:
     async def forever(_: Any) -> None:
         await asyncio.Event().wait()
 
@@ -147,18 +147,18 @@ async def test_an_error_after_the_first_chunk_ends_the_body_with_its_text() -> N
         assert (status, body) == (200, b"somegone")
 
 
-async def test_a_part_of_a_file_does_not_pass_for_the_whole() -> None:
+async def test_a_truncated_file_does_not_look_complete() -> None:
     async with serving(FakeCaller(FS__Cat=FakeStream([b"some", NotFoundError("gone")]))) as api:
         with pytest.raises(aiohttp.ClientPayloadError):
             await api.get("/v1/client/fs/cat/a1?path=f")
 
 
-def test_the_refusal_of_a_node_without_a_connection_comes_before_the_head() -> None:
+def test_an_unconnected_node_fails_before_headers_are_sent() -> None:
     assert PATIENCE_S > ATTACH_WAIT_S
 
 
 @pytest.mark.parametrize(("chunks", "patience_s"), [([b"", b""], PATIENCE_S), ([], 0.05)])
-async def test_a_quiet_follower_gets_its_head_before_the_first_line(
+async def test_following_an_idle_log_sends_headers_before_the_first_line(
     chunks: list[Any], patience_s: float, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("nomadpy.api.response.PATIENCE_S", patience_s)
@@ -190,10 +190,10 @@ async def test_a_tasks_markup_is_never_shown_as_markup() -> None:
 async def test_self_members_and_servers() -> None:
     body = recorded("agent", "members")
     async with serving(FakeCaller(Status__Members=answer(body))) as api:
-        mine = json.loads((await api.get("/v1/agent/self"))[2])
-        assert set(mine) == {"config", "member", "stats"}
-        assert mine["member"]["Name"] == "vm.global"
-        assert mine["stats"]["raft"]["applied_index"] == "7"
+        agent_self = json.loads((await api.get("/v1/agent/self"))[2])
+        assert set(agent_self) == {"config", "member", "stats"}
+        assert agent_self["member"]["Name"] == "vm.global"
+        assert agent_self["stats"]["raft"]["applied_index"] == "7"
         assert json.loads((await api.get("/v1/agent/members"))[2]) == body
         assert json.loads((await api.get("/v1/agent/servers"))[2]) == ["127.0.0.1:4647"]
         status, _, joined = await api.ask("PUT", "/v1/agent/join?address=a:1&address=b:2")
@@ -214,7 +214,7 @@ async def test_a_monitor_sees_requests_without_their_query(caplog, monkeypatch) 
         await api.get("/v1/agent/health")
         monkeypatch.setattr("nomadpy.runtime.logs.ring.listeners", {lambda _: None: 10})
         await api.get("/v1/agent/self?token=secret")
-    (record,) = [one for one in caplog.records if one.msg == "request complete"]
+    (record,) = [entry for entry in caplog.records if entry.msg == "request complete"]
     assert record.fields == {"method": "GET", "path": "/v1/agent/self"}
 
 
@@ -229,7 +229,7 @@ async def test_a_join_that_reaches_nobody_returns_200_with_the_error() -> None:
         assert json.loads(body) == {"num_joined": 0, "error": "a:1: connection refused"}
 
 
-async def test_what_a_node_is_not_it_does_not_answer_for() -> None:
+async def test_endpoints_of_a_disabled_role_are_rejected() -> None:
     local = FakeLocal(node_id="")
     local.is_server = False
     async with serving(local=local) as api:
@@ -240,7 +240,7 @@ async def test_what_a_node_is_not_it_does_not_answer_for() -> None:
         assert b"?node_id=" in body
 
 
-async def test_health_is_500_when_an_asked_role_is_not_well() -> None:
+async def test_health_is_500_when_a_requested_role_is_unhealthy() -> None:
     async with serving() as api:
         status, headers, body = await api.get("/v1/agent/health?type=server")
         assert (status, json.loads(body)) == (200, recorded("agent", "health-server"))
@@ -289,7 +289,7 @@ def ring() -> Any:
 
 
 @pytest.mark.usefixtures("ring")
-async def test_the_monitor_sends_what_was_and_what_comes() -> None:
+async def test_the_monitor_sends_buffered_and_new_logs() -> None:
     log = logs.get("test.monitor")
     log.info("before the reader")
     async with serving() as api, api.session.get("/v1/agent/monitor?plain=true") as response:
@@ -304,7 +304,7 @@ async def test_the_monitor_sends_what_was_and_what_comes() -> None:
 
 
 @pytest.mark.usefixtures("ring")
-async def test_the_framed_monitor_filters_by_level_and_beats() -> None:
+async def test_the_framed_monitor_filters_by_level_and_sends_heartbeats() -> None:
     logs.get("test.monitor").info("too low")
     logs.get("test.monitor").error("high enough")
     async with serving() as api, api.session.get("/v1/agent/monitor?log_level=error") as response:
@@ -316,7 +316,7 @@ async def test_the_framed_monitor_filters_by_level_and_beats() -> None:
 
 
 @pytest.mark.usefixtures("ring")
-async def test_a_monitor_may_ask_for_more_than_the_log_shows_as_json_and_with_the_caller() -> None:
+async def test_the_monitor_supports_lower_levels_json_and_source_locations() -> None:
     log = logs.get("test.monitor")
     log.debug("not made")
     path = "/v1/agent/monitor?plain=true&log_level=debug&log_json=true&log_include_location=true"
@@ -331,7 +331,7 @@ async def test_a_monitor_may_ask_for_more_than_the_log_shows_as_json_and_with_th
     assert [line.text for line in logs.ring.lines if "for the reader" in line.text] == []
 
 
-async def test_the_log_of_another_node_or_server_is_asked_for() -> None:
+async def test_monitor_requests_for_other_agents_are_forwarded() -> None:
     replies = {"Client__Monitor": FakeStream([b"{}"]), "Operator__Monitor": FakeStream([b"{}"])}
     async with serving(FakeCaller(**replies)) as api:
         for query, method in (
@@ -340,10 +340,10 @@ async def test_the_log_of_another_node_or_server_is_asked_for() -> None:
         ):
             status, _, body = await api.get(f"/v1/agent/monitor?{query}&log_level=warn")
             assert (status, body) == (200, b"{}")
-            name, asked = api.caller.calls[-1]
-            assert (name, asked.level) == (method, "warn")
-        both = await api.get("/v1/agent/monitor?node_id=a&server_id=b")
-        assert both[::2] == (400, b"Cannot target node and server simultaneously")
+            name, request = api.caller.calls[-1]
+            assert (name, request.level) == (method, "warn")
+        conflicting = await api.get("/v1/agent/monitor?node_id=a&server_id=b")
+        assert conflicting[::2] == (400, b"Cannot target node and server simultaneously")
         bad = await api.get("/v1/agent/monitor?log_json=maybe")
         assert (
             bad[2]
@@ -387,7 +387,7 @@ def profiling() -> FakeCaller:
 
 
 @pytest.mark.parametrize("path", PROFILES)
-async def test_a_profile_is_not_called_compressed_because_an_earlier_one_was(path: str) -> None:
+async def test_content_encoding_does_not_leak_between_profiles(path: str) -> None:
     async with serving(profiling(), Debugged()) as api:
         _, _, body = await api.get(path, headers={"Accept-Encoding": "gzip"})
         assert gzip.decompress(body) == b"process 7"
@@ -403,7 +403,7 @@ async def test_pretty_leaves_a_profile_as_it_is(path: str) -> None:
 
 
 @pytest.mark.parametrize(("has", "lacks"), [("client", "server"), ("server", "client")])
-async def test_health_is_500_when_the_node_lacks_an_asked_role(has: str, lacks: str) -> None:
+async def test_health_is_500_when_the_node_lacks_a_requested_role(has: str, lacks: str) -> None:
     class OneRole(FakeLocal):
         async def health(self) -> Any:
             return msgspec.structs.replace(await super().health(), **{lacks: None})
@@ -431,7 +431,7 @@ async def test_an_error_within_a_snapshot_ends_the_connection_and_is_not_in_the_
         assert sent.partition(b"\r\n\r\n")[2] == b"part"
 
 
-async def test_a_defect_within_a_stream_ends_the_connection() -> None:
+async def test_an_internal_error_in_a_stream_closes_the_connection() -> None:
     class Defective(FakeStream):
         async def receive(self) -> bytes:
             chunk = await super().receive()

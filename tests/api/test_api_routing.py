@@ -1,4 +1,4 @@
-"""Names in a path: whatever characters they have, the encoded path says where they begin and end."""
+"""Routing uses the percent-encoded path, so names can contain any character."""
 
 from __future__ import annotations
 
@@ -45,18 +45,18 @@ ROUTES = Router(
 
 
 @given(st.text(min_size=1))
-def test_a_name_is_found_again_whatever_characters_it_has(name: str) -> None:
+def test_any_name_round_trips_through_a_path(name: str) -> None:
     escaped = quote(name, safe="")
     for path in ("/v1/node/{}", "/v1/node/{}/drain", "/v1/node/pool/{}", "/v1/var/{}"):
-        found = ROUTES.find(path.format(escaped))
-        assert found is not None
-        assert found.names == {"id": name}
+        match = ROUTES.find(path.format(escaped))
+        assert match is not None
+        assert match.names == {"id": name}
 
 
 @given(st.text())
 def test_any_path_is_answered(path: str) -> None:
-    found = ROUTES.find("/" + path)
-    assert found is None or found.by_method
+    match = ROUTES.find("/" + path)
+    assert match is None or match.by_method
 
 
 @pytest.mark.real_time
@@ -64,7 +64,7 @@ def test_any_path_is_answered(path: str) -> None:
 async def test_a_job_is_read_planned_and_stopped_by_its_escaped_id(job_id: str) -> None:
     replies = ("Job__Get", "Job__Health", "Job__Summary", "Job__Plan", "Job__Deregister")
     caller = FakeCaller(**{name: answer({}) for name in replies})
-    # Browsers and curl resolve dots in a path, so these travel escaped as well.
+    # Browsers and curl resolve dot segments, so these are escaped too.
     path = "/v1/job/" + quote(job_id, safe="").replace(".", "%2E")
     async with serving(caller) as api:
         for method, end, body, called in (
@@ -78,8 +78,8 @@ async def test_a_job_is_read_planned_and_stopped_by_its_escaped_id(job_id: str) 
             async with api.session.request(method, url, json=body) as response:
                 assert response.status == 200, await response.text()
             got, request = caller.calls[-1]
-            named = {"Job.Plan": lambda r: r.job["ID"], "Job.Deregister": lambda r: r.job_id}
-            assert (got, named.get(called, lambda r: r.id)(request)) == (called, job_id)
+            id_getters = {"Job.Plan": lambda r: r.job["ID"], "Job.Deregister": lambda r: r.job_id}
+            assert (got, id_getters.get(called, lambda r: r.id)(request)) == (called, job_id)
 
 
 @pytest.mark.real_time

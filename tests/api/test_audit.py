@@ -95,7 +95,7 @@ async def test_a_request_has_an_event_before_and_after_it_and_no_secret_is_in_th
     assert b"hidden" not in sink.raw
 
 
-async def test_filters_leave_out_events_that_match_in_all_three() -> None:
+async def test_filters_drop_events_that_match_all_three_fields() -> None:
     sink = Lines()
     filters = (
         Filter(("/v1/jobs", "/v1/node/*/allocations"), ("*",), ("GET",)),
@@ -121,7 +121,7 @@ async def test_a_request_that_cannot_be_logged_fails_only_where_the_log_is_enfor
     assert bool(caller.calls) is not enforced
 
 
-def test_a_full_or_old_file_is_set_aside_and_the_oldest_go(tmp_path: pathlib.Path) -> None:
+def test_files_rotate_by_size_and_age_and_the_oldest_are_deleted(tmp_path: pathlib.Path) -> None:
     path = tmp_path / "audit" / "audit.log"
     file = RotatingFile(path, SystemClock(), max_bytes=100, keep=2)
     for number in range(20):
@@ -130,7 +130,7 @@ def test_a_full_or_old_file_is_set_aside_and_the_oldest_go(tmp_path: pathlib.Pat
     kept = sorted(path.parent.iterdir())
     assert len(kept) == 3
     assert kept[-1] == path
-    numbers = [line[:2] for one in kept for line in one.read_text().splitlines()]
+    numbers = [line[:2] for file in kept for line in file.read_text().splitlines()]
     assert numbers == ["14", "15", "16", "17", "18", "19"]
     assert path.stat().st_mode & 0o777 == 0o600
     RotatingFile(path, SystemClock(), max_age_ns=1).write(b"later\n")
@@ -140,7 +140,7 @@ def test_a_full_or_old_file_is_set_aside_and_the_oldest_go(tmp_path: pathlib.Pat
 SERVER = 'data_dir = "%s"\nbind_addr = "127.0.0.1"\nserver { enabled = true }\n'
 
 
-def test_a_file_that_exists_keeps_its_mode_and_the_next_has_the_given_one(
+def test_the_configured_mode_applies_only_to_new_files(
     tmp_path: pathlib.Path,
 ) -> None:
     path = tmp_path / "audit.log"
@@ -177,10 +177,10 @@ def test_the_configuration_opens_the_log(tmp_path: pathlib.Path) -> None:
     # As the systemd unit of a server sets it.
     before = os.umask(0o077)
     try:
-        made = audit_log(config, who, address="a", clock=SystemClock(), entropy=SystemEntropy())
+        log = audit_log(config, who, address="a", clock=SystemClock(), entropy=SystemEntropy())
     finally:
         os.umask(before)
-    assert made is not None
+    assert log is not None
     assert (tmp_path / "audit" / "audit.log").stat().st_mode & 0o777 == 0o640
     off = msgspec.structs.replace(
         config, audit=msgspec.structs.replace(config.audit, enabled=False)
@@ -200,7 +200,7 @@ def test_the_configuration_opens_the_log(tmp_path: pathlib.Path) -> None:
         ('filter "a" { stages = ["Never"] }', "'Never' is not one of"),
     ],
 )
-def test_a_mistake_in_the_settings_is_named(tmp_path: pathlib.Path, text: str, fault: str) -> None:
+def test_invalid_settings_are_reported(tmp_path: pathlib.Path, text: str, fault: str) -> None:
     file = tmp_path / "a.hcl"
     file.write_text(SERVER % tmp_path + f"audit {{ {text} }}\n")
     with pytest.raises(ConfigError) as refused:

@@ -1,4 +1,4 @@
-"""Large bodies are indented in pieces, and converted once for all who wait."""
+"""Large bodies are indented in chunks, and encoded once for all waiting clients."""
 
 import asyncio
 import gzip
@@ -22,7 +22,7 @@ ROWS = [
 
 
 @pytest.mark.parametrize("seed", range(12))
-async def test_a_list_that_is_indented_in_pieces_equals_one_indented_whole(seed, monkeypatch):
+async def test_chunked_indentation_matches_single_pass_indentation(seed, monkeypatch):
     monkeypatch.setattr(body_encoding, "INDENTED_AT_ONCE", 10 * seed + 1)
     rows = [ROWS[seed % len(ROWS)], *random.Random(seed).choices(ROWS, k=1000)]
     body = await in_form(msgspec.json.encode(rows), pretty=True, gzip=True)
@@ -41,7 +41,7 @@ async def test_no_single_call_indents_a_whole_long_list(monkeypatch):
     assert max(sizes) < 2 * body_encoding.INDENTED_AT_ONCE < sum(sizes)
 
 
-async def test_readers_of_one_body_share_its_compression_although_the_first_leaves():
+async def test_shared_compression_survives_the_first_readers_disconnect():
     body = msgspec.json.encode(ROWS * 1000)
     first, second, third = (
         asyncio.create_task(in_form(body, pretty=False, gzip=True)) for _ in range(3)

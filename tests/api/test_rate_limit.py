@@ -1,4 +1,4 @@
-"""How often one client address may ask."""
+"""Rate limits per client address."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ def made() -> ClientLimit:
     return ClientLimit(burst=3, per_s=0.5, what="logins")
 
 
-def test_a_client_may_ask_again_as_time_passes() -> None:
+def test_the_limit_refills_over_time() -> None:
     limit = made()
     for _ in range(3):
         limit.take("10.0.0.1", 0)
@@ -24,7 +24,7 @@ def test_a_client_may_ask_again_as_time_passes() -> None:
     limit.take("10.0.0.2", 2)
 
 
-def test_a_network_of_ipv6_is_one_client() -> None:
+def test_an_ipv6_prefix_counts_as_one_client() -> None:
     limit = made()
     for last in range(3):
         limit.take(f"2001:db8::{last}", 0)
@@ -33,7 +33,7 @@ def test_a_network_of_ipv6_is_one_client() -> None:
     limit.take("2001:db8:0:1::1", 0)
 
 
-def test_memory_for_clients_has_a_limit() -> None:
+def test_the_client_table_is_bounded() -> None:
     limit = made()
     for number in range(MAX_CLIENTS + 10):
         limit.take(f"client {number}", 0)

@@ -1,4 +1,4 @@
-"""How the files of the web interface are served."""
+"""Serving the web UI's files."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ pytestmark = pytest.mark.real_time
 
 @pytest.fixture(autouse=True)
 def built(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """A small interface in the place of the real one."""
+    """A small stand-in for the built UI."""
     (tmp_path / "assets").mkdir()
     (tmp_path / "index.html").write_text("<h1>old</h1>")
     (tmp_path / "assets" / "index-1a.js").write_text("let a")
@@ -25,7 +25,7 @@ def built(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path
 
 
-async def test_every_address_of_a_page_gets_the_page() -> None:
+async def test_every_ui_route_serves_the_index_page() -> None:
     async with serving() as api:
         for path in (
             "/ui/",
@@ -47,7 +47,7 @@ async def test_every_address_of_a_page_gets_the_page() -> None:
             assert headers["X-Content-Type-Options"] == "nosniff"
 
 
-async def test_named_files_are_kept_for_ever_and_sent_compressed() -> None:
+async def test_hashed_assets_are_immutable_and_compressed() -> None:
     async with serving() as api:
         status, headers, body = await api.get(
             "/ui/assets/index-1a.js", headers={"Accept-Encoding": "gzip"}
@@ -76,7 +76,7 @@ async def test_nothing_else_is_served(path: str) -> None:
         assert "immutable" not in headers["Cache-Control"]
 
 
-async def test_an_interface_that_is_built_anew_shows_at_once(built: Path) -> None:
+async def test_a_rebuilt_ui_is_served_immediately(built: Path) -> None:
     async with serving() as api:
         await api.get("/ui/")
         (built / "index.html").write_text("<h1>new</h1>")
@@ -92,13 +92,13 @@ async def test_without_files_the_page_says_how_to_get_them(built: Path) -> None:
         assert b"./run ui" in body
 
 
-async def test_it_can_be_switched_off() -> None:
+async def test_the_ui_can_be_disabled() -> None:
     async with serving(web_interface=False) as api:
         status, _, body = await api.get("/ui/jobs")
         assert (status, body) == (404, ui.SWITCHED_OFF)
 
 
-async def test_a_label_of_the_configuration_is_in_the_page_as_text(built: Path) -> None:
+async def test_the_configured_label_is_escaped(built: Path) -> None:
     (built / "index.html").write_text("<head></head>")
     async with serving(web_label=('<b>"live"', "red", "white")) as api:
         assert (await api.get("/ui/"))[2] == (

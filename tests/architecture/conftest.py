@@ -10,7 +10,7 @@ from nomadpy._compat.agent_package import _FormerName
 def import_graph():
     with pytest.MonkeyPatch.context() as patch:
         # An agent in an earlier test leaves `agent` registered as an alias, which has no directory.
-        finders = [one for one in sys.meta_path if not isinstance(one, _FormerName)]
+        finders = [finder for finder in sys.meta_path if not isinstance(finder, _FormerName)]
         patch.setattr(sys, "meta_path", finders)
         patch.delitem(sys.modules, "agent", raising=False)
         return grimp.build_graph("nomadpy", "agent", include_external_packages=True, cache_dir=None)

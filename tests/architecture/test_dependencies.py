@@ -43,7 +43,7 @@ def test_every_imported_package_is_a_declared_dependency(import_graph):
 
 def locked_dependencies(version, machine):
     packages = {
-        one["name"]: one for one in tomllib.loads((ROOT / "uv.lock").read_text())["package"]
+        entry["name"]: entry for entry in tomllib.loads((ROOT / "uv.lock").read_text())["package"]
     }
     environment = {
         "python_version": "{}.{}".format(*version),
@@ -51,15 +51,15 @@ def locked_dependencies(version, machine):
         "platform_machine": machine,
     }
     project = packages["nomadpy"]
-    found, pending = {}, [*project["dependencies"], *project["optional-dependencies"]["tracing"]]
+    resolved, pending = {}, [*project["dependencies"], *project["optional-dependencies"]["tracing"]]
     while pending:
         dependency = pending.pop()
         if "marker" in dependency and not Marker(dependency["marker"]).evaluate(environment):
             continue
-        if dependency["name"] not in found:
-            package = found[dependency["name"]] = packages[dependency["name"]]
+        if dependency["name"] not in resolved:
+            package = resolved[dependency["name"]] = packages[dependency["name"]]
             pending += package.get("dependencies", [])
-    return found
+    return resolved
 
 
 @pytest.mark.parametrize("machine", ["x86_64", "aarch64"])

@@ -1,4 +1,4 @@
-"""Chains of plugins and files of names, as values."""
+"""CNI plugin chains and resolver files, without a real network."""
 
 from __future__ import annotations
 
@@ -21,48 +21,50 @@ PORTS = [
 ]
 
 
-def test_a_port_is_mapped_for_tcp_and_udp_from_every_address_or_its_own() -> None:
-    everywhere = chains.port_mappings(PORTS, any_address=True)
-    assert everywhere[0] == {"hostPort": 8080, "containerPort": 80, "protocol": "tcp"}
-    assert [(one["containerPort"], one["protocol"]) for one in everywhere[2:]] == [
+def test_ports_are_mapped_for_tcp_and_udp_on_one_or_all_addresses() -> None:
+    wildcard = chains.port_mappings(PORTS, any_address=True)
+    assert wildcard[0] == {"hostPort": 8080, "containerPort": 80, "protocol": "tcp"}
+    assert [(mapping["containerPort"], mapping["protocol"]) for mapping in wildcard[2:]] == [
         (9000, "tcp"),
         (9000, "udp"),
     ]
-    assert {one["hostIP"] for one in chains.port_mappings(PORTS, any_address=False)} == {"10.0.0.1"}
+    assert {mapping["hostIP"] for mapping in chains.port_mappings(PORTS, any_address=False)} == {
+        "10.0.0.1"
+    }
     kept = chains.port_mappings(PORTS, any_address=True, kept=[PORTS[0].value])
-    assert [one.get("hostIP") for one in kept] == [
-        "10.0.0.1" if one.value == PORTS[0].value else None for one in PORTS for _ in range(2)
+    assert [mapping.get("hostIP") for mapping in kept] == [
+        "10.0.0.1" if port.value == PORTS[0].value else None for port in PORTS for _ in range(2)
     ]
 
 
 def test_a_plugin_gets_the_capabilities_that_it_declares() -> None:
     chain = chains.bridge(NetworkSettings(subnet_ipv6="fd00:1::/64"))
     first, last = chain["plugins"][0], chain["plugins"][-1]
-    assert [one[0]["subnet"] for one in first["ipam"]["ranges"]] == [
+    assert [range_set[0]["subnet"] for range_set in first["ipam"]["ranges"]] == [
         "172.26.64.0/20",
         "fd00:1::/64",
     ]
     runtime = {"portMappings": [1]}
     assert "runtimeConfig" not in chains.plugin_input(chain, first, runtime, None)
-    told = chains.plugin_input(chain, last, runtime, {"ips": []})
-    assert (told["name"], told["runtimeConfig"], told["prevResult"]) == (
+    plugin_input = chains.plugin_input(chain, last, runtime, {"ips": []})
+    assert (plugin_input["name"], plugin_input["runtimeConfig"], plugin_input["prevResult"]) == (
         "nomad",
         runtime,
         {"ips": []},
     )
-    assert "capabilities" not in told
+    assert "capabilities" not in plugin_input
 
 
-def test_files_of_networks_are_read_and_one_with_a_fault_is_left_out(tmp_path: Path) -> None:
+def test_invalid_network_config_files_are_skipped(tmp_path: Path) -> None:
     plugin = {"name": "single", "type": "ptp"}
     (tmp_path / "a.conf").write_text(json.dumps(plugin))
     (tmp_path / "b.conflist").write_text(json.dumps({"name": "list", "plugins": [plugin]}))
     (tmp_path / "c.json").write_text('{"name": "broken", "plugins": [{}]}')
     (tmp_path / "d.json").write_text("no json")
     (tmp_path / "e.txt").write_text(json.dumps(plugin))
-    found = chains.load(str(tmp_path))
-    assert sorted(found) == ["list", "single"]
-    assert found["single"]["plugins"] == [plugin]
+    loaded = chains.load(str(tmp_path))
+    assert sorted(loaded) == ["list", "single"]
+    assert loaded["single"]["plugins"] == [plugin]
     assert chains.load(str(tmp_path / "none")) == {}
 
 
@@ -76,12 +78,12 @@ def test_files_of_networks_are_read_and_one_with_a_fault_is_left_out(tmp_path: P
         (" " * (chains.MAX_FILE_BYTES + 1), "larger than"),
     ],
 )
-def test_a_network_with_a_fault_is_refused_with_the_reason(text: str, reason: str) -> None:
+def test_an_invalid_network_is_rejected_with_the_reason(text: str, reason: str) -> None:
     with pytest.raises(ValueError, match=reason):
         chains.parse(text.encode())
 
 
-def test_the_status_has_the_first_interface_inside() -> None:
+def test_the_status_reports_the_first_sandbox_interface() -> None:
     result = {
         "interfaces": [{"name": "nomad"}, {"name": "veth1"}, {"name": "eth0", "sandbox": "/ns"}],
         "ips": [
@@ -91,15 +93,15 @@ def test_the_status_has_the_first_interface_inside() -> None:
         ],
         "dns": {"nameservers": ["10.0.0.53"]},
     }
-    found = chains.status(result, None)
-    assert (found.interface_name, found.address, found.address_ipv6) == (
+    status = chains.status(result, None)
+    assert (status.interface_name, status.address, status.address_ipv6) == (
         "eth0",
         "172.26.64.5",
         "fd00::5",
     )
-    assert found.dns == DNSConfig(servers=["10.0.0.53"])
-    asked = DNSConfig(searches=["x"])
-    assert chains.status(result, asked).dns == asked
+    assert status.dns == DNSConfig(servers=["10.0.0.53"])
+    job_dns = DNSConfig(searches=["x"])
+    assert chains.status(result, job_dns).dns == job_dns
     assert chains.status(None, None).address == ""
 
 
@@ -112,21 +114,21 @@ options ndots:1 timeout:3
 """
 
 
-def test_what_a_job_leaves_out_of_its_dns_block_comes_from_the_host() -> None:
+def test_omitted_dns_settings_come_from_the_host() -> None:
     assert names.resolv_conf(None, HOST) == (
         "search corp.example\nnameserver 10.0.0.2\noptions ndots:1 timeout:3\n"
     )
-    asked = DNSConfig(servers=["10.9.9.9", "10.9.9.8"], options=["rotate"])
-    assert names.resolv_conf(asked, HOST) == (
+    job_dns = DNSConfig(servers=["10.9.9.9", "10.9.9.8"], options=["rotate"])
+    assert names.resolv_conf(job_dns, HOST) == (
         "search corp.example\nnameserver 10.9.9.9\nnameserver 10.9.9.8\noptions rotate\n"
     )
 
 
-def test_rules_belong_to_an_allocation_by_its_id_or_its_whole_address() -> None:
-    mine = "-A CNI-FORWARD -s 172.26.64.2/32 -j ACCEPT"
+def test_rules_match_an_allocation_by_id_or_exact_address() -> None:
+    own_rule = "-A CNI-FORWARD -s 172.26.64.2/32 -j ACCEPT"
     shared = "-A FORWARD -m comment -j CNI-FORWARD"
-    rules = frozenset({mine, shared, "-A CNI-FORWARD -s 172.26.64.20/32 -j ACCEPT"})
-    assert belonging(rules, "an-id", ["172.26.64.2"]) == {mine, shared}
+    rules = frozenset({own_rule, shared, "-A CNI-FORWARD -s 172.26.64.20/32 -j ACCEPT"})
+    assert belonging(rules, "an-id", ["172.26.64.2"]) == {own_rule, shared}
 
 
 def test_an_address_that_names_no_interface_is_the_allocations() -> None:

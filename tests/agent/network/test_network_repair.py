@@ -1,4 +1,4 @@
-"""Real plugins in a network namespace of the test's own: what a node offers, and networks that are damaged while they are used."""
+"""Network fingerprinting and repair, with real CNI plugins in a private network namespace."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ pytestmark = pytest.mark.real_time
 
 @pytest.fixture
 def settings(tmp_path: Path) -> Iterator[NetworkSettings]:
-    """Those of a node with a bridge of its own, while the test is in a network of its own."""
+    """Settings for a node with its own bridge. The test runs in a private network namespace."""
     name = f"npr{os.getpid()}"
     with own_network():
         yield NetworkSettings(
@@ -51,15 +51,15 @@ def settings(tmp_path: Path) -> Iterator[NetworkSettings]:
 
 
 def look(settings: NetworkSettings) -> tuple[list[str], str]:
-    """The modes that a node offers, and why there is no bridge."""
+    """Return the node's network modes, and the reason if bridge mode is unavailable."""
     plugins, firewall = Plugins(settings.plugin_dirs), Firewall(settings.run_dir)
     part = NetworkFingerprint(settings, plugins, firewall)(FingerprintConfig())
-    return [one.mode for one in part.networks or []], part.attributes.get(REASON, "")
+    return [network.mode for network in part.networks or []], part.attributes.get(REASON, "")
 
 
 def test_a_node_offers_a_bridge_when_the_whole_chain_works(settings: NetworkSettings) -> None:
     assert look(settings) == (["bridge"], "")
-    # The host's own rules and interfaces were left alone, and nothing stays.
+    # The probe leaves the host's rules and interfaces unchanged.
     saved = subprocess.run(["iptables-save"], check=True, capture_output=True, text=True).stdout
     assert "CNI" not in saved
     assert [name for _, name in socket.if_nameindex()] == ["lo"]
@@ -67,15 +67,15 @@ def test_a_node_offers_a_bridge_when_the_whole_chain_works(settings: NetworkSett
 
 
 def test_a_node_without_a_bridge_says_why(settings: NetworkSettings, tmp_path: Path) -> None:
-    nowhere = msgspec.structs.replace(settings, plugin_dirs=(str(tmp_path),))
-    modes, reason = look(nowhere)
+    no_plugins = msgspec.structs.replace(settings, plugin_dirs=(str(tmp_path),))
+    modes, reason = look(no_plugins)
     assert modes == []
     assert "containernetworking-plugins" in reason
     ip("address", "add", "172.26.65.1/24", "dev", "lo")
     assert "interface lo has address 172.26.65.1" in look(settings)[1]
 
 
-def test_another_firewall_program_is_used_when_the_first_does_not_work(
+def test_a_broken_firewall_backend_falls_back_to_the_next(
     settings: NetworkSettings, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     broken = tmp_path / "bin" / "iptables"
@@ -105,22 +105,22 @@ class Subject:
 
 
 async def no_disk(_: bytes) -> None:
-    """Nothing outlives this test."""
+    """Discard the hook's state."""
 
 
 async def test_a_bridge_can_have_ipv6_too(settings: NetworkSettings) -> None:
-    both = msgspec.structs.replace(settings, subnet_ipv6="fd00:99::/64")
-    assert look(both) == (["bridge"], "")
-    firewall = Firewall(both.run_dir)
-    networks = AllocNetworks(both.run_dir, Plugins([PACKAGED]), firewall, SystemClock())
-    hook = NetworkHook(both, networks, Node, region="global")
+    dual_stack = msgspec.structs.replace(settings, subnet_ipv6="fd00:99::/64")
+    assert look(dual_stack) == (["bridge"], "")
+    firewall = Firewall(dual_stack.run_dir)
+    networks = AllocNetworks(dual_stack.run_dir, Plugins([PACKAGED]), firewall, SystemClock())
+    hook = NetworkHook(dual_stack, networks, Node, region="global")
     subject: Any = Subject()
     state = HookState(b"", no_disk)
     prepared = await hook.prepare(subject, state)
     assert prepared.network is not None
     status = prepared.network.status
     assert (status.address[:7], status.address_ipv6[:9]) == ("172.26.", "fd00:99::")
-    # The kernel first makes sure that nobody else has the address, which takes a second or two.
+    # Duplicate address detection takes a second or two.
     refused = False
     for _ in range(10):
         try:
@@ -144,7 +144,7 @@ async def test_the_network_of_a_forgotten_allocation_is_removed(settings: Networ
     subject: Any = Subject()
     prepared = await agent().prepare(subject, HookState(b"", no_disk))
     assert prepared.network is not None
-    # The next agent process has lost its database, and knows no more than the id.
+    # The restarted agent has lost its database and knows only the ID.
     await agent().end_strays(subject.alloc.id, "")
     assert os.listdir(settings.run_dir) == ["firewall.lock"]
     address = prepared.network.status.address
@@ -154,7 +154,7 @@ async def test_the_network_of_a_forgotten_allocation_is_removed(settings: Networ
 
 
 @pytest.mark.parametrize("damage", ["rules", "bridge"])
-async def test_a_network_is_mended_while_its_tasks_run(
+async def test_a_network_is_repaired_while_its_tasks_run(
     settings: NetworkSettings, monkeypatch: pytest.MonkeyPatch, damage: str
 ) -> None:
     monkeypatch.setattr(network, "LOOK_S", 0.2)
@@ -176,10 +176,10 @@ async def test_a_network_is_mended_while_its_tasks_run(
         else:
             ip("link", "delete", settings.bridge)
         async with asyncio.timeout(20):
-            while not any("has been repaired" in one for one in subject.said):
+            while not any("has been repaired" in message for message in subject.said):
                 await asyncio.sleep(0.05)
         assert firewall.rules() == before
-        # It is reached at the same address: the refusal comes from there.
+        # A refused connection shows that the same address is reachable.
         with pytest.raises(ConnectionRefusedError):
             socket.create_connection((address, 80), timeout=5)
     finally:
@@ -191,7 +191,7 @@ async def test_a_network_is_mended_while_its_tasks_run(
 
 
 @pytest.mark.parametrize("undone", [1, 2, 3, None], ids=lambda plugins: f"after {plugins or 'all'}")
-def test_a_repair_that_outlives_its_hook_adds_nothing_to_a_network_that_is_removed(
+def test_a_late_repair_does_not_recreate_a_removed_network(
     settings: NetworkSettings, monkeypatch: pytest.MonkeyPatch, undone: int | None
 ) -> None:
     firewall = Firewall(settings.run_dir)

@@ -1,4 +1,4 @@
-"""A port of the node that one of its processes uses is not mapped to an allocation."""
+"""A port in use by a host process is not mapped to an allocation."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from nomadpy.models.jobs.resources import PortMapping
 @pytest.mark.parametrize("kind", [socket.SOCK_STREAM, socket.SOCK_DGRAM])
 @pytest.mark.parametrize("host_ip", ["", "127.0.0.1"])
 def test_a_port_with_a_listener_is_refused_and_a_free_one_is_not(kind: int, host_ip: str) -> None:
-    with socket.socket(socket.AF_INET, kind) as taken:
-        taken.bind(("127.0.0.1", *free_ports(1)))
+    with socket.socket(socket.AF_INET, kind) as listener:
+        listener.bind(("127.0.0.1", *free_ports(1)))
         if kind == socket.SOCK_STREAM:
-            taken.listen()
-        port = PortMapping(label="http", value=taken.getsockname()[1], host_ip=host_ip)
+            listener.listen()
+        port = PortMapping(label="http", value=listener.getsockname()[1], host_ip=host_ip)
         with pytest.raises(SetupError, match=f"port {port.value} .* is in use by another process"):
             check_free([port])
     check_free([port])

@@ -1,4 +1,4 @@
-"""What a node offers never falls below what its tasks were given."""
+"""A node's capacity never falls below what is already allocated."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def node(mhz: int, **topology: Any) -> Node:
 
 
 def holding(**tasks: tuple[int, str, bool]) -> Allocation:
-    """Name to MHz, hook and whether it is a sidecar."""
+    """Each keyword maps a task name to its MHz, lifecycle hook and sidecar flag."""
     return allocation(
         allocated_resources=AllocatedResources(
             tasks={
@@ -54,7 +54,7 @@ def holding(**tasks: tuple[int, str, bool]) -> Allocation:
     )
 
 
-def test_an_allocation_holds_as_much_as_the_scheduler_counts() -> None:
+def test_allocated_cpu_matches_the_schedulers_count() -> None:
     for alloc in (
         holding(main=(500, "", False)),
         holding(
@@ -70,7 +70,7 @@ def test_an_allocation_holds_as_much_as_the_scheduler_counts() -> None:
         assert held_mhz(alloc) == usage(alloc).cpu
 
 
-def test_a_node_that_is_rated_lower_than_before_still_offers_what_runs_on_it() -> None:
+def test_a_lower_cpu_rating_still_covers_running_tasks() -> None:
     running = [holding(main=(3000, "", False)), holding(main=(1500, "", False))]
     lowered = with_compute_for(node(2400), running)
     assert capacity(lowered).cpu == 4500
@@ -81,7 +81,7 @@ def test_a_node_that_is_rated_lower_than_before_still_offers_what_runs_on_it() -
     assert with_compute_for(Node(), running) == Node()
 
 
-async def test_an_upgraded_agent_registers_with_room_for_what_it_runs() -> None:
+async def test_an_upgraded_agent_registers_enough_capacity_for_its_tasks() -> None:
     world = World()
     alloc = allocation(task())
     alloc = msgspec.structs.replace(

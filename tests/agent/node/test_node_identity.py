@@ -1,4 +1,4 @@
-"""The node's own signed identity: fetched, shown, and renewed in time or when asked."""
+"""Fetching and renewing the node's signed identity."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.support.agent.agent_world import SECOND, LoopClock
 
 
 class Server:
-    """Signs identities that end after a hundred seconds, when it can be reached."""
+    """Signs identities with a 100-second TTL, if reachable."""
 
     def __init__(self) -> None:
         self.asked: list[float] = []
@@ -29,7 +29,7 @@ class Server:
         return NodeIdentityReply(jwt=token, expires_ns=LoopClock().now_ns() + 100 * SECOND)
 
 
-async def test_an_identity_is_renewed_after_half_its_time_and_when_asked() -> None:
+async def test_an_identity_is_renewed_at_half_its_ttl_and_on_request() -> None:
     server, registered = Server(), asyncio.Event()
     identity = NodeIdentityToken(server, LoopClock(), lambda: ("n1", "s1"), registered)  # type: ignore[arg-type]
     with pytest.raises(DefiniteError, match="no identity yet"):

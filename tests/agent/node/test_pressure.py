@@ -1,4 +1,4 @@
-"""When a node is full, when it is so no more, and what servers hear of it."""
+"""Detecting, clearing and reporting resource pressure on a node."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from nomadpy.models.nodes.stats import HostDiskStats, HostMemoryStats, HostStats
 LIMITS = PressureLimits(disk=90, memory=80, relief=10)
 
 
-def test_a_node_is_full_at_the_limit_and_until_the_use_is_well_below_it() -> None:
+def test_pressure_starts_at_the_limit_and_clears_well_below_it() -> None:
     full: tuple[str, ...] = ()
     seen = []
     for disk in (89.9, 90.0, 85.0, 80.0, 79.9, 89.9):
@@ -19,14 +19,14 @@ def test_a_node_is_full_at_the_limit_and_until_the_use_is_well_below_it() -> Non
     assert seen == [False, True, True, True, False, False]
 
 
-def test_what_is_not_measured_stays_as_it_was_and_what_is_off_is_never_full() -> None:
+def test_unmeasured_resources_keep_their_state_and_disabled_limits_never_trigger() -> None:
     assert under_pressure(("disk",), {}, LIMITS) == ("disk",)
     assert under_pressure((), {}, LIMITS) == ()
     off = PressureLimits(disk=0, memory=0)
     assert under_pressure(("disk",), {"disk": 100.0, "memory": 100.0}, off) == ()
 
 
-def test_the_use_is_that_of_df_and_page_cache_is_free() -> None:
+def test_usage_matches_df_and_excludes_page_cache() -> None:
     disk = HostDiskStats(size=1000, used=150, available=450)
     memory = HostMemoryStats(total=100, available=60, used=30, free=5)
     assert used_percent(HostStats(alloc_dir_stats=disk, memory=memory)) == {
@@ -36,7 +36,7 @@ def test_the_use_is_that_of_df_and_page_cache_is_free() -> None:
     assert used_percent(HostStats()) == {}
 
 
-async def test_the_reason_changes_only_when_what_is_full_does() -> None:
+async def test_the_reason_changes_only_with_the_exhausted_resources() -> None:
     changes: list[str] = []
     available = iter((50, 15, 10, 25, 31, 50))
 

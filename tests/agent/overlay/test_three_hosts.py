@@ -50,7 +50,7 @@ def cluster(without_wireguard):
 
 
 def nodes(cluster):
-    return {one["Name"]: one for one in cluster.server.api().get("/v1/network/status")["Nodes"]}
+    return {node["Name"]: node for node in cluster.server.api().get("/v1/network/status")["Nodes"]}
 
 
 def start(cluster, name, host):
@@ -86,7 +86,7 @@ def test_without_wireguard_or_consent_nodes_use_their_local_bridge_and_say_why(c
         ),
         "all nodes to report the problem",
     )
-    assert all(HIDDEN in one["Problem"] for one in nodes(cluster).values())
+    assert all(HIDDEN in node["Problem"] for node in nodes(cluster).values())
     cluster.early = start(cluster, "early", cluster.hosts[1])
     assert cluster.early.address.startswith("172.26.")
     assert "instead of the cluster network" in cluster.server.cli(
@@ -111,7 +111,7 @@ def test_new_allocations_reach_each_other_with_their_own_address_and_old_ones_ke
         cluster.tasks[host.name] = task = start(cluster, f"on-{host.name}", host)
         assert nodes(cluster)[host.name]["Subnet"].startswith(task.address.rpartition(".")[0] + ".")
     wait(lambda: all_connected(cluster), "the allocations to connect")
-    assert [one["ID"] for one in cluster.server.running("early")] == [cluster.early.id]
+    assert [alloc["ID"] for alloc in cluster.server.running("early")] == [cluster.early.id]
     assert inside(cluster.hosts[1].namespace, sys.executable, "-c", ASK, cluster.early.address)
 
 

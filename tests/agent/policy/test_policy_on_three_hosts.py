@@ -64,17 +64,17 @@ def cluster():
             "all nodes to join",
         )
         api.put("/v1/namespace/other", {"Name": "other"})
-        found = SimpleNamespace(hosts=hosts, server=server, api=api)
-        submit_db(found)
-        submit(found, "web", "h1")
-        submit(found, "guest", "h2", namespace="other")
+        site = SimpleNamespace(hosts=hosts, server=server, api=api)
+        submit_db(site)
+        submit(site, "web", "h1")
+        submit(site, "guest", "h2", namespace="other")
         egress = {"Egress": {"Allow": ["10.88.0.13", "10.88.0.13/32"]}}
-        submit(found, "locked", "h2", namespace="other", NetworkPolicy=egress)
-        found.db2, found.db3 = running(found, "db", count=2)
-        [found.web] = running(found, "web")
-        [found.guest] = running(found, "guest", "other")
-        [found.locked] = running(found, "locked", "other")
-        yield found
+        submit(site, "locked", "h2", namespace="other", NetworkPolicy=egress)
+        site.db2, site.db3 = running(site, "db", count=2)
+        [site.web] = running(site, "web")
+        [site.guest] = running(site, "guest", "other")
+        [site.locked] = running(site, "locked", "other")
+        yield site
 
 
 def member(node, **fields):
@@ -118,11 +118,11 @@ def running(cluster, name, namespace="default", count=1):
     ]
     return [
         SimpleNamespace(
-            id=one["ID"],
-            address=one["NetworkStatus"]["Address"],
-            namespace=f"/run/nomadpy/network/{one['ID']}/netns",
+            id=alloc["ID"],
+            address=alloc["NetworkStatus"]["Address"],
+            namespace=f"/run/nomadpy/network/{alloc['ID']}/netns",
         )
-        for one in allocs
+        for alloc in allocs
     ]
 
 
@@ -169,13 +169,15 @@ def test_a_short_name_reaches_every_instance_on_an_undeclared_port_with_the_call
 
     def both_answered():
         seen.add(tuple(ask(cluster.web, "db")))
-        return {(one.address, cluster.web.address) for one in (cluster.db2, cluster.db3)} <= seen
+        return {(db.address, cluster.web.address) for db in (cluster.db2, cluster.db3)} <= seen
 
     wait(both_answered, "both instances to answer")
     [cluster.virtual] = resolve(cluster.web, "db")
     assert cluster.virtual.startswith("10.159.")
-    both = {cluster.db2.address, cluster.db3.address}
-    wait(lambda: resolve(cluster.web, "db.alloc.nomad") == both, "DNS to list both instances")
+    db_addresses = {cluster.db2.address, cluster.db3.address}
+    wait(
+        lambda: resolve(cluster.web, "db.alloc.nomad") == db_addresses, "DNS to list both instances"
+    )
     assert resolve(cluster.web, "db.service.nomad") == {"10.88.0.12", "10.88.0.13"}
     assert not resolve(cluster.guest, "db")
     assert not resolve(cluster.guest, "db.default.virtual.nomad")
@@ -263,13 +265,13 @@ def test_a_task_that_reconfigures_its_network_gains_nothing(cluster):
 
 def test_allow_from_opens_a_running_job_to_one_other_job(cluster):
     submit_db(cluster, NetworkPolicy={"AllowFrom": ["other/guest"]})
-    for one in (cluster.db2, cluster.db3):
-        wait(lambda one=one: ask(cluster.guest, one.address), "the policy to apply")
+    for db in (cluster.db2, cluster.db3):
+        wait(lambda one=db: ask(cluster.guest, one.address), "the policy to apply")
     wait(lambda: ask(cluster.guest, "db.default.virtual.nomad"), "the virtual address")
     assert not resolve(cluster.locked, "db.default.virtual.nomad")
     assert not ask(cluster.locked, cluster.db3.address)
     assert not ask(cluster.db3, cluster.guest.address)
-    assert [one.id for one in running(cluster, "db", count=2)] == [cluster.db2.id, cluster.db3.id]
+    assert [db.id for db in running(cluster, "db", count=2)] == [cluster.db2.id, cluster.db3.id]
 
 
 def test_removing_an_entry_cuts_off_an_open_connection(cluster):

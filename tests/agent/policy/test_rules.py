@@ -43,7 +43,7 @@ def port(number):
 
 
 def ruleset(ports, endpoints, *, isolated=True):
-    view = View(isolated=isolated, endpoints={one.address: one for one in endpoints})
+    view = View(isolated=isolated, endpoints={peer.address: peer for peer in endpoints})
     return rules.ruleset(MEMBER, ports, view)
 
 
@@ -53,14 +53,14 @@ def nft(*words):
 
 def contents():
     """The kernel's objects, without handles, marker chains and the order of chains and elements."""
-    found = {}
+    objects = {}
     for entry in json.loads(nft("-json", "list", "ruleset"))["nftables"][1:]:
         [(kind, one)] = entry.items()
         name = one.get("chain", one.get("name"))
         if not name.startswith("v"):
             body = one["expr"] if kind == "rule" else sorted(map(str, one.get("elem", ())))
-            found.setdefault((kind, one["family"], name), []).append(body)
-    return found
+            objects.setdefault((kind, one["family"], name), []).append(body)
+    return objects
 
 
 def test_incremental_updates_leave_the_same_rules_as_a_fresh_load():
@@ -87,10 +87,12 @@ def test_incremental_updates_leave_the_same_rules_as_a_fresh_load():
 def test_one_more_peer_among_thousands_is_one_new_element():
     peers = [endpoint(f"10.161.{n // 250}.{n % 250 + 2}") for n in range(5000)]
     known = [endpoint("10.160.0.2"), *peers]
-    before, after = (ruleset([port(2)], one) for one in (known, [*known, endpoint("10.162.0.2")]))
+    before, after = (
+        ruleset([port(2)], peers) for peers in (known, [*known, endpoint("10.162.0.2")])
+    )
     *forward, line = nft_script.difference(before, after)
     # This chain has the mark of cached verdicts.
-    assert all(" nomadpy_policy forward" in one for one in forward)
+    assert all(" nomadpy_policy forward" in line for line in forward)
     assert len(forward) < 10
     assert line.startswith("add element")
     assert line.endswith("{ 10.162.0.2 }")
@@ -102,20 +104,26 @@ def test_a_port_does_not_get_the_policy_of_its_addresses_previous_owner():
 
 
 def test_a_virtual_address_leads_only_to_instances_that_a_local_job_may_reach():
-    remote = [endpoint(f"10.160.1.{n}", one, (f"10.159.0.{n}",)) for n, one in enumerate(PROFILES)]
+    remote = [
+        endpoint(f"10.160.1.{n}", profile, (f"10.159.0.{n}",)) for n, profile in enumerate(PROFILES)
+    ]
     services = ruleset([port(2)], [endpoint("10.160.0.2"), *remote]).sets["ip", "services"]
     assert list(services.elements) == ["10.159.0.0", "10.159.0.1", "10.159.0.3"]
 
 
 def test_an_isolated_job_admits_only_itself_and_the_jobs_that_it_lists():
     callers = [PRIVATE, Profile(namespace="shop", job="api"), WEB]
-    assert [may_connect(one, PRIVATE, isolated=False) for one in callers] == [True, True, False]
-    known = [endpoint(f"10.160.0.{n}", one) for n, one in enumerate(callers, 2)]
+    assert [may_connect(caller, PRIVATE, isolated=False) for caller in callers] == [
+        True,
+        True,
+        False,
+    ]
+    known = [endpoint(f"10.160.0.{n}", caller) for n, caller in enumerate(callers, 2)]
     built = ruleset([port(2), port(4)], known, isolated=False)
     inbound = built.sets["ip", "destinations"].elements["10.160.0.2"].removeprefix("goto ")
     *admitting, last = built.chains["ip", inbound].rules
-    sets = [built.sets["ip", one.partition("@")[2].split()[0]] for one in admitting]
-    assert ([list(one.elements) for one in sets], last) == (
+    sets = [built.sets["ip", rule.partition("@")[2].split()[0]] for rule in admitting]
+    assert ([list(address_set.elements) for address_set in sets], last) == (
         [["10.160.0.2"], ["10.160.0.3"]],
         "drop",
     )
@@ -125,11 +133,11 @@ def test_an_isolated_job_admits_only_itself_and_the_jobs_that_it_lists():
 
 def test_standby_instances_serve_only_while_none_is_healthy():
     known = [endpoint("10.160.0.2"), replace(endpoint("10.160.1.2"), standby=("10.159.0.1",))]
-    for more, expected in (
+    for extra, expected in (
         ((), "10.160.1.2"),
         ([endpoint("10.160.1.3", WEB, ("10.159.0.1",))], "10.160.1.3"),
     ):
-        view = View(endpoints={one.address: one for one in (*known, *more)})
+        view = View(endpoints={peer.address: peer for peer in (*known, *extra)})
         assert rules.backends([port(2)], view) == {"10.159.0.1": [expected]}
 
 

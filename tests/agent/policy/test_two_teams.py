@@ -38,8 +38,8 @@ ECHO = (
 
 @contextlib.contextmanager
 def entered(host):
-    with open("/proc/thread-self/ns/net") as home, host.namespace.open() as there:
-        libc.setns(there.fileno(), libc.CLONE_NEWNET)
+    with open("/proc/thread-self/ns/net") as home, host.namespace.open() as target:
+        libc.setns(target.fileno(), libc.CLONE_NEWNET)
         try:
             yield
         finally:
@@ -190,12 +190,14 @@ def test_connections_match_the_model(cluster, apps):
 
 
 def submit(cluster, name, task, *, team="a", node="h1", policy=None, **fields):
-    once = {
+    group_fields = {
         "Networks": [{"Mode": "bridge"}],
         "RestartPolicy": {"Attempts": 0, "Mode": "fail"},
         "ReschedulePolicy": {"Attempts": 0, "Unlimited": False},
     }
-    spec = job(name, group(task, **once | fields), kind="batch", Constraints=[on_node(node)])
+    spec = job(
+        name, group(task, **group_fields | fields), kind="batch", Constraints=[on_node(node)]
+    )
     cluster.api.put("/v1/jobs", {"Job": spec | {"Namespace": team, "NetworkPolicy": policy}})
 
 

@@ -16,17 +16,17 @@ from tests.support.agent.proxy_world import Backend, World
 def world() -> Iterator[World]:
     directory = tempfile.mkdtemp(prefix="nomadpy-proxy-")
     try:
-        made = World(directory)
-        asyncio.run(made.client.ensure())
-        yield made
+        world = World(directory)
+        asyncio.run(world.client.ensure())
+        yield world
     finally:
-        # It ends with its directory.
+        # The process exits when its directory is removed.
         shutil.rmtree(directory, ignore_errors=True)
 
 
 @pytest.fixture
 def backends() -> Iterator[list[Backend]]:
-    made = [Backend(name) for name in "abc"]
-    yield made
-    for one in made:
-        one.close()
+    servers = [Backend(name) for name in "abc"]
+    yield servers
+    for server in servers:
+        server.close()

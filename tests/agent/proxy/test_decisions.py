@@ -46,26 +46,26 @@ def service(name: str, port: int, **more: object) -> ProxiedService:
 
 
 def chosen(names: str, balance: str, turn: int, **more: object) -> str:
-    found = choose(instances(names), balance, turn, {}, **more)  # type: ignore[arg-type]
-    return found.id if found else ""
+    instance = choose(instances(names), balance, turn, {}, **more)  # type: ignore[arg-type]
+    return instance.id if instance else ""
 
 
-def test_instances_take_turns() -> None:
+def test_round_robin_rotates_through_instances() -> None:
     assert [chosen("abc", "round_robin", turn) for turn in range(5)] == ["a", "b", "c", "a", "b"]
 
 
-def test_the_fewest_connections_win_and_equal_ones_take_turns() -> None:
+def test_least_connections_breaks_ties_by_round_robin() -> None:
     open_now = {"a": 2, "b": 1, "c": 1}
-    found = collections.Counter(
-        one.id
+    counts = collections.Counter(
+        instance.id
         for turn in range(30)
-        if (one := choose(instances("abc"), "least_connections", turn, open_now))
+        if (instance := choose(instances("abc"), "least_connections", turn, open_now))
     )
-    assert set(found) == {"b", "c"}
-    assert min(found.values()) >= 10
+    assert set(counts) == {"b", "c"}
+    assert min(counts.values()) >= 10
 
 
-def test_an_instance_is_tried_once_and_one_that_rests_comes_last() -> None:
+def test_each_instance_is_tried_once_and_those_in_backoff_come_last() -> None:
     assert {chosen("abc", "round_robin", turn, tried={"a"}) for turn in range(9)} == {"b", "c"}
     assert {chosen("abc", "round_robin", turn, resting={"a", "b"}) for turn in range(9)} == {"c"}
     assert chosen("ab", "round_robin", 0, tried={"b"}, resting={"a"}) == "a"
@@ -73,12 +73,12 @@ def test_an_instance_is_tried_once_and_one_that_rests_comes_last() -> None:
     assert chosen("", "least_connections", 7) == ""
 
 
-def test_a_client_without_a_connection_keeps_its_instance_when_others_come_and_go() -> None:
+def test_a_udp_client_keeps_its_instance_when_others_change() -> None:
     clients = [f"10.0.0.{number} 5353" for number in range(200)]
 
     def instance_of(names: str, client: str) -> str:
-        found = steady(instances(names), client)
-        return found.id if found else ""
+        instance = steady(instances(names), client)
+        return instance.id if instance else ""
 
     before = {client: instance_of("abc", client) for client in clients}
     assert min(collections.Counter(before.values()).values()) > 30
@@ -88,7 +88,7 @@ def test_a_client_without_a_connection_keeps_its_instance_when_others_come_and_g
     assert instance_of("", clients[0]) == ""
 
 
-def test_a_service_listens_near_its_node_or_everywhere() -> None:
+def test_a_service_listens_on_local_or_all_addresses() -> None:
     table = Table(
         services=[
             service("web", 80),
@@ -113,8 +113,8 @@ def test_a_listener_stays_when_another_service_takes_its_port() -> None:
     before = listeners(Table(services=[service("a", 1), service("b", 2)], addresses=("127.0.0.1",)))
     after = listeners(Table(services=[service("c", 1), service("d", 3)], addresses=("127.0.0.1",)))
     closed, opened = changes(before, after)
-    assert [one.port for one in closed] == [2]
-    assert [one.port for one in opened] == [3]
+    assert [listener.port for listener in closed] == [2]
+    assert [listener.port for listener in opened] == [3]
     assert changes(after, after) == ([], [])
 
 
@@ -123,7 +123,7 @@ PEERS = Listener("tcp", "0.0.0.0", 4649)
 SETTINGS = Table(peers=PEERS, web_port=443)
 
 
-def test_a_rule_names_whole_jobs() -> None:
+def test_a_rule_matches_complete_job_names() -> None:
     ruled = service("db", 5432, allow=["web", "other/app"], meshed=True)
     table = local_table([ruled], [], "global", SETTINGS)
     assert table.peers == PEERS
@@ -131,28 +131,30 @@ def test_a_rule_names_whole_jobs() -> None:
     assert may_connect(local, WEB)
     assert may_connect(local, f"{WEB}group/g/task/t")
     assert may_connect(local, "spiffe://global.nomad/ns/other/job/app/group/g/task/t")
-    for stranger in (
+    for outsider in (
         "",
         "spiffe://global.nomad/ns/default/job/web2/group/g/task/t",
         "spiffe://global.nomad/ns/other/job/web/group/g/task/t",
         "spiffe://elsewhere.nomad/ns/default/job/web/group/g/task/t",
     ):
-        assert not may_connect(local, stranger)
+        assert not may_connect(local, outsider)
     assert may_connect(service("open", 80), "")
     assert not may_connect(service("closed", 80, allow=[]), WEB)
 
 
-def test_a_caller_is_known_by_its_network() -> None:
-    one = Resident(alloc_id="1", identity=WEB, inside="/run/1", addresses=["172.26.64.2"])
-    two = Resident(alloc_id="2", identity=WEB, inside="/run/2", addresses=["172.26.64.3"])
+def test_a_caller_is_identified_by_its_network() -> None:
+    first = Resident(alloc_id="1", identity=WEB, inside="/run/1", addresses=["172.26.64.2"])
+    second = Resident(alloc_id="2", identity=WEB, inside="/run/2", addresses=["172.26.64.3"])
     node = Listener("tcp", "172.26.64.1", 80)
-    assert caller_at([one, two], node, "172.26.64.3") is two
-    assert caller_at([one, two], node, "127.0.0.1") is None
-    # Every network has a loopback address, so there the listener says whose it is.
-    assert caller_at([one, two], Listener("tcp", "127.0.0.1", 9, "/run/1"), "127.0.0.1") is one
+    assert caller_at([first, second], node, "172.26.64.3") is second
+    assert caller_at([first, second], node, "127.0.0.1") is None
+    # Every network has a loopback address, so the listener identifies the caller.
+    assert (
+        caller_at([first, second], Listener("tcp", "127.0.0.1", 9, "/run/1"), "127.0.0.1") is first
+    )
 
 
-def test_an_allocation_tells_its_upstreams_and_the_ports_that_only_proxies_reach() -> None:
+def test_an_allocation_lists_its_upstreams_and_proxy_only_ports() -> None:
     upstream = ConsulUpstream(destination_name="count-api", local_bind_port=8080)
     connect = ConsulConnect(
         sidecar_service=ConsulSidecarService(proxy=ConsulProxy(upstreams=[upstream]))
@@ -164,22 +166,22 @@ def test_an_allocation_tells_its_upstreams_and_the_ports_that_only_proxies_reach
     ]
     job = Job(id="web", task_groups=[TaskGroup(name="g", services=services)])
     alloc = Allocation(id="a", namespace="default", job_id="web", task_group="g", job=job)
-    found = resident_of(alloc, "global", "/run/a", ["172.26.64.2"], [])
-    assert found.identity == WEB
-    assert found.ports == {"dashboard": 9002, "db": 5432}
-    assert found.upstreams == [
+    resident = resident_of(alloc, "global", "/run/a", ["172.26.64.2"], [])
+    assert resident.identity == WEB
+    assert resident.ports == {"dashboard": 9002, "db": 5432}
+    assert resident.upstreams == [
         Upstream(address="127.0.0.1", port=8080, namespace="default", service="count-api")
     ]
     assert guarded_ports(alloc) == [("tcp", 5432)]
     assert upstream_variables(alloc)["NOMAD_UPSTREAM_ADDR_count_api"] == "127.0.0.1:8080"
-    # A namespace that was made anew under the same path needs a new listener.
-    anew = msgspec.structs.replace(found, made=2)
+    # A namespace that was recreated at the same path needs a new listener.
+    recreated = msgspec.structs.replace(resident, made=2)
     (old,), (new,) = changes(
-        listeners(Table(residents=[found])), listeners(Table(residents=[anew]))
+        listeners(Table(residents=[resident])), listeners(Table(residents=[recreated]))
     )
     assert (old.inside, old.made, new.made) == ("/run/a", 0, 2)
-    (listener,) = listeners(Table(residents=[found]))
+    (listener,) = listeners(Table(residents=[resident]))
     assert listener == Listener("tcp", "127.0.0.1", 8080, "/run/a")
     instance = ProxiedInstance(id="i", address="10.0.0.1", port=5432, alloc_id="a")
-    assert port_here({"a": found}, service("db", 5432), instance) == (found, 5432)
+    assert port_here({"a": resident}, service("db", 5432), instance) == (resident, 5432)
     assert port_here({}, service("db", 5432), instance) is None

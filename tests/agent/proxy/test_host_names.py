@@ -23,19 +23,19 @@ def names(monkeypatch):
 
 def service(namespace, *addresses):
     instances = [
-        ProxiedInstance(id=one, address=one, port=80, forbidden_cidr="10.160.0.0/11")
-        for one in addresses
+        ProxiedInstance(id=address, address=address, port=80, forbidden_cidr="10.160.0.0/11")
+        for address in addresses
     ]
     return ProxiedService(namespace=namespace, name="db", instances=instances)
 
 
 async def test_a_name_that_resolves_into_the_cluster_network_is_left_out(names):
-    (found,) = await names.resolved([service("a", *RECORDS)])
-    assert [one.address for one in found.instances] == ["192.0.2.7"]
+    (resolved,) = await names.resolved([service("a", *RECORDS)])
+    assert [instance.address for instance in resolved.instances] == ["192.0.2.7"]
 
 
 async def test_slow_names_of_one_namespace_do_not_starve_anothers(names):
     services = [service("a", *(f"slow-{n}.test" for n in range(100))), service("b", "lb.test")]
     await names.resolved(services)
-    _, found = await names.resolved(services)
-    assert [one.address for one in found.instances] == ["192.0.2.7"]
+    _, resolved = await names.resolved(services)
+    assert [instance.address for instance in resolved.instances] == ["192.0.2.7"]

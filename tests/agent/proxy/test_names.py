@@ -1,4 +1,4 @@
-"""Which host a connection asks for, read from whole, partial and senseless first bytes."""
+"""Extracting the host name from a connection's first bytes: complete, partial or malformed."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from nomadpy.agent.proxy.hostnames import MAX_BYTES, NoNameError, host_of
 
 
 def client_hello(name: str | None) -> bytes:
-    """What Python's own TLS client says first."""
+    """Return the ClientHello of Python's TLS client."""
     context = ssl.create_default_context()
     context.check_hostname = False
     incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
@@ -30,10 +30,10 @@ HELLO = client_hello("www.example.org")
 @pytest.mark.parametrize(
     "data", [REQUEST, HELLO, HELLO + b"\x14\x03\x03"], ids=["http", "tls", "more"]
 )
-def test_the_host_is_found_as_soon_as_it_is_there(data: bytes) -> None:
-    answers = [host_of(data[:size]) for size in range(len(data) + 1)]
-    found = answers.index("www.example.org")
-    assert answers == [None] * found + ["www.example.org"] * (len(answers) - found)
+def test_the_host_is_parsed_as_soon_as_it_arrives(data: bytes) -> None:
+    results = [host_of(data[:size]) for size in range(len(data) + 1)]
+    first_match = results.index("www.example.org")
+    assert results == [None] * first_match + ["www.example.org"] * (len(results) - first_match)
 
 
 def test_a_hello_in_two_records_is_read() -> None:
@@ -55,13 +55,13 @@ def test_a_hello_in_two_records_is_read() -> None:
     ],
     ids=["no host", "other protocol", "no name", "no hello", "too long"],
 )
-def test_what_names_no_host_is_refused(data: bytes, reason: str) -> None:
+def test_input_without_a_host_is_rejected(data: bytes, reason: str) -> None:
     with pytest.raises(NoNameError, match=reason):
         host_of(data)
 
 
 @given(st.binary(max_size=300), st.integers(0, len(HELLO)), st.integers(0, len(HELLO)))
-def test_any_bytes_are_a_name_more_or_an_error(noise: bytes, first: int, last: int) -> None:
+def test_arbitrary_bytes_never_crash_the_parser(noise: bytes, first: int, last: int) -> None:
     for data in (noise, HELLO[:first] + noise + HELLO[last:], b"\x16" + noise, b"G" + noise):
         with contextlib.suppress(NoNameError):
             assert isinstance(host_of(data), str | None)

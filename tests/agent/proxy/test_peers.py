@@ -1,4 +1,4 @@
-"""Two proxies with certificates of tasks: who gets through, and what arrives."""
+"""Authorization and data transfer between two proxies that use task certificates."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ pytestmark = pytest.mark.real_time
 
 
 class Jobs:
-    """Allocations whose tasks have certificates of one authority."""
+    """Allocations whose task certificates come from one CA."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
@@ -67,7 +67,7 @@ def run(test: Callable[[RelaySelector], Coroutine[Any, Any, None]]) -> None:
 async def node(
     selector: RelaySelector, server: Resident, allow: list[str]
 ) -> AsyncIterator[ProxiedInstance]:
-    """The proxy of a node with one instance, whose service lets these identities in."""
+    """Run a node's proxy with one instance, whose service allows these identities."""
     service = ProxiedService(namespace="default", name="db", allow=allow, meshed=True)
 
     def connected(_: Resident, port: int) -> socket.socket:
@@ -75,7 +75,7 @@ async def node(
 
     (port,) = free_ports(1)
     async with asyncio.TaskGroup() as tasks:
-        found = Peers(
+        peers = Peers(
             selector,
             tasks,
             Certificates(),
@@ -83,13 +83,13 @@ async def node(
             lambda _: service,
             connected,
         )
-        found.follow(Listener("tcp", "127.0.0.1", port))
-        assert found.problem == ""
+        peers.follow(Listener("tcp", "127.0.0.1", port))
+        assert peers.problem == ""
         yield ProxiedInstance(
             id="i", address="", port=1, alloc_id=server.alloc_id, via=f"127.0.0.1:{port}"
         )
-        found.close()
-        while found.open:
+        peers.close()
+        while peers.open:
             await asyncio.sleep(0.01)
 
 
@@ -100,10 +100,10 @@ class Through:
         self.ended = asyncio.Event()
         self._selector = selector
         self.again: list[bytes] = []
-        self.sock, near = socket.socketpair()
-        near.setblocking(False)
+        self.sock, proxy_side = socket.socketpair()
+        proxy_side.setblocking(False)
         Relay(
-            near,
+            proxy_side,
             there,
             selector,
             ServiceStats(),
@@ -126,7 +126,7 @@ MUCH = bytes(range(256)) * 40_000
 
 
 async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    """Answer when the client has said all, as many a protocol without lengths does."""
+    """Respond after the client's EOF, like many protocols without length prefixes."""
     writer.write(b"got " + str(len(await reader.read(-1))).encode())
     writer.close()
 
@@ -144,83 +144,83 @@ async def leave(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> N
     writer.close()
 
 
-def test_a_client_that_has_said_all_still_gets_the_answer(tmp_path: Path) -> None:
+def test_a_half_closed_client_still_gets_the_response(tmp_path: Path) -> None:
     async def test(selector: RelaySelector) -> None:
-        async with talking(selector, tmp_path, answer) as through:
-            reader, writer = await asyncio.open_connection(sock=through.sock)
+        async with talking(selector, tmp_path, answer) as client:
+            reader, writer = await asyncio.open_connection(sock=client.sock)
             writer.write(MUCH)
             writer.write_eof()
             assert await reader.read(-1) == b"got " + str(len(MUCH)).encode()
             writer.close()
-            await through.ended.wait()
+            await client.ended.wait()
 
     run(test)
 
 
 def test_the_instance_may_speak_first_and_slow_readers_lose_nothing(tmp_path: Path) -> None:
     async def test(selector: RelaySelector) -> None:
-        async with talking(selector, tmp_path, speak_first) as through:
-            reader, writer = await asyncio.open_connection(sock=through.sock, limit=1000)
+        async with talking(selector, tmp_path, speak_first) as client:
+            reader, writer = await asyncio.open_connection(sock=client.sock, limit=1000)
             assert await reader.readexactly(5) == b"hello"
             writer.write(MUCH)
             writer.write_eof()
-            # Until every buffer on the way is full.
+            # Wait until every buffer along the path is full.
             await asyncio.sleep(0.3)
-            found = b""
+            received = b""
             while data := await reader.read(70_000):
-                found += data
-            assert found == MUCH
+                received += data
+            assert received == MUCH
             writer.close()
-            await through.ended.wait()
+            await client.ended.wait()
 
     run(test)
 
 
-def test_a_request_that_an_instance_leaves_unanswered_can_go_to_another_one(tmp_path: Path) -> None:
+def test_an_unanswered_request_can_be_retried_on_another_instance(tmp_path: Path) -> None:
     request = b"GET / HTTP/1.1\r\n\r\n"
 
     async def test(selector: RelaySelector) -> None:
-        async with talking(selector, tmp_path, leave) as through:
-            through.sock.sendall(request)
-            await through.ended.wait()
-            assert through.again == [request]
-            through.sock.close()
+        async with talking(selector, tmp_path, leave) as client:
+            client.sock.sendall(request)
+            await client.ended.wait()
+            assert client.again == [request]
+            client.sock.close()
 
     run(test)
 
 
 @contextlib.asynccontextmanager
 async def talking(selector: RelaySelector, folder: Path, serve: Any) -> AsyncIterator[Through]:
-    """A client that is connected to an instance with this behaviour."""
+    """Yield a client connected to an instance that runs `serve`."""
     jobs = Jobs(folder)
     instance = await asyncio.start_server(serve, "127.0.0.1", 0)
     server = jobs.resident("server", instance.sockets[0].getsockname()[1])
     friend = jobs.resident("friend")
-    async with asyncio.timeout(20), node(selector, server, [friend.identity]) as there:
-        secure = await peers.call(Certificates(), friend, SERVICE, there, server.identity)
+    async with asyncio.timeout(20), node(selector, server, [friend.identity]) as remote:
+        secure = await peers.call(Certificates(), friend, SERVICE, remote, server.identity)
         yield Through(selector, secure)
     instance.close()
 
 
-def test_strangers_and_impostors_are_refused(tmp_path: Path) -> None:
+def test_unauthorized_and_forged_identities_are_rejected(tmp_path: Path) -> None:
     async def test(selector: RelaySelector) -> None:
         jobs = Jobs(tmp_path)
         instance = await asyncio.start_server(answer, "127.0.0.1", 0)
         server = jobs.resident("server", instance.sockets[0].getsockname()[1])
-        friend, stranger = jobs.resident("friend"), jobs.resident("stranger")
+        friend, outsider = jobs.resident("friend"), jobs.resident("stranger")
         foreign = Jobs(tmp_path / "other").resident("friend")
-        own = Certificates()
-        async with asyncio.timeout(20), node(selector, server, [friend.identity]) as there:
+        certificates = Certificates()
+        async with asyncio.timeout(20), node(selector, server, [friend.identity]) as remote:
             with pytest.raises(PeerError, match="refused the connection"):
-                await peers.call(own, stranger, SERVICE, there, server.identity)
+                await peers.call(certificates, outsider, SERVICE, remote, server.identity)
             with pytest.raises(PeerError, match="not the expected instance"):
-                await peers.call(own, friend, SERVICE, there, stranger.identity)
-            # Of another cluster, though its name is right.
+                await peers.call(certificates, friend, SERVICE, remote, outsider.identity)
+            # The name is correct, but the certificate is from another cluster.
             with pytest.raises(OSError):
-                await peers.call(own, foreign, SERVICE, there, server.identity)
+                await peers.call(certificates, foreign, SERVICE, remote, server.identity)
             other = ProxiedService(namespace="default", name="other")
             with pytest.raises(PeerError, match="refused the connection"):
-                await peers.call(own, friend, other, there, server.identity)
+                await peers.call(certificates, friend, other, remote, server.identity)
         instance.close()
 
     run(test)
@@ -230,19 +230,17 @@ def test_strangers_and_impostors_are_refused(tmp_path: Path) -> None:
 def test_a_task_cannot_link_to_the_certificate_of_another(tmp_path: Path, linked: str) -> None:
     jobs = Jobs(tmp_path)
     jobs.resident("friend")
-    stranger = jobs.resident("stranger")
+    outsider = jobs.resident("stranger")
     own, other = tmp_path / "stranger", tmp_path / "friend"
     for name in (peers.CERTIFICATE, peers.KEY) if linked == "files" else ("secrets",):
         (own / name).rename(own / f"{name}.old")
         (own / name).symlink_to(other / name)
     with pytest.raises(OSError, match="outside"):
-        Certificates().context(stranger, server=False)
+        Certificates().context(outsider, server=False)
 
 
 @pytest.mark.parametrize("name", [peers.CERTIFICATE, peers.KEY, peers.BUNDLE])
-def test_a_pipe_among_the_files_of_a_task_does_not_block_the_proxy(
-    tmp_path: Path, name: str
-) -> None:
+def test_a_fifo_among_task_files_does_not_block_the_proxy(tmp_path: Path, name: str) -> None:
     resident = Jobs(tmp_path).resident("job")
     (tmp_path / "job" / name).unlink()
     os.mkfifo(tmp_path / "job" / name)

@@ -1,4 +1,4 @@
-"""The proxy process with real sockets: where connections go, what is retried, held, kept and handed on."""
+"""The proxy process with real sockets: routing, retries, queueing, draining and upgrades."""
 
 from __future__ import annotations
 
@@ -33,20 +33,20 @@ async def until(condition: Any) -> None:
             await asyncio.sleep(0.02)
 
 
-async def test_connections_take_turns_and_skip_what_refuses(
+async def test_round_robin_skips_instances_that_refuse_connections(
     world: World, backends: list[Backend]
 ) -> None:
     await world.serve(*backends)
     assert sorted([await world.greeting() for _ in range(6)]) == list("aabbcc")
     backends[1].close()
     assert {await world.greeting() for _ in range(6)} == {"a", "c"}
-    figures = await world.figures()
-    assert (figures.connections, figures.refused) == (12, 0)
-    assert figures.failures >= 1
+    stats = await world.figures()
+    assert (stats.connections, stats.refused) == (12, 0)
+    assert stats.failures >= 1
 
 
 class Leaving(Backend):
-    """Ends each connection when it has been asked something, without an answer."""
+    """Closes each connection after a request, without responding."""
 
     def _repeat(self, connection: socket.socket) -> None:
         with connection:
@@ -54,7 +54,7 @@ class Leaving(Backend):
 
 
 class Answering(Backend):
-    """Repeats what it gets."""
+    """Echoes its input."""
 
     def _repeat(self, connection: socket.socket) -> None:
         with connection:
@@ -66,15 +66,15 @@ class Answering(Backend):
     ("request_", "leaving", "answered"),
     [
         (b"GET / HTTP/1.1\r\nHost: web\r\n\r\n", 1, True),
-        # What may have been done must not be done twice.
+        # A request that may have taken effect must not be repeated.
         (b"POST / HTTP/1.1\r\nHost: web\r\nContent-Length: 0\r\n\r\n", 1, False),
         (b"GET / HTTP/1.1\r\nHost: web\r\n", 1, False),
         (b"hello\r\n\r\n", 1, False),
-        # A request that ends instances does not get to all of them.
+        # A request that crashes instances must not reach all of them.
         (b"GET / HTTP/1.1\r\nHost: web\r\n\r\n", 3, False),
     ],
 )
-async def test_a_request_left_without_an_answer_is_sent_to_one_other_instance(
+async def test_an_unanswered_request_is_retried_once(
     world: World, request_: bytes, leaving: int, answered: bool
 ) -> None:
     instances = [Leaving(f"leaving {i}") for i in range(leaving)]
@@ -83,17 +83,17 @@ async def test_a_request_left_without_an_answer_is_sent_to_one_other_instance(
     async with asyncio.timeout(WITHIN_S):
         reader, writer = await world.connect()
         writer.write(request_)
-        found = b""
+        received = b""
         with contextlib.suppress(OSError):
-            found = await reader.read(1000)
-        assert found == (request_ if answered else b"")
+            received = await reader.read(1000)
+        assert received == (request_ if answered else b"")
         if answered:
-            # The connection goes on with the other instance.
+            # The connection continues with the other instance.
             writer.write(b"and more")
             assert await reader.readexactly(8) == b"and more"
         writer.close()
-    for one in instances:
-        one.close()
+    for instance in instances:
+        instance.close()
     await until(lambda: _has_none_open(world))
 
 
@@ -142,15 +142,15 @@ async def test_an_instance_that_left_keeps_its_connections_and_gets_no_new_ones(
 async def test_a_service_can_leave_and_come_back(world: World, backends: list[Backend]) -> None:
     before = await world.serve(backends[0])
     for _ in range(3):
-        gone = await world.client.ask(Request(op="table", table=Table()))
+        emptied = await world.client.ask(Request(op="table", table=Table()))
         with pytest.raises(ConnectionRefusedError):
             await world.connect()
-        again = await world.serve(backends[0])
+        restored = await world.serve(backends[0])
         assert await world.greeting() == "a"
-        assert before.pid == gone.pid == again.pid
+        assert before.pid == emptied.pid == restored.pid
 
 
-async def test_much_data_arrives_whole_both_ways_through_a_slow_reader(
+async def test_large_transfers_arrive_intact_with_a_slow_reader(
     world: World, backends: list[Backend]
 ) -> None:
     await world.serve(backends[0])
@@ -167,19 +167,19 @@ async def test_much_data_arrives_whole_both_ways_through_a_slow_reader(
     async with asyncio.timeout(30), asyncio.TaskGroup() as group:
         group.create_task(send())
         await asyncio.sleep(0.3)
-        found = await reader.read(-1)
-    assert found == data
+        received = await reader.read(-1)
+    assert received == data
     writer.close()
 
     async def closed() -> bool:
         return (await world.figures()).open == 0
 
     await until(closed)
-    figures = await world.figures()
-    assert (figures.bytes_in, figures.bytes_out) == (len(data), len(data) + 1)
+    stats = await world.figures()
+    assert (stats.bytes_in, stats.bytes_out) == (len(data), len(data) + 1)
 
 
-async def test_requests_are_counted_by_turns(world: World, backends: list[Backend]) -> None:
+async def test_requests_are_counted_by_round_trips(world: World, backends: list[Backend]) -> None:
     await world.serve(backends[0])
     reader, writer = await world.connect()
     await reader.readexactly(1)
@@ -190,7 +190,7 @@ async def test_requests_are_counted_by_turns(world: World, backends: list[Backen
     writer.close()
 
 
-async def test_a_connection_waits_for_an_instance_and_says_so_at_once(
+async def test_a_connection_waiting_for_an_instance_is_reported_immediately(
     world: World, backends: list[Backend]
 ) -> None:
     status = await world.serve()
@@ -207,7 +207,7 @@ async def test_a_connection_waits_for_an_instance_and_says_so_at_once(
     assert (await world.figures()).waiting == 0
 
 
-async def test_a_connection_without_an_instance_is_refused_in_the_end(world: World) -> None:
+async def test_a_connection_without_an_instance_times_out(world: World) -> None:
     for wait_s in (0.0, 0.2):
         await world.serve(wait_s=wait_s)
         with pytest.raises((ConnectionError, asyncio.IncompleteReadError)):
@@ -215,7 +215,7 @@ async def test_a_connection_without_an_instance_is_refused_in_the_end(world: Wor
     assert (await world.figures()).refused == 2
 
 
-async def test_a_port_that_is_taken_is_named_and_served_once_it_is_free(
+async def test_a_busy_port_is_reported_and_bound_once_it_is_free(
     world: World, backends: list[Backend]
 ) -> None:
     with socket.create_server(("127.0.0.1", world.port)):
@@ -232,9 +232,7 @@ async def test_a_port_that_is_taken_is_named_and_served_once_it_is_free(
     assert await world.greeting() == "a"
 
 
-async def test_the_ports_of_the_agent_are_left_free_for_it(
-    world: World, backends: list[Backend]
-) -> None:
+async def test_the_agents_ports_are_not_bound(world: World, backends: list[Backend]) -> None:
     service = ProxiedService(
         namespace="default", name="web", port=world.port, instances=[backends[0].instance]
     )
@@ -265,7 +263,7 @@ async def test_a_new_version_takes_over_without_refusing_a_connection(
             count += 1
         return count
 
-    # The process as if it had been started by an earlier release.
+    # Make the process look like one from an earlier release.
     newer = ProxyClient(world.directory)
     real_ask = newer.ask
 
@@ -284,7 +282,7 @@ async def test_a_new_version_takes_over_without_refusing_a_connection(
         stop.set()
     assert new.pid != old.pid
     assert not refused
-    assert sum(one.result() for one in clients) > 20
+    assert sum(client.result() for client in clients) > 20
     kept_writer.write(b"old")
     assert await kept_reader.readexactly(3) == b"old"
     os.kill(old.pid, 0)
@@ -295,10 +293,10 @@ async def test_a_new_version_takes_over_without_refusing_a_connection(
 
     await until(old_has_ended)
     assert await world.greeting() in "abc"
-    assert (await world.figures()).connections >= sum(one.result() for one in clients)
+    assert (await world.figures()).connections >= sum(client.result() for client in clients)
 
 
-async def test_it_is_started_again_when_it_was_killed_and_ends_with_its_directory(
+async def test_the_proxy_restarts_if_killed_and_exits_without_its_directory(
     world: World, backends: list[Backend]
 ) -> None:
     first = await world.client.ensure()
@@ -330,7 +328,7 @@ async def test_a_process_that_cannot_start_says_why(
 
 
 class Repeater(asyncio.DatagramProtocol):
-    """Answers each datagram with its name before it."""
+    """Echoes each datagram, prefixed with its name."""
 
     def __init__(self, name: str) -> None:
         self.name = name.encode()
@@ -344,9 +342,7 @@ class Repeater(asyncio.DatagramProtocol):
 
 
 @pytest.mark.parametrize("publish", [False, True])
-async def test_datagrams_of_one_client_go_to_one_instance_while_it_is_there(
-    world: World, publish: bool
-) -> None:
+async def test_a_udp_client_sticks_to_one_instance(world: World, publish: bool) -> None:
     loop = asyncio.get_running_loop()
     instances = []
     for name in "ab":
@@ -375,16 +371,16 @@ async def test_datagrams_of_one_client_go_to_one_instance_while_it_is_there(
 
     await serve(*instances)
     clients = [socket.socket(type=socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) for _ in range(4)]
-    # A connected socket takes answers of the address alone that it asked, so this one is not the interface's first.
+    # A connected socket accepts replies only from its peer address, so use one that is not the interface's primary address.
     for sock in clients:
         sock.connect(("127.0.0.7" if publish else "127.0.0.1", world.port))
-    found = [[await asked(sock, b"1"), await asked(sock, b"2")] for sock in clients]
-    assert all(pair in (["a1", "a2"], ["b1", "b2"]) for pair in found)
+    replies = [[await asked(sock, b"1"), await asked(sock, b"2")] for sock in clients]
+    assert all(pair in (["a1", "a2"], ["b1", "b2"]) for pair in replies)
     await serve(instances[1])
     assert {await asked(sock, b"3") for sock in clients} == {"b3"}
-    figures = await world.figures()
-    assert (figures.open, figures.requests) == (4, 12)
-    # A client that goes on while there is no instance is answered by the next one.
+    stats = await world.figures()
+    assert (stats.open, stats.requests) == (4, 12)
+    # A client that keeps sending while there is no instance is served by the next one.
     await serve()
     clients[0].send(b"lost")
     await serve(instances[0])
@@ -394,7 +390,7 @@ async def test_datagrams_of_one_client_go_to_one_instance_while_it_is_there(
 
 
 def certificate(folder: Any, name: str) -> str:
-    """A PEM file with a certificate for a host that signs itself, and its key."""
+    """Create a PEM file with a self-signed certificate and its key."""
     path = folder / f"{name}.pem"
     line = ["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256"]
     line += [
@@ -414,14 +410,14 @@ def certificate(folder: Any, name: str) -> str:
 
 
 async def said_by(port: int, name: str, tls: ssl.SSLContext | None = None) -> str:
-    """The answer to an HTTP request for a host, "" for none."""
+    """Return the response to an HTTP request for a host, or "" if there is none."""
     async with asyncio.timeout(WITHIN_S):
         server_name = name if tls else None
         try:
             reader, writer = await asyncio.open_connection(
                 "127.0.0.1", port, ssl=tls, server_hostname=server_name
             )
-            # In pieces: the name may come late.
+            # Send in pieces, because the host name can arrive late.
             writer.write(b"GET / HTTP/1.1\r\nHo")
             await asyncio.sleep(0.05)
             writer.write(f"st: {name}\r\n\r\n".encode())
@@ -432,8 +428,8 @@ async def said_by(port: int, name: str, tls: ssl.SSLContext | None = None) -> st
         return text
 
 
-async def test_one_port_leads_to_services_by_their_host_names(world: World, tmp_path: Any) -> None:
-    own = certificate(tmp_path, "b.example")
+async def test_a_shared_port_routes_by_host_name(world: World, tmp_path: Any) -> None:
+    backend_cert = certificate(tmp_path, "b.example")
 
     async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, name: str) -> None:
         request = await reader.readuntil(b"\r\n\r\n")
@@ -442,7 +438,7 @@ async def test_one_port_leads_to_services_by_their_host_names(world: World, tmp_
         writer.close()
 
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.load_cert_chain(own)
+    context.load_cert_chain(backend_cert)
     services = []
     for name, tls in (("a", None), ("b", context)):
         server = await asyncio.start_server(
@@ -462,23 +458,25 @@ async def test_one_port_leads_to_services_by_their_host_names(world: World, tmp_
     await world.client.ask(Request(op="table", table=table))
     assert await said_by(world.port, "a.example") == "a"
     assert "No service has this host name" in await said_by(world.port, "c.example")
-    # A client that ends before it names a host is answered at once.
+    # A client that closes before it sends a host name is handled immediately.
     reader, writer = await world.connect()
     writer.write(b"GET / HTTP/1.1\r\n")
     writer.write_eof()
     assert (await reader.read()).startswith(b"HTTP/1.1 404")
     writer.close()
-    trusting = ssl.create_default_context(cafile=own)
+    trusting = ssl.create_default_context(cafile=backend_cert)
     assert await said_by(world.port, "b.example", trusting) == "b"
     assert await said_by(world.port, "c.example", trusting) == ""
-    # With a certificate of the operator's the proxy ends TLS, and the instance is asked plainly.
-    ends = certificate(tmp_path, "a.example")
-    table = msgspec.structs.replace(table, web_certificate=ends)
+    # With an operator's certificate, the proxy terminates TLS and forwards plaintext.
+    proxy_cert = certificate(tmp_path, "a.example")
+    table = msgspec.structs.replace(table, web_certificate=proxy_cert)
     await world.client.ask(Request(op="table", table=table))
-    assert await said_by(world.port, "a.example", ssl.create_default_context(cafile=ends)) == "a"
+    assert (
+        await said_by(world.port, "a.example", ssl.create_default_context(cafile=proxy_cert)) == "a"
+    )
 
 
-async def test_the_proxy_outlives_a_lack_of_file_descriptors(
+async def test_the_proxy_survives_file_descriptor_exhaustion(
     world: World, backends: list[Backend]
 ) -> None:
     pid = (await world.serve(*backends, protocol="udp")).pid
@@ -486,7 +484,7 @@ async def test_the_proxy_outlives_a_lack_of_file_descriptors(
     resource.prlimit(pid, resource.RLIMIT_NOFILE, (0, limits[1]))
     with socket.socket(type=socket.SOCK_DGRAM) as client:
         client.sendto(b"x", ("127.0.0.1", world.port))
-    asking = asyncio.ensure_future(world.client.ask(Request(op="status")))
-    await asyncio.wait([asking], timeout=0.2)
+    pending = asyncio.ensure_future(world.client.ask(Request(op="status")))
+    await asyncio.wait([pending], timeout=0.2)
     resource.prlimit(pid, resource.RLIMIT_NOFILE, limits)
-    assert (await asking).pid == pid
+    assert (await pending).pid == pid

@@ -1,4 +1,4 @@
-"""What nodes report of the traffic of services, and when."""
+"""Service traffic reports from nodes."""
 
 from __future__ import annotations
 
@@ -16,17 +16,17 @@ def figures(name: str = "web", **more: int) -> ServiceFigures:
     return ServiceFigures(namespace="default", name=name, **more)
 
 
-def test_rates_are_of_what_came_since_and_never_negative() -> None:
+def test_rates_use_deltas_and_are_never_negative() -> None:
     web, api, new = ("default", "web"), ("default", "api"), ("default", "new")
-    found = rates({web: 10, api: 100}, {web: 30, api: 5, new: 7}, 4.0)
-    assert found == {web: 5.0, api: 0.0, new: 0.0}
+    per_second = rates({web: 10, api: 100}, {web: 30, api: 5, new: 7}, 4.0)
+    assert per_second == {web: 5.0, api: 0.0, new: 0.0}
 
 
 def test_only_busy_services_are_reported_and_waiting_ones_first() -> None:
     rows = traffic(
         [figures("idle"), figures("busy", open=2), figures("empty", open=0, waiting=3)], {}
     )
-    assert [(one.service, one.connections, one.waiting) for one in rows] == [
+    assert [(row.service, row.connections, row.waiting) for row in rows] == [
         ("empty", 3, 3),
         ("busy", 2, 0),
     ]
@@ -40,7 +40,7 @@ class Servers:
         self.heard.append(request.services)
 
 
-async def test_a_report_goes_out_at_once_and_an_empty_one_ends_the_traffic() -> None:
+async def test_traffic_is_reported_immediately_and_cleared_by_an_empty_report() -> None:
     servers = Servers()
     reports = TrafficReports(servers, lambda: NodeProof(node_id="n", secret_id="s"))  # type: ignore[arg-type]
     async with asyncio.TaskGroup() as group:
@@ -51,10 +51,10 @@ async def test_a_report_goes_out_at_once_and_an_empty_one_ends_the_traffic() -> 
         assert servers.heard == []
         reports.put([figures(requests=0, waiting=1)], 0.5)
         await asyncio.sleep(0.1)
-        assert [one.waiting for one in servers.heard[-1]] == [1]
+        assert [row.waiting for row in servers.heard[-1]] == [1]
         reports.put([figures(requests=50)], 5.0)
         await asyncio.sleep(0.1)
-        assert [one.requests_per_s for one in servers.heard[-1]] == [10.0]
+        assert [row.requests_per_s for row in servers.heard[-1]] == [10.0]
         reports.put([figures(requests=50)], 10.0)
         reports.put([figures(requests=50)], 15.0)
         await asyncio.sleep(0.1)

@@ -46,11 +46,11 @@ def test_a_refusal_shows_that_the_host_is_back():
 def connection():
     with (
         socket.create_server(("127.0.0.1", 0)) as server,
-        socket.create_connection(server.getsockname()) as ours,
+        socket.create_connection(server.getsockname()) as local,
     ):
-        prepare(ours)
+        prepare(local)
         with server.accept()[0] as peer:
-            yield ours, peer
+            yield local, peer
 
 
 def fill(sock):
@@ -67,25 +67,25 @@ def drop_all_packets(sock):
 
 @pytest.mark.real_time
 def test_a_peer_that_does_not_read_is_alive_until_it_ignores_window_probes(connection):
-    ours, peer = connection
-    assert ours.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT) == 0
-    fill(ours)
+    local, peer = connection
+    assert local.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT) == 0
+    fill(local)
 
     def is_probing():
-        fill(ours)
-        backoff = ours.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 8)[4]
+        fill(local)
+        backoff = local.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 8)[4]
         return backoff >= 2
 
     until(is_probing, seconds=30, what="window probes")
-    assert not is_dead(ours, silent_s=0)
+    assert not is_dead(local, silent_s=0)
     drop_all_packets(peer)
-    until(lambda: is_dead(ours, silent_s=0), seconds=60, what="unanswered probes")
+    until(lambda: is_dead(local, silent_s=0), seconds=60, what="unanswered probes")
 
 
 @pytest.mark.real_time
 def test_a_peer_that_ignores_retransmissions_is_dead_after_the_limit(connection):
-    ours, peer = connection
+    local, peer = connection
     drop_all_packets(peer)
-    ours.send(b"x")
-    until(lambda: is_dead(ours, silent_s=0.5), seconds=30, what="retransmissions")
-    assert not is_dead(ours, silent_s=60)
+    local.send(b"x")
+    until(lambda: is_dead(local, silent_s=0.5), seconds=30, what="retransmissions")
+    assert not is_dead(local, silent_s=60)

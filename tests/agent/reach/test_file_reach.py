@@ -73,11 +73,11 @@ def archive(name: str, mode: int = 0o644) -> bytes:
 
 @pytest.fixture(scope="module")
 def web():
-    with serving() as found:
-        other = found.base.replace("127.0.0.1", "127.0.0.2")
-        found.files = {"/x": b"x", "/escape": archive("../x"), "/setuid.tar": archive("x", 0o6755)}
-        found.moved = {"/moved": other, "/moved/info/refs": other, "/to-file": "file:///x"}
-        yield found
+    with serving() as server:
+        other = server.base.replace("127.0.0.1", "127.0.0.2")
+        server.files = {"/x": b"x", "/escape": archive("../x"), "/setuid.tar": archive("x", 0o6755)}
+        server.moved = {"/moved": other, "/moved/info/refs": other, "/to-file": "file:///x"}
+        yield server
 
 
 @pytest.fixture
@@ -110,7 +110,7 @@ async def fetch(host: Path, web, text: str, settings, **fields) -> Path:
 def test_every_artifact_option_and_kind_of_source_has_a_row():
     fields = [row[1] for row in ARTIFACTS]
     assert_covered(options_of(TaskArtifact), {"getter_source"}.union(*fields))
-    options = set().union(*(one.get("getter_options", ()) for one in fields))
+    options = set().union(*(row_fields.get("getter_options", ()) for row_fields in fields))
     assert_covered(set().union(*source._OWN.values()), options)
     words = {word for row in ARTIFACTS for word in row[0].partition("://")[0].split("::")}
     assert_covered({*source._KINDS}, {word for word in words if "/" not in word})

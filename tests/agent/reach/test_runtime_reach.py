@@ -105,7 +105,7 @@ async def test_a_podman_option_that_reaches_outside_is_rejected_by_default(tmp_p
 @pytest.mark.real_time
 @pytest.mark.parametrize(("config", "changes"), PODMAN_CONFINED, ids=str)
 async def test_a_confined_podman_option_changes_only_its_own_settings(tmp_path, config, changes):
-    before, after = [await podman_request(tmp_path, one) for one in ({}, config)]
+    before, after = [await podman_request(tmp_path, options) for options in ({}, config)]
     assert {key for key in before | after if before.get(key) != after.get(key)} == set(
         changes.split()
     )

@@ -120,7 +120,9 @@ def test_rejected_functions_fail():
 def test_these_functions_only_request_an_input(name, kind):
     argument = "" if kind in ("services", "catalog", "nodes", "datacenters") else '"x"'
     argument += ' "default"' if name == "keyOrDefault" else ""
-    assert [one.kind for one in rendered(f"{{{{ {name} {argument} }}}}").missing] == [kind]
+    assert [dependency.kind for dependency in rendered(f"{{{{ {name} {argument} }}}}").missing] == [
+        kind
+    ]
 
 
 OUTSIDE = "outside the task's directories"

@@ -14,7 +14,7 @@ from nomadpy.simulator.real_agents.scripted_tasks import Script
 from tests.support.agent.agent_world import SECOND, World, allocation, kinds, task
 
 
-async def test_tasks_start_in_the_order_of_their_hooks_and_end_in_theirs() -> None:
+async def test_tasks_start_and_stop_in_lifecycle_order() -> None:
     world = World()
     world.driver.script("init", Script(runs_s=2.0))
     world.driver.script("main", Script(runs_s=10.0))
@@ -38,7 +38,7 @@ async def test_tasks_start_in_the_order_of_their_hooks_and_end_in_theirs() -> No
     assert "Killed" not in kinds(seen, "main")
 
 
-async def test_a_failed_task_ends_its_siblings_then_poststop_runs() -> None:
+async def test_a_failed_task_stops_its_siblings_then_poststop_runs() -> None:
     world = World()
     world.driver.script("bad", Script(runs_s=1.0, exit_code=1))
     world.driver.script("clean", Script(runs_s=1.0))
@@ -49,7 +49,7 @@ async def test_a_failed_task_ends_its_siblings_then_poststop_runs() -> None:
     seen = world.servers.reported[alloc.id]
     assert kinds(seen, "good")[-4:] == ["Sibling Task Failed", "Killing", "Terminated", "Killed"]
     assert world.driver.started[-1] == "clean"
-    # Servers heard "failed" only when nothing lived any more.
+    # "failed" was reported only after every task had stopped.
     assert [r.client_status for r in world.servers.reports].count("failed") == 1
 
 
@@ -63,7 +63,7 @@ async def test_a_failed_prestart_task_keeps_the_main_task_from_starting() -> Non
     assert world.driver.started == ["init"]
 
 
-async def test_the_leaders_end_ends_the_group() -> None:
+async def test_the_leaders_exit_stops_the_group() -> None:
     world = World()
     world.driver.script("lead", Script(runs_s=3.0))
     alloc = allocation(task("lead", leader=True), task("log"), kind="batch")
@@ -118,7 +118,7 @@ async def test_a_task_that_ignores_its_signal_is_killed_after_the_capped_timeout
     assert killing.kill_timeout == 10 * SECOND
 
 
-async def test_a_driver_that_cannot_stop_a_task_is_asked_again() -> None:
+async def test_a_failed_stop_is_retried() -> None:
     world = World()
     world.driver.refuse_stop = 2
     alloc = allocation()
@@ -173,7 +173,7 @@ async def test_a_signal_reaches_the_task_and_its_events() -> None:
             await runner.signal("SIGUSR1")
 
 
-async def test_a_start_error_shows_as_driver_failure_and_is_tried_again_when_recoverable() -> None:
+async def test_a_start_error_is_a_driver_failure_and_is_retried_if_recoverable() -> None:
     world = World()
     world.driver.script("task", Script(start_error="image pull failed"), Script())
     alloc = allocation(task(attempts=1))
@@ -186,7 +186,7 @@ async def test_a_start_error_shows_as_driver_failure_and_is_tried_again_when_rec
     assert failure.driver_error == "image pull failed"
 
 
-async def test_a_task_whose_start_broke_off_with_the_agent_is_not_run_twice() -> None:
+async def test_an_agent_crash_during_a_start_does_not_run_the_task_twice() -> None:
     world = World()
     world.driver.script("task", Script(start_s=5.0))
     alloc = allocation()
@@ -195,7 +195,7 @@ async def test_a_task_whose_start_broke_off_with_the_agent_is_not_run_twice() ->
         await world.servers.until(lambda: "start task" in world.driver.calls)
     record = (await world.state.allocs())[0].tasks["task"]
     assert record.launching
-    # The start went through after all, though no agent heard of it.
+    # The start succeeded, but no agent recorded it.
     world.driver.script("task", Script())
     other = World()
     other.driver, other.state, other.servers = world.driver, world.state, world.servers
@@ -214,12 +214,12 @@ async def test_a_task_whose_start_broke_off_with_the_agent_is_not_run_twice() ->
     async with other.running():
         await world.servers.until(lambda: world.servers.status(alloc.id) == "running")
         assert world.driver.live() == ["task"]
-    # It was taken over: neither ended nor started again.
+    # The task was recovered, not stopped or restarted.
     assert "destroy task" not in world.driver.calls
     assert world.driver.started == ["task"]
 
 
-async def test_an_update_in_place_changes_what_comes_next_and_restarts_nothing() -> None:
+async def test_an_in_place_update_applies_without_a_restart() -> None:
     world = World()
     alloc = allocation(task(attempts=0))
     async with world.running():
@@ -268,7 +268,7 @@ async def test_a_bad_driver_config_or_an_absent_driver_fails_the_task() -> None:
     assert world.driver.started == []
 
 
-async def test_a_dispatched_payload_lies_in_local() -> None:
+async def test_a_dispatch_payload_is_written_to_local() -> None:
     world = World()
     alloc = allocation(
         task(dispatch_payload=DispatchPayloadConfig(file="in.txt")), job={"payload": b"work"}

@@ -1,4 +1,4 @@
-"""The order of a group's tasks, and its status, from states alone."""
+"""Deriving task order and allocation status from task states."""
 
 from __future__ import annotations
 
@@ -54,9 +54,7 @@ def states(**known: TaskState) -> dict[str, TaskState]:
         ),
     ],
 )
-def test_each_task_starts_when_its_turn_has_come(
-    known: dict[str, TaskState], expected: list[str]
-) -> None:
+def test_tasks_start_in_lifecycle_order(known: dict[str, TaskState], expected: list[str]) -> None:
     assert may_start(group(), states(**known)) == expected
 
 
@@ -66,12 +64,12 @@ def test_poststop_tasks_start_when_all_others_are_dead() -> None:
     assert "clean" not in may_start(group(), {**dead, "side": RUNNING})
 
 
-def test_a_dead_leader_goes_before_a_failed_sibling() -> None:
+def test_a_dead_leader_takes_precedence_over_a_failed_sibling() -> None:
     live = states(init=DONE, side=RUNNING, main=FAILED, lead=DONE)
     assert kill_cause(group(), live) == KillCause(kind="leader", task="lead")
 
 
-def test_a_failed_task_ends_its_siblings_and_mains_that_ended_end_the_sidecars() -> None:
+def test_a_failure_stops_siblings_and_finished_main_tasks_stop_sidecars() -> None:
     failed = states(init=DONE, side=RUNNING, main=FAILED, lead=RUNNING)
     assert kill_cause(group(), failed) == KillCause(kind="sibling", task="main")
     tasks = [t for t in group() if t.name in ("side", "main", "clean")]
@@ -79,7 +77,7 @@ def test_a_failed_task_ends_its_siblings_and_mains_that_ended_end_the_sidecars()
     assert kill_cause(tasks, done) == KillCause(kind="main")
 
 
-def test_a_healthy_group_and_a_dead_one_have_no_cause_to_be_killed() -> None:
+def test_healthy_and_dead_groups_are_not_killed() -> None:
     assert kill_cause(group(), states(init=DONE, side=RUNNING, main=RUNNING, lead=RUNNING)) is None
     dead = states(init=DONE, side=DONE, main=FAILED, lead=DONE, after=DONE)
     assert kill_cause(group(), dead) is None
@@ -97,7 +95,7 @@ def test_the_leader_is_killed_first_and_sidecars_last() -> None:
         ([DONE, PENDING], ("pending", "No tasks have started")),
         ([DONE, DONE], ("complete", "All tasks have completed")),
         ([FAILED, DONE], ("failed", "Failed tasks")),
-        # Not terminal while anything lives: servers would give its resources away.
+        # Not terminal while any task runs, or the servers would reallocate its resources.
         ([FAILED, RUNNING], ("running", "Tasks are running")),
     ],
 )

@@ -1,4 +1,4 @@
-"""A driver that fetches something before a start: through a whole agent, on virtual time."""
+"""A driver that downloads before starting a task, in a full agent on virtual time."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ UPDATE = UpdateStrategy(
 
 
 class Fetching(ScriptedDriver):
-    """Takes fetch_s to fetch what it starts; fails as often as `fails` says."""
+    """Each fetch takes `fetch_s`, and the first `fails` attempts fail."""
 
     def __init__(self, fetch_s: float, fails: int = 0) -> None:
         super().__init__()
@@ -48,7 +48,7 @@ async def test_a_long_fetch_does_not_count_against_the_healthy_deadline() -> Non
         alloc = allocation(task(), group={"update": UPDATE}, deployment_id="d")
         world.servers.want(alloc)
         await world.servers.until(
-            lambda: (found := world.servers.reported.get(alloc.id)) and found.deployment_status,
+            lambda: (report := world.servers.reported.get(alloc.id)) and report.deployment_status,
             within_s=400,
         )
         status = world.servers.reported[alloc.id].deployment_status
@@ -78,7 +78,7 @@ async def test_fetching_artifacts_does_not_count_against_the_healthy_deadline_ei
         alloc = allocation(task(), group={"update": UPDATE}, deployment_id="d")
         world.servers.want(alloc)
         await world.servers.until(
-            lambda: (found := world.servers.reported.get(alloc.id)) and found.deployment_status,
+            lambda: (report := world.servers.reported.get(alloc.id)) and report.deployment_status,
             within_s=400,
         )
         status = world.servers.reported[alloc.id].deployment_status
@@ -86,14 +86,14 @@ async def test_fetching_artifacts_does_not_count_against_the_healthy_deadline_ei
         assert status.healthy is True
 
 
-async def test_a_stop_ends_the_fetch() -> None:
+async def test_a_stop_cancels_the_fetch() -> None:
     world = World()
     world.driver = driver = Fetching(fetch_s=300)
     async with world.running():
         alloc = allocation(task())
         world.servers.want(alloc)
         await world.servers.until(
-            lambda: (found := world.servers.reported.get(alloc.id)) and "Driver" in kinds(found)
+            lambda: (report := world.servers.reported.get(alloc.id)) and "Driver" in kinds(report)
         )
         world.servers.change(alloc.id, desired_status="stop")
         await world.servers.until(lambda: world.servers.status(alloc.id) == "complete")
@@ -101,7 +101,7 @@ async def test_a_stop_ends_the_fetch() -> None:
     assert driver.started == []
 
 
-async def test_a_fetch_that_fails_is_a_failure_of_the_driver_and_is_tried_again() -> None:
+async def test_a_failed_fetch_is_a_driver_failure_and_is_retried() -> None:
     world = World()
     world.driver = Fetching(fetch_s=1, fails=1)
     async with world.running():

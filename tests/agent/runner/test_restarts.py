@@ -1,4 +1,4 @@
-"""The restart policy alone."""
+"""Restart policy decisions."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ def test_a_new_interval_forgets_the_old_attempts() -> None:
     assert verdict.history == RestartHistory(window_start_ns=NOW + 61 * SECOND, count=1)
 
 
-def test_a_successful_end_is_complete_where_success_is_the_goal() -> None:
+def test_a_successful_exit_completes_a_run_to_completion_task() -> None:
     verdict = ask(
         policy(2, "fail"), RestartHistory(), NOW, successful=True, restart_on_success=False
     )
@@ -67,7 +67,7 @@ def test_a_successful_end_is_complete_where_success_is_the_goal() -> None:
     assert ask(policy(2, "fail"), RestartHistory(), NOW, successful=True).action == "restart"
 
 
-def test_only_tasks_that_should_last_restart_after_success() -> None:
+def test_only_long_running_tasks_restart_after_success() -> None:
     main = Task(name="m")
     assert restarts_on_success("service", main)
     assert restarts_on_success("system", main)
@@ -89,7 +89,7 @@ def test_only_tasks_that_should_last_restart_after_success() -> None:
     gaps=st.lists(st.integers(0, 120), min_size=1, max_size=50),
     mode=st.sampled_from(["fail", "delay"]),
 )
-def test_no_interval_sees_more_prompt_restarts_than_allowed(
+def test_restarts_per_interval_never_exceed_the_limit(
     attempts: int, gaps: list[int], mode: str
 ) -> None:
     history, now, prompt = RestartHistory(), NOW, []

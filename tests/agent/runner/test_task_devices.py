@@ -1,4 +1,4 @@
-"""What tasks get of the devices that they were given, through a whole agent with a scripted driver."""
+"""Passing allocated devices to tasks, in a full agent with a scripted driver."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.support.agent.device_world import Scripted, given
 
 
 def with_devices(alloc: Allocation, *devices: AllocatedDeviceResource) -> Allocation:
-    """The allocation, its first task with devices."""
+    """Return the allocation with devices assigned to its first task."""
     resources = alloc.allocated_resources
     assert resources is not None
     tasks = dict(resources.tasks or {})
@@ -31,22 +31,22 @@ def with_devices(alloc: Allocation, *devices: AllocatedDeviceResource) -> Alloca
 
 async def test_a_task_starts_with_the_variables_and_nodes_of_its_devices() -> None:
     world, plugin = World(), Scripted("X", "a", "b")
-    # A job may not say that others' devices are its own.
-    own = task("task", env={"OF_X": "all", "COPY": "${NOMAD_DEVICE_ACME_GPU_T4}"})
-    alloc = with_devices(allocation(own, task("other")), given("b"))
+    # A job cannot claim other jobs' devices.
+    device_task = task("task", env={"OF_X": "all", "COPY": "${NOMAD_DEVICE_ACME_GPU_T4}"})
+    alloc = with_devices(allocation(device_task, task("other")), given("b"))
     async with world.running(devices=Devices([plugin], LoopClock())):
         world.servers.want(alloc)
         await world.servers.until(lambda: world.servers.status(alloc.id) == "running")
-    config, other = sorted(world.driver.configs, key=lambda one: one.task != "task")
+    config, other = sorted(world.driver.configs, key=lambda started: started.task != "task")
     assert config.env["OF_X"] == "1"
     assert config.env["NOMAD_DEVICE_ACME_GPU_T4"] == config.env["COPY"] == "b"
-    assert [one.host_path for one in config.devices] == ["/dev/X"]
+    assert [device.host_path for device in config.devices] == ["/dev/X"]
     assert config.device_env == {"NOMAD_DEVICE_ACME_GPU_T4": "b", "OF_X": "1"}
     assert (other.devices, other.device_env) == ([], {})
     assert "OF_X" not in other.env
 
 
-async def test_devices_that_cannot_be_reserved_fail_the_start_and_the_policy_tries_again() -> None:
+async def test_a_failed_reservation_is_retried_by_the_restart_policy() -> None:
     world, plugin = World(), Scripted("X", "a")
     plugin.refusal = DeviceError("the firmware sleeps")
     alloc = with_devices(allocation(task(attempts=5, delay_s=2.0)), given("a"))
@@ -62,7 +62,7 @@ async def test_devices_that_cannot_be_reserved_fail_the_start_and_the_policy_tri
     assert events[2].display_message == "failed to reserve devices: the firmware sleeps"
 
 
-async def test_a_refusal_for_good_fails_the_allocation_at_once() -> None:
+async def test_a_permanent_error_fails_the_allocation_immediately() -> None:
     world, plugin = World(), Scripted("X", "a")
     plugin.refusal = DeviceError("never", recoverable=False)
     alloc = with_devices(allocation(task(attempts=5)), given("a"))
@@ -73,22 +73,22 @@ async def test_a_refusal_for_good_fails_the_allocation_at_once() -> None:
     assert world.driver.started == []
 
 
-async def test_a_new_agent_takes_the_task_up_without_asking_again() -> None:
+async def test_recovery_does_not_reserve_devices_again() -> None:
     world, plugin = World(), Scripted("X", "a")
     alloc = with_devices(allocation(), given("a"))
     async with world.running(devices=Devices([plugin], LoopClock())):
         world.servers.want(alloc)
         await world.servers.until(lambda: world.servers.status(alloc.id) == "running")
     assert plugin.reserved == [["a"]]
-    again = Scripted("X", "a")
-    async with world.running(devices=Devices([again], LoopClock())) as agent:
+    new_plugin = Scripted("X", "a")
+    async with world.running(devices=Devices([new_plugin], LoopClock())) as agent:
         await world.servers.until(lambda: agent.sync.runners and agent.sync.restored.is_set())
         assert agent.sync.runner(alloc.id).tasks["task"].is_running
-    assert again.reserved == []
+    assert new_plugin.reserved == []
     assert world.driver.started == ["task"]
 
 
-async def test_a_restart_asks_again() -> None:
+async def test_a_task_restart_reserves_devices_again() -> None:
     world, plugin = World(), Scripted("X", "a")
     world.driver.script("task", Script(runs_s=1.0, exit_code=1), Script())
     alloc = with_devices(allocation(task(attempts=2)), given("a"))
@@ -98,7 +98,7 @@ async def test_a_restart_asks_again() -> None:
     assert plugin.reserved == [["a"], ["a"]]
 
 
-async def test_the_node_tells_its_devices_at_first_and_every_change_at_once() -> None:
+async def test_devices_are_reported_at_registration_and_on_every_change() -> None:
     world, plugin = World(), Scripted("X", "a")
     async with world.running(devices=Devices([plugin], LoopClock())):
         await world.servers.until(lambda: len(world.servers.registrations) == 1)
@@ -106,8 +106,8 @@ async def test_the_node_tells_its_devices_at_first_and_every_change_at_once() ->
         assert first.node_resources is not None
         assert first.node_resources.devices == plugin.found
         (group,) = plugin.found
-        sick = NodeDevice(id="a", healthy=False, health_description="hot")
-        plugin.found = [msgspec.structs.replace(group, instances=[sick])]
+        unhealthy = NodeDevice(id="a", healthy=False, health_description="hot")
+        plugin.found = [msgspec.structs.replace(group, instances=[unhealthy])]
         await world.servers.until(
             lambda: len(world.servers.registrations) == 2, within_s=plugin.interval_s + 2
         )
@@ -116,7 +116,7 @@ async def test_the_node_tells_its_devices_at_first_and_every_change_at_once() ->
     assert second.node_resources.devices == plugin.found
 
 
-async def test_figures_of_devices_are_the_nodes_and_the_tasks_that_have_them() -> None:
+async def test_device_stats_appear_in_node_and_task_stats() -> None:
     world, plugin = World(), Scripted("X", "a", "b")
     alloc = with_devices(allocation(task(), task("other")), given("b"))
     async with world.running(devices=Devices([plugin], LoopClock())) as agent:
@@ -126,8 +126,11 @@ async def test_figures_of_devices_are_the_nodes_and_the_tasks_that_have_them() -
         host = json.loads((await endpoints.stats(None, NodeRead())).body)
         answer = await endpoints.alloc_stats(None, NodeRead(alloc_id=alloc.id))
     assert list(host["DeviceStats"][0]["InstanceStats"]) == ["a", "b"]
-    found = json.loads(answer.body)
-    assert list(found["ResourceUsage"]["DeviceStats"][0]["InstanceStats"]) == ["b"]
-    tasks = {name: one["ResourceUsage"]["DeviceStats"] for name, one in found["Tasks"].items()}
+    alloc_stats = json.loads(answer.body)
+    assert list(alloc_stats["ResourceUsage"]["DeviceStats"][0]["InstanceStats"]) == ["b"]
+    tasks = {
+        name: task_stats["ResourceUsage"]["DeviceStats"]
+        for name, task_stats in alloc_stats["Tasks"].items()
+    }
     assert list(tasks["task"][0]["InstanceStats"]) == ["b"]
     assert tasks["other"] is None

@@ -1,4 +1,4 @@
-"""A task that brings a health check of its own, in a deployment: through a whole agent, on virtual time."""
+"""A task's built-in health check during a deployment, in a full agent on virtual time."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.support.agent.agent_world import SECOND, World, allocation, task
 
 
 class Checked(ScriptedDriver):
-    """The check of its tasks passes after passes_s."""
+    """A driver whose task checks pass after `passes_s`."""
 
     def __init__(self, passes_s: float) -> None:
         super().__init__()
@@ -42,7 +42,7 @@ class Checked(ScriptedDriver):
         ("task_states", 300, 10, ""),
     ],
 )
-async def test_the_check_counts_where_the_job_asks_for_checks(
+async def test_the_check_applies_only_if_the_job_uses_checks(
     asks: str, passes_s: float, healthy_after_s: float, reason: str
 ) -> None:
     world = World()
@@ -53,15 +53,15 @@ async def test_the_check_counts_where_the_job_asks_for_checks(
     async with world.running():
         alloc = allocation(task(), group={"update": update}, deployment_id="d")
         world.servers.want(alloc)
-        began = asyncio.get_running_loop().time()
+        started_at = asyncio.get_running_loop().time()
         await world.servers.until(
-            lambda: (found := world.servers.reported.get(alloc.id)) and found.deployment_status
+            lambda: (report := world.servers.reported.get(alloc.id)) and report.deployment_status
         )
-        took = asyncio.get_running_loop().time() - began
-        found = world.servers.reported[alloc.id]
-    assert found.deployment_status is not None
-    assert found.deployment_status.healthy is not bool(reason)
-    assert healthy_after_s <= took < healthy_after_s + 3
-    assert found.task_states is not None
-    last = (found.task_states["task"].events or [])[-1]
+        elapsed_s = asyncio.get_running_loop().time() - started_at
+        report = world.servers.reported[alloc.id]
+    assert report.deployment_status is not None
+    assert report.deployment_status.healthy is not bool(reason)
+    assert healthy_after_s <= elapsed_s < healthy_after_s + 3
+    assert report.task_states is not None
+    last = (report.task_states["task"].events or [])[-1]
     assert not reason or last.message == reason

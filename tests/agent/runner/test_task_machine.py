@@ -1,4 +1,4 @@
-"""The task machine alone: events in, instructions and wire events out; and what holds for any sequence of events."""
+"""The task state machine: its instructions, task events and invariants."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def exited(code: int = 0, signal: int = 0) -> messages.Exited:
 
 
 def leave(it: TaskMachine, event: messages.Event) -> list[messages.Instruction]:
-    """What follows a wish to stop once hooks are ready for it."""
+    """Return the instructions that follow a stop request once the hooks are ready."""
     assert it.handle(event, NOW) == [messages.BeforeStop()]
     return it.handle(messages.ReadyToStop(), NOW)
 
@@ -60,7 +60,7 @@ def test_a_start_goes_through_preparing_and_launching() -> None:
     assert not it.record.launching
 
 
-def test_an_exit_without_restarts_fails_the_task_in_the_recorded_words() -> None:
+def test_an_exit_without_restarts_fails_with_the_recorded_messages() -> None:
     it = running()
     assert it.handle(exited(3), NOW) == [messages.Discard()]
     assert it.state.state == "dead"
@@ -73,14 +73,14 @@ def test_an_exit_without_restarts_fails_the_task_in_the_recorded_words() -> None
     assert last.fails_task
 
 
-def test_a_batch_task_that_ends_well_is_dead_and_has_not_failed() -> None:
+def test_a_successful_batch_task_is_dead_but_not_failed() -> None:
     it = running(restart_on_success=False)
     it.handle(exited(0), NOW)
     assert (it.state.state, it.state.failed) == ("dead", False)
     assert shape(it)[-1] == "Terminated"
 
 
-def test_a_restart_waits_for_its_delay_and_a_quarter_at_most() -> None:
+def test_restart_jitter_is_at_most_a_quarter_of_the_delay() -> None:
     it = running(attempts=2)
     discard, timer = it.handle(exited(1), NOW)
     assert discard == messages.Discard()
@@ -99,7 +99,7 @@ def test_a_failed_stop_is_reported_once_while_the_task_still_runs():
     assert "may still be running; retrying: Docker is down" in it.state.events[-1].display_message
 
 
-def test_a_user_restart_leaves_the_recorded_trail() -> None:
+def test_a_user_restart_emits_the_recorded_events() -> None:
     it = running()
     stop = leave(it, messages.Restart(reason="User requested task to restart"))
     assert stop == [messages.Stop(signal="SIGINT", timeout_ns=5 * SECOND)]
@@ -114,7 +114,7 @@ def test_a_user_restart_leaves_the_recorded_trail() -> None:
     assert it.state.restarts == 1
 
 
-def test_a_kill_leaves_the_recorded_trail() -> None:
+def test_a_kill_emits_the_recorded_events() -> None:
     it = running()
     assert leave(it, messages.Kill()) == [messages.Stop(signal="SIGINT", timeout_ns=5 * SECOND)]
     it.handle(exited(130, 2), NOW)
@@ -125,7 +125,7 @@ def test_a_kill_leaves_the_recorded_trail() -> None:
     assert (it.state.state, it.state.failed) == ("dead", False)
 
 
-def test_a_kill_while_the_driver_starts_the_task_is_carried_out_when_it_runs() -> None:
+def test_a_kill_during_launch_is_deferred_until_the_task_runs() -> None:
     it = new()
     it.handle(messages.Allowed(), NOW)
     it.handle(messages.Prepared(), NOW)
@@ -155,7 +155,7 @@ def test_a_kill_during_a_restart_ends_the_task() -> None:
         assert it.phase is Phase.DEAD
 
 
-def test_a_task_that_ends_while_hooks_get_ready_is_not_stopped_any_more() -> None:
+def test_a_task_that_exits_during_pre_stop_hooks_is_not_stopped_again() -> None:
     it = running()
     it.handle(messages.Kill(), NOW)
     assert it.handle(exited(0), NOW) == [messages.Discard()]
@@ -163,7 +163,7 @@ def test_a_task_that_ends_while_hooks_get_ready_is_not_stopped_any_more() -> Non
     assert it.phase is Phase.DEAD
 
 
-def test_a_kill_without_delay_while_hooks_get_ready_skips_shutdown_delay() -> None:
+def test_a_no_delay_kill_during_pre_stop_hooks_skips_shutdown_delay() -> None:
     it = running(shutdown_delay_ns=30 * SECOND)
     it.handle(messages.Kill(), NOW)
     assert it.handle(messages.Kill(no_delay=True), NOW) == []
@@ -171,7 +171,7 @@ def test_a_kill_without_delay_while_hooks_get_ready_skips_shutdown_delay() -> No
     assert isinstance(stop, messages.Stop)
 
 
-def test_a_signal_reaches_a_running_task_only_and_is_in_its_events() -> None:
+def test_only_a_running_task_is_signaled_and_records_an_event() -> None:
     it = new()
     assert it.handle(messages.Signal(signal="SIGHUP"), NOW) == []
     it = running()
@@ -187,12 +187,12 @@ def test_the_network_that_a_driver_reports_is_known_while_the_task_runs() -> Non
     it.handle(messages.Prepared(), NOW)
     network = DriverNetwork(ip="172.17.0.2", ports={"http": 80})
     it.handle(messages.Launched(handle=HANDLE, network=network), NOW)
-    again = TaskMachine(it.spec, it.record, SeededEntropy(1))
-    again.begin()
-    again.handle(messages.Recovered(handle=HANDLE), NOW)
-    assert again.record.network == network
-    again.handle(exited(0), NOW)
-    assert again.record.network is None
+    restored = TaskMachine(it.spec, it.record, SeededEntropy(1))
+    restored.begin()
+    restored.handle(messages.Recovered(handle=HANDLE), NOW)
+    assert restored.record.network == network
+    restored.handle(exited(0), NOW)
+    assert restored.record.network is None
 
 
 def test_shutdown_delay_holds_the_signal_back_until_it_is_skipped() -> None:
@@ -205,7 +205,7 @@ def test_shutdown_delay_holds_the_signal_back_until_it_is_skipped() -> None:
     assert "Skipping shutdown delay" in shape(it)
 
 
-def test_an_unrecoverable_start_error_fails_at_once_and_a_recoverable_one_is_tried_again() -> None:
+def test_only_recoverable_start_errors_are_retried() -> None:
     for recoverable, phase in ((False, Phase.DEAD), (True, Phase.BACKOFF)):
         it = new(attempts=2)
         it.handle(messages.Allowed(), NOW)
@@ -236,7 +236,7 @@ def test_a_restored_task_that_is_gone_waits_for_its_turn_again() -> None:
     assert it.state.restarts == 0
 
 
-def test_a_start_that_nobody_saw_through_is_asked_for_by_id_and_taken_over() -> None:
+def test_an_unconfirmed_start_is_recovered_by_id() -> None:
     before = new()
     before.handle(messages.Allowed(), NOW)
     before.handle(messages.Prepared(), NOW)
@@ -245,11 +245,11 @@ def test_a_start_that_nobody_saw_through_is_asked_for_by_id_and_taken_over() -> 
     assert it.handle(messages.Recovered(handle=HANDLE), NOW) == [messages.Watch()]
     assert (it.state.state, it.record.handle, it.record.launching) == ("running", HANDLE, False)
     assert shape(it)[-1] == "Started"
-    gone = TaskMachine(before.spec, before.record, SeededEntropy(1))
-    gone.begin()
-    assert gone.handle(messages.RecoverFailed(message="unknown"), NOW) == []
-    assert (gone.phase, gone.record.launching) == (Phase.WAITING, False)
-    assert "Driver" not in shape(gone)
+    lost = TaskMachine(before.spec, before.record, SeededEntropy(1))
+    lost.begin()
+    assert lost.handle(messages.RecoverFailed(message="unknown"), NOW) == []
+    assert (lost.phase, lost.record.launching) == (Phase.WAITING, False)
+    assert "Driver" not in shape(lost)
 
 
 def test_a_dead_task_is_revived_only_when_all_are_restarted() -> None:
@@ -263,7 +263,7 @@ def test_a_dead_task_is_revived_only_when_all_are_restarted() -> None:
     assert it.state.finished_at is None
 
 
-def test_events_are_ten_at_most_and_the_newest_stay() -> None:
+def test_only_the_newest_ten_events_are_kept() -> None:
     it = running()
     for number in range(30):
         it.handle(messages.Note(event=events.setup(NOW + number, str(number))), NOW)
@@ -285,7 +285,7 @@ def test_events_are_ten_at_most_and_the_newest_stay() -> None:
         (events.driver_failure(1, ""), "Failed to start task"),
     ],
 )
-def test_events_speak_the_words_that_clients_know(event: TaskEvent, display: str) -> None:
+def test_events_have_the_messages_that_clients_expect(event: TaskEvent, display: str) -> None:
     assert event.display_message == display
 
 
@@ -314,37 +314,37 @@ ANY_EVENT = st.one_of(
     on_success=st.booleans(),
     delay=st.sampled_from([0, SECOND]),
 )
-def test_no_sequence_of_events_breaks_what_a_task_promises(
+def test_invariants_hold_for_any_event_sequence(
     sequence: list[messages.Event], attempts: int, mode: str, on_success: bool, delay: int
 ) -> None:
     it = new(attempts, mode, restart_on_success=on_success, shutdown_delay_ns=delay)
     now = NOW
     for event in sequence:
         now += SECOND
-        was: TaskState = it.state
+        previous: TaskState = it.state
         phase = it.phase
         out = it.handle(event, now)
-        # A task is launched only out of preparing, so never twice at the same time.
+        # A task launches only from the preparing phase, so never twice concurrently.
         assert (messages.Launch() in out) == (
             phase is Phase.PREPARING and it.phase is Phase.LAUNCHING
         )
-        # Hooks always have their turn before a stop.
-        if any(isinstance(one, messages.Stop) for one in out):
+        # Hooks always run before a stop.
+        if any(isinstance(instruction, messages.Stop) for instruction in out):
             assert phase in (Phase.LEAVING, Phase.DRAINING)
-        # What the state says is what the phase means.
+        # The reported state matches the phase.
         live = it.phase in LIVE
         assert (it.state.state == "running") == live
         assert (it.state.state == "dead") == (it.phase is Phase.DEAD)
         assert live == (it.record.handle is not None)
         assert it.record.launching == (it.phase is Phase.LAUNCHING)
-        # The dead stay dead unless someone revives them.
-        if was.state == "dead" and it.state.state != "dead":
+        # A dead task stays dead unless it is revived.
+        if previous.state == "dead" and it.state.state != "dead":
             assert isinstance(event, messages.Restart)
             assert event.revive
         assert len(it.state.events or []) <= events.MAX_EVENTS
-        # Whoever is stored now can be taken up by the next agent process.
-        again = TaskMachine(it.spec, it.record, SeededEntropy(2))
-        assert again.phase in (Phase.WAITING, Phase.RECOVERING, Phase.DEAD)
+        # A restarted agent can restore any stored record.
+        restored = TaskMachine(it.spec, it.record, SeededEntropy(2))
+        assert restored.phase in (Phase.WAITING, Phase.RECOVERING, Phase.DEAD)
 
 
 def test_a_restart_waits_for_the_shutdown_delay_unless_the_task_failed() -> None:
@@ -357,7 +357,7 @@ def test_a_restart_waits_for_the_shutdown_delay_unless_the_task_failed() -> None
     assert leave(failed, messages.Restart(reason="check", failed=True)) == [stop]
 
 
-def test_a_task_that_ends_during_the_delay_of_its_restart_starts_at_once() -> None:
+def test_a_task_that_exits_during_shutdown_delay_restarts_immediately() -> None:
     it = running(shutdown_delay_ns=SECOND)
     leave(it, messages.Restart(reason="asked"))
     assert it.handle(exited(), NOW) == [

@@ -1,4 +1,4 @@
-"""Which server is asked, and what is never asked twice."""
+"""Server selection, failover and which requests are retried."""
 
 from __future__ import annotations
 
@@ -40,8 +40,8 @@ class One:
 
 
 def caller(errors: dict[str, NomadError], servers: ServerList) -> tuple[FailoverCaller, list[str]]:
-    asked: list[str] = []
-    return FailoverCaller(servers, lambda a: One(a, asked, errors.get(a))), asked
+    contacted: list[str] = []
+    return FailoverCaller(servers, lambda a: One(a, contacted, errors.get(a))), contacted
 
 
 def servers(*addresses: str) -> ServerList:
@@ -54,60 +54,60 @@ def test_agents_spread_over_the_configured_servers() -> None:
     assert firsts == set(addresses)
 
 
-def test_known_servers_keep_their_place_and_listeners_hear_of_changes() -> None:
+def test_known_servers_keep_their_order_and_listeners_are_notified() -> None:
     known = servers("a", "b")
-    heard: list[list[str]] = []
-    known.subscribe(heard.append)
+    notifications: list[list[str]] = []
+    known.subscribe(notifications.append)
     known.failed(known.ordered()[0])
     before = known.ordered()
     known.update([ServerAddress(name=n, rpc=n) for n in ("a", "b")])
     assert known.ordered() == before
-    assert heard == []
+    assert notifications == []
     known.update([ServerAddress(name=n, rpc=n) for n in ("b", "c")])
     assert known.ordered() == ["b", "c"]
     known.update([])
     assert known.ordered() == ["b", "c"]
-    assert heard == [["b", "c"]]
+    assert notifications == [["b", "c"]]
 
 
-def test_configured_servers_come_back_when_a_told_one_fails() -> None:
+def test_configured_servers_are_restored_when_a_discovered_one_fails() -> None:
     known = servers("a")
     known.update([ServerAddress(name="x", rpc="x")])
     known.failed("x")
     assert known.ordered() == ["x", "a"]
 
 
-async def test_the_next_server_is_asked_when_the_request_did_not_happen() -> None:
+async def test_a_definite_failure_is_retried_on_the_next_server() -> None:
     known = servers("a", "b", "c")
     first, second, third = known.ordered()
-    it, asked = caller({first: UnreachableError("down"), second: NoLeaderError()}, known)
+    it, contacted = caller({first: UnreachableError("down"), second: NoLeaderError()}, known)
     assert await it.call(status.LEADER, Empty()) == third
-    assert asked == [first, second, third]
-    # The one that answered is asked first from now on.
+    assert contacted == [first, second, third]
+    # The server that responded is now tried first.
     assert await it.call(status.LEADER, Empty()) == third
-    assert len(asked) == 4
+    assert len(contacted) == 4
 
 
 async def test_a_request_that_may_have_happened_is_not_repeated() -> None:
     known = servers("a", "b")
     first, second = known.ordered()
-    it, asked = caller({first: ConnectionLostError("cut")}, known)
+    it, contacted = caller({first: ConnectionLostError("cut")}, known)
     with pytest.raises(ConnectionLostError):
         await it.call(nodes.REGISTER, Empty())
-    assert asked == [first]
+    assert contacted == [first]
     assert await it.call(nodes.REGISTER, Empty()) == second
 
 
-async def test_an_answer_that_is_an_error_is_the_answer() -> None:
+async def test_an_error_response_is_not_retried() -> None:
     known = servers("a", "b")
     first = known.ordered()[0]
-    it, asked = caller({first: NotFoundError("node not found")}, known)
+    it, contacted = caller({first: NotFoundError("node not found")}, known)
     with pytest.raises(NotFoundError):
         await it.call(nodes.HEARTBEAT, Empty())
-    assert asked == [first]
+    assert contacted == [first]
 
 
-async def test_without_any_server_the_last_error_tells() -> None:
+async def test_the_last_error_is_raised_if_all_servers_fail() -> None:
     known = servers("a", "b")
     it, _ = caller({"a": UnreachableError("a down"), "b": UnreachableError("b down")}, known)
     with pytest.raises(UnreachableError):
@@ -116,7 +116,7 @@ async def test_without_any_server_the_last_error_tells() -> None:
         await caller({}, servers())[0].call(status.LEADER, Empty())
 
 
-def test_pauses_grow_to_a_limit_and_begin_anew_after_a_success() -> None:
+def test_backoff_is_capped_and_resets_after_a_success() -> None:
     backoff = Backoff(SeededEntropy(1), first_s=1.0, most_s=8.0)
     pauses = [backoff.next_s() for _ in range(10)]
     assert 0.5 <= pauses[0] <= 1.0

@@ -64,7 +64,7 @@ async def probe(one: CheckSpec, script: Any = None) -> Outcome:
 
 
 class Handler(http.server.BaseHTTPRequestHandler):
-    """Answers with the status that the path names, and keeps what was asked."""
+    """Responds with the status code in the path, and records the requests."""
 
     asked: list[tuple[str, str, str, bytes]] = []  # noqa: RUF012
 
@@ -81,7 +81,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
     do_GET = do_POST = answer  # noqa: N815
 
     def log_message(self, *_: Any) -> None:
-        """Say nothing."""
+        """Suppress logging."""
 
 
 @pytest.fixture
@@ -98,7 +98,7 @@ def web() -> Iterator[int]:
 
 
 @pytest.mark.real_time
-async def test_http_checks_send_what_the_job_says_and_follow_no_redirect(web: int) -> None:
+async def test_http_checks_send_the_configured_request_and_ignore_redirects(web: int) -> None:
     sent = spec(web, method="POST", body="ping", header={"X-Check": ["a"]}, path="201")
     assert await probe(sent) == Outcome(status="success", output="nomad: http ok", code=201)
     assert Handler.asked == [("POST", "/201", "a", b"ping")]
@@ -118,12 +118,12 @@ async def test_tcp_checks_connect_and_failures_say_why(web: int) -> None:
             assert (refused.status, refused.code) == ("failure", 0)
             assert "connection refused" in refused.output
         silent.listen()
-        late = await probe(spec(port, timeout=SECOND // 5))
-        assert late.output == "nomad: timed out after 0.2s"
+        timed_out = await probe(spec(port, timeout=SECOND // 5))
+        assert timed_out.output == "nomad: timed out after 0.2s"
 
 
 @pytest.mark.real_time
-async def test_grpc_checks_ask_the_health_service(web: int) -> None:
+async def test_grpc_checks_query_the_health_service(web: int) -> None:
     servicer = health.HealthServicer()
     servicer.set("up", health_pb2.HealthCheckResponse.SERVING)
     servicer.set("down", health_pb2.HealthCheckResponse.NOT_SERVING)
@@ -138,8 +138,8 @@ async def test_grpc_checks_ask_the_health_service(web: int) -> None:
             ("down", "failure", "status is NOT_SERVING"),
             ("none", "failure", "grpc status 5"),
         ):
-            found = await probe(spec(port, type="grpc", grpc_service=name, timeout=5 * SECOND))
-            assert (found.status, text in found.output) == (status, True), found
+            outcome = await probe(spec(port, type="grpc", grpc_service=name, timeout=5 * SECOND))
+            assert (outcome.status, text in outcome.output) == (status, True), outcome
     finally:
         server.stop(None).wait()
     assert (await probe(spec(web, type="grpc"))).status == "failure"
@@ -150,7 +150,7 @@ async def test_scripts_pass_by_their_exit_code() -> None:
         async def run(
             command: list[str], inputs: AsyncIterator[ExecInput]
         ) -> AsyncIterator[ExecOutput]:
-            assert [one.closed async for one in inputs] == [True]
+            assert [event.closed async for event in inputs] == [True]
             yield ExecOutput(channel="stdout", data=" ".join(command).encode())
             yield ExecOutput(channel="exit", exit_code=code)
 
@@ -173,7 +173,7 @@ def test_a_path_cannot_change_the_host() -> None:
     assert url_of(spec(80, path="//example.com")) == "http://127.0.0.1:80//example.com"
 
 
-# -- where ------------------------------------------------------------------------------------------------
+# -- addresses --
 
 PORTS = [PortMapping(label="http", value=21000, to=80, host_ip="10.0.0.9")]
 ON_HOST = Place(host_ip="10.0.0.9", ports=PORTS)
@@ -198,13 +198,13 @@ IN_BRIDGE = Place(
         (IN_BRIDGE, {"port": "http", "mode": "alloc"}, ("172.26.64.5", 80)),
     ],
 )
-def test_a_service_is_reached_as_its_address_mode_says(
+def test_the_service_address_follows_address_mode(
     place: Place, asked: dict[str, str], expected: tuple[str, int]
 ) -> None:
     assert address_of(place, **asked) == expected
 
 
-def test_what_an_allocation_does_not_have_is_named() -> None:
+def test_an_unresolvable_address_reports_what_is_missing() -> None:
     for mode, text in (
         ("driver", "requires the task to have its own network"),
         ("alloc", "requires the group to have its own network"),
@@ -218,7 +218,7 @@ def test_what_an_allocation_does_not_have_is_named() -> None:
 def test_checks_reach_their_own_allocation_and_what_the_operator_allows() -> None:
     assert check_address(IN_BRIDGE, port="http") == ("172.26.64.5", 80)
     assert check_address(IN_CONTAINER, port="http") == ("10.0.0.9", 21000)
-    # Only a task in the host's network reaches the host's other ports by itself.
+    # By default, only a task on the host network can reach other host ports.
     assert may_connect(ON_HOST, "10.0.0.9", 4646)
     assert not may_connect(IN_CONTAINER, "10.0.0.9", 4646)
     assert not may_connect(IN_BRIDGE, "10.0.0.9", 4646)
@@ -230,7 +230,7 @@ def test_checks_reach_their_own_allocation_and_what_the_operator_allows() -> Non
     assert not may_connect(ON_HOST, "lb.example.com", 80, allowed)
 
 
-# -- what results add up to -------------------------------------------------------------------------------
+# -- aggregating results --
 
 
 def statuses(one: CheckSpec, *found: str) -> list[str]:
@@ -246,19 +246,19 @@ def test_a_status_changes_after_enough_runs_in_a_row() -> None:
     assert first_record(spec(), 0).status == "pending"
     assert first_record(spec(initial_status="passing"), 0).status == "success"
     patient = spec(success_before_passing=2, failures_before_critical=3)
-    found = statuses(patient, "success", "success", "failure", "failure", "success", "failure")
-    assert found == ["pending", "success", "success", "success", "success", "success"]
+    history = statuses(patient, "success", "success", "failure", "failure", "success", "failure")
+    assert history == ["pending", "success", "success", "success", "success", "success"]
     assert statuses(patient, "failure", "failure", "failure")[-1] == "failure"
 
 
 def test_restarts_follow_failures_after_the_grace() -> None:
     def restarts(age_s: float, *found: str, **rule: Any) -> bool:
-        one = spec(check_restart=CheckRestart(limit=2, grace=10 * SECOND, **rule))
-        record = first_record(one, 0)
+        check = spec(check_restart=CheckRestart(limit=2, grace=10 * SECOND, **rule))
+        record = first_record(check, 0)
         for status in found:
             outcome = Outcome(status=status, output="")  # type: ignore[arg-type]
-            record = after(one, record, outcome, now_s=0, age_s=age_s)
-        return must_restart(one, record)
+            record = after(check, record, outcome, now_s=0, age_s=age_s)
+        return must_restart(check, record)
 
     assert not restarts(5.0, "failure", "failure", "failure")
     assert not restarts(20.0, "failure", "success", "failure")
@@ -266,16 +266,16 @@ def test_restarts_follow_failures_after_the_grace() -> None:
     assert not restarts(20.0, "failure", "warning", ignore_warnings=True)
 
 
-def test_a_deployment_takes_warnings_where_the_job_says_so() -> None:
+def test_on_update_controls_whether_a_deployment_accepts_warnings() -> None:
     warned = Outcome(status="warning", output="")
     for on_update, healthy in (
         ("require_healthy", False),
         ("ignore_warnings", True),
         ("ignore", True),
     ):
-        one = spec(on_update=on_update)
-        record = after(one, first_record(one, 0), warned, now_s=0, age_s=0.0)
-        assert is_healthy(one, record) is healthy
+        check = spec(on_update=on_update)
+        record = after(check, first_record(check, 0), warned, now_s=0, age_s=0.0)
+        assert is_healthy(check, record) is healthy
 
 
 @pytest.mark.real_time
@@ -308,7 +308,7 @@ async def test_a_grpc_check_passes_only_with_the_status_ok(
         connection = H2Connection(H2Configuration(client_side=False))
         connection.initiate_connection()
         while data := await reader.read(65536):
-            if any(isinstance(one, StreamEnded) for one in connection.receive_data(data)):
+            if any(isinstance(event, StreamEnded) for event in connection.receive_data(data)):
                 connection.send_headers(1, [(":status", http_status)])
                 connection.send_data(1, b"\0\0\0\0\2\x08\1", end_stream=ending == "no trailers")
                 if ending in trailers:
@@ -322,7 +322,7 @@ async def test_a_grpc_check_passes_only_with_the_status_ok(
     served = asyncio.Event()
     async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
         port = server.sockets[0].getsockname()[1]
-        found = await probe(spec(port, type="grpc", timeout=5 * SECOND))
+        outcome = await probe(spec(port, type="grpc", timeout=5 * SECOND))
         await served.wait()
-    assert found.output == f"nomad: {output}"
-    assert found.status == ("success" if ending == "ok" else "failure")
+    assert outcome.output == f"nomad: {output}"
+    assert outcome.status == ("success" if ending == "ok" else "failure")

@@ -1,4 +1,4 @@
-"""Services and their checks through a whole agent: what servers hear of them, and when."""
+"""Service registration and health checks in a full agent."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def placed(*tasks: Any, **more: Any) -> Allocation:
 
 
 def with_services(alloc: Allocation, *services: Service) -> dict[str, Any]:
-    """The change of an allocation whose group has these services."""
+    """Return the allocation fields that give its group these services."""
     assert alloc.job is not None
     assert alloc.job.task_groups is not None
     (group,) = alloc.job.task_groups
@@ -57,7 +57,7 @@ def rows(world: World) -> dict[str, ServiceRegistration]:
 
 
 class Answers:
-    """Stands for the network: what checks find, by their names."""
+    """Scripted check results, by check name."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.found: dict[str, str] = {}
@@ -86,15 +86,15 @@ async def test_services_appear_when_their_tasks_run_with_everything_interpolated
     async with world.running():
         world.servers.want(alloc)
         await world.servers.until(lambda: "side" in rows(world))
-        # The other main task still starts.
+        # The other main task is still starting.
         assert set(rows(world)) == {"side"}
         await world.servers.until(lambda: len(rows(world)) == 3)
-    found = rows(world)
-    assert (found["web-app"].tags, found["group"].tags) == (["app"], ["dc1", "plain"])
-    assert (found["group"].address, found["group"].port) == ("10.0.0.9", 21000)
-    assert found["group"].id == f"_nomad-task-{alloc.id}-group-g-group-http"
-    assert found["web-app"].id == f"_nomad-task-{alloc.id}-app-web-app-http"
-    assert found["side"].port == 9000
+    registered = rows(world)
+    assert (registered["web-app"].tags, registered["group"].tags) == (["app"], ["dc1", "plain"])
+    assert (registered["group"].address, registered["group"].port) == ("10.0.0.9", 21000)
+    assert registered["group"].id == f"_nomad-task-{alloc.id}-group-g-group-http"
+    assert registered["web-app"].id == f"_nomad-task-{alloc.id}-app-web-app-http"
+    assert registered["side"].port == 9000
 
 
 async def test_a_canary_has_its_own_tags_until_it_is_promoted() -> None:
@@ -112,7 +112,7 @@ async def test_a_canary_has_its_own_tags_until_it_is_promoted() -> None:
         await world.servers.until(lambda: rows(world)["web"].tags == ["live"])
 
 
-async def test_an_update_in_place_changes_what_is_registered() -> None:
+async def test_an_in_place_update_changes_the_registration() -> None:
     world = World()
     alloc = placed(group={"services": [service("old")]})
     async with world.running():
@@ -125,7 +125,7 @@ async def test_an_update_in_place_changes_what_is_registered() -> None:
         assert world.driver.started == ["task"]
 
 
-async def test_traffic_leaves_before_the_task_does() -> None:
+async def test_a_service_is_deregistered_before_its_task_stops() -> None:
     world = World()
     alloc = placed(
         task(services=[service("own")], shutdown_delay=5 * SECOND),
@@ -142,20 +142,20 @@ async def test_traffic_leaves_before_the_task_does() -> None:
         assert rows(world) == {}
 
 
-async def test_a_stop_does_not_wait_for_servers_that_are_away() -> None:
+async def test_a_stop_does_not_wait_for_unreachable_servers() -> None:
     world = World()
     alloc = placed(group={"services": [service()]})
     async with world.running() as agent:
         world.servers.want(alloc)
         await world.servers.until(lambda: rows(world))
         world.servers.stop(False)
-        began = asyncio.get_running_loop().time()
+        started_at = asyncio.get_running_loop().time()
         agent.sync.runner(alloc.id).stop()
         await agent.sync.runner(alloc.id).finished.wait()
-        assert 4 < asyncio.get_running_loop().time() - began < 6
+        assert 4 < asyncio.get_running_loop().time() - started_at < 6
 
 
-async def test_a_restarted_task_leaves_and_comes_back_and_its_group_stays() -> None:
+async def test_a_restart_reregisters_task_services_and_keeps_group_services() -> None:
     world = World()
     world.driver.script("task", Script(stop_s=3.0))
     alloc = placed(task(services=[service("own")]), group={"services": [service()]})
@@ -167,7 +167,7 @@ async def test_a_restarted_task_leaves_and_comes_back_and_its_group_stays() -> N
         await world.servers.until(lambda: set(rows(world)) == {"web", "own"})
 
 
-async def test_what_servers_lost_is_reported_again() -> None:
+async def test_lost_registrations_are_resent() -> None:
     world = World()
     alloc = placed(group={"services": [service()]})
     async with world.running():
@@ -185,14 +185,14 @@ async def test_services_of_running_tasks_outlive_their_agent(away_s: float) -> N
         task("two", services=[service("two")]),
         group={"services": [service()]},
     )
-    gone = ServiceRegistration(id="_old", service_name="old", alloc_id="ended long ago")
+    stale = ServiceRegistration(id="_old", service_name="old", alloc_id="ended long ago")
     async with world.running():
         world.servers.want(alloc)
         await world.servers.until(lambda: len(rows(world)) == 3)
     before = rows(world)
     await asyncio.sleep(away_s)
     assert rows(world) == before
-    world.servers.services["_old"] = gone
+    world.servers.services["_old"] = stale
     async with world.running():
         seen: set[frozenset[str]] = set()
 
@@ -205,7 +205,7 @@ async def test_services_of_running_tasks_outlive_their_agent(away_s: float) -> N
     assert all(names >= set(before) for names in seen)
 
 
-async def test_a_service_that_cannot_be_reached_so_is_left_out_with_the_reason() -> None:
+async def test_a_service_with_an_unusable_address_is_skipped_with_the_reason() -> None:
     world = World()
     alloc = placed(group={"services": [service("bad", address_mode="driver"), service()]})
     async with world.running():
@@ -220,7 +220,7 @@ async def test_a_service_that_cannot_be_reached_so_is_left_out_with_the_reason()
     assert set(rows(world)) == {"web"}
 
 
-async def test_a_driver_that_advertises_its_own_address_is_named() -> None:
+async def test_a_driver_advertised_address_is_registered() -> None:
     world = World()
     world.driver.network = DriverNetwork(ip="172.17.0.2", auto_advertise=True, ports={"http": 80})
     async with world.running():
@@ -243,16 +243,20 @@ async def test_a_failing_service_stays_in_the_list_with_its_status(answers: Answ
     async with world.running() as agent:
         world.servers.want(alloc)
         await world.servers.until(lambda: rows(world) and rows(world)["web"].status == "failure")
-        (shown,) = agent.services.statuses(alloc.id).values()
-        assert (shown.service, shown.group, shown.output) == ("web", "web.g[0]", "10.0.0.9:21000")
+        (result,) = agent.services.statuses(alloc.id).values()
+        assert (result.service, result.group, result.output) == (
+            "web",
+            "web.g[0]",
+            "10.0.0.9:21000",
+        )
         answers.found["alive"] = "success"
         await world.servers.until(lambda: rows(world)["web"].status == "")
 
 
-async def test_a_failing_check_is_told_when_it_lasts_and_not_while_the_service_starts(
+async def test_check_failures_are_reported_only_if_they_outlast_startup(
     answers: Answers,
 ) -> None:
-    for seconds, told in ((2.0, False), (12.0, True)):
+    for seconds, is_reported in ((2.0, False), (12.0, True)):
         world = World()
         answers.found["alive"] = "failure"
         alloc = placed(group={"services": [service(checks=[check()])]})
@@ -263,7 +267,7 @@ async def test_a_failing_check_is_told_when_it_lasts_and_not_while_the_service_s
             answers.found["alive"] = "success"
             await asyncio.sleep(20.0)
             states = world.servers.reported[alloc.id].task_states or {}
-            assert ("alive" in str(states["task"].events)) is told
+            assert ("alive" in str(states["task"].events)) is is_reported
 
 
 async def test_a_deployment_waits_for_checks(answers: Answers) -> None:
@@ -320,10 +324,10 @@ async def test_check_restart_restarts_within_the_policy_and_then_fails(answers: 
     )
     async with world.running():
         world.servers.want(alloc)
-        began = asyncio.get_running_loop().time()
+        started_at = asyncio.get_running_loop().time()
         await world.servers.until(lambda: len(world.driver.started) == 2)
         # A grace of 20 s, then three failures 10 s apart.
-        assert 38 < asyncio.get_running_loop().time() - began < 60
+        assert 38 < asyncio.get_running_loop().time() - started_at < 60
         await world.servers.until(lambda: world.servers.status(alloc.id) == "failed")
         assert "Restart Signaled" in kinds(world.servers.reported[alloc.id])
 
@@ -341,7 +345,7 @@ async def test_a_check_with_a_long_interval_passes_soon_after_a_slow_start(
         answers.found.clear()
         await asyncio.sleep(15.0)
         assert await statuses(agent, alloc) == {"alive": "success"}
-        # The failures in between did not count, and from now on the interval holds.
+        # The earlier failures did not count, and the regular interval now applies.
         assert world.driver.started == ["task"]
         answers.times.clear()
         await asyncio.sleep(1500.0)
@@ -379,7 +383,7 @@ async def test_thousands_of_checks_do_not_run_at_the_same_moment(answers: Answer
     assert max(counts) < 200
 
 
-async def test_the_grace_of_a_groups_check_begins_again_with_the_task(answers: Answers) -> None:
+async def test_a_task_restart_resets_the_group_checks_grace_period(answers: Answers) -> None:
     world = World()
     rule = CheckRestart(limit=1, grace=60 * SECOND)
     alloc = placed(
@@ -440,7 +444,9 @@ async def test_a_canary_reports_its_consul_fields_and_each_checks_status(answers
         await until_status("critical")
     assert details.meta == {"track": "canary-app"}
     # As in Nomad, an address without a port gets the service's.
-    assert {tag: (one.address, one.port) for tag, one in details.tagged_addresses.items()} == {
+    assert {
+        tag: (tagged.address, tagged.port) for tag, tagged in details.tagged_addresses.items()
+    } == {
         "wan": ("1.2.3.4", 80),
         "x": ("5.6.7.8", 21000),
         "six": ("fd00::1", 21000),

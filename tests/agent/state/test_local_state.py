@@ -1,4 +1,4 @@
-"""The agent's database: what was put is there after any death of the process, and damage is survived."""
+"""The agent's database survives crashes and corruption."""
 
 from __future__ import annotations
 
@@ -98,33 +98,33 @@ async def exercise(state: LocalState) -> None:
     await state.put_hook("gone", "task", "a", b"")
     with pytest.raises(OSError, match="allocation gone is not stored"):
         await state.put_hook("gone", "task", "a", b"x")
-    found = await state.allocs()
-    assert [r.alloc.id for r in found] == sorted(r.alloc.id for r in found)
+    records = await state.allocs()
+    assert [r.alloc.id for r in records] == sorted(r.alloc.id for r in records)
     hooks = {"task": {"b": b"b"}, "": {"a": b"a"}}
-    assert found[1] == AllocRecord(
+    assert records[1] == AllocRecord(
         alloc=alloc, tasks={"task": record}, hooks=hooks, health=health, since_ns=11
     )
     await state.delete_alloc(alloc.id)
     assert [(r.alloc.id, r.hooks) for r in await state.allocs()] == [(other.id, {"": {"b": b"b"}})]
-    # Nothing of it is left for an allocation that comes again.
+    # A re-created allocation inherits nothing.
     await state.put_alloc(alloc, since_ns=13)
     assert (await state.allocs())[1] == AllocRecord(alloc=alloc, since_ns=13)
     await state.delete_alloc(alloc.id)
 
 
-async def test_both_stores_keep_the_same_promises(tmp_path: Path) -> None:
+async def test_both_stores_satisfy_the_same_contract(tmp_path: Path) -> None:
     await exercise(MemoryState())
     state = SQLiteState(tmp_path / "client" / "state.db")
     await exercise(state)
     await state.close()
-    again = SQLiteState(tmp_path / "client" / "state.db")
-    assert len(await again.allocs()) == 1
-    assert (await again.node()) is not None
-    await again.close()
+    restarted = SQLiteState(tmp_path / "client" / "state.db")
+    assert len(await restarted.allocs()) == 1
+    assert (await restarted.node()) is not None
+    await restarted.close()
     assert (tmp_path / "client" / "state.db").stat().st_mode & 0o077 == 0
 
 
-async def test_what_was_acknowledged_survives_kill_9(tmp_path: Path) -> None:
+async def test_acknowledged_writes_survive_sigkill(tmp_path: Path) -> None:
     path = tmp_path / "state.db"
     for round_ in range(3):
         writer = subprocess.Popen(
@@ -139,19 +139,19 @@ async def test_what_was_acknowledged_survives_kill_9(tmp_path: Path) -> None:
             if acknowledged >= 15 + 7 * round_:
                 break
         writer.send_signal(signal.SIGKILL)
-        # What the pipe still holds was acknowledged too.
+        # Writes still listed in the pipe were also acknowledged.
         acknowledged = max(
             [acknowledged, *(int(line) for line in writer.stdout if line.endswith("\n"))]
         )
         writer.wait()
         state = SQLiteState(path)
-        found = {record.since_ns: record for record in await state.allocs()}
+        records = {record.since_ns: record for record in await state.allocs()}
         await state.close()
         for number in range(1, acknowledged + 1):
             if number % 3 == 0:
-                assert number not in found
+                assert number not in records
             else:
-                assert set(found[number].tasks) == {"task", "other"}
+                assert set(records[number].tasks) == {"task", "other"}
         path.unlink()
         for suffix in ("-wal", "-shm"):
             path.with_name(path.name + suffix).unlink(missing_ok=True)
@@ -172,10 +172,10 @@ async def test_a_damaged_file_is_moved_aside_and_the_agent_starts_empty(
         raw[100:3000] = os.urandom(2900)
         damage = bytes(raw)
     path.write_bytes(damage)
-    again = SQLiteState(path)
-    assert await again.node() is None
-    await again.put_node(NodeIdentity(id="m", secret="s"))
-    await again.close()
+    restarted = SQLiteState(path)
+    assert await restarted.node() is None
+    await restarted.put_node(NodeIdentity(id="m", secret="s"))
+    await restarted.close()
     if damage:
         assert path.with_name("state.db.damaged").read_bytes() == damage
 
@@ -205,7 +205,7 @@ def fill(folder: Path) -> Path:
 
 
 @pytest.mark.parametrize("crashed", [False, True])
-async def test_a_full_disk_stops_the_start_and_the_node_stays_who_it_is(
+async def test_a_full_disk_fails_startup_and_preserves_the_node_identity(
     small_disk: Path, crashed: bool
 ) -> None:
     path = small_disk / "state.db"
@@ -213,7 +213,7 @@ async def test_a_full_disk_stops_the_start_and_the_node_stays_who_it_is(
     await state.put_node(NodeIdentity(id="n", secret="s"))
     for number in range(1, 9):
         await state.put_alloc(allocation(number=number), since_ns=number)
-    # What a killed agent leaves: most of it is in the log beside the database.
+    # After a crash, most of the data is in the write-ahead log.
     killed = contents(small_disk)
     await state.close()
     if crashed:
@@ -226,10 +226,10 @@ async def test_a_full_disk_stops_the_start_and_the_node_stays_who_it_is(
             SQLiteState(path)
         assert contents(small_disk) == before
     filler.unlink()
-    again = SQLiteState(path)
-    assert await again.node() == NodeIdentity(id="n", secret="s")
-    assert len(await again.allocs()) == 8
-    await again.close()
+    restarted = SQLiteState(path)
+    assert await restarted.node() == NodeIdentity(id="n", secret="s")
+    assert len(await restarted.allocs()) == 8
+    await restarted.close()
 
 
 async def test_a_disk_that_is_full_in_the_middle_of_opening_changes_nothing(
@@ -240,7 +240,7 @@ async def test_a_disk_that_is_full_in_the_middle_of_opening_changes_nothing(
     before = contents(small_disk)
     filler = fill(small_disk)
     with monkeypatch.context() as blind:
-        # The room goes after the look at it.
+        # The disk fills after the free-space check.
         blind.setattr("nomadpy.agent.state.local_database._MIN_ROOM", 0)
         with pytest.raises(OSError, match="cannot be opened: disk I/O error"):
             SQLiteState(path)
@@ -256,7 +256,7 @@ async def test_a_first_start_on_a_full_disk_leaves_nothing(small_disk: Path) -> 
     assert contents(small_disk) == {}
 
 
-async def test_what_cannot_be_opened_or_is_newer_stays_as_it_is(tmp_path: Path) -> None:
+async def test_an_unopenable_or_newer_database_is_left_unchanged(tmp_path: Path) -> None:
     path = tmp_path / "state.db"
     path.mkdir()
     with pytest.raises(OSError, match="unable to open database file"):
@@ -273,7 +273,7 @@ async def test_what_cannot_be_opened_or_is_newer_stays_as_it_is(tmp_path: Path) 
     assert newer.read_bytes() == before
 
 
-async def test_a_row_from_another_world_does_not_hide_the_others(tmp_path: Path) -> None:
+async def test_an_undecodable_row_does_not_hide_the_others(tmp_path: Path) -> None:
     path = tmp_path / "state.db"
     state = SQLiteState(path)
     await state.put_alloc(allocation(number=1), since_ns=1)
@@ -282,9 +282,9 @@ async def test_a_row_from_another_world_does_not_hide_the_others(tmp_path: Path)
     with sqlite3.connect(path) as database:
         database.execute("UPDATE allocs SET alloc = x'c1' WHERE since_ns = 1")
     database.close()
-    again = SQLiteState(path)
-    assert [record.since_ns for record in await again.allocs()] == [2]
-    await again.close()
+    restarted = SQLiteState(path)
+    assert [record.since_ns for record in await restarted.allocs()] == [2]
+    await restarted.close()
 
 
 async def filled(path: Path) -> None:
@@ -312,12 +312,12 @@ async def filled(path: Path) -> None:
         ),
     ],
 )
-async def test_a_changed_bit_in_a_value_is_found_and_said(
+async def test_a_flipped_bit_is_detected_and_reported(
     tmp_path: Path, statement: str, said: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     path = tmp_path / "state.db"
     await filled(path)
-    whole = {r.alloc.id: r for r in await reopened(path)}
+    intact = {r.alloc.id: r for r in await reopened(path)}
     for bit in range(0, 160, 7):
 
         def flipped(value: bytes | None, bit: int = bit) -> bytes | None:
@@ -333,13 +333,13 @@ async def test_a_changed_bit_in_a_value_is_found_and_said(
             database.execute(statement)
         database.close()
         caplog.clear()
-        found = {r.alloc.id: r for r in await reopened(path)}
+        records = {r.alloc.id: r for r in await reopened(path)}
         assert said in " ".join(str(r.__dict__) for r in caplog.records)
-        for alloc_id, record in found.items():
-            # What is left is what was written.
-            assert record.alloc == whole[alloc_id].alloc
-            assert record.since_ns == whole[alloc_id].since_ns
-            assert all(whole[alloc_id].tasks[n] == t for n, t in record.tasks.items())
+        for alloc_id, record in records.items():
+            # The surviving records are unchanged.
+            assert record.alloc == intact[alloc_id].alloc
+            assert record.since_ns == intact[alloc_id].since_ns
+            assert all(intact[alloc_id].tasks[n] == t for n, t in record.tasks.items())
         path.unlink()
         for suffix in ("-wal", "-shm"):
             path.with_name(path.name + suffix).unlink(missing_ok=True)
@@ -358,7 +358,7 @@ async def reopened(path: Path) -> list[AllocRecord]:
         await state.close()
 
 
-async def test_a_damaged_identity_is_worth_as_much_as_a_damaged_file(tmp_path: Path) -> None:
+async def test_a_corrupt_identity_is_treated_like_a_corrupt_file(tmp_path: Path) -> None:
     path = tmp_path / "state.db"
     await filled(path)
     with sqlite3.connect(path) as database:
@@ -372,17 +372,17 @@ async def test_a_damaged_identity_is_worth_as_much_as_a_damaged_file(tmp_path: P
 
 
 @pytest.mark.parametrize("seed", range(40))
-async def test_whatever_byte_is_damaged_nothing_false_is_read(tmp_path: Path, seed: int) -> None:
+async def test_corruption_never_returns_wrong_data(tmp_path: Path, seed: int) -> None:
     path = tmp_path / "state.db"
     await filled(path)
-    whole = {r.alloc.id: r for r in await reopened(path)}
-    chance = random.Random(seed)
+    intact = {r.alloc.id: r for r in await reopened(path)}
+    rng = random.Random(seed)
     data = bytearray(path.read_bytes())
-    place = chance.randrange(len(data))
+    place = rng.randrange(len(data))
     if seed % 3 == 0:
         data = data[:place]
     elif seed % 3 == 1:
-        data[place] ^= 1 << chance.randrange(8)
+        data[place] ^= 1 << rng.randrange(8)
     else:
         data[place : place + 512] = bytes(len(data[place : place + 512]))
     path.write_bytes(data)
@@ -390,23 +390,23 @@ async def test_whatever_byte_is_damaged_nothing_false_is_read(tmp_path: Path, se
     identity = await state.node()
     assert identity in (None, NodeIdentity(id="n", secret="s"))
     for record in await state.allocs():
-        assert record.alloc == whole[record.alloc.id].alloc
-        assert all(whole[record.alloc.id].tasks[n] == t for n, t in record.tasks.items())
+        assert record.alloc == intact[record.alloc.id].alloc
+        assert all(intact[record.alloc.id].tasks[n] == t for n, t in record.tasks.items())
     await state.put_node(NodeIdentity(id="n2", secret="s"))
     await state.put_alloc(allocation(number=9), since_ns=1)
     await state.close()
 
 
-async def test_a_file_of_the_version_before_checksums_is_taken_over(tmp_path: Path) -> None:
+async def test_a_database_without_checksums_is_migrated(tmp_path: Path) -> None:
     path = tmp_path / "state.db"
     await filled(path)
-    whole = await reopened(path)
+    intact = await reopened(path)
     with sqlite3.connect(path) as database:
         for table, column in (("facts", "value"), ("allocs", "alloc"), ("allocs", "health"), ("tasks", "record")):  # fmt: skip
             database.execute(f"UPDATE {table} SET {column} = CAST(substr({column}, 5) AS BLOB)")
         database.execute("PRAGMA user_version = 1")
     database.close()
-    assert await reopened(path) == whole
+    assert await reopened(path) == intact
     state = SQLiteState(path)
     assert await state.node() == NodeIdentity(id="n", secret="s")
     await state.close()

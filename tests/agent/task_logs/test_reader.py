@@ -43,8 +43,10 @@ def test_an_offset_counts_over_all_files_from_either_end(
     folder = tmp_path_factory.mktemp("logs")
     write(folder, *parts, first=first)
     frames = asyncio.run(read(folder, origin, offset))
-    whole = b"".join(parts)
-    expected = whole[offset:] if origin == "start" else whole[max(0, len(whole) - offset) :]
+    combined = b"".join(parts)
+    expected = (
+        combined[offset:] if origin == "start" else combined[max(0, len(combined) - offset) :]
+    )
     assert b"".join(f.data or b"" for f in frames) == expected
 
 
@@ -57,7 +59,7 @@ async def test_a_frame_names_its_file_and_the_offset_after_its_data(tmp_path: Pa
 
 
 @pytest.mark.real_time
-async def test_a_follower_goes_from_file_to_file_and_hears_of_truncation_and_removal(
+async def test_a_follower_crosses_files_and_reports_truncation_and_removal(
     tmp_path: Path,
 ) -> None:
     write(tmp_path, b"one\n")
@@ -113,7 +115,7 @@ async def test_a_link_or_pipe_that_a_task_left_is_not_read(tmp_path: Path) -> No
 
 
 @pytest.mark.real_time
-async def test_what_cannot_be_read_is_refused(tmp_path: Path) -> None:
+async def test_invalid_reads_are_rejected(tmp_path: Path) -> None:
     with pytest.raises(NotFoundError, match='log entry for task "t"'):
         await read(tmp_path)
     with pytest.raises(InvalidRequestError, match=r"must provide log type \(stdout/stderr\)"):

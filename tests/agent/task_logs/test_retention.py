@@ -137,15 +137,15 @@ async def test_corrupt_and_unfinished_archives_do_not_hide_the_others(tmp_path):
     node = LogNode(tmp_path)
     for data in (b"truncated\n", b"damaged\n" * 100, b"whole\n"):
         await ran(node, data)
-    truncated, damaged, whole = archives(node)
+    truncated, damaged, intact = archives(node)
     os.truncate(truncated, 10)
     content = bytearray(damaged.read_bytes())
     content[70:80] = b"\xff" * 10
     damaged.write_bytes(content)
-    whole.with_suffix(".zip.new").write_bytes(b"unfinished")
+    intact.with_suffix(".zip.new").write_bytes(b"unfinished")
     node.start()
     await node.store.load()
     reading = node.search()
     assert reading.messages() == ["whole"]
     assert "the archive is corrupt" in reading.warnings[0]
-    assert not whole.with_suffix(".zip.new").exists()
+    assert not intact.with_suffix(".zip.new").exists()

@@ -140,8 +140,8 @@ def test_files_without_a_time_index_use_their_modification_time(node):
         True,
     )
     node.write(source, b"new\n", 30)
-    found = [(line["Message"], "Approximate" in line) for line in node.search().lines()]
-    assert found == [("old 0", True), ("old 1", True), ("new", False)]
+    messages = [(line["Message"], "Approximate" in line) for line in node.search().lines()]
+    assert messages == [("old 0", True), ("old 1", True), ("new", False)]
 
 
 def test_following_continues_through_rotation_without_losing_or_repeating_lines(node):

@@ -166,7 +166,10 @@ def render(consul, template):
 
 def main():
     subprocess.run(["ip", "-batch", "-"], input=NETWORK, text=True, check=True)
-    templates = [*TEMPLATES, *(f"{{{{ sockaddr {json.dumps(one)} }}}}" for one in PIPELINES)]
+    templates = [
+        *TEMPLATES,
+        *(f"{{{{ sockaddr {json.dumps(pipeline)} }}}}" for pipeline in PIPELINES),
+    ]
     with real_consul() as consul:
         seed(consul)
         inputs = [["interfaces", "", host_addresses()]]

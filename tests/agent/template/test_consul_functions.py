@@ -27,10 +27,10 @@ def key(name, value):
 
 
 @pytest.mark.parametrize("template", RECORDED["outputs"], ids=lambda template: template[:90])
-def test_output_is_consul_templates(template):
-    found, expected = rendered(template), RECORDED["outputs"][template]
-    assert found.missing == []
-    assert (None if found.error else found.output.decode()) == expected, found.error
+def test_output_matches_consul_template(template):
+    result, expected = rendered(template), RECORDED["outputs"][template]
+    assert result.missing == []
+    assert (None if result.error else result.output.decode()) == expected, result.error
 
 
 @pytest.mark.parametrize(
@@ -45,8 +45,8 @@ def test_output_is_consul_templates(template):
     ],
 )
 def test_a_template_waits_for_what_is_missing_or_unread(template, awaited):
-    found = rendered(template)
-    assert (found.error, list(map(str, found.missing))) == ("", [awaited])
+    result = rendered(template)
+    assert (result.error, list(map(str, result.missing))) == ("", [awaited])
 
 
 def test_binary_values_are_rendered_unchanged():
@@ -78,9 +78,9 @@ def test_a_query_names_a_namespace_and_a_datacenter():
 
 
 def test_random_queries_are_parsed_or_rejected():
-    chance, accepted = random.Random(1), 0
+    rng, accepted = random.Random(1), 0
     for _ in range(5000):
-        text = "".join(chance.choices(["a", ".", "@", "?", "~", "/", "ns=", "&", "\n", "é"], k=5))
+        text = "".join(rng.choices(["a", ".", "@", "?", "~", "/", "ns=", "&", "\n", "é"], k=5))
         for kind in ("key", "health", "node", "nodes", "catalog"):
             try:
                 wanted = parse_query(kind, text).input
@@ -95,5 +95,5 @@ def test_saved_state_stays_readable_for_an_agent_without_these_inputs():
     inputs = sorted([Input(kind="health", name="web"), Input(kind="variable", name="app")])
     memory = saved_state.Memory(seed=b"seed", started_ns=1, inputs=inputs)
     stored = saved_state.encode(memory)
-    assert [one["kind"] for one in msgspec.msgpack.decode(stored)["inputs"]] == ["variable"]
+    assert [entry["kind"] for entry in msgspec.msgpack.decode(stored)["inputs"]] == ["variable"]
     assert saved_state.decode(stored) == memory

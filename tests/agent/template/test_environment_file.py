@@ -32,11 +32,11 @@ def test_quotes_and_comments_are_read_as_nomad_reads_them(line: str, value: str)
 
 
 @pytest.mark.parametrize("line", ["secret", "=secret", "1=secret", 'A="secret', "A='secret"])
-def test_a_line_that_is_none_is_named_by_its_number_alone(line: str) -> None:
+def test_an_invalid_line_is_reported_only_by_number(line: str) -> None:
     with pytest.raises(EnvironmentFileError, match=r"^line 2 is not KEY=value$"):
         parse(f"A=1\n{line}")
 
 
 @given(st.text(st.characters(exclude_characters="\0", exclude_categories=("Cs",))))
-def test_any_text_goes_through_as_json(text: str) -> None:
+def test_any_text_round_trips_as_json(text: str) -> None:
     assert parse(f"KEY={json.dumps(text)}") == {"KEY": text}

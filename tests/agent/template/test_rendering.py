@@ -1,6 +1,6 @@
-"""The template language: what consul-template gives for the same text, what differs, and what stays within its limits.
+"""The template language: compatibility with consul-template, differences and limits.
 
-consul_template.jsonl has outputs of consul-template 0.41 with the environment CT_X=env x; for errors, a part of their text.
+consul_template.jsonl has the output of consul-template 0.41 with CT_X="env x", or part of its error message.
 """
 
 from __future__ import annotations
@@ -79,21 +79,21 @@ def rendered(text: str, **more: Any) -> Rendered:
 
 
 def output(text: str, **more: Any) -> str:
-    found = rendered(text, **more)
-    assert (found.error, found.missing) == ("", [])
-    return found.output.decode()
+    result = rendered(text, **more)
+    assert (result.error, result.missing) == ("", [])
+    return result.output.decode()
 
 
 @pytest.mark.parametrize("case", RECORDED, ids=lambda case: case["template"][:50])
-def test_output_is_consul_templates(case: dict[str, str]) -> None:
-    found = rendered(case["template"])
+def test_output_matches_consul_template(case: dict[str, str]) -> None:
+    result = rendered(case["template"])
     if case["template"] in DIFFERENCES:
         expected, _ = DIFFERENCES[case["template"]]
-        assert (found.output.decode() if expected else None) == expected or found.missing
+        assert (result.output.decode() if expected else None) == expected or result.missing
     elif "output" in case:
-        assert (found.error, found.output.decode()) == ("", case["output"])
+        assert (result.error, result.output.decode()) == ("", case["output"])
     else:
-        assert found.error
+        assert result.error
 
 
 @pytest.mark.parametrize(
@@ -117,32 +117,35 @@ def test_output_is_consul_templates(case: dict[str, str]) -> None:
         ('{{ "{\\"a\\":[{\\"b\\":1},{\\"b\\":\\"x y\\"}]}" | parseJSON | toTOML }}', '[[a]]\n  b = 1\n\n[[a]]\n  b = "x y"'),
     ],
 )  # fmt: skip
-def test_functions_give_what_they_say(text: str, expected: str | None) -> None:
+def test_functions_return_the_expected_output(text: str, expected: str | None) -> None:
     if expected is None:
         assert "toTOML: expected a map" in rendered(text).error
     else:
         assert output(text) == expected
 
 
-def test_bytes_that_are_no_text_come_out_as_they_were() -> None:
+def test_binary_data_is_rendered_unchanged() -> None:
     assert rendered('{{ "//79AA==" | base64Decode }}').output == b"\xff\xfe\xfd\x00"
 
 
-def test_the_same_request_gives_the_same_text() -> None:
+def test_rendering_is_deterministic() -> None:
     text = '{{ sprig_htpasswd "u" "p" }}{{ sprig_randInt 1 99999 }}{{ "x" | sprig_encryptAES "k" }}'
     assert output(text) == output(text) != output(text, seed=b"other")
 
 
-def test_what_is_missing_is_named_and_nothing_else_complained_about() -> None:
-    found = rendered('{{ nomadVarExists "y@ns" }}{{ (nomadVar "x").n | parseInt | divide 0 }}')
-    assert [str(one) for one in found.missing] == ["nomadVar x@default", "nomadVar y@ns"]
-    assert found.error == ""
+def test_missing_inputs_are_listed_without_follow_on_errors() -> None:
+    result = rendered('{{ nomadVarExists "y@ns" }}{{ (nomadVar "x").n | parseInt | divide 0 }}')
+    assert [str(dependency) for dependency in result.missing] == [
+        "nomadVar x@default",
+        "nomadVar y@ns",
+    ]
+    assert result.error == ""
     absent = [(Input(kind="variable", name="x", namespace="default"), None)]
     assert output('{{ nomadVarExists "x" }}', known=absent) == "false"
     assert rendered('{{ nomadVar "x" }}', known=absent).missing == [absent[0][0]]
 
 
-def test_missing_keys_are_errors_when_the_template_wants_that() -> None:
+def test_missing_keys_are_errors_if_configured() -> None:
     strict = {"source": {"strict": True}}
     assert "'none'" in rendered('{{ (nomadVar "app").none }}', **strict).error
     assert output('{{ (nomadVar "app").user }}', **strict) == "al"
@@ -153,7 +156,7 @@ def test_delimiters_can_be_chosen() -> None:
 
 
 @pytest.mark.parametrize("name", sorted(unsupported.REASONS))
-def test_functions_that_cannot_be_had_say_why(name: str) -> None:
+def test_unavailable_functions_report_the_reason(name: str) -> None:
     assert unsupported.REASONS[name] in rendered(f'{{{{ {name} "x" }}}}').error
 
 
@@ -174,8 +177,8 @@ def test_an_operator_forbids_functions() -> None:
     ],
 )
 def test_templates_do_not_reach_into_python(text: str) -> None:
-    found = rendered(text)
-    assert found.error or found.output in (b"<no value>", b"")
+    result = rendered(text)
+    assert result.error or result.output in (b"<no value>", b"")
 
 
 @pytest.mark.parametrize(
@@ -186,7 +189,7 @@ def test_templates_do_not_reach_into_python(text: str) -> None:
         ('{{ range loop 99999 }}{{ printf "%0999d" 1 }}{{ end }}', "output character budget"),
     ],
 )
-def test_templates_without_an_end_meet_a_limit(text: str, limit: str) -> None:
+def test_unbounded_templates_hit_a_limit(text: str, limit: str) -> None:
     assert limit in rendered(text).error
 
 
@@ -202,7 +205,7 @@ def test_templates_without_an_end_meet_a_limit(text: str, limit: str) -> None:
         '{{ with nomadVar "app" }}{{ .pass | sprig_toDate .pass | sprig_mustToDate .pass }}{{ end }}',
     ],
 )
-def test_errors_tell_where_and_never_what_was_read(text: str) -> None:
+def test_errors_show_positions_but_never_values(text: str) -> None:
     error = rendered(text).error
     assert error.startswith("line 1, column ")
     assert "unter2" not in error

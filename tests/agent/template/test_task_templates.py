@@ -1,4 +1,4 @@
-"""Templates through a whole agent: when files are written, and what their tasks are told."""
+"""Templates in a full agent: when files are written and how tasks are notified."""
 
 from __future__ import annotations
 
@@ -22,13 +22,13 @@ COLOR = '{{ with nomadVar "nomad/jobs/web" }}{{ .color }}{{ end }}'
 
 
 async def begun(world: TemplateWorld, alloc: Allocation, *, reads: int = 1) -> None:
-    """The allocation runs, and its inputs are watched."""
+    """Wait until the allocation runs and its inputs are watched."""
     world.servers.want(alloc)
     await world.servers.until(lambda: world.servers.status(alloc.id) == "running")
     await world.servers.until(lambda: world.shelf.waiting >= reads)
 
 
-async def test_files_are_there_before_the_task_starts_and_follow_their_inputs() -> None:
+async def test_files_are_rendered_before_the_start_and_on_changes() -> None:
     world = TemplateWorld()
     world.shelf.put(color="blue")
     alloc = templated(
@@ -50,9 +50,10 @@ async def test_a_missing_variable_blocks_the_start_and_an_event_names_it() -> No
     alloc = templated(template(COLOR))
     async with world.running():
         world.servers.want(alloc)
-        waits = "Templates are waiting for nomadVar nomad/jobs/web@default"
+        waiting_message = "Templates are waiting for nomadVar nomad/jobs/web@default"
         await world.servers.until(
-            lambda: alloc.id in world.servers.reported and waits in said(world, alloc), within_s=10
+            lambda: alloc.id in world.servers.reported and waiting_message in said(world, alloc),
+            within_s=10,
         )
         assert world.starts() == 0
         world.shelf.put(color="blue")
@@ -60,7 +61,7 @@ async def test_a_missing_variable_blocks_the_start_and_an_event_names_it() -> No
         assert await world.file(alloc, "local/out") == "blue"
 
 
-async def test_an_input_that_may_not_be_read_is_named_with_the_reason() -> None:
+async def test_a_denied_input_is_reported_with_the_reason() -> None:
     world = TemplateWorld()
     world.shelf.denied.add(PATH)
     alloc = templated(template(COLOR))
@@ -71,7 +72,7 @@ async def test_an_input_that_may_not_be_read_is_named_with_the_reason() -> None:
         await world.servers.until(
             lambda: (
                 alloc.id in world.servers.reported
-                and any(denied in one and rule in one for one in said(world, alloc))
+                and any(denied in message and rule in message for message in said(world, alloc))
             )
         )
 
@@ -116,11 +117,11 @@ async def test_a_signal_is_sent_once_for_all_templates_that_want_it() -> None:
 async def test_a_change_script_runs_in_the_task(monkeypatch: pytest.MonkeyPatch) -> None:
     world = TemplateWorld()
     world.shelf.put(color="blue")
-    ran: list[list[str]] = []
+    commands: list[list[str]] = []
 
     async def run(task_id: str, command: list[str], **_: Any) -> Any:
-        ran.append(command)
-        yield ExecOutput(channel="exit", exit_code=len(ran) - 1)
+        commands.append(command)
+        yield ExecOutput(channel="exit", exit_code=len(commands) - 1)
 
     monkeypatch.setattr(world.driver, "exec", run)
     script = ChangeScript(
@@ -135,14 +136,14 @@ async def test_a_change_script_runs_in_the_task(monkeypatch: pytest.MonkeyPatch)
     )
     async with world.running():
         await begun(world, alloc)
-        assert ran == [["/reload", "now"]]
+        assert commands == [["/reload", "now"]]
         world.shelf.put(color="red")
         # The second run fails, which fails the task.
         await world.servers.until(lambda: world.starts() == 2)
         assert "Template change script /reload exited with code 1" in said(world, alloc)
 
 
-async def test_changes_wait_until_inputs_rest_but_not_for_ever() -> None:
+async def test_changes_are_debounced_up_to_a_maximum() -> None:
     world = TemplateWorld()
     world.settings = TemplateSettings(wait=Wait(least_s=5.0, most_s=20.0))
     world.shelf.put(color="0")
@@ -160,7 +161,7 @@ async def test_changes_wait_until_inputs_rest_but_not_for_ever() -> None:
         assert await world.file(alloc, "local/out") in {"15", "16", "17", "18"}
 
 
-async def test_a_template_waits_as_it_says_within_the_bounds_of_the_operator() -> None:
+async def test_template_wait_is_clamped_to_the_operators_bounds() -> None:
     world = TemplateWorld()
     world.settings = TemplateSettings(bounds=Wait(least_s=2.0, most_s=10.0))
     world.shelf.put(color="blue")
@@ -176,7 +177,7 @@ async def test_a_template_waits_as_it_says_within_the_bounds_of_the_operator() -
         assert await world.file(alloc, "local/out") == "red"
 
 
-async def test_a_template_with_once_stays_as_it_was_at_the_start() -> None:
+async def test_a_template_with_once_is_not_rerendered() -> None:
     world = TemplateWorld()
     world.shelf.put(color="blue")
     alloc = templated(template(COLOR, once=True), template(COLOR, "local/b", change_mode="noop"))
@@ -194,14 +195,14 @@ async def test_variables_of_an_env_template_win_over_the_jobs_own() -> None:
     alloc = templated(template(text, envvars=True), env={"COLOR": "green", "OWN": "1"})
     async with world.running():
         await begun(world, alloc)
-        found = world.driver.configs[-1].env
-        assert (found["COLOR"], found["QUOTED"], found["OWN"]) == ("blue", "a b", "1")
+        env = world.driver.configs[-1].env
+        assert (env["COLOR"], env["QUOTED"], env["OWN"]) == ("blue", "a b", "1")
         world.shelf.put(color="red")
         await world.servers.until(lambda: world.starts() == 2)
         assert world.driver.configs[-1].env["COLOR"] == "red"
 
 
-async def test_one_watch_serves_all_templates_with_the_same_rights() -> None:
+async def test_templates_with_the_same_permissions_share_a_watch() -> None:
     world = TemplateWorld()
     world.shelf.put(color="blue")
     allocs = [
@@ -232,7 +233,7 @@ async def test_other_jobs_have_a_watch_of_their_own() -> None:
         assert len(agent._templates.watches) == 2
 
 
-async def test_tasks_keep_their_files_and_run_on_while_servers_are_away() -> None:
+async def test_tasks_keep_their_files_during_a_server_outage() -> None:
     world = TemplateWorld()
     world.shelf.put(color="blue")
     world.driver.script("task", Script(runs_s=100.0, exit_code=1), Script())
@@ -242,7 +243,7 @@ async def test_tasks_keep_their_files_and_run_on_while_servers_are_away() -> Non
         world.servers.stop(False)
         await asyncio.sleep(90)
         assert (world.starts(), await world.file(alloc, "local/out")) == (1, "blue")
-        # It fails by itself, and starts again with what it had.
+        # The task crashes and restarts with its existing files.
         await world.servers.until(lambda: world.starts() == 2, within_s=60)
         assert await world.file(alloc, "local/out") == "blue"
         world.shelf.put(color="red")
@@ -252,7 +253,7 @@ async def test_tasks_keep_their_files_and_run_on_while_servers_are_away() -> Non
 
 
 @pytest.mark.parametrize("away", [False, True])
-async def test_a_new_agent_leaves_tasks_alone_whose_inputs_are_the_same(away: bool) -> None:
+async def test_a_new_agent_does_not_restart_tasks_with_unchanged_inputs(away: bool) -> None:
     world = TemplateWorld()
     world.shelf.put(color="blue")
     text = COLOR + '{{ timestamp }}{{ sprig_randInt 1 99999 }}{{ env "FROM_HOOK" }}'
@@ -266,7 +267,7 @@ async def test_a_new_agent_leaves_tasks_alone_whose_inputs_are_the_same(away: bo
         assert (world.starts(), await world.file(alloc, "local/out")) == (1, written)
 
 
-async def test_a_new_agent_restarts_a_task_whose_input_changed_meanwhile() -> None:
+async def test_a_new_agent_restarts_a_task_whose_input_changed() -> None:
     world = TemplateWorld()
     world.shelf.put(color="blue", other="1")
     restarted, signaled = (
@@ -285,7 +286,7 @@ async def test_a_new_agent_restarts_a_task_whose_input_changed_meanwhile() -> No
         assert sorted(p.signals for p in world.driver.running()) == [[], ["SIGHUP"]]
 
 
-async def test_an_agent_that_dies_before_it_told_the_task_leaves_that_to_the_next() -> None:
+async def test_a_pending_notification_survives_an_agent_crash() -> None:
     world = TemplateWorld()
     world.shelf.put(color="blue")
     alloc = templated(template(COLOR, splay=1000 * SECOND))
@@ -347,14 +348,16 @@ async def test_destinations_stay_inside_the_tasks_directories(
         world.servers.want(alloc)
         if written is None:
             await world.servers.until(lambda: world.servers.status(alloc.id) == "failed")
-            assert any("outside the task's directories" in one for one in said(world, alloc))
+            assert any(
+                "outside the task's directories" in message for message in said(world, alloc)
+            )
             assert world.starts() == 0
         else:
             await world.servers.until(lambda: world.starts() == 1)
             assert await world.file(alloc, written[1], written[0]) == "text"
 
 
-async def test_a_template_that_cannot_be_rendered_fails_the_task_without_telling_secrets() -> None:
+async def test_a_render_error_fails_the_task_without_leaking_secrets() -> None:
     world = TemplateWorld()
     world.shelf.put(password="hunter2")
     alloc = templated(
@@ -364,12 +367,12 @@ async def test_a_template_that_cannot_be_rendered_fails_the_task_without_telling
         world.servers.want(alloc)
         await world.servers.until(lambda: world.servers.status(alloc.id) == "failed")
     assert "Setup Failure" in kinds(world.servers.reported[alloc.id])
-    told = repr(world.servers.reported[alloc.id])
+    report = repr(world.servers.reported[alloc.id])
     assert (
         "template 'local/out' cannot be rendered: line 1, column 5: parseInt: invalid syntax in [redacted]"
         in "".join(said(world, alloc))
     )
-    assert "unter2" not in told
+    assert "unter2" not in report
 
 
 async def test_the_text_may_come_from_a_file_of_the_allocation() -> None:
@@ -424,7 +427,7 @@ async def test_changes_of_other_services_lead_to_few_reads() -> None:
         await world.servers.until(lambda: world.starts() == 2, within_s=15)
 
 
-async def test_a_change_that_is_to_be_deployed_is_reported_once_and_the_file_stays() -> None:
+async def test_deploy_mode_reports_a_change_once_and_keeps_the_file() -> None:
     world = TemplateWorld()
     world.shelf.put(color="blue")
     alloc = templated(template(COLOR, change_mode="deploy"))
@@ -446,7 +449,7 @@ async def test_a_change_that_is_to_be_deployed_is_reported_once_and_the_file_sta
         )
 
 
-async def test_what_changes_with_each_deployment_cannot_begin_one() -> None:
+async def test_inputs_that_change_with_each_deployment_cannot_trigger_one() -> None:
     world = TemplateWorld()
     world.shelf.list_service("db", "10.0.0.1")
     alloc = templated(

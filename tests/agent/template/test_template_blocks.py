@@ -1,4 +1,4 @@
-"""Where a template's paths lead, whose its file is, how long it waits, and what follows a change."""
+"""Template paths, file ownership, wait times and change modes."""
 
 from __future__ import annotations
 
@@ -48,14 +48,14 @@ PATHS = TaskPaths(
         ("local/a\0b", None),
     ],
 )
-def test_paths_lead_into_the_tasks_directories_or_nowhere(
+def test_paths_resolve_only_inside_the_task_directories(
     path: str, expected: tuple[str, str] | None
 ) -> None:
-    found = place(path, "web", PATHS)
-    assert found == (None if expected is None else Place(folder=expected[0], name=expected[1]))
+    resolved = place(path, "web", PATHS)
+    assert resolved == (None if expected is None else Place(folder=expected[0], name=expected[1]))
 
 
-def test_a_file_is_the_tasks_unless_the_template_says_otherwise() -> None:
+def test_the_file_owner_defaults_to_the_task_user() -> None:
     assert owner("nobody", None, None) == "nobody"
     assert owner("nobody", -1, -1) == "nobody"
     assert owner("nobody", 1000, None) == "1000"
@@ -65,15 +65,15 @@ def test_a_file_is_the_tasks_unless_the_template_says_otherwise() -> None:
 
 @pytest.mark.real_time
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root gives files away")
-async def test_files_belong_to_whom_they_should(tmp_path: Path) -> None:
+async def test_file_ownership_is_applied(tmp_path: Path) -> None:
     directories = HostDirectories(tmp_path, mount_secrets=False)
     await directories.build("a", "web", "")
     await directories.write("a", "web", "local/x", b"", mode=0o640, user=owner("root", None, 50))
-    found = (tmp_path / "a/web/local/x").stat()
-    assert (found.st_uid, found.st_gid, found.st_mode & 0o777) == (0, 50, 0o640)
+    info = (tmp_path / "a/web/local/x").stat()
+    assert (info.st_uid, info.st_gid, info.st_mode & 0o777) == (0, 50, 0o640)
 
 
-def test_a_template_waits_within_the_bounds_of_the_operator() -> None:
+def test_template_wait_is_clamped_to_the_operators_bounds() -> None:
     settings = TemplateSettings(bounds=Wait(least_s=2.0, most_s=60.0))
     assert wait_of(Template(), settings) == Wait(least_s=5.0, most_s=240.0)
 
@@ -85,7 +85,7 @@ def test_a_template_waits_within_the_bounds_of_the_operator() -> None:
     assert asked(0, 100) == Wait(least_s=2.0, most_s=60.0)
 
 
-def test_one_restart_is_enough_and_signals_and_scripts_come_once() -> None:
+def test_restarts_signals_and_scripts_are_deduplicated() -> None:
     def one(mode: str, splay_s: float = 1.0, signal: str = "") -> Definition:
         return Definition(
             name="x",
@@ -100,8 +100,8 @@ def test_one_restart_is_enough_and_signals_and_scripts_come_once() -> None:
             script=ChangeScript(command="/reload") if mode == "script" else None,
         )
 
-    loud = [one("signal", signal="SIGHUP"), one("signal", 3.0, "SIGHUP"), one("script")]
+    notifying = [one("signal", signal="SIGHUP"), one("signal", 3.0, "SIGHUP"), one("script")]
     assert reaction([one("noop", 9.0)]) == Reaction()
-    assert reaction([*loud, one("restart")]) == Reaction(restart=True, splay_s=3.0)
-    found = reaction([*loud, one("script")])
-    assert (found.signals, len(found.scripts), found.restart) == (["SIGHUP"], 1, False)
+    assert reaction([*notifying, one("restart")]) == Reaction(restart=True, splay_s=3.0)
+    result = reaction([*notifying, one("script")])
+    assert (result.signals, len(result.scripts), result.restart) == (["SIGHUP"], 1, False)

@@ -1,4 +1,4 @@
-"""The samplers against this host and processes of ours."""
+"""The usage samplers, on this host and the test's own processes."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from nomadpy.runtime.clock import SystemClock
 
 
 class Stepping(SystemClock):
-    """Two seconds pass between any two looks."""
+    """A clock that advances two seconds per reading."""
 
     def __init__(self) -> None:
         self.at = 0.0
@@ -24,7 +24,7 @@ class Stepping(SystemClock):
         return self.at
 
 
-def test_the_hosts_use_is_plausible() -> None:
+def test_host_usage_is_plausible() -> None:
     sampler = HostSampler(SystemClock(), alloc_dir="/", core_mhz=1000)
     sum(n * n for n in range(2_000_000))
     stats = sampler.sample()
@@ -39,26 +39,26 @@ def test_the_hosts_use_is_plausible() -> None:
     assert stats.uptime > 0
 
 
-def test_a_folder_that_is_gone_is_left_out() -> None:
+def test_a_missing_directory_is_skipped() -> None:
     stats = HostSampler(SystemClock(), alloc_dir="/nonexistent", core_mhz=1000).sample()
     assert stats.alloc_dir_stats is None
 
 
-def test_processes_are_measured_and_the_gone_left_out() -> None:
+def test_live_processes_are_measured_and_exited_ones_skipped() -> None:
     with subprocess.Popen(["sleep", "60"]) as child:
         usage = ProcessSampler(Stepping(), core_mhz=1000).sample([child.pid, 1 << 22, os.getpid()])
         child.kill()
     assert usage.pids is not None
     assert set(usage.pids) == {str(child.pid), str(os.getpid())}
-    whole = usage.resource_usage
-    assert whole is not None
-    assert whole.memory_stats is not None
-    assert whole.memory_stats.rss > 10_000_000
-    assert whole.cpu_stats is not None
-    assert whole.cpu_stats.total_ticks == pytest.approx(whole.cpu_stats.percent * 10)
+    combined = usage.resource_usage
+    assert combined is not None
+    assert combined.memory_stats is not None
+    assert combined.memory_stats.rss > 10_000_000
+    assert combined.cpu_stats is not None
+    assert combined.cpu_stats.total_ticks == pytest.approx(combined.cpu_stats.percent * 10)
 
 
-def test_a_sum_of_nothing_is_nothing() -> None:
+def test_an_empty_sum_is_zero() -> None:
     assert total([]) == ResourceUsage(
         memory_stats=MemoryStats(measured=["RSS", "Swap"]),
         cpu_stats=CpuStats(measured=["System Mode", "User Mode", "Percent"]),
@@ -70,7 +70,7 @@ def percent(sampler: ProcessSampler, *pids: int) -> float:
 
 
 @pytest.mark.parametrize("seen", [False, True])
-def test_the_work_of_a_process_that_has_ended_counts_once(seen: bool) -> None:
+def test_an_exited_process_cpu_time_counts_once(seen: bool) -> None:
     work = "import os, time\nwhile time.process_time() < 0.4: pass\nprint(os.getpid())\ninput()"
     script = ["sh", "-c", 'read x; "$0" -uc "$1"; echo ended; read x', sys.executable, work]
     sampler = ProcessSampler(Stepping(), core_mhz=1000)
@@ -88,7 +88,7 @@ def test_the_work_of_a_process_that_has_ended_counts_once(seen: bool) -> None:
     assert 17 < used < 33
 
 
-def test_a_new_agent_does_not_take_a_tasks_whole_past_for_its_present_load() -> None:
+def test_a_new_agent_does_not_report_past_cpu_time_as_current_load() -> None:
     assert (
         0
         < percent(ProcessSampler(SystemClock(), core_mhz=1000), os.getpid())

@@ -30,7 +30,10 @@ def query(store, window, metric="CPUMHz", by="job", namespaces=None, **more):
     request = NodeUsageRequest(
         window=Window(*window), by=by, metrics=(metric,), namespaces=namespaces, **more
     )
-    return {one.key.job_id or one.key.namespace: one.columns[0] for one in store.query(request)}
+    return {
+        series.key.job_id or series.key.namespace: series.columns[0]
+        for series in store.query(request)
+    }
 
 
 def size_of(directory):
@@ -111,10 +114,10 @@ def test_a_namespace_that_fills_the_store_loses_only_its_own_oldest_history(
         flood = [task(f"run-{step}", "busy", f"{step:018}{n:0{name_length}}") for n in range(tasks)]
         record(store, START + 600 * step, [*steady, *flood], seconds=600)
         assert size_of(tmp_path) <= 4 * MIB
-    found = query(store, (START, 600, 100))
-    assert found["web"] == [500] * 100
-    assert "run-99" in found
-    assert "run-0" not in found
+    history = query(store, (START, 600, 100))
+    assert history["web"] == [500] * 100
+    assert "run-99" in history
+    assert "run-0" not in history
 
 
 def test_lowering_the_limit_shrinks_the_file(tmp_path):

@@ -1,4 +1,4 @@
-"""A whole agent and volumes: what it tells servers, and tasks that mount what is there or is not."""
+"""Host volumes in a full agent: reporting them, and mounting existing or missing ones."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def said(alloc: Allocation) -> list[str]:
     return [event.display_message for event in alloc.task_states["task"].events or []]
 
 
-async def test_a_task_whose_volume_is_not_there_fails_with_an_event_that_names_it() -> None:
+async def test_a_missing_volume_fails_the_task_with_an_event() -> None:
     world = World()
     alloc = mounting(source="gone")
     world.servers.want(alloc)
@@ -75,7 +75,7 @@ async def test_a_directory_that_vanished_fails_the_task_with_an_event_that_names
 
 
 @pytest.mark.real_time
-async def test_servers_hear_at_once_of_volumes_that_come_and_go(tmp_path: Path) -> None:
+async def test_volume_changes_are_reported_immediately(tmp_path: Path) -> None:
     world = World()
     options = {
         "host_volumes_dir": str(tmp_path / "volumes"),
@@ -91,11 +91,13 @@ async def test_servers_hear_at_once_of_volumes_that_come_and_go(tmp_path: Path) 
         await agent.volumes.create(None, create())
         path = f"{tmp_path}/volumes/{ONE}"
         expected = HostVolumeInfo(name="data", path=path, id=ONE)
-        await world.servers.until(lambda: _told(world).get("data") == expected, within_s=30)
+        await world.servers.until(
+            lambda: _reported_volumes(world).get("data") == expected, within_s=30
+        )
         await agent.volumes.delete(None, delete())
-        await world.servers.until(lambda: "data" not in _told(world), within_s=30)
+        await world.servers.until(lambda: "data" not in _reported_volumes(world), within_s=30)
         await agent.volumes.create(None, create())
-    # The next agent of the node tells of it with its first word.
+    # A restarted agent reports the volume in its first registration.
     first = len(world.servers.registrations)
     async with world.running(**options):
         await world.servers.until(lambda: len(world.servers.registrations) > first, within_s=30)
@@ -125,7 +127,7 @@ async def test_processes_share_a_volume_over_a_restart_of_the_agent(tmp_path: Pa
         await world.servers.until(lambda: world.servers.status(reader.id) == "complete")
         volume = tmp_path / "volumes" / ONE
         assert (volume / "seen").read_text() == "ok\n"
-        # Removing the allocations takes their links, not what they lead to.
+        # Removing the allocations deletes their symlinks, not the targets.
         await agent.sync.remove(writer.id)
         await agent.sync.remove(reader.id)
         assert (volume / "db").read_text() == "rows\n"
@@ -150,7 +152,7 @@ async def test_a_volume_of_a_running_task_is_not_deleted(tmp_path: Path) -> None
         assert not Path(volume.path).exists()
 
 
-def _told(world: World) -> dict[str, HostVolumeInfo]:
+def _reported_volumes(world: World) -> dict[str, HostVolumeInfo]:
     return (
         (world.servers.registrations[-1].host_volumes or {}) if world.servers.registrations else {}
     )

@@ -1,4 +1,4 @@
-"""Plugins of host volumes: real directories with real owners, and real scripts that work, fail, hang and talk too much."""
+"""Host volume plugins, with real directories and with scripts that succeed, fail, hang or flood their output."""
 
 from __future__ import annotations
 
@@ -64,39 +64,39 @@ def external(tmp_path: Path, text: str) -> ExternalPlugin:
 # -- mkdir --------------------------------------------------------------------------------------------------
 
 
-async def test_mkdir_makes_a_directory_that_only_the_agent_may_enter(tmp_path: Path) -> None:
-    made = await MkdirPlugin(tmp_path).create(volume(), "n", is_new=True)
-    assert made.path == f"{tmp_path}/{ID}"
-    assert made.capacity_bytes == 0
-    assert stat.S_IMODE(os.stat(made.path).st_mode) == 0o700
+async def test_mkdir_creates_a_private_directory(tmp_path: Path) -> None:
+    created = await MkdirPlugin(tmp_path).create(volume(), "n", is_new=True)
+    assert created.path == f"{tmp_path}/{ID}"
+    assert created.capacity_bytes == 0
+    assert stat.S_IMODE(os.stat(created.path).st_mode) == 0o700
 
 
 @pytest.mark.parametrize(("text", "mode"), [("0755", 0o755), ("2770", 0o2770), ("0o1777", 0o1777)])
-async def test_mode_and_owner_are_those_of_the_parameters_whatever_the_umask_says(
+async def test_mode_and_owner_follow_the_parameters_despite_the_umask(
     tmp_path: Path, text: str, mode: int
 ) -> None:
     old = os.umask(0o077)
     try:
         wanted = volume(parameters={"mode": text, "uid": "12345", "gid": "23456"})
-        made = await MkdirPlugin(tmp_path).create(wanted, "n", is_new=True)
+        created = await MkdirPlugin(tmp_path).create(wanted, "n", is_new=True)
     finally:
         os.umask(old)
-    status = os.stat(made.path)
+    status = os.stat(created.path)
     assert stat.S_IMODE(status.st_mode) == mode
     assert (status.st_uid, status.st_gid) == (12345, 23456)
 
 
-async def test_a_repeated_create_keeps_the_data_and_puts_the_mode_right(tmp_path: Path) -> None:
+async def test_a_repeated_create_keeps_the_data_and_updates_the_mode(tmp_path: Path) -> None:
     plugin = MkdirPlugin(tmp_path)
-    made = await plugin.create(volume(), "n", is_new=True)
-    Path(made.path, "rows").write_text("precious")
-    again = await plugin.create(volume(parameters={"mode": "0750"}), "n", is_new=True)
-    assert again == made
-    assert Path(made.path, "rows").read_text() == "precious"
-    assert stat.S_IMODE(os.stat(made.path).st_mode) == 0o750
+    created = await plugin.create(volume(), "n", is_new=True)
+    Path(created.path, "rows").write_text("precious")
+    updated = await plugin.create(volume(parameters={"mode": "0750"}), "n", is_new=True)
+    assert updated == created
+    assert Path(created.path, "rows").read_text() == "precious"
+    assert stat.S_IMODE(os.stat(created.path).st_mode) == 0o750
 
 
-async def test_a_restart_does_not_make_an_empty_directory_of_lost_data(tmp_path: Path) -> None:
+async def test_a_restart_does_not_recreate_a_lost_volume(tmp_path: Path) -> None:
     with pytest.raises(VolumePluginError, match="No such file"):
         await MkdirPlugin(tmp_path).create(volume(), "n", is_new=False)
     assert list(tmp_path.iterdir()) == []
@@ -113,20 +113,20 @@ async def test_mkdir_does_not_follow_a_link_in_its_place(tmp_path: Path) -> None
     assert stat.S_IMODE(outside.stat().st_mode) == 0o755
 
 
-async def test_delete_removes_all_and_a_second_one_is_no_error(tmp_path: Path) -> None:
+async def test_delete_is_recursive_and_idempotent(tmp_path: Path) -> None:
     plugin = MkdirPlugin(tmp_path)
-    made = await plugin.create(volume(), "n", is_new=True)
-    Path(made.path, "a/b").mkdir(parents=True)
+    created = await plugin.create(volume(), "n", is_new=True)
+    Path(created.path, "a/b").mkdir(parents=True)
     other = tmp_path / "other"
     other.mkdir()
-    (Path(made.path) / "link").symlink_to(other)
+    (Path(created.path) / "link").symlink_to(other)
     await plugin.delete(volume(), "n")
     await plugin.delete(volume(), "n")
-    assert not Path(made.path).exists()
+    assert not Path(created.path).exists()
     assert other.is_dir()
 
 
-async def test_what_an_interrupted_delete_left_is_found_and_removed(tmp_path: Path) -> None:
+async def test_an_interrupted_delete_is_cleaned_up(tmp_path: Path) -> None:
     plugin = MkdirPlugin(tmp_path)
     await plugin.create(volume(), "n", is_new=True)
     (tmp_path / ".removed").mkdir()
@@ -156,26 +156,28 @@ def test_parameters_that_mkdir_cannot_use_are_refused(
 
 
 @given(st.dictionaries(st.sampled_from(["mode", "uid", "gid"]), st.text(max_size=8)))
-def test_whatever_is_taken_can_be_applied(parameters: dict[str, str]) -> None:
+def test_accepted_parameters_are_in_range(parameters: dict[str, str]) -> None:
     try:
         wanted = MkdirParameters.parse(parameters)
     except InvalidRequestError:
         return
     assert 0 <= wanted.mode <= 0o7777
-    assert all(one is None or 0 <= one < 2**32 - 1 for one in (wanted.uid, wanted.gid))
+    assert all(
+        owner_id is None or 0 <= owner_id < 2**32 - 1 for owner_id in (wanted.uid, wanted.gid)
+    )
 
 
 # -- executables --------------------------------------------------------------------------------------------
 
 
-async def test_a_plugin_is_told_everything_and_its_answer_counts(tmp_path: Path) -> None:
+async def test_a_plugin_gets_all_parameters_and_its_response_is_used(tmp_path: Path) -> None:
     plugin = external(tmp_path, WORKS)
     wanted = volume(
         namespace="prod", capacity_min_bytes=5, capacity_max_bytes=10, parameters={"key": "val"}
     )
-    made = await plugin.create(wanted, "node-1", is_new=True)
-    assert made.path == f"{tmp_path}/volumes/{ID}"
-    assert made.capacity_bytes == 4096
+    created = await plugin.create(wanted, "node-1", is_new=True)
+    assert created.path == f"{tmp_path}/volumes/{ID}"
+    assert created.capacity_bytes == 4096
     seen = (tmp_path / "plugins/seen").read_text().splitlines()
     assert seen == [
         "DHV_CAPACITY_MAX_BYTES=10",
@@ -190,11 +192,11 @@ async def test_a_plugin_is_told_everything_and_its_answer_counts(tmp_path: Path)
         f"DHV_VOLUME_ID={ID}",
         "DHV_VOLUME_NAME=data",
     ]
-    await plugin.delete(msgspec.structs.replace(wanted, path=made.path), "node-1")
+    await plugin.delete(msgspec.structs.replace(wanted, path=created.path), "node-1")
     seen = (tmp_path / "plugins/seen").read_text().splitlines()
-    assert f"DHV_CREATED_PATH={made.path}" in seen
+    assert f"DHV_CREATED_PATH={created.path}" in seen
     assert "DHV_CAPACITY_MIN_BYTES=5" not in seen
-    assert not Path(made.path).exists()
+    assert not Path(created.path).exists()
 
 
 async def test_a_plugin_does_not_get_the_agents_secrets(
@@ -222,7 +224,7 @@ async def test_a_plugin_does_not_get_the_agents_secrets(
         ("true", "returned invalid output"),
     ],
 )
-async def test_a_plugin_that_does_not_work_is_an_error_with_its_words(
+async def test_a_plugin_failure_includes_its_message(
     tmp_path: Path, text: str, complaint: str
 ) -> None:
     with pytest.raises(VolumePluginError, match=complaint):
@@ -234,17 +236,17 @@ async def test_a_plugin_that_hangs_is_killed_with_all_its_children(
 ) -> None:
     monkeypatch.setattr(host_volume_plugins, "WORK_TIMEOUT_S", 0.5)
     plugin = external(tmp_path, f"sleep 600 & echo $! > {tmp_path}/child; wait")
-    began = time.monotonic()
+    started_at = time.monotonic()
     with pytest.raises(VolumePluginError, match=r"timed out after 0\.5 seconds"):
         await plugin.create(volume(), "n", is_new=True)
-    assert time.monotonic() - began < 20
+    assert time.monotonic() - started_at < 20
     child = int((tmp_path / "child").read_text())
     async with asyncio.timeout(20):
         while is_alive(child):
             await asyncio.sleep(0.02)
 
 
-async def test_cancelling_ends_the_plugin(tmp_path: Path) -> None:
+async def test_cancellation_kills_the_plugin(tmp_path: Path) -> None:
     plugin = external(tmp_path, f"echo $$ > {tmp_path}/pid; exec sleep 600")
     async with asyncio.TaskGroup() as group:
         work = group.create_task(plugin.create(volume(), "n", is_new=True))
@@ -269,13 +271,13 @@ async def test_plugins_are_the_executables_that_answer_with_a_version(
     script(folder, WORKS, ".hidden")
     (folder / "notes.txt").write_text("not executable")
     (folder / "directory").mkdir()
-    found = await find_plugins(tmp_path / "volumes", folder, "default")
-    assert {name: plugin.version for name, plugin in found.items()} == {
+    discovered = await find_plugins(tmp_path / "volumes", folder, "default")
+    assert {name: plugin.version for name, plugin in discovered.items()} == {
         "mkdir": "0.0.1",
         "good": "0.1.2",
     }
-    assert isinstance(found["mkdir"], MkdirPlugin)
+    assert isinstance(discovered["mkdir"], MkdirPlugin)
 
 
-async def test_without_a_plugin_directory_there_is_mkdir(tmp_path: Path) -> None:
+async def test_mkdir_is_available_without_a_plugin_directory(tmp_path: Path) -> None:
     assert list(await find_plugins(tmp_path, tmp_path / "none", "default")) == ["mkdir"]

@@ -1,4 +1,4 @@
-"""The volumes of a node: what servers ask for, what survives a restart, what is offered to jobs."""
+"""A node's host volumes: server requests, persistence and availability to jobs."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ esac
 
 
 class Node:
-    """What is left of a node between its agents: disk and local state."""
+    """The disk and local state that persist across agent restarts."""
 
     def __init__(self, folder: Path, state: LocalState | None = None) -> None:
         self.folder = folder
@@ -101,7 +101,7 @@ def delete(volume_id: str = ONE, name: str = "data", plugin_id: str = "mkdir") -
     )
 
 
-async def test_a_made_volume_is_answered_offered_and_told_of_at_once(tmp_path: Path) -> None:
+async def test_a_created_volume_is_offered_and_reported_immediately(tmp_path: Path) -> None:
     node = Node(tmp_path)
     async with node.agent() as volumes:
         before = node.changes
@@ -116,7 +116,7 @@ async def test_a_made_volume_is_answered_offered_and_told_of_at_once(tmp_path: P
         }
 
 
-async def test_create_by_the_same_id_is_answered_again_without_the_plugin(tmp_path: Path) -> None:
+async def test_a_repeated_create_does_not_call_the_plugin(tmp_path: Path) -> None:
     node = Node(tmp_path)
     async with node.agent() as volumes:
         wanted = create(plugin_id="plug", requested_capacity_min_bytes=7)
@@ -129,7 +129,7 @@ async def test_create_by_the_same_id_is_answered_again_without_the_plugin(tmp_pa
         assert node.calls() == ["create", "create"]
 
 
-async def test_two_volumes_of_one_name_are_refused(tmp_path: Path) -> None:
+async def test_duplicate_names_are_rejected(tmp_path: Path) -> None:
     node = Node(tmp_path)
     node.static["fixed"] = HostVolumeInfo(name="fixed", path="/srv")
     async with node.agent() as volumes:
@@ -145,7 +145,7 @@ async def test_two_volumes_of_one_name_are_refused(tmp_path: Path) -> None:
         assert sorted(os.listdir(tmp_path / "volumes")) == [ONE]
 
 
-async def test_of_two_that_race_for_a_name_one_gets_it(tmp_path: Path) -> None:
+async def test_only_one_concurrent_create_gets_a_name(tmp_path: Path) -> None:
     node = Node(tmp_path)
     async with node.agent() as volumes:
         results = await asyncio.gather(
@@ -161,7 +161,7 @@ async def test_of_two_that_race_for_a_name_one_gets_it(tmp_path: Path) -> None:
     ("volume_id", "name"),
     [("../../etc", "data"), ("", "data"), ("a/b", "data"), (".", "data"), (ONE, ""), (ONE, "a\0b")],
 )
-async def test_ids_that_lead_elsewhere_and_empty_names_are_refused(
+async def test_escaping_ids_and_empty_names_are_rejected(
     tmp_path: Path, volume_id: str, name: str
 ) -> None:
     node = Node(tmp_path)
@@ -172,13 +172,13 @@ async def test_ids_that_lead_elsewhere_and_empty_names_are_refused(
             await volumes.delete(None, delete(volume_id, name))
 
 
-async def test_an_unknown_plugin_is_named(tmp_path: Path) -> None:
+async def test_an_unknown_plugin_is_reported(tmp_path: Path) -> None:
     async with Node(tmp_path).agent() as volumes:
         with pytest.raises(NotFoundError, match="'zfs'"):
             await volumes.create(None, create(plugin_id="zfs"))
 
 
-async def test_a_directory_becomes_a_volume_and_stays_when_that_ends(tmp_path: Path) -> None:
+async def test_a_registered_directory_outlives_its_volume(tmp_path: Path) -> None:
     node = Node(tmp_path)
     shared = tmp_path / "shared"
     shared.mkdir()
@@ -195,7 +195,7 @@ async def test_a_directory_becomes_a_volume_and_stays_when_that_ends(tmp_path: P
     assert await node.state.volumes() == []
 
 
-async def test_delete_removes_it_and_an_unknown_one_is_no_error(tmp_path: Path) -> None:
+async def test_delete_is_idempotent(tmp_path: Path) -> None:
     node = Node(tmp_path)
     async with node.agent() as volumes:
         await volumes.create(None, create())
@@ -209,7 +209,7 @@ async def test_delete_removes_it_and_an_unknown_one_is_no_error(tmp_path: Path) 
         await volumes.create(None, create(TWO))
 
 
-async def test_a_volume_that_was_forgotten_here_is_still_removed(tmp_path: Path) -> None:
+async def test_a_volume_without_a_local_record_is_still_removed(tmp_path: Path) -> None:
     node = Node(tmp_path)
     async with node.agent() as volumes:
         await volumes.create(None, create())
@@ -243,7 +243,7 @@ async def test_a_failed_create_leaves_nothing(tmp_path: Path) -> None:
         assert list(volumes.offered()) == ["data"]
 
 
-async def test_a_volume_whose_delete_failed_is_not_offered_nor_made_again(
+async def test_a_volume_whose_delete_failed_is_not_offered_or_recreated(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(host_volumes, "LOOK_INTERVAL_S", 0.05)
@@ -266,7 +266,7 @@ async def test_a_volume_whose_delete_failed_is_not_offered_nor_made_again(
         assert not (tmp_path / "volumes/data").exists()
 
 
-async def test_a_volume_that_cannot_be_kept_is_removed_again(
+async def test_create_is_rolled_back_if_the_record_cannot_be_saved(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node = Node(tmp_path)
@@ -282,16 +282,16 @@ async def test_a_volume_that_cannot_be_kept_is_removed_again(
         assert volumes.offered() == {}
 
 
-async def test_volumes_outlive_a_restart_with_what_is_in_them(tmp_path: Path) -> None:
+async def test_volumes_and_their_data_survive_a_restart(tmp_path: Path) -> None:
     shared = tmp_path / "shared"
     shared.mkdir()
-    three = TWO.replace("2", "3")
+    third_id = TWO.replace("2", "3")
     state = SQLiteState(tmp_path / "client.db")
     node = Node(tmp_path, state)
     async with node.agent() as volumes:
         await volumes.create(None, create(parameters={"mode": "0750"}))
         await volumes.create(None, create(TWO, "made", plugin_id="plug"))
-        await volumes.register(None, register(str(shared), three, "shared"))
+        await volumes.register(None, register(str(shared), third_id, "shared"))
         offered = volumes.offered()
         assert sorted(offered) == ["data", "made", "shared"]
         Path(offered["data"].path, "rows").write_text("precious")
@@ -300,7 +300,7 @@ async def test_volumes_outlive_a_restart_with_what_is_in_them(tmp_path: Path) ->
     async with node.agent() as volumes:
         assert volumes.offered() == offered
         assert Path(offered["data"].path, "rows").read_text() == "precious"
-        # The plugin was asked again, for a mount may be gone with the host's last boot.
+        # The plugin was called again, because a reboot may have removed a mount.
         assert node.calls() == ["create", "create"]
     await node.state.close()
 
@@ -338,7 +338,7 @@ async def test_a_new_plugin_is_found_without_a_restart(
                 await asyncio.sleep(0.02)
 
 
-async def test_a_damaged_record_costs_its_volume_only(tmp_path: Path) -> None:
+async def test_a_corrupt_record_affects_only_its_volume(tmp_path: Path) -> None:
     path = tmp_path / "client.db"
     state = SQLiteState(path)
     node = Node(tmp_path, state)
@@ -361,7 +361,7 @@ async def test_a_damaged_record_costs_its_volume_only(tmp_path: Path) -> None:
     assert (tmp_path / "volumes" / ONE).is_dir()
 
 
-async def test_a_plugin_that_hangs_at_the_start_does_not_keep_the_node_away(
+async def test_a_hung_plugin_does_not_block_startup(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(host_volumes, "RESTORE_WAIT_S", 0.1)
@@ -371,7 +371,7 @@ async def test_a_plugin_that_hangs_at_the_start_does_not_keep_the_node_away(
     (tmp_path / "plugins/plug").write_text(
         """#!/bin/sh\ntest "$1" = create && exec sleep 60\necho '{"version": "1.0"}'\n"""
     )
-    again = HostVolumes(
+    restarted = HostVolumes(
         node.state,
         volumes_dir=str(tmp_path / "volumes"),
         plugin_dir=str(tmp_path / "plugins"),
@@ -381,12 +381,12 @@ async def test_a_plugin_that_hangs_at_the_start_does_not_keep_the_node_away(
         changed=lambda: None,
         users=lambda _name: [],
     )
-    await again.load()
+    await restarted.load()
     async with asyncio.TaskGroup() as group:
-        task = group.create_task(again.run())
+        task = group.create_task(restarted.run())
         async with asyncio.timeout(30):
-            await again.until_restored()
-        assert again.offered() == {}
+            await restarted.until_restored()
+        assert restarted.offered() == {}
         task.cancel()
 
 
@@ -415,8 +415,8 @@ asyncio.run(main())
 """
 
 
-async def test_every_answer_holds_whenever_the_agent_is_killed(tmp_path: Path) -> None:
-    said: list[str] = []
+async def test_acknowledged_operations_survive_agent_crashes(tmp_path: Path) -> None:
+    output_lines: list[str] = []
     for round_ in range(6):
         agent = await asyncio.create_subprocess_exec(
             *(sys.executable, "-c", CHURN, str(tmp_path)),
@@ -425,27 +425,27 @@ async def test_every_answer_holds_whenever_the_agent_is_killed(tmp_path: Path) -
         )
         assert agent.stdout is not None
         async with asyncio.timeout(60):
-            said += [(await agent.stdout.readline()).decode() for _ in range(9 + round_)]
+            output_lines += [(await agent.stdout.readline()).decode() for _ in range(9 + round_)]
         agent.kill()
-        said += (await agent.stdout.read()).decode().splitlines()
+        output_lines += (await agent.stdout.read()).decode().splitlines()
         await agent.wait()
-    words = [line.split() for line in said if line.strip()]
-    begun, made, deleted = (
-        {name for word, name in words if word == which} for which in ("begin", "made", "deleted")
+    words = [line.split() for line in output_lines if line.strip()]
+    started, created, deleted = (
+        {name for word, name in words if word == stage} for stage in ("begin", "made", "deleted")
     )
-    # Whose deletion may have begun: it may be there or not.
-    unsure = {name for name in made if int(name[1:]) % 2} - deleted
-    assert len(made) > 12
+    # A volume whose deletion may have started can be in either state.
+    unsure = {name for name in created if int(name[1:]) % 2} - deleted
+    assert len(created) > 12
     state = SQLiteState(tmp_path / "client.db")
     async with Node(tmp_path, state).agent() as volumes:
         offered = volumes.offered()
-        assert made - deleted - unsure <= set(offered) <= begun - deleted
+        assert created - deleted - unsure <= set(offered) <= started - deleted
         assert all(Path(volume.path).is_dir() for volume in offered.values())
         for record in await state.volumes():
             await volumes.delete(None, delete(record.id, record.name))
         assert volumes.offered() == {}
     await state.close()
-    # Directories of creates that nobody heard the end of: at most one for each death.
+    # Each crash leaves at most one directory from an unacknowledged create.
     left = [path for path in (tmp_path / "volumes").iterdir() if path.name != ".removed"]
     assert len(left) <= 6
 

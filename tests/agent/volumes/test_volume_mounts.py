@@ -1,4 +1,4 @@
-"""From a task's volume_mount blocks to directories of the node."""
+"""Resolving a task's volume_mount blocks to host directories."""
 
 from __future__ import annotations
 
@@ -23,14 +23,14 @@ NODE = {
 
 def found(request: dict[str, Any] | None = None, **mount: Any) -> TaskVolume:
     wanted = {"name": "v", "type": "host", "source": "data", **(request or {})}
-    asked = VolumeMount(**{"volume": "v", "destination": "/data", **mount})
-    it = task(volume_mounts=[asked])
+    volume_mount = VolumeMount(**{"volume": "v", "destination": "/data", **mount})
+    it = task(volume_mounts=[volume_mount])
     alloc = allocation(it, number=3, group={"volumes": {"v": VolumeRequest(**wanted)}})
     (volume,) = task_volumes(alloc, it, NODE, lambda text: text.replace("${X}", "x"))
     return volume
 
 
-def test_a_mount_leads_to_the_directory_of_the_node() -> None:
+def test_a_mount_resolves_to_the_host_directory() -> None:
     assert found() == TaskVolume(name="data", path="/srv/data", target="/data")
 
 
@@ -42,14 +42,12 @@ def test_each_allocation_can_have_its_own_volume() -> None:
     ("request_", "mount"),
     [({"read_only": True}, {}), ({}, {"read_only": True}), ({"source": "fixed"}, {})],
 )
-def test_it_is_read_only_when_anyone_says_so(
-    request_: dict[str, Any], mount: dict[str, Any]
-) -> None:
+def test_read_only_at_any_level_applies(request_: dict[str, Any], mount: dict[str, Any]) -> None:
     assert found(request_, **mount).read_only
     assert not found().read_only
 
 
-def test_names_are_filled_in_and_propagation_is_taken_over() -> None:
+def test_names_are_interpolated_and_propagation_is_kept() -> None:
     volume = found(destination="/d/${X}", propagation_mode="bidirectional", se_linux_label="z")
     assert (volume.target, volume.propagation, volume.selinux_label) == (
         "/d/x",
@@ -69,7 +67,7 @@ def test_names_are_filled_in_and_propagation_is_taken_over() -> None:
         ({}, {"propagation_mode": "shared"}, "'data': 'shared' is not a propagation mode"),
     ],
 )
-def test_what_cannot_be_mounted_is_named(
+def test_invalid_mounts_are_reported(
     request_: dict[str, Any], mount: dict[str, Any], complaint: str
 ) -> None:
     with pytest.raises(SetupError, match=complaint):
@@ -77,8 +75,8 @@ def test_what_cannot_be_mounted_is_named(
 
 
 def test_a_volume_is_used_by_the_groups_that_ask_for_it() -> None:
-    own = VolumeRequest(name="v", type="host", source="data", per_alloc=True)
-    alloc = allocation(number=3, group={"volumes": {"v": own}})
+    per_alloc = VolumeRequest(name="v", type="host", source="data", per_alloc=True)
+    alloc = allocation(number=3, group={"volumes": {"v": per_alloc}})
     assert uses(alloc, "data[2]")
     assert not uses(alloc, "data")
     assert not uses(allocation(), "data")

@@ -52,16 +52,18 @@ async def metered(path, **sizes):
 
 
 def subject(name, *mounts):
-    made = Subject(10)
+    hook_subject = Subject(10)
     group = TaskGroup(
-        name=made.alloc.task_group,
+        name=hook_subject.alloc.task_group,
         ephemeral_disk=EphemeralDisk(size_mb=10),
         volumes={"v": VolumeRequest(type="host", source="data")},
         tasks=[Task(name="task", volume_mounts=list(mounts))],
     )
-    made.alloc = replace(made.alloc, id=name, job=replace(made.alloc.job, task_groups=[group]))
-    made.rounds = 0
-    return made
+    hook_subject.alloc = replace(
+        hook_subject.alloc, id=name, job=replace(hook_subject.alloc.job, task_groups=[group])
+    )
+    hook_subject.rounds = 0
+    return hook_subject
 
 
 class CountingHook(disk_limit.DiskLimitHook):

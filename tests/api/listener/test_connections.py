@@ -1,4 +1,4 @@
-"""A connection that answers plain reads itself: the same bytes as through aiohttp, and the same limits."""
+"""The fast path for simple reads has the same responses and limits as aiohttp."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ class EchoCaller(FakeCaller):
 
 
 async def echo(_api: Api, request: Request) -> Reply:
-    """All that a handler can see."""
+    """Echo everything that a handler can see."""
     seen = {
         "method": request.method,
         "path": request.path,
@@ -61,7 +61,7 @@ async def echo(_api: Api, request: Request) -> Reply:
 
 
 class Client:
-    """One connection that is kept."""
+    """A keep-alive connection."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.reader = reader
@@ -71,7 +71,7 @@ class Client:
         self.writer.write(data)
 
     async def receive(self) -> bytes:
-        """One answer, without its date."""
+        """Return one response, without its Date header."""
         async with asyncio.timeout(10):
             head = await self.reader.readuntil(b"\r\n\r\n")
             length = re.search(rb"Content-Length: ([0-9]+)", head)
@@ -104,9 +104,9 @@ class Server:
         self.only_aiohttp = False
 
     def _counted(self, data: bytes) -> Any:
-        found = None if self.only_aiohttp else self._read(data)
-        self.short += found is not None
-        return found
+        parsed = None if self.only_aiohttp else self._read(data)
+        self.short += parsed is not None
+        return parsed
 
     async def connect(self) -> Client:
         host, _, port = self.api.addresses[0].rpartition(":")
@@ -183,49 +183,49 @@ LONG = [
 
 
 async def both(api: Server, data: bytes) -> tuple[bytes, bytes]:
-    """The answer of the short way where there is one, and aiohttp's."""
-    answers = []
+    """Return the response with the fast path enabled, and aiohttp's."""
+    responses = []
     for only_aiohttp in (False, True):
         api.only_aiohttp = only_aiohttp
         client = await api.connect()
-        answers.append(await client.ask(data))
+        responses.append(await client.ask(data))
         client.writer.close()
     api.only_aiohttp = False
-    return answers[0], answers[1]
+    return responses[0], responses[1]
 
 
 @pytest.mark.parametrize("headers", [(), (("X-Frame-Options", "DENY"), ("Server", "mine"))])
 async def test_a_plain_read_is_answered_as_aiohttp_would(headers: tuple[tuple[str, str]]) -> None:
     async with server(response_headers=headers) as api:
         for number, data in enumerate(SHORT, 1):
-            ours, theirs = await both(api, data)
-            assert ours == theirs
+            actual, expected = await both(api, data)
+            assert actual == expected
             assert api.short == number, data
 
 
-async def test_what_is_no_plain_read_goes_to_aiohttp() -> None:
+async def test_other_requests_fall_back_to_aiohttp() -> None:
     async with server() as api:
         for data in LONG:
             if data.startswith(b"HEAD"):
                 continue
-            ours, theirs = await both(api, data)
-            assert ours == theirs
+            actual, expected = await both(api, data)
+            assert actual == expected
             assert api.short == 0, data
 
 
-async def test_a_malformed_request_is_not_logged_and_a_long_filter_is_none(
+async def test_malformed_requests_are_not_logged_and_long_filters_are_accepted(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     async with server() as api:
         refused, _ = await both(api, get("/v1/echo/a", "X-Nomad-Token hunter2"))
         assert "400 Bad Request" in str(refused)
         assert "hunter2" not in caplog.text
-        taken, _ = await both(api, get("/v1/echo/a?filter=" + "%22" * 4096))
-        assert "200 OK" in str(taken)
+        accepted, _ = await both(api, get("/v1/echo/a?filter=" + "%22" * 4096))
+        assert "200 OK" in str(accepted)
 
 
-async def test_random_heads_mean_the_same_on_both_ways() -> None:
-    chance = random.Random(4646)
+async def test_random_headers_behave_the_same_on_both_paths() -> None:
+    rng = random.Random(4646)
     names = [
         "Accept",
         "x-a",
@@ -254,36 +254,34 @@ async def test_random_heads_mean_the_same_on_both_ways() -> None:
     compared = 0
     async with server() as api:
         for _ in range(3000):
-            target = "/v1/echo/" + "".join(chance.choices(letters, k=chance.randrange(5)))
+            target = "/v1/echo/" + "".join(rng.choices(letters, k=rng.randrange(5)))
             fields = [
-                chance.choice(names)
-                + chance.choice([":", ":", ":", " :", ""])
-                + chance.choice(values)
-                for _ in range(chance.randrange(3))
+                rng.choice(names) + rng.choice([":", ":", ":", " :", ""]) + rng.choice(values)
+                for _ in range(rng.randrange(3))
             ]
             data = get(target, *fields)
             if api.entry.plain_read(data) is not None:
-                ours, theirs = await both(api, data)
-                assert ours == theirs
-                assert ours.startswith(b"HTTP/1.1 200"), data
+                actual, expected = await both(api, data)
+                assert actual == expected
+                assert actual.startswith(b"HTTP/1.1 200"), data
                 compared += 1
     assert compared > 200
 
 
-async def test_heads_in_parts_and_several_at_once_are_answered_in_order() -> None:
+async def test_split_and_pipelined_requests_are_answered_in_order() -> None:
     async with server() as api:
         client = await api.connect()
-        one, two, three = (get(f"/v1/job/{name}") for name in ("one", "two", "three"))
-        client.send(one + two)
-        client.send(three)
+        first, second, third = (get(f"/v1/job/{name}") for name in ("one", "two", "three"))
+        client.send(first + second)
+        client.send(third)
         for name in (b"one", b"two", b"three"):
             assert name in await client.receive()
-        client.send(one[:9])
+        client.send(first[:9])
         await asyncio.sleep(0.02)
-        assert b"one" in await client.ask(one[9:])
+        assert b"one" in await client.ask(first[9:])
 
 
-async def test_a_request_sent_ahead_waits_for_the_one_before() -> None:
+async def test_a_pipelined_request_waits_for_the_previous_one() -> None:
     free = asyncio.Event()
 
     async def blocks(_: object) -> Any:
@@ -305,7 +303,7 @@ async def test_a_request_sent_ahead_waits_for_the_one_before() -> None:
         assert b" 404 " in await client.receive()
 
 
-async def test_a_connection_returns_from_aiohttp_after_a_whole_request() -> None:
+async def test_a_connection_returns_to_the_fast_path_after_a_complete_request() -> None:
     caller = FakeCaller(Job__Register=answer({}), Status__Leader=answer("leader"))
     async with server(caller) as api:
         client = await api.connect()
@@ -315,10 +313,10 @@ async def test_a_connection_returns_from_aiohttp_after_a_whole_request() -> None
             assert b" 200 " in await client.ask(write + body)
             assert b"leader" in await client.ask(get("/v1/status/leader"))
             assert api.short == turn
-        late = b"PUT /v1/none HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n"
+        head = b"PUT /v1/none HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n"
         read = get("/v1/status/leader")
-        # The body comes after the answer, and may look like a request.
-        assert b" 404 " in await client.ask(late % len(read))
+        # The body arrives after the response, and can look like a request.
+        assert b" 404 " in await client.ask(head % len(read))
         client.send(read[:9])
         await asyncio.sleep(0.02)
         client.send(read[9:])
@@ -326,14 +324,14 @@ async def test_a_connection_returns_from_aiohttp_after_a_whole_request() -> None
         assert b"leader" in await client.ask(read)
         assert api.short == 4
         # With the next request in the same packet, the end of the body is not looked for.
-        assert b" 404 " in await client.ask(late % 5)
+        assert b" 404 " in await client.ask(head % 5)
         assert b"leader" in await client.ask(b"12345" + read)
         assert b"leader" in await client.ask(read)
         assert api.short == 4
 
 
-async def test_a_body_that_looks_like_a_request_is_none_after_another_request() -> None:
-    """The second answer comes before the second body, whose length fits the end of the first request."""
+async def test_a_pipelined_body_is_never_parsed_as_a_request() -> None:
+    """The second response precedes the second body, whose length matches the end of the first request."""
     caller = FakeCaller(Status__Leader=answer("leader"))
     async with server(caller) as api:
         client = await api.connect()
@@ -349,7 +347,7 @@ async def test_a_body_that_looks_like_a_request_is_none_after_another_request() 
         assert caller.calls == []
 
 
-async def test_a_client_that_goes_away_ends_its_read() -> None:
+async def test_a_disconnect_cancels_the_read() -> None:
     async def forever(_: object) -> None:
         await asyncio.Event().wait()
 
@@ -389,7 +387,7 @@ async def test_a_canceled_read_is_freed_without_a_garbage_collection() -> None:
 
 
 @pytest.mark.parametrize("last", ["short", "long"])
-async def test_the_idle_time_begins_after_the_last_answer_of_either_way(last: str) -> None:
+async def test_the_idle_timeout_starts_after_the_last_response_on_either_path(last: str) -> None:
     requests = [b"PUT /v1/none HTTP/1.1\r\nHost: a\r\n\r\n", get("/v1/job/a")]
     if last == "long":
         requests.reverse()
@@ -404,7 +402,7 @@ async def test_the_idle_time_begins_after_the_last_answer_of_either_way(last: st
 
 
 @pytest.mark.parametrize("only_aiohttp", [False, True])
-async def test_a_long_read_outlasts_the_idle_time(only_aiohttp: bool) -> None:
+async def test_a_long_read_outlasts_the_idle_timeout(only_aiohttp: bool) -> None:
     async def slow(_: object) -> Any:
         await asyncio.sleep(0.5)
         return answer("at last")
@@ -441,7 +439,7 @@ async def test_a_client_that_does_not_read_is_dropped(only_aiohttp: bool) -> Non
 
 
 @pytest.mark.parametrize("only_aiohttp", [False, True])
-async def test_a_long_answer_arrives_whole_at_a_slow_reader(only_aiohttp: bool) -> None:
+async def test_a_slow_reader_gets_a_large_response_intact(only_aiohttp: bool) -> None:
     body = b'"' + random.Random(1).randbytes(1 << 20).hex().encode() * 8 + b'"'
     async with server(FakeCaller(Job__List=Answer(body=body)), unread_timeout_s=1) as api:
         api.only_aiohttp = only_aiohttp
@@ -489,8 +487,8 @@ async def test_a_reader_of_a_stream_may_pause_for_longer() -> None:
         assert received >= 24 << 20
 
 
-async def test_the_rest_of_an_answer_that_nobody_reads_does_not_keep_a_connection() -> None:
-    """Too little to count as a full buffer, and more than the system takes."""
+async def test_an_unread_response_tail_does_not_keep_the_connection_open() -> None:
+    """The tail is too small to fill the write buffer, but more than the kernel accepts."""
     async with server(keepalive_s=0.2, header_timeout_s=0.2) as api:
         host, _, port = api.api.addresses[0].rpartition(":")
         with socket.create_connection((host, int(port))) as client:
@@ -510,31 +508,31 @@ async def test_the_rest_of_an_answer_that_nobody_reads_does_not_keep_a_connectio
 
 @pytest.mark.parametrize("seed", range(3))
 async def test_every_client_gets_its_own_answers_in_order(seed: int) -> None:
-    """Reads that wait or not, writes whose bodies come late, requests sent ahead, and clients that leave."""
-    chance = random.Random(seed)
+    """Mix blocking and immediate reads, late request bodies, pipelining and disconnects."""
+    rng = random.Random(seed)
 
     async def some_time(request: Any) -> Answer:
-        for _ in range(chance.randrange(3)):
-            await asyncio.sleep(chance.choice([0, 0.001]))
+        for _ in range(rng.randrange(3)):
+            await asyncio.sleep(rng.choice([0, 0.001]))
         return Answer(body=f'"{request.id}"'.encode())
 
     async def one(number: int) -> None:
         client = await api.connect()
         for turn in range(30):
-            parts = range(chance.choice([1, 1, 2, 3]) if number % 3 == 0 else 1)
+            parts = range(rng.choice([1, 1, 2, 3]) if number % 3 == 0 else 1)
             names = [f"job-{number}-{turn}-{part}" for part in parts]
             for name in names:
-                if chance.random() < 0.3:
-                    length = chance.choice([0, 9, 90])
+                if rng.random() < 0.3:
+                    length = rng.choice([0, 9, 90])
                     head = f"DELETE /v1/job/{name} HTTP/1.1\r\nHost: a\r\nContent-Length: {length}"
                     client.send(head.encode() + b"\r\n\r\n")
                     await asyncio.sleep(0)
                     client.send(b"x" * length)
                 else:
                     client.send(get(f"/v1/job/{name}"))
-                if chance.random() < 0.3:
+                if rng.random() < 0.3:
                     await asyncio.sleep(0.001)
-            if chance.random() < 0.02:
+            if rng.random() < 0.02:
                 break
             for name in names:
                 assert (await client.receive()).endswith(f'"{name}"'.encode())

@@ -1,4 +1,4 @@
-"""Requests that nobody sends by mistake: too large, too deep, ambiguous, or on behalf of somebody else."""
+"""Malicious requests: oversized, deeply nested, ambiguous or cross-site."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def caller() -> FakeCaller:
 
 
 async def sent(api: Served, *parts: bytes) -> tuple[bytes, bool]:
-    """What comes back for these bytes, and whether the connection was closed after it."""
+    """Return the response to these bytes, and whether the connection was then closed."""
     reader, writer = await asyncio.open_connection(*api.host_port)
     try:
         for part in parts:
@@ -33,18 +33,18 @@ async def sent(api: Served, *parts: bytes) -> tuple[bytes, bool]:
             await writer.drain()
     except ConnectionError:
         pass
-    got = b""
+    received = b""
     try:
         async with asyncio.timeout(5):
             while chunk := await reader.read(65536):
-                got += chunk
+                received += chunk
     except TimeoutError:
-        return got, False
+        return received, False
     except ConnectionError:
-        return got, True
+        return received, True
     finally:
         writer.close()
-    return got, True
+    return received, True
 
 
 def status_of(reply: bytes) -> int:
@@ -54,15 +54,15 @@ def status_of(reply: bytes) -> int:
 # -- too large ------------------------------------------------------------------------------------------------
 
 
-async def test_a_body_without_an_end_is_refused_and_costs_no_more_than_its_limit() -> None:
+async def test_an_endless_body_is_rejected_with_bounded_memory() -> None:
     async with serving(caller(), max_body_bytes=4 * MEBIBYTE) as api:
         before = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
         chunk = b"100000\r\n" + b"x" * 0x100000 + b"\r\n"
         head = b"PUT /v1/jobs HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n"
         reply, _ = await sent(api, head, *[chunk] * 200)
         assert status_of(reply) in (0, 413)
-        grown = (resource.getrusage(resource.RUSAGE_SELF).ru_maxrss - before) / 1024
-        assert grown < 40, f"{grown:.0f} MiB for a body that may have 4"
+        growth_mb = (resource.getrusage(resource.RUSAGE_SELF).ru_maxrss - before) / 1024
+        assert growth_mb < 40, f"{growth_mb:.0f} MiB for a body that may have 4"
         assert (await api.get("/v1/status/leader"))[0] == 200
 
 
@@ -75,7 +75,7 @@ async def test_a_body_without_an_end_is_refused_and_costs_no_more_than_its_limit
     ],
     ids=["long url", "long header", "many headers"],
 )
-async def test_a_head_beyond_the_limits_is_refused(head: bytes) -> None:
+async def test_oversized_headers_are_rejected(head: bytes) -> None:
     async with serving(caller()) as api:
         reply, closed = await sent(api, head)
         assert status_of(reply) in (0, 400, 414, 431)
@@ -83,7 +83,7 @@ async def test_a_head_beyond_the_limits_is_refused(head: bytes) -> None:
 
 
 @pytest.mark.parametrize("encoding", ["gzip", "deflate"])
-async def test_a_small_body_that_unpacks_to_a_large_one_is_refused(encoding: str) -> None:
+async def test_a_decompression_bomb_is_rejected(encoding: str) -> None:
     pack = gzip.compress if encoding == "gzip" else zlib.compress
     bomb = pack(b" " * (200 * MEBIBYTE))
     async with serving(caller(), max_body_bytes=4 * MEBIBYTE) as api:
@@ -95,7 +95,7 @@ async def test_a_small_body_that_unpacks_to_a_large_one_is_refused(encoding: str
         assert (resource.getrusage(resource.RUSAGE_SELF).ru_maxrss - before) / 1024 < 40
 
 
-# -- too deep, or no JSON -------------------------------------------------------------------------------------
+# -- too deep, or invalid JSON --
 
 
 @pytest.mark.parametrize(
@@ -109,7 +109,7 @@ async def test_a_small_body_that_unpacks_to_a_large_one_is_refused(encoding: str
     ],
     ids=["deep", "long number", "NaN", "half a character", "no UTF-8"],
 )
-async def test_what_is_no_usable_json_is_refused_at_once(body: bytes) -> None:
+async def test_invalid_json_is_rejected_immediately(body: bytes) -> None:
     async with serving(caller()) as api:
         started = time.process_time()
         status, _, text = await put(api, "/v1/jobs", body)
@@ -150,17 +150,17 @@ async def test_a_request_that_two_servers_could_read_differently_is_refused(fiel
         assert closed
 
 
-# -- on behalf of a visitor -----------------------------------------------------------------------------------
+# -- cross-site --
 
 
-async def test_a_page_of_another_site_may_change_nothing() -> None:
+async def test_cross_origin_writes_are_rejected() -> None:
     job = {"Job": {"ID": "a"}}
     async with serving(caller()) as api:
-        own = f"http://{api.host_port[0]}:{api.host_port[1]}"
+        own_origin = f"http://{api.host_port[0]}:{api.host_port[1]}"
         status, _, text = await put(api, "/v1/jobs", job, Origin="http://evil.example")
         assert (status, "cross-origin writes from http://evil.example" in text) == (403, True)
         assert not api.caller.calls
-        assert (await put(api, "/v1/jobs", job, Origin=own))[0] == 200
+        assert (await put(api, "/v1/jobs", job, Origin=own_origin))[0] == 200
         token = {"X-Nomad-Token": "t", "Origin": "http://console.example"}
         assert (await put(api, "/v1/jobs", job, **token))[0] == 200
         bearer = {"Authorization": "Bearer t", "Origin": "http://console.example"}
@@ -170,7 +170,7 @@ async def test_a_page_of_another_site_may_change_nothing() -> None:
         assert (await put(api, "/v1/jobs", job, Origin="http://ui.example"))[0] == 200
 
 
-async def test_a_name_that_was_made_to_lead_here_is_not_answered_to() -> None:
+async def test_dns_rebinding_is_rejected() -> None:
     async with serving(caller(), local_names_only=True) as api:
         for host, expected in (
             ("evil.example", 403),
@@ -182,7 +182,7 @@ async def test_a_name_that_was_made_to_lead_here_is_not_answered_to() -> None:
                 assert (host, reply.status) == (host, expected)
 
 
-async def test_pages_with_a_token_may_read_what_other_nodes_have_and_no_page_may_without() -> None:
+async def test_cross_origin_node_reads_require_a_token() -> None:
     asks = {"Origin": "http://ui.example", "Access-Control-Request-Method": "GET"}
     for required in (True, False):
         async with serving(caller(), guard=SimpleNamespace(required=required)) as api:

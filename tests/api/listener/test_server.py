@@ -43,9 +43,9 @@ async def test_more_connections_than_allowed_are_answered_429() -> None:
         host, port = api.host_port
         held = [await asyncio.open_connection(host, port) for _ in range(2)]
         reader, writer = await asyncio.open_connection(host, port)
-        refusal = await reader.read()
-        assert refusal.startswith(b"HTTP/1.1 429 Too Many Requests\r\n")
-        head, _, body = refusal.partition(b"\r\n\r\n")
+        response = await reader.read()
+        assert response.startswith(b"HTTP/1.1 429 Too Many Requests\r\n")
+        head, _, body = response.partition(b"\r\n\r\n")
         assert f"Content-Length: {len(body)}".encode() in head
         writer.close()
         for _, other in held:
@@ -56,18 +56,18 @@ async def test_more_connections_than_allowed_are_answered_429() -> None:
 
 
 async def per_iteration(events, total):
-    """The most that one iteration of the event loop adds to a list, until it has `total`."""
-    most = 0
+    """Return the most entries that one event loop iteration adds to the list, until it has `total`."""
+    peak = 0
     async with asyncio.timeout(30):
         while (before := len(events)) < total:
             await asyncio.sleep(0)
-            most = max(most, len(events) - before)
+            peak = max(peak, len(events) - before)
     events.clear()
-    return most
+    return peak
 
 
 def noting(monkeypatch, owner, name):
-    """A list that gets the instance for each call of a method."""
+    """Return a list that records `self` for each call of the method."""
     calls, method = [], getattr(owner, name)
 
     def noted(self, *arguments):
@@ -78,8 +78,8 @@ def noting(monkeypatch, owner, name):
     return calls
 
 
-async def test_a_burst_connects_asks_and_leaves_a_few_at_a_time(monkeypatch) -> None:
-    came, asked, left = (
+async def test_a_burst_of_clients_is_handled_a_few_at_a_time(monkeypatch) -> None:
+    connected, requested, disconnected = (
         noting(monkeypatch, Connection, name)
         for name in ("connection_made", "data_received", "connection_lost")
     )
@@ -89,22 +89,22 @@ async def test_a_burst_connects_asks_and_leaves_a_few_at_a_time(monkeypatch) -> 
                 stack.enter_context(socket.create_connection(api.host_port, timeout=10))
                 for _ in range(100)
             ]
-            assert await per_iteration(came, len(burst)) <= TrafficClass.CLIENTS.value + 1
-            for one in burst:
-                one.sendall(b"GET /v1/status/leader HTTP/1.1\r\nHost: a\r\n\r\n")
-            assert await per_iteration(asked, len(burst)) == TrafficClass.CLIENTS.value
-        assert await per_iteration(left, len(burst)) == TrafficClass.CLIENTS.value
+            assert await per_iteration(connected, len(burst)) <= TrafficClass.CLIENTS.value + 1
+            for sock in burst:
+                sock.sendall(b"GET /v1/status/leader HTTP/1.1\r\nHost: a\r\n\r\n")
+            assert await per_iteration(requested, len(burst)) == TrafficClass.CLIENTS.value
+        assert await per_iteration(disconnected, len(burst)) == TrafficClass.CLIENTS.value
 
 
 async def test_a_closed_connection_is_freed_without_a_collection(monkeypatch) -> None:
-    came = noting(monkeypatch, Connection, "connection_made")
+    connected = noting(monkeypatch, Connection, "connection_made")
     async with serving(caller()) as api:
         gc.disable()
         try:
             reader, writer = await asyncio.open_connection(*api.host_port)
             writer.write(b"GET /v1/status/leader HTTP/1.1\r\nHost: a\r\n\r\n")
             await reader.readuntil(b"\r\n\r\n")
-            connection = weakref.ref(came.pop())
+            connection = weakref.ref(connected.pop())
             writer.close()
             async with asyncio.timeout(10):
                 while connection() is not None:
@@ -113,7 +113,7 @@ async def test_a_closed_connection_is_freed_without_a_collection(monkeypatch) ->
             gc.enable()
 
 
-async def test_a_client_that_never_sends_a_request_is_cut() -> None:
+async def test_a_client_that_never_sends_a_request_is_disconnected() -> None:
     async with serving(caller(), header_timeout_s=0.2) as api:
         reader, writer = await asyncio.open_connection(*api.host_port)
         writer.write(b"GET /v1/status/leader HTTP/1.1\r\nHost: a\r\n")
@@ -124,7 +124,7 @@ async def test_a_client_that_never_sends_a_request_is_cut() -> None:
         writer.close()
 
 
-async def test_a_request_in_pieces_is_served_and_then_not_cut() -> None:
+async def test_a_fragmented_request_is_served_and_stays_connected() -> None:
     async with serving(caller(), header_timeout_s=0.3) as api:
         reader, writer = await asyncio.open_connection(*api.host_port)
         for piece in (b"GET /v1/status/leader HT", b"TP/1.1\r\nHost: a\r", b"\n\r", b"\n"):
@@ -138,7 +138,7 @@ async def test_a_request_in_pieces_is_served_and_then_not_cut() -> None:
         writer.close()
 
 
-async def test_a_body_that_does_not_come_is_408() -> None:
+async def test_a_body_timeout_returns_408() -> None:
     async with serving(caller(), body_timeout_s=0.2) as api:
         reader, writer = await asyncio.open_connection(*api.host_port)
         writer.write(b"PUT /v1/jobs HTTP/1.1\r\nHost: a\r\nContent-Length: 10\r\n\r\n{")
@@ -156,8 +156,8 @@ async def test_garbage_instead_of_http_is_a_400() -> None:
 
 async def test_a_port_in_use_is_a_config_error_that_names_it() -> None:
     async with serving(caller()) as api:
-        taken = api.server.addresses[0]
-        other = ApiServer(create_app(caller(), FakeLocal(), ApiConfig(addresses=(taken,))))
+        busy_address = api.server.addresses[0]
+        other = ApiServer(create_app(caller(), FakeLocal(), ApiConfig(addresses=(busy_address,))))
         with pytest.raises(ConfigError, match="cannot serve the HTTP API on 127"):
             await other.start()
 
@@ -248,12 +248,12 @@ async def test_https_can_demand_a_client_certificate(tmp_path: pathlib.Path) -> 
     context.load_cert_chain(cert_file, key_file)
     context.verify_mode = ssl.CERT_REQUIRED
     async with serving(caller(), tls=context) as api:
-        mine = ssl.create_default_context(cafile=str(cert_file))
-        mine.check_hostname = False
+        client_context = ssl.create_default_context(cafile=str(cert_file))
+        client_context.check_hostname = False
         with pytest.raises((aiohttp.ClientError, ConnectionError)):
-            await api.get("/v1/status/leader", ssl=mine)
-        mine.load_cert_chain(cert_file, key_file)
-        assert (await api.get("/v1/status/leader", ssl=mine))[0] == 200
+            await api.get("/v1/status/leader", ssl=client_context)
+        client_context.load_cert_chain(cert_file, key_file)
+        assert (await api.get("/v1/status/leader", ssl=client_context))[0] == 200
         with pytest.raises((aiohttp.ClientError, ConnectionError)):
             await api.session.get(f"http://{api.server.addresses[0]}/v1/status/leader")
 
@@ -262,13 +262,13 @@ def _contexts(tmp_path: pathlib.Path) -> tuple[ssl.SSLContext, ssl.SSLContext]:
     cert_file, key_file = _certificates(tmp_path)
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     context.load_cert_chain(cert_file, key_file)
-    mine = ssl.create_default_context(cafile=str(cert_file))
-    mine.check_hostname = False
-    return context, mine
+    client_context = ssl.create_default_context(cafile=str(cert_file))
+    client_context.check_hostname = False
+    return context, client_context
 
 
 async def test_a_burst_of_tls_clients_is_accepted_a_few_at_a_time(tmp_path: pathlib.Path) -> None:
-    context, mine = _contexts(tmp_path)
+    context, client_context = _contexts(tmp_path)
     hellos = [0]
 
     def count_hello(*_: object) -> None:
@@ -276,7 +276,9 @@ async def test_a_burst_of_tls_clients_is_accepted_a_few_at_a_time(tmp_path: path
 
     context.sni_callback = count_hello
     async with serving(caller(), tls=context) as api:
-        burst = asyncio.gather(*(api.get("/v1/status/leader", ssl=mine) for _ in range(40)))
+        burst = asyncio.gather(
+            *(api.get("/v1/status/leader", ssl=client_context) for _ in range(40))
+        )
         while not burst.done():
             hellos.append(0)
             await asyncio.sleep(0)
@@ -285,8 +287,8 @@ async def test_a_burst_of_tls_clients_is_accepted_a_few_at_a_time(tmp_path: path
     assert max(hellos) <= 10
 
 
-async def test_handshakes_go_on_a_few_at_a_time(tmp_path: pathlib.Path, monkeypatch) -> None:
-    context, mine = _contexts(tmp_path)
+async def test_handshakes_proceed_a_few_at_a_time(tmp_path: pathlib.Path, monkeypatch) -> None:
+    context, client_context = _contexts(tmp_path)
     ended = noting(monkeypatch, sslproto.SSLProtocol, "connection_lost")
     steps = noting(monkeypatch, sslproto.SSLProtocol, "buffer_updated")
     async with serving(caller(), tls=context) as api:
@@ -296,16 +298,18 @@ async def test_handshakes_go_on_a_few_at_a_time(tmp_path: pathlib.Path, monkeypa
             ]
             hello = ssl.MemoryBIO()
             with pytest.raises(ssl.SSLWantReadError):
-                mine.wrap_bio(ssl.MemoryBIO(), hello, server_hostname="localhost").do_handshake()
+                client_context.wrap_bio(
+                    ssl.MemoryBIO(), hello, server_hostname="localhost"
+                ).do_handshake()
             first, rest = hello.read(1), hello.read()
-            for one in burst:
-                one.sendall(first)
+            for sock in burst:
+                sock.sendall(first)
             await per_iteration(steps, len(burst))
-            for one in burst:
-                one.sendall(rest)
+            for sock in burst:
+                sock.sendall(rest)
             assert await per_iteration(steps, len(burst)) == TrafficClass.HANDSHAKES.value
         await per_iteration(ended, len(burst))
-        # asyncio's tasks that waited for the handshakes end.
+        # Let asyncio's handshake tasks finish.
         await asyncio.sleep(0)
 
 
@@ -314,10 +318,10 @@ async def test_a_tls_connection_has_a_large_buffer_only_after_large_reads(
 ) -> None:
     monkeypatch.setattr(sslproto, "SSLProtocol", sslproto.SSLProtocol)
     tls_buffers.use_growing_buffers()
-    context, mine = _contexts(tmp_path)
+    context, client_context = _contexts(tmp_path)
     large = "x" * (4 << 20)
     async with serving(FakeCaller(Status__Leader=answer(large)), tls=context) as api:
-        reader, writer = await asyncio.open_connection(*api.host_port, ssl=mine)
+        reader, writer = await asyncio.open_connection(*api.host_port, ssl=client_context)
         protocol = writer.transport._ssl_protocol
         assert len(protocol.get_buffer(-1)) == tls_buffers.SMALLEST
         writer.write(b"GET /v1/status/leader HTTP/1.1\r\nHost: localhost\r\n\r\n")
@@ -337,21 +341,21 @@ async def test_a_file_at_the_address_of_a_unix_socket_is_kept(tmp_path: pathlib.
     assert path.read_text() == "mine"
 
 
-async def test_stopping_cuts_a_tls_client_that_waits_and_does_not_react(
+async def test_stopping_disconnects_an_unresponsive_tls_client(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("nomadpy.api.listener.server.STOP_S", 0.05)
-    context, mine = _contexts(tmp_path)
-    asked = asyncio.Event()
+    context, client_context = _contexts(tmp_path)
+    requested = asyncio.Event()
 
     async def block(_: object) -> None:
-        asked.set()
+        requested.set()
         await asyncio.Event().wait()
 
     async with serving(FakeCaller(Job__List=block), tls=context) as api:
-        _, writer = await asyncio.open_connection(*api.host_port, ssl=mine)
+        _, writer = await asyncio.open_connection(*api.host_port, ssl=client_context)
         writer.write(b"GET /v1/jobs?index=9 HTTP/1.1\r\nHost: localhost\r\n\r\n")
-        await asked.wait()
+        await requested.wait()
         writer.transport._ssl_protocol._transport.pause_reading()
         try:
             await api.server.stop()
@@ -365,11 +369,11 @@ async def test_stopping_cuts_a_tls_client_that_waits_and_does_not_react(
 async def test_a_tls_connection_that_was_closed_twice_causes_no_error_later(
     tmp_path: pathlib.Path,
 ) -> None:
-    context, mine = _contexts(tmp_path)
+    context, client_context = _contexts(tmp_path)
     # The route closes the connection after the error, and aiohttp closes it again.
     broken = FakeCaller(**{client.CAT_FILE.name: FakeStream([b"part", ConfigError("gone")])})
     async with serving(broken, tls=context) as api:
-        _, writer = await asyncio.open_connection(*api.host_port, ssl=mine)
+        _, writer = await asyncio.open_connection(*api.host_port, ssl=client_context)
         writer.transport._ssl_protocol._transport.pause_reading()
         writer.write(b"GET /v1/client/fs/cat/a1?path=f HTTP/1.1\r\nHost: localhost\r\n\r\n")
         try:

@@ -1,4 +1,4 @@
-"""The API on sockets of tasks: any path, closed and opened again, and closed to tasks where certificates decide."""
+"""Task API sockets: long paths, reopening, and access when client certificates are required."""
 
 from __future__ import annotations
 
@@ -28,9 +28,9 @@ async def ask(folder: Path, token: str = "t") -> tuple[int, str]:
     try:
         async with (
             aiohttp.ClientSession(connector=aiohttp.UnixConnector(f"{link}/api.sock")) as session,
-            session.get("http://task/v1/regions", headers=headers) as answer,
+            session.get("http://task/v1/regions", headers=headers) as response,
         ):
-            return answer.status, await answer.text()
+            return response.status, await response.text()
     finally:
         link.unlink()
         link.parent.rmdir()
@@ -72,7 +72,7 @@ async def test_a_socket_that_a_killed_agent_left_is_served_again(tmp_path: Path)
         assert (await ask(tmp_path))[0] == 200
 
 
-async def test_without_access_control_a_task_may_no_more_than_a_client_without_certificate(
+async def test_without_acls_a_task_is_treated_as_a_client_without_a_certificate(
     tmp_path: Path,
 ) -> None:
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
@@ -87,7 +87,7 @@ async def test_without_access_control_a_task_may_no_more_than_a_client_without_c
 async def test_a_link_that_replaces_the_new_socket_does_not_open_a_file_of_the_host(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A task still runs when a new agent process makes its socket, and it may write the directory."""
+    """A running task can write to the directory while a restarted agent creates the socket."""
     private, folder = tmp_path / "private", tmp_path / "secrets"
     private.touch(0o600)
     folder.mkdir()

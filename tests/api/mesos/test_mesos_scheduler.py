@@ -23,22 +23,22 @@ FINAL = ("TASK_FINISHED", "TASK_FAILED", "TASK_KILLED", "TASK_LOST", "TASK_ERROR
 @contextlib.contextmanager
 def running_cluster(folder, servers):
     options = {"server_extra": ACL, "client_extra": ACL, "plain_http": free_ports(1)[0]}
-    with LocalCluster(folder, servers=servers, clients=1, forked=True, **options) as made:
-        made.prepare()
-        made.start()
-        api = made.api(made.wait_leader(seconds=60))
+    with LocalCluster(folder, servers=servers, clients=1, forked=True, **options) as cluster:
+        cluster.prepare()
+        cluster.start()
+        api = cluster.api(cluster.wait_leader(seconds=60))
         bootstrap = until(lambda: api.put("/v1/acl/bootstrap"), seconds=60, what="a token")
-        made.token = bootstrap["SecretID"]
-        made.wait_nodes(1, seconds=60)
-        yield made
+        cluster.token = bootstrap["SecretID"]
+        cluster.wait_nodes(1, seconds=60)
+        yield cluster
     end_processes_of(folder)
     remove_folder(folder)
 
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    with running_cluster(tmp_path_factory.mktemp("mesos"), servers=1) as made:
-        yield made
+    with running_cluster(tmp_path_factory.mktemp("mesos"), servers=1) as cluster:
+        yield cluster
 
 
 class Framework:
@@ -85,14 +85,14 @@ class Framework:
         self.call("ACCEPT", offer_ids=[offer["id"]], operations=[operation])
 
     def updates(self, count, states=FINAL):
-        found = {}
-        while len(found) < count:
+        statuses = {}
+        while len(statuses) < count:
             if status := self.event().get("update", {}).get("status"):
                 if "uuid" in status:
                     self.call("ACKNOWLEDGE", **{k: status[k] for k in ("task_id", "uuid")})
                 if status["state"] in states:
-                    found[status["task_id"]["value"]] = status
-        return found
+                    statuses[status["task_id"]["value"]] = status
+        return statuses
 
     def close(self):
         for connection in self.connections:
@@ -101,11 +101,11 @@ class Framework:
 
 @pytest.fixture
 def framework(cluster):
-    with contextlib.closing(Framework(cluster)) as made:
-        yield made
+    with contextlib.closing(Framework(cluster)) as framework:
+        yield framework
     api = cluster.api(cluster.clients[0])
-    for one in api.get("/v1/frameworks"):
-        api.delete(f"/v1/framework/{one['ID']}")
+    for registered in api.get("/v1/frameworks"):
+        api.delete(f"/v1/framework/{registered['ID']}")
 
 
 def task(name, command, *resources, **more):
@@ -123,7 +123,7 @@ def task(name, command, *resources, **more):
 def test_command_tasks_run_and_unsupported_ones_fail_by_name(cluster, framework):
     assert framework.subscribe()["type"] == "SUBSCRIBED"
     offer = framework.offer()
-    resources = {one["name"]: one for one in offer["resources"]}
+    resources = {resource["name"]: resource for resource in offer["resources"]}
     assert resources["cpus"]["scalar"]["value"] > 0
     port = resources["ports"]["ranges"]["range"][0]["begin"]
     ports = {"name": "ports", "type": "RANGES", "ranges": {"range": [{"begin": port, "end": port}]}}
@@ -137,7 +137,7 @@ def test_command_tasks_run_and_unsupported_ones_fail_by_name(cluster, framework)
         task("checked", "true", health_check={"type": "TCP"}),
     )
     ended = framework.updates(3)
-    assert {name: one["state"] for name, one in ended.items()} == {
+    assert {name: status["state"] for name, status in ended.items()} == {
         marathon_id: "TASK_FINISHED",
         "argv": "TASK_FAILED",
         "checked": "TASK_ERROR",

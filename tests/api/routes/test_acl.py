@@ -1,4 +1,4 @@
-"""Access control over HTTP: what reaches the servers, and what the path must agree with."""
+"""ACL routes: the resulting RPCs, and consistency between path and body."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ pytestmark = pytest.mark.real_time
 
 
 def caller() -> FakeCaller:
-    """Every method of access control answers alike."""
+    """Return the same response for every ACL method."""
     names = [method.name for method in vars(acl).values() if METHODS.get(str(method)) is method]
     return FakeCaller(**{name.replace(".", "__"): answer({}, index=7) for name in names})
 
@@ -121,11 +121,9 @@ async def test_a_request_becomes_one_call(
         ),
     ],
 )
-async def test_a_request_that_contradicts_itself_goes_no_further(
-    request_line: str, body: Any, text: str
-) -> None:
+async def test_an_inconsistent_request_is_rejected(request_line: str, body: Any, text: str) -> None:
     async with serving(caller()) as api:
         verb, path = request_line.split()
-        status, _, said = await api.ask(verb, path, json=body)
-        assert (status, said.decode()) == (400, text)
+        status, _, response = await api.ask(verb, path, json=body)
+        assert (status, response.decode()) == (400, text)
         assert not api.caller.calls

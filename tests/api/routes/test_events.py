@@ -1,4 +1,4 @@
-"""/v1/event/stream on the wire: lines as recorded, refusals, and server-sent events."""
+"""/v1/event/stream: recorded output, errors and server-sent events."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from tests.support.api.serving import FakeCaller, FakeStream, serving
 FRAME = b'{"Index":7,"Events":[{"Topic":"Job","Key":"web","Index":7}]}\n'
 
 
-async def test_lines_are_passed_on_as_json_that_is_not_compressed() -> None:
+async def test_lines_are_forwarded_as_uncompressed_json() -> None:
     stream = FakeStream([b"{}\n", FRAME])
     async with serving(FakeCaller(Event__Stream=stream)) as api:
         status, headers, body = await api.get(
@@ -34,13 +34,13 @@ async def test_a_stream_ends_cleanly_when_the_agent_stops() -> None:
         assert await response.read() == b""
 
 
-async def test_topics_index_namespace_and_token_are_asked_for() -> None:
+async def test_topics_index_namespace_and_token_are_forwarded() -> None:
     async with serving(FakeCaller(Event__Stream=FakeStream([b"{}\n"]))) as api:
         query = "topic=Job:web&topic=Job:api&topic=Node&index=12&namespace=red"
         await api.get(f"/v1/event/stream?{query}", headers={"X-Nomad-Token": "t"})
-        asked = api.caller.last
-        assert asked.topics == {"Job": ["web", "api"], "Node": ["*"]}
-        assert (asked.index, asked.options.namespace, asked.options.token) == (12, "red", "t")
+        request = api.caller.last
+        assert request.topics == {"Job": ["web", "api"], "Node": ["*"]}
+        assert (request.index, request.options.namespace, request.options.token) == (12, "red", "t")
 
 
 @pytest.mark.parametrize(
@@ -63,19 +63,19 @@ async def test_a_bad_query_is_refused(query: str, text: str) -> None:
         assert body.decode().startswith(text)
 
 
-async def test_a_refusal_has_its_status_and_a_later_error_a_line_of_its_own() -> None:
+async def test_early_errors_set_the_status_and_later_ones_get_their_own_line() -> None:
     async with serving(FakeCaller(Event__Stream=FakeStream([PermissionDeniedError()]))) as api:
         assert (await api.get("/v1/event/stream"))[::2] == (403, b"Permission denied")
-        for before, between in ((b"{}\n", b""), (b'{"Index":7,', b"\n")):
+        for before, separator in ((b"{}\n", b""), (b'{"Index":7,', b"\n")):
             api.caller.replies["Event.Stream"] = FakeStream([before, EventsGoneError("too\nslow")])
             status, _, body = await api.get("/v1/event/stream")
-            assert (status, body) == (200, before + between + b"too slow\n")
-        # Whoever reads comes back by itself when a connection breaks.
+            assert (status, body) == (200, before + separator + b"too slow\n")
+        # Readers reconnect automatically when a connection breaks.
         api.caller.replies["Event.Stream"] = FakeStream([b"{}\n", ConnectionLostError("gone")])
         assert (await api.get("/v1/event/stream"))[2] == b"{}\n"
 
 
-async def test_a_browser_gets_server_sent_events_and_goes_on_after_the_last_one() -> None:
+async def test_server_sent_events_resume_after_the_last_event() -> None:
     stream = FakeStream([b"{}\n", FRAME + FRAME[:20], FRAME[20:], EventsGoneError("too slow")])
     headers = {"Accept": "text/event-stream", "Last-Event-ID": "6"}
     async with serving(FakeCaller(Event__Stream=stream)) as api:

@@ -78,7 +78,7 @@ async def test_an_error_is_a_close_frame(error: NomadError, code: int) -> None:
         )
 
 
-async def test_a_client_that_goes_ends_the_stream() -> None:
+async def test_a_disconnect_closes_the_stream() -> None:
     stream = FakeStream([], echo=True)
     async with serving(FakeCaller(ClientAlloc__Exec=stream)) as api:
         async with api.session.ws_connect(PATH) as socket:
@@ -106,7 +106,7 @@ async def test_a_bad_request_is_refused_before_the_upgrade(path: str, status: in
         assert (await api.get(path))[0] == status
 
 
-async def test_a_page_of_another_site_may_not_open_a_shell() -> None:
+async def test_cross_origin_exec_is_rejected() -> None:
     async with serving() as api:
         with pytest.raises(aiohttp.WSServerHandshakeError) as refused:
             await api.session.ws_connect(PATH, headers={"Origin": "http://evil.example"})
@@ -118,7 +118,7 @@ async def test_a_page_of_another_site_may_not_open_a_shell() -> None:
             assert socket.close_code == 1000
 
 
-async def test_input_after_the_end_of_a_command_does_not_cut_its_output() -> None:
+async def test_input_after_exit_does_not_truncate_the_output() -> None:
     class Ended(FakeStream):
         async def send(self, chunk: bytes) -> None:
             asyncio.get_running_loop().call_later(0.05, self.push, b"rest")
@@ -132,7 +132,7 @@ async def test_input_after_the_end_of_a_command_does_not_cut_its_output() -> Non
         assert await socket.receive_str() == "rest"
 
 
-async def test_a_client_that_goes_during_output_is_no_error_of_the_agent(
+async def test_a_disconnect_during_output_logs_no_error(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     stream = FakeStream([b"x" * 60_000] * 2_000)
@@ -143,7 +143,7 @@ async def test_a_client_that_goes_during_output_is_no_error_of_the_agent(
         async with asyncio.timeout(5):
             while not stream.left:
                 await asyncio.sleep(0.02)
-    assert [one.message for one in caplog.records if one.levelname == "ERROR"] == []
+    assert [record.message for record in caplog.records if record.levelname == "ERROR"] == []
 
 
 async def test_a_command_that_takes_no_input_for_a_while_keeps_its_session(
@@ -161,7 +161,7 @@ async def test_a_command_that_takes_no_input_for_a_while_keeps_its_session(
         serving(FakeCaller(ClientAlloc__Exec=stream)) as api,
         api.session.ws_connect(PATH, autoping=False) as socket,
     ):
-        # The answers to pings would wait behind the input that the command has not taken.
+        # Pongs would queue behind the input that the command has not read.
         await socket.send_str('{"stdin":{"data":"bHM="}}')
         for _ in range(14):
             assert (await socket.receive()).type is aiohttp.WSMsgType.PING

@@ -1,4 +1,4 @@
-"""/v1/jobs/parse: what a request may say, and how mistakes are answered."""
+"""/v1/jobs/parse: request options and errors."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ TEXT = 'variable "n" {}\njob "x" {\n  priority = var.n\n}\n'
 async def test_a_job_file_becomes_json_with_its_variables_and_defaults() -> None:
     body = {"JobHCL": TEXT, "Variables": "n = 7\nunknown = 1"}
     async with serving(FakeCaller()) as api:
-        status, headers, found = await api.ask("POST", "/v1/jobs/parse", json=body)
+        status, headers, response = await api.ask("POST", "/v1/jobs/parse", json=body)
         assert (status, headers["Content-Type"]) == (200, "application/json")
-        job = json.loads(found)
+        job = json.loads(response)
         assert (job["ID"], job["Priority"], job["Region"]) == ("x", 7, None)
         body["Canonicalize"] = True
-        status, _, found = await api.ask("PUT", "/v1/jobs/parse", json=body)
-        assert json.loads(found)["Region"] == "global"
+        status, _, response = await api.ask("PUT", "/v1/jobs/parse", json=body)
+        assert json.loads(response)["Region"] == "global"
 
 
 @pytest.mark.parametrize(
@@ -35,8 +35,8 @@ async def test_a_job_file_becomes_json_with_its_variables_and_defaults() -> None
         ({"JobHCL": 'job "x" {\n  name = file("/etc/passwd")\n}'}, "filesystem function disabled"),
     ],
 )
-async def test_mistakes_are_answered_with_their_places(body: dict[str, str], text: str) -> None:
+async def test_errors_include_their_positions(body: dict[str, str], text: str) -> None:
     async with serving(FakeCaller()) as api:
-        status, _, found = await api.ask("PUT", "/v1/jobs/parse", json=body)
+        status, _, response = await api.ask("PUT", "/v1/jobs/parse", json=body)
         assert status == 400
-        assert text in found.decode()
+        assert text in response.decode()

@@ -1,4 +1,4 @@
-"""Auth methods, binding rules and logins over HTTP: what reaches the servers, and what does not."""
+"""HTTP routes for auth methods, binding rules and logins."""
 
 from __future__ import annotations
 
@@ -47,31 +47,31 @@ async def test_a_login_does_not_pass_on_the_token_that_it_replaces() -> None:
         assert caller.last.options.token == ""
 
 
-async def test_who_logs_in_too_often_has_to_wait() -> None:
+async def test_logins_are_rate_limited() -> None:
     caller = FakeCaller(ACL__Login=answer({}))
     async with serving(caller) as api:
         body = {"AuthMethodName": "ci", "LoginToken": "a.b.c"}
-        found = [
+        responses = [
             await api.ask("PUT", "/v1/acl/login", json=body) for _ in range(LOGINS_AT_ONCE + 30)
         ]
-        statuses = [status for status, _, _ in found]
+        statuses = [status for status, _, _ in responses]
         assert statuses[:LOGINS_AT_ONCE] == [200] * LOGINS_AT_ONCE
         assert 429 in statuses
-        said = next(text for status, _, text in found if status == 429)
-        assert said.startswith(b"too many logins from your address")
+        message = next(text for status, _, text in responses if status == 429)
+        assert message.startswith(b"too many logins from your address")
 
 
-async def test_a_change_must_name_what_its_path_names() -> None:
+async def test_an_updates_body_must_match_its_path() -> None:
     caller = FakeCaller(ACL__UpsertAuthMethods=answer({}), ACL__UpsertBindingRules=answer({}))
     async with serving(caller) as api:
-        for path, body, said in (
+        for path, body, message in (
             ("auth-method/ci", {"Name": "sso"}, b"ACL auth-method name does not match"),
             ("binding-rule/b1", {"ID": "b2"}, b"ACL binding rule ID does not match"),
             ("auth-method/", {"Name": ""}, b"missing ACL auth-method name"),
         ):
             status, _, text = await api.ask("PUT", f"/v1/acl/{path}", json=body, headers=OLD)
             assert status == 400
-            assert text.startswith(said)
+            assert text.startswith(message)
         method = {
             "Name": "ci",
             "MaxTokenTTL": "1h",

@@ -1,4 +1,4 @@
-"""The metrics registry: intervals, figures, both renderings."""
+"""The metrics registry: intervals, aggregates and both output formats."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def shown(registry: Registry, kind: str) -> dict[str, dict[str, object]]:
     return {row["Name"]: row for row in json.loads(registry.json_body())[kind]}
 
 
-def test_a_counter_has_the_figures_of_its_interval(registry: Registry) -> None:
+def test_a_counter_aggregates_its_interval(registry: Registry) -> None:
     for value in (1, 2, 3, 6):
         registry.count("jobs", value)
     row = shown(registry, "Counters")["jobs"]
@@ -52,7 +52,7 @@ def test_a_counter_has_the_figures_of_its_interval(registry: Registry) -> None:
     assert row["Labels"] == {"host": "vm"}
 
 
-def test_the_last_whole_interval_is_shown_and_an_idle_one_is_empty(
+def test_the_last_complete_interval_is_shown_and_an_idle_one_is_empty(
     registry: Registry, clock: HandClock
 ) -> None:
     registry.count("a")
@@ -76,7 +76,7 @@ def test_a_clock_that_jumps_back_does_not_stop_the_intervals(
     assert set(shown(registry, "Counters")) == {"b"}
 
 
-def test_the_timestamp_has_gos_form(registry: Registry) -> None:
+def test_the_timestamp_uses_the_go_format(registry: Registry) -> None:
     stamp = json.loads(registry.json_body())["Timestamp"]
     assert re.fullmatch(r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d \+0000 UTC", stamp)
 
@@ -89,7 +89,7 @@ def test_gauges_stay_until_dropped_and_collectors_set_them(registry: Registry) -
     assert set(shown(registry, "Gauges")) == {"fresh"}
 
 
-def test_a_block_is_timed_also_when_it_fails(registry: Registry, clock: HandClock) -> None:
+def test_a_block_is_timed_even_if_it_raises(registry: Registry, clock: HandClock) -> None:
     with pytest.raises(ZeroDivisionError), registry.timed("work"):
         clock.forward(0.25)
         _ = 1 / 0
@@ -134,7 +134,7 @@ def test_the_mean_lies_between_the_extremes(values: list[float]) -> None:
     assert row["Stddev"] >= 0
 
 
-def test_labels_with_too_many_values_do_not_fill_the_memory(registry: Registry) -> None:
+def test_label_cardinality_is_bounded(registry: Registry) -> None:
     for number in range(MAX_SERIES + 50):
         registry.count("jobs", job=str(number))
         registry.observe("plans", 1.0, job=str(number))
@@ -157,13 +157,13 @@ def test_a_collectors_gauge_is_gone_when_it_is_not_set_again(registry: Registry)
     assert [g["Labels"].get("status") for g in gauges] == ["ready", None]
 
 
-def test_what_is_no_finite_number_is_left_out(registry: Registry) -> None:
+def test_non_finite_values_are_skipped(registry: Registry) -> None:
     registry.gauge("contact", float("inf"))
     registry.gauge("share", float("nan"))
     assert shown(registry, "Gauges") == {}
 
 
-async def test_refreshing_awaits_what_takes_time(registry: Registry) -> None:
+async def test_refresh_awaits_async_collectors(registry: Registry) -> None:
     measured: list[int] = []
 
     async def measure() -> None:
@@ -174,7 +174,7 @@ async def test_refreshing_awaits_what_takes_time(registry: Registry) -> None:
     assert measured == [1]
 
 
-def test_a_meter_shows_what_counting_and_observing_show() -> None:
+def test_a_meter_is_equivalent_to_count_and_observe() -> None:
     """Through several intervals, idle ones included."""
     clocks = HandClock(), HandClock()
     plain, metered = (Registry(clock) for clock in clocks)
@@ -194,7 +194,7 @@ def test_a_meter_shows_what_counting_and_observing_show() -> None:
         assert metered.prometheus_text() == plain.prometheus_text()
 
 
-def test_a_meter_without_room_for_its_series_is_dropped_as_others_are() -> None:
+def test_meters_obey_the_series_limit() -> None:
     registry = Registry(HandClock())
     for number in range(MAX_SERIES):
         registry.count("x", number=str(number))

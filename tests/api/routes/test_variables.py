@@ -1,4 +1,4 @@
-"""Variables over HTTP: what reaches the servers, and how a conflict is dressed."""
+"""Variable routes: the resulting RPCs and conflict responses."""
 
 from __future__ import annotations
 
@@ -80,7 +80,7 @@ async def test_a_write_becomes_one_call(
         assert api.caller.last == call
 
 
-async def test_the_namespace_is_the_querys_before_the_bodys() -> None:
+async def test_the_query_namespace_overrides_the_body() -> None:
     async with serving(caller()) as api:
         body = {"Namespace": "mine", "Items": {"k": "v"}}
         await api.ask("PUT", "/v1/var/p", json=body)
@@ -117,13 +117,13 @@ async def test_the_namespace_is_the_querys_before_the_bodys() -> None:
         ("PUT", "/v1/var/p?lock-acquire", {"Lock": {"TTL": "soon"}}, "invalid duration"),
     ],
 )
-async def test_what_makes_no_sense_is_refused_here(
+async def test_invalid_requests_are_rejected_locally(
     method: str, path: str, body: Any, text: str
 ) -> None:
     async with serving(caller()) as api:
-        status, headers, found = await api.ask(method, path, json=body)
+        status, headers, response = await api.ask(method, path, json=body)
         assert status == 400
-        assert text in found.decode()
+        assert text in response.decode()
         assert "X-Nomad-Index" not in headers
         assert api.caller.calls == []
 
@@ -134,7 +134,7 @@ async def test_a_removed_variable_is_204_without_a_body() -> None:
         assert (status, headers["X-Nomad-Index"], body) == (204, "9", b"")
 
 
-async def test_a_conflict_is_json_that_calls_itself_text() -> None:
+async def test_a_conflict_is_json_with_a_text_content_type() -> None:
     reply = VariableReply(body=b'{"Path":"p"}', index=0, conflict=True)
     async with serving(caller(reply)) as api:
         status, headers, body = await api.ask("PUT", "/v1/var/p", json={"Items": {"a": "b"}})
@@ -148,7 +148,7 @@ async def test_a_conflict_is_json_that_calls_itself_text() -> None:
         assert "Content-Type" not in headers
 
 
-async def test_answers_about_locks_have_no_index() -> None:
+async def test_lock_responses_have_no_index() -> None:
     async with serving(caller(VariableReply(body=b"{}"))) as api:
         _, headers, _ = await api.ask("PUT", "/v1/var/p?lock-renew", json={"Lock": {"ID": "x"}})
         assert "X-Nomad-Index" not in headers
@@ -175,8 +175,8 @@ async def test_reads_pass_their_path_and_options() -> None:
 )
 async def test_removing_a_root_key(query: str, status: int, flags: Any) -> None:
     async with serving(FakeCaller(Keyring__Delete=answer(None))) as api:
-        found, _, body = await api.ask("DELETE", f"/v1/operator/keyring/key/k1{query}")
-        assert found == status
+        actual_status, _, body = await api.ask("DELETE", f"/v1/operator/keyring/key/k1{query}")
+        assert actual_status == status
         if flags is None:
             assert body == b"invalid force parameter"
         else:

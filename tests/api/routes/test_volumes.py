@@ -81,7 +81,7 @@ async def test_a_volume_that_was_read_after_a_backup_can_be_written_back():
         assert (status, api.caller.last.volume.name) == (200, "data"), data
 
 
-async def test_the_namespace_of_the_volume_counts_unless_the_query_names_one() -> None:
+async def test_the_query_namespace_overrides_the_volumes() -> None:
     body = {"Volume": {"Name": "data", "Namespace": "prod"}}
     async with serving(FakeCaller(HostVolume__Create=answer({}))) as api:
         for query, namespace in (("", "prod"), ("?namespace=other", "other")):
@@ -102,21 +102,21 @@ async def test_the_namespace_of_the_volume_counts_unless_the_query_names_one() -
         (b"{", "unexpected EOF"),
     ],
 )
-async def test_a_body_that_describes_no_volume_is_refused(body: bytes, said: str) -> None:
+async def test_a_body_without_a_volume_is_rejected(body: bytes, said: str) -> None:
     async with serving(FakeCaller()) as api:
         for path in ("create", "register"):
             status, _, data = await api.ask("PUT", f"/v1/volume/host/{path}", data=body)
             assert (status, said in data.decode()) == (400, True), data
 
 
-async def test_a_force_that_is_no_boolean_is_refused() -> None:
+async def test_a_non_boolean_force_is_rejected() -> None:
     async with serving(FakeCaller()) as api:
         status, _, data = await api.ask("DELETE", f"/v1/volume/host/{ID}?force=very")
         assert status == 400
         assert b'Failed to parse value of "force"' in data
 
 
-async def test_a_list_carries_its_filters_and_other_types_are_not_there() -> None:
+async def test_list_forwards_filters_and_excludes_other_types() -> None:
     caller = FakeCaller(HostVolume__List=answer([], index=7), CSIVolume__List=answer([]))
     async with serving(caller) as api:
         query = "type=host&node_id=n&node_pool=p&prefix=80&per_page=2&next_token=t&namespace=*"
