@@ -23,10 +23,10 @@ from nomadpy.runtime.event_loop.timeouts import repair_timeouts
 from tests.support import selection
 
 repair_timeouts()
-# With Python's own 700, a fifth of the time of collecting tests goes to looking for garbage.
+# With Python's default threshold of 700, garbage collection takes a fifth of test collection time.
 gc.set_threshold(20_000)
 
-# A test run repeats its examples; `./run test-long` tries new ones. No example fails because the machine is busy.
+# Examples are deterministic, except in `./run test-long`. A busy machine never fails an example.
 hypothesis.settings.register_profile(
     "nomadpy", deadline=None, derandomize=not selection.LONG, print_blob=True
 )
@@ -49,14 +49,14 @@ class _JumpSelector(selectors.DefaultSelector):
         if ready:
             return ready
         if timeout is None:
-            # Nothing is scheduled: only a thread could wake us, so wait for it for a moment of real time.
+            # Nothing is scheduled, so only a thread can wake the loop. Wait briefly in real time.
             ready = super().select(1.0)
             if not ready:
                 raise RuntimeError("deadlock: the test waits, and nothing is scheduled to wake it")
             return ready
         if timeout > 0:
             if self.in_threads:
-                # A thread works in real time: give it some, or a busy machine makes it look slow.
+                # Threads run in real time. Wait for them, or a busy machine makes them look slow.
                 ready = super().select(THREAD_S)
                 if ready:
                     return ready
@@ -85,7 +85,7 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         return future
 
 
-# Tests of real daemons, clients and clocks, which share the machine with whatever else it does.
+# These tests use real daemons, clients and clocks, so machine load affects them.
 _REAL = ("clients", "docs", "e2e", "integration", "jepsen", "wire")
 
 
@@ -124,7 +124,7 @@ def pytest_unconfigure() -> None:
 
 
 def pytest_sessionfinish(session: pytest.Session) -> None:
-    """In a parallel run only the workers collect, so they tell what they left out."""
+    """Report deselected tests from the workers, because only they collect in a parallel run."""
     if hasattr(session.config, "workeroutput"):
         session.config.workeroutput["left_out"] = _left_out
 
@@ -149,13 +149,13 @@ def pytest_terminal_summary(terminalreporter: Any) -> None:
         terminalreporter.write_line(f"NOMADPY_TURN={selection.TURN} repeats this selection")
 
 
-# After -m has chosen, so that only tests of this run are counted as left out.
+# Run after -m filtering, so that only this run's tests count as deselected.
 @pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Take this run's share. In CI, real processes that failed run once more, and the summary lists them.
+    """Select this run's tests. In CI, failed real-process tests are retried once and listed in the summary.
 
-    Some 700 tests start daemons, containers and clusters on a machine that may be busy; a real fault fails twice.
-    What its input alone decides (state machine, scheduler, simulator) has one run everywhere, and so has the fault kit's verdict.
+    About 700 tests start daemons, containers and clusters on a possibly busy machine; a real bug fails twice.
+    Deterministic tests (state machine, scheduler, simulator) and the fault harness's verdict are never retried.
     """
     _left_out.update(selection.leave_out(config, items))
     # Files with the longest tests begin first, so that all processes end at about the same time.

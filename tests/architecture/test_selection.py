@@ -1,4 +1,4 @@
-"""The fixed set is the same on every commit, and every other test has its turn."""
+"""The fixed set runs on every commit, and the other tests run in rotation."""
 
 import os
 import re
@@ -99,11 +99,11 @@ def test_a_parallel_run_reports_what_it_left_out_and_how_to_repeat_it(suite):
 def test_every_seed_that_once_failed_runs_in_the_fixed_set_or_in_some_turn(monkeypatch):
     monkeypatch.setattr(selection, "LONG", False)
     monkeypatch.delenv("NOMADPY_SEEDS", raising=False)
-    taken = []
+    selected = []
     for turn in (None, *range(selection.SHARES)):
         monkeypatch.setattr(selection, "TURN", turn)
-        taken += selection.seeds(0, failed=tuple(range(9)))
-    assert sorted(taken) == list(range(9))
+        selected += selection.seeds(0, failed=tuple(range(9)))
+    assert sorted(selected) == list(range(9))
 
 
 def test_the_feature_of_each_extended_file_is_also_covered_by_the_fixed_set():

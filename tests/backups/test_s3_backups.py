@@ -171,7 +171,7 @@ def scripted(*responses):
             server.shutdown()
 
 
-def test_an_upload_is_retried_whole_and_uses_only_the_classic_checksum():
+def test_an_upload_is_retried_in_full_and_uses_only_the_classic_checksum():
     with scripted((503, "<Error><Code>SlowDown</Code></Error>"), (200, "")) as (url, requests):
         Bucket(storage(url)).upload("key", io.BytesIO(b"abc"))
     assert [body for _, body in requests] == [b"abc", b"abc"]

@@ -28,7 +28,7 @@ from tests.support.cli.faking import run
 ENTROPY = SeededEntropy("verify")
 KEK = bytes(range(32))
 INDEX = 900_000_000
-"""That of an old cluster: the time to verify must not depend on it."""
+"""The Raft index of a long-lived cluster. Verification time must not depend on it."""
 
 
 @pytest.fixture(scope="module")
@@ -37,7 +37,7 @@ def rows():
     keyring, clock = Keyring(KEK), SystemClock()
     root = keyring.wrap(create_root_key("global", ENTROPY, clock), ENTROPY)
     certificate, key = create_ca(now_ns=clock.now_ns())
-    authority = RootKey(key_id="ca", ca_certificate_pem=certificate, ca_key_pem=key)
+    ca_key = RootKey(key_id="ca", ca_certificate_pem=certificate, ca_key_pem=key)
     sealed = keyring.encrypt(keyring.open(root), "default", "db", {"password": "hunter2"}, ENTROPY)
     variable = StoredVariable(namespace="default", path="db", sealed=sealed)
     value = keyring.encrypt_value(keyring.open(root), "default", "app/db", b"hunter2", ENTROPY)
@@ -45,7 +45,7 @@ def rows():
         "kv": (("default", "app/db"), StoredEntry(namespace="default", key="app/db", sealed=value)),
         "cluster": (schema.ONLY, schema.ClusterMetadata(cluster_id="c1", log_format=9)),
         "root_keys": (root.key_id, root),
-        "node_authority": (schema.ONLY, keyring.wrap(authority, ENTROPY)),
+        "node_authority": (schema.ONLY, keyring.wrap(ca_key, ENTROPY)),
         "variables": (("default", "db"), variable),
     }
 

@@ -1,4 +1,4 @@
-"""The benches that take --against do the same work on a second server, and print both; real servers, tiny figures."""
+"""With --against, benchmarks repeat their work on a second server and print both results. Real servers, tiny sizes."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 
 @contextmanager
 def other_server(folder: Path, shape: str, count: int) -> Iterator[Target]:
-    """A server that no bench has started, with simulated nodes that are registered already."""
+    """An externally started server with registered simulated nodes."""
     nodes = argparse.Namespace(nodes=count, shape=shape, mode="static")
     with (
         servers(folder, 1) as (target, addresses, flags),
@@ -64,13 +64,13 @@ def test_placement_is_measured_on_both_servers_in_one_run(tmp_path: Path) -> Non
         "1 service job x 20",
         "4 jobs x 2, 2 clients",
     }
-    for _, figure, ours, theirs in rows:
-        assert float(ours.replace(",", "")) >= 0
-        if figure.startswith("server "):
-            # Nobody said which process it is.
-            assert theirs == "-"
+    for _, metric, local, external in rows:
+        assert float(local.replace(",", "")) >= 0
+        if metric.startswith("server "):
+            # The other server's PID was not provided.
+            assert external == "-"
         else:
-            assert float(theirs.replace(",", "")) > 0
+            assert float(external.replace(",", "")) > 0
 
 
 def test_the_other_servers_process_is_measured_when_it_is_named(tmp_path: Path) -> None:
@@ -81,7 +81,7 @@ def test_the_other_servers_process_is_measured_when_it_is_named(tmp_path: Path) 
         )
     memory = [row[3] for row in table(text) if row[1] == "server RSS MB"]
     assert len(memory) == 3
-    assert all(float(one) > 1 for one in memory)
+    assert all(float(cell) > 1 for cell in memory)
 
 
 def test_packing_is_measured_on_both_servers_in_one_run(tmp_path: Path) -> None:
@@ -90,18 +90,18 @@ def test_packing_is_measured_on_both_servers_in_one_run(tmp_path: Path) -> None:
             *("packing", "--nodes=4", "--seeds=11,21", "--algorithms=binpack"),
             f"--against={other.base}",
         )
-    heads, ours, theirs = table(text)
-    assert [ours[0], theirs[0]] == ["binpack", other.base]
-    assert len(heads) == len(ours) == len(theirs)
-    # The same jobs on the same shapes; which of two equal nodes comes first is another matter on so few.
-    for row in (ours, theirs):
+    heads, local, external = table(text)
+    assert [local[0], external[0]] == ["binpack", other.base]
+    assert len(heads) == len(local) == len(external)
+    # Jobs and node sizes match, but tie-breaking between equal nodes can differ on so few nodes.
+    for row in (local, external):
         cpu, memory = (float(share) for share in re.findall(r"([\d.]+)%", row[1]))
         assert 10 < cpu <= 100
         assert 10 < memory <= 100
         assert re.fullmatch(r"\d \(\d\); \d", row[3])
 
 
-def test_what_cannot_be_asked_of_another_server_is_refused_with_the_reason(tmp_path: Path) -> None:
+def test_options_unsupported_with_against_are_rejected(tmp_path: Path) -> None:
     text = bench("fragmentation", f"--trace={tmp_path}", "--against=http://x:1", status=2)
     assert "only this product's jobs can say" in text
     for name in ("placement", "packing"):
@@ -146,7 +146,7 @@ def test_growth_compares_two_sizes() -> None:
         ),
     ],
 )
-def test_each_scenario_of_scale_runs_to_its_end(arguments: list[str], last: str) -> None:
+def test_each_scale_scenario_completes(arguments: list[str], last: str) -> None:
     rows = table(bench("scale", *arguments, "--servers=1", "--nodes=4", "--jobs=2", "--count=3"))
     assert rows[-1][0] == last
     assert {row[-1] for row in rows[1:]} == {"0"}

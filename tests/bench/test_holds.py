@@ -1,4 +1,4 @@
-"""Holds are measured in the process of a node, in processor time."""
+"""Event loop stalls are measured in the agent's process, in CPU time."""
 
 import subprocess
 import sys
@@ -21,11 +21,11 @@ asyncio.Runner(loop_factory=new_loop).run(main())
 """
 
 
-def test_work_of_a_node_counts_once_and_waiting_does_not(tmp_path):
-    with holds(tmp_path) as figures:
+def test_cpu_work_counts_once_and_waiting_does_not(tmp_path):
+    with holds(tmp_path) as results:
         for name in ("agent", "simulate"):
             subprocess.run([sys.executable, "-c", PROGRAM, name], check=True)
-        longest_ms, stalls = figures().values()
+        longest_ms, stalls = results().values()
         assert longest_ms >= 80
         assert stalls == 1
-        assert set(figures().values()) == {0}
+        assert set(results().values()) == {0}

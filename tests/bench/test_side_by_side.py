@@ -48,16 +48,16 @@ def ratios(*arguments):
 @pytest.mark.long
 @pytest.mark.real_time
 def test_three_servers_are_compared_with_nomad():
-    found = ratios("writes", "reads", "large-job", "--servers=3")
-    assert float(found["Variable writes, 64 clients", "writes/s"]) >= 0
-    assert float(found["2 jobs of 10, 16 clients, until placed", "placements/s"]) >= 0
-    assert float(found["Read all jobs", "reads per CPU second"]) >= 0
-    assert float(found["One large job", "server CPU µs per placement"]) >= 0
+    results = ratios("writes", "reads", "large-job", "--servers=3")
+    assert float(results["Variable writes, 64 clients", "writes/s"]) >= 0
+    assert float(results["2 jobs of 10, 16 clients, until placed", "placements/s"]) >= 0
+    assert float(results["Read all jobs", "reads per CPU second"]) >= 0
+    assert float(results["One large job", "server CPU µs per placement"]) >= 0
 
 
 @pytest.mark.long
 @pytest.mark.real_time
 def test_clients_are_compared_with_another_nomadpy():
-    found = ratios("tasks", "idle", f"--baseline={nomadpy()}")
-    assert float(found["Start 2 raw_exec tasks", "CPU ms per task"]) >= 0
-    assert float(found["Client with 2 raw_exec tasks", "PSS, MiB"]) > 0
+    results = ratios("tasks", "idle", f"--baseline={nomadpy()}")
+    assert float(results["Start 2 raw_exec tasks", "CPU ms per task"]) >= 0
+    assert float(results["Client with 2 raw_exec tasks", "PSS, MiB"]) > 0

@@ -1,4 +1,4 @@
-"""No variable of the developer's shell reaches a test."""
+"""Isolate the tests from the developer's environment variables."""
 
 from __future__ import annotations
 

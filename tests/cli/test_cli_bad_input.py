@@ -1,4 +1,4 @@
-"""Every command with input that is no good: a sentence and an exit code, never a traceback or an internal error."""
+"""Invalid input to any command produces a message and an exit code, never a traceback or an internal error."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from nomadpy.cli.registry import COMMANDS
 from tests.support.cli.faking import answering, run
 
 ROUTES = pathlib.Path(__file__).parent.parent / "wire" / "routes.tsv"
-# They run on until somebody ends them, or would make a cluster of this machine.
+# These run until interrupted, or would set up a cluster on this machine.
 NOT_RUN = {"agent", "cluster init", "demo", "event stream", "simulate nodes", "var lock"}
 WORDS = (
     "",
@@ -33,15 +33,15 @@ FILES = ("folder", "binary", "empty", "half.json", "list.json", "half.hcl", "-")
 
 
 def commands() -> dict[str, Command]:
-    found = {}
+    by_name = {}
     for name, entry in COMMANDS.items():
         module = importlib.import_module(f"nomadpy.cli.commands.{entry.module}")
-        found[name] = getattr(module, entry.attribute)
-    return found
+        by_name[name] = getattr(module, entry.attribute)
+    return by_name
 
 
 @pytest.fixture(autouse=True)
-def _in_a_folder_of_its_own(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def _isolated_directory(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     # Some commands take these words as SSH destinations, which must not be contacted.
     (tmp_path / "ssh").write_text("#!/bin/sh\nexit 255\n")
@@ -57,7 +57,7 @@ def _in_a_folder_of_its_own(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPa
 
 
 def well_said(capsys: pytest.CaptureFixture[str], *line: str) -> str:
-    """Run, and return what went wrong with how it was told; "" when nothing did."""
+    """Run a command and return any problem with its error reporting, or ""."""
     before = signal.signal(signal.SIGALRM, signal.default_int_handler)
     signal.alarm(60)
     try:
@@ -77,7 +77,7 @@ def well_said(capsys: pytest.CaptureFixture[str], *line: str) -> str:
 
 
 def errors_of(capsys: pytest.CaptureFixture[str], lines: list[tuple[str, ...]]) -> str:
-    """One line for each fault."""
+    """Return one line per problem."""
     faults = [fault for line in lines if (fault := well_said(capsys, *line))]
     return "\n".join(fault.replace("x" * 5000, "xxx...") for fault in faults)
 
@@ -97,13 +97,13 @@ def test_unknown_flags_and_values_of_the_wrong_kind(capsys: pytest.CaptureFixtur
 
 
 def lines_with_words(*, all_of_them: bool) -> list[tuple[str, ...]]:
-    """all_of_them: with every word and file as operands and as values of flags, not with one."""
+    """all_of_them: try every word and file as an operand and flag value, instead of just one."""
     lines: list[tuple[str, ...]] = []
     for name, command in commands().items():
         if name in NOT_RUN:
             continue
-        least, most = command.operands
-        needed = max(least, 1 if most != 0 else 0)
+        min_operands, max_operands = command.operands
+        needed = max(min_operands, 1 if max_operands != 0 else 0)
         lines.append((*name.split(), *["ab"] * needed))
         if not all_of_them:
             continue
@@ -120,7 +120,7 @@ def lines_with_words(*, all_of_them: bool) -> list[tuple[str, ...]]:
 
 
 def empty_cluster() -> dict[str, Any]:
-    """What a cluster without anything answers to lists; all else is not found."""
+    """Return an empty cluster's list routes. Everything else returns 404."""
     rows = [line.split("\t") for line in ROUTES.read_text(encoding="utf-8").splitlines()]
     lists = {f"GET {row[2]}": [] for row in rows if row[5].startswith("[]") and "{" not in row[2]}
     return {**lists, "PUT /v1/search": {"Matches": {}}}
@@ -129,7 +129,7 @@ def empty_cluster() -> dict[str, Any]:
 @pytest.mark.parametrize(
     "reply", [(404, "not found"), (500, "No cluster leader"), (403, "Permission denied")]
 )
-def test_words_and_files_that_name_nothing(
+def test_nonexistent_names_and_files(
     reply: Any, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("nomadpy.cli.commands.top.commands._BETWEEN_S", 0)

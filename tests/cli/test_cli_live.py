@@ -1,4 +1,4 @@
-"""Long work on a terminal: one block painted in place, then a summary. Elsewhere: plain lines."""
+"""Live progress: a block redrawn in place and then a summary on a terminal, and plain lines otherwise."""
 
 from __future__ import annotations
 
@@ -30,8 +30,8 @@ def alloc(status: str, *events: dict[str, str], desired: str = "run") -> dict[st
 def deployment(healthy: int, status: str = "running", **group: Any) -> dict[str, Any]:
     counts = {"DesiredTotal": 3, "DesiredCanaries": 0, "Promoted": False, "UnhealthyAllocs": 0}
     groups = {"web": {**counts, "HealthyAllocs": healthy, **group}}
-    waits = {"web": f"{healthy} of 3 healthy; allocation ab not healthy yet"}
-    return {"Status": status, "TaskGroups": groups, "WaitsFor": waits}
+    wait_reasons = {"web": f"{healthy} of 3 healthy; allocation ab not healthy yet"}
+    return {"Status": status, "TaskGroups": groups, "WaitsFor": wait_reasons}
 
 
 def shown(rollout: Rollout, now_s: float) -> str:
@@ -39,7 +39,7 @@ def shown(rollout: Rollout, now_s: float) -> str:
     return "\n".join("".join(span.text for span in line).rstrip() for line in lines)
 
 
-def test_phases_have_clocks_of_their_own() -> None:
+def test_each_phase_has_its_own_timer() -> None:
     rollout = Rollout(0.0, "Job")
     rollout.evaluation({"Status": "pending"}, 0.0)
     assert "waiting for a scheduler" in shown(rollout, 0.5)
@@ -61,13 +61,13 @@ def test_phases_have_clocks_of_their_own() -> None:
     assert "not healthy yet" not in shown(rollout, 99.0)
 
 
-def test_a_canary_deployment_wants_its_canaries_first() -> None:
+def test_a_canary_deployment_counts_canaries_first() -> None:
     rollout = Rollout(0.0, "Job")
     rollout.deployment(deployment(1, DesiredCanaries=1), 0.0)
     assert "healthy   1 of 1" in shown(rollout, 1.0)
 
 
-def test_what_has_not_come_to_its_end_is_not_marked_as_done() -> None:
+def test_unfinished_phases_are_not_marked_done() -> None:
     rollout = Rollout(0.0, "Job")
     rollout.allocations([alloc("pending")], 0.0)
     rollout.end(1.0)
@@ -75,7 +75,7 @@ def test_what_has_not_come_to_its_end_is_not_marked_as_done() -> None:
     assert "• started   0 of 1" in shown(rollout, 2.0)
 
 
-def test_what_does_not_fit_stays_marked() -> None:
+def test_placement_failures_stay_marked() -> None:
     rollout = Rollout(0.0, "Job")
     failed = {"Status": "complete", "FailedTGAllocs": {"web": {"CoalescedFailures": 2}}}
     rollout.evaluation(failed, 0.0)
@@ -127,11 +127,15 @@ def test_checks_are_marked_as_passing_only_with_evidence(
     }
     view = LiveView(Mock(get=lambda path, *_: answers[path]), color=False)
     view._begin = lambda: None
-    found = deployment(0, DesiredTotal=1) | {"JobID": "c", "JobVersion": 0, "Namespace": "default"}
+    current = deployment(0, DesiredTotal=1) | {
+        "JobID": "c",
+        "JobVersion": 0,
+        "Namespace": "default",
+    }
     row = {**alloc("running"), "ID": "a", "TaskGroup": "web"}
-    view.deployment(found, [row])
+    view.deployment(current, [row])
     verdict = {"Healthy": status == "running"}
-    view.deployment(found, [row | {"ClientStatus": status, "DeploymentStatus": verdict}])
+    view.deployment(current, [row | {"ClientStatus": status, "DeploymentStatus": verdict}])
     assert line in shown(view._rollout, 1.0)
 
 
@@ -163,7 +167,7 @@ def test_clocks() -> None:
         ({"no-color": True, "force-color": True}, {}, False),
     ],
 )
-def test_colours_are_chosen_by_flags_then_variables(
+def test_color_flags_override_environment_variables(
     flags: dict[str, bool],
     variables: dict[str, str],
     color: bool,
@@ -175,14 +179,14 @@ def test_colours_are_chosen_by_flags_then_variables(
     assert wants_color(Options(flags), io.StringIO()) == color
 
 
-def test_a_line_is_cut_to_the_width_and_steers_nothing() -> None:
+def test_lines_are_truncated_and_escaped() -> None:
     line = [Span("ab\x1b[2J", "red"), Span("日本語" * 9)]
     assert painted(line, 12, color=False) == "ab\\u001b[2J…"
     assert painted([Span("日本語")], 5, color=False) == "日本…"
     assert painted([Span("x", "red")], 5, color=True) == "\x1b[31mx\x1b[0m"
 
 
-def test_a_block_is_painted_over_also_when_the_terminal_became_narrower(
+def test_a_block_is_redrawn_after_the_terminal_narrows(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     size = (40, 24)
@@ -223,7 +227,7 @@ def test_a_run_on_a_terminal_is_a_block_and_a_summary(
         assert (plain.close(), plain.screen.colours) == (0, False)
 
 
-def test_interrupting_says_what_goes_on(
+def test_an_interrupt_reports_what_keeps_running(
     job_file: str,  # noqa: F811
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -266,7 +270,7 @@ def test_a_drain_shows_what_is_left(
     assert "Monitoring node" in out
 
 
-def test_following_survives_an_agent_that_is_away_for_a_moment(
+def test_following_survives_a_brief_outage(
     job_file: str,  # noqa: F811
     capsys: pytest.CaptureFixture[str],
     monkeypatch: pytest.MonkeyPatch,
@@ -274,9 +278,9 @@ def test_following_survives_an_agent_that_is_away_for_a_moment(
     monkeypatch.setattr("nomadpy.cli.progress.retrying_reads._PAUSE_S", 0)
     routes = follow_routes()
     path = next(p for p in routes if "/deployment/" in p)
-    away = (500, "No cluster leader")
+    no_leader = (500, "No cluster leader")
     done = recorded("jobs", "deployment")
-    routes[path] = sequence({**done, "Status": "running"}, away, away, (503, "x"), done)
+    routes[path] = sequence({**done, "Status": "running"}, no_leader, no_leader, (503, "x"), done)
     with answering(routes, monkeypatch):
         status, out, _ = run(capsys, "job", "run", job_file)
         assert (status, out.count("Retrying for up to"), out.count("Reconnected to the agent")) == (
@@ -285,9 +289,9 @@ def test_following_survives_an_agent_that_is_away_for_a_moment(
             1,
         )
         monkeypatch.setattr("nomadpy.cli.progress.retrying_reads.AWAY_S", 0)
-        routes[path] = away
+        routes[path] = no_leader
         status, _, err = run(capsys, "job", "run", job_file)
         assert (status, "nomadpy server members" in err) == (1, True)
-        # What does not pass ends it at once.
+        # A permanent error exits immediately.
         routes[path] = (403, "Permission denied")
         assert run(capsys, "job", "run", job_file)[0] == 1

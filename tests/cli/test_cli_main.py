@@ -1,4 +1,4 @@
-"""The tree of commands: lazy, complete, and never a traceback."""
+"""The command tree loads lazily, is complete and never prints a traceback."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ CPU_S = 0.25
 
 
 @pytest.mark.parametrize("name", COMMANDS)
-def test_every_entry_is_a_command_of_that_name_with_a_help(
+def test_every_entry_loads_a_matching_command_with_help(
     name: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     entry = COMMANDS[name]
@@ -58,7 +58,7 @@ def test_the_longest_command_wins() -> None:
     assert find(["status", "job"]) == ("status", ["job"])
 
 
-def test_no_words_list_the_commands(capsys: pytest.CaptureFixture[str]) -> None:
+def test_no_arguments_lists_the_commands(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(capsys)[0] == 127
     status, out, _ = run(capsys, "-help")
     assert status == 0
@@ -71,7 +71,7 @@ def test_no_words_list_the_commands(capsys: pytest.CaptureFixture[str]) -> None:
 @pytest.mark.parametrize(
     ("line", "hint"), [(["jb"], "`job`"), (["job", "stauts"], "`job status`"), (["zzz"], "zzz")]
 )
-def test_an_unknown_command_is_named_with_the_nearest(
+def test_an_unknown_command_suggests_the_closest_match(
     line: list[str], hint: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     status, out, err = run(capsys, *line)
@@ -95,27 +95,27 @@ def test_a_command_that_only_nomad_has_says_why(
     assert "did you mean" not in err
 
 
-def test_no_command_is_called_missing() -> None:
+def test_no_existing_command_is_listed_as_missing() -> None:
     assert not {name for name in COMMANDS if reason(name.split())}
 
 
-def test_errors_leave_out_how_the_wire_codes_them(
+def test_errors_omit_the_rpc_prefix(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    refusal = (400, "RPC Error:: 400,only paths at nomad/jobs are allowed")
-    with answering({"GET /v1/jobs": refusal}, monkeypatch):
+    rejection = (400, "RPC Error:: 400,only paths at nomad/jobs are allowed")
+    with answering({"GET /v1/jobs": rejection}, monkeypatch):
         err = run(capsys, "job", "status")[2]
     assert err == "Error querying jobs: only paths at nomad/jobs are allowed\n"
 
 
-def test_a_wrong_flag_says_where_help_is(capsys: pytest.CaptureFixture[str]) -> None:
+def test_an_invalid_flag_points_to_the_help(capsys: pytest.CaptureFixture[str]) -> None:
     status, _, err = run(capsys, "job", "status", "-shrot")
     assert status == 1
     assert "did you mean -short?" in err
     assert "nomadpy job status -help" in err
 
 
-def test_too_many_operands_say_what_is_taken(capsys: pytest.CaptureFixture[str]) -> None:
+def test_too_many_operands_shows_the_expected_ones(capsys: pytest.CaptureFixture[str]) -> None:
     status, _, err = run(capsys, "job", "status", "a", "b")
     assert status == 1
     assert "either no arguments or one" in err
@@ -135,7 +135,7 @@ def test_too_many_operands_say_what_is_taken(capsys: pytest.CaptureFixture[str])
         ("unix:///no/such.sock", "Cannot connect to the agent at unix:///no/such.sock"),
     ],
 )
-def test_an_agent_that_cannot_be_reached_is_one_clear_sentence(
+def test_an_unreachable_agent_has_a_short_error(
     address: str, words: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("NOMAD_ADDR", address)
@@ -166,7 +166,7 @@ def test_a_shell_that_has_not_logged_in_is_told_about_admin_env(capsys):
         ((200, '{"a": 1}'), "Internal error"),
     ],
 )
-def test_a_strange_answer_is_a_sentence_and_exit_code_1(
+def test_an_unexpected_response_prints_an_error_and_exits_1(
     reply: tuple[int, str],
     words: str,
     capsys: pytest.CaptureFixture[str],
@@ -195,7 +195,7 @@ def test_settings_come_from_flags_before_the_environment(
         assert run(capsys, "job", "status", "-address", agent.address)[0] == 0
 
 
-def test_a_fault_of_our_own_is_told_without_a_traceback(
+def test_an_internal_error_prints_no_traceback(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("nomadpy.cli.main.find", lambda line: 1 / 0)
@@ -206,7 +206,7 @@ def test_a_fault_of_our_own_is_told_without_a_traceback(
 
 
 def test_status_is_cheap_and_imports_nothing_heavy(monkeypatch: pytest.MonkeyPatch) -> None:
-    """In a process of its own: what is imported, and the processor time of the whole command."""
+    """Measure the command's imports and CPU time in a subprocess."""
     script = (
         "import resource, sys, json\n"
         "from nomadpy.cli.main import main\n"
@@ -230,7 +230,7 @@ def _measured(script: str) -> float:
     return float(used)
 
 
-def test_a_reader_that_goes_away_is_no_error(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_closed_pipe_is_not_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
     rows = [{**recorded("jobs", "list")[0], "ID": f"job-{i}"} for i in range(5000)]
     with answering({"GET /v1/jobs": rows}, monkeypatch):
         done = subprocess.run(
@@ -244,7 +244,7 @@ def test_a_reader_that_goes_away_is_no_error(monkeypatch: pytest.MonkeyPatch) ->
     assert done.stdout.startswith("ID")
 
 
-def test_interrupting_ends_quietly_with_130(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_interrupt_exits_quietly_with_130(monkeypatch: pytest.MonkeyPatch) -> None:
     import signal
 
     def slow(_query: object, _body: object) -> list[object]:
@@ -267,7 +267,7 @@ def test_interrupting_ends_quietly_with_130(monkeypatch: pytest.MonkeyPatch) -> 
     assert (process.returncode, err) == (130, "interrupted\n")
 
 
-def test_tls_certificates_are_made_shown_and_never_overwritten(
+def test_tls_certificates_are_created_shown_and_never_overwritten(
     tmp_path: pathlib.Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
@@ -329,7 +329,7 @@ def test_a_certificate_that_is_not_trusted_says_what_to_set(
         assert "Cannot load the TLS files" in run(capsys, "job", "status")[2]
 
 
-def test_an_authority_has_the_name_and_the_domains_it_is_given(
+def test_a_ca_has_the_given_name_and_domains(
     tmp_path: pathlib.Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
@@ -339,8 +339,8 @@ def test_an_authority_has_the_name_and_the_domains_it_is_given(
     assert "invalid CA name" in run(capsys, "tls", "ca", "create", "-country=Germany")[2]
     flags = ("-country=DE", "-organization=Example", "-name-constraint", "-additional-domain=a.org")
     assert run(capsys, "tls", "ca", "create", *flags)[0] == 0
-    shown = json.loads(run(capsys, "tls", "ca", "info", "-json", "nomad-agent-ca.pem")[1])
-    assert (shown["Subject"], shown["IsCA"]) == ("CN=Nomad Agent CA,O=Example,C=DE", True)
+    info = json.loads(run(capsys, "tls", "ca", "info", "-json", "nomad-agent-ca.pem")[1])
+    assert (info["Subject"], info["IsCA"]) == ("CN=Nomad Agent CA,O=Example,C=DE", True)
     for name, good in (("x.a.org", True), ("x.b.org", False)):
         flags = ("-server", f"-region={name[2]}", f"-additional-dnsname={name}")
         assert run(capsys, "tls", "cert", "create", *flags)[0] == 0
@@ -366,7 +366,7 @@ def test_a_job_template_of_the_cluster_is_written(
     assert (tmp_path / "w.hcl").read_text() == "job {}\n"
 
 
-def test_where_the_agent_is_may_stand_before_the_command(
+def test_connection_flags_can_precede_the_command(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with answering({"GET /v1/jobs": []}, monkeypatch) as agent:
@@ -380,7 +380,7 @@ def test_where_the_agent_is_may_stand_before_the_command(
     )
 
 
-def test_an_id_that_names_nothing_shows_what_there_is(
+def test_an_unknown_id_lists_existing_objects(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     rows = [{"ID": "0a1b2c3d-1", "Name": "web.g[0]", "JobID": "web"}]

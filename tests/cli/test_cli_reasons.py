@@ -1,4 +1,4 @@
-"""Commands say what is the matter: the task's own failure, what goes on after Ctrl-C, what is about to be drained."""
+"""Commands explain task failures, what keeps running after Ctrl-C, and what is about to be drained."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ FAILED = {
         ({}, ""),
     ],
 )
-def test_the_event_that_says_why_is_found(state: dict[str, Any], why: str) -> None:
+def test_the_event_with_the_failure_reason_is_selected(state: dict[str, Any], why: str) -> None:
     assert reason(state) == why
 
 
@@ -118,7 +118,7 @@ def test_run_explain_and_logs_say_why_a_task_does_not_start(
         assert (status, WHY in err) == (1, True)
 
 
-def test_an_interrupted_run_says_that_the_job_goes_on(
+def test_an_interrupted_run_reports_that_the_job_continues(
     job_file: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def interrupted(*_: Any) -> None:
@@ -147,7 +147,7 @@ class Terminal(io.StringIO):
         (36, (), "", True),
     ],
 )
-def test_a_drain_of_a_shortened_node_asks_on_a_terminal(
+def test_draining_a_node_by_prefix_prompts_on_a_terminal(
     typed: int,
     flags: tuple[str, ...],
     reply: str,
@@ -179,7 +179,7 @@ def test_the_plan_of_a_new_job_is_a_few_lines(
         assert "+ Priority" in run(capsys, "plan", "-verbose", job_file)[1]
 
 
-def test_a_job_that_is_not_there_keeps_no_other_from_being_stopped(
+def test_a_missing_job_does_not_prevent_stopping_the_others(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     stub = recorded("jobs", "list")[0]
@@ -194,7 +194,7 @@ def test_a_job_that_is_not_there_keeps_no_other_from_being_stopped(
         assert [name for name, _, _ in agent.asked if name.startswith("DELETE")] == list(stopped)
 
 
-def test_help_is_a_word_too(capsys: pytest.CaptureFixture[str]) -> None:
+def test_help_works_as_a_subcommand(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(capsys, "help") == run(capsys, "-help")
     assert run(capsys, "help", "job") == run(capsys, "job", "-help")
     assert run(capsys, "help", "job", "run") == run(capsys, "job", "run", "-help")

@@ -1,4 +1,4 @@
-"""What the command line says when the agent refuses a request."""
+"""CLI output when the agent denies a request."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ LACKS = {HEADER: "lacks list-jobs in namespace caf%C3%A9"}
         ("t", {HEADER: UNKNOWN}, "The cluster does not recognize this token"),
     ],
 )
-def test_each_kind_of_refusal_has_its_own_advice(
+def test_each_kind_of_denial_has_its_own_advice(
     token: str,
     headers: dict[str, str],
     words: str,
@@ -34,29 +34,29 @@ def test_each_kind_of_refusal_has_its_own_advice(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setenv("NOMAD_TOKEN", token)
-    refusal = (403, "Permission denied", headers)
-    with answering({"GET /v1/jobs": refusal}, monkeypatch) as agent:
+    denial = (403, "Permission denied", headers)
+    with answering({"GET /v1/jobs": denial}, monkeypatch) as agent:
         status, out, err = run(capsys, "job", "status")
         assert (status, out) == (1, "")
         assert err.startswith(f"Error querying jobs: Permission denied\n{words}")
         assert len(agent.asked) == 1
 
 
-def test_an_agent_that_gives_no_reason_is_asked_whose_the_token_is(
+def test_a_denial_without_a_reason_triggers_a_token_lookup(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("NOMAD_TOKEN", "t")
-    refusal = (403, "Permission denied")
-    with answering({"GET /v1/jobs": refusal}, monkeypatch) as agent:
-        for mine, words in (
+    denial = (403, "Permission denied")
+    with answering({"GET /v1/jobs": denial}, monkeypatch) as agent:
+        for token_self, words in (
             ({"Type": "client"}, "Your token is valid"),
-            (refusal, "not recognize"),
+            (denial, "not recognize"),
         ):
-            agent.routes["GET /v1/acl/token/self"] = mine
+            agent.routes["GET /v1/acl/token/self"] = token_self
             assert words in run(capsys, "job", "status")[2]
 
 
-def test_a_refusal_whose_text_says_more_has_no_other_advice(
+def test_a_detailed_denial_gets_no_extra_advice(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with answering({"GET /v1/jobs": (403, "request origin not allowed")}, monkeypatch):
@@ -74,6 +74,6 @@ def test_the_policy_suggested_for_a_denied_variable_allows_that_path_only(
         {"GET /v1/var/app/db": (403, "Permission denied", {HEADER: reason})}, monkeypatch
     ):
         err = run(capsys, "var", "get", "app/db")[2]
-    rights = CompiledRights([parse_rules(err.partition("This policy would allow it:")[2])])
-    assert rights.allows_variable("shop", "app/db", capability)
-    assert not rights.allows_variable("shop", "app/other", capability)
+    permissions = CompiledRights([parse_rules(err.partition("This policy would allow it:")[2])])
+    assert permissions.allows_variable("shop", "app/db", capability)
+    assert not permissions.allows_variable("shop", "app/other", capability)

@@ -1,4 +1,4 @@
-"""Tokens, variables of the shell and JSON specifications as people save them."""
+"""Tokens, environment variables and JSON specifications from hand-edited files."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ Capture = pytest.CaptureFixture[str]
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_variables_from_files_of_windows_work(
+def test_variables_from_windows_files_work(
     encoding: str, capsys: Capture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with answering({"GET /v1/jobs": []}, monkeypatch) as agent:

@@ -1,4 +1,4 @@
-"""Templates of Go's text/template over the API's data, as `-t` takes them."""
+"""The `-t` flag formats API data with Go's text/template syntax."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ JOBS = [
         ("{{range (index . 9999 | not)}}{{end}}", None),
     ],
 )
-def test_a_template_prints_what_gos_would(template: str, text: str | None) -> None:
+def test_template_output_matches_go(template: str, text: str | None) -> None:
     if text is None:
         with pytest.raises(TemplateError):
             render(template, JOBS)
@@ -56,7 +56,7 @@ def test_a_template_prints_what_gos_would(template: str, text: str | None) -> No
         ("{{" + "(" * 5000 + "1" + ")" * 5000 + "}}", "nesting limit"),
     ],
 )
-def test_a_wrong_template_is_one_sentence(template: str, fault: str) -> None:
+def test_an_invalid_template_has_a_short_error(template: str, fault: str) -> None:
     with pytest.raises(TemplateError) as refused:
         render(template, JOBS)
     assert fault in str(refused.value)

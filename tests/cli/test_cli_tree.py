@@ -1,4 +1,4 @@
-"""Every command and flag of Nomad is here, or stands in not_offered.py with the reason."""
+"""Every Nomad command and flag is either implemented or listed in not_offered.py with a reason."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from nomadpy.cli.core.unsupported import FLAGS, REASONS, flag_reason, reason
 from nomadpy.cli.registry import ALIASES, COMMANDS
 from tests.support.cli.faking import run
 
-# Command, what it is (an alias, of the Enterprise edition, or neither), and its flags or what it is an alias of.
+# Each row has the command, its kind (alias, Enterprise or neither), and its flags or alias target.
 TREE = [
     line.split("\t")
     for line in (pathlib.Path(__file__).parent / "nomad_commands.tsv").read_text().splitlines()
@@ -20,12 +20,12 @@ TREE = [
 
 def command_of(name: str) -> Command:
     entry = COMMANDS[ALIASES.get(name, name)]
-    found = entry.load()
-    assert isinstance(found, Command)
-    return found
+    command = entry.load()
+    assert isinstance(command, Command)
+    return command
 
 
-def test_every_command_and_flag_of_nomad_is_here_or_has_a_reason() -> None:
+def test_every_nomad_command_and_flag_is_implemented_or_has_a_reason() -> None:
     missing = []
     for name, kind, rest in TREE:
         if kind == "alias":
@@ -35,23 +35,23 @@ def test_every_command_and_flag_of_nomad_is_here_or_has_a_reason() -> None:
             if not reason(name.split()):
                 missing.append(name)
         else:
-            have = {flag.name for flag in command_of(name).all_flags}
-            wanted = [flag for flag in rest.split() if flag not in have]
+            supported = {flag.name for flag in command_of(name).all_flags}
+            wanted = [flag for flag in rest.split() if flag not in supported]
             missing += [f"{name} -{flag}" for flag in wanted if not flag_reason(name, flag)]
     assert missing == []
 
 
-def test_no_reason_is_given_for_what_is_here() -> None:
+def test_nothing_implemented_is_listed_as_unsupported() -> None:
     known = {name: rest.split() for name, _, rest in TREE}
     for name in REASONS:
         assert any(f"{other} ".startswith(f"{name} ") for other in known)
         assert name not in COMMANDS
     for name, flags in FLAGS.items():
-        have = {flag.name for flag in command_of(name).all_flags}
+        supported = {flag.name for flag in command_of(name).all_flags}
         for flag in flags:
             begin = flag.rstrip("*")
             assert any(other.startswith(begin) for other in known[name]), (name, flag)
-            assert flag not in have, (name, flag)
+            assert flag not in supported, (name, flag)
 
 
 @pytest.mark.parametrize(
@@ -62,7 +62,7 @@ def test_no_reason_is_given_for_what_is_here() -> None:
         (["operator", "raft", "logs"], "list-peers"),
     ],
 )
-def test_what_is_not_offered_says_why(
+def test_unsupported_commands_and_flags_print_the_reason(
     line: list[str], words: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     status, _, err = run(capsys, *line)
@@ -71,8 +71,8 @@ def test_what_is_not_offered_says_why(
     assert "did you mean" not in err
 
 
-def test_whatever_prints_data_prints_json_too() -> None:
-    """Those without -json change something, print text of tasks or files, or have a flag of their own for it."""
+def test_every_command_that_prints_data_supports_json() -> None:
+    """Commands without -json perform writes, print task output or files, or have their own format flag."""
     reading = ("list", "info", "status", "inspect", "read", "health", "members", "events", "stats")
     without = {
         name
@@ -80,7 +80,7 @@ def test_whatever_prints_data_prints_json_too() -> None:
         if name.split()[-1].removesuffix("s") in {word.removesuffix("s") for word in reading}
         and not {"json", "out", "t"} & {flag.name for flag in command_of(name).all_flags}
     }
-    assert without == {"status"}  # it hands on to one of the others
+    assert without == {"status"}  # It delegates to another command.
 
 
 def test_an_unsupported_subcommand_is_named_in_full(capsys):

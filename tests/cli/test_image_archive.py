@@ -46,7 +46,9 @@ def saved(path, layers: dict[str, bytes | str], *, config="abc.json", images=1):
 )
 def test_layers_are_identified_by_their_uncompressed_content(tmp_path, layers):
     with read_archive(saved(tmp_path / "image.tar", layers)) as archive:
-        assert [(one.digest, one.size) for one in archive.layers] == [(DIGEST, len(LAYER))] * 2
+        assert [(layer.digest, layer.size) for layer in archive.layers] == [
+            (DIGEST, len(LAYER))
+        ] * 2
         file = archive.open(DIGEST)
         file.seek(5)
         assert file.read() == LAYER[5:]
@@ -73,11 +75,11 @@ def test_an_unusable_archive_is_rejected(tmp_path, monkeypatch, layers, images, 
 
 def test_a_damaged_archive_causes_no_other_exception(tmp_path):
     path = saved(tmp_path / "image.tar", {"a": gzip.compress(LAYER, mtime=0), "b": "a"})
-    whole, chance = path.read_bytes(), random.Random(1)
-    places = [place for place, byte in enumerate(whole) if byte]
+    intact, rng = path.read_bytes(), random.Random(1)
+    offsets = [offset for offset, byte in enumerate(intact) if byte]
     for _ in range(300):
-        data = bytearray(whole)
-        data[chance.choice(places)] = chance.randrange(256)
-        path.write_bytes(data[: chance.randrange(8000)])
+        data = bytearray(intact)
+        data[rng.choice(offsets)] = rng.randrange(256)
+        path.write_bytes(data[: rng.randrange(8000)])
         with contextlib.suppress(CliError), read_archive(path):
             pass

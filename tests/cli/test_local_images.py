@@ -14,4 +14,4 @@ def test_a_service_gets_the_image_that_a_later_service_builds(monkeypatch):
     sources = [ImageSource("worker", "app"), ImageSource("web", "app", build=(".",))]
     images = local_images.LocalImages(None, "default")
     images.build_all(sources)
-    assert [images.provide(one) for one in sources] == ["uploaded", "uploaded"]
+    assert [images.provide(source) for source in sources] == ["uploaded", "uploaded"]

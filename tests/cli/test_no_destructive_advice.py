@@ -47,11 +47,11 @@ def test_the_check_recognizes_destructive_advice(source):
 
 def test_no_message_suggests_deleting_data():
     package = Path(nomadpy.__file__).parent
-    found = [
+    violations = [
         f"{file}: {text}"
         for file in {*package.rglob("*.py"), *(package / "agent").rglob("*.py")}
         if ADVICE_WORDS.search((source := file.read_text()).lower())
         for text in messages(ast.parse(source))
         if ADVICE.search(text)
     ]
-    assert found == []
+    assert violations == []

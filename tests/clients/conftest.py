@@ -1,4 +1,4 @@
-"""A development agent, and a client node behind mutual TLS, for the clients of others to talk to."""
+"""Fixtures for third-party clients: a dev agent, and a client node with mutual TLS."""
 
 from __future__ import annotations
 
@@ -23,11 +23,12 @@ MANAGEMENT = "6f3a1c52-8d1e-4b7a-9c55-0e2f7b1d4a90"
 
 @pytest.fixture(scope="session")
 def go_build(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str, str], Path]:
-    """Builds a package of a Go module in this folder, and returns the program.
+    """Builds a package of a Go module in this directory, and returns the binary.
 
-    `./run` installs Go beside the interpreter where the machine has none that is new enough."""
-    beside = Path(sys.executable).with_name("go")
-    go = str(beside) if beside.exists() else shutil.which("go")
+    `./run` installs Go next to the interpreter if the machine's version is missing or too old.
+    """
+    venv_go = Path(sys.executable).with_name("go")
+    go = str(venv_go) if venv_go.exists() else shutil.which("go")
 
     def build(module: str, package: str) -> Path:
         if go is None:
@@ -55,14 +56,14 @@ def dev_agent() -> Iterator[ApiClient]:
 
 @pytest.fixture(scope="session")
 def guarded_agent() -> Iterator[ApiClient]:
-    """The same with access control; its `token` may do everything."""
+    """A dev agent with ACLs. Its `token` is a management token."""
     with agent("acl {\n  enabled = true\n}\n", token=MANAGEMENT) as running:
         yield running
 
 
 @contextlib.contextmanager
 def agent(extra: str = "", *, token: str = "") -> Iterator[ApiClient]:
-    """A development agent that is ready. extra: lines of its configuration. token: the secret that it is bootstrapped with."""
+    """Yield a ready dev agent. extra: additional configuration. token: the ACL bootstrap secret."""
     folder = Path(tempfile.mkdtemp(prefix="nomadpy-clients-"))
     http, rpc = free_ports(2)
     config = folder / "agent.hcl"
@@ -106,6 +107,6 @@ def agent(extra: str = "", *, token: str = "") -> Iterator[ApiClient]:
 
 @pytest.fixture(scope="session")
 def tls_cluster() -> Iterator[RealCluster]:
-    """A server and a client that want certificates."""
+    """A server and a client that require certificates."""
     with real_cluster(None, servers=1, clients=1) as running:
         yield running

@@ -1,4 +1,4 @@
-"""Commands for the life of a job, typed one after the other against a development agent."""
+"""Job lifecycle commands, run in sequence against a dev agent."""
 
 from __future__ import annotations
 
@@ -86,9 +86,9 @@ def test_canaries_are_promoted_by_the_name_of_the_job(dev_agent: ApiClient) -> N
         dev_agent.put("/v1/jobs", {"Job": wanted})
 
     def deployment(status: str, healthy: int) -> bool:
-        found = dev_agent.get("/v1/job/bird/deployment")
-        state = found["TaskGroups"]["group"] if found else {}
-        return bool(found) and (found["Status"], state["HealthyAllocs"]) == (status, healthy)
+        latest = dev_agent.get("/v1/job/bird/deployment")
+        state = latest["TaskGroups"]["group"] if latest else {}
+        return bool(latest) and (latest["Status"], state["HealthyAllocs"]) == (status, healthy)
 
     run(600)
     until(lambda: deployment("successful", 1), seconds=30, what="the first version")

@@ -49,7 +49,7 @@ def test_a_page_has_the_services_and_follows_a_variable(
         dev_agent.put("/v1/var/app/shop", {**variable, "Items": {"title": "closed"}})
         until(lambda: page.read_text() == f"{expected}closed\n", seconds=20, what="the change")
     finally:
-        # It does not end by SIGTERM.
+        # It does not exit on SIGTERM.
         running.send_signal(signal.SIGINT)
         running.wait(10)
         dev_agent.delete("/v1/job/with-service")

@@ -17,7 +17,6 @@ pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 
 @pytest.fixture(scope="module")
 def program(go_build: Callable[[str, str], Path]) -> Path:
-    """The program, built."""
     return go_build("go", ".")
 
 
@@ -76,8 +75,8 @@ def test_the_go_sdk_sees_what_it_expects(
     part: str, program: Path, guarded_agent: ApiClient
 ) -> None:
     address = f"http://{guarded_agent.address}"
-    found = run(program, part, NOMAD_ADDR=address, NOMAD_TOKEN=guarded_agent.token)
-    assert found == {part: RESULTS[part]}
+    outputs = run(program, part, NOMAD_ADDR=address, NOMAD_TOKEN=guarded_agent.token)
+    assert outputs == {part: RESULTS[part]}
 
 
 @pytest.mark.parametrize("role", ["server", "client"])
@@ -86,6 +85,6 @@ def test_streams_and_drains_work_with_certificates_through_any_node(
 ) -> None:
     """The SDK reads logs and files from the task's own node, where it can reach that."""
     parts = ("events", "logs", "files", "exec", "drain", "snapshot")
-    asked = {"server": tls_cluster.servers, "client": tls_cluster.clients}[role][0]
-    found = run(program, *parts, **tls_cluster.environment(asked))
-    assert found == {part: RESULTS[part] for part in parts}
+    target = {"server": tls_cluster.servers, "client": tls_cluster.clients}[role][0]
+    outputs = run(program, *parts, **tls_cluster.environment(target))
+    assert outputs == {part: RESULTS[part] for part in parts}

@@ -1,6 +1,6 @@
-"""The queries of a usual Grafana dashboard for Nomad find data when Prometheus reads an agent with a running job.
+"""A typical Nomad Grafana dashboard finds data in the metrics of an agent with a running job.
 
-Prometheus itself is not here: a query has data when its metrics have series with all the labels that it names.
+Prometheus is not run: a query has data if its metrics have series with all the labels that it uses.
 """
 
 from __future__ import annotations
@@ -94,29 +94,31 @@ rate(nomad_runtime_total_gc_pause_ns[5m])
 """
 
 SCRAPED = {"job", "instance"}
-"""Labels that Prometheus sets itself; those of the same name that it reads get `exported_` before them."""
+"""Labels that Prometheus sets itself. Scraped labels with these names get an `exported_` prefix."""
 
 
 def series_of(text: str) -> dict[str, list[set[str]]]:
     """The labels of every series by its name, as Prometheus stores them."""
-    found: dict[str, list[set[str]]] = {}
+    series: dict[str, list[set[str]]] = {}
     for line in text.splitlines():
         if line.startswith("#"):
             continue
         name, labels, value = re.fullmatch(r"(\w+)(?:\{(.*)\})? (\S+)", line).groups()
         float(value)
         names = {
-            one for one, given in re.findall(r'(\w+)="((?:[^"\\]|\\.)*)"', labels or "") if given
+            label
+            for label, label_value in re.findall(r'(\w+)="((?:[^"\\]|\\.)*)"', labels or "")
+            if label_value
         }
-        stored = {f"exported_{one}" if one in SCRAPED else one for one in names}
-        found.setdefault(name, []).append(stored)
-    return found
+        stored = {f"exported_{label}" if label in SCRAPED else label for label in names}
+        series.setdefault(name, []).append(stored)
+    return series
 
 
 def wanted_by(query: str) -> list[tuple[str, set[str]]]:
     """The metrics of a query, each with the labels that it must have."""
     grouped = {
-        one.strip() for names in re.findall(r"by \((.*?)\)", query) for one in names.split(",")
+        label.strip() for names in re.findall(r"by \((.*?)\)", query) for label in names.split(",")
     }
     return [
         (name, grouped | set(re.findall(r'(\w+)(?:=|!=|=~)"', matchers or "")))

@@ -1,6 +1,7 @@
-"""Build agents on demand, by the requests of Jenkins' Nomad plugin, with the policy and the template of docs/how-to/builds.md.
+"""On-demand build agents: replays the Jenkins Nomad plugin's requests, with the policy and template from
+docs/how-to/builds.md.
 
-Methods, parameters, headers and the fields that are read are those of the plugin's classes NomadApi and NomadCloud.
+Methods, parameters, headers and response fields follow the plugin's NomadApi and NomadCloud classes.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ signal.pause()
 
 
 class Controller(ThreadingHTTPServer):
-    """A queue of builds. An agent that shows its secret gets one, and posts its output."""
+    """A build queue. An agent that presents its secret gets a build and posts its output."""
 
     def __init__(self, address: str, token: str) -> None:
         super().__init__(("127.0.0.1", 0), AgentRequests)
@@ -56,11 +57,11 @@ class Controller(ThreadingHTTPServer):
 
     def ask(self, method: str, path: str, body: str | None = None, **query: str) -> Any:
         url = f"http://{self.address}{path}"
-        answer = requests.request(
+        response = requests.request(
             method, url, data=body, params=query, headers=self.headers, timeout=30
         )
-        assert answer.ok, answer.text
-        return answer.json()
+        assert response.ok, response.text
+        return response.json()
 
     def job(self, name: str, secret: str) -> str:
         """HCL is parsed with the placeholders in it, and Gson drops the nulls of the answer."""
@@ -149,7 +150,7 @@ def wait_until_all_are_collected(api: ApiClient) -> None:
     until(collected, seconds=60, what="the end of all agents")
 
 
-def test_each_waiting_build_gets_an_agent_and_none_stays(
+def test_each_queued_build_gets_an_agent_that_is_then_removed(
     jenkins: Controller, guarded_agent: ApiClient
 ) -> None:
     assert jenkins.ask("GET", "/v1/agent/self")
@@ -161,7 +162,7 @@ def test_each_waiting_build_gets_an_agent_and_none_stays(
     wait_until_all_are_collected(guarded_agent)
 
 
-def test_only_forgotten_agents_are_pruned_also_with_a_json_template_that_has_no_name(
+def test_only_orphaned_agents_are_pruned_even_with_an_unnamed_json_template(
     jenkins: Controller, guarded_agent: ApiClient
 ) -> None:
     job = json.loads(jenkins.job("%WORKER_NAME%", "%WORKER_SECRET%"))["Job"]
@@ -176,7 +177,7 @@ def test_only_forgotten_agents_are_pruned_also_with_a_json_template_that_has_no_
     wait_until_all_are_collected(guarded_agent)
 
 
-def test_a_plan_tells_the_plugin_of_a_full_cluster_and_of_a_wrong_template(
+def test_a_plan_reports_a_full_cluster_and_an_invalid_template(
     jenkins: Controller,
 ) -> None:
     jenkins.template = jenkins.template.replace("= 64", "= 64000000")

@@ -1,4 +1,4 @@
-"""nomad-tools works against a development agent, with our command line in the place of the `nomad` that it calls."""
+"""nomad-tools works against a dev agent, with our CLI installed as `nomad`."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ Tool = Callable[..., subprocess.CompletedProcess[str]]
 
 @pytest.fixture(scope="module")
 def environment(tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
-    """A home of its own, and our command line under the name `nomad`."""
+    """A private HOME, with our CLI installed as `nomad`."""
     home = tmp_path_factory.mktemp("home")
     command = home / "bin" / "nomad"
     command.parent.mkdir()
@@ -55,7 +55,7 @@ def tool_of(environment: dict[str, str], folder: Path) -> Tool:
 
 @pytest.fixture
 def tool(environment: dict[str, str], dev_agent: ApiClient, tmp_path: Path) -> Tool:
-    """Runs `nomadtools ARGUMENTS` in a folder of the test's own."""
+    """Runs `nomadtools ARGUMENTS` in a temporary directory."""
     return tool_of({**environment, "NOMAD_ADDR": f"http://{dev_agent.address}"}, tmp_path)
 
 
@@ -68,11 +68,11 @@ def web(dev_agent: ApiClient) -> Json:
 
     def look() -> Json | None:
         rows = dev_agent.get("/v1/job/web/allocations")
-        found = [a for a in rows if a["ClientStatus"] == "running"]
-        return found[0] if found else None
+        running = [a for a in rows if a["ClientStatus"] == "running"]
+        return running[0] if running else None
 
-    found: Json = until(look, seconds=30, what="web")
-    return dev_agent.get(f"/v1/allocation/{found['ID']}")
+    alloc: Json = until(look, seconds=30, what="web")
+    return dev_agent.get(f"/v1/allocation/{alloc['ID']}")
 
 
 def write(folder: Path, wanted: Json) -> str:
@@ -84,17 +84,17 @@ def write(folder: Path, wanted: Json) -> str:
 def test_watch_run_shows_a_batch_jobs_output_and_passes_its_exit_code_on(
     tool: Tool, tmp_path: Path
 ) -> None:
-    never = {
+    no_retries = {
         "RestartPolicy": {"Attempts": 0, "Mode": "fail"},
         "ReschedulePolicy": {"Attempts": 0, "Unlimited": False},
     }
-    # It follows the event stream, or asks again and again.
-    for code, how in ((0, []), (7, ["--polling"])):
+    # It either follows the event stream or polls.
+    for code, flags in ((0, []), (7, ["--polling"])):
         script = f"echo to stdout; echo to stderr >&2; sleep 2.5; exit {code}"
-        wanted = job(f"watched{code}", group(shell(script), **never), kind="batch")
+        wanted = job(f"watched{code}", group(shell(script), **no_retries), kind="batch")
         done = tool(
             "watch",
-            *how,
+            *flags,
             "-n",
             "-1",
             "--json",
@@ -121,8 +121,8 @@ def test_watch_starts_stops_and_purges_a_service(
     assert dev_agent.send("GET", "/v1/job/served").status == 404
 
 
-def test_go_makes_a_job_that_runs(tool: Tool, tmp_path: Path) -> None:
-    made = tool(
+def test_go_generates_a_runnable_job(tool: Tool, tmp_path: Path) -> None:
+    generated = tool(
         "go",
         "-O",
         "--driver",
@@ -137,7 +137,7 @@ def test_go_makes_a_job_that_runs(tool: Tool, tmp_path: Path) -> None:
         "-c",
         "echo hello from go; sleep 2.5",
     )
-    (tmp_path / "gone.json").write_text(made.stdout)
+    (tmp_path / "gone.json").write_text(generated.stdout)
     done = tool("watch", "-n", "-1", "--json", "run", "gone.json")
     assert "gone> hello from go" in done.stdout
 
@@ -202,9 +202,9 @@ def test_it_works_with_a_client_certificate_too(
     (alloc,) = tls_cluster.run(job("secured", group(shell("exec sleep 600"))))
     assert secure_tool("task", "-j", "secured", "ls").stdout.split() == [alloc["ID"], "main"]
     assert secure_tool("task", "-j", "secured", "exec", "echo", "safe").stdout == "safe\n"
-    began = time.monotonic()
+    started_at = time.monotonic()
     secure_tool("watch", "-x", "stop", "secured")
-    assert time.monotonic() - began < 30
+    assert time.monotonic() - started_at < 30
     assert tls_cluster.allocs("secured", status="running") == []
 
 

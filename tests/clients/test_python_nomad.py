@@ -26,7 +26,7 @@ def with_token(agent: ApiClient, token: str) -> nomad.Nomad:
 
 @pytest.fixture(scope="module", params=["token", "certificate"])
 def api(request: pytest.FixtureRequest) -> nomad.Nomad:
-    """The library's client: of an agent that asks for tokens in plain HTTP, or of a client node with certificates both ways."""
+    """A python-nomad client, using either ACLs over plain HTTP or mutual TLS to a client node."""
     if request.param == "token":
         guarded: ApiClient = request.getfixturevalue("guarded_agent")
         return with_token(guarded, guarded.token)
@@ -46,11 +46,11 @@ def running(api: nomad.Nomad, job_id: str, count: int = 1) -> list[Json]:
     """The job's running allocations, when there are `count`."""
 
     def look() -> list[Json] | None:
-        found = [a for a in api.job.get_allocations(job_id) if a["ClientStatus"] == "running"]
-        return found if len(found) == count else None
+        matches = [a for a in api.job.get_allocations(job_id) if a["ClientStatus"] == "running"]
+        return matches if len(matches) == count else None
 
-    found: list[Json] = until(look, seconds=30, what=f"{count} running allocations of {job_id}")
-    return found
+    allocs: list[Json] = until(look, seconds=30, what=f"{count} running allocations of {job_id}")
+    return allocs
 
 
 def run(api: nomad.Nomad, job_id: str, script: str = TALK, **fields: Any) -> Json:
@@ -79,8 +79,8 @@ def test_jobs_are_registered_read_planned_updated_and_purged(api: nomad.Nomad) -
     wanted["Job"]["Meta"] = {"team": "blue"}
     plan = api.job.plan_job("life", wanted, diff=True)
     assert plan["Diff"]["Type"] == "Edited"
-    again = api.job.register_job("life", wanted)
-    assert again["JobModifyIndex"] > registered["JobModifyIndex"]
+    reregistered = api.job.register_job("life", wanted)
+    assert reregistered["JobModifyIndex"] > registered["JobModifyIndex"]
     versions = api.job.get_versions("life")["Versions"]
     assert [v["Version"] for v in versions] == [1, 0]
     assert api.job.revert_job("life", 0)["EvalID"]
@@ -95,7 +95,7 @@ def test_jobs_are_registered_read_planned_updated_and_purged(api: nomad.Nomad) -
         api.job.get_job("life")
 
 
-def test_a_job_that_cannot_be_is_refused_with_a_reason(api: nomad.Nomad) -> None:
+def test_an_invalid_job_is_rejected_with_a_reason(api: nomad.Nomad) -> None:
     with pytest.raises(exceptions.BadRequestNomadException):
         api.jobs.register_job({"Job": {"Name": "no id"}})
     with pytest.raises(exceptions.BaseNomadException, match=r"(?i)missing job task groups"):
@@ -237,7 +237,7 @@ def test_nodes_are_listed_made_ineligible_drained_and_brought_back(api: nomad.No
     api.job.deregister_job("guest", purge=True)
 
 
-def test_the_agent_the_status_the_operator_and_the_system_answer(api: nomad.Nomad) -> None:
+def test_agent_status_operator_and_system_endpoints_respond(api: nomad.Nomad) -> None:
     me = api.agent.get_agent()
     assert me["config"]["Version"]["Version"]
     assert [m["Status"] for m in api.agent.get_members()["Members"]] == ["alive"]
@@ -253,7 +253,7 @@ def test_the_agent_the_status_the_operator_and_the_system_answer(api: nomad.Noma
     assert api.system.reconcile_summaries()
 
 
-def test_a_garbage_collection_removes_what_is_over(api: nomad.Nomad) -> None:
+def test_garbage_collection_removes_terminal_objects(api: nomad.Nomad) -> None:
     api.jobs.register_job({"Job": job("over", group(shell("true")), kind="batch")})
     until(
         lambda: api.job.get_job("over")["Status"] == "dead", seconds=20, what="the end of the job"
@@ -263,7 +263,7 @@ def test_a_garbage_collection_removes_what_is_over(api: nomad.Nomad) -> None:
 
 
 def test_events_of_a_job_are_followed(api: nomad.Nomad) -> None:
-    stream, ended, found = api.event.stream.get_stream(
+    stream, ended, event_queue = api.event.stream.get_stream(
         topic={"Job:followed": "", "Allocation:followed": ""}, timeout=5
     )
     stream.daemon = True
@@ -271,42 +271,42 @@ def test_events_of_a_job_are_followed(api: nomad.Nomad) -> None:
     run(api, "followed")
     types = set()
     while not types >= {"JobRegistered", "PlanResult", "AllocationUpdated"}:
-        types |= {event["Type"] for event in found.get(timeout=30)["Events"]}
+        types |= {event["Type"] for event in event_queue.get(timeout=30)["Events"]}
     ended.set()
     api.job.deregister_job("followed", purge=True)
     stream.join(timeout=30)
     assert not stream.is_alive()
 
 
-def test_ids_are_found_by_their_beginning(api: nomad.Nomad) -> None:
+def test_search_finds_ids_by_prefix(api: nomad.Nomad) -> None:
     alloc = run(api, "findable")
-    found = api.search.search("find", "jobs")
-    assert found["Matches"]["jobs"] == ["findable"]
+    result = api.search.search("find", "jobs")
+    assert result["Matches"]["jobs"] == ["findable"]
     assert api.search.search(alloc["ID"][:8], "allocs")["Matches"]["allocs"] == [alloc["ID"]]
-    everything = api.search.search(alloc["NodeID"][:8], "all")
-    assert everything["Matches"]["nodes"] == [alloc["NodeID"]]
+    all_contexts = api.search.search(alloc["NodeID"][:8], "all")
+    assert all_contexts["Matches"]["nodes"] == [alloc["NodeID"]]
     api.job.deregister_job("findable", purge=True)
 
 
-def test_without_a_certificate_the_library_is_turned_away(tls_cluster: RealCluster) -> None:
-    nobody = nomad.Nomad(
+def test_a_client_without_a_certificate_is_rejected(tls_cluster: RealCluster) -> None:
+    anonymous = nomad.Nomad(
         host=HOST,
         port=tls_cluster.clients[0].http_port,
         secure=True,
         verify=str(tls_cluster.certificates / "nomad-agent-ca.pem"),  # type: ignore[arg-type]
     )
     with pytest.raises(exceptions.BaseNomadException, match=r"(?i)certificate|reset|aborted"):
-        nobody.jobs.get_jobs()
+        anonymous.jobs.get_jobs()
 
 
 def test_variables_are_written_with_check_and_set_read_and_deleted(api: nomad.Nomad) -> None:
     path = "shop/till"
-    made = api.variable.create_variable(path, {"Path": path, "Items": {"pin": "1234"}}, cas=0)
-    assert made["Items"] == {"pin": "1234"}
+    created = api.variable.create_variable(path, {"Path": path, "Items": {"pin": "1234"}}, cas=0)
+    assert created["Items"] == {"pin": "1234"}
     assert path in api.variable
     with pytest.raises(exceptions.VariableConflict):
         api.variable.create_variable(path, {"Path": path, "Items": {"pin": "0"}}, cas=0)
-    index = made["ModifyIndex"]
+    index = created["ModifyIndex"]
     api.variable.create_variable(path, {"Path": path, "Items": {"pin": "5"}}, cas=index)
     assert api.variable[path]["Items"] == {"pin": "5"}
     (row,) = api.variables.get_variables(prefix="shop/")
@@ -318,18 +318,18 @@ def test_variables_are_written_with_check_and_set_read_and_deleted(api: nomad.No
     assert path not in api.variable
 
 
-def test_a_token_may_do_what_its_policies_say_and_nothing_else(guarded_agent: ApiClient) -> None:
+def test_a_token_is_limited_to_its_policies(guarded_agent: ApiClient) -> None:
     manager = with_token(guarded_agent, guarded_agent.token)
     rules = 'namespace "default" { policy = "read" }'
     manager.acl.create_policy("readers", {"Name": "readers", "Rules": rules})
-    made = manager.acl.create_token({"Name": "ann", "Type": "client", "Policies": ["readers"]})
+    created = manager.acl.create_token({"Name": "ann", "Type": "client", "Policies": ["readers"]})
     manager.job.register_job("seen", {"Job": job("seen", group(shell("true"), count=0))})
 
-    reader = with_token(guarded_agent, made["SecretID"])
+    reader = with_token(guarded_agent, created["SecretID"])
     assert reader.job.get_job("seen")["ID"] == "seen"
     with pytest.raises(exceptions.URLNotAuthorizedNomadException):
         reader.job.deregister_job("seen")
-    manager.acl.delete_token(made["AccessorID"])
+    manager.acl.delete_token(created["AccessorID"])
     with pytest.raises(exceptions.BaseNomadException, match="Permission denied"):
         reader.job.get_job("seen")
     with pytest.raises(exceptions.URLNotAuthorizedNomadException):

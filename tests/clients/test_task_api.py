@@ -1,4 +1,4 @@
-"""A task asks the cluster through the socket in its secrets directory, with its workload identity."""
+"""A task calls the API through the socket in its secrets directory, with its workload identity."""
 
 from __future__ import annotations
 

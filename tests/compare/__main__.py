@@ -15,11 +15,11 @@ from tests.compare.sandbox import CRASHED, observe
 def main() -> int:
     parser = argparse.ArgumentParser(prog="./run compare", description=__doc__)
     parser.add_argument("probes", nargs="*", help="run only probes whose names start like this")
-    only = parser.add_mutually_exclusive_group()
-    only.add_argument("--recorded", action="store_true", help="use the recordings instead of Nomad")
-    only.add_argument("--record", action="store_true", help="only update the recordings")
+    mode = parser.add_mutually_exclusive_group()
+    mode.add_argument("--recorded", action="store_true", help="use the recordings instead of Nomad")
+    mode.add_argument("--record", action="store_true", help="only update the recordings")
     parser.add_argument("--all", action="store_true", help="show deliberate differences too")
-    only.add_argument(
+    mode.add_argument(
         "--corpus", type=Path, metavar="DIR", help="compare the job files below DIR instead"
     )
     parser.add_argument(
@@ -43,7 +43,7 @@ def main() -> int:
         parser.error("--corpus takes no probe names")
     probes = select(options.probes)
     if not probes:
-        parser.error(f"no probe matches; there are: {', '.join(one.name for one in select())}")
+        parser.error(f"no probe matches; there are: {', '.join(probe.name for probe in select())}")
     try:
         if options.corpus:
             clean = corpus.compare(
@@ -81,23 +81,25 @@ def compare(probes: list[Probe], *, show_all: bool) -> bool:
     print(f"Running {len(probes)} probes on nomadpy", file=sys.stderr)
     observed = observe(NOMADPY, probes)
     crashed = {name: seen[CRASHED] for name, seen in observed.items() if CRASHED in seen}
-    found = {
+    by_probe = {
         name: differences.between(name, differences.recording(name), seen)
         for name, seen in observed.items()
         if name not in crashed
     }
-    every = [one for some in found.values() for one in some]
+    all_differences = [
+        difference for probe_differences in by_probe.values() for difference in probe_differences
+    ]
     patterns = differences.listed()
-    unlisted = differences.unlisted(every, patterns)
-    stale = differences.stale(found, patterns, [one.name for one in select()])
-    for difference in every if show_all else unlisted:
+    unlisted = differences.unlisted(all_differences, patterns)
+    stale = differences.stale(by_probe, patterns, [probe.name for probe in select()])
+    for difference in all_differences if show_all else unlisted:
         print(difference)
     for name, reason in crashed.items():
         print(f"{name} crashed on nomadpy:\n{reason}")
     for pattern in stale:
         print(f"{pattern} is listed in {differences.DELIBERATE.name} but no longer differs")
     print(
-        f"{sum(map(len, observed.values()))} observations: {len(every) - len(unlisted)} deliberate differences, "
+        f"{sum(map(len, observed.values()))} observations: {len(all_differences) - len(unlisted)} deliberate differences, "
         f"{len(unlisted)} unlisted, {len(stale)} stale entries, {len(crashed)} crashed probes"
     )
     return not (unlisted or stale or crashed)

@@ -244,7 +244,7 @@ class Agent:
 
     def _is_idle(self) -> bool:
         allocs = self.call("/v1/allocations?namespace=*&task_states=false")
-        return not any(one["ClientStatus"] in ("pending", "running") for one in allocs)
+        return not any(alloc["ClientStatus"] in ("pending", "running") for alloc in allocs)
 
     def _is_ready(self) -> bool:
         try:

@@ -59,7 +59,7 @@ def compare(
         if probe_all or not blockers(accepted[name]["job"], [])
     }
     sides = {
-        "nomad": (nomad, {name: _comparable(one) for name, one in probes.items()}),
+        "nomad": (nomad, {name: _comparable(probe) for name, probe in probes.items()}),
         "nomadpy": (NOMADPY, probes),
     }
     with ThreadPoolExecutor() as pool:
@@ -69,16 +69,16 @@ def compare(
             )
             for name, (program, jobs) in sides.items()
         ]
-    theirs, ours = (one.result() for one in running)
+    theirs, ours = (future.result() for future in running)
     probed = theirs.keys() & ours.keys() & probes.keys()
     counts = Counter(
         {"files": len(files), "accepted by Nomad": len(accepted), "probed": len(probed)}
     )
     counts.update(dict.fromkeys(("no blocker", "blocked and named", *_FAILURES), 0))
-    for name, one in accepted.items():
+    for name, entry in accepted.items():
         seen = (theirs[name], ours[name]) if name in probed else ({}, {})
         for verdict, detail in judge(
-            one["job"], *seen, *validate(files[name], one["variables"])
+            entry["job"], *seen, *validate(files[name], entry["variables"])
         ).items():
             counts[verdict] += 1
             if verdict in _FAILURES or show_all:
@@ -92,7 +92,7 @@ def _stage(results: Path | None, name: str, request: dict, kind: str, inputs: di
     """Run the inputs that have no stored result in a sandbox, and return all results."""
     stored = results / f"{name}.json" if results else None
     known = json.loads(stored.read_text()) if stored and stored.exists() else {}
-    missing = {key: one for key, one in inputs.items() if key not in known}
+    missing = {key: value for key, value in inputs.items() if key not in known}
     if missing and request.get("budget_s") != 0:
         print(f"Stage {name}: {len(missing)} {kind}", file=sys.stderr)
         timeout_s = request.get("budget_s", BUDGET_S) + sandbox.TIMEOUT_S
@@ -107,7 +107,9 @@ def _stage(results: Path | None, name: str, request: dict, kind: str, inputs: di
 
 def _comparable(probe: dict) -> dict:
     groups = [
-        one for one in probe["TaskGroups"] if not one["Name"].startswith(corpus_probe.UNCOMPARED)
+        group
+        for group in probe["TaskGroups"]
+        if not group["Name"].startswith(corpus_probe.UNCOMPARED)
     ]
     return probe | {"TaskGroups": groups}
 
@@ -131,20 +133,25 @@ def validate(path: str, variables: str) -> tuple[bool, str]:
 def judge(job: dict, theirs: dict, ours: dict, is_valid: bool, output: str) -> dict[str, str]:
     """The verdicts on one file, with their details. theirs, ours: the probe's results by group."""
     unrunnable = {group: seen["failure"] for group, seen in theirs.items() if "failure" in seen}
-    # What fails on Nomad too is a fault of the file or of the invented inputs, not a missing feature.
+    # A failure that also occurs on Nomad comes from the file or the generated inputs, not from a missing feature.
     failures = [
         seen["failure"]
         for group, seen in ours.items()
         if "failure" in seen and not (unrunnable and (not group or {group, ""} & unrunnable.keys()))
     ]
-    found = blockers(job, failures)
+    job_blockers = blockers(job, failures)
     unnamed = sorted(
-        f"    {feature}: {named}" for feature, named in found if not re.search(named, output)
+        f"    {feature}: {pattern}"
+        for feature, pattern in job_blockers
+        if not re.search(pattern, output)
     )
     if unnamed:
         verdicts = {"blocked and silent": "\n".join(unnamed)}
-    elif found:
-        verdicts = {"blocked and named": "    " + ", ".join(sorted({one[0] for one in found}))}
+    elif job_blockers:
+        verdicts = {
+            "blocked and named": "    "
+            + ", ".join(sorted({blocker[0] for blocker in job_blockers}))
+        }
     elif not is_valid and "config: unknown key" in output:
         # Nomad validates a driver's options only when the task starts.
         verdicts = {"rejected with a driver option named": output}
@@ -158,14 +165,14 @@ def judge(job: dict, theirs: dict, ours: dict, is_valid: bool, output: str) -> d
         verdicts = {"no blocker": ""}
     if unrunnable:
         verdicts["with a probe that fails on Nomad"] = "\n".join(
-            f"    {one}" for one in unrunnable.values()
+            f"    {reason}" for reason in unrunnable.values()
         )
     different = [
-        str(one)
+        str(difference)
         for group, seen in theirs.items()
         if "failure" not in seen and "failure" not in ours.get(group, {"failure": ""})
-        for one in differences.between(group, flattened(seen), flattened(ours[group]))
-        if not _is_deliberate(one)
+        for difference in differences.between(group, flattened(seen), flattened(ours[group]))
+        if not _is_deliberate(difference)
     ]
     if different:
         verdicts["with probe differences"] = "\n".join(different)

@@ -38,7 +38,9 @@ def parse(agent: Agent, path: str) -> dict:
         result = agent.call("/v1/validate/job", {"Job": job | {"Region": "global"}})
     except (ValueError, ApiError) as error:
         return {"error": str(error)}
-    errors = [one for one in result["ValidationErrors"] or () if not _OF_THE_AGENT.search(one)]
+    errors = [
+        message for message in result["ValidationErrors"] or () if not _OF_THE_AGENT.search(message)
+    ]
     return {"error": errors[0]} if errors else {"job": job, "variables": variables}
 
 
@@ -94,8 +96,11 @@ def run(agent: Agent, probe: dict) -> dict:
     try:
         path, groups = f"/v1/job/{probe['ID']}/allocations", probe["TaskGroups"]
         listed = until(lambda: len(now := agent.call(path)) >= len(groups) and now, "placement")
-        ids = {one["TaskGroup"]: one["ID"] for one in listed}
-        return {one["Name"]: _observe(Allocation(agent, ids[one["Name"]]), one) for one in groups}
+        ids = {alloc["TaskGroup"]: alloc["ID"] for alloc in listed}
+        return {
+            group["Name"]: _observe(Allocation(agent, ids[group["Name"]]), group)
+            for group in groups
+        }
     except OSError as error:
         return {"": {"failure": str(error)}}
     finally:
@@ -111,15 +116,18 @@ def _observe(alloc: Allocation, group: dict) -> dict:
     for task in group["Tasks"]:
         name = task["Name"]
         environment = until(lambda: alloc.file(f"{name}/{corpus_probe.ENVIRONMENT_FILE}"), "output")  # noqa: B023
-        stable = [one for one in task["Templates"] if not corpus_probe.is_volatile(one)]
+        stable = [
+            template for template in task["Templates"] if not corpus_probe.is_volatile(template)
+        ]
         seen[f"task {name}"] = {
-            one["DestPath"]: alloc.file(f"{name}/{one['DestPath']}") for one in stable
+            template["DestPath"]: alloc.file(f"{name}/{template['DestPath']}")
+            for template in stable
         }
-        if all(one in stable or not one["Envvars"] for one in task["Templates"]):
+        if all(template in stable or not template["Envvars"] for template in task["Templates"]):
             seen[f"task {name}"]["env"] = dict(
-                one.split("=", 1) for one in environment.split("\0") if "=" in one
+                entry.split("=", 1) for entry in environment.split("\0") if "=" in entry
             )
-    expected = sum(len(one.get("Services") or ()) for one in (group, *group["Tasks"]))
+    expected = sum(len(owner.get("Services") or ()) for owner in (group, *group["Tasks"]))
     if expected:
         path = f"/v1/allocation/{alloc.id}/services"
         rows = until(
@@ -140,19 +148,19 @@ def _failure(alloc: Allocation, tasks: int) -> str:
     started = time.monotonic()
     while True:
         states = list((alloc.get().get("TaskStates") or {}).values())
-        if sum(one["State"] == "running" for one in states) == tasks:
+        if sum(state["State"] == "running" for state in states) == tasks:
             return ""
         events = "; ".join(
-            event["DisplayMessage"] for one in states for event in one["Events"] or ()
+            event["DisplayMessage"] for state in states for event in state["Events"] or ()
         )
         limit = BLOCKED_S if "Missing:" in events else WAIT_S
-        if any(one["State"] == "dead" for one in states) or time.monotonic() - started > limit:
+        if any(state["State"] == "dead" for state in states) or time.monotonic() - started > limit:
             return events or "no task started"
         time.sleep(1)
 
 
 def _main(folder: Path, request: dict) -> dict:
-    # The probes get a stranger's environment variables, and LD_PRELOAD could name one of their templates.
+    # The probes get untrusted environment variables, and LD_PRELOAD could point to one of their templates.
     if re.search(rb"/ld-(linux|musl)", Path("/bin/busybox").read_bytes()[:4096]):
         raise RuntimeError("/bin/busybox must be statically linked: install busybox-static")
     deadline = time.monotonic() + request.get("budget_s", 0)
@@ -171,9 +179,9 @@ def _main(folder: Path, request: dict) -> dict:
             probes = request["probes"]
             seed(agent, list(probes.values()))
             results = pool.map(
-                lambda one: time.monotonic() < deadline and run(agent, one), probes.values()
+                lambda probe: time.monotonic() < deadline and run(agent, probe), probes.values()
             )
-            return {name: one for name, one in zip(probes, results, strict=True) if one}
+            return {name: result for name, result in zip(probes, results, strict=True) if result}
     finally:
         agent.close()
 

@@ -31,16 +31,18 @@ Blocker = tuple[str, str]
 
 def blockers(job: dict, failures: list[str]) -> set[Blocker]:
     """failures: why the probe did not run on nomadpy, where that is not the probe's own fault."""
-    found = set(_in_blocks(job))
+    result = set(_in_blocks(job))
     text = json.dumps(job)
     # Comments in templates need nothing.
     text = re.sub(r'(\\n|"EmbeddedTmpl": ")(\s|\\t)*(#|//)([^"\\]|\\[^n])*', r"\1", text)
-    found |= {(name, named) for name, (used, named) in _IN_TEXT.items() if re.search(used, text)}
+    result |= {
+        (name, pattern) for name, (used, pattern) in _IN_TEXT.items() if re.search(used, text)
+    }
     for failure in failures:
         function = re.search(r"""(?:column \d+: (?=\w+: it )|function ["'])(\w+)""", failure)
-        named = f"function '{function[1]}'" if function else re.escape(failure)
-        found.add(("template function" if function else "probe failure", named))
-    return found
+        pattern = f"function '{function[1]}'" if function else re.escape(failure)
+        result.add(("template function" if function else "probe failure", pattern))
+    return result
 
 
 def _in_blocks(job: dict) -> Iterator[Blocker]:
@@ -50,7 +52,9 @@ def _in_blocks(job: dict) -> Iterator[Blocker]:
             yield "driver", f'driver "{re.escape(task["Driver"])}"'
         if task["Driver"] == "qemu" and '"-netdev", "bridge' in json.dumps(task["Config"]):
             yield "QEMU bridge helper", "-netdev bridge"
-        if any(one["Provider"] not in ("nomad", "vault") for one in task.get("Secrets") or ()):
+        if any(
+            secret["Provider"] not in ("nomad", "vault") for secret in task.get("Secrets") or ()
+        ):
             yield "secret provider", "secret provider"
         for template in task.get("Templates") or ():
             for name in functions_of(template) & CONNECT_FUNCTIONS:

@@ -1,7 +1,8 @@
-"""Build a harmless probe job from a stranger's job, copying only an allowlist of its fields.
+"""Build a harmless probe job from an untrusted job, copying only an allowlist of its fields.
 
 Copied: names, `env`, `meta`, template text, port labels, and the names, tags and ports of services. Everything else is
-ours, including the command and where templates are written. There are no checks. The agents deny `plugin` and `writeToFile`.
+ours, including the command and where templates are written. There are no checks. The agents deny `plugin` and
+`writeToFile`.
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ def functions_of(template: dict) -> set[str]:
 
 
 def is_volatile(template: dict) -> bool:
-    """Whether its output depends on the time, on chance, or on the other probes."""
+    """Whether its output depends on time, randomness or the other probes."""
     return any(_VOLATILE.match(name) for name in functions_of(template))
 
 
@@ -60,13 +61,18 @@ def probe_of(job: dict, job_id: str) -> dict:
             jobs.group(*map(_task, tasks), name=group["Name"], Services=services, **shared)
         )
         external = [
-            one for task in tasks for one in task.get("Templates") or () if _is_external(one)
+            template
+            for task in tasks
+            for template in task.get("Templates") or ()
+            if _is_external(template)
         ]
         # These would wait for a Vault. tests/vault compares them.
-        external = [one for one in external if not functions_of(one) & VAULT]
+        external = [template for template in external if not functions_of(template) & VAULT]
         if external:
             # Not as `env`: without real values, the lines may be incomplete.
-            templates = [_template(one, n) | {"Envvars": False} for n, one in enumerate(external)]
+            templates = [
+                _template(template, n) | {"Envvars": False} for n, template in enumerate(external)
+            ]
             task = _task(tasks[0]) | {"Templates": templates, "Services": None}
             groups.append(jobs.group(task, name=UNCOMPARED + group["Name"], **shared))
     return {
@@ -84,9 +90,9 @@ def _is_external(template: dict) -> bool:
 
 def _task(task: dict) -> dict:
     templates = [
-        one
-        for one in task.get("Templates") or ()
-        if one.get("EmbeddedTmpl") and not _is_external(one)
+        template
+        for template in task.get("Templates") or ()
+        if template.get("EmbeddedTmpl") and not _is_external(template)
     ]
     networks = _networks((task.get("Resources") or {}).get("Networks"))
     return {
@@ -97,7 +103,7 @@ def _task(task: dict) -> dict:
         "LogConfig": {"MaxFiles": 1, "MaxFileSizeMB": 1, "Disabled": True},
         "Env": task.get("Env"),
         "Meta": task.get("Meta"),
-        "Templates": [_template(one, number) for number, one in enumerate(templates)],
+        "Templates": [_template(template, number) for number, template in enumerate(templates)],
         "Services": _services(task.get("Services")),
     }
 
@@ -125,13 +131,15 @@ def _services(services: list[dict] | None) -> list[dict]:
     """Renamed, so that no template finds the services of another probe. Numeric ports need a real network."""
     return [
         jobs.service(
-            f"p{number}-{one.get('Name') or 'unnamed'}"[
-                : None if "$" in (one.get("Name") or "") else 63
+            f"p{number}-{service.get('Name') or 'unnamed'}"[
+                : None if "$" in (service.get("Name") or "") else 63
             ],
-            Tags=one.get("Tags"),
-            PortLabel="" if (one.get("PortLabel") or "").isdecimal() else one.get("PortLabel"),
+            Tags=service.get("Tags"),
+            PortLabel=""
+            if (service.get("PortLabel") or "").isdecimal()
+            else service.get("PortLabel"),
         )
-        for number, one in enumerate(services or ())
+        for number, service in enumerate(services or ())
     ]
 
 
@@ -160,8 +168,10 @@ def inputs_of(probes: list[dict]) -> tuple[dict[str, dict[str, str]], list[str]]
 
 def keys_of(probes: list[dict]) -> list[str]:
     """The Consul keys that the probes' templates wait for."""
-    templates = (one for probe in probes for task in tasks_of(probe) for one in task["Templates"])
-    code = "\n".join(action for one in templates for action in actions_of(one))
+    templates = (
+        template for probe in probes for task in tasks_of(probe) for template in task["Templates"]
+    )
+    code = "\n".join(action for template in templates for action in actions_of(template))
     keys = re.findall(r'(?<![\w.$])key\s+"/?([^"@?]+)', code)
     prefixes = re.findall(r'\b(?:ls|safeLs|tree|safeTree)\s+"/?([^"@?]+)', code)
     return sorted({*keys, *(f"{prefix.rstrip('/')}/seed" for prefix in prefixes)})

@@ -58,7 +58,7 @@ def listed(manual: str | None = None, observations: str | None = None) -> list[s
     rows = [line for line in text.splitlines() if line.startswith("|")][2:]
     subjects = {row.split("|")[1].strip() for row in rows}
     by_subject = tomllib.loads(observations or DELIBERATE.read_text(encoding="utf-8"))
-    if mismatched := subjects ^ {subject for subject, found in by_subject.items() if found}:
+    if mismatched := subjects ^ {subject for subject, patterns in by_subject.items() if patterns}:
         raise ValueError(f"not in both {MANUAL.name} and {DELIBERATE.name}: {sorted(mismatched)}")
     return [pattern for patterns in by_subject.values() for pattern in patterns]
 
@@ -69,7 +69,11 @@ def matches(pattern: str, key: str) -> bool:
 
 
 def unlisted(differences: list[Difference], patterns: list[str]) -> list[Difference]:
-    return [one for one in differences if not any(matches(p, one.key) for p in patterns)]
+    return [
+        difference
+        for difference in differences
+        if not any(matches(p, difference.key) for p in patterns)
+    ]
 
 
 def stale(
@@ -79,7 +83,11 @@ def stale(
 
     A pattern that could match a probe that did not run is given the benefit of the doubt.
     """
-    keys = [one.key for found in differences.values() for one in found]
+    keys = [
+        difference.key
+        for probe_differences in differences.values()
+        for difference in probe_differences
+    ]
     skipped = [name for name in all_probes if name not in differences]
     return [
         pattern

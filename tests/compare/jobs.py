@@ -75,11 +75,11 @@ def register(agent: Agent, job_id: str, *groups: dict, kind: str = "batch", **fi
 def allocations(agent: Agent, job_id: str, count: int) -> dict[str, Allocation]:
     """Wait for a job's allocations, and return them by group."""
     path = f"/v1/job/{urllib.parse.quote(job_id, safe='')}/allocations"
-    found = until(
+    allocs = until(
         lambda: (listed := agent.call(path)) and len(listed) >= count and listed,
         f"{count} allocations of {job_id}",
     )
-    return {one["TaskGroup"]: Allocation(agent, one["ID"]) for one in found}
+    return {alloc["TaskGroup"]: Allocation(agent, alloc["ID"]) for alloc in allocs}
 
 
 def run(agent: Agent, job_id: str, one_group: dict, **fields: Any) -> Allocation:
@@ -143,9 +143,14 @@ class Allocation:
 
     def events(self, name: str = "t") -> list[str]:
         """The task's events as `Type: message`. Restart delays have random jitter, which is removed."""
-        found = [f"{one['Type']}: {one['DisplayMessage']}" for one in self.state(name)["Events"]]
+        messages = [
+            f"{event['Type']}: {event['DisplayMessage']}" for event in self.state(name)["Events"]
+        ]
         return self.normalized(
-            [re.sub(r"restarting in [1-9]\S+", "restarting in <delay>", one) for one in found]
+            [
+                re.sub(r"restarting in [1-9]\S+", "restarting in <delay>", message)
+                for message in messages
+            ]
         )
 
     def services(self) -> list[dict]:
@@ -195,7 +200,7 @@ class Allocation:
             if isinstance(item, list):
                 return [replaced(inner) for inner in item]
             return (
-                pattern.sub(lambda found: names[found[0]], item) if isinstance(item, str) else item
+                pattern.sub(lambda match: names[match[0]], item) if isinstance(item, str) else item
             )
 
         return replaced(value)

@@ -48,9 +48,9 @@ def select(patterns: Sequence[str] = ()) -> list[Probe]:
     for module in pkgutil.iter_modules(probes.__path__):
         importlib.import_module(f"{probes.__name__}.{module.name}")
     return [
-        found
-        for name, found in sorted(_PROBES.items())
-        if not patterns or any(fnmatch.fnmatchcase(name, f"{one}*") for one in patterns)
+        entry
+        for name, entry in sorted(_PROBES.items())
+        if not patterns or any(fnmatch.fnmatchcase(name, f"{pattern}*") for pattern in patterns)
     ]
 
 

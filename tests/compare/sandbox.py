@@ -36,7 +36,7 @@ _HOST_FILES = {
 
 def observe(program: Sequence[str], probes: Sequence[Probe]) -> dict[str, Observations]:
     """Return the observations of each probe, by its name. program: the command line of Nomad or nomadpy."""
-    request = {"program": list(program), "probes": [one.name for one in probes]}
+    request = {"program": list(program), "probes": [probe.name for probe in probes]}
     return run_module("tests.compare.sandbox", request)
 
 
@@ -91,8 +91,8 @@ def _prepare_host(folder: Path) -> None:
 
 def _run_probe(agent: Agent, probe: Probe) -> Observations:
     try:
-        found = flattened(probe.function(agent, *probe.arguments))
-        return json.loads(json.dumps(found)) or {CRASHED: "it observed nothing"}
+        observed = flattened(probe.function(agent, *probe.arguments))
+        return json.loads(json.dumps(observed)) or {CRASHED: "it observed nothing"}
     except Exception:
         return {CRASHED: traceback.format_exc()}
     finally:
@@ -103,7 +103,7 @@ def _run_together(agent: Agent, probes: Sequence[Probe]) -> dict[str, Observatio
     agent.start()
     try:
         with ThreadPoolExecutor(len(probes)) as pool:
-            running = {one.name: pool.submit(_run_probe, agent, one) for one in probes}
+            running = {probe.name: pool.submit(_run_probe, agent, probe) for probe in probes}
         return {name: future.result() for name, future in running.items()}
     finally:
         agent.close()
@@ -111,7 +111,8 @@ def _run_together(agent: Agent, probes: Sequence[Probe]) -> dict[str, Observatio
 
 def _main(folder: Path, request: dict) -> dict:
     probes = sorted(
-        (one for one in select() if one.name in request["probes"]), key=lambda one: one.config
+        (probe for probe in select() if probe.name in request["probes"]),
+        key=lambda probe: probe.config,
     )
     docker, observations = PrivateDocker(), {}
     try:
@@ -122,12 +123,14 @@ def _main(folder: Path, request: dict) -> dict:
             PAUSE_IMAGE,
             command=["/bin/sh", "-c", "trap exit TERM; sleep 9999 & wait"],
         )
-        for number, (config, group) in enumerate(itertools.groupby(probes, lambda one: one.config)):
-            together = list(group)
+        for number, (config, group) in enumerate(
+            itertools.groupby(probes, lambda probe: probe.config)
+        ):
+            batch = list(group)
             agent = Agent(
-                request["program"], folder / str(number), docker.endpoint, config, len(together)
+                request["program"], folder / str(number), docker.endpoint, config, len(batch)
             )
-            observations |= _run_together(agent, together)
+            observations |= _run_together(agent, batch)
     finally:
         docker.remove()
     return observations

@@ -9,7 +9,7 @@ from tests.compare.programs import NOMADPY, VARIABLE, NomadUnavailableError, fin
 from tests.compare.registry import select
 from tests.compare.sandbox import CRASHED, observe
 
-NAMES = [one.name for one in select()]
+NAMES = [probe.name for probe in select()]
 TABLE = "| Subject | Why |\n|---|---|\n| one | because |\n"
 OBSERVATIONS = 'one = ["a.*/env/X", "b.one/[y]"]\n'
 
@@ -33,8 +33,8 @@ def test_every_difference_from_nomad_is_in_the_manual(name, observed):
 
 @pytest.mark.real_time
 def test_every_difference_in_the_manual_still_occurs(observed):
-    found = {name: differences_of(name, observed) for name in NAMES}
-    assert differences.stale(found, differences.listed(), NAMES) == []
+    by_probe = {name: differences_of(name, observed) for name in NAMES}
+    assert differences.stale(by_probe, differences.listed(), NAMES) == []
 
 
 def test_there_is_exactly_one_recording_for_each_probe():
@@ -42,18 +42,18 @@ def test_there_is_exactly_one_recording_for_each_probe():
 
 
 def test_changed_missing_and_extra_observations_are_differences_unless_listed():
-    found = differences.between(
+    diffs = differences.between(
         "a.one", {"same": 1, "kind": 1, "gone": "", "env/X": 1}, {"same": 1, "kind": True, "new": 0}
     )
-    unlisted = differences.unlisted(found, differences.listed(TABLE, OBSERVATIONS))
-    assert [one.key for one in unlisted] == ["a.one/gone", "a.one/kind", "a.one/new"]
+    unlisted = differences.unlisted(diffs, differences.listed(TABLE, OBSERVATIONS))
+    assert [diff.key for diff in unlisted] == ["a.one/gone", "a.one/kind", "a.one/new"]
 
 
 def test_a_listed_difference_is_stale_once_its_probes_ran_without_it():
     patterns, probes = differences.listed(TABLE, OBSERVATIONS), ["a.one", "b.one"]
     assert differences.stale({"a.one": []}, patterns, probes) == ["a.*/env/X"]
-    found = {"a.one": differences.between("a.one", {"env/X": 1}, {}), "b.one": []}
-    assert differences.stale(found, patterns, probes) == ["b.one/[y]"]
+    by_probe = {"a.one": differences.between("a.one", {"env/X": 1}, {}), "b.one": []}
+    assert differences.stale(by_probe, patterns, probes) == ["b.one/[y]"]
 
 
 def test_the_manual_and_the_observations_must_list_the_same_subjects():

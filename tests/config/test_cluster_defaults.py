@@ -46,7 +46,7 @@ def test_an_operators_file_overrides_a_default_and_joining_hosts_inherit_that(tm
     server = load([str(tmp_path)], ROLES)
     joined = load_text(render(inherited_settings(server)), flags=ROLES)
     assert joined.plugins == server.plugins
-    assert [one.path[-1] for one in unsafe_settings(joined)] == [
+    assert [setting.path[-1] for setting in unsafe_settings(joined)] == [
         "allowed_modes",
         "denied_host_uids",
     ]
@@ -54,4 +54,4 @@ def test_an_operators_file_overrides_a_default_and_joining_hosts_inherit_that(tm
 
 def test_a_server_is_not_warned_about_driver_settings():
     config = load_text("", flags={**ROLES, "client": False})
-    assert {one.applies_to for one in unsafe_settings(config)} == {"server", "agent"}
+    assert {setting.applies_to for setting in unsafe_settings(config)} == {"server", "agent"}

@@ -28,34 +28,34 @@ def config(text: str = "", **flags: Any) -> Config:
 
 
 def test_every_service_listens_on_the_bind_address_unless_it_has_its_own() -> None:
-    made = config(
+    loaded = config(
         'bind_addr = "10.0.0.1"\naddresses { http = "127.0.0.1 ::1 unix:///run/n.sock" }\nports { http = 80 }'
     )
-    assert listen_addresses(made, "rpc") == ["10.0.0.1:4647"]
-    assert listen_addresses(made, "http") == ["127.0.0.1:80", "[::1]:80", "unix:///run/n.sock"]
+    assert listen_addresses(loaded, "rpc") == ["10.0.0.1:4647"]
+    assert listen_addresses(loaded, "http") == ["127.0.0.1:80", "[::1]:80", "unix:///run/n.sock"]
 
 
-def test_templates_name_addresses_of_the_machine() -> None:
-    made = config(
+def test_templates_resolve_to_host_addresses() -> None:
+    loaded = config(
         'bind_addr = "{{ GetPrivateIP }}"\naddresses { rpc = "{{ GetInterfaceIP \\"eth1\\" }}" }'
     )
-    assert listen_addresses(made, "http", INTERFACES) == ["10.1.2.3:4646"]
-    assert listen_addresses(made, "rpc", INTERFACES) == ["8.8.4.4:4647"]
+    assert listen_addresses(loaded, "http", INTERFACES) == ["10.1.2.3:4646"]
+    assert listen_addresses(loaded, "rpc", INTERFACES) == ["8.8.4.4:4647"]
     with pytest.raises(ConfigError, match="matched no address"):
-        listen_addresses(made, "http", {})
+        listen_addresses(loaded, "http", {})
     with pytest.raises(ConfigError, match="is not supported"):
         listen_addresses(config('bind_addr = "{{ GetMoon }}"'), "http", INTERFACES)
 
 
 @pytest.mark.parametrize("bad", ["300.1.1.1", "a b!", "-x", "1.2.3"])
-def test_what_is_no_address_is_refused_with_its_place(bad: str) -> None:
+def test_an_invalid_address_is_rejected_with_its_position(bad: str) -> None:
     with pytest.raises(
         ConfigError, match=r"config\.hcl:3: bind_addr: .* is not an IP address or hostname"
     ):
         listen_addresses(config(f'bind_addr = "{bad}"'), "http")
 
 
-def test_what_is_advertised_is_certain() -> None:
+def test_advertised_addresses_are_concrete() -> None:
     assert advertise_address(config('advertise { rpc = "10.9.9.9" }'), "rpc") == "10.9.9.9:4647"
     assert (
         advertise_address(config('advertise { rpc = "host.example:99" }'), "rpc")
@@ -78,7 +78,7 @@ def test_what_is_advertised_is_certain() -> None:
         ("10.0.0.1:65535", ("10.0.0.1", 65535)),
     ],
 )
-def test_host_and_port_come_apart_and_together(text: str, parts: tuple[str, int]) -> None:
+def test_host_and_port_are_split_and_joined(text: str, parts: tuple[str, int]) -> None:
     assert split_host_port(text) == parts
     if parts[1]:
         assert join_host_port(*parts) == text

@@ -1,4 +1,4 @@
-"""The block of the autoscaler: what it may ask is the operator's word."""
+"""The autoscaler block. Only the operator decides which metric sources it can query."""
 
 from __future__ import annotations
 
@@ -43,26 +43,28 @@ PROMETHEUS = """
 """
 
 
-def test_the_sources_are_those_of_the_configuration(tmp_path: pathlib.Path) -> None:
+def test_sources_come_from_the_configuration(tmp_path: pathlib.Path) -> None:
     config = load_text(text(PROMETHEUS))
     settings = server_settings(config, "id", "r", "h").autoscaler
     assert settings is not None
     assert (settings.cooldown_s, settings.interval_s) == (120, 5)
-    found = settings.apm["prometheus"]
-    assert (found.driver, found.address) == ("prometheus", "https://10.0.0.5:9090/prom")
-    assert found.headers == {"X-Scope-OrgID": "team", "Authorization": "Basic bWU6aGlkZGVu"}
+    source = settings.apm["prometheus"]
+    assert (source.driver, source.address) == ("prometheus", "https://10.0.0.5:9090/prom")
+    assert source.headers == {"X-Scope-OrgID": "team", "Authorization": "Basic bWU6aGlkZGVu"}
     assert settings.apm["queue"].driver == "url"
     shown = str(shown_config(config, "h:1", "r:1"))
     assert "10.0.0.6" in shown
     assert "hidden" not in shown + repr(settings)
-    whole = server_settings(config, "id", "r", "h")
+    all_settings = server_settings(config, "id", "r", "h")
     with pytest.raises(ConfigError, match=r"apm.prometheus: cannot read config.ca_cert"):
-        with_authorities(whole)
+        with_authorities(all_settings)
     file = tmp_path / "ca.pem"
     file.write_text("PEM")
-    named = {"prometheus": msgspec.structs.replace(found, ca_file=str(file))}
-    whole = msgspec.structs.replace(whole, autoscaler=msgspec.structs.replace(settings, apm=named))
-    read = with_authorities(whole).autoscaler
+    sources = {"prometheus": msgspec.structs.replace(source, ca_file=str(file))}
+    all_settings = msgspec.structs.replace(
+        all_settings, autoscaler=msgspec.structs.replace(settings, apm=sources)
+    )
+    read = with_authorities(all_settings).autoscaler
     assert read is not None
     assert read.apm["prometheus"].ca_pem == "PEM"
 
@@ -88,7 +90,7 @@ def test_the_autoscaler_can_be_switched_off() -> None:
         ('default_evaluation_interval = "10ms"', "must be at least 1s"),
     ],
 )
-def test_what_cannot_work_is_refused_with_its_place(inner: str, fault: str) -> None:
+def test_invalid_settings_are_rejected_with_their_position(inner: str, fault: str) -> None:
     with pytest.raises(ConfigError, match=r"server\.autoscaler") as caught:
         load_text(text(inner), name="a.hcl")
     assert fault in caught.value.message
@@ -104,6 +106,6 @@ def test_what_cannot_work_is_refused_with_its_place(inner: str, fault: str) -> N
         ("all", 'command = "/s"\nmax = 1', "nodes can join"),
     ],
 )
-def test_a_faulty_node_pool_is_refused(name: str, inner: str, fault: str) -> None:
+def test_an_invalid_node_pool_is_rejected(name: str, inner: str, fault: str) -> None:
     with pytest.raises(ConfigError, match=fault):
         load_text(text(f'node_pool "{name}" {{\n{inner}\n}}'))

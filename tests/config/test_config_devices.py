@@ -1,4 +1,4 @@
-"""Blocks about devices in the client's configuration, and what the agent is built from them."""
+"""Device blocks in the client configuration, and the plugins built from them."""
 
 from __future__ import annotations
 
@@ -52,16 +52,16 @@ def load(blocks: str, more: str = "") -> Config:
 
 def test_declared_devices_reach_the_agent_as_they_are_written() -> None:
     config = load(FULL)
-    (one,) = declared(config.client.device)
-    assert (one.vendor, one.type, one.name) == ("acme", "gpu", "T4")
-    assert [instance.id for instance in one.instances] == ["a", "b", "c"]
-    last = one.instances[2]
+    (model,) = declared(config.client.device)
+    assert (model.vendor, model.type, model.name) == ("acme", "gpu", "T4")
+    assert [instance.id for instance in model.instances] == ["a", "b", "c"]
+    last = model.instances[2]
     assert [(n.host_path, n.task_path, n.permissions) for n in last.nodes] == [
         ("/dev/c", "/dev/gpu", "rw")
     ]
-    assert one.nodes[0].task_path == "/dev/ctl"
-    assert one.env == {"ACME": "${device.ids}"}
-    assert (one.mounts[0].host_path, one.mounts[0].task_path) == ("/opt/acme", "/usr/lib/acme")
+    assert model.nodes[0].task_path == "/dev/ctl"
+    assert model.env == {"ACME": "${device.ids}"}
+    assert (model.mounts[0].host_path, model.mounts[0].task_path) == ("/opt/acme", "/usr/lib/acme")
     assert numa_nodes(config.client.device) == {"0000:3b:00.0": 1}
 
 
@@ -75,7 +75,7 @@ def test_plugins_are_built_in_their_order_with_their_settings() -> None:
     assert third._settings.config == {"depth": 3}
 
 
-def test_the_same_in_json() -> None:
+def test_devices_can_be_declared_in_json() -> None:
     text = json.dumps(
         {
             "data_dir": "/d",
@@ -87,18 +87,18 @@ def test_the_same_in_json() -> None:
             },
         }
     )
-    (one,) = declared(load_text(text, name="client.json").client.device)
-    assert one.instances[0].nodes[0].host_path == "/dev/null"
+    (model,) = declared(load_text(text, name="client.json").client.device)
+    assert model.instances[0].nodes[0].host_path == "/dev/null"
 
 
-def test_nvidias_plugin_has_the_names_and_settings_of_nomads() -> None:
+def test_the_nvidia_plugin_uses_nomads_names_and_settings() -> None:
     for name in ("nvidia", "nomad-device-nvidia", "nvidia-gpu"):
         block = f'plugin "{name}" {{\n config {{\n ignored_gpu_ids = ["x"]\n fingerprint_period = "5s"\n }}\n}}\n'
         config = load("", block)
-        (found,) = build_devices(config, LoopClock(), SeededEntropy(1))._plugins
-        assert isinstance(found, NvidiaPlugin)
-        assert found.interval_s == 5.0
-        assert found._settings.ignored_gpu_ids == ["x"]
+        (plugin,) = build_devices(config, LoopClock(), SeededEntropy(1))._plugins
+        assert isinstance(plugin, NvidiaPlugin)
+        assert plugin.interval_s == 5.0
+        assert plugin._settings.ignored_gpu_ids == ["x"]
         assert driver_plugins(config.plugins) == {}
     off = load("", 'plugin "nvidia" {\n config {\n enabled = false\n }\n}\n')
     assert build_devices(off, LoopClock(), SeededEntropy(1))._plugins == []
@@ -107,7 +107,7 @@ def test_nvidias_plugin_has_the_names_and_settings_of_nomads() -> None:
 @pytest.mark.parametrize(
     "setting", ['fingerprint_period = "soon"', "perid = 1", 'fingerprint_period = "0s"']
 )
-def test_a_wrong_setting_of_nvidias_plugin_is_named(setting: str) -> None:
+def test_an_invalid_nvidia_setting_is_reported(setting: str) -> None:
     config = load("", f'plugin "nvidia" {{\n config {{\n {setting}\n }}\n}}\n')
     with pytest.raises(ConfigError, match='plugin "nvidia"'):
         build_devices(config, LoopClock(), SeededEntropy(1))
@@ -137,14 +137,14 @@ def test_a_wrong_setting_of_nvidias_plugin_is_named(setting: str) -> None:
         ('device_plugin "x" { comand = "/x" }', "unknown setting 'comand'"),
     ],
 )
-def test_what_makes_no_sense_is_refused_by_name(block: str, fault: str) -> None:
+def test_invalid_settings_are_rejected_by_name(block: str, fault: str) -> None:
     with pytest.raises(ConfigError) as caught:
         load(block + "\n")
     assert fault in str(caught.value)
 
 
 @pytest.mark.parametrize("name", ["nvidia", "declared"])
-def test_a_program_may_not_take_the_name_of_a_plugin_that_is_built_in(name: str) -> None:
+def test_an_external_plugin_cannot_use_a_builtin_name(name: str) -> None:
     config = load(
         f'device "a/b/c" {{ ids = ["x"] }}\ndevice_plugin "{name}" {{ command = "/x" }}\n'
     )

@@ -1,4 +1,4 @@
-"""keyring blocks: which provider keeps the key-encryption key, and every way to say it wrongly."""
+"""Validating keyring blocks, which select the provider of the key-encryption key."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def test_a_block_names_the_provider(text: str, settings: KeyringSettings) -> Non
         (FILE + 'keyring "aead" { active = true }', "only one keyring block can be active"),
     ],
 )
-def test_a_wrong_block_is_refused_with_its_place(text: str, words: str) -> None:
+def test_an_invalid_block_is_rejected_with_its_position(text: str, words: str) -> None:
     with pytest.raises(ConfigError) as refused:
         load_text(SERVER + text)
     assert words in refused.value.message

@@ -31,7 +31,7 @@ def test_every_sample_loads_and_is_protected(name: str) -> None:
     assert config.client.enabled == (name == "client.hcl")
 
 
-def test_the_dev_sample_is_laid_over_the_dev_profile() -> None:
+def test_the_dev_sample_overrides_the_dev_profile() -> None:
     config = load([str(SAMPLES / "dev.hcl")], {}, dev=True)
     assert (config.name, config.bind_addr, config.server.bootstrap_expect) == (
         "dev",
@@ -55,7 +55,7 @@ def test_the_sample_client_is_read_in_full() -> None:
     assert client.alloc_dir == "/var/lib/nomadpy/alloc"
 
 
-def test_later_files_are_laid_over_earlier_ones_and_flags_over_files(
+def test_later_files_override_earlier_ones_and_flags_override_files(
     tmp_path: pathlib.Path,
 ) -> None:
     (tmp_path / "10-base.hcl").write_text(
@@ -100,11 +100,11 @@ def test_a_json_block_may_be_an_object_or_a_list_and_keys_have_any_case(block: A
         "plugin = [{ docker = [{ config = [{ volumes = { enabled = true } }] }] }]",
     ],
 )
-def test_labelled_blocks_have_three_spellings(text: str) -> None:
+def test_labeled_blocks_have_three_forms(text: str) -> None:
     assert load_text(SERVER + text).plugins == {"docker": {"volumes": {"enabled": True}}}
 
 
-def test_what_is_left_out_has_nomads_defaults() -> None:
+def test_omitted_settings_have_nomads_defaults() -> None:
     config = load_text(SERVER)
     assert (config.region, config.datacenter, config.ports.http, config.log_level) == (
         "global",
@@ -152,18 +152,18 @@ def test_what_is_left_out_has_nomads_defaults() -> None:
         (SERVER + "server { job_default_priority = 101 }", ["must be between 1 and job_max_priority (100)"]),
     ],
 )  # fmt: skip
-def test_a_bad_setting_says_where_it_stands_and_what_to_do(text: str, parts: list[str]) -> None:
+def test_an_invalid_setting_reports_its_position_and_a_fix(text: str, parts: list[str]) -> None:
     message = refused(text)
     for part in parts:
         assert part in message
 
 
-def test_all_faults_are_reported_at_once() -> None:
+def test_all_errors_are_reported_together() -> None:
     message = refused('log_level = "LOUD"\nserver { raft_multiplier = 0 }')
     assert message.count("\n  - ") == 4
 
 
-def test_json_faults_have_a_place_too() -> None:
+def test_json_errors_have_a_position() -> None:
     message = refused('{\n  "server": {"enabled": true,\n   "nope": 1}}', name="a.json")
     assert message.startswith("a.json:3,4: unknown setting 'nope' in server")
 
@@ -209,7 +209,7 @@ def test_settings_without_effect_are_accepted(text: str) -> None:
     load_text(SERVER + text)
 
 
-def test_settings_without_effect_are_listed_with_place_and_reason() -> None:
+def test_ignored_settings_are_listed_with_position_and_reason() -> None:
     config = load_text(
         SERVER + 'acl { role_ttl = "1m" }\nenable_syslog = true\nserver { redundancy_zone = "a" }'
     )
@@ -227,7 +227,7 @@ def test_settings_without_effect_are_listed_with_place_and_reason() -> None:
         ('host_network "a" { reserved_ports = "x" }', "'x' is not a port or a range"),
     ],
 )
-def test_networks_that_cannot_be_are_refused(setting: str, fault: str) -> None:
+def test_invalid_networks_are_rejected(setting: str, fault: str) -> None:
     with pytest.raises(ConfigError, match=fault):
         load_text(f'data_dir = "/d"\nclient {{\n enabled = true\n {setting}\n}}\n')
 
@@ -252,7 +252,7 @@ CERTIFICATES = (
         + CERTIFICATES.replace("http = true", "http = false"),
     ],
 )
-def test_what_only_this_machine_reaches_needs_no_certificates(text: str) -> None:
+def test_local_listeners_need_no_certificates(text: str) -> None:
     tls(text)
 
 
@@ -267,7 +267,7 @@ def test_what_only_this_machine_reaches_needs_no_certificates(text: str) -> None
         'data_dir = "/x"\nserver { enabled = true }',
     ],
 )
-def test_what_others_reach_is_refused_without_certificates_and_says_how_to_make_them(
+def test_public_listeners_without_certificates_are_rejected_with_instructions(
     text: str,
 ) -> None:
     with pytest.raises(ConfigError) as fault:
@@ -322,7 +322,7 @@ def test_a_snapshot_agent_that_could_not_work_is_refused_at_the_start(
     assert fault in refused(f"{SERVER}{block}\n")
 
 
-def test_a_false_in_a_file_does_not_switch_off_what_dev_switches_on() -> None:
+def test_false_in_a_file_does_not_override_dev_mode() -> None:
     text = """
     bind_addr = ""
     client { enabled = false  gc_disk_usage_threshold = 0 }
@@ -335,11 +335,11 @@ def test_a_false_in_a_file_does_not_switch_off_what_dev_switches_on() -> None:
     assert (config.bind_addr, config.server.bootstrap_expect) == ("127.0.0.1", 1)
     assert config.client.gc_disk_usage_threshold == 99
     assert config.telemetry.prometheus_metrics
-    # A driver is the operator's: what the file says of it holds.
+    # Driver settings in the file do apply.
     assert config.plugins["raw_exec"]["enabled"] is False
 
 
-def test_a_number_where_text_is_wanted_keeps_what_was_typed() -> None:
+def test_a_number_in_a_string_field_keeps_its_literal_text() -> None:
     text = "client { meta { version = 1.10  mode = 0755  count = 1234567.5  on = true } }"
     meta = {"version": "1.10", "mode": "0755", "count": "1234567.5", "on": "true"}
     assert load_text(text, dev=True).client.meta == meta

@@ -1,4 +1,4 @@
-"""The settings of federation."""
+"""Federation settings."""
 
 from __future__ import annotations
 
@@ -22,6 +22,8 @@ def test_an_authoritative_region_alone_opens_nothing() -> None:
 @pytest.mark.parametrize(
     ("names", "text"), [('"west"', "must also be listed"), ('"east", "*"', "invalid region name")]
 )
-def test_the_list_must_be_of_names_and_have_the_authoritative_region(names: str, text: str) -> None:
+def test_the_region_list_needs_valid_names_and_the_authoritative_region(
+    names: str, text: str
+) -> None:
     with pytest.raises(ConfigError, match=text):
         load_text(SERVER % f"federated_regions = [{names}]")

@@ -53,8 +53,8 @@ def test_the_first_choice_survives_a_new_default_route_and_follows_its_interface
 
 def test_an_upgrade_does_not_move_a_server(host, tmp_path):
     (tmp_path / "server" / "raft").mkdir(parents=True)
-    found = {**LO, "eth0": ["10.0.2.15"], "eth1": ["192.168.77.11"]}
-    assert host(found, "eth1").advertise("rpc") == "10.0.2.15:4647"
+    addresses = {**LO, "eth0": ["10.0.2.15"], "eth1": ["192.168.77.11"]}
+    assert host(addresses, "eth1").advertise("rpc") == "10.0.2.15:4647"
 
 
 def test_get_private_ip_prefers_the_default_route_too(host):

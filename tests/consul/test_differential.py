@@ -16,15 +16,15 @@ def real():
 
 @pytest.mark.parametrize("name", scenarios())
 def test_our_responses_match_the_recorded_ones(agent, name):
-    found = differences(recording_of(name), transcript_of(name, agent.consul, is_real=False))
-    assert not found, "\n".join(found)
+    mismatches = differences(recording_of(name), transcript_of(name, agent.consul, is_real=False))
+    assert not mismatches, "\n".join(mismatches)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("name", scenarios())
 def test_a_real_consul_still_responds_as_recorded(real, name):
-    found = differences(recording_of(name), transcript_of(name, real, is_real=True))
-    assert not found, "\n".join(found)
+    mismatches = differences(recording_of(name), transcript_of(name, real, is_real=True))
+    assert not mismatches, "\n".join(mismatches)
 
 
 @pytest.mark.parametrize(

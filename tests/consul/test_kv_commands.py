@@ -66,16 +66,16 @@ def test_an_export_of_many_and_large_values_is_imported_unchanged(cli, tmp_path)
 
 def test_our_own_api_has_the_same_sessions(agent):
     session = agent.nomad.put("/v1/kv/sessions", {"TTL": "10s"})["ID"]
-    shown = agent.consul.get(f"/v1/session/info/{session}").json
-    assert shown[0]["Node"] == NODE
-    assert agent.nomad.put(f"/v1/kv/session/{session}", None) == shown
-    assert shown[0] in agent.nomad.get("/v1/kv/sessions")
+    info = agent.consul.get(f"/v1/session/info/{session}").json
+    assert info[0]["Node"] == NODE
+    assert agent.nomad.put(f"/v1/kv/session/{session}", None) == info
+    assert info[0] in agent.nomad.get("/v1/kv/sessions")
     agent.nomad.delete(f"/v1/kv/session/{session}")
     assert agent.consul.get(f"/v1/session/info/{session}").json == []
 
 
 def test_malformed_bodies_are_never_an_internal_error(agent, cli):
-    chance = random.Random(1)
+    rng = random.Random(1)
     junk = [
         None,
         True,
@@ -95,12 +95,12 @@ def test_malformed_bodies_are_never_an_internal_error(agent, cli):
     ]
     verbs = ["set", "cas", "lock", "unlock", "get-tree", "check-session", "delete-cas"]
     for _ in range(150):
-        operation = {"Verb": chance.choice(verbs), "Key": "fuzz"}
-        operation[chance.choice("Verb Key Value Flags Index Session".split())] = chance.choice(junk)
-        field = chance.choice("Name Node LockDelay Behavior TTL Checks ServiceChecks".split())
+        operation = {"Verb": rng.choice(verbs), "Key": "fuzz"}
+        operation[rng.choice("Verb Key Value Flags Index Session".split())] = rng.choice(junk)
+        field = rng.choice("Name Node LockDelay Behavior TTL Checks ServiceChecks".split())
         for path, sent in (
             ("/v1/txn", [{"KV": operation}]),
-            ("/v1/session/create", {field: chance.choice(junk)}),
+            ("/v1/session/create", {field: rng.choice(junk)}),
         ):
             response = agent.consul.put(path, sent)
             assert "internal" not in response.text.lower(), sent

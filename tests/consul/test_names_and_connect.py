@@ -42,17 +42,17 @@ consul {{
         ip("address", "add", f"{NODE}/24", "dev", "outside")
         ip("link", "set", "beyond", "up")
         ip("link", "set", "outside", "up")
-        with real_cluster(servers=1, clients=1, client_extra=extra) as found:
-            yield found
+        with real_cluster(servers=1, clients=1, client_extra=extra) as cluster:
+            yield cluster
     shutil.rmtree(Path("/var/lib/cni/networks") / BRIDGE, ignore_errors=True)
 
 
 def on_port_8600(name: str, kind: str = "A", at: str = "127.0.0.1") -> list[str]:
     query = dns.message.make_query(name, kind)
     by_udp, by_tcp = (
-        ask(query, at, timeout=5, port=8600) for ask in (dns.query.udp, dns.query.tcp)
+        send(query, at, timeout=5, port=8600) for send in (dns.query.udp, dns.query.tcp)
     )
-    return [str(one) for records in by_udp.answer for one in records if by_tcp.answer]
+    return [str(record) for records in by_udp.answer for record in records if by_tcp.answer]
 
 
 def inside(alloc: Json, *words: str) -> str:
@@ -69,8 +69,10 @@ def database(address: str, namespace: str) -> Json:
         "PortLabel": "5432",
         "Weights": {"Passing": 5},
     }
-    look = 'while sleep 0.3; do echo "db: $(getent ahostsv4 db.service.consul | head -1)"; done'
-    part = group(isolated(look), Networks=BRIDGED, Services=[service])
+    lookup_script = (
+        'while sleep 0.3; do echo "db: $(getent ahostsv4 db.service.consul | head -1)"; done'
+    )
+    part = group(isolated(lookup_script), Networks=BRIDGED, Services=[service])
     return job("db", part, Namespace=namespace)
 
 
@@ -83,9 +85,9 @@ def test_a_task_resolves_names_in_its_own_namespace_even_without_the_agent(
     api.put("/v1/jobs", {"Job": database("192.0.2.2", "team")})
     (team,) = until(
         lambda: [
-            one
-            for one in api.get("/v1/job/db/allocations?namespace=team")
-            if one["ClientStatus"] == "running"
+            stub
+            for stub in api.get("/v1/job/db/allocations?namespace=team")
+            if stub["ClientStatus"] == "running"
         ],
         seconds=20,
         what="the team's job",

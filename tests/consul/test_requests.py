@@ -1,4 +1,4 @@
-"""The checks that every Consul API request passes, against a real listener whose servers the test plays."""
+"""The checks on every Consul API request, with a real listener and fake servers."""
 
 import asyncio
 import contextlib
@@ -175,8 +175,8 @@ async def test_a_valid_token_permits_any_host_name():
 )
 async def test_unsupported_input_is_rejected_by_name(path, status, text):
     async with serving() as api:
-        found, _, body = await api.get(path)
-        assert (found, text in body) == (status, True)
+        actual_status, _, body = await api.get(path)
+        assert (actual_status, text in body) == (status, True)
         assert not api.caller.calls
 
 
@@ -241,10 +241,10 @@ def is_plain_write(data):
 
 async def test_a_blocking_query_ends_when_its_client_disconnects():
     async with serving() as api:
-        began, ended = asyncio.Event(), asyncio.Event()
+        started, ended = asyncio.Event(), asyncio.Event()
 
         async def block(_request):
-            began.set()
+            started.set()
             try:
                 await asyncio.Event().wait()
             finally:
@@ -252,7 +252,7 @@ async def test_a_blocking_query_ends_when_its_client_disconnects():
 
         api.caller.replies["Catalog.Nodes"] = block
         query = asyncio.create_task(api.get(f"{NODES}?index=1"))
-        await began.wait()
+        await started.wait()
         query.cancel()
         await asyncio.wait_for(ended.wait(), 10)
 

@@ -43,8 +43,8 @@ def test_an_invalid_setting_is_an_error_that_names_it(consul):
 @pytest.mark.real_time
 @pytest.mark.parametrize("builtin", ["", "builtin = true"])
 def test_a_port_in_use_stops_a_dev_agent_only_if_the_api_was_requested(tmp_path, builtin):
-    with socket.create_server(("127.0.0.1", 0)) as taken:
-        port = taken.getsockname()[1]
+    with socket.create_server(("127.0.0.1", 0)) as blocker:
+        port = blocker.getsockname()[1]
         config = f"consul {{\n http_port = {port}\n dns_port = {free_port()}\n {builtin}\n}}"
         with AgentProcess(tmp_path, config, "-dev") as agent:
             if builtin:

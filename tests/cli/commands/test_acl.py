@@ -69,7 +69,7 @@ def test_a_refusal_says_what_to_do(
         assert hint in err
 
 
-def test_token_create_sends_what_was_asked_for_and_names_missing_policies(
+def test_token_create_sends_its_options_and_reports_missing_policies(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     line = ["acl", "token", "create", "-name=reader", "-ttl=10m", "-policy=readonly", "-global"]
@@ -92,16 +92,16 @@ def test_token_create_sends_what_was_asked_for_and_names_missing_policies(
         assert (status, '-ttl must be a duration such as 8h or 90m, not "soon"' in err) == (1, True)
 
 
-def test_a_lost_token_is_made_again_with_its_ids(
+def test_a_lost_token_can_be_recreated_with_its_ids(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("sys.stdin", io.StringIO(f"{SECRET}\n"))
     with answering({"PUT /v1/acl/token": READER, **READABLE}, monkeypatch) as agent:
-        given = ("acl", "token", "create", "-policy=readonly", f"-accessor={ACCESSOR}")
-        assert run(capsys, *given, "-")[0] == 0
+        args = ("acl", "token", "create", "-policy=readonly", f"-accessor={ACCESSOR}")
+        assert run(capsys, *args, "-")[0] == 0
         sent = agent.of("PUT /v1/acl/token")[0][1]
         assert (sent["AccessorID"], sent["SecretID"]) == (ACCESSOR, SECRET)
-        assert run(capsys, *given)[0] == 1
+        assert run(capsys, *args)[0] == 1
 
 
 def test_token_update_replaces_only_what_is_given_and_shows_no_secret(
@@ -163,7 +163,7 @@ def test_a_policy_is_written_from_a_file_for_tokens_or_for_a_job(
         ]
 
 
-def test_mistakes_in_rules_are_shown_with_the_name_of_their_file(
+def test_rule_errors_include_the_file_name(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp_path: pathlib.Path
 ) -> None:
     monkeypatch.chdir(tmp_path)
@@ -171,16 +171,16 @@ def test_mistakes_in_rules_are_shown_with_the_name_of_their_file(
         'namespace "shop" {\n  policy = "raed"\n}\nnode { polcy = "read" }'
     )
     pathlib.Path("good.hcl").write_text('node { policy = "read" }')
-    refusal = (400, "policy 0 invalid: 1 error occurred:")
-    with answering({"PUT /v1/acl/policy/dev": refusal}, monkeypatch):
+    rejection = (400, "policy 0 invalid: 1 error occurred:")
+    with answering({"PUT /v1/acl/policy/dev": rejection}, monkeypatch):
         status, out, err = run(capsys, "acl", "policy", "apply", "dev", "dev.hcl")
         assert (status, out) == (1, "")
         assert 'dev.hcl:2,12: Invalid namespace policy: "raed": Did you mean "read"?\n' in err
         assert '\n  2 |   policy = "raed"\n' in err
         assert "dev.hcl:4,8: Invalid or duplicate policy keys: polcy" in err
-        # What only the server objects to is said in its words.
+        # Server-side errors are shown verbatim.
         err = run(capsys, "acl", "policy", "apply", "dev", "good.hcl")[2]
-        assert err == f"Error writing ACL policy: {refusal[1]}\n"
+        assert err == f"Error writing ACL policy: {rejection[1]}\n"
 
 
 def test_policies_are_listed_shown_and_deleted(
@@ -226,7 +226,7 @@ def test_roles_with_a_policy_that_was_deleted_are_named_and_marked(
         assert "kept, readonly (does not exist)" in run(capsys, "acl", "role", "list")[1]
 
 
-def test_a_token_is_found_by_the_beginning_of_its_id(
+def test_a_token_is_found_by_id_prefix(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with answering({"GET /v1/acl/tokens": [READER], f"GET {ONE}": READER}, monkeypatch) as agent:
@@ -245,8 +245,8 @@ def test_a_token_is_found_by_the_beginning_of_its_id(
 def test_expired_tokens_are_marked_in_the_list(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    ends = ("2020-01-01T00:00:00.5Z", "2999-01-01T00:00:00Z", None)
-    rows = [{**READER, "ExpirationTime": end} for end in ends]
+    expirations = ("2020-01-01T00:00:00.5Z", "2999-01-01T00:00:00Z", None)
+    rows = [{**READER, "ExpirationTime": end} for end in expirations]
     with answering({"GET /v1/acl/tokens": rows}, monkeypatch):
         lines = run(capsys, "acl", "token", "list")[1].splitlines()
         assert [line.split("  ")[-1] for line in lines[1:]] == [
@@ -256,15 +256,15 @@ def test_expired_tokens_are_marked_in_the_list(
         ]
 
 
-def test_a_role_is_made_merged_replaced_and_found_by_its_name(
+def test_a_role_is_created_merged_replaced_and_found_by_name(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    one = f"/v1/acl/role/{ROLE['ID']}"
+    role_path = f"/v1/acl/role/{ROLE['ID']}"
     routes = {
         "PUT /v1/acl/role": ROLE,
-        f"GET {one}": ROLE,
-        f"PUT {one}": ROLE,
-        f"DELETE {one}": (200, ""),
+        f"GET {role_path}": ROLE,
+        f"PUT {role_path}": ROLE,
+        f"DELETE {role_path}": (200, ""),
         "GET /v1/acl/roles": [ROLE],
         "GET /v1/acl/role/name/readers": ROLE,
     }
@@ -277,7 +277,7 @@ def test_a_role_is_made_merged_replaced_and_found_by_its_name(
         run(capsys, "acl", "role", "update", "-policy=more", ROLE["ID"])
         run(capsys, "acl", "role", "update", "-no-merge", "-name=x", "-policy=more", ROLE["ID"])
         assert run(capsys, "acl", "role", "update", ROLE["ID"])[0] == 1
-        merged, replaced = (body for _, body in agent.of(f"PUT {one}"))
+        merged, replaced = (body for _, body in agent.of(f"PUT {role_path}"))
         assert merged == {**ROLE, "Policies": [{"Name": "readonly"}, {"Name": "more"}]}
         assert replaced == {
             "ID": ROLE["ID"],

@@ -1,4 +1,4 @@
-"""`config validate` knows files of every kind by what they contain."""
+"""`config validate` detects each file's type from its content."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ POLICY = 'namespace "default" {\n  policy = "read"\n}\n'
 NAMESPACE = 'name = "a"\ndescription = "b"\n'
 
 
-def test_each_file_is_checked_as_what_it_is(
+def test_each_file_is_validated_by_its_type(
     tmp_path: pathlib.Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
@@ -42,7 +42,7 @@ def test_each_file_is_checked_as_what_it_is(
     assert "Configuration is valid!" in out
 
 
-def test_every_fault_is_told(
+def test_every_error_is_reported(
     tmp_path: pathlib.Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)

@@ -61,16 +61,16 @@ def test_both_examples_describe_the_same_volume():
         ("topology_request { wanted {} }", "unknown field 'wanted' in topology_request"),
     ],
 )
-def test_mistakes_are_named(line, message):
+def test_errors_are_reported(line, message):
     with pytest.raises(CliError, match=message):
         read_spec(f'type = "csi"\n{line}\n', name="v.hcl")
 
 
 def test_damaged_files_fail_only_with_an_error_message():
-    chance = random.Random(1)
+    rng = random.Random(1)
     words = (SPEC + csi_spec.EXAMPLE_HCL).split(" ")
     for _ in range(300):
         damaged = SPEC.split(" ")
-        damaged[chance.randrange(len(damaged))] = chance.choice([*words, "[1]", "{}", "null"])
+        damaged[rng.randrange(len(damaged))] = rng.choice([*words, "[1]", "{}", "null"])
         with contextlib.suppress(CliError):
             read_spec(" ".join(damaged), name="v.hcl")

@@ -59,8 +59,11 @@ def routes(*, devices: bool) -> dict[str, Any]:
     stats = copy.deepcopy(recorded("allocations", "stats"))
     host = copy.deepcopy(recorded("nodes", "stats"))
     if devices:
-        given = [{**GROUP, "DeviceIDs": ["GPU-1"], "Share": 500}, {**GROUP, "DeviceIDs": ["GPU-2"]}]
-        alloc["AllocatedResources"]["Tasks"]["task"]["Devices"] = given
+        allocated = [
+            {**GROUP, "DeviceIDs": ["GPU-1"], "Share": 500},
+            {**GROUP, "DeviceIDs": ["GPU-2"]},
+        ]
+        alloc["AllocatedResources"]["Tasks"]["task"]["Devices"] = allocated
         node["NodeResources"]["Devices"] = DEVICES
         stats["Tasks"]["task"]["ResourceUsage"]["DeviceStats"] = STATS
         host["DeviceStats"] = STATS
@@ -75,7 +78,7 @@ def routes(*, devices: bool) -> dict[str, Any]:
     }
 
 
-def test_node_status_shows_what_there_is_and_what_it_does(
+def test_node_status_shows_devices_and_their_stats(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with answering(routes(devices=True), monkeypatch):
@@ -108,7 +111,7 @@ def test_alloc_status_shows_the_devices_of_each_task(
     assert "nvidia/gpu/Tesla T4[GPU-1] = 300 / 15360 MiB" in lines
 
 
-def test_without_devices_nothing_is_said_of_them(
+def test_device_sections_are_omitted_without_devices(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with answering(routes(devices=False), monkeypatch):
@@ -130,5 +133,5 @@ def test_without_devices_nothing_is_said_of_them(
         (None, "<none>"),
     ],
 )
-def test_figures_are_shown_with_their_most_and_unit(value: Any, text: str) -> None:
+def test_stats_show_their_maximum_and_unit(value: Any, text: str) -> None:
     assert figure(value) == text

@@ -1,4 +1,4 @@
-"""`event stream` and `monitor`: what is asked for, and what a line shows."""
+"""Requests and output of `event stream` and `monitor`."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ NODE = "0c001132-fd58-fba8-dd75-e4c956b63ee7"
 
 
 def frame(index: int, *keys: str) -> bytes:
-    found = [
+    entries = [
         {
             "Topic": "Allocation",
             "Type": "PlanResult",
@@ -33,13 +33,13 @@ def frame(index: int, *keys: str) -> bytes:
         }
         for key in keys
     ]
-    return json.dumps({"Index": index, "Events": found}).encode() + b"\n"
+    return json.dumps({"Index": index, "Events": entries}).encode() + b"\n"
 
 
 ENDED = b"this subscriber fell behind\n"
 
 
-def test_an_event_is_a_line_and_the_servers_reason_ends_the_command(
+def test_events_print_one_per_line_until_a_server_error(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     missed = b'{"Index":5,"Events":[],"MissedUntil":5}\n'
@@ -62,8 +62,8 @@ def test_events_show_the_time_of_their_change_or_none(
 ) -> None:
     def event(topic: str, index: int, **payload: object) -> dict[str, object]:
         kind = "JobRegistered" if topic == "Job" else "NodeRegistration"
-        shown = {"ModifyIndex": index, **payload}
-        return {"Topic": topic, "Type": kind, "Key": "k", "Index": 9, "Payload": {topic: shown}}
+        fields = {"ModifyIndex": index, **payload}
+        return {"Topic": topic, "Type": kind, "Key": "k", "Index": 9, "Payload": {topic: fields}}
 
     noon = 1_766_059_200
     registered = event("Job", 9, JobModifyIndex=9, SubmitTime=noon * 10**9)
@@ -73,15 +73,15 @@ def test_events_show_the_time_of_their_change_or_none(
     deleted = event("Evaluation", 8, ModifyTime=noon * 10**9)
     policy = event("ACLAuthMethod", 9, ModifyTime="2025-12-18T12:00:00.5Z")
     frames = [[registered], [job_ended], [node_came], [node_again], [deleted], [policy]]
-    frames.append([job_ended, registered])  # one entry of the log, one time
-    body = b"".join(json.dumps({"Index": 9, "Events": one}).encode() + b"\n" for one in frames)
+    frames.append([job_ended, registered])  # One Raft entry has one timestamp.
+    body = b"".join(json.dumps({"Index": 9, "Events": batch}).encode() + b"\n" for batch in frames)
     with answering({"GET /v1/event/stream": (200, body + ENDED)}, monkeypatch):
         out = run(capsys, "event", "stream")[1]
     at = "2025-12-18T12:00:00Z"
     assert [line.split()[0] for line in out.splitlines()] == [at, "-", at, "-", "-", at, at, at]
 
 
-def test_a_stream_that_breaks_goes_on_behind_the_last_event_as_json(
+def test_a_broken_json_stream_resumes_after_the_last_event(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(events, "RETRY_S", 0.01)
@@ -95,7 +95,7 @@ def test_a_stream_that_breaks_goes_on_behind_the_last_event_as_json(
     assert "resuming from index 8" in err
 
 
-def test_a_refusal_ends_the_command_at_once(
+def test_a_rejected_stream_exits_immediately(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     with answering({"GET /v1/event/stream": (403, "Permission denied")}, monkeypatch) as agent:
@@ -104,7 +104,7 @@ def test_a_refusal_ends_the_command_at_once(
     assert "Permission denied" in err
 
 
-def test_monitor_asks_for_the_log_of_the_node_that_an_id_begins(
+def test_monitor_resolves_a_node_id_prefix(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     text = base64.b64encode(b"a line\n").decode()

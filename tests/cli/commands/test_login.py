@@ -1,4 +1,4 @@
-"""`login`, `acl auth-method` and `acl binding-rule`: what is sent, what is shown, and what a browser meets."""
+"""`login`, `acl auth-method` and `acl binding-rule`: requests, output and the browser callback."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ RULE = {
 
 
 def visit(redirect_uri: str, **answer: str) -> int:
-    """What a browser does when the provider sends it back."""
+    """Simulate the browser following the provider's redirect."""
     try:
         with urllib.request.urlopen(f"{redirect_uri}?{urlencode(answer)}", timeout=5) as response:
             return response.status
@@ -72,14 +72,14 @@ def visit(redirect_uri: str, **answer: str) -> int:
 
 
 def browsing(*visits: dict[str, str]) -> tuple[Callable[..., Any], list[int]]:
-    """The route of auth-url, after which a browser makes these visits; and what it was answered."""
+    """Return an auth-url route that triggers these browser visits, and the list of their status codes."""
     seen: list[int] = []
 
     def begin(_query: Any, body: Any) -> Any:
         def browse() -> None:
             while len(seen) < len(visits):
                 status = visit(body["RedirectURI"], **visits[len(seen)])
-                # Until the command has read the address of the login, no answer is expected.
+                # The command expects no callback until it has read the login URL.
                 if status == 200 or visits[len(seen)].get("state") != "the-state":
                     seen.append(status)
 
@@ -89,7 +89,7 @@ def browsing(*visits: dict[str, str]) -> tuple[Callable[..., Any], list[int]]:
     return begin, seen
 
 
-def test_a_login_by_browser_ends_with_a_token_and_how_to_use_it(
+def test_browser_login_prints_a_token_and_how_to_use_it(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     begin, seen = browsing(
@@ -104,15 +104,15 @@ def test_a_login_by_browser_ends_with_a_token_and_how_to_use_it(
     assert (status, seen) == (0, [404, 200])
     assert "https://idp.example/auth?client_id=nomad&state=the-state" in err
     assert "export NOMAD_TOKEN=s1" in out
-    ((_, begun),) = agent.of("PUT /v1/acl/oidc/auth-url")
+    ((_, auth_request),) = agent.of("PUT /v1/acl/oidc/auth-url")
     ((_, sent),) = agent.of(complete)
-    assert sent == {**begun, "State": "the-state", "Code": "good", "Iss": "i"}
-    assert begun["AuthMethodName"] == "sso"
-    assert begun["RedirectURI"].startswith("http://localhost:")
-    assert len(begun["ClientNonce"]) == 40
+    assert sent == {**auth_request, "State": "the-state", "Code": "good", "Iss": "i"}
+    assert auth_request["AuthMethodName"] == "sso"
+    assert auth_request["RedirectURI"].startswith("http://localhost:")
+    assert len(auth_request["ClientNonce"]) == 40
 
 
-def test_a_refusal_of_the_provider_ends_the_login(
+def test_a_provider_error_fails_the_login(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     begin, _ = browsing(
@@ -124,7 +124,7 @@ def test_a_refusal_of_the_provider_ends_the_login(
     assert "denied the login: access_denied not you" in err
 
 
-def test_a_program_exchanges_its_token_at_once(
+def test_a_login_token_is_exchanged_without_a_browser(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with answering({LIST: METHODS, "PUT /v1/acl/login": TOKEN}, monkeypatch) as agent:
@@ -135,7 +135,7 @@ def test_a_program_exchanges_its_token_at_once(
         assert agent.of("PUT /v1/acl/login") == [
             ({}, {"AuthMethodName": "ci", "LoginToken": "a.b.c"})
         ]
-        for line, said in (
+        for line, message in (
             (["-method=ci"], "requires -login-token"),
             (["-method=nobody"], "Auth method nobody not found. Available methods: sso, ci"),
             (["-method=ci", "-type=OIDC"], "has type JWT, not OIDC"),
@@ -144,7 +144,7 @@ def test_a_program_exchanges_its_token_at_once(
         ):
             status, _, err = run(capsys, "login", *line)
             assert status == 1
-            assert said in err
+            assert message in err
 
 
 def test_without_a_default_method_the_others_are_named(
@@ -155,17 +155,17 @@ def test_without_a_default_method_the_others_are_named(
     assert "No default auth method is set. Available methods: ci. Choose one with -method." in err
 
 
-def test_auth_methods_are_made_changed_and_shown(
+def test_auth_methods_are_created_updated_and_shown(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp_path: Any
 ) -> None:
     config = tmp_path / "config.json"
     config.write_text(json.dumps({"JWKSURL": "https://ci.example/keys", "ExpirationLeeway": 5}))
-    one = "/v1/acl/auth-method/ci"
+    method_path = "/v1/acl/auth-method/ci"
     routes = {
         "PUT /v1/acl/auth-method": METHOD,
-        f"PUT {one}": METHOD,
-        f"GET {one}": METHOD,
-        f"DELETE {one}": (200, ""),
+        f"PUT {method_path}": METHOD,
+        f"GET {method_path}": METHOD,
+        f"DELETE {method_path}": (200, ""),
         LIST: METHODS,
     }
     with answering(routes, monkeypatch) as agent:
@@ -179,7 +179,7 @@ def test_auth_methods_are_made_changed_and_shown(
         assert (sent["Type"], sent["MaxTokenTTL"]) == ("JWT", "1h")
 
         assert run(capsys, "acl", "auth-method", "update", "-default", "ci")[0] == 0
-        ((_, sent),) = agent.of(f"PUT {one}")
+        ((_, sent),) = agent.of(f"PUT {method_path}")
         assert sent == {**METHOD, "Default": True}
         assert "at least one flag" in run(capsys, "acl", "auth-method", "update", "ci")[2]
         assert (
@@ -191,15 +191,15 @@ def test_auth_methods_are_made_changed_and_shown(
         assert run(capsys, "acl", "auth-method", "delete", "ci")[0] == 0
 
 
-def test_binding_rules_are_made_changed_and_shown(
+def test_binding_rules_are_created_updated_and_shown(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    one = "/v1/acl/binding-rule/b1"
+    rule_path = "/v1/acl/binding-rule/b1"
     routes = {
         "PUT /v1/acl/binding-rule": RULE,
-        f"PUT {one}": RULE,
-        f"GET {one}": RULE,
-        f"DELETE {one}": (200, ""),
+        f"PUT {rule_path}": RULE,
+        f"GET {rule_path}": RULE,
+        f"DELETE {rule_path}": (200, ""),
         "GET /v1/acl/binding-rules": [RULE],
     }
     with answering(routes, monkeypatch) as agent:
@@ -209,7 +209,7 @@ def test_binding_rules_are_made_changed_and_shown(
         assert "Bind Name" in out
         run(capsys, "acl", "binding-rule", "update", "-bind-type=management", "b1")
         run(capsys, "acl", "binding-rule", "update", "-no-merge", "-bind-type=management", "b1")
-        first, second = (body for _, body in agent.of(f"PUT {one}"))
+        first, second = (body for _, body in agent.of(f"PUT {rule_path}"))
         assert first == {**RULE, "BindType": "management", "BindName": ""}
         assert second == {"ID": "b1", "AuthMethod": "ci", "BindType": "management", "BindName": ""}
         assert "engineers" in run(capsys, "acl", "binding-rule", "list")[1]

@@ -1,4 +1,4 @@
-"""`namespace ...` and `node pool ...`: what files become, what is sent, and what is shown."""
+"""`namespace ...` and `node pool ...`: specification files, requests and output."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def written(folder: pathlib.Path, text: str) -> str:
     return str(path)
 
 
-def test_a_namespace_specification_is_sent_as_the_api_takes_it(
+def test_a_namespace_specification_is_sent_in_api_form(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     with answering({"PUT /v1/namespace": (200, "")}, monkeypatch) as agent:
@@ -79,7 +79,7 @@ def test_a_namespace_specification_is_sent_as_the_api_takes_it(
         ("name = upper(x)", "spec.hcl:1"),
     ],
 )
-def test_what_is_wrong_in_a_specification_is_shown_where_it_is(
+def test_specification_errors_include_their_position(
     tmp_path: pathlib.Path, text: str, fault: str
 ) -> None:
     with pytest.raises(CliError, match=r"spec\.hcl") as caught:
@@ -87,7 +87,7 @@ def test_what_is_wrong_in_a_specification_is_shown_where_it_is(
     assert fault in str(caught.value)
 
 
-def test_flags_change_a_namespace_and_leave_the_rest_of_it(
+def test_flags_update_only_their_own_fields(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     routes = {"GET /v1/namespace/team-a": TEAM, "PUT /v1/namespace": (200, "")}
@@ -119,7 +119,7 @@ def test_an_unknown_namespace_is_an_error_that_says_what_to_do(
         assert (status, "nomadpy namespace list" in err) == (1, True)
 
 
-def test_an_empty_list_in_an_unknown_namespace_says_that_there_is_none(
+def test_an_empty_list_reports_an_unknown_namespace(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     names = ("default", "shop")

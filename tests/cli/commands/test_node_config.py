@@ -27,11 +27,11 @@ def test_the_servers_of_an_agent_are_shown_and_replaced(
 def test_metadata_is_read_and_changed(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    found = {"Meta": {"rack": "r1"}, "Dynamic": {"rack": "r1", "zone": None}, "Static": None}
+    metadata = {"Meta": {"rack": "r1"}, "Dynamic": {"rack": "r1", "zone": None}, "Static": None}
     answers = {
         "GET /v1/nodes": [NODE],
-        "GET /v1/client/metadata": found,
-        "POST /v1/client/metadata": found,
+        "GET /v1/client/metadata": metadata,
+        "POST /v1/client/metadata": metadata,
     }
     with answering(answers, monkeypatch) as agent:
         out = run(capsys, "node", "meta", "read", "-node-id", NODE["ID"][:8])[1]

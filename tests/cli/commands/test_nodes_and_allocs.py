@@ -1,4 +1,4 @@
-"""Commands about allocations, nodes, deployments, evaluations, servers."""
+"""Allocation, node, deployment, evaluation and server commands."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def test_alloc_status_shows_tasks_and_events(
     with answering(routes(), monkeypatch) as agent:
         status, out, _ = run(capsys, "alloc", "status", "-stats", AID[:5])
         assert status == 0
-        # The list route wants whole bytes, so the odd digit stays here.
+        # The list route needs an even number of hex digits, so the last one is matched locally.
         assert agent.of("GET /v1/allocations")[0][0]["prefix"] == AID[:4]
         for words in ('Task "task" is "running"', "Recent Events:", "Started", "Client Status"):
             assert words in out
@@ -49,7 +49,7 @@ def test_alloc_status_shows_tasks_and_events(
         assert "Placement Metrics" in run(capsys, "alloc-status", "-verbose", AID)[1]
 
 
-def test_of_events_at_the_same_time_the_later_one_is_shown_first(
+def test_events_with_equal_timestamps_are_shown_newest_first(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     kinds = ("Started", "Terminated", "Restarting")
@@ -75,7 +75,7 @@ def test_of_events_at_the_same_time_the_later_one_is_shown_first(
         ("ffff", 'No allocation(s) with prefix or ID "ffff" found'),
     ],
 )
-def test_an_id_that_names_nothing_is_explained(
+def test_an_unknown_id_is_explained(
     prefix: str,
     words: str,
     capsys: pytest.CaptureFixture[str],
@@ -86,7 +86,7 @@ def test_an_id_that_names_nothing_is_explained(
     assert (status, words in err) == (1, True)
 
 
-def test_an_ambiguous_id_lists_what_it_may_be(
+def test_an_ambiguous_id_lists_the_matches(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     stub = recorded("allocations", "list")[0]
@@ -98,15 +98,15 @@ def test_an_ambiguous_id_lists_what_it_may_be(
     assert "abcd1111" in err
 
 
-def test_alloc_stop_restart_and_signal_send_what_was_said(
+def test_alloc_stop_restart_and_signal_send_their_arguments(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    more = {
+    extra_routes = {
         f"PUT /v1/allocation/{AID}/stop": recorded("allocations", "stop"),
         f"PUT /v1/client/allocation/{AID}/restart": {"Index": 0},
         f"PUT /v1/client/allocation/{AID}/signal": {"Index": 0},
     }
-    with answering(routes() | more, monkeypatch) as agent:
+    with answering(routes() | extra_routes, monkeypatch) as agent:
         status, out, _ = run(capsys, "alloc", "stop", "-detach", AID)
         assert (status, out.strip()) == (0, recorded("allocations", "stop")["EvalID"])
         assert run(capsys, "alloc", "restart", AID, "task")[0] == 0
@@ -115,7 +115,7 @@ def test_alloc_stop_restart_and_signal_send_what_was_said(
         assert agent.asked[-1][2] == {"Signal": "SIGUSR1", "Task": ""}
 
 
-def test_logs_ask_for_the_only_task_and_show_its_bytes(
+def test_logs_default_to_the_only_task_and_print_raw_bytes(
     capfdbinary: pytest.CaptureFixture[bytes], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     from nomadpy.cli.main import main
@@ -135,7 +135,7 @@ def test_logs_ask_for_the_only_task_and_show_its_bytes(
         assert (query["type"], query["origin"]) == ("stderr", "end")
 
 
-def test_logs_of_an_unknown_task_name_the_tasks_there_are(
+def test_logs_of_an_unknown_task_list_the_valid_tasks(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with answering(routes(), monkeypatch):
@@ -147,12 +147,12 @@ def test_logs_of_an_unknown_task_name_the_tasks_there_are(
 def test_logs_of_a_job_take_its_running_allocation(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    more = {
+    extra_routes = {
         "GET /v1/jobs": [{**recorded("jobs", "list")[0], "ID": "shell"}],
         "GET /v1/job/shell/allocations": recorded("allocations", "list"),
         f"GET /v1/client/fs/logs/{AID}": (200, "{}"),
     }
-    with answering(routes() | more, monkeypatch):
+    with answering(routes() | extra_routes, monkeypatch):
         assert run(capsys, "logs", "-job", "shell")[0] == 0
 
 
@@ -163,21 +163,24 @@ def test_followed_logs_end_with_their_task(
 
     alloc = recorded("allocations", "read")
     alloc["TaskStates"]["task"]["State"] = "dead"
-    late, never = (
-        json.dumps({"Data": base64.b64encode(one).decode()}) for one in (b"late\n", b"no")
+    late_frame, unread_frame = (
+        json.dumps({"Data": base64.b64encode(data).decode()}) for data in (b"late\n", b"no")
     )
-    # Output that comes after the task's end is known is still shown; two quiet heartbeats are the end.
-    body = "{}" + late + "{}{}" + never
-    more = {f"GET /v1/client/fs/logs/{AID}": (200, body), f"GET /v1/allocation/{AID}": alloc}
-    with answering(routes() | more, monkeypatch):
+    # Output that arrives after the task exits is still shown. Two empty heartbeats end the stream.
+    body = "{}" + late_frame + "{}{}" + unread_frame
+    extra_routes = {
+        f"GET /v1/client/fs/logs/{AID}": (200, body),
+        f"GET /v1/allocation/{AID}": alloc,
+    }
+    with answering(routes() | extra_routes, monkeypatch):
         assert main(["logs", "-f", AID]) == 0
         assert capfdbinary.readouterr().out == b"late\n"
 
 
-def test_frames_may_be_cut_anywhere_and_an_errors_text_is_an_error() -> None:
-    whole = b'{"Data":"YQ=="}{}{"Data":"YmM=","File":"x{y"}'
-    for size in range(1, len(whole)):
-        chunks = [whole[i : i + size] for i in range(0, len(whole), size)]
+def test_frames_survive_any_chunking_and_error_text_raises() -> None:
+    stream = b'{"Data":"YQ=="}{}{"Data":"YmM=","File":"x{y"}'
+    for size in range(1, len(stream)):
+        chunks = [stream[i : i + size] for i in range(0, len(stream), size)]
         assert b"".join(frames(chunks)) == b"abc"
     with pytest.raises(CliError, match="no such file"):
         list(frames([b"stat x: no such file"]))
@@ -195,12 +198,12 @@ def test_fs_lists_folders_and_prints_files(
             return (404, "stat none: no such file or directory")
         return recorded("allocations", "fs-stat")
 
-    more = {
+    extra_routes = {
         f"GET /v1/client/fs/stat/{AID}": stat,
         f"GET /v1/client/fs/ls/{AID}": recorded("allocations", "fs-ls"),
         f"GET /v1/client/fs/stream/{AID}": recorded("allocations", "fs-stream"),
     }
-    with answering(routes() | more, monkeypatch):
+    with answering(routes() | extra_routes, monkeypatch):
         assert "alloc/" in run(capsys, "alloc", "fs", AID)[1]
         assert "-rw-r--r--" in run(capsys, "alloc", "fs", "-stat", AID, "f")[1]
         assert run(capsys, "alloc", "fs", AID, "none")[0] == 1
@@ -221,11 +224,11 @@ def test_nodes_are_listed_and_shown(
         assert run(capsys, "node", "status", "-quiet")[1].strip() == NID
 
 
-def test_self_is_the_asked_agents_node(
+def test_self_selects_the_queried_agents_node(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    about = recorded("agent", "self")
-    with answering(routes() | {"GET /v1/agent/self": about}, monkeypatch) as agent:
+    agent_self = recorded("agent", "self")
+    with answering(routes() | {"GET /v1/agent/self": agent_self}, monkeypatch) as agent:
         assert run(capsys, "node", "status", "-self", "-short")[0] == 0
         agent.routes["GET /v1/agent/self"] = {"stats": {}}
         status, _, err = run(capsys, "node", "status", "-self")
@@ -235,8 +238,8 @@ def test_self_is_the_asked_agents_node(
 def test_drain_sends_the_deadline_and_follows_to_the_end(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    more = {f"PUT /v1/node/{NID}/drain": recorded("nodes", "drain")}
-    with answering(routes() | more, monkeypatch) as agent:
+    extra_routes = {f"PUT /v1/node/{NID}/drain": recorded("nodes", "drain")}
+    with answering(routes() | extra_routes, monkeypatch) as agent:
         line = ["node", "drain", "-enable", "-deadline", "1m30s", "-m", "kernel", NID]
         status, out, _ = run(capsys, *line)
         assert status == 0
@@ -274,8 +277,11 @@ def test_a_node_shows_what_its_drain_waits_for(
         "StopsWithin": 5_000_000_000,
         "ToldBy": "2026-12-18T18:00:00Z",
     }
-    more = {f"GET /v1/node/{NID}": node, f"GET /v1/node/{NID}/drain": {"Allocations": [alloc]}}
-    with answering(routes() | more, monkeypatch) as agent:
+    extra_routes = {
+        f"GET /v1/node/{NID}": node,
+        f"GET /v1/node/{NID}/drain": {"Allocations": [alloc]},
+    }
+    with answering(routes() | extra_routes, monkeypatch) as agent:
         out = run(capsys, "node", "status", NID)[1]
         assert "waiting for its group; deadline 2026-12-18T18:00:00Z, plus up to 5s to stop" in out
         # Nomad's own servers have no such route.
@@ -288,8 +294,8 @@ def test_the_end_of_a_drain_says_which_groups_fell_below_their_availability(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     event = {"Message": "Node drain complete", "Details": {"below_availability": "web/front"}}
-    more = {f"GET /v1/node/{NID}": {**NODE, "Events": [event]}}
-    with answering(routes() | more, monkeypatch):
+    extra_routes = {f"GET /v1/node/{NID}": {**NODE, "Events": [event]}}
+    with answering(routes() | extra_routes, monkeypatch):
         out = run(capsys, "node", "drain", "-monitor", NID)[1]
         assert "below their minimum availability: web/front" in out
 
@@ -305,7 +311,7 @@ def test_the_end_of_a_drain_says_which_groups_fell_below_their_availability(
         ["node", "eligibility", NID],
     ],
 )
-def test_a_drain_that_makes_no_sense_is_refused(
+def test_invalid_drain_options_are_rejected(
     line: list[str], capsys: pytest.CaptureFixture[str]
 ) -> None:
     status, _, err = run(capsys, *line)
@@ -314,8 +320,8 @@ def test_a_drain_that_makes_no_sense_is_refused(
 
 
 def test_eligibility(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
-    more = {f"PUT /v1/node/{NID}/eligibility": recorded("nodes", "ineligible")}
-    with answering(routes() | more, monkeypatch) as agent:
+    extra_routes = {f"PUT /v1/node/{NID}/eligibility": recorded("nodes", "ineligible")}
+    with answering(routes() | extra_routes, monkeypatch) as agent:
         assert "ineligible" in run(capsys, "node", "eligibility", "-disable", NID)[1]
         assert agent.asked[-1][2]["Eligibility"] == "ineligible"
 
@@ -323,7 +329,7 @@ def test_eligibility(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.Mon
 def test_servers_are_listed_with_the_leader(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    more = {
+    extra_routes = {
         "GET /v1/agent/members": recorded("agent", "members"),
         "GET /v1/status/leader": recorded("agent", "leader"),
         "GET /v1/operator/raft/configuration": recorded("agent", "raft"),
@@ -334,7 +340,7 @@ def test_servers_are_listed_with_the_leader(
         "GET /v1/metrics": recorded("agent", "metrics"),
         "PUT /v1/system/gc": (200, ""),
     }
-    with answering(more, monkeypatch) as agent:
+    with answering(extra_routes, monkeypatch) as agent:
         out = run(capsys, "server", "members")[1]
         assert out.splitlines()[1].split()[:5] == [
             "vm.global",
@@ -363,7 +369,7 @@ def test_deployments_and_evaluations(
 ) -> None:
     deployment = recorded("jobs", "deployment")
     evaluation = recorded("jobs", "eval-read")
-    more = {
+    extra_routes = {
         "GET /v1/deployments": [deployment],
         f"GET /v1/deployment/{deployment['ID']}": deployment,
         f"GET /v1/deployment/allocations/{deployment['ID']}": recorded("jobs", "allocations"),
@@ -373,7 +379,7 @@ def test_deployments_and_evaluations(
         f"GET /v1/evaluation/{evaluation['ID']}": evaluation,
         f"GET /v1/evaluation/{evaluation['ID']}/allocations": [],
     }
-    with answering(more, monkeypatch) as agent:
+    with answering(extra_routes, monkeypatch) as agent:
         assert "successful" in run(capsys, "deployment", "list")[1]
         assert "Deployed" in run(capsys, "deployment", "status", deployment["ID"][:4])[1]
         assert json.loads(run(capsys, "deployment", "status", "-json")[1]) == [deployment]
@@ -390,14 +396,14 @@ def test_evaluations_are_deleted_while_the_broker_is_paused(
     evaluation = recorded("jobs", "eval-read")
     config = recorded("agent", "scheduler")
     settings = config["SchedulerConfig"]
-    more = {
+    extra_routes = {
         "GET /v1/operator/scheduler/configuration": config,
         "GET /v1/evaluations": [evaluation],
         f"GET /v1/evaluation/{evaluation['ID']}": evaluation,
         "GET /v1/evaluations/count": {"Count": 3},
         "DELETE /v1/evaluations": lambda _query, body: {"Count": len(body.get("EvalIDs") or "ab")},
     }
-    with answering(more, monkeypatch) as agent:
+    with answering(extra_routes, monkeypatch) as agent:
         status, _, error = run(capsys, "eval", "delete", evaluation["ID"])
         assert (status, "-pause-eval-broker=true" in error) == (1, True)
         settings["PauseEvalBroker"] = True
@@ -416,27 +422,27 @@ def test_evaluations_are_deleted_while_the_broker_is_paused(
         assert "Specify either an evaluation ID or -filter" in run(capsys, "eval", "delete")[2]
 
 
-def test_a_refused_unblock_says_what_the_agent_said(
+def test_a_rejected_unblock_shows_the_agents_error(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    found = recorded("jobs", "deployment")
-    refusal = (500, "can't unblock running deployment")
-    more = {
-        "GET /v1/deployments": [found],
-        f"PUT /v1/deployment/unblock/{found['ID']}": refusal,
+    deployment = recorded("jobs", "deployment")
+    rejection = (500, "can't unblock running deployment")
+    extra_routes = {
+        "GET /v1/deployments": [deployment],
+        f"PUT /v1/deployment/unblock/{deployment['ID']}": rejection,
     }
-    with answering(more, monkeypatch) as agent:
-        status, _, error = run(capsys, "deployment", "unblock", found["ID"][:8])
-        assert (status, refusal[1] in error) == (1, True)
-        assert agent.asked[-1][2] == {"DeploymentID": found["ID"]}
+    with answering(extra_routes, monkeypatch) as agent:
+        status, _, error = run(capsys, "deployment", "unblock", deployment["ID"][:8])
+        assert (status, rejection[1] in error) == (1, True)
+        assert agent.asked[-1][2] == {"DeploymentID": deployment["ID"]}
 
 
-def test_status_finds_out_what_an_id_is(
+def test_status_detects_the_type_of_an_id(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    found = {"Matches": {"allocs": [AID], "nodes": [], "jobs": None}, "Truncations": {}}
-    more = {"GET /v1/jobs": [], "PUT /v1/search": found}
-    with answering(routes() | more, monkeypatch) as agent:
+    search_result = {"Matches": {"allocs": [AID], "nodes": [], "jobs": None}, "Truncations": {}}
+    extra_routes = {"GET /v1/jobs": [], "PUT /v1/search": search_result}
+    with answering(routes() | extra_routes, monkeypatch) as agent:
         status, out, _ = run(capsys, "status", AID[:8])
         assert (status, "Client Status" in out) == (0, True)
         agent.routes["PUT /v1/search"] = {"Matches": {"allocs": [AID], "nodes": [AID]}}
@@ -508,7 +514,7 @@ def run_exec(address: str, stdin: bytes, *words: str) -> subprocess.CompletedPro
 
 
 class Shell:
-    """A stream that plays a command: echoes stdin to stdout, and at its end exits with 7."""
+    """A fake command stream that echoes stdin to stdout and exits with 7 at EOF."""
 
     def __init__(self) -> None:
         from tests.support.api.serving import FakeStream
@@ -532,7 +538,7 @@ class Shell:
             self.inner.end()
 
 
-def test_exec_connects_both_streams_and_ends_with_the_commands_code() -> None:
+def test_exec_connects_both_streams_and_returns_the_exit_code() -> None:
     shell = Shell()
     caller = exec_caller(ClientAlloc__Exec=shell)
     big = bytes(range(256)) * 400
@@ -544,7 +550,7 @@ def test_exec_connects_both_streams_and_ends_with_the_commands_code() -> None:
     assert (call.command, call.task, call.tty) == (["cat", "-v", "-h"], "task", False)
 
 
-def test_exec_that_is_refused_is_one_sentence() -> None:
+def test_a_rejected_exec_has_a_short_error() -> None:
     from nomadpy.runtime.errors import NotFoundError
 
     with real_api(exec_caller(ClientAlloc__Exec=NotFoundError("alloc is not running"))) as address:
@@ -553,7 +559,7 @@ def test_exec_that_is_refused_is_one_sentence() -> None:
     assert done.stderr == b"Error executing: alloc is not running\n"
 
 
-def test_exec_that_the_token_does_not_permit_says_what_it_lacks() -> None:
+def test_a_denied_exec_names_the_missing_capability() -> None:
     from nomadpy.acl.missing_permission import refusal
 
     refused = refusal(("namespace:alloc-node-exec",), "shop")

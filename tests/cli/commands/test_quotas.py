@@ -1,4 +1,4 @@
-"""`quota ...`: what files become, what is sent, and what is shown."""
+"""`quota ...`: specification files, requests and output."""
 
 from __future__ import annotations
 
@@ -50,24 +50,24 @@ def test_the_example_can_be_applied_in_both_forms(
         assert [sent for _, sent in agent.of("PUT /v1/quota")] == [EXAMPLE_JSON] * 2
 
 
-def test_a_quota_is_shown_with_its_use(
+def test_a_quota_is_shown_with_its_usage(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     with answering(ROUTES, monkeypatch):
         _, out, _ = run(capsys, "quota", "status", "default")
         rows = (re.split("  +", line) for line in out.splitlines())
-        lines = {name: figures for name, *figures in rows}
+        lines = {name: values for name, *values in rows}
         assert "Namespaces  = a" in out
         assert lines["CPU (MHz)"] == ["500", "2500"]
         assert lines["Cores"] == ["0", "inf"]
         assert lines["Device nvidia/gpu"] == ["1", "1"]
         assert lines["Host Volumes (MiB)"] == ["0", "102400"]
-        found = json.loads(run(capsys, "quota", "inspect", "default-quota")[1])
-        assert found["Spec"] == QUOTA
-        assert list(found["Usages"]) == ["global"]
+        inspected = json.loads(run(capsys, "quota", "inspect", "default-quota")[1])
+        assert inspected["Spec"] == QUOTA
+        assert list(inspected["Usages"]) == ["global"]
 
 
-def test_sizes_have_units_and_a_mistake_is_shown_where_it_is(
+def test_sizes_have_units_and_errors_have_positions(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     path = tmp_path / "quota.hcl"
@@ -95,7 +95,7 @@ def test_sizes_have_units_and_a_mistake_is_shown_where_it_is(
 DENIED = (403, "Permission denied", {HEADER: 'lacks quota { policy = "read" }'})
 
 
-def test_a_namespace_is_shown_whole_to_somebody_who_may_not_read_its_quota(
+def test_a_namespace_is_shown_without_quota_read_permission(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setenv("NOMAD_TOKEN", "t")
@@ -107,7 +107,7 @@ def test_a_namespace_is_shown_whole_to_somebody_who_may_not_read_its_quota(
         assert 'Quota Limits\nNot shown. Your token lacks quota { policy = "read" }.' in out
 
 
-def test_only_a_command_that_the_caller_may_use_is_proposed_for_a_quota(
+def test_only_permitted_quota_commands_are_suggested(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     limit = "default-quota: allocations exhausted (3 needed > 2 limit, 2 used)"

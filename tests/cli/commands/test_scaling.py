@@ -1,4 +1,4 @@
-"""What the command line shows of scaling policies."""
+"""Output of the scaling policy commands."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def test_a_policy_is_shown_with_its_last_evaluation(
     assert ["queue", "nomad-apm", "avg_cpu", "no", "answer", "target-value", "70"] in lines
 
 
-def test_a_policy_that_nobody_has_evaluated_is_shown_without(
+def test_an_unevaluated_policy_is_shown_without_an_evaluation(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with answering(routes(), monkeypatch):

@@ -1,4 +1,4 @@
-"""`service ...` and `alloc checks`: what is asked for and what is shown."""
+"""Requests and output of `service ...` and `alloc checks`."""
 
 from __future__ import annotations
 
@@ -28,17 +28,17 @@ def test_services_are_listed_with_their_tags(
         assert "Namespace" in run(capsys, "service", "list", "-namespace", "*")[1]
 
 
-def test_a_service_is_shown_with_its_addresses_and_how_to_go_on(
+def test_service_info_shows_addresses_and_a_next_page_hint(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     import json
 
     page = (200, json.dumps(REGISTERED), {"X-Nomad-NextToken": "default._next"})
     with answering({**ROUTES, "GET /v1/service/web-svc": page}, monkeypatch):
-        status, out, said = run(capsys, "service", "info", "-per-page=1", "web-svc")
+        status, out, err = run(capsys, "service", "info", "-per-page=1", "web-svc")
         assert status == 0
         assert f"{REGISTERED[0]['Address']}:{REGISTERED[0]['Port']}" in out
-        assert "-page-token default._next web-svc" in said
+        assert "-page-token default._next web-svc" in err
         assert (
             f"= {REGISTERED[0]['ID']}" in run(capsys, "service", "info", "-verbose", "web-svc")[1]
         )
@@ -56,5 +56,5 @@ def test_checks_of_an_allocation_are_shown(
         status, out, _ = run(capsys, "alloc", "checks", ALLOC["ID"][:8])
     assert status == 0
     lines = dict(line.split(" = ", 1) for line in out.splitlines() if " = " in line)
-    shown = {name.strip(): value for name, value in lines.items()}
-    assert (shown["Name"], shown["Status"], shown["StatusCode"]) == ("alive", "success", "200")
+    fields = {name.strip(): value for name, value in lines.items()}
+    assert (fields["Name"], fields["Status"], fields["StatusCode"]) == ("alive", "success", "200")

@@ -1,4 +1,4 @@
-"""-token and NOMAD_TOKEN work with every command that asks an agent."""
+"""-token and NOMAD_TOKEN work with every command that calls an agent."""
 
 from __future__ import annotations
 
@@ -58,9 +58,9 @@ NO_OPERAND = {
 }
 OFFLINE = {"operator snapshot inspect", "operator snapshot redact", "operator snapshot state"}
 BY_ANOTHER_COMMAND = {"chaos"}
-"""Its faults are carried out by `operator fault`."""
+"""It injects faults through `operator fault`."""
 TWO_CLUSTERS = {"migrate-from"}
-"""Its own tests give each cluster another token."""
+"""Its own tests give each cluster a different token."""
 REFUSE_THE_FILE = {
     "image push",
     "ingress middleware apply",
@@ -72,7 +72,7 @@ REFUSE_THE_FILE = {
 }
 
 
-def test_every_command_that_asks_an_agent_shows_it_the_token(
+def test_every_api_command_sends_the_token(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp_path: pathlib.Path
 ) -> None:
     monkeypatch.chdir(tmp_path)
@@ -97,7 +97,7 @@ def test_every_command_that_asks_an_agent_shows_it_the_token(
     assert silent == OFFLINE | REFUSE_THE_FILE | BY_ANOTHER_COMMAND | TWO_CLUSTERS
 
 
-def test_a_token_that_no_header_can_carry_is_refused_without_being_shown(
+def test_a_token_with_invalid_characters_is_rejected_without_being_shown(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with answering({"GET /v1/jobs": []}, monkeypatch) as agent:

@@ -1,4 +1,4 @@
-"""`top`: one table, or a screen with keys."""
+"""`top`, as a single table and as an interactive screen."""
 
 from __future__ import annotations
 
@@ -18,23 +18,23 @@ MIB = 1 << 20
 
 
 def node(identity: str, **more: Any) -> dict[str, Any]:
-    has = {"Cpu": {"CpuShares": 1000}, "Memory": {"MemoryMB": 100}}
-    return {"ID": identity, "Name": identity, "Status": "ready", "NodeResources": has, **more}
+    capacity = {"Cpu": {"CpuShares": 1000}, "Memory": {"MemoryMB": 100}}
+    return {"ID": identity, "Name": identity, "Status": "ready", "NodeResources": capacity, **more}
 
 
 def alloc(identity: str, job: str, node_id: str) -> dict[str, Any]:
     task = {"Cpu": {"CpuShares": 200}, "Memory": {"MemoryMB": 10}}
     row = {"ID": identity, "JobID": job, "NodeID": node_id, "NodeName": node_id}
-    given = {"AllocatedResources": {"Tasks": {"t": task}}}
-    return {**row, "Namespace": "default", "TaskGroup": "g", **given}
+    allocated = {"AllocatedResources": {"Tasks": {"t": task}}}
+    return {**row, "Namespace": "default", "TaskGroup": "g", **allocated}
 
 
 def stats(query: dict[str, str], _body: object) -> Any:
     if query["node_id"] == "n2":
         return 500, "No path to node"
     uses = {"a1": 50, "a2": 100, "b1": 20}
-    found = {k: {"CPUMHz": mhz, "MemoryBytes": MIB * mhz / 20} for k, mhz in uses.items()}
-    return {"CPUTicksConsumed": 250, "Memory": {"Used": 50 * MIB}, "Allocations": found}
+    usage = {k: {"CPUMHz": mhz, "MemoryBytes": MIB * mhz / 20} for k, mhz in uses.items()}
+    return {"CPUTicksConsumed": 250, "Memory": {"Used": 50 * MIB}, "Allocations": usage}
 
 
 ROUTES = {
@@ -59,11 +59,11 @@ ROUTES = {
 
 
 @pytest.fixture(autouse=True)
-def _at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+def _no_delay(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("nomadpy.cli.commands.top.commands._BETWEEN_S", 0)
 
 
-def test_one_table_off_a_terminal(
+def test_one_table_is_printed_without_a_terminal(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with answering(ROUTES, monkeypatch) as agent:
@@ -74,14 +74,14 @@ def test_one_table_off_a_terminal(
             "far default 1 - - - - -".split(),
             "gone default 0 - - - - failing".split(),
         ]
-        # Down nodes are not asked, and each of the others once a round.
-        asked = [query["node_id"] for query, _ in agent.of("GET /v1/client/stats")]
-        assert sorted(asked) == ["n1", "n1", "n2", "n2"]
+        # Down nodes are skipped, and the others are queried once per round.
+        queried = [query["node_id"] for query, _ in agent.of("GET /v1/client/stats")]
+        assert sorted(queried) == ["n1", "n1", "n2", "n2"]
         out = run(capsys, "top", "-sort", "name", "nodes")[1].splitlines()
         assert out[1].split()[:5] == ["n1", "n1", "3", "ready", "250"]
         assert "no response" in out[2]
-        (found,) = json.loads(run(capsys, "top", "-json", "-filter=db", "allocs")[1])
-        assert (found["ID"], found["CPUMHz"], found["MemoryBytesGiven"]) == ("b1", 20, 10 * MIB)
+        (db_row,) = json.loads(run(capsys, "top", "-json", "-filter=db", "allocs")[1])
+        assert (db_row["ID"], db_row["CPUMHz"], db_row["MemoryBytesGiven"]) == ("b1", 20, 10 * MIB)
         assert "Use one of: jobs, allocs, tasks, nodes" in run(capsys, "top", "x")[2]
         assert "-sort must be one of" in run(capsys, "top", "-sort=x")[2]
 
@@ -114,16 +114,16 @@ def test_the_task_view_lists_running_tasks_and_those_of_nodes_that_do_not_report
     ]
 
 
-def test_a_large_cluster_is_asked_in_turns(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_large_cluster_is_polled_in_batches(monkeypatch: pytest.MonkeyPatch) -> None:
     nodes = [node(f"x{i}") for i in range(5)]
     monkeypatch.setattr("nomadpy.cli.commands.top.figures.MAX_ASKED", 3)
     with answering({**ROUTES, "GET /v1/nodes": nodes}, monkeypatch) as agent:
         gatherer = Gatherer(Client(Settings(agent.address)))
         gatherer.round()
         gatherer.round()
-        asked = [query["node_id"] for query, _ in agent.of("GET /v1/client/stats")]
-    # In the second round those come first that were left out of the first.
-    assert (len(asked), len(set(asked))) == (6, 5)
+        queried = [query["node_id"] for query, _ in agent.of("GET /v1/client/stats")]
+    # The second round starts with the nodes that the first one skipped.
+    assert (len(queried), len(set(queried))) == (6, 5)
 
 
 def test_rows_are_sorted_and_filtered_by_what_they_show() -> None:
@@ -154,7 +154,7 @@ def test_keys_change_what_a_terminal_shows(monkeypatch: pytest.MonkeyPatch) -> N
     assert terminal.raw.endswith("\x1b[?25h\x1b[?1049l")
 
 
-def test_who_may_see_no_nodes_sees_the_use_of_jobs(
+def test_job_usage_is_shown_without_node_read_permission(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     memory = {"RSS": 4 * MIB, "Usage": 9 * MIB, "Cache": 4 * MIB}

@@ -1,4 +1,4 @@
-"""`ui`: the address of the web interface, and of what an identifier means."""
+"""`ui`: URLs of the web UI and of individual objects."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def test_an_identifier_leads_to_its_page(
         assert (status, out) == (0, f"URL for web UI: {agent.address}/ui/{page}\n")
 
 
-def test_a_prefix_of_several_things_is_refused(
+def test_an_ambiguous_prefix_is_rejected(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     with answering({"GET /v1/jobs": jobs("web-1", "web-2")}, monkeypatch):

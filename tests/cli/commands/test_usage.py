@@ -9,17 +9,17 @@ DOWN = {"NodeID": "4beac7ec-0000", "NodeName": "n2", "Error": "the node is down"
 
 def metrics(tasks, *, restarts=0):
     """Tasks that each use 50 of 100 MHz and 10 of 64 MiB."""
-    each = {"Tasks": 1, "CPUMHz": 50, "CPUReservedMHz": 100}
-    each |= {"MemoryBytes": 10 * MIB, "MemoryReservedBytes": 64 * MIB}
+    per_task = {"Tasks": 1, "CPUMHz": 50, "CPUReservedMHz": 100}
+    per_task |= {"MemoryBytes": 10 * MIB, "MemoryReservedBytes": 64 * MIB}
     fixed = {"MemoryPeakBytes": 12 * MIB, "Restarts": restarts, "OOMKills": 0}
-    return {name: [n and n * value for n in tasks] for name, value in each.items()} | {
+    return {name: [n and n * value for n in tasks] for name, value in per_task.items()} | {
         name: [n and value for n in tasks] for name, value in fixed.items()
     }
 
 
 def history(step_s, series, unreachable=()):
     times = [START + step_s * n for n in range(4)]
-    rows = [{"Namespace": "default", "JobID": "backup", **one} for one in series]
+    rows = [{"Namespace": "default", "JobID": "backup", **entry} for entry in series]
     return {"StepSeconds": step_s, "Timestamps": times, "Series": rows, "Unreachable": unreachable}
 
 

@@ -1,4 +1,4 @@
-"""`var ...` and `operator root keyring ...`: what is sent, what is shown, and a lock that ends a command when it is lost."""
+"""`var ...` and `operator root keyring ...`: requests, output and running commands under a lock."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ def test_get_shows_a_table_json_hcl_or_one_item(
         assert run(capsys, *line)[1] == "s3cret\n"
 
 
-def test_get_of_nothing_says_so(
+def test_get_reports_a_missing_variable(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with answering({"GET /v1/var/x": (404, "variable not found")}, monkeypatch):
@@ -82,7 +82,7 @@ def test_get_of_nothing_says_so(
         )
 
 
-def test_list_shows_paths_and_how_to_go_on(
+def test_list_shows_paths_and_a_next_page_hint(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     row = {k: v for k, v in VARIABLE.items() if k != "Items"}
@@ -114,7 +114,7 @@ def test_purge_with_and_without_a_check(
         assert "add -check-index=9." in err
 
 
-def test_init_writes_an_example_that_put_takes(
+def test_init_writes_an_example_that_put_accepts(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp_path: pathlib.Path
 ) -> None:
     monkeypatch.chdir(tmp_path)
@@ -133,7 +133,7 @@ def test_init_writes_an_example_that_put_takes(
 # -- put ------------------------------------------------------------------------------------------------
 
 
-def test_put_checks_that_there_is_none_unless_it_is_told_otherwise(
+def test_put_does_not_overwrite_by_default(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with answering({ROUTE: echo}, monkeypatch) as agent:
@@ -149,7 +149,7 @@ def test_put_checks_that_there_is_none_unless_it_is_told_otherwise(
         assert run(capsys, "var", "put", "-force", "-check-index=1", "app/config", "a=b")[0] == 1
 
 
-def test_values_come_from_files_standard_input_or_as_they_stand(
+def test_values_come_from_files_stdin_or_literals(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp_path: pathlib.Path
 ) -> None:
     (tmp_path / "key").write_text("line 1\nline 2\n")
@@ -166,7 +166,7 @@ def test_values_come_from_files_standard_input_or_as_they_stand(
         }
 
 
-def test_a_specification_carries_its_check_and_the_line_wins(
+def test_a_specification_has_a_check_index_and_arguments_override_it(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with answering({ROUTE: echo, "PUT /v1/var/other": echo}, monkeypatch) as agent:
@@ -192,7 +192,7 @@ def test_a_specification_carries_its_check_and_the_line_wins(
         ([], "at least one argument"),
     ],
 )
-def test_a_line_that_makes_no_variable_is_refused(
+def test_invalid_put_arguments_are_rejected(
     line: list[str], words: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     stdin(monkeypatch, "text")
@@ -212,7 +212,7 @@ def test_a_line_that_makes_no_variable_is_refused(
         (ZERO, ["-check-index=5"], "the variable does not exist or is locked"),
     ],
 )
-def test_a_conflict_says_what_is_in_the_way(
+def test_a_conflict_is_explained(
     conflict: Any,
     line: list[str],
     words: str,
@@ -249,10 +249,10 @@ def test_a_wrong_hcl_specification_is_refused(text: str) -> None:
         ('path = "a"\nmodify_index = 7\nitems {\n v = 1.10\n m = 0.50\n t = true\n}', "hcl"),
     ],
 )
-def test_a_number_in_a_specification_is_the_text_that_was_typed(text: str, form: str) -> None:
-    found = read_spec(text, form, name="spec")
+def test_numbers_in_a_specification_keep_their_literal_text(text: str, form: str) -> None:
+    spec = read_spec(text, form, name="spec")
     items = {"v": "1.10", "m": "0.50", "t": "true"}
-    assert found == {"Path": "a", "ModifyIndex": 7, "Items": items}
+    assert spec == {"Path": "a", "ModifyIndex": 7, "Items": items}
 
 
 @pytest.mark.parametrize(
@@ -297,7 +297,7 @@ class Lockable:
         self.asked: list[str] = []
         self.bodies: list[Any] = []
         self.busy = 0
-        self.renewal: Any = None  # what a renewal answers, None for yes
+        self.renewal: Any = None  # The renewal response, or None for success.
 
     def put(self, query: dict[str, str], body: Any) -> Any:
         (operation,) = query
@@ -341,7 +341,7 @@ def test_it_waits_for_the_lock_or_returns_early(
         assert (status, err) == (1, 'The lock on "app/config" is held by another process\n')
 
 
-def test_arguments_of_the_command_are_its_own(
+def test_the_child_commands_arguments_are_passed_through(
     capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp_path: pathlib.Path
 ) -> None:
     (tmp_path / "spec.json").write_text(json.dumps({"Items": {"a": "b"}}))
@@ -373,7 +373,7 @@ def test_the_lock_is_renewed_while_the_command_runs(
         ((500, "No cluster leader"), "could not be renewed before it expired"),
     ],
 )
-def test_a_lost_lock_ends_the_command_and_all_it_started(
+def test_a_lost_lock_stops_the_command_and_its_children(
     renewal: Any,
     words: str,
     capfd: pytest.CaptureFixture[str],
@@ -383,27 +383,27 @@ def test_a_lost_lock_ends_the_command_and_all_it_started(
     server = Lockable(ttl="1s")
     server.renewal = renewal
     with answering(server.routes, monkeypatch):
-        began = time.monotonic()
+        started_at = time.monotonic()
         script = f"sleep 60 & echo $! > {tmp_path}/pid; wait"
         status, _, err = run(capfd, "var", "lock", "-max-retry=100", "app/config", script)
         assert (status, words in err) == (1, True)
-        assert time.monotonic() - began < 5
+        assert time.monotonic() - started_at < 5
         pid = int((tmp_path / "pid").read_text())
         deadline = time.monotonic() + 5
-        while _runs(pid):
+        while _is_running(pid):
             assert time.monotonic() < deadline
             time.sleep(0.02)
 
 
-def _runs(pid: int) -> bool:
-    """Whether the process is alive; one that nobody has reaped yet is not."""
+def _is_running(pid: int) -> bool:
+    """Whether the process is alive and not a zombie."""
     try:
         return psutil.Process(pid).status() != psutil.STATUS_ZOMBIE
     except psutil.NoSuchProcess:
         return False
 
 
-def test_some_failed_renewals_are_survived_and_too_many_are_not(
+def test_renewal_failures_are_tolerated_up_to_a_limit(
     capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     server = Lockable(ttl="1s")
@@ -422,21 +422,21 @@ def test_some_failed_renewals_are_survived_and_too_many_are_not(
         assert (status, "2 consecutive renewals failed" in err) == (1, True)
 
 
-def test_a_command_that_ignores_the_end_is_killed(
+def test_a_command_that_ignores_the_stop_signal_is_killed(
     capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("nomadpy.cli.commands.variable_lock.END_S", 0.5)
     server = Lockable(ttl="1s")
     server.renewal = (409, json.dumps(ZERO))
     with answering(server.routes, monkeypatch):
-        began = time.monotonic()
+        started_at = time.monotonic()
         script = "trap '' TERM; while :; do sleep 0.1; done"
         status, _, err = run(capfd, "var", "lock", "app/config", script)
         assert (status, "sending SIGKILL" in err) == (1, True)
-        assert time.monotonic() - began < 5
+        assert time.monotonic() - started_at < 5
 
 
-def test_a_signal_ends_the_command_and_the_lock_is_given_back(
+def test_a_signal_stops_the_command_and_releases_the_lock(
     capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     server = Lockable()

@@ -1,4 +1,4 @@
-"""`volume ...`: what specifications become, what is sent, and what is shown."""
+"""`volume ...`: specification files, requests and output."""
 
 from __future__ import annotations
 
@@ -81,7 +81,7 @@ parameters {
 """
 
 
-def test_a_specification_in_hcl_becomes_what_the_api_takes() -> None:
+def test_an_hcl_specification_is_converted_to_api_form() -> None:
     assert read_spec(SPEC, name="volume.hcl") == {
         "Name": "data",
         "PluginID": "mkdir",
@@ -129,7 +129,7 @@ def test_sizes_are_decimal_unless_they_say_otherwise(text: str, bytes_: int) -> 
         ('{"Volume": 3}', "unknown host volume field 'Volume'"),
     ],
 )
-def test_a_specification_that_makes_no_sense_says_where(text: str, said: str) -> None:
+def test_specification_errors_include_their_position(text: str, said: str) -> None:
     with pytest.raises(CliError) as caught:
         read_spec(text, name="spec")
     assert said in str(caught.value)
@@ -173,7 +173,7 @@ def test_create_succeeds_for_a_token_that_cannot_read_nodes(
     assert (status, err) == (0, "")
 
 
-def test_create_reads_standard_input_and_may_return_at_once(
+def test_create_reads_stdin_and_can_detach(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sys, "stdin", io.StringIO('name = "data"\nnamespace = "prod"'))
@@ -187,7 +187,7 @@ def test_create_reads_standard_input_and_may_return_at_once(
     assert out == f"Warning: small\n==> Created host volume data with ID {ID}\n"
 
 
-def test_create_says_what_the_servers_say_and_what_is_wrong_with_the_file(
+def test_create_reports_server_and_file_errors(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp_path: pathlib.Path
 ) -> None:
     spec = tmp_path / "volume.hcl"
@@ -202,7 +202,7 @@ def test_create_says_what_the_servers_say_and_what_is_wrong_with_the_file(
     assert (status, "is neither valid UTF-8" in err) == (1, True)
 
 
-def test_register_is_sent_and_said(
+def test_register_sends_the_volume_and_confirms(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp_path: pathlib.Path
 ) -> None:
     spec = tmp_path / "volume.json"
@@ -251,7 +251,7 @@ def test_status_lists_volumes_and_shows_one(
         assert run(capsys, "volume", "status")[1] == "No dynamic host volumes\n"
 
 
-def test_delete_names_the_volume_and_says_so(
+def test_delete_sends_the_volume_id_and_confirms(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     route = f"DELETE /v1/volume/host/{ID}/delete"
@@ -301,7 +301,7 @@ def test_claims_are_listed_and_deleted(
         assert (status, "No volume claims match the prefix" in err) == (1, True)
 
 
-def test_init_writes_an_example_that_create_takes(
+def test_init_writes_an_example_that_create_accepts(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp_path: pathlib.Path
 ) -> None:
     monkeypatch.chdir(tmp_path)
@@ -330,8 +330,8 @@ def test_a_token_for_host_volumes_needs_no_csi_capability(capsys, monkeypatch):
 def test_creating_a_csi_volume_warns_about_an_external_id(capsys, monkeypatch, tmp_path):
     spec = tmp_path / "volume.hcl"
     spec.write_text('type = "csi"\nid = "db"\nplugin_id = "p"\nexternal_id = "vol-1"\n')
-    made = {"ID": "db", "ExternalID": "vol-2", "CreateIndex": 1, "ModifyIndex": 1}
-    with answering({"PUT /v1/volume/csi/db/create": {"Volumes": [made]}}, monkeypatch):
+    created = {"ID": "db", "ExternalID": "vol-2", "CreateIndex": 1, "ModifyIndex": 1}
+    with answering({"PUT /v1/volume/csi/db/create": {"Volumes": [created]}}, monkeypatch):
         status, _, err = run(capsys, "volume", "create", str(spec))
     assert (status, "nomadpy volume register" in err) == (0, True)
 

@@ -1,4 +1,4 @@
-"""Completion: what comes next in a line, and the real shells that ask for it."""
+"""Completion candidates, and completion in real shells."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ def after(line: str) -> list[str]:
         ("-", []),
     ],
 )
-def test_what_may_come_next(line: str, found: list[str]) -> None:
+def test_completion_candidates(line: str, found: list[str]) -> None:
     assert after(line) == found
 
 
@@ -86,9 +86,9 @@ def test_a_slow_server_is_not_waited_for(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with answering({"PUT /v1/search": lambda *_: time.sleep(0.5) or {}}, monkeypatch):
-        began = time.monotonic()
+        started_at = time.monotonic()
         assert run(capsys, "__complete", "fish", "job", "status", "") == (0, "", "")
-        assert time.monotonic() - began < 0.45
+        assert time.monotonic() - started_at < 0.45
 
 
 @pytest.mark.parametrize(
@@ -105,11 +105,11 @@ def test_names_are_quoted_for_bash(text: str, typed: str, given: str) -> None:
     assert for_bash(text, typed) == given
 
 
-def test_bash_is_given_what_stands_behind_the_equals_sign(
+def test_bash_gets_only_the_text_after_the_equals_sign(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    found = {"Matches": {"namespaces": ["prod", "bad\nname"]}}
-    with answering({"PUT /v1/search": found}, monkeypatch):
+    search_result = {"Matches": {"namespaces": ["prod", "bad\nname"]}}
+    with answering({"PUT /v1/search": search_result}, monkeypatch):
         assert run(capsys, "__complete", "bash", "nomadpy status -namespace=p")[1] == "prod\n"
         assert run(capsys, "__complete", "bash", "nomadpy status -region=a -namespace p")[1] == (
             "prod\n"
@@ -149,7 +149,7 @@ def test_a_real_shell_completes_a_command_and_a_job(
     capsys: pytest.CaptureFixture[str],
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """What the shell made of the keys is what the agent is asked."""
+    """The request to the agent shows what the shell completed."""
     if shutil.which(shell) is None:
         pytest.skip(f"no {shell} here; ./run test installs it")
     (home / ".config/fish").mkdir(parents=True)

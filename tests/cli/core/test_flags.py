@@ -1,4 +1,4 @@
-"""The flag parser: Go's spellings, anywhere in the line."""
+"""The parser accepts Go-style flags anywhere on the command line."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ FLAGS = (Flag("detach", ""), text("region", ""), number("n", ""), many("var", ""
         ["job", "-region", "eu"],
     ],
 )
-def test_a_text_flag_has_four_spellings_and_any_place(line: list[str]) -> None:
+def test_a_string_flag_has_four_forms_and_any_position(line: list[str]) -> None:
     options, operands = parse(FLAGS, line)
     assert options.text("region") == "eu"
     assert operands == ["job"]
@@ -67,7 +67,7 @@ def test_flags_end_after_the_operands_of_a_command_that_runs_another() -> None:
         (["-n=" + "9" * 5000], "must be an integer"),
     ],
 )
-def test_a_wrong_flag_is_named(line: list[str], words: str) -> None:
+def test_an_invalid_flag_is_reported(line: list[str], words: str) -> None:
     with pytest.raises(UsageError) as error:
         parse(FLAGS, line)
     assert words in str(error.value)

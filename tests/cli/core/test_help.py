@@ -36,9 +36,9 @@ def test_every_example_parses_with_the_flags_and_argument_count_of_its_command()
         command = load(name)
         for example in command.examples:
             program, *line = shlex.split(example)
-            found, rest = find(line)
-            assert (program, found) == ("nomadpy", name), example
+            entry, rest = find(line)
+            assert (program, entry) == ("nomadpy", name), example
             _, operands = parse(command.all_flags, rest, flags_end_after=command.flags_end_after)
-            least, most = command.operands
-            assert len(operands) >= least, example
-            assert most is None or len(operands) <= most, example
+            min_operands, max_operands = command.operands
+            assert len(operands) >= min_operands, example
+            assert max_operands is None or len(operands) <= max_operands, example

@@ -1,4 +1,4 @@
-"""What users and tasks have named never steers a terminal, breaks a line or ends a command."""
+"""User-supplied names cannot control the terminal, break a line or crash a command."""
 
 from __future__ import annotations
 
@@ -22,20 +22,20 @@ SHOWN = "job\\u001b[31m\\r\\u202e\\n2026-01-01T00:00:00.000Z [ERROR] forged\\u00
 
 
 @given(st.text())
-def test_printed_text_steers_nothing_and_stays_the_same_json(text: str) -> None:
-    shown = printable(text)
-    assert not set(shown) & set("\x00\x07\x08\r\x1b\x7f\x9b\u200f\u202e\u2028\u2066")
-    assert shown.count("\n") == text.count("\n")
+def test_escaping_removes_control_characters_and_preserves_json(text: str) -> None:
+    escaped = printable(text)
+    assert not set(escaped) & set("\x00\x07\x08\r\x1b\x7f\x9b\u200f\u202e\u2028\u2066")
+    assert escaped.count("\n") == text.count("\n")
     assert "\n" not in one_line(text)
     assert json.loads(printable(json.dumps(text, ensure_ascii=False))) == text
 
 
-def test_a_cell_is_one_line_whatever_it_holds() -> None:
+def test_a_cell_is_always_one_line() -> None:
     assert table("Name", [[NAME]]).splitlines()[1] == SHOWN
     assert pairs([("Name", NAME)]) == f"Name = {SHOWN}"
 
 
-def test_a_list_and_an_error_show_names_spelled_out(
+def test_names_are_escaped_in_lists_and_errors(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     stub = recorded("jobs", "list")[0] | {"ID": NAME}
@@ -48,7 +48,7 @@ def test_a_list_and_an_error_show_names_spelled_out(
         assert (status, "\x1b" in err, "\\u001b[31m" in err) == (1, False, True)
 
 
-def test_a_terminal_without_unicode_gets_other_characters_spelled_out(
+def test_non_ascii_is_escaped_on_a_terminal_without_unicode(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     out = io.TextIOWrapper(io.BytesIO(), encoding="ascii")
@@ -61,7 +61,7 @@ def test_a_terminal_without_unicode_gets_other_characters_spelled_out(
     assert json.loads(rest) == {"name": "計画 😀"}
 
 
-def test_a_logged_text_begins_no_line_of_its_own() -> None:
+def test_logged_text_cannot_forge_a_line() -> None:
     try:
         raise ValueError(NAME)
     except ValueError:

@@ -1,4 +1,4 @@
-"""What tasks wrote cannot control a terminal, and reaches a pipe unchanged."""
+"""Task output cannot control a terminal, and reaches a pipe unchanged."""
 
 import os
 import pty
@@ -25,13 +25,13 @@ WRITTEN = b"\x1b]0;owned\x07\x1b[2J\x1b[31mred\r\n\xff"
         (b"cut \x1b[3", "cut \\u001b[3"),
     ],
 )
-def test_only_lines_tabs_and_colours_stay(written, shown):
+def test_only_newlines_tabs_and_colors_are_kept(written, shown):
     assert "".join(for_terminal([written])) == shown
 
 
 @given(st.lists(st.sampled_from(b"\x1b[3;mJ\r\n\xc3\xbcx")).map(bytes))
-def test_it_does_not_matter_where_the_output_is_cut(data):
-    single = [bytes([one]) for one in data]
+def test_filtering_is_independent_of_chunking(data):
+    single = [bytes([byte]) for byte in data]
     assert "".join(for_terminal(single)) == "".join(for_terminal([data]))
 
 
@@ -40,12 +40,12 @@ def test_a_pipe_gets_the_bytes_unchanged(capfdbinary):
     assert capfdbinary.readouterr().out == WRITTEN
 
 
-def test_a_terminal_gets_text_and_its_colours_back(monkeypatch):
+def test_a_terminal_gets_text_and_a_color_reset(monkeypatch):
     screen, terminal = pty.openpty()
     tty.setraw(terminal)
-    with open(screen, "rb") as shown, os.fdopen(terminal, "w") as out:
+    with open(screen, "rb") as reader, os.fdopen(terminal, "w") as out:
         monkeypatch.setattr(sys, "stdout", out)
         write([WRITTEN])
         print("\0", file=out, flush=True)
-        seen = b"".join(iter(lambda: shown.read(1), b"\0"))
+        seen = b"".join(iter(lambda: reader.read(1), b"\0"))
     assert seen == b"\\u001b]0;owned\\u0007\\u001b[2J\x1b[31mred\n\\xff\x1b[0m"

@@ -23,10 +23,10 @@ def lines(file: str) -> list[str]:
 
 def cases(file: str) -> dict[str, str]:
     """Return the text of each case by its name."""
-    found = [case for line in lines(file) for case in _expanded(*line.split(" :: ", 1))]
-    if len(dict(found)) < len(found):
+    expanded = [case for line in lines(file) for case in _expanded(*line.split(" :: ", 1))]
+    if len(dict(expanded)) < len(expanded):
         raise ValueError(f"two cases in {file} have the same name")
-    return dict(found)
+    return dict(expanded)
 
 
 def multiline(text: str) -> str:
@@ -40,9 +40,11 @@ def in_parallel(observe: Callable[[str, str], Any], found: dict[str, str]) -> di
 
 
 def _expanded(name: str, text: str) -> Iterator[tuple[str, str]]:
-    found = _ALTERNATIVES.search(text)
-    if found is None:
+    match = _ALTERNATIVES.search(text)
+    if match is None:
         yield name, text
         return
-    for one in found[1].split(" | "):
-        yield from _expanded(f"{name}/{one}", text[: found.start()] + one + text[found.end() :])
+    for alternative in match[1].split(" | "):
+        yield from _expanded(
+            f"{name}/{alternative}", text[: match.start()] + alternative + text[match.end() :]
+        )

@@ -30,10 +30,12 @@ def apply(agent, rules):
 def described(policy):
     if policy is None:
         return "rejected"
-    found = {}
+    description = {}
     for path, value in fields(policy["RulesJSON"] | {"Raw": ""}).items():
-        found.setdefault(path.rstrip(".0123456789"), set()).add(value)
-    return json.dumps({path: " ".join(sorted(values)) for path, values in sorted(found.items())})
+        description.setdefault(path.rstrip(".0123456789"), set()).add(value)
+    return json.dumps(
+        {path: " ".join(sorted(values)) for path, values in sorted(description.items())}
+    )
 
 
 @probe(config=EFFECTIVE)
@@ -92,6 +94,8 @@ def grants(agent):
         user = copy.copy(agent)
         token = agent.call("/v1/acl/token", {"Type": "client", "Policies": [policy["Name"]]})
         user.token = token["SecretID"]
-        return " ".join(what for what, request in requests.items() if allowed(user, *request))
+        return " ".join(
+            operation for operation, request in requests.items() if allowed(user, *request)
+        )
 
     return in_parallel(granted, cases("acl_grants.txt"))

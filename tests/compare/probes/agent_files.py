@@ -109,7 +109,7 @@ def each_accepted(agent, path, arguments, changed):
 
 def block(agent, name, text):
     path = [] if name == "top" else name.split("/")
-    arguments = dict(one.split(" = ") for one in text.split("; "))
+    arguments = dict(assignment.split(" = ") for assignment in text.split("; "))
     seen = {
         "HCL": accepted(agent, as_hcl(path, arguments)),
         "JSON": accepted(agent, as_json(path, arguments)),
@@ -122,7 +122,7 @@ def block(agent, name, text):
             if re.fullmatch(pattern, value)
         }
         seen[kind] = each_accepted(agent, path, arguments, changed)
-    return {kind: found for kind, found in seen.items() if found != {}}
+    return {kind: result for kind, result in seen.items() if result != {}}
 
 
 @probe
@@ -137,5 +137,5 @@ def syntax(agent):
 
 @probe(config=EFFECTIVE)
 def effective(agent):
-    shown = flattened(management(agent).call("/v1/agent/self")["config"])
-    return {key: value for key, value in shown.items() if _SHOWN.fullmatch(key)}
+    config = flattened(management(agent).call("/v1/agent/self")["config"])
+    return {key: value for key, value in config.items() if _SHOWN.fullmatch(key)}

@@ -18,11 +18,11 @@ def until_client_works(agent, job_id):
 def services(agent):
     tags = ["${FROM_TEMPLATE}", "${secret.s.password}", "${PLAIN}"]
     checks = [check("http", Name="page", Path="/${NOMAD_DC}")]
-    one = daemon(
+    probe_task = daemon(
         SERVE,
         Services=[service("survivor", PortLabel="web", Tags=tags, Checks=checks)],
     )
-    alloc = run_in_scope(agent, "survivor", one)
+    alloc = run_in_scope(agent, "survivor", probe_task)
     until(lambda: [row["Status"] for row in alloc.checks()] == ["success"], "the check to pass")
     before = registered(alloc, 1)
     agent.restart()
@@ -45,7 +45,7 @@ def restart_delay(agent):
     until(lambda: alloc.state()["Restarts"], "the first failure")
     agent.restart()
     until_client_works(agent, "after-delayed")
-    return {"starts": sum(one.startswith("Started") for one in alloc.events())}
+    return {"starts": sum(event.startswith("Started") for event in alloc.events())}
 
 
 @probe
@@ -54,8 +54,8 @@ def templates(agent):
     path = "nomad/jobs/follower"
     agent.call(f"/v1/var/{path}", {"Items": {"v": "old"}})
     text = f'{{{{ with nomadVar "{path}" }}}}{{{{ .v }}}} {{{{ env .v.Value }}}}{{{{ end }}}} {{{{ env "meta.rack" }}}}'
-    one = daemon(Templates=[template(text, ChangeMode="noop")], Env={"new": "from env"})
-    alloc = run(agent, "follower", group(one, Networks=ports("web")))
+    probe_task = daemon(Templates=[template(text, ChangeMode="noop")], Env={"new": "from env"})
+    alloc = run(agent, "follower", group(probe_task, Networks=ports("web")))
     alloc.until_running()
     agent.restart()
     until(lambda: agent.call(f"/v1/var/{path}", {"Items": {"v": "new"}}), "the server")

@@ -44,20 +44,24 @@ TEMPLATES = [
 def view(agent, driver, mode):
     mapped = {"Label": "http", "To": 8080} if mode == "bridge" else {"Label": "http"}
     network = {"Mode": mode, "DynamicPorts": [mapped]}
-    one = daemon(LOOK_AROUND, driver=driver, Templates=TEMPLATES, Identity={"File": True})
+    probe_task = daemon(LOOK_AROUND, driver=driver, Templates=TEMPLATES, Identity={"File": True})
     volumes = {}
     if driver != "raw_exec":
         volumes = {"data": {"Name": "data", "Type": "host", "Source": "shared-r1"}}
-        one["VolumeMounts"] = [
+        probe_task["VolumeMounts"] = [
             {"Volume": "data", "Destination": "/mnt/${meta.rack}"},
             {"Volume": "data", "Destination": "/mnt/ro", "ReadOnly": True},
         ]
-    alloc = run(agent, f"view-{driver}-{mode}", group(one, Networks=[network], Volumes=volumes))
+    alloc = run(
+        agent, f"view-{driver}-{mode}", group(probe_task, Networks=[network], Volumes=volumes)
+    )
     output = alloc.output()
     # Docker's own choices: a container's ID as its host name, and its address on Docker's bridge.
     output = re.sub(r"\b[0-9a-f]{12}\b", "<container id>", output)
-    found = sections(re.sub(r"\b172\.31\.\d+\.\d+\b", "<container ip>", output))
-    return found | {name: pairs(found[name]) for name in ("env", "files", "writable", "mounts")}
+    observed = sections(re.sub(r"\b172\.31\.\d+\.\d+\b", "<container ip>", output))
+    return observed | {
+        name: pairs(observed[name]) for name in ("env", "files", "writable", "mounts")
+    }
 
 
 @probe(each={f"{d}.{mode}": (d, mode) for d in ("exec", "docker") for mode in ("host", "bridge")})
@@ -74,8 +78,8 @@ def dns(agent, driver, mode):
     if (driver, mode) == ("docker", "bridge"):
         network["Hostname"] = "${NOMAD_META_zone}-${NOMAD_ALLOC_INDEX}-${meta.rack}"
         script += "; echo '## hostname'; hostname"
-    one = group(task(script, driver=driver), Networks=[network], Meta={"zone": "north"})
-    return sections(run(agent, f"dns-{driver}-{mode}", one).output())
+    task_group = group(task(script, driver=driver), Networks=[network], Meta={"zone": "north"})
+    return sections(run(agent, f"dns-{driver}-{mode}", task_group).output())
 
 
 @probe(each={driver: (driver,) for driver in DRIVERS})
@@ -85,7 +89,7 @@ def user(agent, driver):
     echo template=$(stat -c '%a %u:%g' $NOMAD_TASK_DIR/out)
     echo token=$(stat -c '%a %u:%g' $NOMAD_SECRETS_DIR/nomad_token)
     """
-    one = task(
+    probe_task = task(
         script, driver=driver, User="nobody", Templates=[template("x")], Identity={"File": True}
     )
-    return pairs(run(agent, f"user-{driver}", group(one)).output())
+    return pairs(run(agent, f"user-{driver}", group(probe_task)).output())

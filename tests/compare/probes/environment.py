@@ -66,8 +66,8 @@ def run_in_scope(agent, job_id, one, *, kind="batch", **group_fields):
         *one.get("Templates", ()),
     ]
     one["Secrets"] = [{"Name": "s", "Provider": "nomad", "Path": f"nomad/jobs/{job_id}"}]
-    whole = group(one, Networks=ports("web", "http-api"), **group_fields)
-    return run(agent, job_id, whole, kind=kind, Meta={"color": "blue", "a-b": "dash"})
+    task_group = group(one, Networks=ports("web", "http-api"), **group_fields)
+    return run(agent, job_id, task_group, kind=kind, Meta={"color": "blue", "a-b": "dash"})
 
 
 def with_prefix(prefix, output):
@@ -104,9 +104,9 @@ def scope_of_config(agent):
         "env_dash",
     )
     words = [f"{name}={text}" for name, text in REFERENCES.items() if name not in unknown]
-    one = task('for word; do echo "$word"; done')
-    one["Config"]["args"] += ["sh", *words]
-    return pairs(run_in_scope(agent, "scope-config", one).output())
+    probe_task = task('for word; do echo "$word"; done')
+    probe_task["Config"]["args"] += ["sh", *words]
+    return pairs(run_in_scope(agent, "scope-config", probe_task).output())
 
 
 @probe
@@ -122,8 +122,8 @@ def scope_of_template_env(agent):
         if text.count("$") == 1 and text.startswith("${")
     }
     text = "".join(f"{key}={{{{ env `{name}` }}}}\n" for key, name in names.items())
-    one = task("cat local/out", Templates=[template(text + "data=${NOMAD_DC}\n")])
-    return pairs(run_in_scope(agent, "scope-template", one).output())
+    probe_task = task("cat local/out", Templates=[template(text + "data=${NOMAD_DC}\n")])
+    return pairs(run_in_scope(agent, "scope-template", probe_task).output())
 
 
 @probe
@@ -134,14 +134,14 @@ def scope_of_template_paths(agent):
         for name, text in REFERENCES.items()
         if name not in (*left_out, "runtime")
     ]
-    one = task("ls local/paths", Templates=templates)
-    return pairs(run_in_scope(agent, "scope-paths", one).output())
+    probe_task = task("ls local/paths", Templates=templates)
+    return pairs(run_in_scope(agent, "scope-paths", probe_task).output())
 
 
 @probe
 def names(agent):
     """How labels, meta keys and env keys become variable names, and which definition wins."""
-    one = task(
+    probe_task = task(
         ENV,
         Meta={"level": "task", "dot.key": "1", "dash-key": "2", "MiXed": "3", "sp ace": "4"},
         Env={
@@ -164,8 +164,8 @@ def names(agent):
             template("is_twice=second", "local/c", Envvars=True),
         ],
     )
-    whole = group(
-        one,
+    task_group = group(
+        probe_task,
         Meta={"level": "group", "group": "group", "chain": "${node.class}", "${meta.rack}": "key"},
         Networks=[
             {
@@ -174,7 +174,9 @@ def names(agent):
             }
         ],
     )
-    alloc = run(agent, "names", whole, Name="other name", Meta={"level": "job", "group": "job"})
+    alloc = run(
+        agent, "names", task_group, Name="other name", Meta={"level": "job", "group": "job"}
+    )
     prefixes = (
         "is_",
         "NOMAD_META",
@@ -205,21 +207,23 @@ def task_networks(agent):
 
 @probe
 def limits(agent):
-    one = task(ENV, Resources={"CPU": 123, "MemoryMB": 45, "MemoryMaxMB": 90})
-    found = pairs(run(agent, "limits", group(one)).output())
-    return {k: v for k, v in found.items() if k.startswith(("NOMAD_CPU", "NOMAD_MEMORY"))}
+    probe_task = task(ENV, Resources={"CPU": 123, "MemoryMB": 45, "MemoryMaxMB": 90})
+    variables = pairs(run(agent, "limits", group(probe_task)).output())
+    return {k: v for k, v in variables.items() if k.startswith(("NOMAD_CPU", "NOMAD_MEMORY"))}
 
 
 @probe
 def dispatch(agent):
     script = f"echo '## env'; {ENV} | grep -e ^NOMAD_JOB -e ^NOMAD_META -e ^NOMAD_ALLOC_NAME; echo '## payload'; cd local; find in -type f | xargs stat -c '%n %a %u:%g %s'"
-    one = task(script, DispatchPayload={"File": "in/${NOMAD_DC}"})
+    probe_task = task(script, DispatchPayload={"File": "in/${NOMAD_DC}"})
     parameters = {"MetaRequired": ["needed"], "MetaOptional": ["left-out", "default"]}
-    register(agent, "dispatch", group(one), ParameterizedJob=parameters, Meta={"default": "d"})
+    register(
+        agent, "dispatch", group(probe_task), ParameterizedJob=parameters, Meta={"default": "d"}
+    )
     body = {"Payload": base64.b64encode(b"payload").decode(), "Meta": {"needed": "${node.class}"}}
     child = agent.call("/v1/job/dispatch/dispatch", body)["DispatchedJobID"]
-    found = sections(allocations(agent, child, 1)["g"].output())
-    return found | {"env": pairs(found["env"])}
+    observed = sections(allocations(agent, child, 1)["g"].output())
+    return observed | {"env": pairs(observed["env"])}
 
 
 @probe
@@ -231,8 +235,8 @@ def env_file(agent):
             "is_backslash=a\\b", "is_json={\"a\":1}", "is_crlf=1\r", "# is_off=1", "is_path/x=1", "is_dollar=$HOME",
         ]
     )  # fmt: skip
-    one = task(ENV, Templates=[template(text, Envvars=True)])
-    return with_prefix("is_", run(agent, "env-file", group(one)).output())
+    probe_task = task(ENV, Templates=[template(text, Envvars=True)])
+    return with_prefix("is_", run(agent, "env-file", group(probe_task)).output())
 
 
 @probe(
@@ -243,9 +247,9 @@ def env_file(agent):
     }
 )
 def expression_in_config(agent, expression):
-    one = task('echo "$0"')
-    one["Config"]["args"].append(expression)
-    alloc = run(agent, f"expression-{len(expression)}", group(one))
+    probe_task = task('echo "$0"')
+    probe_task["Config"]["args"].append(expression)
+    alloc = run(agent, f"expression-{len(expression)}", group(probe_task))
     return {"output": alloc.output() if alloc.until_ended() == "complete" else "<the task fails>"}
 
 
@@ -253,7 +257,7 @@ def expression_in_config(agent, expression):
 def scope_of_other_fields(agent):
     """The path of an identity's file."""
     agent.call("/v1/var/nomad/jobs/other-fields", {"Items": {"key": "value"}})
-    one = task(
+    probe_task = task(
         "echo secret=$S; echo token=$(ls local)",
         Env={"S": "${secret.s.key}"},
         Secrets=[{"Name": "s", "Provider": "nomad", "Path": "nomad/jobs/other-fields"}],
@@ -261,4 +265,4 @@ def scope_of_other_fields(agent):
             {"Name": "a", "Audience": ["a"], "File": True, "Filepath": "local/${NOMAD_DC}.jwt"}
         ],
     )
-    return pairs(run(agent, "other-fields", group(one)).output())
+    return pairs(run(agent, "other-fields", group(probe_task)).output())

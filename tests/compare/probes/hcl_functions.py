@@ -19,11 +19,11 @@ def arguments(agent):
     seen = {}
     for call in lines("functions.txt"):
         name, _, rest = call.partition("(")
-        given = rest[:-1].split(" , ")
+        valid_args = rest[:-1].split(" , ")
         seen[f"{name}/valid"] = evaluate(agent, call)
-        for at in range(len(given)):
+        for at in range(len(valid_args)):
             for value in VALUES:
-                changed = ", ".join([*given[:at], value, *given[at + 1 :]])
+                changed = ", ".join([*valid_args[:at], value, *valid_args[at + 1 :]])
                 seen[f"{name}/{at + 1}/{value}"] = evaluate(agent, f"{name}({changed})")
     return seen
 

@@ -28,18 +28,18 @@ IDENTITIES = {
 
 
 def claims_of(alloc):
-    found = {}
+    observed = {}
     for name, token in pairs(alloc.output()).items():
         if not token:
-            found[name] = "no token"
+            observed[name] = "no token"
             continue
         header, claims = (
             json.loads(base64.urlsafe_b64decode(f"{part}==")) for part in token.split(".")[:2]
         )
         issued = claims.pop("iat")
         claims |= {key: f"iat + {claims[key] - issued}" for key in ("nbf", "exp") if key in claims}
-        found[name] = claims | {"jti": bool(claims["jti"]), "alg": header["alg"]}
-    return alloc.normalized(found)
+        observed[name] = claims | {"jti": bool(claims["jti"]), "alg": header["alg"]}
+    return alloc.normalized(observed)
 
 
 @probe

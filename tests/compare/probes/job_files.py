@@ -62,7 +62,7 @@ def stages(agent, case, wanted):
         "canonical": lambda: parse(agent, text, canonicalize=True),
         "stored": lambda: stored(agent, job),
     }
-    return {stage: fields(found) if (found := steps[stage]()) else REJECTED for stage in wanted}
+    return {stage: fields(result) if (result := steps[stage]()) else REJECTED for stage in wanted}
 
 
 def changes(job, reference):
@@ -132,7 +132,7 @@ def values(agent):
 def encodings(agent):
     text = job_file("@job meta { a = <<EOT; one; two; EOT }")
     files = {"byte-order mark": f"\ufeff{text}", "CRLF": text.replace("\n", "\r\n")}
-    return {name: (parse(agent, one) or {}).get("Meta") for name, one in files.items()}
+    return {name: (parse(agent, content) or {}).get("Meta") for name, content in files.items()}
 
 
 @probe

@@ -13,15 +13,15 @@ UP = "touch $NOMAD_ALLOC_DIR/data/up"
 
 
 def outcome(alloc, *names):
-    found = {"status": alloc.until_ended()}
+    observed = {"status": alloc.until_ended()}
     for name in names or ("t",):
         state = alloc.state(name)
-        found[name] = {
+        observed[name] = {
             "events": alloc.events(name),
             "failed": state["Failed"],
             "restarts": state["Restarts"],
         }
-    return found
+    return observed
 
 
 @probe(
@@ -35,12 +35,12 @@ def outcome(alloc, *names):
 )
 def ends(agent, script, kind, policy):
     job_id = f"ends-{kind}-{script.split()[0]}-{policy['Attempts']}"
-    whole = group(task(script), RestartPolicy=policy)
+    task_group = group(task(script), RestartPolicy=policy)
     return outcome(
         run(
             agent,
             job_id,
-            whole,
+            task_group,
             kind=kind,
             Update={"MaxParallel": 0} if kind == "service" else None,
         )
@@ -49,24 +49,24 @@ def ends(agent, script, kind, policy):
 
 @probe
 def missing_command(agent):
-    one = task(Config={"command": "/no/such/program"})
-    alloc = run(agent, "missing-command", group(one, RestartPolicy=QUICK))
+    probe_task = task(Config={"command": "/no/such/program"})
+    alloc = run(agent, "missing-command", group(probe_task, RestartPolicy=QUICK))
     return {
         "status": alloc.until_ended(),
-        "events": [one.partition(":")[0] for one in alloc.events()],
+        "events": [event.partition(":")[0] for event in alloc.events()],
     }
 
 
 @probe
 def sibling_fails(agent):
-    whole = group(task(f"{AFTER_OTHER}; exit 1"), daemon(UP, name="other"))
-    return outcome(run(agent, "sibling", whole), "t", "other")
+    task_group = group(task(f"{AFTER_OTHER}; exit 1"), daemon(UP, name="other"))
+    return outcome(run(agent, "sibling", task_group), "t", "other")
 
 
 @probe
 def leader_ends(agent):
-    whole = group(task(AFTER_OTHER, Leader=True), daemon(UP, name="other"))
-    return outcome(run(agent, "leader", whole), "t", "other")
+    task_group = group(task(AFTER_OTHER, Leader=True), daemon(UP, name="other"))
+    return outcome(run(agent, "leader", task_group), "t", "other")
 
 
 @probe
@@ -76,10 +76,10 @@ def order(agent):
         return task(script, name, Lifecycle=hook and {"Hook": hook})
 
     sidecar = daemon(name="sidecar", Lifecycle={"Hook": "prestart", "Sidecar": True})
-    whole = group(
+    task_group = group(
         note("after", "poststop"), note("t", more="sleep 1"), note("before", "prestart"), sidecar
     )
-    alloc = run(agent, "order", whole)
+    alloc = run(agent, "order", task_group)
     return outcome(alloc, "before", "t", "sidecar", "after") | {
         "order": alloc.file("alloc/data/order")
     }
@@ -130,32 +130,32 @@ def template_change(agent, mode):
     }
     fields = {"signal": {"ChangeSignal": "sighup"}, "script": {"ChangeScript": script}}
     text = f'{{{{ with nomadVar "{path}" }}}}{{{{ .v }}}}{{{{ end }}}}'
-    one = task(SIGNALS, Templates=[template(text, ChangeMode=mode, **fields.get(mode, {}))])
-    alloc = run(agent, job_id, group(one))
+    probe_task = task(SIGNALS, Templates=[template(text, ChangeMode=mode, **fields.get(mode, {}))])
+    alloc = run(agent, job_id, group(probe_task))
     alloc.output()
     alloc.until_running()
     agent.call(f"/v1/var/{path}", {"Items": {"v": "new"}})
     until(lambda: alloc.file("t/local/out") == "new", "the new file")
-    found = {}
+    observed = {}
     if mode == "restart":
         alloc.until_running(restarts=1)
     if mode == "script":
-        found["script"] = until(lambda: alloc.file("t/local/ran"), "the script")
+        observed["script"] = until(lambda: alloc.file("t/local/ran"), "the script")
     if mode != "noop":
         until(lambda: len(alloc.events()) > 3, "the event", 30)
     if mode in ("restart", "signal"):
-        found["received"] = until(alloc.output, "the signal")
-    return found | {"events": alloc.events()}
+        observed["received"] = until(alloc.output, "the signal")
+    return observed | {"events": alloc.events()}
 
 
 @probe(each={"default": (False,), "render_templates": (True,)})
 def files_after_restart(agent, render):
     """Whether a restart overwrites a rendered file that the task has changed."""
-    one = task(
+    probe_task = task(
         "cat local/out; echo ' changed' >>local/out; exit 1", Templates=[template("rendered\n")]
     )
-    whole = group(one, RestartPolicy=QUICK | {"RenderTemplates": render})
-    alloc = run(agent, f"files-after-restart-{render}", whole)
+    task_group = group(probe_task, RestartPolicy=QUICK | {"RenderTemplates": render})
+    alloc = run(agent, f"files-after-restart-{render}", task_group)
     alloc.until_ended()
     return {"file": alloc.file("t/local/out")}
 
@@ -165,8 +165,8 @@ def restart_without_variable(agent):
     path = "nomad/jobs/variable-gone"
     agent.call(f"/v1/var/{path}", {"Items": {"v": "kept"}})
     text = f'V={{{{ with nomadVar "{path}" }}}}{{{{ .v }}}}{{{{ end }}}}\n'
-    one = daemon("cat local/out; echo $V", Templates=[template(text, Envvars=True)])
-    alloc = run(agent, "variable-gone", group(one, RestartPolicy=QUICK))
+    probe_task = daemon("cat local/out; echo $V", Templates=[template(text, Envvars=True)])
+    alloc = run(agent, "variable-gone", group(probe_task, RestartPolicy=QUICK))
     alloc.output()
     alloc.until_running()
     agent.call(f"/v1/var/{path}", method="DELETE")

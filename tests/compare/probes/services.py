@@ -22,16 +22,18 @@ SERVE = "mkdir -p $NOMAD_TASK_DIR/www; echo ok >$NOMAD_TASK_DIR/www/dc1; httpd -
 
 
 def registered(alloc, count):
-    rows = until(lambda: len(found := alloc.services()) >= count and found, f"{count} services")
+    rows = until(
+        lambda: len(services := alloc.services()) >= count and services, f"{count} services"
+    )
     return {row.pop("ServiceName"): row for row in rows}
 
 
 @probe
 def scope_of_tags(agent):
     tags = [f"{name}={text}" for name, text in REFERENCES.items()]
-    one = daemon(Services=[service("in-task", Tags=tags)])
+    probe_task = daemon(Services=[service("in-task", Tags=tags)])
     of_group = [service("in-group", Tags=tags), service("names-task", Tags=tags, TaskName="t")]
-    alloc = run_in_scope(agent, "scope-tags", one, Services=of_group)
+    alloc = run_in_scope(agent, "scope-tags", probe_task, Services=of_group)
     return {name: pairs("\n".join(row["Tags"])) for name, row in registered(alloc, 3).items()}
 
 
@@ -49,15 +51,15 @@ def names_and_addresses(agent):
         service("", PortLabel="web"),
         service("${BASE}-${TASK}-x", PortLabel="web", Tags=["${JOB}"]),
     ]
-    whole = group(daemon(Services=of_task), Services=of_group, Networks=ports("web"))
-    return registered(run(agent, "addresses", whole), len(of_group) + len(of_task))
+    task_group = group(daemon(Services=of_task), Services=of_group, Networks=ports("web"))
+    return registered(run(agent, "addresses", task_group), len(of_group) + len(of_task))
 
 
 @probe
 def without_a_network(agent):
-    whole = group(daemon(Services=[service("bare-task")]), Services=[service("bare-group")])
-    found = registered(run(agent, "no-network", whole), 2)
-    return {name: row["Address"] for name, row in found.items()}
+    task_group = group(daemon(Services=[service("bare-task")]), Services=[service("bare-group")])
+    services = registered(run(agent, "no-network", task_group), 2)
+    return {name: row["Address"] for name, row in services.items()}
 
 
 @probe
@@ -84,11 +86,13 @@ def checks(agent):
         check("http", Name="readiness", Path="/dc1?a=b", OnUpdate="ignore"),
         check(Name="closed", PortLabel="closed"),
     ]
-    one = daemon(
+    probe_task = daemon(
         SERVE, Env={"PAGE": "dc1"}, Services=[service("checked", PortLabel="web", Checks=of_task)]
     )
     of_group = [service("checked-group", PortLabel="web", Checks=[check(Name="group")])]
-    alloc = run(agent, "checks", group(one, Services=of_group, Networks=ports("web", "closed")))
+    alloc = run(
+        agent, "checks", group(probe_task, Services=of_group, Networks=ports("web", "closed"))
+    )
     alloc.output()
 
     def settled():
@@ -136,11 +140,11 @@ def before_main_tasks(agent):
 @probe
 def check_restart(agent):
     failing = check(Name="dead", CheckRestart={"Limit": 1, "Grace": SECOND})
-    one = daemon(Services=[service("restarted", PortLabel="web", Checks=[failing])])
+    probe_task = daemon(Services=[service("restarted", PortLabel="web", Checks=[failing])])
     alloc = run(
         agent,
         "check-restart",
-        group(one, Networks=ports("web")),
+        group(probe_task, Networks=ports("web")),
         kind="service",
         Update={"MaxParallel": 0},
     )
@@ -149,12 +153,12 @@ def check_restart(agent):
 
 @probe
 def while_prestart_runs(agent):
-    whole = group(
+    task_group = group(
         daemon(name="before", Lifecycle={"Hook": "prestart"}),
         daemon(),
         Services=[service("too-early")],
     )
-    alloc = run(agent, "too-early", whole)
+    alloc = run(agent, "too-early", task_group)
     alloc.output("before")
     alloc.until_running("before")
     return {"services": [row["ServiceName"] for row in alloc.services()]}

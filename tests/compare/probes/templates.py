@@ -45,17 +45,17 @@ def render(agent, batches, **fields):
             group(task(Templates=templates, Env={"N": "3", "EMPTY": ""}), name=str(number))
         )
     register(agent, job_id, *groups)
-    allocs, found, again = allocations(agent, job_id, len(groups)), {}, []
+    allocs, outputs, retries = allocations(agent, job_id, len(groups)), {}, []
     for number, batch in enumerate(batches):
         alloc = allocs[str(number)]
         if alloc.until_ended() == "complete":
-            found |= zip(batch, alloc.file("t/local/out").split(SEPARATOR), strict=True)
+            outputs |= zip(batch, alloc.file("t/local/out").split(SEPARATOR), strict=True)
         elif len(batch) == 1:
-            found[batch[0]] = FAILS
+            outputs[batch[0]] = FAILS
         else:
             size = -(-len(batch) // 4)
-            again += [batch[start : start + size] for start in range(0, len(batch), size)]
-    return found | (render(agent, again, **fields) if again else {})
+            retries += [batch[start : start + size] for start in range(0, len(batch), size)]
+    return outputs | (render(agent, retries, **fields) if retries else {})
 
 
 @probe
@@ -68,15 +68,15 @@ def functions(agent):
     strict = listed_cases.pop("error_on_missing_key")
     batches = [listed_cases["renders"], listed_cases["lenient"]]
     batches += [
-        [one]
-        for name, some in listed_cases.items()
+        [case]
+        for name, section in listed_cases.items()
         if name not in ("renders", "lenient")
-        for one in some
+        for case in section
     ]
-    found = render(agent, batches)
-    return {name: {one: found[one] for one in some} for name, some in listed_cases.items()} | {
-        "error_on_missing_key": render(agent, [[one] for one in strict], ErrMissingKey=True)
-    }
+    outputs = render(agent, batches)
+    return {
+        name: {case: outputs[case] for case in section} for name, section in listed_cases.items()
+    } | {"error_on_missing_key": render(agent, [[case] for case in strict], ErrMissingKey=True)}
 
 
 @probe
@@ -84,7 +84,7 @@ def failure_events(agent):
     alloc = run(agent, "bad-template", group(task(Templates=[template('\n{{ parseInt "x" }}')])))
     return {
         "status": alloc.until_ended(),
-        "events": [one.partition(":")[0] for one in alloc.events()],
+        "events": [event.partition(":")[0] for event in alloc.events()],
     }
 
 

@@ -16,9 +16,9 @@ def scenario_description(consul):
     config, member = described["Config"], described["Member"]
     assert (config["Datacenter"], config["NodeName"], config["Server"]) == ("dc1", "node1", True)
     (listed,) = consul.raw.get("/v1/agent/members").json
-    for one in (member, listed):
-        assert (one["Name"], one["Addr"], one["Status"]) == ("node1", "127.0.0.1", 1)
-        assert (one["Tags"]["role"], one["Tags"]["id"]) == ("consul", config["NodeID"])
+    for entry in (member, listed):
+        assert (entry["Name"], entry["Addr"], entry["Status"]) == ("node1", "127.0.0.1", 1)
+        assert (entry["Tags"]["role"], entry["Tags"]["id"]) == ("consul", config["NodeID"])
     consul.get("/v1/health/node/node1?filter=CheckID%20%3D%3D%20serfHealth")
     assert consul.raw.get("/v1/catalog/services").json["consul"] == []
 

@@ -115,10 +115,10 @@ def scenario_blocking_query(consul):
     with ThreadPoolExecutor() as pool:
         waiting = pool.submit(consul.raw.get, f"{path}&index={before}&wait=5m")
         register(consul, "b1", "queue", status="passing")
-        woken = waiting.result()
-    assert (woken.index > before, len(woken.json)) == (True, 1)
+        unblocked = waiting.result()
+    assert (unblocked.index > before, len(unblocked.json)) == (True, 1)
     deregister(consul, "b1", "b2")
-    assert consul.get(f"{path}&index={woken.index}&wait=5m").index > woken.index
+    assert consul.get(f"{path}&index={unblocked.index}&wait=5m").index > unblocked.index
 
 
 def scenario_invalid_registrations(consul):

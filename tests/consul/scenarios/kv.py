@@ -12,8 +12,8 @@ def session(consul, **fields):
 
 
 def entry(consul, key):
-    (found,) = consul.get(f"/v1/kv/{key}").json
-    return found
+    (row,) = consul.get(f"/v1/kv/{key}").json
+    return row
 
 
 def op(verb, key, value=None, **fields):
@@ -130,7 +130,7 @@ def scenario_sessions(consul):
         consul.get(f"/v1/session/info/{created}")
         consul.put(f"/v1/session/renew/{created}")
         for path in ("list", "node/node1"):
-            assert created in [one["ID"] for one in consul.raw.get(f"/v1/session/{path}").json]
+            assert created in [row["ID"] for row in consul.raw.get(f"/v1/session/{path}").json]
         consul.put(f"/v1/session/destroy/{created}")
     consul.get(f"/v1/session/info/{created}")
     consul.put(f"/v1/session/renew/{created}")
@@ -265,5 +265,5 @@ def scenario_transactions(consul):
         consul.put("/v1/txn", body, status_only=True)
     large = [op("set", f"txn/{name}", b"x" * 300_000) for name in "ab"]
     consul.put("/v1/txn", large, status_only=True)
-    for one in (holder, other):
-        consul.put(f"/v1/session/destroy/{one}")
+    for session_id in (holder, other):
+        consul.put(f"/v1/session/destroy/{session_id}")

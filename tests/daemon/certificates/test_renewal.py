@@ -1,4 +1,4 @@
-"""When a certificate is renewed, and that one which cannot be used never replaces the old one."""
+"""Certificate renewal. An unusable certificate never replaces the current one."""
 
 from __future__ import annotations
 
@@ -30,24 +30,24 @@ NS = 1_000_000_000
 
 
 def test_a_certificate_is_renewed_at_two_thirds_of_its_life() -> None:
-    ends = 90 * DAY * NS
-    assert due_in_s(0, ends, 0) == 60 * DAY
-    assert due_in_s(0, ends, 61 * DAY * NS) == -DAY
+    expires_ns = 90 * DAY * NS
+    assert due_in_s(0, expires_ns, 0) == 60 * DAY
+    assert due_in_s(0, expires_ns, 61 * DAY * NS) == -DAY
 
 
 class Signer:
-    """A cluster with this authority."""
+    """A fake cluster that signs with this CA."""
 
     def __init__(self, authority: tuple[bytes, bytes]) -> None:
         self.authority = authority
 
     async def call(self, method: Any, request: Renewal, *, timeout_s: float | None = None) -> Any:
-        asked = request.signing_request
-        names = names_of_request(asked)
+        csr = request.signing_request
+        names = names_of_request(csr)
         return Renewed(
             certificate=certify(
                 *self.authority,
-                key_of_request(asked),
+                key_of_request(csr),
                 "client",
                 "global",
                 names=names.dns,
@@ -60,12 +60,12 @@ class Signer:
         raise NotImplementedError
 
 
-async def test_the_next_certificate_has_the_same_names_and_must_fit(tmp_path: Path) -> None:
+async def test_a_renewed_certificate_keeps_its_names_and_is_verified(tmp_path: Path) -> None:
     clock = SystemClock()
-    own, other = (create_ca(now_ns=clock.now_ns()) for _ in range(2))
+    own_ca, other_ca = (create_ca(now_ns=clock.now_ns()) for _ in range(2))
     ca, certificate, key = (tmp_path / name for name in ("ca.pem", "node.pem", "key.pem"))
-    ca.write_bytes(own[0])
-    pair = issue_certificate(*own, "client", "global", ips=["10.0.0.9"], now_ns=clock.now_ns())
+    ca.write_bytes(own_ca[0])
+    pair = issue_certificate(*own_ca, "client", "global", ips=["10.0.0.9"], now_ns=clock.now_ns())
     for file, text in zip((certificate, key), pair, strict=True):
         file.write_bytes(text)
     reloaded: list[int] = []
@@ -77,9 +77,9 @@ async def test_the_next_certificate_has_the_same_names_and_must_fit(tmp_path: Pa
         return CertificateRenewal(Signer(authority), material, lambda: reloaded.append(1), clock)
 
     with pytest.raises(ConfigError, match="not issued by the CA"):
-        await renewal(other).renew()
+        await renewal(other_ca).renew()
     assert (certificate.read_bytes(), reloaded) == (pair[0], [])
-    await renewal(own).renew()
+    await renewal(own_ca).renew()
     assert certificate.read_bytes() != pair[0]
     assert names_of_certificate(certificate.read_bytes()) == Names(ips=("10.0.0.9",))
     assert reloaded == [1]
@@ -88,19 +88,19 @@ async def test_the_next_certificate_has_the_same_names_and_must_fit(tmp_path: Pa
 
 async def test_a_renewal_replaces_an_address_that_the_host_no_longer_advertises(tmp_path):
     clock = SystemClock()
-    authority = create_ca(now_ns=clock.now_ns())
+    ca = create_ca(now_ns=clock.now_ns())
     files = [tmp_path / name for name in ("ca.pem", "node.pem", "key.pem")]
     pair = issue_certificate(
-        *authority, "client", "global", ips=["10.0.0.5", "203.0.113.7"], now_ns=clock.now_ns()
+        *ca, "client", "global", ips=["10.0.0.5", "203.0.113.7"], now_ns=clock.now_ns()
     )
-    for file, text in zip(files, (authority[0], *pair), strict=True):
+    for file, text in zip(files, (ca[0], *pair), strict=True):
         file.write_bytes(text)
     config = load_text('data_dir = "/data"\nclient { enabled = true }')
 
     async def renewed_at(address):
         network = HostNetwork(config, {"eth0": [address]}, "eth0", "eth0")
         await CertificateRenewal(
-            Signer(authority), lambda: load_material(*files), lambda: None, clock, network
+            Signer(ca), lambda: load_material(*files), lambda: None, clock, network
         ).renew()
         return names_of_certificate(files[1].read_bytes()).ips
 
@@ -108,11 +108,11 @@ async def test_a_renewal_replaces_an_address_that_the_host_no_longer_advertises(
     assert await renewed_at("10.0.0.9") == ("10.0.0.9",)
 
 
-def test_no_node_gets_the_name_of_a_role_or_of_another() -> None:
-    asked = Names(
+def test_a_node_cannot_request_a_role_name_or_another_nodes_name() -> None:
+    requested = Names(
         dns=("web", "SERVER.global.nomad", "nomad", "x.nomad.", "*", "db"), ips=("10.0.0.1", "::1")
     )
-    assert names_granted(asked, {"db", "10.0.0.1"}) == Names(dns=("web",), ips=("::1",))
+    assert names_granted(requested, {"db", "10.0.0.1"}) == Names(dns=("web",), ips=("::1",))
 
 
 def test_a_request_for_very_many_names_is_refused() -> None:

@@ -1,4 +1,4 @@
-"""What /v1/agent/self shows of the configuration, and that no secret is part of it."""
+"""/v1/agent/self shows the configuration without its secrets."""
 
 from __future__ import annotations
 
@@ -83,16 +83,16 @@ def test_no_secret_of_any_kind_is_shown() -> None:
     assert REDACTED in text
 
 
-def test_what_is_no_secret_is_shown() -> None:
-    found = shown(SECRETS)
-    assert found["Client"]["Options"]["driver.raw_exec.enable"] == "1"
-    assert found["Client"]["Meta"]["rack"] == "r1"
-    assert found["HTTPAPIResponseHeaders"]["X-Frame-Options"] == "DENY"
-    assert found["TLSConfig"]["CAFile"] == "/etc/ca.pem"
-    docker = next(p for p in found["Plugins"] if p["Name"] == "docker")
+def test_non_secret_settings_are_shown() -> None:
+    config = shown(SECRETS)
+    assert config["Client"]["Options"]["driver.raw_exec.enable"] == "1"
+    assert config["Client"]["Meta"]["rack"] == "r1"
+    assert config["HTTPAPIResponseHeaders"]["X-Frame-Options"] == "DENY"
+    assert config["TLSConfig"]["CAFile"] == "/etc/ca.pem"
+    docker = next(p for p in config["Plugins"] if p["Name"] == "docker")
     assert docker["Config"]["volumes"] == {"enabled": True}
     assert docker["Config"]["endpoint"] == f"tcp://{REDACTED}@10.0.0.9:2375"
-    assert found["ConfigPaths"] == ["config.hcl"]
+    assert config["ConfigPaths"] == ["config.hcl"]
 
 
 def test_the_first_key_is_acl_and_its_unset_limits_are_zero() -> None:
@@ -104,20 +104,20 @@ def test_the_first_key_is_acl_and_its_unset_limits_are_zero() -> None:
     assert shown(SECRETS)["ACL"]["TokenMaxExpirationTTL"] == 7_200_000_000_000
 
 
-def test_names_and_kinds_are_those_of_nomad() -> None:
-    found = shown('data_dir = "/tmp/x"\n', dev=True)
-    assert found["Client"]["GCInterval"] == 600_000_000_000
-    assert found["Client"]["CNIPath"] == "/opt/cni/bin:/usr/libexec/cni"
-    assert found["Client"]["MaxKillTimeout"] == "30s"
-    assert found["Server"]["EvalGCThreshold"] == "1h0m0s"
-    assert found["Limits"]["HTTPSHandshakeTimeout"] == "5s"
-    assert found["Telemetry"]["PrometheusMetrics"] is True
-    assert found["AdvertiseAddrs"] == {
+def test_field_names_and_types_match_nomad() -> None:
+    config = shown('data_dir = "/tmp/x"\n', dev=True)
+    assert config["Client"]["GCInterval"] == 600_000_000_000
+    assert config["Client"]["CNIPath"] == "/opt/cni/bin:/usr/libexec/cni"
+    assert config["Client"]["MaxKillTimeout"] == "30s"
+    assert config["Server"]["EvalGCThreshold"] == "1h0m0s"
+    assert config["Limits"]["HTTPSHandshakeTimeout"] == "5s"
+    assert config["Telemetry"]["PrometheusMetrics"] is True
+    assert config["AdvertiseAddrs"] == {
         "HTTP": "127.0.0.1:4646",
         "RPC": "127.0.0.1:4647",
         "Serf": "127.0.0.1:4648",
     }
-    json.dumps(found)
+    json.dumps(config)
 
 
 _WORD = st.text("abcdefghijklmnopqrstuvwxyz", min_size=1, max_size=5)
@@ -132,18 +132,16 @@ _WORD = st.text("abcdefghijklmnopqrstuvwxyz", min_size=1, max_size=5)
         max_leaves=4,
     ),
 )
-def test_nothing_under_a_secret_name_is_shown_however_deep(
-    prefix: str, name: str, value: Any
-) -> None:
+def test_secret_fields_are_redacted_at_any_depth(prefix: str, name: str, value: Any) -> None:
     tree = {"outer": [{f"{prefix}_{name}": value}], "enabled": True, "count": 3}
-    found = without_secrets(tree)
-    assert "SECRET" not in json.dumps(found)
-    assert found["enabled"] is True
-    assert found["count"] == 3
+    redacted = without_secrets(tree)
+    assert "SECRET" not in json.dumps(redacted)
+    assert redacted["enabled"] is True
+    assert redacted["count"] == 3
 
 
 def test_the_credentials_of_an_auto_join_address_are_hidden():
     addresses = ["10.0.0.1", "provider=aws secret_access_key=hunter2"]
-    shown = without_secrets({"RetryJoin": addresses})["RetryJoin"]
-    assert shown[0] == "10.0.0.1"
-    assert "hunter2" not in shown[1]
+    redacted = without_secrets({"RetryJoin": addresses})["RetryJoin"]
+    assert redacted[0] == "10.0.0.1"
+    assert "hunter2" not in redacted[1]

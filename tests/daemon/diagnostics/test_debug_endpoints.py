@@ -1,4 +1,4 @@
-"""What operators see of a running agent and change on it: schedulers, machine, stacks, reload. And what stays hidden."""
+"""Debug endpoints of a running agent: schedulers, host data, stacks, reload and redaction."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def ask(agent: AgentProcess, method: str, path: str, body: Any = None) -> tuple[
 
 
 def register(agent: AgentProcess, name: str, kind: str) -> str:
-    """Register a job that no node can run; the path of its evaluation."""
+    """Register a job that no node can run, and return its evaluation's path."""
     task = {"Name": "t", "Driver": "none", "Config": {}}
     group = {"Name": "g", "Tasks": [{**task, "Resources": {"CPU": 10, "MemoryMB": 10}}]}
     job = {"ID": name, "Type": kind, "Datacenters": ["dc1"], "TaskGroups": [group]}
@@ -58,7 +58,7 @@ def test_an_agent_is_inspected_and_changed_over_http(tmp_path: Path) -> None:
         assert agent.get(later)["Status"] == "pending"
         agent.put("/v1/agent/schedulers/config", {**config, "num_schedulers": 0})
         assert agent.get("/v1/agent/schedulers")["schedulers"][0]["status"] == "Paused"
-        # What was answered can be sent back; more than one worker there is not.
+        # The response can be sent back as a request. There is never more than one worker.
         answer = agent.put("/v1/agent/schedulers/config", {**config, "num_schedulers": 8})
         assert answer == config
         agent.until(lambda: agent.get(later)["Status"] == "complete", "the other evaluation")
@@ -76,9 +76,9 @@ def test_an_agent_is_inspected_and_changed_over_http(tmp_path: Path) -> None:
             (f"?node_id={node_id}", node_id),
             ("?server_id=leader", ""),
         ):
-            found = agent.get(f"/v1/agent/host{query}")
-            assert found["AgentID"].endswith(name)
-            assert "127.0.0.1" in {row["address"] for row in found["HostData"]["Network"]}
+            host_data = agent.get(f"/v1/agent/host{query}")
+            assert host_data["AgentID"].endswith(name)
+            assert "127.0.0.1" in {row["address"] for row in host_data["HostData"]["Network"]}
         assert ask(agent, "GET", f"/v1/agent/host?node_id={node_id}&server_id=x")[0] == 400
         assert ask(agent, "GET", "/v1/agent/host?server_id=none")[0] == 400
         for path in ("/v1/agent/pprof", "/debug/pprof"):
@@ -90,7 +90,7 @@ def test_an_agent_is_inspected_and_changed_over_http(tmp_path: Path) -> None:
         assert (status, text.startswith("1/1 nodes reported failure")) == (500, True)
 
 
-def test_nobody_looks_into_an_agent_without_tokens_and_without_enable_debug(
+def test_debug_endpoints_need_acls_or_enable_debug(
     tmp_path: Path,
 ) -> None:
     config = 'bind_addr = "127.0.0.1"\nserver {\n  enabled = true\n  bootstrap_expect = 1\n}\n'
@@ -103,7 +103,7 @@ def test_nobody_looks_into_an_agent_without_tokens_and_without_enable_debug(
 
 
 class People:
-    """An Authority that knows nobody: the principal comes with the context."""
+    """An `Authority` without tokens. The principal comes from the context."""
 
     required = True
 
@@ -118,14 +118,14 @@ class Reads:
 @pytest.mark.parametrize(
     ("debug", "reader", "allowed"), [(True, True, True), (False, True, False), (False, False, True)]
 )
-async def test_agent_read_suffices_for_the_machine_only_where_debugging_is_enabled(
+async def test_agent_read_grants_host_data_only_with_enable_debug(
     debug: bool, reader: bool, allowed: bool
 ) -> None:
     dispatcher = Dispatcher()
     dispatcher.guard = Guard(People(), dict)  # type: ignore[arg-type]
     inspection = Inspection(dispatcher, debug=debug)
-    who = Principal(kind="token", rights=Reads()) if reader else OPEN  # type: ignore[arg-type]
-    context = CallContext(peer=Identity(role="cli", region="global", name="x"), principal=who)
+    principal = Principal(kind="token", rights=Reads()) if reader else OPEN  # type: ignore[arg-type]
+    context = CallContext(peer=Identity(role="cli", region="global", name="x"), principal=principal)
     if allowed:
         assert (await inspection._profile(context, Inspect(profile="cmdline"))).body
     else:
@@ -133,7 +133,7 @@ async def test_agent_read_suffices_for_the_machine_only_where_debugging_is_enabl
             await inspection._profile(context, Inspect(profile="cmdline"))
 
 
-def test_the_environment_is_shown_without_what_may_be_secret() -> None:
+def test_the_environment_is_shown_without_secrets() -> None:
     environment = {
         "PATH": "/bin",
         "HTTPS_PROXY": "http://user:hunter2@proxy:3128",
@@ -141,21 +141,21 @@ def test_the_environment_is_shown_without_what_may_be_secret() -> None:
         "PATH_TO_KEY": "hunter2",
         "NOMAD_TOKEN": "hunter2",
     }
-    shown = shown_environment(environment)
-    assert shown["PATH"] == "/bin"
-    assert shown["HTTPS_PROXY"].endswith("@proxy:3128")
-    assert set(shown) == set(environment)
-    assert "hunter2" not in str(shown)
+    redacted = shown_environment(environment)
+    assert redacted["PATH"] == "/bin"
+    assert redacted["HTTPS_PROXY"].endswith("@proxy:3128")
+    assert set(redacted) == set(environment)
+    assert "hunter2" not in str(redacted)
 
 
 def test_the_command_line_is_shown_without_secrets() -> None:
     line = ["agent", "-dev", "-consul-token", "hunter2", "-vault-token=hunter2", "-encrypt=hunter2"]
-    shown = shown_arguments([*line, "-config", "x.hcl", "-consul-auth", "-node=n"])
-    assert "hunter2" not in str(shown)
-    assert shown[-4:] == ["-config", "x.hcl", "-consul-auth", "-node=n"]
+    redacted = shown_arguments([*line, "-config", "x.hcl", "-consul-auth", "-node=n"])
+    assert "hunter2" not in str(redacted)
+    assert redacted[-4:] == ["-config", "x.hcl", "-consul-auth", "-node=n"]
 
 
-async def test_stacks_show_what_a_waiting_task_waits_for_and_equal_ones_once() -> None:
+async def test_stacks_show_await_chains_and_merge_duplicates() -> None:
     async def inner() -> None:
         await asyncio.Event().wait()
 
@@ -175,7 +175,7 @@ async def test_stacks_show_what_a_waiting_task_waits_for_and_equal_ones_once() -
     assert "MainThread" in text
 
 
-def test_profiles_of_go_programs_are_refused_with_what_to_use_instead() -> None:
+def test_go_profiles_are_rejected_with_an_alternative() -> None:
     with pytest.raises(UnsupportedError, match="py-spy"):
         profile("heap")
     with pytest.raises(NotFoundError):

@@ -59,15 +59,15 @@ def test_an_agent_reports_what_the_command_prints_without_secrets(tmp_path: Path
             check=False,
             timeout=120,
         )
-    by_check = {one["Check"]: one for one in findings}
+    by_check = {finding["Check"]: finding for finding in findings}
     assert by_check["ports"]["Status"] == "ok"
     assert "tcp://<redacted>@127.0.0.1" in by_check["docker"]["Message"]
     assert "hunter2" not in json.dumps(findings)
     # The command starts with the configuration files and ends with the cluster.
     printed = json.loads(command.stdout)[1 : len(findings) + 1]
-    assert [one["Check"] for one in printed] == [one["Check"] for one in findings]
-    for ours, theirs in zip(findings, printed, strict=True):
-        assert ours["Check"] in ("disk", "docker") or ours == theirs
+    assert [finding["Check"] for finding in printed] == [finding["Check"] for finding in findings]
+    for from_api, from_cli in zip(findings, printed, strict=True):
+        assert from_api["Check"] in ("disk", "docker") or from_api == from_cli
 
 
 async def test_requests_share_one_run_until_the_cache_expires() -> None:
@@ -115,7 +115,7 @@ async def test_a_group_that_raises_hides_its_error_and_spares_the_others() -> No
         raise OSError("hunter2")
 
     doctor = DoctorEndpoint({"host": broken, "settings": lambda: [OK]}, ManualClock())
-    assert [(one.status, one.message) for one in await doctor.findings()] == [
+    assert [(finding.status, finding.message) for finding in await doctor.findings()] == [
         ("skip", "The host checks failed with OSError"),
         ("ok", OK.message),
     ]

@@ -1,4 +1,4 @@
-"""The log file of an agent: what is written into it, how it is rotated, who may have it."""
+"""The agent's log file: contents, rotation and access."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from nomadpy.runtime.rotating_file import RotatingFile
 from tests.support.agent_process import AgentProcess
 
 
-def test_an_agent_writes_its_log_into_the_file_and_gives_it_out(tmp_path: Path) -> None:
+def test_an_agent_writes_and_exports_its_log_file(tmp_path: Path) -> None:
     path = tmp_path / "logs" / "agent.log"
     with AgentProcess(tmp_path, f'log_file = "{path}"\n', "-dev") as agent:
         agent.until_ready()
@@ -42,13 +42,13 @@ def config_of(text: str = "") -> Config:
     return load_text(f'data_dir = "/x"\nserver {{\n  enabled = true\n}}\n{text}')
 
 
-def test_a_directory_gets_a_file_of_the_usual_name(tmp_path: Path) -> None:
-    for said, path in (
+def test_a_directory_gets_the_default_file_name(tmp_path: Path) -> None:
+    for setting, path in (
         (f"{tmp_path}/new/", tmp_path / "new" / "nomad.log"),
         (f"{tmp_path}", tmp_path / "nomad.log"),
         (f"{tmp_path}/x.log", tmp_path / "x.log"),
     ):
-        assert log_path(config_of(f'log_file = "{said}"')) == path
+        assert log_path(config_of(f'log_file = "{setting}"')) == path
     assert log_path(config_of()) is None
 
 
@@ -59,7 +59,7 @@ def test_a_file_that_cannot_be_opened_is_named(tmp_path: Path) -> None:
         open_log_file(config, SystemClock())
 
 
-def test_a_full_disk_is_told_once_and_costs_nothing_but_the_file(
+def test_a_full_disk_is_reported_once_and_affects_only_the_file(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     class Full:
@@ -86,7 +86,7 @@ def test_a_full_disk_is_told_once_and_costs_nothing_but_the_file(
 
 
 @pytest.mark.parametrize(("keep", "left"), [(0, 4), (2, 3), (-1, 1)])
-def test_old_files_stay_as_the_setting_says(tmp_path: Path, keep: int, left: int) -> None:
+def test_old_files_are_retained_as_configured(tmp_path: Path, keep: int, left: int) -> None:
     file = RotatingFile(tmp_path / "a.log", SystemClock(), max_bytes=3, keep=keep)
     for _ in range(4):
         file.write(b"xyz")
@@ -103,7 +103,7 @@ def test_rotation_leaves_the_log_of_another_agent_alone(tmp_path: Path) -> None:
     assert (tmp_path / "a-2.log").exists()
 
 
-def test_the_log_goes_on_after_a_rotation_that_failed(tmp_path: Path) -> None:
+def test_logging_continues_after_a_failed_rotation(tmp_path: Path) -> None:
     path = tmp_path / "logs/a.log"
     file = RotatingFile(path, SystemClock(), max_bytes=3)
     file.write(b"one")

@@ -1,4 +1,4 @@
-"""Figures that are taken when somebody asks: of the state machine, the host, the interpreter; and names of calls."""
+"""On-demand metrics for the state machine, host and interpreter, and RPC metric names."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ def test_a_prepared_restore_changes_the_state_only_when_it_is_called() -> None:
     assert store.checksum() == source.store.checksum()
 
 
-def test_what_cannot_be_decoded_counts_as_no_command() -> None:
+def test_an_undecodable_entry_is_not_counted_as_a_command() -> None:
     registry = Registry(HandClock())
     measured = MeasuredStateMachine(StateMachine(StateStore()), registry)
     measured.apply(2, entry(ClusterMetadataSet(cluster_id="c")))
@@ -88,10 +88,10 @@ def test_every_command_has_a_timer() -> None:
     assert len(set(fsm_timing.TIMERS.values())) == len(fsm_timing.TIMERS)
 
 
-def test_every_call_has_names_that_dashboards_can_read() -> None:
-    for figures in FIGURES.values():
-        assert re.fullmatch(r"nomad\.nomad\.rpc\.[a-z_]+\.(read|list|write)", figures.rate)
-        assert re.fullmatch(r"nomad\.nomad\.[a-z_]+\.[a-z_]+", figures.timer)
+def test_every_rpc_has_valid_metric_names() -> None:
+    for rpc_metrics in FIGURES.values():
+        assert re.fullmatch(r"nomad\.nomad\.rpc\.[a-z_]+\.(read|list|write)", rpc_metrics.rate)
+        assert re.fullmatch(r"nomad\.nomad\.[a-z_]+\.[a-z_]+", rpc_metrics.timer)
     assert FIGURES["Node.Register"].timer == "nomad.nomad.client.register"
     assert FIGURES["Node.Heartbeat"].timer == "nomad.nomad.client.update_status"
     assert FIGURES["Node.List"].rate == "nomad.nomad.rpc.node.list"
@@ -115,7 +115,7 @@ class Sampler:
 
 
 @pytest.mark.real_time
-async def test_the_host_is_measured_at_most_once_a_second_by_all_who_ask() -> None:
+async def test_the_host_is_sampled_at_most_once_per_second() -> None:
     clock, sampler = HandClock(), Sampler()
     host = HostFigures(cast("Any", sampler), clock)
     await asyncio.gather(*(host.fresh() for _ in range(20)))
@@ -132,7 +132,7 @@ async def test_the_host_is_measured_at_most_once_a_second_by_all_who_ask() -> No
     assert gauges["nomad.client.host.cpu.idle"]["Labels"] == {"cpu": "cpu0", "node_id": "n"}
 
 
-def test_certificates_count_down_to_their_end(tmp_path: Path) -> None:
+def test_certificate_gauges_count_down_to_expiry(tmp_path: Path) -> None:
     ca_file, ca_key = write_ca(tmp_path, now_ns=0)
     files = write_certificate(tmp_path, ca_file, ca_key, "server", now_ns=0, days=1 / 24)
     registry = Registry(HandClock())
@@ -142,7 +142,7 @@ def test_certificates_count_down_to_their_end(tmp_path: Path) -> None:
     assert gauges["nomad.agent.tls.ca.expiration_seconds"]["Value"] > 600
 
 
-async def test_pauses_of_the_collector_are_added_up_while_it_is_watched() -> None:
+async def test_gc_pauses_are_summed_while_monitored() -> None:
     registry, runtime = Registry(), RuntimeGauges(SystemClock())
     registry.collect_with(runtime.collect)
     callbacks = len(gc.callbacks)

@@ -62,7 +62,9 @@ def test_an_agent_reports_the_series_of_nomad_each_with_help(tmp_path):
         # An orderly exit unmounts the task's secrets.
         agent.process.terminate()
         agent.process.wait(60)
-    assert [one for one in EXPECTED if not re.search(f"^{one}", text, re.MULTILINE)] == []
+    assert [
+        pattern for pattern in EXPECTED if not re.search(f"^{pattern}", text, re.MULTILINE)
+    ] == []
     typed = re.findall(r"^# TYPE (\S+)", text, re.MULTILINE)
     assert re.findall(r"^# HELP (\S+) \S", text, re.MULTILINE) == typed
     assert len(set(typed)) == len(typed)

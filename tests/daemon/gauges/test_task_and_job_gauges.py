@@ -1,4 +1,4 @@
-"""Gauges of single tasks and task groups: which series there are, when they go, and how often drivers are asked."""
+"""Per-task and per-group gauges: their series, their removal, and how often drivers are queried."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def gauges(registry: Registry, name: str) -> dict[str, float]:
 
 
 class State:
-    """A state of job summaries alone."""
+    """A state with only job summaries."""
 
     def __init__(self) -> None:
         self.index = 0
@@ -62,7 +62,7 @@ class State:
 RUNNING = "nomad.nomad.job_summary.running"
 
 
-def test_summaries_follow_jobs_and_groups_that_come_change_and_go() -> None:
+def test_summaries_track_added_changed_and_removed_jobs_and_groups() -> None:
     registry, state = Registry(), State()
     summaries = JobSummaryGauges(registry)
     registry.collect_with(lambda _: summaries.update(cast("Any", state)))
@@ -90,7 +90,7 @@ def test_children_name_their_parent_and_dispatched_ones_can_be_left_out() -> Non
         assert ('dispatch_id="17-ab"' in text) == dispatched
 
 
-def test_blocked_jobs_say_what_they_found_nowhere() -> None:
+def test_blocked_jobs_report_the_exhausted_resources() -> None:
     registry = Registry()
     blocked = BlockedGauges(registry)
 
@@ -120,7 +120,7 @@ def test_blocked_jobs_say_what_they_found_nowhere() -> None:
     assert "blocked_evals" not in registry.prometheus_text()
 
 
-def test_a_table_that_is_full_drops_rows_and_says_so() -> None:
+def test_a_full_table_drops_rows_and_reports_it() -> None:
     registry = Registry()
     table = registry.table("a")
     for number in range(MAX_ROWS + 3):
@@ -130,7 +130,7 @@ def test_a_table_that_is_full_drops_rows_and_says_so() -> None:
 
 
 class FakeTask:
-    """A task whose driver answers at once, fails, or never answers."""
+    """A task whose driver responds immediately, fails or hangs."""
 
     def __init__(self, *, answers: bool = True, fails: bool = False) -> None:
         self.is_running = True
@@ -152,11 +152,11 @@ class FakeRunner:
     def __init__(self, job: str, task: FakeTask, *events: TaskEvent) -> None:
         memory = AllocatedMemoryResources(memory_mb=1, memory_max_mb=2)
         resources = AllocatedTaskResources(cpu=AllocatedCpuResources(cpu_shares=20), memory=memory)
-        one = Task(name="main", meta={"team-name": "blue", "secret": "x"})
+        definition = Task(name="main", meta={"team-name": "blue", "secret": "x"})
         self.alloc = Allocation(
             id=f"id-of-{job}",
             namespace="default",
-            job=Job(id=job, name=job, task_groups=[TaskGroup(name="group", tasks=[one])]),
+            job=Job(id=job, name=job, task_groups=[TaskGroup(name="group", tasks=[definition])]),
             task_group="group",
             allocated_resources=AllocatedResources(tasks={"main": resources}),
         )
@@ -176,7 +176,7 @@ def measured(runners: dict[str, FakeRunner], **options: Any) -> tuple[Registry, 
     return registry, tasks
 
 
-async def test_a_task_shows_what_it_uses_what_it_may_and_what_happened_to_it() -> None:
+async def test_a_task_reports_usage_limits_and_events() -> None:
     killed = TaskEvent(type="Terminated", time=2, details={"oom_killed": "true"})
     started = [TaskEvent(type="Started", time=time) for time in (1, 3)]
     runners = {"a": FakeRunner("web", FakeTask(), started[0], killed, started[1])}
@@ -196,7 +196,7 @@ async def test_a_task_shows_what_it_uses_what_it_may_and_what_happened_to_it() -
         ("failed", 0),
     ):
         assert gauges(registry, f"nomad.client.allocs.{name}") == {"web/group": value}, name
-    # What the driver does not measure is no 0.
+    # Unmeasured values are omitted, not reported as 0.
     assert gauges(registry, "nomad.client.allocs.memory.cache") == {}
     runners["a"].tasks["main"].is_running = False
     runners["a"].state = TaskState(state="dead", failed=True, restarts=1)
@@ -214,7 +214,7 @@ def test_cpu_ticks_add_up_to_megahertz_times_seconds() -> None:
     assert past.ticks == 500 * 10 + 20
 
 
-async def test_many_readers_ask_a_driver_once() -> None:
+async def test_concurrent_readers_share_one_driver_query() -> None:
     task = FakeTask()
     registry, _ = measured({"a": FakeRunner("web", task)})
     await asyncio.gather(*(registry.refresh() for _ in range(10)))
@@ -241,7 +241,7 @@ async def test_a_driver_that_fails_or_hangs_hides_no_other_task(
     ("meta_keys", "labels"),
     [(None, set()), ([], {"team_name", "secret"}), (["team-name"], {"team_name"})],
 )
-async def test_metadata_becomes_labels_where_that_is_wanted(
+async def test_metadata_becomes_labels_if_configured(
     meta_keys: list[str] | None, labels: set[str]
 ) -> None:
     registry, _ = measured({"a": FakeRunner("web", FakeTask())}, meta_keys=meta_keys)

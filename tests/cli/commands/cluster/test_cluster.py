@@ -1,4 +1,4 @@
-"""What `cluster init` and `cluster join` write, without starting anything; and which `init` is meant."""
+"""The files that `cluster init` and `cluster join` write, and how bare `init` is resolved. No agent is started."""
 
 from __future__ import annotations
 
@@ -20,8 +20,8 @@ SAID = JoinText("a1b2c3d4", b"s" * 16, "client", "global", b"h" * 32, ["10.0.0.1
 
 
 def machine(**more: object) -> Machine:
-    places = {"config_dir": Path("/etc/nomadpy"), "data_dir": Path("/var/lib/nomadpy")}
-    return Machine(**{**places, "server": True, "client": False, **more})  # type: ignore[arg-type]
+    directories = {"config_dir": Path("/etc/nomadpy"), "data_dir": Path("/var/lib/nomadpy")}
+    return Machine(**{**directories, "server": True, "client": False, **more})  # type: ignore[arg-type]
 
 
 @pytest.mark.parametrize(
@@ -36,11 +36,11 @@ def machine(**more: object) -> Machine:
         ("server join 10.0.0.1", "server join"),
     ],
 )
-def test_init_is_a_job_file_as_in_nomad_unless_it_is_a_server(line: str, name: str) -> None:
+def test_init_means_job_init_unless_it_sets_up_a_server(line: str, name: str) -> None:
     assert find(line.split())[0] == name
 
 
-def test_the_configuration_is_what_the_agent_reads() -> None:
+def test_the_agent_can_load_the_generated_configuration() -> None:
     known = ["10.0.0.11:4647", "10.0.0.12:4647"]
     server = load_text(configuration(machine(node="a", dc="west", bind="10.0.0.13"), known))
     assert (server.name, server.datacenter, server.bind_addr) == ("a", "west", "10.0.0.13")
@@ -60,7 +60,7 @@ def test_the_advertised_address_applies_to_http_and_rpc() -> None:
     assert advertise_address(config, "rpc") == "[2001:db8::7]:4647"
 
 
-def test_strange_folders_are_quoted() -> None:
+def test_unusual_paths_are_quoted() -> None:
     odd = Path('/srv/a "${b}" %{c} d')
     config = load_text(configuration(machine(data_dir=odd)))
     assert config.data_dir == str(odd)
@@ -68,17 +68,17 @@ def test_strange_folders_are_quoted() -> None:
 
 
 @pytest.mark.parametrize(("kind", "client"), [("server", False), ("agent", True)])
-def test_the_units_in_config_are_those_that_are_installed(kind: str, client: bool) -> None:
+def test_the_sample_units_match_the_installed_ones(kind: str, client: bool) -> None:
     text = unit(machine(server=not client, client=client))
     assert (CONFIG / f"nomadpy-{kind}.service").read_text() == text
 
 
-def test_a_server_elsewhere_may_write_there() -> None:
+def test_a_servers_custom_directory_is_writable() -> None:
     text = unit(machine(data_dir=Path("/srv/nomad")))
     assert "\nReadWritePaths=/srv/nomad\n" in text
 
 
-def test_a_token_comes_back_and_a_damaged_one_does_not() -> None:
+def test_a_join_token_round_trips_and_a_corrupt_one_is_rejected() -> None:
     token = encode(SAID)
     assert decode(f"  {token}\n") == SAID
     assert "ssss" not in repr(SAID)
@@ -112,7 +112,7 @@ def test_a_dry_run_writes_nothing(capsys: pytest.CaptureFixture[str], tmp_path: 
         (("cluster", "token", "create", "-ttl", "soon"), "30m or 24h"),
     ],
 )
-def test_what_cannot_be_done_is_explained(
+def test_invalid_invocations_are_explained(
     capsys: pytest.CaptureFixture[str], words: tuple[str, ...], reason: str
 ) -> None:
     status, out, err = run(capsys, *words)

@@ -39,7 +39,7 @@ def test_a_dispatch_sends_payload_and_metadata(
     assert body["Meta"] == {"day": "a=b", "x": ""}
 
 
-def test_what_cannot_be_dispatched_is_not_sent(
+def test_an_invalid_dispatch_is_not_sent(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp_path: pathlib.Path
 ) -> None:
     (tmp_path / "large").write_bytes(b"x" * 16385)
@@ -54,12 +54,12 @@ def test_what_cannot_be_dispatched_is_not_sent(
 
 
 @pytest.mark.parametrize(("failed", "code"), [(0, 0), (2, 1)])
-def test_waiting_ends_with_the_job_and_says_how(
+def test_wait_reports_the_jobs_outcome(
     failed: int, code: int, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     states = ["running", "dead"]
     counts = {"Failed": failed, "Lost": 0}
-    more = {
+    extra_routes = {
         "PUT /v1/job/etl/dispatch": {**ANSWER, "EvalID": ""},
         f"GET /v1/job/{CHILD.replace('/', '%2F')}": lambda *_: {
             "Status": states.pop(0),
@@ -67,14 +67,14 @@ def test_waiting_ends_with_the_job_and_says_how(
         },
         f"GET /v1/job/{CHILD.replace('/', '%2F')}/summary": {"Summary": {"group": counts}},
     }
-    with answering(routes(**more), monkeypatch):
+    with answering(routes(**extra_routes), monkeypatch):
         status, out, _ = run(capsys, "job", "dispatch", "-wait", "etl")
     assert status == code
     assert "This idempotency token was already used" in out
     assert ("2 allocations failed" in out) is bool(failed)
 
 
-def test_a_periodic_job_is_launched_at_once(
+def test_a_periodic_job_is_launched_immediately(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with answering(routes(), monkeypatch):

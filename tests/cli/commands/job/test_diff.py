@@ -10,11 +10,9 @@ from nomadpy.cli.commands.job.diff import MAX_COMPARED_LINES, text_diff
 
 @pytest.mark.parametrize("seed", range(20))
 def test_the_lines_are_those_of_a_unified_diff(seed, tmp_path):
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     old = [f"line {number}\n" for number in range(40)]
-    new = [
-        f"new {line}" if chance.random() < 0.1 else line for line in old if chance.random() < 0.95
-    ]
+    new = [f"new {line}" if rng.random() < 0.1 else line for line in old if rng.random() < 0.95]
     (tmp_path / "old").write_text("".join(old))
     (tmp_path / "new").write_text("".join(new))
     unified = subprocess.run(["diff", "-u", "old", "new"], cwd=tmp_path, capture_output=True)

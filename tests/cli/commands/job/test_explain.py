@@ -46,7 +46,7 @@ def a_job(*groups: dict[str, Any], **fields: Any) -> dict[str, Any]:
     }
 
 
-def test_a_group_that_waits_is_told_with_what_to_do_and_the_nearest_nodes() -> None:
+def test_a_blocked_group_shows_advice_and_the_closest_nodes() -> None:
     text = lines(a_job(a_group(), WaitingEval="abcdefghijk"), 8, 5)
     assert text == [
         'Job "site" (service, version 3, namespace "default")',
@@ -68,7 +68,7 @@ def test_a_group_that_waits_is_told_with_what_to_do_and_the_nearest_nodes() -> N
     ]
 
 
-def test_what_is_placed_is_told_with_its_scores() -> None:
+def test_placements_show_their_scores() -> None:
     alloc = {
         "AllocID": "0123456789",
         "Name": "site.web[0]",
@@ -88,7 +88,7 @@ def test_what_is_placed_is_told_with_its_scores() -> None:
     assert "n2 0.250" in text[-1]
 
 
-def test_an_evaluation_is_told_first() -> None:
+def test_the_evaluation_is_shown_first() -> None:
     text = lines(
         a_job(EvalID="0123456789", EvalStatus="complete", EvalTriggeredBy="job-register"), 8, 5
     )

@@ -72,10 +72,10 @@ def validate(capsys, tmp_path, text, name="job.hcl", command="validate"):
 
 
 def by_line(err):
-    found = {}
+    findings = {}
     for line, message in re.findall(r"\* job\.\w+:(\d+): (.*)", err):
-        found[int(line)] = found.get(int(line), "") + message
-    return found
+        findings[int(line)] = findings.get(int(line), "") + message
+    return findings
 
 
 @pytest.mark.parametrize("text", [JOB, "\ufeff" + JOB.replace("\n", "\r\n")], ids=["lf", "crlf"])
@@ -83,21 +83,21 @@ def test_without_an_agent_each_finding_has_its_line_and_a_fix(capsys, tmp_path, 
     status, out, err = validate(capsys, tmp_path, text)
     assert (status, out) == (0, "Job validation successful\n")
     assert "Cluster checks were skipped" in err
-    found = by_line(err)
-    assert sorted(found) == [11, 14, 17, 24, 29, 30]
-    assert "Connect certificates" in found[11]
-    assert 'driver = "exec"' in found[14]
-    assert "use NAME.service.consul" in found[17]
-    assert 'did you mean "command"?' in found[24]
-    assert "Connect-native" in found[29]
-    assert "did you mean 'toLower'?" in found[30]
+    findings = by_line(err)
+    assert sorted(findings) == [11, 14, 17, 24, 29, 30]
+    assert "Connect certificates" in findings[11]
+    assert 'driver = "exec"' in findings[14]
+    assert "use NAME.service.consul" in findings[17]
+    assert 'did you mean "command"?' in findings[24]
+    assert "Connect-native" in findings[29]
+    assert "did you mean 'toLower'?" in findings[30]
     assert "hunter2" not in err
 
 
 def test_yaml_and_json_files_get_lines_too(capsys, tmp_path):
-    found = by_line(validate(capsys, tmp_path, YAML, "job.yaml")[2])
-    assert sorted(found) == [6, 11]
-    assert "no vault block" in found[11]
+    findings = by_line(validate(capsys, tmp_path, YAML, "job.yaml")[2])
+    assert sorted(findings) == [6, 11]
+    assert "no vault block" in findings[11]
     job = {
         "Job": {"ID": "j", "TaskGroups": [{"Name": "g", "Tasks": [{"Name": "t", "Driver": "lxc"}]}]}
     }

@@ -1,4 +1,4 @@
-"""The graph of jobs as text."""
+"""Rendering the job dependency graph as text."""
 
 from __future__ import annotations
 
@@ -8,13 +8,13 @@ from nomadpy.cli.commands.job.graph import drawn, queue_table
 
 
 def edge(job: str, on: str, **more: str) -> dict[str, Any]:
-    given = {"Group": "", "OnGroup": "", "Condition": "complete", "State": "waits", **more}
+    fields = {"Group": "", "OnGroup": "", "Condition": "complete", "State": "waits", **more}
     return {
         "Namespace": "default",
         "JobID": job,
         "OnNamespace": "default",
         "DependsOn": on,
-        **given,
+        **fields,
     }
 
 
@@ -25,15 +25,15 @@ def graph(states: dict[str, str], *edges: dict[str, Any]) -> dict[str, Any]:
     return {"Nodes": nodes, "Edges": list(edges)}
 
 
-def test_dependents_stand_below_what_they_wait_for() -> None:
-    found = graph(
+def test_dependents_appear_below_their_dependencies() -> None:
+    job_graph = graph(
         {"a": "complete", "b": "running", "c": "waiting", "d": "waiting"},
         edge("b", "a", State="holds"),
         edge("c", "a", State="holds", Group="web", OnGroup="x"),
         edge("c", "b"),
         edge("d", "c", Condition="running"),
     )
-    assert drawn(found) == [
+    assert drawn(job_graph) == [
         "a  complete",
         "└─ b  running  (when it is complete: yes)",
         "   └─ c  waiting  (when it is complete: not yet)",
@@ -54,7 +54,7 @@ def test_a_queue_shows_its_key_only_where_there_is_one() -> None:
     assert "Queue" in queue_table([{"JobID": "j1", "Key": "ann", "Place": 0}])
 
 
-def test_a_running_job_that_does_not_work_shows_why() -> None:
-    found = graph({"db": "running"})
-    found["Nodes"][0]["Health"] = {"State": "failing", "Reason": "out of memory"}
-    assert drawn(found) == ["db  running, failing: out of memory"]
+def test_an_unhealthy_running_job_shows_the_reason() -> None:
+    job_graph = graph({"db": "running"})
+    job_graph["Nodes"][0]["Health"] = {"State": "failing", "Reason": "out of memory"}
+    assert drawn(job_graph) == ["db  running, failing: out of memory"]

@@ -54,10 +54,10 @@ def test_variables_come_from_flags_files_and_the_environment(
     path: str,
     tmp_path: pathlib.Path,
 ) -> None:
-    more = tmp_path / "more.hcl"
-    more.write_text('message = "from a file"\n')
+    var_file = tmp_path / "more.hcl"
+    var_file.write_text('message = "from a file"\n')
     monkeypatch.setenv("NOMAD_VAR_count", "2")
-    group = parsed(capsys, f"-var-file={more}", path)
+    group = parsed(capsys, f"-var-file={var_file}", path)
     assert group["Count"] == 2
     assert group["Tasks"][0]["Config"]["args"] == ["from a file", "noted", "${NOMAD_TASK_DIR}"]
     assert parsed(capsys, "-var", "count=3", path)["Count"] == 3
@@ -77,7 +77,7 @@ def test_the_source_is_stored_with_the_job(
     }
 
 
-def test_mistakes_are_shown_with_their_lines(capsys: pytest.CaptureFixture[str], path: str) -> None:
+def test_errors_include_line_numbers(capsys: pytest.CaptureFixture[str], path: str) -> None:
     status, _, err = run(capsys, "job", "validate", "-var=cuont=1", path)
     assert status == 1
     assert 'A value was given for "cuont"' in err
@@ -86,9 +86,9 @@ def test_mistakes_are_shown_with_their_lines(capsys: pytest.CaptureFixture[str],
 
 
 def test_only_hcl_has_variables(capsys: pytest.CaptureFixture[str], tmp_path: pathlib.Path) -> None:
-    plain = tmp_path / "web.yaml"
-    plain.write_text("ID: web\n")
-    status, _, err = run(capsys, "job", "validate", "-var=a=1", str(plain))
+    yaml_file = tmp_path / "web.yaml"
+    yaml_file.write_text("ID: web\n")
+    status, _, err = run(capsys, "job", "validate", "-var=a=1", str(yaml_file))
     assert status == 1
     assert "variables are supported only in HCL job files" in err
 

@@ -1,4 +1,4 @@
-"""Job commands: what they ask, what they show, how they end."""
+"""Job commands: requests, output and exit codes."""
 
 from __future__ import annotations
 
@@ -95,7 +95,7 @@ def test_one_job_is_shown_with_all_its_parts(
         assert "Allocations" not in run(capsys, "job", "status", "web", "-short")[1]
 
 
-def test_a_job_that_waits_shows_why(
+def test_a_blocked_job_shows_the_reason(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     routes = status_routes() | {
@@ -111,12 +111,12 @@ def test_a_job_that_waits_shows_why(
 
 
 @pytest.mark.parametrize("rows", [0, 2])
-def test_no_job_or_several_are_an_error_that_helps(
+def test_a_missing_or_ambiguous_job_has_a_helpful_error(
     rows: int, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     stub = recorded("jobs", "list")[0]
-    found = [{**stub, "ID": f"web-{i}"} for i in range(rows)]
-    with answering({"GET /v1/jobs": found}, monkeypatch):
+    matches = [{**stub, "ID": f"web-{i}"} for i in range(rows)]
+    with answering({"GET /v1/jobs": matches}, monkeypatch):
         status, _, err = run(capsys, "job", "stop", "web")
     assert status == 1
     assert ("matched multiple jobs" if rows else 'No job(s) with prefix or ID "web"') in err
@@ -142,19 +142,19 @@ def test_run_follows_evaluation_and_deployment(
         assert words in out
 
 
-def test_run_ends_with_2_when_not_all_is_placed(
+def test_run_exits_2_on_placement_failures(
     job_file: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     blocked = next(e for e in recorded("batch", "blocked-evaluations") if "FailedTGAllocs" in e)
-    over = {"FailedTGAllocs": blocked["FailedTGAllocs"], "BlockedEval": EVAL}
-    with answering(follow_routes(**over), monkeypatch):
+    overrides = {"FailedTGAllocs": blocked["FailedTGAllocs"], "BlockedEval": EVAL}
+    with answering(follow_routes(**overrides), monkeypatch):
         status, out, _ = run(capsys, "job", "run", job_file)
     assert status == 2
     assert "failed to place all allocations" in out
     assert "waiting for additional capacity" in out
 
 
-def test_run_ends_with_1_when_the_deployment_fails(
+def test_run_exits_1_when_the_deployment_fails(
     job_file: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     failed = {
@@ -195,7 +195,7 @@ def test_an_empty_check_index_counts_as_unset(job_file, capsys, monkeypatch):
             assert not body.keys() & {"EnforceIndex", "JobModifyIndex"}
 
 
-def test_run_says_when_the_index_does_not_hold(
+def test_run_reports_a_check_index_mismatch(
     job_file: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     text = recorded("jobs", "register-check-index-stale")
@@ -238,7 +238,7 @@ def test_run_reads_yaml_and_standard_input(
         ("a.json", "\x00\x01", "a.json"),
     ],
 )
-def test_a_job_file_that_cannot_be_read_is_one_sentence(
+def test_an_unreadable_job_file_has_a_short_error(
     name: str,
     text: str | None,
     words: str,
@@ -273,8 +273,8 @@ def test_plan_shows_the_difference_and_counts_changes(
 ) -> None:
     plan = recorded("jobs", name)
     with answering({"PUT /v1/job/web/plan": plan}, monkeypatch) as agent:
-        got, out, _ = run(capsys, "plan", job_file)
-        assert got == status
+        exit_code, out, _ = run(capsys, "plan", job_file)
+        assert exit_code == status
         assert 'Job: "web"' in out
         assert 'Task Group: "group"' in out
         assert "- All tasks successfully allocated." in out
@@ -284,7 +284,7 @@ def test_plan_shows_the_difference_and_counts_changes(
         assert agent.asked[-1][2]["Diff"] is False
 
 
-def test_a_plan_and_the_run_that_it_proposes_preserve_the_same(
+def test_the_suggested_run_command_keeps_the_plans_preserve_flags(
     job_file: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     routes = follow_routes() | {"PUT /v1/job/web/plan": recorded("jobs", "plan-change")}
@@ -299,7 +299,7 @@ def test_a_plan_and_the_run_that_it_proposes_preserve_the_same(
         assert "PreserveCounts" not in agent.asked[-1][2]
 
 
-def test_the_marks_of_an_edited_job(
+def test_diff_markers_for_an_edited_job(
     job_file: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with answering({"PUT /v1/job/web/plan": recorded("jobs", "plan-change")}, monkeypatch):
@@ -309,13 +309,13 @@ def test_the_marks_of_an_edited_job(
     assert "forces create/destroy update" in out
 
 
-def test_a_plan_without_changes_ends_with_0_and_an_error_with_255(
+def test_plan_exits_0_without_changes_and_255_on_error(
     job_file: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     plan = recorded("jobs", "plan-change")
     updates = plan["Annotations"]["DesiredTGUpdates"]["group"]
-    calm = dict.fromkeys(updates, 0) | {"Ignore": 2}
-    plan["Annotations"]["DesiredTGUpdates"]["group"] = calm
+    no_changes = dict.fromkeys(updates, 0) | {"Ignore": 2}
+    plan["Annotations"]["DesiredTGUpdates"]["group"] = no_changes
     with answering({"PUT /v1/job/web/plan": plan}, monkeypatch) as agent:
         assert run(capsys, "plan", job_file)[0] == 0
         agent.routes["PUT /v1/job/web/plan"] = (500, "boom")
@@ -327,7 +327,7 @@ def test_a_plan_without_changes_ends_with_0_and_an_error_with_255(
         assert "WARNING: Failed to place all allocations." in out
 
 
-def test_validate_tells_every_fault(
+def test_validate_reports_every_error(
     job_file: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with answering({"PUT /v1/validate/job": recorded("jobs", "validate")}, monkeypatch) as agent:
@@ -338,7 +338,7 @@ def test_validate_tells_every_fault(
         assert "Missing job task groups" in err
 
 
-def test_stop_asks_only_when_the_name_was_shortened(
+def test_stop_prompts_only_for_a_prefix_match(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     routes = {**status_routes(), "DELETE /v1/job/web": recorded("jobs", "stop")}
@@ -420,7 +420,7 @@ def test_a_job_id_with_a_slash_is_one_part_of_the_path(
         assert run(capsys, "job", "inspect", "etl/one two")[0] == 0
 
 
-def test_commands_to_paste_name_the_namespace_and_region_of_the_job(
+def test_suggested_commands_include_the_namespace_and_region(
     job_file: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.delenv("NOMAD_NAMESPACE", raising=False)

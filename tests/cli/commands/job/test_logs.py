@@ -29,7 +29,9 @@ def unreachable(name):
 
 
 def reply(*records):
-    return 200, "".join(json.dumps(one, separators=(",", ":")) + "\n" for one in ({}, *records))
+    return 200, "".join(
+        json.dumps(record, separators=(",", ":")) + "\n" for record in ({}, *records)
+    )
 
 
 @pytest.fixture
@@ -83,8 +85,8 @@ def test_unreachable_nodes_are_named_or_counted_and_the_exit_code_is_2(logs):
     ],
 )
 def test_missing_output_is_always_explained(logs, records, flags, status, message):
-    found, _, err = logs(records, *flags)
-    assert found == status
+    exit_code, _, err = logs(records, *flags)
+    assert exit_code == status
     assert message in err
 
 

@@ -1,4 +1,4 @@
-"""`job status` of jobs that others are launched from, and the status of jobs that wait."""
+"""`job status` for periodic, parameterized and pending jobs."""
 
 from __future__ import annotations
 
@@ -99,7 +99,7 @@ def test_running_a_periodic_job_says_when_it_is_launched(
         status, out, _ = run(capsys, "job", "run", str(path))
         assert status == 0
         assert "Approximate next launch time: 2025-12-19T02:00:00Z (14h from now)\n" in out
-        # A token may submit jobs and not read them.
+        # A token can have permission to submit jobs but not to read them.
         agent.routes["GET /v1/job/nightly"] = (403, "Permission denied")
         assert run(capsys, "job", "run", str(path))[:2] == (0, "Job registration successful\n")
 
@@ -113,8 +113,6 @@ def test_running_a_periodic_job_says_when_it_is_launched(
         ("system", {"Queued": 1}, "running"),
     ],
 )
-def test_a_service_of_which_nothing_is_placed_yet_is_pending(
-    kind: str, counts: dict[str, int], shown: str
-) -> None:
+def test_an_unplaced_service_is_pending(kind: str, counts: dict[str, int], shown: str) -> None:
     stub = {"Type": kind, "Status": "running", "Stop": False}
     assert status_of({**stub, "JobSummary": {"Summary": {"web": counts}}}) == shown

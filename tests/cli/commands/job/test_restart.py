@@ -31,28 +31,28 @@ def alloc(number: int, **fields: Any) -> dict[str, Any]:
 
 
 def routes(*allocs: dict[str, Any]) -> dict[str, Any]:
-    found: dict[str, Any] = {
+    responses: dict[str, Any] = {
         "GET /v1/jobs": [STUB],
         "GET /v1/job/web": JOB,
         "GET /v1/job/web/allocations": list(allocs),
     }
-    for one in allocs:
-        # The second one ends by itself before anybody looks.
-        state = "dead" if one["ID"].startswith("00000002") else "running"
-        again = {"task": {"State": state, "StartedAt": "2", "Failed": False}}
+    for stub in allocs:
+        # The second task exits before it is polled.
+        state = "dead" if stub["ID"].startswith("00000002") else "running"
+        restarted_states = {"task": {"State": state, "StartedAt": "2", "Failed": False}}
         pending = {"task": {"State": "pending", "StartedAt": "1", "Failed": False}}
-        found[f"PUT /v1/client/allocation/{one['ID']}/restart"] = {"Index": 0}
-        found[f"GET /v1/allocation/{one['ID']}"] = sequence(
-            one, one, {**one, "TaskStates": pending}, {**one, "TaskStates": again}
+        responses[f"PUT /v1/client/allocation/{stub['ID']}/restart"] = {"Index": 0}
+        responses[f"GET /v1/allocation/{stub['ID']}"] = sequence(
+            stub, stub, {**stub, "TaskStates": pending}, {**stub, "TaskStates": restarted_states}
         )
-    return found
+    return responses
 
 
 def restarted(agent: Any) -> list[int]:
     return [int(name.split("/")[4][:8]) for name, _, _ in agent.asked if name.endswith("/restart")]
 
 
-def test_allocations_restart_one_after_the_other_and_each_runs_again_before_the_next(
+def test_each_allocation_is_running_before_the_next_restarts(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     done = alloc(3, ClientStatus="complete")
@@ -66,7 +66,7 @@ def test_allocations_restart_one_after_the_other_and_each_runs_again_before_the_
     assert "Finished job restart" in out
 
 
-def test_an_allocation_that_does_not_run_again_ends_the_restart(
+def test_a_failed_allocation_aborts_the_restart(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     broken = {
@@ -105,7 +105,7 @@ def test_replacing_waits_for_the_successor(
 def test_a_system_job_is_evaluated_again_when_its_allocation_has_ended(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    old, elsewhere = alloc(0), alloc(8, Name="web.group[0]", NodeID="other")
+    old, on_other_node = alloc(0), alloc(8, Name="web.group[0]", NodeID="other")
     ended, new = alloc(0, ClientStatus="complete"), alloc(9, Name="web.group[0]")
     evaluate = "PUT /v1/job/web/evaluate"
     answers = routes(old) | {
@@ -114,7 +114,7 @@ def test_a_system_job_is_evaluated_again_when_its_allocation_has_ended(
         f"GET /v1/evaluation/{EVAL}": {"FailedTGAllocs": None},
         evaluate: {"EvalID": EVAL},
     }
-    listed = sequence([old], [old], [old, elsewhere], [ended, elsewhere], [ended, new])
+    listed = sequence([old], [old], [old, on_other_node], [ended, on_other_node], [ended, new])
     answers["GET /v1/job/web/allocations"] = listed
     with answering(answers, monkeypatch) as agent:
         assert run(capsys, "job", "restart", "-reschedule", "web")[0] == 0
@@ -134,7 +134,7 @@ def test_a_system_job_is_evaluated_again_when_its_allocation_has_ended(
         (("-on-error=go",), "-on-error must be ask or fail"),
     ],
 )
-def test_what_cannot_be_restarted_is_said_before_anything_is(
+def test_invalid_targets_are_reported_before_any_restart(
     flags: tuple[str, ...],
     words: str,
     capsys: pytest.CaptureFixture[str],
@@ -146,7 +146,7 @@ def test_what_cannot_be_restarted_is_said_before_anything_is(
     assert words in err
 
 
-def test_a_part_of_the_allocations_is_rounded_up() -> None:
+def test_a_percentage_batch_size_is_rounded_up() -> None:
     assert [_batch_size("50%", count) for count in (1, 4, 5)] == [1, 2, 3]
     assert _batch_size("3", 10) == 3
 

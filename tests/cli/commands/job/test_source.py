@@ -55,7 +55,7 @@ def test_files_are_formatted_in_place(
     assert run(capsys, "fmt", "-write=false", str(paths[1]))[1] == TIDY
 
 
-def test_a_file_with_a_mistake_stays_as_it_is(
+def test_an_invalid_file_is_left_unchanged(
     capsys: pytest.CaptureFixture[str], tmp_path: pathlib.Path
 ) -> None:
     path = tmp_path / "a.hcl"
@@ -90,8 +90,8 @@ def test_the_variables_of_a_job_are_shown_so_that_it_can_be_run_again(
     values.write_text("count = 3\n")
     monkeypatch.setenv("NOMAD_VAR_where", "here")
     monkeypatch.setenv("NOMAD_VAR_other", "unused")
-    given = Variables({"who": "it's me"}, (str(values),))
-    job, submission = parse(path.read_text(), str(path), given)
+    submitted = Variables({"who": "it's me"}, (str(values),))
+    job, submission = parse(path.read_text(), str(path), submitted)
     assert submission["VariableFlags"] == {"who": "it's me", "where": "here"}
 
     routes: dict[str, Any] = {
@@ -103,11 +103,11 @@ def test_the_variables_of_a_job_are_shown_so_that_it_can_be_run_again(
         status, plain, note = run(capsys, "job", "inspect", "-hcl", "web")
         assert (status, plain) == (0, path.read_text())
         assert "-with-vars" in note
-        _, shown, _ = run(capsys, "job", "inspect", "-hcl", "-with-vars", "web")
+        _, with_vars, _ = run(capsys, "job", "inspect", "-hcl", "-with-vars", "web")
         assert "can only be used with -hcl" in run(capsys, "job", "inspect", "-with-vars", "web")[2]
-    flags = [line for line in shown.splitlines() if line.startswith("#   -var")]
+    flags = [line for line in with_vars.splitlines() if line.startswith("#   -var")]
     words = shlex.split(" ".join(line.removeprefix("#   ") for line in flags))
-    again = dict(word.split("=", 1) for word in words if word != "-var")
+    reparsed = dict(word.split("=", 1) for word in words if word != "-var")
     monkeypatch.delenv("NOMAD_VAR_where")
-    assert parse(shown, "b.hcl", Variables(again, (str(values),)))[0] == job
-    assert "#   count = 3\n" in shown
+    assert parse(with_vars, "b.hcl", Variables(reparsed, (str(values),)))[0] == job
+    assert "#   count = 3\n" in with_vars

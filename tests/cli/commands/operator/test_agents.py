@@ -1,4 +1,4 @@
-"""`operator gossip keyring`, `setup vault -check`, `alloc pause` and `monitor export`: what is asked, and what users are told."""
+"""Requests and output of `operator gossip keyring`, `setup vault -check`, `alloc pause` and `monitor export`."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ KEY = "HS5lJ+XuTlYKWaeGYyG+/A=="
 
 
 def test_a_gossip_key_has_32_bytes_and_is_new_each_time(capsys: pytest.CaptureFixture[str]) -> None:
-    made = [run(capsys, "operator", "gossip", "keyring", "generate")[1] for _ in range(2)]
-    assert len(set(made)) == 2
-    assert len(base64.b64decode(made[0], validate=False)) == 32
+    keys = [run(capsys, "operator", "gossip", "keyring", "generate")[1] for _ in range(2)]
+    assert len(set(keys)) == 2
+    assert len(base64.b64decode(keys[0], validate=False)) == 32
 
 
 def test_gossip_keys_are_listed_and_changed_or_the_refusal_is_shown(
@@ -39,8 +39,8 @@ def test_setup_vault_checks_jobs_without_a_vault_and_needs_one_for_the_rest(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     row = {"ID": "web", "Namespace": "default", "Type": "service", "Status": "running"}
-    found = {"JobsWithoutVaultIdentity": [row], "OutdatedNodes": [], "VaultTokens": []}
-    answers = {"GET /v1/operator/upgrade-check/vault-workload-identity": found}
+    report = {"JobsWithoutVaultIdentity": [row], "OutdatedNodes": [], "VaultTokens": []}
+    answers = {"GET /v1/operator/upgrade-check/vault-workload-identity": report}
     with answering(answers, monkeypatch) as agent:
         assert "web" in run(capsys, "setup", "vault", "-check")[1]
         monkeypatch.delenv("VAULT_ADDR", raising=False)

@@ -34,7 +34,7 @@ ROUTES: dict[str, Any] = {
 }
 
 
-def test_an_archive_has_what_was_answered_and_says_what_was_not(
+def test_the_archive_has_responses_and_lists_failed_requests(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.chdir(tmp_path)
@@ -47,7 +47,7 @@ def test_an_archive_has_what_was_answered_and_says_what_was_not(
     (archive,) = tmp_path.iterdir()
     assert archive.stat().st_mode & 0o777 == 0o600
     with tarfile.open(archive) as file:
-        # The Python of Debian 12 has no filters.
+        # Debian 12's Python has no tarfile filters.
         file.extraction_filter = getattr(tarfile, "data_filter", None)
         file.extractall(tmp_path / "x")
     (root,) = (tmp_path / "x").iterdir()
@@ -63,7 +63,7 @@ def test_an_archive_has_what_was_answered_and_says_what_was_not(
     )
 
 
-def test_a_directory_is_left_as_it_is_and_one_agent_can_be_chosen(
+def test_output_can_be_a_directory_and_limited_to_one_agent(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     with answering(ROUTES, monkeypatch) as agent:

@@ -1,4 +1,4 @@
-"""`operator raft`, `operator autopilot set-config` and `operator snapshot`: what they send, and what they refuse."""
+"""Requests and validation of `operator raft`, `operator autopilot set-config` and `operator snapshot`."""
 
 from __future__ import annotations
 
@@ -42,12 +42,12 @@ def test_a_peer_is_removed_by_its_id_or_its_address(
         assert run(capsys, "operator", "raft", "remove-peer", "-peer-address=h:1")[0] == 0
         assert [q for q, _ in agent.of(f"DELETE {PEER}")] == [{"id": "abc"}, {"address": "h:1"}]
         for words in ([], ["-peer-id=a", "-peer-address=h:1"]):
-            status, _, told = run(capsys, "operator", "raft", "remove-peer", *words)
+            status, _, err = run(capsys, "operator", "raft", "remove-peer", *words)
             assert status != 0
-            assert "Specify either -peer-id or -peer-address" in told
+            assert "Specify either -peer-id or -peer-address" in err
 
 
-def test_leadership_is_handed_to_the_server_that_is_named(
+def test_leadership_is_transferred_to_the_named_server(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     with answering({f"PUT {TRANSFER}": {"Noop": False}}, monkeypatch) as agent:
@@ -57,7 +57,7 @@ def test_leadership_is_handed_to_the_server_that_is_named(
         assert agent.of(f"PUT {TRANSFER}")[0][0] == {"id": "abc"}
 
 
-def test_autopilot_settings_that_are_not_named_stay(
+def test_unspecified_autopilot_settings_are_kept(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     routes = {f"GET {AUTOPILOT}": CONFIG, f"PUT {AUTOPILOT}": True}
@@ -76,7 +76,7 @@ def test_autopilot_settings_that_are_not_named_stay(
         assert bad[0] != 0
 
 
-def test_a_snapshot_is_inspected_as_a_whole(
+def test_inspect_checks_the_entire_snapshot(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     path = snapshot_file(tmp_path)
@@ -87,9 +87,9 @@ def test_a_snapshot_is_inspected_as_a_whole(
     damaged[len(damaged) // 2] ^= 1
     path.write_bytes(damaged)
     for words in (["inspect"], ["restore"]):
-        status, _, told = run(capsys, "operator", "snapshot", *words, str(path))
+        status, _, err = run(capsys, "operator", "snapshot", *words, str(path))
         assert status == 1
-        assert "snapshot" in told
+        assert "snapshot" in err
     assert run(capsys, "operator", "snapshot", "inspect", str(tmp_path / "none"))[0] == 1
 
 
@@ -97,6 +97,6 @@ def test_a_snapshot_is_never_saved_over_a_file(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     path = snapshot_file(tmp_path)
-    status, _, told = run(capsys, "operator", "snapshot", "save", str(path))
+    status, _, err = run(capsys, "operator", "snapshot", "save", str(path))
     assert status == 1
-    assert "already exists" in told
+    assert "already exists" in err

@@ -68,40 +68,40 @@ def saved(folder: Path, key: RootKey, *more: commands.Command) -> Path:
 
 
 def shown(capsys: pytest.CaptureFixture[str], *words: str) -> dict[str, Any]:
-    status, out, told = run(capsys, "operator", "snapshot", "state", *words)
-    assert status == 0, told
-    found: dict[str, Any] = json.loads(out)
-    return found
+    status, out, err = run(capsys, "operator", "snapshot", "state", *words)
+    assert status == 0, err
+    tables: dict[str, Any] = json.loads(out)
+    return tables
 
 
 def test_state_prints_rows_by_table_without_key_material(
     tmp_path: Path, key: RootKey, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    found = shown(capsys, str(saved(tmp_path, key)))
-    assert found["Index"] == 3
-    assert [job["ID"] for job in found["Jobs"]] == ["db", "web"]
-    assert found["Nodes"] == []
-    assert found["RootKeys"][0]["key_id"] == key.key_id
-    text = json.dumps(found)
+    tables = shown(capsys, str(saved(tmp_path, key)))
+    assert tables["Index"] == 3
+    assert [job["ID"] for job in tables["Jobs"]] == ["db", "web"]
+    assert tables["Nodes"] == []
+    assert tables["RootKeys"][0]["key_id"] == key.key_id
+    text = json.dumps(tables)
     for secret in (key.signing_key_pem, key.ca_key_pem):
         assert secret
         assert base64.b64encode(secret).decode() not in text
 
 
-def test_state_shows_only_rows_that_the_filter_takes(
+def test_state_shows_only_rows_that_match_the_filter(
     tmp_path: Path, key: RootKey, capsys: pytest.CaptureFixture[str]
 ) -> None:
     path = str(saved(tmp_path, key))
-    found = shown(capsys, "-filter", 'ID == "web"', path)
-    assert [job["ID"] for job in found["Jobs"]] == ["web"]
-    assert found["RootKeys"] == []
-    status, _, told = run(capsys, "operator", "snapshot", "state", "-filter", "ID ==", path)
+    tables = shown(capsys, "-filter", 'ID == "web"', path)
+    assert [job["ID"] for job in tables["Jobs"]] == ["web"]
+    assert tables["RootKeys"] == []
+    status, _, err = run(capsys, "operator", "snapshot", "state", "-filter", "ID ==", path)
     assert status == 1
-    assert "-filter" in told
+    assert "-filter" in err
 
 
 @pytest.mark.parametrize("wrapped", [False, True])
-def test_redact_leaves_no_key_material_and_all_else(
+def test_redact_removes_only_key_material(
     tmp_path: Path, key: RootKey, wrapped: bool, capsys: pytest.CaptureFixture[str]
 ) -> None:
     held = Keyring().wrap(key, SeededEntropy("w")) if wrapped else key
@@ -125,7 +125,7 @@ def test_redact_leaves_no_key_material_and_all_else(
     assert contents.meta.id == "2-3-0"
 
 
-def test_no_secret_that_opens_the_cluster_is_shown_or_left(
+def test_cluster_credentials_are_hidden_and_redacted(
     tmp_path: Path, key: RootKey, capsys: pytest.CaptureFixture[str]
 ) -> None:
     secrets = [f"hidden-{number}" for number in range(5)]
@@ -142,9 +142,9 @@ def test_no_secret_that_opens_the_cluster_is_shown_or_left(
         commands.ACLAuthMethodUpsert(methods=[AuthMethod(name="m1", config=config)]),
     )
     assert [secret for secret in secrets if secret.encode() not in _state(path)] == []
-    found = shown(capsys, str(path))
-    assert [row["accessor_id"] for row in found["ACLTokens"]] == ["t1"]
-    assert "hidden" not in json.dumps(found)
+    tables = shown(capsys, str(path))
+    assert [row["accessor_id"] for row in tables["ACLTokens"]] == ["t1"]
+    assert "hidden" not in json.dumps(tables)
     assert run(capsys, "operator", "snapshot", "redact", str(path))[0] == 0
     assert b"hidden" not in _state(path)
 
@@ -155,12 +155,12 @@ def _state(path: Path) -> bytes:
 
 
 @pytest.mark.parametrize("command", ["state", "redact"])
-def test_a_file_that_is_no_snapshot_stays_as_it_is(
+def test_an_invalid_snapshot_is_left_unchanged(
     command: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     path = tmp_path / "other"
     path.write_bytes(b"something else")
-    status, _, told = run(capsys, "operator", "snapshot", command, str(path))
+    status, _, err = run(capsys, "operator", "snapshot", command, str(path))
     assert status == 1
-    assert "not a snapshot" in told
+    assert "not a snapshot" in err
     assert path.read_bytes() == b"something else"
