@@ -26,7 +26,7 @@ def in_use(settings=""):
         pytest.param({"eth1": ["192.168.1.9"]}, id="an unused interface"),
     ],
 )
-def test_the_agent_stays_where_it_is(after):
+def test_unrelated_changes_keep_the_address(after):
     assert find_change(in_use(), {**BEFORE, **after}) is None
 
 

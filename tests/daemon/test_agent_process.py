@@ -1,4 +1,4 @@
-"""The agent as a process: what it says when it cannot start, how it ends, what it shows, what SIGHUP does."""
+"""The agent process: startup errors, shutdown, metrics and SIGHUP."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from nomadpy.pki.issuing import issue_certificate, write_ca, write_certificate
 from tests.support.agent_process import AgentProcess
 
 
-def test_sigterm_ends_a_development_agent_well_and_leaves_nothing(tmp_path: Path) -> None:
+def test_sigterm_stops_a_dev_agent_cleanly(tmp_path: Path) -> None:
     with AgentProcess(tmp_path, "", "-dev") as agent:
         agent.until_ready()
         assert list(agent.temporary.glob("nomadpy-dev-*"))
@@ -28,7 +28,7 @@ def test_sigterm_ends_a_development_agent_well_and_leaves_nothing(tmp_path: Path
         assert "Traceback" not in agent.output
 
 
-def test_sighup_while_the_configuration_is_read_does_not_end_the_agent(tmp_path: Path) -> None:
+def test_sighup_during_config_loading_does_not_stop_the_agent(tmp_path: Path) -> None:
     slow = tmp_path / "slow.hcl"
     os.mkfifo(slow)
     writers = []
@@ -45,7 +45,7 @@ def test_sighup_while_the_configuration_is_read_does_not_end_the_agent(tmp_path:
         agent.until_ready()
 
 
-def test_a_named_data_dir_is_kept_and_taken_up_by_the_next_agent(tmp_path: Path) -> None:
+def test_an_explicit_data_dir_is_kept_and_reused(tmp_path: Path) -> None:
     home = tmp_path / "home"
     ids = []
     for _ in range(2):
@@ -59,13 +59,11 @@ def test_a_named_data_dir_is_kept_and_taken_up_by_the_next_agent(tmp_path: Path)
 
 
 @pytest.mark.parametrize("service", ["http", "rpc"])
-def test_a_port_in_use_is_named_and_ends_the_agent_with_code_1(
-    tmp_path: Path, service: str
-) -> None:
-    with socket.socket() as taken:
-        taken.bind(("127.0.0.1", 0))
-        taken.listen()
-        port = taken.getsockname()[1]
+def test_a_port_in_use_is_reported_with_exit_code_1(tmp_path: Path, service: str) -> None:
+    with socket.socket() as blocker:
+        blocker.bind(("127.0.0.1", 0))
+        blocker.listen()
+        port = blocker.getsockname()[1]
         config = (
             f'addresses {{\n  {service} = "127.0.0.1"\n}}\nports {{\n  {service} = {port}\n}}\n'
         )
@@ -78,7 +76,7 @@ def test_a_port_in_use_is_named_and_ends_the_agent_with_code_1(
             assert list(agent.temporary.iterdir()) == []
 
 
-def test_a_refused_configuration_ends_with_code_1_a_sentence_and_no_directory(
+def test_an_invalid_configuration_exits_1_without_creating_a_directory(
     tmp_path: Path,
 ) -> None:
     with AgentProcess(tmp_path, "acl {\n  enabled = 3\n}\n", "-dev") as agent:
@@ -101,12 +99,12 @@ def test_a_second_agent_on_one_data_dir_is_refused(tmp_path: Path) -> None:
         assert first.get("/v1/status/leader")
 
 
-def test_a_running_agent_shows_its_figures(tmp_path: Path) -> None:
+def test_a_running_agent_reports_metrics(tmp_path: Path) -> None:
     config = 'client {\n  node_class = "fast"\n}\n'
     with AgentProcess(tmp_path, config, "-dev") as agent:
         agent.until_ready()
-        figures = agent.get("/v1/metrics")
-        gauges = {row["Name"]: row for row in figures["Gauges"]}
+        metrics = agent.get("/v1/metrics")
+        gauges = {row["Name"]: row for row in metrics["Gauges"]}
         node = agent.get("/v1/nodes")[0]
         assert gauges["nomad.raft.peers"]["Value"] == 1
         assert gauges["nomad.nomad.heartbeat.active"]["Value"] == 1
@@ -116,9 +114,9 @@ def test_a_running_agent_shows_its_figures(tmp_path: Path) -> None:
         assert labels["node_id"] == node["ID"]
         assert labels["node_class"] == "fast"
         assert labels["node_status"] == "ready"
-        counters = {row["Name"] for row in figures["Counters"]}
+        counters = {row["Name"] for row in metrics["Counters"]}
         assert {"nomad.raft.apply", "nomad.nomad.rpc.request"} <= counters
-        samples = {row["Name"] for row in figures["Samples"]}
+        samples = {row["Name"] for row in metrics["Samples"]}
         assert {"nomad.raft.fsm.apply", "nomad.nomad.fsm.register_node"} <= samples
         text = agent.get("/v1/metrics?format=prometheus").decode()
         assert "\nnomad_raft_peers{" in text
@@ -134,7 +132,7 @@ def test_a_running_agent_shows_its_figures(tmp_path: Path) -> None:
         assert all(isinstance(text, str) for group in stats.values() for text in group.values())
 
 
-def test_figures_follow_allocations_and_plans(tmp_path: Path) -> None:
+def test_metrics_track_allocations_and_plans(tmp_path: Path) -> None:
     task = {
         "Name": "main",
         "Driver": "raw_exec",
@@ -166,8 +164,8 @@ def test_figures_follow_allocations_and_plans(tmp_path: Path) -> None:
 # -- certificates ---------------------------------------------------------------------------------
 
 
-class _Authority:
-    """A cluster's authority, and the files of one server."""
+class _ClusterCA:
+    """A cluster CA and one server's certificate files."""
 
     def __init__(self, folder: Path) -> None:
         self._ca = write_ca(folder, now_ns=time.time_ns())
@@ -184,18 +182,18 @@ class _Authority:
 
     def renew(self) -> None:
         """Replace the server's certificate and key."""
-        authority, key = (file.read_bytes() for file in self._ca)
-        pair = issue_certificate(authority, key, "server", "global", now_ns=time.time_ns())
+        ca_pem, key = (file.read_bytes() for file in self._ca)
+        pair = issue_certificate(ca_pem, key, "server", "global", now_ns=time.time_ns())
         for file, content in zip(self.files, pair, strict=True):
             file.write_bytes(content)
 
     @property
     def serial(self) -> int:
-        """Of the certificate on disk."""
+        """Return the serial number of the certificate on disk."""
         return x509.load_pem_x509_certificate(self.files[0].read_bytes()).serial_number
 
     def served(self, port: int) -> int:
-        """The serial number of the certificate that a new connection meets; 0 while there is none."""
+        """Return the serial number of the certificate served to a new connection, or 0 if there is none."""
         context = ssl.create_default_context(cafile=str(self._ca[0]))
         context.load_cert_chain(*map(str, self.files))
         context.check_hostname = False
@@ -226,38 +224,38 @@ def reload_by_api(port: int) -> tuple[int, str]:
 
 
 def test_sighup_reloads_certificates_and_a_damaged_one_changes_nothing(tmp_path: Path) -> None:
-    authority = _Authority(tmp_path)
-    first = authority.serial
+    ca = _ClusterCA(tmp_path)
+    first = ca.serial
     config = (
         f'data_dir = "{tmp_path / "home"}"\nbind_addr = "127.0.0.1"\nadvertise {{\n  http = "127.0.0.1"\n'
         '  rpc = "127.0.0.1"\n}\nserver {\n  enabled = true\n  bootstrap_expect = 1\n}\n'
     )
-    with AgentProcess(tmp_path, config + authority.settings) as agent:
+    with AgentProcess(tmp_path, config + ca.settings) as agent:
         for port in (agent.http, agent.rpc):
-            agent.until(lambda port=port: authority.served(port) == first, "the first certificate")
+            agent.until(lambda port=port: ca.served(port) == first, "the first certificate")
 
-        authority.renew()
-        second = authority.serial
+        ca.renew()
+        second = ca.serial
         assert second != first
-        assert authority.served(agent.http) == first
+        assert ca.served(agent.http) == first
         agent.signal(signal.SIGHUP)
         for port in (agent.http, agent.rpc):
-            agent.until(lambda port=port: authority.served(port) == second, "the new certificate")
+            agent.until(lambda port=port: ca.served(port) == second, "the new certificate")
 
-        good = authority.files[0].read_bytes()
-        authority.files[0].write_bytes(b"no certificate")
+        good = ca.files[0].read_bytes()
+        ca.files[0].write_bytes(b"no certificate")
         agent.signal(signal.SIGHUP)
         agent.until(lambda: "failed to reload certificates" in agent.output, "the refusal")
         status, text = reload_by_api(agent.http)
         assert (status, "keeping the old ones" in text) == (500, True)
-        authority.files[0].write_bytes(good)
-        assert authority.served(agent.http) == second
-        assert authority.served(agent.rpc) == second
+        ca.files[0].write_bytes(good)
+        assert ca.served(agent.http) == second
+        assert ca.served(agent.rpc) == second
 
-        authority.renew()
+        ca.renew()
         status, text = reload_by_api(agent.http)
         assert (status, "certificates reloaded" in text) == (200, True)
-        assert authority.served(agent.http) == authority.serial != second
+        assert ca.served(agent.http) == ca.serial != second
 
         agent.signal(signal.SIGTERM)
         assert agent.exit_code() == 0

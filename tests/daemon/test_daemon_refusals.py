@@ -1,4 +1,4 @@
-"""What a node refuses to start with, before it has opened or written anything."""
+"""Configurations that an agent rejects before it opens or writes anything."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the operator wrote reaches the part that it is for."""
+"""Configuration settings reach the components that use them."""
 
 from __future__ import annotations
 
@@ -75,7 +75,7 @@ def config(text: str = TEXT) -> Config:
     return load_text(text)
 
 
-def test_the_server_runs_by_what_was_written() -> None:
+def test_server_settings_follow_the_configuration() -> None:
     settings = server_settings(config(), "an-id", "127.0.0.1:4647", "127.0.0.1:4646")
     assert (settings.id, settings.name, settings.region) == ("an-id", "one", "north")
     assert settings.datacenter == "dc7"
@@ -92,48 +92,55 @@ def test_the_server_runs_by_what_was_written() -> None:
 
 
 def test_all_schedulers_run_when_none_is_named() -> None:
-    found = server_settings(config(TEXT.replace('["service"]', "[]")), "i", "r:1", "h:1")
-    assert found.scheduler_types == ("service", "batch", "system", "sysbatch")
+    settings = server_settings(config(TEXT.replace('["service"]', "[]")), "i", "r:1", "h:1")
+    assert settings.scheduler_types == ("service", "batch", "system", "sysbatch")
 
 
-def test_raft_is_stretched_by_its_multiplier_and_durable_outside_development() -> None:
-    found = raft_config(config(), "an-id", "127.0.0.1:4647")
-    found.check()
-    assert (found.server_id, found.name, found.address) == ("an-id", "one", "127.0.0.1:4647")
-    assert found.data_dir == "/var/lib/here/server/raft"
-    assert (found.election_min_s, found.election_max_s) == (1.6, 3.2)
-    assert (found.snapshot_entries, found.trailing_entries) == (100, 50)
-    assert found.fsync
+def test_raft_applies_its_multiplier_and_is_durable_outside_dev_mode() -> None:
+    settings = raft_config(config(), "an-id", "127.0.0.1:4647")
+    settings.check()
+    assert (settings.server_id, settings.name, settings.address) == (
+        "an-id",
+        "one",
+        "127.0.0.1:4647",
+    )
+    assert settings.data_dir == "/var/lib/here/server/raft"
+    assert (settings.election_min_s, settings.election_max_s) == (1.6, 3.2)
+    assert (settings.snapshot_entries, settings.trailing_entries) == (100, 50)
+    assert settings.fsync
 
 
-def test_raft_of_a_development_agent_does_not_wait_for_the_disk() -> None:
-    found = raft_config(load_text('data_dir = "/tmp/x"\n', dev=True), "i", "127.0.0.1:1")
-    found.check()
-    assert not found.fsync
+def test_raft_skips_fsync_in_dev_mode() -> None:
+    settings = raft_config(load_text('data_dir = "/tmp/x"\n', dev=True), "i", "127.0.0.1:1")
+    settings.check()
+    assert not settings.fsync
 
 
-def test_the_agent_runs_by_what_was_written() -> None:
-    found = agent_config(config(), "127.0.0.1:4646", ["10.0.0.2:4647"])
-    assert (found.name, found.region, found.datacenter) == ("one", "north", "dc7")
-    assert (found.node_class, found.node_pool, found.node_max_allocs) == ("fast", "gpu", 9)
-    assert (found.data_dir, found.alloc_dir) == ("/var/lib/here/client", "/var/lib/here/alloc")
-    assert found.meta == {"rack": "r1"}
-    assert found.options == {"a": "b"}
-    assert found.servers == ["10.0.0.2:4647"]
-    assert found.http_addr == "127.0.0.1:4646"
-    assert found.max_kill_timeout_s == 60
-    assert found.reserved.cpu.cpu_shares == 100
-    assert found.reserved.memory.memory_mb == 200
-    assert found.reserved.disk.disk_mb == 300
-    assert found.reserved.networks.reserved_host_ports == "22"
-    assert found.host_volumes["shared"].path == "/srv/shared"
-    assert found.host_volumes["shared"].read_only
-    assert not found.destroy_on_exit
-    assert not found.tls_enabled
+def test_client_settings_follow_the_configuration() -> None:
+    settings = agent_config(config(), "127.0.0.1:4646", ["10.0.0.2:4647"])
+    assert (settings.name, settings.region, settings.datacenter) == ("one", "north", "dc7")
+    assert (settings.node_class, settings.node_pool, settings.node_max_allocs) == ("fast", "gpu", 9)
+    assert (settings.data_dir, settings.alloc_dir) == (
+        "/var/lib/here/client",
+        "/var/lib/here/alloc",
+    )
+    assert settings.meta == {"rack": "r1"}
+    assert settings.options == {"a": "b"}
+    assert settings.servers == ["10.0.0.2:4647"]
+    assert settings.http_addr == "127.0.0.1:4646"
+    assert settings.max_kill_timeout_s == 60
+    assert settings.reserved.cpu.cpu_shares == 100
+    assert settings.reserved.memory.memory_mb == 200
+    assert settings.reserved.disk.disk_mb == 300
+    assert settings.reserved.networks.reserved_host_ports == "22"
+    assert settings.host_volumes["shared"].path == "/srv/shared"
+    assert settings.host_volumes["shared"].read_only
+    assert not settings.destroy_on_exit
+    assert not settings.tls_enabled
 
 
-def test_templates_may_do_what_the_operator_allows() -> None:
-    said = """
+def test_template_settings_follow_the_configuration() -> None:
+    extra = """
 client {
   template {
     function_denylist    = ["env"]
@@ -149,35 +156,35 @@ client {
   }
 }
 """
-    found = agent_config(config(TEXT + said), "127.0.0.1:4646", []).templates
-    assert (found.denied, found.host_files) == (("env",), True)
-    assert (found.wait.least_s, found.wait.most_s) == (0.0, 10.0)
-    assert found.bounds is not None
-    assert (found.bounds.least_s, found.bounds.most_s) == (1.0, 60.0)
+    settings = agent_config(config(TEXT + extra), "127.0.0.1:4646", []).templates
+    assert (settings.denied, settings.host_files) == (("env",), True)
+    assert (settings.wait.least_s, settings.wait.most_s) == (0.0, 10.0)
+    assert settings.bounds is not None
+    assert (settings.bounds.least_s, settings.bounds.most_s) == (1.0, 60.0)
     usual = agent_config(config(), "127.0.0.1:4646", []).templates
     assert usual == TemplateSettings(private=usual.private)
 
 
-def test_workloads_of_a_development_agent_end_with_it() -> None:
-    found = agent_config(load_text('data_dir = "/tmp/x"\n', dev=True), "127.0.0.1:1", [])
-    assert found.destroy_on_exit
+def test_a_dev_agent_stops_its_workloads_on_exit() -> None:
+    settings = agent_config(load_text('data_dir = "/tmp/x"\n', dev=True), "127.0.0.1:1", [])
+    assert settings.destroy_on_exit
 
 
-def test_the_fingerprint_is_told_what_the_operator_says_of_the_host() -> None:
-    found = fingerprint_config(config(), "127.0.0.1:4646")
-    assert found.network_interface == "eth9"
-    assert (found.cpu_total_compute, found.memory_total_mb) == (4000, 2000)
-    assert (found.min_dynamic_port, found.max_dynamic_port) == (30000, 30100)
-    assert (found.reserved_cpu_mhz, found.reserved_memory_mb, found.reserved_disk_mb) == (
+def test_fingerprint_settings_follow_the_configuration() -> None:
+    settings = fingerprint_config(config(), "127.0.0.1:4646")
+    assert settings.network_interface == "eth9"
+    assert (settings.cpu_total_compute, settings.memory_total_mb) == (4000, 2000)
+    assert (settings.min_dynamic_port, settings.max_dynamic_port) == (30000, 30100)
+    assert (settings.reserved_cpu_mhz, settings.reserved_memory_mb, settings.reserved_disk_mb) == (
         100,
         200,
         300,
     )
-    assert found.reserved_ports == "22"
-    assert found.data_dir == "/var/lib/here/alloc"
+    assert settings.reserved_ports == "22"
+    assert settings.data_dir == "/var/lib/here/alloc"
 
 
-def test_an_address_gets_the_port_only_when_it_names_none() -> None:
+def test_the_default_port_is_added_only_if_missing() -> None:
     assert with_port("10.0.0.2", 4647) == "10.0.0.2:4647"
     assert with_port("10.0.0.2:99", 4647) == "10.0.0.2:99"
     assert with_port("[::1]:99", 4647) == "[::1]:99"
@@ -197,6 +204,6 @@ def test_an_artifact_limit_of_zero_means_no_limit() -> None:
       }
     }
     """
-    found = agent_config(load_text(text, dev=True), "127.0.0.1:4646", []).artifacts
-    assert min(found.most_bytes, found.most_unpacked_bytes, found.most_files) > 1 << 50
-    assert min(found.web_timeout_s, found.git_timeout_s) > 365 * 86_400
+    settings = agent_config(load_text(text, dev=True), "127.0.0.1:4646", []).artifacts
+    assert min(settings.most_bytes, settings.most_unpacked_bytes, settings.most_files) > 1 << 50
+    assert min(settings.web_timeout_s, settings.git_timeout_s) > 365 * 86_400

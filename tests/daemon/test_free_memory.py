@@ -19,9 +19,9 @@ def resident_kib() -> int:
         return next(int(line.split()[1]) for line in status if line.startswith("VmRSS"))
 
 
-def test_what_was_freed_leaves_the_process() -> None:
+def test_freed_memory_is_returned_to_the_os() -> None:
     libc.malloc_trim()
-    # Blocks that the C library does not map one by one, with one in use at the end.
+    # The blocks are below malloc's mmap threshold, and the last one stays in use.
     blocks = [bytearray(100_000) for _ in range(1000)]
     last = bytearray(100_000)
     del blocks

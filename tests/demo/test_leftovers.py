@@ -1,4 +1,4 @@
-"""What is ended with a cluster's folder is what belongs to it, and nothing of its neighbours."""
+"""Cleaning up a cluster's directory does not affect other clusters."""
 
 from __future__ import annotations
 
@@ -14,37 +14,40 @@ from nomadpy.demo.leftovers import control_groups, processes_of, remove_folder
 from nomadpy.runtime.entropy import SystemEntropy
 
 
-def test_a_folder_whose_name_begins_like_another_one_keeps_its_processes(tmp_path: Path) -> None:
+def test_a_directory_with_the_same_prefix_keeps_its_processes(tmp_path: Path) -> None:
     folders = [tmp_path / name for name in ("cluster-1", "cluster-10", "cluster-1.old")]
     for folder in folders:
         (folder / "data").mkdir(parents=True)
     running = [subprocess.Popen(["sleep", "60"], cwd=folder / "data") for folder in folders]
     try:
-        assert [processes_of(folder) for folder in folders] == [[one.pid] for one in running]
+        assert [processes_of(folder) for folder in folders] == [
+            [process.pid] for process in running
+        ]
     finally:
-        for one in running:
-            one.kill()
-            one.wait()
+        for process in running:
+            process.kill()
+            process.wait()
 
 
-def test_empty_control_groups_of_allocations_go_with_the_folder_of_their_cluster(
+def test_empty_allocation_cgroups_are_removed_with_their_cluster(
     tmp_path: Path,
 ) -> None:
-    """An agent that was killed left them, and there is no one else who would."""
-    mine, other = (SystemEntropy().uuid() for _ in range(2))
+    """A killed agent left them behind, and nothing else would remove them."""
+    own_id, other_id = (SystemEntropy().uuid() for _ in range(2))
     cluster = tmp_path / "cluster"
-    (cluster / "client-1/data/alloc" / mine / "alloc/data").mkdir(parents=True)
-    found = detect()
+    (cluster / "client-1/data/alloc" / own_id / "alloc/data").mkdir(parents=True)
+    hierarchies = detect()
     groups = {
-        one: task_folders(found, DEFAULT_PARENT, f"{one}.task.1.scope") for one in (mine, other)
+        alloc_id: task_folders(hierarchies, DEFAULT_PARENT, f"{alloc_id}.task.1.scope")
+        for alloc_id in (own_id, other_id)
     }
     try:
-        make_cgroups([*groups[mine], *groups[other]])
-        assert control_groups({mine}) == sorted(map(Path, groups[mine])) != []
+        make_cgroups([*groups[own_id], *groups[other_id]])
+        assert control_groups({own_id}) == sorted(map(Path, groups[own_id])) != []
         remove_folder(cluster)
-        assert control_groups({mine, other}) == sorted(map(Path, groups[other]))
+        assert control_groups({own_id, other_id}) == sorted(map(Path, groups[other_id]))
     finally:
-        remove_cgroups([*groups[mine], *groups[other]])
+        remove_cgroups([*groups[own_id], *groups[other_id]])
 
 
 def test_containers_of_another_folder_with_the_same_name_are_left_alone(tmp_path: Path) -> None:
@@ -65,8 +68,10 @@ def test_containers_of_another_folder_with_the_same_name_are_left_alone(tmp_path
             seconds=10,
             what="the containers",
         )
-        assert [processes_of(folder) for folder in clusters] == [[one.pid] for one in running]
+        assert [processes_of(folder) for folder in clusters] == [
+            [process.pid] for process in running
+        ]
     finally:
-        for one in running:
-            one.kill()
-            one.wait()
+        for process in running:
+            process.kill()
+            process.wait()

@@ -143,7 +143,7 @@ def shell_in(folder: Path) -> Iterator[Shell]:
 
 
 def run(steps: list[Step], folder: Path) -> tuple[str, str]:
-    """Take the steps until one fails. Return the failure, or "", and the transcript."""
+    """Run the steps until one fails. Return the failure, or "", and the transcript."""
     with shell_in(folder) as shell:
         try:
             for step in steps:
@@ -154,7 +154,7 @@ def run(steps: list[Step], folder: Path) -> tuple[str, str]:
 
 
 def _kill(pid: int) -> None:
-    """End a process of ours that may have ended by itself."""
+    """Kill a child process that may already have exited."""
     try:
         os.kill(pid, signal.SIGKILL)
     except ProcessLookupError:
@@ -169,7 +169,7 @@ def _environment() -> dict[str, str]:
 
 @functools.cache
 def namespaces() -> tuple[str, ...]:
-    """The command that gives another one namespaces of its own; () where that is not allowed."""
+    """Return the command prefix that creates new namespaces, or () if that is not permitted."""
     for command in (_NAMESPACES, (*_NAMESPACES, "--map-root-user")):
         try:
             if subprocess.run([*command, "true"], capture_output=True, check=False).returncode == 0:

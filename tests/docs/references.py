@@ -1,4 +1,4 @@
-"""The reference pages that are written from the code: every command with its flags, every setting of the agent."""
+"""Generate the command and settings reference pages from the code."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ def _flags(flags: tuple[Flag, ...]) -> str:
 
 
 def _prose(text: str) -> str:
-    """Help text as Markdown: nothing in it is markup but what stands in backticks."""
+    """Convert help text to Markdown, escaping everything outside backticks."""
     parts = re.split(r"(`[^`]*`)", " ".join(text.split()))
     return "".join(
         part if part.startswith("`") else re.sub(r"([*<\[])", r"\\\1", part) for part in parts
@@ -101,7 +101,7 @@ def settings_reference() -> str:
 
 
 def _settings(block: type[msgspec.Struct], prefix: str) -> Iterator[tuple[str, str]]:
-    """Each setting of a block and the blocks in it: dotted path, default as files write it."""
+    """Yield the dotted path and default of each setting in a block and its nested blocks."""
     hints = typing.get_type_hints(block, include_extras=True)
     for field in msgspec.structs.fields(block):
         path, kind = f"{prefix}{field.encode_name}", hints[field.name]
@@ -115,9 +115,11 @@ def _settings(block: type[msgspec.Struct], prefix: str) -> Iterator[tuple[str, s
 
 
 def _block_in(kind: Any) -> type[msgspec.Struct] | None:
-    """The struct that a field holds, alone, in a list or by name."""
-    found = [kind, *typing.get_args(kind)]
-    return next((k for k in found if isinstance(k, type) and issubclass(k, msgspec.Struct)), None)
+    """Return the struct type that a field holds directly, in a list or in a map."""
+    candidates = [kind, *typing.get_args(kind)]
+    return next(
+        (k for k in candidates if isinstance(k, type) and issubclass(k, msgspec.Struct)), None
+    )
 
 
 def _default(field: msgspec.structs.FieldInfo, *, duration: bool) -> str:
@@ -142,7 +144,11 @@ def _span(value_ns: int) -> str:
 def _no_effect(path: str) -> str:
     parts = path.split(".")
     return next(
-        (REASONS[one] for n in range(len(parts), 0, -1) if (one := ".".join(parts[:n])) in REASONS),
+        (
+            REASONS[prefix]
+            for n in range(len(parts), 0, -1)
+            if (prefix := ".".join(parts[:n])) in REASONS
+        ),
         "",
     )
 

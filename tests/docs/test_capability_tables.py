@@ -1,4 +1,4 @@
-"""The tables of docs/how-to/access-control.md name the capabilities that policies know."""
+"""The tables in docs/how-to/access-control.md list the supported capabilities."""
 
 from __future__ import annotations
 
@@ -13,18 +13,18 @@ WORD = re.compile(r"`([a-z-]+)`")
 
 
 def words_of(row: str) -> set[str]:
-    """The words in the row of a table that begins so."""
+    """Return the words in the table row that starts with `row`."""
     (line,) = (line for line in SECTION.splitlines() if line.startswith(row))
     return set(WORD.findall(line.removeprefix(row)))
 
 
-def test_every_capability_has_its_place_in_the_tables() -> None:
+def test_every_capability_is_in_the_tables() -> None:
     levels = policy.NAMESPACE_POLICIES
     assert words_of("| `read` |") == set(levels["read"])
     assert words_of("| `write` |") == set(levels["write"]) - set(levels["read"])
     assert words_of("| `scale` |") == set(levels["scale"])
-    named = set(WORD.findall(SECTION))
-    assert named >= policy.NAMESPACE_CAPABILITIES
+    documented = set(WORD.findall(SECTION))
+    assert documented >= policy.NAMESPACE_CAPABILITIES
     for row, known in (
         ("| `variables { path", policy.VARIABLE_CAPABILITIES),
         ("| `node_pool", policy.NODE_POOL_CAPABILITIES),

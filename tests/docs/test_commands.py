@@ -22,7 +22,7 @@ WITH_COMMANDS = [
 ]
 WITH_POSTGRES = ("postgres.md", "web-app.md")
 LONG = ("vault.md", *WITH_POSTGRES)
-# Only what runs all tests, these included, or needs files outside the repository.
+# Skip only commands that run the entire test suite or need files outside the repository.
 NOT_RUN = {
     "docs/how-to/compose.md": 2,
     "docs/how-to/volume-backups.md": 2,
@@ -47,7 +47,7 @@ Runs = dict[Path, Future[tuple[str, str]]]
 def runs(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[Runs]:
-    """Several documents at once where each has its own network: their commands wait as much as they work."""
+    """Run pages concurrently if each has its own network, because their commands spend much of their time waiting."""
     selected = [
         item.callspec.params["document"]
         for item in request.session.items
@@ -69,13 +69,13 @@ def runs(
 @pytest.mark.rotating(4)
 @pytest.mark.parametrize(
     "document",
-    [pytest.param(one, marks=[pytest.mark.long] * (one.name in LONG)) for one in WITH_COMMANDS],
+    [pytest.param(page, marks=[pytest.mark.long] * (page.name in LONG)) for page in WITH_COMMANDS],
     ids=name_of,
 )
 def test_every_command_of_the_document_works(document: Path, runs: Runs, tmp_path: Path) -> None:
     # A second try runs the commands again.
-    begun = runs.pop(document, None)
-    failure, transcript = begun.result() if begun else run(steps_of(document), tmp_path)
+    started = runs.pop(document, None)
+    failure, transcript = started.result() if started else run(steps_of(document), tmp_path)
     assert not failure, f"{transcript[-6000:]}\n{failure}"
 
 

@@ -1,4 +1,4 @@
-"""What documents point at exists: links, headings, paths, targets of ./run, error texts."""
+"""Everything that the docs reference exists: links, headings, paths, ./run targets and error messages."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ PATH = re.compile(r"(?:nomadpy|agent|tests|docs|config|bench)/[\w./-]*")
 
 
 @pytest.mark.parametrize("document", DOCUMENTS, ids=name_of)
-def test_links_lead_somewhere(document: Path) -> None:
+def test_links_resolve(document: Path) -> None:
     for link in links_of(document):
         if link.startswith("https://"):
             continue
@@ -71,9 +71,9 @@ def test_the_map_is_short_and_every_name_in_it_exists() -> None:
     prose, index = text.split("## Where to look")
     assert len(prose.splitlines()) < 170
     assert [row for row in index.splitlines() if len(PATH.findall(row)) > 2] == []
-    named = {path.rstrip("/.") for path in PATH.findall(text)}
-    assert len(named) > 50
-    assert sorted(path for path in named if not (ROOT / path).exists()) == []
+    mentioned = {path.rstrip("/.") for path in PATH.findall(text)}
+    assert len(mentioned) > 50
+    assert sorted(path for path in mentioned if not (ROOT / path).exists()) == []
 
 
 def test_every_error_of_the_troubleshooting_table_is_one_we_print() -> None:

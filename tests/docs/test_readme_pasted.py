@@ -22,14 +22,14 @@ LIMIT_S = 600
 END = "everything was pasted"
 
 TUTORIAL = ROOT / "docs/tutorial/getting-started.md"
-# Links that packages make when they are installed, and curl, which the tutorial asks for.
+# Symlinks that packages create on installation, and curl, which the tutorial requires.
 ALSO = ("awk", "which", "curl")
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 
 
 def checkout(folder: Path) -> None:
-    """What git tracks, as a clone would have it, changes that are not committed included."""
+    """Copy the files that git tracks, including uncommitted changes."""
     tracked = subprocess.run(
         ["git", "ls-files", "-z"], cwd=ROOT, capture_output=True, check=True
     ).stdout
@@ -59,8 +59,8 @@ def tools_of_a_fresh_debian(folder: Path) -> str:
     folder.mkdir()
     (folder / "python3").symlink_to(Path(sys.base_prefix, "bin", "python3"))
     for name in sorted({*programs, *ALSO} - {"python3"}):
-        if found := shutil.which(name, path="/usr/local/bin:/usr/bin:/bin:/usr/sbin:/sbin"):
-            (folder / name).symlink_to(found)
+        if executable := shutil.which(name, path="/usr/local/bin:/usr/bin:/bin:/usr/sbin:/sbin"):
+            (folder / name).symlink_to(executable)
     return str(folder)
 
 
@@ -77,10 +77,10 @@ def pasted_text() -> list[str]:
 
 
 def test_the_readme_leads_to_a_running_agent_with_a_web_ui(tmp_path: Path) -> None:
-    place, home, said = tmp_path / "nomadpy", tmp_path / "home", tmp_path / "said"
+    clone, home, transcript = tmp_path / "nomadpy", tmp_path / "home", tmp_path / "said"
     home.mkdir()
-    checkout(place)
-    before = {path.name for path in place.iterdir()}
+    checkout(clone)
+    before = {path.name for path in clone.iterdir()}
     pasted = [*pasted_text(), f"echo {END.replace(' ', '_')} | tr _ ' '\n"]
     kept = {
         k: v
@@ -94,36 +94,36 @@ def test_the_readme_leads_to_a_running_agent_with_a_web_ui(tmp_path: Path) -> No
         "PS1": "$ ",
         "PROMPT_COMMAND": 'code=$?; [ $code = 0 ] || echo "[exit code $code]"',
     }
-    ours, theirs = pty.openpty()
-    with said.open("wb") as output:
+    controller, terminal = pty.openpty()
+    with transcript.open("wb") as output:
         shell = subprocess.Popen(
             ["bash", "--norc", "-i"],
-            cwd=place,
+            cwd=clone,
             env=environment,
-            stdin=theirs,
+            stdin=terminal,
             stdout=output,
             stderr=output,
             start_new_session=True,
         )
-    os.close(theirs)
+    os.close(terminal)
     try:
         for text in pasted:
-            # A terminal takes 4 KiB at a time; what does not fit waits until the shell has read some.
-            os.write(ours, text.encode())
+            # A terminal buffers 4 KiB, so the rest waits until the shell has read some.
+            os.write(controller, text.encode())
         with contextlib.suppress(TimeoutError):
             until(
-                lambda: END in said.read_text(errors="replace") or shell.poll() is not None,
+                lambda: END in transcript.read_text(errors="replace") or shell.poll() is not None,
                 seconds=LIMIT_S,
                 what="the end of the README",
             )
-        text = said.read_text(errors="replace")
+        text = transcript.read_text(errors="replace")
         assert END in text, text
         assert "[exit code" not in text, text
         assert "Traceback" not in text, text
         # Nothing is left but what the next reader needs.
-        assert {path.name for path in place.iterdir()} - before <= {".venv"}, text
+        assert {path.name for path in clone.iterdir()} - before <= {".venv"}, text
     finally:
-        os.close(ours)
+        os.close(controller)
         shell.send_signal(signal.SIGHUP)
         shell.wait(10)
         end_processes_of(tmp_path)

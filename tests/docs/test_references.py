@@ -1,4 +1,4 @@
-"""The reference pages say what the code says."""
+"""The generated reference pages match the code."""
 
 from __future__ import annotations
 
@@ -11,5 +11,5 @@ from tests.support.docs.doc_blocks import name_of
 
 
 @pytest.mark.parametrize("page", PAGES, ids=name_of)
-def test_reference_pages_are_as_the_code_is(page: Path) -> None:
+def test_reference_pages_are_up_to_date(page: Path) -> None:
     assert page.read_text(encoding="utf-8") == PAGES[page](), "out of date: run ./run apidocs"

@@ -75,7 +75,7 @@ def check_job(text: str, name: str) -> None:
     assert warnings(job) == []
 
 
-def test_every_block_says_its_language() -> None:
+def test_every_block_declares_its_language() -> None:
     assert {block.place: block.language for block in BLOCKS if block.language not in KNOWN} == {}
 
 
@@ -85,7 +85,7 @@ def test_every_block_says_its_language() -> None:
     [b for b in BLOCKS if b.language == "hcl" and not is_job_file(b.text) and not file_name(b)],
     ids=lambda b: b.place,
 )
-def test_every_configuration_loads_and_nothing_in_it_is_without_effect(block: Block) -> None:
+def test_every_configuration_loads_without_ignored_settings(block: Block) -> None:
     assert unused_settings(load_text(whole_configuration(block.text))) == []
 
 

@@ -55,18 +55,20 @@ def test_disk_space_is_judged_by_size_and_by_share(used, free, status):
 
 def test_an_unsynchronized_clock_and_an_untested_python_are_warnings():
     assert [host.check_clock(state).status for state in (0, 5, -1)] == ["ok", "warn", "skip"]
-    assert [host.check_python(one).status for one in ((3, 13), (3, 99))] == ["ok", "warn"]
+    assert [host.check_python(version).status for version in ((3, 13), (3, 99))] == ["ok", "warn"]
 
 
 def test_advertising_the_docker_bridge_is_a_warning():
-    found = HostNetwork(load([], CLIENT), {"docker0": ["172.17.0.1"]}, "docker0", "")
-    assert network.check_address(found).status == "warn"
-    assert network.check_address(found._replace(interfaces={}, preferred="")).status == "fail"
+    host_network = HostNetwork(load([], CLIENT), {"docker0": ["172.17.0.1"]}, "docker0", "")
+    assert network.check_address(host_network).status == "warn"
+    assert (
+        network.check_address(host_network._replace(interfaces={}, preferred="")).status == "fail"
+    )
 
 
 def test_a_port_in_use_fails_unless_the_agent_holds_it(tmp_path):
-    with socket.create_server(("127.0.0.1", 0)) as taken:
-        port = taken.getsockname()[1]
+    with socket.create_server(("127.0.0.1", 0)) as blocker:
+        port = blocker.getsockname()[1]
         flags = {**CLIENT, "data_dir": str(tmp_path), "bind": "127.0.0.1", "ports.http": str(port)}
         config = load([], {**flags, "servers": f"127.0.0.1:{port}"})
         assert network.check_ports(host_network(config)).status == "fail"
@@ -91,10 +93,10 @@ def test_a_certificate_is_reported_once_its_renewal_is_overdue(tmp_path, age_day
     (tmp_path / "ca").write_bytes(ca[0])
     (tmp_path / "cert").write_bytes(b"\xef\xbb\xbf" + certificate.replace(b"\n", b"\r\n"))
     text = f'tls {{\nrpc = true\nca_file = "{tmp_path}/ca"\ncert_file = "{tmp_path}/cert"\nkey_file = "k"\n}}'
-    found = settings.check_certificates(
+    findings = settings.check_certificates(
         load_text(text, flags=CLIENT), now_s=NOW_S + age_days * DAY_S
     )
-    assert [one.status for one in found] == [status, "ok"]
+    assert [finding.status for finding in findings] == [status, "ok"]
 
 
 def test_every_security_warning_goes_away_with_its_fix(tmp_path):
@@ -102,15 +104,17 @@ def test_every_security_warning_goes_away_with_its_fix(tmp_path):
         'plugin "raw_exec" { config { enabled = true } }\n'
         'plugin "docker" { config {\nallow_privileged = true\nvolumes { enabled = true }\n} }'
     )
-    found = settings.check_security(load([str(tmp_path)], CLIENT))
-    named = {one.message.partition(":")[0] for one in found}
-    assert named >= {
+    findings = settings.check_security(load([str(tmp_path)], CLIENT))
+    reported = {finding.message.partition(":")[0] for finding in findings}
+    assert reported >= {
         "acl.enabled",
         "plugin.docker.config.volumes.enabled",
         "telemetry.require_token",
     }
-    (tmp_path / "1.hcl").write_text("\n".join(one.fix.split("`")[1] for one in found))
-    assert [one.status for one in settings.check_security(load([str(tmp_path)], CLIENT))] == ["ok"]
+    (tmp_path / "1.hcl").write_text("\n".join(finding.fix.split("`")[1] for finding in findings))
+    assert [
+        finding.status for finding in settings.check_security(load([str(tmp_path)], CLIENT))
+    ] == ["ok"]
 
 
 def test_cluster_problems_are_named_and_missing_permissions_skip_a_check():
@@ -139,12 +143,12 @@ def test_cluster_problems_are_named_and_missing_permissions_skip_a_check():
         headers = {"date": "Fri, 15 Jan 2027 08:05:00 GMT"}
         return SimpleNamespace(status=status, headers=headers, body=json.dumps(body).encode())
 
-    found = {one.check: one for one in cluster.check_cluster(get, lambda: NOW_S)}
-    assert "300 seconds" in found["clock"].message
-    assert "s2" in found["quorum"].message
-    assert "n1 (down)" in found["nodes"].message
-    assert "WireGuard on 1 node and unencrypted VXLAN on n3" in found["network"].message
-    assert found["backups"].status == "skip"
+    findings = {finding.check: finding for finding in cluster.check_cluster(get, lambda: NOW_S)}
+    assert "300 seconds" in findings["clock"].message
+    assert "s2" in findings["quorum"].message
+    assert "n1 (down)" in findings["nodes"].message
+    assert "WireGuard on 1 node and unencrypted VXLAN on n3" in findings["network"].message
+    assert findings["backups"].status == "skip"
     answers["/v1/status/leader"] = (200, "")
     assert list(cluster.check_cluster(get, lambda: NOW_S))[-1][:2] == ("leader", "fail")
 

@@ -138,10 +138,13 @@ def site(tmp_path_factory):
         tempfile.TemporaryDirectory(prefix="nomadpy-releases-") as directory,
         lan(tmp_path_factory.mktemp("journals")) as add,
     ):
-        release, nothing = Release(Path(directory)), SimpleNamespace(opt=Path(directory, "empty"))
-        nothing.opt.mkdir()
+        release, no_release = (
+            Release(Path(directory)),
+            SimpleNamespace(opt=Path(directory, "empty")),
+        )
+        no_release.opt.mkdir()
         Path(directory, "backups").mkdir()
-        hosts = [add(name, nothing, Server) for name in ("alpha", "beta", "gamma")]
+        hosts = [add(name, no_release, Server) for name in ("alpha", "beta", "gamma")]
         laptop = add("laptop", release, Laptop)
         laptop.create_user()
         laptop.start_services()

@@ -44,10 +44,10 @@ def team(_site):
 def drop_table(team, name):
     """Return a time at which the table had the rows 1 to 1000."""
     team.sql(f"CREATE TABLE {name} AS SELECT generate_series(1, 1000) AS n")
-    moment = team.sql("SELECT now()")
+    timestamp = team.sql("SELECT now()")
     team.sql(f"INSERT INTO {name} VALUES (0)")
     team.sql(f"DROP TABLE {name}")
-    return moment
+    return timestamp
 
 
 def rows(team, table, database):
@@ -180,7 +180,7 @@ def test_a_backup_location_that_does_not_work_is_not_kept(team):
 
 
 def test_a_new_cluster_restores_the_rows_from_before_a_dropped_table(team, site):
-    moment = drop_table(team, "invoices")
+    timestamp = drop_table(team, "invoices")
     team.run("postgres backup db")
     team.visits.stop()
     for host in team.site.hosts:
@@ -192,5 +192,5 @@ def test_a_new_cluster_restores_the_rows_from_before_a_dropped_table(team, site)
         for key, data in objects.items():
             s3.put("backups", key, data)
         successor = Team(hosts, s3.environment | PASSPHRASE)
-        successor.run(f"postgres restore {BACKUP} -to '{moment}' db db")
+        successor.run(f"postgres restore {BACKUP} -to '{timestamp}' db db")
         assert rows(successor, "invoices", "db") == list(range(1, 1001))

@@ -117,7 +117,7 @@ def test_save_verify_and_restore_a_snapshot(cluster):
         type_in(cluster.console, save)
         type_in(cluster.console, verify, examples={"= 1 decrypted": "= ... decrypted"})
         load.wait_until_steady()
-        assert not any(one.error for one in load.writes.requests)
+        assert not any(request.error for request in load.writes.requests)
         type_in(cluster.console, *Section("backups", "Restore").steps)
         cluster.rolled_back = (saved, time.time())
     assert load.lost_writes()
@@ -278,7 +278,7 @@ def test_off_site_backup_and_recovery(cluster):
             source = "s3://backups/nomad-snapshot/ -backup-key backup.key"
             recover(cluster, saved, key, {"backup.snap": source}, [credentials])
             type_in(cluster.console, *checks)
-        assert all(one.ended > saved for one in earlier.lost_writes())
+        assert all(write.ended > saved for write in earlier.lost_writes())
     cluster.server_files = {}
     for server in cluster.servers:
         server.run("rm /etc/nomadpy/backup*")

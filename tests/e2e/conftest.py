@@ -1,4 +1,4 @@
-"""What the tests with real clusters share: a Docker daemon and its image."""
+"""Shared fixtures for real clusters: a Docker daemon and its image."""
 
 from __future__ import annotations
 
@@ -14,18 +14,18 @@ from nomadpy.demo.leftovers import remove_folder
 
 @pytest.fixture(scope="session")
 def docker() -> Iterator[Docker]:
-    """A Docker daemon with the busybox image. Fails with the reason when there can be none."""
+    """A Docker daemon with the busybox image. Fails with the reason if none can be started."""
     folder = Path(tempfile.mkdtemp(prefix="nomadpy-docker-"))
     try:
-        found = find_or_start(folder)
+        daemon = find_or_start(folder)
     except DockerUnavailableError as error:
         remove_folder(folder)
         pytest.fail(f"these tests need Docker: {error}")
     try:
-        make_image(found)
-        yield found
+        make_image(daemon)
+        yield daemon
     finally:
-        found.close()
+        daemon.close()
         remove_folder(folder)
 
 

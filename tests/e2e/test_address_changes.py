@@ -65,7 +65,7 @@ def assert_tasks_survived(cluster):
 def wait_for_peers(api, hosts):
     def peers():
         servers = api.get("/v1/operator/raft/configuration")["Servers"]
-        return sorted(one["Address"] for one in servers if one["Voter"])
+        return sorted(peer["Address"] for peer in servers if peer["Voter"])
 
     wait(lambda: peers() == sorted(f"{host.address}:4647" for host in hosts), "the Raft peers")
 
@@ -78,14 +78,16 @@ def test_services_checks_and_attributes_follow_a_client(cluster, restart):
     for name in ("web", "queue"):
         wait(
             lambda name=name: (
-                [one["Address"] for one in api.get(f"/v1/service/{name}")] == [client.address]
+                [row["Address"] for row in api.get(f"/v1/service/{name}")] == [client.address]
             ),
             f"{name} at the new address",
         )
     [web] = api.get("/v1/service/web")
     wait(lambda: ApiClient(f"{web['Address']}:{web['Port']}").get("/"), "a response")
     checks = f"/v1/client/allocation/{web['AllocID']}/checks"
-    wait(lambda: [one["Status"] for one in api.get(checks).values()] == ["success"], "the check")
+    wait(
+        lambda: [check["Status"] for check in api.get(checks).values()] == ["success"], "the check"
+    )
     node = api.get(f"/v1/node/{node_id}")
     assert node["Attributes"]["unique.network.ip-address"] == client.address
     assert node["HTTPAddr"] == f"{client.address}:4646"

@@ -1,4 +1,4 @@
-"""The agent dies and comes back: its tasks do not notice, no line of theirs is lost or doubled, no ending is missed."""
+"""An agent restart does not disturb tasks, lose or duplicate log lines, or miss an exit."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ AWAY_S = 2.5
 PATIENT = 'server {\n  heartbeat_grace = "3m"\n}\n'
 COUNT = 'echo "pid $$"; i=0; while true; do i=$((i+1)); echo "line $i"; sleep 0.03; done'
 RUNS = itertools.count(1)
-# Waits for its order; the order is a file, so that it can be given while the agent is away.
+# Waits for a command in a file, so that the test can send it while the agent is down.
 EXIT_7_ONCE = """
 if [ -e $NOMAD_ALLOC_DIR/data/ran ]; then echo second run; exec sleep 600; fi
 echo first run; echo > $NOMAD_ALLOC_DIR/data/ran
@@ -51,7 +51,7 @@ def numbers(text: str) -> list[int]:
 
 
 def away(cluster: RealCluster, orders: list[Json]) -> None:
-    """Kill the agent, give orders to tasks, and start it again some seconds later."""
+    """Kill the agent, send commands to the tasks, and restart it a few seconds later."""
     agent = cluster.clients[0]
     agent.kill()
     for alloc in orders:
@@ -60,11 +60,9 @@ def away(cluster: RealCluster, orders: list[Json]) -> None:
     agent.start()
 
 
-def test_tasks_keep_their_process_their_container_and_every_line_over_kill_9_of_the_agent(
-    cluster: RealCluster, image: str
-) -> None:
+def test_tasks_and_logs_survive_sigkill_of_the_agent(cluster: RealCluster, image: str) -> None:
     name = f"counters-{next(RUNS)}"
-    plain, boxed = sorted(
+    process_alloc, container_alloc = sorted(
         cluster.run(
             job(
                 name,
@@ -74,11 +72,11 @@ def test_tasks_keep_their_process_their_container_and_every_line_over_kill_9_of_
         ),
         key=lambda a: str(a["TaskGroup"]),
     )
-    pid = int(cluster.wait_log(plain, "line 1\n").split()[1])
-    container = cluster.container(boxed)
-    cluster.wait_log(boxed, "line 1\n")
+    pid = int(cluster.wait_log(process_alloc, "line 1\n").split()[1])
+    container = cluster.container(container_alloc)
+    cluster.wait_log(container_alloc, "line 1\n")
     agent = cluster.clients[0]
-    # The third kill comes while the agent is still taking its tasks up again.
+    # The third kill happens while the agent is still recovering its tasks.
     for away_s, up_s in ((AWAY_S, 3.0), (0.4, 0.8), (AWAY_S, 0.0)):
         agent.kill()
         assert is_alive(pid)
@@ -86,27 +84,30 @@ def test_tasks_keep_their_process_their_container_and_every_line_over_kill_9_of_
         agent.start()
         time.sleep(up_s)
     seen = {}
-    for alloc in (plain, boxed):
-        # Until the agent is connected again, the answer is a sentence that says so.
+    for alloc in (process_alloc, container_alloc):
+        # Until the agent reconnects, the response is an error message.
         seen[alloc["ID"]] = max(
             until(lambda a=alloc: numbers(cluster.logs(a)), seconds=20, what="log")
         )
 
     def goes_on() -> bool:
-        return all(max(numbers(cluster.logs(a))) > seen[a["ID"]] + 20 for a in (plain, boxed))
+        return all(
+            max(numbers(cluster.logs(a))) > seen[a["ID"]] + 20
+            for a in (process_alloc, container_alloc)
+        )
 
     until(goes_on, seconds=20, what="the logs to go on")
-    for alloc in (plain, boxed):
-        found = numbers(cluster.logs(alloc))
-        assert found == list(range(1, len(found) + 1)), alloc["Name"]
+    for alloc in (process_alloc, container_alloc):
+        logged = numbers(cluster.logs(alloc))
+        assert logged == list(range(1, len(logged) + 1)), alloc["Name"]
         assert "pid" in cluster.logs(alloc).splitlines()[0]
     assert is_alive(pid)
-    now = cluster.container(boxed)
+    now = cluster.container(container_alloc)
     assert now["Id"] == container["Id"]
     assert now["State"]["Pid"] == container["State"]["Pid"]
     assert now["State"]["StartedAt"] == container["State"]["StartedAt"]
     present = {a["ID"]: a for a in cluster.allocs(name)}
-    assert set(present) == {plain["ID"], boxed["ID"]}, cluster.explain(name)
+    assert set(present) == {process_alloc["ID"], container_alloc["ID"]}, cluster.explain(name)
     for alloc in present.values():
         assert (alloc["DesiredStatus"], alloc["ClientStatus"]) == ("run", "running")
         state = alloc["TaskStates"]["main"]
@@ -116,21 +117,21 @@ def test_tasks_keep_their_process_their_container_and_every_line_over_kill_9_of_
     assert not is_alive(pid)
 
 
-def test_what_ended_while_the_agent_was_away_is_reported_and_restarted_by_its_policy(
+def test_an_exit_while_the_agent_is_down_is_reported_and_follows_the_restart_policy(
     cluster: RealCluster, image: str
 ) -> None:
-    # Another job each time: what an earlier run of this test left on the cluster is not this one's.
+    # Use a new job each time, to avoid leftovers from an earlier attempt.
     name = f"endings-{next(RUNS)}"
-    again = {"RestartPolicy": ONE_RESTART}
-    over = {"RestartPolicy": NO_RESTART, "ReschedulePolicy": NO_RESCHEDULE}
+    with_restart = {"RestartPolicy": ONE_RESTART}
+    no_retries = {"RestartPolicy": NO_RESTART, "ReschedulePolicy": NO_RESCHEDULE}
     allocs = cluster.run(
         job(
             name,
-            group(shell(EXIT_7_ONCE), name="plain-again", **again),
-            group(contained(image, EXIT_7_ONCE), name="boxed-again", **again),
-            group(shell(EXIT_7), name="plain-over", **over),
-            group(contained(image, EXIT_7), name="boxed-over", **over),
-            group(contained(image, EAT_MEMORY), name="boxed-oom", **over),
+            group(shell(EXIT_7_ONCE), name="plain-again", **with_restart),
+            group(contained(image, EXIT_7_ONCE), name="boxed-again", **with_restart),
+            group(shell(EXIT_7), name="plain-over", **no_retries),
+            group(contained(image, EXIT_7), name="boxed-over", **no_retries),
+            group(contained(image, EAT_MEMORY), name="boxed-oom", **no_retries),
             kind="batch",
         )
     )
@@ -144,8 +145,8 @@ def test_what_ended_while_the_agent_was_away_is_reported_and_restarted_by_its_po
     # While a task waits for its restart, its allocation is pending.
     cluster.wait_allocs(name, "running", 2)
     for group_name, alloc in by_group.items():
-        found = cluster.alloc(alloc["ID"])
-        state = found["TaskStates"]["main"]
+        current = cluster.alloc(alloc["ID"])
+        state = current["TaskStates"]["main"]
         ended = [e for e in state["Events"] if e["Type"] == "Terminated"]
         assert len(ended) == 1, group_name
         assert ended[0]["Details"]["exit_code"] == ("137" if group_name == "boxed-oom" else "7"), (
@@ -157,19 +158,19 @@ def test_what_ended_while_the_agent_was_away_is_reported_and_restarted_by_its_po
             assert state["State"] == "running"
             assert "Restarting" in [e["Type"] for e in state["Events"]]
         else:
-            assert found["ClientStatus"] == "failed"
+            assert current["ClientStatus"] == "failed"
             assert state["Failed"] is True
             assert state["State"] == "dead"
         if group_name.endswith("over"):
             assert cluster.logs(alloc) == "last words\n"
     events = cluster.alloc(by_group["boxed-oom"]["ID"])["TaskStates"]["main"]["Events"]
-    told = next(e for e in events if e["Type"] == "Terminated")
-    assert told["Details"]["oom_killed"] == "true"
-    assert "OOM Killed" in told["DisplayMessage"]
+    terminated = next(e for e in events if e["Type"] == "Terminated")
+    assert terminated["Details"]["oom_killed"] == "true"
+    assert "OOM Killed" in terminated["DisplayMessage"]
     cluster.stop_job(name)
 
 
-def test_what_was_stopped_or_changed_while_the_agent_was_away_is_so_after_its_return(
+def test_stops_and_updates_while_the_agent_is_down_apply_when_it_returns(
     cluster: RealCluster, image: str
 ) -> None:
     script = 'echo "pid $$"; while true; do sleep 0.1; done'
@@ -178,10 +179,10 @@ def test_what_was_stopped_or_changed_while_the_agent_was_away_is_so_after_its_re
     )
     allocs = cluster.run(stopped)
     (changed,) = cluster.run(job("changed", group(shell(script))))
-    plain = next(a for a in allocs if a["TaskGroup"] == "plain")
-    pids = [int(cluster.wait_log(a, "pid ").split()[1]) for a in (plain, changed)]
+    process_alloc = next(a for a in allocs if a["TaskGroup"] == "plain")
+    pids = [int(cluster.wait_log(a, "pid ").split()[1]) for a in (process_alloc, changed)]
     agent = cluster.clients[0]
-    # A stop by the operator, not a crash: it leaves tasks alone too.
+    # A graceful stop also leaves tasks running.
     assert agent.stop() == 0
     assert all(is_alive(p) for p in pids)
     cluster.any_api.delete("/v1/job/stopped")
@@ -194,9 +195,7 @@ def test_what_was_stopped_or_changed_while_the_agent_was_away_is_so_after_its_re
     cluster.stop_job("changed")
 
 
-def test_an_agent_that_finds_its_container_gone_starts_another_and_says_so(
-    cluster: RealCluster, image: str
-) -> None:
+def test_a_missing_container_is_replaced_and_reported(cluster: RealCluster, image: str) -> None:
     (alloc,) = cluster.run(job("gone", group(contained(image, COUNT))))
     first = cluster.container(alloc)["Id"]
     cluster.clients[0].kill()

@@ -1,4 +1,4 @@
-"""Artifacts on a real agent, seen from outside: by the files of the node and by what a web server was asked."""
+"""Artifacts on a real agent, verified through the node's files and a web server's request log."""
 
 from __future__ import annotations
 
@@ -50,15 +50,15 @@ def test_a_task_starts_with_its_files_and_a_restart_leaves_them_alone(
 
 
 def test_a_task_without_its_file_fails_and_says_why(cluster: RealCluster, web: WebFiles) -> None:
-    once = {
+    no_retries = {
         "ReschedulePolicy": {"Attempts": 0, "Unlimited": False},
         "RestartPolicy": {"Attempts": 0, "Interval": 600_000_000_000, "Mode": "fail"},
     }
     task = fetching("sleep 600", {"GetterSource": f"{web.base}/missing?token=secret"})
-    wanted = job("misses", group(task, **once))
+    wanted = job("misses", group(task, **no_retries))
     cluster.any_api.put("/v1/jobs", {"Job": wanted})
     (alloc,) = cluster.wait_allocs("misses", "failed", 1)
     events = cluster.alloc(alloc["ID"])["TaskStates"]["main"]["Events"]
-    said = "\n".join(event["DisplayMessage"] for event in events)
-    assert f"{web.base}/missing: the server returned 404" in said
-    assert "secret" not in said
+    messages = "\n".join(event["DisplayMessage"] for event in events)
+    assert f"{web.base}/missing: the server returned 404" in messages
+    assert "secret" not in messages

@@ -1,4 +1,4 @@
-"""A running cluster moves to another certificate authority by SIGHUP alone: no daemon and no task is restarted for it."""
+"""A running cluster switches to a new CA with SIGHUP, without restarting any agent or task."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ RELOADED = "certificates reloaded"
 
 
 def reload_all(cluster: LocalCluster, times: int) -> None:
-    """SIGHUP to every node, and wait until each has said so often that it has read them."""
+    """Send SIGHUP to every agent, and wait until each has logged `times` reloads."""
     for daemon in cluster.running():
         assert daemon.process is not None
         daemon.process.send_signal(signal.SIGHUP)
@@ -31,7 +31,7 @@ def reload_all(cluster: LocalCluster, times: int) -> None:
         )
 
 
-def test_servers_and_agents_take_new_certificates_without_a_restart(tmp_path: Path) -> None:
+def test_servers_and_clients_load_new_certificates_without_a_restart(tmp_path: Path) -> None:
     with real_cluster(servers=3, clients=1) as cluster:
         (alloc,) = cluster.run(job("web", group(shell("while :; do sleep 1; done"))))
         agent = cluster.clients[0]
@@ -41,7 +41,7 @@ def test_servers_and_agents_take_new_certificates_without_a_restart(tmp_path: Pa
         ca, ca_key = write_ca(tmp_path, now_ns=now_ns)
         trusted = cluster.certificates / "nomad-agent-ca.pem"
         old_ca = trusted.read_bytes()
-        # As the operations document says: trust both, replace the certificates, trust the new one alone.
+        # Follow the manual: trust both CAs, replace the certificates, then trust only the new CA.
         trusted.write_bytes(old_ca + ca.read_bytes())
         reload_all(cluster, 1)
         for role in ("server", "client", "cli"):
@@ -52,19 +52,23 @@ def test_servers_and_agents_take_new_certificates_without_a_restart(tmp_path: Pa
         reload_all(cluster, 3)
         assert {d.name: d.pid for d in cluster.running()} == before
 
-        # Servers that start now trust nobody of the old authority, and all connections to them are new.
+        # Restarted servers do not trust the old CA, and all connections to them are new.
         for server in cluster.servers:
             server.stop()
             server.start()
-            until(lambda server=server: _well(cluster, server.name), seconds=60, what="the quorum")  # type: ignore[misc]
+            until(
+                lambda server=server: _is_healthy(cluster, server.name),
+                seconds=60,
+                what="the quorum",
+            )  # type: ignore[misc]
         cluster.wait_nodes(1)
         cluster.run(job("later", group(shell("while :; do sleep 1; done"))))
         assert agent.pid == before[agent.name]
         assert [a["ID"] for a in cluster.allocs("web", status="running")] == [alloc["ID"]]
 
 
-def _well(cluster: LocalCluster, name: str) -> bool:
-    """Whether the server votes and holds the log, as it says itself."""
+def _is_healthy(cluster: LocalCluster, name: str) -> bool:
+    """Whether the server reports that it is a voter and has the log."""
     server = next(s for s in cluster.servers if s.name == name)
     try:
         health = cluster.api(server).get("/v1/operator/autopilot/health")

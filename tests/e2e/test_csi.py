@@ -124,8 +124,8 @@ def test_a_volume_is_created_used_expanded_snapshotted_and_deleted(cluster, tmp_
     for name in ("again", "copy"):
         cli("volume", "delete", name)
     assert json.loads(state.read_text())["volumes"] == {}
-    found = subprocess.run(["grep", "-rl", "never-shown", cluster.folder], capture_output=True)
-    assert not found.stdout
+    grep = subprocess.run(["grep", "-rl", "never-shown", cluster.folder], capture_output=True)
+    assert not grep.stdout
 
 
 @pytest.mark.long

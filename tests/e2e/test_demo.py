@@ -1,4 +1,4 @@
-"""`./run demo` as a user sees it: it tells what it shows, ends well, and leaves nothing behind."""
+"""`./run demo` explains each step, exits successfully and cleans up."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ LIMIT_S = 120
 
 @pytest.fixture
 def place() -> Iterator[Path]:
-    """A directory for temporary files of the demo; all that belongs to it is gone after the test."""
+    """The demo's temporary directory. Everything that belongs to it is removed after the test."""
     folder = Path(tempfile.mkdtemp(prefix="nomadpy-place-"))
     yield folder
     end_processes_of(folder)
@@ -59,30 +59,34 @@ def test_the_demo_shows_containers_processes_and_a_failover_and_leaves_nothing(
     place: Path, docker: Docker
 ) -> None:
     process = demo(place, "--once", DOCKER_HOST=docker.endpoint)
-    said, _ = process.communicate(timeout=LIMIT_S)
-    print(said)
-    assert process.returncode == 0, said
-    assert "3 servers and 3 clients started" in said
+    output, _ = process.communicate(timeout=LIMIT_S)
+    print(output)
+    assert process.returncode == 0, output
+    assert "3 servers and 3 clients started" in output
     assert (
-        len(re.findall(r"containers on client-\d  container [0-9a-f]{12}  log: container on", said))
+        len(
+            re.findall(
+                r"containers on client-\d  container [0-9a-f]{12}  log: container on", output
+            )
+        )
         == 2
     )
-    assert len(re.findall(r"processes  on client-\d  pid \d+  log: process \d+ on", said)) == 2
+    assert len(re.findall(r"processes  on client-\d  pid \d+  log: process \d+ on", output)) == 2
     assert re.search(
-        r"server-\d is the new leader; the next write was accepted \d+\.\d s after", said
+        r"server-\d is the new leader; the next write was accepted \d+\.\d s after", output
     )
-    assert "All 4 tasks kept their PIDs and containers" in said
-    assert said.rstrip().endswith("Stopped the demo and removed its files.")
-    shown = set(re.findall(r"container ([0-9a-f]{12})", said))
-    assert len(shown) == 2
-    assert not shown & {one[:12] for one in containers(docker)}
+    assert "All 4 tasks kept their PIDs and containers" in output
+    assert output.rstrip().endswith("Stopped the demo and removed its files.")
+    printed_ids = set(re.findall(r"container ([0-9a-f]{12})", output))
+    assert len(printed_ids) == 2
+    assert not printed_ids & {container_id[:12] for container_id in containers(docker)}
     assert list(place.iterdir()) == []
     assert processes_of(place) == []
-    for pid in re.findall(r"pid (\d+)", said):
+    for pid in re.findall(r"pid (\d+)", output):
         assert not Path(f"/proc/{pid}").exists()
 
 
-def test_without_docker_the_demo_uses_processes_and_ctrl_c_ends_all_of_it(place: Path) -> None:
+def test_without_docker_the_demo_uses_processes_and_ctrl_c_stops_them(place: Path) -> None:
     # A PATH with the tools of the tasks, and without dockerd.
     tools = place / "bin"
     tools.mkdir()
@@ -90,15 +94,15 @@ def test_without_docker_the_demo_uses_processes_and_ctrl_c_ends_all_of_it(place:
         (tools / name).symlink_to(shutil.which(name) or name)
     process = demo(place, PATH=str(tools), DOCKER_HOST=f"unix://{place}/none")
     assert process.stdout is not None
-    said = []
+    output = []
     for line in process.stdout:
-        said.append(line)
+        output.append(line)
         if "Press Ctrl-C to stop the demo" in line:
             break
-    assert process.poll() is None, "".join(said)
+    assert process.poll() is None, "".join(output)
     process.send_signal(signal.SIGINT)
     rest, _ = process.communicate(timeout=LIMIT_S)
-    text = "".join(said) + rest
+    text = "".join(output) + rest
     assert process.returncode == 0, text
     assert "Using processes only: no Docker daemon is reachable" in text
     assert "All 2 tasks kept their PIDs and containers" in text
@@ -108,7 +112,7 @@ def test_without_docker_the_demo_uses_processes_and_ctrl_c_ends_all_of_it(place:
     assert [p.name for p in place.iterdir()] == ["bin"]
 
 
-def test_the_command_demo_offers_a_service_and_a_login_and_survives_the_loss_of_its_leader(
+def test_the_demo_command_offers_a_service_and_login_and_survives_a_leader_loss(
     place: Path,
 ) -> None:
     process = demo(place, "demo", module="nomadpy")
@@ -136,8 +140,8 @@ def test_the_command_demo_offers_a_service_and_a_login_and_survives_the_loss_of_
     answers = set()
 
     def every_instance_answered() -> bool:
-        with urllib.request.urlopen(shown["service"], timeout=20) as answer:
-            answers.add(answer.read().decode())
+        with urllib.request.urlopen(shown["service"], timeout=20) as response:
+            answers.add(response.read().decode())
         return len(answers) == 3
 
     until(every_instance_answered, seconds=LIMIT_S, what="three different responses")

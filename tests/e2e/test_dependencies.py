@@ -1,6 +1,6 @@
-"""Jobs that wait for each other and dispatches that wait for their turn, as real processes on one agent.
+"""Job dependencies and queued dispatches, with real processes on one agent.
 
-The full figures are those of `./run bench dependencies`.
+`./run bench dependencies` runs them at full size.
 """
 
 from __future__ import annotations
@@ -24,14 +24,14 @@ def api(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ApiClient]:
     agent = DevAgent(tmp_path_factory.mktemp("agent"), dict(os.environ))
     try:
         agent.seconds_until(
-            "/v1/nodes", lambda nodes: any(one["Status"] == "ready" for one in nodes or ())
+            "/v1/nodes", lambda nodes: any(node["Status"] == "ready" for node in nodes or ())
         )
         yield ApiClient(agent.address)
     finally:
         agent.stop()
 
 
-def test_a_graph_with_failures_and_retries_runs_exactly_what_can(
+def test_a_graph_with_failures_and_retries_runs_exactly_the_eligible_jobs(
     api: ApiClient, tmp_path: Path
 ) -> None:
     steps = [
@@ -45,7 +45,5 @@ def test_a_graph_with_failures_and_retries_runs_exactly_what_can(
     run_graph(api, Journal(tmp_path / "journal"), steps)
 
 
-def test_no_more_dispatches_run_at_once_than_may_and_none_is_forgotten(
-    api: ApiClient, tmp_path: Path
-) -> None:
+def test_all_dispatches_run_within_the_concurrency_limit(api: ApiClient, tmp_path: Path) -> None:
     run_dispatches(api, Journal(tmp_path / "journal"), 20, 3)

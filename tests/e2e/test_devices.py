@@ -1,4 +1,4 @@
-"""Devices of a real agent: what it tells of them, what tasks and containers get, and a plugin that dies."""
+"""Devices on a real agent: fingerprints, task and container access, and plugin crashes."""
 
 from __future__ import annotations
 
@@ -60,11 +60,11 @@ client {{
 
 @pytest.fixture(scope="module")
 def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Its files are the devices of the plugin."""
-    made = tmp_path_factory.mktemp("devices")
-    (made / "f1").write_text("x" * 10)
-    (made / "f2").write_text("broken")
-    return made
+    """A directory whose files are the plugin's devices."""
+    directory = tmp_path_factory.mktemp("devices")
+    (directory / "f1").write_text("x" * 10)
+    (directory / "f2").write_text("broken")
+    return directory
 
 
 @pytest.fixture(scope="module")
@@ -92,60 +92,60 @@ def node_of(cluster: RealCluster) -> Json:
 def devices_of(cluster: RealCluster) -> dict[str, Json]:
     """The node's devices by model and id."""
     return {
-        f"{one['Vendor']}/{one['Type']}/{one['Name']}/{instance['ID']}": instance
-        for one in node_of(cluster)["NodeResources"]["Devices"] or []
-        for instance in one["Instances"]
+        f"{device_group['Vendor']}/{device_group['Type']}/{device_group['Name']}/{instance['ID']}": instance
+        for device_group in node_of(cluster)["NodeResources"]["Devices"] or []
+        for instance in device_group["Instances"]
     }
 
 
 def ids_of(cluster: RealCluster, alloc: Json) -> list[str]:
-    given = cluster.alloc(alloc["ID"])["AllocatedResources"]["Tasks"]["main"]["Devices"]
-    return [one for device in given for one in device["DeviceIDs"]]
+    allocated = cluster.alloc(alloc["ID"])["AllocatedResources"]["Tasks"]["main"]["Devices"]
+    return [device_id for device in allocated for device_id in device["DeviceIDs"]]
 
 
 def waits_for(cluster: RealCluster, job_id: str) -> Json:
-    """What the job's evaluation found wanting, as soon as it says so."""
+    """Wait for the job's evaluation to report a placement failure, and return it."""
 
     def look() -> Json | None:
-        for one in cluster.any_api.get(f"/v1/job/{job_id}/evaluations"):
-            failed = one.get("FailedTGAllocs")
+        for evaluation in cluster.any_api.get(f"/v1/job/{job_id}/evaluations"):
+            failed = evaluation.get("FailedTGAllocs")
             if failed:
                 metric: Json = failed["group"]
                 return metric
         return None
 
-    found: Json = until(look, seconds=WAIT_S, what=f"{job_id} to wait")
-    return found
+    failure: Json = until(look, seconds=WAIT_S, what=f"{job_id} to wait")
+    return failure
 
 
 def plugin_pids(folder: Path) -> list[int]:
     """Processes of the sample plugin under this test's agent."""
-    found = []
+    pids = []
     for entry in Path("/proc").iterdir():
         if entry.name.isdecimal():
             try:
                 command = (entry / "cmdline").read_bytes()
                 parent = (entry / "stat").read_text().rpartition(")")[2].split()[1]
-                mine = (Path("/proc") / parent / "cmdline").read_bytes()
+                parent_command = (Path("/proc") / parent / "cmdline").read_bytes()
             except OSError:
                 continue
-            if str(SAMPLE).encode() in command and b"nomadpy" in mine and folder.exists():
-                found.append(int(entry.name))
-    return found
+            if str(SAMPLE).encode() in command and b"nomadpy" in parent_command and folder.exists():
+                pids.append(int(entry.name))
+    return pids
 
 
-def test_the_node_tells_its_devices_and_a_task_gets_the_variables_of_its_own(
+def test_the_node_reports_devices_and_a_task_gets_its_device_variables(
     cluster: RealCluster,
 ) -> None:
-    found = devices_of(cluster)
-    assert {name: one["Healthy"] for name, one in found.items()} == {
+    devices = devices_of(cluster)
+    assert {name: device["Healthy"] for name, device in devices.items()} == {
         "acme/gpu/T4/g1": True,
         "acme/gpu/T4/g2": True,
         "acme/half/one/h1": True,
         f"{FOLDER}/f1": True,
         f"{FOLDER}/f2": False,
     }
-    assert found[f"{FOLDER}/f2"]["HealthDescription"] == "the file says so"
+    assert devices[f"{FOLDER}/f2"]["HealthDescription"] == "the file says so"
     large = {"LTarget": "${device.attr.memory}", "Operand": ">=", "RTarget": "8 GiB"}
     (alloc,) = cluster.run(
         job("env", group(shell(SHOW, Resources=asking("gpu", Constraints=[large]))))
@@ -159,7 +159,7 @@ def test_the_node_tells_its_devices_and_a_task_gets_the_variables_of_its_own(
     cluster.stop_job("env")
 
 
-def test_a_job_that_wants_more_than_any_device_has_is_placed_nowhere(cluster: RealCluster) -> None:
+def test_a_job_that_no_device_satisfies_is_not_placed(cluster: RealCluster) -> None:
     huge = {"LTarget": "${device.attr.memory}", "Operand": ">=", "RTarget": "32 GiB"}
     wanted = job("huge", group(shell(SHOW, Resources=asking("gpu", Constraints=[huge]))))
     cluster.any_api.put("/v1/jobs", {"Job": wanted})
@@ -181,7 +181,7 @@ def test_a_container_has_the_device_nodes_and_mounts_of_its_device_and_no_others
     assert lines[3] == Path("/etc/hostname").read_text().strip()
     assert lines[4:] == ["writes", "read-only"]
     host = cluster.container(alloc)["HostConfig"]
-    assert [one["PathInContainer"] for one in host["Devices"]] == [
+    assert [device["PathInContainer"] for device in host["Devices"]] == [
         "/dev/acmectl",
         f"/dev/acme-{device}",
     ]
@@ -189,7 +189,7 @@ def test_a_container_has_the_device_nodes_and_mounts_of_its_device_and_no_others
     cluster.stop_job("boxed")
 
 
-def test_two_halves_of_a_device_run_and_a_third_waits_until_one_ends(cluster: RealCluster) -> None:
+def test_two_half_shares_run_and_a_third_waits(cluster: RealCluster) -> None:
     halves = [
         job(name, group(shell(SHOW, Resources=asking("acme/half", share=500))))
         for name in ("half-1", "half-2", "half-3")
@@ -208,20 +208,20 @@ def test_two_halves_of_a_device_run_and_a_third_waits_until_one_ends(cluster: Re
         cluster.stop_job(name)
 
 
-def test_a_plugin_that_is_killed_leaves_sick_devices_and_running_tasks_and_comes_back(
+def test_a_killed_plugin_has_unhealthy_devices_and_restarts_without_stopping_tasks(
     cluster: RealCluster, folder: Path
 ) -> None:
     (alloc,) = cluster.run(job("kept", group(shell(SHOW, Resources=asking("example/file")))))
     assert "EXAMPLE_FILES=f1" in cluster.wait_log(alloc, "shown\n")
     (pid,) = plugin_pids(folder)
-    # Stopped, it answers nothing: sick, killed by the agent, started again.
+    # A stopped plugin does not respond, so the agent marks it unhealthy, kills it and restarts it.
     os.kill(pid, signal.SIGSTOP)
-    sick = until(
-        lambda: one if not (one := devices_of(cluster)[f"{FOLDER}/f1"])["Healthy"] else None,
+    unhealthy = until(
+        lambda: device if not (device := devices_of(cluster)[f"{FOLDER}/f1"])["Healthy"] else None,
         seconds=WAIT_S,
         what="a sick device",
     )
-    assert sick["HealthDescription"] in (
+    assert unhealthy["HealthDescription"] in (
         "device plugin folder is not responding",
         "device plugin folder is not running",
     )
@@ -230,8 +230,8 @@ def test_a_plugin_that_is_killed_leaves_sick_devices_and_running_tasks_and_comes
         seconds=WAIT_S,
         what="a healthy device",
     )
-    (again,) = plugin_pids(folder)
-    assert again != pid
+    (new_pid,) = plugin_pids(folder)
+    assert new_pid != pid
     assert cluster.alloc(alloc["ID"])["ClientStatus"] == "running"
     assert cluster.alloc(alloc["ID"])["TaskStates"]["main"]["Restarts"] == 0
     cluster.stop_job("kept")
@@ -255,11 +255,11 @@ def test_a_job_waits_for_a_device_to_be_healthy_and_is_measured_on_it(
         "Desc": "Bytes used",
     }
     host = cluster.any_api.get("/v1/client/stats", node_id=alloc["NodeID"])
-    assert [one["Name"] for one in host["DeviceStats"]] == ["plain"]
+    assert [stats["Name"] for stats in host["DeviceStats"]] == ["plain"]
     cluster.stop_job("patient")
 
 
-def test_a_device_that_goes_before_the_start_fails_it_with_the_plugins_words(
+def test_a_device_removed_before_the_start_fails_it_with_the_plugins_error(
     cluster: RealCluster, folder: Path
 ) -> None:
     (alloc,) = cluster.run(job("again", group(shell(SHOW, Resources=asking("example/file")))))
@@ -276,7 +276,7 @@ def test_a_device_that_goes_before_the_start_fails_it_with_the_plugins_words(
     cluster.stop_job("again")
 
 
-def test_a_task_keeps_its_device_over_kill_9_of_the_agent(
+def test_a_task_keeps_its_device_after_sigkill_of_the_agent(
     cluster: RealCluster, folder: Path
 ) -> None:
     (alloc,) = cluster.run(job("outlives", group(shell(SHOW, Resources=asking("example/file")))))
@@ -284,7 +284,7 @@ def test_a_task_keeps_its_device_over_kill_9_of_the_agent(
     (old,) = plugin_pids(folder)
     agent = cluster.clients[0]
     agent.kill()
-    # Its input has ended.
+    # The plugin's stdin has closed.
     until(lambda: not Path(f"/proc/{old}").exists(), seconds=WAIT_S, what="the plugin to end")
     agent.start()
     until(lambda: plugin_pids(folder), seconds=WAIT_S, what="a new plugin")

@@ -1,4 +1,4 @@
-"""Isolated processes on a real agent, seen from outside: by /proc, control groups, mounts and files of this machine."""
+"""The exec driver on a real agent, verified through the host's /proc, cgroups, mounts and files."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ ONCE = {
     "ReschedulePolicy": {"Attempts": 0, "Unlimited": False},
 }
 COUNT = 'i=0; while true; do i=$((i+1)); echo "line $i"; sleep 0.05; done'
-# A bit for each capability that is left to a task: the usual thirteen.
+# The bitmask of the 13 default capabilities.
 USUAL_CAPS = 0xA80405FB
 CONFIGURATION = """
 client {{
@@ -62,17 +62,17 @@ plugin "exec" {{
 @pytest.fixture(scope="module")
 def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Holds the host volumes."""
-    made = tmp_path_factory.mktemp("volumes")
+    directory = tmp_path_factory.mktemp("volumes")
     for name in ("data", "fixed"):
-        (made / name).mkdir()
-        (made / name).chmod(0o777)
-    (made / "fixed/text").write_text("of the host\n")
-    return made
+        (directory / name).mkdir()
+        (directory / name).chmod(0o777)
+    (directory / "fixed/text").write_text("of the host\n")
+    return directory
 
 
 @pytest.fixture(scope="module")
 def cluster(folder: Path) -> Iterator[RealCluster]:
-    """One server and one client, whose exec driver is as it comes but for a lower limit of processes."""
+    """One server and one client, with the default exec driver settings except for a lower PID limit."""
     with real_cluster(
         servers=1, clients=1, client_extra=CONFIGURATION.format(folder=folder)
     ) as running:
@@ -101,7 +101,7 @@ def status_of(pid: int) -> dict[str, str]:
 
 
 def limit(alloc: Json, *names: str) -> str:
-    """What a control group of the allocation says in the first of these files that there is (version 1 or 2)."""
+    """Return the contents of the first of these files that exists in the allocation's cgroups (v1 or v2)."""
     for folder in control_groups({alloc["ID"]}):
         for name in names:
             if (folder / name).exists():
@@ -110,23 +110,23 @@ def limit(alloc: Json, *names: str) -> str:
 
 
 def events(cluster: RealCluster, alloc: Json, task: str = "main") -> str:
-    """All that the task's events say."""
+    """Return the task's event messages."""
     state = cluster.alloc(alloc["ID"])["TaskStates"][task]
     return "\n".join(event["DisplayMessage"] for event in state["Events"])
 
 
 def wait_event(cluster: RealCluster, alloc: Json, text: str, *, seconds: float = 20) -> str:
-    """The task's events, as soon as they say `text`."""
+    """Wait until the task's events contain `text`, and return them."""
 
     def look() -> str:
-        found = events(cluster, alloc)
-        return found if text in found else ""
+        messages = events(cluster, alloc)
+        return messages if text in messages else ""
 
     return str(until(look, seconds=seconds, what=f"{text!r} among the events"))
 
 
 def assert_nothing_left(cluster: RealCluster, alloc: Json) -> None:
-    """No process, control group, mount or runtime state of the allocation's containers remains."""
+    """Check that no process, cgroup, mount or runtime state of the allocation's containers remains."""
     until(lambda: not control_groups({alloc["ID"]}), seconds=10, what="its control groups to go")
     mounts = [m for m in Path("/proc/self/mounts").read_text().splitlines() if alloc["ID"] in m]
     # The secrets stay until the allocation is collected, as for every driver.
@@ -171,7 +171,7 @@ def test_a_task_joins_the_network_of_its_group(cluster: RealCluster) -> None:
     assert_nothing_left(cluster, alloc)
 
 
-def test_the_hosts_programs_are_read_only_and_its_other_files_are_not_there(
+def test_host_programs_are_read_only_and_other_host_files_are_hidden(
     cluster: RealCluster,
 ) -> None:
     script = """
@@ -181,19 +181,19 @@ def test_the_hosts_programs_are_read_only_and_its_other_files_are_not_there(
     """
     (alloc,) = cluster.run(job("files", group(isolated(script))))
     cluster.wait_log(alloc, "done")
-    said = cluster.logs(alloc, kind="stderr")
-    assert said.count("Read-only file system") == 2
-    assert said.count("No such file or directory") == 4
+    stderr = cluster.logs(alloc, kind="stderr")
+    assert stderr.count("Read-only file system") == 2
+    assert stderr.count("No such file or directory") == 4
     home = cluster.shared(alloc).parent
     for name in ("alloc/data", "main/local", "main/secrets", "main/tmp"):
-        made = home / name / "mine"
-        assert made.read_text().strip() in name
-        assert made.owner() == "nobody"
+        created = home / name / "mine"
+        assert created.read_text().strip() in name
+        assert created.owner() == "nobody"
     cluster.stop_job("files")
     assert_nothing_left(cluster, alloc)
 
 
-def test_a_task_is_nobody_without_rights_and_behind_a_filter(cluster: RealCluster) -> None:
+def test_a_task_runs_as_nobody_without_privileges_and_with_seccomp(cluster: RealCluster) -> None:
     (alloc,) = cluster.run(job("rights", group(isolated("exec sleep 600"))))
     facts = status_of(main_process(alloc))
     assert facts["Uid"].split() == ["65534"] * 4
@@ -203,7 +203,7 @@ def test_a_task_is_nobody_without_rights_and_behind_a_filter(cluster: RealCluste
     cluster.stop_job("rights")
 
 
-def test_root_in_a_task_cannot_do_what_only_the_hosts_root_may(cluster: RealCluster) -> None:
+def test_root_in_a_task_lacks_host_privileges(cluster: RealCluster) -> None:
     script = """
     id -u; mount -t tmpfs x /tmp && echo MOUNTED; unshare -U true && echo USERSPACE
     echo 1 > /proc/sys/kernel/panic && echo SYSCTL; cat /dev/vda /dev/sda > /dev/null && echo DISK
@@ -230,7 +230,7 @@ def test_capabilities_are_dropped_and_added_as_far_as_the_operator_allows(
     assert "cap_add: sys_admin not allowed on this node" in events(cluster, alloc)
 
 
-def test_limits_are_those_of_the_job(cluster: RealCluster) -> None:
+def test_the_jobs_limits_are_applied(cluster: RealCluster) -> None:
     task = isolated("exec sleep 600", Resources={"CPU": 200, "MemoryMB": 48})
     (alloc,) = cluster.run(job("limits", group(task)))
     assert limit(alloc, "memory.limit_in_bytes", "memory.max") == str(48 << 20)
@@ -239,32 +239,32 @@ def test_limits_are_those_of_the_job(cluster: RealCluster) -> None:
     cluster.stop_job("limits")
 
 
-def test_too_much_memory_ends_the_task_with_the_limit_and_the_peak(cluster: RealCluster) -> None:
-    (neighbour,) = cluster.run(job("beside-memory", group(isolated("exec sleep 600"))))
-    pid, agent = main_process(neighbour), cluster.clients[0].pid
+def test_an_oom_kill_reports_the_limit_and_the_peak(cluster: RealCluster) -> None:
+    (neighbor,) = cluster.run(job("beside-memory", group(isolated("exec sleep 600"))))
+    pid, agent = main_process(neighbor), cluster.clients[0].pid
     eat = "x=0123456789abcdef; while true; do x=$x$x; done"
     task = isolated(eat, Resources={"CPU": 20, "MemoryMB": 24})
     cluster.any_api.put("/v1/jobs", {"Job": job("eater", group(task, **ONCE), kind="batch")})
     (alloc,) = cluster.wait_allocs("eater", "failed", 1)
-    said = events(cluster, alloc)
-    assert "OOM Killed" in said
-    assert "memory limit of 24 MiB (peak: 24 MiB)" in said
-    assert "raise `memory`" in said
+    messages = events(cluster, alloc)
+    assert "OOM Killed" in messages
+    assert "memory limit of 24 MiB (peak: 24 MiB)" in messages
+    assert "raise `memory`" in messages
     assert is_alive(pid)
     assert cluster.clients[0].pid == agent
     assert_nothing_left(cluster, alloc)
     cluster.stop_job("beside-memory")
 
 
-def test_endless_forks_meet_a_limit_that_an_event_names_while_the_task_runs(
+def test_hitting_the_pid_limit_emits_an_event_while_the_task_runs(
     cluster: RealCluster,
 ) -> None:
-    (neighbour,) = cluster.run(job("beside-forks", group(isolated("exec sleep 600"))))
-    pid = main_process(neighbour)
+    (neighbor,) = cluster.run(job("beside-forks", group(isolated("exec sleep 600"))))
+    pid = main_process(neighbor)
     bomb = "f() { f | f & }; trap '' TERM INT; while true; do f 2>/dev/null; sleep 0.01; done"
     (alloc,) = cluster.run(job("forks", group(isolated(f"bash -c '{bomb}' & wait"))))
-    said = wait_event(cluster, alloc, "limit of 60 processes and threads")
-    assert "pids_limit" in said
+    messages = wait_event(cluster, alloc, "limit of 60 processes and threads")
+    assert "pids_limit" in messages
     assert len(processes_in({alloc["ID"]})) <= 60
     assert is_alive(pid)
     cluster.stop_job("forks")
@@ -273,19 +273,17 @@ def test_endless_forks_meet_a_limit_that_an_event_names_while_the_task_runs(
 
 
 @pytest.mark.parametrize("task", [isolated, shell])
-def test_a_full_disk_of_the_allocation_ends_it_with_the_limit(
-    cluster: RealCluster, task: object
-) -> None:
+def test_exceeding_the_disk_limit_fails_the_allocation(cluster: RealCluster, task: object) -> None:
     assert callable(task)
     fill = "head -c 50M /dev/zero > $NOMAD_ALLOC_DIR/data/big; exec sleep 600"
     name = f"disk-{task.__name__}"
     wanted = group(task(fill), EphemeralDisk={"SizeMB": 40}, **ONCE)
     cluster.any_api.put("/v1/jobs", {"Job": job(name, wanted, kind="batch")})
-    # When others free as much of the disk meanwhile, only the count of each minute finds it.
+    # If other processes free as much space at the same time, only the per-minute scan detects it.
     (alloc,) = cluster.wait_allocs(name, "failed", 1, seconds=100)
-    said = events(cluster, alloc)
-    assert "MiB of disk, but its limit is 40 MiB" in said
-    assert "`ephemeral_disk`" in said
+    messages = events(cluster, alloc)
+    assert "MiB of disk, but its limit is 40 MiB" in messages
+    assert "`ephemeral_disk`" in messages
 
 
 def test_volumes_and_devices_are_in_the_container(cluster: RealCluster, folder: Path) -> None:
@@ -303,8 +301,8 @@ def test_volumes_and_devices_are_in_the_container(cluster: RealCluster, folder: 
         },
     )
     (alloc,) = cluster.run(job("volumes", wanted))
-    said = cluster.wait_log(alloc, "done")
-    assert said.startswith("of the host\ncrw")
+    output = cluster.wait_log(alloc, "done")
+    assert output.startswith("of the host\ncrw")
     assert "Read-only file system" in cluster.logs(alloc, kind="stderr")
     assert (folder / "data/mine").read_text() == "written\n"
     assert [file.name for file in (folder / "fixed").iterdir()] == ["text"]
@@ -316,7 +314,7 @@ def test_volumes_and_devices_are_in_the_container(cluster: RealCluster, folder: 
 def test_a_task_outlives_a_killed_agent_with_every_line_and_its_exit_code(
     cluster: RealCluster,
 ) -> None:
-    # Its own for each try: a batch job that has failed does not run again.
+    # Unique per attempt, because a failed batch job does not run again.
     name = f"survivor-{time.time_ns()}"
     script = f"({COUNT}) & while [ ! -e /alloc/data/go ]; do sleep 0.05; done; exit 7"
     cluster.any_api.put(
@@ -356,10 +354,10 @@ def test_exec_signals_and_statistics_reach_the_container(cluster: RealCluster) -
     (alloc,) = cluster.run(job("talk", group(isolated(script, Config={"work_dir": "/local"}))))
     cluster.wait_log(alloc, "up")
     command = ("alloc", "exec", "-i=false", "-t=false", alloc["ID"])
-    told = cluster.command(
+    output = cluster.command(
         cluster.servers[0], *command, "/bin/sh", "-c", "id -un; pwd; cat /proc/1/comm"
     )
-    assert told == "nobody\n/local\nsh\n"
+    assert output == "nobody\n/local\nsh\n"
     terminal = subprocess.run(
         [sys.executable, "-m", "nomadpy", "alloc", "exec", "-i", "-t", alloc["ID"], "tty"],
         env={**os.environ, **cluster.environment(cluster.servers[0])},
@@ -378,7 +376,7 @@ def test_exec_signals_and_statistics_reach_the_container(cluster: RealCluster) -
     assert_nothing_left(cluster, alloc)
 
 
-def test_a_program_that_handles_no_signal_ends_at_once(cluster: RealCluster) -> None:
+def test_a_program_without_signal_handlers_stops_immediately(cluster: RealCluster) -> None:
     """The kernel withholds signals from the first process of a namespace, which would cost the whole kill_timeout."""
     task = isolated("exec sleep 600", KillTimeout=20_000_000_000)
     (alloc,) = cluster.run(job("deaf", group(task)))
@@ -395,7 +393,7 @@ def test_a_start_that_fails_names_the_program_and_leaves_nothing(cluster: RealCl
     assert_nothing_left(cluster, alloc)
 
 
-# -- what nodes refuse as they come ------------------------------------------------------------------------
+# -- rejected by default --
 
 AS_IT_COMES = """
 plugin "raw_exec" {
@@ -429,21 +427,19 @@ def default_cluster(docker: Docker) -> Iterator[RealCluster]:
         yield running
 
 
-def test_containers_that_reach_out_are_refused_by_name(
-    default_cluster: RealCluster, image: str
-) -> None:
+def test_host_access_options_are_rejected_by_name(default_cluster: RealCluster, image: str) -> None:
     groups = [
         group(contained(image, "echo OUT", Config=config), name=name, **ONCE)
         for name, config in REACHING_OUT.items()
     ]
     # A link within the task's own directory that leads out of it.
     first = contained(image, "ln -s /etc /alloc/data/out", name="link")
-    then = contained(image, "ls /x", Config={"volumes": ["../alloc/data/out:/x"]})
+    follower = contained(image, "ls /x", Config={"volumes": ["../alloc/data/out:/x"]})
     first["Lifecycle"] = {"Hook": "prestart"}
-    groups.append(group(first, then, name="symlink", **ONCE))
+    groups.append(group(first, follower, name="symlink", **ONCE))
     default_cluster.any_api.put("/v1/jobs", {"Job": job("out", *groups, kind="batch")})
-    found = default_cluster.wait_allocs("out", "failed", len(groups))
-    reasons = {alloc["TaskGroup"]: events(default_cluster, alloc) for alloc in found}
+    failed = default_cluster.wait_allocs("out", "failed", len(groups))
+    reasons = {alloc["TaskGroup"]: events(default_cluster, alloc) for alloc in failed}
     expected = {
         "privileged": "privileged mode is disabled",
         "pids": "pid_mode 'host'",
@@ -458,12 +454,12 @@ def test_containers_that_reach_out_are_refused_by_name(
         assert reason in reasons[name], reasons[name]
 
 
-def test_plain_processes_find_no_node_and_isolated_ones_do(default_cluster: RealCluster) -> None:
+def test_exec_is_available_by_default_and_raw_exec_is_not(default_cluster: RealCluster) -> None:
     default_cluster.any_api.put("/v1/jobs", {"Job": job("plain", group(shell("sleep 600")))})
 
     def refusal() -> str:
-        found = default_cluster.any_api.get("/v1/job/plain/evaluations")
-        return next((str(e["FailedTGAllocs"]) for e in found if e.get("FailedTGAllocs")), "")
+        evaluations = default_cluster.any_api.get("/v1/job/plain/evaluations")
+        return next((str(e["FailedTGAllocs"]) for e in evaluations if e.get("FailedTGAllocs")), "")
 
     assert "missing drivers" in until(refusal, seconds=10, what="a failed placement")
     assert default_cluster.allocs("plain") == []

@@ -66,12 +66,12 @@ class User:
         return self.started[-1]
 
     def running(self, name: str, count: int, without: str = "") -> list[dict[str, Any]]:
-        """Wait until a framework has so many running tasks, apart from one allocation."""
+        """Wait until a framework has `count` running tasks, excluding the allocation `without`."""
 
         def look() -> Any:
             tasks = self.api.put(f"/v1/framework/{name}/reconcile")
-            found = [t for t in tasks if t["State"] == "running" and t["AllocID"] != without]
-            return len(found) == count and found
+            matches = [t for t in tasks if t["State"] == "running" and t["AllocID"] != without]
+            return len(matches) == count and matches
 
         return self.wait(look, f"{count} tasks of {name}")
 
@@ -89,32 +89,32 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
     folder = tmp_path_factory.mktemp("frameworks")
     with LocalCluster(
         folder, server_extra=ACL, client_extra=ACL + small, forked=True, plain_http=free_ports(1)[0]
-    ) as made:
-        made.prepare()
-        made.start()
-        api = made.api(made.wait_leader(seconds=PATIENCE_S))
-        made.token = until(
+    ) as cluster:
+        cluster.prepare()
+        cluster.start()
+        api = cluster.api(cluster.wait_leader(seconds=PATIENCE_S))
+        cluster.token = until(
             lambda: api.put("/v1/acl/bootstrap"), seconds=PATIENCE_S, what="a token"
         )["SecretID"]
-        made.wait_nodes(3, seconds=PATIENCE_S)
-        yield made
+        cluster.wait_nodes(3, seconds=PATIENCE_S)
+        yield cluster
     end_processes_of(folder)
     remove_folder(folder)
 
 
 @pytest.fixture
 def user(cluster: LocalCluster) -> Iterator[User]:
-    made = User(cluster)
-    yield made
-    for process in made.started:
+    user = User(cluster)
+    yield user
+    for process in user.started:
         process.kill()
         process.wait()
-    made.api.delete("/v1/job/service")
-    for framework in made.api.get("/v1/frameworks"):
-        made.api.delete(f"/v1/framework/{framework['ID']}")
-    made.eligible("eligible")
-    made.wait(
-        lambda: all(a["ClientStatus"] != "running" for a in made.api.get("/v1/allocations")),
+    user.api.delete("/v1/job/service")
+    for framework in user.api.get("/v1/frameworks"):
+        user.api.delete(f"/v1/framework/{framework['ID']}")
+    user.eligible("eligible")
+    user.wait(
+        lambda: all(a["ClientStatus"] != "running" for a in user.api.get("/v1/allocations")),
         "all tasks to end",
     )
 
@@ -147,7 +147,7 @@ def test_an_executor_gets_messages_and_the_kill_that_was_sent_before_it_subscrib
     )
     with urllib.request.urlopen(request, timeout=PATIENCE_S) as stream:
         events = (json.loads(line[6:]) for line in stream if line.startswith(b"data: "))
-        offer = next(one["Offer"] for one in events if "Offer" in one)
+        offer = next(event["Offer"] for event in events if "Offer" in event)
         script = f"until [ -e {tmp_path}/go ]; do sleep 0.1; done; . {EXAMPLES}/executor.sh"
         task = {
             "Driver": "raw_exec",
@@ -163,10 +163,10 @@ def test_an_executor_gets_messages_and_the_kill_that_was_sent_before_it_subscrib
         message = {"ExecutorID": "e", "Data": "grüße\n\ndata: x"}
         assert api.send("PUT", f"{path}/message", message).status == 409
         (tmp_path / "go").touch()
-        killed = next(one for one in events if one.get("Status", {}).get("State") == "killed")
+        killed = next(event for event in events if event.get("Status", {}).get("State") == "killed")
         assert killed["Status"]["TaskID"] == "inner"
         api.put(f"{path}/message", message)
-        assert next(one for one in events if "Data" in one) == {"Type": "MESSAGE", **message}
+        assert next(event for event in events if "Data" in event) == {"Type": "MESSAGE", **message}
 
 
 @pytest.mark.long

@@ -34,7 +34,7 @@ def test_a_new_leader_delivers_the_same_event_and_no_secret_is_logged() -> None:
             "/v1/jobs", {"Job": job("web", group(shell("true")), Datacenters=["nowhere"])}
         )
         until(
-            lambda: any("health webhook failed" in one.log_text() for one in cluster.servers),
+            lambda: any("health webhook failed" in server.log_text() for server in cluster.servers),
             seconds=60,
             what="a failed delivery",
         )
@@ -43,7 +43,7 @@ def test_a_new_leader_delivers_the_same_event_and_no_secret_is_logged() -> None:
         receiver.status = 204
 
         def accepted() -> list[dict]:
-            return [one.event for one in receiver.requests if one.status == 204]
+            return [request.event for request in receiver.requests if request.status == 204]
 
         until(
             lambda: any(event["Health"]["State"] == "blocked" for event in accepted()),

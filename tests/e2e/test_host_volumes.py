@@ -1,4 +1,4 @@
-"""Dynamic host volumes on real agents: made by the command line, written by jobs, found again by those that come after."""
+"""Dynamic host volumes on real agents: created with the CLI, written by jobs and reused by later ones."""
 
 from __future__ import annotations
 
@@ -58,16 +58,16 @@ def node_id(cluster: RealCluster, name: str) -> str:
 def create(
     cluster: RealCluster, folder: Path, name: str, node: str, access: str = "single-node-writer"
 ) -> Json:
-    """Make a volume by the command line, and return it."""
+    """Create a volume with the CLI, and return it."""
     spec = folder / f"{name}-{node}.hcl"
     spec.write_text(SPEC.format(name=name, node=node_id(cluster, node), access=access))
-    said = command(cluster, "volume", "create", str(spec))
-    assert f"==> Created host volume {name} with ID " in said
-    identity = said.split(" with ID ")[1].split()[0]
-    found: Json = cluster.any_api.get(f"/v1/volume/host/{identity}")
-    assert found["State"] == "ready"
-    assert Path(found["HostPath"]).is_dir()
-    return found
+    output = command(cluster, "volume", "create", str(spec))
+    assert f"==> Created host volume {name} with ID " in output
+    identity = output.split(" with ID ")[1].split()[0]
+    volume: Json = cluster.any_api.get(f"/v1/volume/host/{identity}")
+    assert volume["State"] == "ready"
+    assert Path(volume["HostPath"]).is_dir()
+    return volume
 
 
 def wants(source: str, script: str, *, count: int = 1, job_id: str = "db", **more: object) -> Json:
@@ -78,9 +78,7 @@ def wants(source: str, script: str, *, count: int = 1, job_id: str = "db", **mor
     return job(job_id, group(task, count=count, Volumes={"v": request}))
 
 
-def test_what_a_job_writes_into_a_volume_the_next_one_reads(
-    cluster: RealCluster, tmp_path: Path
-) -> None:
+def test_volume_data_persists_across_jobs(cluster: RealCluster, tmp_path: Path) -> None:
     first, second = cluster.clients
     volume = create(cluster, tmp_path, "shared", second.name)
     assert "shared" in command(cluster, "volume", "status")
@@ -93,9 +91,9 @@ def test_what_a_job_writes_into_a_volume_the_next_one_reads(
     refused = command(cluster, "volume", "delete", "shared", fails=True)
     assert f"is in use by allocations: {alloc['ID']}" in refused
     cluster.stop_job("db")
-    (again,) = cluster.run(wants("shared", "echo found $(cat kept)"), count=1)
-    assert again["ID"] != alloc["ID"]
-    assert "found one" in cluster.wait_log(again, "found")
+    (later_alloc,) = cluster.run(wants("shared", "echo found $(cat kept)"), count=1)
+    assert later_alloc["ID"] != alloc["ID"]
+    assert "found one" in cluster.wait_log(later_alloc, "found")
     cluster.stop_job("db")
     cluster.any_api.delete("/v1/job/db", purge="true")
     assert "Successfully deleted" in command(cluster, "volume", "delete", volume["ID"])
@@ -105,15 +103,13 @@ def test_what_a_job_writes_into_a_volume_the_next_one_reads(
     assert first.name != second.name
 
 
-def test_a_sticky_volume_is_where_the_replacement_goes(
-    cluster: RealCluster, tmp_path: Path
-) -> None:
-    made = {
+def test_a_replacement_follows_its_sticky_volume(cluster: RealCluster, tmp_path: Path) -> None:
+    volumes = {
         client.name: create(cluster, tmp_path, "mine", client.name) for client in cluster.clients
     }
     script = "echo $NOMAD_ALLOC_ID >> owners; cat owners; echo read"
     (alloc,) = cluster.run(wants("mine", script, job_id="sticky", Sticky=True))
-    home = made[alloc["NodeName"]]
+    home = volumes[alloc["NodeName"]]
     (claim,) = cluster.any_api.get("/v1/volumes/claims", job_id="sticky")
     assert (claim["AllocID"], claim["VolumeID"]) == (alloc["ID"], home["ID"])
     owners = [alloc["ID"]]
@@ -128,15 +124,15 @@ def test_a_sticky_volume_is_where_the_replacement_goes(
         replacement: Json = until(replaced, seconds=40, what="the replacement")
         owners.append(replacement["ID"])
         assert replacement["NodeName"] == alloc["NodeName"]
-        said = cluster.wait_log(replacement, "read").split()
-        assert said == [*owners, "read"]
+        words = cluster.wait_log(replacement, "read").split()
+        assert words == [*owners, "read"]
     (claim,) = cluster.any_api.get("/v1/volumes/claims", job_id="sticky")
     assert claim["AllocID"] == owners[-1]
     assert owners[-1][:8] in command(cluster, "volume", "claim", "list", "-job=sticky")
     cluster.stop_job("sticky")
-    # Stopped is not forgotten: who comes back finds its volume.
-    (back,) = cluster.run(wants("mine", script, job_id="sticky", Sticky=True), count=1)
-    assert back["NodeName"] == alloc["NodeName"]
+    # A stopped job keeps its claim, and gets the same volume when it runs again.
+    (restarted,) = cluster.run(wants("mine", script, job_id="sticky", Sticky=True), count=1)
+    assert restarted["NodeName"] == alloc["NodeName"]
     cluster.stop_job("sticky")
     cluster.any_api.delete("/v1/job/sticky", purge="true")
     assert cluster.any_api.get("/v1/volumes/claims") == []
@@ -159,8 +155,8 @@ def test_each_allocation_has_a_volume_of_its_own(cluster: RealCluster, tmp_path:
     assert by_name["parts.group[1]"]["NodeName"] == first.name
     for volume in cluster.any_api.get("/v1/volumes", type="host"):
         if volume["Name"].startswith("part["):
-            whole = cluster.any_api.get(f"/v1/volume/host/{volume['ID']}")
-            index = Path(whole["HostPath"]) / "index"
+            details = cluster.any_api.get(f"/v1/volume/host/{volume['ID']}")
+            index = Path(details["HostPath"]) / "index"
             until(index.exists, seconds=20, what=f"the file of {volume['Name']}")
             assert f"part[{index.read_text().strip()}]" == volume["Name"]
     cluster.stop_job("parts")

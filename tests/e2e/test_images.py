@@ -90,7 +90,7 @@ def test_a_pushed_image_runs_after_the_node_that_received_it_is_lost(laptop, tmp
         assert "sent 1 of 2 layers" in summary
         assert "KiB)" in summary
         assert reference.endswith(docker_cli(laptop, "images", "-q", "--no-trunc", "web").strip())
-        (listed,) = [one for one in api.get("/v1/images") if one["Reference"] == reference]
+        (listed,) = [image for image in api.get("/v1/images") if image["Reference"] == reference]
         first, second = (names[node] for node in listed["Nodes"])
         (third,) = set(names.values()) - {first, second}
 
@@ -111,8 +111,8 @@ def test_a_pushed_image_runs_after_the_node_that_received_it_is_lost(laptop, tmp
         api.put("/v1/jobs", {"Job": by_id})
 
         def failed() -> list:
-            found = api.get("/v1/job/web/allocations", namespace="other")
-            return [one for one in found if one["ClientStatus"] == "failed"]
+            allocs = api.get("/v1/job/web/allocations", namespace="other")
+            return [stub for stub in allocs if stub["ClientStatus"] == "failed"]
 
         assert "Failed to pull" in json.dumps(until(failed, seconds=90, what="the pull to fail"))
 
@@ -120,14 +120,16 @@ def test_a_pushed_image_runs_after_the_node_that_received_it_is_lost(laptop, tmp
 
         def replaced() -> list:
             return [
-                one for one in cluster.allocs("web", status="running") if one["ID"] != alloc["ID"]
+                stub
+                for stub in cluster.allocs("web", status="running")
+                if stub["ID"] != alloc["ID"]
             ]
 
         (replacement,) = until(replaced, seconds=120, what="the replacement")
         assert replacement["NodeName"] == third
         cluster.wait_log(replacement, "version two")
         until(
-            lambda: all(len(one["Nodes"]) == 2 for one in api.get("/v1/images")),
+            lambda: all(len(image["Nodes"]) == 2 for image in api.get("/v1/images")),
             seconds=60,
             what="new second copies",
         )

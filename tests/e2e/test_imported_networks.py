@@ -146,13 +146,13 @@ def test_a_new_swarm_stack_reaches_undeclared_ports_by_name(site):
 
 
 def test_port_53_shows_the_client_and_leaves_cluster_dns_working(site):
-    here = {"deploy": {"placement": {"constraints": ["node.hostname==h1"]}}}
+    on_h1 = {"deploy": {"placement": {"constraints": ["node.hostname==h1"]}}}
     dns = {
         "ports": ["53:8080"],
         "hostname": "resolver",
         "volumes": [f"{site.folder}/media/new:/tmp/w"],
     }
-    write_project(site, dns=dns, **{f"idle{number}": here for number in range(6)})
+    write_project(site, dns=dns, **{f"idle{number}": on_h1 for number in range(6)})
     site.cli("up")
     for address in ("10.88.0.11", "10.88.0.12"):
         with socket.create_connection((address, 53), timeout=20) as connection:

@@ -34,20 +34,20 @@ Cli = Callable[..., str]
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[RealCluster]:
     extra = f'client {{\n  network_interface = "outside"\n  bridge_network_name = "{BRIDGE}"\n}}\n'
-    with own_network(), ExitStack() as ends:
+    with own_network(), ExitStack() as cleanup:
         ip("link", "add", "outside", "type", "veth", "peer", "name", "beyond")
         ip("address", "add", "10.99.0.1/24", "dev", "outside")
         ip("link", "set", "beyond", "up")
         ip("link", "set", "outside", "up")
-        ends.callback(shutil.rmtree, Path("/var/lib/cni/networks") / BRIDGE, ignore_errors=True)
+        cleanup.callback(shutil.rmtree, Path("/var/lib/cni/networks") / BRIDGE, ignore_errors=True)
         serve = ["busybox", "httpd", "-f", "-p", "127.0.0.1:18765", "-h", str(FOLDER / "compose")]
-        ends.callback(ends.enter_context(subprocess.Popen(serve)).kill)
+        cleanup.callback(cleanup.enter_context(subprocess.Popen(serve)).kill)
         daemon = PrivateDocker()
-        ends.callback(daemon.remove)
+        cleanup.callback(daemon.remove)
         daemon.start()
         docker = Docker(daemon.endpoint)
         make_image(docker)
-        yield ends.enter_context(real_cluster(docker, servers=1, clients=2, client_extra=extra))
+        yield cleanup.enter_context(real_cluster(docker, servers=1, clients=2, client_extra=extra))
 
 
 @pytest.fixture
@@ -59,51 +59,55 @@ def cli(
         monkeypatch.setenv(name, value)
 
     def run(*words: object, status: int = 0) -> str:
-        code = main([str(one) for one in words])
-        said = "".join(capsys.readouterr())
-        assert code == status, said
-        assert "s3cret" not in said
-        return said
+        code = main([str(word) for word in words])
+        output = "".join(capsys.readouterr())
+        assert code == status, output
+        assert "s3cret" not in output
+        return output
 
     yield run
-    for one in cluster.any_api.get("/v1/jobs", namespace="*"):
-        run("job", "stop", "-purge", "-detach", f"-namespace={one['Namespace']}", one["ID"])
+    for stub in cluster.any_api.get("/v1/jobs", namespace="*"):
+        run("job", "stop", "-purge", "-detach", f"-namespace={stub['Namespace']}", stub["ID"])
 
 
 def allocations(cli: Cli, stack: str) -> list[Json]:
-    found = json.loads(cli("stack", "ps", "-namespace=*", "-json", stack))
-    return [one for one in found if one["DesiredStatus"] == "run"]
+    allocs = json.loads(cli("stack", "ps", "-namespace=*", "-json", stack))
+    return [alloc for alloc in allocs if alloc["DesiredStatus"] == "run"]
 
 
 def wait_for_lines(cluster: RealCluster, cli: Cli, stack: str, lines: list[str]) -> None:
-    """Until the tasks have printed these lines, and each allocation is healthy or complete."""
+    """Wait until the tasks have printed these lines, and each allocation is healthy or complete."""
 
     def printed(kind: str) -> list[str]:
         logs = (
-            f"*/data/alloc/{one['ID']}/alloc/logs/*.{kind}.0" for one in allocations(cli, stack)
+            f"*/data/alloc/{alloc['ID']}/alloc/logs/*.{kind}.0" for alloc in allocations(cli, stack)
         )
         return [
             line
-            for one in logs
-            for file in cluster.folder.glob(one)
+            for pattern in logs
+            for file in cluster.folder.glob(pattern)
             for line in file.read_text().splitlines()
         ]
 
     def done() -> bool:
         return not Counter(lines) - Counter(printed("stdout")) and all(
-            one["ClientStatus"] == "complete" or (one["DeploymentStatus"] or {}).get("Healthy")
-            for one in allocations(cli, stack)
+            alloc["ClientStatus"] == "complete" or (alloc["DeploymentStatus"] or {}).get("Healthy")
+            for alloc in allocations(cli, stack)
         )
 
     try:
         until(done, seconds=120, what=f"{lines}", every_s=0.4)
     except TimeoutError:
-        jobs = "\n".join(cluster.explain(one["ID"]) for one in cluster.any_api.get("/v1/jobs"))
+        jobs = "\n".join(cluster.explain(stub["ID"]) for stub in cluster.any_api.get("/v1/jobs"))
         pytest.fail(f"{printed('stdout')[-9:]} {printed('stderr')[-9:]}\n{jobs}")
 
 
 @pytest.mark.parametrize(
-    "name", [pytest.param(one, marks=() if one in ALWAYS else pytest.mark.long) for one in SAMPLES]
+    "name",
+    [
+        pytest.param(sample, marks=() if sample in ALWAYS else pytest.mark.long)
+        for sample in SAMPLES
+    ],
 )
 def test_a_sample_runs(cluster: RealCluster, cli: Cli, name: str) -> None:
     wanted = SAMPLES[name]
@@ -113,20 +117,22 @@ def test_a_sample_runs(cluster: RealCluster, cli: Cli, name: str) -> None:
         assert cli("stack", "ls") == "No stacks\n"
         cli(*advice.replace("@FILE", "t0ken").split()[1:])
     assert "Warning" not in cli(*words)
-    for one in cluster.any_api.get("/v1/jobs"):
-        if one["Periodic"]:
-            cli("job", "periodic", "force", "-detach", one["ID"])
+    for stub in cluster.any_api.get("/v1/jobs"):
+        if stub["Periodic"]:
+            cli("job", "periodic", "force", "-detach", stub["ID"])
     wait_for_lines(cluster, cli, "sample", wanted.prints)
     if wanted.port:
-        ask = ["busybox", "wget", "-q", "-O-", f"http://10.99.0.1:{wanted.port}/"]
-        assert subprocess.check_output(ask, text=True, timeout=40).strip() == wanted.prints[0]
+        wget = ["busybox", "wget", "-q", "-O-", f"http://10.99.0.1:{wanted.port}/"]
+        assert subprocess.check_output(wget, text=True, timeout=40).strip() == wanted.prints[0]
     cli("stack", "rm", "-namespace=*", "sample")
     assert cluster.any_api.get("/v1/jobs", namespace="*") == []
-    assert [one for one in cluster.any_api.get("/v1/vars") if one["Path"].count("/") > 2] == []
+    assert [
+        variable for variable in cluster.any_api.get("/v1/vars") if variable["Path"].count("/") > 2
+    ] == []
 
 
 @pytest.mark.long
-def test_a_repeat_launches_its_graph_as_often_as_it_says(
+def test_a_repeat_launches_its_graph_the_configured_number_of_times(
     cluster: RealCluster, cli: Cli, tmp_path: Path
 ) -> None:
     start = int(time.time()) + 10
@@ -140,7 +146,8 @@ def test_a_repeat_launches_its_graph_as_often_as_it_says(
     wait_for_lines(cluster, cli, "clock", ["tick", "tock"] * 3)
     assert "none (no future launches)" in cli("job", "status", "tick")
     states = {
-        (one["JobID"], one["TaskGroup"]): one["TaskStates"] for one in allocations(cli, "clock")
+        (alloc["JobID"], alloc["TaskGroup"]): alloc["TaskStates"]
+        for alloc in allocations(cli, "clock")
     }
     assert len(states) == 6
     for launch in (f"tick/periodic-{start + 4 * at}" for at in range(3)):
@@ -160,12 +167,12 @@ def compose_file(folder: Path, service: str, text: str, replicas: int = 1) -> Pa
         "configs": ["word"],
         "deploy": {"replicas": replicas},
     }
-    whole = {
+    document = {
         "services": {service: spec},
         "volumes": {"data": None},
         "configs": {"word": {"content": text}},
     }
-    (folder / "compose.yaml").write_text(json.dumps(whole))
+    (folder / "compose.yaml").write_text(json.dumps(document))
     return folder / "compose.yaml"
 
 
@@ -176,7 +183,7 @@ def test_a_stack_is_updated_and_pruned_and_keeps_its_data(
     cli("stack", "deploy", "-c", compose_file(tmp_path, "a", "1"), "kept")
     (first,) = allocations(cli, "kept")
     cli("stack", "deploy", "-c", tmp_path / "compose.yaml", "kept")
-    assert [(one["ID"], one["JobVersion"]) for one in allocations(cli, "kept")] == [
+    assert [(alloc["ID"], alloc["JobVersion"]) for alloc in allocations(cli, "kept")] == [
         (first["ID"], 0)
     ]
     cli("stack", "deploy", "-c", compose_file(tmp_path, "a", "2"), "kept")
@@ -201,22 +208,22 @@ def test_a_stack_that_is_refused_changes_nothing(
 
 
 @pytest.mark.long
-def test_written_files_run_by_the_commands_that_are_printed(
+def test_the_printed_commands_run_the_generated_files(
     cluster: RealCluster, cli: Cli, tmp_path: Path
 ) -> None:
     name = "kubernetes/secrets.yaml"
     text = (FOLDER / name).read_text().replace("dumps", "written")
     (tmp_path / "secrets.yaml").write_text(text)
-    said = cli(
+    output = cli(
         "import", "-namespace=own", "-out", tmp_path / "my jobs", "k8s", tmp_path / "secrets.yaml"
     )
-    for line in said.splitlines():
+    for line in output.splitlines():
         if line.startswith("  nomadpy "):
             cli(*shlex.split(line)[1:])
     wait_for_lines(cluster, cli, "secrets", SAMPLES[name].prints)
 
 
-def test_a_volume_is_not_made_outside_the_pool_of_its_job(
+def test_a_volume_is_not_created_outside_its_jobs_node_pool(
     cluster: RealCluster, cli: Cli, tmp_path: Path
 ) -> None:
     cluster.any_api.put("/v1/node/pool/empty", {"Name": "empty"})
@@ -225,5 +232,5 @@ def test_a_volume_is_not_made_outside_the_pool_of_its_job(
     )
     file = tmp_path / "compose.yaml"
     file.write_text("services: {a: {image: i, volumes: ['v:/v']}}\nvolumes: {v: {}}")
-    said = cli("import", "-apply", "-detach", "-namespace=far", "compose", file, status=1)
-    assert 'its node pool is "default", not "empty"' in said
+    output = cli("import", "-apply", "-detach", "-namespace=far", "compose", file, status=1)
+    assert 'its node pool is "default", not "empty"' in output

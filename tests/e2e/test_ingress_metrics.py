@@ -77,8 +77,10 @@ def test_a_failing_canary_is_rolled_back_and_its_requests_are_in_the_history():
             return evaluation and evaluation["Checks"] and evaluation["Checks"][0]["Value"]
 
         def history():
-            found = api.get("/v1/usage?by=service")["Series"]
-            totals = {name: sum(values) for one in found for name, values in one["Metrics"].items()}
+            rows = api.get("/v1/usage?by=service")["Series"]
+            totals = {
+                name: sum(values) for series in rows for name, values in series["Metrics"].items()
+            }
             return totals.get("IngressErrors", 0) >= statuses.count(500) and totals
 
         cluster.run(site(200))

@@ -1,4 +1,4 @@
-"""A cluster made by `cluster init` and `cluster join`, as processes of their own on loopback addresses."""
+"""A cluster created by `cluster init` and `cluster join`, as separate processes on loopback addresses."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 
 PATIENCE_S = 90
 LIFE_S = 60
-"""Of the certificates that the cluster signs: each node renews its own once while these tests run."""
+"""The certificate lifetime. Each agent renews once during these tests."""
 
 
 class Machines:
@@ -81,50 +81,54 @@ class Machines:
 @pytest.fixture(scope="module")
 def machines() -> Iterator[Machines]:
     """Three servers and two agents. The first command was interrupted once, and repeated."""
-    made = Machines(Path(tempfile.mkdtemp(prefix="nomadpy-init-")))
+    machines = Machines(Path(tempfile.mkdtemp(prefix="nomadpy-init-")))
     try:
-        config = made.home("one") / "config"
+        config = machines.home("one") / "config"
         config.mkdir(parents=True)
         life = f'server {{\n  node_certificate_ttl = "{LIFE_S}s"\n}}\n'
         (config / "mine.hcl").write_text(life)
-        interrupted = subprocess.Popen(made.words("one", "init", "-server"), stdout=subprocess.PIPE)
+        interrupted = subprocess.Popen(
+            machines.words("one", "init", "-server"), stdout=subprocess.PIPE
+        )
         until(
-            (made.home("one") / "agent.lock").exists, seconds=PATIENCE_S, what="the agent's start"
+            (machines.home("one") / "agent.lock").exists,
+            seconds=PATIENCE_S,
+            what="the agent's start",
         )
         interrupted.kill()
         interrupted.communicate()
-        authority = (config / "nomad-agent-ca.pem").read_bytes()
-        printed = made.run("one", "cluster", "init", "-server")
-        assert (config / "nomad-agent-ca.pem").read_bytes() == authority
+        ca_pem = (config / "nomad-agent-ca.pem").read_bytes()
+        printed = machines.run("one", "cluster", "init", "-server")
+        assert (config / "nomad-agent-ca.pem").read_bytes() == ca_pem
         assert not (config / "first-start.hcl").exists()
         assert printed.startswith("Advertising 127.0.0.61")
         # Host warnings follow on stderr, and their number depends on the host.
         instructions, last_line, _ = printed.partition("To add a server:")
         assert len((instructions + last_line).splitlines()) <= 15, printed
-        made.token = (config / "admin.env").read_text().split("NOMAD_TOKEN=")[1].strip()
-        made.api("one").put(
+        machines.token = (config / "admin.env").read_text().split("NOMAD_TOKEN=")[1].strip()
+        machines.api("one").put(
             "/v1/operator/autopilot/configuration",
             {"ServerStabilizationTime": "1s", "CleanupDeadServers": True},
         )
         for name in ("two", "three"):
-            (made.home(name) / "config").mkdir(parents=True)
-            (made.home(name) / "config" / "mine.hcl").write_text(life)
-        servers = made.new_token(Role="server")
+            (machines.home(name) / "config").mkdir(parents=True)
+            (machines.home(name) / "config" / "mine.hcl").write_text(life)
+        servers = machines.new_token(Role="server")
         agents = next(w for w in printed.split() if w.startswith("nomadpy1_"))
         joining = {"two": servers, "three": servers, "four": agents, "five": agents}
         with ThreadPoolExecutor(2) as pool:
-            list(pool.map(lambda name: made.run(name, "join", joining[name]), joining))
-        until(lambda: len(voters(made, "one")) == 3, seconds=PATIENCE_S, what="three voters")
-        yield made
+            list(pool.map(lambda name: machines.run(name, "join", joining[name]), joining))
+        until(lambda: len(voters(machines, "one")) == 3, seconds=PATIENCE_S, what="three voters")
+        yield machines
     finally:
-        end_processes_of(made.folder)
-        for lock in made.folder.glob("*/agent.lock"):
-            _end(int(lock.read_text() or 0))
-        remove_folder(made.folder)
+        end_processes_of(machines.folder)
+        for lock in machines.folder.glob("*/agent.lock"):
+            _stop_agent(int(lock.read_text() or 0))
+        remove_folder(machines.folder)
 
 
-def _end(pid: int) -> None:
-    """End an agent of this test, if its number is still its own."""
+def _stop_agent(pid: int) -> None:
+    """Stop one of this test's agents, unless its PID has been reused."""
     try:
         if b"nomadpy-init-" in Path(f"/proc/{pid}/cmdline").read_bytes():
             os.kill(pid, signal.SIGKILL)
@@ -133,15 +137,15 @@ def _end(pid: int) -> None:
 
 
 def voters(machines: Machines, at: str) -> list[str]:
-    found = machines.api(at).get("/v1/operator/raft/configuration")["Servers"]
-    return sorted(one["Node"].partition(".")[0] for one in found if one["Voter"])
+    peers = machines.api(at).get("/v1/operator/raft/configuration")["Servers"]
+    return sorted(peer["Node"].partition(".")[0] for peer in peers if peer["Voter"])
 
 
 def refused(machines: Machines, token: str, *more: str) -> str:
-    """What a machine is told that may not join; it must be as it was."""
-    said = machines.run("seven", "join", token, *more, status=1)
+    """Return the error of a rejected join, and check that the machine is unchanged."""
+    output = machines.run("seven", "join", token, *more, status=1)
     assert not (machines.home("seven") / "config" / "nomadpy.hcl").exists()
-    return said
+    return output
 
 
 def test_jobs_run_on_machines_that_joined(machines: Machines) -> None:
@@ -149,8 +153,8 @@ def test_jobs_run_on_machines_that_joined(machines: Machines) -> None:
     api.put("/v1/jobs", {"Job": job("web", group(shell("sleep 3600"), count=2))})
 
     def running() -> bool:
-        found = api.get("/v1/job/web/allocations")
-        return [a["ClientStatus"] for a in found] == ["running"] * 2
+        allocs = api.get("/v1/job/web/allocations")
+        return [a["ClientStatus"] for a in allocs] == ["running"] * 2
 
     until(running, seconds=PATIENCE_S, what="the job to run")
 
@@ -167,7 +171,7 @@ def test_doctor_checks_an_installed_agent_and_its_cluster(machines: Machines) ->
     def doctor(name: str) -> dict[str, str]:
         words = ["doctor", "-json", "-config", str(machines.home(name) / "config")]
         done = subprocess.run([sys.executable, "-m", "nomadpy", *words], capture_output=True)
-        return {one["Check"]: one["Status"] for one in json.loads(done.stdout)}
+        return {finding["Check"]: finding["Status"] for finding in json.loads(done.stdout)}
 
     healthy = dict.fromkeys(("config", "address", "ports", "leader"), "ok")
     server = {**healthy, "security": "ok", "backups": "warn"}
@@ -186,56 +190,56 @@ def test_a_machine_that_has_joined_is_left_alone(machines: Machines) -> None:
     assert {file: file.stat().st_mtime_ns for file in before} == before
 
 
-def test_a_token_that_is_no_good_is_refused_with_the_reason(machines: Machines) -> None:
+def test_an_invalid_token_is_rejected_with_the_reason(machines: Machines) -> None:
     good = decode(machines.new_token())
     wrong = type(good)(good.id, b"x" * 16, good.role, good.region, good.authority, good.servers)
     assert "unknown join token" in refused(machines, encode(wrong))
     assert "copy the entire token" in refused(machines, encode(good)[:-3])
     assert "for clients, not for servers" in refused(machines, encode(good), "-server")
     short = machines.new_token(TTL="1s")
-    once = machines.new_token(Uses=1)
-    machines.run("six", "join", once)
-    assert "reached its limit of 1 host" in refused(machines, once)
+    single_use = machines.new_token(Uses=1)
+    machines.run("six", "join", single_use)
+    assert "reached its limit of 1 host" in refused(machines, single_use)
     assert "has expired" in refused(machines, short)
 
 
-def test_a_clock_that_is_an_hour_off_is_named_before_anything_is_sent(machines: Machines) -> None:
-    said, now = decode(machines.new_token()), SystemClock().now_ns() / 1e9
-    assert find_authority(said, now=now).certificate
+def test_clock_skew_is_reported_before_anything_is_sent(machines: Machines) -> None:
+    decoded, now = decode(machines.new_token()), SystemClock().now_ns() / 1e9
+    assert find_authority(decoded, now=now).certificate
     with pytest.raises(CliError, match="clock is 60 minutes behind the cluster's"):
-        find_authority(said, now=now - 3600)
+        find_authority(decoded, now=now - 3600)
     with pytest.raises(CliError, match="clock is 60 minutes ahead of the cluster's"):
-        find_authority(said, now=now + 3600)
+        find_authority(decoded, now=now + 3600)
 
 
 @pytest.mark.parametrize("copies", [False, True], ids=["its own authority", "a copied certificate"])
 def test_a_man_in_the_middle_gets_neither_secret_nor_request(
     machines: Machines, tmp_path: Path, copies: bool
 ) -> None:
-    said = decode(machines.new_token())
+    decoded = decode(machines.new_token())
     now_ns = SystemClock().now_ns()
-    authority, key = create_ca(now_ns=now_ns)
-    pair = issue_certificate(authority, key, "server", "global", now_ns=now_ns)
+    ca_pem, key = create_ca(now_ns=now_ns)
+    pair = issue_certificate(ca_pem, key, "server", "global", now_ns=now_ns)
     (tmp_path / "pair.pem").write_bytes(b"".join(pair))
-    shown = machines.api("one").get("/v1/cluster/authority")["Certificate"]
-    heard: list[str] = []
+    served_ca = machines.api("one").get("/v1/cluster/authority")["Certificate"]
+    received: list[str] = []
 
     class Between(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
-            heard.append(f"{self.requestline} {self.headers.get('Content-Length')}")
+            received.append(f"{self.requestline} {self.headers.get('Content-Length')}")
             self.send_response(200)
             self.end_headers()
-            text = shown if copies else authority.decode()
+            text = served_ca if copies else ca_pem.decode()
             self.wfile.write(b'{"Certificate": "%s"}' % text.replace("\n", "\\n").encode())
 
         do_PUT = do_GET  # noqa: N815
 
         def log_message(self, *_: object) -> None:
-            """Nothing."""
+            """Suppress logging."""
 
     class Server(HTTPServer):
         def handle_error(self, *_: object) -> None:
-            """Who is refused by its caller says nothing."""
+            """Ignore handshakes that the client rejects."""
 
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(tmp_path / "pair.pem")
@@ -244,21 +248,26 @@ def test_a_man_in_the_middle_gets_neither_secret_nor_request(
         threading.Thread(target=server.serve_forever, daemon=True).start()
         try:
             address = f"127.0.0.1:{server.server_port}"
-            assert fingerprint(authority) != said.authority
-            diverted = type(said)(
-                said.id, said.secret, said.role, said.region, said.authority, [address]
+            assert fingerprint(ca_pem) != decoded.authority
+            diverted = type(decoded)(
+                decoded.id,
+                decoded.secret,
+                decoded.role,
+                decoded.region,
+                decoded.authority,
+                [address],
             )
-            answer = refused(machines, encode(diverted))
+            output = refused(machines, encode(diverted))
         finally:
             server.shutdown()
-    assert ("is not a server of this cluster" if copies else "has a different CA") in answer
-    assert "Nothing was sent to it" in answer
-    assert heard == ["GET /v1/cluster/authority HTTP/1.1 None"]
+    assert ("is not a server of this cluster" if copies else "has a different CA") in output
+    assert "Nothing was sent to it" in output
+    assert received == ["GET /v1/cluster/authority HTTP/1.1 None"]
 
 
-def test_the_cluster_goes_on_and_grows_without_its_first_machine(machines: Machines) -> None:
+def test_the_cluster_survives_and_grows_without_its_first_machine(machines: Machines) -> None:
     with contextlib.suppress(ProcessLookupError):
-        # Dead already when this is tried a second time.
+        # It is already dead if the test is retried.
         os.kill(machines.pid("one"), signal.SIGKILL)
 
     def another() -> str:
@@ -272,7 +281,7 @@ def test_the_cluster_goes_on_and_grows_without_its_first_machine(machines: Machi
     until(
         lambda: "seven" in voters(machines, "two"), seconds=PATIENCE_S, what="the new server's vote"
     )
-    # An agent knows servers that came after it, also when all of its configuration are gone. It hears of them by a heartbeat.
+    # A client learns newer servers from heartbeats, and can use them even if all its configured servers are gone.
     until(
         lambda: "127.0.0.67:4647" in machines.log("four"),
         seconds=PATIENCE_S,
@@ -281,8 +290,10 @@ def test_the_cluster_goes_on_and_grows_without_its_first_machine(machines: Machi
     os.kill(machines.pid("four"), signal.SIGKILL)
     config = machines.home("four") / "config" / "nomadpy.hcl"
     lines = config.read_text().splitlines(keepends=True)
-    gone = ['  servers = ["127.0.0.61:4647"]\n' if "servers =" in line else line for line in lines]
-    config.write_text("".join(gone))
+    stale_config = [
+        '  servers = ["127.0.0.61:4647"]\n' if "servers =" in line else line for line in lines
+    ]
+    config.write_text("".join(stale_config))
     until(lambda: not Path(f"/proc/{machines.pid('four')}").exists(), seconds=10, what="its end")
     assert "was started" in machines.run("four", "join", token)
     until(

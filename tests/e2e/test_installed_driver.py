@@ -1,4 +1,4 @@
-"""The example package of docs/reference/drivers.md, installed beside a real agent."""
+"""The example package from docs/reference/drivers.md, installed alongside a real agent."""
 
 from __future__ import annotations
 
@@ -32,10 +32,12 @@ def packages(tmp_path_factory: pytest.TempPathFactory) -> Path:
     command = [uv, "pip", "install", "-q", "--no-deps", "--target", str(target), str(source)]
     subprocess.run(command, check=True, timeout=60)
     (target / "nomadpy_broken.py").write_text("raise OSError('no hardware here')\n")
-    about = target / "nomadpy_broken-1.0.dist-info"
-    about.mkdir()
-    (about / "METADATA").write_text("Metadata-Version: 2.1\nName: nomadpy-broken\nVersion: 1.0\n")
-    (about / "entry_points.txt").write_text(BROKEN)
+    dist_info = target / "nomadpy_broken-1.0.dist-info"
+    dist_info.mkdir()
+    (dist_info / "METADATA").write_text(
+        "Metadata-Version: 2.1\nName: nomadpy-broken\nVersion: 1.0\n"
+    )
+    (dist_info / "entry_points.txt").write_text(BROKEN)
     return target
 
 

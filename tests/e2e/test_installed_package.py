@@ -18,7 +18,7 @@ def folder() -> Iterator[Path]:
 
 
 def repository(folder: Path) -> Path:
-    """A git repository with the checkout as it is now. Building in the checkout would take away what other tests use."""
+    """Copy the checkout into a new git repository. Building in place would remove files that other tests use."""
     home = folder / "repository"
     home.mkdir()
     listed = run("git", "ls-files", "-co", "--exclude-standard", cwd=CHECKOUT).splitlines()
@@ -30,8 +30,8 @@ def repository(folder: Path) -> Path:
     run("tar", "-xf", folder / "all.tar", cwd=home)
     run("git", "init", "-q", cwd=home)
     run("git", "add", "-A", cwd=home)
-    who = ("-c", "user.name=nomadpy", "-c", "user.email=nomadpy@localhost")
-    run("git", *who, "commit", "-q", "-m", "All", cwd=home)
+    author = ("-c", "user.name=nomadpy", "-c", "user.email=nomadpy@localhost")
+    run("git", *author, "commit", "-q", "-m", "All", cwd=home)
     return home
 
 

@@ -299,9 +299,9 @@ CASES = [
 
 def with_address(value, address: str):
     if isinstance(value, dict):
-        return {key: with_address(one, address) for key, one in value.items()}
+        return {key: with_address(item, address) for key, item in value.items()}
     if isinstance(value, list):
-        return [with_address(one, address) for one in value]
+        return [with_address(item, address) for item in value]
     return value.replace("RECEIVER", address) if isinstance(value, str) else value
 
 
@@ -395,8 +395,8 @@ def test_alloc_status_shows_the_exit_reason_and_stderr(cluster: RealCluster, cli
 def test_stderr_needs_read_logs_and_the_reason_needs_read_job(cluster: RealCluster, cli) -> None:
     settled(cluster, "batch", "failed")
     api, tokens = cluster.any_api, {}
-    for name, rights in (("lister", '"list-jobs"'), ("reader", '"list-jobs", "read-job"')):
-        rules = f'namespace "default" {{ capabilities = [{rights}] }}'
+    for name, capabilities in (("lister", '"list-jobs"'), ("reader", '"list-jobs", "read-job"')):
+        rules = f'namespace "default" {{ capabilities = [{capabilities}] }}'
         api.put(f"/v1/acl/policy/{name}", {"Name": name, "Rules": rules})
         tokens[name] = api.put("/v1/acl/token", {"Type": "client", "Policies": [name]})["SecretID"]
     code, out = cli("job", "status", "-token", tokens["reader"], "batch")
@@ -424,9 +424,9 @@ def test_health_is_in_the_metrics(cluster: RealCluster) -> None:
     def states() -> dict[str, str]:
         gauges = cluster.any_api.get("/v1/metrics")["Gauges"]
         return {
-            one["Labels"]["job"]: one["Labels"]["state"]
-            for one in gauges
-            if one["Name"].endswith("job_health.state")
+            gauge["Labels"]["job"]: gauge["Labels"]["state"]
+            for gauge in gauges
+            if gauge["Name"].endswith("job_health.state")
         }
 
     wanted = {"nightly": "failed", "web": "healthy", "backoff": "failing"}

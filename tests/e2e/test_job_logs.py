@@ -87,8 +87,8 @@ def test_logs_of_tasks_that_died_before_an_agent_restart_and_a_system_gc_are_fou
 
     status, out, err = job_logs(cluster, "-since", "1h", "doomed")
     assert (status, err) == (0, "")
-    found = [re.fullmatch(r"\S{23}Z (\w{8}) main (\w+)  (.*)", x) for x in out.splitlines()]
-    assert sorted(line.groups() for line in found) == sorted(
+    matches = [re.fullmatch(r"\S{23}Z (\w{8}) main (\w+)  (.*)", x) for x in out.splitlines()]
+    assert sorted(line.groups() for line in matches) == sorted(
         (alloc["ID"][:8], *rest)
         for alloc in allocs
         for rest in (("stdout", "started"), ("stderr", "last words"))

@@ -1,6 +1,6 @@
-"""Jobs and nodes through their lives on real agents: updates, drains, lost nodes, stops, restarts, signals, logs.
+"""Job and node lifecycles on real agents: updates, drains, lost nodes, stops, restarts, signals and logs.
 
-One server and three clients with short heartbeats serve all tests; the last ones take nodes away.
+All tests share one server and three clients with short heartbeats. The last tests remove nodes.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ from tests.support.real_cluster import (
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 
 HEARTBEATS = 'server {\n  min_heartbeat_ttl = "1s"\n  heartbeat_grace = "1s"\n}\n'
-# TTL up to twice the least, grace, an agent's start of the countdown, and a slow machine.
+# Allows for a TTL of up to twice the minimum, the grace period, a late start of the countdown and a slow machine.
 DOWN_LIMIT_S = 20.0
 SLEEP = "echo pid $$; exec sleep 600"
 MEBIBYTE = 1024 * 1024
@@ -57,16 +57,18 @@ def event_types(cluster: RealCluster, alloc: Json, task: str = "main") -> list[s
 
 def wait_deployment(cluster: RealCluster, job_id: str, version: int, status: str) -> Json:
     def look() -> Json | None:
-        found: Json | None = cluster.any_api.get(f"/v1/job/{job_id}/deployment")
-        right = found and found["JobVersion"] == version and found["Status"] == status
-        return found if right else None
+        deployment: Json | None = cluster.any_api.get(f"/v1/job/{job_id}/deployment")
+        right = (
+            deployment and deployment["JobVersion"] == version and deployment["Status"] == status
+        )
+        return deployment if right else None
 
-    found: Json = until(look, seconds=40, what=f"{status} deployment of version {version}")
-    return found
+    result: Json = until(look, seconds=40, what=f"{status} deployment of version {version}")
+    return result
 
 
 class Visitor(threading.Thread):
-    """Asks an instance of a service after the other, as the list of services names them, and counts what fails."""
+    """Sends requests to each registered instance of a service in turn, and counts failures."""
 
     def __init__(self, cluster: RealCluster, service: str, tag: str) -> None:
         super().__init__(daemon=True)
@@ -77,12 +79,12 @@ class Visitor(threading.Thread):
 
     def run(self) -> None:
         while not self._enough.wait(0.02):
-            found = self._cluster.any_api.get(f"/v1/service/{self._service}")
-            for one in [row for row in found or [] if self._tag in row["Tags"]]:
-                url = f"http://{one['Address']}:{one['Port']}/version"
+            registrations = self._cluster.any_api.get(f"/v1/service/{self._service}")
+            for instance in [row for row in registrations or [] if self._tag in row["Tags"]]:
+                url = f"http://{instance['Address']}:{instance['Port']}/version"
                 try:
-                    with urllib.request.urlopen(url, timeout=2) as answer:
-                        self.answers.append(answer.read().decode().strip())
+                    with urllib.request.urlopen(url, timeout=2) as response:
+                        self.answers.append(response.read().decode().strip())
                 except OSError as error:
                     self.failures.append(f"{url}: {error}")
 
@@ -94,7 +96,7 @@ class Visitor(threading.Thread):
 # -- jobs ------------------------------------------------------------------------------------------------------
 
 
-def test_a_bad_canary_is_taken_back_and_no_client_notices(cluster: RealCluster) -> None:
+def test_a_bad_canary_is_rolled_back_without_failed_requests(cluster: RealCluster) -> None:
     update = {
         **{"Canary": 1, "AutoPromote": True, "AutoRevert": True, "MaxParallel": 1},
         "MinHealthyTime": SECOND // 2,
@@ -122,13 +124,13 @@ def test_a_bad_canary_is_taken_back_and_no_client_notices(cluster: RealCluster) 
     try:
         bad = version("echo bad >other", HealthyDeadline=3 * SECOND, ProgressDeadline=5 * SECOND)
         cluster.any_api.put("/v1/jobs", bad)
-        back = wait_deployment(cluster, "careful", 2, "successful")
+        rollback = wait_deployment(cluster, "careful", 2, "successful")
         until(lambda: len(visitor.answers) > 20, seconds=20, what="some answers")
     finally:
         visitor.stop()
     assert visitor.failures == []
     assert set(visitor.answers) == {"good"}
-    assert back["TaskGroups"]["group"]["PlacedAllocs"] == 2
+    assert rollback["TaskGroups"]["group"]["PlacedAllocs"] == 2
     failed = next(
         d for d in cluster.any_api.get("/v1/job/careful/deployments") if d["JobVersion"] == 1
     )
@@ -156,8 +158,8 @@ def test_an_update_rolls_by_max_parallel_and_its_deployment_succeeds(cluster: Re
         most_new_and_unhealthy = max(most_new_and_unhealthy, len(waiting))
         running = [a for a in allocs if a["DesiredStatus"] == "run"]
         least_running = min(least_running, len(running))
-        found = cluster.any_api.get("/v1/job/rolling/deployment")
-        return found["JobVersion"] == 1 and found["Status"] == "successful"
+        latest = cluster.any_api.get("/v1/job/rolling/deployment")
+        return latest["JobVersion"] == 1 and latest["Status"] == "successful"
 
     until(look, seconds=40, what="the update")
     assert most_new_and_unhealthy == 1
@@ -171,17 +173,17 @@ def test_an_update_rolls_by_max_parallel_and_its_deployment_succeeds(cluster: Re
     cluster.stop_job("rolling")
 
 
-def test_a_count_goes_up_and_down_and_what_stays_is_not_touched(cluster: RealCluster) -> None:
+def test_scaling_does_not_touch_the_remaining_allocations(cluster: RealCluster) -> None:
     first = {a["ID"] for a in cluster.run(job("counted", group(shell(SLEEP), count=1)))}
     wait_deployment(cluster, "counted", 0, "successful")
     body = {"Count": 4, "Target": {"Group": "group"}, "Message": "more"}
     cluster.any_api.put("/v1/job/counted/scale", body)
-    more = {a["ID"] for a in cluster.wait_allocs("counted", "running", 4)}
-    assert first < more
+    scaled_ids = {a["ID"] for a in cluster.wait_allocs("counted", "running", 4)}
+    assert first < scaled_ids
     cluster.any_api.put("/v1/jobs", {"Job": job("counted", group(shell(SLEEP), count=2))})
     fewer = cluster.wait_allocs("counted", "running", 2)
     assert {a["Name"] for a in fewer} == {"counted.group[0]", "counted.group[1]"}
-    assert {a["ID"] for a in fewer} < more
+    assert {a["ID"] for a in fewer} < scaled_ids
     cluster.stop_job("counted")
 
 
@@ -189,7 +191,7 @@ def test_a_batch_job_completes_and_a_failing_one_fails_after_its_restarts(
     cluster: RealCluster, image: str
 ) -> None:
     policy = {"Attempts": 2, "Interval": 600 * SECOND, "Delay": SECOND // 10, "Mode": "fail"}
-    never = {"Attempts": 0, "Unlimited": False}
+    no_reschedule = {"Attempts": 0, "Unlimited": False}
     good = job(
         "good",
         group(shell("echo done"), name="plain", count=3),
@@ -198,7 +200,7 @@ def test_a_batch_job_completes_and_a_failing_one_fails_after_its_restarts(
     )
     bad = job(
         "bad",
-        group(shell("echo try; exit 3"), RestartPolicy=policy, ReschedulePolicy=never),
+        group(shell("echo try; exit 3"), RestartPolicy=policy, ReschedulePolicy=no_reschedule),
         kind="batch",
     )
     for wanted in (good, bad):
@@ -229,7 +231,7 @@ def test_a_system_job_runs_once_on_every_node(cluster: RealCluster) -> None:
 
 
 @pytest.mark.parametrize("driver", ["raw_exec", "docker"])
-def test_kill_signal_and_kill_timeout_are_kept(
+def test_kill_signal_and_kill_timeout_are_honored(
     cluster: RealCluster, image: str, driver: str
 ) -> None:
     polite = 'trap "echo goodbye; exit 0" USR1; echo ready; while true; do sleep 0.1; done'
@@ -245,9 +247,9 @@ def test_kill_signal_and_kill_timeout_are_kept(
     (alloc,) = cluster.run(job(job_id, group(task(polite, "polite"), task(stubborn, "stubborn"))))
     for name in ("polite", "stubborn"):
         cluster.wait_log(alloc, "ready", task=name)
-    began = time.monotonic()
+    started_at = time.monotonic()
     cluster.stop_job(job_id)
-    took_s = time.monotonic() - began
+    took_s = time.monotonic() - started_at
     assert cluster.logs(alloc, task="polite") == "ready\ngoodbye\n"
     assert cluster.logs(alloc, task="stubborn") == "ready\n"
     assert 2.0 <= took_s < 8.0
@@ -262,7 +264,7 @@ def test_kill_signal_and_kill_timeout_are_kept(
 # -- allocations -----------------------------------------------------------------------------------------------
 
 
-def test_an_allocation_is_signalled_restarted_and_stopped(cluster: RealCluster) -> None:
+def test_an_allocation_is_signaled_restarted_and_stopped(cluster: RealCluster) -> None:
     script = 'trap "echo got usr2" USR2; echo pid $$; while true; do sleep 0.1; done'
     (alloc,) = cluster.run(job("handled", group(shell(script))))
     pid = pid_of(cluster, alloc)
@@ -274,8 +276,8 @@ def test_an_allocation_is_signalled_restarted_and_stopped(cluster: RealCluster) 
     api.put(f"{path}/restart", {"TaskName": "main"})
     until(lambda: cluster.logs(alloc).count("pid") == 2, seconds=15, what="the second process")
     assert not is_alive(pid)
-    again = int(cluster.logs(alloc).splitlines()[-1].split()[1])
-    assert again != pid
+    new_pid = int(cluster.logs(alloc).splitlines()[-1].split()[1])
+    assert new_pid != pid
     until(lambda: "Restart Signaled" in event_types(cluster, alloc), seconds=5, what="the event")
     stopped = api.put(f"/v1/allocation/{alloc['ID']}/stop")
     assert api.get(f"/v1/evaluation/{stopped['EvalID']}")["TriggeredBy"] == "alloc-stop"
@@ -285,7 +287,7 @@ def test_an_allocation_is_signalled_restarted_and_stopped(cluster: RealCluster) 
     )
     (replacement,) = cluster.wait_allocs("handled", "running", 1)
     assert replacement["ID"] != alloc["ID"]
-    assert not is_alive(again)
+    assert not is_alive(new_pid)
     path = f"/v1/client/allocation/{replacement['ID']}"
     refused = api.send("PUT", f"{path}/signal", {"Signal": "SIGUSR2", "Task": "nobody"})
     assert (refused.status, refused.body) == (
@@ -296,7 +298,7 @@ def test_an_allocation_is_signalled_restarted_and_stopped(cluster: RealCluster) 
 
 
 def test_logs_rotate_and_no_more_than_max_files_remain(cluster: RealCluster, image: str) -> None:
-    lines = 60_000  # of 64 bytes: four files of a mebibyte
+    lines = 60_000  # 64-byte lines, for four 1 MiB files
     script = f"busybox=$(command -v busybox); exec $busybox awk 'BEGIN {{ for (i = 1; i <= {lines}; i++) printf \"%063d\\n\", i }}'"
     log = {"MaxFiles": 2, "MaxFileSizeMB": 1}
     wanted = job(
@@ -326,7 +328,7 @@ def test_logs_rotate_and_no_more_than_max_files_remain(cluster: RealCluster, ima
 # -- bodies ----------------------------------------------------------------------------------------------------
 
 
-def test_an_agent_refuses_a_body_too_large_and_json_too_deep_and_lives_on(
+def test_an_agent_survives_oversized_bodies_and_deep_json(
     cluster: RealCluster,
 ) -> None:
     for daemon in (cluster.servers[0], cluster.clients[0]):
@@ -346,18 +348,18 @@ def test_an_agent_refuses_a_body_too_large_and_json_too_deep_and_lives_on(
 
 
 def node(cluster: RealCluster, name: str) -> Json:
-    found: Json = next(n for n in cluster.any_api.get("/v1/nodes") if n["Name"] == name)
-    return found
+    stub: Json = next(n for n in cluster.any_api.get("/v1/nodes") if n["Name"] == name)
+    return stub
 
 
 @pytest.fixture
 def undrained(cluster: RealCluster) -> Iterator[None]:
-    """A test that fails in a drain leaves no closed node to the next."""
+    """Restore node eligibility, in case a test fails during a drain."""
     yield
-    for one in cluster.any_api.get("/v1/nodes"):
-        if one["SchedulingEligibility"] != "eligible":
+    for stub in cluster.any_api.get("/v1/nodes"):
+        if stub["SchedulingEligibility"] != "eligible":
             ended = {"DrainSpec": None, "MarkEligible": True}
-            cluster.any_api.put(f"/v1/node/{one['ID']}/drain", ended)
+            cluster.any_api.put(f"/v1/node/{stub['ID']}/drain", ended)
 
 
 @pytest.mark.usefixtures("undrained")
@@ -392,26 +394,28 @@ def test_a_drain_with_a_deadline_moves_everything_off_the_node(cluster: RealClus
     assert name not in {a["NodeName"] for a in running}
     assert least >= 3
     until(lambda: not any(is_alive(p) for p in pids), seconds=15, what="the old tasks to end")
-    here = api.get(f"/v1/node/{node_id}/allocations")
-    assert {a["ClientStatus"] for a in here if a["JobID"] in ("moved", "agents")} <= {"complete"}
+    node_allocs = api.get(f"/v1/node/{node_id}/allocations")
+    assert {a["ClientStatus"] for a in node_allocs if a["JobID"] in ("moved", "agents")} <= {
+        "complete"
+    }
     assert node(cluster, name)["LastDrain"]["Status"] == "complete"
     api.put(f"/v1/node/{node_id}/eligibility", {"Eligibility": "eligible"})
-    back = cluster.wait_allocs("agents", "running", 3)
-    assert name in {a["NodeName"] for a in back}
+    restored = cluster.wait_allocs("agents", "running", 3)
+    assert name in {a["NodeName"] for a in restored}
     for job_id in ("moved", "agents"):
         cluster.stop_job(job_id)
 
 
 @pytest.mark.usefixtures("undrained")
 def test_a_forced_drain_does_not_wait_for_replacements(cluster: RealCluster) -> None:
-    only = [on_node("client-2")]
-    (alloc,) = cluster.run(job("forced", group(shell(SLEEP), Constraints=only)))
+    constraints = [on_node("client-2")]
+    (alloc,) = cluster.run(job("forced", group(shell(SLEEP), Constraints=constraints)))
     pid = pid_of(cluster, alloc)
     path = f"/v1/node/{alloc['NodeID']}"
     cluster.any_api.put(f"{path}/drain", {"DrainSpec": {"Deadline": -1}})
     until(lambda: not is_alive(pid), seconds=20, what="the task to end")
     until(lambda: not node(cluster, "client-2")["Drain"], seconds=20, what="the end of the drain")
-    # There is nowhere else to go: the job waits, and runs again as soon as the node may be used.
+    # No other node matches, so the job waits until this one is eligible again.
     assert cluster.allocs("forced", status="running") == []
     statuses = {e["Status"] for e in cluster.any_api.get("/v1/job/forced/evaluations")}
     assert "blocked" in statuses
@@ -433,23 +437,23 @@ def test_tasks_of_a_lost_node_run_elsewhere_soon_and_the_node_comes_back(
     name = allocs[0]["NodeName"]
     lost = [a for a in allocs if a["NodeName"] == name]
     pids = {a["ID"]: pid_of(cluster, a) for a in allocs}
-    # The machine goes: the agent, and the tasks with it.
+    # Simulate a lost machine by killing the agent and its tasks.
     daemon = cluster.daemon(name)
     daemon.kill()
     for alloc in lost:
         os.kill(pids[alloc["ID"]], signal.SIGKILL)
-    began = time.monotonic()
+    started_at = time.monotonic()
     until(lambda: node(cluster, name)["Status"] == "down", seconds=DOWN_LIMIT_S, what="down")
-    down_s = time.monotonic() - began
+    down_s = time.monotonic() - started_at
     running = cluster.wait_allocs("survivor", "running", 3)
     print(
-        f"\n{name} was marked down {down_s:.1f} s after its death, and its tasks ran elsewhere {time.monotonic() - began:.1f} s after it"
+        f"\n{name} was marked down {down_s:.1f} s after its death, and its tasks ran elsewhere {time.monotonic() - started_at:.1f} s after it"
     )
     assert name not in {a["NodeName"] for a in running}
     for alloc in lost:
-        found = cluster.alloc(alloc["ID"])
-        assert (found["DesiredStatus"], found["ClientStatus"]) == ("stop", "lost")
-        assert found["NextAllocation"] in {a["ID"] for a in running}
+        current = cluster.alloc(alloc["ID"])
+        assert (current["DesiredStatus"], current["ClientStatus"]) == ("stop", "lost")
+        assert current["NextAllocation"] in {a["ID"] for a in running}
     for alloc in allocs:
         if alloc not in lost:
             assert is_alive(pids[alloc["ID"]])
@@ -463,7 +467,7 @@ def test_tasks_of_a_lost_node_run_elsewhere_soon_and_the_node_comes_back(
     cluster.stop_job("survivor")
 
 
-def test_a_node_that_was_only_silent_stops_what_was_replaced(cluster: RealCluster) -> None:
+def test_a_reconnected_node_stops_its_replaced_allocations(cluster: RealCluster) -> None:
     (alloc,) = cluster.run(job("silent", group(shell(SLEEP))))
     pid = pid_of(cluster, alloc)
     daemon = cluster.daemon(alloc["NodeName"])

@@ -1,4 +1,4 @@
-"""A service under 200 requests a second, through all that happens to one: updates, scaling, drains, and deaths of every kind."""
+"""A service under 200 requests per second during updates, scaling, drains and crashes."""
 
 from __future__ import annotations
 
@@ -73,22 +73,22 @@ class Traffic:
             while not self._ended.is_set():
                 await asyncio.sleep(max(0.0, began_s + number / RATE - time.monotonic()))
                 address = f"127.0.0.{number % 3 + 1}"
-                requests.create_task(self._ask(session, f"http://{address}:{self._port}/"))
+                requests.create_task(self._send_request(session, f"http://{address}:{self._port}/"))
                 number += 1
 
-    async def _ask(self, session: aiohttp.ClientSession, url: str) -> None:
+    async def _send_request(self, session: aiohttp.ClientSession, url: str) -> None:
         step = self.step
         self.asked[step] += 1
         try:
-            async with session.get(url) as answer:
-                self.answers.append((await answer.text()).strip())
-                assert answer.status == 200
+            async with session.get(url) as response:
+                self.answers.append((await response.text()).strip())
+                assert response.status == 200
         except (aiohttp.ClientError, TimeoutError, AssertionError) as error:
             self.failed.setdefault(step, []).append(f"{url}: {error!r}")
 
     @contextlib.contextmanager
     def during(self, step: str) -> Iterator[None]:
-        """Count the requests from here on under a name, and some more after the step has ended."""
+        """Attribute requests to `step` during the block and for a short time afterward."""
         self.step = step
         began_s = time.monotonic()
         yield
@@ -127,12 +127,12 @@ def web(port: int, version: str, *, script: str = SERVE, canary: int = 0) -> Jso
 
 
 def deployed(cluster: RealCluster, version: int = 0) -> Json:
-    """The last deployment, when it is of that version of the job or a later one and has ended."""
+    """Wait for a finished deployment of this job version or a later one."""
 
     def look() -> Json | None:
-        found: Json = cluster.any_api.get("/v1/job/web/deployment")
-        over = found["Status"] in ("successful", "failed")
-        return found if over and found["JobVersion"] >= version else None
+        deployment: Json = cluster.any_api.get("/v1/job/web/deployment")
+        is_finished = deployment["Status"] in ("successful", "failed")
+        return deployment if is_finished and deployment["JobVersion"] >= version else None
 
     result: Json = until(look, seconds=120, what=f"the deployment of version {version} to end")
     return result
@@ -145,7 +145,7 @@ def scale(cluster: RealCluster, count: int) -> None:
     deployed(cluster)
 
 
-def test_only_requests_on_what_was_killed_fail(cluster: RealCluster) -> None:
+def test_only_requests_to_killed_processes_fail(cluster: RealCluster) -> None:
     (port,) = free_ports(1)
     cluster.run(web(port, "one"))
     deployed(cluster, 0)
@@ -184,13 +184,13 @@ def test_only_requests_on_what_was_killed_fail(cluster: RealCluster) -> None:
             cluster.wait_nodes(3)
         gentle = dict(traffic.failed)
         with traffic.during("death of all tasks of a node"):
-            found = cluster.allocs("web", status="running")
-            there = {a["ID"] for a in found if a["NodeName"] == found[0]["NodeName"]}
-            for process in processes_in(there):
+            allocs = cluster.allocs("web", status="running")
+            on_node_ids = {a["ID"] for a in allocs if a["NodeName"] == allocs[0]["NodeName"]}
+            for process in processes_in(on_node_ids):
                 with contextlib.suppress(ProcessLookupError):
                     os.kill(process, signal.SIGKILL)
             cluster.wait_allocs("web", "running", 3, seconds=90)
     assert gentle == {}
-    # Of a quarter of a second, which is more than requests take.
+    # Allow a quarter second's worth of requests, which is longer than a request takes.
     assert len(traffic.failed.get("death of all tasks of a node", [])) <= RATE / 4
     assert "bad" not in traffic.answers

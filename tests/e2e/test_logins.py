@@ -1,4 +1,4 @@
-"""People log in at a real OpenID provider, and get a token from whichever server they ask."""
+"""Users log in at a real OIDC provider and get a token from any server."""
 
 from __future__ import annotations
 
@@ -50,15 +50,15 @@ class Site:
             "client-key": "NOMAD_CLIENT_KEY",
         }
         env = self.cluster.environment(daemon or self.cluster.servers[0])
-        given = {flag: env[name] for flag, name in names.items()}
-        return Client(settings_from(Options({**given, "token": token})))
+        flags = {flag: env[name] for flag, name in names.items()}
+        return Client(settings_from(Options({**flags, "token": token})))
 
     @property
     def manager(self) -> Client:
         return self.client(token=self.secret)
 
     def configure(self, **config: Any) -> None:
-        """Set the auth method `sso` up, with these differences."""
+        """Configure the `sso` auth method with these overrides."""
         usual = {**documented(), "OIDCDiscoveryURL": self.provider.issuer}
         method = {
             "Name": "sso",
@@ -71,7 +71,7 @@ class Site:
         self.manager.put("/v1/acl/auth-method", method, doing="configuring")
 
     def begin(self, daemon: Daemon | None = None, **changed: str) -> str:
-        """The URL to log in at. Providers take each nonce once."""
+        """Return the login URL. Providers accept each nonce once."""
         self.nonce = uuid.uuid4().hex
         body = {
             "AuthMethodName": "sso",
@@ -83,14 +83,14 @@ class Site:
         return url
 
     def answer(self, back: str) -> dict[str, str]:
-        """What a client sends after the browser came back."""
-        found = dict(urllib.parse.parse_qsl(urllib.parse.urlsplit(back).query))
+        """Return the request that a client sends after the browser's callback."""
+        params = dict(urllib.parse.parse_qsl(urllib.parse.urlsplit(back).query))
         return {
             "AuthMethodName": "sso",
             "RedirectURI": CALLBACK,
             "ClientNonce": self.nonce,
-            "State": found["state"],
-            "Code": found["code"],
+            "State": params["state"],
+            "Code": params["code"],
         }
 
     def complete(self, answer: dict[str, str], daemon: Daemon | None = None) -> dict[str, Any]:
@@ -98,7 +98,7 @@ class Site:
         return token
 
     def refused(self, answer: dict[str, str]) -> str:
-        """Why a login is not completed."""
+        """Return the error that prevents a login from completing."""
         with pytest.raises(ApiError) as caught:
             self.complete(answer)
         return f"{caught.value.code} {caught.value.body}"
@@ -107,9 +107,9 @@ class Site:
 def documented() -> dict[str, Any]:
     """The configuration that the manual shows."""
     blocks = blocks_of(ROOT / "docs/how-to/sso.md")
-    shown: dict[str, Any] = json.loads(next(b.text for b in blocks if b.mark == "file: sso.json"))
-    assert (shown["OIDCClientID"], shown["OIDCClientSecret"]) == (CLIENT, SECRET)
-    return shown
+    config: dict[str, Any] = json.loads(next(b.text for b in blocks if b.mark == "file: sso.json"))
+    assert (config["OIDCClientID"], config["OIDCClientSecret"]) == (CLIENT, SECRET)
+    return config
 
 
 @pytest.fixture(scope="module")
@@ -129,10 +129,10 @@ def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
 
         def bootstrap() -> str | None:
             try:
-                made = site.client().put("/v1/acl/bootstrap", None, doing="bootstrapping")
+                token = site.client().put("/v1/acl/bootstrap", None, doing="bootstrapping")
             except Exception:
                 return None
-            return str(made["SecretID"])
+            return str(token["SecretID"])
 
         site.secret = until(bootstrap, seconds=30, what="a cluster that is bootstrapped")
         rules = {"Name": "deploy", "Rules": 'namespace "default" { policy = "write" }'}
@@ -164,11 +164,11 @@ def site(running: Site) -> Iterator[Site]:
     running.configure()
 
 
-def test_a_login_that_began_on_one_node_ends_on_any_other(site: Site) -> None:
+def test_a_login_started_on_one_agent_completes_on_any_other(site: Site) -> None:
     nodes = [*site.cluster.servers, *site.cluster.clients]
-    for begun in nodes:
+    for origin in nodes:
         for ended in nodes:
-            url = site.begin(begun)
+            url = site.begin(origin)
             assert "code_challenge=" in url
             token = site.complete(site.answer(browse(url, "alice")), ended)
             assert (token["Policies"], token["ExpirationTTL"]) == (["deploy"], "1h0m0s")
@@ -176,7 +176,7 @@ def test_a_login_that_began_on_one_node_ends_on_any_other(site: Site) -> None:
     assert jobs == []
 
 
-def test_a_login_outlives_the_leader_that_it_began_with(site: Site) -> None:
+def test_a_login_survives_a_leader_change(site: Site) -> None:
     answer = site.answer(browse(site.begin(), "alice"))
     leader = site.cluster.wait_leader()
     leader.kill()
@@ -189,10 +189,10 @@ def test_a_login_outlives_the_leader_that_it_began_with(site: Site) -> None:
             site.complete(answer, other)
     finally:
         leader.start()
-        until(lambda: _answers(site, leader), seconds=30, what="the server that was killed")
+        until(lambda: _responds(site, leader), seconds=30, what="the server that was killed")
 
 
-def test_each_thing_that_can_be_wrong_has_its_message(site: Site) -> None:
+def test_each_login_error_has_its_own_message(site: Site) -> None:
     assert "no role or policy bindings matched" in site.refused(
         site.answer(browse(site.begin(), "bob"))
     )
@@ -213,8 +213,8 @@ def test_each_thing_that_can_be_wrong_has_its_message(site: Site) -> None:
     answer = site.answer(browse(site.begin(), "alice"))
     site.complete(answer)
     assert "already been completed" in site.refused(answer)
-    again = site.answer(browse(site.begin(), "alice"))
-    assert site.refused({**again, "Code": answer["Code"]}).startswith(
+    retry = site.answer(browse(site.begin(), "alice"))
+    assert site.refused({**retry, "Code": answer["Code"]}).startswith(
         "401 failed to exchange token with provider"
     )
 
@@ -224,7 +224,7 @@ def test_each_thing_that_can_be_wrong_has_its_message(site: Site) -> None:
         site.begin(RedirectURI="https://evil.example/oidc/callback")
 
 
-def test_an_id_token_must_be_for_here_and_now(site: Site) -> None:
+def test_an_id_token_must_be_current_and_for_this_cluster(site: Site) -> None:
     site.configure(BoundAudiences=["another"])
     assert "invalid audience" in site.refused(site.answer(browse(site.begin(), "alice")))
     site.configure()
@@ -237,7 +237,7 @@ def test_keys_that_the_provider_has_rotated_are_fetched_again(site: Site) -> Non
     site.provider.rotate()
 
     def log_in() -> bool:
-        # Keys are not fetched twice within some seconds.
+        # Key fetches are rate-limited to one every few seconds.
         try:
             return bool(site.complete(site.answer(browse(site.begin(), "alice"))))
         except ApiError:
@@ -246,7 +246,7 @@ def test_keys_that_the_provider_has_rotated_are_fetched_again(site: Site) -> Non
     until(log_in, seconds=20, what="the new key", every_s=1)
 
 
-def test_the_cluster_can_prove_itself_by_a_signed_assertion(site: Site) -> None:
+def test_the_cluster_can_authenticate_with_a_signed_assertion(site: Site) -> None:
     key = RSAKey.generate_key(2048)
     assertion = {
         "KeySource": "private_key",
@@ -265,16 +265,16 @@ def test_the_cluster_can_prove_itself_by_a_signed_assertion(site: Site) -> None:
         site.provider.auth = "client_secret_basic"
 
 
-def test_a_provider_that_is_down_is_named(running: Site) -> None:
-    site, gone = running, Provider()
-    with gone.serving():
+def test_an_unreachable_provider_is_reported(running: Site) -> None:
+    site, stopped = running, Provider()
+    with stopped.serving():
         pass
-    site.configure(OIDCDiscoveryURL=gone.issuer)
+    site.configure(OIDCDiscoveryURL=stopped.issuer)
     try:
         with pytest.raises(ApiError) as caught:
             site.begin()
         assert caught.value.code == 502
-        assert f"cannot reach the identity provider localhost:{gone.port}" in caught.value.body
+        assert f"cannot reach the identity provider localhost:{stopped.port}" in caught.value.body
     finally:
         site.configure()
 
@@ -287,20 +287,20 @@ def test_the_command_line_logs_in_through_a_browser(site: Site) -> None:
     ) as process:
         assert process.stderr is not None
         url = next(text for text in process.stderr if text.startswith("http")).strip()
-        back = browse(url, "alice")
-        until(lambda: _visited(back), seconds=10, what="the page that says it is done")
+        callback_url = browse(url, "alice")
+        until(lambda: _visited(callback_url), seconds=10, what="the page that says it is done")
         out, _ = process.communicate(timeout=30)
     assert process.returncode == 0
     assert "Successfully logged in via OIDC and sso" in out
     assert "export NOMAD_TOKEN=" in out
 
 
-def _visited(back: str) -> bool:
-    with urllib.request.urlopen(back, timeout=10) as response:
+def _visited(callback_url: str) -> bool:
+    with urllib.request.urlopen(callback_url, timeout=10) as response:
         return b"Check your terminal for the login result" in response.read()
 
 
-def _answers(site: Site, daemon: Daemon) -> bool:
+def _responds(site: Site, daemon: Daemon) -> bool:
     try:
         return bool(site.client(daemon).get("/v1/status/leader", doing="asking"))
     except Exception:

@@ -18,7 +18,7 @@ def test_one_survivor_recovers_the_cluster_and_the_lost_hosts_rejoin():
 
         def voters():
             peers = second.api(token).get("/v1/operator/raft/configuration")["Servers"]
-            return [one["Voter"] for one in peers]
+            return [peer["Voter"] for peer in peers]
 
         for host in (second, third):
             host.join(first, "-node", host.name, role="server")

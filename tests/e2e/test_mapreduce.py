@@ -93,7 +93,9 @@ def token_for(cluster: RealCluster, *capabilities: str) -> str:
     return cluster.any_api.put("/v1/acl/token", {"Type": "client", "Policies": [name]})["SecretID"]
 
 
-def test_isolated_workers_run_a_shipped_script_with_the_documented_rights(run: Command) -> None:
+def test_isolated_workers_run_a_shipped_script_with_the_documented_permissions(
+    run: Command,
+) -> None:
     expected = write_text(run.folder / "in", 2000)
     (run.folder / "words").write_text(f'#!/bin/sh\n[ "$KEY" = hunter2 ] && {WORDS}\n')
     token = token_for(run.cluster, "submit-job", "read-job", "alloc-exec")
@@ -112,7 +114,7 @@ def test_a_failing_program_ends_the_run_with_its_own_message(run: Command) -> No
 
 
 @pytest.mark.rotating(4)
-def test_a_token_that_may_not_exec_is_told_what_it_lacks(run: Command) -> None:
+def test_a_missing_exec_capability_is_reported(run: Command) -> None:
     token = token_for(run.cluster, "submit-job", "read-job")
     assert "alloc-exec" in run.start(*RAW, "-token", token).failure()
 
@@ -129,8 +131,10 @@ def test_a_task_of_another_job_gets_no_map_output(run: Command, cluster: RealClu
     run.start(*RAW, "-reducer", "sleep 300").wait_for("map 1/1")
     (worker,) = cluster.allocs(run.job_id)
     (port,) = cluster.alloc(worker["ID"])["AllocatedResources"]["Shared"]["Ports"]
-    ask = f"echo m_000000_0 0 | openssl s_client -quiet -connect {port['HostIP']}:{port['Value']}"
-    script = f"{ask}; {ask} -cert $NOMAD_TASK_CERT_FILE -key $NOMAD_TASK_KEY_FILE; echo end"
+    fetch_script = (
+        f"echo m_000000_0 0 | openssl s_client -quiet -connect {port['HostIP']}:{port['Value']}"
+    )
+    script = f"{fetch_script}; {fetch_script} -cert $NOMAD_TASK_CERT_FILE -key $NOMAD_TASK_KEY_FILE; echo end"
     cluster.any_api.put("/v1/jobs", {"Job": job("other", group(shell(script)), kind="batch")})
     assert cluster.wait_log(*cluster.wait_allocs("other", "complete", 1), "end") == "end\n"
     log = cluster.wait_log(
@@ -160,7 +164,7 @@ def test_a_speculative_attempt_wins_and_the_slow_one_is_killed(
 
 
 @pytest.mark.long
-def test_a_silent_program_is_tried_again_and_one_that_reports_may_go_on(run: Command) -> None:
+def test_a_silent_program_is_retried_and_one_reporting_progress_continues(run: Command) -> None:
     mapper = """case $mapreduce_task_attempt_id in *_0) echo partial; sleep 300;; esac
         for n in 1 2 3 4 5 6 7 8; do echo reporter:status:busy >&2; sleep 0.5; done
         printf $mapreduce_map_input_file"""
@@ -175,7 +179,7 @@ def test_workers_that_cannot_start_say_why(run: Command) -> None:
 
 
 @pytest.mark.long
-def test_workers_end_by_themselves_when_the_command_is_killed(run: Command) -> None:
+def test_workers_exit_when_the_command_is_killed(run: Command) -> None:
     run.start("-reducer", "sleep 600").wait_for("map 1/1")
     run.process.kill()
     (worker,) = run.cluster.wait_allocs(run.job_id, "complete", 1, seconds=200)
@@ -194,7 +198,7 @@ def test_a_run_outlasts_a_restart_of_the_server_that_it_talks_to(run: Command) -
     assert run.parts() == ["a\t\n"]
 
 
-def test_word_count_equals_that_of_one_process_with_a_node_killed_half_way(run: Command) -> None:
+def test_word_count_is_exact_with_a_node_killed_halfway(run: Command) -> None:
     expected = write_text(run.folder / "in", 5000)
     # The first maps wait until each worker has one, and the second half waits for the kill.
     mapper = f"""gate=killed; [ $mapreduce_task_partition -lt 5 ] && gate=joined

@@ -1,4 +1,4 @@
-"""`nomadpy migrate-from` between two clusters with tokens and authorities of their own, and from recordings of Nomad."""
+"""`nomadpy migrate-from` between two clusters with separate tokens and CAs, and from recordings of Nomad."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ def migrate(
 
 
 def source(old: RealCluster, namespace: str) -> list[str]:
-    """Make a namespace in the old cluster, and return the words that copy it."""
+    """Create a namespace in the old cluster, and return the arguments that copy it."""
     old.any_api.put("/v1/namespace", {"Name": namespace})
     settings = old.environment(old.servers[0])
     return [
@@ -95,17 +95,17 @@ def fill(old: RealCluster, folder: Path) -> None:
     volume = {"NodeID": node["ID"], "RequestedCapabilities": modes}
     put("/v1/volume/host/create", Volume={**volume, "Name": "made", "PluginID": "mkdir"})
     put("/v1/volume/host/register", Volume={**volume, "Name": "known", "HostPath": str(folder)})
-    for one in (
+    for spec in (
         job("web", group(SLEEP, Scaling={"Min": 1, "Max": 5})),
         job("db", group(SLEEP, Volumes={"data": {"Type": "host", "Source": "made"}})),
         job("once?#é", group(SLEEP), kind="batch", NodePool="gpu"),
         job("etl", group(SLEEP), kind="batch", NodePool="gpu", ParameterizedJob={}),
     ):
-        put("/v1/jobs", Job=one)
+        put("/v1/jobs", Job=spec)
     put("/v1/job/etl/dispatch")
 
 
-def test_a_dry_run_foretells_the_copy_and_a_second_copy_changes_nothing(
+def test_a_dry_run_predicts_the_copy_and_a_second_copy_changes_nothing(
     old: RealCluster, new: RealCluster, migrate: Migrate, tmp_path: Path
 ) -> None:
     words = source(old, "shop")
@@ -123,13 +123,13 @@ def test_a_dry_run_foretells_the_copy_and_a_second_copy_changes_nothing(
     assert stopped == {"web": False, "etl": False, "db": True, "once?#é": True}
     new.command(new.servers[0], "job", "start", "-namespace=shop", "db")
     assert new.any_api.get("/v1/job/db", namespace="shop")["Status"] == "running"
-    again = migrate(*words, "-overwrite")
-    assert {again.results[name] for name in created} == {"unchanged"}, again.notes
+    rerun = migrate(*words, "-overwrite")
+    assert {rerun.results[name] for name in created} == {"unchanged"}, rerun.notes
     moved = migrate(*words, "-only=volume", "-node=client-1=absent")
     assert "-node client-1=NAME" in moved.notes["volume made on client-1"]
 
 
-def test_what_was_changed_here_stays_unless_it_is_to_be_overwritten(
+def test_destination_changes_are_kept_without_overwrite(
     old: RealCluster, new: RealCluster, migrate: Migrate
 ) -> None:
     words = [*source(old, "later"), "-only=namespace,variable,job"]
@@ -147,13 +147,11 @@ def test_what_was_changed_here_stays_unless_it_is_to_be_overwritten(
     assert "with different Items" in kept.notes["variable key"]
     assert 'with different group "group"' in kept.notes["job api"]
     assert "locked in the destination" in migrate(*words, "-overwrite").notes["variable key"]
-    here = new.any_api.get("/v1/job/api", namespace="later")
-    assert (here["Stop"], here["TaskGroups"][0]["Count"]) == (True, 1)
+    migrated = new.any_api.get("/v1/job/api", namespace="later")
+    assert (migrated["Stop"], migrated["TaskGroups"][0]["Count"]) == (True, 1)
 
 
-def test_trouble_with_the_source_names_the_flags_of_the_source(
-    old: RealCluster, migrate: Migrate
-) -> None:
+def test_source_errors_mention_the_source_flags(old: RealCluster, migrate: Migrate) -> None:
     words = source(old, "shy")
     assert "-source-ca-cert" in migrate(words[0]).error
     assert "NOMAD_SOURCE_TOKEN" in migrate(*words[:4]).error
@@ -168,11 +166,13 @@ def test_trouble_with_the_source_names_the_flags_of_the_source(
 
 def recording(subject: str, name: str) -> Any:
     lines = (Path(__file__).parents[1] / f"wire/reference/{subject}.jsonl").read_text().splitlines()
-    return next(one["response"]["body"] for one in map(json.loads, lines) if one["name"] == name)
+    return next(
+        entry["response"]["body"] for entry in map(json.loads, lines) if entry["name"] == name
+    )
 
 
 class Recorded(HTTPServer):
-    """Answers reads as a real Nomad did. The lists of jobs and pools are put together from single answers."""
+    """Replays a real Nomad's responses. Job and pool lists are assembled from individual responses."""
 
     def __init__(self) -> None:
         super().__init__(("127.0.0.1", 0), Replay)
@@ -183,7 +183,7 @@ class Recorded(HTTPServer):
         namespaces = [*recording("namespaces", "list"), recording("namespaces", "read")]
         self.answers: Json = {
             "/v1/namespaces": namespaces,
-            **{f"/v1/namespace/{one['Name']}": one for one in namespaces},
+            **{f"/v1/namespace/{namespace['Name']}": namespace for namespace in namespaces},
             "/v1/node/pools": [*recording("nodes", "pools"), pool],
             "/v1/node/pool/recorded": pool,
             "/v1/acl/policies": recording("access_control", "policies"),
@@ -205,11 +205,11 @@ class Replay(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         url = urlsplit(self.path)
         self.server.tokens.add(self.headers["X-Nomad-Token"])
-        elsewhere = parse_qs(url.query).get("namespace", ["default"]) != ["default"]
+        is_other_namespace = parse_qs(url.query).get("namespace", ["default"]) != ["default"]
         self.send_response_only(200 if url.path in self.server.answers else 404)
         self.send_header("X-Nomad-NextToken", self.server.next_token)
         self.end_headers()
-        body = [] if elsewhere else self.server.answers.get(url.path)
+        body = [] if is_other_namespace else self.server.answers.get(url.path)
         self.wfile.write(b"" if body is None else json.dumps(body).encode())
 
 
@@ -221,7 +221,7 @@ def nomad() -> Iterator[Recorded]:
         server.shutdown()
 
 
-def test_what_a_real_nomad_answered_is_taken_and_then_found_equal(
+def test_recorded_nomad_objects_are_copied_and_then_unchanged(
     nomad: Recorded, migrate: Migrate
 ) -> None:
     for subject, names in {
@@ -263,7 +263,7 @@ def test_invalid_jobs_are_named_and_consul_jobs_are_copied(
     assert "consul" not in json.dumps(new.any_api.get("/v1/job/classic")["TaskGroups"])
 
 
-def test_a_source_that_misbehaves_ends_the_run_with_what_was_done(
+def test_a_misbehaving_source_aborts_with_a_partial_report(
     nomad: Recorded, migrate: Migrate
 ) -> None:
     nomad.answers["/v1/vars"] = "<html>"

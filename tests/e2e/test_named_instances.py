@@ -31,7 +31,7 @@ from tests.support.real_cluster import (
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 
 MEMBERS = 3
-# A member writes who it is only when its volume is empty.
+# A member writes its identity only if its volume is empty.
 SERVE = """cd $NOMAD_TASK_DIR/../data; test -e name || echo "member $NOMAD_ALLOC_INDEX of $BORN" > name
 exec python3 -m http.server $NOMAD_PORT_db"""
 
@@ -43,7 +43,7 @@ def name_server() -> int:
 
 @pytest.fixture(scope="module")
 def cluster(name_server: int) -> Iterator[RealCluster]:
-    """Three clients; names are answered by the proxy process of the one that came first."""
+    """Three clients. The first one's proxy process serves DNS."""
     extra = f'client {{\n  options {{\n    "dns.addresses" = "127.0.0.1:{name_server}"\n  }}\n}}\n'
     with real_cluster(servers=1, clients=MEMBERS, client_extra=extra) as running:
         for node in running.any_api.get("/v1/nodes"):
@@ -79,15 +79,15 @@ def database(generation: str) -> Json:
 
 
 def read_by_name(server: int, index: int) -> str:
-    """What the member with that index says of itself, found as a client of the database would."""
+    """Resolve the member with this index as a database client would, and return the identity that it reports."""
     question = dns.message.make_query(f"{index}.db.service.nomad", "SRV")
     answer = dns.query.udp(question, "127.0.0.1", timeout=5, port=server)
-    found: list[Any] = [
+    records: list[Any] = [
         record for rows in answer.answer for record in rows if record.rdtype == dns.rdatatype.SRV
     ]
-    if len(found) != 1:
-        return f"{len(found)} answers"
-    with urllib.request.urlopen(f"http://127.0.0.1:{found[0].port}/name", timeout=5) as page:
+    if len(records) != 1:
+        return f"{len(records)} answers"
+    with urllib.request.urlopen(f"http://127.0.0.1:{records[0].port}/name", timeout=5) as page:
         return str(page.read().decode().strip())
 
 
@@ -127,11 +127,11 @@ def test_members_keep_names_and_data_through_updates_drains_and_reboots(
     cluster.command(drained, "node", "drain", "-disable", "-self", "-yes")
     assert_all_there(name_server, "drain")
     rebooted = cluster.clients[2]
-    there = {
+    on_node_ids = {
         a["ID"] for a in cluster.allocs("db", status="running") if a["NodeName"] == rebooted.name
     }
     rebooted.kill()
-    for process in processes_in(there):
+    for process in processes_in(on_node_ids):
         with contextlib.suppress(ProcessLookupError):
             os.kill(process, signal.SIGKILL)
     time.sleep(1)

@@ -1,4 +1,4 @@
-"""Names of services as tasks in bridge mode look them up: with resolvers of their own, without an agent, and after a stop."""
+"""Service name resolution in bridge mode: with different resolvers, without an agent, and after a stop."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ LOOK = (
 
 
 def serve_elsewhere() -> None:
-    """The name server of the "host": one address for all names."""
+    """Run the fake host's DNS server, which resolves every name to one address."""
     sock = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
     sock.bind((HERE, RESOLVER_PORT))
 
@@ -52,24 +52,24 @@ def serve_elsewhere() -> None:
 
 @contextlib.contextmanager
 def asked_all_the_time(name: str) -> Iterator[None]:
-    """Every question for the name is answered, until the end of the block."""
+    """Check that every query for the name is answered during the block."""
     query = dns.message.make_query(name, "A")
-    over = threading.Event()
+    stop = threading.Event()
 
     def ask() -> int:
         count = 0
-        while not over.wait(0.005):
+        while not stop.wait(0.005):
             assert dns.query.udp(query, HERE, timeout=3, port=NODE_PORT).answer
             count += 1
         return count
 
     with ThreadPoolExecutor(1) as pool:
-        asking = pool.submit(ask)
+        queries = pool.submit(ask)
         try:
             yield
         finally:
-            over.set()
-        assert asking.result() > 100
+            stop.set()
+        assert queries.result() > 100
 
 
 @pytest.fixture(scope="module")
@@ -90,16 +90,16 @@ client {{
         ip("link", "set", "beyond", "up")
         ip("link", "set", "outside", "up")
         serve_elsewhere()
-        with real_cluster(servers=1, clients=1, client_extra=extra) as found:
-            yield found
+        with real_cluster(servers=1, clients=1, client_extra=extra) as cluster:
+            yield cluster
     shutil.rmtree(Path("/var/lib/cni/networks") / BRIDGE, ignore_errors=True)
 
 
 def network(alloc: Json, *words: str) -> str:
     """Run a program in an allocation's network."""
-    inside = f"--net=/run/nomadpy/network/{alloc['ID']}/netns"
+    netns_flag = f"--net=/run/nomadpy/network/{alloc['ID']}/netns"
     done = subprocess.run(
-        ["nsenter", inside, *words], capture_output=True, text=True, check=False, timeout=20
+        ["nsenter", netns_flag, *words], capture_output=True, text=True, check=False, timeout=20
     )
     return done.stdout
 
@@ -113,17 +113,17 @@ def database(count: int) -> Json:
 
 
 def test_tasks_find_services_by_name(cluster: RealCluster) -> None:
-    members = sorted(cluster.run(database(2)), key=lambda one: str(one["Name"]))
-    addresses = [cluster.alloc(one["ID"])["NetworkStatus"]["Address"] for one in members]
+    members = sorted(cluster.run(database(2)), key=lambda alloc: str(alloc["Name"]))
+    addresses = [cluster.alloc(alloc["ID"])["NetworkStatus"]["Address"] for alloc in members]
     (client,) = cluster.run(job("client", group(isolated(LOOK), Networks=[{"Mode": "bridge"}])))
-    both = " ".join(sorted(addresses))
+    all_addresses = " ".join(sorted(addresses))
     for line in (
-        f"db.service.nomad: {both}\n",
+        f"db.service.nomad: {all_addresses}\n",
         f"1.db.service.nomad: {addresses[1]}\n",
         f"example.org: {ELSEWHERE}\n",
     ):
         cluster.wait_log(client, line)
-    # A name server among the tasks, at port 53 of the node, does not get what others ask.
+    # A task's DNS server on the node's port 53 does not get other tasks' queries.
     port = {"Label": "dns", "Value": 53}
     mapped = {"Mode": "bridge", "ReservedPorts": [port]}
     cluster.run(job("resolver", group(isolated("exec sleep 600"), Networks=[mapped])))
@@ -133,8 +133,8 @@ def test_tasks_find_services_by_name(cluster: RealCluster) -> None:
     server = path.read_text().split("nameserver ")[1].split()[0]
     with asked_all_the_time("0.db.service.nomad"):
         agent.kill()
-        found = network(client, "busybox", "nslookup", "0.db.service.nomad", server)
-        assert f"Address: {addresses[0]}" in found
+        output = network(client, "busybox", "nslookup", "0.db.service.nomad", server)
+        assert f"Address: {addresses[0]}" in output
         agent.start()
         cluster.run(database(1))
     assert server in path.read_text()
@@ -144,11 +144,11 @@ def test_tasks_find_services_by_name(cluster: RealCluster) -> None:
 
     def replaced() -> str:
         rows = cluster.any_api.get("/v1/service/db")
-        (address,) = [one["Address"] for one in rows] or [""]
+        (address,) = [row["Address"] for row in rows] or [""]
         return str(address) if address != addresses[0] else ""
 
     address = until(replaced, seconds=30, what="a new instance")
     cluster.wait_log(client, f"\ndb.service.nomad: {address}\n")
     query = dns.message.make_query("0.db.service.nomad", "A")
     answer = dns.query.udp(query, HERE, timeout=5, port=NODE_PORT)
-    assert [str(one) for one in answer.answer[0]] == [address]
+    assert [str(record) for record in answer.answer[0]] == [address]

@@ -1,7 +1,7 @@
-"""Networks of allocations with real CNI plugins, Docker and plain processes.
+"""Allocation networks with real CNI plugins, Docker and plain processes.
 
-Agents, Docker and these tests share a network namespace of their own, so the machine's interfaces and rules are left alone.
-Connections come from another namespace, which stands for a machine beside the node.
+The agents, Docker and these tests share a private network namespace, so the host's interfaces and rules are unaffected.
+Connections come from a second namespace, which acts as a neighboring machine.
 """
 
 from __future__ import annotations
@@ -51,23 +51,23 @@ def command(*words: str) -> str:
 
 @pytest.fixture(scope="module")
 def neighbour() -> Iterator[Neighbour]:
-    """A network of our own with two addresses, and a machine beside it."""
+    """A private network with two addresses, and a neighboring machine."""
     with own_network(), tempfile.TemporaryDirectory(prefix="nomadpy-net-") as folder:
-        found = Neighbour(Path(folder) / "neighbour", "outside", f"{HOST}/24", "10.99.0.2/24")
+        machine = Neighbour(Path(folder) / "neighbour", "outside", f"{HOST}/24", "10.99.0.2/24")
         command("ip", "address", "add", f"{SECOND_HOST}/24", "dev", "outside")
-        yield found
-        found.close()
+        yield machine
+        machine.close()
 
 
 @pytest.fixture(scope="module")
 def docker(neighbour: Neighbour) -> Iterator[Docker]:
     """A daemon that guards the network with its usual firewall rules."""
     folder = Path(tempfile.mkdtemp(prefix="nomadpy-net-docker-"))
-    found = start_private(folder)
-    # As it does where it turned forwarding on itself.
+    daemon = start_private(folder)
+    # Docker does this when it enables forwarding itself.
     command("iptables", "-P", "FORWARD", "DROP")
-    yield found
-    found.close()
+    yield daemon
+    daemon.close()
     remove_folder(folder)
 
 
@@ -77,7 +77,7 @@ def image(docker: Docker) -> str:
 
 
 class Cni:
-    """The operator's side: a network "lab", and a firewall plugin that can be told to take its time."""
+    """The operator's CNI setup: a "lab" network, and a firewall plugin that can be slowed down."""
 
     def __init__(self, folder: Path) -> None:
         self.networks, self.plugins = folder / "config", folder / "bin"
@@ -119,18 +119,18 @@ client {{
   }}
 }}
 """
-    with real_cluster(docker, servers=1, clients=2, client_extra=extra) as found:
-        yield found
+    with real_cluster(docker, servers=1, clients=2, client_extra=extra) as cluster:
+        yield cluster
     shutil.rmtree(ADDRESSES, ignore_errors=True)
 
 
-# -- looking at it from outside --------------------------------------------------------------------------------
+# -- helpers --
 
 
 def fetch(
     neighbour: Neighbour, port: int, path: str = "", *, host: str = HOST, seconds: float = 30
 ) -> str:
-    """What a web server at a port of the node answers to the neighbour."""
+    """Wait for the neighbor to get a response from a port on the node."""
 
     def look() -> str:
         return ask(neighbour, port, path, host=host)
@@ -139,7 +139,7 @@ def fetch(
 
 
 def ask(neighbour: Neighbour, port: int, path: str = "", *, host: str = HOST) -> str:
-    """The same, once; "" without an answer."""
+    """Like `fetch`, but tries once and returns "" if there is no response."""
     url = f"http://{host}:{port}/{path}"
     try:
         return neighbour.run("timeout", "2", "busybox", "wget", "-q", "-O-", url)
@@ -149,37 +149,37 @@ def ask(neighbour: Neighbour, port: int, path: str = "", *, host: str = HOST) ->
 
 def ports(cluster: RealCluster, alloc: Json) -> dict[str, Json]:
     """An allocation's ports by label."""
-    given = cluster.alloc(alloc["ID"])["AllocatedResources"]["Shared"]["Ports"]
-    return {port["Label"]: port for port in given}
+    allocated = cluster.alloc(alloc["ID"])["AllocatedResources"]["Shared"]["Ports"]
+    return {port["Label"]: port for port in allocated}
 
 
 def address(cluster: RealCluster, alloc: Json) -> str:
-    """Where an allocation is, as the API shows it."""
+    """Return the allocation's address, as reported by the API."""
 
     def look() -> str:
-        found = cluster.alloc(alloc["ID"])["NetworkStatus"]
-        return str(found["Address"]) if found else ""
+        status = cluster.alloc(alloc["ID"])["NetworkStatus"]
+        return str(status["Address"]) if status else ""
 
     return str(until(look, seconds=10, what="the allocation's address"))
 
 
 def traces(alloc_id: str, address: str) -> list[str]:
-    """What the machine still has of an allocation's network."""
+    """Return what remains of an allocation's network on the host."""
     rules = command("iptables-save").splitlines()
-    found = [line for line in rules if alloc_id in line or f"{address}/" in line]
-    found += [str(p) for p in (NETWORKS / alloc_id, ADDRESSES / address) if p.exists()]
+    leftovers = [line for line in rules if alloc_id in line or f"{address}/" in line]
+    leftovers += [str(p) for p in (NETWORKS / alloc_id, ADDRESSES / address) if p.exists()]
     mounts = Path("/proc/mounts").read_text().splitlines()
-    return found + [line for line in mounts if f"{NETWORKS}/{alloc_id}" in line]
+    return leftovers + [line for line in mounts if f"{NETWORKS}/{alloc_id}" in line]
 
 
 def stop_without_traces(cluster: RealCluster, wanted: Json, *allocs: Json) -> None:
     """Stop a job, and wait until nothing of its networks is left; tasks end a moment before their network."""
     known = [(alloc["ID"], address(cluster, alloc)) for alloc in allocs]
-    assert all(traces(*one) for one in known)
+    assert all(traces(*network) for network in known)
     cluster.stop_job(wanted["ID"])
 
     def look() -> list[str]:
-        return [line for one in known for line in traces(*one)]
+        return [line for network in known for line in traces(*network)]
 
     try:
         until(lambda: not look(), seconds=15, what="the network to go")
@@ -188,7 +188,7 @@ def stop_without_traces(cluster: RealCluster, wanted: Json, *allocs: Json) -> No
 
 
 def web(image: str, *, name: str = "web", **config: Any) -> Json:
-    """A container that serves its environment, and the files by which it knows names."""
+    """A container that serves its environment and resolver files."""
     script = """
         cd /tmp; env > env; hostname > hostname; cat /etc/hosts > hosts; cat /etc/resolv.conf > resolv
         echo ready > ready; trap exit TERM; httpd -f -p 80 -h /tmp & wait"""
@@ -206,8 +206,10 @@ def bridge(*dynamic: str, **fields: Any) -> list[Json]:
 def test_tasks_of_every_driver_share_a_network_with_a_mapped_port(
     cluster: RealCluster, image: str, neighbour: Neighbour
 ) -> None:
-    ask = "until busybox wget -q -O- http://127.0.0.1:80/ready; do sleep 0.1; done; sleep 300"
-    tasks = (web(image), shell(ask, name="plain"), isolated(ask, name="apart"))
+    client_script = (
+        "until busybox wget -q -O- http://127.0.0.1:80/ready; do sleep 0.1; done; sleep 300"
+    )
+    tasks = (web(image), shell(client_script, name="plain"), isolated(client_script, name="apart"))
     wanted = job("shared", group(*tasks, Networks=bridge("http")))
     (alloc,) = cluster.run(wanted)
     # Processes reach the container by the loopback interface that they share.
@@ -220,7 +222,7 @@ def test_tasks_of_every_driver_share_a_network_with_a_mapped_port(
     assert BRIDGE not in command("ip", "-o", "link", "show", "type", "veth")
 
 
-def test_ports_lead_from_the_address_of_their_host_network(
+def test_ports_are_mapped_on_their_host_networks_address(
     cluster: RealCluster, image: str, neighbour: Neighbour
 ) -> None:
     network = bridge(
@@ -228,25 +230,25 @@ def test_ports_lead_from_the_address_of_their_host_network(
     )
     wanted = job("ports", group(web(image), Networks=network))
     (alloc,) = cluster.run(wanted)
-    given = ports(cluster, alloc)
-    assert (given["fixed"]["HostIP"], given["http"]["HostIP"]) == (SECOND_HOST, HOST)
+    allocated = ports(cluster, alloc)
+    assert (allocated["fixed"]["HostIP"], allocated["http"]["HostIP"]) == (SECOND_HOST, HOST)
     env = fetch(neighbour, 8123, "env", host=SECOND_HOST).splitlines()
     assert ask(neighbour, 8123, "env") == ""
-    inside, dynamic = address(cluster, alloc), given["http"]["Value"]
+    alloc_ip, dynamic = address(cluster, alloc), allocated["http"]["Value"]
     assert {
         "NOMAD_PORT_fixed=80",
         "NOMAD_HOST_PORT_fixed=8123",
         f"NOMAD_ADDR_fixed={SECOND_HOST}:8123",
         "NOMAD_ALLOC_PORT_fixed=80",
         "NOMAD_ALLOC_INTERFACE_fixed=eth0",
-        f"NOMAD_ALLOC_IP_fixed={inside}",
-        f"NOMAD_ALLOC_ADDR_fixed={inside}:80",
+        f"NOMAD_ALLOC_IP_fixed={alloc_ip}",
+        f"NOMAD_ALLOC_ADDR_fixed={alloc_ip}:80",
         f"NOMAD_HOST_ADDR_http={HOST}:{dynamic}",
     } <= set(env)
     stop_without_traces(cluster, wanted, alloc)
 
 
-def test_tasks_know_names_as_the_job_says(
+def test_name_resolution_follows_the_jobs_settings(
     cluster: RealCluster, image: str, neighbour: Neighbour
 ) -> None:
     dns = {"Servers": ["10.99.0.53"], "Searches": ["lab.example"], "Options": ["ndots:2"]}
@@ -270,7 +272,7 @@ def test_tasks_know_names_as_the_job_says(
     stop_without_traces(cluster, wanted, alloc)
 
 
-def test_containers_in_the_network_of_the_host_know_the_dns_of_their_job(
+def test_host_network_containers_use_the_jobs_dns_settings(
     cluster: RealCluster, image: str
 ) -> None:
     task = contained(image, "cat /etc/resolv.conf; echo end; sleep 300", KillTimeout=SECOND // 10)
@@ -281,26 +283,26 @@ def test_containers_in_the_network_of_the_host_know_the_dns_of_their_job(
     until(lambda: not (NETWORKS / alloc["ID"]).exists(), seconds=10, what="its files to go")
 
 
-def test_a_group_can_have_no_network_or_one_of_the_operator(
+def test_a_group_can_use_no_network_or_a_custom_cni_network(
     cluster: RealCluster, image: str, neighbour: Neighbour
 ) -> None:
-    look = "ls /sys/class/net > /dev/null; cat /proc/net/dev | tail -n +3 | cut -d: -f1; echo end; sleep 300"
-    alone = job("alone", group(shell(look), Networks=[{"Mode": "none"}]))
-    (alloc,) = cluster.run(alone)
+    script = "ls /sys/class/net > /dev/null; cat /proc/net/dev | tail -n +3 | cut -d: -f1; echo end; sleep 300"
+    no_network = job("alone", group(shell(script), Networks=[{"Mode": "none"}]))
+    (alloc,) = cluster.run(no_network)
     assert cluster.wait_log(alloc, "end").split() == ["lo", "end"]
     cluster.stop_job("alone")
 
     wanted = job("lab", group(web(image), Networks=bridge("http", Mode="cni/lab")))
     (alloc,) = cluster.run(wanted)
     assert address(cluster, alloc).startswith("172.30.99.")
-    # No firewall plugin is in this network, so Docker's rules hold; the node itself may connect.
+    # This network has no firewall plugin, so Docker's rules apply. The node itself can connect.
     port = ports(cluster, alloc)["http"]["Value"]
     assert command("busybox", "wget", "-q", "-O-", f"http://{address(cluster, alloc)}/ready")
     assert str(port) in command("iptables-save", "-t", "nat")
     stop_without_traces(cluster, wanted, alloc)
 
 
-def test_nodes_offer_what_works_and_jobs_wait_for_the_rest(cluster: RealCluster) -> None:
+def test_nodes_offer_only_working_networks_and_other_jobs_wait(cluster: RealCluster) -> None:
     api = cluster.any_api
     for known in api.get("/v1/nodes"):
         node = api.get(f"/v1/node/{known['ID']}")
@@ -381,7 +383,7 @@ def leases() -> list[str]:
     return [path.name for path in ADDRESSES.iterdir() if path.name[0].isdigit()]
 
 
-def test_after_a_restart_of_the_host_tasks_start_with_a_new_network(
+def test_tasks_get_a_new_network_after_a_reboot(
     cluster: RealCluster, image: str, neighbour: Neighbour
 ) -> None:
     plain = shell("echo begins; sleep 300", name="plain")
@@ -392,7 +394,7 @@ def test_after_a_restart_of_the_host_tasks_start_with_a_new_network(
     port, agent = ports(cluster, alloc)["http"]["Value"], cluster.daemon(alloc["NodeName"])
     assert fetch(neighbour, port, "ready")
     agent.kill()
-    # What a restart of the host takes: processes, namespaces, interfaces, rules, and the files below /run.
+    # A reboot removes processes, namespaces, interfaces, rules and the files in /run.
     with contextlib.closing(cluster.docker.client()) as client:  # type: ignore[union-attr]
         for container in client.containers.list():
             container.kill()
@@ -411,7 +413,7 @@ def test_after_a_restart_of_the_host_tasks_start_with_a_new_network(
     stop_without_traces(cluster, wanted, alloc)
 
 
-def test_after_a_restart_of_docker_its_tasks_are_back_in_the_same_network(
+def test_tasks_rejoin_their_network_after_a_docker_restart(
     cluster: RealCluster, docker: Docker, image: str, neighbour: Neighbour, tmp_path: Path
 ) -> None:
     wanted = job("daemon", group(web(image), Networks=bridge("http"), RestartPolicy=RESTARTS))

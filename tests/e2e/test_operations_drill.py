@@ -1,8 +1,8 @@
-"""An operator's bad week on real servers over mutual TLS, with the commands that docs/how-to/recovery.md names.
+"""The procedures in docs/how-to/recovery.md, on real servers over mutual TLS.
 
-Three servers grow to five, two die and are replaced, a snapshot goes into another cluster, the majority is lost for good
-and the rest goes on by peers.json. Three servers of an earlier version are upgraded one by one, and one that goes back is
-refused. Writers run meanwhile; nothing that was acknowledged may be missing.
+Three servers grow to five, two die and are replaced, a snapshot is restored into another cluster, and the survivors of
+a permanent quorum loss recover with peers.json. Three older servers are upgraded one by one, and a downgrade is
+rejected. Writers run throughout, and no acknowledged write may be lost.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ FIRST = 3
 
 
 class Growing(RealCluster):
-    """A cluster that forms of its first three servers; the others are prepared and wait."""
+    """A cluster that bootstraps from its first three servers. The others are configured but not started."""
 
     def configuration(self, daemon: Daemon) -> str:
         text = super().configuration(daemon)
@@ -40,19 +40,19 @@ class Growing(RealCluster):
 
     def peers(self) -> list[Json]:
         """The raft servers as some running server lists them."""
-        found: list[Json] = self.any_api.get("/v1/operator/raft/configuration")["Servers"]
-        return found
+        servers: list[Json] = self.any_api.get("/v1/operator/raft/configuration")["Servers"]
+        return servers
 
     def wait_voters(self, count: int) -> list[Json]:
-        """The servers, as soon as all of them, `count`, vote and hold the same log."""
+        """Wait until all `count` servers are voters with the same log, and return them."""
 
         def look() -> list[Json] | None:
             peers = self.peers()
             ready = len(peers) == count and all(p["Voter"] for p in peers)
             return peers if ready else None
 
-        found: list[Json] = until(look, seconds=60, what=f"{count} voters")
-        return found
+        voters: list[Json] = until(look, seconds=60, what=f"{count} voters")
+        return voters
 
 
 class Writers:
@@ -109,7 +109,7 @@ def cluster() -> Iterator[Growing]:
 
 
 @pytest.mark.long
-def test_a_quorum_is_grown_mended_saved_lost_and_recovered(
+def test_a_quorum_is_expanded_repaired_saved_lost_and_recovered(
     cluster: Growing, tmp_path: Path
 ) -> None:
     servers = cluster.servers
@@ -123,7 +123,7 @@ def test_a_quorum_is_grown_mended_saved_lost_and_recovered(
         peers = cluster.wait_voters(5)
         assert {p["Node"] for p in peers} == {f"{s.name}.global" for s in servers[:5]}
 
-        # Two die, one of them perhaps the leader; take them out, and put others in their place.
+        # Kill two servers, possibly including the leader, then remove and replace them.
         for dead in (servers[0], servers[3]):
             dead.kill()
         cluster.wait_leader()
@@ -140,23 +140,23 @@ def test_a_quorum_is_grown_mended_saved_lost_and_recovered(
             seconds=20,
             what="another leader",
         )
-        gone = {p["Node"]: p for p in peers}
+        peers_by_name = {p["Node"]: p for p in peers}
         cluster.command(
             servers[1], "operator", "raft", "remove-peer",
-            f"-peer-id={gone[f'{servers[0].name}.global']['ID']}",
+            f"-peer-id={peers_by_name[f'{servers[0].name}.global']['ID']}",
         )  # fmt: skip
         cluster.command(
             servers[1], "operator", "raft", "remove-peer",
-            f"-peer-address={gone[f'{servers[3].name}.global']['Address']}",
+            f"-peer-address={peers_by_name[f'{servers[3].name}.global']['Address']}",
         )  # fmt: skip
         assert len(cluster.peers()) == 3
         for server in servers[5:7]:
             server.start()
         peers = cluster.wait_voters(5)
-        shown = cluster.command(servers[1], "operator", "raft", "list-peers")
-        assert shown.count("true") == 5
+        listing = cluster.command(servers[1], "operator", "raft", "list-peers")
+        assert listing.count("true") == 5
 
-        # Leadership goes where it is wanted.
+        # Transfer leadership.
         to = next(p for p in peers if not p["Leader"])
         cluster.command(
             servers[1], "operator", "raft", "transfer-leadership", f"-peer-id={to['ID']}"
@@ -167,21 +167,21 @@ def test_a_quorum_is_grown_mended_saved_lost_and_recovered(
             what="the new leader",
         )
 
-        # Save.
+        # Save a snapshot.
         saved = tmp_path / "cluster.snap"
         acknowledged_before = list(writers.acknowledged)
         cluster.command(servers[1], "operator", "snapshot", "save", str(saved))
-        told = json.loads(
+        inspected = json.loads(
             cluster.command(servers[1], "operator", "snapshot", "inspect", "-json", str(saved))
         )
-        assert told["Tables"]["jobs"] >= len(acknowledged_before)
+        assert inspected["Tables"]["jobs"] >= len(acknowledged_before)
 
-    everything = set(writers.acknowledged)
-    assert len(everything) > 20
-    assert everything <= jobs_of(cluster, servers[1])
+    acknowledged = set(writers.acknowledged)
+    assert len(acknowledged) > 20
+    assert acknowledged <= jobs_of(cluster, servers[1])
     _restored_elsewhere(saved, acknowledged_before)
 
-    # All hold the same; then three of five are gone for good, and the other two are told so.
+    # Once all are in sync, lose three of five permanently and recover the other two.
     _wait_equal(cluster)
     alive, lost = [servers[1], servers[2]], [servers[4], servers[5], servers[6]]
     for server in (*lost, *alive):
@@ -200,14 +200,14 @@ def test_a_quorum_is_grown_mended_saved_lost_and_recovered(
     assert {p["ID"] for p in cluster.wait_voters(2)} == {entry["id"] for entry in listed}
     with Writers(cluster) as writers:
         until(lambda: len(writers.acknowledged) > 10, seconds=30, what="writes")
-        # Grow again: a lost host comes back empty, and is another server.
-        back = lost[0]
-        _empty(back.folder / "data" / "server" / "raft")
-        back.start()
+        # Grow again: a lost host returns with an empty disk, as a new server.
+        returning = lost[0]
+        _empty(returning.folder / "data" / "server" / "raft")
+        returning.start()
         cluster.wait_voters(3)
-    everything |= set(writers.acknowledged)
-    for server in (*alive, back):
-        assert everything <= jobs_of(cluster, server), server.name
+    acknowledged |= set(writers.acknowledged)
+    for server in (*alive, returning):
+        assert acknowledged <= jobs_of(cluster, server), server.name
 
 
 def _wait_equal(cluster: Growing) -> None:
@@ -231,16 +231,16 @@ def _restored_elsewhere(saved: Path, expected: list[str]) -> None:
         other.wait_leader()
         other.command(other.servers[0], "operator", "snapshot", "restore", str(saved))
         assert set(expected) <= jobs_of(other, other.servers[0])
-        told = other.any_api.send("GET", "/v1/jobs")
+        response = other.any_api.send("GET", "/v1/jobs")
         other.api(other.servers[0]).put(
             "/v1/jobs", {"Job": job("after", group(shell("true"), count=0))}
         )
-        assert other.any_api.send("GET", "/v1/jobs").index > told.index
+        assert other.any_api.send("GET", "/v1/jobs").index > response.index
     finally:
         other.remove()
 
 
-def test_after_a_restore_an_allocation_that_ended_meanwhile_is_known_to_have_ended(
+def test_an_allocation_that_finished_since_the_snapshot_is_complete_after_a_restore(
     tmp_path: Path,
 ) -> None:
     cluster = Growing(Path(tempfile.mkdtemp(prefix="nomadpy-drill-")), None, servers=3, clients=1)
@@ -257,9 +257,9 @@ def test_after_a_restore_an_allocation_that_ended_meanwhile_is_known_to_have_end
         gate.touch()
         (ended,) = cluster.wait_allocs("short", "complete", 1)
         cluster.command(cluster.servers[0], "operator", "snapshot", "restore", str(saved))
-        (again,) = cluster.wait_allocs("short", "complete", 1, seconds=30)
-        assert again["ID"] == ended["ID"]
-        assert again["ModifyIndex"] > ended["ModifyIndex"]
+        (completed,) = cluster.wait_allocs("short", "complete", 1, seconds=30)
+        assert completed["ID"] == ended["ID"]
+        assert completed["ModifyIndex"] > ended["ModifyIndex"]
     finally:
         cluster.remove()
 
@@ -270,42 +270,42 @@ OLD_VERSION = "0.0.9"
 
 
 def older_version(folder: Path) -> dict[str, str]:
-    """The software as an earlier version of itself: it names another version, reads the first format of the log only, and
-    stops where it meets more. Returns the environment that runs it.
-    """
+    """Create a fake earlier release that reads only the first log format and stops at newer ones. Return its environment."""
     source = Path(nomadpy.__file__).parents[1]
     ignored = shutil.ignore_patterns("__pycache__")
     shutil.copytree(source / "nomadpy", folder / "nomadpy", ignore=ignored)
-    for file, was, becomes in (
+    for file, original, replacement in (
         ("nomadpy/__init__.py", "running_version())", f'"{OLD_VERSION}")'),
         ("nomadpy/fsm/formats.py", f"HIGHEST = {HIGHEST}", "HIGHEST = 1"),
     ):
         text = (folder / file).read_text(encoding="utf-8")
-        assert was in text
-        (folder / file).write_text(text.replace(was, becomes), encoding="utf-8")
+        assert original in text
+        (folder / file).write_text(text.replace(original, replacement), encoding="utf-8")
     return {"PYTHONPATH": str(folder)}
 
 
 def versions(cluster: Growing) -> dict[str, tuple[str, str]]:
-    """Of each server its software's version and the format of its log, as soon as all answer."""
+    """Return each server's version and log format, once all of them respond."""
 
     def look() -> dict[str, tuple[str, str]] | None:
-        found = {}
+        by_server = {}
         try:
             for daemon in cluster.servers:
-                told = cluster.api(daemon).get("/v1/agent/self")
-                version = told["config"]["Version"]["VersionMetadata"].removeprefix("nomadpy-")
-                found[daemon.name] = (version, told["stats"]["nomad"]["log_format"])
+                agent_self = cluster.api(daemon).get("/v1/agent/self")
+                version = agent_self["config"]["Version"]["VersionMetadata"].removeprefix(
+                    "nomadpy-"
+                )
+                by_server[daemon.name] = (version, agent_self["stats"]["nomad"]["log_format"])
         except ApiError:
             return None
-        return found
+        return by_server
 
     answered: dict[str, tuple[str, str]] = until(look, seconds=40, what="all servers' answers")
     return answered
 
 
 def wait_caught_up(cluster: Growing, daemon: Daemon) -> None:
-    """Until the server holds what others had committed when this was asked."""
+    """Wait until the server has everything that the others had committed when this was called."""
 
     def raft(one: Daemon) -> dict[str, str]:
         try:
@@ -324,7 +324,7 @@ def wait_caught_up(cluster: Growing, daemon: Daemon) -> None:
 
 
 @pytest.mark.long
-def test_servers_are_upgraded_one_by_one_and_do_not_go_back(tmp_path: Path) -> None:
+def test_servers_upgrade_one_by_one_and_cannot_downgrade(tmp_path: Path) -> None:
     old = older_version(tmp_path / "older")
     cluster = Growing(Path(tempfile.mkdtemp(prefix="nomadpy-drill-")), None, servers=3, clients=0)
     try:
@@ -335,10 +335,12 @@ def test_servers_are_upgraded_one_by_one_and_do_not_go_back(tmp_path: Path) -> N
         with Writers(cluster) as writers:
             until(lambda: len(writers.acknowledged) > 10, seconds=60, what="writes")
             for upgraded, server in enumerate(cluster.servers):
-                shown = versions(cluster)
-                assert [version for version, _ in shown.values()].count(OLD_VERSION) == 3 - upgraded
-                # The newest format has to wait for the last one.
-                assert {log_format for _, log_format in shown.values()} == {"1"}
+                reported = versions(cluster)
+                assert [version for version, _ in reported.values()].count(
+                    OLD_VERSION
+                ) == 3 - upgraded
+                # The newest format is not used until the last server is upgraded.
+                assert {log_format for _, log_format in reported.values()} == {"1"}
                 before = len(writers.acknowledged)
                 assert server.stop() == 0
                 server.start()
@@ -349,46 +351,47 @@ def test_servers_are_upgraded_one_by_one_and_do_not_go_back(tmp_path: Path) -> N
             cluster.command(cluster.servers[0], "cluster", "finalize")
             now = (nomadpy.__version__.replace("+", "."), str(HIGHEST))
             until(lambda: set(versions(cluster).values()) == {now}, seconds=60, what="the format")
-            told = cluster.command(cluster.servers[0], "agent-info")
-            assert f"log_format = {HIGHEST}" in " ".join(told.split())
+            output = cluster.command(cluster.servers[0], "agent-info")
+            assert f"log_format = {HIGHEST}" in " ".join(output.split())
 
-            # One goes back: the others go on, and it says what to do.
-            back = cluster.servers[2]
-            back.stop()
-            back.start(env=old)
+            # Downgrade one server. It explains what to do, and the others keep running.
+            downgraded = cluster.servers[2]
+            downgraded.stop()
+            downgraded.start(env=old)
             until(
-                lambda: "this server is not participating in the cluster" in back.log_text(),
+                lambda: "this server is not participating in the cluster" in downgraded.log_text(),
                 seconds=60,
                 what="the refusal",
             )
             assert (
-                f"version {OLD_VERSION} on {back.name} supports formats 1 to 1" in back.log_text()
+                f"version {OLD_VERSION} on {downgraded.name} supports formats 1 to 1"
+                in downgraded.log_text()
             )
             before = len(writers.acknowledged)
             until(lambda: len(writers.acknowledged) > before + 10, seconds=60, what="writes")
-            back.stop()
+            downgraded.stop()
 
-            # Nor can it read what the newer one has saved: it does not even start.
-            text = back.config_file.read_text(encoding="utf-8")
-            back.config_file.write_text(
+            # It cannot read the newer version's snapshot either, so it fails to start.
+            text = downgraded.config_file.read_text(encoding="utf-8")
+            downgraded.config_file.write_text(
                 text.replace("server {\n", "server {\n  raft_snapshot_threshold = 5\n", 1),
                 encoding="utf-8",
             )
-            back.start()
-            wait_caught_up(cluster, back)
-            snapshots = back.folder / "data" / "server" / "raft" / "snapshots"
+            downgraded.start()
+            wait_caught_up(cluster, downgraded)
+            snapshots = downgraded.folder / "data" / "server" / "raft" / "snapshots"
             until(lambda: any(snapshots.glob("*.snap")), seconds=60, what="a raft snapshot")
-            back.stop()
-            back.start(env=old)
-            assert back.process is not None
-            assert back.process.wait(30) == 1
-            refusal = f"Error starting the agent: the raft snapshot has log format {HIGHEST}"
-            assert refusal in back.log_text().replace("\n", " ")
-            back.start()
-            wait_caught_up(cluster, back)
-        everything = set(writers.acknowledged)
+            downgraded.stop()
+            downgraded.start(env=old)
+            assert downgraded.process is not None
+            assert downgraded.process.wait(30) == 1
+            expected_error = f"Error starting the agent: the raft snapshot has log format {HIGHEST}"
+            assert expected_error in downgraded.log_text().replace("\n", " ")
+            downgraded.start()
+            wait_caught_up(cluster, downgraded)
+        acknowledged = set(writers.acknowledged)
         for server in cluster.servers:
             wait_caught_up(cluster, server)
-            assert everything <= jobs_of(cluster, server), server.name
+            assert acknowledged <= jobs_of(cluster, server), server.name
     finally:
         cluster.remove()

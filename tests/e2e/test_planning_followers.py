@@ -23,7 +23,7 @@ def test_every_allocation_is_placed_once_when_a_planning_follower_is_killed(tmp_
         cluster.start()
         leader = cluster.wait_leader(seconds=90)
         api = cluster.api(leader)
-        followers = [one for one in cluster.servers if one is not leader]
+        followers = [server for server in cluster.servers if server is not leader]
         config = api.get(WORKERS)
         for server in cluster.servers:
             cluster.api(server).put(WORKERS, {**config, "num_schedulers": 0})
@@ -44,7 +44,10 @@ def test_every_allocation_is_placed_once_when_a_planning_follower_is_killed(tmp_
             followers[0].kill()
             cluster.api(followers[1]).put(WORKERS, config)
             until(
-                lambda: {one["Status"] for one in api.get("/v1/evaluations")} == {"complete"},
+                lambda: (
+                    {evaluation["Status"] for evaluation in api.get("/v1/evaluations")}
+                    == {"complete"}
+                ),
                 seconds=120,
                 what="all evaluations",
                 every_s=0.5,

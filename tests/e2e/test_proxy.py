@@ -1,4 +1,4 @@
-"""The service proxy of real agents: requests go on while what serves them comes and goes."""
+"""The service proxy on real agents keeps serving while agents and instances restart."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def cluster() -> Iterator[RealCluster]:
 
 
 def web(port: int, version: str, count: int = 2, name: str = "web") -> Json:
-    """A web server that says its version; updates replace one instance after the other."""
+    """A web server that responds with its version. Updates replace one instance at a time."""
     service = {"Name": name, "PortLabel": "http", "Checks": [CHECK], "Proxy": {"Port": port}}
     return job(
         name,
@@ -48,14 +48,14 @@ def web(port: int, version: str, count: int = 2, name: str = "web") -> Json:
 
 def answers(url: str) -> bool:
     try:
-        with urllib.request.urlopen(url, timeout=20) as answer:
-            return bool(answer.read())
+        with urllib.request.urlopen(url, timeout=20) as response:
+            return bool(response.read())
     except OSError:
         return False
 
 
 class Requests:
-    """Ask both nodes' proxies without a pause, each time over a new connection."""
+    """Sends continuous requests to both nodes' proxies, each on a new connection."""
 
     def __init__(self, port: int) -> None:
         self.answers: list[str] = []
@@ -67,26 +67,26 @@ class Requests:
         ]
 
     def __enter__(self) -> Requests:
-        for one in self._threads:
-            one.start()
+        for thread in self._threads:
+            thread.start()
         return self
 
     def __exit__(self, *_: object) -> None:
         self._stop.set()
-        for one in self._threads:
-            one.join()
+        for thread in self._threads:
+            thread.join()
 
     def _run(self, url: str) -> None:
         while not self._stop.is_set():
             try:
-                with urllib.request.urlopen(url, timeout=20) as answer:
-                    self.answers.append(answer.read().decode().strip())
+                with urllib.request.urlopen(url, timeout=20) as response:
+                    self.answers.append(response.read().decode().strip())
             except OSError as error:
                 self.failures.append(f"{url}: {error!r}")
             time.sleep(0.01)
 
     def go_on(self) -> None:
-        """Return when there were more of them."""
+        """Wait until more requests have completed."""
         before = len(self.answers)
         until(lambda: len(self.answers) > before + 20, seconds=30, what="more answers")
 
@@ -101,7 +101,7 @@ def test_no_request_fails_while_agents_and_instances_come_and_go(cluster: RealCl
         agent = cluster.daemon("client-1")
         agent.kill()
         requests.go_on()
-        # The proxy still has its table, and hears of this when its agent is back.
+        # The proxy keeps its table, and gets this change when its agent returns.
         agent.start()
         cluster.wait_nodes(2)
         cluster.command(cluster.servers[0], "alloc", "stop", "-detach", first["ID"])
@@ -116,7 +116,7 @@ def test_no_request_fails_while_agents_and_instances_come_and_go(cluster: RealCl
         until(
             lambda: set(requests.answers[-20:]) == {"two"}, seconds=60, what="answers of version 2"
         )
-        # Until then one instance may be ending, or not listen yet.
+        # Until then, an instance may be stopping or not yet listening.
         done = {"JobVersion": cluster.any_api.get("/v1/job/web")["Version"], "Status": "successful"}
         until(
             lambda: done.items() <= cluster.any_api.get("/v1/job/web/deployment").items(),
@@ -124,8 +124,8 @@ def test_no_request_fails_while_agents_and_instances_come_and_go(cluster: RealCl
             what="the end of the update",
         )
         assert requests.failures == []
-        # Without a word: only what was on its way may fail.
-        alloc = max(cluster.allocs("web", status="running"), key=lambda one: one["CreateIndex"])
+        # After an abrupt kill, only in-flight requests may fail.
+        alloc = max(cluster.allocs("web", status="running"), key=lambda stub: stub["CreateIndex"])
         (port_there,) = cluster.alloc(alloc["ID"])["AllocatedResources"]["Shared"]["Ports"]
         os.kill(_listener(port_there["Value"]), signal.SIGKILL)
         requests.go_on()
@@ -134,7 +134,7 @@ def test_no_request_fails_while_agents_and_instances_come_and_go(cluster: RealCl
     assert set(requests.answers) == {"one", "two"}
 
 
-def test_a_service_without_instances_answers_its_first_request_when_one_comes(
+def test_a_request_waits_for_a_services_first_instance(
     cluster: RealCluster,
 ) -> None:
     (port,) = free_ports(1)
@@ -150,21 +150,24 @@ def test_a_service_without_instances_answers_its_first_request_when_one_comes(
 
 
 def _waiting(cluster: RealCluster) -> int:
-    found = 0
+    total = 0
     for client in cluster.clients:
         gauges = cluster.api(client).get("/v1/metrics")["Gauges"]
-        found += sum(
-            one["Value"]
-            for one in gauges
-            if one["Name"] == "nomad.client.proxy.waiting" and one["Labels"]["service"] == "late"
+        total += sum(
+            gauge["Value"]
+            for gauge in gauges
+            if gauge["Name"] == "nomad.client.proxy.waiting"
+            and gauge["Labels"]["service"] == "late"
         )
-    return int(found)
+    return int(total)
 
 
 def _listener(port: int) -> int:
     """The process that listens to a port of this machine."""
     return next(
-        one.pid
-        for one in psutil.net_connections("tcp")
-        if one.status == psutil.CONN_LISTEN and one.laddr.port == port and one.pid
+        connection.pid
+        for connection in psutil.net_connections("tcp")
+        if connection.status == psutil.CONN_LISTEN
+        and connection.laddr.port == port
+        and connection.pid
     )

@@ -1,6 +1,6 @@
-"""Who may reach a service: tasks of the jobs that it names, from its own node and from another one, and nobody by another way.
+"""Only tasks of the allowed jobs can reach a service, from any node and by any route.
 
-Two agents share a machine in a network namespace of its own, and its bridge.
+Two agents share a machine and its bridge, in a private network namespace.
 """
 
 from __future__ import annotations
@@ -44,8 +44,8 @@ def cluster() -> Iterator[RealCluster]:
         ip("address", "add", "10.99.0.1/24", "dev", "outside")
         ip("link", "set", "beyond", "up")
         ip("link", "set", "outside", "up")
-        with real_cluster(servers=1, clients=2, client_extra=extra) as found:
-            yield found
+        with real_cluster(servers=1, clients=2, client_extra=extra) as cluster:
+            yield cluster
     shutil.rmtree(Path("/var/lib/cni/networks") / BRIDGE, ignore_errors=True)
 
 
@@ -66,7 +66,7 @@ def secret(port: int) -> Json:
 
 
 def asking(name: str, direct: str) -> Json:
-    """A job with a task on each node that asks by its upstream and at the service's own address."""
+    """A job with a task on each node that connects both through its upstream and directly."""
     upstream = {"DestinationName": "secret", "LocalBindPort": 9000}
     service = {
         "Name": name,
@@ -85,13 +85,13 @@ def asking(name: str, direct: str) -> Json:
 
 
 def ask(url: str, *inside: str) -> str:
-    """What this machine itself is answered, or one in an allocation's network; "" without an answer."""
+    """Fetch a URL from the host or from an allocation's network. Return "" if there is no response."""
     words = [*inside, "timeout", "3", "busybox", "wget", "-q", "-O-", url]
     return subprocess.run(words, capture_output=True, text=True, check=False).stdout
 
 
 def said(cluster: RealCluster, alloc: Json) -> str:
-    """A task's log; "" while its agent is away."""
+    """Return a task's log, or "" while its agent is down."""
     try:
         return cluster.logs(alloc)
     except ApiError:
@@ -103,30 +103,30 @@ def test_only_tasks_of_the_named_jobs_reach_a_service(cluster: RealCluster) -> N
     (served,) = cluster.run(secret(port))
     # Its check passes, though nothing outside its network can connect.
     until(
-        lambda: [one.get("Status") for one in cluster.any_api.get("/v1/service/secret")] == [None],
+        lambda: [row.get("Status") for row in cluster.any_api.get("/v1/service/secret")] == [None],
         seconds=30,
         what="a healthy instance",
     )
     address = cluster.alloc(served["ID"])["NetworkStatus"]["Address"]
-    own = f"--net=/run/nomadpy/network/{served['ID']}/netns"
-    assert ask(f"http://{address}:8000/", "nsenter", own) == "treasure\n"
+    netns_flag = f"--net=/run/nomadpy/network/{served['ID']}/netns"
+    assert ask(f"http://{address}:8000/", "nsenter", netns_flag) == "treasure\n"
     assert ask(f"http://{address}:8000/") == ""
     assert ask(f"http://127.0.0.1:{port}/") == ""
     friends = cluster.run(asking("friend", f"{address}:8000"))
     strangers = cluster.run(asking("stranger", f"{address}:8000"))
-    assert {one["NodeName"] for one in friends} == {"client-1", "client-2"}
+    assert {alloc["NodeName"] for alloc in friends} == {"client-1", "client-2"}
     for friend in friends:
         cluster.wait_log(friend, "upstream: treasure")
     for stranger in strangers:
         cluster.wait_log(stranger, "direct: ")
-    for one in (*friends, *strangers):
-        assert "direct: treasure" not in cluster.logs(one)
+    for caller in (*friends, *strangers):
+        assert "direct: treasure" not in cluster.logs(caller)
     for stranger in strangers:
         assert "treasure" not in cluster.logs(stranger)
     gauges = cluster.api(cluster.daemon("client-1")).get("/v1/metrics")["Gauges"]
-    denied = [one["Value"] for one in gauges if one["Name"] == "nomad.client.proxy.denied"]
+    denied = [gauge["Value"] for gauge in gauges if gauge["Name"] == "nomad.client.proxy.denied"]
     assert sum(denied) > 0
-    # New agents take up what runs; meanwhile nobody notices.
+    # Restarted agents recover their tasks without interrupting traffic.
     for agent in cluster.clients:
         agent.kill()
         agent.start()
@@ -137,5 +137,7 @@ def test_only_tasks_of_the_named_jobs_reach_a_service(cluster: RealCluster) -> N
             seconds=30,
             what="more answers",
         )
-        answers = [one for one in said(cluster, friend).splitlines() if one.startswith("upstream")]
+        answers = [
+            line for line in said(cluster, friend).splitlines() if line.startswith("upstream")
+        ]
         assert set(answers[answers.index("upstream: treasure") :]) == {"upstream: treasure"}

@@ -24,9 +24,9 @@ def cluster(docker: Docker) -> Iterator[RealCluster]:
 
 @pytest.fixture
 def images() -> Iterator[Registry]:
-    with registry() as found:
-        found.login = f"robot:{PASSWORD}"
-        yield found
+    with registry() as server:
+        server.login = f"robot:{PASSWORD}"
+        yield server
 
 
 def test_a_task_pulls_with_the_credentials_of_its_jobs_variable(
@@ -36,17 +36,17 @@ def test_a_task_pulls_with_the_credentials_of_its_jobs_variable(
     name = images.push("shop", "1", says="from the shop\n")
     task = contained(name, "cat /says; sleep 300")
     task["Config"]["auth"] = [{"variable": "nomad/jobs/shop"}]
-    asked = job("shop", group(task))
+    spec = job("shop", group(task))
     items = {"username": "robot", "password": PASSWORD}
     api.put("/v1/var/nomad/jobs/shop", {"Path": "nomad/jobs/shop", "Items": items})
-    planned = api.put("/v1/job/shop/plan", {"Job": asked, "Diff": True})
-    (alloc,) = cluster.run(asked)
+    planned = api.put("/v1/job/shop/plan", {"Job": spec, "Diff": True})
+    (alloc,) = cluster.run(spec)
     cluster.wait_log(alloc, "from the shop")
-    whole = cluster.alloc(alloc["ID"])
-    said = [event["DisplayMessage"] for event in whole["TaskStates"]["main"]["Events"]]
-    assert f"Downloading image {name}" in said
-    shown = json.dumps([planned, api.get("/v1/job/shop"), whole])
+    details = cluster.alloc(alloc["ID"])
+    messages = [event["DisplayMessage"] for event in details["TaskStates"]["main"]["Events"]]
+    assert f"Downloading image {name}" in messages
+    api_output = json.dumps([planned, api.get("/v1/job/shop"), details])
     logs = "".join(daemon.log_text() for daemon in (*cluster.servers, *cluster.clients))
     assert logs
-    assert PASSWORD not in shown + logs
+    assert PASSWORD not in api_output + logs
     cluster.stop_job("shop")

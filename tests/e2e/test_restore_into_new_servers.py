@@ -1,4 +1,4 @@
-"""All servers are lost with their disks. New ones get the snapshot, and everything goes on, tasks included."""
+"""All servers and their disks are lost. New servers restore the snapshot, and tasks keep running."""
 
 from __future__ import annotations
 
@@ -86,8 +86,8 @@ def test_tokens_variables_and_keys_come_back_and_tasks_keep_their_processes(
     api = cluster.any_api
     assert api.get("/v1/var/shop/till")["Items"] == {"pin": "1234"}
     assert api.get("/.well-known/jwks.json") == keys
-    (again,) = cluster.wait_allocs("counter", "running", 1)
-    assert again["ID"] == alloc["ID"]
+    (restored,) = cluster.wait_allocs("counter", "running", 1)
+    assert restored["ID"] == alloc["ID"]
     os.kill(pid, 0)
     cluster.token = reader
     assert cluster.wait_log(alloc, "\n").split() == ["pid", str(pid)]

@@ -104,11 +104,11 @@ class Cluster:
 
     def voters(self):
         servers = self.api().get("/v1/operator/raft/configuration")["Servers"]
-        return sorted(one["Node"].partition(".")[0] for one in servers if one["Voter"])
+        return sorted(peer["Node"].partition(".")[0] for peer in servers if peer["Voter"])
 
     def ready(self):
         return sorted(
-            one["Name"] for one in self.api().get("/v1/nodes") if one["Status"] == "ready"
+            node["Name"] for node in self.api().get("/v1/nodes") if node["Status"] == "ready"
         )
 
     def user(self, name):
@@ -119,35 +119,39 @@ class Cluster:
 
 @pytest.fixture(scope="module")
 def cluster():
-    made = Cluster(Path(tempfile.mkdtemp(prefix="nomadpy-trust-")))
+    cluster = Cluster(Path(tempfile.mkdtemp(prefix="nomadpy-trust-")))
     try:
-        made.host("s1", "init", "-server")
-        made.ca_copy.write_bytes(made.ca("s1").read_bytes())
-        made.token = (
-            (made.root / "s1/config/admin.env").read_text().split("NOMAD_TOKEN=")[1].strip()
+        cluster.host("s1", "init", "-server")
+        cluster.ca_copy.write_bytes(cluster.ca("s1").read_bytes())
+        cluster.token = (
+            (cluster.root / "s1/config/admin.env").read_text().split("NOMAD_TOKEN=")[1].strip()
         )
         autopilot = {"ServerStabilizationTime": "1s", "CleanupDeadServers": False}
-        made.api().put("/v1/operator/autopilot/configuration", autopilot)
-        (made.root / "c2/config").mkdir(parents=True)
-        (made.root / "c2/config/users.hcl").write_text("tls {\n  verify_https_client = true\n}\n")
+        cluster.api().put("/v1/operator/autopilot/configuration", autopilot)
+        (cluster.root / "c2/config").mkdir(parents=True)
+        (cluster.root / "c2/config/users.hcl").write_text(
+            "tls {\n  verify_https_client = true\n}\n"
+        )
         with ThreadPoolExecutor(2) as pool:
-            list(pool.map(made.join, ["s2", "s3", "c1", "c2"]))
-        users, _ = write_ca(made.root, name="Users", domain="users", now_ns=SystemClock().now_ns())
-        made.stop("c2")
-        made.ca("c2").write_bytes(made.ca("c2").read_bytes() + users.read_bytes())
-        made.start("c2")
-        made.alice = made.user("alice")
-        made.wait(lambda: made.status("c2", user=made.alice) == 200, "c2 to restart")
-        made.wait(lambda: len(made.voters()) == 3, "three voters")
-        yield made
+            list(pool.map(cluster.join, ["s2", "s3", "c1", "c2"]))
+        users, _ = write_ca(
+            cluster.root, name="Users", domain="users", now_ns=SystemClock().now_ns()
+        )
+        cluster.stop("c2")
+        cluster.ca("c2").write_bytes(cluster.ca("c2").read_bytes() + users.read_bytes())
+        cluster.start("c2")
+        cluster.alice = cluster.user("alice")
+        cluster.wait(lambda: cluster.status("c2", user=cluster.alice) == 200, "c2 to restart")
+        cluster.wait(lambda: len(cluster.voters()) == 3, "three voters")
+        yield cluster
     finally:
-        end_processes_of(made.root)
-        for lock in made.root.glob("*/agent.lock"):
+        end_processes_of(cluster.root)
+        for lock in cluster.root.glob("*/agent.lock"):
             with contextlib.suppress(OSError, ValueError):
                 pid = int(lock.read_text())
-                if made.root.name.encode() in Path(f"/proc/{pid}/cmdline").read_bytes():
+                if cluster.root.name.encode() in Path(f"/proc/{pid}/cmdline").read_bytes():
                     os.kill(pid, signal.SIGKILL)
-        remove_folder(made.root)
+        remove_folder(cluster.root)
 
 
 @contextlib.contextmanager
@@ -182,8 +186,8 @@ def test_a_rotation_fails_no_request_and_restarts_no_task(cluster, tmp_path):
     pids = cluster.wait(
         lambda: (
             (starts / "pids").exists()
-            and len(found := (starts / "pids").read_text().split()) == 2
-            and found
+            and len(started_pids := (starts / "pids").read_text().split()) == 2
+            and started_pids
         ),
         "two tasks",
     )
@@ -275,7 +279,7 @@ def test_after_the_stolen_server_runbook_nothing_on_its_disk_grants_access(clust
     assert "Left Behind" in printed
     assert "holds the key" not in printed
     assert "rejoined" in cluster.join("c1")
-    assert [one["ID"] for one in cluster.api().get("/v1/nodes")] == [node["ID"]]
+    assert [stub["ID"] for stub in cluster.api().get("/v1/nodes")] == [node["ID"]]
 
     assert cluster.voters() == ["s1", "s2"]
     assert cluster.status("s1", token=stolen_token) == 403

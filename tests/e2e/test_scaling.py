@@ -1,4 +1,4 @@
-"""Services that are scaled by what they really do: by their CPU or memory usage, and from zero by the first request."""
+"""Autoscaling real services by CPU or memory usage, and from zero on the first request."""
 
 from __future__ import annotations
 
@@ -60,20 +60,20 @@ def test_a_load_step_settles_at_the_right_count_and_stays_there(
     (first,) = cluster.run(job("hold", group(task, Scaling=scaling)))
 
     def status() -> Json:
-        """What runs; the load is spread over it, as a balancer would do."""
-        found: Json = cluster.any_api.get("/v1/job/hold/scale")["TaskGroups"]["group"]
+        """Return the scale status, and spread the load over the running instances as a load balancer would."""
+        group_status: Json = cluster.any_api.get("/v1/job/hold/scale")["TaskGroups"]["group"]
         staged = share.with_suffix(".new")
-        staged.write_text(str(LOAD_MIB // found["Desired"]))
+        staged.write_text(str(LOAD_MIB // group_status["Desired"]))
         staged.replace(share)
-        return found
+        return group_status
 
     until(lambda: status()["Running"] == 4, seconds=60, what="four allocations")
     events = status()["Events"]
     assert f"against a target of {TARGET_MIB * 2**20:g}" in events[0]["Message"]
     end = time.monotonic() + 12
     while time.monotonic() < end:
-        found = status()
-        assert (found["Desired"], len(found["Events"])) == (4, len(events)), found["Events"]
+        current = status()
+        assert (current["Desired"], len(current["Events"])) == (4, len(events)), current["Events"]
         time.sleep(0.3)
     state = cluster.alloc(first["ID"])["TaskStates"]["main"]
     assert (state["State"], state["Restarts"]) == ("running", 0)
@@ -84,8 +84,8 @@ def test_a_service_that_uses_its_cpu_scales_out(cluster: RealCluster) -> None:
     cluster.run(job("spin", group(task, Scaling=scaling_by("avg_cpu", 1, most=2))))
 
     def status() -> Json:
-        found: Json = cluster.any_api.get("/v1/job/spin/scale")["TaskGroups"]["group"]
-        return found
+        group_status: Json = cluster.any_api.get("/v1/job/spin/scale")["TaskGroups"]["group"]
+        return group_status
 
     until(lambda: status()["Running"] == 2, seconds=60, what="a second allocation")
     (event,) = status()["Events"]
@@ -93,7 +93,7 @@ def test_a_service_that_uses_its_cpu_scales_out(cluster: RealCluster) -> None:
     assert event["Message"].startswith("autoscaler: 1 -> 2 because measured ")
 
 
-def test_a_service_at_zero_answers_its_first_request_and_sleeps_again(
+def test_a_service_scales_from_zero_on_a_request_and_back(
     cluster: RealCluster,
 ) -> None:
     (port,) = free_ports(1)
@@ -116,15 +116,15 @@ def test_a_service_at_zero_answers_its_first_request_and_sleeps_again(
     cluster.any_api.put("/v1/jobs", {"Job": job("zero", wanted)})
 
     def status() -> Json:
-        found: Json = cluster.any_api.get("/v1/job/zero/scale")["TaskGroups"]["group"]
-        return found
+        group_status: Json = cluster.any_api.get("/v1/job/zero/scale")["TaskGroups"]["group"]
+        return group_status
 
     def answers() -> bool:
         try:
-            with urllib.request.urlopen(f"http://127.0.0.1:{port}/", timeout=30) as answer:
-                return bool(answer.status == 200)
+            with urllib.request.urlopen(f"http://127.0.0.1:{port}/", timeout=30) as response:
+                return bool(response.status == 200)
         except urllib.error.URLError as error:
-            # The node may not listen yet. Whoever is let in must get an answer.
+            # The node may not be listening yet, but every accepted connection must get a response.
             if not isinstance(error.reason, ConnectionRefusedError):
                 raise
             return False

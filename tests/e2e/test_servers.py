@@ -1,6 +1,6 @@
-"""Three servers and two agents: writes through a killed leader, a cold start of all servers, answers from any node.
+"""Three servers and two clients: leader failover, a cold start of all servers, and request forwarding.
 
-The tests run in the order of the file and share one cluster; each leaves it whole.
+The tests run in order and share one cluster, which each leaves healthy.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ def cluster(docker: Docker) -> Iterator[RealCluster]:
 
 @pytest.fixture(scope="module")
 def tickers(cluster: RealCluster, image: str) -> dict[str, Json]:
-    """Allocations that tick for as long as the module's tests run, by group: a process and a container apart."""
+    """A process and a container on different nodes, by group. They print ticks throughout this module's tests."""
     allocs = cluster.run(
         job(
             "tickers",
@@ -57,10 +57,10 @@ def tickers(cluster: RealCluster, image: str) -> dict[str, Json]:
             group(contained(image, TICK), name="boxed", Constraints=[on_node("client-2")]),
         )
     )
-    found = {a["TaskGroup"]: a for a in allocs}
-    for alloc in found.values():
+    by_group = {a["TaskGroup"]: a for a in allocs}
+    for alloc in by_group.values():
         cluster.wait_log(alloc, "tick 1\n")
-    return found
+    return by_group
 
 
 def every_node(cluster: RealCluster) -> list[Daemon]:
@@ -68,7 +68,7 @@ def every_node(cluster: RealCluster) -> list[Daemon]:
 
 
 def empty_job(job_id: str) -> Json:
-    """A job that takes no room: its group has the count 0."""
+    """A job whose group has count 0, so it uses no capacity."""
     return job(job_id, group(shell("true"), count=0))
 
 
@@ -99,9 +99,7 @@ def test_every_node_answers_for_every_allocation(
         assert stats["Memory"]["Total"] > 0, where
 
 
-def test_a_command_runs_in_an_allocation_whichever_node_is_asked(
-    cluster: RealCluster, tickers: dict[str, Json]
-) -> None:
+def test_exec_works_through_any_agent(cluster: RealCluster, tickers: dict[str, Json]) -> None:
     def execute(place: tuple[Daemon, Json]) -> tuple[int, str, str]:
         node, alloc = place
         script = 'echo "in $NOMAD_GROUP_NAME"; echo oh >&2; exit 3'
@@ -116,9 +114,9 @@ def test_a_command_runs_in_an_allocation_whichever_node_is_asked(
         )
         return done.returncode, done.stdout, done.stderr
 
-    places = list(itertools.product(every_node(cluster), tickers.values()))
+    targets = list(itertools.product(every_node(cluster), tickers.values()))
     with concurrent.futures.ThreadPoolExecutor(4) as threads:
-        for (node, alloc), result in zip(places, threads.map(execute, places), strict=True):
+        for (node, alloc), result in zip(targets, threads.map(execute, targets), strict=True):
             expected = (3, f"in {alloc['TaskGroup']}\n", "oh\n")
             assert result == expected, f"{alloc['TaskGroup']} asked of {node.name}"
 
@@ -136,10 +134,10 @@ def test_logs_are_followed_through_a_node_that_does_not_hold_the_allocation(
     try:
         assert follower.stdout is not None
         assert follower.stdout.readline().startswith("pid ")
-        began = time.monotonic()
+        started_at = time.monotonic()
         ticks = [int(follower.stdout.readline().split()[1]) for _ in range(10)]
         already = ticks[-1]
-        while time.monotonic() - began < 1.5:
+        while time.monotonic() - started_at < 1.5:
             ticks.append(int(follower.stdout.readline().split()[1]))
         assert ticks == list(range(1, len(ticks) + 1))
         assert len(ticks) > already
@@ -148,7 +146,7 @@ def test_logs_are_followed_through_a_node_that_does_not_hold_the_allocation(
         follower.communicate()
 
 
-def test_a_write_is_seen_at_once_on_every_node(cluster: RealCluster) -> None:
+def test_a_write_is_immediately_visible_on_every_agent(cluster: RealCluster) -> None:
     nodes = every_node(cluster)
     apis = [cluster.api(n) for n in nodes]
     path = "/v1/job/seen"
@@ -157,10 +155,10 @@ def test_a_write_is_seen_at_once_on_every_node(cluster: RealCluster) -> None:
         wanted = {**empty_job("seen"), "Meta": {"number": str(number)}}
         index = writer.put("/v1/jobs", {"Job": wanted})["JobModifyIndex"]
         for node, reader in zip(nodes, apis, strict=True):
-            found = reader.send("GET", path)
-            assert found.body["Meta"] == {"number": str(number)}, f"{number} read on {node.name}"
-            assert found.body["Version"] == number
-            assert found.body["JobModifyIndex"] == index
+            response = reader.send("GET", path)
+            assert response.body["Meta"] == {"number": str(number)}, f"{number} read on {node.name}"
+            assert response.body["Version"] == number
+            assert response.body["JobModifyIndex"] == index
     assert {a.get(path, stale="")["ID"] for a in apis} == {"seen"}
     cluster.any_api.delete(path, purge="true")
 
@@ -169,7 +167,7 @@ def test_a_write_is_seen_at_once_on_every_node(cluster: RealCluster) -> None:
 
 
 class Writers:
-    """Threads that register jobs of new names through any living node, and keep what was acknowledged."""
+    """Threads that register new jobs through any live agent and record the acknowledged ones."""
 
     def __init__(self, cluster: RealCluster) -> None:
         self._cluster = cluster
@@ -200,7 +198,7 @@ class Writers:
                 body = {"Job": empty_job(job_id)}
                 reply = self._cluster.api(node).send("PUT", "/v1/jobs", body, timeout_s=20)
             except ApiError as error:
-                # The node was killed while it had the request: it may have happened or not.
+                # The agent was killed during the request, so the outcome is unknown.
                 with self._lock:
                     self.refused.append(str(error))
                 continue
@@ -212,7 +210,7 @@ class Writers:
                     self.refused.append(f"{reply.status} {reply.body}")
 
 
-def test_the_next_write_is_accepted_soon_after_the_leader_is_killed_and_none_is_lost_or_doubled(
+def test_writes_resume_after_a_leader_kill_without_loss_or_duplicates(
     cluster: RealCluster, tickers: dict[str, Json]
 ) -> None:
     leader = cluster.wait_leader()
@@ -222,7 +220,7 @@ def test_the_next_write_is_accepted_soon_after_the_leader_is_killed_and_none_is_
         until(lambda: len(writers.acknowledged) > 100, seconds=20, what="the first writes")
         leader.kill()
         killed = time.monotonic()
-        # What was in flight to other servers may be answered in this moment, so a pause is looked for.
+        # In-flight requests to other servers can still complete now, so look for the gap.
         until(lambda: writers.times[-1] > killed + 3, seconds=30, what="writes after the kill")
     finally:
         writers.stop()
@@ -248,8 +246,8 @@ def test_the_next_write_is_accepted_soon_after_the_leader_is_killed_and_none_is_
             assert rows[job_id]["CreateIndex"] == index
     api = cluster.any_api
     per_job: dict[str, int] = {}
-    for one in api.get("/v1/evaluations"):
-        per_job[one["JobID"]] = per_job.get(one["JobID"], 0) + 1
+    for evaluation in api.get("/v1/evaluations"):
+        per_job[evaluation["JobID"]] = per_job.get(evaluation["JobID"], 0) + 1
     assert {per_job[job_id] for job_id in writers.acknowledged} == {1}
     for job_id in list(writers.acknowledged)[:: max(1, len(writers.acknowledged) // 50)]:
         assert api.get(f"/v1/job/{job_id}")["Version"] == 0
@@ -266,27 +264,27 @@ def _index(cluster: RealCluster, server: Daemon) -> int:
 
 
 def picture(cluster: RealCluster, server: Daemon) -> dict[str, object]:
-    """All that must be the same after a cold start of the servers."""
+    """Return the state that must survive a cold start of the servers."""
     api = cluster.api(server)
-    found: dict[str, object] = {}
+    state: dict[str, object] = {}
     for path in ("/v1/jobs", "/v1/allocations", "/v1/evaluations", "/v1/deployments"):
         reply = api.send("GET", path)
         rows = sorted(reply.body, key=lambda r: str(r["ID"]))
         for row in rows:
             # If a change of health was not recorded yet, the new leader gives it a new time.
             row.get("Health", {}).pop("Since", None)
-        found[path] = rows
-        found[f"index of {path}"] = reply.index
+        state[path] = rows
+        state[f"index of {path}"] = reply.index
     for row in api.get("/v1/jobs", prefix="t"):
         for part in ("", "/versions", "/summary", "/allocations", "/deployments", "/submission"):
             reply = api.send("GET", f"/v1/job/{row['ID']}{part}")
-            found[f"{row['ID']}{part}"] = (reply.status, reply.body)
+            state[f"{row['ID']}{part}"] = (reply.status, reply.body)
     nodes = sorted(api.get("/v1/nodes"), key=lambda n: str(n["ID"]))
-    found["nodes"] = [(n["ID"], n["Name"], n["Status"], n["CreateIndex"]) for n in nodes]
-    return found
+    state["nodes"] = [(n["ID"], n["Name"], n["Status"], n["CreateIndex"]) for n in nodes]
+    return state
 
 
-def test_a_cold_start_of_all_servers_brings_everything_back_and_tasks_go_on(
+def test_a_cold_start_restores_all_state_and_tasks_keep_running(
     cluster: RealCluster, tickers: dict[str, Json]
 ) -> None:
     second = job("two", group(shell("echo one; exec sleep 600")))
@@ -297,19 +295,19 @@ def test_a_cold_start_of_all_servers_brings_everything_back_and_tasks_go_on(
         seconds=30,
         what="deployments to end",
     )
-    plain, boxed = tickers["plain"], tickers["boxed"]
-    pid = int(cluster.logs(plain).split()[1])
-    container = cluster.container(boxed)["State"]
+    process_alloc, container_alloc = tickers["plain"], tickers["boxed"]
+    pid = int(cluster.logs(process_alloc).split()[1])
+    container = cluster.container(container_alloc)["State"]
     before = picture(cluster, cluster.wait_leader())
     for server in cluster.servers:
         server.kill()
-    ticks = {a["ID"]: _last_tick(cluster, a) for a in (plain, boxed)}
+    ticks = {a["ID"]: _last_tick(cluster, a) for a in (process_alloc, container_alloc)}
     time.sleep(1)
-    for alloc in (plain, boxed):
+    for alloc in (process_alloc, container_alloc):
         assert _last_tick(cluster, alloc) > ticks[alloc["ID"]], "tasks go on without servers"
     for server in cluster.servers:
         server.start()
-    began = time.monotonic()
+    started_at = time.monotonic()
     leader = cluster.wait_leader(seconds=40)
     for server in cluster.servers:
         after = picture(cluster, server)
@@ -318,11 +316,13 @@ def test_a_cold_start_of_all_servers_brings_everything_back_and_tasks_go_on(
                 assert after[name] >= value, "only recording health may move it, and only forward"
             else:
                 assert after[name] == value, f"{name} on {server.name}"
-    print(f"\n{leader.name} leads {time.monotonic() - began:.1f} s after the start of all servers")
+    print(
+        f"\n{leader.name} leads {time.monotonic() - started_at:.1f} s after the start of all servers"
+    )
     cluster.wait_nodes(2)
     third = cluster.run(job("third", group(shell("exec sleep 600"), count=4)))
     assert {a["NodeName"] for a in third} == {"client-1", "client-2"}
-    for alloc in (plain, boxed):
+    for alloc in (process_alloc, container_alloc):
         assert cluster.alloc(alloc["ID"])["TaskStates"] == alloc["TaskStates"]
         until(
             lambda a=alloc: _tick_of(cluster.logs(a)) > ticks[a["ID"]],
@@ -331,7 +331,7 @@ def test_a_cold_start_of_all_servers_brings_everything_back_and_tasks_go_on(
         )
         assert len(cluster.allocs("tickers")) == 2
     assert is_alive(pid)
-    assert cluster.container(boxed)["State"] == container
+    assert cluster.container(container_alloc)["State"] == container
 
 
 def _tick_of(text: str) -> int:
@@ -339,11 +339,11 @@ def _tick_of(text: str) -> int:
 
 
 def _last_tick(cluster: RealCluster, alloc: Json) -> int:
-    """What a task last said, read from the disk: without servers there may be nobody to ask."""
+    """Read a task's last tick from disk, because the API may be unavailable without servers."""
     return _tick_of((cluster.shared(alloc) / "logs" / "main.stdout.0").read_text())
 
 
-def test_an_agent_serves_what_it_holds_while_no_server_lives(
+def test_a_client_serves_its_own_allocations_without_servers(
     cluster: RealCluster, tickers: dict[str, Json]
 ) -> None:
     alloc = tickers["plain"]

@@ -1,6 +1,6 @@
-"""Services and health checks on real agents: who is in the list, and when.
+"""Service registration and health checks on real agents.
 
-One server and two clients with short heartbeats serve all tests; the last ones take agents and the server away.
+All tests share one server and two clients with short heartbeats. The last tests stop clients and the server.
 """
 
 from __future__ import annotations
@@ -50,8 +50,8 @@ def served(name: str, script: str = SLEEP, **more: Any) -> Json:
 
 
 def registered(cluster: RealCluster, name: str) -> list[Json]:
-    found: list[Json] = cluster.any_api.get(f"/v1/service/{name}")
-    return found
+    rows: list[Json] = cluster.any_api.get(f"/v1/service/{name}")
+    return rows
 
 
 def wait_registered(
@@ -64,7 +64,7 @@ def wait_registered(
     return registered(cluster, name)
 
 
-def test_a_job_without_a_provider_is_in_the_list_and_leaves_before_its_task_stops(
+def test_a_service_without_a_provider_registers_and_deregisters_before_its_task_stops(
     cluster: RealCluster,
 ) -> None:
     wanted = served("plain", ShutdownDelay=3 * SECOND)
@@ -100,7 +100,7 @@ def test_a_service_with_the_consul_provider_is_in_nomads_view(cluster: RealClust
     cluster.stop_job("classic")
 
 
-def test_a_deployment_waits_for_checks_and_a_sick_service_stays_in_the_list(
+def test_a_deployment_waits_for_checks_and_an_unhealthy_service_stays_registered(
     cluster: RealCluster,
 ) -> None:
     check = {
@@ -126,8 +126,8 @@ def test_a_deployment_waits_for_checks_and_a_sick_service_stays_in_the_list(
     ready = cluster.shared(alloc) / "ready"
     ready.write_text("yes")
     until(lambda: deployment() == "successful", seconds=30, what="the deployment")
-    (found,) = cluster.any_api.get(f"/v1/client/allocation/{alloc['ID']}/checks").values()
-    assert (found["Check"], found["Status"], found["StatusCode"]) == ("ready", "success", 200)
+    (result,) = cluster.any_api.get(f"/v1/client/allocation/{alloc['ID']}/checks").values()
+    assert (result["Check"], result["Status"], result["StatusCode"]) == ("ready", "success", 200)
     ready.unlink()
     until(
         lambda: registered(cluster, "site")[0].get("Status") == "failure",
@@ -138,7 +138,7 @@ def test_a_deployment_waits_for_checks_and_a_sick_service_stays_in_the_list(
     cluster.stop_job("site")
 
 
-def test_a_service_in_a_network_of_its_group_is_checked_inside(cluster: RealCluster) -> None:
+def test_checks_run_inside_the_groups_network(cluster: RealCluster) -> None:
     check = {"Name": "up", "Type": "http", "Path": "/", "Interval": SECOND, "Timeout": SECOND}
     services = [
         service("outside", Checks=[check]),
@@ -175,8 +175,8 @@ def test_a_script_that_fails_restarts_its_task(cluster: RealCluster) -> None:
     (alloc,) = cluster.run(job("scripted", group(task, Networks=PORT, RestartPolicy=policy)))
 
     def outputs() -> list[str]:
-        found = cluster.any_api.get(f"/v1/client/allocation/{alloc['ID']}/checks") or {}
-        return [one["Output"] for one in found.values()]
+        results = cluster.any_api.get(f"/v1/client/allocation/{alloc['ID']}/checks") or {}
+        return [result["Output"] for result in results.values()]
 
     until(lambda: outputs() == ["fine\n"], seconds=20, what="the script to pass")
     (cluster.shared(alloc) / "ok").unlink()
@@ -228,18 +228,18 @@ def test_a_drain_waits_for_the_checks_of_a_replacement(cluster: RealCluster, tmp
     cluster.stop_job("moved")
 
 
-def test_the_services_of_a_dead_node_end(cluster: RealCluster) -> None:
-    # Before any test that restarts the server, which then gives nodes that it has not heard five minutes.
+def test_a_dead_nodes_services_are_removed(cluster: RealCluster) -> None:
+    # This must run before any server restart, after which silent nodes get a five-minute grace period.
     wanted = served("orphan")
     wanted["Constraints"] = [on_node("client-2")]
     cluster.run(wanted)
     wait_registered(cluster, "orphan", 1)
     agent = cluster.daemon("client-2")
     agent.kill()
-    # A node is down after its time to live and the grace, half a minute at most where nothing else runs.
+    # A node is marked down after its TTL and grace period: at most 30 seconds on an idle machine.
     wait_registered(cluster, "orphan", 0, seconds=90)
     agent.start()
-    # Its task may have gone on, or was replaced on the same node.
+    # Its task either kept running or was replaced on the same node.
     wait_registered(cluster, "orphan", 1, seconds=60)
     cluster.stop_job("orphan")
 

@@ -58,13 +58,17 @@ def gates():
 @pytest.fixture
 def cluster(tmp_path: Path, gates: Path) -> Iterator[RealCluster]:
     """Three nodes whose isolated tasks see Spark as /spark and `tmp_path` as /data, with both jobs registered."""
-    found = importlib.util.find_spec("pyspark")
-    assert found is not None, "PySpark is missing: `./run test-long` installs it"
+    pyspark_spec = importlib.util.find_spec("pyspark")
+    assert pyspark_spec is not None, "PySpark is missing: `./run test-long` installs it"
     tmp_path.chmod(0o755)
     for file in filter(Path.is_file, FILES.iterdir()):
         (tmp_path / file.name).write_text(file.read_text().replace("env {", QUICK_JAVA))
     seen = {path: path for path in ("/bin", "/etc", "/lib", "/lib64", "/usr")}
-    seen |= {str(Path(found.origin).parent): "/spark", str(tmp_path): "/data", str(gates): "/gates"}
+    seen |= {
+        str(Path(pyspark_spec.origin).parent): "/spark",
+        str(tmp_path): "/data",
+        str(gates): "/gates",
+    }
     lines = "".join(f'"{source}" = "{target}"\n' for source, target in seen.items())
     client = f"{LOOPBACK}client {{\nchroot_env {{\n{lines}}}\n}}\n"
     with real_cluster(servers=1, acl=True, server_extra=HEARTBEATS, client_extra=client) as running:
@@ -96,12 +100,14 @@ def dispatch(cluster: RealCluster, *words: str) -> Json:
 
 
 def running_in(cluster: RealCluster, group: str) -> list[Json]:
-    return [one for one in cluster.allocs("spark", status="running") if one["TaskGroup"] == group]
+    return [
+        alloc for alloc in cluster.allocs("spark", status="running") if alloc["TaskGroup"] == group
+    ]
 
 
 @pytest.mark.long
 @pytest.mark.real_time
-def test_word_count_equals_that_of_one_process_with_a_node_killed_half_way(
+def test_word_count_is_exact_with_a_node_killed_halfway(
     cluster: RealCluster, tmp_path: Path, gates: Path
 ) -> None:
     expected = write_text(tmp_path / "text", 50_000)
@@ -109,7 +115,7 @@ def test_word_count_equals_that_of_one_process_with_a_node_killed_half_way(
     gated = program.read_text().replace(".flatMap", ".mapPartitionsWithIndex(gate).flatMap")
     program.write_text(GATE + gated)
     driver = dispatch(cluster, "-meta=args=/data/text 12", str(program))
-    spared = {one["NodeName"] for one in (driver, *running_in(cluster, "master"))}
+    spared = {alloc["NodeName"] for alloc in (driver, *running_in(cluster, "master"))}
 
     def log() -> str:
         return cluster.logs(driver, task="driver", kind="stderr")
@@ -119,7 +125,7 @@ def test_word_count_equals_that_of_one_process_with_a_node_killed_half_way(
     )
     (gates / "joined").touch()
     until(lambda: "(6/12)" in log(), seconds=PATIENCE_S, what="half of the maps", every_s=1)
-    kill_node(cluster, min({one["NodeName"] for one in running_in(cluster, "worker")} - spared))
+    kill_node(cluster, min({alloc["NodeName"] for alloc in running_in(cluster, "worker")} - spared))
     (gates / "killed").touch()
     cluster.wait_allocs(driver["JobID"], "complete", 1, seconds=PATIENCE_S)
     assert counts_in(cluster.logs(driver, task="driver")) == expected
@@ -131,7 +137,7 @@ def test_word_count_equals_that_of_one_process_with_a_node_killed_half_way(
     events = cluster.any_api.get("/v1/job/spark/scale")["TaskGroups"]["worker"]["Events"]
     counts = [event["Count"] for event in reversed(events)]
     assert (counts[:3], counts[-1]) == ([1, 2, 3], 0)
-    logs = [one.read_bytes() for one in cluster.folder.glob("client-*/data/**/*stderr*")]
+    logs = [path.read_bytes() for path in cluster.folder.glob("client-*/data/**/*stderr*")]
     assert len(logs) > 5
     assert not any(SECRET.encode() in text for text in logs)
 
@@ -143,7 +149,7 @@ def test_an_application_starts_again_when_the_master_moves(
 ) -> None:
     expected = write_text(tmp_path / "text", 100)
     meta = ("app=/data/wordcount.py", "args=/data/te* 2", "options=--total-executor-cores 1")
-    driver = dispatch(cluster, *(f"-meta={one}" for one in meta))
+    driver = dispatch(cluster, *(f"-meta={entry}" for entry in meta))
     until(lambda: running_in(cluster, "worker"), seconds=PATIENCE_S, what="a worker", every_s=0.3)
     (master,) = running_in(cluster, "master")
     cluster.any_api.put(f"/v1/allocation/{master['ID']}/stop")

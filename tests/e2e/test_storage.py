@@ -1,4 +1,4 @@
-"""Data that outlives its task, on a real cluster over mutual TLS: volumes of a node, and disks that follow their group."""
+"""Host volumes and migrating ephemeral disks, on a real cluster over mutual TLS."""
 
 from __future__ import annotations
 
@@ -35,13 +35,13 @@ def cluster(docker: Docker) -> Iterator[RealCluster]:
 
 
 def node(cluster: RealCluster, name: str) -> Json:
-    found: Json = next(n for n in cluster.any_api.get("/v1/nodes") if n["Name"] == name)
-    whole: Json = cluster.any_api.get(f"/v1/node/{found['ID']}")
-    return whole
+    stub: Json = next(n for n in cluster.any_api.get("/v1/nodes") if n["Name"] == name)
+    details: Json = cluster.any_api.get(f"/v1/node/{stub['ID']}")
+    return details
 
 
 def make_volume(cluster: RealCluster, name: str, where: str, **parameters: str) -> Json:
-    asked = {
+    spec = {
         "Name": name,
         "Type": "host",
         "PluginID": "mkdir",
@@ -49,18 +49,16 @@ def make_volume(cluster: RealCluster, name: str, where: str, **parameters: str) 
         "RequestedCapabilities": [WRITER],
         "Parameters": parameters,
     }
-    answer: Json = cluster.any_api.put("/v1/volume/host/create", {"Volume": asked})
-    made: Json = answer["Volume"]
-    return made
+    response: Json = cluster.any_api.put("/v1/volume/host/create", {"Volume": spec})
+    volume: Json = response["Volume"]
+    return volume
 
 
 def with_volume(task: Json, source: str) -> Json:
     return group(task, Volumes={"data": {"Type": "host", "Source": source, **WRITER}})
 
 
-def test_a_container_reads_what_another_one_wrote_before_the_agent_died(
-    cluster: RealCluster, image: str
-) -> None:
+def test_volume_data_survives_an_agent_crash(cluster: RealCluster, image: str) -> None:
     volume = make_volume(cluster, "rows", "client-2", mode="0750", uid="4242", gid="4242")
     assert volume["State"] == "ready"
     path = Path(volume["HostPath"])
@@ -95,7 +93,7 @@ def test_a_container_reads_what_another_one_wrote_before_the_agent_died(
     )
 
 
-def test_a_volume_in_use_is_not_deleted_and_goes_when_its_job_has_ended(
+def test_a_volume_can_be_deleted_only_after_its_job_stops(
     cluster: RealCluster,
 ) -> None:
     volume = make_volume(cluster, "busy", "client-1")
@@ -138,11 +136,11 @@ def test_a_drained_groups_disk_follows_it_to_the_other_node(cluster: RealCluster
         (second,) = cluster.wait_allocs("moving", "running", 1)
         assert second["NodeID"] != first["NodeID"]
         cluster.wait_log(second, "born before 3000000")
-        said = [e["DisplayMessage"] for e in second["TaskStates"]["main"]["Events"]]
-        assert any("Migrated 3000007 bytes" in line for line in said), said
+        messages = [e["DisplayMessage"] for e in second["TaskStates"]["main"]["Events"]]
+        assert any("Migrated 3000007 bytes" in line for line in messages), messages
     finally:
-        back = {"Eligibility": "eligible"}
-        cluster.any_api.put(f"/v1/node/{first['NodeID']}/eligibility", back)
+        eligible = {"Eligibility": "eligible"}
+        cluster.any_api.put(f"/v1/node/{first['NodeID']}/eligibility", eligible)
     cluster.stop_job("moving")
 
 

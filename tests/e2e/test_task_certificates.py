@@ -1,6 +1,6 @@
-"""Two tasks on two agents, one in a container, prove to each other who they are with what lies in their own secrets.
+"""Two tasks on different nodes, one in a container, authenticate each other with their task certificates.
 
-Task certificates live twelve seconds in this cluster, so every test also lives with renewal.
+Certificates last 12 seconds in this cluster, so every test also exercises renewal.
 """
 
 from __future__ import annotations
@@ -86,7 +86,7 @@ while True:
         print("refused", getattr(error, "reason", error), flush=True)
 """
 
-# `sleep` holds the connection until the answer is there.
+# `sleep` keeps the connection open until the response arrives.
 CLIENT = """
 (echo "hello from $NOMAD_ALLOC_NAME"; sleep 0.7) | openssl s_client -connect {address} {options} \
     -verify_return_error -showcerts -ign_eof > $NOMAD_TASK_DIR/said 2>&1
@@ -147,13 +147,13 @@ def buyer(cluster: RealCluster, openssl_image: str) -> Json:
     env = {"OPENSSL_CONF": "/dev/null"}
     task = contained(openssl_image, script, Config=config, Env=env)
     (alloc,) = cluster.run(job("buyer", group(task, name="bag", Constraints=[on_node("client-2")])))
-    said = cluster.wait_log(alloc, BUNDLE).splitlines()
-    assert said[0] == BUYER
+    output = cluster.wait_log(alloc, BUNDLE).splitlines()
+    assert output[0] == BUYER
     # In the container the files are at its own paths, and the key is for its user alone.
-    assert [line.split()[-1] for line in said[1:]] == [
+    assert [line.split()[-1] for line in output[1:]] == [
         f"/{name}" for name in (CERTIFICATE, KEY, BUNDLE)
     ]
-    assert next(line for line in said if line.endswith(KEY)).startswith("-rw------- ")
+    assert next(line for line in output if line.endswith(KEY)).startswith("-rw------- ")
     return alloc
 
 
@@ -164,7 +164,7 @@ def address(shop: Json) -> str:
 
 
 def inside(cluster: RealCluster, alloc: Json, script: str) -> str:
-    """What a script prints that runs inside the allocation's container."""
+    """Run a script in the allocation's container and return its output."""
     assert cluster.docker is not None
     with contextlib.closing(cluster.docker.client()) as client:
         container = client.containers.get(cluster.container(alloc)["Id"])
@@ -172,26 +172,26 @@ def inside(cluster: RealCluster, alloc: Json, script: str) -> str:
 
 
 def top(cluster: RealCluster, alloc: Json, task: str) -> Path:
-    """The task's directory, below which its secrets lie."""
+    """Return the task directory, which contains its secrets."""
     return cluster.shared(alloc).parent / task
 
 
-def test_a_process_and_a_container_on_two_agents_prove_themselves_to_each_other(
+def test_a_process_and_a_container_on_two_nodes_authenticate_each_other(
     cluster: RealCluster, shop: Json, buyer: Json
 ) -> None:
     assert {shop["NodeName"], buyer["NodeName"]} == {"client-1", "client-2"}
-    said = inside(cluster, buyer, CLIENT.format(address=address(shop), options=OWN))
-    assert said.startswith("exit 0\n"), said
-    assert "welcome" in said
-    assert "Verify return code: 0 (ok)" in said
-    names = said.partition("the server's names:")[2]
+    output = inside(cluster, buyer, CLIENT.format(address=address(shop), options=OWN))
+    assert output.startswith("exit 0\n"), output
+    assert "welcome" in output
+    assert "Verify return code: 0 (ok)" in output
+    names = output.partition("the server's names:")[2]
     assert f"URI:{SHOP}" in names
     assert "DNS:server.till.shop.default.nomad" in names
     log = cluster.wait_log(shop, "accepted", task="server")
     assert f"accepted {BUYER} hello from buyer.bag[0]\n" in log
 
 
-def test_who_has_no_certificate_of_the_cluster_is_refused(
+def test_a_client_without_a_task_certificate_is_rejected(
     cluster: RealCluster, shop: Json, buyer: Json, tmp_path: Path
 ) -> None:
     foreign_cert, foreign_key, _ = foreign(tmp_path, BUYER)
@@ -202,7 +202,7 @@ def test_who_has_no_certificate_of_the_cluster_is_refused(
             f"-cert {foreign_cert} -key {foreign_key} -CAfile $NOMAD_TASK_CA_FILE",
             "CERTIFICATE_VERIFY_FAILED",
         ),
-        # What lets an agent speak to servers says nothing about a task.
+        # An agent certificate does not identify a task.
         "agent": (
             f"-cert {agents}/global-client-nomad.pem -key {agents}/global-client-nomad-key.pem "
             "-CAfile $NOMAD_TASK_CA_FILE",
@@ -212,19 +212,20 @@ def test_who_has_no_certificate_of_the_cluster_is_refused(
     for name, (options, reason) in tries.items():
         before = len(cluster.logs(shop, task="server"))
         script = CLIENT.format(address=address(shop), options=options)
-        only = {
+        group_fields = {
             "Constraints": [on_node("client-2")],
             "RestartPolicy": {"Attempts": 0, "Mode": "fail"},
         }
         cluster.any_api.put(
-            "/v1/jobs", {"Job": job(f"try-{name}", group(shell(script), **only), kind="batch")}
+            "/v1/jobs",
+            {"Job": job(f"try-{name}", group(shell(script), **group_fields), kind="batch")},
         )
         (alloc,) = cluster.wait_allocs(f"try-{name}", "complete", 1)
-        said = cluster.logs(alloc)
-        assert not said.startswith("exit 0"), name
-        assert "welcome" not in said, name
-        # The client did check the server: it is the server that refuses.
-        assert f"URI:{SHOP}" in said, name
+        output = cluster.logs(alloc)
+        assert not output.startswith("exit 0"), name
+        assert "welcome" not in output, name
+        # The client verified the server, so the rejection came from the server.
+        assert f"URI:{SHOP}" in output, name
         until(
             lambda b=before: len(cluster.logs(shop, task="server")) > b,
             seconds=5,
@@ -234,13 +235,13 @@ def test_who_has_no_certificate_of_the_cluster_is_refused(
         assert log == f"refused {reason}\n", name
 
 
-def test_a_task_refuses_a_server_of_a_foreign_authority(
+def test_a_task_rejects_a_server_from_another_ca(
     cluster: RealCluster, buyer: Json, tmp_path: Path
 ) -> None:
     cert, key, _ = foreign(tmp_path, SHOP)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(cert, key)
-    heard: list[str] = []
+    received: list[str] = []
     with socket.create_server((HOST, 0)) as listener:
 
         def serve() -> None:
@@ -248,21 +249,21 @@ def test_a_task_refuses_a_server_of_a_foreign_authority(
             connection.settimeout(10)
             try:
                 with context.wrap_socket(connection, server_side=True) as tls:
-                    heard.append(tls.recv(100).decode())
+                    received.append(tls.recv(100).decode())
             except OSError as error:
-                heard.append(f"refused {getattr(error, 'reason', error)}")
+                received.append(f"refused {getattr(error, 'reason', error)}")
 
         thread = threading.Thread(target=serve)
         thread.start()
         port = listener.getsockname()[1]
-        said = inside(cluster, buyer, CLIENT.format(address=f"{HOST}:{port}", options=OWN))
+        output = inside(cluster, buyer, CLIENT.format(address=f"{HOST}:{port}", options=OWN))
         thread.join()
-    assert said.startswith("exit 1\n"), said
-    assert "verify error" in said
-    assert not heard[0].startswith("hello")
+    assert output.startswith("exit 1\n"), output
+    assert "verify error" in output
+    assert not received[0].startswith("hello")
 
 
-def test_certificates_are_renewed_while_the_tasks_run_and_go_on_to_be_accepted(
+def test_certificates_are_renewed_while_tasks_run_and_remain_valid(
     cluster: RealCluster, shop: Json, buyer: Json
 ) -> None:
     tasks = {"shop": (shop, "server"), "buyer": (buyer, "main")}
@@ -284,9 +285,9 @@ def test_certificates_are_renewed_while_the_tasks_run_and_go_on_to_be_accepted(
         assert now.serial_number != first[name].serial_number
         assert now.public_key() != first[name].public_key()
         assert (folder / KEY).stat().st_mode & 0o777 == 0o600
-    said = inside(cluster, buyer, CLIENT.format(address=address(shop), options=OWN))
-    assert said.startswith("exit 0\n"), said
-    assert f"URI:{SHOP}" in said
+    output = inside(cluster, buyer, CLIENT.format(address=address(shop), options=OWN))
+    assert output.startswith("exit 0\n"), output
+    assert f"URI:{SHOP}" in output
     assert cluster.container(buyer)["State"] == container
     for alloc, task in tasks.values():
         assert cluster.alloc(alloc["ID"])["TaskStates"][task]["Restarts"] == 0
@@ -330,7 +331,7 @@ async def test_a_certificate_is_signed_only_for_the_agent_that_holds_the_allocat
                 assert isinstance(fault.value, PermissionDeniedError), name
     finally:
         await pool.close()
-    # An operator's certificate opens the API, and nothing that agents and servers say among themselves.
+    # An operator certificate grants API access, but not access to internal RPCs.
     pool = Pool(network_of(cluster, "cli"), None, entropy)
     try:
         with pytest.raises(NomadError):
@@ -416,7 +417,7 @@ def request_for(name: str) -> tuple[ec.EllipticCurvePrivateKey, bytes]:
 
 
 def foreign(folder: Path, name: str) -> tuple[Path, Path, Path]:
-    """Files of a certificate with the right name, signed by an authority of the right name that is not the cluster's."""
+    """Create a certificate with the correct name, signed by a different CA with the same name as the cluster's."""
     now_ns = SystemClock().now_ns()
     ca, ca_key = create_workload_ca("global.nomad", now_ns=now_ns)
     key, csr = request_for("foreign")
@@ -431,11 +432,11 @@ def foreign(folder: Path, name: str) -> tuple[Path, Path, Path]:
 
 
 def identity_of(daemon: Daemon) -> NodeIdentity:
-    """A node's id and secret, out of its own state."""
+    """Read a node's ID and secret from its local state."""
     path = daemon.folder / "data/client/client.db"
     with contextlib.closing(sqlite3.connect(f"file:{path}?mode=ro", uri=True)) as state:
         (value,) = state.execute("SELECT value FROM facts WHERE name = 'node'").fetchone()
-    # Four bytes of checksum stand before every value.
+    # Each value starts with a four-byte checksum.
     return msgspec.msgpack.decode(value[4:], type=NodeIdentity)
 
 

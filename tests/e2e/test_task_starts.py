@@ -36,7 +36,7 @@ def test_a_burst_of_tasks_starts_without_a_failure(docker, image):
         cluster.any_api.put("/v1/jobs", {"Job": job("burst", *groups, kind="batch")})
 
         def finished():
-            return [one for one in cluster.allocs("burst") if one["ClientStatus"] in TERMINAL]
+            return [alloc for alloc in cluster.allocs("burst") if alloc["ClientStatus"] in TERMINAL]
 
         until(
             lambda: len(finished()) == sum(COUNTS),
@@ -44,5 +44,5 @@ def test_a_burst_of_tasks_starts_without_a_failure(docker, image):
             what="all tasks to finish",
             every_s=1,
         )
-        statuses = Counter(one["ClientStatus"] for one in finished())
+        statuses = Counter(alloc["ClientStatus"] for alloc in finished())
         assert statuses == {"complete": sum(COUNTS)}, cluster.explain("burst")

@@ -37,20 +37,20 @@ pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 @pytest.fixture(scope="module")
 def here() -> Iterator[Host]:
     """A host whose agent has a small disk of its own."""
-    with host(disk_mb=64) as found:
-        yield found
+    with host(disk_mb=64) as machine:
+        yield machine
 
 
 @pytest.fixture(scope="module")
 def web(here: Host) -> Iterator[WebFiles]:
     """A web server in the network of `here`."""
-    with serving() as found:
-        found.files["/file"] = b"of the web\n"
-        yield found
+    with serving() as server:
+        server.files["/file"] = b"of the web\n"
+        yield server
 
 
 def prepared(here: Host, web: WebFiles, seed: int = 1) -> Survival:
-    """One job of all drivers that runs."""
+    """Start a job that uses every driver."""
     survival = Survival(here, seed, f"{web.base}/file")
     survival.start()
     return survival
@@ -59,10 +59,10 @@ def prepared(here: Host, web: WebFiles, seed: int = 1) -> Survival:
 @pytest.mark.parametrize(
     ("seed", "moments"), [(1, 3), pytest.param(2, 200, marks=pytest.mark.long)]
 )
-def test_an_agent_killed_at_any_moment_loses_doubles_and_leaves_nothing(
+def test_killing_the_agent_at_any_point_loses_duplicates_and_leaks_nothing(
     here: Host, web: WebFiles, seed: int, moments: int
 ) -> None:
-    # The first allocation brings what all share: the bridge, chains of the firewall.
+    # The first allocation creates the shared bridge and firewall chains.
     prepared(here, web).end()
     before = quiet(here)
     survival = Survival(here, seed, f"{web.base}/file")
@@ -73,9 +73,7 @@ def test_an_agent_killed_at_any_moment_loses_doubles_and_leaves_nothing(
 
 
 @pytest.mark.long
-def test_after_the_death_of_docker_its_tasks_run_again_and_others_go_on(
-    here: Host, web: WebFiles
-) -> None:
+def test_a_docker_crash_restarts_only_docker_tasks(here: Host, web: WebFiles) -> None:
     survival = prepared(here, web)
     before = survival.pids
     kill_and_restart(here.docker)
@@ -87,7 +85,7 @@ def test_after_the_death_of_docker_its_tasks_run_again_and_others_go_on(
 
 
 @pytest.mark.long
-def test_after_a_restart_of_the_host_every_task_runs_once(here: Host, web: WebFiles) -> None:
+def test_every_task_runs_once_after_a_reboot(here: Host, web: WebFiles) -> None:
     survival = prepared(here, web)
     agent = here.cluster.clients[0]
     agent.kill()
@@ -110,7 +108,7 @@ def test_after_a_restart_of_the_host_every_task_runs_once(here: Host, web: WebFi
 
 
 @pytest.mark.long
-def test_a_full_disk_of_the_agent_ends_no_task_and_keeps_none_away_for_good(
+def test_a_full_agent_disk_neither_stops_nor_permanently_blocks_tasks(
     here: Host, web: WebFiles
 ) -> None:
     survival = prepared(here, web)
@@ -121,7 +119,7 @@ def test_a_full_disk_of_the_agent_ends_no_task_and_keeps_none_away_for_good(
     survival.add()
     agent.kill()
     agent.start()
-    # It may refuse to start as long as there is no room; what runs goes on.
+    # The agent may fail to start while the disk is full, but tasks keep running.
     with contextlib.suppress(TimeoutError):
         until(
             lambda: agent.process and agent.process.poll() is not None, seconds=10, what="its end"
@@ -136,15 +134,15 @@ def test_a_full_disk_of_the_agent_ends_no_task_and_keeps_none_away_for_good(
 
 
 @pytest.mark.long
-def test_with_a_truncated_state_file_the_node_is_a_new_one_and_every_task_runs_once(
+def test_a_truncated_state_file_creates_a_new_node_and_every_task_runs_once(
     here: Host, web: WebFiles
 ) -> None:
     survival = prepared(here, web)
     agent, api = here.cluster.clients[0], here.cluster.any_api
-    (old,) = [one["ID"] for one in api.get("/v1/nodes") if one["Status"] == "ready"]
+    (old,) = [node["ID"] for node in api.get("/v1/nodes") if node["Status"] == "ready"]
     agent.kill()
     (file,) = agent.folder.glob("data/**/client.db")
-    # Its journal, which can mend it, goes into the file first.
+    # Checkpoint the journal first, or it could repair the file.
     with contextlib.closing(sqlite3.connect(file)) as database:
         database.execute("PRAGMA wal_checkpoint(TRUNCATE)")
     with file.open("r+b") as opened:
@@ -152,10 +150,10 @@ def test_with_a_truncated_state_file_the_node_is_a_new_one_and_every_task_runs_o
     agent.start()
 
     def joined() -> bool:
-        return any(one["ID"] != old and one["Status"] == "ready" for one in api.get("/v1/nodes"))
+        return any(node["ID"] != old and node["Status"] == "ready" for node in api.get("/v1/nodes"))
 
     until(joined, seconds=60, what="a new node")
-    # Servers would find out by themselves when its heartbeats stay away.
+    # The servers would eventually detect this from missed heartbeats.
     api.put(f"/v1/node/{old}/purge", {})
     survival.check("a damaged state")
     survival.end()
@@ -163,10 +161,10 @@ def test_with_a_truncated_state_file_the_node_is_a_new_one_and_every_task_runs_o
 
 
 def kill_and_restart(docker: Docker) -> None:
-    """Kill the daemon, and start it until it stays, as systemd does."""
+    """Kill the daemon and restart it until it stays up, as systemd does."""
     daemon = docker._process
     assert daemon is not None
-    folder = next(str(one) for one in daemon.args if "--exec-root" in str(one)).partition("=")[2]
+    folder = next(str(arg) for arg in daemon.args if "--exec-root" in str(arg)).partition("=")[2]
     containerd = int(Path(folder, "containerd/containerd.pid").read_text())
     daemon.kill()
     daemon.wait()
@@ -189,7 +187,7 @@ def kill_and_restart(docker: Docker) -> None:
 
 
 def fill(file: Path) -> None:
-    """Write until the disk takes no more."""
+    """Write until the disk is full."""
     with file.open("wb", buffering=0) as opened, pytest.raises(OSError, match="No space left"):
         while True:
             opened.write(bytes(4096))

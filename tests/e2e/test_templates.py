@@ -1,6 +1,6 @@
-"""Templates and identity tokens on a real agent, seen from outside: files, processes and events.
+"""Templates and identity tokens on a real agent, verified through files, processes and events.
 
-The tasks are plain processes; their agent waits for no rest of changes, so that each change shows at once.
+The tasks are plain processes. Debouncing is off, so each change appears immediately.
 """
 
 from __future__ import annotations
@@ -73,7 +73,7 @@ def task_folder(cluster: RealCluster, alloc: Json) -> Path:
 
 
 def pids(cluster: RealCluster, alloc: Json) -> list[int]:
-    """Of all starts of the task."""
+    """Return the PID from each start of the task."""
     lines = cluster.logs(alloc).splitlines()
     return [int(line.split()[1]) for line in lines if line.startswith("pid ")]
 
@@ -104,7 +104,7 @@ def test_two_files_that_change_together_restart_their_task_once(cluster: RealClu
     cluster.stop_job("restarts")
 
 
-def test_a_signal_leaves_the_process_and_comes_after_the_file(cluster: RealCluster) -> None:
+def test_a_signal_follows_the_file_update_without_a_restart(cluster: RealCluster) -> None:
     put(cluster, "signals", value="blue")
     wants = {"ChangeMode": "signal", "ChangeSignal": "SIGHUP"}
     (alloc,) = cluster.run(templated("signals", template(item("signals"), **wants), script=ON_HUP))
@@ -128,11 +128,11 @@ def test_a_change_script_runs_in_the_task(cluster: RealCluster) -> None:
     cluster.stop_job("scripts")
 
 
-def test_a_missing_variable_holds_the_start_and_an_event_names_it(cluster: RealCluster) -> None:
+def test_a_missing_variable_blocks_the_start_and_an_event_names_it(cluster: RealCluster) -> None:
     cluster.any_api.put("/v1/jobs", {"Job": templated("waits", template(item("waits")))})
     (alloc,) = cluster.wait_allocs("waits", "pending", 1)
-    waits = "Templates are waiting for nomadVar nomad/jobs/waits@default"
-    wait(lambda: waits in events(cluster, alloc), "the event")
+    waiting_message = "Templates are waiting for nomadVar nomad/jobs/waits@default"
+    wait(lambda: waiting_message in events(cluster, alloc), "the event")
     put(cluster, "waits", value="there")
     cluster.wait_log(alloc, "there")
     cluster.stop_job("waits")
@@ -192,7 +192,7 @@ echo begun $(cat $PLACE/conf/x); while true; do sleep 0.1; done
     cluster.stop_job("contains")
 
 
-def test_a_link_that_the_task_made_leads_nowhere(cluster: RealCluster, tmp_path: Path) -> None:
+def test_a_tasks_symlink_is_not_followed(cluster: RealCluster, tmp_path: Path) -> None:
     outside = tmp_path / "outside"
     outside.mkdir()
     put(cluster, "links", value="blue")
@@ -206,7 +206,7 @@ def test_a_link_that_the_task_made_leads_nowhere(cluster: RealCluster, tmp_path:
     )
     cluster.wait_log(alloc, "linked")
     put(cluster, "links", value="red")
-    wait(lambda: any("local/conf/x" in one for one in events(cluster, alloc)), "the event")
+    wait(lambda: any("local/conf/x" in message for message in events(cluster, alloc)), "the event")
     assert list(outside.iterdir()) == []
     cluster.stop_job("links")
 
@@ -217,44 +217,44 @@ def test_an_endless_template_fails_its_task_and_no_other(cluster: RealCluster) -
     wanted["TaskGroups"][0]["ReschedulePolicy"] = {"Attempts": 0, "Unlimited": False}
     cluster.any_api.put("/v1/jobs", {"Job": wanted})
     (alloc,) = cluster.wait_allocs("endless", "failed", 1)
-    assert any("iteration budget exceeded" in one for one in events(cluster, alloc))
+    assert any("iteration budget exceeded" in message for message in events(cluster, alloc))
     cluster.stop_job("endless")
 
 
-def test_restarts_of_the_agent_and_of_servers_leave_tasks_alone_that_have_no_news(
+def test_agent_and_server_restarts_do_not_restart_tasks_with_unchanged_inputs(
     cluster: RealCluster,
 ) -> None:
     put(cluster, "survives", value="blue")
     put(cluster, "follows", value="blue")
-    calm, moved = (
+    unchanged, changed = (
         cluster.run(templated(name, template(item(name))))[0] for name in ("survives", "follows")
     )
-    for alloc in (calm, moved):
+    for alloc in (unchanged, changed):
         cluster.wait_log(alloc, "blue")
     (server,), (client,) = cluster.servers, cluster.clients
     client.kill()
     put(cluster, "follows", value="red")
     client.start()
-    cluster.wait_log(moved, "red")
+    cluster.wait_log(changed, "red")
     server.kill()
     time.sleep(3)
     server.start()
     cluster.wait_leader()
     put(cluster, "follows", value="green")
-    cluster.wait_log(moved, "green")
-    assert (len(pids(cluster, calm)), len(pids(cluster, moved))) == (1, 3)
-    assert is_alive(pids(cluster, calm)[0])
+    cluster.wait_log(changed, "green")
+    assert (len(pids(cluster, unchanged)), len(pids(cluster, changed))) == (1, 3)
+    assert is_alive(pids(cluster, unchanged)[0])
     for name in ("survives", "follows"):
         cluster.stop_job(name)
 
 
-def test_no_log_and_no_event_has_what_templates_read(cluster: RealCluster) -> None:
+def test_template_inputs_never_appear_in_logs_or_events(cluster: RealCluster) -> None:
     put(cluster, "leaks", value=CANARY)
     wanted = templated("leaks", template(item("leaks").replace(".value", ".value | parseJSON")))
     wanted["TaskGroups"][0]["ReschedulePolicy"] = {"Attempts": 0, "Unlimited": False}
     cluster.any_api.put("/v1/jobs", {"Job": wanted})
     (alloc,) = cluster.wait_allocs("leaks", "failed", 1)
-    assert any("parseJSON: invalid JSON" in one for one in events(cluster, alloc))
+    assert any("parseJSON: invalid JSON" in message for message in events(cluster, alloc))
     assert CANARY not in str(cluster.alloc(alloc["ID"]))
     for daemon in (*cluster.servers, *cluster.clients):
         assert CANARY not in daemon.log_text()

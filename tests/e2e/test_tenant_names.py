@@ -1,4 +1,4 @@
-"""Cluster DNS for bridge tasks on a real node: restricted to what they may read, and present at once after a reboot."""
+"""Cluster DNS for bridge tasks on a real node: restricted by their permissions, and available right after a reboot."""
 
 from __future__ import annotations
 
@@ -49,8 +49,8 @@ def cluster():
         ip("link", "set", "beyond", "up")
         ip("link", "set", "outside", "up")
         options = {"client_extra": CLIENT, "server_extra": SERVER}
-        with real_cluster(acl=True, servers=1, clients=1, **options) as found:
-            yield found
+        with real_cluster(acl=True, servers=1, clients=1, **options) as cluster:
+            yield cluster
     shutil.rmtree(Path("/var/lib/cni/networks") / BRIDGE, ignore_errors=True)
 
 

@@ -57,14 +57,14 @@ class Relay(socketserver.ThreadingTCPServer):
     def finish_request(self, request: socket.socket, _: object) -> None:
         with (
             contextlib.suppress(OSError),
-            socket.create_connection(("127.0.0.1", self._port)) as far,
+            socket.create_connection(("127.0.0.1", self._port)) as upstream,
         ):
             while True:
-                source = select.select([request, far], [], [])[0][0]
+                source = select.select([request, upstream], [], [])[0][0]
                 self._link.wait()
                 if not (data := source.recv(65536)):
                     return
-                (far if source is request else request).sendall(data)
+                (upstream if source is request else request).sendall(data)
 
 
 class Regions:
@@ -126,14 +126,16 @@ class Regions:
         return done.stdout
 
     def line(self, node: str, path: str) -> str:
-        """The first line of an answer or a stream that is no heartbeat."""
+        """Return the first non-heartbeat line of a response or stream."""
         request = urllib.request.Request(self.http[node] + path, headers={"X-Nomad-Token": ROOT})
-        with urllib.request.urlopen(request, timeout=60) as answer:
-            return next(line for line in answer if line.strip() != b"{}").decode()
+        with urllib.request.urlopen(request, timeout=60) as response:
+            return next(line for line in response if line.strip() != b"{}").decode()
 
     def running(self) -> list[int]:
-        found = (json.loads(self.line(node, "/v1/job/web/summary")) for node in ("east", "west"))
-        return [summary["Summary"]["g"]["Running"] for summary in found]
+        summaries = (
+            json.loads(self.line(node, "/v1/job/web/summary")) for node in ("east", "west")
+        )
+        return [summary["Summary"]["g"]["Running"] for summary in summaries]
 
 
 def until(holds: Callable[[], object]) -> None:
@@ -149,18 +151,18 @@ def until(holds: Callable[[], object]) -> None:
 @pytest.fixture(scope="module")
 def regions(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Regions]:
     with contextlib.ExitStack() as stack:
-        made = Regions(tmp_path_factory.mktemp("regions"), stack)
-        stack.callback(made.link.set)
-        made.run("", "tls", "ca", "create")
+        regions = Regions(tmp_path_factory.mktemp("regions"), stack)
+        stack.callback(regions.link.set)
+        regions.run("", "tls", "ca", "create")
         for name in ("east", "west"):
-            made.start(name, name, "server", "-dev")
-        flags = ("-client", "-dc", "edge", "-data-dir", str(made.folder / "edge"))
-        made.start("edge", "east", "client", *flags, "-servers", made.rpc["east"])
-        until(lambda: all(":" in made.line(node, "/v1/status/leader") for node in made.http))
-        made.run("east", "acl", "bootstrap", "-", text=ROOT)
-        made.run("east", "server", "join", made.rpc["west"])
-        until(lambda: '"ready"' in made.line("west", "/v1/nodes"))
-        yield made
+            regions.start(name, name, "server", "-dev")
+        flags = ("-client", "-dc", "edge", "-data-dir", str(regions.folder / "edge"))
+        regions.start("edge", "east", "client", *flags, "-servers", regions.rpc["east"])
+        until(lambda: all(":" in regions.line(node, "/v1/status/leader") for node in regions.http))
+        regions.run("east", "acl", "bootstrap", "-", text=ROOT)
+        regions.run("east", "server", "join", regions.rpc["west"])
+        until(lambda: '"ready"' in regions.line("west", "/v1/nodes"))
+        yield regions
 
 
 def test_a_client_reaches_jobs_logs_exec_and_events_of_the_other_region(regions: Regions) -> None:
@@ -169,10 +171,12 @@ def test_a_client_reaches_jobs_logs_exec_and_events_of_the_other_region(regions:
         "edge", "job", "run", "-", text=JOB % ("far", 'region = "west"', 1)
     )
     assert regions.line("edge", "/v1/jobs?prefix=far") == "[]"
-    far = ("-region", "west", "-job", "far")
-    until(lambda: regions.run("edge", "alloc", "logs", *far) == "runs in west\n")
+    remote_args = ("-region", "west", "-job", "far")
+    until(lambda: regions.run("edge", "alloc", "logs", *remote_args) == "runs in west\n")
     assert regions.run("west", "alloc", "logs", "-job", "far") == "runs in west\n"
-    assert regions.run("edge", "alloc", "exec", *far, "cat", text="both ways") == "both ways"
+    assert (
+        regions.run("edge", "alloc", "exec", *remote_args, "cat", text="both ways") == "both ways"
+    )
     assert "JobRegistered" in regions.line("edge", "/v1/event/stream?region=west&topic=Job&index=1")
     assert regions.line("edge", "/v1/agent/monitor?region=west&plain=true")
     assert all(ROOT not in log.read_text() for log in regions.folder.glob("*.log"))

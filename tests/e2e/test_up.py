@@ -45,11 +45,11 @@ def compose_program():
 
 @pytest.fixture(scope="module")
 def site(compose_program, tmp_path_factory):
-    with contextlib.ExitStack() as ends:
+    with contextlib.ExitStack() as cleanup:
         daemons = [PrivateDocker() for _ in range(4)]
         for daemon in daemons:
-            ends.callback(daemon.remove)
-        add_host = ends.enter_context(lan())
+            cleanup.callback(daemon.remove)
+        add_host = cleanup.enter_context(lan())
         hosts = [add_host(f"h{number}", 10 + number) for number in (1, 2, 3)]
         for daemon in daemons:
             daemon.start()
@@ -132,8 +132,10 @@ def test_an_application_behaves_as_it_does_under_docker_compose(site, name):
         expect(answer, host.address, port)
     if name != "shop":
         nomadpy(site, name, "down")
-        allocs = [one for one in site.api.get("/v1/allocations") if one["JobID"].startswith(name)]
-        assert "running" not in {one["ClientStatus"] for one in allocs}
+        allocs = [
+            alloc for alloc in site.api.get("/v1/allocations") if alloc["JobID"].startswith(name)
+        ]
+        assert "running" not in {alloc["ClientStatus"] for alloc in allocs}
 
 
 def test_a_source_change_sends_one_layer_and_loses_no_request(site):
@@ -153,7 +155,7 @@ def test_a_source_change_sends_one_layer_and_loses_no_request(site):
 
     def old_instance_is_gone():
         allocs = site.api.get("/v1/job/shop-web/allocations")
-        return sum(one["ClientStatus"] == "running" for one in allocs) == 1
+        return sum(alloc["ClientStatus"] == "running" for alloc in allocs) == 1
 
     threads = [threading.Thread(target=keep_asking, args=[path]) for path in asks]
     for thread in threads:
@@ -191,7 +193,7 @@ def test_a_job_file_is_built_and_down_keeps_the_users_variables(site):
     assert site.api.get("/v1/var/nomad/jobs/site/web")["Items"] == {"key": "value"}
 
 
-def test_what_no_node_allows_is_rejected_with_the_setting_and_a_crash_fails_up(site):
+def test_disallowed_options_name_the_setting_and_a_crash_fails_up(site):
     (site.folder / "bad").mkdir()
     file = site.folder / "bad/compose.yaml"
     file.write_text("services: {a: {image: 'busybox:local', cap_add: [NET_ADMIN]}}")

@@ -32,14 +32,14 @@ pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 
 
 def pids_of(marker: str) -> set[str]:
-    found = set()
+    pids = set()
     for path in Path("/proc").glob("[0-9]*/cmdline"):
         try:
             if path.read_bytes() == f"sleep\0{marker}\0".encode():
-                found.add(path.parent.name)
+                pids.add(path.parent.name)
         except OSError:
             continue
-    return found
+    return pids
 
 
 class Cluster:
@@ -87,7 +87,7 @@ class Cluster:
             assert self.api.get(f"/v1/service/{job_id.replace('_', '-')}")
 
     def stop_jobs(self, generation: str) -> None:
-        for job_id in [one for one in self.tasks if one.startswith(generation)]:
+        for job_id in [name for name in self.tasks if name.startswith(generation)]:
             marker, _ = self.tasks.pop(job_id)
             self.api.delete(f"/v1/job/{job_id}")
             wait(lambda m=marker: not pids_of(m), f"{job_id} to stop")

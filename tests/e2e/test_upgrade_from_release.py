@@ -1,4 +1,4 @@
-"""A cluster of a release is upgraded node by node while jobs run: no task starts again, and all data is there."""
+"""A rolling upgrade from a released version restarts no task and loses no data."""
 
 from __future__ import annotations
 
@@ -20,12 +20,12 @@ pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 
 
 def log_format(cluster: RealCluster, server: Daemon) -> int:
-    """The format of the log as this server has it; 0 while it does not answer."""
+    """Return this server's log format, or 0 if it does not respond."""
     try:
-        told: Json = cluster.api(server).get("/v1/agent/self")
+        agent_self: Json = cluster.api(server).get("/v1/agent/self")
     except ApiError:
         return 0
-    return int(told["stats"]["nomad"].get("log_format", 0))
+    return int(agent_self["stats"]["nomad"].get("log_format", 0))
 
 
 def applied(cluster: RealCluster, server: Daemon) -> int:
@@ -86,7 +86,7 @@ def test_no_task_restarts_while_all_nodes_are_upgraded(docker: Docker, image: st
 
         def all_run_on() -> bool:
             now = {a["ID"]: a for a in cluster.any_api.get("/v1/allocations")}
-            return all(now[one]["ClientStatus"] == "running" for one in running)
+            return all(now[alloc_id]["ClientStatus"] == "running" for alloc_id in running)
 
         until(all_run_on, seconds=30, what="the tasks to be found again")
         for alloc in running.values():
@@ -98,7 +98,7 @@ def test_no_task_restarts_while_all_nodes_are_upgraded(docker: Docker, image: st
             a["ID"] for a in cluster.allocs("report")
         }
         assert cluster.any_api.get("/v1/var/nomad/jobs/plain")["Items"] == secret["Items"]
-        # What was started by the release obeys the new version.
+        # The new version can control tasks that the old release started.
         for job_id in ("plain", "contained", "everywhere"):
             cluster.stop_job(job_id)
     finally:

@@ -47,8 +47,8 @@ def metrics(cluster, metric, **query):
     """Return the values of each series, as a client's API reports them."""
     history = cluster.api(cluster.clients[1]).get("/v1/usage", metric=metric, **query)
     return {
-        one.get("Task", ""): [value for value in one["Metrics"][metric] if value is not None]
-        for one in history["Series"]
+        series.get("Task", ""): [value for value in series["Metrics"][metric] if value is not None]
+        for series in history["Series"]
     }
 
 
@@ -106,8 +106,10 @@ def test_every_driver_reports_its_heap_but_not_its_page_cache(cluster, image):
         cluster.wait_log(alloc, "ready", task=task["Name"], seconds=60)
 
     def peaks():
-        found = {k: max(v) for k, v in metrics(cluster, "MemoryPeakBytes", job="cache").items()}
-        return found if len(found) == 3 and min(found.values()) >= 20 * MIB else None
+        peak_bytes = {
+            k: max(v) for k, v in metrics(cluster, "MemoryPeakBytes", job="cache").items()
+        }
+        return peak_bytes if len(peak_bytes) == 3 and min(peak_bytes.values()) >= 20 * MIB else None
 
     # A file in tmpfs cannot be evicted, so it does count.
     in_tmpfs = subprocess.check_output(["stat", "-fc%T", cluster.folder], text=True) == "tmpfs\n"

@@ -1,4 +1,4 @@
-"""Variables on three real servers whose key-encryption key is a file: through a killed leader, on disk, without the file."""
+"""Variables on three real servers with a key-encryption key file: leader failover, encryption at rest and a lost key."""
 
 from __future__ import annotations
 
@@ -22,21 +22,21 @@ KEK = bytes(range(1, 33))
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
-    """Three servers, no agent; every server has the same file."""
+    """Three servers that share a key file, and no clients."""
     folder = tmp_path_factory.mktemp("cluster")
     key = folder / "root.key"
     key.write_bytes(base64.b64encode(KEK) + b"\n")
     key.chmod(0o600)
     extra = f'keyring "file" {{\n  active = true\n  path = "{key}"\n}}\n'
-    with LocalCluster(folder / "nodes", servers=3, clients=0, server_extra=extra) as made:
-        made.prepare()
-        made.start()
-        until(lambda: written(made, "ready", "yes"), seconds=30, what="the first write")
-        yield made
+    with LocalCluster(folder / "nodes", servers=3, clients=0, server_extra=extra) as cluster:
+        cluster.prepare()
+        cluster.start()
+        until(lambda: written(cluster, "ready", "yes"), seconds=30, what="the first write")
+        yield cluster
 
 
 def written(cluster: LocalCluster, path: str, value: str) -> bool:
-    """Whether the leader took a write."""
+    """Whether the leader accepted a write."""
     try:
         api = cluster.api(cluster.wait_leader())
         return api.send("PUT", f"/v1/var/{path}", {"Items": {"value": value}}).status == 200
@@ -60,7 +60,7 @@ def test_a_lock_and_all_variables_outlive_the_leader(cluster: LocalCluster, tmp_
     leader = cluster.wait_leader()
     (other, *_) = [s for s in cluster.servers if s is not leader]
     assert written(cluster, "app/config", SECRET)
-    # The command ends when the test says so, well after a new leader is there.
+    # The test stops the command well after a new leader is elected.
     script = (
         f"echo held > {tmp_path}/held; until [ -e {tmp_path}/end ]; do sleep 0.1; done; echo over"
     )
@@ -76,9 +76,9 @@ def test_a_lock_and_all_variables_outlive_the_leader(cluster: LocalCluster, tmp_
     assert (holder.returncode, output) == (0, "over\n")
     assert api.send("PUT", "/v1/var/locks/one", {"Items": {"a": "b"}}).status == 200
     leader.start()
-    back = cluster.api(leader)
+    restarted_api = cluster.api(leader)
     until(
-        lambda: _reads(back.get, "/v1/var/app/config?stale") == {"value": SECRET},
+        lambda: _reads(restarted_api.get, "/v1/var/app/config?stale") == {"value": SECRET},
         seconds=30,
         what="the old leader to catch up",
     )

@@ -68,14 +68,20 @@ def create(cluster, folder, name, node, more="", namespace="default"):
 
 def describe(root):
     """Every entry's type, mode, owner, link count and contents, and each file's time."""
-    found = {}
+    entries = {}
     for path in (root, *root.rglob("*")):
         facts = path.lstat()
         is_file = stat.S_ISREG(facts.st_mode)
         content = (path.read_bytes(), facts.st_mtime_ns, facts.st_nlink) if is_file else None
         target = path.readlink() if path.is_symlink() else None
-        found[path.relative_to(root)] = (facts.st_mode, facts.st_uid, facts.st_gid, content, target)
-    return found
+        entries[path.relative_to(root)] = (
+            facts.st_mode,
+            facts.st_uid,
+            facts.st_gid,
+            content,
+            target,
+        )
+    return entries
 
 
 def fill(root):
@@ -138,7 +144,7 @@ def test_a_volume_moves_with_its_job_although_the_target_agent_is_killed(cluster
     until(lambda: api.get(path)["Operation"]["Step"] == "final-backup", seconds=90, what="the stop")
     written = (Path(volume["HostPath"]) / "log").read_text()
     until(lambda: api.get(path)["Operation"]["Step"] == "restore", seconds=90, what="the restore")
-    (target,) = (one for one in cluster.clients if one.name != first["NodeName"])
+    (target,) = (client for client in cluster.clients if client.name != first["NodeName"])
     target.kill()
     target.start()
     until(lambda: not api.get(path)["Operation"]["Step"], seconds=90, what="the move")
@@ -160,9 +166,9 @@ def test_scheduled_backups_are_pruned_and_a_failing_action_shows_in_the_status(c
     path, seen = f"/v1/volume/host/{volume['ID']}", set()
 
     def is_pruned():
-        found = [one["ID"] for one in api.get(f"{path}/backups")]
-        seen.update(found)
-        return len(seen) > 1 and len(found) == 1
+        backup_ids = [backup["ID"] for backup in api.get(f"{path}/backups")]
+        seen.update(backup_ids)
+        return len(seen) > 1 and len(backup_ids) == 1
 
     until(is_pruned, seconds=90, what="a second backup", every_s=1)
     cluster.run(writer("cron", "echo secret; exit 3"))
@@ -200,8 +206,8 @@ async def test_files_that_vanish_during_a_backup_do_not_fail_it(tmp_path):
     churn = "while :; do seq 300 | xargs touch; seq 300 | xargs rm; done"
     process = await asyncio.create_subprocess_exec("sh", "-c", churn, cwd=volume)
     try:
-        made = [await repository.back_up(str(volume), "v", "manual") for _ in range(3)]
+        created_ids = [await repository.back_up(str(volume), "v", "manual") for _ in range(3)]
     finally:
         process.kill()
         await process.wait()
-    assert [one.id for one in await repository.backups()] == made
+    assert [backup.id for backup in await repository.backups()] == created_ids

@@ -1,4 +1,4 @@
-"""Calls to identity providers: whom they trust, how far they follow, how long and how much they take."""
+"""Requests to identity providers: CA trust, redirects, timeouts and size limits."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ pytestmark = pytest.mark.real_time
 
 
 async def answer(request: web.Request) -> web.StreamResponse:
-    """What the test's provider says, by path."""
+    """Return the fake provider's response for a path."""
     match request.path:
         case "/echo":
             body = (await request.post()).get("code", "")
@@ -70,7 +70,7 @@ async def test_a_get_follows_redirects_and_a_request_with_a_secret_does_not() ->
             await provider_web(f"{url}/elsewhere")
 
 
-async def test_an_answer_has_limits_of_size_and_time(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_responses_have_size_and_time_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     async with serving() as url:
         with pytest.raises(ProviderError, match="is larger than 1048576 bytes"):
             await provider_web(f"{url}/much")
@@ -81,7 +81,7 @@ async def test_an_answer_has_limits_of_size_and_time(monkeypatch: pytest.MonkeyP
         await provider_web(f"{url}/echo")
 
 
-async def test_only_the_configured_authority_is_trusted(tmp_path: Path) -> None:
+async def test_only_the_configured_ca_is_trusted(tmp_path: Path) -> None:
     now_ns = SystemClock().now_ns()
     for name in ("ours", "other"):
         (tmp_path / name).mkdir()

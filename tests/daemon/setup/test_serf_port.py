@@ -16,10 +16,10 @@ def server(folder, serf, expect):
 
 
 def test_a_server_is_joined_by_its_serf_port_and_one_in_use_is_only_a_warning(tmp_path):
-    with socket.create_server(("127.0.0.1", 0)) as taken:
+    with socket.create_server(("127.0.0.1", 0)) as blocker:
         serf = free_port()
         with (
-            server(tmp_path / "a", taken.getsockname()[1], 1) as first,
+            server(tmp_path / "a", blocker.getsockname()[1], 1) as first,
             server(tmp_path / "b", serf, 0) as second,
         ):
             for one in (first, second):
@@ -28,4 +28,4 @@ def test_a_server_is_joined_by_its_serf_port_and_one_in_use_is_only_a_warning(tm
             joined = first.put(f"/v1/agent/join?address=127.0.0.1:{serf}", None)
             assert joined == {"num_joined": 1, "error": ""}
             members = first.get("/v1/agent/members")["Members"]
-            assert [one["Port"] for one in members] == [first.rpc, second.rpc]
+            assert [member["Port"] for member in members] == [first.rpc, second.rpc]
