@@ -77,9 +77,9 @@ async def test_a_job_is_read_planned_and_stopped_by_its_escaped_id(job_id: str) 
             url = URL(f"http://{api.server.addresses[0]}{path}{end}", encoded=True)
             async with api.session.request(method, url, json=body) as response:
                 assert response.status == 200, await response.text()
-            got, request = caller.calls[-1]
+            rpc_name, request = caller.calls[-1]
             id_getters = {"Job.Plan": lambda r: r.job["ID"], "Job.Deregister": lambda r: r.job_id}
-            assert (got, id_getters.get(called, lambda r: r.id)(request)) == (called, job_id)
+            assert (rpc_name, id_getters.get(called, lambda r: r.id)(request)) == (called, job_id)
 
 
 @pytest.mark.real_time

@@ -393,7 +393,7 @@ def test_a_start_that_fails_names_the_program_and_leaves_nothing(cluster: RealCl
     assert_nothing_left(cluster, alloc)
 
 
-# -- rejected by default --
+# -- rejected by default -----------------------------------------------------------------------------------
 
 AS_IT_COMES = """
 plugin "raw_exec" {

@@ -191,6 +191,6 @@ def test_only_requests_to_killed_processes_fail(cluster: RealCluster) -> None:
                     os.kill(process, signal.SIGKILL)
             cluster.wait_allocs("web", "running", 3, seconds=90)
     assert gentle == {}
-    # Allow a quarter second's worth of requests, which is longer than a request takes.
+    # Allow a quarter second's worth of failures, because a request takes less time than that.
     assert len(traffic.failed.get("death of all tasks of a node", [])) <= RATE / 4
     assert "bad" not in traffic.answers

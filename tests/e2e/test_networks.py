@@ -124,7 +124,7 @@ client {{
     shutil.rmtree(ADDRESSES, ignore_errors=True)
 
 
-# -- helpers --
+# -- helpers -----------------------------------------------------------------------------------------------
 
 
 def fetch(

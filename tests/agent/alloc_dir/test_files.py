@@ -179,7 +179,7 @@ async def test_following_sees_growth_heartbeats_truncation_and_deletion(root: Pa
 
     async def follow() -> None:
         async for frame in files.stream("/task/local/f", offset=0, origin="start", follow=True):
-            seen.append(frame)  # noqa: PERF401 - the list is read meanwhile
+            seen.append(frame)  # noqa: PERF401 - the list is read concurrently
 
     async def until(count: int) -> None:
         async with asyncio.timeout(10):

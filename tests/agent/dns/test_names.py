@@ -89,7 +89,7 @@ def told(name: str, kind: str = "A", *, came_to: str = GATEWAY) -> list[str]:
         ("primary.db.service.nomad", ["10.0.0.0"]),
         ("primary.db.default.service.nomad", ["10.0.0.0"]),
         ("0.db.service.nomad", ["10.0.0.0"]),
-        # If two instances share an index, the healthy one wins; without one, an instance that is not yet healthy.
+        # An index resolves to its healthy instance, or to an unhealthy one if there is none.
         ("1.db.service.nomad", ["10.0.0.1"]),
         ("2.db.service.nomad", ["10.0.0.2"]),
         ("7.db.team.service.nomad", ["10.0.0.7"]),

@@ -291,7 +291,7 @@ async def test_hooks_see_the_driver_network_across_an_agent_restart() -> None:
     for number in (1, 2):
         async with it.world.running(hooks=it.order):
             it.world.servers.want(alloc)
-            await it.world.servers.until(lambda: len(seen) == number)  # noqa: B023 - awaited at once
+            await it.world.servers.until(lambda: len(seen) == number)  # noqa: B023 - awaited immediately
     assert seen == [it.world.driver.network] * 2
 
 

@@ -55,11 +55,15 @@ def contents():
     """The kernel's objects, without handles, marker chains and the order of chains and elements."""
     objects = {}
     for entry in json.loads(nft("-json", "list", "ruleset"))["nftables"][1:]:
-        [(kind, one)] = entry.items()
-        name = one.get("chain", one.get("name"))
+        [(kind, nft_object)] = entry.items()
+        name = nft_object.get("chain", nft_object.get("name"))
         if not name.startswith("v"):
-            body = one["expr"] if kind == "rule" else sorted(map(str, one.get("elem", ())))
-            objects.setdefault((kind, one["family"], name), []).append(body)
+            body = (
+                nft_object["expr"]
+                if kind == "rule"
+                else sorted(map(str, nft_object.get("elem", ())))
+            )
+            objects.setdefault((kind, nft_object["family"], name), []).append(body)
     return objects
 
 

@@ -173,7 +173,7 @@ def test_a_path_cannot_change_the_host() -> None:
     assert url_of(spec(80, path="//example.com")) == "http://127.0.0.1:80//example.com"
 
 
-# -- addresses --
+# -- addresses ---------------------------------------------------------------------------------------------
 
 PORTS = [PortMapping(label="http", value=21000, to=80, host_ip="10.0.0.9")]
 ON_HOST = Place(host_ip="10.0.0.9", ports=PORTS)
@@ -230,7 +230,7 @@ def test_checks_reach_their_own_allocation_and_what_the_operator_allows() -> Non
     assert not may_connect(ON_HOST, "lb.example.com", 80, allowed)
 
 
-# -- aggregating results --
+# -- aggregating results -----------------------------------------------------------------------------------
 
 
 def statuses(one: CheckSpec, *found: str) -> list[str]:

@@ -71,8 +71,8 @@ async def test_other_jobs_namespaces_and_deleted_namespaces_of_the_same_name_are
     }.items():
         node.write(source, text)
     assert node.messages(min_create_index=10) == ["mine"]
-    for one in list(node.live.values()):
-        await node.collect(one.source)
+    for live_logs in list(node.live.values()):
+        await node.collect(live_logs.source)
     assert node.messages(min_create_index=10) == ["mine"]
 
 

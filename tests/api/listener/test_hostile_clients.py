@@ -95,7 +95,7 @@ async def test_a_decompression_bomb_is_rejected(encoding: str) -> None:
         assert (resource.getrusage(resource.RUSAGE_SELF).ru_maxrss - before) / 1024 < 40
 
 
-# -- too deep, or invalid JSON --
+# -- too deep, or invalid JSON -----------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -150,7 +150,7 @@ async def test_a_request_that_two_servers_could_read_differently_is_refused(fiel
         assert closed
 
 
-# -- cross-site --
+# -- cross-site --------------------------------------------------------------------------------------------
 
 
 async def test_cross_origin_writes_are_rejected() -> None:

@@ -22,8 +22,8 @@ def test_a_server_is_joined_by_its_serf_port_and_one_in_use_is_only_a_warning(tm
             server(tmp_path / "a", blocker.getsockname()[1], 1) as first,
             server(tmp_path / "b", serf, 0) as second,
         ):
-            for one in (first, second):
-                one.until(lambda one=one: one.get("/v1/agent/self"), "the API")
+            for agent in (first, second):
+                agent.until(lambda one=agent: one.get("/v1/agent/self"), "the API")
             assert "cannot listen on ports.serf" in first.output
             joined = first.put(f"/v1/agent/join?address=127.0.0.1:{serf}", None)
             assert joined == {"num_joined": 1, "error": ""}

@@ -21,18 +21,18 @@ def test_a_gossip_key_has_32_bytes_and_is_new_each_time(capsys: pytest.CaptureFi
 def test_gossip_keys_are_listed_and_changed_or_the_refusal_is_shown(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    refusal = "1/1 nodes reported failure: there is no gossip"
+    rejection = "1/1 nodes reported failure: there is no gossip"
     answers = {
         "GET /v1/agent/keyring/list": {"Keys": {KEY: 3}, "NumNodes": 3, "Messages": {}},
         "PUT /v1/agent/keyring/use": {"Keys": {}, "NumNodes": 3, "Messages": {}},
-        "PUT /v1/agent/keyring/install": (500, refusal),
+        "PUT /v1/agent/keyring/install": (500, rejection),
     }
     with answering(answers, monkeypatch) as agent:
         assert f"{KEY}  3/3" in run(capsys, "operator", "gossip", "keyring", "list")[1]
         assert "in use" in run(capsys, "operator", "gossip", "keyring", "use", KEY)[1]
         assert agent.asked[-1][2] == {"Key": KEY}
         status, _, error = run(capsys, "operator", "gossip", "keyring", "install", KEY)
-        assert (status, refusal in error) == (1, True)
+        assert (status, rejection in error) == (1, True)
 
 
 def test_setup_vault_checks_jobs_without_a_vault_and_needs_one_for_the_rest(
