@@ -10,7 +10,6 @@ from urllib.parse import urlsplit
 from .local import Json, MemberError, get, log, read_settings, request, run
 
 STUCK_S = 120
-RESTART_S = 20
 WITHOUT_WAL_S = 5
 _SEGMENT_BYTES = 16 << 20
 _OLDEST = "SELECT min(substr(name, 9)) FROM pg_ls_waldir() WHERE name ~ '^[0-9A-F]{24}$'"
@@ -23,11 +22,10 @@ class Rebuilder:
         self._name = name
         self._position: int | None = None
         self._since_s = self._observed_s = 0.0
-        self._has_restarted = False
 
     def reset(self) -> None:
         """The member works, or is being cloned."""
-        self._position, self._has_restarted = None, False
+        self._position = None
 
     def observe(self, patroni: Json) -> None:
         """Replace the data only if recovery stands still, and a working primary does not rely on this copy."""
@@ -47,14 +45,10 @@ class Rebuilder:
             self._since_s += elapsed_s
         elif 0 < position < oldest or stuck_s > STUCK_S:
             # Patroni declines while it is rewinding or recovering from a crash.
-            _, answer = request("/reinitialize", {}, method="POST")
-            log(f"this replica cannot catch up, so it needs a new copy: {answer}")
-            self.reset()
-        elif stuck_s > RESTART_S and patroni.get("state") == "running" and not self._has_restarted:
-            # After a failover, recovery can loop on an invalid record without reconnecting.
-            self._has_restarted = True
-            log("this replica is not following the primary; restarting PostgreSQL")
-            request("/restart", {"role": "replica"}, method="POST", timeout_s=30)
+            status, _ = request("/reinitialize", {}, method="POST")
+            if status == 200:
+                log("this replica cannot catch up, so it needs a new copy")
+                self.reset()
 
 
 def _oldest_wal(leader: Json) -> int | None:

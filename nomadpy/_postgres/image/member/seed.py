@@ -13,6 +13,16 @@ from pathlib import Path
 from .local import STAGING, MemberError, Settings, log, publish_staging, request, run, sql
 
 _LOG = Path("/tmp/seed.log")
+_PRIVATE = (
+    "--listen_addresses=",
+    "--unix_socket_directories=/tmp",
+    "--archive_mode=off",
+    "--synchronous_standby_names=",
+    "--shared_buffers=64MB",
+    "--log_statement=none",
+    f"--hba_file={STAGING}/pg_hba.conf",
+    f"--ident_file={STAGING}/pg_ident.conf",
+)
 _RECOVERY_SETTING = re.compile(r"^(restore_command|recovery_target\w*) .*\n", re.MULTILINE)
 
 
@@ -52,6 +62,15 @@ def clone(connection: str) -> None:
     """Copy the primary's data."""
     with _staging():
         run("pg_basebackup", "-w", "--checkpoint=fast", "-D", str(STAGING), "-d", connection)
+        # If the copy's first start is delayed, Patroni recovers it as a crashed primary, which
+        # forks its WAL. Once it has run as a standby, that cannot happen.
+        (STAGING / "standby.signal").touch()
+        pg_ctl = ("pg_ctl", "-D", str(STAGING), "--timeout=86400")
+        options = " ".join((*_PRIVATE, "--port=5433", "--primary_conninfo="))
+        run(*pg_ctl, "-l", str(_LOG), "-o", options, "start")
+        run(*pg_ctl, "stop")
+        # Patroni would reuse these options.
+        (STAGING / "postmaster.opts").unlink()
 
 
 def choose_stanza(source: str, stanzas: list[str]) -> str:
@@ -83,17 +102,7 @@ def _restore(source: str, target: str) -> None:
 @contextlib.contextmanager
 def _private_server() -> Iterator[None]:
     """Finish recovery in a server that nobody else can reach, and that writes nothing to the source's archive."""
-    options = (
-        "--listen_addresses=",
-        "--unix_socket_directories=/tmp",
-        "--archive_mode=off",
-        "--hot_standby=off",
-        "--synchronous_standby_names=",
-        "--shared_buffers=64MB",
-        "--log_statement=none",
-        f"--hba_file={STAGING}/pg_hba.conf",
-        f"--ident_file={STAGING}/pg_ident.conf",
-    )
+    options = (*_PRIVATE, "--hot_standby=off")
     with _LOG.open("w") as output:
         server = subprocess.Popen(["postgres", "-D", STAGING, *options], stderr=output)
     try:
