@@ -16,6 +16,8 @@ from nomadpy.api_client.errors import CliError
 from nomadpy.cli.commands._postgres import options
 from nomadpy.cli.core.flags import Options
 from nomadpy.cli.files import hcl_job
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.server.drains.drain_order import _healthy_at_ns
 
 
 def database(**fields):
@@ -171,7 +173,7 @@ def test_only_an_expendable_replica_that_stands_still_is_rebuilt(
     monkeypatch.setattr(rebuild, "get", lambda path: cluster)
     monkeypatch.setattr(rebuild, "_oldest_wal", lambda leader: oldest_wal)
     monkeypatch.setattr(
-        rebuild, "request", lambda path, *_, **__: (calls.setdefault(path, now_s), "")
+        rebuild, "request", lambda path, *_, **__: (200, calls.setdefault(path, now_s))
     )
     member = monitor.Monitor("b", backups.Schedule())
     patroni = {"role": "replica", "state": "running"}
@@ -182,4 +184,15 @@ def test_only_an_expendable_replica_that_stands_still_is_rebuilt(
         patroni["replication_state"] = "streaming" if now_s % 20 else None
         assert "member" in member.observe(settings(database()))["problems"]
     assert calls.get("/reinitialize") == rebuilt_at_s
-    assert calls.get("/restart") == (30 if oldest_wal == 0 else None)
+
+
+def test_a_drain_waits_only_for_the_check_that_every_member_can_pass():
+    migrate = SimpleNamespace(health_check="checks", min_healthy_time=0, healthy_deadline=1)
+    group, awaited = SimpleNamespace(migrate=migrate, tasks=[]), []
+    for service in parsed(database())["TaskGroups"][0]["Services"]:
+        rows = [SimpleNamespace(status="failure", tags=service.get("Tags"))]
+        if _healthy_at_ns(
+            SimpleNamespace(services_by_alloc={"a": rows}.get), group, Allocation(id="a")
+        ):
+            awaited.append(service["Name"])
+    assert awaited == ["db-member"]

@@ -22,6 +22,7 @@ from nomadpy.models.nodes.drain_progress import DrainingAllocation
 from nomadpy.models.nodes.node import Node
 from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.scheduler.availability import Budget, budget_of, is_moving, is_up, up_since_ns
+from nomadpy.server.health._service_roles import TAGS as HEALTH_TAGS
 from nomadpy.server.scheduling import new_evaluations
 from nomadpy.state.engine.snapshot import Snapshot
 
@@ -314,7 +315,10 @@ def _healthy_at_ns(snapshot: Snapshot, group: TaskGroup, alloc: Allocation) -> i
         return 0
     unready = _is_starting(group, alloc) or (
         migrate.health_check == "checks"
-        and any(row.status for row in snapshot.services_by_alloc(alloc.id))
+        and any(
+            row.status and HEALTH_TAGS.isdisjoint(row.tags or ())
+            for row in snapshot.services_by_alloc(alloc.id)
+        )
     )
     wait_ns = max(migrate.min_healthy_time, migrate.healthy_deadline if unready else 0)
     return up_since_ns(alloc) + wait_ns if wait_ns else 0
