@@ -42,12 +42,17 @@ def delete(tx: Transaction, names: Iterable[str], *, region: str) -> None:
             raise InvalidRequestError("can not delete default namespace", status=500)
         if tx.delete(schema.NAMESPACES, name) is None:
             raise NotFoundError("Namespace not found")
-        web_certificates.delete_namespace(tx, name)
-        _alerts.delete_namespace(tx, name)
-        images.delete_namespace(tx, name)
+        _delete_contents(tx, name)
         problems += [f'namespace "{name}" {reason}: [{region}]' for reason in left_in(tx, name)]
     if problems:
         raise ValidationError(format_errors(problems))
+
+
+def _delete_contents(tx: Transaction, name: str) -> None:
+    """Delete the rows that a later namespace with the same name must not inherit."""
+    web_certificates.delete_namespace(tx, name)
+    _alerts.delete_namespace(tx, name)
+    images.delete_namespace(tx, name)
 
 
 def left_in(tx: Reads, name: str) -> list[str]:

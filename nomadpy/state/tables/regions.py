@@ -14,7 +14,7 @@ from nomadpy.models.cluster.regions import RegionServer, RowKey, SharedRows
 from nomadpy.state import schema
 from nomadpy.state.engine.transaction import Transaction
 from nomadpy.state.reads import Reads
-from nomadpy.state.tables import _alerts, acl, namespaces
+from nomadpy.state.tables import acl, namespaces
 
 SHARED_TABLES = SharedRows.__struct_fields__
 """Rows refer only to rows of earlier tables."""
@@ -82,6 +82,6 @@ def drop_copies(tx: Transaction, source: str, keys: Iterable[RowKey]) -> None:
             if in_use(tx, key):
                 continue
             tx.delete(schema.TABLES[table], name)
-            if table == schema.NAMESPACES.name:
-                _alerts.delete_namespace(tx, name)
+            if table == schema.NAMESPACES.name and tx.log_format() >= 11:
+                namespaces._delete_contents(tx, name)
         tx.delete(schema.COPIES, key)
