@@ -1,4 +1,4 @@
-"""A network and a disk of a test's own, so that its faults strike nothing else on the machine."""
+"""A private network and disk, so that a test's faults affect nothing else on the machine."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from nomadpy.runtime import libc
 
 @pytest.fixture(scope="module")
 def own_network() -> Iterator[None]:
-    """This thread, and all that it starts, is in a new network namespace."""
+    """Run this thread and its children in a new network namespace."""
     with open("/proc/thread-self/ns/net", "rb") as before:
         libc.unshare(libc.CLONE_NEWNET)
         try:

@@ -1,4 +1,4 @@
-"""Control groups: what is written in the old and the new form; and, for root, what the kernel makes of it."""
+"""The files written for cgroup v1 and v2 and, as root, their enforcement by the kernel."""
 
 from __future__ import annotations
 
@@ -28,16 +28,16 @@ cgroup2 /sys/fs/cgroup/unified cgroup2 rw 0 0
 
 
 def text(folder: Path, name: str, content: str | None = None) -> str:
-    """Write a file of a group, or read it."""
+    """Read or write a cgroup file."""
     if content is not None:
         (folder / name).write_text(content)
     return (folder / name).read_text().strip()
 
 
-# -- forms ------------------------------------------------------------------------------------------------------
+# -- cgroup versions --
 
 
-def test_the_old_form_is_used_where_all_controllers_are_in_it() -> None:
+def test_v1_is_used_if_it_has_all_controllers() -> None:
     trees = Trees(OLD)
     assert trees.is_old
     assert trees.missing() == ""
@@ -49,7 +49,7 @@ def test_the_old_form_is_used_where_all_controllers_are_in_it() -> None:
     assert len(group.folders) == 3
 
 
-def test_the_new_form_is_used_where_it_hands_all_controllers_down(tmp_path: Path) -> None:
+def test_v2_is_used_if_it_delegates_all_controllers(tmp_path: Path) -> None:
     (tmp_path / "cgroup.controllers").write_text("cpuset cpu io memory pids\n")
     (tmp_path / "cgroup.subtree_control").write_text("")
     (tmp_path / "kit").mkdir()
@@ -62,7 +62,7 @@ def test_the_new_form_is_used_where_it_hands_all_controllers_down(tmp_path: Path
     assert trees.group("kit", "a").folders == [tmp_path / "kit/a"]
 
 
-def test_what_is_lacking_is_named(tmp_path: Path) -> None:
+def test_error_names_what_is_missing(tmp_path: Path) -> None:
     (tmp_path / "cgroup.controllers").write_text("cpuset cpu\n")
     trees = Trees(f"cgroup2 {tmp_path} cgroup2 rw 0 0\n")
     assert trees.missing() == "needs the cgroup controllers memory, pids"
@@ -71,7 +71,7 @@ def test_what_is_lacking_is_named(tmp_path: Path) -> None:
     assert half.missing() == "needs cgroups with cpu, memory, pids"
 
 
-def test_limits_in_the_new_form(tmp_path: Path) -> None:
+def test_v2_limits(tmp_path: Path) -> None:
     folder = tmp_path / "a"
     folder.mkdir()
     for name in ("cpu.max", "memory.max", "memory.high", "memory.swap.max", "pids.max"):
@@ -95,7 +95,7 @@ def test_limits_in_the_new_form(tmp_path: Path) -> None:
     assert {text(folder, n) for n in ("memory.max", "memory.high", "pids.max")} == {"max"}
 
 
-def test_limits_in_the_old_form(tmp_path: Path) -> None:
+def test_v1_limits(tmp_path: Path) -> None:
     group = OldGroup({"cpu": tmp_path / "1", "memory": tmp_path / "2", "pids": tmp_path / "2"}, "a")
     assert group.folders == [tmp_path / "1/a", tmp_path / "2/a"]
     group.make()
@@ -156,7 +156,7 @@ while True:
 
 
 def grow(process: subprocess.Popen[str]) -> str:
-    """Let it take a mebibyte more; how many it has, "" when it is gone."""
+    """Make the process allocate 1 MiB more. Return its total, or "" if it has exited."""
     assert process.stdin is not None
     assert process.stdout is not None
     try:
@@ -169,7 +169,7 @@ def grow(process: subprocess.Popen[str]) -> str:
 
 @needs_groups
 @pytest.mark.real_time
-def test_a_process_that_needs_more_than_it_may_have_is_killed(group: Group) -> None:
+def test_process_over_its_memory_limit_is_killed(group: Group) -> None:
     with run(group, GROW) as process:
         assert process.stdout is not None
         assert process.stdout.readline() == "2\n"
@@ -185,7 +185,7 @@ def test_a_process_that_needs_more_than_it_may_have_is_killed(group: Group) -> N
 @needs_groups
 @pytest.mark.real_time
 @pytest.mark.skipif(not machine_trees().is_old, reason="the new form delays, and does not stop")
-def test_a_process_that_may_wait_for_memory_goes_on_when_there_is_some(group: Group) -> None:
+def test_process_waiting_for_memory_resumes_when_it_is_available(group: Group) -> None:
     with run(group, GROW.replace("    input()\n", "")) as process:
         assert process.stdout is not None
         assert process.stdout.readline() == "2\n"
@@ -200,7 +200,7 @@ def test_a_process_that_may_wait_for_memory_goes_on_when_there_is_some(group: Gr
 
 
 def state(pid: int) -> str:
-    """A process's state, as ps says it."""
+    """Return the process state, as in ps."""
     return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0]
 
 
@@ -227,7 +227,7 @@ for _ in sys.stdin:
 
 @needs_groups
 @pytest.mark.real_time
-def test_a_tenth_of_a_processor_is_a_tenth(group: Group) -> None:
+def test_cpu_limit_of_ten_percent_is_enforced(group: Group) -> None:
     group.limit_cpu(0.1)
     code = "import time\nbegan = time.monotonic()\nwhile time.process_time() < 0.3: pass\nprint(time.monotonic() - began)"
     with run(group, code) as process:

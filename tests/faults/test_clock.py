@@ -1,4 +1,4 @@
-"""Clocks of single processes that jump and run wrong while the machine's own goes on."""
+"""Per-process clock jumps and drift that leave the system clock unchanged."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ pytestmark = [
 
 
 class Shown:
-    """A process that lives by a faulty clock and says what it sees."""
+    """A process that reports the time on its faulty clock."""
 
     def __init__(self, folder: Path) -> None:
         self.clock = FaultyClock(folder / "node.clock")
@@ -42,7 +42,7 @@ class Shown:
         )
 
     def skews(self) -> list[float]:
-        """How far each way of asking for the time is from the machine's clock, and then its monotonic clock from ours."""
+        """Return each time API's offset from the system clock, followed by the monotonic clock's offset."""
         assert self.process.stdin is not None
         assert self.process.stdout is not None
         clock = SystemClock()
@@ -53,7 +53,6 @@ class Shown:
         return [*(wall - real for wall in walls), steady - monotonic]
 
     def close(self) -> None:
-        """End the process."""
         self.process.communicate()
         self.clock.close()
 
@@ -68,7 +67,7 @@ def shown(tmp_path: Path) -> Iterator[Shown]:
 NEAR = pytest.approx(0.0, abs=5.0)
 
 
-def test_every_way_to_ask_for_the_time_sees_the_jump_and_the_monotonic_clock_none(
+def test_jump_affects_every_wall_clock_api_but_not_the_monotonic_clock(
     shown: Shown,
 ) -> None:
     assert shown.skews() == [NEAR] * 5
@@ -84,7 +83,7 @@ def test_every_way_to_ask_for_the_time_sees_the_jump_and_the_monotonic_clock_non
     assert shown.skews() == [NEAR] * 5
 
 
-def test_a_clock_that_drifts_is_wrong_by_more_and_more(shown: Shown) -> None:
+def test_drift_accumulates(shown: Shown) -> None:
     shown.clock.run_at(1000.0)
     while shown.skews()[0] < 100.0:
         pass
@@ -97,7 +96,7 @@ def test_a_clock_that_drifts_is_wrong_by_more_and_more(shown: Shown) -> None:
         shown.clock.run_at(0)
 
 
-def test_a_process_that_starts_later_lives_by_the_same_clock(shown: Shown, tmp_path: Path) -> None:
+def test_later_process_shares_the_same_clock(shown: Shown, tmp_path: Path) -> None:
     shown.clock.bump(600)
     told = subprocess.run(
         [sys.executable, "-c", "import time; print(time.time())"],
@@ -109,7 +108,7 @@ def test_a_process_that_starts_later_lives_by_the_same_clock(shown: Shown, tmp_p
 
 
 class StillClock:
-    """A machine's clock that stands."""
+    """A frozen system clock."""
 
     def __init__(self) -> None:
         self.ns = 1_000_000_000_000

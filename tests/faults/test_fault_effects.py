@@ -1,4 +1,4 @@
-"""What the process of a fault does to packets, disk, memory and CPU, and that nothing of it stays."""
+"""A fault process's effects on packets, disk, memory and CPU, and their cleanup."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def fault(
     link: Link = LINK,
     begin_s: int = 60,
 ) -> Iterator[psutil.Process]:
-    """A fault of a node that reaches no server."""
+    """Run a fault on a node that cannot reach any server."""
     before = set(psutil.Process().children())
     order = Order(
         fault=NodeFault(id="f", node="n1", fault=kind, duration=for_s * 10**9),
@@ -62,7 +62,7 @@ def fault(
 
 
 def sent(source: str, target: str, count: int = 1) -> socket.socket:
-    """A socket to which numbered datagrams are on their way."""
+    """Send numbered datagrams and return the receiving socket."""
     receiver = socket.socket(type=socket.SOCK_DGRAM)
     receiver.setsockopt(socket.SOL_SOCKET, SO_RCVBUFFORCE, 16 << 20)
     receiver.bind((target, 0))
@@ -134,9 +134,7 @@ def test_a_share_of_packets_is_lost_and_a_second_fault_does_not_cancel_it(tmp_pa
 
 @pytest.mark.long
 @pytest.mark.parametrize(("prefix", "mask"), [("192.0.2.", "/24"), ("2001:db8::", "/64 nodad")])
-def test_a_host_with_an_interface_is_slow_for_its_neighbour(
-    tmp_path: Path, prefix: str, mask: str
-) -> None:
+def test_delay_on_an_interface_affects_its_neighbor(tmp_path: Path, prefix: str, mask: str) -> None:
     listen = "import socket, sys; s = socket.create_server(('', 80), family=10, dualstack_ipv6=True); print(flush=True); sys.stdin.read()"
     command = ["unshare", "--net", sys.executable, "-c", listen]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as neighbour:
@@ -173,7 +171,7 @@ def test_a_disk_is_kept_full_and_is_free_when_the_process_is_killed(small_disk: 
 
 
 @pytest.mark.long
-def test_memory_and_cpu_are_taken_at_the_same_time(tmp_path: Path) -> None:
+def test_memory_and_cpu_pressure_run_concurrently(tmp_path: Path) -> None:
     with (
         fault(tmp_path, "memory-pressure", 100 << 20) as memory,
         fault(tmp_path, "cpu-pressure", 1) as cpu,
@@ -191,7 +189,7 @@ def test_the_clock_is_wrong_until_the_timer_ends_the_fault(tmp_path: Path) -> No
         )
 
 
-def test_a_fault_does_not_begin_after_its_caller_has_given_up(tmp_path: Path) -> None:
+def test_a_fault_does_not_start_after_its_caller_has_given_up(tmp_path: Path) -> None:
     with (
         pytest.raises(InvalidRequestError, match="did not start within"),
         fault(tmp_path, "partition", begin_s=0),

@@ -1,4 +1,4 @@
-"""The faulty disk: what is durable, against a model, with and without FUSE; errors, delays, lies, a full disk; its undoing."""
+"""The faulty disk: durability against a model (with and without FUSE), errors, delays, fake fsyncs, a full disk and cleanup."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ MISSING = Disks.missing()
 needs_fuse = pytest.mark.skipif(bool(MISSING), reason=MISSING)
 
 
-# -- a model of a disk: each node has what it is and what of it is durable --------------------------------------
+# -- disk model: each node has a current and a durable state --
 
 
 class File:
@@ -85,7 +85,7 @@ OPERATIONS = (
 
 
 class World:
-    """Random operations on a folder and on the model at once."""
+    """Applies random operations to both a directory and the model."""
 
     def __init__(self, folder: Path, seed: int, disk: Unsynced | None = None) -> None:
         self.folder = folder
@@ -243,7 +243,7 @@ class World:
 
 
 class DirectWorld(World):
-    """The same without FUSE: the calls that faultfs makes of Unsynced."""
+    """Bypasses FUSE and calls Unsynced as faultfs does."""
 
     disk: Unsynced
 
@@ -304,7 +304,7 @@ def fresh(folder: Path) -> Unsynced:
 
 
 @pytest.mark.parametrize("seed", range(40))
-def test_a_cut_leaves_exactly_what_was_made_durable(tmp_path: Path, seed: int) -> None:
+def test_power_cut_leaves_exactly_the_durable_data(tmp_path: Path, seed: int) -> None:
     disk = fresh(tmp_path)
     world = DirectWorld(disk.tree, seed, disk)
     for number in range(250):
@@ -319,7 +319,7 @@ def test_a_cut_leaves_exactly_what_was_made_durable(tmp_path: Path, seed: int) -
 
 
 @pytest.mark.parametrize("seed", range(30))
-def test_a_torn_cut_keeps_what_is_durable_and_mixes_the_rest_by_sectors(
+def test_torn_power_cut_keeps_durable_data_and_mixes_other_sectors(
     tmp_path: Path, seed: int
 ) -> None:
     chance = random.Random(seed)
@@ -348,7 +348,7 @@ def test_a_torn_cut_keeps_what_is_durable_and_mixes_the_rest_by_sectors(
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_of_names_a_torn_cut_keeps_the_first_changes(tmp_path: Path, seed: int) -> None:
+def test_torn_power_cut_keeps_a_prefix_of_directory_changes(tmp_path: Path, seed: int) -> None:
     disk = fresh(tmp_path)
     for number in range(20):
         os.close(disk.create(f"/{number:02}", os.O_RDWR, 0o600))
@@ -357,7 +357,7 @@ def test_of_names_a_torn_cut_keeps_the_first_changes(tmp_path: Path, seed: int) 
     assert kept == [f"{n:02}" for n in range(len(kept))]
 
 
-def test_a_file_behind_a_name_survives_until_its_replacement_is_durable(tmp_path: Path) -> None:
+def test_file_survives_until_its_replacement_is_durable(tmp_path: Path) -> None:
     disk = fresh(tmp_path)
     for name, data in (("/config", b"old"), ("/config.new", b"new")):
         handle = disk.create(name, os.O_RDWR, 0o600)
@@ -375,7 +375,7 @@ def test_a_file_behind_a_name_survives_until_its_replacement_is_durable(tmp_path
     assert tree_on_disk(disk.tree) == {"config": b"new"}
 
 
-def test_rules_choose_by_operation_path_and_chance() -> None:
+def test_rules_match_by_operation_path_and_probability() -> None:
     rules = Rules(SeededEntropy(1))
     rules.add(Rule(operations=["write"], pattern="log$", error="EIO"))
     rules.add(Rule(operations=["fsync"], probability=0.5, error="ENOSPC"))
@@ -397,12 +397,12 @@ def test_rules_choose_by_operation_path_and_chance() -> None:
 
 
 @pytest.mark.parametrize("rule", [{"operations": ["wash"]}, {"operations": [], "error": "EPERM"}])
-def test_a_rule_that_makes_no_sense_is_refused(rule) -> None:
+def test_invalid_rule_is_rejected(rule) -> None:
     with pytest.raises(ValueError, match="unknown operation or error"):
         Rules(SeededEntropy(1)).add(Rule(**rule))
 
 
-def test_an_operation_that_waits_goes_on_when_the_rules_are_cleared() -> None:
+def test_an_operation_that_waits_continues_when_the_rules_are_cleared() -> None:
     rules = Rules(SeededEntropy(1))
     rules.add(Rule(operations=["fsync"], delay_s=600))
     over = threading.Event()
@@ -421,7 +421,7 @@ def test_an_operation_that_waits_goes_on_when_the_rules_are_cleared() -> None:
     thread.join()
 
 
-def test_a_full_disk_takes_what_fits_and_then_nothing() -> None:
+def test_full_disk_accepts_a_partial_write_and_then_fails() -> None:
     space = Space()
     assert space.take(1 << 40) == 1 << 40
     space.free = 100
@@ -535,7 +535,7 @@ def test_a_full_disk_is_full_until_there_is_space(mount: Mount) -> None:
 
 
 @needs_fuse
-def test_a_lying_disk_says_yes_and_forgets(mount: Mount) -> None:
+def test_lying_disk_acknowledges_fsync_and_loses_the_data(mount: Mount) -> None:
     honest, lied = mount.mounted_at / "honest", mount.mounted_at / "lied"
 
     def write(file: Path, data: bytes) -> None:
@@ -556,7 +556,7 @@ def test_a_lying_disk_says_yes_and_forgets(mount: Mount) -> None:
 
 
 @needs_fuse
-def test_a_disk_that_lies_no_more_has_written_what_it_lied_about(mount: Mount) -> None:
+def test_disk_flushes_pending_data_when_it_stops_lying(mount: Mount) -> None:
     mount.ask("fault", operations=["fsync", "fsyncdir"], lie=True)
     (mount.mounted_at / "gone").write_bytes(b"x")
     (mount.mounted_at / "gone").unlink()
@@ -600,7 +600,7 @@ def test_a_process_that_outlives_the_power_can_do_nothing(mount: Mount) -> None:
 
 @needs_fuse
 def test_sqlite_keeps_every_commit_over_power_cuts(mount: Mount) -> None:
-    # A program that is known to be careful, as a check of the check.
+    # SQLite is known to be crash-safe, so this validates the disk itself.
     commits = 0
     for torn in (0.0, 0.3, 0.7, 0.0, 0.5):
         program = (
@@ -627,7 +627,7 @@ def test_sqlite_keeps_every_commit_over_power_cuts(mount: Mount) -> None:
 
 
 @needs_fuse
-def test_what_a_killed_kit_left_mounted_is_healed(tmp_path: Path) -> None:
+def test_heal_removes_the_mounts_of_a_killed_kit(tmp_path: Path) -> None:
     disk = tmp_path / "nomadpy-jepsen-disk"
     program = (
         "import os, signal, sys\n"

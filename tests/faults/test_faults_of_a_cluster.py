@@ -1,4 +1,4 @@
-"""Nodes of a real cluster break themselves when they are asked to, and mend themselves."""
+"""Nodes of a real cluster inject faults on request and recover automatically."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ def token(cluster: RealCluster, name: str, rules: str) -> str:
 
 
 def pid_of(daemon: Daemon) -> int:
-    """Who holds the node's data directory: its process may have been started again."""
+    """Return the PID that holds the data directory, because the agent may have restarted."""
     return int((daemon.folder / "data" / "agent.lock").read_text(encoding="ascii") or 0)
 
 
@@ -77,7 +77,7 @@ def state_of(pid: int) -> str:
 
 
 def fault(cluster: RealCluster, secret: str, kind: str, length_s: int = 1, **more: str) -> str:
-    """Ask for a fault; return why it was refused, or ""."""
+    """Request a fault. Return the rejection reason, or ""."""
     caller = cluster.api(cluster.servers[0])
     caller.token = secret
     job_id, where = more.pop("job", ""), "&".join(f"{k}={v}" for k, v in more.items())
@@ -89,7 +89,7 @@ def fault(cluster: RealCluster, secret: str, kind: str, length_s: int = 1, **mor
     return ""
 
 
-def test_faults_need_their_right_and_a_listed_target_and_end_by_themselves(
+def test_faults_need_permission_and_a_listed_target_and_expire(
     cluster: RealCluster,
 ) -> None:
     tester, writer = token(cluster, "tester", TESTER), token(cluster, "writer", WRITER)
@@ -124,7 +124,7 @@ def test_faults_need_their_right_and_a_listed_target_and_end_by_themselves(
     until(lambda: state_of(leader) == "T", seconds=10, what="the paused leader")
     until(lambda: state_of(leader) in ("S", "R"), seconds=10, what="the leader to go on")
 
-    # A killed agent is started again with what it had: its task runs on.
+    # A killed agent restarts with its state, and its task keeps running.
     assert not fault(cluster, tester, "kill-agent", node_id=node)
     until(lambda: state_of(agent) in ("", "Z"), seconds=20, what="the end of the agent")
     until(

@@ -1,4 +1,4 @@
-"""The schedule of faults as users write it."""
+"""Parsing fault schedules."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from nomadpy.faults.schedule import LENGTH_S, MAX_FAULTS, MAX_S, parse_schedule
 NAMES = ("db", "kill-leader", "net.slow")
 
 
-def test_entries_have_a_beginning_and_a_length_and_come_in_order() -> None:
+def test_entries_have_a_start_and_duration_and_are_sorted() -> None:
     steps = parse_schedule(" kill-leader@1m , db@10s+500ms,db@20s+1.5s,", NAMES)
     assert [(s.nemesis, s.start_s, s.end_s) for s in steps] == [
         ("db", 10.0, 10.5),
@@ -42,7 +42,7 @@ def test_entries_have_a_beginning_and_a_length_and_come_in_order() -> None:
         ("db@1s," * (MAX_FAULTS + 1), "the limit is 1000"),
     ],
 )
-def test_a_wrong_schedule_says_what_is_wrong(text: str, why: str) -> None:
+def test_invalid_schedule_error_names_the_problem(text: str, why: str) -> None:
     with pytest.raises(ValueError, match=re.escape(why)):
         parse_schedule(text, NAMES)
 
@@ -54,7 +54,7 @@ PIECES = st.sampled_from(
 
 @settings(max_examples=60)
 @given(st.lists(PIECES, max_size=12).map("".join) | st.text(max_size=40))
-def test_any_text_is_a_sound_schedule_or_an_error_of_one_line(text: str) -> None:
+def test_any_text_gives_a_valid_schedule_or_a_one_line_error(text: str) -> None:
     try:
         steps = parse_schedule(text, NAMES)
     except ValueError as error:

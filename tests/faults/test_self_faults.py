@@ -39,23 +39,21 @@ ALLOWED = 'chaos { enabled = true targets = ["n1", "job/web", "job/db@prod"] }'
         (ALLOWED, FaultStart(fault="kill-task", job="db"), '"job/db" is not among the targets'),
     ],
 )
-def test_a_node_strikes_only_what_its_configuration_lists(
-    text: str, request_: FaultStart, why: str
-) -> None:
+def test_node_allows_only_configured_targets(text: str, request_: FaultStart, why: str) -> None:
     config = load_text(f'data_dir = "/tmp/x"\nserver {{ enabled = true }}\n{text}')
     found = refusal(config, "n1", request_)
     assert why in found
     assert bool(found) == bool(why)
 
 
-def test_every_fault_has_an_effect_and_a_form_that_can_be_read() -> None:
+def test_every_fault_has_an_effect_and_a_parsable_syntax() -> None:
     forms = [parse_fault(form) for form in FORMS.replace(" or ", ", ").split(", ")]
     assert {form and form.kind for form in forms} == set(KINDS) == {*EFFECTS, KILL_TASK}
     amounts = [parse_amount(form.kind, form.amount) for form in forms if form and form.amount]
     assert amounts == [0.2, 0.3, -30, 512 << 20, 2]
 
 
-def test_a_missing_node_is_the_leader_and_an_empty_one_is_a_mistake() -> None:
+def test_a_missing_node_is_the_leader_and_an_empty_one_is_an_error() -> None:
     assert parse_fault("packet-slow=200ms") == Wanted("packet-slow", "200ms", "")
     assert parse_fault("packet-slow=200ms:") is None
     assert parse_fault("partition=") is None
@@ -66,7 +64,7 @@ def test_a_missing_node_is_the_leader_and_an_empty_one_is_a_mistake() -> None:
     "packet-slow=200 packet-slow=-1s packet-loss=0.3 packet-loss=nan% packet-loss=101% clock-skew=0s clock-skew=2h "
     "memory-pressure=512 cpu-pressure=1.5 cpu-pressure= partition=1".split(),
 )
-def test_an_unclear_or_excessive_amount_is_refused(written: str) -> None:
+def test_an_unclear_or_excessive_amount_is_rejected(written: str) -> None:
     kind, amount = written.split("=")
     with pytest.raises(InvalidRequestError, match=kind):
         parse_amount(kind, amount)
@@ -74,7 +72,7 @@ def test_an_unclear_or_excessive_amount_is_refused(written: str) -> None:
 
 @settings(derandomize=True, deadline=None)
 @given(st.sampled_from(sorted(KINDS)), st.text("0123456789.-+e%smhMiB:= ²") | st.text())
-def test_any_text_is_a_finite_amount_or_is_refused(kind: str, text: str) -> None:
+def test_any_text_is_a_finite_amount_or_is_rejected(kind: str, text: str) -> None:
     wanted = parse_fault(f"{kind}={text}")
     with contextlib.suppress(InvalidRequestError):
         assert math.isfinite(parse_amount(kind, wanted.amount if wanted else text))
@@ -82,14 +80,14 @@ def test_any_text_is_a_finite_amount_or_is_refused(kind: str, text: str) -> None
 
 @settings(derandomize=True, deadline=None)
 @given(st.binary(max_size=40), st.binary(max_size=40))
-def test_a_packets_number_is_found_behind_other_attributes(other: bytes, noise: bytes) -> None:
+def test_packet_id_is_found_after_other_attributes(other: bytes, noise: bytes) -> None:
     head = struct.pack("=IHHII4x", 0, 0x300, 0, 0, 0)
     before = struct.pack("=HH", 4 + len(other), 9) + other + bytes(-len(other) % 4)
     assert packet_number(head + before + struct.pack("=HH", 11, 1) + (77).to_bytes(4) + noise) == 77
     assert (packet_number(head + noise) or 0) < 1 << 32
 
 
-def test_a_network_fault_strikes_the_nodes_interface_or_its_own_loopback_address() -> None:
+def test_network_fault_targets_the_node_interface_or_loopback_address() -> None:
     interfaces = {"lo": ["127.0.0.1"], "eth1:0": ["192.0.2.7"]}
     assert link_of(["203.0.113.1", "192.0.2.7"], 4646, interfaces).interface == "eth1"
     assert link_of(["127.0.1.4"], 4646, interfaces).interface == ""
@@ -102,7 +100,7 @@ def report(fault_id: str, *, ended: bool = False) -> FaultReport:
     return FaultReport(fault=NodeFault(id=fault_id, node="n1", fault="partition"), ended=ended)
 
 
-async def test_a_stop_is_answered_when_the_node_has_undone_the_fault() -> None:
+async def test_stop_returns_after_the_node_undoes_the_fault() -> None:
     board = ActiveFaults()
     assert not board.hear(report("a"))
     stopping = asyncio.create_task(board.stop("a"))
@@ -112,11 +110,11 @@ async def test_a_stop_is_answered_when_the_node_has_undone_the_fault() -> None:
     assert not stopping.done()
     board.hear(report("a", ended=True))
     assert (await stopping).id == "a"
-    board.hear(report("a"))  # a report that was overtaken
+    board.hear(report("a"))  # a stale report
     assert [fault.id for fault in board.running()] == ["b"]
 
 
-async def test_the_stop_of_a_silent_fault_is_no_success() -> None:
+async def test_stopping_an_unresponsive_fault_fails() -> None:
     board = ActiveFaults()
     board.hear(report("a"))
     with pytest.raises(DeadlineError, match="n1 did not confirm"):

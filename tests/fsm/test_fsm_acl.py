@@ -101,7 +101,7 @@ def test_a_one_time_token_is_exchanged_once_and_in_time(m: Machine) -> None:
     assert not list(m.state.one_time_tokens())
 
 
-def test_a_role_has_policies_that_exist_and_a_name_of_its_own(m: Machine) -> None:
+def test_role_needs_existing_policies_and_a_unique_name(m: Machine) -> None:
     reader = Role(id="r1", name="readers", policies=[RolePolicy(name="read")])
     m.refused(ACLRoleUpsert(roles=[reader]))
     m.run(ACLPolicyUpsert(policies=[Policy(name="read", rules="{}")]))
@@ -121,6 +121,6 @@ def test_workload_policies_are_found_by_job(m: Machine) -> None:
     assert not m.state.acl_policies_by_job("default", "web")
 
 
-def test_no_secret_is_in_a_representation() -> None:
+def test_repr_contains_no_secrets() -> None:
     one_time = OneTimeToken(one_time_secret_id="hidden", accessor_id="t1", expires_ns=9)
     assert "hidden" not in repr(one_time) + repr(Token(accessor_id="t1", secret_id="hidden"))

@@ -1,4 +1,4 @@
-"""The state machine as raft sees it: repeated requests, refusals, bugs, snapshots."""
+"""The state machine's Raft interface: retries, rejections, bugs and snapshots."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def test_a_repeated_request_gives_the_first_result_and_changes_nothing() -> None
     assert len(m.state.job_versions("default", "web")) == 1
 
 
-def test_a_repeated_request_that_was_refused_is_refused_alike() -> None:
+def test_retry_of_a_rejected_request_gets_the_same_error() -> None:
     m = Machine()
     m.run(JobRegister(job=job()))
     command = JobRegister(job=job(count=3), enforce_index=0)
@@ -66,7 +66,7 @@ def test_requests_without_an_id_are_all_applied() -> None:
     assert len(m.state.job_versions("default", "web")) == 2
 
 
-def test_requests_are_forgotten_by_number_and_by_age_oldest_first(
+def test_requests_are_evicted_by_count_and_age_oldest_first(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(dedup, "EARLY_FORMAT_MAX_REQUESTS", 3)
@@ -91,7 +91,7 @@ def test_requests_are_forgotten_by_number_and_by_age_oldest_first(
 
 
 def repeated_after(others: int, log_format: int) -> int:
-    """The priority of a job after its first write was repeated, with that many writes since."""
+    """Return the job's priority after retrying its first write, `others` writes later."""
     m = Machine()
     m.run(ClusterMetadataSet(cluster_id="c1", log_format=log_format))
     m.try_run(JobRegister(job=job(priority=10)), request_id="one")
@@ -109,11 +109,11 @@ def repeated_after(others: int, log_format: int) -> int:
 def test_a_write_repeated_after_many_others_is_applied_once() -> None:
     assert repeated_after(dedup.EARLY_FORMAT_MAX_REQUESTS, 4) == 90
     assert repeated_after(dedup.MAX_REQUESTS - 2, 4) == 90
-    # Servers of the version before forget it here, and those of this one do the same while both run.
+    # The previous version evicts the request here, and this one must match it in a mixed cluster.
     assert repeated_after(dedup.EARLY_FORMAT_MAX_REQUESTS, 3) == 10
 
 
-def test_a_clock_that_runs_behind_makes_no_request_young_again() -> None:
+def test_lagging_clock_does_not_reset_request_age() -> None:
     requests = Requests()
     requests.remember("r1", 1, START_NS + 2 * dedup.MAX_AGE_NS, Applied(index=1))
     requests.remember("r2", 2, START_NS, Applied(index=2))
@@ -142,7 +142,7 @@ def test_a_bug_in_a_handler_is_an_error_value_and_leaves_nothing_half_done(
 
 
 @pytest.mark.parametrize("failure", [MemoryError(), OSError(5, "Input/output error")])
-def test_a_failure_of_this_server_is_no_result_of_a_command(
+def test_local_failure_is_not_a_command_result(
     failure: Exception, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fails(tx: Any, command: Any) -> None:
@@ -156,13 +156,13 @@ def test_a_failure_of_this_server_is_no_result_of_a_command(
         entry = encode_entry(Entry(request_id="r1", now_ns=START_NS, command=Noop()))
         with pytest.raises(type(failure)):
             m.machine.apply(2, entry)
-    # Nothing of it is there: the entry is applied when the server has started again.
+    # Nothing was applied. The entry is applied after a restart.
     assert m.index == 1
     assert m.state.node("n1") is None
     assert m.machine.apply(2, entry) == Applied(index=2)
 
 
-def test_an_entry_that_there_is_no_memory_to_inflate_is_not_taken_for_a_damaged_one(
+def test_out_of_memory_during_decompression_is_not_treated_as_corruption(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     class Inflater:
@@ -189,7 +189,7 @@ def test_a_listener_that_fails_changes_no_result() -> None:
     assert m.machine.checksum() == other.machine.checksum()
 
 
-def test_applying_an_index_twice_is_the_callers_fault() -> None:
+def test_applying_an_index_twice_raises() -> None:
     m = Machine()
     m.run(Noop())
     with pytest.raises(ValueError, match="1"):
@@ -204,7 +204,7 @@ def busy() -> Machine:
     return m
 
 
-def test_a_restored_machine_is_equal_and_goes_on_alike() -> None:
+def test_restored_machine_is_equal_and_behaves_the_same() -> None:
     source, target = busy(), Machine()
     target.machine.restore(source.machine.snapshot()())
     assert target.index == source.index
@@ -223,7 +223,7 @@ def test_a_restored_machine_is_equal_and_goes_on_alike() -> None:
     assert target.machine.checksum() == source.machine.checksum()
 
 
-def test_a_snapshot_is_of_its_moment_whatever_is_applied_before_it_is_written() -> None:
+def test_snapshot_is_unaffected_by_later_entries() -> None:
     m = busy()
     before = m.machine.checksum()
     capture = m.machine.snapshot()
@@ -244,7 +244,7 @@ def test_changes_name_the_command_that_caused_them() -> None:
     assert [changes.command for changes in heard] == ["NodeRegister", "JobRegister"]
 
 
-def test_a_restore_replaces_everything_and_says_so() -> None:
+def test_restore_replaces_everything_and_notifies_listeners() -> None:
     target = Machine()
     target.run(NodeRegister(node=node("other")), request_id="mine")
     heard: list[ChangeSet] = []
@@ -256,7 +256,7 @@ def test_a_restore_replaces_everything_and_says_so() -> None:
     assert target.state.node("other") is not None
 
 
-def test_a_damaged_snapshot_is_refused_and_replaces_nothing() -> None:
+def test_a_corrupt_snapshot_is_rejected_and_replaces_nothing() -> None:
     chunks = list(busy().machine.snapshot()())
     target = Machine()
     before = target.state

@@ -18,7 +18,7 @@ from nomadpy.models.access.auth_method import (
 from tests.support.fsm.fsm_samples import Machine
 
 
-def test_a_method_keeps_when_it_was_made_and_says_when_it_was_changed() -> None:
+def test_update_keeps_create_time_and_sets_modify_time() -> None:
     m = Machine()
     m.run(ACLAuthMethodUpsert(methods=[AuthMethod(name="ci", type="JWT")]))
     first = m.state.acl_auth_method("ci")
@@ -53,7 +53,7 @@ def test_a_rule_needs_its_method_and_outlives_it() -> None:
     assert not m.state.acl_binding_rules_by_method("ci")
 
 
-def test_what_is_not_there_cannot_be_deleted() -> None:
+def test_deleting_a_missing_object_fails() -> None:
     m = Machine()
     assert m.refused(ACLAuthMethodDelete(names=["ci"])).message == "ACL auth method not found"
     assert m.refused(ACLBindingRuleDelete(ids=["b1"])).message == "ACL binding rule not found"

@@ -35,13 +35,13 @@ def prepared(codec: EntryCodec | None) -> StateMachine:
 
 
 @pytest.mark.parametrize("packed", [False, True])
-def test_a_plan_applied_where_it_was_made_gives_the_state_that_every_other_server_gets(
+def test_locally_encoded_plan_gives_the_same_state_as_on_other_servers(
     packed: bool,
 ) -> None:
     codec = EntryCodec()
     own, other = prepared(codec), prepared(None)
     data = codec.encode(entry(), packed=packed)
-    # A copy, as the log has one: equal bytes, not the same object.
+    # A copy, as in the log: equal bytes, but a different object.
     assert isinstance(own.apply(3, bytes(bytearray(data))), Applied)
     assert isinstance(other.apply(3, data), Applied)
     assert own.checksum() == other.checksum()
@@ -53,7 +53,7 @@ def test_a_plan_is_not_decoded_where_it_was_encoded() -> None:
     made = entry()
     data = codec.encode(made)
     assert codec.decode(data) is made
-    # Once: what comes again, after a restart of raft, say, is decoded.
+    # The cache is used once. A replay, such as after a Raft restart, is decoded.
     assert codec.decode(data) is not made
     assert codec.decode(data) == made
 
@@ -69,7 +69,7 @@ def test_a_packed_plan_is_not_unpacked_where_it_was_encoded() -> None:
     assert [unpack(plan) for plan in read.plans] == made.command.plans
 
 
-def test_what_is_never_applied_is_forgotten() -> None:
+def test_unapplied_entries_are_evicted() -> None:
     codec = EntryCodec()
     entries = [entry(number) for number in range(40)]
     texts = [codec.encode(one) for one in entries]

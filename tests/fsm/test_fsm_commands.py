@@ -1,4 +1,4 @@
-"""Entries: what was ever written to a log decodes for ever, and a damaged one is an error and never an exception."""
+"""Old log entries always decode, and a corrupt entry returns an error instead of raising."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def test_the_recorded_case_of_a_command_decodes(command: Command) -> None:
 
 
 @pytest.mark.parametrize("command", COMMANDS, ids=lambda command: type(command).__name__)
-def test_a_command_survives_the_log(command: Command) -> None:
+def test_command_round_trips_through_the_log(command: Command) -> None:
     assert decode_entry(encode_entry(entry_of(command))) == entry_of(command)
 
 
@@ -50,7 +50,7 @@ def test_a_long_entry_is_compressed_and_a_short_one_is_not() -> None:
     assert decode_entry(encode_entry(long)) == long
 
 
-def test_an_unknown_field_of_a_newer_server_is_passed_over() -> None:
+def test_an_unknown_field_of_a_newer_server_is_skipped() -> None:
     raw = msgspec.msgpack.decode(encode_entry(Entry(command=EvalUpsert(evals=[]), request_id="r")))
     raw["command"]["new_field"] = 1
     raw["other"] = 2
@@ -83,14 +83,14 @@ def test_an_entry_that_cannot_be_decoded_is_an_error_and_moves_only_the_index(da
 
 
 @given(data=st.binary(max_size=200))
-def test_no_bytes_whatever_stop_the_log(data: bytes) -> None:
+def test_arbitrary_bytes_do_not_stop_the_log(data: bytes) -> None:
     m = Machine()
     assert isinstance(m.machine.apply(1, data), NomadError)
     assert m.index == 1
 
 
 @given(position=st.integers(0, 400), byte=st.integers(0, 255), which=st.sampled_from(COMMANDS))
-def test_a_damaged_entry_is_applied_or_refused_or_taken_for_a_newer_servers(
+def test_corrupt_entry_is_applied_rejected_or_treated_as_a_newer_format(
     position: int, byte: int, which: Command
 ) -> None:
     data = bytearray(encode_entry(entry_of(which)))

@@ -83,7 +83,7 @@ def test_success_of_a_deployment_whose_job_was_purged_is_still_success() -> None
     assert stored(m).status == "successful"
 
 
-def test_a_failure_can_bring_the_job_to_roll_back_to() -> None:
+def test_failure_can_include_a_rollback_job() -> None:
     m = deploying()
     m.run(
         DeploymentUpdate(
@@ -95,7 +95,7 @@ def test_a_failure_can_bring_the_job_to_roll_back_to() -> None:
     assert found.version == 1
 
 
-def test_a_rollback_gives_way_to_who_changed_the_job_meanwhile() -> None:
+def test_rollback_yields_to_a_concurrent_job_update() -> None:
     m = Machine()
     m.run(ClusterMetadataSet(cluster_id="c", log_format=7))
     text = JobSubmission(source="the stable one")
@@ -149,7 +149,7 @@ def test_pausing_and_resuming_restart_the_progress_deadline() -> None:
     assert group(m).require_progress_by == resumed
 
 
-def test_servers_can_say_which_allocations_are_healthy() -> None:
+def test_servers_can_set_allocation_health() -> None:
     m = deploying()
     m.run(
         DeploymentAllocHealth(
@@ -171,7 +171,7 @@ def test_servers_can_say_which_allocations_are_healthy() -> None:
     assert stored(m).status == "failed"
 
 
-def test_health_of_a_strange_allocation_is_refused_and_nothing_is_half_done() -> None:
+def test_health_of_an_unrelated_allocation_is_rejected_atomically() -> None:
     m = deploying()
     m.run(PlanResults(plans=[plan(alloc("a3"))]))
     for stranger, text in (

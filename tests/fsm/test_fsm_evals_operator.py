@@ -1,4 +1,4 @@
-"""Evaluations, and what belongs to the cluster as a whole."""
+"""Evaluations and cluster-wide state."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def statuses(m: Machine) -> dict[str, str]:
     return {e.id: e.status for e in m.state.evals()}
 
 
-def test_an_evaluation_keeps_its_beginning_when_it_is_updated() -> None:
+def test_evaluation_update_keeps_its_creation_fields() -> None:
     m = Machine()
     m.run(EvalUpsert(evals=[evaluation("e1", create_time=5)]))
     m.run(EvalUpsert(evals=[evaluation("e1", status="complete", create_time=9, create_index=9)]))
@@ -90,7 +90,7 @@ def test_collected_evaluations_are_gone_from_every_index() -> None:
     assert found.status == "dead"
 
 
-def test_scheduler_settings_are_set_with_a_check_or_without() -> None:
+def test_scheduler_config_is_set_with_or_without_cas() -> None:
     m = Machine()
     assert (
         m.run(SchedulerConfigSet(config=SchedulerConfiguration(scheduler_algorithm="spread")))
@@ -108,7 +108,7 @@ def test_scheduler_settings_are_set_with_a_check_or_without() -> None:
     )
 
 
-def test_autopilot_settings_are_set_with_a_check_or_without() -> None:
+def test_autopilot_config_is_set_with_or_without_cas() -> None:
     m = Machine()
     assert m.run(AutopilotConfigSet(config=AutopilotConfiguration(min_quorum=3), cas=0)) is True
     assert m.run(AutopilotConfigSet(config=AutopilotConfiguration(), cas=0)) is False

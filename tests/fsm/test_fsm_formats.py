@@ -1,4 +1,4 @@
-"""Formats of the log: what belongs to which, that the format only rises, and that what cannot be read stops the server."""
+"""Log formats: each command has one, the format never decreases, and an unreadable entry stops the server."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def machine(lowest: int, highest: int) -> StateMachine:
     return StateMachine(StateStore(), reads=(lowest, highest))
 
 
-def test_a_command_belongs_to_the_format_that_its_tag_came_with() -> None:
+def test_command_belongs_to_the_format_that_introduced_its_tag() -> None:
     assert formats.format_of(commands.Restore) == 1
     assert formats.format_of(commands.Checkpoint) == 2
     assert formats.format_of(commands.HostVolumeUpsert) == 3
@@ -43,7 +43,7 @@ def test_a_command_belongs_to_the_format_that_its_tag_came_with() -> None:
     assert formats.format_of_tag(10_000) == formats.HIGHEST
 
 
-def test_the_format_of_a_log_only_rises() -> None:
+def test_log_format_never_decreases() -> None:
     m = Machine()
     assert isinstance(m.refused(LogFormatSet(version=2)), ConflictError)
     m.run(ClusterMetadataSet(cluster_id="c1"))
@@ -55,7 +55,7 @@ def test_the_format_of_a_log_only_rises() -> None:
     assert m.state.log_format() == 2
 
 
-def test_a_new_cluster_begins_with_the_format_that_its_servers_read() -> None:
+def test_a_new_cluster_starts_with_the_format_that_its_servers_read() -> None:
     m = Machine()
     m.run(ClusterMetadataSet(cluster_id="c1", log_format=2))
     m.run(ClusterMetadataSet(cluster_id="c2", log_format=1))
@@ -78,12 +78,12 @@ def test_a_server_stops_before_an_entry_that_it_does_not_read(highest: int, entr
     assert old.store.index == 0
 
 
-def test_a_command_that_nobody_here_knows_stops_the_server() -> None:
+def test_unknown_command_stops_the_server() -> None:
     with pytest.raises(LogFormatError, match="tag 999, which came with a version newer"):
         machine(1, 2).apply(1, msgspec.msgpack.encode({"command": {"type": 999, "new": {}}}))
 
 
-def test_a_raft_snapshot_of_a_newer_format_is_refused_whole() -> None:
+def test_raft_snapshot_in_a_newer_format_is_rejected() -> None:
     m = Machine()
     m.run(ClusterMetadataSet(cluster_id="c1", log_format=2))
     old = machine(1, 1)
@@ -111,7 +111,7 @@ def test_a_restored_snapshot_does_not_lower_the_format_and_is_remembered_by_its_
     assert m.state.table_index(RESTORED) == m.index
 
 
-def test_with_servers_of_the_first_format_a_restore_leaves_what_they_would_leave() -> None:
+def test_restore_in_the_first_format_matches_older_servers() -> None:
     earlier, m = Machine(), Machine()
     for one in (earlier, m):
         one.run(ClusterMetadataSet(cluster_id="c1"))
@@ -120,7 +120,7 @@ def test_with_servers_of_the_first_format_a_restore_leaves_what_they_would_leave
     assert m.state.table_index(RESTORED) == 0
 
 
-def test_a_checkpoint_changes_nothing_and_sums_up_the_state_at_it() -> None:
+def test_checkpoint_checksums_the_state_without_changing_it() -> None:
     def sums(m: Machine) -> Sums:
         found: list[Sums] = []
 
@@ -152,7 +152,7 @@ def test_a_checkpoint_changes_nothing_and_sums_up_the_state_at_it() -> None:
     a, b = sums(one), sums(other)
     assert {name for name in a if a[name] != b[name]} >= {"jobs", "job_versions"}
     assert a["nodes"] == b["nodes"]
-    # A restart by snapshot sums up to the same.
+    # Restoring from a snapshot gives the same checksums.
     again = Machine()
     again.machine.restore(one.machine.snapshot()())
     assert sums(again) == sums(one)

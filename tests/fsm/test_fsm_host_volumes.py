@@ -26,7 +26,7 @@ def volume(
 
 
 def holder(node_id: str = "n1", **ids: str) -> Node:
-    """A node that tells of volumes, name to id."""
+    """Return a node that reports these volumes (name to ID)."""
     there = {
         name: HostVolumeInfo(name=name, path=f"/volumes/{volume_id}", id=volume_id)
         for name, volume_id in ids.items()
@@ -70,7 +70,7 @@ def claims(m: Machine) -> list[TaskGroupHostVolumeClaim]:
     return list(m.state.volume_claims())
 
 
-def test_a_volume_is_stored_with_its_indexes_and_times_and_keeps_those_of_its_creation() -> None:
+def test_volume_update_keeps_its_create_index_and_time() -> None:
     m = Machine()
     assert m.state.table_index("host_volumes") == 1
     assert m.run(c.HostVolumeUpsert(volumes=[volume()])) == ["v1"]
@@ -86,7 +86,7 @@ def test_a_volume_is_stored_with_its_indexes_and_times_and_keeps_those_of_its_cr
     assert m.state.table_index("host_volumes") == 2
 
 
-def test_a_node_has_one_volume_of_a_name_in_a_namespace() -> None:
+def test_volume_name_is_unique_per_node_and_namespace() -> None:
     m = Machine()
     m.run(c.HostVolumeUpsert(volumes=[volume(), volume("v2", "logs"), volume("v3", node_id="n2")]))
     error = m.refused(c.HostVolumeUpsert(volumes=[volume("v4", "more"), volume("v5")]))
@@ -96,7 +96,7 @@ def test_a_node_has_one_volume_of_a_name_in_a_namespace() -> None:
     assert m.state.host_volume("default", "v4") is None
 
 
-def test_a_volume_in_no_namespace_or_one_that_was_deleted_meanwhile_is_refused() -> None:
+def test_a_volume_in_no_namespace_or_one_that_was_deleted_in_the_meantime_is_rejected() -> None:
     m = Machine()
     error = m.refused(c.HostVolumeUpsert(volumes=[volume(namespace="prod")]))
     assert isinstance(error, InvalidRequestError)
@@ -115,7 +115,7 @@ def test_a_volume_follows_its_node() -> None:
 
     assert states() == [("pending", ""), ("ready", "")]
     m.run(c.NodeRegister(node=holder(data="other")))
-    # What a node does not have any more is not ready, whatever was said of it.
+    # A volume that the node no longer has is not ready, regardless of earlier reports.
     assert states() == [("pending", ""), ("unavailable", "")]
     m.run(c.NodeRegister(node=holder(data="v1", logs="v2")))
     assert states() == [("ready", "/volumes/v1"), ("ready", "/volumes/v2")]
@@ -131,9 +131,7 @@ def test_a_volume_follows_its_node() -> None:
     assert [state for state, _ in states()] == ["unavailable", "unavailable"]
 
 
-def test_a_volume_that_is_being_deleted_does_not_come_back_while_its_node_still_tells_of_it() -> (
-    None
-):
+def test_node_report_does_not_revive_a_volume_being_deleted() -> None:
     m = with_volume()
     m.run(c.HostVolumeUpsert(volumes=[volume(state="unavailable", deleting=True)]))
     m.run(c.NodeRegister(node=holder(data="v1")))
@@ -149,7 +147,7 @@ def test_a_volume_that_is_used_is_not_deleted_until_its_allocations_have_ended()
     error = m.refused(c.HostVolumeDelete(namespace="default", ids=["v1"]))
     assert isinstance(error, ConflictError)
     assert error.message.startswith("volume v1 is in use by allocations: a1.")
-    # That it shall stop is not that it has.
+    # The allocation was told to stop but is still running.
     stop = AllocStop(alloc_id="a1", node_id="n1", description="stopped")
     m.run(c.PlanResults(plans=[plan(job_id="db", stops=[stop])]))
     m.refused(c.HostVolumeDelete(namespace="default", ids=["v1"]))
@@ -167,7 +165,7 @@ def test_with_per_alloc_an_allocation_uses_the_volume_of_its_index_only() -> Non
     m.run(c.HostVolumeDelete(namespace="default", ids=["v1", "w1"]))
 
 
-def test_a_sticky_volume_is_claimed_once_and_the_claim_goes_on_to_the_replacement() -> None:
+def test_sticky_claim_is_created_once_and_passes_to_the_replacement() -> None:
     m = with_volume(sticky=True)
     place(m, "a1")
     (claim,) = claims(m)
@@ -179,12 +177,12 @@ def test_a_sticky_volume_is_claimed_once_and_the_claim_goes_on_to_the_replacemen
     (after,) = claims(m)
     assert (after.id, after.alloc_id, after.create_index) == (claim.id, "a2", claim.create_index)
     assert after.modify_index == m.index
-    # Another of the group beside it: the claim stays with the first.
+    # With a second allocation of the group, the first keeps the claim.
     place(m, "a3")
     assert claims(m) == [after]
 
 
-def test_a_claim_whose_allocation_is_over_is_taken_by_who_comes_to_the_volume() -> None:
+def test_claim_of_a_terminal_allocation_passes_to_the_next_user() -> None:
     m = with_volume(sticky=True)
     place(m, "a1")
     m.run(c.JobDeregister(namespace="default", job_id="db"))
@@ -201,7 +199,7 @@ def test_a_claim_whose_allocation_is_over_is_taken_by_who_comes_to_the_volume() 
     ("log_format", "more"),
     [(2, {"sticky": True}), (3, {}), (3, {"sticky": True, "source": "elsewhere"})],
 )
-def test_no_claim_is_made_for_old_servers_for_volumes_that_are_not_sticky_or_not_there(
+def test_no_claim_for_old_servers_or_non_sticky_or_missing_volumes(
     log_format: int, more: dict[str, Any]
 ) -> None:
     m = Machine()
@@ -227,7 +225,7 @@ def test_a_static_host_volume_is_not_claimed() -> None:
         c.JobBatchPurge(jobs=[("default", "db")]),
     ],
 )
-def test_claims_go_with_their_job(command: c.Command) -> None:
+def test_claims_are_deleted_with_their_job(command: c.Command) -> None:
     m = with_volume(sticky=True)
     place(m, "a1")
     assert claims(m)
@@ -235,7 +233,7 @@ def test_claims_go_with_their_job(command: c.Command) -> None:
     assert claims(m) == []
 
 
-def test_claims_go_with_their_volume_and_one_by_one() -> None:
+def test_claims_are_deleted_with_their_volume_or_individually() -> None:
     m = with_volume(sticky=True)
     place(m, "a1")
     (claim,) = claims(m)
@@ -260,7 +258,7 @@ def test_claims_go_with_their_volume_and_one_by_one() -> None:
         max_size=14,
     )
 )
-def test_a_group_holds_a_volume_once_whatever_happens(steps: list[tuple[str, int, int]]) -> None:
+def test_group_never_claims_a_volume_twice(steps: list[tuple[str, int, int]]) -> None:
     m = Machine()
     m.run(c.ClusterMetadataSet(cluster_id="c1", log_format=3))
     for number in range(3):

@@ -1,4 +1,4 @@
-"""Jobs: versions, indexes, statuses, summaries, tags, texts, scaling."""
+"""Jobs: versions, indexes, statuses, summaries, tags, sources and scaling."""
 
 from __future__ import annotations
 
@@ -88,7 +88,7 @@ def test_the_evaluation_of_a_registration_learns_the_job_modify_index() -> None:
     assert again.job_modify_index == 1
 
 
-def test_the_same_content_again_moves_only_the_modify_index() -> None:
+def test_unchanged_job_only_advances_the_modify_index() -> None:
     m = Machine()
     m.run(JobRegister(job=job()))
     first = stored(m)
@@ -98,7 +98,7 @@ def test_the_same_content_again_moves_only_the_modify_index() -> None:
     assert len(m.state.job_versions("default", "web")) == 1
 
 
-def test_other_content_is_a_new_version() -> None:
+def test_changed_job_is_a_new_version() -> None:
     m = Machine()
     m.run(JobRegister(job=job()))
     m.run(JobRegister(job=job(count=3)))
@@ -119,7 +119,7 @@ def test_other_content_is_a_new_version() -> None:
         (9, "Enforcing job modify index 9: job exists with conflicting job modify index: 1"),
     ],
 )
-def test_an_enforced_index_that_does_not_hold_is_refused(index: int, text: str) -> None:
+def test_mismatched_enforce_index_is_rejected(index: int, text: str) -> None:
     m = Machine()
     m.run(JobRegister(job=job()))
     error = m.refused(
@@ -145,7 +145,7 @@ def test_an_enforced_index_of_an_absent_job_must_be_0() -> None:
         ({"node_pool": "zz"}, 'job "web" is in nonexistent node pool "zz"'),
     ],
 )
-def test_a_job_in_a_place_that_does_not_exist_is_refused(where: dict[str, str], text: str) -> None:
+def test_job_in_a_missing_namespace_or_pool_is_rejected(where: dict[str, str], text: str) -> None:
     error = Machine().refused(JobRegister(job=job(**where)))
     assert isinstance(error, ValidationError)
     assert error.message == text
@@ -171,7 +171,7 @@ def test_registering_a_stopped_job_again_starts_it() -> None:
     assert (stored(m).stop, stored(m).version, stored(m).status) == (False, 2, "pending")
 
 
-def test_purging_removes_all_that_is_known_of_the_job_but_its_allocations() -> None:
+def test_purge_removes_all_job_data_except_allocations() -> None:
     m = Machine()
     m.run(JobRegister(job=job(), submission=JobSubmission(source="x", format="hcl2")))
     m.run(PlanResults(plans=[plan(alloc("a1"))]))
@@ -205,7 +205,7 @@ def test_a_job_that_does_not_exist_cannot_be_stopped_scaled_tagged_or_made_stabl
         assert isinstance(m.refused(command), NotFoundError)
 
 
-def test_collected_jobs_are_removed_and_unknown_ones_passed_over() -> None:
+def test_collected_jobs_are_removed_and_unknown_ones_skipped() -> None:
     m = Machine()
     m.run(JobRegister(job=job()))
     m.run(JobBatchPurge(jobs=[("default", "web"), ("default", "other")]))
@@ -232,7 +232,7 @@ def test_the_newest_stable_version_outlives_newer_ones_that_are_not() -> None:
     assert [j.version for j in m.state.job_versions("default", "web")] == [8, 7, 6, 5, 4, 0]
 
 
-def test_stability_of_the_current_version_is_seen_on_the_job_of_an_old_one_only_there() -> None:
+def test_only_the_current_version_sets_the_jobs_stable_flag() -> None:
     m = Machine()
     m.run(JobRegister(job=job(count=1)))
     m.run(JobRegister(job=job(count=2)))
@@ -247,7 +247,7 @@ def test_stability_of_the_current_version_is_seen_on_the_job_of_an_old_one_only_
     assert error.message == 'job "web" in namespace "default" at version 9 not found'
 
 
-def test_a_tag_names_one_version_and_is_told_back() -> None:
+def test_tag_names_one_version_and_is_returned() -> None:
     m = Machine()
     m.run(JobRegister(job=job(count=1)))
     m.run(JobRegister(job=job(count=2)))
@@ -270,7 +270,7 @@ def test_a_tag_names_one_version_and_is_told_back() -> None:
     )
 
 
-def test_texts_are_kept_of_six_versions_and_carried_over_by_a_stop() -> None:
+def test_sources_are_kept_for_six_versions_and_survive_a_stop() -> None:
     m = Machine()
     for count in range(1, 9):
         m.run(
@@ -296,7 +296,7 @@ def test_texts_are_kept_of_six_versions_and_carried_over_by_a_stop() -> None:
     assert m.state.job_submission("default", "web", 2) is None
 
 
-def test_a_registration_without_a_text_does_not_pretend_to_have_the_old_one() -> None:
+def test_registration_without_source_does_not_inherit_the_old_one() -> None:
     m = Machine()
     m.run(JobRegister(job=job(), submission=JobSubmission(source="a", format="hcl2")))
     m.run(JobRegister(job=job(count=9)))
@@ -449,7 +449,7 @@ def test_a_summary_follows_the_life_of_an_allocation() -> None:
     assert summary_of(m, "other") == TaskGroupSummary()
 
 
-def test_a_collected_allocation_stays_counted_as_what_it_ended() -> None:
+def test_collected_allocation_stays_counted_under_its_final_status() -> None:
     m = Machine()
     m.run(JobRegister(job=job()))
     m.run(PlanResults(plans=[plan(alloc("a1"), alloc("a2"))]))
@@ -468,7 +468,7 @@ def test_a_summary_has_the_jobs_create_index_and_moves_only_when_it_changes() ->
     assert m.state.table_index("job_summaries") == 1
 
 
-def test_a_job_registered_anew_after_a_purge_does_not_count_its_former_allocations() -> None:
+def test_a_job_registered_again_after_a_purge_does_not_count_its_former_allocations() -> None:
     m = Machine()
     m.run(JobRegister(job=job()))
     m.run(PlanResults(plans=[plan(alloc("a1"))]))
@@ -505,7 +505,7 @@ def test_a_parent_counts_its_children_by_status() -> None:
     assert [j.id for j in m.state.jobs_by_parent("default", "etl")] == []
 
 
-def test_reconciling_counts_what_is_there_and_keeps_what_is_queued() -> None:
+def test_reconcile_recounts_allocations_and_keeps_the_queued_count() -> None:
     m = Machine()
     m.run(JobRegister(job=job()))
     m.run(

@@ -1,4 +1,4 @@
-"""Who is let in by a join token, and that the authority of the nodes is not replaced by accident."""
+"""Admission by join token, and protection against replacing the node CA by accident."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def authority(certificate: bytes = b"one", **more: bytes) -> RootKey:
 
 
 def joined(m: Machine, machine: str = "m1", role: str = "client") -> str:
-    """ "" when the machine was let in, else the reason."""
+    """Return "" if the machine was admitted, or the rejection reason."""
     found = m.try_run(c.JoinTokenUse(id="j1", role=role, machine=machine))  # type: ignore[arg-type]
     if isinstance(found, c.Applied):
         return ""
@@ -39,7 +39,7 @@ def joined(m: Machine, machine: str = "m1", role: str = "client") -> str:
     return found.message
 
 
-def test_a_token_lets_in_any_number_of_machines_until_it_expires() -> None:
+def test_token_admits_any_number_of_machines_until_it_expires() -> None:
     m = Machine()
     m.run(c.JoinTokenUpsert(token=token(expires_ns=START_NS + 4 * SECOND)))
     assert [joined(m), joined(m, "m2")] == ["", ""]
@@ -47,7 +47,7 @@ def test_a_token_lets_in_any_number_of_machines_until_it_expires() -> None:
     assert "expired" in joined(m)
 
 
-def test_a_limited_token_lets_the_same_machine_in_again_and_no_other() -> None:
+def test_limited_token_readmits_only_the_same_machine() -> None:
     m = Machine()
     m.run(c.JoinTokenUpsert(token=token(uses=1)))
     assert [joined(m), joined(m)] == ["", ""]
@@ -58,13 +58,13 @@ def test_a_limited_token_lets_the_same_machine_in_again_and_no_other() -> None:
     ("role", "wanted", "refused"),
     [("client", "client", False), ("client", "server", True), ("server", "client", False), ("server", "server", False)],
 )  # fmt: skip
-def test_only_a_servers_token_makes_a_server(role: str, wanted: str, refused: bool) -> None:
+def test_only_a_server_token_admits_a_server(role: str, wanted: str, refused: bool) -> None:
     m = Machine()
     m.run(c.JoinTokenUpsert(token=token(role=role)))
     assert bool(joined(m, role=wanted)) == refused
 
 
-def test_a_deleted_token_lets_nobody_in() -> None:
+def test_deleted_token_is_rejected() -> None:
     m = Machine()
     m.run(c.JoinTokenUpsert(token=token()))
     m.run(c.JoinTokenDelete(id="j1"))
@@ -80,7 +80,7 @@ def test_only_expired_tokens_are_collected() -> None:
     assert [one.id for one in m.state.join_tokens()] == ["j2"]
 
 
-def test_an_id_is_never_taken_twice_and_tokens_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_token_ids_are_unique_and_the_count_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(joining, "MAX_TOKENS", 2)
     m = Machine()
     m.run(c.JoinTokenUpsert(token=token()))
@@ -89,7 +89,7 @@ def test_an_id_is_never_taken_twice_and_tokens_are_limited(monkeypatch: pytest.M
     assert "Delete some" in m.refused(c.JoinTokenUpsert(token=token(id="j3"))).message
 
 
-def test_the_authority_can_be_wrapped_anew_and_not_replaced() -> None:
+def test_ca_can_be_rewrapped_but_not_replaced() -> None:
     m = Machine()
     m.run(c.NodeAuthoritySet(authority=authority()))
     m.run(c.NodeAuthoritySet(authority=authority(ca_key_pem=b"wrapped")))
@@ -99,7 +99,7 @@ def test_the_authority_can_be_wrapped_anew_and_not_replaced() -> None:
     assert (found.ca_key_pem, found.create_index, found.modify_index) == (b"wrapped", 1, 2)
 
 
-def test_a_restore_keeps_the_authority_and_the_tokens_of_the_running_cluster() -> None:
+def test_a_restore_keeps_the_ca_and_the_tokens_of_the_running_cluster() -> None:
     other = Machine()
     other.run(c.NodeAuthoritySet(authority=authority(b"other")))
     other.run(c.JoinTokenUpsert(token=token(id="deleted since")))
@@ -113,5 +113,5 @@ def test_a_restore_keeps_the_authority_and_the_tokens_of_the_running_cluster() -
     assert [one.id for one in m.state.join_tokens()] == ["j1"]
 
 
-def test_what_is_logged_of_a_token_has_no_digest() -> None:
+def test_logged_token_omits_the_digest() -> None:
     assert "digest" not in repr(msgspec.structs.replace(token(), joined=3))

@@ -1,4 +1,4 @@
-"""Namespaces in the state: made, changed, and removed once nothing is left in them; and what each takes."""
+"""Creating, updating and deleting namespaces, and tracking their resource usage."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def test_a_changed_namespace_keeps_its_create_index(m: Machine) -> None:
     assert (found.description, found.create_index, found.modify_index) == ("b", made, m.index)
 
 
-def test_a_namespace_stays_while_anything_is_in_it_and_the_error_names_all_of_that(
+def test_deleting_a_nonempty_namespace_fails_and_lists_its_contents(
     m: Machine,
 ) -> None:
     placed(m, "a1")
@@ -89,7 +89,7 @@ def test_the_default_namespace_and_unknown_ones_are_not_deleted(m: Machine) -> N
     assert m.refused(NamespaceDelete(names=["team-a", "none"])).status == 404
 
 
-def test_what_a_namespace_takes_follows_its_allocations_and_survives_a_snapshot(m: Machine) -> None:
+def test_namespace_usage_tracks_allocations_and_survives_a_snapshot(m: Machine) -> None:
     placed(m, "a1", "a2", "a3")
     three = {name: 3 * amount for name, amount in USE.items()}
     assert m.state.use_of("team-a") == three

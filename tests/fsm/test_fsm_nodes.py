@@ -67,7 +67,7 @@ def test_a_first_registration_makes_an_eligible_node_with_an_event() -> None:
     ]
 
 
-def test_registering_again_keeps_what_servers_decided() -> None:
+def test_reregistration_keeps_server_owned_fields() -> None:
     m = Machine()
     m.run(NodeRegister(node=node()))
     m.run(NodeStatus(node_id="n1", status="ready"))
@@ -101,7 +101,7 @@ def test_a_node_that_was_down_registers_with_an_event_and_its_new_status() -> No
     assert stored(m).last_missed_heartbeat_index == 0
 
 
-def test_another_secret_for_a_known_node_is_refused() -> None:
+def test_another_secret_for_a_known_node_is_rejected() -> None:
     m = Machine()
     m.run(NodeRegister(node=node()))
     error = m.refused(NodeRegister(node=node(secret_id="stolen")))
@@ -109,7 +109,7 @@ def test_another_secret_for_a_known_node_is_refused() -> None:
     assert error.message == "node secret ID does not match. Not registering node."
 
 
-def test_an_unknown_pool_is_made_by_the_first_node_in_it() -> None:
+def test_an_unknown_pool_is_created_by_the_first_node_in_it() -> None:
     m = Machine()
     m.run(NodeRegister(node=node(node_pool="gpu")))
     pool = m.state.node_pool("gpu")
@@ -140,7 +140,7 @@ def test_a_node_keeps_its_ten_newest_events() -> None:
     assert messages(m) == [str(number) for number in range(5, 15)]
 
 
-def test_a_drain_makes_ineligible_and_is_told_when_it_ended() -> None:
+def test_drain_marks_the_node_ineligible_and_records_its_end() -> None:
     m = Machine()
     m.run(NodeRegister(node=node()))
     strategy = DrainStrategy(deadline=60 * SECOND)
@@ -270,7 +270,7 @@ def test_a_report_after_missed_heartbeats_is_noted_on_the_node_and_others_are_no
 # -- the computed class -----------------------------------------------------------------------------------
 
 
-def test_nodes_that_differ_in_unique_facts_only_share_a_class() -> None:
+def test_nodes_that_differ_only_in_unique_attributes_share_a_class() -> None:
     one = node("n1", meta={"rack": "r1", "unique.serial": "1"})
     other = node("n2", meta={"rack": "r1", "unique.serial": "2"}, http_addr="elsewhere")
     assert computed_class(one) == computed_class(other)
@@ -293,11 +293,11 @@ def test_nodes_that_differ_in_unique_facts_only_share_a_class() -> None:
         },
     ],
 )
-def test_what_feasibility_looks_at_makes_another_class(more: dict[str, object]) -> None:
+def test_feasibility_inputs_change_the_class(more: dict[str, object]) -> None:
     assert computed_class(node(**more)) != computed_class(node())
 
 
-def test_the_class_does_not_depend_on_the_order_of_facts() -> None:
+def test_class_ignores_attribute_order() -> None:
     one = node(attributes={"a": "1", "b": "2"})
     assert computed_class(one) == computed_class(
         msgspec.structs.replace(one, attributes={"b": "2", "a": "1"})
@@ -307,7 +307,7 @@ def test_the_class_does_not_depend_on_the_order_of_facts() -> None:
 # -- node pools -------------------------------------------------------------------------------------------
 
 
-def test_a_pool_is_made_changed_and_removed() -> None:
+def test_a_pool_is_created_changed_and_removed() -> None:
     m = Machine()
     m.run(
         NodePoolUpsert(
@@ -344,7 +344,7 @@ def test_built_in_pools_can_be_neither_changed_nor_removed() -> None:
     assert error.status == 500
 
 
-def test_a_pool_in_use_cannot_be_removed_nor_any_that_is_named_with_it() -> None:
+def test_pool_in_use_fails_the_entire_delete_request() -> None:
     m = Machine()
     m.run(NodePoolUpsert(pools=[NodePool(name="gpu"), NodePool(name="idle")]))
     m.run(JobRegister(job=job(node_pool="gpu"), evaluation=evaluation("e1")))

@@ -1,4 +1,4 @@
-"""Plans in the log's form: whatever is packed comes back equal, and columns that do not fit together change nothing."""
+"""Packed plans round-trip exactly, and inconsistent columns leave the state unchanged."""
 
 from __future__ import annotations
 
@@ -46,21 +46,21 @@ _ALLOCS = st.builds(
 
 
 def written(packed: PackedPlan) -> PackedPlan:
-    """As another server reads it."""
+    """Return the plan as another server decodes it."""
     return msgspec.msgpack.decode(msgspec.msgpack.encode(packed), type=PackedPlan)
 
 
 @given(st.lists(_ALLOCS, max_size=6))
-def test_what_is_packed_comes_back_to_the_last_bit(allocs: list[Allocation]) -> None:
+def test_packing_round_trips_exactly(allocs: list[Allocation]) -> None:
     made = plan(*allocs, evaluations=[evaluation("e1")])
     found = unpack(written(pack(made)))
     assert found == made
-    # Equality takes 0.0 for -0.0 and knows nothing of the order of keys; the bytes do.
+    # Compare bytes, because equality ignores key order and treats 0.0 and -0.0 alike.
     assert msgspec.msgpack.encode(found) == msgspec.msgpack.encode(made)
 
 
 def many(number: int) -> Plan:
-    """A plan as the scheduler makes them: one allocation over and over, scores shared between neighbours."""
+    """Return a typical plan: near-identical allocations whose neighbors share scores."""
     scores = [
         NodeScoreMeta(
             node_id=f"node-{n}", norm_score=1 / (n + 3), scores={"binpack": n / 7, "devices": 0.0}
@@ -98,7 +98,7 @@ def test_a_packed_plan_is_much_shorter() -> None:
     assert len(short) < len(long) / 6
 
 
-def test_an_allocation_that_differs_in_more_begins_a_new_run() -> None:
+def test_dissimilar_allocation_starts_a_new_run() -> None:
     made = plan(alloc("a1"), alloc("a2"), alloc("a3", task_group="other"), alloc("a4"))
     assert [placed.ids for placed in pack(made).placed] == [["a1", "a2"], ["a3"], ["a4"]]
 
@@ -123,7 +123,7 @@ def ready() -> Machine:
     ],
     ids=lambda damage: next(iter(damage)),
 )
-def test_columns_that_do_not_fit_together_change_nothing(damage: dict[str, Any]) -> None:
+def test_inconsistent_columns_change_nothing(damage: dict[str, Any]) -> None:
     m = ready()
     packed = pack(many(2))
     damaged = PackedPlan(packed.plan, [msgspec.structs.replace(packed.placed[0], **damage)])
@@ -133,7 +133,7 @@ def test_columns_that_do_not_fit_together_change_nothing(damage: dict[str, Any])
     assert m.state.tables == before
 
 
-def test_a_part_of_a_score_that_is_missing_changes_nothing() -> None:
+def test_missing_score_component_changes_nothing() -> None:
     m = ready()
     packed = pack(many(2))
     (placed,) = packed.placed
@@ -142,7 +142,7 @@ def test_a_part_of_a_score_that_is_missing_changes_nothing() -> None:
     assert isinstance(m.refused(PackedPlans(plans=[damaged])), InvalidRequestError)
 
 
-def test_a_packed_entry_gives_what_the_plain_one_gives() -> None:
+def test_packed_and_unpacked_entries_give_the_same_state() -> None:
     made = many(30)
     one, other = ready(), ready()
     assert one.run(PackedPlans(plans=[pack(made)])) == [""]

@@ -1,4 +1,4 @@
-"""Plans and what clients report of their allocations."""
+"""Plans and client allocation updates."""
 
 from __future__ import annotations
 
@@ -89,13 +89,13 @@ def test_a_replacement_is_linked_from_what_it_replaces() -> None:
     m.run(PlanResults(plans=[plan(alloc("a3", previous_allocation="collected"))]))
 
 
-def test_a_link_alone_is_no_change_for_the_client() -> None:
+def test_linking_alone_does_not_notify_the_client() -> None:
     m = placed()
     m.run(PlanResults(plans=[plan(alloc("a2", previous_allocation="a1"))]))
     assert (stored(m).modify_index, stored(m).alloc_modify_index) == (4, 3)
 
 
-def test_a_stop_says_why_and_moves_what_the_client_watches() -> None:
+def test_stop_records_the_reason_and_advances_the_client_index() -> None:
     m = placed()
     stop = AllocStop(
         alloc_id="a1", node_id="n1", description="alloc not needed", followup_eval_id="e9"
@@ -125,7 +125,7 @@ def test_an_allocation_on_a_disconnected_node_is_unknown_and_can_run_again() -> 
     assert stored(m).client_status == "running"
 
 
-def test_an_update_in_place_keeps_what_the_client_told() -> None:
+def test_in_place_update_keeps_client_fields() -> None:
     m = placed()
     states = {"task": TaskState(state="running")}
     network = AllocNetworkStatus(address="10.0.0.1")
@@ -165,7 +165,7 @@ def test_a_placement_of_an_older_version_shares_the_stored_job() -> None:
     assert stored(m, "a2").job is old
 
 
-def test_a_placement_of_a_version_that_is_kept_no_more_shares_the_job_of_what_it_replaces() -> None:
+def test_placement_of_a_pruned_version_shares_its_predecessors_job() -> None:
     m = placed()
     for count in range(3, 12):
         m.run(JobRegister(job=job(count=count)))
@@ -177,14 +177,14 @@ def test_a_placement_of_a_version_that_is_kept_no_more_shares_the_job_of_what_it
     assert stored(m, "a2").job is kept
 
 
-def test_a_later_change_of_the_job_does_not_reach_into_its_allocations() -> None:
+def test_job_update_does_not_affect_existing_allocations() -> None:
     m = placed()
     before = stored(m)
     m.run(JobStability(namespace="default", job_id="web", version=0, stable=True))
     assert stored(m) is before
 
 
-def test_a_plan_whose_job_was_purged_is_left_out_whole_and_the_others_hold() -> None:
+def test_plan_for_a_purged_job_is_skipped_and_others_apply() -> None:
     m = placed()
     m.run(JobRegister(job=job("db")))
     m.run(JobDeregister(namespace="default", job_id="web", purge=True))
@@ -216,7 +216,7 @@ def test_a_plan_that_only_stops_needs_no_job() -> None:
     assert stored(m).desired_status == "stop"
 
 
-def test_an_evicted_allocation_names_who_took_its_place() -> None:
+def test_evicted_allocation_names_its_preemptor() -> None:
     m = placed()
     m.run(JobRegister(job=job("vip")))
     m.run(
@@ -250,7 +250,7 @@ def test_the_evaluations_of_a_plan_are_written_with_it() -> None:
     assert [(e.id, e.status) for e in m.state.evals()] == [("e1", "complete"), ("e2", "blocked")]
 
 
-def test_a_plan_ends_older_deployments_only_as_it_says_itself() -> None:
+def test_plan_ends_older_deployments_only_explicitly() -> None:
     m = placed()
     m.run(PlanResults(plans=[plan(deployment=deployment("d1"))]))
     m.run(
@@ -314,7 +314,7 @@ def test_a_report_changes_only_what_the_client_owns() -> None:
 
 
 @pytest.mark.parametrize("ended", ["complete", "failed", "lost"])
-def test_how_an_allocation_ended_is_final(ended: str) -> None:
+def test_terminal_status_is_final(ended: str) -> None:
     m = placed()
     m.run(AllocClientUpdate(allocs=[alloc("a1", client_status=ended, client_description="ended")]))
     states = {"task": TaskState(state="dead")}
@@ -330,7 +330,7 @@ def test_how_an_allocation_ended_is_final(ended: str) -> None:
     assert found.task_states == states
 
 
-def test_a_status_that_does_not_exist_and_states_that_are_missing_are_not_taken_over() -> None:
+def test_invalid_status_and_missing_task_states_are_ignored() -> None:
     m = placed()
     states = {"task": TaskState(state="running")}
     m.run(AllocClientUpdate(allocs=[alloc("a1", client_status="running", task_states=states)]))
@@ -421,7 +421,7 @@ def test_health_of_an_allocation_without_a_deployment_is_not_kept() -> None:
     assert stored(m).deployment_status is None
 
 
-def test_a_deployment_that_a_plan_updates_keeps_what_was_counted_meanwhile() -> None:
+def test_plan_update_keeps_concurrent_deployment_counts() -> None:
     m = placed()
     m.run(PlanResults(plans=[plan(alloc("a2", deployment_id="d1"), deployment=deployment())]))
     m.run(

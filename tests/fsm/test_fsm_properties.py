@@ -1,6 +1,6 @@
-"""Random sequences of commands, many of them senseless: what holds after every one of them.
+"""Invariants under random command sequences, many of them invalid.
 
-Few names are used, so that commands meet each other's rows. A model counts what the state forgets when it collects.
+Few names are used, so that commands touch the same rows. A model counts garbage-collected rows.
 """
 
 from __future__ import annotations
@@ -77,7 +77,7 @@ def jobs(draw: Any) -> Job:
 @st.composite
 def evaluations(draw: Any) -> Any:
     job_id = draw(job_ids)
-    # An evaluation is of one job for life; its id says which.
+    # An evaluation always belongs to one job, which its ID encodes.
     return evaluation(
         f"{draw(eval_ids)}-{job_id}",
         job_id,
@@ -115,7 +115,7 @@ def reports(draw: Any) -> Allocation:
 @st.composite
 def plans(draw: Any) -> Plan:
     job_id = draw(job_ids)
-    # An allocation is of one group of one job for life, which is the scheduler's doing: its id says which.
+    # The scheduler keeps an allocation in one group of one job, which its ID encodes.
     placements = [
         msgspec.structs.replace(
             a, id=f"{a.id}-{job_id}", task_group="other" if a.id > "a3" else "group"
@@ -254,8 +254,8 @@ COMMANDS: st.SearchStrategy[Command] = st.one_of(
 SEQUENCES = st.lists(COMMANDS, min_size=12, max_size=40)
 
 
-def _beginning() -> list[Command]:
-    """Every job with an allocation in a deployment, on two nodes: something for random commands to meet."""
+def _setup_commands() -> list[Command]:
+    """Give every job an allocation in a deployment, on two nodes, for random commands to act on."""
     begin: list[Command] = [c.NodeRegister(node=node(n, secret_id="s")) for n in ("n1", "n2")]
     parent = job("etl", type="batch", parameterized_job=ParameterizedJobConfig())
     begin += [
@@ -286,7 +286,7 @@ def _beginning() -> list[Command]:
 
 
 def aimed(m: Machine, command: Command) -> Command:
-    """The same, but most plans are of the job's version at that moment: others are refused whole."""
+    """Point most plans at the current job version, because other plans are rejected."""
     if not isinstance(command, c.PlanResults):
         return command
     result = []
@@ -302,13 +302,13 @@ def aimed(m: Machine, command: Command) -> Command:
 
 def begun() -> Machine:
     m = Machine()
-    for command in _beginning():
+    for command in _setup_commands():
         m.run(command)
     return m
 
 
 class Forgotten:
-    """What was collected, and stays counted: allocations that had ended, children of parents."""
+    """Garbage-collected rows that still count: terminal allocations and child jobs."""
 
     def __init__(self) -> None:
         self.ended: Counter[tuple[Any, ...]] = Counter()
@@ -363,7 +363,7 @@ def check_job(m: Machine, owner: Job, forgotten: Forgotten) -> None:
     versions = state.job_versions("default", owner.id)
     assert versions[0].version == owner.version
     assert sum(v.version_tag is None for v in versions) <= 6
-    # Never left, so never committed.
+    # Never exited, so never committed.
     tx = m.store.transaction(m.index + 1)
     assert job_status(tx, owner) == owner.status
 
@@ -397,7 +397,7 @@ def check(m: Machine, before: Snapshot, forgotten: Forgotten) -> None:
 
 @settings(max_examples=150, deadline=None)
 @given(sequence=SEQUENCES)
-def test_what_is_derived_is_what_the_rows_add_up_to_whatever_is_applied(
+def test_derived_state_always_matches_the_rows(
     sequence: list[Command],
 ) -> None:
     m = begun()
@@ -413,13 +413,13 @@ def test_what_is_derived_is_what_the_rows_add_up_to_whatever_is_applied(
 
 @settings(max_examples=60, deadline=None)
 @given(sequence=SEQUENCES, half=st.integers(0, 40))
-def test_servers_with_one_log_are_equal_however_they_came_to_it(
+def test_same_log_gives_the_same_state_despite_retries_and_restores(
     sequence: list[Command], half: int
 ) -> None:
-    """One applies all of it; one twice as often (repeated requests); one is restored from a snapshot on the way."""
+    """One server applies the log, one gets each request twice, and one is restored from a snapshot midway."""
     entries = [
         encode_entry(Entry(request_id=f"r{n}", now_ns=START_NS + n * SECOND, command=command))
-        for n, command in enumerate([*_beginning(), *sequence])
+        for n, command in enumerate([*_setup_commands(), *sequence])
     ]
     first, second = StateMachine(StateStore()), StateMachine(StateStore())
     kept: tuple[Snapshot, str] | None = None
@@ -447,7 +447,7 @@ def test_servers_with_one_log_are_equal_however_they_came_to_it(
 
 @settings(max_examples=40, deadline=None)
 @given(sequence=SEQUENCES)
-def test_a_state_survives_writing_with_the_jobs_shared_as_they_were(
+def test_serialization_preserves_job_sharing(
     sequence: list[Command],
 ) -> None:
     m = begun()

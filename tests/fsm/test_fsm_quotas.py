@@ -1,4 +1,4 @@
-"""Quotas where the log is applied: whatever is written at the same time, no write takes more than there is."""
+"""The state machine enforces quotas, even under concurrent writes."""
 
 from __future__ import annotations
 
@@ -75,7 +75,7 @@ def one(alloc_id: str, cpu: int, place: str = "default") -> Allocation:
     return alloc(alloc_id, namespace=place, allocated_resources=taking(cpu))
 
 
-def test_of_two_plans_in_one_entry_that_share_a_quota_the_second_is_left_out(m: Machine) -> None:
+def test_of_two_plans_in_one_entry_that_share_a_quota_the_second_is_omitted(m: Machine) -> None:
     m.run(quota(cpu=1000))
     first, second = placing(one("a1", 600)), placing(one("a2", 600, "other"), place="other")
     assert m.run(PlanResults(plans=[first, second])) == [
@@ -95,11 +95,11 @@ def test_a_plan_that_replaces_counts_what_it_stops(m: Machine) -> None:
     assert m.run(PlanResults(plans=[placing(one("a2", 900))])) == [""]
 
 
-def test_a_lower_quota_stops_nothing_and_lets_nothing_in(m: Machine) -> None:
+def test_lowered_quota_stops_nothing_and_blocks_new_placements(m: Machine) -> None:
     m.run(PlanResults(plans=[placing(one("a1", 1000))]))
     m.run(quota(cpu=500))
     assert m.run(PlanResults(plans=[placing(one("a2", 1))])) != [""]
-    # An update in place that takes no more than before is no newcomer.
+    # An in-place update that uses no extra resources is allowed.
     assert m.run(PlanResults(plans=[placing(one("a1", 1000))])) == [""]
     m.run(AllocClientUpdate(allocs=[alloc("a1", client_status="complete")]))
     assert m.run(PlanResults(plans=[placing(one("a2", 500))])) == [""]
@@ -134,11 +134,11 @@ def test_a_host_volume_needs_a_size_where_a_quota_limits_them(m: Machine) -> Non
     assert "has no size" in m.refused(volume("a")).message
     m.run(volume("a", requested_capacity_max_bytes=8 * MIB))
     assert "host volumes exhausted" in m.refused(volume("b", capacity_bytes=3 * MIB)).message
-    # What a node has made is there, whatever size it says.
+    # A volume that a node has already created is stored, whatever its reported size.
     m.run(volume("a", capacity_bytes=12 * MIB, create_index=m.index))
 
 
-def test_a_quota_in_use_stays_and_a_namespace_names_only_one_that_is_there(m: Machine) -> None:
+def test_quota_in_use_cannot_be_deleted_and_references_must_exist(m: Machine) -> None:
     assert (
         "is in use by namespaces: default, other" in m.refused(QuotaDelete(names=["small"])).message
     )
@@ -150,7 +150,7 @@ def test_a_quota_in_use_stays_and_a_namespace_names_only_one_that_is_there(m: Ma
 
 @pytest.mark.parametrize("seed", range(10))
 def test_no_entry_takes_a_quota_further_beyond_a_limit(m: Machine, seed: int) -> None:
-    """Plans that are made without looking, stops, exits, quotas that change, and namespaces that come and go."""
+    """Mix unchecked plans, stops, exits, quota changes and namespace changes."""
     chance = random.Random(seed)
     known: list[str] = []
     refused = 0

@@ -1,4 +1,4 @@
-"""Registrations of services in the state: written by reports, ended with what they belong to."""
+"""Service registrations are written by client reports and removed with their owner."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def names(m: Machine) -> list[str]:
     return [row.service_name for row in m.state.services()]
 
 
-def test_a_registration_belongs_to_its_allocation_whatever_the_report_says(m: Machine) -> None:
+def test_a_registration_belongs_to_its_allocation_whatever_the_report_reports(m: Machine) -> None:
     m.run(report(a1=[service("web", namespace="other", job_id="x", node_id="n2", tags=["blue"])]))
     (row,) = m.state.services()
     assert (row.namespace, row.job_id, row.node_id, row.alloc_id, row.datacenter) == (
@@ -74,13 +74,13 @@ def test_a_report_replaces_what_the_allocation_had(m: Machine) -> None:
     assert (web.port, web.create_index, web.modify_index) == (82, first, m.index)
 
 
-def test_a_whole_report_ends_what_it_does_not_name(m: Machine) -> None:
+def test_full_report_removes_omitted_registrations(m: Machine) -> None:
     m.run(report(a1=[service("web")], a2=[service("db")]))
     m.run(report(a2=[service("db")], whole=True))
     assert names(m) == ["db"]
 
 
-def test_allocations_that_ended_or_are_another_nodes_get_none(m: Machine) -> None:
+def test_terminal_and_foreign_allocations_are_not_registered(m: Machine) -> None:
     m.run(AllocClientUpdate(allocs=[alloc("a2", client_status="complete")]))
     m.run(report(a2=[service("late")], unknown=[service("x")]))
     m.run(ServiceReport(node_id="n2", services={"a1": [service("stolen")]}))

@@ -1,4 +1,4 @@
-"""Variables: check-and-set, what a lock guards, and ciphertext that is replaced while keys go."""
+"""Variables: check-and-set, locks, and re-encryption when keys are retired."""
 
 from __future__ import annotations
 
@@ -76,7 +76,7 @@ class Vars:
         )
 
 
-def test_a_write_moves_the_modify_index_and_keeps_the_beginning() -> None:
+def test_write_advances_the_modify_index_and_keeps_creation_fields() -> None:
     v = Vars()
     first = v.set()
     begun = v.m.now_ns
@@ -89,7 +89,7 @@ def test_a_write_moves_the_modify_index_and_keeps_the_beginning() -> None:
     assert v.row.sealed.data == b"two"
 
 
-def test_check_and_set_holds_only_at_the_named_index() -> None:
+def test_cas_succeeds_only_at_the_given_index() -> None:
     v = Vars()
     assert v.set(cas=5).conflict == "cas"
     assert v.row is None
@@ -105,7 +105,7 @@ def test_check_and_set_holds_only_at_the_named_index() -> None:
     assert v.delete(cas=9).conflict == "cas"
 
 
-def test_a_refused_write_changes_nothing_but_the_index() -> None:
+def test_a_rejected_write_changes_nothing_but_the_index() -> None:
     v = Vars()
     v.set()
     before = v.m.state
@@ -115,7 +115,7 @@ def test_a_refused_write_changes_nothing_but_the_index() -> None:
     assert v.row is before.variable("default", "p")
 
 
-def test_a_lock_is_taken_once_and_refuses_all_others() -> None:
+def test_lock_is_exclusive() -> None:
     v = Vars()
     taken = v.lock("l1")
     assert taken.lock == HeldLock(id="l1", ttl=10, delay=5)
@@ -126,11 +126,11 @@ def test_a_lock_is_taken_once_and_refuses_all_others() -> None:
     assert v.delete().conflict == "lock"
     assert v.lock_state == taken.lock
     refused = v.set("two", cas=1)
-    assert refused.conflict == "cas"  # the index is looked at first
+    assert refused.conflict == "cas"  # the index is checked first
     assert [w.path for w in v.m.state.locked_variables()] == ["p"]
 
 
-def test_the_holder_writes_and_takes_its_own_lock_again() -> None:
+def test_holder_can_write_and_reacquire() -> None:
     v = Vars()
     v.lock("l1")
     assert v.set("two", lock_id="l1").lock == HeldLock(id="l1", ttl=10, delay=5)
@@ -154,7 +154,7 @@ def test_taking_a_lock_may_keep_the_items() -> None:
     assert w.row.sealed.data == b"empty"
 
 
-def test_releasing_takes_the_right_id_and_moves_the_index_but_not_the_time() -> None:
+def test_release_needs_the_lock_id_and_updates_the_index_but_not_the_time() -> None:
     v = Vars()
     taken = v.lock("l1")
     assert v.unlock("l2", "released").conflict == "lock"
@@ -164,12 +164,12 @@ def test_releasing_takes_the_right_id_and_moves_the_index_but_not_the_time() -> 
     assert freed.modify_time == taken.modify_time
     assert v.unlock("l1", "released").conflict == "lock"
     assert v.m.state.locked_variables() == []
-    # Who still shows the id believes in a lease that has ended.
+    # A caller that still sends the ID is relying on an ended lease.
     assert v.set("two", lock_id="l1").conflict == "lock"
     assert v.set("two").conflict == ""
 
 
-def test_an_expired_lock_is_nobodys_until_its_delay_is_over() -> None:
+def test_expired_lock_is_unavailable_during_its_delay() -> None:
     v = Vars()
     v.lock("l1")
     assert v.unlock("l1", "expired").lock == HeldLock(id="l1", ttl=10, delay=5, expired=True)
@@ -183,7 +183,7 @@ def test_an_expired_lock_is_nobodys_until_its_delay_is_over() -> None:
     assert v.unlock("l2", "delayed").conflict == "lock"
     assert v.unlock("l1", "delayed").conflict == ""
     assert v.lock("l2").conflict == ""
-    # Late words about the first lock do not touch the second.
+    # Late commands for the first lock do not affect the second.
     assert v.unlock("l1", "expired").conflict == "lock"
     assert v.unlock("l1", "delayed").conflict == "lock"
 
@@ -208,7 +208,7 @@ def test_a_variable_needs_its_namespace(locked: bool) -> None:
     assert error.message == 'variable "p" is in nonexistent namespace "none"'
 
 
-def test_nothing_new_is_stored_under_a_key_that_is_gone_or_going() -> None:
+def test_writes_under_a_missing_or_retiring_key_are_rejected() -> None:
     v = Vars()
     stranger = VariableSet(namespace="default", path="p", sealed=sealed(key_id="none"))
     assert isinstance(v.m.refused(stranger), RetiredKeyError)
@@ -222,7 +222,7 @@ def test_nothing_new_is_stored_under_a_key_that_is_gone_or_going() -> None:
     assert w.set("late").conflict == ""
 
 
-def test_resealing_changes_ciphertext_alone_and_ends_the_old_key() -> None:
+def test_resealing_changes_only_ciphertext_and_retires_the_old_key() -> None:
     v = Vars()
     v.set()
     v.m.run(VariableSet(namespace="default", path="q", sealed=sealed("q")))
@@ -240,7 +240,7 @@ def test_resealing_changes_ciphertext_alone_and_ends_the_old_key() -> None:
     v.m.run(RootKeyDelete(key_id="k1"))
 
 
-def test_resealing_leaves_alone_what_was_written_or_removed_meanwhile() -> None:
+def test_resealing_skips_concurrent_writes_and_deletes() -> None:
     v = Vars()
     v.m.run(RootKeyUpsert(key=RootKey(key_id="k2")))
     v.set("newer")
@@ -308,7 +308,7 @@ steps = st.one_of(
 
 
 @given(steps=st.lists(steps, max_size=30))
-def test_a_locked_variable_changes_by_its_holder_alone(steps: list[tuple[str, ...]]) -> None:
+def test_only_the_holder_can_change_a_locked_variable(steps: list[tuple[str, ...]]) -> None:
     v = Vars()
     v.set()
     for number, step in enumerate(steps):

@@ -85,13 +85,13 @@ def test_values_are_read(text: str, value: Any) -> None:
     assert value_of(text) == value
 
 
-def test_heredocs_keep_lines_and_lose_a_shared_indent_when_asked() -> None:
+def test_heredocs_keep_lines_and_optionally_strip_indentation() -> None:
     assert value_of("<<EOF\n  a\n b\nEOF\n") == "  a\n b\n"
     assert value_of("<<-EOF\n    a\n\n      b ${c}\n    EOF\n") == "a\n\n  b ${c}\n"
     assert value_of("<<EOF\nEOF\n") == ""
 
 
-def test_names_and_values_know_their_place() -> None:
+def test_names_and_values_have_positions() -> None:
     document = read('a = 1\n\nblock "x" {\n\tb = [2]\n}\n')
     block = document.body.entries[1]
     assert isinstance(block.value, Part)
@@ -127,7 +127,7 @@ def test_names_and_values_know_their_place() -> None:
         ("a = ,", "1,5", "expected a value", ""),
     ],
 )
-def test_an_error_shows_place_line_caret_and_what_to_do(
+def test_error_shows_position_line_caret_and_hint(
     text: str, place: str, what: str, hint: str
 ) -> None:
     with pytest.raises(HclError) as refused:
@@ -140,7 +140,7 @@ def test_an_error_shows_place_line_caret_and_what_to_do(
     assert hint in first
 
 
-def test_tabs_before_a_fault_stay_tabs_under_the_line() -> None:
+def test_caret_line_preserves_tabs() -> None:
     with pytest.raises(HclError, match=r"\| \t\t    \^"):
         read("\t\ta = ,")
 
@@ -171,7 +171,7 @@ JSON = st.recursive(
 
 
 def balanced(value: Any) -> bool:
-    """Whether no text in it has a mark that begins an interpolation."""
+    """Whether no string in the value starts an interpolation."""
     return "${" not in json.dumps(value, ensure_ascii=False) and "%{" not in json.dumps(
         value, ensure_ascii=False
     )
@@ -189,7 +189,7 @@ def test_any_json_object_is_read_as_it_is(value: dict[str, Any], ascii_only: boo
 
 
 @given(st.text(alphabet='ab=1."\\${}[]<-EOF\n\t #/*,:%é', max_size=40))
-def test_any_text_is_a_tree_or_an_error_with_a_place(text: str) -> None:
+def test_any_text_gives_a_tree_or_an_error_with_a_position(text: str) -> None:
     try:
         read(text)
     except HclError as refused:

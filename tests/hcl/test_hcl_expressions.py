@@ -1,4 +1,4 @@
-"""Expressions of job files, compared with the answers of a real server."""
+"""Job file expressions, compared with a real server's responses."""
 
 import json
 import random
@@ -25,12 +25,11 @@ FUNCTIONS = library(lambda: "00000000-0000-4000-8000-000000000000", bytes)
 
 
 def evaluate(text: str, **names: object) -> object:
-    """The value of an expression."""
     return Evaluator(text, FUNCTIONS, names).value(parse_expression(text))
 
 
 def fault(text: str, **names: object) -> Diagnostic:
-    """The mistake in an expression."""
+    """Return the expression's error."""
     with pytest.raises(DiagnosticError) as caught:
         evaluate(text, **names)
     return caught.value.problem
@@ -90,12 +89,12 @@ def test_an_expression_has_this_value(text: str, value: object) -> None:
         '"${' * 5000,
     ],
 )
-def test_an_expression_that_needs_too_much_is_refused(text: str) -> None:
+def test_expression_over_resource_limits_is_rejected(text: str) -> None:
     assert fault(text).summary in ("Too much work", "Error in function call", "Nested too deeply")
 
 
 def _generated(chance: random.Random, depth: int) -> tuple[str, object]:
-    """An expression of whole numbers, text and flags with the value that it must have."""
+    """Return an expression of integers, strings and booleans, and its expected value."""
     if depth == 0:
         number = chance.randint(0, 99)
         return str(number), number
@@ -154,10 +153,10 @@ def _fuzz(seeds: range) -> None:
             assert 0 <= found.start <= found.end <= len(text), (seed, text)
 
 
-def test_random_text_is_read_or_refused() -> None:
+def test_random_text_is_read_or_rejected() -> None:
     _fuzz(range(2000))
 
 
 @pytest.mark.long
-def test_much_random_text_is_read_or_refused() -> None:
+def test_long_fuzz_run_parses_or_rejects_every_input() -> None:
     _fuzz(range(2000, 1_000_000))

@@ -1,4 +1,4 @@
-"""The layout of HCL, compared with what a real `nomad fmt` makes."""
+"""HCL formatting, compared with the real `nomad fmt`."""
 
 import json
 from pathlib import Path
@@ -22,7 +22,7 @@ def test_a_file_has_the_recorded_layout(line: str) -> None:
         assert format_text(case["hcl"]) == case["formatted"]
 
 
-def test_a_formatted_file_stays_as_it_is_and_means_the_same() -> None:
+def test_formatting_is_idempotent_and_preserves_meaning() -> None:
     for line in (FOLDER / "expressions.jsonl").read_text().splitlines():
         text = json.loads(line)["expression"].replace("\\n", "\n").strip()
         try:

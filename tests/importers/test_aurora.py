@@ -14,7 +14,7 @@ from tests.support.import_samples import imported, sample
 JOB = "\njobs = [Job(role='r', task=SimpleTask('t', x))]"
 
 
-def test_tier_guard_and_cron_are_taken() -> None:
+def test_tier_guard_and_cron_are_imported() -> None:
     service, cron = sample("aurora/service.aurora"), sample("aurora/cron.aurora").job()
     guard = service.group().availability
     assert (service.job().priority, guard.min_up, guard.window) == (70, "50%", 1800 * 10**9)
@@ -38,7 +38,7 @@ def test_tier_guard_and_cron_are_taken() -> None:
         ("x = '{{task.processes[0].name}} ${HOME}'", "t $${HOME}"),
     ],
 )
-def test_plain_python_has_its_value(text: str, value: str) -> None:
+def test_plain_python_is_evaluated(text: str, value: str) -> None:
     _, command = imported("aurora", text + JOB).group().tasks[0].config["args"]
     assert command.partition(".thermos_profile; ")[2] == value
 
@@ -70,13 +70,13 @@ def test_a_file_that_would_write_writes_nothing(tmp_path: Path) -> None:
         ("x = '\\0NOMAD_TOKEN\\0'", "null character"),
     ],
 )
-def test_anything_else_is_refused_with_its_line(text: str, message: str) -> None:
+def test_anything_else_is_rejected_with_its_line(text: str, message: str) -> None:
     with pytest.raises(InvalidRequestError, match=rf"file0:\d+: .*{message}"):
         imported("aurora", text + JOB)
 
 
 @pytest.mark.parametrize(("service", "ephemeral"), [(True, False), (False, True), (False, False)])
-def test_a_process_outside_an_order_starts_at_once(service: bool, ephemeral: bool) -> None:
+def test_unordered_process_starts_immediately(service: bool, ephemeral: bool) -> None:
     text = f"""
 db = Process(name='db', cmdline='x', ephemeral={ephemeral})
 wait = Process(name='wait', cmdline='x')

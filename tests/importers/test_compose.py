@@ -1,4 +1,4 @@
-"""Compose files mean here what they mean to Compose and Swarm."""
+"""Imported files follow Compose and Swarm semantics."""
 
 from __future__ import annotations
 
@@ -44,14 +44,14 @@ def test_variables_are_replaced(written: str, meant: str) -> None:
     }
 
 
-def test_a_variable_that_is_not_set_is_reported_without_a_part_of_a_password() -> None:
+def test_unset_variable_is_reported_without_leaking_a_password() -> None:
     said = "\n".join(map(str, service("environment: [A=$TAG, B=pa$sword]").report))
     assert "file0:2: services.a.environment.A: differs: the variable TAG is not set" in said
     assert "environment.B: differs" in said
     assert "sword" not in said
 
 
-def test_files_of_variables_are_read_as_compose_does() -> None:
+def test_env_files_are_parsed_as_in_compose() -> None:
     text = "\ufeffA=abcd$1efg # note\r\nB='$A # x'\nC=\"l1\nl2\\n$(awk '{print $5}')\"\nD=a=b#c\nE=\nF\n"
     found = service(
         "env_file: [{path: e, required: true}, {path: none, required: false}]", files={"e": text}
@@ -67,7 +67,7 @@ def test_files_of_variables_are_read_as_compose_does() -> None:
 
 @settings(max_examples=200, derandomize=True, deadline=None)
 @given(st.text("A=${}:-?'\"\\# \n", max_size=20))
-def test_any_file_of_variables_is_read_or_refused(text: str) -> None:
+def test_any_env_file_is_parsed_or_rejected(text: str) -> None:
     with contextlib.suppress(InvalidRequestError):
         assert "A" in read_env(f"A={text}", "e", {}, [])
 
@@ -115,12 +115,12 @@ def test_a_later_file_overrides_an_earlier_one() -> None:
     assert 'did you mean "restart"' in found.report[-1].reason
 
 
-def test_paths_of_an_extended_file_begin_at_its_folder() -> None:
+def test_extended_file_paths_are_relative_to_its_directory() -> None:
     files = {"lib/base.yaml": "services: {b: {env_file: e}}", "lib/e": "A=lib", "e": "A=own"}
     assert service("extends: {file: lib/base.yaml, service: b}", files=files).env() == {"A": "lib"}
 
 
-def test_update_settings_and_volumes_are_taken() -> None:
+def test_update_settings_and_volumes_are_imported() -> None:
     config = "{parallelism: 2, order: start-first, failure_action: rollback, monitor: 10m}"
     update = service(f"deploy: {{replicas: 4, update_config: {config}}}").group().update
     assert (update.max_parallel, update.canary, update.auto_revert, update.min_healthy_time) == (
@@ -151,12 +151,12 @@ def test_update_settings_and_volumes_are_taken() -> None:
         ("}\n  A: {image: i", 'both become job "s-a"'),
     ],
 )
-def test_a_mistake_is_named_with_its_line(fields: str, message: str) -> None:
+def test_error_includes_its_line(fields: str, message: str) -> None:
     with pytest.raises(InvalidRequestError, match=rf"file0:[23]: services\..*{message}"):
         service(fields)
 
 
-def test_a_reservation_needs_no_limit_and_the_report_says_what_holds() -> None:
+def test_reservation_needs_no_limit_and_the_effect_is_reported() -> None:
     found = service("mem_reservation: 128m, cpu_shares: 512, restart: always")
     resources = found.group().tasks[0].resources
     assert (resources.cpu, resources.memory_mb, resources.memory_max_mb) == (500, 128, -1)
@@ -166,7 +166,7 @@ def test_a_reservation_needs_no_limit_and_the_report_says_what_holds() -> None:
 @pytest.mark.parametrize(
     "port", ["'127.0.0.1:81:80'", "{target: 80, published: 81, host_ip: 127.0.0.1, mode: host}"]
 )
-def test_the_report_says_that_a_port_at_loopback_is_not_private(port: str) -> None:
+def test_the_report_reports_that_a_port_at_loopback_is_not_private(port: str) -> None:
     assert "other machines can reach" in service(f"ports: [{port}]").report[-1].reason
 
 
@@ -229,7 +229,7 @@ def test_the_file_of_a_secret_that_is_replaced_need_not_exist() -> None:
     assert len(found.group().tasks[0].templates) == 1
 
 
-def test_what_two_files_both_list_counts_once() -> None:
+def test_duplicate_entries_across_files_are_merged() -> None:
     gpu = "deploy: {resources: {reservations: {devices: [{capabilities: [gpu], count: 1}]}}}"
     found = overridden(
         f"dns: 10.0.0.1, dns_search: a, security_opt: [x], {gpu}",
@@ -251,7 +251,7 @@ def test_a_later_file_gives_a_host_other_addresses(earlier: str, later: str) -> 
     ("driver", "options"),
     [("", {"a", "b"}), ("driver: local,", {"a", "b"}), ("driver: syslog,", {"b"})],
 )
-def test_options_of_logging_are_kept_for_the_same_driver(driver: str, options: set[str]) -> None:
+def test_logging_options_are_kept_for_the_same_driver(driver: str, options: set[str]) -> None:
     found = overridden(
         "logging: {driver: local, options: {a: 1}}", f"logging: {{{driver} options: {{b: 1}}}}"
     )

@@ -43,12 +43,12 @@ def routes(found):
         ("deploy: {restart_policy: {delay: 1s}}", "service", 10),
     ],
 )
-def test_a_service_restarts_only_if_the_file_says_so(fields, kind, attempts):
+def test_a_service_restarts_only_if_the_file_reports_so(fields, kind, attempts):
     found = service(fields)
     assert (found.job().type, found.group().restart_policy.attempts) == (kind, attempts)
 
 
-def test_only_swarm_restarts_an_unhealthy_service_and_the_report_says_so():
+def test_only_swarm_restarts_an_unhealthy_service_and_the_report_reports_so():
     text = "services: {a: {image: i, healthcheck: {test: x}}}"
     swarm = imported("compose", text)
     assert swarm.group().services[0].checks[0].check_restart

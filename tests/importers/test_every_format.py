@@ -1,4 +1,4 @@
-"""What holds for all formats: the report is complete, spellings do not matter, texts stay, and bad input is an error."""
+"""Invariants of all formats: the report is complete, encoding is irrelevant, strings are preserved, and bad input is an error."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ TEXTS = st.lists(st.sampled_from(PIECES), min_size=1, max_size=8).map("".join)
 
 
 def places(value: Any) -> Iterator[tuple[Any, Any]]:
-    """Each holder in a document with each of its keys."""
+    """Yield every (container, key) pair in a document."""
     keys = (
         list(value)
         if isinstance(value, dict)
@@ -115,7 +115,7 @@ def test_a_sample_means_the_same_however_it_is_saved(name: str) -> None:
 
 @pytest.mark.rotating(5)
 @pytest.mark.parametrize("name", DATA)
-def test_a_field_that_is_added_anywhere_is_used_reported_or_refused(name: str) -> None:
+def test_a_field_that_is_added_anywhere_is_used_reported_or_rejected(name: str) -> None:
     documents = data_of(name)
     before = sample(name, as_text(documents))
     whole = [
@@ -132,7 +132,7 @@ def test_a_field_that_is_added_anywhere_is_used_reported_or_refused(name: str) -
 
 
 def is_reported(documents: list[Any], part: Any, missing: list[str]) -> bool:
-    """Whether a part lies within what the report names as a whole."""
+    """Whether the report covers this part through an ancestor."""
     for holder, key in places(documents):
         value = holder[key]
         if value is part or any(inner[at] is part for inner, at in places(value)):
@@ -157,7 +157,7 @@ def damaged(name: str, chance: random.Random) -> str:
 
 
 @pytest.mark.parametrize("name", SAMPLES)
-def test_a_damaged_file_gives_jobs_or_an_error_with_its_place(name: str) -> None:
+def test_corrupt_file_gives_jobs_or_an_error_with_a_position(name: str) -> None:
     chance = random.Random(name)
     messages = []
     for _ in range(ROUNDS):
@@ -170,7 +170,7 @@ def test_a_damaged_file_gives_jobs_or_an_error_with_its_place(name: str) -> None
 
 @settings(max_examples=30, derandomize=True, deadline=None)
 @given(TEXTS)
-def test_any_text_stays_what_it_was_through_import_and_export(text: str) -> None:
+def test_any_string_survives_import_and_export(text: str) -> None:
     escaped = text.replace("$", "$$")
     service = {"image": "i", "environment": {"A": "a", "B": escaped}, "configs": ["c"]}
     found = imported(

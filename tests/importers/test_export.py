@@ -1,4 +1,4 @@
-"""Exported jobs say the same when they are imported again, and the report names the rest."""
+"""Exported jobs round-trip through import, and the report lists what is lost."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def command_of(config: dict[str, Any]) -> tuple[list[str] | None, int]:
 
 
 def essence(found: Imported) -> list[str]:
-    """What runs, how often and with how much."""
+    """Summarize the commands, counts and resources."""
     jobs = [found.job(at) for at in range(len(found.stack.jobs))]
     return sorted(
         f"{job.type} {group.count} {task.resources.cpu} {task.resources.memory_mb} {task.user} "
@@ -38,14 +38,14 @@ def essence(found: Imported) -> list[str]:
 @pytest.mark.parametrize(
     "name", [one for one in SAMPLES if one.startswith(("compose", "kubernetes"))]
 )
-def test_a_sample_survives_the_way_out_and_back(name: str, target: str) -> None:
+def test_sample_round_trips(name: str, target: str) -> None:
     before = sample(name)
     text, _ = export(target, [one.job for one in before.stack.jobs])
     assert essence(imported(target, text)) == essence(before)
 
 
 @pytest.mark.parametrize("target", ["compose", "kubernetes"])
-def test_the_report_names_what_differs_from_defaults_and_is_not_written(target: str) -> None:
+def test_report_lists_unexported_non_default_fields(target: str) -> None:
     config = {"image": "i", "auth": {"password": "s3cret"}}
     task = {
         "Name": "t",
@@ -65,7 +65,7 @@ def test_the_report_names_what_differs_from_defaults_and_is_not_written(target: 
     assert "'1e3'" in text
 
 
-def test_what_cannot_run_there_is_refused() -> None:
+def test_unsupported_job_is_rejected() -> None:
     for name, message in (
         ("chronos/docker.json", "standard five-field cron"),
         ("chronos/repeat.json", "no image"),
@@ -110,7 +110,9 @@ def test_a_mapped_port_is_lost_in_compose_only() -> None:
 
 
 @pytest.mark.parametrize(("command", "words"), [("run it", ["run", "it"]), ("", None)])
-def test_an_empty_entrypoint_is_no_command_of_a_pod(command: str, words: list[str] | None) -> None:
+def test_empty_entrypoint_is_not_exported_as_a_pod_command(
+    command: str, words: list[str] | None
+) -> None:
     text = f"services: {{a: {{image: i, entrypoint: '', command: '{command}'}}}}"
     (deployment,), report = exported("kubernetes", imported("compose", text))
     (container,) = deployment["spec"]["template"]["spec"]["containers"]

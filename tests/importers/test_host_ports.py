@@ -1,4 +1,4 @@
-"""Several ports of the node for one port of a container, in each format that can say so."""
+"""Multiple host ports for one container port, in each format that supports them."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def ecs(*host_ports: int) -> Imported:
         ((0, 8080), 8080, []),
     ],
 )
-def test_a_port_of_the_node_is_kept_or_reported(
+def test_host_port_is_kept_or_reported(
     read: Callable[..., Imported], host_ports: tuple[int, ...], kept: int, remarks: list[str]
 ) -> None:
     found = read(*host_ports)

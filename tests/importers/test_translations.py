@@ -47,7 +47,7 @@ def test_each_member_of_a_stateful_set_has_its_volume() -> None:
     assert found.group().availability.min_up == "1"
 
 
-def test_a_short_name_leads_to_a_service_of_the_own_namespace_only() -> None:
+def test_short_name_resolves_only_in_the_same_namespace() -> None:
     found = changed("kubernetes/web.yaml", "{name: visit}", "{name: visit, namespace: other}")
     hosts = [one.partition(":")[0] for one in found.group(1).tasks[0].config["extra_hosts"]]
     assert ("site" in hosts, "site.default" in hosts) == (False, True)
@@ -130,7 +130,7 @@ def test_containers_of_an_ecs_task_share_its_resources_and_keep_their_order() ->
         ),
     ],
 )
-def test_a_mistake_is_named(name: str, old: str, new: str, message: str) -> None:
+def test_error_names_the_problem(name: str, old: str, new: str, message: str) -> None:
     with pytest.raises(InvalidRequestError, match=message) as refused:
         changed(name, old, new)
     assert "s3cret" not in refused.value.message
@@ -172,7 +172,7 @@ POD = "{apiVersion: v1, kind: Pod, metadata: {name: p}, spec: {containers: [{nam
         ("kubernetes", POD % ("", "terminationGracePeriodSeconds: 30")),
     ],
 )
-def test_a_grace_period_that_nodes_cut_is_reported(format_: str, text: str) -> None:
+def test_capped_grace_period_is_reported(format_: str, text: str) -> None:
     assert "max_kill_timeout" not in str(imported(format_, text).report)
     assert "max_kill_timeout" in str(imported(format_, text.replace("30", "31")).report)
 
@@ -229,7 +229,7 @@ def test_an_ecs_container_that_waits_longer_here_is_reported() -> None:
         ),
     ],
 )
-def test_two_names_that_become_one_are_refused(format_: str, text: str, message: str) -> None:
+def test_colliding_names_are_rejected(format_: str, text: str, message: str) -> None:
     with pytest.raises(InvalidRequestError, match=message):
         imported(format_, text)
 
@@ -291,7 +291,7 @@ def test_a_balanced_port_of_ecs_keeps_its_protocols() -> None:
 
 
 @pytest.mark.parametrize(("second", "static", "reported"), [(0, 53, False), (54, 54, True)])
-def test_a_second_mapping_of_an_ecs_port_drops_no_host_port_in_silence(
+def test_second_ecs_port_mapping_never_silently_drops_a_host_port(
     second: int, static: int, reported: bool
 ) -> None:
     mappings = [

@@ -1,7 +1,7 @@
-"""The rpc port against those who must not get in: refused before anything is parsed, one log line, no memory kept.
+"""The RPC port rejects unauthorized peers before parsing, with one log line and no retained memory.
 
-How: a real listener with TLS on loopback whose dispatcher and raft handler must never be reached; each attack
-opens a socket of its own.
+Each attack opens its own socket to a real TLS listener on loopback, and must never reach the dispatcher or Raft
+handler.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ NOW = SystemClock().now_ns()
 
 
 class Certificates:
-    """Two authorities, and certificates of every kind."""
+    """Two CAs, and certificates of every kind."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -59,7 +59,7 @@ class Certificates:
     def make(
         self, role: str, *, ca: str = "ours", region: str = "global", days: float = 1
     ) -> tuple[Path, Path, Path]:
-        """(CA that it trusts: ours, certificate, key)."""
+        """Return the paths of the trusted CA (ours), the certificate and the key."""
         made = self.folder / f"{ca}-{role}-{region}-{days}"
         made.mkdir(exist_ok=True)
         stem = made / f"{region}-{role}-nomad"
@@ -77,7 +77,7 @@ class Certificates:
         *,
         version: ssl.TLSVersion | None = None,
     ) -> ssl.SSLContext:
-        """A client that does not care whom it talks to."""
+        """Return a client context that does not verify the server."""
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE
@@ -151,7 +151,7 @@ async def speak_plain(port: int, data: bytes) -> bytes:
 
 
 async def speak_tls(port: int, context: ssl.SSLContext, data: bytes) -> bytes:
-    """Shake hands and send bytes; return what came back until the server closed, b"" when it would not."""
+    """Send bytes over TLS. Return all data received until the server closes, or b"" if it rejects the connection."""
     writer = None
     try:
         reader, writer = await asyncio.open_connection("127.0.0.1", port, ssl=context)
@@ -165,7 +165,7 @@ async def speak_tls(port: int, context: ssl.SSLContext, data: bytes) -> bytes:
 
 
 class Canary:
-    """What runs when someone unpickles it."""
+    """Detects being unpickled."""
 
     def __reduce__(self) -> tuple[Callable[..., object], tuple[str, str]]:
         return (open, ("/nonexistent/nomadpy-canary", "w"))
@@ -201,7 +201,7 @@ ATTACKS: dict[str, Attack] = {
 
 
 @pytest.mark.parametrize("name", ATTACKS)
-async def test_who_cannot_prove_itself_is_refused_with_one_line_before_anything_is_parsed(
+async def test_unauthenticated_peer_is_rejected_and_logged_once_before_parsing(
     certificates: Certificates,
     name: str,
     caplog: pytest.LogCaptureFixture,
@@ -233,7 +233,7 @@ async def _until(condition: Callable[[], bool]) -> None:
             await asyncio.sleep(0.005)
 
 
-async def test_tls_1_2_gets_in_where_the_configuration_allows_it_and_1_1_does_not(
+async def test_tls_1_2_is_accepted_if_configured_but_1_1_is_not(
     certificates: Certificates,
 ) -> None:
     async with target(certificates, minimum="tls12") as server:
@@ -245,7 +245,7 @@ async def test_tls_1_2_gets_in_where_the_configuration_allows_it_and_1_1_does_no
             assert server.reached == ["Job.Get"] * reached
 
 
-async def test_who_says_nothing_is_refused_after_the_handshake_timeout(
+async def test_silent_peer_is_rejected_after_the_handshake_timeout(
     certificates: Certificates, caplog: pytest.LogCaptureFixture
 ) -> None:
     async with target(certificates, handshake_timeout_s=0.3) as server, asyncio.timeout(5):
@@ -258,7 +258,7 @@ async def test_who_says_nothing_is_refused_after_the_handshake_timeout(
 
 
 @pytest.mark.parametrize("role", ["client", "cli"])
-async def test_only_a_server_speaks_raft_and_calls_what_servers_say_among_themselves(
+async def test_only_servers_can_use_raft_and_server_rpcs(
     certificates: Certificates, role: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     hello = calls.ServerHello(
@@ -283,7 +283,7 @@ async def test_only_a_server_speaks_raft_and_calls_what_servers_say_among_themse
 
 @asynccontextmanager
 async def impostor(made: tuple[Path, Path, Path]) -> AsyncIterator[str]:
-    """Listens where a server should, with another certificate; yields its address."""
+    """Pose as a server with a different certificate, and yield the address."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(made[1], made[2])
     server = await asyncio.start_server(lambda r, w: None, "127.0.0.1", 0, ssl=context)
@@ -308,7 +308,7 @@ async def test_a_client_certificate_does_not_pass_for_a_server(
 @pytest.mark.parametrize(
     "options", [{"region": "mars"}, {"ca": "foreign"}, {"days": -1}], ids=lambda o: str(o)
 )
-async def test_a_server_of_another_region_or_ca_or_time_is_not_dialed(
+async def test_server_with_wrong_region_ca_or_validity_is_rejected(
     certificates: Certificates, options: dict[str, object]
 ) -> None:
     network = TLSNetwork(certificates.material("client"))
@@ -327,7 +327,7 @@ async def test_a_server_of_another_region_or_ca_or_time_is_not_dialed(
     ],
     ids=["2 GiB frame", "pickle", "pickle in a frame", "first byte"],
 )
-async def test_an_authenticated_peer_that_breaks_the_rules_is_cut_off_with_one_line(
+async def test_protocol_violation_disconnects_the_peer_and_logs_once(
     certificates: Certificates, payload: bytes, caplog: pytest.LogCaptureFixture
 ) -> None:
     async with target(certificates) as server, asyncio.timeout(5):
@@ -379,7 +379,7 @@ def _traced() -> Iterator[Callable[[], int]]:
         tracemalloc.stop()
 
 
-async def test_an_announced_frame_of_sixteen_mebibytes_takes_only_what_arrives(
+async def test_announced_16_mib_frame_allocates_only_received_bytes(
     certificates: Certificates,
 ) -> None:
     async with target(certificates) as server, asyncio.timeout(20):
@@ -423,7 +423,7 @@ async def test_half_open_handshakes_of_one_host_do_not_lock_out_the_others(
 
 
 def _bound_to(host: str, port: int) -> socket.socket:
-    """A connection from another loopback address, which is let wait for its handshake, not closed."""
+    """Connect from another loopback address. The server must keep the connection open for the handshake."""
     connection = socket.socket()
     connection.bind((host, 0))
     connection.connect(("127.0.0.1", port))

@@ -1,4 +1,4 @@
-"""The small files that operators write, saved by editors of Windows and by spreadsheets."""
+"""Operator files saved by Windows editors and spreadsheets."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def test_a_client_reads_networks_checksums_and_registry_credentials(save: Save) 
 
 
 @pytest.mark.parametrize("end", ["\n", "\r\n", "\r"])
-def test_variables_and_schedules_may_have_a_mark_and_any_line_ends(end: str) -> None:
+def test_variables_and_schedules_accept_a_bom_and_any_line_endings(end: str) -> None:
     assert environment_file.parse(f"\ufeffA=1{end}B=2{end}") == {"A": "1", "B": "2"}
     assert parse_schedule(f"\ufeffa@1s{end}b@2s{end}", "ab") == parse_schedule("a@1s, b@2s", "ab")
 
@@ -85,6 +85,6 @@ def test_a_trace_from_a_spreadsheet_is_read_like_a_clean_one(text: str, save: Sa
         ("cpu,memory", "no header with the columns cpu_milli"),
     ],
 )
-def test_an_unclear_trace_is_refused_with_the_cause(text: str, said: str, save: Save) -> None:
+def test_an_unclear_trace_is_rejected_with_the_cause(text: str, said: str, save: Save) -> None:
     with pytest.raises(ConfigError, match=said):
         shapes(f"openb:{save('nodes.csv', text)}", None)

@@ -1,4 +1,4 @@
-"""The kit's command line: refusals in a sentence, and what it writes where."""
+"""The kit's command line: error messages and output files."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from nomadpy.faults.history import Recorder
 from tests.support.faults.histories import history, read, write
 
 
-def test_what_cannot_be_asked_for_is_a_failure_of_the_kit_not_a_verdict(
+def test_invalid_request_is_a_kit_failure_not_a_verdict(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     assert main(["--workload", "nothing"]) == FAILED
@@ -44,7 +44,7 @@ def test_what_cannot_be_asked_for_is_a_failure_of_the_kit_not_a_verdict(
         (["--workload", "lock", "--reads", "stale"], "lock does not support --reads stale"),
     ],
 )
-def test_a_wrong_option_is_a_sentence_and_no_verdict(
+def test_invalid_option_prints_an_error_and_no_verdict(
     words: list[str], told: str, capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:
     assert main([*words, "--out", str(tmp_path / "store")]) == FAILED
@@ -52,7 +52,7 @@ def test_a_wrong_option_is_a_sentence_and_no_verdict(
     assert not (tmp_path / "store").exists()
 
 
-def test_a_mutation_alone_is_run_with_what_shows_it(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_mutation_defaults_to_the_run_that_detects_it(monkeypatch: pytest.MonkeyPatch) -> None:
     ran: list[tuple[str, str]] = []
 
     def one(_: object, workload: str, nemesis: str) -> cli.Done:
@@ -66,7 +66,7 @@ def test_a_mutation_alone_is_run_with_what_shows_it(monkeypatch: pytest.MonkeyPa
     assert ran == [("lock", "none"), ("register", "power-all"), ("register", "power")]
 
 
-def test_an_address_without_a_node_fails_at_once(
+def test_an_address_without_a_node_fails_immediately(
     capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:
     with socket.socket() as unused:
@@ -85,7 +85,7 @@ def test_a_missing_certificate_is_named_by_its_variable(
     assert "NOMAD_CACERT: the file /no/such.pem does not exist" in capsys.readouterr().err
 
 
-def test_an_interrupted_run_says_how_to_judge_its_history(
+def test_interrupted_run_explains_how_to_analyze_its_history(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:
     def interrupted(_: object, _say: object, folder: Path) -> None:
@@ -110,7 +110,7 @@ def _written_run(folder: Path) -> None:
     recorder.close()
 
 
-def test_analyzing_a_run_writes_into_its_folder_alone(
+def test_analyzing_a_run_writes_into_its_directory_alone(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     folder = tmp_path / "store" / "register" / "one"
@@ -124,7 +124,7 @@ def test_analyzing_a_run_writes_into_its_folder_alone(
     assert written == [f"store/register/one/{name}" for name in names]
 
 
-def test_a_folder_without_a_run_is_refused_in_a_sentence(
+def test_directory_without_a_run_is_rejected(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     for folder in (tmp_path, tmp_path / "nothing"):
@@ -138,7 +138,7 @@ def test_a_folder_without_a_run_is_refused_in_a_sentence(
 
 
 @pytest.mark.parametrize("seeds", ["5-1", "1-", "a"])
-def test_a_range_without_seeds_is_refused(seeds: str, capfd: pytest.CaptureFixture[str]) -> None:
+def test_a_range_without_seeds_is_rejected(seeds: str, capfd: pytest.CaptureFixture[str]) -> None:
     assert main(["sim", "--seeds", seeds]) == FAILED
     assert "--seeds" in capfd.readouterr().err
 

@@ -1,4 +1,4 @@
-"""Damage to files, as the nemeses do it, and what a server's own start makes of it; power cuts that must be found out."""
+"""File corruption by nemeses, its handling at server startup, and detection of power cuts."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from nomadpy.runtime.errors import CorruptionError
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_a_flip_changes_one_bit_a_cut_the_end_and_zeros_a_page(tmp_path: Path, seed: int) -> None:
+def test_corruption_flips_a_bit_truncates_or_zeroes_a_page(tmp_path: Path, seed: int) -> None:
     file = tmp_path / "file"
     before = bytes([0xA5]) * 9000
     source = SeededEntropy(seed)
@@ -41,7 +41,7 @@ def test_a_flip_changes_one_bit_a_cut_the_end_and_zeros_a_page(tmp_path: Path, s
 
 @pytest.mark.parametrize("damage", sorted(DAMAGES))
 @pytest.mark.parametrize("seed", range(25))
-def test_a_damaged_log_is_read_in_full_or_refused_with_what_to_do(
+def test_corrupt_log_is_fully_read_or_rejected_with_instructions(
     tmp_path: Path, damage: str, seed: int
 ) -> None:
     directory = tmp_path / "log"
@@ -61,7 +61,7 @@ def test_a_damaged_log_is_read_in_full_or_refused_with_what_to_do(
     except CorruptionError as error:
         refusal = error.message
     else:
-        # A bit of a header that nobody believes.
+        # The bit is in a header field that nothing relies on.
         assert again.entries == whole, words
         again.close()
     if refusal:
@@ -69,7 +69,7 @@ def test_a_damaged_log_is_read_in_full_or_refused_with_what_to_do(
         assert any(advice in refusal for advice in RECOVERY_ADVICE)
 
 
-def test_whatever_ends_processes_waits_for_others_that_do() -> None:
+def test_faults_that_kill_processes_are_serialized() -> None:
     for name in NEMESES:
         if name.startswith(("power", "corrupt-log", "membership-re", "disk-eio", "lying")):
             assert family_of(name) == "processes", name

@@ -1,4 +1,4 @@
-"""Real servers on the kit's disks: a full one, one that fails, and what is said; whole runs that must be valid or refuted."""
+"""Real servers on full and failing disks, and complete runs with known verdicts."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ def mount_of(cluster: OwnCluster, name: str) -> Mount:
         ({"do": "fault", "operations": ["fsync"], "error": "EIO"}, "check the disk"),
     ],
 )
-def test_a_server_whose_disk_fails_stops_says_so_and_comes_back_with_all_it_acknowledged(
+def test_disk_failure_stops_the_server_without_losing_acknowledged_writes(
     folder: Path, fault: dict[str, object], advice: str
 ) -> None:
     with started(folder, 1) as cluster:
@@ -90,7 +90,7 @@ def test_a_server_whose_disk_fails_stops_says_so_and_comes_back_with_all_it_ackn
         assert advice in text
         assert "Traceback" not in text
 
-        # While the disk is as it is, it does not start, and says why.
+        # While the disk fails, the server does not start and logs why.
         cluster.start_node(name)
         until(lambda: not host.alive, seconds=LIMIT_S, what="the server to refuse")
         assert host.process.returncode not in (0, None)
@@ -120,7 +120,7 @@ def test_a_power_cut_of_a_new_cluster_leaves_its_identity_and_its_writes(folder:
             assert again == identity
 
 
-def test_a_server_with_a_shortened_log_refuses_and_joins_as_a_new_one(folder: Path) -> None:
+def test_server_with_a_truncated_log_fails_to_start_and_rejoins_as_new(folder: Path) -> None:
     notes: list[tuple[str, str]] = []
     with started(folder, 3) as cluster:
         until(lambda: written(cluster, "kept", "yes"), seconds=LIMIT_S, what="a first write")

@@ -1,4 +1,4 @@
-"""The kit's own Docker daemon: it is killed, paused and robbed, and nothing of it stays."""
+"""The kit's private Docker daemon: kills, pauses, removed containers and cleanup."""
 
 from __future__ import annotations
 
@@ -24,12 +24,12 @@ pytestmark = [
 
 @pytest.fixture
 def daemon() -> Iterator[PrivateDaemon]:
-    # The path of a Unix socket must be short, and pytest's folders are deep.
+    # Unix socket paths must be short, and pytest's are long.
     place = Path(tempfile.mkdtemp(prefix="kit-"))
     bridge = Path("/sys/class/net/docker0")
     there = bridge.exists()
     notes = UndoList(place / "notes")
-    # As a run does: what is mounted below its folder goes with it.
+    # As in a run, mounts under the directory are removed with it.
     notes.note("folder", str(place / "docker"))
     made = PrivateDaemon(place / "docker", notes)
     try:
@@ -49,7 +49,7 @@ def daemon() -> Iterator[PrivateDaemon]:
 
 
 def start(daemon: PrivateDaemon) -> tuple[str, int]:
-    """Start a container that stays; its id and process."""
+    """Start a long-running container and return its ID and PID."""
     with daemon.client() as client:
         made = client.containers.run(
             daemon.image, ["/bin/sleep", "1000"], detach=True, network_mode="none"
@@ -57,7 +57,7 @@ def start(daemon: PrivateDaemon) -> tuple[str, int]:
         return made.id, int(client.api.inspect_container(made.id)["State"]["Pid"])
 
 
-def test_containers_outlive_a_killed_daemon_and_are_its_own_again(daemon: PrivateDaemon) -> None:
+def test_containers_survive_a_daemon_kill_and_are_reattached(daemon: PrivateDaemon) -> None:
     container, pid = start(daemon)
     daemon.kill_daemon()
     assert not daemon.answers()
@@ -70,7 +70,7 @@ def test_containers_outlive_a_killed_daemon_and_are_its_own_again(daemon: Privat
     assert is_alive(pid)
 
 
-def test_containers_and_the_image_vanish_behind_its_users_backs(daemon: PrivateDaemon) -> None:
+def test_containers_and_the_image_can_be_removed_externally(daemon: PrivateDaemon) -> None:
     killed, removed = start(daemon)[0], start(daemon)[0]
     kept, pid = start(daemon)
     daemon.kill_container(killed)

@@ -1,4 +1,4 @@
-"""The kit's own parts: schedules, grudges, strikes, fixtures, histories on disk."""
+"""The kit's schedules, grudges, fault injection, fixtures and history files."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def test_faults_follow_one_another_and_end_before_the_limit(
     assert len(first) == len(set(first))
 
 
-def test_another_seed_is_another_schedule() -> None:
+def test_different_seeds_give_different_schedules() -> None:
     schedules = {tuple(schedule(seed, list(NEMESES), 60)) for seed in range(10)}
     assert len(schedules) == 10
 
@@ -57,7 +57,7 @@ def test_another_seed_is_another_schedule() -> None:
     leads=st.integers(1, 3),
     seed=st.integers(),
 )
-def test_every_grudge_cuts_something_and_nobody_from_itself(
+def test_every_grudge_cuts_a_link_but_never_a_self_link(
     name: str, count: int, leads: int, seed: int
 ) -> None:
     pairs = GRUDGES[name](range(1, count + 1), leads, SeededEntropy(seed))
@@ -81,7 +81,7 @@ def test_a_fault_without_target_means_all_of_its_targets() -> None:
         expand(["earthquake"])
 
 
-def test_a_history_survives_the_disk_and_a_last_line_that_was_cut_off(tmp_path: Path) -> None:
+def test_history_round_trips_and_tolerates_a_truncated_last_line(tmp_path: Path) -> None:
     file = tmp_path / "history.jsonl"
     recorder = Recorder(file)
     written = history(write(1, 0, 1, 0, 10, "a"), read(2, 2, 3, 10, "a")).ops
@@ -96,7 +96,7 @@ def test_a_history_survives_the_disk_and_a_last_line_that_was_cut_off(tmp_path: 
         read_history(file)
 
 
-def test_a_history_that_lacks_the_beginning_of_an_operation_is_refused(tmp_path: Path) -> None:
+def test_history_with_a_missing_invocation_is_rejected(tmp_path: Path) -> None:
     file = tmp_path / "history.jsonl"
     recorder = Recorder(file)
     for op in history(write(1, 0, 1, 0, 10, "a"), read(2, 2, 3, 10, "a")).ops[1:]:
@@ -130,7 +130,7 @@ def test_overlapping_faults_are_of_different_families_and_end_before_the_limit(
     assert len(first) == len(set(first))
 
 
-def test_overlapping_faults_overlap_and_leave_times_of_calm() -> None:
+def test_overlapping_faults_leave_quiet_periods() -> None:
     families = {name: family_of(name) for name in ("kill-one", "pause-one", "partition-one")}
     for seed in range(10):
         steps = generator.overlapping(seed, families, 120.0)
@@ -139,7 +139,7 @@ def test_overlapping_faults_overlap_and_leave_times_of_calm() -> None:
 
 
 class Fragile(Nemesis):
-    """A fault that tells what is done to it, and may fail."""
+    """A fault that records its calls and can fail."""
 
     done: ClassVar[list[str]] = []
 
@@ -177,7 +177,7 @@ def test_every_fault_is_undone_whatever_happens_to_the_others() -> None:
         "two ends",
         "one ends",
     ]
-    # One that another does not let strike is undone, and missed; alone it is the kit's failure.
+    # A fault blocked by another is undone and marked as missed. If it fails alone, the kit has failed.
     missed = Step("fails-to-begin", 2.0, 5.0, "1/b")
     assert _strike(one, missed)[1:] == ["fails-to-begin begins", "fails-to-begin ends", "one ends"]
     with pytest.raises(RuntimeError, match="no such thing"):
@@ -255,7 +255,7 @@ def test_the_previous_release_is_unavailable_without_git_history(monkeypatch, tm
     assert release.PreviousRelease.missing() == "needs commit 0b19932c in the git history"
 
 
-def test_a_run_that_is_over_undoes_what_has_begun() -> None:
+def test_finished_run_undoes_active_faults() -> None:
     Fragile.done.clear()
     moments = iter([True, False])
     Strikes(1, Fragile, lambda: 0, lambda *_: None).run(
@@ -264,7 +264,7 @@ def test_a_run_that_is_over_undoes_what_has_begun() -> None:
     assert Fragile.done == ["one begins", "one ends"]
 
 
-def test_every_requested_fault_has_its_turn_before_others_of_its_kind_come_again() -> None:
+def test_every_requested_fault_runs_before_its_kind_repeats() -> None:
     requested = ["kill", "pause", "partition-one"]
     for seed, combined in itertools.product(range(30), (False, True)):
         options = Options(
@@ -291,7 +291,7 @@ def test_every_requested_fault_has_its_turn_before_others_of_its_kind_come_again
         ),
     ],
 )
-def test_a_run_whose_requested_faults_did_not_strike_is_unknown(
+def test_run_is_unknown_if_requested_faults_were_not_injected(
     requested: list[str], struck: list[str], off: dict[str, str], valid: bool | None, told: str
 ) -> None:
     events = [event(5 * n, "start", nemesis) for n, nemesis in enumerate(struck)]
@@ -314,13 +314,13 @@ class Stand(Fixture):
 
 
 class Better(Stand):
-    """Serves two needs."""
+    """Satisfies two requirements."""
 
     need = "better"
     gives = frozenset({"stand"})
 
 
-def test_equipment_that_gives_more_takes_the_place_of_what_gives_less(
+def test_more_capable_fixture_replaces_a_lesser_one(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setitem(FIXTURES, "stand", Stand)
@@ -332,7 +332,7 @@ def test_equipment_that_gives_more_takes_the_place_of_what_gives_less(
     assert all_missing({"stand", "agents"}) == ""
 
 
-def test_faults_of_agents_are_meant_only_where_there_are_any() -> None:
+def test_agent_faults_are_selected_only_with_agents() -> None:
     assert "kill-agent" not in expand(["kill"])
     assert "kill-agent" in expand(["kill"], agents=True)
     assert expand(["kill-agent"]) == ["kill-agent"]
@@ -363,14 +363,14 @@ def test_agents_have_configurations_of_their_own_and_not_the_machines_docker(
         ("KeyError: 'Cannot'", False),
     ],
 )
-def test_what_the_kernel_refuses_a_starved_node_is_no_broken_program(end: str, valid: bool) -> None:
+def test_resource_errors_on_a_starved_node_are_not_bugs(end: str, valid: bool) -> None:
     log = f'Traceback (most recent call last):\n  File "a.py", line 1, in a\n    b()\n{end}\nmore\n'
     assert check_logs({"n1": log}, starved=True).valid is valid
-    # Where nobody starved it, a node that runs out of something leaks.
+    # Without a starvation fault, resource exhaustion indicates a leak.
     assert check_logs({"n1": log}).valid is False
 
 
-def test_a_run_on_broken_nodes_that_looks_right_is_unknown(tmp_path: Path) -> None:
+def test_undetected_mutation_makes_the_run_unknown(tmp_path: Path) -> None:
     options = Options(workload="register", mutation="double-lock")
     run = Run(options=options, nodes=["server-1"], began_ns=0, version="x", agents=[])
     seen = history(write(1, 0, 1, 0, 10, "a"), read(2, 2, 3, 10, "a"))

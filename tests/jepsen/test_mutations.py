@@ -1,6 +1,7 @@
-"""Real runs of nodes that are broken on purpose: each is found invalid by the checker that it is made for, and for that reason.
+"""Each mutation is detected in a real run by its intended checker, for the intended reason.
 
-Those of registers and of disks are in test_runs.py and test_disk_runs.py; `run.py test-all --suite proofs` has all of them, longer.
+Register and disk mutations are in test_runs.py and test_disk_runs.py. `run.py test-all --suite proofs` runs them all
+for longer.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ long = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 
 
 def refute(store: Path, mutation: str, workload: str, *words: str, seconds: int = 6) -> dict[str, Result]:  # fmt: skip
-    """A short run of a broken cluster, which must be found invalid; its verdicts by checker."""
+    """Run a mutated cluster briefly, assert that it is invalid, and return the verdicts by checker."""
     command = [sys.executable, str(RUN), "--workload", workload, "--mutation", mutation, *words]
     command += ["--time-limit", str(seconds), "--liveness", "1", "--seed", "2", "--out", str(store)]
     environment = {**os.environ, "TMPDIR": str(store), "PYTHONHASHSEED": "0"}
@@ -54,12 +55,12 @@ def refute(store: Path, mutation: str, workload: str, *words: str, seconds: int 
         pytest.param("index-goes-back", "blocking", "blocking", "index", marks=real),
         pytest.param("lose-job", "jobs-set", "set", "is lost", marks=real),
         pytest.param("place-twice", "placement", "placement", "twice", marks=real),
-        # Cpu or a port: what runs out first is told.
+        # Either CPU or a port, whichever runs out first.
         pytest.param("overcommit", "capacity", "capacity", "allocated|assigned twice", marks=real),
         pytest.param("reuse-subnet", "subnets", "subnets", "two nodes", marks=long),
     ],
 )
-def test_a_broken_server_is_found_out(
+def test_a_broken_server_is_detected(
     tmp_path: Path, mutation: str, workload: str, checker: str, reason: str
 ) -> None:
     found = refute(tmp_path, mutation, workload)[checker]
@@ -81,7 +82,7 @@ def test_a_broken_server_is_found_out(
         pytest.param("leak-mount", "mounts", marks=long),
     ],
 )
-def test_what_an_agent_leaves_behind_is_found(tmp_path: Path, mutation: str, kind: str) -> None:
+def test_agent_leaks_are_detected(tmp_path: Path, mutation: str, kind: str) -> None:
     found = refute(tmp_path, mutation, "leaks", seconds=8)["leaks"]
     assert found.valid is False
     assert any(kind in line for line in found.offending), found.offending
@@ -90,7 +91,7 @@ def test_what_an_agent_leaves_behind_is_found(tmp_path: Path, mutation: str, kin
 @pytest.mark.real_time
 @pytest.mark.slow
 @pytest.mark.rotating(12)
-def test_an_agent_that_starts_its_tasks_anew_is_found_out(tmp_path: Path) -> None:
+def test_an_agent_that_starts_its_tasks_again_is_detected(tmp_path: Path) -> None:
     found = refute(tmp_path, "forget-task", "survive", "--nemesis", "kill-agent", seconds=8)
     assert found["survive"].valid is False
     assert "restarted" in found["survive"].summary
@@ -99,7 +100,7 @@ def test_an_agent_that_starts_its_tasks_anew_is_found_out(tmp_path: Path) -> Non
 @pytest.mark.real_time
 @pytest.mark.slow
 @pytest.mark.long
-def test_an_address_that_two_allocations_have_is_detected(tmp_path: Path) -> None:
+def test_duplicate_address_is_detected(tmp_path: Path) -> None:
     found = refute(tmp_path, "reuse-address", "addresses", seconds=20)["addresses"]
     assert found.valid is False
     assert "in use by allocation" in found.summary
@@ -108,7 +109,7 @@ def test_an_address_that_two_allocations_have_is_detected(tmp_path: Path) -> Non
 @pytest.mark.real_time
 @pytest.mark.slow
 @pytest.mark.rotating(12)
-def test_a_deployment_that_is_called_successful_without_right_is_found_out(tmp_path: Path) -> None:
+def test_falsely_successful_deployment_is_detected(tmp_path: Path) -> None:
     found = refute(tmp_path, "bless-deployment", "deployments", seconds=8)["deploy"]
     assert found.valid is False
     assert "broken version" in found.summary
@@ -138,7 +139,7 @@ def test_only_a_node_with_the_kits_own_ca_can_be_broken() -> None:
     mutations.check("stale-reads", kits)
 
 
-def test_the_launcher_refuses_a_foreign_node_before_it_is_built(tmp_path: Path) -> None:
+def test_the_launcher_rejects_a_foreign_node_before_it_is_built(tmp_path: Path) -> None:
     config = load_text(f'data_dir = "{tmp_path}/data"\nserver {{ enabled = true }}\n')
     with pytest.raises(ConfigError, match="requires the fault-injection kit's CA"):
         launch.build_broken("skip-fsync", config)
@@ -146,7 +147,7 @@ def test_the_launcher_refuses_a_foreign_node_before_it_is_built(tmp_path: Path) 
 
 
 def test_the_product_contains_no_deliberate_faults() -> None:
-    """The installed packages do not know the kit, its switches or the names of its faults."""
+    """The installed packages never mention the kit, its flags or its mutations."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())
     packages = project["tool"]["hatch"]["build"]["targets"]["wheel"]["packages"]
     assert packages == ["nomadpy"]
@@ -170,7 +171,7 @@ def test_the_product_contains_no_deliberate_faults() -> None:
     ("mutation", "reason"),
     [("csi-skip-detach", "attached to"), ("csi-silent-wait", "without a reason")],
 )
-def test_unsafe_or_silent_csi_attachments_are_found_out(tmp_path, mutation, reason) -> None:
+def test_unsafe_or_silent_csi_attachments_are_detected(tmp_path, mutation, reason) -> None:
     found = refute(
         tmp_path, mutation, "csi", "--nemesis", "partition-agents,kill-agent", seconds=90
     )["csi"]

@@ -59,7 +59,7 @@ def test_a_report_is_one_file_that_shows_the_verdict_and_escapes_what_it_shows(
     assert "register/one/report.html" in write_index(tmp_path).read_text()
 
 
-def test_a_report_begins_with_promises_and_with_the_requests_that_failed_under_each_fault(
+def test_report_starts_with_guarantees_and_failures_per_fault(
     tmp_path: Path,
 ) -> None:
     conflict = call(2, 20, 21, "cas", "fail", key="x", cas=5, value="c", version=10, got="a")
@@ -104,7 +104,7 @@ def _led(at: int, node: str, leader: str) -> list[Op]:
     return [Op(time=at * MS, type="info", process=OBSERVER, f="leader", node=node, value=leader)]
 
 
-def test_a_fault_is_charged_until_the_server_that_it_silenced_answers_again() -> None:
+def test_failures_count_against_a_fault_until_its_server_responds() -> None:
     happened = history(
         _led(1, "n1", "n1"),
         _led(1, "n2", "n1"),
@@ -132,13 +132,13 @@ def test_a_fault_is_charged_until_the_server_that_it_silenced_answers_again() ->
         ("a -/-> c; c -/-> a", "a, c"),
     ],
 )
-def test_the_bar_of_a_fault_names_whom_it_struck(words: str, whom: str) -> None:
+def test_fault_bar_names_its_targets(words: str, whom: str) -> None:
     start = msgspec.structs.replace(event(1000, "start", "partition-x")[0], value=words)
     happened = history([start], event(1100, "stop", "partition-x"), read(1, 0, 60_000, 0, None))
     assert f">{whom}</text>" in fault_lanes(Axis(happened))
 
 
-def test_the_index_names_the_reason_of_unknown(tmp_path: Path) -> None:
+def test_index_explains_unknown_verdicts(tmp_path: Path) -> None:
     folder = tmp_path / "register" / "one"
     folder.mkdir(parents=True)
     run = Run(options=Options(), nodes=["n1"], began_ns=0, version="1")
@@ -172,7 +172,7 @@ def test_a_picture_shows_every_operation_that_the_verdict_depends_on(tmp_path: P
 
 @pytest.fixture
 def store(tmp_path: Path) -> Iterator[Store]:
-    """A folder of runs on loopback."""
+    """Serve a directory of runs on loopback."""
     folder = tmp_path / "store"
     (folder / "register" / "one").mkdir(parents=True)
     (folder / "index.html").write_text("the index")
@@ -189,7 +189,7 @@ def store(tmp_path: Path) -> Iterator[Store]:
         thread.join()
 
 
-def _ask(store: Store, target: str, method: str = "GET", host: str = "") -> tuple[int, str]:
+def _request(store: Store, target: str, method: str = "GET", host: str = "") -> tuple[int, str]:
     connection = http.client.HTTPConnection(*store.server_address[:2], timeout=10)  # type: ignore[arg-type]
     connection.putrequest(method, target, skip_host=bool(host))
     if host:
@@ -201,9 +201,9 @@ def _ask(store: Store, target: str, method: str = "GET", host: str = "") -> tupl
 
 @pytest.mark.real_time
 def test_the_store_serves_reports_and_nothing_outside(store: Store) -> None:
-    assert _ask(store, "/") == (200, "the index")
-    assert _ask(store, "/latest/report.html") == (200, "a report")
-    assert _ask(store, "/", "HEAD") == (200, "")
+    assert _request(store, "/") == (200, "the index")
+    assert _request(store, "/latest/report.html") == (200, "a report")
+    assert _request(store, "/", "HEAD") == (200, "")
     for target in (
         "/../secret.html",
         "/%2e%2e/secret.html",
@@ -217,17 +217,17 @@ def test_the_store_serves_reports_and_nothing_outside(store: Store) -> None:
         "secret.html",
         "/" + "a" * 5000,
     ):
-        status, body = _ask(store, target)
+        status, body = _request(store, target)
         assert status == 404, target
         assert "secret" not in body.replace("secret.html", "")
-    assert _ask(store, "/", "POST")[0] == 501
-    assert _ask(store, "/", "DELETE")[0] == 501
-    # A name that somebody else made to mean this machine.
-    assert _ask(store, "/", host="elsewhere.example:80")[0] == 421
+    assert _request(store, "/", "POST")[0] == 501
+    assert _request(store, "/", "DELETE")[0] == 501
+    # A third-party name that resolves to this machine.
+    assert _request(store, "/", host="elsewhere.example:80")[0] == 421
 
 
 @pytest.mark.real_time
-def test_the_store_takes_only_some_requests_at_a_time(store: Store) -> None:
+def test_store_limits_concurrent_requests(store: Store) -> None:
     address = ("127.0.0.1", store.server_address[1])
     with contextlib.ExitStack() as idle:
         for _ in range(MAX_AT_ONCE):

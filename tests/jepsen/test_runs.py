@@ -1,7 +1,7 @@
-"""Real runs: clusters under faults are valid; one that is broken on purpose is found invalid; nothing is left behind.
+"""Real runs: clusters under faults are valid, mutated ones are invalid, and nothing leaks.
 
-The kit runs in a process of its own with a temporary folder of its own, so that whatever is left can be seen, and is undone
-though the test itself is cut short.
+The kit has its own process and temporary directory, so that leftovers are visible and are cleaned up even if the test
+is interrupted.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ class Kit:
 
     @contextlib.contextmanager
     def started(self, *words: str) -> Iterator[subprocess.Popen[str]]:
-        """It runs; what it still has when the block is left, however that is, is ended and undone."""
+        """Start the kit. Always stop it and clean up on exit."""
         command = [sys.executable, str(RUN), *words]
         process = subprocess.Popen(
             command,
@@ -62,7 +62,7 @@ class Kit:
             self.heal()
 
     def heal(self) -> str:
-        """Undo what was left; say what it was."""
+        """Clean up leftovers and return the output."""
         return subprocess.run(
             [sys.executable, str(RUN), "heal"],
             capture_output=True,
@@ -72,7 +72,7 @@ class Kit:
         ).stdout
 
     def run(self, *words: str, timeout_s: float = 240.0) -> subprocess.CompletedProcess[str]:
-        """Run it to its end."""
+        """Run the kit to completion."""
         with self.started(*words, "--out", str(self.store)) as process:
             out, _ = process.communicate(timeout=timeout_s)
         return subprocess.CompletedProcess(words, process.returncode, out)
@@ -83,7 +83,7 @@ class Kit:
         return {r["checker"]: r["valid"] for r in found["results"]}
 
     def left(self) -> list[str]:
-        """Folders and notes of clusters, and processes that belong to them."""
+        """Return leftover cluster directories, undo notes and processes."""
         notes = self.folder / f"nomadpy-jepsen-{os.getuid()}"
         found = [p.name for p in self.folder.glob("nomadpy-jepsen-*") if p != notes]
         return [*found, *(p.name for p in notes.glob("*.json"))]
@@ -91,7 +91,7 @@ class Kit:
 
 @pytest.fixture
 def kit() -> Iterator[Kit]:
-    """A kit with nothing in its folder yet. Not pytest's folder: the paths of Unix sockets are short."""
+    """A kit with an empty directory. pytest's paths are too long for Unix sockets."""
     folder = Path(tempfile.mkdtemp(prefix="kit-"))
     yield Kit(folder)
     remove_folder(folder)
@@ -110,7 +110,7 @@ def test_registers_are_linearizable_while_leaders_are_killed(kit: Kit) -> None:
 
 
 @pytest.mark.rotating(12)
-def test_a_server_that_answers_reads_without_asking_the_leader_is_found_out(kit: Kit) -> None:
+def test_a_server_that_answers_reads_without_asking_the_leader_is_detected(kit: Kit) -> None:
     # Without faults a follower is seldom behind: 1,100 reads were once too few.
     done = kit.run("--mutation", "stale-reads", "--time-limit", "20", "--liveness", "2")
     assert done.returncode == 1, done.stdout
@@ -128,19 +128,19 @@ def _until_a_fault(output: IO[str]) -> None:
 
 
 def _cluster(kit: Kit) -> tuple[Path, list[int], list[str]]:
-    """Its folder, its processes, its network namespaces."""
+    """Return the cluster's directory, PIDs and network namespaces."""
     [note] = kit.folder.glob("nomadpy-jepsen-*/*.json")
     entries = msgspec.json.decode(note.read_bytes(), type=Run).entries
     [folder] = [Path(e.name) for e in entries if e.kind == "folder"]
     return folder, processes_of(folder), [e.name for e in entries if e.kind == "netns"]
 
 
-# Pauses leave processes that do not hear SIGTERM; partitions leave namespaces.
+# Pauses leave processes that do not respond to SIGTERM; partitions leave namespaces.
 _FAULTS = "combined,pause,partition"
 
 
 @pytest.mark.rotating(12)
-def test_what_a_killed_kit_leaves_is_undone_by_heal(kit: Kit) -> None:
+def test_heal_cleans_up_after_a_killed_kit(kit: Kit) -> None:
     with kit.started(
         "--nemesis", _FAULTS, "--time-limit", "120", "--out", str(kit.store)
     ) as process:
@@ -170,7 +170,7 @@ def test_an_interrupted_kit_leaves_nothing(kit: Kit, number: signal.Signals) -> 
         _until_a_fault(process.stdout)
         _, pids, _ = _cluster(kit)
         process.send_signal(number)
-        # A second one, as of somebody impatient, does not stop the cleaning up.
+        # A second signal does not interrupt the cleanup.
         process.send_signal(signal.SIGINT)
         out, _ = process.communicate(timeout=60)
         assert process.returncode == 3, out
@@ -179,7 +179,7 @@ def test_an_interrupted_kit_leaves_nothing(kit: Kit, number: signal.Signals) -> 
         assert kit.left() == []
 
 
-def test_a_reader_who_goes_away_is_no_failure(kit: Kit) -> None:
+def test_closed_output_pipe_is_not_a_failure(kit: Kit) -> None:
     for _ in range(3):
         done = subprocess.run(
             ["sh", "-c", f"{sys.executable} {RUN} --list | head -n 1"],
@@ -192,7 +192,7 @@ def test_a_reader_who_goes_away_is_no_failure(kit: Kit) -> None:
 
 
 @pytest.mark.rotating(12)
-def test_seeds_of_the_simulator_are_run_by_the_kit_too(kit: Kit) -> None:
+def test_kit_runs_simulator_seeds(kit: Kit) -> None:
     with kit.started("sim", "--seeds", "1-2", "--servers", "3") as process:
         out, _ = process.communicate(timeout=300)
     assert process.returncode == 0, out
@@ -203,8 +203,8 @@ def test_seeds_of_the_simulator_are_run_by_the_kit_too(kit: Kit) -> None:
 @pytest.mark.parametrize(
     "plan", suites.SUITES["ci"], ids=lambda plan: f"{plan.workload}-{plan.nemeses}"
 )
-def test_each_run_of_the_suite_ci_is_survived(kit: Kit, plan: suites.Plan) -> None:
-    """What needs root is left out without it, and then the kit does not know whether the cluster survives it."""
+def test_cluster_survives_each_run_of_the_ci_suite(kit: Kit, plan: suites.Plan) -> None:
+    """Without root, runs that need it are skipped and their verdict is unknown."""
     faults = ("--workload", plan.workload, "--nemesis", plan.nemeses)
     done = kit.run(*faults, "--time-limit", str(plan.seconds), timeout_s=300)
     assert done.returncode in ((0,) if os.geteuid() == 0 else (0, 2)), done.stdout
@@ -223,7 +223,7 @@ def test_each_run_of_the_suite_ci_is_survived(kit: Kit, plan: suites.Plan) -> No
     ],
 )
 def test_lifecycle_operations_keep_histories_linearizable_and_tasks_running(kit, workload, nemeses):
-    # The schedule has room for one fault of each kind, and the run lasts until they finish.
+    # The schedule fits one fault of each kind, and the run lasts until they finish.
     limit = "22" if "," in nemeses else "10"
     faults = ("--workload", workload, "--nemesis", nemeses, "--time-limit", limit)
     done = kit.run(*faults, "--rate", "40", "--concurrency", "4", timeout_s=900)

@@ -33,7 +33,7 @@ def test_every_plan_of_every_suite_can_be_run_and_the_long_one_leaves_no_nemesis
             agents="agents" in WORKLOADS[plan.workload].needs,
         )
     }
-    # What must be found invalid has tests of its own.
+    # Runs that must be invalid have their own tests.
     assert {n for n, kind in NEMESES.items() if not kind.refuted} == struck
     refuted = {n for n, kind in NEMESES.items() if kind.refuted}
     assert refuted <= {p.nemeses for p in suites.SUITES["proofs"]}
@@ -58,7 +58,7 @@ def test_every_plan_has_the_time_for_all_faults_that_it_requests() -> None:
         assert [r for r in requested if not any(meets(r, n) for n in struck)] == [], plan
 
 
-def test_the_time_that_is_said_to_be_enough_is_just_enough() -> None:
+def test_suggested_time_limit_is_the_minimum() -> None:
     requested = ["kill", "pause-leader", "partition"]
     for combined, seed in itertools.product((False, True), range(5)):
         options = Options(
@@ -107,7 +107,7 @@ def test_a_suite_ends_with_a_verdict_for_each_run_and_the_longest_outage_for_eac
             msgspec.json.encode({"valid": False, "results": [refuted]})
         )
         outcome = suites.Outcome(proof, suites.INVALID, folder)
-        # Only the checker that the fault is made for proves itself.
+        # Only detection by the intended checker counts.
         assert (outcome.code, outcome.word) == (code, word)
     assert suites.Outcome(proof, suites.FAILED, None).code == suites.FAILED
     failed = suites.Outcome(suites.Plan("append", "none"), suites.FAILED, None)

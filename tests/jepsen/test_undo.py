@@ -1,4 +1,4 @@
-"""What a killed kit left is undone, and nothing that is not the kit's."""
+"""Cleanup after a killed kit touches only the kit's resources."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def _note(notes: Path, run: undo.Run) -> Path:
     return file
 
 
-def test_heal_undoes_what_a_dead_run_left_and_spares_a_living_one(tmp_path: Path) -> None:
+def test_heal_cleans_up_dead_runs_but_not_live_ones(tmp_path: Path) -> None:
     notes, left, other = (tmp_path / n for n in ("notes", "nomadpy-jepsen-a", "nomadpy-jepsen-b"))
     left.mkdir()
     other.mkdir()
@@ -36,7 +36,7 @@ def test_heal_undoes_what_a_dead_run_left_and_spares_a_living_one(tmp_path: Path
     assert other.exists()
 
 
-def test_heal_knows_a_process_id_that_is_in_use_again(tmp_path: Path) -> None:
+def test_heal_detects_pid_reuse(tmp_path: Path) -> None:
     notes, left = tmp_path / "notes", tmp_path / "nomadpy-jepsen-a"
     left.mkdir()
     _note(notes, undo.Run(os.getpid(), 1, [undo.Undo("folder", str(left))]))
@@ -56,7 +56,7 @@ def test_heal_reads_the_notes_of_earlier_versions(tmp_path: Path) -> None:
     assert undo.heal(notes) == [undo.Undo("folder", str(left))]
 
 
-def test_heal_keeps_the_note_of_what_is_still_in_a_cluster(tmp_path: Path) -> None:
+def test_heal_keeps_notes_for_resources_still_in_a_cluster(tmp_path: Path) -> None:
     entry = undo.Undo("written", "register 20260101T000000-000 127.0.0.1:4646")
     note = _note(tmp_path / "notes", undo.Run(os.getpid(), 1, [entry]))
     asked: list[str] = []
@@ -72,7 +72,7 @@ def test_heal_keeps_the_note_of_what_is_still_in_a_cluster(tmp_path: Path) -> No
     assert asked == [entry.name] * 2
 
 
-def test_heal_leaves_alone_what_is_not_the_kits(tmp_path: Path) -> None:
+def test_heal_ignores_foreign_resources(tmp_path: Path) -> None:
     notes, precious = tmp_path / "notes", tmp_path / "precious"
     precious.mkdir()
     link = tmp_path / "nomadpy-jepsen-link"
@@ -110,7 +110,7 @@ def test_a_process_that_is_older_than_the_run_is_left_alone(tmp_path: Path) -> N
         older.wait()
 
 
-def test_undoing_knows_mounts_and_cgroups_that_are_gone_already(tmp_path: Path) -> None:
+def test_undo_tolerates_missing_mounts_and_cgroups(tmp_path: Path) -> None:
     undo.undo(
         [
             undo.Undo("mount", str(tmp_path / "no-mount")),

@@ -1,4 +1,4 @@
-"""The wire: what it does to packets, as values; and, for root, hosts whose traffic it carries."""
+"""The wire's packet transformations and, as root, real traffic between hosts."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ links = st.builds(
 
 
 def tcp(payload: bytes) -> bytes:
-    """An IPv4 packet with a TCP segment whose checksum fits."""
+    """Return an IPv4 TCP packet with a valid checksum."""
     total = 40 + len(payload)
     ip = bytes((0x45, 0)) + total.to_bytes(2, "big") + bytes((0, 1, 0x40, 0, 64, 6, 0, 0))
     ip += bytes((10, 77, 0, 1, 10, 77, 0, 2))
@@ -52,7 +52,7 @@ def tcp(payload: bytes) -> bytes:
 
 
 def line(link: Link, seed: int = 0) -> tuple[Line, Counters]:
-    """A line with a link's faults, and what it counts."""
+    """Return a line with the link's faults, and its counters."""
     counters = Counters()
     return Line(link, SeededEntropy(seed), counters), counters
 
@@ -61,12 +61,12 @@ def line(link: Link, seed: int = 0) -> tuple[Line, Counters]:
 
 
 @given(payload=st.binary(max_size=200))
-def test_a_checksum_over_a_whole_packet_is_nought(payload: bytes) -> None:
+def test_checksum_of_a_valid_packet_is_zero(payload: bytes) -> None:
     assert checksum(tcp(payload)) == 0
 
 
 @given(payload=st.binary(max_size=200), seed=st.integers())
-def test_a_flipped_bit_is_one_bit_that_the_checksum_shows(payload: bytes, seed: int) -> None:
+def test_checksum_detects_a_single_flipped_bit(payload: bytes, seed: int) -> None:
     packet = tcp(payload)
     changed = with_bit_flipped(packet, SeededEntropy(seed))
     assert differing_bits(packet, changed) == 1
@@ -75,9 +75,7 @@ def test_a_flipped_bit_is_one_bit_that_the_checksum_shows(payload: bytes, seed: 
 
 
 @given(payload=st.binary(min_size=1, max_size=200), seed=st.integers())
-def test_a_forged_payload_differs_in_one_bit_and_its_checksum_fits(
-    payload: bytes, seed: int
-) -> None:
+def test_forged_payload_differs_by_one_bit_with_a_valid_checksum(payload: bytes, seed: int) -> None:
     packet = tcp(payload)
     changed = with_payload_forged(packet, SeededEntropy(seed))
     assert differing_bits(packet[40:], changed[40:]) == 1
@@ -85,7 +83,7 @@ def test_a_forged_payload_differs_in_one_bit_and_its_checksum_fits(
     assert checksum(changed) == 0
 
 
-def test_what_has_no_payload_is_not_forged() -> None:
+def test_empty_payload_is_not_forged() -> None:
     acknowledgement = tcp(b"")
     assert with_payload_forged(acknowledgement, SeededEntropy(1)) == acknowledgement
     icmp = bytearray(tcp(b"ping"))
@@ -120,7 +118,7 @@ def test_one_seed_has_one_outcome_and_nothing_arrives_before_it_was_sent(
 
 
 @given(link=links, seed=st.integers(0, 9))
-def test_packets_keep_their_order_unless_they_are_to_lose_it(link: Link, seed: int) -> None:
+def test_packets_stay_ordered_unless_reordering_is_enabled(link: Link, seed: int) -> None:
     quiet = Link(
         loss=link.loss,
         delay_ms=link.delay_ms,
@@ -140,7 +138,7 @@ def test_a_reordered_packet_is_passed_by_later_ones() -> None:
     assert 30 < counters.reordered < 90
 
 
-def test_shares_are_kept() -> None:
+def test_fault_rates_match_the_configuration() -> None:
     lossy, counters = line(Link(loss=0.2, duplicate=0.1))
     arrived = [len(lossy.arrivals(tcp(b"x"), 0.0)) for _ in range(2000)]
     assert 300 < counters.dropped < 500
@@ -157,7 +155,7 @@ def test_a_slow_link_passes_its_rate_and_drops_what_would_wait_too_long() -> Non
     assert counters.dropped == 100 - len(moments)
 
 
-def test_layers_lie_over_each_other_and_of_each_fault_the_worse_counts() -> None:
+def test_layers_combine_using_the_worst_of_each_fault() -> None:
     slow, lossy = Link(delay_ms=50, rate_kbit=64), Link(loss=0.5, rate_kbit=1000)
     assert both(slow, lossy) == Link(delay_ms=50, loss=0.5, rate_kbit=64)
     merged = laid_over([{(1, 2): slow}, {(1, 2): Link(cut=True), (2, 1): lossy}])
@@ -222,7 +220,7 @@ def wire(folder: Path, *names: str) -> Iterator[Wire]:
 
 
 def ask(made: Wire, sender: str, receiver: str, count: int = 5) -> tuple[int, float]:
-    """Send datagrams between hosts, KIT for this one; how many came back, and the longest way there and back in seconds."""
+    """Send datagrams between hosts (KIT is this one). Return the reply count and the longest round trip in seconds."""
     inside = [] if sender == KIT else made.inside(sender)
     command = [*inside, sys.executable, "-c", ASK, made.address(receiver), str(count)]
     back, late = subprocess.run(command, capture_output=True, text=True, check=True).stdout.split()
@@ -231,7 +229,7 @@ def ask(made: Wire, sender: str, receiver: str, count: int = 5) -> tuple[int, fl
 
 @needs_wire
 @pytest.mark.real_time
-def test_hosts_reach_each_other_and_faults_lie_on_links_one_way_until_healed(
+def test_link_faults_are_one_way_and_last_until_healed(
     tmp_path: Path,
 ) -> None:
     with wire(tmp_path, "a", "b", "c") as made:
@@ -265,7 +263,7 @@ def test_hosts_reach_each_other_and_faults_lie_on_links_one_way_until_healed(
 
 @needs_wire
 @pytest.mark.real_time
-def test_a_forged_payload_reaches_the_receiver_as_if_it_had_been_sent_so(tmp_path: Path) -> None:
+def test_receiver_accepts_a_forged_payload(tmp_path: Path) -> None:
     with wire(tmp_path, "a", "b") as made:
         made.lay("forged", {(KIT, "a"): Link(forge=1.0)})
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as asking:

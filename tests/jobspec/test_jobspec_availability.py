@@ -1,4 +1,4 @@
-"""The availability block of groups: what is read, refused and warned of, and that it is absent when unset."""
+"""The group availability block: parsing, validation, warnings, and omission when unset."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ job "web" {
 
 
 @pytest.mark.parametrize(("written", "text", "least"), [('"60%"', "60%", 3), ("4", "4", 4)])
-def test_a_job_file_says_how_much_must_stay_up(written: str, text: str, least: int) -> None:
+def test_availability_block_is_parsed(written: str, text: str, least: int) -> None:
     parsed = parse_job(NamedText("job.hcl", FILE % written), library(lambda: "id", bytes))
     (group,) = canonicalize(decode(parsed, Job)).task_groups or []
     assert group.availability == Availability(min_up=text, window=120_000_000_000)
@@ -45,16 +45,16 @@ def test_percentages_are_rounded_up_and_the_block_is_absent_when_unset() -> None
 
 
 @pytest.mark.parametrize("text", ["", "%", "101%", "-1", "3.5", "many", "²", "5 %", "9" * 10])
-def test_what_is_no_number_or_percentage_is_refused(text: str) -> None:
+def test_value_must_be_a_number_or_percentage(text: str) -> None:
     assert "min_up" in availability_errors(Availability(min_up=text), "service")[0]
 
 
-def test_only_services_have_the_block_and_no_window_is_negative() -> None:
+def test_block_requires_a_service_job_and_a_nonnegative_window() -> None:
     assert availability_errors(Availability(min_up="1"), "service") == []
     assert len(availability_errors(Availability(min_up="1", window=-1), "batch")) == 2
 
 
-def test_a_group_that_no_drain_may_touch_is_warned_of() -> None:
+def test_undrainable_group_produces_a_warning() -> None:
     group = TaskGroup(count=2, availability=Availability(min_up="51%"))
     assert "prevents all 2" in availability_warnings(group)[0]
     assert availability_warnings(TaskGroup(count=3, availability=Availability(min_up="2"))) == []

@@ -1,4 +1,4 @@
-"""depends_on and queues in job files and in JSON: what is read, what is refused, which circles are found."""
+"""depends_on and queues in HCL and JSON: parsing, validation and cycle detection."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ def read(text: str) -> Job:
     return canonicalize(decode(parsed, Job))
 
 
-def test_a_job_file_says_what_the_job_depends_on() -> None:
+def test_depends_on_block_is_parsed() -> None:
     job = read(FILE)
     assert validate(job) == []
     assert job.depends_on == [
@@ -79,7 +79,7 @@ def test_a_job_file_says_what_the_job_depends_on() -> None:
     assert again == job
 
 
-def test_what_is_not_said_is_not_on_the_wire() -> None:
+def test_unset_fields_are_not_serialized() -> None:
     text = 'job "x" {\n type = "batch"\n parameterized {}\n group "g" {\n TASK\n }\n}'
     wire = msgspec.json.encode(read(text)).decode()
     assert "ParameterizedJob" in wire
@@ -102,7 +102,7 @@ def job(name: str = "x", *needs: Dependency, groups: int = 1, **fields: Any) -> 
         (Dependency(group="g0"), "specify another job"),
     ],
 )
-def test_a_dependency_that_makes_no_sense_is_refused(needs: Dependency, fault: str) -> None:
+def test_invalid_dependency_is_rejected(needs: Dependency, fault: str) -> None:
     assert any(fault in text for text in validate(job("x", needs)))
 
 
@@ -115,12 +115,12 @@ def test_a_dependency_that_makes_no_sense_is_refused(needs: Dependency, fault: s
         (Dependency(group="g1", condition="complete"), "groups in a service job never complete"),
     ],
 )
-def test_a_group_says_which_other_group_it_waits_for(needs: Dependency, fault: str) -> None:
+def test_group_can_depend_on_another_group(needs: Dependency, fault: str) -> None:
     groups = [TaskGroup(name="g0", depends_on=[needs]), TaskGroup(name="g1")]
     assert any(fault in text for text in validate(job(task_groups=groups, type="service")))
 
 
-def test_there_is_a_limit_to_dependencies_and_none_comes_twice() -> None:
+def test_dependencies_are_limited_and_unique() -> None:
     many = [Dependency(job=f"j{n}") for n in range(MAX_DEPENDENCIES + 1)]
     assert any("more than the limit of 200" in text for text in validate(job("x", *many)))
     twice = Dependency(job="a")
@@ -142,21 +142,21 @@ def test_there_is_a_limit_to_dependencies_and_none_comes_twice() -> None:
         ),
     ],
 )
-def test_a_queue_that_makes_no_sense_is_refused(text: str, fault: str) -> None:
+def test_invalid_queue_is_rejected(text: str, fault: str) -> None:
     file = f'job "x" {{\n type = "batch"\n {text}\n group "g" {{\n TASK\n }}\n}}'
     assert any(fault in one for one in validate(read(file)))
 
 
-def test_a_plan_shows_a_dependency_that_is_new() -> None:
+def test_plan_shows_a_new_dependency() -> None:
     (shown,) = diff_jobs(job(), job("x", Dependency(job="a"))).objects or []
     assert (shown.type, shown.name) == ("Added", "DependsOn")
     assert [(one.name, one.new) for one in shown.fields or []] == [("Job", "a")]
 
 
-# -- circles ----------------------------------------------------------------------------------------
+# -- cycles --
 
 
-def test_a_circle_of_groups_is_shown_with_its_groups() -> None:
+def test_group_cycle_error_lists_its_groups() -> None:
     groups = [
         TaskGroup(name="a", depends_on=[Dependency(group="b")]),
         TaskGroup(name="b", depends_on=[Dependency(group="a")]),
@@ -165,7 +165,7 @@ def test_a_circle_of_groups_is_shown_with_its_groups() -> None:
 
 
 def test_two_jobs_may_depend_on_different_groups_of_each_other() -> None:
-    """first.g1 -> second -> first.g0 is a line."""
+    """first.g1 -> second -> first.g0 is not a cycle."""
     groups = [TaskGroup(name="g0"), TaskGroup(name="g1", depends_on=[Dependency(job="second")])]
     first = job("first", task_groups=groups)
     second = job("second", Dependency(job="first", group="g0"))
@@ -180,7 +180,7 @@ def test_a_long_chain_does_not_break_the_search() -> None:
     assert find_cycle(chain["j0"], lambda _, name: chain.get(name)) == ""
 
 
-def test_exactly_the_jobs_that_close_a_circle_are_refused() -> None:
+def test_exactly_the_jobs_that_close_a_cycle_are_rejected() -> None:
     for seed in range(200):
         chance = random.Random(seed)
         known: dict[str, Job] = {}

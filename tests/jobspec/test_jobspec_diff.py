@@ -17,7 +17,7 @@ from tests.support.job_recordings import answered, complete, sent, small_job, wi
 
 
 @pytest.mark.parametrize(("name", "old"), [("plan-new", None), ("plan-change", "register")])
-def test_a_plan_shows_the_difference_as_a_real_server_does(name: str, old: str | None) -> None:
+def test_plan_diff_matches_nomad(name: str, old: str | None) -> None:
     before = complete(sent("jobs", old)["Job"]) if old else None
     answer = answered("jobs", name)
     annotations = msgspec.convert(answer["Annotations"], PlanAnnotations)
@@ -25,7 +25,7 @@ def test_a_plan_shows_the_difference_as_a_real_server_does(name: str, old: str |
     assert wire(diff) == answer["Diff"]
 
 
-def test_versions_show_the_difference_as_a_real_server_does() -> None:
+def test_version_diff_matches_nomad() -> None:
     answer = answered("jobs", "versions-after")
     new, old = msgspec.convert(answer["Versions"], list[Job])
     assert wire([diff_jobs(old, new)]) == answer["Diffs"]
@@ -47,7 +47,7 @@ def test_equal_jobs_have_no_difference_at_any_level() -> None:
     assert [group.type for group in diff.task_groups] == ["None"]
 
 
-def test_what_every_registration_changes_is_no_difference() -> None:
+def test_fields_that_every_registration_changes_are_ignored() -> None:
     job = complete(small_job())
     later = msgspec.structs.replace(
         job, version=3, modify_index=9, submit_time=5, status="running", stable=True
@@ -89,7 +89,7 @@ def test_constraints_are_a_set() -> None:
     ]
 
 
-def test_ports_and_services_are_told_by_name() -> None:
+def test_ports_and_services_are_matched_by_name() -> None:
     network = {"DynamicPorts": [{"Label": "http"}]}
     service = {"Name": "api", "PortLabel": "http", "Tags": ["a", "b"]}
     old = {"group": {"Networks": [network], "Services": [service]}}
@@ -135,7 +135,7 @@ def test_a_driver_config_is_flattened_to_paths() -> None:
         ({"task": {"LogConfig": {"MaxFiles": 3}}}, "forces in-place update"),
     ],
 )
-def test_a_task_says_how_its_change_is_made(new: dict[str, Any], note: str) -> None:
+def test_task_diff_is_annotated_with_its_update_type(new: dict[str, Any], note: str) -> None:
     diff = annotate(difference({}, new), None)
     assert diff.task_groups is not None
     assert diff.task_groups[0].tasks is not None
@@ -184,7 +184,7 @@ SPECS = st.fixed_dictionaries(
 
 
 @given(SPECS, SPECS)
-def test_there_is_a_difference_exactly_when_what_the_user_wrote_differs(
+def test_diff_is_nonempty_exactly_when_user_fields_differ(
     old: dict[str, Any], new: dict[str, Any]
 ) -> None:
     before, after = complete(small_job(**old)), complete(small_job(**new))

@@ -93,7 +93,7 @@ def test_each_missing_feature_gets_one_finding(task, words):
         {"Artifacts": [{"GetterSource": "${meta.mirror}/a.tgz"}]},
     ],
 )
-def test_what_works_gets_none(task):
+def test_supported_features_get_no_findings(task):
     assert found(**task) == []
 
 

@@ -27,6 +27,6 @@ def test_an_empty_match_right_after_a_match_is_not_replaced(
 
 
 @pytest.mark.parametrize("new", ["$²", "$" + "1" * 5000], ids=["superscript", "long"])
-def test_a_reference_that_is_no_number_of_a_group_is_empty(new: str) -> None:
+def test_invalid_group_reference_expands_to_nothing(new: str) -> None:
     assert _regex_replace("ab", "(a)", new, limit=100) == "b"
     assert regex_replace_all("(a)", new, "ab") == "b"

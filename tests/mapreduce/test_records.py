@@ -1,4 +1,4 @@
-"""Splits, frames, keys, the sort, and programs, on files of this machine."""
+"""Splits, frames, keys, sorting and programs, on local files."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def texts(path: Path, split_bytes: int) -> list[bytes]:
     return [b"".join(splits.read(one)) for one in splits.cut([path], split_bytes)]
 
 
-def test_each_line_is_in_one_split_wherever_the_cut_falls(tmp_path: Path) -> None:
+def test_each_line_is_in_exactly_one_split(tmp_path: Path) -> None:
     chance = random.Random(1)
     for _ in range(300):
         data = bytes(chance.choices(b"ab\t\r\n\n\xe9", k=chance.randrange(40)))
@@ -53,11 +53,11 @@ SAVED = {
 
 
 @pytest.mark.parametrize("name", SAVED)
-def test_files_as_people_save_them_give_the_same_lines(name: str, tmp_path: Path) -> None:
+def test_differently_saved_files_give_the_same_lines(name: str, tmp_path: Path) -> None:
     assert b"".join(texts(saved(tmp_path / name, SAVED[name]), 16)) == TEXT.encode()
 
 
-def test_input_that_would_be_misread_is_refused_with_the_cause(tmp_path: Path) -> None:
+def test_input_that_would_be_misread_is_rejected_with_the_cause(tmp_path: Path) -> None:
     for name, data, cause in [
         ("a", TEXT.encode("utf-16"), "UTF-16"),
         ("a", TEXT.encode("utf-16-le"), "UTF-16"),
@@ -72,12 +72,12 @@ def test_input_that_would_be_misread_is_refused_with_the_cause(tmp_path: Path) -
         list(splits.read(split))
 
 
-def test_a_folder_gives_its_files_once_and_without_the_hidden_ones(tmp_path: Path) -> None:
+def test_directory_lists_each_visible_file_once(tmp_path: Path) -> None:
     part, *_ = [saved(tmp_path / name, b"a") for name in ("part[0]", "_SUCCESS", ".crc")]
     assert splits.input_files([str(tmp_path), str(part), f"{tmp_path}/p*"]) == [part]
 
 
-def test_a_file_that_is_cut_short_on_the_wire_is_never_taken_as_whole() -> None:
+def test_truncated_transfer_is_detected() -> None:
     wire = b"".join(framed([b"one\n", b"", b"two\n"]))
     assert b"".join(unframed(io.BytesIO(wire))) == b"one\ntwo\n"
     for length in range(len(wire)):
@@ -108,7 +108,7 @@ def test_a_secondary_sort_orders_the_keys_of_one_partition(sort_by: str, ordered
     assert len(set(map(keys.partition, records))) == 1
 
 
-def test_a_line_without_a_tab_is_all_key_and_an_endless_one_is_refused(tmp_path: Path) -> None:
+def test_a_line_without_a_tab_is_all_key_and_an_endless_one_is_rejected(tmp_path: Path) -> None:
     records = Keys(Recipe()).records
     assert list(records(saved(tmp_path / "a", b"a b\r\nc\td\te"))) == [b"a b\t\n", b"c\td\te\n"]
     with pytest.raises(AttemptError, match="more than 16 MiB"):
@@ -153,7 +153,7 @@ def test_the_workers_program_needs_only_the_standard_library() -> None:
         ("-cmdenv hunter2", "for flag -cmdenv: use NAME=VALUE"),
     ],
 )
-def test_a_mistake_is_named_before_anything_starts(
+def test_errors_are_reported_before_anything_starts(
     flags: str,
     message: str,
     tmp_path: Path,
@@ -169,7 +169,7 @@ def test_a_mistake_is_named_before_anything_starts(
     assert sorted(os.listdir()) == ["dos.sh", "in"]
 
 
-def test_a_link_back_to_the_input_folder_is_not_followed(tmp_path: Path) -> None:
+def test_a_link_back_to_the_input_directory_is_not_followed(tmp_path: Path) -> None:
     (tmp_path / "words").write_text("a")
     (tmp_path / "current").symlink_to(tmp_path)
     assert splits.input_files([str(tmp_path)]) == [tmp_path / "words"]

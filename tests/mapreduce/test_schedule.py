@@ -1,4 +1,4 @@
-"""The schedule by itself, and in seeded worlds whose workers fail, hang and die."""
+"""The schedule in isolation, and in seeded simulations whose workers fail, hang and die."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def test_a_slow_task_gets_one_more_attempt_on_another_node(speculative: bool) ->
     assert more == [(slow.task, "b")] * speculative
 
 
-def test_a_late_report_of_a_failed_fetch_spares_output_that_was_made_again() -> None:
+def test_stale_fetch_failure_does_not_discard_regenerated_output() -> None:
     schedule = schedule_of(1, 2, "aa")
     schedule.succeeded(*schedule.assign(0), {}, 1)
     first, second = schedule.assign(1)
@@ -59,7 +59,7 @@ def test_a_run_ends_when_workers_never_reach_each_other() -> None:
 
 
 class World:
-    """Workers on virtual time. A dead one is replaced at once; the schedule hears of its output later."""
+    """Workers on virtual time. A dead worker is replaced immediately, and its lost output is reported later."""
 
     def __init__(self, seed: int) -> None:
         self.chance = chance = random.Random(seed)

@@ -1,4 +1,4 @@
-"""A compact task event cannot be told from the struct that it stands for."""
+"""A compact task event is indistinguishable from the struct that it represents."""
 
 import sys
 
@@ -28,7 +28,7 @@ def compacted(event):
 
 
 @given(EVENTS)
-def test_every_encoder_writes_the_same(event):
+def test_every_encoder_gives_identical_output(event):
     # Servers of two releases compare checksums of these bytes.
     for encode in (msgspec.json.encode, msgspec.msgpack.encode, msgspec.to_builtins):
         for order in (None, "deterministic", "sorted"):
@@ -36,7 +36,7 @@ def test_every_encoder_writes_the_same(event):
 
 
 @given(EVENTS)
-def test_it_is_read_and_compared_as_the_struct(event):
+def test_compact_event_reads_and_compares_like_the_struct(event):
     small = compacted(event)
     assert {name: getattr(small, name) for name in TaskEvent.__struct_fields__} == (
         msgspec.structs.asdict(event)
@@ -53,14 +53,14 @@ def stored(*events):
     return interning.task_states({"task": TaskState(events=list(events))})["task"]
 
 
-def test_stored_events_take_a_quarter_of_the_memory_also_when_they_are_stored_again():
+def test_stored_events_use_a_quarter_of_the_memory_even_when_stored_again():
     event = TaskEvent(type="Started", time=5)
     (again,) = stored(*stored(event).events).events
     assert again == event
     assert sys.getsizeof(again) * 4 <= sys.getsizeof(event)
 
 
-def test_filters_look_into_stored_events():
+def test_filters_work_on_stored_events():
     state = stored(TaskEvent(type="Started", time=5), TaskEvent(type="Killed", time=6))
     assert parse("any Events as e { e.Type == Killed and e.Time == 6 }")(state)
     assert parse("Events.0.Type == Started and Events.0.DiskSize == 0")(state)

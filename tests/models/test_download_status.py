@@ -1,4 +1,4 @@
-"""The clock of a deployment stands still while an allocation fetches its image or its artifacts."""
+"""A deployment's deadline is paused while an allocation downloads its image or artifacts."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ PULL = "Downloading image web:2"
         (states(event(1, PULL), state="running"), None),
     ],
 )
-def test_the_last_events_say_since_when_a_task_fetches(
+def test_latest_events_give_the_download_start_time(
     found: dict[str, TaskState], began_s: int | None
 ) -> None:
     assert fetch_began(found)[0] == (0 if began_s is None else START + began_s * SECOND)
@@ -59,14 +59,14 @@ def moved(state: DeploymentState, began_s: int, end_s: int) -> DeploymentState:
     )
 
 
-def test_fetches_one_after_the_other_count_once_where_they_overlap() -> None:
+def test_overlapping_downloads_count_once() -> None:
     state = clock()
     for began_s, end_s, due_s in ((0, 10, 110), (5, 20, 120), (30, 40, 130)):
         state = moved(state, began_s, end_s)
         assert state.require_progress_by == from_ns(START + due_s * SECOND)
 
 
-def test_a_deadline_moves_on_with_an_open_fetch() -> None:
+def test_active_download_extends_the_deadline() -> None:
     alloc = Allocation(
         client_status="pending", desired_status="run", task_states=states(event(30, PULL))
     )

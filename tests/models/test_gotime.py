@@ -23,11 +23,11 @@ def test_zones_are_understood() -> None:
     assert to_ns("2026-11-23T01:16:52.5+01:00") == to_ns("2026-11-23T00:16:52.5Z")
 
 
-def test_nonsense_is_refused() -> None:
+def test_invalid_time_is_rejected() -> None:
     with pytest.raises(ValueError, match="nonsense"):
         to_ns("nonsense")
 
 
 @given(st.integers(1, 4_000_000_000_000_000_000))
-def test_every_moment_survives_the_text(moment: int) -> None:
+def test_every_time_round_trips(moment: int) -> None:
     assert to_ns(from_ns(moment)) == moment

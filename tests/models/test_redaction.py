@@ -1,4 +1,4 @@
-"""What is logged of a call has no credential in it."""
+"""Logged calls contain no credentials."""
 
 from __future__ import annotations
 
@@ -20,6 +20,6 @@ HIDDEN = "11111111-2222-4333-8444-555555555555"
         calls.NodeHeartbeat(node_id="web", secret_id=HIDDEN, status="ready"),
     ],
 )
-def test_a_call_shows_what_it_is_about_and_no_credential(call: msgspec.Struct) -> None:
+def test_logged_call_shows_its_subject_but_no_credential(call: msgspec.Struct) -> None:
     assert HIDDEN not in repr(call)
     assert "'web'" in repr(call)

@@ -65,7 +65,7 @@ def uses_of(certificate: x509.Certificate) -> set[x509.ObjectIdentifier]:
 
 
 @pytest.mark.parametrize("role", ROLES)
-def test_a_common_name_says_role_and_region_and_is_read_back(role: str) -> None:
+def test_common_name_round_trips_role_and_region(role: str) -> None:
     identity = parse_common_name(common_name(role, "eu-west_1"))
     assert (identity.role, identity.region) == (role, "eu-west_1")
 
@@ -88,19 +88,19 @@ def test_a_common_name_says_role_and_region_and_is_read_back(role: str) -> None:
         "*.global.nomad",
     ],
 )
-def test_any_other_name_is_nobody(name: str) -> None:
+def test_other_names_have_no_identity(name: str) -> None:
     with pytest.raises(PermissionDeniedError):
         parse_common_name(name)
 
 
 @pytest.mark.parametrize("region", ["", "a.b", "é", "x" * 52, "-a", "a b", "a/b", "*"])
-def test_a_region_that_cannot_stand_in_a_name_is_refused(region: str) -> None:
+def test_invalid_region_name_is_rejected(region: str) -> None:
     with pytest.raises(ConfigError, match="region"):
         common_name("server", region)
 
 
 @given(st.text(max_size=40))
-def test_no_text_is_read_as_another_name_than_it_is(text: str) -> None:
+def test_name_parsing_is_unambiguous(text: str) -> None:
     try:
         identity = parse_common_name(text)
     except PermissionDeniedError:
@@ -108,7 +108,7 @@ def test_no_text_is_read_as_another_name_than_it_is(text: str) -> None:
     assert common_name(identity.role, identity.region) == text
 
 
-def test_two_common_names_in_a_certificate_are_ambiguous_and_refused() -> None:
+def test_two_common_names_in_a_certificate_are_ambiguous_and_rejected() -> None:
     subject = ((("commonName", "client.global.nomad"),), (("commonName", "server.global.nomad"),))
     with pytest.raises(PermissionDeniedError, match="one common name, but has 2"):
         identity_of({"subject": subject})
@@ -118,10 +118,10 @@ def test_two_common_names_in_a_certificate_are_ambiguous_and_refused() -> None:
         identity_of(b"not der")
 
 
-# -- the authority and what it issues ------------------------------------------------------------------------------
+# -- the CA and its certificates --
 
 
-def test_the_authority_is_an_authority_and_nothing_else(ca: tuple[bytes, bytes]) -> None:
+def test_ca_certificate_has_only_ca_usages(ca: tuple[bytes, bytes]) -> None:
     certificate = x509.load_pem_x509_certificate(ca[0])
     basic = certificate.extensions.get_extension_for_class(x509.BasicConstraints)
     usage = certificate.extensions.get_extension_for_class(x509.KeyUsage).value
@@ -192,14 +192,14 @@ def test_serial_numbers_differ(ca: tuple[bytes, bytes]) -> None:
         ("server", "global", {"names": ["bücher.example"]}),
     ],
 )
-def test_what_cannot_be_issued_is_a_configuration_error(
+def test_invalid_issuance_is_a_config_error(
     ca: tuple[bytes, bytes], role: str, region: str, options: dict[str, list[str]]
 ) -> None:
     with pytest.raises(ConfigError):
         issue_certificate(*ca, role, region, now_ns=NOW, **options)  # type: ignore[arg-type]
 
 
-def test_only_a_matching_pair_of_a_ca_can_issue(ca: tuple[bytes, bytes]) -> None:
+def test_ca_certificate_and_key_must_match(ca: tuple[bytes, bytes]) -> None:
     other = create_ca(now_ns=NOW)
     leaf = issue_certificate(*ca, "server", "global", now_ns=NOW)
     for certificate, key, reason in (
@@ -215,7 +215,7 @@ def test_only_a_matching_pair_of_a_ca_can_issue(ca: tuple[bytes, bytes]) -> None
 # -- files ------------------------------------------------------------------------------------------------------------
 
 
-def test_the_files_are_named_as_nomads_and_keys_are_for_the_owner_alone(tmp_path: Path) -> None:
+def test_file_names_match_nomad_and_keys_are_owner_only(tmp_path: Path) -> None:
     old = os.umask(0)
     try:
         ca_file, ca_key = write_ca(tmp_path, now_ns=NOW)
@@ -261,7 +261,7 @@ def files(tmp_path: Path) -> tuple[Path, Path, Path]:
     return ca_file, *write_certificate(tmp_path, ca_file, ca_key, "server", now_ns=NOW)
 
 
-def test_material_knows_who_we_are_and_until_when(files: tuple[Path, Path, Path]) -> None:
+def test_material_has_its_identity_and_expiry(files: tuple[Path, Path, Path]) -> None:
     material = load_material(*files, now_ns=NOW)
     assert material.identity.name == "server.global.nomad"
     assert material.not_after_ns == NOW + 365 * DAY
@@ -282,7 +282,7 @@ def test_a_file_that_cannot_be_used_is_named(
         load_material(*files, now_ns=NOW)
 
 
-def test_a_key_of_another_certificate_is_found_out(
+def test_a_key_of_another_certificate_is_detected(
     files: tuple[Path, Path, Path], tmp_path: Path
 ) -> None:
     ca_key = tmp_path / "nomad-agent-ca-key.pem"
@@ -291,7 +291,7 @@ def test_a_key_of_another_certificate_is_found_out(
         load_material(files[0], files[1], other, now_ns=NOW)
 
 
-def test_a_certificate_of_another_ca_is_found_out(
+def test_a_certificate_of_another_ca_is_detected(
     files: tuple[Path, Path, Path], tmp_path: Path
 ) -> None:
     (tmp_path / "other").mkdir()
@@ -300,14 +300,16 @@ def test_a_certificate_of_another_ca_is_found_out(
         load_material(other, files[1], files[2], now_ns=NOW)
 
 
-def test_a_certificate_out_of_its_time_is_found_out(files: tuple[Path, Path, Path]) -> None:
+def test_certificate_outside_its_validity_period_is_rejected(
+    files: tuple[Path, Path, Path],
+) -> None:
     with pytest.raises(ConfigError, match="expired at 20"):
         load_material(*files, now_ns=NOW + 366 * DAY)
     with pytest.raises(ConfigError, match="not valid before"):
         load_material(*files, now_ns=NOW - DAY)
 
 
-def test_a_certificate_that_names_no_role_is_found_out(tmp_path: Path) -> None:
+def test_a_certificate_that_names_no_role_is_detected(tmp_path: Path) -> None:
     ca_file, ca_key_file = write_ca(tmp_path, now_ns=NOW)
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "www.example.com")])
@@ -336,7 +338,7 @@ def test_a_certificate_that_names_no_role_is_found_out(tmp_path: Path) -> None:
         load_material(ca_file, leaf, leaf_key, now_ns=NOW)
 
 
-def test_contexts_demand_certificates_and_modern_tls(files: tuple[Path, Path, Path]) -> None:
+def test_contexts_require_certificates_and_modern_tls(files: tuple[Path, Path, Path]) -> None:
     material = load_material(*files, now_ns=NOW)
     server, client = rpc_server_context(material), rpc_client_context(material)
     assert server.verify_mode is client.verify_mode is ssl.CERT_REQUIRED
@@ -386,7 +388,7 @@ def csr(key: object, *, name: str = "server.global.nomad") -> bytes:
     ],
     ids=["ec", "ed25519", "rsa"],
 )
-def test_of_a_signing_request_only_the_key_is_used(
+def test_only_the_key_of_a_csr_is_used(
     workload_ca: tuple[bytes, bytes], key: ec.EllipticCurvePrivateKey
 ) -> None:
     pem = sign_task_certificate(
@@ -404,7 +406,7 @@ def test_of_a_signing_request_only_the_key_is_used(
     assert certificate.not_valid_after_utc == moment(NOW + DAY)
 
 
-def test_a_task_certificate_ends_with_its_authority_at_the_latest() -> None:
+def test_task_certificate_does_not_outlive_its_ca() -> None:
     authority = create_workload_ca("global.nomad", now_ns=NOW, days=2)
     request = csr(ec.generate_private_key(ec.SECP256R1()))
     pem = sign_task_certificate(*authority, request, TASK, ttl_s=10 * 86_400, now_ns=NOW)
@@ -413,7 +415,7 @@ def test_a_task_certificate_ends_with_its_authority_at_the_latest() -> None:
         sign_task_certificate(*authority, request, TASK, now_ns=NOW + 3 * DAY)
 
 
-def test_a_name_that_is_no_host_name_is_left_out(workload_ca: tuple[bytes, bytes]) -> None:
+def test_invalid_hostname_is_omitted(workload_ca: tuple[bytes, bytes]) -> None:
     request = csr(ec.generate_private_key(ec.SECP256R1()))
     names = ["*.app.web.default.nomad", "jöb.nomad", "a/b.nomad", "ok.nomad", "x..y", "a" * 64]
     pem = sign_task_certificate(*workload_ca, request, TASK, names, now_ns=NOW)
@@ -434,14 +436,14 @@ def test_a_name_that_is_no_host_name_is_left_out(workload_ca: tuple[bytes, bytes
     ],
     ids=["empty", "junk", "bad der", "long", "weak curve", "weak rsa", "dsa"],
 )
-def test_a_signing_request_that_cannot_be_used_is_refused(
+def test_a_signing_request_that_cannot_be_used_is_rejected(
     workload_ca: tuple[bytes, bytes], request_pem: bytes
 ) -> None:
     with pytest.raises(InvalidRequestError):
         sign_task_certificate(*workload_ca, request_pem, TASK, now_ns=NOW)
 
 
-def test_a_request_signed_by_another_key_is_refused(workload_ca: tuple[bytes, bytes]) -> None:
+def test_a_request_signed_by_another_key_is_rejected(workload_ca: tuple[bytes, bytes]) -> None:
     good = x509.load_pem_x509_csr(csr(ec.generate_private_key(ec.SECP256R1())))
     der = bytearray(good.public_bytes(serialization.Encoding.DER))
     der[der.index(b"server.global")] = ord("x")
@@ -455,7 +457,7 @@ def test_the_uri_of_a_task() -> None:
     assert spiffe_id("EU", "n", "a/b c", "..", "ü%") == (
         "spiffe://eu.nomad/ns/n/job/a_x2F_b_x20_c/group/_x2E2E_/task/_xC3BC25_"
     )
-    # What looks encoded already is not taken for it; other underscores stay.
+    # Text that already looks encoded is escaped; other underscores are kept.
     assert spiffe_id("eu", "n", "_x20_", "my_xray", "x_").endswith(
         "/job/_x5F_x20_/group/my_xray/task/x_"
     )
@@ -468,7 +470,7 @@ TRICKY = st.one_of(st.text(min_size=1, max_size=8), st.text("_xAF2 5.é", min_si
 
 @given(TRICKY)
 def test_the_name_of_a_job_can_be_read_back_from_its_uri(name: str) -> None:
-    """By the rule of docs/how-to/certificates.md."""
+    """Decode as docs/how-to/certificates.md describes."""
     segment = spiffe_id("global", "default", name, "g", "t").split("/")[6]
     assert SEGMENT.fullmatch(segment)
     assert segment.strip(".")
@@ -483,7 +485,7 @@ def test_a_uri_has_at_most_2048_bytes_and_long_names_still_differ() -> None:
     for uri in uris:
         assert len(uri) <= 2048
         assert all(SEGMENT.fullmatch(segment) for segment in uri.split("/")[3:])
-    # Nobody can take the shortened name for his own.
+    # No other job can claim the shortened name.
     taken = uris[0].split("/")[6]
     assert spiffe_id("global", "n" * 128, taken, "g" * 2000, "t") != uris[0]
 
@@ -492,7 +494,7 @@ def test_a_uri_has_at_most_2048_bytes_and_long_names_still_differ() -> None:
     one=st.tuples(*[TRICKY] * 4),
     two=st.tuples(*[TRICKY] * 4),
 )
-def test_two_tasks_never_have_one_uri(
+def test_task_uris_are_unique(
     one: tuple[str, str, str, str], two: tuple[str, str, str, str]
 ) -> None:
     first, second = spiffe_id("global", *one), spiffe_id("global", *two)
@@ -501,6 +503,6 @@ def test_two_tasks_never_have_one_uri(
     assert first.isascii()
 
 
-def test_an_authority_cannot_outlast_the_calendar() -> None:
+def test_ca_expiry_cannot_exceed_the_maximum_date() -> None:
     with pytest.raises(ConfigError, match="days, not 99999999"):
         create_ca(days=99_999_999, now_ns=0)

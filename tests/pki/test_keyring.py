@@ -1,4 +1,4 @@
-"""The keyring: what goes in comes out, under the right key, name and path alone, and secrets never show."""
+"""The keyring decrypts only with the right key, namespace and path, and never exposes secrets."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def test_items_survive_encryption(items: dict[str, str], namespace: str, path: s
     other=st.tuples(names, names),
     items=items,
 )
-def test_ciphertext_moved_to_another_place_is_refused(
+def test_ciphertext_moved_to_another_place_is_rejected(
     one: tuple[str, str], other: tuple[str, str], items: dict[str, str]
 ) -> None:
     ring = Keyring()
@@ -69,7 +69,7 @@ def test_a_single_changed_bit_is_noticed(items: dict[str, str], place: int, bit:
 
 
 @pytest.mark.parametrize("length", [0, 1, 12, 15])
-def test_cut_ciphertext_is_refused(length: int) -> None:
+def test_truncated_ciphertext_is_rejected(length: int) -> None:
     ring = Keyring()
     sealed = ring.encrypt(ROOT, "default", "p", {"a": "b"}, ENTROPY)
     with pytest.raises(CorruptionError):
@@ -78,7 +78,7 @@ def test_cut_ciphertext_is_refused(length: int) -> None:
         ring.decrypt(ROOT, "default", "p", Sealed("k1", sealed.nonce[:length], b""))
 
 
-def test_the_names_of_key_namespace_and_path_are_bound_each_on_its_own() -> None:
+def test_key_id_namespace_and_path_are_bound_separately() -> None:
     ring = Keyring()
     sealed = ring.encrypt(ROOT, "ab", "c", {"a": "b"}, ENTROPY)
     for namespace, path in (("a", "bc"), ("abc", ""), ("", "abc"), ("c", "ab")):
@@ -91,17 +91,17 @@ def test_the_names_of_key_namespace_and_path_are_bound_each_on_its_own() -> None
         ring.decrypt(renamed, "ab", "c", Sealed("k2", sealed.nonce, sealed.data))
 
 
-def test_the_same_items_never_look_the_same() -> None:
+def test_encryption_is_randomized() -> None:
     ring = Keyring()
     seen = {ring.encrypt(ROOT, "default", "p", {"a": "b"}, ENTROPY).nonce for _ in range(1000)}
     assert len(seen) == 1000
 
 
 @pytest.mark.parametrize("ring", [Keyring(), Keyring(KEK)], ids=["aead", "file"])
-def test_a_wrapped_key_opens_to_what_it_was_and_shows_nothing(ring: Keyring) -> None:
+def test_wrapped_key_round_trips_and_exposes_nothing(ring: Keyring) -> None:
     wrapped = ring.wrap(ROOT, ENTROPY)
     assert ring.open(wrapped) == ROOT
-    assert ring.open(wrapped) == ROOT  # remembered
+    assert ring.open(wrapped) == ROOT  # cached
     assert ring.is_current(wrapped)
     stored = msgspec.msgpack.encode(wrapped)
     assert not any(secret in stored for secret in SECRETS)
@@ -112,7 +112,7 @@ def test_a_wrapped_key_opens_to_what_it_was_and_shows_nothing(ring: Keyring) -> 
     assert ring.open(msgspec.structs.replace(wrapped, state="inactive")).state == "inactive"
 
 
-def test_a_key_that_was_stored_unwrapped_opens_as_it_is_and_is_not_current() -> None:
+def test_unwrapped_key_is_readable_but_not_current() -> None:
     assert Keyring().open(ROOT) is ROOT
     assert not Keyring().is_current(ROOT)
     old = msgspec.structs.replace(ROOT, data_key=b"")
@@ -122,7 +122,7 @@ def test_a_key_that_was_stored_unwrapped_opens_as_it_is_and_is_not_current() -> 
         Keyring().encrypt(old, "default", "p", {}, ENTROPY)
 
 
-def test_the_key_of_a_file_never_enters_the_state() -> None:
+def test_file_key_never_enters_the_state() -> None:
     wrapped = Keyring(KEK).wrap(ROOT, ENTROPY)
     assert wrapped.wrapped is not None
     assert wrapped.wrapped.kek == b""
@@ -133,7 +133,7 @@ def test_the_key_of_a_file_never_enters_the_state() -> None:
         Keyring(b"x" * 32).open(wrapped)
 
 
-def test_the_way_to_a_file_and_back() -> None:
+def test_migration_to_a_key_file_and_back() -> None:
     plain = Keyring().wrap(ROOT, ENTROPY)
     to_file = Keyring(KEK)
     assert not to_file.is_current(plain)
@@ -149,7 +149,7 @@ def test_the_way_to_a_file_and_back() -> None:
     assert not Keyring(b"x" * 32).is_current(filed)
 
 
-def test_a_tampered_wrapping_and_an_unknown_provider_are_refused() -> None:
+def test_a_tampered_wrapping_and_an_unknown_provider_are_rejected() -> None:
     wrapped = Keyring().wrap(ROOT, ENTROPY)
     assert wrapped.wrapped is not None
     stolen = msgspec.structs.replace(wrapped, key_id="k2")
@@ -165,7 +165,7 @@ def test_a_tampered_wrapping_and_an_unknown_provider_are_refused() -> None:
         Keyring(b"short")
 
 
-def test_many_keys_are_remembered_up_to_a_bound() -> None:
+def test_key_cache_is_bounded() -> None:
     ring = Keyring()
     for number in range(200):
         key = ring.wrap(RootKey(key_id=f"k{number}", data_key=number.to_bytes(32, "big")), ENTROPY)
@@ -191,7 +191,7 @@ def test_a_key_file_is_read(tmp_path: Path) -> None:
     "content",
     ["", "AAEC", "no base64!", "A" * 9000],
 )
-def test_a_file_that_holds_no_key_is_refused(tmp_path: Path, content: str) -> None:
+def test_a_file_that_holds_no_key_is_rejected(tmp_path: Path, content: str) -> None:
     file = tmp_path / "kek"
     file.write_text(content)
     file.chmod(0o600)
@@ -200,7 +200,7 @@ def test_a_file_that_holds_no_key_is_refused(tmp_path: Path, content: str) -> No
 
 
 @pytest.mark.parametrize("mode", [0o604, 0o640, 0o660, 0o777])
-def test_a_file_that_others_can_read_is_refused(tmp_path: Path, mode: int) -> None:
+def test_a_file_that_others_can_read_is_rejected(tmp_path: Path, mode: int) -> None:
     file = tmp_path / "kek"
     file.write_text("AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=")
     file.chmod(mode)
@@ -208,7 +208,7 @@ def test_a_file_that_others_can_read_is_refused(tmp_path: Path, mode: int) -> No
         load_key_file(file)
 
 
-def test_a_missing_file_says_what_to_do(tmp_path: Path) -> None:
+def test_missing_file_error_has_instructions(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="if the cluster already has one, copy it here"):
         load_key_file(tmp_path / "none")
     os.mkdir(tmp_path / "folder")

@@ -1,4 +1,4 @@
-"""PEM files as people save them are read like clean ones."""
+"""PEM files that editors have altered are read like clean ones."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ def test_a_truncated_block_is_not_dropped() -> None:
     assert plain_pem(whole + whole[:100]) == whole + whole[:100]
 
 
-def test_the_plain_form_of_any_data_is_its_own_plain_form() -> None:
+def test_normalization_is_idempotent() -> None:
     pieces = [
         b"-----BEGIN A-----",
         b"-----END A-----",

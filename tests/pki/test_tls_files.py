@@ -1,4 +1,4 @@
-"""TLS files as operators have them from other tools, in real handshakes, and certificates that are renewed while serving."""
+"""Real handshakes with TLS files from other tools, and certificate renewal while serving."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ def files(folder: Path, ca_pem: bytes, certificate: bytes, key: bytes) -> TLSMat
 
 
 def shake_hands(client: ssl.SSLContext, server: ssl.SSLContext, name: str = NAME) -> ssl.SSLObject:
-    """The client's side of a handshake in memory; the server answers a byte, so that TLS 1.3 has said all."""
+    """Handshake in memory and return the client side. The server sends a byte, so that TLS 1.3 completes."""
     to_client, to_server, sent_c, sent_s = (ssl.MemoryBIO() for _ in range(4))
     c = client.wrap_bio(to_client, sent_c, server_hostname=name)
     s = server.wrap_bio(to_server, sent_s, server_side=True)
@@ -113,7 +113,7 @@ def test_a_ca_file_is_read_however_it_was_saved(how: str, ca: Pair, tmp_path: Pa
         (lambda pem: ssl.PEM_cert_to_DER_cert(pem.decode()), "openssl x509 -inform der"),
     ],
 )
-def test_a_ca_file_that_is_no_pem_is_refused_with_what_to_do(
+def test_non_pem_ca_file_is_rejected_with_instructions(
     data: Callable[[bytes], bytes], advice: str, ca: Pair, tmp_path: Path
 ) -> None:
     issued = issue_certificate(*ca, "server", "global", now_ns=NOW)
@@ -121,7 +121,7 @@ def test_a_ca_file_that_is_no_pem_is_refused_with_what_to_do(
         files(tmp_path, data(ca[0]), *issued)
 
 
-def test_an_intermediate_authority_is_enough_on_either_side(
+def test_an_intermediate_ca_is_enough_on_either_side(
     ca: Pair, intermediate: Pair, tmp_path: Path
 ) -> None:
     certificate, key = issue_certificate(*intermediate, "server", "global", now_ns=NOW)
@@ -137,12 +137,12 @@ def test_an_intermediate_authority_is_enough_on_either_side(
     alone, sent_along, both = made
     for one, other in ((alone, alone), (sent_along, sent_along), (both, both), (alone, sent_along)):
         shake_hands(rpc_client_context(one), rpc_server_context(other))
-    # Peers that trust the root alone would refuse this one: better said here.
+    # Peers that trust only the root would reject this certificate, so report it early.
     with pytest.raises(ConfigError, match=r"CN=nomad intermediate.*intermediate CA, append it to"):
         files(tmp_path, ca[0], certificate, key)
 
 
-def test_an_intermediate_of_another_root_is_found_out(intermediate: Pair, tmp_path: Path) -> None:
+def test_an_intermediate_of_another_root_is_detected(intermediate: Pair, tmp_path: Path) -> None:
     certificate, key = issue_certificate(*intermediate, "server", "global", now_ns=NOW)
     other, _ = create_ca("another root", now_ns=NOW)
     with pytest.raises(ConfigError, match="not issued by the CA in"):
@@ -181,7 +181,7 @@ def test_a_renewed_https_certificate_is_served_whatever_its_key(ca: Pair, tmp_pa
         assert shown == ssl.PEM_cert_to_DER_cert(certificate.decode())
 
 
-def test_a_ca_that_is_no_longer_named_is_no_longer_trusted(ca: Pair, tmp_path: Path) -> None:
+def test_removed_ca_is_no_longer_trusted(ca: Pair, tmp_path: Path) -> None:
     new = create_ca("the next root", now_ns=NOW)
     before = files(tmp_path, ca[0], *issue_certificate(*ca, "server", "global", now_ns=NOW))
     served = https_server_context(before, verify_client=True)
@@ -191,7 +191,7 @@ def test_a_ca_that_is_no_longer_named_is_no_longer_trusted(ca: Pair, tmp_path: P
     old_client = rpc_client_context(files(folder, ca[0] + new[0], *issued))
     shake_hands(old_client, served)
     own = issue_certificate(*new, "server", "global", now_ns=NOW)
-    # While both are named, old clients are let in.
+    # While both CAs are listed, old clients are accepted.
     renew_https(served, files(tmp_path, new[0] + ca[0], *own))
     shake_hands(old_client, served)
     after = files(tmp_path, new[0], *own)

@@ -1,4 +1,4 @@
-"""Certificates and requests for which `cryptography` raises something else than ValueError."""
+"""Certificates and CSRs for which `cryptography` raises something other than ValueError."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ def test_a_certificate_that_cannot_be_read_is_a_config_error(edit: str) -> None:
         load_ca(pem, private_key_pem(KEY))
 
 
-def test_a_certificate_of_an_unknown_version_is_refused(tmp_path: Path) -> None:
+def test_a_certificate_of_an_unknown_version_is_rejected(tmp_path: Path) -> None:
     pem, path = certificate(b"\2\1\2", b"\2\1\7"), tmp_path / "ca.pem"
     path.write_bytes(pem)
     with pytest.raises(ConfigError, match="no usable PEM certificate"):

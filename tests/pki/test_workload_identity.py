@@ -1,4 +1,4 @@
-"""Workload identities and root keys: the claims and key set of the real Nomad, made with our keys."""
+"""Workload identities and root keys: Nomad's claims and key set, using our keys."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ def test_a_token_has_the_header_and_claims_of_nomad(key: RootKey) -> None:
     assert expires == 0
 
 
-def test_an_identity_block_decides_name_audience_and_end(key: RootKey) -> None:
+def test_identity_block_sets_name_audience_and_expiry(key: RootKey) -> None:
     token, expires = signed(key, name="vault", audience=["a", "b"], ttl=90 * SECOND)
     claims = claims_of(token)
     assert claims["aud"] == ["a", "b"]
@@ -116,7 +116,7 @@ def test_the_key_set_has_the_members_that_nomad_publishes(key: RootKey) -> None:
     assert ours["kid"] == key.key_id
 
 
-def test_a_stranger_can_check_a_token_with_the_key_set_alone(key: RootKey) -> None:
+def test_third_party_can_verify_a_token_with_the_key_set(key: RootKey) -> None:
     token, _ = signed(key)
     other = with_new_id(key, SeededEntropy(9))
     keys = jwt.PyJWKSet.from_dict(jwks([other, key]))
@@ -128,7 +128,7 @@ def test_a_stranger_can_check_a_token_with_the_key_set_alone(key: RootKey) -> No
     assert claims["nomad_job_id"] == "web"
 
 
-def test_a_token_holds_from_its_making_to_its_end(key: RootKey) -> None:
+def test_token_is_valid_from_issuance_to_expiry(key: RootKey) -> None:
     token, _ = signed(key, ttl=600 * SECOND)
     for seconds in (-30, 0, 599, 650):
         assert verify_identity(token, [key], now_ns=NOW + seconds * SECOND)["sub"]
@@ -137,7 +137,7 @@ def test_a_token_holds_from_its_making_to_its_end(key: RootKey) -> None:
             verify_identity(token, [key], now_ns=NOW + seconds * SECOND)
 
 
-def test_forged_tokens_are_refused(key: RootKey) -> None:
+def test_forged_tokens_are_rejected(key: RootKey) -> None:
     token, _ = signed(key)
     header, payload, signature = token.split(".")
     stranger = SigningKey.create(key.key_id)
@@ -158,7 +158,7 @@ def test_forged_tokens_are_refused(key: RootKey) -> None:
             verify_identity(forged, [key], now_ns=NOW)
 
 
-def test_a_root_key_has_its_own_authority_and_survives_storage(key: RootKey) -> None:
+def test_a_root_key_has_its_own_ca_and_survives_storage(key: RootKey) -> None:
     certificate, _ = load_ca(key.ca_certificate_pem, key.ca_key_pem)
     assert certificate.subject.rfc4514_string() == "CN=Nomad workload CA global.nomad"
     assert SigningKey.load(key.key_id, key.signing_key_pem).pem() == key.signing_key_pem

@@ -164,7 +164,7 @@ def test_any_image_name_stays_text_in_the_job():
         ("sync_standby", 900, 0, None),
     ],
 )
-def test_only_an_expendable_replica_that_stands_still_is_rebuilt(
+def test_only_a_stalled_expendable_replica_is_rebuilt(
     monkeypatch, role, oldest_wal, advance, rebuilt_at_s
 ):
     cluster = {"members": [{"name": "a", "role": "leader"}, {"name": "b", "role": role}]}

@@ -80,7 +80,7 @@ def test_uninstalling_keeps_the_operators_files(root):
     assert not versions.COMMAND.is_symlink()
 
 
-def test_a_package_that_would_remove_or_upgrade_another_is_left_out(tmp_path, monkeypatch):
+def test_a_package_that_would_remove_or_upgrade_another_is_omitted(tmp_path, monkeypatch):
     """The real apt-get simulates installations on a private package database."""
 
     def stanza(name, version, more):

@@ -1,4 +1,4 @@
-"""Which servers count, whatever the log goes through."""
+"""Membership across log truncation and compaction."""
 
 from __future__ import annotations
 

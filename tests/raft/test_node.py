@@ -1,4 +1,4 @@
-"""RaftNode as the server uses it, on virtual time: what each call promises and which error it raises."""
+"""RaftNode's guarantees and errors, on virtual time."""
 
 from __future__ import annotations
 
@@ -84,7 +84,7 @@ async def test_bootstrap_works_before_run_and_is_durable() -> None:
         assert member.start().initialized
 
 
-async def test_the_first_configuration_is_given_once_and_must_make_sense() -> None:
+async def test_initial_configuration_is_set_once_and_validated() -> None:
     async with cluster() as c:
         member = c.member("a")
         node = member.start()
@@ -133,7 +133,7 @@ async def test_writes_reach_every_server_and_followers_name_the_leader() -> None
             await follower.node.wait_applied(last + 100, timeout_s=1)
 
 
-async def test_leadership_is_told_once_the_state_is_complete_and_when_it_ends() -> None:
+async def test_leadership_is_announced_after_catch_up_and_when_lost() -> None:
     async with cluster() as c:
         await c.started(3)
         leader = await c.leader()
@@ -184,7 +184,7 @@ async def test_a_write_overwritten_by_a_new_leader_is_definitely_not_done() -> N
         await until(lambda: old.machine.values == [b"kept"])
 
 
-async def test_limits_are_kept() -> None:
+async def test_limits_are_enforced() -> None:
     async with cluster() as c:
         await c.started(1, max_command_bytes=100, max_pending=5)
         node = (await c.leader()).node
@@ -198,7 +198,7 @@ async def test_limits_are_kept() -> None:
         assert {r.status for r in refused} == {503}
 
 
-async def test_a_state_machine_that_raises_answers_an_error_and_the_log_goes_on() -> None:
+async def test_state_machine_exception_returns_an_error_and_the_log_continues() -> None:
     async with cluster() as c:
         group = await c.started(3)
         leader = await c.leader()
@@ -210,7 +210,7 @@ async def test_a_state_machine_that_raises_answers_an_error_and_the_log_goes_on(
             assert member.machine.values == [b"fine"]
 
 
-async def test_a_server_without_memory_stops_before_its_state_differs() -> None:
+async def test_out_of_memory_stops_the_server_before_its_state_diverges() -> None:
     async with cluster() as c:
         group = await c.started(3)
         leader, poor = await c.leader(), await c.follower()
@@ -222,7 +222,7 @@ async def test_a_server_without_memory_stops_before_its_state_differs() -> None:
         assert "could not be applied on this server (MemoryError())" in reason
         assert "restart it" in reason
         assert poor.machine.values == []
-        # With memory again it applies the same entry from its log.
+        # Once memory is available, it applies the same entry from its log.
         await poor.stop()
         poor.start()
         for member in group:
@@ -246,7 +246,7 @@ async def test_a_failed_sync_is_fatal_and_nothing_is_acknowledged() -> None:
     ("error", "advice"),
     [(errno.EIO, "check the disk"), (errno.ENOSPC, "free up disk space and restart it")],
 )
-async def test_a_failed_disk_is_said_in_one_line_with_what_to_do(
+async def test_disk_failure_is_reported_in_one_line_with_instructions(
     error: int, advice: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     async with cluster() as c:
@@ -260,7 +260,7 @@ async def test_a_failed_disk_is_said_in_one_line_with_what_to_do(
         assert advice in str(said.__dict__)
 
 
-async def test_a_snapshot_that_does_not_fit_is_tried_again_and_the_server_goes_on() -> None:
+async def test_snapshot_on_a_full_disk_is_retried_without_stopping_the_server() -> None:
     async with cluster() as c:
         await c.started(1, snapshot_entries=10, trailing_entries=5)
         member = await c.leader()
@@ -295,7 +295,7 @@ async def test_a_server_joins_behind_a_compacted_log_by_snapshot() -> None:
         await until(lambda: joiner.machine.values == leader.machine.values)
 
 
-async def test_a_received_snapshot_is_decoded_beside_the_event_loop() -> None:
+async def test_received_snapshot_is_decoded_off_the_event_loop() -> None:
     async with cluster() as c:
         await c.started(3, snapshot_entries=20, trailing_entries=10)
         leader = await c.leader()
@@ -327,7 +327,7 @@ async def test_a_received_snapshot_is_decoded_beside_the_event_loop() -> None:
         assert steps == [("decoded", True), ("replaced", False)]
 
 
-async def test_large_commands_bring_a_snapshot_before_their_number_does() -> None:
+async def test_large_commands_trigger_an_early_snapshot() -> None:
     async with cluster() as c:
         await c.started(1, snapshot_bytes=10_000, trailing_bytes=3_000)
         member = await c.leader()
@@ -356,7 +356,7 @@ async def test_snapshots_get_rarer_as_the_state_grows() -> None:
         assert 3 <= len(indexes) <= 6
 
 
-async def test_members_come_and_go_one_at_a_time() -> None:
+async def test_members_join_and_leave_one_at_a_time() -> None:
     async with cluster() as c:
         group = await c.started(3)
         leader = await c.leader()
@@ -378,7 +378,7 @@ async def test_members_come_and_go_one_at_a_time() -> None:
         assert len(group) == len(leader.node.peers())
 
 
-async def test_two_membership_changes_at_once_are_refused() -> None:
+async def test_concurrent_membership_changes_are_rejected() -> None:
     async with cluster() as c:
         await c.started(3)
         leader = await c.leader()
@@ -410,13 +410,13 @@ async def test_a_server_that_was_cut_off_does_not_disturb_the_others_when_it_ret
         assert leader.node.term == term
 
 
-async def test_a_leader_that_hears_nobody_steps_down_and_reads_fail_before_that() -> None:
+async def test_isolated_leader_fails_reads_and_then_steps_down() -> None:
     async with cluster() as c:
         await c.started(3)
         leader = await c.leader()
         names = [m.peer.name for m in c.members if m is not leader]
         for name in names:
-            c.net.block(name, leader.peer.name)  # it can speak, but hears no answer
+            c.net.block(name, leader.peer.name)  # it can send but not receive
         with pytest.raises((DeadlineError, NotLeaderError)):
             await leader.node.read_index(timeout_s=1)
         await until(lambda: not leader.node.core.is_leader())
@@ -424,7 +424,7 @@ async def test_a_leader_that_hears_nobody_steps_down_and_reads_fail_before_that(
         await c.leader()
 
 
-async def test_a_leader_that_shall_be_removed_hands_over_first() -> None:
+async def test_leader_transfers_leadership_before_its_removal() -> None:
     async with cluster() as c:
         await c.started(3)
         leader = await c.leader()
@@ -440,7 +440,7 @@ async def test_a_leader_that_shall_be_removed_hands_over_first() -> None:
         assert not leader.node.is_leader
 
 
-async def test_the_last_server_stays() -> None:
+async def test_last_server_cannot_be_removed() -> None:
     async with cluster() as c:
         await c.started(1)
         node = (await c.leader()).node
@@ -463,7 +463,7 @@ async def test_leadership_moves_to_the_named_server_within_a_second() -> None:
             await leader.node.transfer_leadership(None)
 
 
-async def test_proposals_wait_while_leadership_moves_and_are_refused_definitely() -> None:
+async def test_proposals_wait_while_leadership_moves_and_are_rejected_definitely() -> None:
     async with cluster() as c:
         await c.started(3)
         leader = await c.leader()
@@ -477,7 +477,7 @@ async def test_proposals_wait_while_leadership_moves_and_are_refused_definitely(
         assert new.machine.values == [b"y"]
 
 
-async def test_clusters_bootstrapped_apart_from_each_other_do_not_mix() -> None:
+async def test_separately_bootstrapped_clusters_do_not_merge() -> None:
     async with cluster() as c:
         one, other = c.member("one"), c.member("other")
         await one.start().bootstrap([one.peer])
@@ -501,7 +501,7 @@ async def test_a_client_certificate_may_not_speak_raft() -> None:
         assert await stream.read(1000) == b""
 
 
-async def test_a_server_restarts_from_an_older_snapshot_when_the_newest_is_damaged() -> None:
+async def test_a_server_restarts_from_an_older_snapshot_when_the_newest_is_corrupt() -> None:
     async with cluster() as c:
         await c.started(1, snapshot_entries=10, trailing_entries=40)
         member = await c.leader()
@@ -519,7 +519,7 @@ async def test_a_server_restarts_from_an_older_snapshot_when_the_newest_is_damag
         await until(lambda: member.machine.values == values)
 
 
-async def test_a_server_without_any_usable_state_refuses_to_start() -> None:
+async def test_server_without_usable_state_fails_to_start() -> None:
     async with cluster() as c:
         await c.started(1, snapshot_entries=10, trailing_entries=1, segment_bytes=100)
         member = await c.leader()

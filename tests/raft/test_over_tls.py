@@ -104,7 +104,7 @@ async def leader_of(servers: list[Server]) -> Server:
 
 
 @pytest.mark.real_time
-async def test_three_servers_on_real_disks_survive_the_leader_and_a_restart(
+async def test_three_servers_on_real_disks_survive_leader_loss_and_a_restart(
     tmp_path: Path, material: TLSMaterial
 ) -> None:
     servers = [Server(number, tmp_path, material) for number in range(3)]
@@ -128,7 +128,7 @@ async def test_three_servers_on_real_disks_survive_the_leader_and_a_restart(
         await leader.node.wait_applied(index, timeout_s=10)
         assert leader.machine.values == new.machine.values
         assert leader.node.snapshots.latest is not None
-        # A server that comes empty gets a snapshot through TLS.
+        # An empty server receives a snapshot over TLS.
         late = Server(3, tmp_path, material)
         servers.append(late)
         await late.open()
@@ -144,7 +144,7 @@ async def test_three_servers_on_real_disks_survive_the_leader_and_a_restart(
 
 
 @pytest.mark.real_time
-async def test_a_single_server_leads_at_once_and_its_cancelled_run_leaves_nothing_behind(
+async def test_a_single_server_leads_immediately_and_its_cancelled_run_leaves_nothing_behind(
     tmp_path: Path, material: TLSMaterial
 ) -> None:
     server = Server(0, tmp_path, material)

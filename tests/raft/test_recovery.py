@@ -1,4 +1,4 @@
-"""Learners, removed servers, empty entries, and the recovery from a lost majority by peers.json."""
+"""Learners, removed servers, empty entries, and quorum recovery with peers.json."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def voters(member: Member) -> set[str]:
 
 
 async def lost_majority(c: Cluster, count: int = 5) -> tuple[list[Member], list[Member]]:
-    """A cluster with a committed value that every server has, all stopped: (those left, those lost)."""
+    """Replicate a value to every server, stop them all, and return (survivors, lost servers)."""
     group = await c.started(count)
     leader = await c.leader()
     index, _ = await leader.node.propose(b"kept")
@@ -45,7 +45,7 @@ async def lost_majority(c: Cluster, count: int = 5) -> tuple[list[Member], list[
     return group[:keep], group[keep:]
 
 
-async def test_a_learner_gets_the_log_and_counts_nowhere() -> None:
+async def test_learner_replicates_but_does_not_count_toward_quorum() -> None:
     async with cluster() as c:
         group = await c.started(1)
         leader = await c.leader()
@@ -68,7 +68,7 @@ async def test_a_learner_gets_the_log_and_counts_nowhere() -> None:
         assert learner.node.term == leader.node.term
 
 
-async def test_a_learner_that_was_made_a_voter_counts_at_once() -> None:
+async def test_promoted_learner_counts_immediately() -> None:
     async with cluster() as c:
         await c.started(1)
         leader = await c.leader()
@@ -81,7 +81,7 @@ async def test_a_learner_that_was_made_a_voter_counts_at_once() -> None:
         assert voters(other) == {"id-s0", "id-new"}
 
 
-async def test_a_removed_server_is_remembered_unless_it_left_by_itself() -> None:
+async def test_removed_server_is_remembered_unless_it_left_voluntarily() -> None:
     async with cluster() as c:
         group = await c.started(4)
         leader = await c.leader()
@@ -91,7 +91,7 @@ async def test_a_removed_server_is_remembered_unless_it_left_by_itself() -> None
         assert leader.node.removed == (first.peer.id,)
 
 
-async def test_the_log_is_lengthened_by_empty_entries() -> None:
+async def test_empty_entries_extend_the_log() -> None:
     async with cluster() as c:
         group = await c.started(3, snapshot_entries=500, trailing_entries=100)
         leader = await c.leader()
@@ -104,7 +104,7 @@ async def test_the_log_is_lengthened_by_empty_entries() -> None:
             assert member.machine.values == [b"x"]
 
 
-async def test_the_rest_goes_on_by_peers_json_and_grows_again() -> None:
+async def test_survivors_recover_quorum_from_peers_json() -> None:
     async with cluster() as c:
         left, lost = await lost_majority(c)
         for member in left:
@@ -118,14 +118,14 @@ async def test_the_rest_goes_on_by_peers_json_and_grows_again() -> None:
         with pytest.raises(FileNotFoundError):
             left[0].files.read(PATH)
         assert left[0].files.read(PATH + ".applied")
-        # One who knows nothing of the recovery learns the configuration from the log.
+        # A server without peers.json learns the configuration from the log.
         new = c.member("new")
         new.start()
         await leader.node.add_learner(new.peer)
         await leader.node.add_server(new.peer)
         await new.node.wait_applied(index, timeout_s=20)
         assert voters(new) == {m.peer.id for m in (*left, new)}
-        # A restart without the file stays with what was recovered.
+        # A restart without the file keeps the recovered configuration.
         for member in (*left, new):
             await member.stop()
         for member in (*left, new):
@@ -135,7 +135,7 @@ async def test_the_rest_goes_on_by_peers_json_and_grows_again() -> None:
         await leader.node.propose(b"again")
 
 
-async def test_lost_servers_that_come_back_cannot_mix_in() -> None:
+async def test_returning_lost_servers_cannot_interfere() -> None:
     async with cluster() as c:
         left, lost = await lost_majority(c)
         for member in left:
@@ -166,9 +166,7 @@ async def test_lost_servers_that_come_back_cannot_mix_in() -> None:
         (b'[{"id": "id-s0", "address": "s0:1", "non_voter": true}]', "no voters"),
     ],
 )
-async def test_a_file_that_is_no_good_keeps_the_server_from_starting(
-    text: bytes, told: str
-) -> None:
+async def test_invalid_peers_json_prevents_startup(text: bytes, told: str) -> None:
     async with cluster() as c:
         left, _ = await lost_majority(c, 3)
         give(left[0], text=text)
@@ -188,7 +186,7 @@ async def test_a_server_without_a_log_has_nothing_to_recover() -> None:
             member.start()
 
 
-def test_an_override_stands_in_for_all_that_older_terms_say() -> None:
+def test_override_replaces_configurations_from_older_terms() -> None:
     a, b, c = (PeerSpec(n, n, f"{n}:1") for n in "abc")
     override = Override(5, Configuration("new", (a,)))
     history = ConfigurationHistory(override)

@@ -1,4 +1,4 @@
-"""The seam holds one exact source of PySyncObj."""
+"""The adapter is pinned to one exact PySyncObj source."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ def test_importing_it_leaves_the_socket_module_usable() -> None:
     assert socket.inet_ntop(socket.AF_INET, bytes([127, 0, 0, 1])) == "127.0.0.1"
 
 
-def test_another_version_or_source_is_refused_with_advice() -> None:
+def test_another_version_or_source_is_rejected_with_advice() -> None:
     source = inspect.getsource(sys.modules["pysyncobj.syncobj"])
     check_pysyncobj(PYSYNCOBJ_VERSION, source)
     for version, text in (("0.3.18", source), (PYSYNCOBJ_VERSION, source + "\n")):
@@ -24,7 +24,7 @@ def test_another_version_or_source_is_refused_with_advice() -> None:
             check_pysyncobj(version, text)
 
 
-def test_frames_survive_any_cut_and_bad_ones_are_refused() -> None:
+def test_frames_survive_any_split_and_invalid_ones_are_rejected() -> None:
     message = AppendEntries(3, 2, 1, 7, 2, [(3, b"\x00" * 50), (3, b"")])
     data = encode_frame(message) * 3
     for step in (1, 7, 1000):

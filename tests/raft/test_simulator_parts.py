@@ -1,4 +1,4 @@
-"""The simulator's loop, network and disk do what they say, or no simulation means anything."""
+"""The simulator's event loop, network and disk, which every simulation relies on."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ async def pair(net: SimNetwork) -> ByteStream:
     return await net.host("a").dial("b:1", role="server")
 
 
-def test_an_hour_passes_in_no_time_and_waiting_for_nothing_is_an_error() -> None:
+def test_virtual_time_skips_ahead_and_deadlock_is_an_error() -> None:
     async def main() -> float:
         loop = asyncio.get_running_loop()
         clock = SimClock(loop, skew_ns=5, rate=2.0)
@@ -127,7 +127,7 @@ async def test_a_one_way_block_lets_the_other_way_through() -> None:
     await asyncio.sleep(1)
 
 
-async def test_a_connection_does_not_outlive_a_long_partition_and_no_new_one_is_made() -> None:
+async def test_long_partition_breaks_connections_and_blocks_new_ones() -> None:
     net = SimNetwork(SeededEntropy(1), give_up_s=5, dial_s=1)
     stream = await pair(net)
     net.partition(["a"], ["b"])
@@ -154,7 +154,7 @@ async def test_cut_and_crash_end_connections_and_a_silent_crash_does_so_late() -
         assert (waited > 5) == (silent is True)
         if silent is None:
             continue
-        # A host without power does not even refuse.
+        # A powered-off host does not even refuse the connection.
         began = loop.time()
         with pytest.raises(UnreachableError, match="timed out" if silent else "refused"):
             await net.host("a").dial("b:1", role="server")
@@ -231,7 +231,7 @@ def test_a_power_cut_keeps_what_was_synced_and_a_prefix_of_the_rest() -> None:
     assert {new for _, new in lengths} == {True, False}
 
 
-def test_a_rename_is_all_or_nothing_and_killing_the_process_loses_nothing() -> None:
+def test_rename_is_atomic_and_a_process_kill_loses_nothing() -> None:
     seen = set()
     for seed in range(50):
         files = MemoryFiles()

@@ -1,4 +1,4 @@
-"""Authorization: what callers need, where they need it, and that it is checked where a call is served."""
+"""Required capabilities, their scope, and their enforcement on the server that handles the call."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ class Held(NoObjects):
 
 
 class People:
-    """Tokens with their rules; `heard` are those that another node has acknowledged and this one does not know yet."""
+    """Tokens and their rules. `heard` holds tokens that another node has acknowledged but this one has not seen yet."""
 
     required = True
 
@@ -78,7 +78,7 @@ class People:
 
 
 def decide(method: AnyMethod[Any], rules: str, request: Any) -> Any:
-    """What the handler would get."""
+    """Return the request as the handler would receive it."""
     rule = method.authorize or rule_for(method.needs)
     return rule(method.needs, compile_rights([parse_rules(rules)]), request, Held())
 
@@ -95,12 +95,12 @@ def in_(namespace: str, identity: str = "") -> calls.Read:
     return calls.Read(id=identity, options=QueryOptions(namespace=namespace))
 
 
-def test_the_namespace_of_an_allocation_counts_and_not_that_of_the_request() -> None:
+def test_allocation_namespace_overrides_the_request_namespace() -> None:
     assert decide(allocs.GET, READER, in_("default", ALLOC)).id == ALLOC
     assert denied(allocs.GET, 'namespace "default" { policy = "deny" }', in_("dev", ALLOC))
 
 
-def test_a_hidden_allocation_is_answered_for_like_one_that_does_not_exist() -> None:
+def test_hidden_allocation_looks_nonexistent() -> None:
     elsewhere = 'namespace "default" { policy = "write" }'
     assert decide(allocs.GET, elsewhere, in_("default", ALLOC)).id == NO_SUCH_ID
     assert decide(allocs.GET, elsewhere, in_("default", OTHER)).id == OTHER
@@ -115,7 +115,7 @@ def reason(method: AnyMethod[Any], rules: str, request: Any) -> str:
     return str(refused.value.details["reason"])
 
 
-def test_a_refusal_names_the_right_that_is_missing() -> None:
+def test_denial_names_the_missing_capability() -> None:
     rules = 'namespace "shop" { policy = "read" }'
     dispatch = calls.JobDispatch(job_id="j", options=WriteOptions(namespace="shop"))
     assert reason(jobs.DISPATCH, rules, dispatch) == "lacks dispatch-job in namespace shop"
@@ -129,7 +129,7 @@ def test_a_refusal_names_the_right_that_is_missing() -> None:
 
 
 @pytest.mark.parametrize("method", [jobs.REGISTER, jobs.PLAN, jobs.VALIDATE])
-def test_who_lets_a_job_wait_for_one_of_another_namespace_must_be_able_to_read_it(
+def test_cross_namespace_dependency_requires_read_access(
     method: AnyMethod[Any],
 ) -> None:
     write = 'namespace "dev" { policy = "write" }'
@@ -142,7 +142,7 @@ def test_who_lets_a_job_wait_for_one_of_another_namespace_must_be_able_to_read_i
     assert not denied(method, write, request)
 
 
-def test_the_reason_of_a_refusal_does_not_tell_whether_an_object_exists() -> None:
+def test_denial_does_not_reveal_whether_an_object_exists() -> None:
     elsewhere = 'namespace "default" { policy = "write" }'
     for namespace in ("dev", "other"):
         hidden, absent = (
@@ -151,14 +151,14 @@ def test_the_reason_of_a_refusal_does_not_tell_whether_an_object_exists() -> Non
         assert hidden == absent == f"lacks read-job in namespace {namespace}"
 
 
-def test_a_list_of_all_namespaces_is_open_and_of_one_is_not() -> None:
+def test_wildcard_list_is_open_but_a_single_namespace_is_checked() -> None:
     assert not denied(jobs.LIST, READER, in_("*"))
     assert not denied(jobs.LIST, READER, in_("dev"))
     assert denied(jobs.LIST, READER, in_("default"))
 
 
 @pytest.mark.parametrize("place", ["options", "body"])
-def test_a_job_is_judged_by_the_namespace_that_it_gets(place: str) -> None:
+def test_job_is_authorized_in_its_effective_namespace(place: str) -> None:
     options = WriteOptions(namespace="dev" if place == "options" else "")
     job = {"ID": "x", "Namespace": "default" if place == "options" else "dev"}
     request = calls.JobWrite(job=job, options=options)
@@ -186,7 +186,7 @@ def test_a_job_needs_the_host_volumes_that_it_mounts(
     assert denied(jobs.REGISTER, rules, calls.JobWrite(job=job)) is not allowed
 
 
-def test_exec_beside_a_task_that_shares_its_node_needs_more() -> None:
+def test_exec_into_an_unisolated_task_needs_an_extra_capability() -> None:
     rules = 'namespace "dev" { capabilities = ["alloc-exec"%s] }'
     for task, shares in (("t", True), ("d", False), ("", True)):
         request = calls.ExecStart(alloc_id=ALLOC, task=task, command=["sh"])
@@ -194,7 +194,7 @@ def test_exec_beside_a_task_that_shares_its_node_needs_more() -> None:
         assert not denied(client.ALLOC_EXEC, rules % ', "alloc-node-exec"', request)
 
 
-def test_variables_are_judged_by_path_and_operation() -> None:
+def test_variables_are_authorized_by_path_and_operation() -> None:
     rules = 'namespace "default" { variables { path "app/*" { capabilities = ["write"] } } }'
     for path, operation, allowed in (
         ("app/x", "set", True),
@@ -227,7 +227,7 @@ async def name(context: CallContext, request: calls.Read) -> Answer:
     return Answer(body=(context.principal.name or context.principal.kind).encode())
 
 
-async def test_the_handler_is_told_who_calls() -> None:
+async def test_handler_receives_the_caller() -> None:
     dispatcher = guarded(People(reader=READER))
     dispatcher.register(jobs.GET, name)
     dispatcher.register(status.LEADER, name)
@@ -250,7 +250,7 @@ async def test_without_access_control_no_token_is_looked_up() -> None:
     assert people.asked == 0
 
 
-async def test_a_refusal_counts_what_was_acknowledged_elsewhere() -> None:
+async def test_denial_accounts_for_writes_acknowledged_elsewhere() -> None:
     for token in ("new", "changed"):
         people = People(changed='node { policy = "read" }')
         people.heard = People(new=READER, changed=READER).rights
@@ -259,7 +259,7 @@ async def test_a_refusal_counts_what_was_acknowledged_elsewhere() -> None:
         assert (await read(dispatcher, jobs.GET, token)).body == token.encode()
 
 
-async def test_an_error_names_the_id_that_was_asked_for() -> None:
+async def test_error_names_the_requested_id() -> None:
     async def missing(_: CallContext, request: calls.Read) -> Answer:
         raise NotFoundError(f"unknown allocation {request.id}")
 
@@ -270,7 +270,7 @@ async def test_an_error_names_the_id_that_was_asked_for() -> None:
             await read(dispatcher, allocs.GET, "reader", identity, "default")
 
 
-async def test_a_read_that_waited_is_judged_when_it_is_answered() -> None:
+async def test_blocking_query_is_authorized_when_it_returns() -> None:
     people = People(reader=READER)
     waiting = asyncio.Event()
 
@@ -288,7 +288,7 @@ async def test_a_read_that_waited_is_judged_when_it_is_answered() -> None:
         await asked
 
 
-async def test_a_token_that_another_server_made_a_moment_ago_is_known() -> None:
+async def test_token_just_created_on_another_server_is_accepted() -> None:
     people = People()
     people.heard["fresh"] = compile_rights([parse_rules(READER)])
     found = await Guard(people, Held).who("fresh")
@@ -297,7 +297,7 @@ async def test_a_token_that_another_server_made_a_moment_ago_is_known() -> None:
     assert await Guard(people, Held).who("never made") is None
 
 
-async def test_a_stream_ends_when_its_caller_may_not_have_it_any_more() -> None:
+async def test_stream_ends_when_its_caller_loses_permission() -> None:
     async def follow(_: CallContext, request: calls.LogsRead, stream: Stream) -> None:
         while True:
             await stream.send(b"line")
@@ -320,7 +320,7 @@ async def test_a_stream_ends_when_its_caller_may_not_have_it_any_more() -> None:
         assert loop.time() - revoked <= LOOK_AGAIN_S
 
 
-async def test_an_agent_takes_what_a_server_sends_as_checked() -> None:
+async def test_agent_trusts_calls_from_a_server() -> None:
     async def stats(context: CallContext, request: calls.NodeRead) -> Answer:
         return Answer(body=context.principal.kind.encode())
 
@@ -334,7 +334,7 @@ async def test_an_agent_takes_what_a_server_sends_as_checked() -> None:
         await dispatcher.dispatch_local(client.STATS, calls.NodeRead(), CallContext(peer=CLIENT))
 
 
-async def test_a_call_that_is_sent_on_is_judged_where_it_arrives() -> None:
+async def test_forwarded_call_is_authorized_at_its_destination() -> None:
     def elsewhere(_: Handler[calls.Read, Answer]) -> Handler[calls.Read, Answer]:
         async def forward(context: CallContext, request: calls.Read) -> Answer:
             return Answer(body=b"forwarded")
@@ -357,20 +357,20 @@ def test_every_method_that_users_may_call_names_a_capability_unless_it_is_open_t
         "ACL.ExchangeOneTimeToken",  # its body is the credential
         "Cluster.Authority",  # a certificate, which each handshake shows as well
         "Cluster.Join",  # its join token is the credential
-        "ACL.GetPolicy",  # these show what is the caller's own
+        "ACL.GetPolicy",  # these return the caller's own data
         "ACL.GetRoleByID",
         "ACL.GetRoleByName",
         "Event.Stream",  # each topic has a capability of its own
         "ACL.GetToken",
-        "ACL.ListAuthMethods",  # these are for those without a token
+        "ACL.ListAuthMethods",  # these are for callers without a token
         "ACL.Login",
         "ACL.OIDCAuthURL",
         "ACL.OIDCCompleteAuth",
-        "ACL.ListPolicies",  # what is the caller's own again
+        "ACL.ListPolicies",  # also the caller's own data
         "ACL.ListRoles",
         "ACL.UpsertOneTimeToken",
         "ACL.WhoAmI",
-        "Executor.Message",  # these ask for the workload identity of an executor
+        "Executor.Message",  # these require an executor's workload identity
         "Executor.Stream",
         "Executor.Update",
         "Keyring.JWKS",
@@ -385,6 +385,6 @@ def test_every_method_that_users_may_call_names_a_capability_unless_it_is_open_t
     }
 
 
-def test_a_method_of_agents_needs_no_rights() -> None:
+def test_agent_methods_need_no_capabilities() -> None:
     assert all(not m.needs for m in METHODS.values() if m.roles != ANYONE)
     assert nodes.LIST.needs == ("node:read",)

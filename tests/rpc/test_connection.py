@@ -1,4 +1,4 @@
-"""A connection over an in-memory stream, on virtual time: calls, streams, keepalive, limits, the end."""
+"""A connection over an in-memory stream, on virtual time: calls, streams, keepalive, limits and shutdown."""
 
 from __future__ import annotations
 
@@ -112,7 +112,7 @@ async def test_both_ends_call_each_other_over_the_same_connection() -> None:
         assert (await dialer.call(jobs.GET, READ)).body == b"stats"
 
 
-async def test_a_thousand_calls_at_once_each_get_their_own_reply() -> None:
+async def test_thousand_concurrent_calls_each_get_their_own_reply() -> None:
     async def slow(context: CallContext, request: calls.Read) -> Answer:
         await asyncio.sleep(int(request.id) % 7)
         return Answer(body=request.id.encode())
@@ -124,7 +124,7 @@ async def test_a_thousand_calls_at_once_each_get_their_own_reply() -> None:
     assert [task.result().body for task in asked] == [str(n).encode() for n in range(1000)]
 
 
-async def test_a_crowd_of_reports_is_decoded_in_turns_and_a_heartbeat_passes_it(monkeypatch):
+async def test_burst_of_reports_does_not_delay_a_heartbeat(monkeypatch):
     decoded, decode = [], dispatch.decode_request
     monkeypatch.setattr(
         dispatch, "decode_request", lambda row, body: decoded.append(row) or decode(row, body)
@@ -147,7 +147,7 @@ async def test_a_crowd_of_reports_is_decoded_in_turns_and_a_heartbeat_passes_it(
     assert decoded.index(nodes.HEARTBEAT) == AT_ONCE
 
 
-async def test_the_calls_of_a_lost_connection_are_cancelled_in_turns():
+async def test_calls_of_a_lost_connection_are_canceled_in_batches():
     waiting = set()
 
     async def wait(context, request):
@@ -177,7 +177,7 @@ async def test_a_reply_larger_than_a_frame_arrives() -> None:
     assert (len(answer.body), answer.index) == (40_000_000, 7)
 
 
-async def test_a_request_over_the_frame_limit_is_refused_before_it_is_sent() -> None:
+async def test_a_request_over_the_frame_limit_is_rejected_before_it_is_sent() -> None:
     async with connected(serving(Job_Get=echo)) as (dialer, *_):
         with pytest.raises(TooLargeError):
             await dialer.call(jobs.GET, calls.Read(id="x" * 17_000_000))
@@ -189,7 +189,7 @@ async def test_a_request_over_the_frame_limit_is_refused_before_it_is_sent() -> 
     [NotFoundError("job not found"), DefiniteError("busy", status=429), PermissionDeniedError()],
     ids=repr,
 )
-async def test_a_nomad_error_crosses_as_it_is(error: NomadError) -> None:
+async def test_nomad_error_propagates_unchanged(error: NomadError) -> None:
     async def fails(context: CallContext, request: calls.Read) -> Answer:
         raise error
 
@@ -199,7 +199,7 @@ async def test_a_nomad_error_crosses_as_it_is(error: NomadError) -> None:
     assert caught.value.to_wire() == error.to_wire()
 
 
-async def test_any_other_exception_crosses_without_its_text(
+async def test_other_exceptions_propagate_without_their_message(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     async def fails(context: CallContext, request: calls.Read) -> Answer:
@@ -222,7 +222,7 @@ async def test_an_error_whose_details_cannot_be_encoded_still_arrives() -> None:
             await dialer.call(jobs.GET, READ)
 
 
-async def test_a_handler_that_is_cancelled_from_inside_still_answers() -> None:
+async def test_internally_canceled_handler_still_replies() -> None:
     async def fails(context: CallContext, request: calls.Read) -> Answer:
         raise asyncio.CancelledError
 
@@ -239,13 +239,13 @@ async def test_a_method_that_is_not_served_is_unsupported(name: str) -> None:
             await dialer.call(method, READ)
 
 
-async def test_a_side_without_a_dispatcher_refuses_calls() -> None:
+async def test_a_side_without_a_dispatcher_rejects_calls() -> None:
     async with connected(None) as (dialer, *_):
         with pytest.raises(UnsupportedError):
             await dialer.call(jobs.GET, READ)
 
 
-async def test_a_malformed_request_is_refused_and_says_where() -> None:
+async def test_malformed_request_error_names_the_field() -> None:
     async with connected(serving(Job_Scale=echo)) as (dialer, *_):
         with pytest.raises(InvalidRequestError, match=r"\$\.job_id"):
             await dialer.call(
@@ -284,7 +284,7 @@ async def test_a_call_that_takes_too_long_raises_deadline_and_its_handler_is_can
         await until(lambda: dialer._frames.under_way == acceptor._frames.under_way == 0)
 
 
-async def test_a_caller_that_goes_away_cancels_the_handler() -> None:
+async def test_canceled_caller_cancels_the_handler() -> None:
     running, cancelled = asyncio.Event(), asyncio.Event()
 
     async def slow(context: CallContext, request: calls.Read) -> Answer:
@@ -303,7 +303,7 @@ async def test_a_caller_that_goes_away_cancels_the_handler() -> None:
             await cancelled.wait()
 
 
-async def test_when_the_connection_is_lost_calls_under_way_are_indefinite_and_handlers_end() -> (
+async def test_when_the_connection_is_lost_calls_in_progress_are_indefinite_and_handlers_end() -> (
     None
 ):
     running, ended = asyncio.Event(), asyncio.Event()
@@ -391,7 +391,7 @@ async def test_a_peer_that_falls_silent_is_noticed_and_calls_fail() -> None:
 # -- limits -----------------------------------------------------------------------------------------------------
 
 
-async def test_calls_beyond_the_limit_wait_their_turn_and_beyond_that_are_refused() -> None:
+async def test_excess_calls_are_queued_and_then_rejected() -> None:
     running, most = 0, 0
 
     async def slow(context: CallContext, request: calls.Read) -> Answer:
@@ -438,7 +438,7 @@ async def test_a_waiting_call_that_is_cancelled_is_never_run() -> None:
 
 
 @pytest.mark.parametrize("kind", [Request, Open])
-async def test_calls_that_are_given_up_before_they_begin_keep_no_place(
+async def test_calls_canceled_before_they_start_hold_no_slot(
     kind: type[Request] | type[Open],
 ) -> None:
     served: list[str] = []
@@ -459,7 +459,7 @@ async def test_calls_that_are_given_up_before_they_begin_keep_no_place(
     async with asyncio.TaskGroup() as group:
         group.create_task(acceptor.run())
         for call_id in range(1, 21, 2):
-            # In one piece, as after a pause of the process: both are read before any task takes a step.
+            # Send both together, as after a process pause, so that they are read before any task runs.
             near.write(encode(kind(call_id, method.name, packed)) + encode(Cancel(call_id)))
         await asyncio.sleep(1)
         assert served == []
@@ -468,7 +468,7 @@ async def test_calls_that_are_given_up_before_they_begin_keep_no_place(
         acceptor.close()
 
 
-async def test_waiting_calls_that_are_given_up_make_room_for_others() -> None:
+async def test_canceled_waiting_calls_free_queue_slots() -> None:
     async def slow(context: CallContext, request: calls.Read) -> Answer:
         await asyncio.sleep(60)
         return Answer(body=request.id.encode())
@@ -480,7 +480,7 @@ async def test_waiting_calls_that_are_given_up_make_room_for_others() -> None:
         first = group.create_task(dialer.call(jobs.GET, READ))
         await asyncio.sleep(0.1)
         for _ in range(3):
-            # A call that was refused would raise DefiniteError at once.
+            # A rejected call would raise DefiniteError immediately.
             with pytest.raises(DeadlineError):
                 await dialer.call(jobs.GET, READ, timeout_s=1)
         assert (await dialer.call(jobs.GET, calls.Read(id="last"))).body == b"last"
@@ -504,7 +504,7 @@ async def test_replies_to_a_peer_that_does_not_read_are_bounded() -> None:
         task.cancel()
 
 
-async def test_a_peer_that_breaks_the_protocol_is_cut_off_with_one_line(
+async def test_protocol_violation_disconnects_the_peer_and_logs_once(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     near, far = memory_pair()
@@ -516,14 +516,14 @@ async def test_a_peer_that_breaks_the_protocol_is_cut_off_with_one_line(
     assert [r.getMessage() for r in caplog.records] == ["connection closed: protocol violation"]
 
 
-async def test_an_error_frame_of_nonsense_ends_the_connection() -> None:
+async def test_malformed_error_frame_closes_the_connection() -> None:
     near, far = memory_pair()
     dialer = Connection(near, None, dialer=True)
     async with asyncio.TaskGroup() as group:
         group.create_task(dialer.run())
         call = group.create_task(_outcome(dialer.call(jobs.GET, READ)))
         await far.read(1000)
-        # kind 3, id 1, a status that is no number
+        # kind 3, ID 1, a non-numeric status
         far.write(encode(Error(1, {"code": "invalid", "message": 3, "status": "x"})))
     assert isinstance(call.result(), ConnectionLostError)
 
@@ -599,7 +599,7 @@ async def test_leaving_the_block_cancels_the_handler_of_the_stream() -> None:
         await until(lambda: dialer._frames.under_way == acceptor._frames.under_way == 0)
 
 
-async def test_a_slow_reader_bounds_what_is_sent_and_other_calls_go_on() -> None:
+async def test_a_slow_reader_bounds_what_is_sent_and_other_calls_continue() -> None:
     sent = 0
 
     async def flood(context: CallContext, request: calls.LogsRead, stream: Stream) -> None:
@@ -677,7 +677,7 @@ async def _all(stream: Stream) -> AsyncIterator[bytes]:
         yield chunk
 
 
-async def test_a_stream_method_called_as_a_call_is_refused_and_the_other_way_round() -> None:
+async def test_stream_and_unary_methods_are_not_interchangeable() -> None:
     async def nothing(context: CallContext, request: object, stream: Stream) -> None:
         raise AssertionError
 

@@ -44,7 +44,7 @@ async def echo(context: CallContext, request: calls.Read) -> Answer:
     return Answer(body=request.id.encode())
 
 
-def test_only_methods_of_the_table_can_be_registered_and_each_once() -> None:
+def test_only_declared_methods_can_be_registered_and_only_once() -> None:
     dispatcher = one(jobs.GET, echo)
     with pytest.raises(ValueError):
         dispatcher.register(jobs.GET, echo)
@@ -55,7 +55,7 @@ def test_only_methods_of_the_table_can_be_registered_and_each_once() -> None:
 
 @pytest.mark.parametrize("peer", [SERVER, CLIENT, CLI], ids=lambda peer: peer.role)
 @pytest.mark.parametrize("name", sorted(METHODS))
-async def test_a_method_serves_exactly_the_roles_of_its_row(name: str, peer: object) -> None:
+async def test_method_serves_exactly_its_declared_roles(name: str, peer: object) -> None:
     async def handler(context: CallContext, request: object, *stream: Stream) -> object:
         raise NotFoundError("reached")
 
@@ -92,13 +92,13 @@ async def test_a_malformed_body_is_an_invalid_request_and_the_handler_is_not_run
         await one(jobs.GET, echo).dispatch("Job.Get", body, AS_SERVER)
 
 
-async def test_fields_that_we_do_not_know_are_ignored() -> None:
+async def test_unknown_fields_are_ignored() -> None:
     body = msgspec.msgpack.encode({"id": "web", "of_a_newer_version": 1})
     reply = await one(jobs.GET, echo).dispatch("Job.Get", body, AS_SERVER)
     assert msgspec.msgpack.decode(reply, type=Answer).body == b"web"
 
 
-async def test_a_reply_of_the_wrong_type_is_our_fault_and_says_so() -> None:
+async def test_reply_of_the_wrong_type_is_an_internal_error() -> None:
     async def wrong(context: CallContext, request: calls.Read) -> int:
         return 7
 
@@ -109,7 +109,7 @@ async def test_a_reply_of_the_wrong_type_is_our_fault_and_says_so() -> None:
         await dispatcher.dispatch_local(jobs.GET, READ, AS_SERVER)
 
 
-async def test_a_reply_that_cannot_be_encoded_is_our_fault_too() -> None:
+async def test_unencodable_reply_is_an_internal_error() -> None:
     async def wrong(context: CallContext, request: calls.Read) -> Answer:
         return Answer(body=b"", index=2**80)
 
@@ -117,7 +117,7 @@ async def test_a_reply_that_cannot_be_encoded_is_our_fault_too() -> None:
         await one(jobs.GET, wrong).dispatch("Job.Get", b"\x80", AS_SERVER)
 
 
-async def test_a_local_call_hands_the_structs_over_as_they_are() -> None:
+async def test_local_call_passes_structs_without_copying() -> None:
     answer = Answer(body=b"x")
     seen: list[object] = []
 
@@ -190,7 +190,7 @@ async def test_a_local_streams_error_comes_after_its_chunks(error: Exception) ->
     assert caught.value.message == expected
 
 
-async def test_an_error_in_the_block_comes_out_as_it_is_and_the_handler_is_cancelled() -> None:
+async def test_error_in_the_block_propagates_and_cancels_the_handler() -> None:
     ended = asyncio.Event()
 
     async def follow(context: CallContext, request: calls.LogsRead, stream: Stream) -> None:

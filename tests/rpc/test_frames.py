@@ -1,4 +1,4 @@
-"""Frames: what a peer may say, in any split of the bytes, and what ends the connection."""
+"""Frame decoding across arbitrary splits, and protocol errors that close the connection."""
 
 import contextlib
 
@@ -63,9 +63,7 @@ def plain(frame: Frame) -> bytes:
 
 
 @given(sent=st.lists(any_frame, max_size=8), cuts=st.lists(st.integers(1, 3000), max_size=30))
-def test_frames_come_out_as_they_went_in_whatever_the_split(
-    sent: list[Frame], cuts: list[int]
-) -> None:
+def test_frames_round_trip_across_any_split(sent: list[Frame], cuts: list[int]) -> None:
     data = b"".join(encode(frame) for frame in sent)
     splitter = Splitter()
     received: list[Frame] = []
@@ -100,7 +98,7 @@ def test_a_well_sized_frame_of_garbage_gives_a_protocol_error_or_a_frame(body: b
 
 
 @pytest.mark.parametrize("length", [0, MAX_FRAME + 1, 2**31, 2**32 - 1])
-def test_a_length_outside_the_limits_is_refused_by_the_header_alone(length: int) -> None:
+def test_a_length_outside_the_limits_is_rejected_by_the_header_alone(length: int) -> None:
     with pytest.raises(ProtocolError, match="frame length"):
         Splitter().feed(length.to_bytes(4, "big"))
 
@@ -168,7 +166,7 @@ def test_both_sides_call_at_the_same_time_without_mixing_ids() -> None:
     ],
     ids=lambda frame: type(frame).__name__,
 )
-def test_a_frame_about_a_call_that_never_was_is_refused(frame: Frame) -> None:
+def test_frame_for_an_unknown_call_is_rejected(frame: Frame) -> None:
     with pytest.raises(ProtocolError):
         Multiplexer(dialer=False).receive(encode(frame))
 
@@ -182,7 +180,7 @@ def test_a_call_id_cannot_be_used_twice() -> None:
         mux.receive(request)
 
 
-def test_frames_that_cross_the_end_of_a_call_are_dropped() -> None:
+def test_frames_for_a_finished_call_are_dropped() -> None:
     one, two = pair()
     call_id, data = one.open("FS.Logs", NIL)
     two.receive(data)
@@ -195,7 +193,7 @@ def test_frames_that_cross_the_end_of_a_call_are_dropped() -> None:
 
 @given(size=st.sampled_from([0, 1, PART_SIZE, PART_SIZE + 1, 3 * PART_SIZE, 20 * 1024 * 1024]))
 @settings(max_examples=12, deadline=None)
-def test_a_reply_of_any_size_arrives_whole(size: int) -> None:
+def test_reply_of_any_size_arrives_intact(size: int) -> None:
     one, two = pair()
     call_id, data = one.request("Job.List", NIL)
     two.receive(data)
@@ -219,7 +217,7 @@ def test_parts_beyond_the_limit_of_replies_end_the_connection(
             one.receive(encode(Part(call_id, b"x" * PART_SIZE)))
 
 
-def test_what_is_too_large_is_refused_where_it_is_sent() -> None:
+def test_sender_rejects_oversized_messages() -> None:
     one = Multiplexer(dialer=True)
     with pytest.raises(TooLargeError):
         one.request("Job.Register", msgspec.msgpack.encode(b"x" * MAX_FRAME))
@@ -240,7 +238,7 @@ def test_a_peer_that_sends_beyond_its_window_is_cut_off() -> None:
     assert allowed == WINDOW // CHUNK_OVERHEAD
 
 
-def test_credit_that_was_not_used_is_refused() -> None:
+def test_excess_credit_is_rejected() -> None:
     one = Multiplexer(dialer=True)
     call_id, _ = one.open("FS.Logs", NIL)
     for amount in (1, 0, -5, 2**62):
@@ -263,7 +261,7 @@ def test_a_reader_of_any_speed_gets_everything_and_bounds_the_memory(
     sent, got, waiting = 0, 0, []
     steps = iter(reads)
     while got < len(to_send):
-        # When the random steps are used up, the reader reads: nothing may be stuck.
+        # After the random steps, drain the stream to show that nothing is stuck.
         reading = next(steps, True) and bool(waiting)
         if reading:
             chunk = waiting.pop(0)

@@ -1,4 +1,4 @@
-"""Who gets in by the first byte, and how outgoing connections are shared, lost and dialed again."""
+"""Protocol selection by first byte, and how outgoing connections are shared, lost and redialed."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ async def test_callers_share_one_connection_and_one_dial() -> None:
     assert network.dials == 1
 
 
-async def test_hooks_hear_of_connections_and_their_end_and_can_call_back() -> None:
+async def test_hooks_see_connects_and_disconnects_and_can_call_back() -> None:
     heard: list[str] = []
     connections: list[Connection] = []
 
@@ -115,7 +115,7 @@ async def test_a_lost_connection_is_dialed_again_by_the_next_call() -> None:
         assert network.dials == 2
 
 
-async def test_a_dead_peer_is_dialed_ever_more_rarely_and_found_again_soon() -> None:
+async def test_dials_to_a_dead_peer_back_off_and_recover_quickly() -> None:
     async with cluster() as (network, listener, pool):
         assert listener._listening is not None
         await listener._listening.close()
@@ -129,7 +129,7 @@ async def test_a_dead_peer_is_dialed_ever_more_rarely_and_found_again_soon() -> 
         assert (await pool.call(SERVER_ADDRESS, jobs.GET, READ)).body == b"client web"
 
 
-async def test_a_peer_that_hangs_up_at_once_is_backed_off_from_too() -> None:
+async def test_immediate_disconnect_also_triggers_backoff() -> None:
     async def hang_up(stream: ByteStream) -> None:
         await stream.read(1)
         stream.abort()
@@ -153,7 +153,7 @@ async def test_a_peer_of_the_wrong_role_is_denied() -> None:
         assert (await pool.call(SERVER_ADDRESS, jobs.GET, READ)).body == b"client web"
 
 
-async def test_a_caller_that_gives_up_does_not_spoil_the_dial_for_the_others() -> None:
+async def test_canceled_caller_does_not_cancel_a_shared_dial() -> None:
     async with cluster() as (network, _listener, pool), asyncio.TaskGroup() as group:
 
         async def delay() -> None:
@@ -167,7 +167,7 @@ async def test_a_caller_that_gives_up_does_not_spoil_the_dial_for_the_others() -
         assert (await second).body == b"client web"
 
 
-async def test_the_time_limit_of_a_call_covers_the_dial() -> None:
+async def test_call_timeout_includes_the_dial() -> None:
     async with cluster() as (network, _listener, pool):
 
         async def slowly() -> None:
@@ -180,12 +180,12 @@ async def test_the_time_limit_of_a_call_covers_the_dial() -> None:
         with pytest.raises(UnreachableError, match="no connection within 3 seconds"):
             await pool.call(SERVER_ADDRESS, jobs.GET, READ, timeout_s=3)
         assert loop.time() - began == pytest.approx(3)
-        # The dial went on for whoever asks next.
+        # The dial continued for the next caller.
         assert (await pool.call(SERVER_ADDRESS, jobs.GET, READ, timeout_s=3)).body == b"client web"
         assert network.dials == 1
 
 
-async def test_closing_the_pool_fails_calls_and_dials_under_way() -> None:
+async def test_closing_the_pool_fails_calls_and_dials_in_progress() -> None:
     async with cluster() as (network, _listener, pool), asyncio.TaskGroup() as group:
         call = group.create_task(_error_of(pool.call(SERVER_ADDRESS, jobs.LIST, READ)))
         await asyncio.sleep(1)
@@ -218,7 +218,7 @@ async def enter(listener: Listener, stream: MemoryStream) -> None:
 
 
 @pytest.mark.parametrize("first", [b"X", b"\x16", b"\x80", b"\x00", b"G"], ids=repr)
-async def test_an_unknown_first_byte_is_refused_with_one_line(
+async def test_an_unknown_first_byte_is_rejected_with_one_line(
     first: bytes, caplog: pytest.LogCaptureFixture
 ) -> None:
     async with cluster() as (_network, listener, _pool):
@@ -230,7 +230,7 @@ async def test_an_unknown_first_byte_is_refused_with_one_line(
     assert [r.getMessage() for r in caplog.records] == ["connection refused"]
 
 
-async def test_who_says_nothing_is_refused_after_five_seconds(
+async def test_silent_peer_is_rejected_after_five_seconds(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     async with cluster() as (_network, listener, _pool):
@@ -266,7 +266,7 @@ async def test_a_servers_raft_stream_goes_to_raft_without_its_first_byte() -> No
     assert got == [b"hello"]
 
 
-async def test_connections_of_one_address_are_limited(caplog: pytest.LogCaptureFixture) -> None:
+async def test_connections_per_address_are_limited(caplog: pytest.LogCaptureFixture) -> None:
     async with cluster(max_streams_per_address=3) as (_network, listener, _pool):
         async with asyncio.TaskGroup() as group:
             pairs = [memory_pair() for _ in range(5)]
@@ -297,10 +297,10 @@ async def test_closing_the_listener_ends_every_stream() -> None:
         assert listener.connections == []
 
 
-# -- the refusals' log ----------------------------------------------------------------------------------------------
+# -- rejection log --
 
 
-def test_a_flood_from_one_address_is_logged_as_a_trickle_and_counted(
+def test_logs_for_one_address_are_rate_limited_and_counted(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     refusals = Refusals()

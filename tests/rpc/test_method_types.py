@@ -1,4 +1,4 @@
-"""The types of rpc methods: a wrong request, reply or handler fails type checking."""
+"""RPC method types: a wrong request, reply or handler fails type checking."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def register(dispatcher: Dispatcher) -> None:
 def test_type_checking_finds_every_wrong_use_of_a_method(tmp_path: Path) -> None:
     sample = tmp_path / "sample.py"
     sample.write_text(SAMPLE)
-    # The cache is the one of `./run types`, so this takes a second after it.
+    # This shares the cache of `./run types`, so it takes a second after that has run.
     command = [sys.executable, "-m", "mypy", "--config-file", "pyproject.toml", str(sample)]
     output = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False).stdout
     found = {int(line) for line in re.findall(r"sample\.py:(\d+): error", output)}

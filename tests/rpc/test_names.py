@@ -1,4 +1,4 @@
-"""Dialing by name: several addresses, names that are none, and name servers that do not answer."""
+"""Dialing by name: multiple addresses, invalid names and unresponsive DNS servers."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ Row = tuple[int, int, int, str, tuple[str, int]]
 
 
 def answers(monkeypatch: pytest.MonkeyPatch, look_up: Callable[[str], list[str]]) -> None:
-    """Let a function be the resolver of every name below `example`."""
+    """Resolve every name under `example` with `look_up`."""
     real = socket.getaddrinfo
 
     def getaddrinfo(host: str, port: int, *args: int, **named: int) -> list[Row]:
@@ -33,7 +33,7 @@ def answers(monkeypatch: pytest.MonkeyPatch, look_up: Callable[[str], list[str]]
 
 @contextlib.contextmanager
 def host_that_is_off(address: str, port: int) -> Iterator[None]:
-    """Nothing answers at the address: the queue of a socket that accepts nobody is full."""
+    """Simulate an unresponsive host with a socket whose accept backlog is full."""
     with contextlib.ExitStack() as sockets:
         off = sockets.enter_context(socket.socket())
         off.bind((address, port))
@@ -51,7 +51,7 @@ async def hold(stream: ByteStream) -> None:
 
 @contextlib.asynccontextmanager
 async def listening(address: str) -> AsyncIterator[int]:
-    """An open port; its streams are over in the end."""
+    """Yield an open port, and close its streams on exit."""
     held: list[ByteStream] = []
 
     async def accept(stream: ByteStream) -> None:
@@ -70,7 +70,7 @@ async def listening(address: str) -> AsyncIterator[int]:
 
 
 @pytest.mark.real_time
-async def test_a_host_that_is_off_does_not_hide_the_other_addresses_of_its_name(
+async def test_down_host_does_not_hide_the_other_addresses(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     network = TLSNetwork(None)
@@ -80,13 +80,13 @@ async def test_a_host_that_is_off_does_not_hide_the_other_addresses_of_its_name(
             stream = await network.dial(f"servers.example:{port}", role="server")
             assert stream.raw.get_extra_info("peername") == ("127.0.0.3", port)
             stream.close()
-    # Nobody is left at either: the reason names each of them.
+    # Both addresses are down, and the error names each.
     with pytest.raises(UnreachableError, match=r"127\.0\.0\.2:.*refused; 127\.0\.0\.3:.*refused"):
         await network.dial(f"servers.example:{port}", role="server")
 
 
 @pytest.mark.real_time
-async def test_a_name_server_that_is_silent_takes_no_thread_from_others(
+async def test_unresponsive_dns_server_does_not_exhaust_threads(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     release = threading.Event()
@@ -111,7 +111,7 @@ async def test_a_name_server_that_is_silent_takes_no_thread_from_others(
                 assert await asyncio.to_thread(int) == 0
         finally:
             release.set()
-        # The answer comes too late for the first tries, and is there for the next.
+        # The response is too late for the first attempts, but is available to the next.
         async with asyncio.timeout(10):
             while True:
                 with contextlib.suppress(UnreachableError):
@@ -130,7 +130,7 @@ async def test_a_mistyped_name_is_an_error_that_names_it(host: str) -> None:
         await network.listen(f"{host}:4647", hold)
 
 
-async def test_the_first_success_counts_and_the_others_are_given_up() -> None:
+async def test_first_success_wins_and_cancels_the_other_attempts() -> None:
     discarded: list[str] = []
     ended: list[str] = []
 

@@ -86,7 +86,7 @@ async def test_bytes_go_both_ways_and_each_side_knows_the_other(network: TLSNetw
     assert seen == ["server.global.nomad"]
 
 
-async def test_both_sides_give_up_a_connection_whose_bytes_nobody_confirms(
+async def test_both_sides_time_out_on_unacknowledged_data(
     network: TLSNetwork,
 ) -> None:
     """The kernel does it, and tests cannot cut loopback: the fault-injection kit measures the effect."""
@@ -110,7 +110,7 @@ async def test_both_sides_give_up_a_connection_whose_bytes_nobody_confirms(
     assert limits == [UNHEARD_MS, UNHEARD_MS]
 
 
-async def test_a_large_write_arrives_whole_and_queued_tells_the_truth(network: TLSNetwork) -> None:
+async def test_large_write_arrives_intact_and_queued_is_accurate(network: TLSNetwork) -> None:
     release = asyncio.Event()
     got = 0
 
@@ -136,7 +136,7 @@ async def test_a_large_write_arrives_whole_and_queued_tells_the_truth(network: T
     assert got == 32_000_000
 
 
-async def test_a_reader_that_waits_makes_the_sender_wait_and_keeps_little(
+async def test_slow_reader_applies_backpressure(
     network: TLSNetwork,
 ) -> None:
     streams: list[ByteStream] = []
@@ -157,7 +157,7 @@ async def test_a_reader_that_waits_makes_the_sender_wait_and_keeps_little(
         release.set()
 
 
-async def test_a_broken_connection_is_an_error_and_an_end_is_not(network: TLSNetwork) -> None:
+async def test_broken_connection_is_an_error_but_eof_is_not(network: TLSNetwork) -> None:
     async def leave(stream: ByteStream) -> None:
         if await stream.read(1) == b"a":
             stream.abort()
@@ -182,7 +182,7 @@ async def test_a_broken_connection_is_an_error_and_an_end_is_not(network: TLSNet
         assert rude.queued == 0
 
 
-async def test_nobody_there_is_unreachable(network: TLSNetwork) -> None:
+async def test_closed_port_is_unreachable(network: TLSNetwork) -> None:
     async with listening(network, echo) as address:
         pass
     with pytest.raises(UnreachableError, match=address):
@@ -191,7 +191,7 @@ async def test_nobody_there_is_unreachable(network: TLSNetwork) -> None:
         await network.dial("no-such-host.invalid:4647", role="server")
 
 
-async def test_who_does_not_answer_is_unreachable_after_the_timeout(material: TLSMaterial) -> None:
+async def test_silent_peer_is_unreachable_after_the_timeout(material: TLSMaterial) -> None:
     # A writer closes its connection when it is garbage collected.
     writers: list[asyncio.StreamWriter] = []
     server = await asyncio.start_server(lambda _, writer: writers.append(writer), "127.0.0.1", 0)
@@ -238,7 +238,7 @@ async def test_without_tls_the_claimed_role_and_region_are_still_compared() -> N
         ("server", "west", False, False),
     ],
 )
-async def test_of_other_regions_only_listed_servers_of_our_authority_connect(
+async def test_other_regions_connect_only_with_listed_servers_from_our_ca(
     material: TLSMaterial, tmp_path: Path, role: str, region: str, same_ca: bool, accepted: bool
 ) -> None:
     now_ns = SystemClock().now_ns()
@@ -265,7 +265,7 @@ async def test_of_other_regions_only_listed_servers_of_our_authority_connect(
         assert told == (FEDERATED.encode() if accepted else b"")
 
 
-async def test_one_side_with_tls_and_one_without_refuse_each_other(
+async def test_one_side_with_tls_and_one_without_reject_each_other(
     material: TLSMaterial, caplog: pytest.LogCaptureFixture
 ) -> None:
     secure, plain = TLSNetwork(material), TLSNetwork(None)
@@ -304,7 +304,7 @@ async def test_closing_the_port_ends_handshakes_and_leaves_open_streams(
     assert len(streams) == 1
 
 
-async def test_reload_keeps_the_old_certificates_when_the_new_ones_are_no_good(
+async def test_reload_keeps_the_old_certificates_if_the_new_ones_are_invalid(
     tmp_path: Path,
 ) -> None:
     now_ns = SystemClock().now_ns()
@@ -342,7 +342,7 @@ async def test_an_address_has_a_host_and_a_port(address: str, parts: tuple[str, 
 @pytest.mark.parametrize(
     "address", ["", "host", "host:", "host:x", "host:65536", "::1", "host:-1", "host:１２"]
 )
-async def test_an_address_without_them_is_a_configuration_error(address: str) -> None:
+async def test_address_without_host_or_port_is_a_config_error(address: str) -> None:
     with pytest.raises(ConfigError, match="host:port"):
         split_address(address)
 

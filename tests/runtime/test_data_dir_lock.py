@@ -1,4 +1,4 @@
-"""One process to a data directory."""
+"""Only one process can use a data directory."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from nomadpy.runtime.data_dir_lock import LOCK_FILE, lock_data_dir
 from nomadpy.runtime.errors import ConfigError
 
 
-def test_the_holder_is_named_and_closing_gives_the_directory_back(tmp_path: Path) -> None:
+def test_error_names_the_holder_and_closing_releases_the_lock(tmp_path: Path) -> None:
     held = lock_data_dir(tmp_path)
     assert (tmp_path / LOCK_FILE).read_text() == f"{os.getpid()}\n"
     with pytest.raises(ConfigError, match=f"in use by another agent, process {os.getpid()}"):
@@ -22,7 +22,7 @@ def test_the_holder_is_named_and_closing_gives_the_directory_back(tmp_path: Path
     lock_data_dir(tmp_path).close()
 
 
-def test_a_killed_holder_gives_the_directory_back(tmp_path: Path) -> None:
+def test_killing_the_holder_releases_the_lock(tmp_path: Path) -> None:
     program = (
         "import os, signal, sys, pathlib\n"
         "from nomadpy.runtime.data_dir_lock import lock_data_dir\n"

@@ -1,4 +1,4 @@
-"""Ids that are drawn many at a time are those that the standard library makes of the same bytes."""
+"""IDs generated in batches match the standard library's UUIDs for the same bytes."""
 
 import os
 import uuid

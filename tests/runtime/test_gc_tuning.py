@@ -1,4 +1,4 @@
-"""The collector looks at what is new, and at everything only now and then."""
+"""The garbage collector scans new objects, and only occasionally the whole heap."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from nomadpy.runtime.gc_tuning import (
 
 
 class Hands:
-    """A clock that is set by hand."""
+    """A manual clock."""
 
     def __init__(self) -> None:
         self.now_s = 0.0
@@ -49,7 +49,7 @@ def clock(monkeypatch) -> Iterator[Hands]:
     gc.collect()
 
 
-def test_a_cycle_that_survived_a_quick_collection_goes_with_the_next(clock, monkeypatch) -> None:
+def test_cycle_that_survives_a_quick_collection_is_freed_by_the_next(clock, monkeypatch) -> None:
     monkeypatch.setattr(gc_tuning, "SLOW_S", 60)
     knot = Knot()
     gone = weakref.ref(knot)
@@ -59,7 +59,7 @@ def test_a_cycle_that_survived_a_quick_collection_goes_with_the_next(clock, monk
     assert gone() is None
 
 
-def test_what_survives_is_set_aside_and_new_cycles_are_collected(clock: Hands) -> None:
+def test_survivors_are_frozen_and_new_cycles_are_collected(clock: Hands) -> None:
     kept = [Knot() for _ in range(1000)]
     before = gc.get_freeze_count()
     gc.collect()
@@ -69,7 +69,7 @@ def test_what_survives_is_set_aside_and_new_cycles_are_collected(clock: Hands) -
     assert gone() is None
 
 
-def test_a_cycle_that_lived_long_goes_after_an_hour_in_which_the_heap_grew(clock: Hands) -> None:
+def test_long_lived_cycle_is_freed_after_an_hour_of_heap_growth(clock: Hands) -> None:
     knot = Knot()
     gone = weakref.ref(knot)
     gc.collect()
@@ -85,14 +85,14 @@ def test_a_cycle_that_lived_long_goes_after_an_hour_in_which_the_heap_grew(clock
     assert gone() is None
 
 
-async def test_a_cycle_is_collected_by_time_although_nothing_else_is_made(clock: Hands) -> None:
+async def test_timer_collects_cycles_without_new_allocations(clock: Hands) -> None:
     gone = weakref.ref(Knot())
     with pytest.raises(TimeoutError):
         await asyncio.wait_for(collect_steadily(clock), 1)
     assert gone() is None
 
 
-def test_what_a_large_change_makes_is_not_scanned_and_older_cycles_are(clock: Hands) -> None:
+def test_large_change_is_not_scanned_but_older_cycles_are(clock: Hands) -> None:
     older = weakref.ref(Knot())
     with without_cycles():
         made = weakref.ref(Knot())

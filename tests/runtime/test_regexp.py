@@ -11,7 +11,7 @@ from nomadpy.runtime.regexp import compile_pattern, pattern_error, total_error
 
 
 @pytest.mark.parametrize("text", ["^a+$", "(?i)linux", "a(?i)b", r"\d+\.\d+", r"end\z", "(?P<n>x)"])
-def test_regular_expressions_of_go_compile(text: str) -> None:
+def test_go_patterns_compile(text: str) -> None:
     assert pattern_error(text) == ""
 
 
@@ -27,7 +27,7 @@ def test_regular_expressions_of_go_compile(text: str) -> None:
         ("[z-a]", "invalid character class range: `z-a`"),
     ],
 )
-def test_what_is_no_regular_expression_in_go_is_refused(text: str, fault: str) -> None:
+def test_patterns_invalid_in_go_are_rejected(text: str, fault: str) -> None:
     assert pattern_error(text) == f"error parsing regexp: {fault}"
 
 
@@ -39,7 +39,7 @@ def test_any_text_is_a_pattern_or_a_value_error(text: str) -> None:
         assert "error parsing regexp" in str(refused)  # noqa: PT017 - both outcomes are right
 
 
-def test_a_pattern_that_makes_other_engines_backtrack_is_answered() -> None:
+def test_pathological_pattern_does_not_backtrack() -> None:
     # A backtracking engine would need 2 ** 5000 steps.
     assert not compile_pattern("^(a+)+$").search("a" * 5_000 + "!")
 
@@ -50,7 +50,7 @@ def test_a_pattern_matches_anywhere_and_reads_any_text() -> None:
     assert not compile_pattern("x").search("\ud800")
 
 
-def test_a_pattern_that_would_need_much_memory_is_refused() -> None:
+def test_a_pattern_that_would_need_much_memory_is_rejected() -> None:
     assert "expression too large" in pattern_error("(a{100}b{100}c{100}){3}" * 500)
 
 
@@ -66,7 +66,7 @@ def test_a_pattern_that_is_too_large_is_shown() -> None:
     assert pattern_error(r"\pL{99}") == r"error parsing regexp: expression too large: `\pL{99}`"
 
 
-def test_compiling_stops_at_the_limit_of_all_patterns() -> None:
+def test_compilation_stops_at_the_total_pattern_limit() -> None:
     patterns = iter([rf"\pL{{30}}{number}" for number in range(1000)])
     compile_pattern.cache_clear()
     assert "more than 100000 instructions" in total_error(patterns)

@@ -1,4 +1,4 @@
-"""Jobs and groups that wait for other jobs: what holds them back, what lets them go, what makes them fail."""
+"""Job and group dependencies: when they block, unblock and fail."""
 
 from __future__ import annotations
 
@@ -83,7 +83,7 @@ def test_a_dependency_may_be_registered_after_its_dependent() -> None:
     assert world.names(report) == ["report.group[0]"]
 
 
-def test_only_the_run_counts_that_was_newest_when_the_dependent_was_registered() -> None:
+def test_dependent_uses_the_latest_run_at_its_registration() -> None:
     world = cluster()
     load = batch("load")
     world.deploy(load)
@@ -111,7 +111,7 @@ def test_only_the_run_counts_that_was_newest_when_the_dependent_was_registered()
         ("wait", 0, "complete", 'waits for job "load", which failed, to be run again'),
     ],
 )
-def test_what_follows_a_failure_is_said_by_the_dependent(
+def test_dependent_chooses_how_to_handle_failure(
     on_failure: str, placed: int, status: str, text: str
 ) -> None:
     world = cluster()
@@ -126,7 +126,7 @@ def test_what_follows_a_failure_is_said_by_the_dependent(
     assert decision.evaluations[0].status_description.startswith(text)
 
 
-def test_a_failure_passes_on_to_the_dependents_of_dependents_and_names_its_origin() -> None:
+def test_failure_propagates_transitively_and_names_its_origin() -> None:
     world = cluster()
     load = batch("load")
     chain = [load, *(batch(f"step-{n}", Dependency(job=f"step-{n - 1}")) for n in range(1, 4))]
@@ -150,7 +150,7 @@ def test_a_failure_passes_on_to_the_dependents_of_dependents_and_names_its_origi
     )
 
 
-def test_attempts_that_are_left_are_no_failure() -> None:
+def test_dependency_with_attempts_left_has_not_failed() -> None:
     world = cluster()
     policy = ReschedulePolicy(attempts=1, interval=3600 * SECOND, delay=5 * SECOND)
     load = make_job("load", make_group(reschedule_policy=policy), type="batch")
@@ -200,7 +200,7 @@ def test_a_service_that_runs_stays_when_its_dependency_ends() -> None:
     world.run(db)
     world.run(web)
     assert len(world.live(web)) == 2
-    # What fails or is lost later comes back, and so does more of the same.
+    # Later failures and losses are replaced, and scaling up still works.
     world.report(world.live(web)[0], status="failed")
     world.now += 3600 * SECOND
     world.run(web)
@@ -220,7 +220,7 @@ def test_a_new_dependency_replaces_nothing_that_runs() -> None:
     assert {alloc.id for alloc in world.live(web)} == before
 
 
-def test_the_former_version_runs_on_while_the_new_one_waits() -> None:
+def test_old_version_keeps_running_while_the_new_one_waits() -> None:
     world = cluster()
     web = make_job("web", make_group(count=2))
     world.deploy(web)
@@ -244,7 +244,7 @@ def test_the_former_version_runs_on_while_the_new_one_waits() -> None:
     assert [a.job.version for a in world.live(web) if a.job] == [1, 1]
 
 
-def test_groups_of_one_job_run_one_after_the_other() -> None:
+def test_groups_of_one_job_run_in_sequence() -> None:
     world = cluster()
     groups = [
         make_group("fetch", count=2, reschedule_policy=ONCE),
@@ -262,7 +262,7 @@ def test_groups_of_one_job_run_one_after_the_other() -> None:
     assert world.names(job) == ["etl.send[0]"]
 
 
-def test_a_failed_group_fails_the_groups_behind_it() -> None:
+def test_failed_group_fails_its_dependents() -> None:
     world = cluster()
     groups = [
         make_group("fetch", reschedule_policy=ONCE),
@@ -280,7 +280,7 @@ def test_a_failed_group_fails_the_groups_behind_it() -> None:
 
 
 @pytest.mark.parametrize("kind", ["system", "sysbatch"])
-def test_jobs_on_every_node_wait_and_are_waited_for(kind: str) -> None:
+def test_system_jobs_can_be_dependents_and_dependencies(kind: str) -> None:
     world = cluster()
     first = make_job("first", make_group(reschedule_policy=None), type=kind)
     second = make_job("second", make_group(), type=kind, depends_on=[Dependency(job="first")])
@@ -313,14 +313,14 @@ def test_a_service_whose_deployment_failed_is_not_waited_for() -> None:
     assert state(world, web, job="db") == ("failed", 'job "db" failed: its deployment failed')
 
 
-def test_a_job_that_failed_with_its_dependency_runs_when_it_is_evaluated_after_that_ran() -> None:
+def test_failed_dependent_runs_when_evaluated_after_its_dependency_succeeds() -> None:
     world = cluster()
     load, report = batch("load"), batch("report", Dependency(job="load"))
     world.deploy(load)
     world.deploy(report)
     finish(world, load, "failed")
     for _ in range(2):
-        # To ask again changes nothing while nothing has changed.
+        # Re-evaluating has no effect until something changes.
         assert world.run(report).evaluations[0].status == "failed"
         assert not world.allocs(report)
     world.transition(world.allocs(load), force_reschedule=True)
@@ -328,7 +328,7 @@ def test_a_job_that_failed_with_its_dependency_runs_when_it_is_evaluated_after_t
     finish(world, load)
     world.run(report)
     assert len(world.live(report)) == 1
-    # What was waited for does not run once more.
+    # The dependency does not run again.
     finish(world, report)
     world.deploy(msgspec.structs.replace(report, meta={"run": "2"}))
     assert (len(world.live(report)), len(world.allocs(load))) == (1, 2)
@@ -350,13 +350,13 @@ def test_a_stopped_dependency_is_waited_for_until_it_is_run_again() -> None:
     world.deploy(load)
     finish(world, load)
     assert state(world, report, job="load").state == "holds"
-    # That it is stopped afterwards takes nothing back.
+    # Stopping it afterward has no effect on the dependent.
     world.stop(load)
     assert state(world, report, job="load").state == "holds"
 
 
-def test_a_batch_that_runs_longer_than_it_is_watched_costs_little() -> None:
-    """While allocations are under way, the summary alone is read."""
+def test_waiting_for_a_long_batch_job_is_cheap() -> None:
+    """While allocations are active, only the summary is read."""
     world = cluster()
     load = batch("load", count=3)
     world.deploy(load)

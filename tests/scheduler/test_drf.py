@@ -22,7 +22,7 @@ def claimant(number: int, unit: Size, weight: float = 1) -> Claimant:
 
 
 @given(st.lists(sizes(0, 2000), max_size=4), st.lists(sizes(20, 900), max_size=4), sizes(0, 500))
-def test_grants_stay_within_unreserved_room_and_leave_none_for_another_task(
+def test_grants_stay_within_unreserved_capacity_and_leave_none_for_another_task(
     free: list[Size], units: list[Size], reserved: Size
 ) -> None:
     rooms = [Room(Node(id=str(n)), size, {"other": reserved}) for n, size in enumerate(free)]

@@ -1,4 +1,4 @@
-"""all_at_once: a job that is placed as a whole or not at all."""
+"""all_at_once: a job is placed completely or not at all."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def a_cluster(*nodes: str) -> World:
     return world
 
 
-def test_a_gang_that_fits_is_placed_whole() -> None:
+def test_gang_that_fits_is_fully_placed() -> None:
     world = a_cluster("n1", "n2")
     job = gang(group("a", 3000), group("b", 3000))
     decision = world.deploy(job)
@@ -41,7 +41,7 @@ def test_a_gang_that_fits_is_placed_whole() -> None:
     assert not decision.failed_tg_allocs
 
 
-def test_a_gang_that_lacks_room_for_one_group_places_none_and_waits() -> None:
+def test_a_gang_that_lacks_capacity_for_one_group_places_none_and_waits() -> None:
     world = a_cluster("n1", "n2")
     job = gang(group("a", 3000, 1), group("b", 3000, 2), group("c", 100, 1))
     decision = world.deploy(job)
@@ -57,7 +57,7 @@ def test_a_gang_that_lacks_room_for_one_group_places_none_and_waits() -> None:
     assert waiting.status == "blocked"
 
 
-def test_a_gang_is_placed_once_there_is_room_for_all() -> None:
+def test_a_gang_is_placed_once_there_is_capacity_for_all() -> None:
     world = a_cluster("n1")
     job = gang(group("a", 3000), group("b", 3000))
     world.deploy(job)
@@ -66,14 +66,14 @@ def test_a_gang_is_placed_once_there_is_room_for_all() -> None:
     assert len(world.live(job)) == 2
 
 
-def test_a_job_that_is_no_gang_is_placed_in_part() -> None:
+def test_non_gang_job_is_partially_placed() -> None:
     world = a_cluster("n1")
     job = make_job("parts", group("a", 3000), group("b", 3000))
     world.deploy(job)
     assert len(world.live(job)) == 1
 
 
-def test_a_gang_evicts_nobody_unless_all_of_it_fits() -> None:
+def test_gang_preempts_only_if_all_of_it_fits() -> None:
     world = a_world("n1")
     world.deploy(sized("low", 10, 3000))
     world.deploy(sized("peer", 90, 900))
@@ -94,7 +94,7 @@ def test_an_update_of_a_gang_replaces_nothing_when_not_all_replacements_fit() ->
     assert decision.queued == {"a": 1, "b": 1}
 
 
-def test_what_is_updated_in_place_does_not_wait_for_the_gang() -> None:
+def test_in_place_updates_do_not_wait_for_the_gang() -> None:
     world = a_cluster("n1")
     job = gang(group("a", 1000))
     world.deploy(job)
@@ -113,9 +113,7 @@ def test_what_is_updated_in_place_does_not_wait_for_the_gang() -> None:
     update=st.booleans(),
 )
 @settings(max_examples=80, deadline=None)
-def test_a_gang_is_there_as_a_whole_or_not_at_all(
-    sizes: list[tuple[int, int]], nodes: int, update: bool
-) -> None:
+def test_gang_placement_is_atomic(sizes: list[tuple[int, int]], nodes: int, update: bool) -> None:
     world = a_cluster(*(f"n{number}" for number in range(nodes)))
     job = gang(
         *(

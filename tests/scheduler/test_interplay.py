@@ -1,4 +1,4 @@
-"""Where replacing, ports, distinct rules and several groups meet within one pass."""
+"""Interactions of replacements, ports, distinct constraints and multiple groups in one pass."""
 
 from typing import Any
 
@@ -19,7 +19,7 @@ from tests.support.scheduler.scheduling_world import (
 )
 
 
-def test_a_replacement_may_go_to_another_node_of_the_value_that_it_frees() -> None:
+def test_replacement_can_reuse_its_distinct_value_on_another_node() -> None:
     world = World()
     world.add_nodes(make_node("small", cpu=600, meta={"rack": "r1"}))
     one_a_rack = [constraint("${meta.rack}", "distinct_property")]
@@ -41,7 +41,7 @@ def test_distinct_hosts_lets_a_replacement_stay_on_its_host() -> None:
     assert len(world.live(job)) == 1
 
 
-def test_a_system_job_keeps_to_distinct_property() -> None:
+def test_system_job_respects_distinct_property() -> None:
     world = World()
     world.add_nodes(*[make_node(name, meta={"rack": "r1"}) for name in "abc"])
     rule = [constraint("${meta.rack}", "distinct_property", "2")]
@@ -51,7 +51,7 @@ def test_a_system_job_keeps_to_distinct_property() -> None:
     assert decision.failed_tg_allocs == {}
 
 
-def test_each_replacement_finds_the_port_that_it_frees() -> None:
+def test_each_replacement_reuses_its_predecessors_port() -> None:
     world = World()
     world.add_nodes(make_node("a"))
     groups = [make_group(f"g{port}", networks=[static_port("p", port)]) for port in (80, 81, 82)]
@@ -61,7 +61,7 @@ def test_each_replacement_finds_the_port_that_it_frees() -> None:
     world.check()
 
 
-def test_the_room_of_one_that_could_not_be_replaced_is_not_given_away() -> None:
+def test_allocation_that_cannot_be_replaced_keeps_its_capacity() -> None:
     world = World()
     world.add_nodes(make_node("a", cpu=500))
     world.deploy(make_job("web", make_group("one")))
@@ -73,8 +73,8 @@ def test_the_room_of_one_that_could_not_be_replaced_is_not_given_away() -> None:
     world.check()
 
 
-def test_ports_of_a_node_that_was_passed_over_stay_free() -> None:
-    """The first group takes port 80 for itself, then fails on 90: port 80 must be there for the second."""
+def test_ports_of_a_node_that_was_skipped_stay_free() -> None:
+    """The first group reserves port 80, then fails on 90. Port 80 must be free for the second."""
     world = World()
     world.add_nodes(make_node("a"))
     world.deploy(make_job("holder", make_group(networks=[static_port("p", 90)])))
@@ -104,7 +104,7 @@ def disconnected(count: int) -> tuple[World, Job, Any]:
     return world, job, original
 
 
-def test_what_has_its_replacement_is_not_replaced_again_when_it_is_lost() -> None:
+def test_replaced_allocation_is_not_replaced_again_when_lost() -> None:
     world, job, original = disconnected(count=2)
     world.report(next(a for a in world.live(job) if a.name == "web.group[1]"), status="complete")
     world.change_node(original.node_id, status="down")
@@ -112,7 +112,7 @@ def test_what_has_its_replacement_is_not_replaced_again_when_it_is_lost() -> Non
     assert world.names(job) == ["web.group[0]", "web.group[1]"]
 
 
-def test_what_has_its_replacement_is_not_replaced_again_when_it_has_failed() -> None:
+def test_replaced_allocation_is_not_replaced_again_when_failed() -> None:
     world, job, original = disconnected(count=1)
     world.change_node(original.node_id, status="ready")
     world.report(original, status="failed")
@@ -134,7 +134,7 @@ def test_a_second_system_allocation_on_a_node_is_stopped() -> None:
     assert [alloc.id for alloc in world.live(job)] == [twin.id]
 
 
-def test_a_stop_in_the_same_pass_frees_its_room() -> None:
+def test_a_stop_in_the_same_pass_frees_its_capacity() -> None:
     world = World()
     world.add_nodes(make_node("a", cpu=500))
     world.deploy(make_job("web", make_group("old")))
@@ -143,7 +143,7 @@ def test_a_stop_in_the_same_pass_frees_its_room() -> None:
     assert world.names(job) == ["web.new[0]"]
 
 
-def test_a_new_distinct_constraint_moves_only_what_breaks_it() -> None:
+def test_new_distinct_constraint_moves_only_violators() -> None:
     for rule in (constraint("", "distinct_hosts"), constraint("${meta.rack}", "distinct_property")):
         world = World()
         world.add_nodes(make_node("a", meta={"rack": "r1"}))
@@ -158,7 +158,7 @@ def test_a_new_distinct_constraint_moves_only_what_breaks_it() -> None:
         assert found == [("a", True), ("b", False)]
 
 
-def test_a_system_job_keeps_to_a_distinct_property_that_is_added() -> None:
+def test_system_job_respects_a_new_distinct_property() -> None:
     world = World()
     world.add_nodes(*[make_node(name, meta={"rack": "r1"}) for name in "abc"])
     world.deploy(make_job("sys", make_group(), type="system"))

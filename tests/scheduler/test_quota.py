@@ -1,4 +1,4 @@
-"""Placing within a quota: what counts, who waits, and that no plan is made that would be refused."""
+"""Scheduling under quotas: accounting, blocking, and never producing a plan that would be rejected."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def reasons(decision: Decision) -> list[str]:
     return metric.quota_exhausted or []
 
 
-def test_what_does_not_fit_waits_for_the_quota_and_says_how_much_is_used(world: World) -> None:
+def test_over_quota_placement_blocks_and_reports_usage(world: World) -> None:
     limit(world, cpu=1200)
     job = make_job("web", make_group(count=4))
     decision = world.deploy(job)
@@ -84,7 +84,7 @@ def test_the_rest_is_placed_once_the_quota_is_higher(world: World) -> None:
         ({"cpu": 0, "memory_mb": None}, 3),
     ],
 )
-def test_zero_is_no_limit_and_less_than_zero_allows_nothing(
+def test_zero_is_unlimited_and_negative_allows_nothing(
     world: World, allowed: dict[str, Any], placed: int
 ) -> None:
     limit(world, **allowed)
@@ -93,7 +93,7 @@ def test_zero_is_no_limit_and_less_than_zero_allows_nothing(
     assert len(world.live(job)) == placed
 
 
-def test_namespaces_share_what_their_quota_has(world: World) -> None:
+def test_namespaces_share_a_quota(world: World) -> None:
     limit(world, "other", cpu=1000)
     job = make_job("web", make_group(count=1))
     other = msgspec.structs.replace(job, namespace="other")
@@ -107,7 +107,7 @@ def test_namespaces_share_what_their_quota_has(world: World) -> None:
     ]
 
 
-def test_a_rolling_update_goes_on_within_a_full_quota(world: World) -> None:
+def test_a_rolling_update_continues_within_a_full_quota(world: World) -> None:
     limit(world, cpu=1000, allocations=2)
     job = make_job("web", make_group(count=2, update=rolling(2)))
     world.deploy(job)
@@ -117,19 +117,19 @@ def test_a_rolling_update_goes_on_within_a_full_quota(world: World) -> None:
     assert {alloc.job.version for alloc in world.live(job) if alloc.job} == {1}
 
 
-def test_an_update_that_wants_more_than_the_quota_has_leaves_what_runs(world: World) -> None:
+def test_over_quota_update_keeps_running_allocations(world: World) -> None:
     limit(world, cpu=1000)
     job = make_job("web", make_group(count=2))
     world.deploy(job)
     before = world.live(job)
     decision = world.deploy(make_job("web", make_group(count=2, tasks=[make_task(cpu=700)])))
-    # One is replaced, and then there is no room to replace the other.
+    # One is replaced, which leaves no quota to replace the other.
     assert len(world.live(job)) == 2
     assert sum(alloc in before for alloc in world.live(job)) == 2
     assert reasons(decision) == ["small: cpu exhausted (1200 needed > 1000 limit, 500 used)"]
 
 
-def test_a_quota_evicts_nobody(world: World) -> None:
+def test_quota_does_not_trigger_preemption(world: World) -> None:
     world.configure(preemption_config=PreemptionConfig(service_scheduler_enabled=True))
     limit(world, cpu=8000)
     low = make_job("low", make_group(count=16), priority=10)
@@ -138,7 +138,7 @@ def test_a_quota_evicts_nobody(world: World) -> None:
         "small: cpu exhausted (8500 needed > 8000 limit, 8000 used)"
     ]
     assert len(world.live(low)) == 16
-    # Where the quota has room, and the nodes have none, others make way as always.
+    # With quota left but no node capacity, preemption works as usual.
     limit(world, cpu=8500)
     world.run(make_job("high", priority=90))
     assert len(world.live(low)) == 15
@@ -158,7 +158,7 @@ def test_plans_of_one_batch_count_those_before_them(world: World) -> None:
     assert [plan is not None and len(plan.placements) for plan in plans] == [1, 1, False]
 
 
-def test_a_gang_is_not_placed_in_part(world: World) -> None:
+def test_gang_is_not_partially_placed(world: World) -> None:
     limit(world, allocations=2)
     job = make_job("gang", make_group(count=3), all_at_once=True)
     decision = world.deploy(job)
@@ -175,7 +175,7 @@ def test_a_system_job_stays_off_the_nodes_beyond_its_quota(world: World) -> None
     assert reasons(decision) == ["small: allocations exhausted (2 needed > 1 limit, 1 used)"]
 
 
-def test_whole_cores_count_as_cores_and_not_by_the_clock_of_the_node(world: World) -> None:
+def test_reserved_cores_count_as_cores_not_mhz(world: World) -> None:
     limit(world, cpu=1, cores=3)
     tasks: list[Task] = [make_task(resources=Resources(cores=2, memory_mb=10))]
     job: Job = make_job("cores", make_group(count=2, tasks=tasks))
@@ -183,7 +183,7 @@ def test_whole_cores_count_as_cores_and_not_by_the_clock_of_the_node(world: Worl
     assert world.snapshot.use_of_quota("small")["cores"] == 2
 
 
-def test_memory_without_a_limit_fits_into_no_limit(world: World) -> None:
+def test_unlimited_memory_exceeds_any_limit(world: World) -> None:
     world.configure(memory_oversubscription_enabled=True)
     limit(world, memory_max_mb=10_000)
     tasks = [make_task(resources=Resources(cpu=10, memory_mb=10, memory_max_mb=-1))]
@@ -205,7 +205,7 @@ def test_memory_that_is_allowed_later_is_given_to_running_tasks_only_within_the_
     assert world.snapshot.use_of_quota("small")["memory_max"] == 500
 
 
-def test_who_lacks_a_node_and_a_quota_is_woken_by_either(world: World) -> None:
+def test_job_blocked_on_capacity_and_quota_is_woken_by_either(world: World) -> None:
     limit(world, allocations=1)
     large = make_group("large", tasks=[make_task(cpu=100_000)])
     decision = world.deploy(make_job("web", large, make_group("many", count=2)))
@@ -216,8 +216,8 @@ def test_who_lacks_a_node_and_a_quota_is_woken_by_either(world: World) -> None:
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_whatever_happens_no_plan_exceeds_a_quota_and_none_is_refused_for_one(seed: int) -> None:
-    """World.apply fails when a plan is refused: the scheduler would make the same one for ever."""
+def test_no_plan_ever_exceeds_a_quota_or_is_rejected_by_one(seed: int) -> None:
+    """World.apply fails on a rejected plan, because the scheduler would retry it forever."""
     chance = random.Random(seed)
     world = World(seed)
     world.add_nodes(*(make_node(f"n{number}", cpu=2500) for number in range(4)))

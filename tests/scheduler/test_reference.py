@@ -1,4 +1,4 @@
-"""The scheduler chooses as the slow, obvious one does, node by node, whatever happened before."""
+"""After any history, the scheduler picks the same nodes as the slow reference implementation."""
 
 from __future__ import annotations
 
@@ -120,7 +120,7 @@ OFFERS: dict[str, tuple[str, ...]] = {
     "both": ("single-node-single-writer", "single-node-multi-writer"),
     "pending": ("single-node-writer",),
 }
-"""What kinds of dynamic volumes offer. The kind of a volume is where it is on its node."""
+"""The capabilities of each kind of dynamic volume. A volume's path encodes its kind."""
 
 VOLUMES = [
     VolumeRequest(name="v", type="host", source="data"),
@@ -155,7 +155,7 @@ def node_volumes(node: str) -> st.SearchStrategy[dict[str, HostVolumeInfo]]:
 
 
 def dynamic_volumes(nodes: list[Node]) -> list[HostVolume]:
-    """The volumes that nodes tell of, as the state has them."""
+    """Return the state rows for the volumes that the nodes report."""
     return [
         HostVolume(
             namespace="default",
@@ -258,7 +258,7 @@ def jobs(
 
 
 def reference_for(world: World, job: Job) -> Reference:
-    """The reference in the state of the world."""
+    """Return a reference scheduler with the world's state."""
     snapshot = world.snapshot
     nodes = list(snapshot.nodes())
     allocs = [alloc for node in nodes for alloc in snapshot.allocs_by_node(node.id)]
@@ -274,7 +274,7 @@ def reference_for(world: World, job: Job) -> Reference:
 
 
 def check(world: World, job: Job, decision: Decision) -> None:
-    """Play the decision through on the reference: each placement is one it would choose, and what waits fits nowhere."""
+    """Replay the decision on the reference: it would choose each placement, and no queued allocation fits."""
     slow = reference_for(world, job)
     known = {alloc.id: alloc for alloc in slow.allocs.values()}
     plan = decision.plan
@@ -304,11 +304,11 @@ def check(world: World, job: Job, decision: Decision) -> None:
 
 
 def missing(world: World, slow: Reference, group: TaskGroup) -> list[str]:
-    """Names for which the group waits: of those that were never placed, where they differ, else one for all."""
+    """Return the names that the group has never placed, or one representative if they are interchangeable."""
     names = [f"{slow.job.id}.{group.name}[{index}]" for index in range(group.count)]
     if not any(asked.per_alloc for asked in (group.volumes or {}).values()):
         return names[:1]
-    # One that failed may have to wait for its time.
+    # A failed allocation may be waiting for its reschedule delay.
     placed = {alloc.name for alloc in (*world.allocs(slow.job), *slow.allocs.values())}
     return [name for name in names if name not in placed]
 
@@ -346,7 +346,7 @@ def check_choice(world: World, slow: Reference, group: TaskGroup, alloc: Allocat
         max_size=5,
     ),
 )
-def test_every_choice_is_the_references(
+def test_placements_match_the_reference(
     nodes: list[Node],
     others: Job,
     job: Job,
@@ -378,7 +378,7 @@ def test_every_choice_is_the_references(
 
 
 def exit_all(world: World) -> None:
-    """Whatever is to stop has exited."""
+    """Mark all stopping allocations as exited."""
     world.report(*filter(stopping, world.snapshot.allocs()), status="complete")
 
 
@@ -389,7 +389,7 @@ def exit_all(world: World) -> None:
     algorithm=st.sampled_from(SCHEDULER_ALGORITHMS),
     then=st.lists(st.sampled_from(["stop", "exit", "update", ""]), min_size=5, max_size=5),
 )
-def test_every_choice_of_nodes_with_devices_is_the_references(
+def test_device_placements_match_the_reference(
     nodes: list[Node], made: list[Job], algorithm: str, then: list[str]
 ) -> None:
     world = World()
@@ -422,7 +422,7 @@ def test_every_choice_of_nodes_with_devices_is_the_references(
         max_size=5,
     ),
 )
-def test_every_choice_of_nodes_with_volumes_is_the_references(
+def test_volume_placements_match_the_reference(
     nodes: list[Node], made: list[Job], picks: list[tuple[str, int]]
 ) -> None:
     world = World()
@@ -442,7 +442,7 @@ def test_every_choice_of_nodes_with_volumes_is_the_references(
         if what == "exit":
             exit_all(world)
         elif what == "stop":
-            # Registered again at once: what ran has yet to exit.
+            # Re-registered immediately, before the old allocations exit.
             world.stop(job)
             world.run(job)
             world.register(job)
@@ -480,10 +480,10 @@ def decide(world: World, job: Job) -> Decision:
 
 @settings(max_examples=100, deadline=None)
 @given(nodes=clusters(), job=jobs(), other=jobs("other"), away=st.sets(st.integers(0, 7)))
-def test_of_a_late_plan_nothing_is_placed_that_no_longer_fits(
+def test_stale_plan_places_only_what_still_fits(
     nodes: list[Node], job: Job, other: Job, away: set[int]
 ) -> None:
-    """Two plans of one snapshot, and nodes that go away in between: what the re-check lets through fits together."""
+    """With two plans from one snapshot and node losses in between, everything that passes the recheck fits."""
     world = World()
     world.add_nodes(*nodes)
     world.register(job)
@@ -506,8 +506,8 @@ def test_of_a_late_plan_nothing_is_placed_that_no_longer_fits(
         mine = [alloc for alloc in late.plan.placements if alloc.node_id == node_id]
         if not holds:
             event(f"refused: {reason}")
-            # What is refused as a whole must be too much: one of it at least does not fit.
-            assert not all(_takes(slow, by_name[alloc.task_group], alloc) for alloc in mine)
+            # In a fully rejected set, at least one allocation must not fit.
+            assert not all(_try_place(slow, by_name[alloc.task_group], alloc) for alloc in mine)
             continue
         node = slow.nodes[node_id]
         assert node.status == "ready"
@@ -523,8 +523,8 @@ def test_of_a_late_plan_nothing_is_placed_that_no_longer_fits(
         assert all(u <= h for u, h in zip(slow.used(node), slow.usable(node), strict=True))
 
 
-def _takes(slow: Reference, group: TaskGroup, alloc: Allocation) -> bool:
-    """Place it on the reference if it fits with the very ports it was given."""
+def _try_place(slow: Reference, group: TaskGroup, alloc: Allocation) -> bool:
+    """Place the allocation on the reference if it fits with its assigned ports."""
     node = slow.nodes[alloc.node_id]
     if slow.problem(node, group) or slow.collides(alloc):
         return False
@@ -538,7 +538,7 @@ def _takes(slow: Reference, group: TaskGroup, alloc: Allocation) -> bool:
     count=st.integers(1, 3),
     picks=st.lists(st.integers(0, 9), min_size=1, max_size=4),
 )
-def test_where_it_failed_it_goes_only_when_nothing_else_will_do(
+def test_node_of_a_previous_failure_is_the_last_resort(
     nodes: list[int], count: int, picks: list[int]
 ) -> None:
     world = World()

@@ -1,4 +1,4 @@
-"""What holds for every cluster and every job."""
+"""Scheduler invariants for any cluster and job."""
 
 from __future__ import annotations
 
@@ -138,9 +138,7 @@ def check_placements(world: World, job: Job) -> None:
 
 @settings(max_examples=120, deadline=None)
 @given(nodes=clusters(), job=jobs(), seed=st.integers(0, 5))
-def test_a_plan_is_sound_settles_and_is_the_same_for_the_same_input(
-    nodes: list[Node], job: Job, seed: int
-) -> None:
+def test_plan_is_valid_convergent_and_deterministic(nodes: list[Node], job: Job, seed: int) -> None:
     world = prepared(nodes, job, seed)
     evaluation = world.evaluation(job)
     one, other = (
@@ -164,8 +162,8 @@ def test_a_plan_is_sound_settles_and_is_the_same_for_the_same_input(
 
 @settings(max_examples=120, deadline=None)
 @given(nodes=clusters(), job=jobs(kinds=("service", "batch")))
-def test_what_is_queued_fits_on_no_node(nodes: list[Node], job: Job) -> None:
-    """The slow, obvious check: a refused allocation is tried on every node by one more pass of its own."""
+def test_queued_allocations_fit_on_no_node(nodes: list[Node], job: Job) -> None:
+    """Brute force: try each unplaced allocation on every node in a separate pass."""
     world = prepared(nodes, job)
     decision = world.run(job)
     placed = Counter(alloc.task_group for alloc in world.live(job))
@@ -190,10 +188,10 @@ def test_what_is_queued_fits_on_no_node(nodes: list[Node], job: Job) -> None:
                 continue
             if failed_constraint(requirements(job, group).constraints, node):
                 continue
-            assert not _has_room(world, node, asked)
+            assert not _has_capacity(world, node, asked)
 
 
-def _has_room(world: World, node: Node, asked: Resources) -> bool:
+def _has_capacity(world: World, node: Node, asked: Resources) -> bool:
     used = [
         task
         for alloc in world.snapshot.allocs_by_node(node.id)
@@ -208,7 +206,7 @@ def _has_room(world: World, node: Node, asked: Resources) -> bool:
 
 
 class Steps:
-    """Things that happen to a cluster, by number."""
+    """Numbered cluster events."""
 
     def __init__(self, world: World, first: Job) -> None:
         self.world = world
@@ -259,7 +257,7 @@ class Steps:
         max_size=6,
     ),
 )
-def test_whatever_happens_a_service_or_batch_job_stays_sound_and_settles(
+def test_service_and_batch_jobs_always_stay_valid_and_converge(
     nodes: list[Node], first: Job, steps: list[tuple[str, int, Job]]
 ) -> None:
     story = Steps(prepared(nodes, first), first)
@@ -268,13 +266,13 @@ def test_whatever_happens_a_service_or_batch_job_stays_sound_and_settles(
     for kind, pick, replacement in steps:
         story.do(kind, pick, replacement)
         world.run(story.job)
-        _check_story(world, story.job)
+        _check_invariants(world, story.job)
     passes: list[Any] = [world.run(story.job) for _ in range(3)]
     last = passes[-1].plan
     assert last is None or not (last.placements or last.stops)
 
 
-def _check_story(world: World, job: Job) -> None:
+def _check_invariants(world: World, job: Job) -> None:
     world.check()
     live = world.live(job)
     wanted = {group.name: group.count for group in job.task_groups or []}
@@ -283,7 +281,7 @@ def _check_story(world: World, job: Job) -> None:
         assert number <= wanted.get(name, 0)
     by_name = Counter(alloc.name for alloc in live)
     assert not by_name or max(by_name.values()) == 1
-    # A batch job's ended allocations keep their place; nobody runs where there is no node any more.
+    # Finished batch allocations keep their slots, and nothing runs on a removed node.
     for alloc in live:
         node = world.snapshot.node(alloc.node_id)
         assert node is not None
@@ -305,7 +303,7 @@ def _check_story(world: World, job: Job) -> None:
         max_size=6,
     ),
 )
-def test_whatever_happens_a_system_job_has_at_most_one_on_a_node(
+def test_system_job_never_has_two_allocations_on_a_node(
     nodes: list[Node], first: Job, steps: list[tuple[str, int, Job]]
 ) -> None:
     story = Steps(prepared(nodes, first), first)

@@ -52,7 +52,7 @@ def test_a_job_gets_its_count_with_indexed_names() -> None:
     )
 
 
-def test_nothing_to_do_makes_no_plan() -> None:
+def test_no_changes_produce_no_plan() -> None:
     world = cluster()
     job = make_job("web", make_group(count=3))
     world.deploy(job)
@@ -74,7 +74,7 @@ def test_scaling_down_stops_the_highest_indexes_first() -> None:
     }
 
 
-def test_scaling_down_stops_what_failed_before_what_runs() -> None:
+def test_scaling_down_stops_failed_allocations_first() -> None:
     world = cluster()
     job = make_job("web", make_group(count=3, reschedule_policy=None))
     world.deploy(job)
@@ -89,7 +89,7 @@ def test_scaling_up_reuses_the_lowest_free_index() -> None:
     world = cluster()
     job = make_job("web", make_group(count=3))
     world.deploy(job)
-    # A service task that ends is not wanted ended: its place is filled anew.
+    # A service task should not exit, so it is replaced.
     world.report(world.live(job)[1], status="complete")
     world.deploy(make_job("web", make_group(count=4)))
     assert world.names(job) == [f"web.group[{i}]" for i in range(4)]
@@ -97,7 +97,7 @@ def test_scaling_up_reuses_the_lowest_free_index() -> None:
 
 
 @pytest.mark.parametrize("purge", [False, True])
-def test_a_stopped_job_loses_everything(purge: bool) -> None:
+def test_stopping_a_job_stops_all_allocations(purge: bool) -> None:
     world = cluster()
     job = make_job("web", make_group(count=2), make_group("other", count=1))
     world.deploy(job)
@@ -141,14 +141,14 @@ def with_task(**fields: Any) -> Job:
         make_job("web", make_group(count=2), meta={"a": "1"}),
         make_job("web", make_group(count=2, ephemeral_disk=EphemeralDisk(size_mb=301))),
         make_job("web", make_group(count=2, tasks=[make_task(), make_task("second")])),
-        # No node of those in use may run it any more.
+        # None of the current nodes is feasible anymore.
         make_job(
             "web", make_group(count=2), constraints=[constraint("${node.unique.id}", "=", "c")]
         ),
         make_job("web", make_group(count=2), datacenters=["dc2"]),
     ],
 )
-def test_what_a_running_task_cannot_take_over_replaces_it(changed: Job) -> None:
+def test_destructive_change_replaces_the_allocation(changed: Job) -> None:
     world = cluster("a", "b")
     job = make_job("web", make_group(count=2))
     world.deploy(job)
@@ -182,7 +182,7 @@ def test_what_a_running_task_cannot_take_over_replaces_it(changed: Job) -> None:
         make_job("web", make_group(count=2), datacenters=["dc1"]),
     ],
 )
-def test_what_a_running_task_can_take_over_keeps_it(changed: Job) -> None:
+def test_non_destructive_change_updates_in_place(changed: Job) -> None:
     world = cluster()
     job = make_job("web", make_group(count=2))
     world.deploy(job)
@@ -211,7 +211,7 @@ def test_an_update_in_place_keeps_its_ports() -> None:
     assert after.resources == before.resources
 
 
-def test_a_replacement_may_use_the_room_that_it_frees() -> None:
+def test_a_replacement_may_use_the_capacity_that_it_frees() -> None:
     world = World()
     world.add_nodes(make_node("a", cpu=500))
     job = make_job("web", make_group())
@@ -225,7 +225,7 @@ def with_task_one(**fields: Any) -> Job:
     return make_job("web", make_group(tasks=[make_task(**fields)]))
 
 
-def test_without_room_for_its_replacement_an_allocation_runs_on() -> None:
+def test_allocation_keeps_running_if_its_replacement_does_not_fit() -> None:
     world = World()
     world.add_nodes(make_node("a", cpu=500))
     job = make_job("web", make_group())
@@ -237,7 +237,7 @@ def test_without_room_for_its_replacement_an_allocation_runs_on() -> None:
     assert decision.evaluations[1].status == "blocked"
 
 
-def test_a_woken_evaluation_that_still_finds_no_room_waits_on_under_its_own_id() -> None:
+def test_unblocked_evaluation_reblocks_under_the_same_id() -> None:
     world = World()
     job = make_job("web", make_group(count=2))
     blocked = world.deploy(job).evaluations[1]
@@ -255,13 +255,13 @@ def test_a_woken_evaluation_that_still_finds_no_room_waits_on_under_its_own_id()
     assert len(world.live(job)) == 2
 
 
-def test_a_migration_stops_here_and_starts_elsewhere() -> None:
+def test_migration_moves_the_allocation_to_another_node() -> None:
     world = cluster("a", "b")
     job = make_job("web", make_group(count=2))
     world.deploy(job)
     moving = next(alloc for alloc in world.live(job) if alloc.node_id == "a")
     world.change_node("a", drain=True, scheduling_eligibility="ineligible")
-    # Draining alone moves nothing: the drainer says when.
+    # Nothing moves until the drainer requests it.
     assert world.run(job, "node-drain").plan is None
     world.transition([moving], migrate=True)
     decision = world.run(job, "node-drain")
@@ -291,7 +291,7 @@ def test_allocations_of_a_dead_node_are_lost_and_replaced() -> None:
     assert lost.id in {alloc.previous_allocation for alloc in world.live(job)}
 
 
-def test_a_sticky_disk_draws_the_replacement_to_its_node() -> None:
+def test_sticky_disk_prefers_the_previous_node() -> None:
     world = cluster("a", "b")
     disk = EphemeralDisk(size_mb=300, sticky=True)
     job = make_job("web", make_group(ephemeral_disk=disk))
@@ -364,7 +364,7 @@ def test_batch_work_that_ended_before_the_signal_arrived_is_not_done_again() -> 
     assert world.run(job, "preemption").plan is None
 
 
-def test_batch_updates_replace_all_at_once_without_a_deployment() -> None:
+def test_batch_updates_replace_everything_without_a_deployment() -> None:
     world = cluster()
     job = make_job("once", make_group(count=3), type="batch")
     world.deploy(job)
@@ -418,14 +418,16 @@ def test_a_disconnected_allocation_is_unknown_and_replaced() -> None:
         ("keep_replacement", False),
     ],
 )
-def test_when_a_node_returns_one_of_two_stays(strategy: str, keeps_original: bool) -> None:
+def test_reconnect_keeps_either_the_original_or_its_replacement(
+    strategy: str, keeps_original: bool
+) -> None:
     job = disconnecting(reconcile=strategy)
     world, original = disconnected(job)
     world.run(job, "node-update")
     replacement = next(a for a in world.live(job) if a.id != original.id)
     world.report(replacement)
     world.change_node(original.node_id, status="ready")
-    # Until the client has spoken, nothing is decided.
+    # Nothing is decided until the client reports.
     assert world.run(job, "node-update").plan is None
     world.report(original)
     world.run(job, "reconnect")
@@ -458,7 +460,7 @@ def test_without_a_disconnect_block_a_disconnected_node_is_lost() -> None:
     assert lost.client_status == "lost"
 
 
-def test_a_dry_run_tells_the_same_and_names_no_snapshot() -> None:
+def test_dry_run_gives_the_same_result_without_a_snapshot_index() -> None:
     world = cluster()
     job = make_job("web", make_group(count=2))
     world.deploy(job)
@@ -478,7 +480,7 @@ def test_an_unknown_type_has_no_scheduler() -> None:
         world.decide(evaluation)
 
 
-def test_an_evaluation_whose_plans_were_refused_fails_and_blocks() -> None:
+def test_an_evaluation_whose_plans_were_rejected_fails_and_blocks() -> None:
     world = cluster()
     evaluation = world.evaluation(make_job())
     ended, again = failed(
@@ -511,7 +513,7 @@ def test_an_evaluation_delivered_too_often_fails_and_is_followed_up() -> None:
     )
 
 
-def test_a_failed_allocation_whose_replacement_finds_no_room_takes_none() -> None:
+def test_failed_allocation_without_a_replacement_uses_no_capacity() -> None:
     never = ReschedulePolicy()
     world = cluster("a")
     job = make_job("web", make_group(reschedule_policy=never, tasks=[make_task(cpu=3000)]))

@@ -1,4 +1,4 @@
-"""System and sysbatch jobs: one on every node."""
+"""System and sysbatch jobs run one allocation per node."""
 
 from typing import Any
 
@@ -43,7 +43,7 @@ def test_a_system_job_runs_once_on_every_node() -> None:
     assert where(world, job) == ["a", "b", "c", "d"]
 
 
-def test_nodes_that_cannot_run_it_are_no_failure() -> None:
+def test_infeasible_nodes_are_not_failures() -> None:
     world = cluster()
     job = everywhere(constraints=[constraint("${node.unique.id}", "!=", "b")])
     decision = world.deploy(job)
@@ -64,7 +64,7 @@ def test_a_group_that_no_node_can_run_is_a_failure_with_the_reasons(kind: str) -
     assert [one.status for one in decision.created] == ["blocked"]
 
 
-def test_a_full_node_waits_for_room() -> None:
+def test_a_full_node_waits_for_capacity() -> None:
     world = cluster("a")
     world.add_nodes(make_node("small", cpu=100), make_node("tiny", cpu=50))
     job = everywhere()
@@ -77,7 +77,7 @@ def test_a_full_node_waits_for_room() -> None:
     assert (blocked.status, ended.blocked_eval) == ("blocked", blocked.id)
 
 
-def test_a_dead_node_loses_it_and_an_ineligible_one_keeps_it() -> None:
+def test_allocation_is_lost_on_a_down_node_and_kept_on_an_ineligible_one() -> None:
     world = cluster()
     job = everywhere()
     world.deploy(job)
@@ -92,7 +92,7 @@ def test_a_dead_node_loses_it_and_an_ineligible_one_keeps_it() -> None:
     assert where(world, job) == ["a", "b", "c"]
 
 
-def test_a_node_that_the_job_no_longer_fits_loses_it() -> None:
+def test_allocation_stops_when_its_node_becomes_infeasible() -> None:
     world = cluster()
     job = everywhere()
     world.deploy(job)
@@ -112,7 +112,7 @@ def test_an_unhealthy_driver_does_not_stop_a_running_allocation() -> None:
     assert where(world, job) == ["a", "b", "c"]
 
 
-def test_a_drain_moves_it_off_only_when_asked() -> None:
+def test_drain_stops_the_allocation_only_when_marked() -> None:
     world = cluster()
     job = everywhere()
     world.deploy(job)
@@ -143,7 +143,7 @@ def test_an_update_rolls_in_steps_of_max_parallel() -> None:
     assert world.run(job).plan is None
 
 
-def test_an_update_in_place_touches_every_node_at_once() -> None:
+def test_in_place_update_covers_every_node_in_one_step() -> None:
     world = cluster()
     job = everywhere(update=rolling(1))
     world.deploy(job)
@@ -164,7 +164,7 @@ def test_a_replacement_that_does_not_fit_leaves_the_old_one() -> None:
     assert decision.queued == {"group": 1}
 
 
-def test_a_failed_system_allocation_is_started_again_after_delays_that_grow() -> None:
+def test_failed_system_allocation_restarts_with_backoff() -> None:
     world = cluster("a")
     job = everywhere()
     world.deploy(job)
@@ -207,7 +207,7 @@ def test_a_sysbatch_job_gets_a_second_try_and_no_third_until_it_is_changed() -> 
     assert len(world.live(job)) == 1
 
 
-def test_sysbatch_runs_once_a_node_and_version() -> None:
+def test_sysbatch_runs_once_per_node_and_version() -> None:
     world = cluster("a", "b")
     job = make_job("sweep", type="sysbatch")
     world.deploy(job)

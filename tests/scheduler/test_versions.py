@@ -113,7 +113,7 @@ def test_no_text_makes_a_version_check_fail_with_an_exception(
         ("x", "not_regexp", "y", False),
     ],
 )
-def test_operators_hold_as_documented(
+def test_operators_behave_as_documented(
     left: str | None, operator: str, right: str | None, expected: bool
 ) -> None:
     assert holds(operator, left, right) is expected

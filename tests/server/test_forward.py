@@ -1,4 +1,4 @@
-"""Where calls run: writes on the leader, exactly once; calls about a node on that node, whichever server was asked."""
+"""RPC forwarding from any server: writes run exactly once on the leader, and node calls run on their node."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ from tests.support.server.server_world import FakeNode, World, body, job, rollin
 # -- writes ---------------------------------------------------------------------------------------------
 
 
-async def test_a_write_to_any_server_is_done_by_the_leader_and_answered() -> None:
+async def test_write_to_any_server_is_forwarded_to_the_leader() -> None:
     async with running(3) as world:
         for number, follower in enumerate(world.followers):
             answer = await world.register(job(f"web-{number}"), at=follower)
@@ -51,7 +51,7 @@ async def test_a_write_to_any_server_is_done_by_the_leader_and_answered() -> Non
             assert world.state.eval(answer["EvalID"]) is not None
 
 
-async def test_the_leaders_refusal_reaches_the_caller_as_it_is() -> None:
+async def test_leaders_error_reaches_the_caller_unchanged() -> None:
     async with running(3) as world:
         with pytest.raises(ValidationError, match="nonexistent namespace") as caught:
             await world.register(job("web"), at=world.followers[0], namespace="zz")
@@ -60,10 +60,10 @@ async def test_the_leaders_refusal_reaches_the_caller_as_it_is() -> None:
 
 @asynccontextmanager
 async def answer_lost(world: World, *, power: bool) -> AsyncIterator[Any]:
-    """Within the block a write to `follower` is done by the leader, who dies before its answer arrives."""
+    """Within the block, the leader applies a write sent to `follower`, then dies before its response arrives."""
     old, follower = world.leading, world.followers[0]
     name = follower.server.settings.name
-    # What the leader does is slow to reach this follower only: the other one makes the majority.
+    # Delay only this follower's link. The other follower provides the majority.
     world.cluster.network.slow(old.name, name, (0.6, 0.61))
     await asyncio.sleep(1.0)
     before = world.state.index
@@ -79,7 +79,7 @@ async def answer_lost(world: World, *, power: bool) -> AsyncIterator[Any]:
 
 
 @pytest.mark.parametrize("power", [False, True])
-async def test_a_write_whose_answer_died_with_the_leader_happens_once_and_is_answered(
+async def test_write_with_a_lost_response_applies_once_and_succeeds(
     power: bool,
 ) -> None:
     async with running(3) as world:
@@ -96,7 +96,7 @@ async def test_a_write_whose_answer_died_with_the_leader_happens_once_and_is_ans
         assert answer["EvalID"] in {e.id for e in made}
 
 
-async def test_the_answer_of_a_repeated_write_names_what_the_first_one_made() -> None:
+async def test_retried_write_returns_the_original_result() -> None:
     async with running(3) as world:
         node = await world.node()
         answer = await world.register(job("web", count=2))
@@ -110,7 +110,7 @@ async def test_the_answer_of_a_repeated_write_names_what_the_first_one_made() ->
         assert sum(e.triggered_by == "alloc-stop" for e in world.state.evals()) == 1
 
 
-async def test_the_key_that_a_repeated_rotation_names_is_the_one_that_was_stored() -> None:
+async def test_retried_rotation_returns_the_stored_key() -> None:
     async with running(3) as world:
         async with answer_lost(world, power=False) as follower:
             answer = body(await world.call(keyring.ROTATE, Write(), at=follower))
@@ -119,7 +119,7 @@ async def test_the_key_that_a_repeated_rotation_names_is_the_one_that_was_stored
         assert keys[answer["Key"]["KeyID"]] == "active"
 
 
-async def test_a_repeat_that_finds_its_own_work_done_does_not_claim_that_nothing_happened() -> None:
+async def test_retry_of_an_applied_write_is_not_reported_as_a_no_op() -> None:
     async with running(3) as world:
         await world.node()
         answer = await world.register(job("web", Update=rolling()))
@@ -134,7 +134,7 @@ async def test_a_repeat_that_finds_its_own_work_done_does_not_claim_that_nothing
         assert caught.value.message == "can't fail terminal deployment"
 
 
-async def test_a_write_that_was_sent_to_a_leader_cut_off_is_done_by_the_next_one() -> None:
+async def test_write_to_a_partitioned_leader_is_applied_by_the_next_one() -> None:
     async with running(3, leader_wait_s=8.0) as world:
         old = world.leading
         follower = world.followers[0]
@@ -174,7 +174,7 @@ async def test_a_write_waits_for_the_election_to_be_over() -> None:
         assert answer["EvalID"]
 
 
-async def test_a_leader_that_lost_its_majority_cannot_say_what_became_of_a_write() -> None:
+async def test_write_outcome_is_unknown_after_losing_quorum() -> None:
     async with running(3, leader_wait_s=4.0) as world:
         old = world.leading
         world.cluster.network.partition([old.name], [s.name for s in world.servers if s is not old])
@@ -195,7 +195,7 @@ async def test_between_servers_a_call_takes_one_hop() -> None:
         assert world.state.job("default", "web") is None
 
 
-async def test_a_call_of_this_node_that_takes_too_long_is_a_deadline_error() -> None:
+async def test_slow_local_call_is_a_deadline_error() -> None:
     async with running() as world:
         node = await world.node()
 
@@ -208,7 +208,7 @@ async def test_a_call_of_this_node_that_takes_too_long_is_a_deadline_error() -> 
                 await world.call(client.STATS, NodeRead(node_id=node.id), timeout_s=2)
 
 
-async def test_a_count_that_was_set_twice_under_one_name_is_set_once() -> None:
+async def test_scale_request_with_a_repeated_id_applies_once() -> None:
     async with running() as world:
         await world.register(job("web", count=1))
         await world.settled()
@@ -260,7 +260,7 @@ async def test_any_server_reaches_a_node_that_is_connected_to_any_other() -> Non
                     client.STATS, NodeRead(node_id=node.id), at=server.process
                 )
                 assert body(answer) == {"node": node.id}
-        # The agent is gone, and with it the way to its node.
+        # The agent is gone, so there is no route to its node.
         await asyncio.sleep(0.1)
         for server in world.servers:
             with pytest.raises(NotFoundError, match=f"No path to node {node.id}"):
@@ -293,7 +293,7 @@ async def test_the_agent_in_this_process_answers_without_a_connection() -> None:
         (NodeRead(), "Node lookup failed"),
     ],
 )
-async def test_a_node_or_allocation_that_is_not_known_is_named(
+async def test_unknown_node_or_allocation_is_named_in_the_error(
     request_: NodeRead, text: str
 ) -> None:
     async with running() as world:
@@ -316,7 +316,7 @@ async def test_a_server_that_lags_finds_an_allocation_that_was_just_placed() -> 
             assert await world.call(client.ALLOC_STATS, NodeRead(alloc_id=alloc_id), at=slow)
 
 
-async def test_a_new_connection_of_a_node_outlives_the_end_of_its_old_one() -> None:
+async def test_new_node_connection_survives_closing_the_old_one() -> None:
     nodes = ConnectedNodes()
     old: Any = object()
     new: Any = object()
@@ -359,7 +359,7 @@ async def test_a_call_waits_a_moment_for_a_node_that_is_ready_and_not_connected_
             async with node.attached(_serving(client.CAT_FILE, cat), world.servers[0].address):
                 assert await task == b"found"
         await asyncio.sleep(0.1)
-        # One that does not come is not waited for long.
+        # The wait is short if the node never connects.
         began = asyncio.get_running_loop().time()
         with pytest.raises(NotFoundError, match=f"No path to node {node.id}"):
             await asked()
@@ -383,7 +383,7 @@ async def test_an_interactive_stream_runs_through_any_server(asked: int, holder:
             node.attached(_serving(client.ALLOC_EXEC, _echo), address),
             server.server.open(client.ALLOC_EXEC, exec_on(alloc_id)) as stream,
         ):
-            # Sent before anything is known of the other end: it must not get lost on the way to find it.
+            # Data sent before the route is known must not be lost.
             for number in range(3):
                 await stream.send(f"line {number}".encode())
             for number in range(3):
@@ -410,7 +410,7 @@ async def test_an_error_of_the_node_ends_the_stream_after_what_was_sent() -> Non
                         await stream.receive()
 
 
-async def test_much_data_passes_whole_and_in_order_to_a_slow_reader() -> None:
+async def test_large_stream_reaches_a_slow_reader_intact_and_in_order() -> None:
     chunks = [bytes([number % 256]) * 60_000 for number in range(100)]
 
     async def cat(_: CallContext, request: FileRead, stream: Stream) -> None:
@@ -471,7 +471,7 @@ async def test_a_stream_breaks_with_an_error_when_the_node_dies() -> None:
                 await stream.receive()
 
 
-async def test_a_stream_to_a_node_that_nobody_holds_says_so() -> None:
+async def test_stream_to_an_unconnected_node_fails() -> None:
     async with running(3) as world:
         node, alloc_id = await placed(world)
         for server in world.servers:
@@ -481,7 +481,7 @@ async def test_a_stream_to_a_node_that_nobody_holds_says_so() -> None:
                     await stream.receive()
 
 
-async def test_a_node_that_does_not_serve_the_method_says_so() -> None:
+async def test_unsupported_method_on_a_node_is_reported() -> None:
     async with running(3) as world:
         node, alloc_id = await placed(world)
         async with node.attached(Dispatcher(), world.servers[0].address):

@@ -1,4 +1,4 @@
-"""A command of megabytes is compressed beside the event loop."""
+"""Multi-megabyte commands are compressed off the event loop."""
 
 import threading
 

@@ -1,4 +1,4 @@
-"""Long computations run beside the event loop, a few at a time."""
+"""Long computations run off the event loop, with limited concurrency."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from nomadpy.server.long_work import AT_ONCE, MAX_WAITING, LongWork
 
 
 class Machine:
-    """Runs work when the test says so, as threads would."""
+    """A fake thread pool that runs work on demand."""
 
     def __init__(self) -> None:
         self.go_on = asyncio.Event()
@@ -30,7 +30,7 @@ class Machine:
             self.running -= 1
 
 
-async def test_few_computations_run_at_once_and_too_many_are_refused() -> None:
+async def test_concurrency_is_limited_and_excess_work_is_rejected() -> None:
     machine = Machine()
     long_work = LongWork(machine.run_blocking)
     async with asyncio.TaskGroup() as tasks:
@@ -52,7 +52,7 @@ async def test_few_computations_run_at_once_and_too_many_are_refused() -> None:
         serving.cancel()
 
 
-async def test_a_cancelled_caller_leaves_the_queue_and_running_work_keeps_its_place() -> None:
+async def test_canceled_caller_leaves_the_queue_and_running_work_keeps_its_slot() -> None:
     machine = Machine()
     long_work = LongWork(machine.run_blocking)
     async with asyncio.TaskGroup() as tasks:

@@ -27,7 +27,7 @@ def assert_only_new_ca(world, names):
 
 
 async def watch_connectivity(world, problems):
-    """At no moment may two agents reject each other, whether or not one of them is down."""
+    """Check that no two agents would ever reject each other, even if one is down."""
     names = list(world.hosts)
     while True:
         problems += world.rejections(names)
@@ -155,7 +155,7 @@ async def test_a_redacted_snapshot_holds_no_key_of_the_next_ca(tmp_path):
         assert trust_state(without_secrets(world.state)).next_ca.wrapped is None
 
 
-async def test_a_cluster_with_certificates_made_by_hand_is_told_how_to_rotate(tmp_path):
+async def test_cluster_with_manual_certificates_gets_rotation_instructions(tmp_path):
     async with trust_world(tmp_path, own_ca=False, servers=1, clients=0) as world:
         with pytest.raises(NotFoundError, match=r"issued manually.*SIGHUP"):
             await world.rotate()

@@ -1,7 +1,7 @@
-"""The whole server core under faults, on virtual time: every promise made to a user holds once the world is healed.
+"""The server core under faults, on virtual time: every guarantee holds once the faults are healed.
 
-tests/support/selection.py chooses the seeds. A failure names its seed; replay it with `./run sim --seeds SEED --log debug`,
-and add it to FAILED when it is fixed.
+tests/support/selection.py chooses the seeds. Replay a failure with `./run sim --seeds SEED --log debug`, and add its
+seed to FAILED once it is fixed.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ def test_acknowledged_jobs_reach_their_count_and_no_node_is_overfilled() -> None
 
 
 @pytest.mark.slow
-def test_every_promise_holds_under_every_kind_of_fault() -> None:
+def test_every_invariant_holds_under_every_kind_of_fault() -> None:
     """Any change to the servers changes which faults a seed draws, so try seeds until all kinds have occurred."""
     missing = {*KINDS, UPGRADE, DOWNGRADE}
     acknowledged = restores = 0
@@ -46,7 +46,7 @@ def test_every_promise_holds_under_every_kind_of_fault() -> None:
     pytest.fail(f"{restores} restores, and these faults never occurred: {missing}")
 
 
-def test_one_seed_is_one_world() -> None:
+def test_same_seed_gives_the_same_run() -> None:
     first, again = run_seed(7, trouble_s=15.0), run_seed(7, trouble_s=15.0)
     assert first == again
     assert run_seed(8, trouble_s=15.0) != first

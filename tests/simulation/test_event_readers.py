@@ -1,6 +1,6 @@
-"""Readers of events that go on at other servers while servers crash, are cut off and lead in turn.
+"""Event readers resume on other servers through crashes, partitions and leader changes.
 
-Each must have every change of the log once and in order, as the servers themselves applied them.
+Each reader must see every change exactly once, in the order that the servers applied them.
 """
 
 from __future__ import annotations
@@ -26,11 +26,11 @@ RUN_S = 40.0
 READERS = 5
 
 Applied = dict[int, list[str]]
-"""By index, the evaluations that an entry changed."""
+"""The evaluations that each entry changed, by index."""
 
 
 class Reader:
-    """Reads at one server after the other, each time from behind what it has."""
+    """Reads from one server after another, resuming after its last index."""
 
     def __init__(self, world: World, number: int, seed: int) -> None:
         self._world = world
@@ -64,7 +64,7 @@ class Reader:
                 *lines, pending = (pending + chunk).split(b"\n")
                 for frame in map(json.loads, lines):
                     if "MissedUntil" in frame:
-                        # No server that can be reached has all. Another may be back soon.
+                        # No reachable server has all the events. Another may return soon.
                         return
                     if frame:
                         self.seen.append((frame["Index"], [e["Key"] for e in frame["Events"]]))
@@ -73,7 +73,7 @@ class Reader:
 
 
 async def write(world: World) -> None:
-    """Change something all the time, at whoever leads."""
+    """Write continuously to the current leader."""
     number = 0
     while True:
         await asyncio.sleep(0.05)
@@ -111,7 +111,7 @@ async def disturb(world: World, seed: int) -> None:
 
 
 def follow(server: SimServer, applied: Applied, led: set[int]) -> None:
-    """Note what a server applies, and in which terms it leads; all must apply the same."""
+    """Record the entries that a server applies and the terms that it leads. All servers must apply the same entries."""
     process = server.process
     assert process is not None
 

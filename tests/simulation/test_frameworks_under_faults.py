@@ -1,7 +1,7 @@
-"""Frameworks beside jobs, under faults.
+"""Frameworks and jobs together, under faults.
 
-A failure names its seed; replay it with `./run sim --frameworks --seconds 20 --seeds SEED --log debug`, and add it to FAILED
-when it is fixed.
+Replay a failure with `./run sim --frameworks --seconds 20 --seeds SEED --log debug`, and add its seed to FAILED once it
+is fixed.
 """
 
 from __future__ import annotations

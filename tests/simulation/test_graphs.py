@@ -15,7 +15,7 @@ from nomadpy.scheduler import service_scheduler, waiting_groups
 from nomadpy.simulator.scenario import Verdict, run_seed
 from tests.support import selection
 
-# A token whose job was gone with a restored snapshot was answered with that job.
+# A dispatch token returned a job that a snapshot restore had removed.
 FAILED: tuple[int, ...] = (4,)
 CHOSEN = selection.seeds(150 if selection.LONG else 1, failed=FAILED)
 
@@ -26,7 +26,7 @@ def _graphs(seed: int) -> Verdict:
 
 @pytest.mark.slow
 @pytest.mark.seeded
-def test_nothing_runs_early_or_beyond_its_queue_and_everything_runs_that_can() -> None:
+def test_jobs_respect_dependencies_and_queue_limits_and_eventually_run() -> None:
     with concurrent.futures.ProcessPoolExecutor(os.cpu_count()) as pool:
         verdicts = list(pool.map(_graphs, CHOSEN))
     bad = [f"seed {v.seed}: {v.violation} (faults: {v.faults})" for v in verdicts if v.violation]

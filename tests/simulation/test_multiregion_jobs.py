@@ -91,7 +91,7 @@ async def test_regions_deploy_their_own_copies_one_after_the_other() -> None:
         ("fail_local", "blocked failed blocked"),
     ],
 )
-async def test_on_failure_says_which_regions_fail_with_one(on_failure: str, ends: str) -> None:
+async def test_on_failure_controls_which_other_regions_fail(on_failure: str, ends: str) -> None:
     async with federation(3, clients=1) as regions:
         east, west, _ = regions
         job = web(1, 1, 1, Strategy={"MaxParallel": 1, "OnFailure": on_failure})
@@ -123,7 +123,7 @@ async def test_canaries_wait_for_their_turn_and_a_failure_reverts_all_regions() 
         assert [stored(r).task_groups[0].tasks[0].env for r in both] == [{"V": "1"}] * 2
 
 
-async def test_a_job_that_one_region_refuses_is_registered_nowhere() -> None:
+async def test_a_job_that_one_region_rejects_is_registered_nowhere() -> None:
     async with federation() as (east, west):
         for job, text in (
             (
@@ -147,7 +147,7 @@ async def test_a_job_that_one_region_refuses_is_registered_nowhere() -> None:
         assert not [*east.state.jobs(), *west.state.jobs()]
 
 
-async def test_a_region_that_is_taken_off_the_list_is_named() -> None:
+async def test_removed_region_is_reported() -> None:
     async with federation() as (east, _):
         await east.call(jobs.REGISTER, job=web(1, 1))
         answer = await east.call(jobs.REGISTER, job=web(Regions=[{"Name": "west"}]))
@@ -155,7 +155,7 @@ async def test_a_region_that_is_taken_off_the_list_is_named() -> None:
         assert '"east" is no longer listed' in answer["Warnings"]
 
 
-async def test_a_cut_moves_nothing_without_failover_and_a_global_stop_names_what_it_missed() -> (
+async def test_partition_moves_nothing_without_failover_and_global_stop_reports_missed_regions() -> (
     None
 ):
     async with federation(clients=1) as both:
@@ -173,7 +173,7 @@ async def test_a_cut_moves_nothing_without_failover_and_a_global_stop_names_what
         await until(lambda: running(both) == [0, 0])
 
 
-async def test_the_others_divide_a_region_that_none_of_them_reaches() -> None:
+async def test_remaining_regions_split_the_count_of_an_unreachable_region() -> None:
     async with federation(3, clients=1) as regions:
         east, west, north = regions
         await east.call(jobs.REGISTER, job=web(0, 1, 3, Failover=FAILOVER))
@@ -226,7 +226,7 @@ async def test_a_job_fails_over_and_back_while_leaders_change(seed: int) -> None
         assert [(region.clients[0].running, stored(region).version) for region in both] == own
 
 
-async def test_a_region_count_that_no_group_takes_is_warned_of() -> None:
+async def test_unused_region_count_produces_a_warning() -> None:
     async with federation() as (east, _):
         job = web(1, 3)
         assert "no effect" not in (await east.call(jobs.PLAN, job=job))["Warnings"]

@@ -1,7 +1,7 @@
-"""Too little room: jobs of every type and priority evict each other while nodes fail, drain and come back.
+"""In an overloaded cluster, jobs of every type and priority preempt each other while nodes fail, drain and return.
 
-tests/support/selection.py chooses the seeds. Replay one with `./run sim --seeds SEED --crowded --log debug`, and add it to
-FAILED when it is fixed.
+tests/support/selection.py chooses the seeds. Replay a failure with `./run sim --seeds SEED --crowded --log debug`, and
+add its seed to FAILED once it is fixed.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ CHOSEN = [MANY_EVICTIONS, *selection.seeds(60 if selection.LONG else 1, failed=F
 
 @pytest.mark.slow
 @pytest.mark.seeded
-def test_nobody_waits_who_could_be_placed_and_no_node_is_overfilled() -> None:
+def test_no_placeable_job_waits_and_no_node_is_overcommitted() -> None:
     with concurrent.futures.ProcessPoolExecutor(os.cpu_count()) as pool:
         verdicts = list(pool.map(functools.partial(run_seed, crowded=True), CHOSEN))
     bad = [f"seed {v.seed}: {v.violation} (faults: {v.faults})" for v in verdicts if v.violation]
@@ -35,7 +35,7 @@ def test_nobody_waits_who_could_be_placed_and_no_node_is_overfilled() -> None:
 
 
 @pytest.mark.rotating(3)
-def test_one_crowded_seed_is_one_world() -> None:
+def test_same_crowded_seed_gives_the_same_run() -> None:
     first, again = (run_seed(3, trouble_s=10.0, crowded=True) for _ in range(2))
     assert first == again
     assert first.violation == ""
@@ -45,7 +45,7 @@ def test_one_crowded_seed_is_one_world() -> None:
 def test_servers_that_give_away_the_port_of_a_stopping_allocation_are_caught(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """A control: with the rule switched off, the invariant must find it."""
+    """Control: the invariant must fail with the rule disabled."""
     holders = NodeState.holders
     monkeypatch.setattr(plan_fit, "taken_by_leaving", lambda *_: "")
     monkeypatch.setattr(
@@ -55,10 +55,10 @@ def test_servers_that_give_away_the_port_of_a_stopping_allocation_are_caught(
 
 
 @pytest.mark.rotating(3)
-def test_plans_that_exceed_a_quota_which_was_lowered_meanwhile_are_caught(
+def test_plans_that_exceed_a_concurrently_lowered_quota_are_caught(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """A control: without the check where plans are applied, the invariant must find it."""
+    """Control: the invariant must fail without the check at apply time."""
     assert run_seed(2, trouble_s=10.0, crowded=True).violation == ""
     monkeypatch.setattr(quotas, "over", lambda *_: "")
     assert "quota teams has" in run_seed(2, trouble_s=10.0, crowded=True).violation

@@ -1,7 +1,8 @@
-"""Raft's promises under crashes, power cuts, partitions and bad disks; and that each rule broken on purpose is caught.
+"""Raft safety under crashes, power cuts, partitions and bad disks, with controls that each break one rule.
 
-tests/support/selection.py chooses the seeds. A failure names its seed; replay it with
-`NOMADPY_FIRST_SEED=<seed> NOMADPY_SEEDS=1 pytest tests/simulation/test_raft_safety.py`, and add it to FAILED when it is fixed.
+tests/support/selection.py chooses the seeds. Replay a failure with
+`NOMADPY_FIRST_SEED=<seed> NOMADPY_SEEDS=1 pytest tests/simulation/test_raft_safety.py`,
+and add its seed to FAILED once it is fixed.
 """
 
 from __future__ import annotations
@@ -41,7 +42,7 @@ def play_many(**options: object) -> Counter[str]:
 
 
 @pytest.mark.seeded
-def test_three_servers_keep_every_promise_under_faults() -> None:
+def test_three_servers_are_safe_under_faults() -> None:
     total = play_many()
     if SEEDS >= 16:
         # A quiet run proves nothing: the faults must have happened, and work must have been done in spite of them. The limits are
@@ -55,7 +56,7 @@ def test_three_servers_keep_every_promise_under_faults() -> None:
 
 
 @pytest.mark.seeded
-def test_five_servers_keep_every_promise_while_members_come_and_go() -> None:
+def test_five_servers_are_safe_during_membership_changes() -> None:
     total = play_many(spare=2)
     if SEEDS >= 16:
         assert total["added"] > 0
@@ -64,7 +65,7 @@ def test_five_servers_keep_every_promise_while_members_come_and_go() -> None:
 
 
 @pytest.mark.seeded
-def test_one_server_keeps_every_promise() -> None:
+def test_single_server_is_safe() -> None:
     for seed in CHOSEN[: max(1, SEEDS // 4)]:
         play(seed, servers=1, seconds=15)
 
@@ -75,7 +76,7 @@ def fingerprint(seed: int) -> str:
     return hashlib.sha256(repr((facts, world.net.bytes_sent)).encode()).hexdigest()
 
 
-def test_a_seed_decides_everything_whatever_the_hash_seed() -> None:
+def test_run_is_deterministic_across_hash_seeds() -> None:
     here = [fingerprint(seed) for seed in (3, 4)]
     code = "import test_raft_safety as t; print(t.fingerprint(3), t.fingerprint(4))"
     for hash_seed in ("1", "2"):
@@ -95,7 +96,7 @@ def test_a_seed_decides_everything_whatever_the_hash_seed() -> None:
 
 
 class CutsAlways(WatchedCore):
-    """PySyncObj's own way (rule M2 off): drop whatever follows the previous entry, conflict or not."""
+    """PySyncObj's behavior (rule M2 off): truncate after the previous entry, even without a conflict."""
 
     def _first_difference(self, prev_index: int, entries: list[tuple[int, bytes]]) -> int | None:
         return prev_index + 1 if entries or self.journal.last_index > prev_index else None
@@ -106,7 +107,7 @@ class CutsAlwaysNode(WatchedNode):
 
 
 class PromisesBeforeSync(WatchedNode):
-    """Acknowledges and votes before the disk has it."""
+    """Acknowledges and votes before syncing to disk."""
 
     async def persist_and_promise(self, installed: SnapshotHeader | None) -> None:
         self.transport.flush_late()
@@ -114,7 +115,7 @@ class PromisesBeforeSync(WatchedNode):
 
 
 class ReadsWithoutAsking(WatchedCore):
-    """Serves linearizable reads on the belief of leading."""
+    """Serves linearizable reads without confirming leadership."""
 
     def read_index(self, waiter: Waiter) -> None:
         if self.is_ready_leader():
@@ -140,7 +141,7 @@ class ForgetsItsVoteNode(WatchedNode):
 
 
 def caught(limit: int, *, first: int = 0, **options: object) -> str:
-    """What is found first within `limit` seeds, from `first` on; "" when nothing is."""
+    """Return the first violation in `limit` seeds starting at `first`, or ""."""
     for seed in (*range(first, limit), *range(first)):
         try:
             play(seed, **options)
@@ -153,20 +154,20 @@ def test_control_a_disk_that_lies_about_sync_is_caught() -> None:
     assert caught(10, lying_disks=True)
 
 
-def test_control_cutting_the_log_without_a_conflict_is_caught() -> None:
+def test_control_truncation_without_a_conflict_is_caught() -> None:
     assert "cut off" in caught(60, first=6, node_class=CutsAlwaysNode)
 
 
-def test_control_promises_before_sync_are_caught_by_the_order_check() -> None:
+def test_control_acks_before_sync_are_caught_by_the_order_check() -> None:
     assert "before they are on disk" in caught(3, node_class=PromisesBeforeSync)
 
 
-def test_control_promises_before_sync_are_caught_by_their_consequences() -> None:
+def test_control_acks_before_sync_are_caught_by_their_effects() -> None:
     assert caught(60, node_class=PromisesBeforeSync, check_order=False, sync_crashes=0.1)
 
 
 async def ask_twice_for_a_vote_in_one_term(world: World) -> None:
-    """s0 votes for s1, loses its power at once, and is then asked by s2 in the same term."""
+    """s0 votes for s1, immediately loses power, then gets a vote request from s2 in the same term."""
     voter = world.servers["s0"]
     world.start(voter)
     assert voter.node is not None
@@ -209,7 +210,7 @@ def ask_twice(node_class: type[WatchedNode]) -> None:
     run(main)
 
 
-def test_control_reads_that_ask_nobody_are_caught() -> None:
+def test_control_unconfirmed_reads_are_caught() -> None:
     assert "misses write" in caught(150, first=74, node_class=ReadsWithoutAskingNode)
 
 
@@ -223,7 +224,7 @@ def test_control_a_forgotten_vote_is_caught() -> None:
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_peace_has_one_leader_and_loses_nothing(seed: int) -> None:
+def test_fault_free_run_has_one_leader_and_loses_nothing(seed: int) -> None:
     stats = play(seed, faults=False, seconds=10).stats
     assert stats["not-leader"] <= 40  # transfers only
     assert stats["acked"] > 150

@@ -117,7 +117,7 @@ class StartsFromTermZeroNode(WatchedNode):
 
 
 def test_control_the_sequence_catches_servers_that_forget_term_and_vote() -> None:
-    """Even when nobody watches votes and leaders, what the clients saw gives it away."""
+    """The client history reveals the bug, even without the vote and leader checks."""
     found = []
     for seed in range(20):
         try:

@@ -1,7 +1,7 @@
-"""Real agents under faults, on virtual time: what runs is what servers want and say, once, and nothing is left of the rest.
+"""Real agents under faults, on virtual time: exactly the desired tasks run, once each, and nothing leaks.
 
-tests/support/selection.py chooses the seeds. A failure names its seed; replay it with
-`./run sim --agents real --seeds SEED --log debug`, and add it to FAILED when it is fixed.
+tests/support/selection.py chooses the seeds. Replay a failure with `./run sim --agents real --seeds SEED --log debug`,
+and add its seed to FAILED once it is fixed.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ def test_tasks_run_once_where_servers_want_them_and_leave_nothing_behind() -> No
     assert sum(v.acknowledged for v in verdicts) > 15 * len(CHOSEN)
 
 
-def test_one_seed_with_real_agents_is_one_world() -> None:
+def test_same_seed_with_real_agents_gives_the_same_run() -> None:
     def history() -> tuple[list[Any], object]:
         seen: list[Any] = []
 
@@ -58,11 +58,11 @@ def test_one_seed_with_real_agents_is_one_world() -> None:
     assert len(first[0]) > 100
 
 
-def _nothing(*_: Any, **__: Any) -> None:
+def _noop(*_: Any, **__: Any) -> None:
     return
 
 
-async def _nothing_later(*_: Any, **__: Any) -> None:
+async def _async_noop(*_: Any, **__: Any) -> None:
     return
 
 
@@ -78,19 +78,19 @@ def _forgets_what_runs(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def _never_undoes_hooks(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(HookWalk, "stop", _nothing_later)
-    monkeypatch.setattr(HookWalk, "stop_rest", _nothing_later)
+    monkeypatch.setattr(HookWalk, "stop", _async_noop)
+    monkeypatch.setattr(HookWalk, "stop_rest", _async_noop)
 
 
 def _keeps_ended_tasks(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(TaskRunner, "_destroy", _nothing_later)
+    monkeypatch.setattr(TaskRunner, "_destroy", _async_noop)
 
 
 def _does_not_stop(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(AllocRunner, "_take_over_desire", _nothing)
+    monkeypatch.setattr(AllocRunner, "_take_over_desire", _noop)
 
 
-def _tells_other_exit_codes(monkeypatch: pytest.MonkeyPatch) -> None:
+def _reports_wrong_exit_codes(monkeypatch: pytest.MonkeyPatch) -> None:
     terminated = events.terminated
 
     def broken(now_ns: int, result: Any) -> Any:
@@ -108,7 +108,7 @@ def _tells_other_exit_codes(monkeypatch: pytest.MonkeyPatch) -> None:
         (_never_undoes_hooks, "side effects of hooks", 1),
         (_keeps_ended_tasks, "has tasks of", 1),
         (_does_not_stop, "runs on a connected node", 2),
-        (_tells_other_exit_codes, "servers show", 1),
+        (_reports_wrong_exit_codes, "servers show", 1),
     ],
 )
 def test_control_an_agent_with_one_rule_broken_is_caught(

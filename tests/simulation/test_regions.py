@@ -78,7 +78,7 @@ async def test_one_join_each_connects_all_regions_and_outlasts_a_power_cut() -> 
         ]
 
 
-async def test_server_join_of_the_configuration_may_name_another_region() -> None:
+async def test_server_join_config_can_name_another_region() -> None:
     async with federation(join=False, retry_join=["east-s0:4647", "west-s0:4647"]) as (east, _):
         assert await east.call(status.PEERS, to="west") == ["west-s0:4647"]
 
@@ -148,7 +148,7 @@ async def test_a_server_of_another_region_reaches_neither_raft_nor_internal_meth
         await pool.close()
 
 
-async def test_global_tokens_count_in_all_regions_and_local_ones_in_their_own() -> None:
+async def test_global_tokens_work_everywhere_and_local_ones_in_their_region() -> None:
     async with federation(replicate=True, acl_enabled=True) as (east, west):
         await bootstrap(west)
         with pytest.raises(DefiniteError, match="already done"):
@@ -176,7 +176,7 @@ async def test_global_tokens_count_in_all_regions_and_local_ones_in_their_own() 
             await west.call(jobs.LIST, token=made["SecretID"])
 
 
-async def test_a_login_makes_its_token_where_its_method_says() -> None:
+async def test_login_token_locality_follows_the_auth_method() -> None:
     signer = Signer()
     config = AuthMethodConfig(
         jwt_validation_pub_keys=[signer.pem], signing_algs=["ES256"], bound_audiences=["nomad"]
@@ -198,7 +198,7 @@ async def test_a_login_makes_its_token_where_its_method_says() -> None:
             assert bool(east.state.acl_token(made["AccessorID"])) == (name == "global")
 
 
-async def test_every_kind_is_copied_once_and_a_quota_limits_each_region_by_its_own_limit() -> None:
+async def test_every_kind_replicates_once_and_quota_limits_are_per_region() -> None:
     async with federation(3, replicate=True) as (east, west, north):
         for command in (
             commands.ACLAuthMethodUpsert(methods=[AuthMethod(name="sso")]),
@@ -251,7 +251,7 @@ async def test_a_deleted_namespace_stays_in_a_region_until_its_jobs_are_gone() -
         await until(lambda: not spaces(west))
 
 
-async def test_neither_a_missing_token_nor_an_emptied_authority_deletes_copies() -> None:
+async def test_missing_token_or_emptied_authoritative_region_deletes_no_replicas() -> None:
     async with federation(replicate=True, acl_enabled=True) as (east, west):
         await bootstrap(west)
         await put(west, "old")
@@ -266,7 +266,7 @@ async def test_neither_a_missing_token_nor_an_emptied_authority_deletes_copies()
         assert len(list(west.state.acl_tokens())) == 1
 
 
-async def test_regions_that_name_each_other_as_authoritative_refuse_writes() -> None:
+async def test_regions_that_name_each_other_as_authoritative_reject_writes() -> None:
     async with federation(replicate=True) as (east, west):
         await east.restart(replicates_from="west")
         await asyncio.sleep(15)
@@ -277,7 +277,7 @@ async def test_regions_that_name_each_other_as_authoritative_refuse_writes() -> 
 @pytest.mark.parametrize(
     "seed", [3, *(pytest.param(n, marks=pytest.mark.long) for n in (1, 2, *range(4, 21)))]
 )
-async def test_regions_agree_after_cuts_and_changes_of_leaders(seed: int) -> None:
+async def test_regions_converge_after_partitions_and_leader_changes(seed: int) -> None:
     """Seed 3 stops a leader while it dials the authoritative region."""
     chance = SeededEntropy(f"regions {seed}")
     async with federation(seed=seed, servers=3, replicate=True) as both:

@@ -1,4 +1,4 @@
-"""A restore takes the servers back, and the nodes tell them again what has happened since."""
+"""After a restore, nodes report again what has happened since the snapshot."""
 
 from __future__ import annotations
 
@@ -78,14 +78,14 @@ def play(story: Callable[[SimCluster], object]) -> None:
     virtual.run(main)
 
 
-def test_what_ended_since_the_snapshot_is_known_again_within_seconds() -> None:
+def test_exits_since_the_snapshot_are_reported_within_seconds() -> None:
     async def story(cluster: SimCluster) -> None:
         await until(lambda: statuses(cluster) == ["complete"] * 2, timeout_s=5)
 
     play(story)
 
 
-def test_control_agents_that_report_only_changes_leave_it_running_for_ever(
+def test_control_agents_that_report_only_changes_leave_it_running_forever(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     made = agents.SimAgent.__init__

@@ -50,7 +50,7 @@ def voters(world):
     return sorted(peer.name for peer, votes in world.leader().process.raft.peers() if votes)
 
 
-async def test_a_revoked_client_loses_its_connections_its_work_and_its_way_back(tmp_path):
+async def test_revoked_client_loses_its_connections_and_work_and_cannot_rejoin(tmp_path):
     async with trust_world(tmp_path) as world:
         await world.run_job("web", 3)
         stolen = world.clients[0]
@@ -181,7 +181,7 @@ async def test_a_restore_undoes_neither_a_revocation_nor_a_rotation(tmp_path):
         assert not stolen.running
 
 
-async def test_a_cluster_rebuilt_from_a_snapshot_has_its_revocations_and_says_which(tmp_path):
+async def test_a_cluster_rebuilt_from_a_snapshot_has_its_revocations_and_reports_which(tmp_path):
     async with trust_world(tmp_path) as world:
         await world.revoke("c0")
         await world.rotate()

@@ -1,4 +1,4 @@
-"""The services of a node that falls silent and returns, with the real agent and a task that goes on meanwhile."""
+"""Services of a real agent that is partitioned and returns while its task keeps running."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.support.server.server_world import job as made
 SECOND = 1_000_000_000
 
 
-def test_services_of_a_node_that_is_cut_off_end_and_come_back_with_it() -> None:
+def test_partitioned_nodes_services_are_removed_and_restored() -> None:
     async def main() -> None:
         cluster = SimCluster(1, servers=1, clients=1, make_client=RealClient)
         try:

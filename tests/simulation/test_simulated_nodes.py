@@ -1,4 +1,4 @@
-"""Nodes that run nothing, for real servers: their shapes, and a life over mutual TLS."""
+"""Simulated nodes for real servers: their shapes, and their lifecycle over mutual TLS."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from nomadpy.simulator.nodes import HETEROGENEOUS, Shape, SimulatedNodes, shapes
 TRACE = "sn,cpu_milli,memory_mib,gpu,model\na,32000,262144,0,\nb,64000,131072,2,P100\n"
 
 
-def test_heterogeneous_shapes_are_the_draws_of_one_seed() -> None:
+def test_heterogeneous_shapes_are_determined_by_the_seed() -> None:
     drawn = random.Random(7).choices(
         [shape for shape, _ in HETEROGENEOUS],
         weights=[weight for _, weight in HETEROGENEOUS],
@@ -56,19 +56,19 @@ def test_a_trace_gives_a_node_for_each_row_with_its_gpus(tmp_path: Path) -> None
 
 
 @pytest.mark.parametrize("name", ["", "huge", "openb:", "openb:/no/such/file"])
-def test_an_unknown_shape_is_refused(name: str) -> None:
+def test_an_unknown_shape_is_rejected(name: str) -> None:
     with pytest.raises(ConfigError):
         shapes(name, 3)
 
 
-def test_a_file_that_is_no_trace_is_refused(tmp_path: Path) -> None:
+def test_invalid_trace_file_is_rejected(tmp_path: Path) -> None:
     file = tmp_path / "nodes.csv"
     file.write_text("sn,cpu_milli,memory_mib,gpu,model\na,many,1,0,\n")
     with pytest.raises(ConfigError, match="not a list of nodes"):
         shapes(f"openb:{file}", None)
 
 
-def test_uniform_nodes_are_all_alike_and_a_hundred_unless_said_otherwise() -> None:
+def test_uniform_nodes_are_identical_and_default_to_100() -> None:
     assert shapes("uniform", None) == [Shape(8_000, 16_384, 102_400)] * 100
     assert shapes("big", 2) == [Shape(64_000, 262_144, 1_024_000)] * 2
 
@@ -83,7 +83,7 @@ def test_uniform_nodes_are_all_alike_and_a_hundred_unless_said_otherwise() -> No
         (["-count=1", "-address=127.0.0.1:1"], "127.0.0.1:1"),
     ],
 )
-def test_what_cannot_be_done_is_said(line: list[str], reason: str) -> None:
+def test_invalid_options_are_reported(line: list[str], reason: str) -> None:
     with pytest.raises(CliError, match=reason):
         simulate_nodes.run(line)
 
@@ -124,7 +124,7 @@ def test_live_nodes_join_over_tls_and_report_what_is_placed_on_them(tmp_path: Pa
             assert crowd.wait(10) == 0
 
 
-async def test_static_nodes_keep_their_times_although_answers_are_slow(monkeypatch) -> None:
+async def test_static_nodes_stay_on_schedule_despite_slow_responses(monkeypatch) -> None:
     clock, entropy = SimClock(asyncio.get_running_loop()), SeededEntropy(1)
     nodes = simulated("big", 50, datacenter="dc1", entropy=entropy)
     deadlines, margins = {node.id: clock.monotonic() + 10 for node in nodes}, []

@@ -1,4 +1,4 @@
-"""Servers compare what their states add up to: equal ones are silent, and one changed row makes every server shout."""
+"""Servers compare state checksums, and every server reports a single diverged row."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ async def formed(cluster: SimCluster) -> None:
 
 
 def corrupt(server: SimServer) -> str:
-    """Change one row of one server's state behind the log's back; returns the node's id."""
+    """Change one node row on one server, bypassing the log, and return the node's ID."""
     assert server.process is not None
     store = server.process.store
     state = store.snapshot()
@@ -40,7 +40,7 @@ def corrupt(server: SimServer) -> str:
     return node.id
 
 
-def test_equal_servers_compare_again_and_again_and_say_nothing(
+def test_equal_servers_compare_repeatedly_and_log_nothing(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     async def main() -> None:
@@ -97,7 +97,7 @@ def test_one_changed_row_is_found_and_named_by_every_server(
         assert fields["sums"] != fields["others"]
 
 
-def test_a_server_that_joins_anew_is_equal_again(caplog: pytest.LogCaptureFixture) -> None:
+def test_rejoined_server_converges(caplog: pytest.LogCaptureFixture) -> None:
     async def main() -> None:
         cluster = SimCluster(5, servers=3, clients=2)
         try:
@@ -106,7 +106,7 @@ def test_a_server_that_joins_anew_is_equal_again(caplog: pytest.LogCaptureFixtur
             victim = next(s for s in cluster.servers if s is not leader)
             corrupt(victim)
             await until(lambda: all(verdict(s).odd for s in cluster.servers))
-            # What the message advises.
+            # Follow the message's advice.
             await victim.lose_disk()
             await victim.start()
             await until(

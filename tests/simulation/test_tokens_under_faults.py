@@ -1,4 +1,4 @@
-"""Tokens while leaders are killed and cut off: good everywhere once they are acknowledged, and nowhere once their end is."""
+"""Under leader crashes and partitions, acknowledged token creations and revocations apply on every server."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ class Faults:
 
 
 class User:
-    """Makes tokens, uses each on every server, and revokes it."""
+    """Creates tokens, uses each on every server, and revokes it."""
 
     def __init__(self, world: World, number: int) -> None:
         self.world = world
@@ -73,7 +73,7 @@ class User:
             await asyncio.sleep(0.1)
 
     async def may_read(self, server: ServerProcess, secret: str, *, stale: bool) -> bool | None:
-        """Whether the token is good there; None when the server cannot say."""
+        """Whether the server accepts the token, or None if it cannot tell."""
         options = QueryOptions(token=secret, allow_stale=stale)
         try:
             await server.server.call(jobs.LIST, Read(options=options), timeout_s=8)
@@ -87,7 +87,7 @@ class User:
         for server in self.world.cluster.live():
             for stale in (False, True) if good else (False,):
                 if server.process is None:
-                    # It was killed while another question was answered.
+                    # It was killed during another request.
                     break
                 found = await self.may_read(server.process, secret, stale=stale)
                 self.answered += found is not None
@@ -108,7 +108,7 @@ class User:
 
 
 @pytest.mark.parametrize("seed", [1, 2])
-async def test_what_was_acknowledged_of_a_token_holds_on_every_server(seed: int) -> None:
+async def test_acknowledged_token_changes_apply_on_every_server(seed: int) -> None:
     async with running(3, acl_enabled=True, leader_wait_s=3.0) as world:
         users = [User(world, number) for number in range(USERS)]
         policy = Policy(name="reader", rules=READER)
@@ -125,7 +125,7 @@ async def test_what_was_acknowledged_of_a_token_holds_on_every_server(seed: int)
         assert sum(user.answered for user in users) > 4 * made
 
 
-async def test_a_server_that_is_cut_off_judges_no_call_to_a_node_by_what_it_knew() -> None:
+async def test_partitioned_server_does_not_authorize_node_calls_from_stale_state() -> None:
     async with running(3, acl_enabled=True, acl_token_ttl_s=10.0) as world:
         user = User(world, 0)
         await user.write(
@@ -144,5 +144,5 @@ async def test_a_server_that_is_cut_off_judges_no_call_to_a_node_by_what_it_knew
         await asyncio.sleep(11)
         with pytest.raises(NomadError):
             await guard.require("secret", "namespace:read-job", place="default")
-        # A stale read shows the state by which it is judged.
+        # A stale read is authorized against the same state that it returns.
         assert await user.may_read(follower, "secret", stale=True)

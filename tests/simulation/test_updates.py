@@ -29,10 +29,10 @@ def test_every_deployment_ends_and_a_rollback_lands_on_the_last_stable_version()
     assert not bad, "\n".join(bad)
 
 
-def test_a_rollback_to_another_version_than_the_last_stable_one_is_caught(
+def test_rollback_to_the_wrong_version_is_caught(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """A control: with the rule switched off, the invariant must find it."""
+    """Control: the invariant must fail with the rule disabled."""
     monkeypatch.setattr(
         rollback,
         "last_stable",

@@ -47,12 +47,12 @@ def play(story: Callable[[SimCluster], Awaitable[None]], *, old: bool = False) -
 
 
 def said(caplog: pytest.LogCaptureFixture, text: str) -> list[str]:
-    """What was logged with `text` in its message or one of its fields."""
+    """Return the log records with `text` in their message or fields."""
     lines = [f"{r.getMessage()} {getattr(r, 'fields', {})}" for r in caplog.records]
     return [line for line in lines if text in line]
 
 
-def test_a_new_cluster_has_the_newest_format_at_once() -> None:
+def test_a_new_cluster_has_the_newest_format_immediately() -> None:
     async def story(cluster: SimCluster) -> None:
         assert {log_format(s) for s in cluster.servers} == {HIGHEST}
 
@@ -192,13 +192,13 @@ def test_the_upgrade_fault_downgrades_and_finalizes() -> None:
     assert verdict.violation == ""
 
 
-def test_control_a_leader_that_finalizes_unasked_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_control_unrequested_finalization_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(LogFormats, "_deadline_ns", lambda self: 1)
     found = (run_seed(seed, trouble_s=5.0).violation for seed in range(3, 60, 3))
     assert any("rose before the upgrade was finalized" in text for text in found)
 
 
-def test_a_server_that_goes_back_to_an_older_version_takes_no_part_and_says_why(
+def test_downgraded_server_does_not_participate_and_logs_why(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     async def story(cluster: SimCluster) -> None:
@@ -222,7 +222,7 @@ def test_a_server_that_goes_back_to_an_older_version_takes_no_part_and_says_why(
     assert said(caplog, "reads formats only up to 1")
 
 
-def test_a_whole_cluster_that_goes_back_stops_in_plain_words(
+def test_fully_downgraded_cluster_stops_with_a_clear_error(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     async def story(cluster: SimCluster) -> None:
@@ -237,7 +237,7 @@ def test_a_whole_cluster_that_goes_back_stops_in_plain_words(
     play(story)
 
 
-def test_a_new_server_that_is_too_old_is_not_let_in_and_both_sides_say_so(
+def test_outdated_server_cannot_join_and_both_sides_log_it(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     async def story(cluster: SimCluster) -> None:

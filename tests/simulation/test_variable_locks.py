@@ -1,7 +1,7 @@
-"""Leases of variable locks under crashed and cut-off leaders: no two clients ever believe in the same lock at once.
+"""Variable lock leases never overlap, even when leaders crash or are partitioned.
 
-Clients count their lease from before they sent the request that gave it, as `nomadpy var lock` does. They renew when
-they please, sometimes too late, and sometimes leave without a word. Time is the simulator's.
+As in `nomadpy var lock`, clients measure a lease from before they sent its request. They renew at random times,
+sometimes too late, and sometimes disappear without releasing. Time is virtual.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ RUN_S = 400.0
 
 
 class Lease(msgspec.Struct):
-    """What one client believed: from when its acquisition was answered to when its time was over."""
+    """A lease as its client sees it, from the acquire response to expiry."""
 
     client: int
     begins: float
@@ -33,7 +33,7 @@ class Lease(msgspec.Struct):
 
 
 class Holder:
-    """A client that takes the lock again and again."""
+    """A client that repeatedly acquires the lock."""
 
     def __init__(self, world: World, number: int, seed: int, leases: list[Lease]) -> None:
         self._world = world
@@ -47,7 +47,7 @@ class Holder:
         while True:
             await asyncio.sleep(self._random.uniform(0.2, 2.0))
             began = self._now()
-            reply = await self._ask("lock-acquire", ttl=int(TTL_S * SECOND), delay=SECOND // 2)
+            reply = await self._request("lock-acquire", ttl=int(TTL_S * SECOND), delay=SECOND // 2)
             if reply is None or reply.conflict:
                 continue
             answer = msgspec.json.decode(reply.body)
@@ -64,20 +64,20 @@ class Holder:
                 return
             choice = self._random.random()
             if choice < 0.15:
-                return  # gone without a word: it believes until the end
+                return  # no release, so the lease lasts until it expires
             if choice < 0.25:
                 lease.ends = began
-                await self._ask("lock-release", lock_id=lock_id)
+                await self._request("lock-release", lock_id=lock_id)
                 return
-            reply = await self._ask("lock-renew", lock_id=lock_id)
+            reply = await self._request("lock-renew", lock_id=lock_id)
             if reply is not None and not reply.conflict:
                 lease.ends = max(lease.ends, began + TTL_S)
             elif reply is not None:
                 lease.ends = min(lease.ends, self._now())
                 return
 
-    async def _ask(self, op: str, **more: Any) -> VariableReply | None:
-        """Any server that runs, also one that is cut off; None when there was no answer."""
+    async def _request(self, op: str, **more: Any) -> VariableReply | None:
+        """Send to any running server, even a partitioned one. Return None without a response."""
         servers = [s.process for s in self._world.cluster.live() if s.process is not None]
         if not servers:
             return None
@@ -117,7 +117,7 @@ async def disturb(world: World, seed: int) -> None:
 
 @pytest.mark.rotating(6)
 @pytest.mark.parametrize("seed", range(1, 7))
-async def test_no_two_clients_believe_in_the_lock_at_once(seed: int) -> None:
+async def test_leases_never_overlap(seed: int) -> None:
     async with running(3) as world:
         leases: list[Lease] = []
         holders = [Holder(world, number, seed, leases) for number in range(4)]

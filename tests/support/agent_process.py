@@ -1,4 +1,4 @@
-"""One `nomadpy agent` in a process of its own, for tests: started, waited for, asked, ended."""
+"""Start, query and stop a `nomadpy agent` subprocess."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ PATIENCE_S = 30.0
 
 
 def free_port() -> int:
-    """A port that nobody listens on now."""
+    """Return a currently unused port."""
     with socket.socket() as sock:
         sock.bind(("127.0.0.1", 0))
         return int(sock.getsockname()[1])
 
 
 class AgentProcess:
-    """An agent with a configuration file; temporary directories lie below `folder`. Leaving the block kills it."""
+    """An agent with a config file and temporary directories under `folder`. Killed when the block exits."""
 
     def __init__(self, folder: Path, config: str = "", *flags: str) -> None:
         self.http, self.rpc = free_port(), free_port()
@@ -53,11 +53,11 @@ class AgentProcess:
 
     @property
     def output(self) -> str:
-        """All it has said."""
+        """Return its output so far."""
         return self._output.read_text(encoding="utf-8", errors="replace")
 
     def get(self, path: str) -> Any:
-        """The JSON (or text) of an answer over plain HTTP; None while there is none."""
+        """GET over plain HTTP. Return JSON or text, or None if there is no response."""
         try:
             with urllib.request.urlopen(f"http://127.0.0.1:{self.http}{path}", timeout=5) as reply:
                 body = reply.read()
@@ -66,7 +66,7 @@ class AgentProcess:
             return None
 
     def put(self, path: str, body: Any) -> Any:
-        """Send JSON; the JSON of the answer."""
+        """Send JSON and return the JSON response."""
         request = urllib.request.Request(
             f"http://127.0.0.1:{self.http}{path}", json.dumps(body).encode(), method="PUT"
         )
@@ -78,7 +78,7 @@ class AgentProcess:
         return {row["Name"]: row["Value"] for row in self.get("/v1/metrics")["Gauges"]}
 
     def until(self, happened: Callable[[], Any], what: str) -> Any:
-        """What `happened` returns as soon as it is true; fails when the agent ends or takes too long."""
+        """Return the first true result of `happened`. Fail if the agent exits or the wait times out."""
         deadline = time.monotonic() + PATIENCE_S
         while time.monotonic() < deadline:
             found = happened()
@@ -89,15 +89,14 @@ class AgentProcess:
         raise AssertionError(f"not in {PATIENCE_S:g} s: {what}\n{self.output}")
 
     def until_ready(self) -> None:
-        """A leader and a ready node."""
+        """Wait for a leader and a ready node."""
         self.until(
             lambda: any(n["Status"] == "ready" for n in self.get("/v1/nodes") or ()), "a ready node"
         )
 
     def signal(self, number: signal.Signals) -> None:
-        """Send a signal."""
         self.process.send_signal(number)
 
     def exit_code(self) -> int:
-        """Wait for the end."""
+        """Wait for the agent to exit."""
         return self.process.wait(PATIENCE_S)

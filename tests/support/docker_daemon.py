@@ -1,7 +1,7 @@
-"""Docker for tests: the daemon that answers, or a private one with all its files under a temporary folder.
+"""Docker for tests: the host's daemon, or a private one in a temporary directory.
 
-The module is not called `docker`, because pytest puts this folder first on the import path and the SDK has that name.
-There is no registry: the one image is imported from the busybox of the host.
+The module is not named `docker`, because pytest puts this directory first on the import path, where it would shadow the
+SDK. There is no registry: the only image is imported from the host's busybox.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ _BRIDGES = itertools.count()
 
 
 class DockerUnavailableError(Exception):
-    """No daemon could be started; the text has the end of its log."""
+    """No daemon could be started. The message includes the end of its log."""
 
 
 class UnixHTTP(http.client.HTTPConnection):
@@ -58,13 +58,14 @@ def answers(path: str) -> bool:
 
 
 class PrivateDocker:
-    """A dockerd with its own containerd, so that containers live through its death. Needs root.
+    """A dockerd with its own containerd, so that containers survive its crash. Requires root.
 
-    live_restore: whether they live through its orderly end too."""
+    live_restore: whether they also survive a graceful shutdown.
+    """
 
     def __init__(self, *, live_restore: bool = True) -> None:
         self._live_restore = live_restore
-        # Not pytest's folder: the paths of Unix sockets are short, and overlay mounts must go before the files.
+        # Not pytest's directory: Unix socket paths must be short, and overlays must be unmounted before deletion.
         self.root = Path(tempfile.mkdtemp(prefix="dockerd-", dir="/tmp"))
         self.socket = str(self.root / "docker.sock")
         self._containerd: subprocess.Popen[bytes] | None = None
@@ -74,7 +75,7 @@ class PrivateDocker:
 
     @property
     def endpoint(self) -> str:
-        """As DOCKER_HOST wants it."""
+        """The value for DOCKER_HOST."""
         return f"unix://{self.socket}"
 
     @property
@@ -83,7 +84,7 @@ class PrivateDocker:
         return self._options is not None and "--bridge=none" not in self._options
 
     def start(self) -> None:
-        """Start it, with fewer features where the host refuses some; DockerUnavailableError when it refuses all."""
+        """Start the daemon, dropping features that the host lacks. Raises DockerUnavailableError if all attempts fail."""
         for program in ("dockerd", "containerd", "runc"):
             if shutil.which(program) is None:
                 raise DockerUnavailableError(f"{program} is not installed")
@@ -97,27 +98,27 @@ class PrivateDocker:
         if self._bridge:
             candidates.insert(0, [*base, f"--bridge={self._bridge}"])
         for options in [self._options] if self._options else candidates:
-            if self._try(options):
+            if self._try_start(options):
                 self._options = options
                 return
         tail = (self.root / "dockerd.log").read_text(errors="replace")[-2000:]
         raise DockerUnavailableError(f"dockerd does not start:\n{tail}")
 
     def kill(self) -> None:
-        """SIGKILL the daemon; its containers go on."""
+        """SIGKILL the daemon. Its containers keep running."""
         assert self._daemon is not None
         self._daemon.kill()
         self._daemon.wait()
         (self.root / "docker.pid").unlink(missing_ok=True)
 
     def stop(self) -> None:
-        """End the daemon in order, as `systemctl stop docker` does."""
+        """Stop the daemon gracefully, like `systemctl stop docker`."""
         assert self._daemon is not None
         self._daemon.terminate()
         self._daemon.wait(30)
 
     def remove(self) -> None:
-        """End everything and remove the files."""
+        """Stop everything and remove the files."""
         for container in self._containers():
             self._request("DELETE", f"/containers/{container}?force=1&v=1")
         for process in (self._daemon, self._containerd):
@@ -162,7 +163,7 @@ class PrivateDocker:
             )
         _until(lambda: (folder / "c.sock").exists(), "containerd's socket")
 
-    def _try(self, options: list[str]) -> bool:
+    def _try_start(self, options: list[str]) -> bool:
         with open(self.root / "dockerd.log", "ab") as log:
             self._daemon = subprocess.Popen(
                 [
@@ -178,7 +179,7 @@ class PrivateDocker:
                 stdout=log,
                 stderr=log,
                 start_new_session=True,
-                # Some of what it tells is in its local time.
+                # It reports some timestamps in local time.
                 env={**os.environ, "TZ": "Asia/Kolkata"},
             )
         deadline = time.monotonic() + _START_S
@@ -195,7 +196,7 @@ class PrivateDocker:
 
 
 def _make_bridge() -> str:
-    """A bridge of our own, so that other daemons on the host keep theirs; "" when the host allows none."""
+    """Create a private bridge, so that other daemons keep theirs. Return "" if the host does not allow it."""
     # A daemon that has no bridge removes the machine's docker0, which others use.
     number = next(_BRIDGES)
     name = f"npd{os.getpid()}-{number}"
@@ -211,7 +212,7 @@ def _make_bridge() -> str:
 
 
 def import_image(path: str, name: str = IMAGE, *, command: list[str] | None = None) -> None:
-    """Make the test image from the host's static busybox, by `docker import`'s call. command: its CMD."""
+    """Import the host's static busybox as the test image, with `command` as its CMD."""
     busybox = shutil.which("busybox")
     if busybox is None:
         raise DockerUnavailableError("busybox-static is not installed")
@@ -252,7 +253,7 @@ def import_image(path: str, name: str = IMAGE, *, command: list[str] | None = No
 
 @pytest.fixture(scope="session")
 def private_docker() -> Iterator[PrivateDocker]:
-    """A daemon of our own, which a test may kill and start again. Fails with the reason when there can be none."""
+    """A private daemon that a test can kill and restart. Fails with the reason if it cannot start."""
     docker = PrivateDocker()
     try:
         docker.start()
@@ -266,7 +267,7 @@ def private_docker() -> Iterator[PrivateDocker]:
 
 @pytest.fixture(scope="session")
 def docker_host(request: pytest.FixtureRequest) -> str:
-    """Endpoint of a daemon that has `busybox:local`: the host's when it answers, else a private one."""
+    """The endpoint of a daemon with `busybox:local`: the host's if it responds, otherwise a private one."""
     endpoint = os.environ.get("DOCKER_HOST", "unix:///var/run/docker.sock")
     if endpoint.startswith("unix://") and answers(endpoint.removeprefix("unix://")):
         import_image(endpoint.removeprefix("unix://"))

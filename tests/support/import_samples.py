@@ -1,4 +1,4 @@
-"""The sample files with what each must do, and imports of texts without a disk."""
+"""Sample files with their expected behavior, and in-memory imports."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ NOW_NS = 1_767_225_600 * 10**9
 
 
 class Sample(NamedTuple):
-    """prints: lines of its tasks. missing: the last keys of what is not taken. port: answers with the first of these lines."""
+    """prints: task output lines. missing: the last key of each unimported path. port: serves the first output line."""
 
     prints: list[str]
     missing: str = ""
@@ -66,18 +66,18 @@ SAMPLES = {
 
 
 class Imported(NamedTuple):
-    """What an import gave."""
+    """The result of an import."""
 
     stack: Stack
     report: list[Finding]
 
     @property
     def missing(self) -> list[str]:
-        """The paths of what is not taken."""
+        """The paths that were not imported."""
         return [one.path for one in self.report if one.kind == NOT_TAKEN]
 
     def job(self, at: int = 0) -> Any:
-        """A job as the servers would keep it."""
+        """Return a job as the servers would store it."""
         return canonicalize(decode(self.stack.jobs[at].job, Job))
 
     def group(self, at: int = 0) -> Any:
@@ -85,7 +85,7 @@ class Imported(NamedTuple):
         return self.job(at).task_groups[0]
 
     def env(self, at: int = 0) -> Any:
-        """The environment of a job's first task, as a node gives it."""
+        """Return the environment of a job's first task, as a node would set it."""
         return interpolate_value(self.group(at).tasks[0].env, {"NOMAD_DC": "dc1"})
 
 
@@ -96,9 +96,9 @@ def imported(
     options: dict[str, Any] | None = None,
     **environment: str,
 ) -> Imported:
-    """Import texts as the stack `s`. They may refer to `files`, and to those beside the format's samples.
+    """Import texts as the stack `s`. They can refer to `files` and to files in the format's sample directory.
 
-    options: more fields of Inputs.
+    options: additional fields of Inputs.
     """
     named = {f"file{at}": text for at, text in enumerate(texts)}
     beside = {one.name: one.read_bytes() for one in (FOLDER / format_).iterdir()}

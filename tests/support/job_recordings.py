@@ -39,7 +39,7 @@ def wire(value: Any) -> Any:
 
 
 def small_job(**over: Any) -> dict[str, Any]:
-    """A raw job of one group and one task that is valid."""
+    """Return a valid raw job with one group and one task."""
     task = {"Name": "task", "Driver": "raw_exec", "Config": {"command": "/bin/true"}}
     group = {"Name": "group", "Tasks": [task | over.pop("task", {})], **over.pop("group", {})}
     return {"ID": "web", "Name": "web", "Type": "service", "TaskGroups": [group], **over}

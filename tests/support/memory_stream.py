@@ -66,7 +66,7 @@ class MemoryStream:
         asyncio.get_running_loop().call_later(self._delay_s, self._push)
 
     def _push(self) -> None:
-        """Hand over what the other side's window takes."""
+        """Deliver as much as the peer's window allows."""
         other = self._other
         room = self._window - len(other._inbox)
         if room > 0 and self._unsent:
@@ -103,7 +103,7 @@ class MemoryStream:
         self.break_off(ConnectionResetError("aborted"))
 
     def break_off(self, error: OSError) -> None:
-        """The connection is gone, for this end."""
+        """Fail the connection at this end."""
         if self._broken is None:
             self._broken = error
         self._changed.set()

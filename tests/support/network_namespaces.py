@@ -12,15 +12,16 @@ from nomadpy.runtime import libc
 
 
 def ip(*words: str) -> str:
-    """Run `ip` and return what it said."""
+    """Run `ip` and return its output."""
     return subprocess.run(["ip", *words], check=True, capture_output=True, text=True).stdout
 
 
 @contextlib.contextmanager
 def own_network() -> Iterator[None]:
-    """Have this thread, and the processes that it starts, in a network namespace of its own with a loopback interface.
+    """Run this thread and its children in a new network namespace with a loopback interface.
 
-    What is inside goes with the last process in it."""
+    The namespace is removed when its last process exits.
+    """
     before = os.open("/proc/thread-self/ns/net", os.O_RDONLY)
     try:
         libc.unshare(libc.CLONE_NEWNET)
@@ -42,10 +43,10 @@ def own_host() -> Iterator[None]:
 
 
 class Neighbour:
-    """Another machine: a namespace connected to the present one. Closing it takes the connection away."""
+    """A simulated host: a namespace linked to the current one. Closing it removes the link."""
 
     def __init__(self, path: Path, device: str, here: str, there: str) -> None:
-        """device: what the connection is called here. here, there: addresses with their common length, 10.0.0.1/24."""
+        """device: the local interface name. here, there: the local and remote addresses, such as 10.0.0.1/24."""
         self._path = path
         path.touch()
         subprocess.run(["unshare", f"--net={path}", "true"], check=True)
@@ -61,6 +62,5 @@ class Neighbour:
         return subprocess.run(words, check=True, capture_output=True, text=True, timeout=20).stdout
 
     def close(self) -> None:
-        """Remove it."""
         subprocess.run(["umount", str(self._path)], check=True)
         self._path.unlink()

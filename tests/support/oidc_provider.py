@@ -1,4 +1,4 @@
-"""An OpenID provider on loopback: Authlib's, with PKCE demanded, users and clients of the test, and a browser to visit it."""
+"""An Authlib OpenID provider on loopback that requires PKCE, with test users, clients and a simulated browser."""
 
 from __future__ import annotations
 
@@ -90,7 +90,7 @@ class Access(SimpleNamespace, TokenMixin):
 
 
 class Provider:
-    """What a test may change while it runs. users: claims by name. life_s: of ID tokens. client_keys: for assertions."""
+    """State that tests can change at runtime. users: claims by name. life_s: ID token TTL. client_keys: for assertions."""
 
     def __init__(self) -> None:
         self.users: dict[str, dict[str, Any]] = {}
@@ -103,7 +103,7 @@ class Provider:
         self.rotate()
 
     def rotate(self) -> None:
-        """Sign with a new key, and publish no other."""
+        """Sign with a new key, and publish only that key."""
         self.key = RSAKey.generate_key(2048, {"use": "sig"}, auto_kid=True)
 
     @property
@@ -162,7 +162,7 @@ class Provider:
 
     @contextmanager
     def serving(self, port: int = 0) -> Iterator[None]:
-        """Listen on loopback; again on the same port after a pause."""
+        """Listen on loopback, reusing the same port after a restart."""
         server = werkzeug.serving.make_server(
             "localhost", port or self.port, self.app(), threaded=True
         )
@@ -259,7 +259,7 @@ def _tokens_of(provider: Provider) -> BearerTokenValidator:
 
 
 def browse(auth_url: str, user: str, **changed: str) -> str:
-    """Log in at the provider as a browser does, and return where that sends it back to. changed: of the URL's query."""
+    """Log in as a browser would, and return the redirect target. changed: overrides for the URL's query."""
     parts = urllib.parse.urlsplit(auth_url)
     query = {**dict(urllib.parse.parse_qsl(parts.query)), **changed}
     connection = http.client.HTTPConnection(parts.hostname or "", parts.port, timeout=10)

@@ -15,7 +15,7 @@ from nomadpy.simulator.network import SimNetwork
 
 
 class Values:
-    """Applied values; b"boom" raises, as no state machine should, and b"large" where there is no memory."""
+    """Records applied values. b"boom" raises like a buggy state machine, and b"large" raises when out of memory."""
 
     def __init__(self) -> None:
         self.values: list[bytes] = []
@@ -140,7 +140,7 @@ async def cluster() -> AsyncIterator[Cluster]:
     finally:
         for member in made.members:
             await member.stop()
-        await asyncio.sleep(30)  # the silence of cut connections ends
+        await asyncio.sleep(30)  # wait for cut connections to time out
 
 
 async def until(condition: Callable[[], bool]) -> None:

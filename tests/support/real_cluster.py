@@ -1,7 +1,7 @@
-"""Real clusters for tests: daemons, tasks and containers that leave nothing behind, and short words to ask them things.
+"""Real clusters for tests, with query helpers and complete cleanup.
 
-The processes themselves are nomadpy.demo's; here is what tests need more: jobs in a line, waiting for states, and a
-cleanup that ends tasks also when the agent that held them is dead.
+nomadpy.demo runs the processes. This module adds job builders, waiting for states, and cleanup that stops tasks even if
+their agent is dead.
 """
 
 from __future__ import annotations
@@ -68,7 +68,7 @@ def _task(name: str, driver: str, config: Json, fields: Json) -> Json:
 
 
 def group(*tasks: Json, name: str = "group", count: int = 1, **fields: Any) -> Json:
-    """A task group that is healthy half a second after its start and asks for little disk."""
+    """A task group that is healthy after half a second and requests little disk."""
     return {
         "Name": name,
         "Count": count,
@@ -102,7 +102,7 @@ def on_node(name: str) -> Json:
 
 
 class RealCluster(LocalCluster):
-    """A LocalCluster with the questions that tests ask. Leaving it ends daemons, tasks and containers."""
+    """A LocalCluster with test helpers. Exiting it stops daemons, tasks and containers."""
 
     def __init__(
         self, folder: Path, docker: Docker | None, docker_hosts: Sequence[str] = (), **options: Any
@@ -120,7 +120,7 @@ class RealCluster(LocalCluster):
 
     @property
     def any_api(self) -> ApiClient:
-        """The API of some server that answers; one that was just started may not yet."""
+        """Return a client for any responsive server. One that just started may not respond yet."""
 
         def look() -> ApiClient | None:
             servers = [d for d in self.running() if d.role == "server"]
@@ -149,21 +149,21 @@ class RealCluster(LocalCluster):
     def run(
         self, wanted: Json, *, api: ApiClient | None = None, count: int | None = None
     ) -> list[Json]:
-        """Register a job, and wait until all its groups' counts run."""
+        """Register a job and wait until every group reaches its count."""
         (api or self.any_api).put("/v1/jobs", {"Job": wanted})
         if count is None:
             count = sum(g["Count"] for g in wanted["TaskGroups"])
         return self.wait_allocs(wanted["ID"], "running", count)
 
     def allocs(self, job_id: str, *, status: str = "") -> list[Json]:
-        """A job's allocations, of one client status when given."""
+        """Return a job's allocations, optionally filtered by client status."""
         found: list[Json] = self.any_api.get(f"/v1/job/{job_id}/allocations")
         return [a for a in found if not status or a["ClientStatus"] == status]
 
     def wait_allocs(
         self, job_id: str, status: str, count: int, *, seconds: float = 40
     ) -> list[Json]:
-        """A job's allocations of a client status, as soon as there are exactly `count`."""
+        """Wait for exactly `count` allocations with this client status, and return them."""
 
         def look() -> list[Json] | None:
             found = self.allocs(job_id, status=status)
@@ -176,7 +176,7 @@ class RealCluster(LocalCluster):
         return result
 
     def explain(self, job_id: str) -> str:
-        """Where a job's allocations and evaluations stand, for a failing test's text."""
+        """Describe a job's allocations and evaluations for a failure message."""
         lines = []
         for alloc in self.allocs(job_id):
             lines.append(
@@ -193,17 +193,16 @@ class RealCluster(LocalCluster):
         return "\n".join(lines)
 
     def alloc(self, alloc_id: str) -> Json:
-        """One allocation."""
         found: Json = self.any_api.get(f"/v1/allocation/{alloc_id}")
         return found
 
     def logs(self, alloc: Json, *, task: str = "main", kind: str = "stdout") -> str:
-        """All of a task's log."""
+        """Return a task's full log."""
         path = f"/v1/client/fs/logs/{alloc['ID']}"
         return str(self.any_api.get(path, task=task, type=kind, plain="true"))
 
     def wait_log(self, alloc: Json, text: str, *, seconds: float = 20, **which: str) -> str:
-        """A task's log, as soon as it holds `text`."""
+        """Wait until a task's log contains `text`, and return the log."""
 
         def look() -> str:
             found = self.logs(alloc, **which)
@@ -216,7 +215,7 @@ class RealCluster(LocalCluster):
         return self.daemon(alloc["NodeName"]).folder / "data" / "alloc" / alloc["ID"] / "alloc"
 
     def stop_job(self, job_id: str, *, seconds: float = 30) -> None:
-        """Stop a job, and wait until its tasks have ended."""
+        """Stop a job and wait until its tasks have exited."""
         self.any_api.delete(f"/v1/job/{job_id}")
         until(
             lambda: all(a["ClientStatus"] in TERMINAL for a in self.allocs(job_id)),
@@ -225,7 +224,7 @@ class RealCluster(LocalCluster):
         )
 
     def container(self, alloc: Json) -> Json:
-        """What Docker says of the allocation's only container."""
+        """Return Docker's description of the allocation's only container."""
         assert self.docker is not None
         with contextlib.closing(self.docker.client()) as client:
             found = client.containers.list(all=True, filters={"label": f"{LABEL}={alloc['ID']}"})
@@ -233,10 +232,10 @@ class RealCluster(LocalCluster):
             attrs: Json = found[0].attrs
             return attrs
 
-    # -- the end ------------------------------------------------------------------------------------------
+    # -- cleanup --
 
     def remove(self) -> None:
-        """End all that the cluster started, whoever holds it now, and remove its files."""
+        """Stop everything that the cluster started, including orphans, and remove its files."""
         self.stop()
         if self.docker is not None:
             _remove_containers(self.docker, allocations_below(self.folder))
@@ -278,7 +277,7 @@ def _remove_containers(docker: Docker, alloc_ids: set[str]) -> None:
 
 
 def processes_in(alloc_ids: set[str]) -> list[int]:
-    """Processes of these allocations' tasks, as this machine numbers them."""
+    """Return the host PIDs of these allocations' tasks."""
     found = set()
     for folder in control_groups(alloc_ids):
         with contextlib.suppress(FileNotFoundError):

@@ -1,6 +1,7 @@
-"""A real agent that is killed at random moments, and what must hold of its tasks and of the host after each.
+"""Kill a real agent at random times, and check its tasks and the host after each kill.
 
-One seed is one order of jobs, changes and waits. When within a start or stop a kill strikes is the machine's chance as well.
+The seed determines the order of jobs, changes and waits. The exact point of a kill also depends on the machine's
+timing.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ LEASES = Path("/var/lib/cni/networks") / BRIDGE
 MAX_JOBS = 3
 SETTLED_S = 180.0
 RESTARTS = {"Attempts": 50, "Interval": 3600 * SECOND, "Delay": SECOND // 10, "Mode": "fail"}
-# The shell hears the signal at once; a first process of a container would not.
+# The shell handles the signal immediately; a container's PID 1 would otherwise ignore it.
 WAITS = "trap 'exit 0' TERM INT; sleep 100000 & wait"
 
 PREFIX = f"survive-{os.getpid()}-"
@@ -52,7 +53,7 @@ Pids = dict[tuple[str, str], tuple[int, int]]
 
 
 class Host:
-    """A network, a Docker daemon and one agent with its server, apart from the machine's own."""
+    """An isolated network, Docker daemon, and agent with its server."""
 
     def __init__(self, docker: Docker, cluster: RealCluster) -> None:
         self.docker = docker
@@ -62,7 +63,7 @@ class Host:
 
     @property
     def agent(self) -> int:
-        """The agent's process."""
+        """The agent's PID."""
         return self.cluster.clients[0].pid
 
     def containers(self) -> list[str]:
@@ -74,7 +75,7 @@ class Host:
 
 @contextlib.contextmanager
 def host(*, disk_mb: int = 0) -> Iterator[Host]:
-    """See Host. Leaving it removes everything. disk_mb: of a disk of the agent's own, which can be full; 0 for none."""
+    """Yield a Host and remove it on exit. disk_mb: the size of the agent's own disk, or 0 for none."""
     with own_network(), contextlib.ExitStack() as undo:
         folder = Path(tempfile.mkdtemp(prefix="nomadpy-survive-"))
         undo.callback(remove_folder, folder)
@@ -104,7 +105,7 @@ def host(*, disk_mb: int = 0) -> Iterator[Host]:
 
 
 class Census(msgspec.Struct, frozen=True, kw_only=True):
-    """What is on the host. leases: addresses that are taken on the bridge."""
+    """The resources on the host. leases: the bridge addresses in use."""
 
     containers: list[str] = []
     processes: list[str] = []
@@ -118,7 +119,7 @@ EMPTY = Census()
 
 
 def census(here: Host) -> Census:
-    """Count everything that tasks bring with them."""
+    """Count every resource that tasks create."""
     agent = here.cluster.clients[0]
     names = [
         one["ServiceName"]
@@ -138,16 +139,16 @@ def census(here: Host) -> Census:
 
 
 class Survival:
-    """Jobs of all drivers that come, change and go, while the agent is killed."""
+    """Adds, updates and removes jobs of every driver while killing the agent."""
 
     def __init__(self, here: Host, seed: int, artifact: str) -> None:
-        """artifact: where a task's file is."""
+        """artifact: the source of the tasks' artifact."""
         self.host = here
         self._source = random.Random(seed)
         self._artifact = artifact
         self._jobs: dict[str, tuple[int, int]] = {}
         self.pids: Pids = {}
-        """The first process of each task when all was as wanted last."""
+        """Each task's main PID when the host last converged."""
 
     def start(self) -> None:
         """Start one job and wait for it."""
@@ -155,7 +156,7 @@ class Survival:
         self.check("the first start")
 
     def moment(self) -> str:
-        """Change something, kill the agent, start it again, and check all. Returns what it did."""
+        """Make a change, kill and restart the agent, and check everything. Return a description."""
         told = self._change()
         wait_s = self._source.choice((0.0, 0.3, 1.0, 2.0, 4.0)) * self._source.random()
         time.sleep(wait_s)
@@ -168,14 +169,14 @@ class Survival:
         return told
 
     def check(self, told: str) -> None:
-        """Wait until the host runs what is wanted; tasks that ran before must be the same processes."""
+        """Wait for the desired tasks to run. Existing tasks must keep their PIDs."""
         now = self._settled(told)
         anew = {key: (pid, now[key]) for key, pid in self.pids.items() if now.get(key, pid) != pid}
         assert not anew, f"{told}: tasks that should have survived started anew: {anew}"
         self.pids = now
 
     def expect_new_processes(self, *tasks: str) -> None:
-        """These tasks' processes were ended with a part of the host, so they are no longer the same ones."""
+        """Allow new PIDs for these tasks, which were killed along with part of the host."""
         self.pids = {key: pid for key, pid in self.pids.items() if key[1] not in tasks}
 
     def end(self) -> None:
@@ -221,10 +222,10 @@ class Survival:
         del self._jobs[name]
         self.host.cluster.any_api.delete(f"/v1/job/{name}")
 
-    # -- what holds -------------------------------------------------------------------------------
+    # -- invariants --
 
     def _settled(self, told: str) -> Pids:
-        """The first process of every task, as soon as exactly those run that are wanted."""
+        """Wait until exactly the desired tasks run, and return their main PIDs."""
         seen = ""
 
         def look() -> list[Pids]:
@@ -258,7 +259,7 @@ class Survival:
 
 
 def running() -> Pids:
-    """The first process of every task that runs on this machine."""
+    """Return the main PID of every task on this machine."""
     return {(one.alloc, one.task): one.identity for one in live_tasks(PREFIX)}
 
 
@@ -282,19 +283,19 @@ def everything(name: str, image: str, artifact: str, *, tag: int = 0, env: int =
 
 
 def collect(here: Host) -> None:
-    """Have servers and agent remove what has ended, and wait until the agent has nothing."""
+    """Run garbage collection on the servers and the agent, and wait until the agent is empty."""
     api = here.cluster.any_api
 
     def look() -> bool:
         api.put("/v1/system/gc", {})
         return not allocations_below(here.cluster.clients[0].folder)
 
-    # Directories of which the agent knows nothing are looked for once a minute.
+    # The agent scans for orphaned directories once a minute.
     until(look, seconds=100, what="the agent to remove all allocations", every_s=0.5)
 
 
 def quiet(here: Host) -> Census:
-    """What is on the host when no task is; supervisors leave some seconds after their last task."""
+    """Return the census of an idle host. Supervisors exit a few seconds after their last task."""
 
     def look() -> Census | None:
         found = census(here)
@@ -305,7 +306,7 @@ def quiet(here: Host) -> Census:
 
 
 def assert_back_to(before: Census, here: Host, *, seconds: float = 60) -> None:
-    """Wait until the host is as before. The service proxy ends half a minute after the last service."""
+    """Wait until the host matches `before`. The service proxy exits 30 seconds after the last service."""
     after = before
 
     def look() -> bool:
@@ -319,7 +320,7 @@ def assert_back_to(before: Census, here: Host, *, seconds: float = 60) -> None:
 
 
 def differences(before: Census, after: Census) -> list[str]:
-    """What is there that was not, and what is missing, by kind."""
+    """Return the added and missing resources, by kind."""
     found = []
     old, new = (_flat(msgspec.to_builtins(one)) for one in (before, after))
     for kind, things in new.items():
@@ -333,7 +334,7 @@ def _flat(told: Json) -> Json:
 
 
 def _is_task(pid: int, agent: int) -> bool:
-    """Whether a process is a task's or its supervisor; the agent and the server of its forks are not."""
+    """Whether a process belongs to a task or its supervisor, rather than the agent or its fork server."""
     try:
         return pid != agent and (
             "/alloc/" in str(Path(f"/proc/{pid}/cwd").readlink())

@@ -11,7 +11,7 @@ from pathlib import Path
 
 
 class WebFiles:
-    """base: its address. files: body by path. headers: of answers with files or a status. asked: the paths and headers of all requests."""
+    """base: the URL. files: bodies by path. headers: sent with files and statuses. asked: each request's path and headers."""
 
     def __init__(self) -> None:
         self.base = ""
@@ -57,7 +57,7 @@ def serving() -> Iterator[WebFiles]:
             self.wfile.write(body)
 
         def git(self) -> None:
-            """git's own program for servers, called as CGI."""
+            """Run Git's HTTP backend as CGI."""
             path, _, query = self.path.partition("?")
             body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
             done = subprocess.run(

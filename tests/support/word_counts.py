@@ -1,4 +1,4 @@
-"""Text to count words in, and a node's death, for the tests of MapReduce and Spark."""
+"""Word count input and node failures for the MapReduce and Spark tests."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ LOOPBACK = 'client {\n  network_interface = "lo"\n}\n'
 
 
 def write_text(path: Path, lines: int) -> Counter[str]:
-    """Write lines of ten words, and return the count of a single process."""
+    """Write lines of ten words, and return the expected counts."""
     chance = random.Random(lines)
     words = [f"{stem}{number}" for stem in ("word", "Wörter", "語") for number in range(300)]
     path.write_text("".join(" ".join(chance.choices(words, k=10)) + "\n" for _ in range(lines)))
@@ -21,7 +21,7 @@ def write_text(path: Path, lines: int) -> Counter[str]:
 
 
 def counts_in(text: str) -> Counter[str]:
-    """Lines of a word, a tab and its count. No word may come twice."""
+    """Parse tab-separated words and counts. Words must be unique."""
     rows = [line.split("\t") for line in text.splitlines()]
     assert len(rows) == len(dict(rows))
     return Counter({word: int(count) for word, count in rows})

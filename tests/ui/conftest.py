@@ -1,6 +1,7 @@
-"""A cluster with access control and a browser, which the tests of one file share.
+"""A browser and a cluster with ACLs, shared by the tests in one file.
 
-Not of the session: an event loop runs as long as the browser's driver does, and async tests of other files could not begin theirs.
+They are not session-scoped, because the browser driver's event loop would prevent async tests in other files from
+starting their own.
 """
 
 from __future__ import annotations
@@ -52,7 +53,7 @@ def browser() -> Iterator[Browser]:
 
 @contextlib.contextmanager
 def _opened(browser: Browser, token: str = "") -> Iterator[tuple[Page, list[str]]]:
-    """A tab, and the faults of the program in it; windows that nobody asked for are faults, too."""
+    """Yield a tab and its page errors, which include unexpected dialogs."""
     context = browser.new_context(viewport=WIDE)
     context.set_default_timeout(PATIENCE_MS)
     if token:
@@ -64,7 +65,7 @@ def _opened(browser: Browser, token: str = "") -> Iterator[tuple[Page, list[str]
     tab.on("dialog", lambda dialog: faults.append(f"dialog: {dialog.message}"))
     tab.on(
         "console",
-        # A refusal is an answer, which pages show.
+        # A rejected request is a normal response that pages display.
         lambda said: (
             faults.append(said.text)
             if said.type == "error" and "Failed to load resource" not in said.text
@@ -77,7 +78,7 @@ def _opened(browser: Browser, token: str = "") -> Iterator[tuple[Page, list[str]
 
 @pytest.fixture
 def stranger(browser: Browser) -> Iterator[Page]:
-    """A tab of somebody who has no token yet. Faults fail the test."""
+    """A tab without a token. Page errors fail the test."""
     with _opened(browser) as (tab, faults):
         yield tab
         assert faults == []
@@ -85,7 +86,7 @@ def stranger(browser: Browser) -> Iterator[Page]:
 
 @pytest.fixture
 def page(stage: Stage, browser: Browser) -> Iterator[Page]:
-    """A tab of somebody who is signed in."""
+    """A signed-in tab."""
     with _opened(browser, stage.api.token) as (tab, faults):
         yield tab
         assert faults == []
@@ -99,7 +100,7 @@ def _kept(stage: Stage, browser: Browser) -> Iterator[tuple[Page, list[str]]]:
 
 @pytest.fixture
 def reader(_kept: tuple[Page, list[str]]) -> Iterator[Page]:
-    """The same, for tests that only look: they share one tab, which is quicker than one for each."""
+    """A signed-in tab that read-only tests share for speed."""
     tab, faults = _kept
     faults.clear()
     tab.set_viewport_size(WIDE)

@@ -1,4 +1,4 @@
-"""What operators do in the web interface: nodes, services, events, variables, access, backups."""
+"""Operator tasks in the web UI: nodes, services, events, variables, ACLs and backups."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def _confirm(page: Page, button: str) -> None:
     page.get_by_role("dialog").get_by_role("button", name=button).click()
 
 
-def test_a_node_is_closed_and_opened(stage: Stage, page: Page) -> None:
+def test_node_eligibility_is_toggled(stage: Stage, page: Page) -> None:
     page.goto(stage.at("/clients"))
     page.get_by_role("main").get_by_role("link", name=re.compile("^[^T]")).first.click()
     page.get_by_text("Allocated", exact=True).wait_for()
@@ -37,7 +37,7 @@ def test_a_node_is_closed_and_opened(stage: Stage, page: Page) -> None:
     stage.api.delete("/v1/job/quick", purge="true")
 
 
-def test_the_topology_marks_the_allocations_of_a_name(stage: Stage, page: Page) -> None:
+def test_topology_highlights_allocations_by_name(stage: Stage, page: Page) -> None:
     page.goto(stage.at("/topology"))
     page.get_by_placeholder("Highlight allocations").fill("WEB.")
     expect(page.get_by_text("2 highlighted")).to_be_visible()
@@ -45,7 +45,7 @@ def test_the_topology_marks_the_allocations_of_a_name(stage: Stage, page: Page) 
     expect(page.locator(".pointed")).to_contain_text("web.group[")
 
 
-def test_events_are_filtered_and_wait_while_paused(stage: Stage, page: Page) -> None:
+def test_events_are_filtered_and_buffered_while_paused(stage: Stage, page: Page) -> None:
     page.goto(stage.at("/events"))
     page.get_by_placeholder("Filter events").fill("JobRegistered calm")
     page.get_by_text("No matches").wait_for()
@@ -59,7 +59,9 @@ def test_events_are_filtered_and_wait_while_paused(stage: Stage, page: Page) -> 
     stage.api.delete("/v1/job/calm", purge="true")
 
 
-def test_a_variable_is_masked_and_nobody_is_overwritten(stage: Stage, page: Page) -> None:
+def test_variable_is_masked_and_concurrent_edits_are_not_overwritten(
+    stage: Stage, page: Page
+) -> None:
     page.goto(stage.at("/variables"))
     page.get_by_role("link", name="app/").click()
     page.get_by_role("link", name="db", exact=True).click()
@@ -109,7 +111,7 @@ def test_a_key_is_created_edited_without_overwriting_and_deleted(stage: Stage, p
     page.get_by_text("No keys in this folder").wait_for()
 
 
-def test_a_token_shows_its_secret_once_and_what_it_lacks(
+def test_token_shows_its_secret_once_and_its_missing_permissions(
     stage: Stage, page: Page, stranger: Page
 ) -> None:
     page.goto(stage.at("/administration/policies"))
@@ -171,7 +173,7 @@ def test_a_snapshot_is_saved(stage: Stage, page: Page) -> None:
     assert saved.value.path().stat().st_size > 1000
 
 
-def test_a_running_fault_is_shown_and_only_the_right_stops_it(
+def test_running_fault_is_shown_and_stopping_it_needs_permission(
     stage: Stage, page: Page, stranger: Page
 ) -> None:
     api = stage.api

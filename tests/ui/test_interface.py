@@ -1,4 +1,4 @@
-"""The web interface in Chromium, against an agent with access control."""
+"""The web UI in Chromium, against an agent with ACLs."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ def test_a_crashing_job_shows_its_cause_on_every_page(stage: Stage, page: Page) 
     stage.api.delete("/v1/job/crash", purge="true")
 
 
-def test_the_keyboard_goes_on_where_a_link_leads(stage: Stage, page: Page) -> None:
+def test_keyboard_focus_follows_links(stage: Stage, page: Page) -> None:
     page.goto(stage.at("/jobs"))
     link = page.get_by_role("link", name=HARMLESS, exact=True)
     link.wait_for()
@@ -89,7 +89,7 @@ def test_the_keyboard_goes_on_where_a_link_leads(stage: Stage, page: Page) -> No
     expect(page.get_by_role("button", name="Stop")).to_be_focused()
 
 
-def test_what_users_write_stays_text(stage: Stage, page: Page) -> None:
+def test_user_input_is_rendered_as_text(stage: Stage, page: Page) -> None:
     page.goto(stage.at("/jobs/{job}"))
     # Name, description and meta; an image or a window that it opens would fail the fixture.
     # The check has this name too, and appears in the job's health once it has failed.
@@ -99,7 +99,7 @@ def test_what_users_write_stays_text(stage: Stage, page: Page) -> None:
     assert page.get_by_text("run me").count() == 0
 
 
-def test_a_token_or_a_link_that_works_once_signs_in(stage: Stage, stranger: Page) -> None:
+def test_sign_in_with_a_token_or_one_time_link(stage: Stage, stranger: Page) -> None:
     stranger.goto(stage.at("/jobs"))
     stranger.get_by_role("main").get_by_role("link", name="Sign in", exact=True).click()
     stranger.get_by_label("Secret ID").fill("no token")
@@ -157,7 +157,7 @@ def test_a_job_is_planned_run_scaled_changed_and_reverted(stage: Stage, page: Pa
     page.get_by_role("button", name="Purge").wait_for()
 
 
-def test_a_task_is_followed_and_entered(stage: Stage, page: Page) -> None:
+def test_task_logs_and_exec_work(stage: Stage, page: Page) -> None:
     page.goto(stage.at("/allocations/{alloc}/logs"))
     log = page.get_by_label("stdout of main")
     expect(log).to_contain_text(f"{HARMLESS}\nlater")
@@ -175,7 +175,7 @@ def test_a_task_is_followed_and_entered(stage: Stage, page: Page) -> None:
 
 
 @pytest.mark.filterwarnings("ignore::authlib.deprecate.AuthlibDeprecationWarning")
-def test_an_identity_provider_signs_in(stage: Stage, stranger: Page) -> None:
+def test_sign_in_with_an_identity_provider(stage: Stage, stranger: Page) -> None:
     provider = Provider()
     provider.users = {"alice": {"groups": []}}
     site = stage.address.replace("127.0.0.1", "localhost")

@@ -25,7 +25,7 @@ PROMISED = Path(__file__).parent / "promised.txt"
 DRIVER_TYPES = "DriverFingerprint ExecOutput ExitResult Started TaskConfig TaskHandle TaskNotFoundError".split()
 
 Names = dict[str, set[str]]
-"""Each thing with its parts, such as a command with its flags."""
+"""Each name with its parts, such as a command with its flags."""
 Rows = Iterator[tuple[str, set[str]]]
 
 
@@ -43,13 +43,13 @@ def _commands() -> Rows:
 def _routes() -> Rows:
     for module in (*_MODULES, ui):
         for route in module.ROUTES:
-            # A route for any method refuses requests, or passes them on: only its path is promised.
+            # A catch-all route rejects or forwards requests, so only its path is guaranteed.
             yield (
                 "route " + re.sub(r"\{.*?\}", "{}", route.path),
                 set(route.methods.split()) - {"*"},
             )
         if module.__name__.endswith(".jobs"):
-            # The id of a job may hold slashes, so these are not in the router.
+            # Job IDs can contain slashes, so these are not in the router.
             yield from ((f"route /v1/job/{{}}/{end}", {"GET"}) for end in module._READS)
             yield from (
                 (f"route /v1/job/{{}}/{end}", set(methods))
@@ -78,7 +78,7 @@ def _drivers() -> Rows:
 
 
 def present() -> Names:
-    """The names of this code."""
+    """Return the names in the current code."""
     names: Names = {}
     for thing, parts in (
         *_commands(),
@@ -98,7 +98,7 @@ def promised() -> Names:
 
 
 def record() -> None:
-    """Add the present names to the promised ones."""
+    """Add the current names to promised.txt."""
     names = promised()
     for thing, parts in present().items():
         names.setdefault(thing, set()).update(parts)

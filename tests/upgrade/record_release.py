@@ -1,8 +1,8 @@
-"""Let a release write a data folder, and keep it with what its API told: record_release.py SOURCE NAME.
+"""Record a release's data directory and API responses: record_release.py SOURCE NAME.
 
-SOURCE is a folder with the release's packages (`git archive COMMIT nomadpy agent | tar -x -C SOURCE`). The result,
-recorded/NAME.tar.xz, holds the data directory, a saved snapshot, CSI storage and told.json.
-Everything in it, keys included, was made for it.
+SOURCE is a directory with the release's packages (`git archive COMMIT nomadpy agent | tar -x -C SOURCE`). The result,
+recorded/NAME.tar.xz, contains the data directory, a saved snapshot, CSI storage and told.json. All of it, including the
+keys, is generated for the recording.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ def _job(job_id: str, script: str, kind: str = "service", **fields: Any) -> dict
 
 
 def write(api: ApiClient) -> None:
-    """What an operator and users would leave: finished work of every kind, versions, variables, a volume."""
+    """Store typical data: finished jobs of every type, versions, variables and a volume."""
 
     def register(job: dict[str, Any]) -> None:
         api.put("/v1/jobs", {"Job": job})
@@ -143,7 +143,7 @@ def write(api: ApiClient) -> None:
 
 
 def attend(api: ApiClient) -> None:
-    """What the life of a service has beyond Nomad: dependencies, queues, a proxy port, a scaling policy, a rollback."""
+    """Store our service extensions: dependencies, queues, a proxy port, a scaling policy and a rollback."""
     depends = [{"Job": "report", "Condition": "complete"}]
     api.put("/v1/jobs", {"Job": _job("summary", "true", "batch", DependsOn=depends)})
     queue = {"MetaRequired": ["to"], "MaxRunning": 1, "ConcurrencyKey": "to"}
@@ -172,7 +172,7 @@ def attend(api: ApiClient) -> None:
 
 
 def share(api: ApiClient) -> None:
-    """What several people need who share a cluster: a namespace with a quota, and everything about tokens."""
+    """Store multi-tenant data: a namespace with a quota, and all ACL objects."""
     region = {"Region": "global", "RegionLimit": {"CPU": 500, "MemoryMB": 256}}
     api.put("/v1/quota", {"Name": "small", "Description": "for tests", "Limits": [region]})
     claims = {

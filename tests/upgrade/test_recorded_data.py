@@ -1,4 +1,4 @@
-"""What a release has stored opens whole: the data folder of a node, and a saved snapshot."""
+"""Every release's data directory and saved snapshot load without data loss."""
 
 from __future__ import annotations
 
@@ -23,11 +23,11 @@ from tests.support.real_cluster import job, shell
 from tests.support.upgrade.one_node import TOKEN, run_csi_plugin, running, told
 
 RECORDED = sorted((Path(__file__).parent / "recorded").glob("*.tar.xz"))
-# What a node says of itself anew at each start, and what follows from it.
+# Fields that a node reports at each start, and those derived from them.
 OF_THE_MOMENT = {"/v1/nodes"}
 # An agent reports its allocations again after a restart.
 WRITTEN_ANEW = {"ModifyIndex", "ModifyTime"}
-# A blocked evaluation is tried again on the nodes of this machine, and a deployment says what came of it.
+# Blocked evaluations are retried on this machine's nodes, and deployments report the result.
 TRIED_AGAIN = {"SnapshotIndex", "ClassEligibility", "FailedTGAllocs", "WaitsFor"}
 
 LATEST = Path(__file__).parent / "recorded/d3f5f84.tar.xz"
@@ -42,9 +42,9 @@ pytestmark = pytest.mark.real_time
     ids=lambda file: file.name.partition(".")[0],
 )
 def stored(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Path]:
-    """A folder with `data`, `saved.snap` and `told.json` of a release."""
+    """A directory with a release's `data`, `saved.snap` and `told.json`."""
     with tarfile.open(request.param) as archive:
-        # The Python of Debian 12 has no filters.
+        # Debian 12's Python has no extraction filters.
         archive.extraction_filter = getattr(tarfile, "tar_filter", None)
         archive.extractall(tmp_path)
     with own_host():
@@ -53,7 +53,7 @@ def stored(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Path]:
 
 
 def missing(was: Any, now: Any, at: str = "") -> list[str]:
-    """Where `now` lacks or changes something of `was`. It may have more: fields of later releases, evaluations of this start."""
+    """Return where `now` lacks or changes part of `was`. Newer fields and new evaluations are allowed."""
     if isinstance(was, dict) and isinstance(now, dict):
         kept = was.keys() - WRITTEN_ANEW
         if was.get("Status") == "blocked" or "WaitsFor" in was:
@@ -84,7 +84,7 @@ def missing(was: Any, now: Any, at: str = "") -> list[str]:
 
 
 def token_of(recorded: dict[str, Any]) -> str:
-    """What the recorded node was asked with."""
+    """Return the token that was used for the recording."""
     return TOKEN if "/v1/acl/tokens" in recorded else ""
 
 
@@ -103,14 +103,14 @@ def check(recorded: dict[str, Any], now: dict[str, Any]) -> None:
 
 
 def check_soon(recorded: dict[str, Any], api: ApiClient) -> None:
-    """A node that returns has its jobs evaluated, and finished ones are pending meanwhile."""
+    """A returning node triggers evaluations, which briefly make finished jobs pending."""
     with contextlib.suppress(TimeoutError):
         until(lambda: not lost_of(recorded, told(api)), seconds=20, what="the recorded answers")
         return
     check(recorded, told(api))
 
 
-def test_a_nodes_data_folder_opens_whole(stored: Path) -> None:
+def test_data_directory_loads_without_loss(stored: Path) -> None:
     recorded = json.loads((stored / "told.json").read_text())
     assert len(recorded) > 40
     node = recorded["/v1/nodes"][0]["ID"]
@@ -118,7 +118,7 @@ def test_a_nodes_data_folder_opens_whole(stored: Path) -> None:
         assert [n["ID"] for n in api.get("/v1/nodes")] == [node]
         check_soon(recorded, api)
         assert api.put("/v1/cluster/finalize", {})["LogFormat"] == HIGHEST
-    # And once more, from what this version has written.
+    # Repeat with the data that this version wrote.
     with running(stored / "data", token=token_of(recorded)) as api:
         check_soon(recorded, api)
 
@@ -157,9 +157,9 @@ def test_a_saved_snapshot_passes_verification(stored: Path) -> None:
         assert verify(file, Keyring())["Variables"] >= len(recorded["/v1/vars"]) > 0
 
 
-def test_a_saved_snapshot_is_restored_whole(stored: Path) -> None:
+def test_saved_snapshot_restores_without_loss(stored: Path) -> None:
     recorded = json.loads((stored / "told.json").read_text())
-    # Files of allocations are not in a snapshot, and what lets machines join is the new cluster's own.
+    # Snapshots have no allocation files, and the new cluster keeps its own join credentials.
     not_restored = ("/v1/client/", "/v1/cluster/")
     kept = {
         path: answer

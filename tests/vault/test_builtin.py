@@ -49,7 +49,7 @@ async def test_the_vault_block_is_optional():
         (f'secret "kv/{"." * 50}a"', "longer than 128 characters"),
     ],
 )
-async def test_what_cannot_be_served_is_explained(call, words):
+async def test_unsupported_requests_are_explained(call, words):
     world, alloc = VaultWorld(BUILTIN), using_vault(f"{{{{ {call} }}}}")
     world.shelf.denied.add("vault/kv/denied")
     async with world.running():

@@ -258,7 +258,7 @@ def secret_block(path, **config):
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
-async def test_a_task_that_cannot_start_says_why_without_revealing_secrets(alloc, words):
+async def test_a_task_that_cannot_start_reports_why_without_revealing_secrets(alloc, words):
     world = VaultWorld(VaultCluster(enabled=True, cert_file="agent.pem"))
     world.vault.denied.add("secret/data/denied")
     world.vault.secrets["big"] = {"a": "x" * (1 << 20)}

@@ -1,4 +1,4 @@
-"""docs/openapi.json and docs/reference/api.md are what the routes and structs say, and what a real Nomad answers fits them."""
+"""docs/openapi.json and docs/reference/api.md match the routes, the structs and real Nomad responses."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def test_the_document_lists_pages_filters_and_waits_only_where_they_work() -> No
 
 
 def recorded() -> list[Any]:
-    """Exchanges with a real Nomad that ended well, in JSON."""
+    """Return the successful JSON exchanges with a real Nomad."""
     exchanges = [
         json.loads(line)
         for file in sorted(REFERENCE.glob("*.jsonl"))
@@ -57,7 +57,7 @@ def recorded() -> list[Any]:
     ]
 
 
-def test_what_a_real_nomad_answers_fits_the_document() -> None:
+def test_real_nomad_responses_match_the_document() -> None:
     document = strict(openapi())
     looked_at, faults = 0, list[str]()
     for exchange in recorded():

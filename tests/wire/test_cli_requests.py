@@ -1,7 +1,7 @@
-"""A real dev agent answers what Nomad's own command line sends: cli_requests.jsonl, in order.
+"""Replay the Nomad CLI's requests from cli_requests.jsonl, in order, against a real dev agent.
 
-`command` made the request; `status`, and `text` (the whole body) or `holds` (a part of its JSON) are the right answer. `keep` names parts
-of an answer for later rows, which write them in braces.
+`command` sent the request. The expected response is `status`, plus `text` (the full body) or `holds` (a subset of its
+JSON). `keep` saves parts of a response, which later rows reference in braces.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ JOB = {"ID": "web", "Type": "batch", "TaskGroups": [{"Name": "g", "Tasks": [TASK
 
 
 def finished_alloc(address: str) -> str:
-    """Run a job whose task prints three lines and return its allocation, which has ended."""
+    """Run a job that prints three lines, and return its finished allocation."""
     assert requests.put(f"{address}/v1/jobs", json={"Job": JOB}, timeout=10).ok
     deadline = time.monotonic() + 30
     while time.monotonic() < deadline:
@@ -41,7 +41,7 @@ def finished_alloc(address: str) -> str:
 
 
 def filled(value: Any, names: dict[str, str]) -> Any:
-    """A part of a row with its names put in."""
+    """Substitute saved values into part of a row."""
     text = json.dumps(value)
     for name, known in names.items():
         text = text.replace(f"{{{name}}}", known)

@@ -1,4 +1,4 @@
-"""The comparator itself: what it must notice, and what honest servers may differ in."""
+"""The differences that the comparator must detect, and those that it allows."""
 
 from __future__ import annotations
 
@@ -37,24 +37,24 @@ def test_a_missing_exchange_is_a_failure(tmp_path: pathlib.Path) -> None:
     assert counts.failures[0].startswith(SCENARIO[0]["name"])
 
 
-def test_another_status_is_noticed() -> None:
+def test_different_status_is_detected() -> None:
     other = copy.deepcopy(READ)
     other["response"]["status"] = 201
     assert ("status" in {what for what, _ in judge(READ, other)}) is True
 
 
-def test_a_missing_header_is_noticed() -> None:
+def test_missing_header_is_detected() -> None:
     other = copy.deepcopy(READ)
     del other["response"]["headers"]["X-Nomad-Index"]
     assert ("header", "X-Nomad-Index missing") in judge(READ, other)
 
 
-def test_another_kind_and_another_value_are_noticed() -> None:
+def test_different_type_or_value_is_detected() -> None:
     assert {w for w, _ in judge(READ, changed(Priority="50"))} == {"type"}
     assert {w for w, _ in judge(READ, changed(Priority=51))} == {"value"}
 
 
-def test_a_dropped_field_is_noticed() -> None:
+def test_dropped_field_is_detected() -> None:
     other = copy.deepcopy(READ)
     del other["response"]["body"]["NodePool"]
     assert ("missing", ".NodePool") in judge(READ, other)
@@ -64,7 +64,7 @@ def test_ids_indexes_and_times_may_differ() -> None:
     assert judge(READ, changed(CreateIndex=99, SubmitTime=1795393293234519600, ModifyIndex=7)) == []
 
 
-def test_null_against_an_empty_list_is_only_soft() -> None:
+def test_null_versus_empty_list_is_a_soft_difference() -> None:
     assert list(differences(None, [], ".Spreads", "Spreads")) == [
         ("empty-kind", ".Spreads: null != []")
     ]

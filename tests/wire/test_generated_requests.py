@@ -1,6 +1,6 @@
-"""Requests made from docs/openapi.json: whatever is sent, an agent answers as the document says, and never by accident.
+"""Requests generated from docs/openapi.json always get documented responses, and never an unhandled error.
 
-The agent runs no task but those of the mock driver, and is not asked for what would make it call an address.
+The agent runs only mock driver tasks, and gets no request that would make it connect to an address.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ ENDLESS = (
 )
 """Streams; they have tests of their own."""
 NOT_SENT = ("region", "index", "wait")
-"""There is one region, and each of the others would only wait."""
+"""There is only one region, and the other parameters would just block."""
 ORDER = ("GET", "POST", "PUT", "DELETE")
 OPERATIONS = sorted(
     (
@@ -84,7 +84,7 @@ NEVER_WELL = (
     "/v1/recommendation/",
     "/v1/node/pool/{pool}/scaling",
 )
-"""Reads of what this agent has none of, or that need a name which no document can tell."""
+"""Reads of objects that this agent lacks, or whose names cannot be derived from the document."""
 
 JOB = {
     "ID": "web",
@@ -106,12 +106,12 @@ MADE = {
     "acl/token": {"Name": "spare", "Type": "client", "Policies": ["default"]},
 }
 NARROWING = tuple("filter next_token per_page prefix namespace node_id server_id nodes".split())
-"""Parameters with which there is nothing, or an error, when they are made up."""
+"""Parameters whose random values give an empty result or an error."""
 IN_BODIES = {"JobID": "job", "DeploymentID": "deployment", "NodeID": "node"}
 
 
 class Agent(NamedTuple):
-    """session: of somebody who may do everything."""
+    """session: has full permissions."""
 
     address: str
     session: requests.Session
@@ -122,7 +122,7 @@ class Agent(NamedTuple):
 
 @pytest.fixture(scope="module")
 def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Agent]:
-    """A development agent with a job that runs, and some of everything else."""
+    """A dev agent with a running job and sample objects of every other kind."""
     http, rpc, serf = free_ports(3)
     config = {
         "ports": {"http": http, "rpc": rpc, "serf": serf},
@@ -137,7 +137,7 @@ def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Agent]:
         for path, body in MADE.items():
             answer = session.put(f"{address}/v1/{path}", json=body, timeout=ANSWER_S)
             assert answer.ok, answer.text
-        # Each answer comes as soon as there is something.
+        # Each query blocks until it has a result.
         for path in ("allocations", "deployments"):
             session.get(f"{address}/v1/{path}?index=1&wait=20s", timeout=30)
         yield Agent(address, session)
@@ -145,7 +145,7 @@ def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Agent]:
 
 @pytest.fixture(scope="module")
 def names(agent: Agent) -> dict[str, str]:
-    """Of what exists, by the names that paths have for it."""
+    """The names of existing objects, by path parameter."""
     found = {"job": "web", "path": "app", "pool": "spare", "name": "default"}
     for name, path in (
         ("node", "nodes"),
@@ -160,7 +160,7 @@ def names(agent: Agent) -> dict[str, str]:
 
 @pytest.fixture(scope="module")
 def schema() -> Any:
-    """The document, without what would only wait, and with answers that may have no other fields."""
+    """The document without blocking parameters, and with additional response fields forbidden."""
     document = strict(copy.deepcopy(openapi()))
     del document["security"]
     for operations in document["paths"].values():
@@ -174,7 +174,7 @@ def schema() -> Any:
 
 
 def requests_to(operation: Any, facts: RouteFacts) -> st.SearchStrategy[Any]:
-    """Requests that the document allows, and others that it does not where there is something to do wrong."""
+    """Generate valid requests, and invalid ones where possible."""
     allowed = operation.as_strategy()
     if set(facts.query) <= set(NOT_SENT) and facts.body == "-":
         return allowed
@@ -182,7 +182,7 @@ def requests_to(operation: Any, facts: RouteFacts) -> st.SearchStrategy[Any]:
 
 
 def fitted(case: Any, names: dict[str, str], choice: int) -> None:
-    """Let a request name what exists, and ask for all of it. Of a job, one field is as it was made, and the rest is good."""
+    """Point a request at existing objects, without filters. A job keeps one generated field and is otherwise valid."""
     case.path_parameters = {key: names.get(key, one) for key, one in case.path_parameters.items()}
     case.query = {key: one for key, one in case.query.items() if key not in NARROWING}
     if not isinstance(case.body, dict):
@@ -200,7 +200,7 @@ def fitted(case: Any, names: dict[str, str], choice: int) -> None:
     case.body = body
 
 
-def test_what_exists_is_shown_as_documented(
+def test_existing_objects_match_the_document(
     agent: Agent, schema: Any, names: dict[str, str]
 ) -> None:
     shown = 0
@@ -227,7 +227,7 @@ def test_what_exists_is_shown_as_documented(
 
 @pytest.mark.rotating(4)
 @pytest.mark.parametrize(("method", "facts"), OPERATIONS, ids=lambda one: getattr(one, "path", one))
-def test_answers_are_as_documented(
+def test_responses_match_the_document(
     method: str, facts: RouteFacts, agent: Agent, schema: Any, names: dict[str, str]
 ) -> None:
     @settings(

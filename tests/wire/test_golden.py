@@ -1,7 +1,7 @@
-"""A real dev agent, driven through the recorded scenarios, answers as the recordings do.
+"""A real dev agent's responses match the recorded scenarios.
 
-One agent serves all scenarios, each in a fresh recording. LEAST is the line that must not be crossed downwards: how many
-exchanges of a scenario have no hard difference (status, headers, missing fields, kinds, stable values).
+One agent serves all scenarios, each in a fresh recording. LEAST is the minimum number of exchanges per scenario with no
+hard difference (status, headers, missing fields, types or stable values).
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ MIN_WITH_TOKENS = 28  # of 28
 
 @pytest.fixture(scope="module")
 def docker_endpoint(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """A Docker daemon that answers: the recorded node had one."""
+    """A working Docker daemon, because the recorded node had one."""
     docker = find_or_start(tmp_path_factory.mktemp("docker"))
     try:
         yield docker.endpoint
@@ -73,13 +73,13 @@ def dev_agent(tmp_path_factory: pytest.TempPathFactory, docker_endpoint: str) ->
 
 
 @pytest.mark.parametrize("scenario", LEAST)
-def test_a_dev_agent_answers_as_recorded(
+def test_dev_agent_matches_the_recording(
     scenario: str, dev_agent: str, tmp_path: pathlib.Path
 ) -> None:
     check(scenario, dev_agent, tmp_path, LEAST[scenario])
 
 
-def test_an_agent_with_access_control_answers_as_recorded(tmp_path: pathlib.Path) -> None:
+def test_agent_with_acls_matches_the_recording(tmp_path: pathlib.Path) -> None:
     http, rpc, serf = free_ports(3)
     folder = tmp_path / "agent"
     folder.mkdir()
@@ -89,7 +89,7 @@ def test_an_agent_with_access_control_answers_as_recorded(tmp_path: pathlib.Path
 
 
 def check(scenario: str, address: str, tmp_path: pathlib.Path, least: int) -> None:
-    """Play a scenario to an agent; so many of its exchanges must pass."""
+    """Replay a scenario against an agent, and require `least` exchanges to pass."""
     recorder = Recorder(address)
     SCENARIOS[scenario](recorder)
     lines = "".join(json.dumps(e, sort_keys=True) + "\n" for e in recorder.exchanges)

@@ -20,7 +20,7 @@ BELOW_A_JOB = {*jobs._READS, *(name.strip("/") for name in jobs._WRITES)}
 
 
 def is_served(method: str, path: str) -> bool:
-    """One route takes most of what is below /v1/job/, and what it does not know is a part of the job's id."""
+    """One route handles most of /v1/job/, and treats an unknown suffix as part of the job ID."""
     route = served_by(method, path)
     view = path.removeprefix("/v1/job/{job}/")
     if route is None or view == path or route.methods != "*":
@@ -29,7 +29,7 @@ def is_served(method: str, path: str) -> bool:
 
 
 def asked_for(method: str, path: str) -> bool:
-    """Whether the access matrix asks for it; of a route that takes any method, one is enough."""
+    """Whether the access matrix covers the route. One method is enough for a route that accepts any."""
     route = served_by(method, path)
     any_method = route is not None and route.methods == "*" and "/v1/job/" not in path
     return any(
@@ -53,7 +53,7 @@ def test_every_route_has_a_handler() -> None:
     assert [(m, facts.path) for m, facts in each_served() if not is_served(m, facts.path)] == []
 
 
-def test_routes_that_are_missing_are_not_served_by_now() -> None:
+def test_routes_listed_as_missing_are_not_served() -> None:
     known = {facts.path: facts for facts in FACTS}
     assert [path for path in MISSING if is_served(known[path].methods[0], path)] == []
 
@@ -67,7 +67,7 @@ def test_every_route_is_in_the_access_matrix_which_calls_it() -> None:
     ] == []
 
 
-def test_what_the_matrix_leaves_out_is_called_elsewhere() -> None:
+def test_routes_outside_the_matrix_are_tested_elsewhere() -> None:
     tables = ("access_table.py", "test_routes.py")
     texts = [
         path.read_text("utf-8")
@@ -81,7 +81,7 @@ def test_what_the_matrix_leaves_out_is_called_elsewhere() -> None:
 
 def test_every_route_of_ours_is_in_the_table() -> None:
     described = {id(served_by(method, facts.path)) for facts in FACTS for method in facts.methods}
-    # A path without the name that it needs, a redirect, and the refusal of all other methods.
+    # A path without its required name, a redirect, and the catch-all for other methods.
     more = [
         route for route in ROUTES if not route.path.endswith(("/", "/ui")) and route.methods != "*"
     ]

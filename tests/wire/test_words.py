@@ -1,4 +1,4 @@
-"""Every recorded body that has a type decodes into its model and encodes back: same keys, kinds and null rules."""
+"""Every typed recorded body round-trips through its model with the same keys, types and nulls."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ import nomadpy.models
 
 REFERENCE = pathlib.Path(__file__).parent / "reference"
 
-# scenario, names of its exchanges, model ("[]" before it: a list of it). The first row that matches is taken.
+# Scenario, exchange names and model (prefixed with "[]" for a list). The first matching row wins.
 TYPES = [
     ("agent", r"self", "AgentSelf"),
     ("agent", r"members", "ServerMembers"),
@@ -131,7 +131,7 @@ BODIES = list(_bodies())
 
 
 def differences(want: Any, got: Any, where: str = "") -> Iterator[str]:
-    """What the way through the model changed: a key dropped or added, a kind, a value."""
+    """Yield what the round trip changed: dropped or added keys, types and values."""
     numbers = isinstance(want, int | float) and isinstance(got, int | float)
     if type(want) is not type(got) and not (numbers and bool not in (type(want), type(got))):
         yield f"{where}: {want!r:.60} became {got!r:.60}"

@@ -15,7 +15,7 @@ BEGIN = "| Method | Path | Needs | What it does |\n|---|---|---|---|\n"
 
 
 def openapi_text() -> str:
-    """The document as it lies in the repository: a line for each operation, parameter and struct."""
+    """Format the document for the repository, with one line per operation, parameter and struct."""
     document = openapi()
     parts = {"paths": document.pop("paths"), "components": document.pop("components")}
     head = json.dumps(document, indent=1).removesuffix("\n}")
@@ -33,7 +33,7 @@ def _lines(group: dict[str, object]) -> str:
 
 
 def page_text(before: str) -> str:
-    """The page with a new table in the place of the last one."""
+    """Return the page with its table regenerated."""
     head, begin, _ = before.partition(BEGIN)
     assert begin, f"{PAGE} has lost its table"
     rows = [

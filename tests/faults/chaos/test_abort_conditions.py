@@ -1,4 +1,4 @@
-"""When a run is given up."""
+"""Conditions that abort a run."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.support.faults.requests_made import asked
         ("p99.9 > 1.5s over 30s", 0.999, 1500.0, 30.0),
     ],
 )
-def test_a_condition_is_read(
+def test_condition_is_parsed(
     text: str, quantile: float | None, most: float, window_s: float
 ) -> None:
     condition = parse_condition(text)
@@ -34,12 +34,12 @@ def test_a_condition_is_read(
         *("p99 > 1s over long", "x > 5 %"),
     ],
 )
-def test_a_wrong_condition_says_how_one_is_written(text: str) -> None:
+def test_invalid_condition_error_shows_the_syntax(text: str) -> None:
     with pytest.raises(ValueError, match=r"errors > 5 %|cannot exceed 100|between 1s and 1h"):
         parse_condition(text)
 
 
-def test_the_share_of_failed_requests_is_of_the_window_alone() -> None:
+def test_error_rate_covers_only_the_window() -> None:
     watch = Watch(parse_condition("errors > 50 % over 1s"))
     for n in range(FEWEST - 1):
         watch.add(asked(n, error="timeout"))

@@ -51,7 +51,7 @@ class Service:
         return stat.rpartition(")")[2].split()[0] == "T"
 
     def faults(self) -> list[str]:
-        """Options of a fault that pauses it."""
+        """Return the options for a fault that pauses the service."""
         pid = self.process.pid
         return [f"-fault-start=pause: kill -STOP {pid}", f"-fault-stop=pause: kill -CONT {pid}"]
 
@@ -73,7 +73,7 @@ def until(condition: Callable[[], bool], what: str) -> None:
         time.sleep(0.02)
 
 
-def test_a_run_tells_what_each_fault_did_and_leaves_the_service_well(
+def test_run_reports_each_fault_and_leaves_the_service_healthy(
     service: Service, tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
     report = tmp_path / "report.html"
@@ -127,7 +127,7 @@ def test_the_fault_is_undone_when_a_process_is_killed(
         until(service.is_paused, "the fault to begin")
         children = Path(f"/proc/{tool.pid}/task/{tool.pid}/children").read_text(encoding="ascii")
         (keeper,) = map(int, children.split())
-        # Told before it is killed, so that the tool knows what is open in each case.
+        # Wait for the report before the kill, so that the tool knows which fault is active.
         until(lambda: "begins" in (tmp_path / "said").read_text(), "the fault to be told")
         if killed == "keeper":
             os.kill(keeper, signal.SIGKILL)
@@ -165,7 +165,7 @@ def test_the_fault_is_undone_when_a_process_is_killed(
         (["-probe", "URLmissing?token=secret"], "missing?...: status 503 before any fault"),
     ],
 )
-def test_wrong_options_are_refused_before_anything_is_broken(
+def test_invalid_options_are_rejected_before_any_fault_starts(
     options: list[str], why: str, service: Service, capfd: pytest.CaptureFixture[str]
 ) -> None:
     assert main(["chaos", *(word.replace("URL", service.url) for word in options)]) == 3

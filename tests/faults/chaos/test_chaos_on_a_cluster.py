@@ -1,4 +1,4 @@
-"""`nomadpy chaos` on the cluster of the README: what it reports, what is refused, and that nothing stays behind."""
+"""`nomadpy chaos` on the README's cluster: reports, rejections and cleanup."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ CHAOS = f"exec nomadpy chaos -json -probe {STRUCK} -probe {OTHER}"
 
 
 class Operator:
-    """A shell in the cluster's folder."""
+    """A shell in the cluster's directory."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -79,7 +79,7 @@ class Operator:
 
 
 def in_this_network() -> list[psutil.Process]:
-    """What these tests have started."""
+    """Return the processes that these tests started."""
     ours, found = os.readlink("/proc/thread-self/ns/net"), []
     for process in psutil.process_iter():
         with contextlib.suppress(OSError):
@@ -124,7 +124,7 @@ def operator(started: Operator) -> Iterator[Operator]:
     assert started.leftovers() == ""
 
 
-def test_each_fault_has_its_rows_and_the_network_of_one_node_is_struck(operator: Operator) -> None:
+def test_each_fault_is_reported_and_network_faults_affect_one_node(operator: Operator) -> None:
     before = {operator.pid(node) for node in NODES}
     schedule = "kill-leader@1s+3s, packet-slow=200ms:client-1@12s+4s, partition=client-1@20s+3s, kill-agent=client-1@30s+2s"
     result = json.loads(
@@ -142,7 +142,7 @@ def test_each_fault_has_its_rows_and_the_network_of_one_node_is_struck(operator:
     assert len(before - {operator.pid(node) for node in NODES}) == 2
 
 
-def test_one_refused_fault_keeps_all_from_beginning(operator: Operator) -> None:
+def test_one_rejected_fault_prevents_all_from_starting(operator: Operator) -> None:
     agent = operator.pid("client-1")
     operator.run(f"nomadpy job run {ROOT}/docs/examples/counter.hcl")
     line = f"{CHAOS} -schedule 'kill-agent=client-1@0s, kill-task=counter@9s' 2>&1"
@@ -191,7 +191,7 @@ def test_rules_do_nothing_once_agent_and_fault_are_killed(operator: Operator) ->
     operator.start_agent("client-1")
 
 
-def test_a_condition_ends_a_partition_long_before_its_time(operator: Operator) -> None:
+def test_abort_condition_ends_a_partition_early(operator: Operator) -> None:
     line = f"{CHAOS} -timeout 1s --abort-if 'errors > 5 %' -schedule partition=client-1@1s+5m"
     result = json.loads(operator.run(line, 1))
     assert result["GivenUp"]
@@ -208,7 +208,7 @@ def test_faults_are_stopped_while_the_cluster_has_no_quorum(operator: Operator) 
     assert operator.run("nomadpy operator fault stop -all").count("was stopped") == 2
 
 
-def test_stale_reads_at_a_server_that_is_cut_off_are_found_out(operator: Operator) -> None:
+def test_stale_reads_on_a_partitioned_server_are_detected(operator: Operator) -> None:
     line = f"{CHAOS} -workload register -schedule partition=leader@1s+6s -time-limit 12s"
     assert "not consistent" in json.loads(operator.run(f"{line} -stale", 1))["Verdict"]
     leader = operator.run("nomadpy operator api /v1/status/leader")

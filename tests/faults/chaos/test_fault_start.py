@@ -1,4 +1,4 @@
-"""The recorded beginning of a fault is never after it struck, and its end is told as it was."""
+"""A fault's recorded start is never after its injection, and its end is reported accurately."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from nomadpy.runtime.clock import SystemClock
 
 pytestmark = pytest.mark.real_time
 
-# `operator fault`, with a node that strikes before it answers.
+# `operator fault`, with a node that injects the fault before it responds.
 ASKING = """
 import pathlib, sys, time
 from nomadpy.cli.main import main
@@ -32,7 +32,7 @@ main(["operator", "fault", "kill-task=web"])
 """
 
 
-def test_a_fault_of_a_node_begins_with_the_request(tmp_path: Path) -> None:
+def test_node_fault_starts_at_the_request_time(tmp_path: Path) -> None:
     command = shlex.join([sys.executable, "-c", ASKING, str(tmp_path / "times")])
 
     async def first_told() -> FaultEvent:
@@ -47,7 +47,7 @@ def test_a_fault_of_a_node_begins_with_the_request(tmp_path: Path) -> None:
     assert loaded < told.at < struck
 
 
-# The fault has ended by itself, and the keeper's signal comes while Python shuts down.
+# The fault has expired, and the keeper's signal arrives while Python shuts down.
 SIGNALLED_LATE = """
 import os, signal
 from nomadpy.cli.main import main

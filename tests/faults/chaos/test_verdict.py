@@ -1,4 +1,4 @@
-"""What is said of each fault."""
+"""The verdict for each fault."""
 
 from __future__ import annotations
 
@@ -16,8 +16,8 @@ def strike(fault: str, begin_ms: int, end_ms: int) -> Strike:
     return Strike(fault=fault, begin_ns=begin_ms * MS, end_ns=end_ms * MS)
 
 
-def test_a_fault_has_its_failures_until_the_service_is_well_again() -> None:
-    # A request each 100 ms; refused from 1 s, when the fault begins, until 2.5 s, after its end at 2 s.
+def test_failures_count_against_a_fault_until_recovery() -> None:
+    # One request every 100 ms. The fault lasts from 1 s to 2 s, and requests fail from 1 s to 2.5 s.
     calls = [asked(at, error="refused" if 1000 <= at < 2500 else "") for at in range(0, 6000, 100)]
     during, calm = rows(calls, [strike("db", 1000, 2000)], ["web"])
     assert (during.fault, during.begin_s, during.end_s) == ("db", 1.0, 2.0)
@@ -27,21 +27,21 @@ def test_a_fault_has_its_failures_until_the_service_is_well_again() -> None:
     assert (calm.p50_ms, calm.slowest_ms) == (10.0, 10.0)
 
 
-def test_a_service_that_recovers_while_the_fault_lasts_is_well_from_then_on() -> None:
+def test_service_can_recover_during_the_fault() -> None:
     calls = [asked(at, error="refused" if 1000 <= at < 1300 else "") for at in range(0, 9000, 100)]
     during, _ = rows(calls, [strike("leader", 1000, 6000)], ["web"])
     assert during.well_after_s == 0.3
     assert (during.requests, during.failed) == (50, 3)
 
 
-def test_a_service_that_stays_well_is_well_after_nothing() -> None:
+def test_unaffected_service_has_zero_recovery_time() -> None:
     calls = [asked(at, took_ms=300 if 1000 <= at < 2000 else 10) for at in range(0, 5000, 100)]
     during, calm = rows(calls, [strike("slow", 1000, 2000)], ["web"])
     assert (during.failed, during.well_after_s, during.p50_ms) == (0, 0.0, 300.0)
     assert calm.slowest_ms == 10.0
 
 
-def test_a_service_that_is_ill_at_the_end_was_not_well_again() -> None:
+def test_service_that_still_fails_at_the_end_has_not_recovered() -> None:
     calls = [asked(at, error="timeout" if at >= 1000 else "") for at in range(0, 4000, 100)]
     during, calm = rows(calls, [strike("db", 1000, 2000)], ["web"])
     assert during.well_after_s is None
@@ -49,14 +49,14 @@ def test_a_service_that_is_ill_at_the_end_was_not_well_again() -> None:
     assert calm.failed == 0
 
 
-def test_a_late_single_failure_is_not_the_faults() -> None:
+def test_late_isolated_failure_is_not_attributed_to_the_fault() -> None:
     calls = [asked(at, error="status 500" if at == 4000 else "") for at in range(0, 5000, 100)]
     assert 2000 + 100 * STEADY < 4000
     during, calm = rows(calls, [strike("db", 1000, 2000)], ["web"])
     assert (during.failed, during.well_after_s, calm.failed) == (0, 0.0, 1)
 
 
-def test_a_request_in_flight_belongs_to_the_fault_that_breaks_it_and_to_no_later_one() -> None:
+def test_in_flight_request_is_attributed_only_to_the_fault_that_broke_it() -> None:
     in_flight = asked(900, took_ms=200, error="connection lost")
     late = asked(1900, took_ms=1200, error="timeout")
     calls = [in_flight, late, *(asked(at) for at in range(2000, 6000, 100))]
@@ -80,7 +80,7 @@ def test_each_probe_has_rows_of_its_own() -> None:
     ]
 
 
-def test_one_good_answer_is_enough_when_the_run_ends_after_it() -> None:
+def test_one_final_success_counts_as_recovery() -> None:
     calls = [asked(1000, error="refused"), asked(3000)]
     assert rows(calls, [strike("db", 1000, 2000)], ["web"])[0].well_after_s == 2.0
 
@@ -92,7 +92,7 @@ def test_before_a_fault_is_confirmed_failures_count_and_latencies_do_not() -> No
     assert (row.requests, row.failed, row.p50_ms) == (5, 1, 400)
 
 
-def test_an_outage_has_no_latency_even_if_one_answer_came_before_the_fault_was_confirmed() -> None:
+def test_outage_has_no_latency_despite_a_response_before_confirmation() -> None:
     calls = [asked(at, error="refused" if at > 1000 else "") for at in range(0, 3000, 100)]
     confirmed = msgspec.structs.replace(strike("db", 1000, 2000), confirmed_ns=1050 * MS)
     during, _ = rows(calls, [confirmed], ["web"])

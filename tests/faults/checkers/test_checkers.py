@@ -1,4 +1,4 @@
-"""Counters, lists, sets, figures, logs: valid and invalid histories by hand."""
+"""Valid and invalid example histories for counters, lists, sets, statistics and logs."""
 
 from __future__ import annotations
 
@@ -23,18 +23,16 @@ ADDED = (
 @pytest.mark.parametrize(
     ("value", "valid"), [(2, True), (5, True), (1, False), (0, False), (6, False), (102, False)]
 )
-def test_a_counter_lies_between_what_is_certain_and_what_is_possible(
-    value: int, valid: bool
-) -> None:
+def test_counter_stays_between_acknowledged_and_possible_totals(value: int, valid: bool) -> None:
     assert check_counter(history(*ADDED, call(4, 40, 41, "read", got=value))).valid is valid
 
 
-def test_a_counter_read_during_an_addition_may_or_may_not_hold_it() -> None:
+def test_counter_read_may_or_may_not_include_a_concurrent_add() -> None:
     for value, valid in ((0, True), (2, True), (5, True), (7, False)):
         assert check_counter(history(*ADDED, call(4, 6, 8, "read", got=value))).valid is valid
 
 
-def test_a_counter_that_nobody_read_is_not_known() -> None:
+def test_unread_counter_is_unknown() -> None:
     assert check_counter(history(*ADDED)).valid is None
 
 
@@ -42,7 +40,7 @@ def appended(*elements: int, end: int = 3) -> list[list]:  # type: ignore[type-a
     return [call(e, 10 * e, 10 * e + end, "append", key="l", value=e) for e in elements]
 
 
-def test_a_list_in_the_order_of_time_is_valid() -> None:
+def test_list_in_chronological_order_is_valid() -> None:
     parts = [*appended(1, 2, 3), call(9, 15, 16, "read", key="l", got=[1])]
     assert check_append(history(*parts, call(9, 50, 51, "read", key="l", got=[1, 2, 3]))).valid
 
@@ -56,7 +54,7 @@ def test_a_list_in_the_order_of_time_is_valid() -> None:
         ([1, 2, 3, 4], "4 was never appended"),
     ],
 )
-def test_a_list_that_lost_doubled_or_mixed_up_something_is_invalid(
+def test_list_with_lost_duplicate_or_reordered_elements_is_invalid(
     found: list[int], reason: str
 ) -> None:
     result = check_append(history(*appended(1, 2, 3), call(9, 50, 51, "read", key="l", got=found)))
@@ -64,7 +62,7 @@ def test_a_list_that_lost_doubled_or_mixed_up_something_is_invalid(
     assert reason in result.summary or reason.replace("2", "3", 1) in result.summary
 
 
-def test_a_refused_element_may_not_be_there_and_an_unknown_one_may() -> None:
+def test_rejected_element_must_be_absent_and_indeterminate_one_may_appear() -> None:
     last = call(9, 50, 51, "read", key="l", got=[1, 7])
     refused = call(7, 20, 22, "append", "fail", key="l", value=7)
     assert check_append(history(*appended(1), refused, last)).valid is False
@@ -89,7 +87,7 @@ def test_a_read_that_lacks_an_acknowledged_element_is_invalid_though_later_ones_
     assert "lacks it" in result.summary
 
 
-def test_an_element_that_was_seen_stays_though_its_outcome_is_unknown() -> None:
+def test_observed_element_must_persist_even_if_its_outcome_is_unknown() -> None:
     unknown = call(3, 40, 80, "append", "info", key="l", value=3)
     seen = call(4, 50, 51, "read", key="l", got=[1, 2, 3])
     lost = call(5, 100, 101, "read", key="l", got=[1, 2])
@@ -99,7 +97,7 @@ def test_an_element_that_was_seen_stays_though_its_outcome_is_unknown() -> None:
         assert "3 was read before a later read that lacks it" in result.summary
 
 
-def test_a_counter_never_goes_back_though_an_addition_is_under_way() -> None:
+def test_counter_never_decreases_during_a_concurrent_add() -> None:
     parts = (*ADDED, call(4, 31, 32, "read", got=5))
     assert check_counter(history(*parts, call(5, 33, 34, "read", got=5))).valid
     assert check_counter(history(*parts, call(5, 33, 34, "read", got=2))).valid is False
@@ -108,11 +106,11 @@ def test_a_counter_never_goes_back_though_an_addition_is_under_way() -> None:
 def test_a_counter_keeps_an_unknown_addition_that_was_seen() -> None:
     seen = (*ADDED, call(4, 31, 32, "read", got=5), call(1, 40, 45, "add", value=4))
     assert check_counter(history(*seen, call(5, 50, 51, "read", got=9))).valid
-    # 2 and 4 alone: without the 3 that the first read had seen.
+    # Only 2 and 4, without the 3 that the first read saw.
     assert check_counter(history(*seen, call(5, 50, 51, "read", got=6))).valid is False
 
 
-def test_a_job_that_was_gone_does_not_come_back_though_its_removal_is_unknown() -> None:
+def test_removed_job_must_not_reappear_after_an_indeterminate_removal() -> None:
     unknown = call(1, 20, 25, "remove", "info", value=1)
     assert check_set(history(ONE, unknown, *jobs((30, [1]), (40, [])))).valid
     assert check_set(history(ONE, unknown, *jobs((30, []), (40, [1])))).valid is False
@@ -126,7 +124,7 @@ ONE = call(1, 0, 5, "add", value=1)
 GONE = call(1, 20, 25, "remove", value=1)
 
 
-def test_a_job_is_there_from_its_acknowledgement_to_its_removal() -> None:
+def test_job_exists_from_acknowledgment_to_removal() -> None:
     assert check_set(history(ONE, GONE, *jobs((6, [1]), (21, []), (30, [])))).valid
     assert check_set(history(ONE, *jobs((2, []), (8, [1])))).valid
 
@@ -139,7 +137,7 @@ def test_a_job_is_there_from_its_acknowledgement_to_its_removal() -> None:
         ([(6, [1, 5])], "never added"),
     ],
 )
-def test_a_job_that_is_lost_comes_back_or_is_nobodys_is_invalid(
+def test_lost_resurrected_or_unexpected_job_is_invalid(
     reads: list[tuple[int, list[int]]], reason: str
 ) -> None:
     result = check_set(history(ONE, GONE, *jobs(*reads)))
@@ -147,13 +145,13 @@ def test_a_job_that_is_lost_comes_back_or_is_nobodys_is_invalid(
     assert reason in result.summary
 
 
-def test_an_unknown_job_may_come_late_but_not_go_again() -> None:
+def test_indeterminate_job_may_appear_late_but_not_disappear() -> None:
     unknown = call(1, 0, 5, "add", "info", value=1)
     assert check_set(history(unknown, *jobs((6, []), (50, [1])))).valid
     assert check_set(history(unknown, *jobs((6, [1]), (50, [])))).valid is False
 
 
-def test_the_longest_outage_reaches_to_the_end_of_the_work() -> None:
+def test_longest_outage_extends_to_the_end_of_the_workload() -> None:
     parts = [call(1, 10 * n, 10 * n + 5, "cas", value=n) for n in range(5)]
     parts.append(call(2, 100, 900, "cas", "info", value="x"))
     parts.append(call(3, 50, 60, "read", got=1))
@@ -164,7 +162,7 @@ def test_the_longest_outage_reaches_to_the_end_of_the_work() -> None:
     assert facts["cas"]["info"] == 1
 
 
-def test_quantiles_are_of_what_was_measured() -> None:
+def test_quantiles_are_measured_values() -> None:
     values = [float(n) for n in range(1, 101)]
     assert [quantile(values, q) for q in (0.5, 0.95, 0.99, 1.0)] == [50, 95, 99, 100]
     assert quantile([], 0.5) == 0

@@ -1,4 +1,4 @@
-"""What is judged about tasks on agents: valid and invalid histories by hand. Times are in milliseconds."""
+"""Valid and invalid example histories for the task checkers. Times are in milliseconds."""
 
 from __future__ import annotations
 
@@ -53,16 +53,16 @@ def test_tasks_that_run_once_and_to_the_end_are_valid() -> None:
     assert result.valid is True, result
 
 
-def test_without_an_end_nothing_is_known() -> None:
+def test_verdict_is_unknown_without_a_final_state() -> None:
     assert check_placement(history(run(0, 1), look(1_000, [ONE[0]], [ONE[1]]))).valid is None
 
 
-def test_two_allocations_of_one_name_are_invalid_while_both_nodes_are_there() -> None:
+def test_duplicate_allocation_name_is_invalid_while_both_nodes_are_up() -> None:
     rows = [row("x"), row("y", node="n2", client="pending")]
     result = check_placement(history(run(0, 1), look(1_000, rows, []), END))
     assert result.valid is False
     assert "placed twice" in result.summary
-    # One that was given up, or is on its way out, is no second one.
+    # A lost or stopping allocation is not a duplicate.
     for other in (
         row("y", node="n2", desired="stop"),
         row("y", node="n2", client="lost"),
@@ -95,11 +95,11 @@ def test_two_processes_of_one_task_are_invalid_unless_one_replaces_the_other() -
         ([row("x", desired="stop")], READY, False),
         ([], READY, False),
         ([row("x")], READY, True),
-        # Its agent has not heard of it.
+        # Its agent has not been notified.
         ([row("x", node="n2", desired="stop")], DOWN, True),
     ],
 )
-def test_a_task_must_end_when_its_agent_knows(
+def test_task_must_exit_once_its_agent_is_notified(
     rows: list[Row], nodes: dict[str, str], valid: bool
 ) -> None:
     seen = [look(at, rows, [live("x", 100)], nodes) for at in range(1_000, 26_000, 1_000)]
@@ -109,7 +109,7 @@ def test_a_task_must_end_when_its_agent_knows(
         assert "kept running" in result.summary
 
 
-def test_time_without_a_look_is_not_held_against_an_agent() -> None:
+def test_unobserved_time_does_not_count_against_an_agent() -> None:
     stopped = [row("x", desired="stop")]
     seen = [look(at, stopped, [live("x", 100)]) for at in (1_000, 2_000, 22_000, 23_000)]
     assert check_placement(history(run(0, 1), *seen, REPLACED)).valid
@@ -125,7 +125,7 @@ def test_time_without_a_look_is_not_held_against_an_agent() -> None:
         ((run(0, 2), call(1, 20, 30, "purge", key="a")), {0}),
     ],
 )
-def test_what_a_job_may_have_follows_from_what_was_acknowledged(
+def test_allowed_counts_follow_from_acknowledged_writes(
     calls: tuple[Ops, ...], counts: set[int]
 ) -> None:
     assert possible_counts(history(*calls).calls()) == counts
@@ -140,7 +140,7 @@ def test_what_a_job_may_have_follows_from_what_was_acknowledged(
         (settle(60_000, [row("x", desired="stop")], [live("x", 1)], {"j-a": 1}), "1 of 1 tasks"),
     ],
 )
-def test_what_was_acknowledged_must_run_at_the_end(end: Ops, reason: str) -> None:
+def test_acknowledged_jobs_must_be_running_at_the_end(end: Ops, reason: str) -> None:
     result = check_placement(history(run(0, 1), look(1_000, [ONE[0]], [ONE[1]]), end))
     assert result.valid is False
     assert reason in result.summary
@@ -160,7 +160,7 @@ def state(*allocs: Takes, nodes: dict[str, Has] = NODE) -> History:
     return history(call(0, 0, 10, "look", got=msgspec.to_builtins(value)))
 
 
-def test_a_node_may_be_full_and_not_more() -> None:
+def test_full_node_is_valid() -> None:
     result = check_capacity(state(takes("a"), takes("b", 600, 400)))
     assert result.valid is True
     assert result.facts["fullest_percent"] == 100
@@ -175,18 +175,18 @@ def test_a_node_may_be_full_and_not_more() -> None:
         ((takes("a", ports=("ip:80",)), takes("b", ports=("ip:80",))), "assigned twice"),
     ],
 )
-def test_more_than_a_node_has_is_invalid(allocs: tuple[Takes, ...], reason: str) -> None:
+def test_overcommitted_node_is_invalid(allocs: tuple[Takes, ...], reason: str) -> None:
     result = check_capacity(state(*allocs))
     assert result.valid is False
     assert reason in result.summary
     assert "index 7" in result.summary
 
 
-def test_one_port_of_two_addresses_is_two_ports() -> None:
+def test_same_port_on_two_addresses_does_not_collide() -> None:
     assert check_capacity(state(takes("a", ports=("x:80",)), takes("b", ports=("y:80",)))).valid
 
 
-def test_allocations_of_no_node_are_invalid() -> None:
+def test_allocations_on_an_unknown_node_are_invalid() -> None:
     assert check_capacity(state(takes("a"), nodes={})).valid is False
 
 
@@ -216,7 +216,7 @@ def ticking(at: int, pid: int = 100) -> Ops:
 SOUND = (job("t", 0), job("e", 3, 7), ticking(1_000), ticking(40_000))
 
 
-def test_tasks_that_went_on_and_tasks_that_ended_are_valid() -> None:
+def test_surviving_and_completed_tasks_are_valid() -> None:
     result = check_survive(history(*SOUND, lasting(), end("e", client="failed", exit_code=7)))
     assert result.valid is True, result
     assert check_survive(history(*SOUND, lasting())).valid is None
@@ -235,14 +235,14 @@ def test_tasks_that_went_on_and_tasks_that_ended_are_valid() -> None:
         ({"allocs": 2}, "2 allocations"),
     ],
 )
-def test_an_end_that_was_lost_is_invalid(fields: dict[str, Any], reason: str) -> None:
+def test_lost_exit_is_invalid(fields: dict[str, Any], reason: str) -> None:
     known = {"client": "failed", "exit_code": 7, **fields}
     result = check_survive(history(*SOUND, lasting(), end("e", **known)))
     assert result.valid is False
     assert reason in result.summary
 
 
-def test_a_task_that_a_struck_daemon_did_not_start_is_no_fault_unless_it_ran() -> None:
+def test_start_failure_during_a_daemon_fault_is_valid_unless_the_task_ran() -> None:
     unstarted = end("e", client="failed", exit_code=None, lines=[], refused=True)
     assert check_survive(history(*SOUND, lasting(), unstarted)).valid is True
     ran = look(30_000, [row("e")], [live("e", 7)])
@@ -252,13 +252,13 @@ def test_a_task_that_a_struck_daemon_did_not_start_is_no_fault_unless_it_ran() -
 @pytest.mark.parametrize(
     ("begins", "ends", "lines", "valid"),
     [
-        (20_000, 25_000, LINES, True),  # it ended while its daemon was dead
-        (20_000, 25_000, ["1", "3"], False),  # a prefix is all that may be left
-        (33_000, 36_000, LINES, False),  # it had ended before
-        (5_000, 8_000, LINES, False),  # it ran on
+        (20_000, 25_000, LINES, True),  # exited while its daemon was down
+        (20_000, 25_000, ["1", "3"], False),  # only a prefix may remain
+        (33_000, 36_000, LINES, False),  # exited earlier
+        (5_000, 8_000, LINES, False),  # kept running
     ],
 )
-def test_a_log_may_be_cut_only_of_a_task_that_ended_while_its_daemon_was_dead(
+def test_log_may_be_truncated_only_if_the_task_exited_while_its_daemon_was_down(
     begins: int, ends: int, lines: list[str], valid: bool
 ) -> None:
     looked = (
@@ -290,14 +290,14 @@ def test_a_task_in_a_new_process_is_invalid() -> None:
         ({"alloc": "u"}, "is not running"),
     ],
 )
-def test_a_lasting_task_that_did_not_last_is_invalid(fields: dict[str, Any], reason: str) -> None:
+def test_long_running_task_that_exited_is_invalid(fields: dict[str, Any], reason: str) -> None:
     ended = end("e", client="failed", exit_code=7)
     result = check_survive(history(*SOUND, lasting(**fields), ended))
     assert result.valid is False
     assert reason in result.summary
 
 
-def test_tasks_of_a_node_that_was_given_up_may_be_replaced() -> None:
+def test_tasks_on_a_down_node_may_be_replaced() -> None:
     away = look(20_000, [row("t")], [live("t", 100)], nodes={"n1": "down", "n2": "ready"})
     ended = end("e", client="failed", exit_code=7)
     assert check_survive(history(*SOUND, away, lasting(allocs=2), ended)).valid is True
@@ -316,7 +316,7 @@ def drained(**fields: Any) -> History:
     return history(before, run(100, 1), done)
 
 
-def test_nothing_left_is_valid() -> None:
+def test_no_leaks_is_valid() -> None:
     assert check_leaks(drained()).valid is True
     assert check_leaks(history(run(100, 1))).valid is None
 
@@ -335,7 +335,7 @@ def test_nothing_left_is_valid() -> None:
         {"files": {"agent-1": 40}},
     ],
 )
-def test_anything_left_is_invalid_and_named(fields: dict[str, Any]) -> None:
+def test_any_leak_is_invalid_and_reported(fields: dict[str, Any]) -> None:
     result = check_leaks(drained(**fields))
     assert result.valid is False
     assert len(result.offending) == 1
@@ -364,7 +364,7 @@ def check(*parts: Ops) -> Any:
     return deployments.check_deployments(history(*parts))
 
 
-def test_deployments_that_end_as_they_deserve_are_valid() -> None:
+def test_deployments_with_the_expected_outcome_are_valid() -> None:
     result = check(
         version(0, 5),
         shown(100, ("x", 5, "running")),
@@ -403,7 +403,7 @@ def test_a_deployment_that_ends_wrongly_or_not_at_all_is_invalid(
     assert reason in result.summary
 
 
-def test_reads_at_the_same_time_may_see_a_deployment_before_and_after_its_end() -> None:
+def test_concurrent_reads_may_see_a_deployment_before_and_after_it_ends() -> None:
     both = (shown(100, ("x", 5, "successful")), shown(105, ("x", 5, "running"), process=3))
     last = shown(9_000, ("x", 5, "successful"), f="settle")
     assert check(version(0, 5), *both, last).valid is True

@@ -1,4 +1,4 @@
-"""Locks and blocking queries: valid and invalid histories by hand. Times are in milliseconds."""
+"""Valid and invalid example histories for locks and blocking queries. Times are in milliseconds."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def judge(*parts: Ops) -> Result:
     return check_lock(history(*parts), ttl_s=TTL_S, delay_s=DELAY_S)
 
 
-def test_holders_one_after_another_are_valid() -> None:
+def test_sequential_holders_are_valid() -> None:
     result = judge(
         acquire(1, 0, "a", 5),
         under("write", 1, 100, "a", 6),
@@ -58,7 +58,7 @@ def test_holders_one_after_another_are_valid() -> None:
     assert result.facts == {"leases": 3, "writes": 1}
 
 
-def test_nothing_is_known_when_nobody_got_a_lock() -> None:
+def test_verdict_is_unknown_if_no_lock_was_acquired() -> None:
     assert judge(acquire(1, 0, "", 0, "info")).valid is None
     assert judge(refused(1, 0)).valid is False
 
@@ -71,7 +71,7 @@ def test_a_second_holder_within_a_lease_or_its_delay_is_invalid(moment: int) -> 
     assert len(result.offending) == 2
 
 
-def test_two_holders_are_wrong_though_their_requests_overlapped() -> None:
+def test_two_holders_are_invalid_even_with_overlapping_requests() -> None:
     both = (acquire(1, 0, "a", 5), acquire(2, 5, "b", 6))
     result = judge(*both)
     assert result.valid is False
@@ -84,7 +84,7 @@ def test_a_lease_that_was_renewed_lasts_longer() -> None:
     renewed = (acquire(1, 0, "a", 5), under("renew", 1, 8_000, "a", 5))
     assert judge(*renewed, acquire(2, 12_000, "b", 9)).valid is False
     assert judge(*renewed, acquire(2, 19_100, "b", 9)).valid is True
-    # Of an unknown renewal nothing can be demanded.
+    # An indeterminate renewal guarantees nothing.
     unknown = (acquire(1, 0, "a", 5), under("renew", 1, 8_000, "a", outcome="info"))
     assert judge(*unknown, acquire(2, 12_000, "b", 9)).valid is True
 
@@ -96,7 +96,7 @@ def test_a_lock_that_may_have_been_released_is_free() -> None:
 
 
 def test_a_write_with_an_older_token_after_a_newer_one_is_invalid() -> None:
-    # The lease is over for long, so only the token tells.
+    # The lease expired long ago, so only the token reveals the violation.
     result = judge(
         acquire(1, 0, "a", 5), acquire(2, 30_000, "b", 9), under("write", 1, 31_000, "a", 11)
     )
@@ -104,24 +104,24 @@ def test_a_write_with_an_older_token_after_a_newer_one_is_invalid() -> None:
     assert "under token 5 succeeded after token 9" in result.summary
 
 
-def test_tokens_must_grow_and_differ() -> None:
+def test_tokens_must_strictly_increase() -> None:
     assert "smaller token" in judge(acquire(1, 0, "a", 9), acquire(2, 30_000, "b", 5)).summary
     assert "the same token" in judge(acquire(1, 0, "a", 9), acquire(2, 30_000, "b", 9)).summary
 
 
 @pytest.mark.parametrize("f", ["renew", "write"])
-def test_a_holder_that_is_refused_within_its_lease_has_lost_it_without_right(f: str) -> None:
+def test_rejecting_a_holder_within_its_lease_is_invalid(f: str) -> None:
     assert judge(acquire(1, 0, "a", 5), refused(1, 5_000, f, "a")).valid is False
     assert judge(acquire(1, 0, "a", 5), refused(1, 10_500, f, "a")).valid is True
 
 
-def test_an_id_is_worth_nothing_after_its_release() -> None:
+def test_lock_id_is_invalid_after_release() -> None:
     parts = (acquire(1, 0, "a", 5), under("release", 1, 100, "a", 6))
     assert judge(*parts, under("renew", 1, 200, "a", 6)).valid is False
     assert judge(*parts, refused(1, 200, "renew", "a")).valid is True
 
 
-def test_a_lock_that_nobody_can_hold_is_not_refused() -> None:
+def test_free_lock_must_be_granted() -> None:
     # Ten seconds, a second of delay, and three for the leader.
     assert judge(acquire(1, 0, "a", 5), refused(2, 13_500)).valid is True
     result = judge(acquire(1, 0, "a", 5), refused(2, 14_500))
@@ -129,7 +129,7 @@ def test_a_lock_that_nobody_can_hold_is_not_refused() -> None:
     assert "every lease had expired" in result.summary
 
 
-def test_a_fault_may_prolong_a_lease_and_an_unknown_acquisition_may_be_one() -> None:
+def test_faults_and_indeterminate_acquisitions_may_keep_a_lock_held() -> None:
     disturbed = event(5_000, "start", "kill-leader", "n1")
     assert judge(acquire(1, 0, "a", 5), disturbed, refused(2, 18_000)).valid is True
     assert judge(acquire(1, 0, "a", 5), disturbed, refused(2, 20_000)).valid is False
@@ -164,7 +164,7 @@ def test_a_query_that_is_woken_by_a_change_is_valid() -> None:
     assert result.facts == {"waits": 2, "woken": 1}
 
 
-def test_a_query_that_nothing_woke_is_valid_and_tells_nothing() -> None:
+def test_query_that_is_never_woken_is_valid_but_inconclusive() -> None:
     assert check_blocking(history(*FIRST, wait(40, 4_100, 5, 5, 5, 1))).valid is None
 
 
@@ -197,7 +197,7 @@ def test_an_index_may_differ_between_nodes() -> None:
     assert check_blocking(history(*FIRST, other, wait(60, 120, 5, 7, 7, 2), write(100, 7, 2))).valid
 
 
-def test_a_query_may_sleep_through_a_change_while_a_fault_is_at_work() -> None:
+def test_query_may_miss_a_change_during_a_fault() -> None:
     slept = (write(100, 7, 2), wait(40, 4_110, 5, 7, 7, 2), wait(4_200, 4_300, 7, 9, 9, 3))
     fault = (event(50, "start", "pause-one", "n1"), event(900, "stop", "pause-one"))
     later = write(4_250, 9, 3)

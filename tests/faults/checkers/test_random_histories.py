@@ -1,4 +1,4 @@
-"""Random histories: every checker accepts the right ones, and refuses each that was broken in a random place."""
+"""Every checker accepts random valid histories and rejects randomly corrupted ones."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ SUBJECTS: dict[str, Subject] = {**OBJECTS, **LOCKS, **WAITS, **STATES, **TASKS}
 
 
 def judge(name: str, count: int) -> None:
-    """Judge `count` right and `count` broken histories."""
+    """Check `count` valid and `count` corrupted histories."""
     subject = SUBJECTS[name]
     broken = 0
     used: set[Break] = set()
@@ -37,21 +37,21 @@ def judge(name: str, count: int) -> None:
                 found = subject.check(recorded(entries))
                 assert found.valid is False, (name, number, told, found)
                 assert found.offending, (name, number, told)
-                # A log has no moments of the run's clock.
+                # A log has no timestamps from the run's clock.
                 assert found.moments or name == "logs"
                 break
     if count >= 10_000:
-        # Few histories may have no place for a rare break.
+        # A rare corruption may not apply to any history in a small sample.
         assert used == set(subject.breaks)
 
 
 @pytest.mark.parametrize("name", SUBJECTS)
 @pytest.mark.seeded
-def test_right_histories_are_accepted_and_broken_ones_refused(name: str) -> None:
+def test_valid_histories_are_accepted_and_corrupted_ones_rejected(name: str) -> None:
     judge(name, 200)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("name", SUBJECTS)
-def test_ten_thousand_broken_histories_are_refused(name: str) -> None:
+def test_ten_thousand_broken_histories_are_rejected(name: str) -> None:
     judge(name, 10_000)

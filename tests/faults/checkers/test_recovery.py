@@ -1,4 +1,4 @@
-"""Outages of writes are charged to the faults that caused them."""
+"""Write outages are attributed to the faults that caused them."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from nomadpy.faults.history import NEMESIS, OBSERVER, Op
 from tests.support.faults.histories import MS, call, event, history
 
 
-def test_an_outage_begins_with_its_fault_and_ends_with_the_next_write() -> None:
+def test_an_outage_starts_with_its_fault_and_ends_with_the_next_write() -> None:
     def wrote(at: int, phase: str = "safety") -> list[Op]:
         return call(1, at - 1, at, "cas", key="x", cas=0, value=str(at), version=at, phase=phase)
 
@@ -20,7 +20,7 @@ def test_an_outage_begins_with_its_fault_and_ends_with_the_next_write() -> None:
         wrote(900),
         event(1000, "start", "kill-leader"),
         said(1100, "?"),
-        # A write that was under way is not the end of it.
+        # A write that was already in flight does not end the outage.
         wrote(1010),
         wrote(3000),
         event(4000, "stop", "kill-leader"),
@@ -52,7 +52,7 @@ def test_an_outage_begins_with_its_fault_and_ends_with_the_next_write() -> None:
         (8000, 20_000, "NOT met"),
     ],
 )
-def test_the_rest_of_clients_does_not_break_a_promise(
+def test_client_idle_time_does_not_violate_the_recovery_bound(
     every_ms: int, outage_ms: int, verdict: str
 ) -> None:
     outage = range(17_000, 17_000 + outage_ms)
@@ -65,7 +65,7 @@ def test_the_rest_of_clients_does_not_break_a_promise(
     assert told.promised == f"at most 3 s: {verdict}"
 
 
-def test_a_fault_that_begins_in_an_outage_is_not_charged_with_it() -> None:
+def test_outage_is_not_attributed_to_a_fault_that_starts_during_it() -> None:
     def said(at: int, who: str) -> list[Op]:
         return [Op(time=at * MS, type="info", process=OBSERVER, f="leader", node="n1", value=who)]
 
@@ -80,11 +80,11 @@ def test_a_fault_that_begins_in_an_outage_is_not_charged_with_it() -> None:
         call(1, 9000, 9100, "cas", key="x", cas=1, value="b", version=2),
     )
     [first] = outages(happened)
-    # Until the next fault: what came later may be that one's.
+    # Only until the next fault, which may have caused the rest.
     assert (first.nemesis, first.silence_ns, first.after_up_ns) == ("kill-all", 3500 * MS, 500 * MS)
 
 
-def test_an_outage_that_begins_with_the_next_fault_is_that_faults() -> None:
+def test_outage_that_starts_with_the_next_fault_is_attributed_to_it() -> None:
     writes = [
         call(1, at, at + 1, "cas", key="x", cas=at, value=str(at), version=at + 10)
         for at in (*range(0, 19_900, 100), 24_000)
@@ -114,7 +114,7 @@ def test_overlapping_faults_have_no_outage_of_their_own() -> None:
     assert [o.nemesis for o in outages(happened)] == ["kill-all"]
 
 
-def test_a_cluster_that_does_not_come_back_is_invalid() -> None:
+def test_cluster_that_never_recovers_is_invalid() -> None:
     broken = Op(time=5, type="info", process=NEMESIS, f=UNHEALED, error="no leader")
     result = check_recovery(history([broken]))
     assert result.valid is False

@@ -1,4 +1,4 @@
-"""Registers: what a linearizable history is, and what is not; the verdict against a brute force."""
+"""Register linearizability: examples, and a comparison with brute force."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.support import selection
 from tests.support.faults.histories import call, event, history, read, refused, write
 
 
-def test_reads_may_see_either_value_while_a_write_is_under_way() -> None:
+def test_reads_may_see_either_value_while_a_write_is_in_progress() -> None:
     assert check_register(
         history(
             write(1, 0, 1, 0, 10, "a"),
@@ -37,7 +37,7 @@ def test_a_stale_read_is_found_and_shown_with_the_write_it_missed() -> None:
     assert "version 10" in result.offending[1]
 
 
-def test_two_reads_that_turn_back_are_found_though_the_write_is_still_under_way() -> None:
+def test_non_monotonic_reads_during_a_write_are_detected() -> None:
     result = check_register(
         history(
             write(1, 0, 1, 0, 10, "a"),
@@ -82,7 +82,7 @@ def test_an_unknown_write_that_was_seen_happened_before_the_reader_ended() -> No
     assert after.valid is False
 
 
-def test_a_refusal_must_show_another_version_than_demanded() -> None:
+def test_cas_conflict_must_show_a_different_version() -> None:
     first = write(1, 0, 1, 0, 10, "a")
     assert check_register(history(first, refused(2, 2, 3, 5, 10, "a"))).valid
     result = check_register(history(first, refused(2, 2, 3, 10, 10, "a")))
@@ -90,7 +90,7 @@ def test_a_refusal_must_show_another_version_than_demanded() -> None:
     assert "rejected although" in result.summary
 
 
-def test_a_refusal_that_shows_an_old_value_is_a_stale_read() -> None:
+def test_a_rejection_that_shows_an_old_value_is_a_stale_read() -> None:
     result = check_register(
         history(
             write(1, 0, 1, 0, 10, "a"),
@@ -111,15 +111,15 @@ def test_a_history_without_a_write_proves_nothing() -> None:
     assert check_register(history(read(1, 0, 1, 0, None))).valid is None
 
 
-def test_a_write_of_unknown_outcome_may_be_known_by_the_next_one_alone() -> None:
+def test_indeterminate_write_can_be_inferred_from_the_next_write() -> None:
     first = write(1, 0, 1, 0, 10, "a")
     unknown = write(2, 2, 5, 10, None, "u", outcome="info")
     assert check_register(history(first, unknown, write(1, 10, 11, 20, 30, "b"))).valid
     assert check_register(history(first, write(1, 10, 11, 20, 30, "b"))).valid is False
 
 
-def test_fifty_thousand_operations_of_one_key_are_judged_in_seconds() -> None:
-    # Ten processes; each write takes long, so that many are under way at one time.
+def test_fifty_thousand_operations_on_one_key_are_checked_in_seconds() -> None:
+    # Ten processes with slow writes, so that many are concurrent.
     parts = []
     for n in range(25_000):
         parts.append(write(n % 10, 10 * n, 10 * n + 9, n, n + 1, f"v{n}"))
@@ -130,7 +130,7 @@ def test_fifty_thousand_operations_of_one_key_are_judged_in_seconds() -> None:
     assert time.process_time() - began < 10
 
 
-def test_reads_at_one_node_may_not_go_back_unless_it_was_restarted() -> None:
+def test_reads_on_one_node_are_monotonic_unless_it_restarted() -> None:
     back = (write(1, 0, 1, 0, 10, "a"), read(2, 2, 3, 10, "a"), read(2, 6, 7, 0, None))
     assert check_monotonic(history(*back)).valid is False
     assert check_monotonic(history(*back, event(4, "restarted", node="n1"))).valid
@@ -144,7 +144,7 @@ Small = tuple[str, int, int, int, int, str]
 
 @st.composite
 def small_histories(draw: st.DrawFn) -> list[Small]:
-    """Up to five operations of one key, mostly wrong; written values are unique."""
+    """Up to five operations on one key, mostly invalid. Written values are unique."""
     kinds = draw(
         st.lists(st.sampled_from(("ok", "info", "read", "refused")), min_size=1, max_size=5)
     )
@@ -161,8 +161,8 @@ def small_histories(draw: st.DrawFn) -> list[Small]:
     return found
 
 
-def _plainly(small: list[Small]) -> bool:
-    """Try every order, with every choice of the unknown writes that happened and of their versions."""
+def _brute_force(small: list[Small]) -> bool:
+    """Try every order, every subset of the indeterminate writes, and every version for them."""
 
     def states(state: tuple[int, str], op: Small) -> list[tuple[int, str]]:
         kind, _, _, demanded, version, value = op
@@ -203,4 +203,4 @@ def _recorded(number: int, op: Small) -> list[Op]:
 @given(small=small_histories())
 def test_the_verdict_agrees_with_trying_every_order(small: list[Small]) -> None:
     happened = history(*(_recorded(number, op) for number, op in enumerate(small)))
-    assert (check_register(happened).valid is not False) is _plainly(small)
+    assert (check_register(happened).valid is not False) is _brute_force(small)

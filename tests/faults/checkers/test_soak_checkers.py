@@ -1,4 +1,4 @@
-"""Each check of the soak accepts a sound run and refuses one with its fault."""
+"""Each soak checker accepts a valid run and rejects one with the bug that it targets."""
 
 from __future__ import annotations
 
@@ -77,7 +77,7 @@ def test_a_read_must_show_what_was_acknowledged(
         ({}, {"unfinished": ["evaluation e is blocked"]}, "blocked"),
     ],
 )
-def test_a_cluster_has_converged_only_with_just_the_wanted_tasks(
+def test_convergence_requires_exactly_the_desired_tasks(
     job: dict[str, Any], cluster: dict[str, Any], told: str
 ) -> None:
     sound = JobState(id="web", kind="service", count=1, version=3, running={"a": 3})
@@ -109,7 +109,7 @@ def test_a_restart_or_a_short_run_has_no_trend() -> None:
     assert trend("threads", lambda _: 1, samples=5) is None
 
 
-def test_a_footprint_tells_the_log_from_other_files(tmp_path: Path) -> None:
+def test_footprint_separates_the_log_from_other_files(tmp_path: Path) -> None:
     (tmp_path / "log").mkdir()
     (tmp_path / "log" / "segment-1.log").write_bytes(bytes(300_000))
     (tmp_path / "other").write_bytes(bytes(100_000))
@@ -133,7 +133,7 @@ def test_an_empty_history_proves_nothing() -> None:
     ("cpu_ms", "word", "valid"),
     [(3, "waiting", True), (90, "working", True), (900, "working", False)],
 )
-def test_stalls_are_listed_by_cause_and_judged_by_processor_time(
+def test_stalls_are_grouped_by_cause_and_checked_by_cpu_time(
     *, cpu_ms: int, word: str, valid: bool
 ) -> None:
     fields = {"stalled_ms": 5000, "cpu_ms": cpu_ms, "task": "", "work": "a.py:1 f", "not_logged": 2}
@@ -156,6 +156,6 @@ def test_a_spared_node_is_not_killed(tmp_path: Path) -> None:
         killable(cluster, ["server-1"])
 
 
-def test_a_subnet_in_use_is_left_out(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_subnet_in_use_is_omitted(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(os, "getpid", lambda: 250)
     assert free_subnet("127.0") == "127.0.1"

@@ -38,9 +38,7 @@ def without_server_fields(job: dict[str, Any]) -> dict[str, Any]:
         ("dispatch", "periodic-register", "periodic-read"),
     ],
 )
-def test_what_is_sent_becomes_what_a_real_server_stores(
-    scenario: str, register: str, read: str
-) -> None:
+def test_canonical_job_matches_what_nomad_stores(scenario: str, register: str, read: str) -> None:
     got = wire(complete(sent(scenario, register)["Job"]))
     assert without_server_fields(got) == without_server_fields(answered(scenario, read))
 
@@ -86,7 +84,7 @@ def test_a_missing_count_is_one_and_zero_stays_zero(said: dict[str, Any], count:
     assert groups[0].count == count
 
 
-def test_a_group_update_lies_over_the_job_update() -> None:
+def test_group_update_overrides_job_update() -> None:
     job = complete(
         small_job(Update={"MaxParallel": 3, "Canary": 1}, group={"Update": {"Canary": 0}})
     )
@@ -98,7 +96,7 @@ def test_a_group_update_lies_over_the_job_update() -> None:
     assert (job.update.max_parallel, job.update.health_check) == (3, "")
 
 
-def test_a_task_restart_policy_lies_over_the_group_policy() -> None:
+def test_task_restart_policy_overrides_the_group_policy() -> None:
     job = complete(
         small_job(
             group={"RestartPolicy": {"Attempts": 9, "Mode": "delay"}},
@@ -214,7 +212,7 @@ def test_cores_replace_the_default_cpu_share() -> None:
     assert (resources.cpu, resources.cores, resources.memory_mb) == (0, 2, 300)
 
 
-def test_the_default_identity_may_be_shaped_but_not_given_an_audience() -> None:
+def test_default_identity_is_configurable_except_for_its_audience() -> None:
     identities = [
         {"Name": "default", "Env": True, "Audience": ["x"]},
         {"Name": "aws", "Audience": ["sts"]},
@@ -229,7 +227,7 @@ def test_the_default_identity_may_be_shaped_but_not_given_an_audience() -> None:
     assert [one.name for one in task.identities or []] == ["aws"]
 
 
-def test_a_value_of_the_wrong_kind_that_was_not_decoded_is_refused() -> None:
+def test_undecoded_value_of_the_wrong_type_is_rejected() -> None:
     with pytest.raises(InvalidRequestError, match="invalid job"):
         canonicalize({"ID": "x", "Priority": "high"})
 

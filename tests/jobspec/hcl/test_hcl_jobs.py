@@ -1,4 +1,4 @@
-"""Job files in HCL, compared with the answers of a real server."""
+"""HCL job files, compared with a real server's responses."""
 
 import json
 import random
@@ -57,7 +57,7 @@ def _summary(text: str) -> str:
 
 
 @pytest.mark.parametrize("number", [n for n, case in enumerate(CASES, 1) if case["hcl"].strip()])
-def test_a_job_file_has_the_recorded_answer(number: int) -> None:
+def test_job_file_matches_the_recording(number: int) -> None:
     case = CASES[number - 1]
     files = [NamedText("input.hcl", case["variables"])] if case.get("variables") else []
     if case["status"] == 200:
@@ -72,7 +72,7 @@ def test_a_job_file_has_the_recorded_answer(number: int) -> None:
     assert _summary(caught.value.brief()) == _summary(case["answer"])
 
 
-def test_all_mistakes_come_at_once_with_their_lines() -> None:
+def test_all_errors_are_reported_together_with_lines() -> None:
     text = 'job "x" {\n  typ = "batch"\n  group "g" {\n    cuont = 3\n    task "t" {\n      driver = upper()\n    }\n  }\n}\n'
     said = mistakes(text)
     assert (
@@ -83,7 +83,7 @@ def test_all_mistakes_come_at_once_with_their_lines() -> None:
     assert "input.hcl:6,22: Not enough function arguments" in said
 
 
-def test_all_mistakes_of_syntax_come_at_once() -> None:
+def test_all_syntax_errors_are_reported_together() -> None:
     text = 'job "x" {\n  a = 1 2\n  b "c" = 3\n  group "g" {\n    count = (1 +)\n    x y z\n  }\n  d = [1, 2\n}\n'
     with pytest.raises(HclError) as caught:
         parse(text)
@@ -99,7 +99,7 @@ def test_a_cycle_of_locals_is_named() -> None:
     assert "a -> b -> a" in mistakes("locals {\n  a = local.b\n  b = local.a\n}\n" + SMALL)
 
 
-def test_a_variable_takes_the_strongest_value() -> None:
+def test_variable_precedence() -> None:
     text = 'variable "n" {\n  type = number\n  default = 1\n}\n' + SMALL.replace(
         "{\n", "{\n  priority = var.n\n", 1
     )
@@ -151,7 +151,7 @@ def test_a_value_that_does_not_fit_its_variable_is_not_shown(kind: str) -> None:
     assert "secret" in said
 
 
-def test_dynamic_blocks_that_multiply_are_refused() -> None:
+def test_dynamic_blocks_that_multiply_are_rejected() -> None:
     nested = 'dynamic "group" {\n  for_each = range(1000)\n  labels = [group.key]\n  content {\n%s\n  }\n}'
     inner = 'dynamic "constraint" {\n  for_each = range(1000)\n  content {\n    value = 1\n  }\n}'
     assert "Too much work" in mistakes('job "x" {\n' + nested % inner + "\n}\n")
@@ -246,16 +246,16 @@ def _damaged(seeds: range) -> None:
             _ = error.brief()
 
 
-def test_a_damaged_job_file_is_read_or_refused() -> None:
+def test_a_corrupt_job_file_is_read_or_rejected() -> None:
     _damaged(range(300))
 
 
 @pytest.mark.long
-def test_many_damaged_job_files_are_read_or_refused() -> None:
+def test_many_corrupt_job_files_are_read_or_rejected() -> None:
     _damaged(range(300, 200_000))
 
 
-def test_variables_of_a_job_and_a_group_are_those_of_their_tasks() -> None:
+def test_tasks_inherit_job_and_group_env() -> None:
     def env(**values: str) -> str:
         lines = "\n".join(f'{name} = "{value}"' for name, value in values.items())
         return f"env {{\n{lines}\n}}\n"

@@ -1,4 +1,4 @@
-"""The parser of job files accepts what Go's parser of HCL accepts, and refuses what that refuses."""
+"""The job file parser accepts exactly what Go's HCL parser accepts."""
 
 import json
 import random
@@ -32,7 +32,7 @@ def _accepted_by_go(text: str) -> bool:
     except pygohcl.HCLParseError:
         return False
     except (ValueError, pygohcl.HCLInternalError):
-        pass  # the text was parsed, and could not be made into Python's values
+        pass  # parsed, but not convertible to Python values
     return True
 
 
@@ -46,7 +46,7 @@ def _compare(seeds: range) -> None:
         assert _accepted(text) == _accepted_by_go(text), (seed, text)
 
 
-def test_a_damaged_job_file_is_accepted_or_refused_as_by_go() -> None:
+def test_corrupt_job_files_match_the_go_parser() -> None:
     _compare(range(500))
 
 
@@ -62,12 +62,12 @@ def test_a_damaged_job_file_is_accepted_or_refused_as_by_go() -> None:
         "a = { b = (1 +\n2) }",
     ],
 )
-def test_what_damaged_files_once_showed_is_read_as_by_go(text: str) -> None:
+def test_fuzz_regressions_match_the_go_parser(text: str) -> None:
     assert _accepted(text) == _accepted_by_go(text)
 
 
 @pytest.mark.long
-def test_many_damaged_job_files_are_accepted_or_refused_as_by_go() -> None:
+def test_many_corrupt_job_files_match_the_go_parser() -> None:
     _compare(range(500, 100_000))
 
 

@@ -26,7 +26,7 @@ class Register(Wire, frozen=True, kw_only=True):
 
 
 @pytest.mark.parametrize("name", ["empty-body", "not-json", "wrong-type-field"])
-def test_a_body_that_cannot_be_read_is_refused_in_the_words_of_the_wire(name: str) -> None:
+def test_unparsable_body_is_rejected_with_nomads_message(name: str) -> None:
     exchange = exchanges("job_errors")[name]
     body = exchange["request"]["body"]
     text = body if isinstance(body, str) else json.dumps(body)
@@ -72,7 +72,7 @@ def test_bytes_are_base64() -> None:
             decode({"Payload": text}, Job, path="Job")
 
 
-def test_free_maps_stay_as_they_are() -> None:
+def test_free_form_maps_are_unchanged() -> None:
     config = {"args": [1, None, {"Deep": {"x": 1.5}}], "Image": "busybox", "none": None}
     raw = {"TaskGroups": [{"Tasks": [{"Config": config}]}]}
     assert decode(raw, Job)["TaskGroups"][0]["Tasks"][0]["Config"] == config
@@ -116,7 +116,7 @@ def test_free_maps_stay_as_they_are() -> None:
         ),
     ],
 )
-def test_a_value_of_the_wrong_kind_names_its_field(raw: Any, text: str) -> None:
+def test_type_error_names_the_field(raw: Any, text: str) -> None:
     with pytest.raises(InvalidRequestError) as refused:
         decode(raw, Job)
     assert refused.value.message == text
@@ -131,7 +131,7 @@ def test_a_value_of_the_wrong_kind_names_its_field(raw: Any, text: str) -> None:
     ],
     ids=["open", "objects", "config"],
 )
-def test_nesting_too_deep_is_refused_and_not_a_crash(body: bytes) -> None:
+def test_nesting_too_deep_is_rejected_and_not_a_crash(body: bytes) -> None:
     with pytest.raises(InvalidRequestError):
         decode_body(body, Register)
 
@@ -158,14 +158,14 @@ def test_recursive_structs_can_be_decoded() -> None:
         (b'["\\u12g4"]', "invalid character 'g' in \\u hexadecimal character escape"),
     ],
 )
-def test_broken_json_says_which_character_is_wrong(body: bytes, text: str) -> None:
+def test_broken_json_reports_which_character_is_wrong(body: bytes, text: str) -> None:
     with pytest.raises(InvalidRequestError) as refused:
         decode_body(body, Register)
     assert refused.value.message == text
 
 
 @given(st.text(alphabet='{}[]:,"\\u0123456789abcdeftrulns.-+E \n', max_size=40))
-def test_any_text_is_read_or_refused_with_400(text: str) -> None:
+def test_any_text_is_read_or_rejected_with_400(text: str) -> None:
     refused = refusal(lambda: decode_body(text.encode(), Register))
     if refused is not None:
         assert refused.status == 400

@@ -58,7 +58,7 @@ def test_go_durations_parse(text: str, ns: int) -> None:
         ("-", 'time: invalid duration "-"'),
     ],
 )
-def test_a_bad_duration_is_refused_in_go_words(text: str, fault: str) -> None:
+def test_invalid_duration_is_rejected_with_the_go_message(text: str, fault: str) -> None:
     with pytest.raises(ValueError) as refused:
         parse_duration(text)
     assert str(refused.value) == fault

@@ -1,4 +1,4 @@
-"""Job files as people write and save them: what was typed is kept, and mistakes are named with their place."""
+"""Real-world job files: input is preserved, and errors include a position."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ TYPED = [
 
 
 @pytest.mark.parametrize("typed", TYPED)
-def test_yaml_keeps_what_was_typed_where_text_is_wanted(typed: str) -> None:
+def test_yaml_string_fields_keep_the_literal_text(typed: str) -> None:
     task = task_of(
         f"Driver: raw_exec\nConfig: {{command: /bin/echo, args: [{typed}]}}\n"
         f"Constraints: [{{LTarget: a, RTarget: {typed}}}]"
@@ -71,11 +71,11 @@ def test_yaml_keeps_what_was_typed_where_text_is_wanted(typed: str) -> None:
         assert task["Env"] == task["Meta"] == {"A": typed}
 
 
-def test_keys_that_yaml_takes_for_flags_and_numbers_are_text() -> None:
+def test_boolean_and_numeric_yaml_keys_are_strings() -> None:
     assert task_of("Env: {NO: 1, on: 2, 1.10: 3}")["Env"] == {"NO": "1", "on": "2", "1.10": "3"}
 
 
-def test_fields_that_are_no_text_keep_their_kind() -> None:
+def test_non_string_fields_keep_their_type() -> None:
     config = "{image: a, privileged: yes, pids_limit: 0x10, port_map: [{http: 80}], memory_hard_limit: 1_000}"
     assert task_of(f"Driver: docker\nLeader: yes\nConfig: {config}") == {
         "Name": "t",
@@ -92,17 +92,17 @@ def test_fields_that_are_no_text_keep_their_kind() -> None:
 
 
 @pytest.mark.parametrize("typed", ["2", '"2"', "2.0"])
-def test_a_whole_number_may_stand_in_quotes_or_with_a_point(typed: str) -> None:
+def test_integer_may_be_quoted_or_have_a_decimal_point(typed: str) -> None:
     task = task_of(f"Resources: {{CPU: {typed}}}\nLeader: 'true'")
     assert (task["Resources"], task["Leader"]) == ({"CPU": 2}, True)
 
 
 @pytest.mark.parametrize("typed", ["n/a", "2.5", "yes", "[2]", "1e999", "two"])
-def test_what_is_no_whole_number_is_refused_with_its_place(typed: str) -> None:
+def test_non_integer_is_rejected_with_its_position(typed: str) -> None:
     assert "a.yaml:2,11: Priority must be a whole number" in error_of(f"ID: a\nPriority: {typed}")
 
 
-def test_what_an_editor_does_not_show_is_named() -> None:
+def test_error_names_invisible_characters() -> None:
     assert "non-breaking space" in error_of("ID: a\nName:\u00a0b\nType: batch")
     assert "indent with spaces" in error_of("TaskGroups:\n\t- Name: g")
 
@@ -121,7 +121,7 @@ def test_the_config_of_an_unknown_driver_loses_nothing() -> None:
     }
 
 
-def test_unknown_keys_are_named_with_their_line_and_the_likely_one() -> None:
+def test_unknown_keys_are_reported_with_a_line_and_suggestion() -> None:
     text = """\
 ID: typos
 TaskGroups:
@@ -173,13 +173,11 @@ def test_a_key_in_another_spelling_is_recognized(word: str, key: str) -> None:
         ),
     ],
 )
-def test_a_key_that_stands_twice_is_refused_with_both_lines(
-    text: str, name: str, fault: str
-) -> None:
+def test_duplicate_key_is_rejected_with_both_lines(text: str, name: str, fault: str) -> None:
     assert fault in error_of(text, name)
 
 
-def test_notes_and_merged_parts_are_no_unknown_keys() -> None:
+def test_notes_and_merges_are_not_unknown_keys() -> None:
     text = """\
 x-common: &common {Driver: raw_exec, Leader: true}
 ID: a
@@ -203,11 +201,11 @@ def test_several_merge_keys_in_one_map_are_all_merged() -> None:
 @pytest.mark.parametrize(
     "text", ["# note\n---\nID: a\n---\n# end\n", "---\n---\nID: a\n", "ID: a\n...\n"]
 )
-def test_documents_that_hold_nothing_do_not_count(text: str) -> None:
+def test_empty_documents_are_ignored(text: str) -> None:
     assert parse(text) == {"ID": "a"}
 
 
-def test_a_second_job_in_a_file_is_refused_with_its_line() -> None:
+def test_a_second_job_in_a_file_is_rejected_with_its_line() -> None:
     assert (
         error_of("ID: a\n---\nID: b\n")
         == "a.yaml:3,1: found a second job; a file can contain only one"
@@ -215,7 +213,7 @@ def test_a_second_job_in_a_file_is_refused_with_its_line() -> None:
 
 
 def stored_jobs() -> list[Any]:
-    """Every job that a real server answered, as people save it."""
+    """Return every job recorded from a real server, as users would save it."""
     found: list[Any] = []
     for file in sorted(REFERENCE.glob("*.jsonl")):
         for line in file.read_text(encoding="utf-8").splitlines():
@@ -236,12 +234,12 @@ def test_a_job_that_nomad_printed_is_read_as_the_api_reads_it() -> None:
     "encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32"]
 )
 @pytest.mark.parametrize("newline", ["\n", "\r\n", "\r"])
-def test_a_file_is_read_in_every_encoding_that_can_be_told(encoding: str, newline: str) -> None:
+def test_every_detectable_encoding_is_read(encoding: str, newline: str) -> None:
     text = "ID: café\nType: batch\n"
     assert read_text(text.replace("\n", newline).encode(encoding)) == text
 
 
-def test_a_file_in_a_legacy_code_page_is_refused_with_the_place_and_without_its_text() -> None:
+def test_legacy_code_page_error_has_a_position_but_no_content() -> None:
     with pytest.raises(ValueError, match="0xe9 at line 2, column 10; save it as UTF-8") as refused:
         read_text(b"ID: a\nName: caf\xe9\n")
     assert "caf" not in str(refused.value)

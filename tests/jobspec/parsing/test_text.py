@@ -1,4 +1,4 @@
-"""Job texts (parse.py) and the references inside them (interpolate.py)."""
+"""Job source parsing (parse.py) and interpolation (interpolate.py)."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def test_known_references_are_replaced_and_unknown_ones_stay(text: str, expected
     assert interpolate(text, ENV) == expected
 
 
-def test_values_are_interpolated_deep_with_their_keys() -> None:
+def test_keys_and_values_are_interpolated_recursively() -> None:
     value = {"${meta.rack}": ["${node.unique.id}", 1, None, {"a": ("${meta.rack}",)}], "n": True}
     assert interpolate_value(value, ENV) == {"r1": ["n1", 1, None, {"a": ["r1"]}], "n": True}
 
@@ -111,7 +111,7 @@ def test_both_shapes_in_both_languages_are_the_same_job(text: str) -> None:
         ("{", "a.json", "a.json:1,2: unexpected EOF"),
     ],
 )
-def test_a_bad_text_says_what_is_wrong_and_where(text: str, name: str, fault: str) -> None:
+def test_invalid_source_error_has_a_cause_and_position(text: str, name: str, fault: str) -> None:
     with pytest.raises(InvalidRequestError) as refused:
         parse(text, name=name)
     assert fault in refused.value.message

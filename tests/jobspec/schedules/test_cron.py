@@ -32,7 +32,7 @@ RECORDED = pathlib.Path(__file__).parents[1] / "cron.tsv"
 """Expression, zone, start, and the next launches by the library that Nomad uses, or `error`."""
 
 
-def test_launches_are_nomads_but_where_the_clock_changes() -> None:
+def test_launches_match_nomad_except_at_dst_changes() -> None:
     same = 0
     for line in RECORDED.read_text(encoding="utf-8").splitlines():
         spec, zone, start, expected = line.split("\t")
@@ -51,10 +51,10 @@ def test_launches_are_nomads_but_where_the_clock_changes() -> None:
         if ours == wanted:
             same += 1
         elif spec in ("@midnight", "5-1 * * * *"):
-            # One more word for every day; and a range that ends before it begins is a mistake, not a job that never runs.
+            # We accept one more alias for daily, and reject a reversed range instead of never running the job.
             continue
         else:
-            # A fixed time that the clock skips or repeats: there it is left out or comes twice, here it runs once.
+            # Nomad skips or repeats a fixed time at a DST change; we run it once.
             assert zone in ("Europe/Berlin", "America/New_York"), line
             assert ours is not None
             assert len({datetime.fromtimestamp(one, ZoneInfo(zone)).date() for one in ours}) == 6
@@ -141,7 +141,7 @@ def test_a_bad_expression_names_its_field(spec: str, fault: str) -> None:
     assert error_of(spec) == fault
 
 
-def test_an_unknown_zone_is_refused() -> None:
+def test_an_unknown_zone_is_rejected() -> None:
     for zone in ("Mars/Olympus", "../etc/passwd", "/etc/localtime"):
         with pytest.raises(CronError, match="unknown time zone"):
             next_launch("@daily", 0, zone)

@@ -39,11 +39,11 @@ def test_all_launches_after_new_year(spec: str, zone: str, launches: str) -> Non
     assert found == launches.split()
 
 
-def test_a_start_long_ago_is_not_counted_through() -> None:
+def test_distant_start_is_skipped_without_iterating() -> None:
     assert next_launch("R/0100-01-01/PT1S", NEW_YEAR_NS) == NEW_YEAR_NS + 10**9
 
 
-def test_an_odd_repeat_is_refused_or_launches_later() -> None:
+def test_unusual_repeat_is_rejected_or_launches_later() -> None:
     counts = ["R", "R0", "R-1", "R9999999999", "R²"]
     starts = ["", "0001-01-01T00:00+14:00", "2026-02-30", "2026-W10-1", "9999-12-31T23:59Z"]
     periods = ["", "P", "PT0S", "P1H", "P1Y1M1W1DT1S", "PT99999999H", "PT1S/"]

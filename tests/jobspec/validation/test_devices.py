@@ -1,4 +1,4 @@
-"""What a job may say about devices: shares of one, and where they are to be."""
+"""Validation of device shares and NUMA placement."""
 
 from __future__ import annotations
 
@@ -40,26 +40,26 @@ def test_a_share_is_thousandths_of_one_device(share: int) -> None:
 
 
 @pytest.mark.parametrize("share", [0, -1, -500, 1001, 2**40])
-def test_a_share_that_is_none_or_more_than_the_device_is_refused(share: int) -> None:
+def test_share_out_of_range_is_rejected(share: int) -> None:
     fault = "device share must be between 1 and 1000 (thousandths of a device)"
     assert fault in errors_of({"Name": "gpu", "Share": share})
 
 
 @pytest.mark.parametrize("count", [0, 2, 5])
-def test_a_share_is_of_one_device(count: int) -> None:
+def test_share_requires_a_single_device(count: int) -> None:
     fault = "device count must be 1 when share is set"
     assert fault in errors_of({"Name": "gpu", "Share": 1000, "Count": count})
 
 
 @pytest.mark.parametrize("share", ["half", 0.5, True, [500]])
-def test_a_share_is_a_whole_number(share: Any) -> None:
+def test_share_must_be_an_integer(share: Any) -> None:
     body = {"Name": "gpu", "Share": share}
     raw = small_job(task={"Resources": {"Devices": [body]}})
     with pytest.raises(InvalidRequestError):
         parse(msgspec.json.encode({"Job": raw}).decode(), name="job.json")
 
 
-def test_a_job_file_says_a_share_as_the_api_does() -> None:
+def test_hcl_and_api_shares_match() -> None:
     text = """
 ID: train
 Type: batch
@@ -78,7 +78,7 @@ TaskGroups:
     assert device_of(made) == RequestedDevice(name="nvidia/gpu", count=1, share=500)
 
 
-def test_a_share_is_on_the_wire_only_where_it_was_asked_for() -> None:
+def test_share_is_serialized_only_when_set() -> None:
     shared, whole = job({"Name": "gpu", "Share": 500}), job({"Name": "gpu"})
     wire = msgspec.to_builtins(device_of(shared))
     assert wire["Share"] == 500
@@ -89,7 +89,7 @@ def test_a_share_is_on_the_wire_only_where_it_was_asked_for() -> None:
 
 
 @pytest.mark.parametrize("affinity", ["prefer", "require"])
-def test_devices_may_be_wanted_beside_the_cores(affinity: str) -> None:
+def test_devices_can_request_the_numa_node_of_the_cores(affinity: str) -> None:
     made = job(
         {"Name": "nvidia/gpu"},
         {"Name": "fpga"},
@@ -121,7 +121,5 @@ def test_devices_may_be_wanted_beside_the_cores(affinity: str) -> None:
         ),
     ],
 )
-def test_what_cannot_be_meant_about_numa_devices_is_refused(
-    numa: dict[str, Any], fault: str
-) -> None:
+def test_invalid_numa_devices_are_rejected(numa: dict[str, Any], fault: str) -> None:
     assert fault in errors_of({"Name": "gpu"}, Cores=1, NUMA=numa)

@@ -22,7 +22,7 @@ REFUSED = [
 
 
 @pytest.mark.parametrize("name", REFUSED)
-def test_a_bad_job_is_refused_word_for_word_as_by_a_real_server(name: str) -> None:
+def test_invalid_job_errors_match_nomad_exactly(name: str) -> None:
     with pytest.raises(ValidationError) as refused:
         check(complete(sent("job_errors", name)["Job"]))
     assert refused.value.message == answered("job_errors", name)
@@ -124,7 +124,7 @@ def test_each_broken_rule_is_named(over: dict[str, Any], fault: str) -> None:
     assert fault in errors_of(**over)
 
 
-def test_all_faults_are_reported_at_once() -> None:
+def test_all_errors_are_reported_together() -> None:
     faults = validate(
         complete(
             small_job(ID="a b", Priority=500, task={"Driver": "", "Resources": {"MemoryMB": 1}})
@@ -135,7 +135,7 @@ def test_all_faults_are_reported_at_once() -> None:
     assert "minimum MemoryMB value is 10; got 1" in faults[1]
 
 
-def test_a_job_with_many_reschedule_attempts_is_judged_in_constant_time() -> None:
+def test_many_reschedule_attempts_are_validated_in_constant_time() -> None:
     policy = {
         "Attempts": 10**12,
         "Unlimited": False,
@@ -146,14 +146,14 @@ def test_a_job_with_many_reschedule_attempts_is_judged_in_constant_time() -> Non
     assert "Nomad can only make" in errors_of(group={"ReschedulePolicy": policy})
 
 
-def test_warnings_read_as_recorded() -> None:
+def test_warnings_match_the_recording() -> None:
     job = complete(sent("dispatch", "periodic-register")["Job"])
     assert format_warnings(warnings(job)) == answered("dispatch", "periodic-register")["Warnings"]
     assert format_warnings([]) == ""
     assert format_warnings(["a", "b"]) == "2 warnings:\n\n* a\n* b"
 
 
-def test_the_limits_of_the_server_hold() -> None:
+def test_server_limits_are_enforced() -> None:
     job = complete(small_job(Priority=150, group={"Count": 11}))
     assert validate(job, max_priority=200) == []
     assert validate(job, max_priority=200, max_count=10) == [
@@ -173,8 +173,8 @@ def test_version_constraints_are_accepted(text: str) -> None:
         max_leaves=3,
     )
 )
-def test_validation_never_fails_by_itself(value: Any) -> None:
-    # A value of the wrong kind is refused before; one of the right kind must not break a rule's own code.
+def test_validation_never_crashes(value: Any) -> None:
+    # Decoding rejects wrong types. No value of the right type may crash a rule.
     for path in ("group", "task"):
         for key in ("Count", "Name", "KillTimeout", "Driver", "ShutdownDelay", "Meta"):
             try:

@@ -27,7 +27,7 @@ RULE = {"LTarget": "a", "RTarget": "b", "Operand": "="}
         ({"TaskGroups": [{"Meta": {"key": "x" * MAX_META_BYTES}}]}, 'meta "key"'),
     ],
 )
-def test_a_job_beyond_a_limit_is_refused_and_the_limit_named(job: dict, error: str) -> None:
+def test_a_job_beyond_a_limit_is_rejected_and_the_limit_named(job: dict, error: str) -> None:
     (found,) = size_errors(job)
     assert error in found
     assert any(character.isdigit() for character in found)
@@ -51,7 +51,7 @@ def test_a_job_at_the_limits_is_accepted() -> None:
         ({"Name": 5}, "number into Go struct field Job.Name of type string"),
     ],
 )
-def test_numbers_that_go_cannot_read_are_refused(job: dict, field: str) -> None:
+def test_numbers_that_go_cannot_read_are_rejected(job: dict, field: str) -> None:
     with pytest.raises(InvalidRequestError, match=f"cannot unmarshal {field}"):
         decode(job, Job)
 
@@ -60,6 +60,6 @@ def test_unsigned_numbers_use_all_their_bits() -> None:
     assert decode({"JobModifyIndex": (1 << 64) - 1}, Job) == {"JobModifyIndex": (1 << 64) - 1}
 
 
-def test_a_list_of_very_many_blocks_is_refused_before_it_is_read() -> None:
+def test_a_list_of_very_many_blocks_is_rejected_before_it_is_read() -> None:
     with pytest.raises(InvalidRequestError, match=r"Job.TaskGroups has 10001 items.* limit of"):
         decode({"TaskGroups": ["not a group"] * 10_001}, Job)

@@ -1,4 +1,4 @@
-"""The journal on a disk in memory: what a crash may take, and what must stop the start."""
+"""The journal on an in-memory disk: what a crash may lose, and which corruption must prevent startup."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ SYNCED = f"{DIRECTORY}/synced"
 
 
 def filled(files: MemoryFiles, batches: int = 6, **options) -> tuple[Journal, list[list[LogEntry]]]:
-    """A journal of a few synced batches, and what the log was after each of them."""
+    """Return a journal with a few synced batches, and the log after each batch."""
     journal = Journal(files, DIRECTORY, **options)
     journal.set_hard_state(3, "s1")
     states: list[list[LogEntry]] = [[]]
@@ -41,7 +41,7 @@ def segments(files: MemoryFiles) -> list[str]:
 
 
 def copy_of(files: MemoryFiles, *, knows_how_far: bool = False) -> MemoryFiles:
-    """A disk with the same files; without the note of how far the log was durable, as after a power cut that took it."""
+    """Copy the disk, optionally without the durability marker, as if a power cut had lost it."""
     copy = MemoryFiles()
     copy.make_directory(DIRECTORY)
     for path in files.paths():
@@ -63,7 +63,7 @@ def test_a_journal_reads_back_what_it_synced() -> None:
     assert (again.term, again.vote) == (3, "s1")
 
 
-def test_a_cut_at_any_byte_of_the_last_segment_leaves_a_prefix() -> None:
+def test_truncating_the_last_segment_anywhere_leaves_a_prefix() -> None:
     files = MemoryFiles()
     _, states = filled(files)
     (path,) = segments(files)
@@ -75,7 +75,7 @@ def test_a_cut_at_any_byte_of_the_last_segment_leaves_a_prefix() -> None:
         again = Journal(copy, DIRECTORY)
         assert again.entries in states
         seen.add(states.index(again.entries))
-        # What was cut off must not come back, and the journal goes on from there.
+        # Truncated entries must not reappear, and the journal continues from there.
         again.append(b"next", again.last_index + 1, 9)
         again.set_hard_state(9, None)
         again.sync()
@@ -84,7 +84,7 @@ def test_a_cut_at_any_byte_of_the_last_segment_leaves_a_prefix() -> None:
     assert seen == set(range(len(states)))
 
 
-def test_a_cut_in_a_segment_that_is_not_the_last_stops_the_start() -> None:
+def test_truncating_an_earlier_segment_prevents_startup() -> None:
     files = MemoryFiles()
     filled(files, segment_bytes=200)
     path = segments(files)[0]
@@ -93,7 +93,7 @@ def test_a_cut_in_a_segment_that_is_not_the_last_stops_the_start() -> None:
         Journal(files, DIRECTORY)
 
 
-def test_a_missing_segment_stops_the_start() -> None:
+def test_missing_segment_prevents_startup() -> None:
     files = MemoryFiles()
     filled(files, batches=12, segment_bytes=100)
     files.remove(segments(files)[1])
@@ -101,7 +101,7 @@ def test_a_missing_segment_stops_the_start() -> None:
         Journal(files, DIRECTORY)
 
 
-def test_any_damaged_byte_before_the_last_batch_stops_the_start_and_names_the_place() -> None:
+def test_corruption_before_the_last_batch_prevents_startup_and_is_located() -> None:
     files = MemoryFiles()
     journal = Journal(files, DIRECTORY)
     starts = []
@@ -122,7 +122,7 @@ def test_any_damaged_byte_before_the_last_batch_stops_the_start_and_names_the_pl
         assert f"at byte {max(s for s in starts if s <= offset)}," in message
 
 
-def test_a_damaged_byte_of_the_last_batch_is_a_torn_end() -> None:
+def test_corruption_in_the_last_batch_is_a_torn_write() -> None:
     files = MemoryFiles()
     _, states = filled(files)
     (path,) = segments(files)
@@ -132,9 +132,7 @@ def test_a_damaged_byte_of_the_last_batch_is_a_torn_end() -> None:
     assert again.torn_bytes > 0
 
 
-def test_a_damaged_byte_of_the_last_batch_stops_the_start_when_it_is_known_to_have_been_durable() -> (
-    None
-):
+def test_corruption_in_a_durable_last_batch_prevents_startup() -> None:
     files = MemoryFiles()
     filled(files)
     (path,) = segments(files)
@@ -146,7 +144,7 @@ def test_a_damaged_byte_of_the_last_batch_stops_the_start_when_it_is_known_to_ha
     assert f"had been synced up to byte {size}" in str(caught.value)
 
 
-def test_a_cut_at_any_byte_stops_the_start_when_the_log_is_known_to_have_been_longer() -> None:
+def test_truncation_below_the_durability_marker_prevents_startup() -> None:
     files = MemoryFiles()
     _, states = filled(files)
     (path,) = segments(files)
@@ -164,7 +162,7 @@ def test_a_cut_at_any_byte_stops_the_start_when_the_log_is_known_to_have_been_lo
 
 
 @pytest.mark.parametrize("offset", range(24))
-def test_a_damaged_note_of_how_far_says_nothing_and_is_written_anew(offset: int) -> None:
+def test_corrupt_durability_marker_is_ignored_and_rewritten(offset: int) -> None:
     files = MemoryFiles()
     _, states = filled(files)
     files.damage(SYNCED, offset, bytes([files.read(SYNCED)[offset] ^ 1]))
@@ -177,20 +175,20 @@ def test_a_damaged_note_of_how_far_says_nothing_and_is_written_anew(offset: int)
         Journal(files, DIRECTORY)
 
 
-def test_what_a_segments_header_says_of_its_first_index_is_not_believed() -> None:
+def test_first_index_in_a_segment_header_is_not_trusted() -> None:
     files = MemoryFiles()
     journal, _ = filled(files, segment_bytes=200)
     path = segments(files)[1]
     files.damage(path, 8, (1).to_bytes(8, "little"))
     again = Journal(files, DIRECTORY, segment_bytes=200)
-    # Of the first segment something is still needed, whatever the second one's header says.
+    # Part of the first segment is still needed, regardless of the second one's header.
     again.compact(2, 2)
     again.sync()
     third = Journal(files, DIRECTORY)
     assert third.entries == journal.entries
 
 
-def test_a_segment_with_a_header_only_is_made_anew() -> None:
+def test_header_only_segment_is_recreated() -> None:
     files = MemoryFiles()
     _, states = filled(files, segment_bytes=200)
     newest = segments(files)[-1]
@@ -202,7 +200,7 @@ def test_a_segment_with_a_header_only_is_made_anew() -> None:
     assert segments(files)[-1] == newest
 
 
-def test_zeros_after_the_end_are_cut() -> None:
+def test_trailing_zeros_are_truncated() -> None:
     files = MemoryFiles()
     _, states = filled(files)
     (path,) = segments(files)
@@ -211,7 +209,7 @@ def test_zeros_after_the_end_are_cut() -> None:
     assert Journal(files, DIRECTORY).entries == states[-1]
 
 
-def test_a_damaged_segment_header_before_valid_batches_stops_the_start() -> None:
+def test_corrupt_segment_header_before_valid_batches_prevents_startup() -> None:
     files = MemoryFiles()
     filled(files)
     files.damage(segments(files)[0], 1, b"?")
@@ -222,7 +220,7 @@ def test_a_damaged_segment_header_before_valid_batches_stops_the_start() -> None
 
 
 @pytest.mark.parametrize("offset", range(12))
-def test_a_damaged_hard_state_stops_the_start(offset: int) -> None:
+def test_corrupt_hard_state_prevents_startup(offset: int) -> None:
     files = MemoryFiles()
     filled(files)
     path = f"{DIRECTORY}/hard-state"
@@ -231,7 +229,7 @@ def test_a_damaged_hard_state_stops_the_start(offset: int) -> None:
         Journal(files, DIRECTORY)
 
 
-def test_a_missing_hard_state_beside_a_log_stops_the_start() -> None:
+def test_log_without_hard_state_prevents_startup() -> None:
     files = MemoryFiles()
     filled(files)
     files.remove(f"{DIRECTORY}/hard-state")
@@ -239,7 +237,7 @@ def test_a_missing_hard_state_beside_a_log_stops_the_start() -> None:
         Journal(files, DIRECTORY)
 
 
-def test_a_newer_format_is_refused_with_advice() -> None:
+def test_a_newer_format_is_rejected_with_advice() -> None:
     files = MemoryFiles()
     filled(files)
     files.damage(segments(files)[0], 4, b"\x02")
@@ -247,7 +245,7 @@ def test_a_newer_format_is_refused_with_advice() -> None:
         Journal(files, DIRECTORY)
 
 
-def test_terms_and_votes_never_go_back() -> None:
+def test_terms_and_votes_never_regress() -> None:
     journal = Journal(MemoryFiles(), DIRECTORY)
     journal.set_hard_state(4, "a")
     with pytest.raises(SafetyError):
@@ -259,7 +257,7 @@ def test_terms_and_votes_never_go_back() -> None:
     journal.set_hard_state(5, "b")
 
 
-def test_entries_leave_no_gap_and_no_older_term() -> None:
+def test_index_gaps_and_older_terms_are_rejected() -> None:
     journal = Journal(MemoryFiles(), DIRECTORY)
     journal.append(b"a", 1, 2)
     with pytest.raises(SafetyError):
@@ -312,7 +310,7 @@ def test_a_reset_replaces_the_log_by_a_sentinel() -> None:
     assert Journal(files, DIRECTORY).entries == [(SENTINEL, 50, 4), (b"after", 51, 4)]
 
 
-def test_what_was_not_synced_is_not_there_after_a_crash() -> None:
+def test_crash_loses_unsynced_entries() -> None:
     files = MemoryFiles()
     journal, states = filled(files)
     journal.append(b"lost", journal.last_index + 1, 3)
@@ -333,7 +331,7 @@ def test_a_failed_sync_is_raised_and_acknowledged_entries_survive(operation: str
         assert again.entries in (states[-1], journal.entries)
 
 
-def test_what_a_killed_process_wrote_and_did_not_sync_is_durable_once_it_was_read() -> None:
+def test_unsynced_entries_of_a_killed_process_become_durable_when_read() -> None:
     for operation in ("sync", "sync_directory"):
         for seed in range(20):
             files = MemoryFiles()

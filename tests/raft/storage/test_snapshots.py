@@ -1,4 +1,4 @@
-"""Snapshots: written aside, checked whole, never half in force."""
+"""Snapshots are staged, fully verified and installed atomically."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def test_the_two_newest_are_kept() -> None:
     assert list(again.chunks(header(9))) == [b"9"]
 
 
-def test_a_snapshot_cut_or_damaged_anywhere_is_found_out() -> None:
+def test_truncation_or_corruption_anywhere_is_detected() -> None:
     files = MemoryFiles()
     opened = written(files, 7, [b"one", b"", b"two" * 10])
     path = opened.path(header(7))
@@ -96,7 +96,7 @@ def test_a_crash_while_writing_leaves_the_older_snapshot() -> None:
         assert not [p for p in again._files.list(DIRECTORY) if "partial" in p]
 
 
-def test_a_received_snapshot_counts_only_when_whole_and_checked() -> None:
+def test_received_snapshot_counts_only_when_complete_and_verified() -> None:
     files = MemoryFiles()
     opened = written(files, 7, [b"one", b"two"])
     data = opened.read(header(7), 0, 1 << 20)
@@ -123,7 +123,7 @@ def test_a_received_snapshot_counts_only_when_whole_and_checked() -> None:
     assert store(target.power_cut(SeededEntropy(1)))[0].latest == header(7)
 
 
-def test_a_received_snapshot_that_is_damaged_or_another_is_refused() -> None:
+def test_corrupt_or_mismatched_received_snapshot_is_rejected() -> None:
     opened = written(MemoryFiles(), 7, [b"one", b"two"])
     data = opened.read(header(7), 0, 1 << 20)
     assert data is not None
@@ -136,7 +136,7 @@ def test_a_received_snapshot_that_is_damaged_or_another_is_refused() -> None:
         assert receiver.header is None
 
 
-def test_a_snapshot_that_could_not_be_written_leaves_its_room_to_the_next() -> None:
+def test_failed_snapshot_frees_its_space() -> None:
     files = MemoryFiles()
     opened = SnapshotStore(files, DIRECTORY)
     for operation in ("write", "sync", "rename"):
@@ -149,7 +149,7 @@ def test_a_snapshot_that_could_not_be_written_leaves_its_room_to_the_next() -> N
     assert list(opened.chunks(header(8))) == [b"y"]
 
 
-def test_a_damaged_snapshot_goes_when_a_new_one_has_come() -> None:
+def test_corrupt_snapshot_is_removed_after_a_new_one_is_saved() -> None:
     files = MemoryFiles()
     opened = SnapshotStore(files, DIRECTORY)
     for index in (1, 2):

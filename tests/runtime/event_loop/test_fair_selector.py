@@ -15,7 +15,7 @@ AT_ONCE = TrafficClass.CLIENTS.value
 
 @pytest.fixture
 def readable():
-    """Makes a socket with a byte that nobody reads."""
+    """A factory for sockets that stay readable."""
     with contextlib.ExitStack() as stack:
 
         def make():
@@ -60,7 +60,7 @@ async def test_a_socket_changes_its_class_while_it_is_watched(readable, traffic,
     assert len(found) == at_once
 
 
-async def test_the_number_of_a_closed_socket_has_no_class(readable):
+async def test_closed_descriptor_has_no_class(readable):
     closed = [socket.socket() for _ in range(20)]
     for one in closed:
         assign(one, TrafficClass.HANDSHAKES)

@@ -1,4 +1,4 @@
-"""A crowd of connections is accepted one by one. Time is virtual, so only iterations end a pause."""
+"""A burst of connections is accepted one at a time. Time is virtual, so only loop iterations end a pause."""
 
 import asyncio
 import contextlib

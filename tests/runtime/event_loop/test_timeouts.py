@@ -1,4 +1,4 @@
-"""Time limits work in the cleanup of a cancelled task, on every supported Python."""
+"""Timeouts work during a canceled task's cleanup, on every supported Python version."""
 
 import asyncio
 
@@ -6,7 +6,7 @@ import pytest
 
 
 @pytest.mark.parametrize(("cancellations", "killed"), [(1, True), (2, False)])
-async def test_a_cleanup_reaches_its_time_limit_unless_it_is_cancelled_too(cancellations, killed):
+async def test_cleanup_times_out_unless_it_is_also_canceled(cancellations, killed):
     kill = asyncio.Event()
 
     async def work():

@@ -62,7 +62,7 @@ async def test_a_stall_is_logged_once_with_the_function_that_caused_it(
 
 
 @pytest.mark.real_time
-async def test_what_a_stalled_function_held_is_freed_without_the_garbage_collector() -> None:
+async def test_stalled_functions_locals_are_freed_without_the_garbage_collector() -> None:
     class State:
         pass
 
@@ -84,7 +84,7 @@ async def test_what_a_stalled_function_held_is_freed_without_the_garbage_collect
 
 
 @pytest.mark.real_time
-async def test_one_call_that_holds_the_interpreter_is_seen() -> None:
+async def test_single_call_that_holds_the_gil_is_detected() -> None:
     metrics = Registry(SystemClock())
     watching = watchdog.Watchdog(metrics, SystemClock())
     watching.start()
@@ -95,7 +95,7 @@ async def test_one_call_that_holds_the_interpreter_is_seen() -> None:
     assert "event_loop_stall" in metrics.prometheus_text()
 
 
-def test_a_stack_is_described_from_the_inside() -> None:
+def test_stack_is_listed_innermost_first() -> None:
     assert watchdog.describe(sys._getframe()).startswith("event_loop/test_watchdog.py:")
     assert watchdog.describe(None) == watchdog.UNKNOWN
 
@@ -116,7 +116,7 @@ def test_a_loop_that_waits_for_its_sockets_is_not_described_as_work() -> None:
         loop.close()
 
 
-def test_what_other_threads_do_is_told_without_those_that_wait() -> None:
+def test_only_busy_threads_are_reported() -> None:
     busy, ended = threading.Event(), threading.Event()
 
     def holds_the_interpreter() -> None:

@@ -1,4 +1,4 @@
-"""Devices and cores: what is accepted, who gets what, and that nothing is given twice."""
+"""Device and core assignment, without double allocation."""
 
 from __future__ import annotations
 
@@ -49,12 +49,12 @@ def given(world: World, job: object) -> list[list[str]]:
         ("fpga", False),
     ],
 )
-def test_a_device_is_asked_for_by_type_vendor_and_model(name: str, fits: bool) -> None:
+def test_device_is_requested_by_type_vendor_and_model(name: str, fits: bool) -> None:
     (group,) = device_groups([gpus("T4", 1)])
     assert accepts(DeviceRequest("task", name, 1, 1000), group) is fits
 
 
-def test_amounts_are_compared_by_what_they_amount_to() -> None:
+def test_quantities_are_compared_across_units() -> None:
     assert amounts_hold(">=", "11264 MiB", "11 GiB")
     assert amounts_hold("<", "11 GB", "11 GiB")
     assert amounts_hold("=", "1000 MHz", "1 GHz")
@@ -63,12 +63,12 @@ def test_amounts_are_compared_by_what_they_amount_to() -> None:
     assert amounts_hold("!=", "Turing", "Ampere")
 
 
-def test_attributes_are_read_as_they_are_written() -> None:
+def test_attributes_are_parsed() -> None:
     for text in ("11264 MiB", "1.5 GHz", "true", "Turing", "7", "12 apples"):
         assert attribute_text(parse_attribute(text)) == text
 
 
-def test_whole_devices_are_given_once_and_the_rest_waits() -> None:
+def test_whole_devices_are_exclusive_and_excess_requests_wait() -> None:
     world = World()
     world.add_nodes(node_with("n", gpus("T4", 3)))
     job = asking("job", 4, RequestedDevice(name="gpu", count=1))
@@ -122,7 +122,7 @@ def test_constraints_and_affinities_choose_the_model() -> None:
         assert given(world, job) == [[wanted]]
 
 
-def test_an_earlier_request_leaves_to_a_later_one_what_only_that_can_use() -> None:
+def test_earlier_request_leaves_devices_that_a_later_one_requires() -> None:
     groups = device_groups([gpus("T4", 1), gpus("V100", 1)])
     asked = (DeviceRequest("a", "gpu", 1, 1000), DeviceRequest("b", "nvidia/gpu/T4", 1, 1000))
     chosen = assign(asked, groups, {})
@@ -130,21 +130,21 @@ def test_an_earlier_request_leaves_to_a_later_one_what_only_that_can_use() -> No
     assert [keys[0][3] for _, _, keys in chosen] == ["V100-0", "T4-0"]
 
 
-def test_a_request_that_likes_nothing_leaves_to_a_later_one_what_that_likes() -> None:
+def test_request_without_affinity_leaves_devices_that_a_later_one_prefers() -> None:
     groups = device_groups([gpus("V100", 1), gpus("T4", 1)])
     likes = (Affinity(l_target="${device.model}", operand="=", r_target="V100", weight=50),)
     asked = (DeviceRequest("a", "gpu", 1, 300), DeviceRequest("b", "gpu", 1, 800, (), likes))
     chosen = assign(asked, groups, {})
     assert chosen is not None
     assert [keys[0][3] for _, _, keys in chosen] == ["T4-0", "V100-0"]
-    # What it likes itself comes first.
+    # Its own affinity takes precedence.
     greedy = (DeviceRequest("a", "gpu", 1, 300, (), likes), asked[1])
     chosen = assign(greedy, groups, {})
     assert chosen is not None
     assert [keys[0][3] for _, _, keys in chosen] == ["V100-0", "T4-0"]
 
 
-def test_the_plan_applier_refuses_a_device_that_is_taken_or_gone() -> None:
+def test_the_plan_applier_rejects_a_device_that_is_taken_or_gone() -> None:
     world = World()
     world.add_nodes(node_with("n", gpus("T4", 1)))
     one, other = (asking(name, 1, RequestedDevice(name="gpu", count=1)) for name in ("a", "b"))
@@ -158,7 +158,7 @@ def test_the_plan_applier_refuses_a_device_that_is_taken_or_gone() -> None:
     node = node_with("n")
     world.change_node("n", node_resources=node.node_resources)
     assert plan_fits_node(world.snapshot, late.plan, "n") == (False, "device is not there")
-    # What runs already is not in the way of others when its device is gone.
+    # A running allocation whose device is gone does not block others.
     assert allocs_fit(node, world.live(one)).ok  # type: ignore[arg-type]
 
 
@@ -176,7 +176,7 @@ PLACES = {0: 0, 1: 0, 2: 1, 3: 1, 4: 1}
         ("require", 4, [0, 1, 2, 3, 4], None),
     ],
 )
-def test_cores_come_from_one_numa_node_where_that_is_wanted(
+def test_cores_come_from_one_numa_node_on_request(
     affinity: str, count: int, free: list[int], wanted: list[int] | None
 ) -> None:
     given_cores = cores.assign([CoreRequest("task", count, affinity)], free, PLACES)

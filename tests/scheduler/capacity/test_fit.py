@@ -77,9 +77,7 @@ def given_alloc(
         ([given_alloc("a", port=80), given_alloc("b", port=81)], ""),
     ],
 )
-def test_the_first_dimension_that_does_not_suffice_is_named(
-    allocs: list[Allocation], dimension: str
-) -> None:
+def test_first_exhausted_dimension_is_reported(allocs: list[Allocation], dimension: str) -> None:
     result = allocs_fit(make_node("n1"), allocs)
     assert (result.ok, result.dimension) == (not dimension, dimension)
 
@@ -87,12 +85,12 @@ def test_the_first_dimension_that_does_not_suffice_is_named(
 @pytest.mark.parametrize(
     "ended", [{"client_status": "complete"}, {"client_status": "lost"}, {"desired_status": "stop"}]
 )
-def test_ended_allocations_do_not_count(ended: dict[str, str]) -> None:
+def test_terminal_allocations_do_not_count(ended: dict[str, str]) -> None:
     old = msgspec.structs.replace(given_alloc("a", cpu=4000, port=80), **ended)
     assert allocs_fit(make_node("n1"), [old, given_alloc("b", cpu=4000, port=80)]).ok
 
 
-def test_what_the_node_reserves_is_not_given_away() -> None:
+def test_reserved_resources_are_not_allocated() -> None:
     reserved = NodeReservedResources(
         cpu=NodeReservedCpuResources(cpu_shares=1000),
         networks=NodeReservedNetworkResources(reserved_host_ports="22,8000-8010"),
@@ -103,13 +101,13 @@ def test_what_the_node_reserves_is_not_given_away() -> None:
     assert not allocs_fit(node, [given_alloc("a", port=8010)]).ok
 
 
-def test_the_node_limit_of_allocations_holds() -> None:
+def test_node_allocation_limit_is_enforced() -> None:
     node = make_node("n1", node_max_allocs=1)
     two = [given_alloc("a"), given_alloc("b")]
     assert allocs_fit(node, two).dimension == "max allocations exceeded"
 
 
-def test_tasks_that_do_not_run_at_the_same_time_share_room() -> None:
+def test_tasks_that_do_not_run_at_the_same_time_share_capacity() -> None:
     hooks = {
         "before": TaskLifecycle(hook="prestart"),
         "beside": TaskLifecycle(hook="prestart", sidecar=True),
@@ -203,7 +201,7 @@ def test_a_task_network_gets_ports_on_one_address() -> None:
     world.check()
 
 
-def test_cores_are_given_whole_and_once() -> None:
+def test_cores_are_exclusive() -> None:
     world = World()
     world.add_nodes(make_node("n1", cpu=4000))
     task = make_task(resources=Resources(cores=2, memory_mb=100))
@@ -219,7 +217,7 @@ def plan_for(*placements: Allocation, stops: list[AllocStop] | None = None) -> P
     return Plan(eval_id="e", placements=list(placements), stops=stops or [])
 
 
-def test_a_plan_is_refused_where_it_no_longer_holds() -> None:
+def test_stale_plan_is_rejected() -> None:
     world = World()
     world.add_nodes(make_node("n1"))
     wanted = plan_for(given_alloc("new", cpu=3000))
@@ -239,7 +237,7 @@ def test_a_plan_is_refused_where_it_no_longer_holds() -> None:
     ):
         world.change_node("n1", **change)
         assert plan_fits_node(world.snapshot, freeing, "n1") == (False, reason)
-    # What only updates or stops what is there does not need a node that takes new work.
+    # Updates and stops do not require an eligible node.
     assert plan_fits_node(world.snapshot, plan_for(present), "n1") == (True, "")
     stopping = plan_for(stops=[AllocStop(alloc_id=present.id, node_id="n1")])
     assert plan_fits_node(world.snapshot, stopping, "n1") == (True, "")
@@ -250,7 +248,7 @@ def test_a_plan_is_refused_where_it_no_longer_holds() -> None:
     )
 
 
-def test_a_plan_cut_into_nodes_is_judged_as_the_whole() -> None:
+def test_per_node_plan_checks_match_the_full_check() -> None:
     world = World()
     world.add_nodes(make_node("n1"), make_node("n2", cpu=50))
     other = msgspec.structs.replace(given_alloc("b"), node_id="n2")

@@ -59,7 +59,7 @@ def two_sockets(
         vendor="nvidia",
         type="gpu",
         name="T4",
-        # The driver writes the domain with eight digits and large letters, the kernel does not.
+        # Unlike the kernel, the driver uses an eight-digit domain and uppercase letters.
         instances=[
             NodeDevice(
                 id=f"gpu{n}",
@@ -114,7 +114,7 @@ def test_required_devices_are_on_the_numa_node_of_the_cores() -> None:
 def test_a_requirement_that_no_numa_node_meets_waits_and_a_preference_does_not() -> None:
     world = World()
     world.add_nodes(two_sockets(buses=("0000:3b:00.0", "0000:5e:00.0")))
-    # The cores beside the GPUs are taken.
+    # The cores on the GPUs' NUMA node are in use.
     taker = make_job(
         "taker", make_group(tasks=[make_task(resources=Resources(cores=1, memory_mb=1))])
     )
@@ -137,13 +137,13 @@ def test_a_preference_is_followed_where_that_is_possible() -> None:
     assert places(world, job) == [([2, 3], ["gpu0"])]
 
 
-def test_a_device_of_which_nobody_knows_where_it_is_is_beside_no_core() -> None:
+def test_device_with_unknown_locality_is_local_to_no_core() -> None:
     world = World()
     world.add_nodes(two_sockets(buses=("", "0000:99:00.0")))
     assert world.deploy(asking("job")).queued == {"group": 1}
 
 
-def test_on_a_node_with_one_numa_node_everything_is_beside_everything() -> None:
+def test_everything_is_local_with_one_numa_node() -> None:
     world = World()
     world.add_nodes(two_sockets(buses=("",), topology=False))
     job = asking("job", cores=3)
@@ -173,7 +173,7 @@ def test_bus_ids_are_equal_however_they_are_written(spelling: str) -> None:
     assert bus_key("0001:3b:00.0") != bus_key("0000:3b:00.0")
 
 
-# -- against every way there is ----------------------------------------------------------------------------------
+# -- comparison with brute force --
 
 
 class Wish(msgspec.Struct, frozen=True):
@@ -197,7 +197,7 @@ stocks = st.lists(st.tuples(st.integers(0, 3), st.integers(0, 2)), min_size=1, m
 
 
 def ways(asked: list[Wish], stock: list[tuple[int, int]]) -> list[tuple[int | None, ...]]:
-    """Every choice of NUMA nodes with which all can be met."""
+    """Return every choice of NUMA nodes that satisfies all requests."""
     found = []
     options = {"": [None], "require": list(range(len(stock))), "prefer": [None, *range(len(stock))]}
     for way in itertools.product(*(options[wish.beside] for wish in asked)):  # type: ignore[arg-type]
@@ -220,7 +220,7 @@ def ways(asked: list[Wish], stock: list[tuple[int, int]]) -> list[tuple[int | No
 
 @settings(max_examples=300, deadline=None)
 @given(asked=wishes, stock=stocks)
-def test_what_is_possible_is_found_and_as_many_preferences_as_can_be_are_met(
+def test_feasible_assignment_is_found_and_maximizes_preferences(
     asked: list[Wish], stock: list[tuple[int, int]]
 ) -> None:
     core_places = [node for node, (cores, _) in enumerate(stock) for _ in range(cores)]
@@ -307,7 +307,7 @@ def test_the_plan_applier_takes_shares_up_to_a_whole_device_and_no_more(
 
 @settings(max_examples=60, deadline=None)
 @given(shares=st.lists(st.sampled_from([None, 100, 250, 400, 500, 600, 1000]), max_size=10))
-def test_shares_that_are_given_never_exceed_a_device(shares: list[int | None]) -> None:
+def test_allocated_shares_never_exceed_a_device(shares: list[int | None]) -> None:
     world = World()
     world.add_nodes(two_sockets(buses=("0000:3b:00.0", "0000:af:00.0")))
     for number, share in enumerate(shares):
@@ -323,7 +323,7 @@ def test_shares_that_are_given_never_exceed_a_device(shares: list[int | None]) -
                 for device in one.device_ids or []:
                     taken[device] += one.share or 1000
     assert all(share <= 1000 for share in taken.values())
-    # Nobody waits for what a device still has whole.
+    # No request waits while a single device could satisfy it.
     smallest = min((share or 1000 for share in shares), default=1000)
     if len(live) < len(shares) and len({share or 1000 for share in shares}) == 1:
         assert all(1000 - taken[device] < smallest for device in ("gpu0", "gpu1"))

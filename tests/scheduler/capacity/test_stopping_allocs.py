@@ -1,4 +1,4 @@
-"""What an allocation holds that is to stop stays taken until its client reports the end."""
+"""A stopping allocation holds its resources until its client reports that it exited."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from tests.support.scheduler.scheduling_world import (
 
 
 def holding(name: str, what: str, **fields: Any) -> Job:
-    """A job whose allocation takes all that the node has of something."""
+    """Return a job whose allocation uses all of one resource on the node."""
     resources = Resources(cpu=100, memory_mb=50)
     more: dict[str, Any] = {}
     if what == "port":
@@ -43,7 +43,7 @@ THINGS = ("port", "cores", "device")
 
 @pytest.mark.parametrize("kind", ["service", "system"])
 @pytest.mark.parametrize("what", THINGS)
-def test_a_job_that_is_stopped_and_run_again_waits_for_what_it_held(what: str, kind: str) -> None:
+def test_restarted_job_waits_for_its_old_resources(what: str, kind: str) -> None:
     world = World()
     world.add_nodes(node_with("n1", gpus("T4", 1)))
     job = holding("web", what, type=kind)
@@ -69,7 +69,7 @@ def test_a_job_that_is_stopped_and_run_again_waits_for_what_it_held(what: str, k
 
 @pytest.mark.parametrize("kind", ["service", "system"])
 @pytest.mark.parametrize("what", THINGS)
-def test_a_replacement_takes_over_at_once_and_names_whom_it_waits_for(what: str, kind: str) -> None:
+def test_replacement_is_placed_immediately_and_names_its_predecessor(what: str, kind: str) -> None:
     world = World()
     world.add_nodes(node_with("n1", gpus("T4", 1)))
     job = holding("web", what, type=kind)
@@ -78,7 +78,7 @@ def test_a_replacement_takes_over_at_once_and_names_whom_it_waits_for(what: str,
     world.deploy(holding("web", what, type=kind, env={"V": "2"}))
     (new,) = world.live(job)
     assert new.previous_allocation == old.id
-    # The first one still runs, so nobody may follow the second one yet.
+    # The first is still running, so the second cannot be replaced yet.
     world.deploy(holding("web", what, type=kind, env={"V": "3"}))
     assert [one.id for one in world.live(job)] == [new.id]
     world.report(old, status="complete")
@@ -88,7 +88,7 @@ def test_a_replacement_takes_over_at_once_and_names_whom_it_waits_for(what: str,
 
 
 @pytest.mark.parametrize("what", THINGS)
-def test_nobody_else_takes_over_in_the_same_plan(what: str) -> None:
+def test_other_placements_in_the_plan_cannot_reuse_the_resources(what: str) -> None:
     world = World()
     world.add_nodes(node_with("n1", gpus("T4", 1)))
     job = holding("web", what)
@@ -103,7 +103,7 @@ def test_nobody_else_takes_over_in_the_same_plan(what: str) -> None:
     assert [alloc.task_group for alloc in world.live(job)] == ["other"]
 
 
-def test_a_plan_from_before_the_stop_is_refused_where_the_port_is_still_held() -> None:
+def test_a_plan_from_before_the_stop_is_rejected_where_the_port_is_still_held() -> None:
     world = World()
     world.add_nodes(make_node("n1"))
     first, second = holding("first", "port"), holding("second", "port")
@@ -138,7 +138,7 @@ def test_allocations_that_share_a_device_are_replaced_together() -> None:
     assert {alloc.previous_allocation for alloc in after} == before
 
 
-def test_who_evicts_takes_over_and_the_rest_stays_taken() -> None:
+def test_preemptor_takes_over_and_the_remainder_stays_reserved() -> None:
     world = a_world("n1")
     ports = NetworkResource(
         mode="host", reserved_ports=[Port(label="a", value=80), Port(label="b", value=81)]

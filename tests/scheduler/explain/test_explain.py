@@ -1,4 +1,4 @@
-"""Explanations: every obstacle with the node's value, what comes nearest, and what to do, in words."""
+"""Placement explanations: each obstacle with the node's value, the closest match, and a suggested fix."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def unplaced(world: World, job: Job) -> GroupExplanation:
     return of(world, job)
 
 
-def test_a_change_that_is_tried_needs_places_for_what_it_would_replace() -> None:
+def test_proposed_change_needs_capacity_for_its_replacements() -> None:
     world = a_cluster()
     world.deploy(make_job("web", make_group(count=2, tasks=[make_task(memory=64)])))
     large = make_job("web", make_group(count=2, tasks=[make_task(memory=9_999_999)]))
@@ -64,7 +64,7 @@ def test_a_change_that_is_tried_needs_places_for_what_it_would_replace() -> None
     assert group.missing == 1
 
 
-def test_a_misspelt_driver_is_told_with_what_there_is() -> None:
+def test_misspelled_driver_lists_the_available_ones() -> None:
     job = make_job("web", make_group(tasks=[make_task(driver="dokcer")]))
     found = unplaced(a_cluster(), job)
     assert found.suggestions == [
@@ -75,7 +75,7 @@ def test_a_misspelt_driver_is_told_with_what_there_is() -> None:
     assert found.nearest.obstacles[0].text == 'it does not have the "dokcer" driver'
 
 
-def test_missing_sick_and_taken_devices_are_told_apart() -> None:
+def test_missing_unhealthy_and_busy_devices_are_distinguished() -> None:
     world = World()
     sick = NodeDeviceResource(
         vendor="nvidia",
@@ -109,7 +109,7 @@ def test_missing_sick_and_taken_devices_are_told_apart() -> None:
     }
 
 
-def test_all_obstacles_of_a_node_are_told_and_not_only_the_first() -> None:
+def test_all_obstacles_of_a_node_are_reported() -> None:
     world = a_cluster()
     job = make_job(
         "web",
@@ -132,7 +132,7 @@ def test_all_obstacles_of_a_node_are_told_and_not_only_the_first() -> None:
     )
 
 
-def test_a_value_no_node_has_is_told_with_those_that_nodes_have() -> None:
+def test_unmatched_value_lists_the_available_ones() -> None:
     job = make_job(
         "web", make_group(), constraints=[constraint("${attr.kernel.name}", "=", "linx")]
     )
@@ -143,7 +143,7 @@ def test_a_value_no_node_has_is_told_with_those_that_nodes_have() -> None:
     )
 
 
-def test_an_attribute_no_node_has_is_told_with_the_nearest_name() -> None:
+def test_unknown_attribute_suggests_the_closest_name() -> None:
     job = make_job(
         "web", make_group(), constraints=[constraint("${attr.kernel.nam}", "=", "linux")]
     )
@@ -159,12 +159,12 @@ def test_an_attribute_no_node_has_is_told_with_the_nearest_name() -> None:
         ({"datacenters": ["dc2"]}, "no node is in datacenter dc2; available: dc1. Did you mean"),
     ],
 )
-def test_pools_and_datacenters_without_nodes_are_told(fields: dict, start: str) -> None:
+def test_pools_and_datacenters_without_nodes_are_reported(fields: dict, start: str) -> None:
     found = unplaced(a_cluster(), make_job("web", make_group(), **fields))
     assert found.suggestions[0].startswith(start)
 
 
-def test_what_is_larger_than_every_node_is_told_with_what_would_fit() -> None:
+def test_oversized_request_reports_the_size_that_would_fit() -> None:
     world = a_cluster()
     world.deploy(sized("other", 50, 1000))
     job = make_job("web", make_group(tasks=[make_task(cpu=9_999_999)]))
@@ -175,7 +175,7 @@ def test_what_is_larger_than_every_node_is_told_with_what_would_fit() -> None:
     )
 
 
-def test_what_no_node_has_free_is_told_with_the_roomiest() -> None:
+def test_exhausted_resource_reports_the_node_with_the_most_free() -> None:
     world = a_cluster()
     world.deploy(sized("other", 50, 2500, count=3))
     job = make_job("web", make_group(tasks=[make_task(cpu=2000)]))
@@ -188,7 +188,7 @@ def test_what_no_node_has_free_is_told_with_the_roomiest() -> None:
     )
 
 
-def test_a_port_that_is_taken_everywhere_is_told() -> None:
+def test_a_port_that_is_taken_everywhere_is_reported() -> None:
     world = a_cluster()
     world.deploy(make_job("other", make_group(count=3, networks=[static_port("http", 80)])))
     job = make_job("web", make_group(networks=[static_port("http", 80)]))
@@ -197,7 +197,7 @@ def test_a_port_that_is_taken_everywhere_is_told() -> None:
     assert found.nearest.obstacles[0].text == "port 80 is in use"
 
 
-def test_nodes_that_only_have_to_be_let_in_are_told_with_the_command() -> None:
+def test_ineligible_nodes_are_reported_with_the_command_to_enable_them() -> None:
     world = a_cluster()
     for name in ("n0", "n1"):
         world.change_node(name, scheduling_eligibility="ineligible")
@@ -209,7 +209,7 @@ def test_nodes_that_only_have_to_be_let_in_are_told_with_the_command() -> None:
     ]
 
 
-def test_room_that_evicting_would_make_is_told_when_it_is_not_allowed() -> None:
+def test_disabled_preemption_is_reported_if_it_would_help() -> None:
     world = a_world("n1", allowed=NONE)
     world.deploy(sized("low", 10, 3500))
     found = unplaced(world, sized("high", 90, 3000))
@@ -219,7 +219,7 @@ def test_room_that_evicting_would_make_is_told_when_it_is_not_allowed() -> None:
     )
 
 
-def test_other_allocations_of_the_job_are_told_where_they_forbid_a_node() -> None:
+def test_conflicting_allocations_of_the_same_job_are_reported() -> None:
     world = a_cluster()
     job = make_job(
         "web", make_group(count=4), constraints=[constraint("", "distinct_hosts", "true")]
@@ -231,7 +231,7 @@ def test_other_allocations_of_the_job_are_told_where_they_forbid_a_node() -> Non
     )
 
 
-def test_no_single_culprit_is_said_so() -> None:
+def test_absence_of_a_single_cause_is_reported() -> None:
     world = World()
     world.add_nodes(
         make_node("n0", drivers={}), make_node("n1", attributes={"kernel.name": "plan9"})
@@ -244,14 +244,14 @@ def test_no_single_culprit_is_said_so() -> None:
     ]
 
 
-def test_an_empty_cluster_says_how_to_start_an_agent() -> None:
+def test_empty_cluster_explains_how_to_start_an_agent() -> None:
     world = World()
     found = unplaced(world, make_job("web", make_group()))
     assert found.summary == "the cluster has no nodes"
     assert "start one" in found.suggestions[0]
 
 
-def test_what_is_placed_is_told_with_its_scores() -> None:
+def test_placements_are_reported_with_scores() -> None:
     world = a_cluster()
     job = make_job("web", make_group(count=2))
     found = unplaced(world, job)
@@ -263,7 +263,7 @@ def test_what_is_placed_is_told_with_its_scores() -> None:
     assert first.runner_up in ("n0", "n1", "n2")
 
 
-def test_a_stopped_job_is_told_so() -> None:
+def test_stopped_job_is_reported() -> None:
     world = a_cluster()
     job = make_job("web", make_group())
     world.deploy(job)
@@ -281,7 +281,7 @@ def test_a_system_job_is_explained_for_the_nodes_that_lack_it() -> None:
     assert found.nearest.node_name == "tiny"
 
 
-def test_only_so_many_nodes_are_listed_and_the_rest_is_counted() -> None:
+def test_node_list_is_capped_and_the_rest_are_counted() -> None:
     world = World()
     world.add_nodes(*(make_node(f"n{number:03}") for number in range(50)))
     job = make_job("web", make_group(tasks=[make_task(cpu=9000)]))
@@ -300,7 +300,7 @@ def test_only_so_many_nodes_are_listed_and_the_rest_is_counted() -> None:
     down=st.integers(0, 2),
 )
 @settings(max_examples=80, deadline=None)
-def test_a_node_is_said_to_fit_exactly_when_the_scheduler_would_take_it(
+def test_node_is_reported_to_fit_exactly_when_the_scheduler_accepts_it(
     cpu: int, other: int, driver: str, kernel: str, pool: str, port: bool, down: int
 ) -> None:
     world = a_cluster()

@@ -1,4 +1,4 @@
-"""Moves within a budget that better the cluster, and come out as they were said."""
+"""Rebalancing stays within its budget, improves the cluster and matches its prediction."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def carry_out(world: World, found: RebalanceResponse) -> None:
         world.run(world.snapshot.job("default", name), "alloc-stop")
 
 
-def test_packing_empties_nodes_and_comes_out_as_it_was_said() -> None:
+def test_packing_empties_nodes_as_predicted() -> None:
     world, jobs = scattered(500, 500, 500, 500)
     found = ask(world)
     assert found.goal == "pack"
@@ -73,7 +73,7 @@ def test_packing_empties_nodes_and_comes_out_as_it_was_said() -> None:
 
 
 @pytest.mark.parametrize(("min_up", "moves"), [("4", 0), ("75%", 1), ("50%", 2), ("0", 3)])
-def test_moves_leave_a_group_what_its_availability_asks_for(min_up: str, moves: int) -> None:
+def test_moves_respect_group_availability(min_up: str, moves: int) -> None:
     world = World()
     world.configure(scheduler_algorithm="spread")
     world.add_nodes(make_node("n0"))
@@ -117,7 +117,7 @@ def test_no_more_moves_of_one_job_than_its_share() -> None:
     assert len(ask(world, max_per_job=2).moves) == 2
 
 
-def test_a_cluster_in_good_order_is_left_alone() -> None:
+def test_balanced_cluster_is_unchanged() -> None:
     world, _ = scattered(500, 500)
     carry_out(world, ask(world))
     for alloc in world.snapshot.allocs():
@@ -127,7 +127,7 @@ def test_a_cluster_in_good_order_is_left_alone() -> None:
 
 
 @pytest.mark.parametrize("why", ["batch", "sticky", "deploying", "other job"])
-def test_what_is_not_at_rest_or_not_meant_stays(why: str) -> None:
+def test_unsettled_and_unselected_allocations_do_not_move(why: str) -> None:
     world, _ = scattered(500, 500)
     fields = {}
     if why == "batch":
@@ -156,7 +156,7 @@ def test_what_is_not_at_rest_or_not_meant_stays(why: str) -> None:
     moves=st.integers(1, 6),
 )
 @settings(max_examples=60, deadline=None)
-def test_every_move_fits_stays_within_the_budget_and_betters_the_goal(
+def test_every_move_fits_the_budget_and_improves_the_goal(
     sizes: list[int], goal: str, algorithm: str, moves: int
 ) -> None:
     world, _ = scattered(*(size * 100 for size in sizes))

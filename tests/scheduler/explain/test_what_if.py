@@ -1,4 +1,4 @@
-"""What would move: the same as what then moves, and the state stays as it is."""
+"""What-if predictions match the real outcome and do not change the state."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def ask(world: World, *jobs: Job, **fields) -> WhatIfResponse:
     return found
 
 
-def test_a_node_that_fails_sends_its_allocations_elsewhere() -> None:
+def test_allocations_move_off_a_failed_node() -> None:
     world = a_cluster("n1", "n2")
     job = make_job("web", make_group(count=2))
     running(world, job)
@@ -55,7 +55,7 @@ def test_a_node_that_fails_sends_its_allocations_elsewhere() -> None:
     assert {load.node: load.allocs_after for load in found.nodes} == {"n1": 0, "n2": 2}
 
 
-def test_what_would_find_no_place_is_told_with_the_reason() -> None:
+def test_unplaceable_allocations_are_reported_with_a_reason() -> None:
     world = a_cluster("n1", "n2")
     job = make_job("web", make_group(count=2, tasks=[make_task(cpu=3000)]))
     running(world, job)
@@ -65,7 +65,7 @@ def test_what_would_find_no_place_is_told_with_the_reason() -> None:
     assert one.metrics.dimension_exhausted == {"cpu": 1}
 
 
-def test_nodes_that_join_take_what_waits_and_system_jobs() -> None:
+def test_new_nodes_receive_blocked_and_system_jobs() -> None:
     world = a_cluster("n1")
     system = make_job("agent", make_group(tasks=[make_task(cpu=100)]), type="system")
     job = make_job("web", make_group(count=2, tasks=[make_task(cpu=3000)]))
@@ -99,7 +99,7 @@ def test_a_rolling_update_is_followed_to_its_end() -> None:
     assert len(found.moved) == 4
 
 
-def test_more_important_work_shows_whom_it_evicts() -> None:
+def test_higher_priority_job_shows_its_preemptions() -> None:
     world = a_world("n1")
     running(world, sized("low", 20, 3000))
     found = ask(world, sized("high", 80, 3000))
@@ -107,7 +107,7 @@ def test_more_important_work_shows_whom_it_evicts() -> None:
     assert [u.job_id for u in found.unplaced] == ["low"]
 
 
-def test_a_stopped_job_makes_room_for_what_waits() -> None:
+def test_stopped_job_frees_capacity_for_blocked_jobs() -> None:
     world = a_cluster("n1")
     first, second = (make_job(name, make_group(tasks=[make_task(cpu=3000)])) for name in "ab")
     running(world, first, second)
@@ -116,7 +116,7 @@ def test_a_stopped_job_makes_room_for_what_waits() -> None:
     assert [m.name for m in found.placed] == ["b.group[0]"]
 
 
-def test_whoever_stops_or_is_evicted_gives_its_port_to_who_waits_for_it() -> None:
+def test_stopped_or_evicted_allocation_frees_its_port() -> None:
     world = a_world("n1")
     low = make_job("low", make_group(networks=[static_port("a", 80)]), priority=20)
     running(world, low)
@@ -130,11 +130,11 @@ def test_whoever_stops_or_is_evicted_gives_its_port_to_who_waits_for_it() -> Non
     assert [one.name for one in found.placed] == ["same.group[0]"]
     world.stop(low)
     world.run(low)
-    # It has yet to exit, and will.
+    # It has not exited yet, but it will.
     assert [one.name for one in ask(world, same).placed] == ["same.group[0]"]
 
 
-def test_what_there_is_not_is_refused() -> None:
+def test_unknown_objects_are_rejected() -> None:
     world = a_cluster("n1")
     with pytest.raises(NotFoundError, match='no node is named "nn"'):
         ask(world, nodes_down=["nn"])
@@ -149,7 +149,7 @@ def test_what_there_is_not_is_refused() -> None:
     down=st.sets(st.sampled_from(["n0", "n1", "n2"]), max_size=2),
 )
 @settings(max_examples=60, deadline=None)
-def test_what_is_foretold_of_failing_nodes_comes_true(
+def test_node_failure_predictions_are_accurate(
     sizes: list[tuple[int, int]], down: set[str]
 ) -> None:
     world = a_cluster("n0", "n1", "n2", "n3")

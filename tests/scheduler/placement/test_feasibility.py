@@ -1,4 +1,4 @@
-"""Where a group may go, and what is told when it can go nowhere."""
+"""Feasibility checks, and what is reported when no node qualifies."""
 
 import json
 from pathlib import Path
@@ -61,7 +61,7 @@ def nodes_of(world: World, job: Any) -> list[str]:
     return sorted(alloc.node_id for alloc in world.live(job))
 
 
-def test_pools_keep_apart_and_all_means_all() -> None:
+def test_pools_are_isolated_and_all_includes_every_node() -> None:
     world = World()
     world.add_nodes(make_node("a"), make_node("b", node_pool="gpu"))
     for pool, expected in (("default", ["a"]), ("gpu", ["b"]), ("all", ["a", "b"])):
@@ -150,7 +150,7 @@ def test_distinct_hosts_of_a_job_counts_all_its_groups() -> None:
     assert nodes_of(world, job) == ["a", "b"]
 
 
-def test_distinct_property_limits_what_shares_a_value() -> None:
+def test_distinct_property_limits_allocations_per_value() -> None:
     world = World()
     world.add_nodes(*[make_node(f"n{i}", meta={"rack": f"r{i % 2}"}) for i in range(6)])
     world.add_nodes(make_node("bare"))
@@ -163,13 +163,13 @@ def test_distinct_property_limits_what_shares_a_value() -> None:
     assert len(racks) == 4
     assert "bare" not in racks
     assert decision.queued == {"group": 2}
-    # A place that is given back can be taken again.
+    # A released slot can be reused.
     world.report(world.live(job)[0], status="complete")
     assert world.run(job).queued == {"group": 2}
     assert len(world.live(job)) == 4
 
 
-def test_a_host_volume_must_be_there_and_writable() -> None:
+def test_host_volume_must_exist_and_be_writable() -> None:
     world = World()
     world.add_nodes(
         make_node("none"),
@@ -195,14 +195,14 @@ def test_a_host_volume_must_be_there_and_writable() -> None:
         ),
     ],
 )
-def test_what_cannot_be_assigned_is_placed_nowhere(group: TaskGroup, reason: str) -> None:
+def test_unassignable_resources_prevent_placement(group: TaskGroup, reason: str) -> None:
     world = World()
     world.add_nodes(make_node("a"))
     job = make_job("web", group)
     assert world.deploy(job).failed_tg_allocs["group"].constraint_filtered == {reason: 1}
 
 
-def test_a_service_with_a_rule_needs_an_agent_that_keeps_it() -> None:
+def test_service_rule_needs_an_agent_that_enforces_it() -> None:
     world = World()
     world.add_nodes(make_node("n1"))
     ruled = Service(name="db", port_label="80", proxy=ServiceProxy(port=80, allow=["web"]))
@@ -230,7 +230,7 @@ def test_static_ports_spread_and_then_run_out() -> None:
     assert metric.dimension_exhausted == {"network: reserved port collision http=8080": 2}
 
 
-def test_a_group_network_is_written_as_the_wire_has_it() -> None:
+def test_group_network_matches_the_wire_format() -> None:
     recording = recorded("services_and_search", "alloc")
     world = World()
     world.add_nodes(make_node("vm"))
@@ -365,7 +365,7 @@ def test_bin_packing_fills_a_node_and_the_spread_algorithm_does_not() -> None:
         assert set(nodes_of(world, second)) <= expected
 
 
-def test_a_group_spreads_itself_over_equal_nodes() -> None:
+def test_group_spreads_across_equal_nodes() -> None:
     world = World()
     world.add_nodes(*[make_node(name) for name in "abcd"])
     job = make_job("web", make_group(count=4))
@@ -373,7 +373,7 @@ def test_a_group_spreads_itself_over_equal_nodes() -> None:
     assert nodes_of(world, job) == ["a", "b", "c", "d"]
 
 
-def test_affinity_draws_and_repels() -> None:
+def test_affinity_attracts_and_repels() -> None:
     for weight, expected in ((100, "b"), (-100, "a")):
         world = World()
         world.add_nodes(make_node("a"), make_node("b", meta={"ssd": "yes"}))

@@ -1,4 +1,4 @@
-"""The gpu-aware algorithm: what stays usable beside free devices decides."""
+"""The gpu-aware algorithm keeps CPU and memory available for free devices."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def homes(world: World, job: Job) -> list[str]:
     return [alloc.node_id for alloc in world.live(job)]
 
 
-def test_devices_without_cpu_or_memory_beside_them_are_stranded() -> None:
+def test_devices_without_free_cpu_or_memory_are_stranded() -> None:
     assert stranded(4, 4000, 4000, USUAL) == 0
     assert stranded(4, 1000, 4000, USUAL) == 3
     assert stranded(4, 4000, 500, USUAL) == 3.5
@@ -58,14 +58,14 @@ def test_devices_without_cpu_or_memory_beside_them_are_stranded() -> None:
         (Beside(0, 0, 1000), Beside(), (1, 1)),
     ],
 )
-def test_what_is_usual_is_what_holders_of_devices_hold_and_at_first_what_nodes_have(
+def test_typical_demand_comes_from_device_users_or_else_node_capacity(
     held: Beside, there: Beside, expected: tuple[float, float]
 ) -> None:
     assert usual(held, there) == expected
 
 
 @given(cpu=st.integers(1, 10**6), more=st.integers(0, 100))
-def test_a_little_more_seldom_changes_what_is_usual(cpu: int, more: int) -> None:
+def test_small_changes_rarely_affect_typical_demand(cpu: int, more: int) -> None:
     before = usual(Beside(cpu, cpu, 1000), Beside()).cpu
     after = usual(Beside(cpu + cpu * more // 1000, cpu, 1000), Beside()).cpu
     assert before <= after <= before * 1.2
@@ -97,21 +97,21 @@ def test_a_score_lies_between_0_and_1(
     assert 0 < found < 1
 
 
-def test_a_task_that_wants_much_cpu_goes_where_its_devices_have_it() -> None:
+def test_cpu_heavy_task_prefers_nodes_with_more_cpu_per_device() -> None:
     narrow = with_gpus(make_node("narrow", cpu=8000, memory=64000), 8)
     wide = with_gpus(make_node("wide", cpu=8000, memory=64000), 2)
     job = asking("hungry", 3500)
     assert homes(world_of(narrow, wide), job) == ["wide"]
 
 
-def test_where_nothing_would_be_stranded_the_fuller_node_is_taken() -> None:
+def test_fuller_node_wins_if_nothing_is_stranded() -> None:
     nodes = [with_gpus(make_node(name, cpu=8000, memory=64000), 4) for name in ("a", "b")]
     world = world_of(*nodes)
     first = homes(world, asking("first", 1500))
     assert homes(world, asking("second", 1500)) == first
 
 
-def test_a_task_without_devices_leaves_nodes_with_devices_alone_while_it_can() -> None:
+def test_task_without_devices_avoids_device_nodes() -> None:
     plain = make_node("plain", cpu=3000, memory=64000)
     equipped = with_gpus(make_node("equipped", cpu=2000, memory=2000), 1)
     world = world_of(plain, equipped)
@@ -120,8 +120,8 @@ def test_a_task_without_devices_leaves_nodes_with_devices_alone_while_it_can() -
     assert homes(world, asking("last", 1500, gpu=0)) == ["equipped"]
 
 
-def test_what_runs_tells_what_is_usual() -> None:
-    """So little cpu goes with a device here that a task without any may have the rest."""
+def test_running_allocations_define_typical_demand() -> None:
+    """Device tasks use so little CPU here that a task without devices can use the rest."""
     world = world_of(
         with_gpus(make_node("few", cpu=4000, memory=64000), 4),
         with_gpus(make_node("many", cpu=16000, memory=64000), 4),
@@ -134,7 +134,7 @@ def test_what_runs_tells_what_is_usual() -> None:
     assert 85 < per_device.memory_mb < 115
 
 
-def test_devices_that_are_not_healthy_are_no_reason_to_keep_cpu() -> None:
+def test_unhealthy_devices_reserve_no_cpu() -> None:
     sick = gpus("T4", 2)
     unhealthy = [msgspec.structs.replace(one, healthy=False) for one in sick.instances or []]
     world = world_of(

@@ -1,4 +1,4 @@
-"""A planner that works beside others prefers the nodes of its lane."""
+"""Concurrent planners each prefer the nodes in their own lane."""
 
 from collections import Counter
 

@@ -1,4 +1,4 @@
-"""A scheduler that keeps its nodes between passes decides as one that reads them anew each time."""
+"""Caching nodes between scheduler passes never changes a decision."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ STEPS = ("deploy", "stop", "fail", "node", "drop node", "new node", "scale", *AL
 
 
 def small_jobs() -> list[Job]:
-    """Jobs of few shapes, so that they share what is kept."""
+    """Return jobs with few distinct shapes, so that they share cache entries."""
     shapes: list[tuple[str, dict[str, Any]]] = [
         ("plain", {}),
         ("racked", {"constraints": [constraint("${meta.rack}", "=", "r1")]}),
@@ -67,7 +67,7 @@ def small_jobs() -> list[Job]:
 
 
 def both(world: World, job: Job, seed: int) -> Decision:
-    """The decision with the kept table, which is that without one, down to the bytes."""
+    """Return the decision, asserting that it is byte-identical with and without the cached table."""
     evaluation = world.evaluation(job)
     warm, cold = (
         schedule(
@@ -84,7 +84,7 @@ def both(world: World, job: Job, seed: int) -> Decision:
 
 
 def step(world: World, what: str, job: Job, number: int, seed: int) -> None:
-    """One thing that happens to the cluster."""
+    """Apply one event to the cluster."""
     found = list(world.snapshot.nodes())
     if what == "deploy":
         world.register(job)
@@ -124,7 +124,7 @@ def step(world: World, what: str, job: Job, number: int, seed: int) -> None:
     ),
     seed=st.integers(0, 3),
 )
-def test_kept_nodes_never_change_a_decision(
+def test_cached_nodes_never_change_a_decision(
     nodes: list[Node], steps: list[tuple[str, int, int]], seed: int
 ) -> None:
     world = World(seed)
@@ -139,9 +139,7 @@ def test_kept_nodes_never_change_a_decision(
 
 @settings(max_examples=60, deadline=None)
 @given(nodes=clusters(), made=st.lists(groups("group"), min_size=1, max_size=5))
-def test_a_batch_decides_as_one_evaluation_after_the_other(
-    nodes: list[Node], made: list[TaskGroup]
-) -> None:
+def test_batch_matches_sequential_evaluation(nodes: list[Node], made: list[TaskGroup]) -> None:
     jobs = [make_job(f"job-{n}", group, type="batch") for n, group in enumerate(made)]
     together, apart = World(1), World(1)
     for world in (together, apart):
@@ -175,7 +173,7 @@ def _places(decision: Decision) -> list[Any]:
     return [(a.name, a.node_id, a.allocated_resources, a.metrics) for a in placements]
 
 
-def test_one_job_that_cannot_be_decided_leaves_the_others_of_its_batch_alone() -> None:
+def test_failing_job_does_not_affect_its_batch() -> None:
     world = World()
     world.add_nodes(make_node("a"))
     good = make_job("good", make_group("group", count=1))
@@ -193,7 +191,7 @@ def test_one_job_that_cannot_be_decided_leaves_the_others_of_its_batch_alone() -
     assert second.plan is not None
 
 
-def test_a_table_that_missed_changes_reads_the_state_anew() -> None:
+def test_a_table_that_missed_changes_reads_the_state_again() -> None:
     world = World()
     world.add_nodes(make_node("a", cpu=1000, memory=1000))
     job = make_job("one", make_group("group", count=2))
@@ -208,7 +206,7 @@ def test_a_table_that_missed_changes_reads_the_state_anew() -> None:
     assert deaf.view(job) is not before
 
 
-def test_a_table_is_not_taken_back_to_an_older_snapshot() -> None:
+def test_table_never_reverts_to_an_older_snapshot() -> None:
     world = World()
     world.add_nodes(make_node("a"))
     old = world.snapshot
@@ -219,7 +217,7 @@ def test_a_table_is_not_taken_back_to_an_older_snapshot() -> None:
     assert world.table.catch_up(old)
 
 
-def test_more_changes_than_are_kept_cost_a_reading_and_nothing_else(monkeypatch: Any) -> None:
+def test_change_buffer_overflow_only_causes_a_reload(monkeypatch: Any) -> None:
     monkeypatch.setattr(node_table, "FEED_LIMIT", 2)
     world = World()
     world.add_nodes(make_node("a", cpu=4000, memory=4000))
@@ -236,7 +234,7 @@ def test_more_changes_than_are_kept_cost_a_reading_and_nothing_else(monkeypatch:
     assert row.count == 6
 
 
-def test_a_restored_state_is_read_anew() -> None:
+def test_a_restored_state_is_read_again() -> None:
     world = World()
     world.add_nodes(make_node("a"))
     job = make_job("one", make_group("group", count=1))
@@ -252,7 +250,7 @@ def test_a_restored_state_is_read_anew() -> None:
 
 @settings(max_examples=80, deadline=None)
 @given(nodes=clusters(), one=groups("one"), other=groups("two"))
-def test_the_quick_check_of_a_plan_agrees_with_the_whole_one(
+def test_fast_plan_check_matches_the_full_check(
     nodes: list[Node], one: TaskGroup, other: TaskGroup
 ) -> None:
     world = World(3)
@@ -272,7 +270,7 @@ def test_the_quick_check_of_a_plan_agrees_with_the_whole_one(
         )
 
 
-def test_a_dropped_view_is_freed_at_once_with_its_rankings() -> None:
+def test_a_dropped_view_is_freed_immediately_with_its_rankings() -> None:
     world = World()
     world.add_nodes(make_node("a"))
     job = make_job("one", make_group("group", count=1))

@@ -1,4 +1,4 @@
-"""Evicting less important allocations: only when allowed and needed, and with the least harm."""
+"""Preemption happens only when allowed and needed, and at the lowest cost."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from tests.support.scheduler.scheduling_world import (
 
 
 @pytest.mark.parametrize("kind", ["service", "batch", "system", "sysbatch"])
-def test_each_type_of_job_evicts_when_its_switch_is_on_and_only_then(kind: str) -> None:
+def test_each_job_type_preempts_only_when_enabled(kind: str) -> None:
     for allowed in (ALL, NONE):
         world = a_world("n1", allowed=allowed)
         low = sized("low", 20, 3000)
@@ -33,7 +33,7 @@ def test_each_type_of_job_evicts_when_its_switch_is_on_and_only_then(kind: str) 
         world.check()
 
 
-def test_the_evicted_and_the_evictor_name_each_other() -> None:
+def test_victim_and_preemptor_reference_each_other() -> None:
     world = a_world("n1")
     low, high = sized("low", 20, 3000), sized("high", 70, 3000)
     world.deploy(low)
@@ -49,7 +49,7 @@ def test_the_evicted_and_the_evictor_name_each_other() -> None:
     assert winner.metrics.dimension_exhausted == {"cpu": 1}
 
 
-def test_a_dry_run_shows_who_would_be_evicted() -> None:
+def test_dry_run_shows_the_victims() -> None:
     world = a_world("n1")
     low, high = sized("low", 20, 3000), sized("high", 70, 3000)
     world.deploy(low)
@@ -62,14 +62,14 @@ def test_a_dry_run_shows_who_would_be_evicted() -> None:
 @pytest.mark.parametrize(
     ("priority", "happens"), [(60, False), (61, False), (50, True), (10, True)]
 )
-def test_a_victim_is_at_least_ten_below(priority: int, happens: bool) -> None:
+def test_victim_priority_is_at_least_ten_lower(priority: int, happens: bool) -> None:
     world = a_world("n1")
     world.deploy(sized("low", priority, 3000))
     world.deploy(sized("high", 60, 3000))
     assert bool(evicted(world)) == happens
 
 
-def test_nothing_is_evicted_while_a_node_has_room() -> None:
+def test_nothing_is_evicted_while_a_node_has_capacity() -> None:
     world = a_world("n1", "n2")
     world.deploy(sized("low", 20, 3000))
     world.deploy(sized("high", 70, 3000))
@@ -84,7 +84,7 @@ def test_nothing_is_evicted_where_it_would_not_help() -> None:
     assert evicted(world) == []
 
 
-def test_the_least_important_go_first_and_no_more_of_them_than_needed() -> None:
+def test_lowest_priorities_are_evicted_first_and_only_as_needed() -> None:
     world = a_world("n1")
     world.deploy(sized("a", 40, 1500))
     world.deploy(sized("b", 20, 1000))
@@ -93,7 +93,7 @@ def test_the_least_important_go_first_and_no_more_of_them_than_needed() -> None:
     assert evicted(world) == ["c.group[0]"]
 
 
-def test_one_of_the_right_size_goes_rather_than_many_small_ones() -> None:
+def test_one_well_sized_victim_is_preferred_to_many_small_ones() -> None:
     world = a_world("n1")
     world.deploy(sized("small", 20, 200, count=10))
     world.deploy(sized("large", 20, 2000))
@@ -101,7 +101,7 @@ def test_one_of_the_right_size_goes_rather_than_many_small_ones() -> None:
     assert evicted(world) == ["large.group[0]"]
 
 
-def test_the_node_with_the_least_harm_is_taken() -> None:
+def test_node_with_the_lowest_cost_is_chosen() -> None:
     world = a_world("n1", "n2", "n3")
     for number, priority in ((1, 40), (2, 20), (3, 30)):
         job = sized(f"j{number}", priority, 3500)
@@ -114,7 +114,7 @@ def test_the_node_with_the_least_harm_is_taken() -> None:
     assert [a.node_id for a in world.live(high)] == ["n2"]
 
 
-def test_no_more_of_a_group_goes_at_one_time_than_it_lets_migrate_if_others_will_do() -> None:
+def test_preemption_respects_the_migrate_limit_if_possible() -> None:
     world = a_world("n1")
     shy = MigrateStrategy(max_parallel=1)
     world.deploy(sized("shy", 20, 1000, count=2, migrate=shy))
@@ -143,7 +143,7 @@ def test_no_more_of_a_group_goes_at_one_time_than_it_lets_migrate_if_others_will
     ],
     ids=["memory", "disk", "port", "cores"],
 )
-def test_every_dimension_is_made_room_in(low, high) -> None:
+def test_preemption_frees_every_resource_dimension(low, high) -> None:
     world = a_world("n1")
     bystander = make_job("bystander", make_group(tasks=[make_task(cpu=100, memory=50)]), priority=1)
     world.deploy(bystander)
@@ -164,7 +164,7 @@ def test_several_allocations_of_one_pass_evict_one_after_the_other() -> None:
     world.check()
 
 
-def test_the_job_of_the_evicted_finds_another_place_or_waits() -> None:
+def test_evicted_job_is_replaced_or_blocks() -> None:
     world = a_world("n1")
     low = sized("low", 20, 3000)
     world.deploy(low)
@@ -177,7 +177,7 @@ def test_the_job_of_the_evicted_finds_another_place_or_waits() -> None:
     assert [a.node_id for a in world.live(low)] == ["n2"]
 
 
-def test_a_system_job_evicts_on_each_node_that_lacks_room() -> None:
+def test_a_system_job_evicts_on_each_node_that_lacks_capacity() -> None:
     world = a_world("n1", "n2", "n3")
     low = sized("low", 20, 3500, count=2)
     world.deploy(low)
@@ -188,7 +188,7 @@ def test_a_system_job_evicts_on_each_node_that_lacks_room() -> None:
     world.check()
 
 
-def test_evicted_allocations_are_told_apart_from_those_of_the_own_job() -> None:
+def test_evictions_are_separate_from_the_jobs_own_allocations() -> None:
     world = a_world("n1")
     high = sized("high", 70, 1500, count=2)
     world.deploy(high)

@@ -1,4 +1,4 @@
-"""What holds of every eviction: it was needed, it was allowed, and nothing that suffices does less harm."""
+"""Every eviction is needed, allowed and no more costly than the alternatives."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def suffices(taken: Sequence[Candidate], need: Amount) -> bool:
 
 
 def reference(pool: list[Candidate], need: Amount) -> list[Candidate] | None:
-    """The published way: by priority, the nearest in size to what is still missing; then drop what is superfluous."""
+    """The published algorithm: by priority, pick the closest in size to the shortfall, then drop unneeded victims."""
     rest, taken = list(pool), []
     missing = need
     for priority in sorted({one.priority for one in pool}):
@@ -96,7 +96,7 @@ def distance(amount: Amount, need: Amount) -> float:
 
 
 @given(pool=pools(), need=needs)
-def test_a_set_is_found_exactly_when_there_is_one_and_none_of_it_can_be_left_out(
+def test_minimal_victim_set_is_found_whenever_one_exists(
     pool: list[Candidate], need: Amount
 ) -> None:
     found = least_harm(pool, need, lambda taken: bool(taken) and suffices(taken, need), {})
@@ -107,9 +107,7 @@ def test_a_set_is_found_exactly_when_there_is_one_and_none_of_it_can_be_left_out
 
 
 @given(pool=pools(), need=needs)
-def test_no_more_harm_is_done_than_by_the_published_way(
-    pool: list[Candidate], need: Amount
-) -> None:
+def test_cost_never_exceeds_the_published_algorithm(pool: list[Candidate], need: Amount) -> None:
     found = least_harm(pool, need, lambda taken: bool(taken) and suffices(taken, need), {})
     other = reference(pool, need)
     if found is not None and other:
@@ -118,9 +116,7 @@ def test_no_more_harm_is_done_than_by_the_published_way(
 
 @given(pool=pools(largest=6), need=needs)
 @settings(max_examples=60)
-def test_of_a_few_the_best_set_of_at_most_two_is_never_beaten(
-    pool: list[Candidate], need: Amount
-) -> None:
+def test_small_pool_has_no_better_set_of_at_most_two(pool: list[Candidate], need: Amount) -> None:
     found = least_harm(pool, need, lambda taken: bool(taken) and suffices(taken, need), {})
     small = [
         list(taken)
@@ -148,7 +144,7 @@ jobs = st.lists(
 )
 
 
-# The last of four evicts a large one, after which three small ones went for nothing.
+# The fourth placement evicts a large allocation, which makes three small evictions unnecessary.
 _NEEDLESS = [
     *[("service", 10, 400, 800, 1, False)] * 3,
     ("service", 20, 400, 5200, 1, False),
@@ -159,7 +155,7 @@ _NEEDLESS = [
 @given(asked=jobs, nodes=st.integers(1, 4))
 @example(asked=_NEEDLESS, nodes=1)
 @settings(max_examples=80, deadline=None)
-def test_whoever_is_evicted_was_in_the_way_and_much_less_important(
+def test_every_victim_is_necessary_and_has_much_lower_priority(
     asked: list[tuple[str, int, int, int, int, bool]], nodes: int
 ) -> None:
     world = a_world(*(f"n{number}" for number in range(nodes)))
@@ -185,14 +181,14 @@ def test_whoever_is_evicted_was_in_the_way_and_much_less_important(
                 assert not terminal(victim)
                 assert victim.job_id != job.id
                 assert victim.job.priority + PRIORITY_GAP <= priority
-                # With this one still there, what is now on the node would not have fitted when it was placed.
+                # Without this eviction, the placements on the node would not have fit.
                 after = [
                     one for one in world.snapshot.allocs_by_node(alloc.node_id) if not terminal(one)
                 ]
                 node = world.snapshot.node(alloc.node_id)
                 assert node is not None
                 assert not allocs_fit(node, [*after, victim]).ok
-        # Evictions and the allocations that they make room for are the same, told from both sides.
+        # Victims and preemptors reference each other consistently.
         named = {one for alloc in placements for one in alloc.preempted_allocations or ()}
         stops = decision.plan.stops if decision.plan else []
         assert named == {stop.alloc_id for stop in stops if stop.desired_status == "evict"}

@@ -37,12 +37,12 @@ def test_every_algorithm_has_a_score() -> None:
     assert {*PACK_SCORES, GPU_AWARE} == set(SCHEDULER_ALGORITHMS)
 
 
-def test_binpack_likes_full_nodes_and_spread_empty_ones() -> None:
+def test_binpack_prefers_full_nodes_and_spread_empty_ones() -> None:
     assert pack_score(1000, 1000, 1000, 1000) == 1.0 == empty_score(0, 0, 1000, 1000)
     assert pack_score(0, 0, 1000, 1000) == 0.0 == empty_score(1000, 1000, 1000, 1000)
 
 
-def test_balanced_would_rather_leave_both_than_one() -> None:
+def test_balanced_prefers_even_cpu_and_memory_usage() -> None:
     even, lopsided = balanced_score(500, 500, 1000, 1000), balanced_score(900, 500, 1000, 1000)
     assert even > lopsided
     assert pack_score(500, 500, 1000, 1000) < pack_score(900, 500, 1000, 1000)
@@ -50,7 +50,7 @@ def test_balanced_would_rather_leave_both_than_one() -> None:
 
 
 def two_nodes(world: World, pool: str = "default") -> None:
-    """`full` has some of its cpu taken; on `wide` the next task would take cpu and memory in its proportion."""
+    """`full` has some CPU in use. `wide` has the same CPU-to-memory ratio as the next task."""
     world.add_nodes(
         make_node("full", cpu=1000, memory=4000, node_pool=pool),
         make_node("wide", cpu=4000, memory=4000, node_pool=pool),
@@ -62,7 +62,7 @@ def job_in(pool: str, memory_max: int = 0) -> Job:
     return make_job("job", make_group(tasks=[task]), node_pool=pool)
 
 
-def test_the_cluster_s_algorithm_chooses() -> None:
+def test_cluster_algorithm_selects_the_node() -> None:
     chosen = {}
     for algorithm in SCHEDULER_ALGORITHMS[:3]:
         world = World()
@@ -74,7 +74,7 @@ def test_the_cluster_s_algorithm_chooses() -> None:
     assert chosen == {"binpack": ["full"], "spread": ["wide"], "balanced": ["wide"]}
 
 
-def test_a_node_pool_s_own_settings_go_before_the_cluster_s() -> None:
+def test_node_pool_settings_override_the_cluster() -> None:
     world = World()
     world.configure(scheduler_algorithm="binpack", memory_oversubscription_enabled=False)
     add_pool(world, scheduler_algorithm="balanced", memory_oversubscription_enabled=True)
@@ -102,7 +102,7 @@ def test_without_oversubscription_a_task_gets_no_more_memory_than_it_reserves() 
     assert task.memory.memory_max_mb == 0
 
 
-def test_an_algorithm_that_is_not_known_packs() -> None:
+def test_unknown_algorithm_falls_back_to_binpack() -> None:
     world = World()
     world.configure(scheduler_algorithm="of-a-later-version")
     two_nodes(world)

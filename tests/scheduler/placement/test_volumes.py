@@ -1,4 +1,4 @@
-"""Dynamic host volumes in the scheduler: who may have which, one for each allocation, and sticky ones."""
+"""Scheduling dynamic host volumes: access modes, per-allocation volumes and sticky volumes."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def volume(
 
 
 def holder(name: str, *volumes: str, **fields: Any) -> Node:
-    """A node that tells of these volumes."""
+    """Return a node that reports these volumes."""
     there = {one: HostVolumeInfo(name=one, path="/v", id=f"{name}-{one}") for one in volumes}
     return make_node(name, host_volumes=there, **fields)
 
@@ -69,7 +69,7 @@ def user(name: str = "db", count: int = 1, **more: Any) -> Job:
 
 
 def world_of(*nodes: str, **more: Any) -> World:
-    """Nodes with a volume `data` each, in a cluster that makes claims."""
+    """Return a cluster that supports claims, with a `data` volume on each node."""
     world = World()
     world.claim_volumes()
     world.add_nodes(*(holder(node, "data") for node in nodes))
@@ -97,7 +97,7 @@ def explained(world: World, job: Job) -> GroupExplanation:
     return found[0]
 
 
-def test_a_volume_that_nobody_has_is_told_with_those_that_are_named_like_it() -> None:
+def test_missing_volume_suggests_similar_names() -> None:
     world = World()
     world.add_nodes(holder("n1", "data1"), holder("n2", "data1", "logs"))
     job = world.register(user())
@@ -108,7 +108,7 @@ def test_a_volume_that_nobody_has_is_told_with_those_that_are_named_like_it() ->
     )
 
 
-# -- who may have it ------------------------------------------------------------------------------------------
+# -- access modes --
 
 
 @pytest.mark.parametrize(
@@ -134,7 +134,7 @@ def test_a_volume_that_nobody_has_is_told_with_those_that_are_named_like_it() ->
         ({}, {"access_mode": "single-node-reader-only"}, "is requested as writable"),
     ],
 )
-def test_a_volume_that_is_not_ready_or_does_not_offer_what_is_asked_will_not_do(
+def test_unready_or_incompatible_volume_is_infeasible(
     wrong: dict[str, Any], asked: dict[str, Any], said: str
 ) -> None:
     world = world_of("n1", **wrong)
@@ -148,7 +148,7 @@ def test_a_volume_that_is_not_ready_or_does_not_offer_what_is_asked_will_not_do(
     assert any(said in one for one in found.suggestions or [])
 
 
-def test_a_volume_that_the_state_does_not_know_will_not_do() -> None:
+def test_volume_missing_from_the_state_is_infeasible() -> None:
     world = World()
     world.add_nodes(holder("n1", "data"))
     job = world.register(user())
@@ -169,7 +169,7 @@ def test_a_volume_that_the_state_does_not_know_will_not_do() -> None:
         ({"read_only": True}, {"access_mode": ALL[2]}, True),
     ],
 )
-def test_who_must_write_alone_writes_alone(
+def test_single_writer_is_exclusive(
     first: dict[str, Any], second: dict[str, Any], both: bool
 ) -> None:
     world = world_of("n1")
@@ -192,14 +192,14 @@ def test_who_must_write_alone_writes_alone(
         assert homes(world, other) == ["n1"]
 
 
-def test_of_a_group_that_writes_alone_each_gets_a_volume_of_its_own_or_waits() -> None:
+def test_each_single_writer_gets_its_own_volume_or_waits() -> None:
     world = world_of("n1", "n2")
     job = user(count=3, access_mode="single-node-single-writer")
     world.deploy(job)
     assert homes(world, job) == ["n1", "n2"]
 
 
-def test_the_allocation_that_is_replaced_does_not_stand_in_the_way() -> None:
+def test_replaced_allocation_does_not_block_its_replacement() -> None:
     world = world_of("n1")
     job = user(access_mode="single-node-single-writer", update=rolling())
     world.deploy(job)
@@ -211,7 +211,7 @@ def test_the_allocation_that_is_replaced_does_not_stand_in_the_way() -> None:
     assert (after.previous_allocation, after.node_id) == (before.id, "n1")
 
 
-def test_two_plans_of_one_snapshot_do_not_both_get_a_volume_that_is_written_alone() -> None:
+def test_concurrent_plans_cannot_share_a_single_writer_volume() -> None:
     world = world_of("n1")
     one, other = (user(name, access_mode="single-node-single-writer") for name in ("one", "other"))
     for job in (one, other):
@@ -224,7 +224,7 @@ def test_two_plans_of_one_snapshot_do_not_both_get_a_volume_that_is_written_alon
     assert (committed.placements, rejected) == ([], ["n1"])
 
 
-def test_a_plan_for_a_volume_that_is_gone_meanwhile_is_refused() -> None:
+def test_plan_for_a_deleted_volume_is_rejected() -> None:
     world = world_of("n1")
     job = world.register(user())
     plan = world.decide(world.evaluation(job)).plan
@@ -252,10 +252,10 @@ def test_a_system_job_runs_where_the_volume_is() -> None:
     assert homes(world, job) == ["n1", "n3"]
 
 
-# -- one for each allocation ----------------------------------------------------------------------------------
+# -- per_alloc --
 
 
-def test_with_per_alloc_the_allocation_of_an_index_goes_to_the_volume_of_that_index() -> None:
+def test_per_alloc_matches_allocation_and_volume_indexes() -> None:
     world = World()
     nodes = {"n1": ["data[1]"], "n2": ["data[0]", "data[3]"], "n3": ["data"]}
     world.add_nodes(*(holder(node, *names) for node, names in nodes.items()))
@@ -266,14 +266,14 @@ def test_with_per_alloc_the_allocation_of_an_index_goes_to_the_volume_of_that_in
     assert placed == {"db.group[0]": "n2", "db.group[1]": "n1", "db.group[3]": "n2"}
     found = explained(world, job)
     assert any('no node has host volume "data[2]"' in one for one in found.suggestions or [])
-    # What is made later is found by the one that waits for it.
+    # The waiting allocation finds a volume that is created later.
     world.add_nodes(holder("n4", "data[2]"))
     world.add_volumes(volume("n4", "data[2]"))
     world.run(job)
     assert {a.name: a.node_id for a in world.live(job)}["db.group[2]"] == "n4"
 
 
-def test_a_change_that_keeps_an_allocation_looks_at_the_volume_of_its_index() -> None:
+def test_in_place_update_checks_the_volume_for_its_index() -> None:
     world = World()
     world.add_nodes(holder("n1", "data[0]"), holder("n2", "data[1]"))
     world.add_volumes(volume("n1", "data[0]"), volume("n2", "data[1]"))
@@ -302,7 +302,7 @@ def test_a_replacement_goes_where_the_volume_is_even_if_it_failed_there() -> Non
     assert (claim.alloc_id, claim.volume_id) == (alloc.id, f"{home}-data")
 
 
-def test_a_replacement_waits_when_the_node_of_its_volume_is_away() -> None:
+def test_replacement_waits_while_the_volumes_node_is_unavailable() -> None:
     world = world_of("n1", "n2")
     job = user(sticky=True)
     world.deploy(job)
@@ -351,18 +351,18 @@ def test_members_share_a_sticky_volume_if_they_request_multiple_writers() -> Non
     assert homes(world, job) == ["n1", "n1"]
 
 
-def test_first_placements_prefer_volumes_that_nobody_holds() -> None:
+def test_first_placements_prefer_unclaimed_volumes() -> None:
     world = world_of("n1", "n2", "n3")
     job = user(count=3, sticky=True)
     world.deploy(job)
     assert homes(world, job) == ["n1", "n2", "n3"]
-    # With none left, one that is held will do: the mode allows it.
+    # With none left, the access mode allows a claimed volume.
     other = user("other", sticky=True)
     world.deploy(other)
     assert len(homes(world, other)) == 1
 
 
-def test_more_of_a_group_get_more_volumes_and_who_comes_back_gets_one_that_was_left() -> None:
+def test_scaling_up_claims_more_volumes_and_reuses_released_ones() -> None:
     world = world_of("n1", "n2", "n3")
     job = user(count=2, sticky=True)
     world.deploy(job)
@@ -376,9 +376,7 @@ def test_more_of_a_group_get_more_volumes_and_who_comes_back_gets_one_that_was_l
     assert len(first) == 2
 
 
-def test_a_job_that_was_stopped_finds_its_volume_again_and_one_that_was_purged_begins_anew() -> (
-    None
-):
+def test_stopped_job_keeps_its_volume_but_a_purged_job_starts_over() -> None:
     world = world_of("n1", "n2")
     job = user(sticky=True)
     world.deploy(job)
@@ -386,7 +384,7 @@ def test_a_job_that_was_stopped_finds_its_volume_again_and_one_that_was_purged_b
     other = "n2" if home == "n1" else "n1"
     world.stop(job)
     world.run(job)
-    # The other node is now the one that the scheduler likes better.
+    # The other node now scores higher.
     world.deploy(
         make_job(
             "filler",
@@ -401,14 +399,14 @@ def test_a_job_that_was_stopped_finds_its_volume_again_and_one_that_was_purged_b
     assert homes(world, job) == [other]
 
 
-def test_what_writes_into_a_volume_is_not_moved_for_balance() -> None:
+def test_rebalancing_does_not_move_volume_writers() -> None:
     world = World()
     nodes = [holder(name, "data", cpu=2000) for name in ("n1", "n2")]
     world.add_nodes(*nodes)
     world.add_volumes(volume("n1"), volume("n2"))
     world.configure(scheduler_algorithm="spread")
     request = RebalanceRequest(max_moves=5, goal="pack")
-    # What only reads, or has no volume, would move.
+    # Readers and allocations without volumes would move.
     for job, moves in ((user(), 0), (user("reader", read_only=True), 1)):
         world.configure(scheduler_algorithm="spread")
         world.deploy(make_job("filler", make_group(count=1)))
@@ -438,7 +436,7 @@ def test_what_writes_into_a_volume_is_not_moved_for_balance() -> None:
         max_size=10,
     ),
 )
-def test_who_comes_after_a_holder_goes_to_its_volume_or_nowhere(
+def test_replacement_is_placed_only_on_its_predecessors_volume(
     held: list[str], count: int, disk: bool, steps: list[tuple[str, int]]
 ) -> None:
     world = World()
@@ -512,7 +510,7 @@ def test_who_comes_after_a_holder_goes_to_its_volume_or_nowhere(
         max_size=5,
     ),
 )
-def test_plans_of_one_snapshot_never_give_a_volume_to_two_where_one_must_write_alone(
+def test_concurrent_plans_never_violate_single_writer_access(
     nodes: int, made: list[tuple[str, bool, int]]
 ) -> None:
     world = world_of(*(f"n{number}" for number in range(nodes)))

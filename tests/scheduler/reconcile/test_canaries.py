@@ -1,4 +1,4 @@
-"""Canaries: beside the old version, alone until they are promoted, gone when their deployment fails."""
+"""Canaries run alongside the old version until promotion, and stop if their deployment fails."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def deployed(canary: int = 1, count: int = 3) -> tuple[World, Job]:
 
 
 def settle(world: World, job: Job, rounds: int = 20) -> None:
-    """Everything becomes healthy, and the job is looked at until nothing changes."""
+    """Mark everything healthy and evaluate the job until nothing changes."""
     for _ in range(rounds):
         unsaid = [a for a in world.live(job) if not _healthy(a) and a.client_status != "unknown"]
         if unsaid:
@@ -80,7 +80,7 @@ def test_the_first_version_has_no_canaries() -> None:
     assert latest(world, job).status == "successful"
 
 
-def test_an_update_places_canaries_beside_what_runs_and_nothing_else() -> None:
+def test_update_only_adds_canaries() -> None:
     world, job = deployed()
     world.register(version(1))
     decision = world.run(job)
@@ -98,7 +98,7 @@ def test_an_update_places_canaries_beside_what_runs_and_nothing_else() -> None:
     assert deployment.status_description == "Deployment is running but requires manual promotion"
 
 
-def test_canaries_that_promote_themselves_say_so() -> None:
+def test_auto_promotion_is_reported() -> None:
     world, job = deployed()
     world.register(version(1, auto_promote=True))
     world.run(job)
@@ -116,7 +116,7 @@ def test_healthy_canaries_wait_to_be_promoted() -> None:
     assert latest(world, job).status == "running"
 
 
-def test_promotion_replaces_those_of_the_canaries_names_first_and_then_rolls() -> None:
+def test_promotion_replaces_matching_names_first_and_then_rolls() -> None:
     world, job = deployed()
     world.register(version(1))
     world.run(job)
@@ -131,7 +131,7 @@ def test_promotion_replaces_those_of_the_canaries_names_first_and_then_rolls() -
     assert latest(world, job).status == "successful"
 
 
-def test_a_higher_count_right_after_the_promotion_leaves_no_name_twice() -> None:
+def test_scaling_up_after_promotion_creates_no_duplicate_names() -> None:
     world, job = deployed()
     world.register(version(1))
     world.run(job)
@@ -144,7 +144,7 @@ def test_a_higher_count_right_after_the_promotion_leaves_no_name_twice() -> None
     assert {alloc.job.version for alloc in world.live(job)} == {2}
 
 
-def test_blue_and_green_are_both_there_whole_until_promotion() -> None:
+def test_blue_and_green_both_run_in_full_until_promotion() -> None:
     world, job = deployed(canary=3)
     world.register(version(1, canary=3))
     world.run(job)
@@ -179,7 +179,7 @@ def test_canaries_of_a_failed_deployment_are_stopped_and_the_old_version_stays()
     assert world.run(job, "node-update").plan is None
 
 
-def test_canaries_of_an_older_version_make_way_for_newer_ones() -> None:
+def test_newer_canaries_replace_older_ones() -> None:
     world, job = deployed()
     world.register(version(1))
     world.run(job)
@@ -188,7 +188,7 @@ def test_canaries_of_an_older_version_make_way_for_newer_ones() -> None:
     assert versions(world, job) == [0, 0, 0, 2]
 
 
-def test_what_is_lost_while_canaries_run_comes_back_in_the_old_version() -> None:
+def test_allocation_lost_before_promotion_is_replaced_with_the_old_version() -> None:
     world, job = deployed()
     world.register(version(1))
     world.run(job)
@@ -205,7 +205,7 @@ def test_what_is_lost_while_canaries_run_comes_back_in_the_old_version() -> None
     assert {a.deployment_id for a in again} == {lost.deployment_id}
 
 
-def test_a_canary_whose_node_is_lost_is_followed_by_a_canary() -> None:
+def test_lost_canary_is_replaced_by_a_canary() -> None:
     world, job = deployed()
     world.register(version(1))
     world.run(job)
@@ -218,7 +218,7 @@ def test_a_canary_whose_node_is_lost_is_followed_by_a_canary() -> None:
     assert versions(world, job) == [0, 0, 0, 1]
 
 
-def test_a_canary_that_must_move_is_stopped_and_made_anew() -> None:
+def test_migrating_canary_is_stopped_and_recreated() -> None:
     world, job = deployed()
     world.register(version(1))
     world.run(job)
@@ -230,7 +230,7 @@ def test_a_canary_that_must_move_is_stopped_and_made_anew() -> None:
     assert again.id != canary.id
 
 
-def test_a_failed_canary_is_followed_by_one_that_counts_the_attempt() -> None:
+def test_failed_canarys_replacement_counts_the_attempt() -> None:
     world, job = deployed()
     world.register(version(1))
     world.run(job)
@@ -282,7 +282,7 @@ STEPS = st.lists(
     picks=st.lists(st.integers(0, 10), min_size=14, max_size=14),
 )
 @settings(max_examples=120, deadline=None)
-def test_whatever_happens_the_group_keeps_its_count_and_canaries_theirs(
+def test_group_and_canary_counts_are_always_maintained(
     steps: list[str], canary: int, count: int, parallel: int, picks: list[int]
 ) -> None:
     world, job = deployed(canary, count)
@@ -322,7 +322,7 @@ def test_whatever_happens_the_group_keeps_its_count_and_canaries_theirs(
         assert len(set(others)) == len(others)
         assert all(0 <= index < count for index in others)
         world.check()
-    # In the end: a version that is let through is all there is.
+    # Eventually, only the promoted version runs.
     for name in NODES:
         world.change_node(name, status="ready")
     number += 1
@@ -349,7 +349,7 @@ def test_a_lower_count_applies_only_once_the_canaries_are_promoted() -> None:
     assert latest(world, job).status == "successful"
 
 
-def test_a_failed_canary_with_a_lower_count_leaves_the_old_version_whole() -> None:
+def test_failed_canary_with_a_lower_count_leaves_the_old_version_intact() -> None:
     world, _ = deployed()
     job = version(1, count=1)
     world.deploy(job)

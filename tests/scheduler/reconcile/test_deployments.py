@@ -60,7 +60,7 @@ def versions(world: World, job: Job) -> list[int]:
     return [alloc.job.version for alloc in world.live(job) if alloc.job]
 
 
-def test_the_first_version_is_deployed_at_once() -> None:
+def test_first_version_is_deployed_in_one_step() -> None:
     world = cluster()
     job = rolled()
     decision = world.deploy(job)
@@ -100,7 +100,7 @@ def test_an_update_replaces_max_parallel_at_a_time_and_waits_for_health() -> Non
     assert versions(world, job) == [1, 1, 1]
 
 
-def test_new_places_come_out_of_the_same_limit() -> None:
+def test_new_placements_count_against_max_parallel() -> None:
     """As recorded: count 2 to 3 and a changed task, with max_parallel 1, places one and replaces none yet."""
     world = cluster()
     job = rolled(count=2)
@@ -126,7 +126,7 @@ def test_an_unhealthy_allocation_halts_the_update() -> None:
 
 
 @pytest.mark.parametrize("status", ["failed", "paused"])
-def test_a_halted_deployment_replaces_only_what_is_lost(status: str) -> None:
+def test_halted_deployment_replaces_only_lost_allocations(status: str) -> None:
     world = cluster()
     job = rolled()
     world.deploy(job)
@@ -169,7 +169,7 @@ def test_stopping_the_job_cancels_its_deployment() -> None:
     )
 
 
-def test_registering_the_same_again_starts_no_deployment() -> None:
+def test_unchanged_job_starts_no_deployment() -> None:
     world = cluster()
     job = rolled()
     world.deploy(job)
@@ -193,7 +193,7 @@ def test_an_update_in_place_is_deployed_too() -> None:
     finish(world, job)
 
 
-def test_what_fails_while_it_is_deployed_is_the_deployments_to_judge() -> None:
+def test_deployment_handles_failures_during_a_rollout() -> None:
     world = cluster()
     job = rolled()
     world.deploy(job)
@@ -214,7 +214,7 @@ def test_batch_jobs_have_no_deployment() -> None:
     assert decision.plan.deployment is None
 
 
-def test_a_job_that_fits_nowhere_is_deployed_none_the_less() -> None:
+def test_unplaceable_job_still_gets_a_deployment() -> None:
     world = World()
     job = rolled()
     decision = world.deploy(job)
@@ -266,7 +266,7 @@ def test_a_job_that_is_run_again_after_its_deployment_failed_gets_a_new_one(
 
 
 @pytest.mark.parametrize("kind", ["service", "system"])
-def test_a_version_with_the_same_tasks_replaces_what_has_no_attempt_left(kind: str) -> None:
+def test_new_version_with_the_same_tasks_replaces_exhausted_allocations(kind: str) -> None:
     world = World()
     world.add_nodes(make_node("a"))
     never = ReschedulePolicy() if kind == "service" else None
@@ -285,7 +285,7 @@ def test_a_version_with_the_same_tasks_replaces_what_has_no_attempt_left(kind: s
 
 
 @pytest.mark.parametrize("kind", ["service", "system"])
-def test_a_rollout_that_failed_halfway_goes_on_when_the_job_is_run_again(kind: str) -> None:
+def test_a_rollout_that_failed_halfway_continues_when_the_job_is_run_again(kind: str) -> None:
     world = World()
     world.add_nodes(*(make_node(name) for name in "abc"))
     count = 3 if kind == "service" else 1

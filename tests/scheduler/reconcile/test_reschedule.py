@@ -46,7 +46,7 @@ def fail(world: World, job: Job) -> Allocation:
 
 
 def test_a_failure_is_replaced_after_its_delay_by_a_follow_up() -> None:
-    """The words and links are the recorded ones (batch, failed-evaluations)."""
+    """Messages and links match the recording (batch, failed-evaluations)."""
     world = cluster()
     job = batch()
     world.deploy(job)
@@ -109,7 +109,7 @@ def test_the_only_node_is_used_again() -> None:
     assert (score.scores or {})["node-reschedule-penalty"] == -1.0
 
 
-def test_when_the_attempts_are_used_up_a_failure_stays() -> None:
+def test_no_replacement_after_attempts_are_exhausted() -> None:
     world = cluster()
     job = batch(delay=0)
     world.deploy(job)
@@ -151,7 +151,7 @@ def test_forced_rescheduling_does_not_wait_or_count() -> None:
     assert world.run(job).plan is None
 
 
-def test_failures_of_one_moment_share_a_follow_up() -> None:
+def test_simultaneous_failures_share_a_follow_up() -> None:
     world = cluster()
     job = make_job("web", make_group(count=3))
     world.deploy(job)
@@ -190,14 +190,12 @@ def failing(times: list[int], failed_at: int) -> Allocation:
         ("fibonacci", [10], 12, 10),
         ("fibonacci", [10, 22], 25, 20),
         ("fibonacci", [10, 22, 45], 50, 30),
-        # It ran for longer than max_delay, so it begins anew.
+        # It ran for longer than max_delay, so the backoff resets.
         ("exponential", [10, 40], 200, 10),
         ("exponential", [10, 40, 500], 510, 20),
     ],
 )
-def test_delays_grow_and_start_anew(
-    function: str, times: list[int], failed_at: int, delay: int
-) -> None:
+def test_delays_grow_and_reset(function: str, times: list[int], failed_at: int, delay: int) -> None:
     policy = ReschedulePolicy(
         delay=10 * SECOND, delay_function=function, max_delay=100 * SECOND, unlimited=True
     )
@@ -211,7 +209,7 @@ def test_delays_grow_and_start_anew(
     st.integers(0, 10**7),
     st.sampled_from(["constant", "exponential", "fibonacci", "other"]),
 )
-def test_a_delay_lies_between_the_first_and_the_longest(
+def test_delay_is_between_the_initial_and_maximum_values(
     times: list[int], failed_at: int, function: str
 ) -> None:
     policy = ReschedulePolicy(

@@ -1,4 +1,4 @@
-"""How a system job's new version goes over its nodes: in steps, by health, canaries first."""
+"""System job rollouts: in steps, gated by health, canaries first."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def deployed(count: int = 4, **fields) -> tuple[World, Job]:
     return world, job
 
 
-def test_the_first_version_is_placed_everywhere_at_once_and_becomes_successful() -> None:
+def test_first_version_is_placed_everywhere_in_one_step_and_succeeds() -> None:
     world = a_cluster()
     job = version(0)
     decision = world.deploy(job)
@@ -75,7 +75,7 @@ def test_the_first_version_is_placed_everywhere_at_once_and_becomes_successful()
     assert latest(world).status == "successful"
 
 
-def test_a_new_version_goes_on_as_the_nodes_before_become_healthy() -> None:
+def test_rollout_advances_as_nodes_become_healthy() -> None:
     world, job = deployed(max_parallel=2)
     world.register(version(1, max_parallel=2))
     world.run(job)
@@ -116,7 +116,7 @@ def test_a_node_that_fails_halts_the_rollout_until_its_second_try_is_healthy() -
     assert latest(world).status == "successful"
 
 
-def test_what_failed_in_a_failed_deployment_is_not_replaced() -> None:
+def test_failed_deployment_does_not_replace_failed_allocations() -> None:
     world, job = deployed()
     world.register(version(1))
     world.run(job)
@@ -147,7 +147,7 @@ def test_canaries_are_a_share_of_the_nodes_and_wait_to_be_promoted() -> None:
     assert latest(world).status == "successful"
 
 
-def test_a_failed_deployment_stays_where_it_is() -> None:
+def test_failed_deployment_does_not_advance() -> None:
     world, job = deployed()
     world.register(version(1))
     world.run(job)
@@ -179,7 +179,7 @@ def test_a_node_that_joins_later_needs_no_deployment() -> None:
     assert latest(world).status == "successful"
 
 
-def test_a_node_that_fails_meanwhile_does_not_hold_up_the_end() -> None:
+def test_node_failure_does_not_block_completion() -> None:
     world, job = deployed()
     world.register(version(1))
     world.run(job)
@@ -209,7 +209,7 @@ def test_jobs_of_type_sysbatch_have_no_deployments() -> None:
     ),
 )
 @settings(max_examples=80, deadline=None)
-def test_no_more_nodes_change_at_one_time_than_allowed_and_all_of_them_in_the_end(
+def test_rollout_respects_max_parallel_and_reaches_every_node(
     count: int, parallel: int, canary: int, steps: list[tuple[str, int]]
 ) -> None:
     world, job = deployed(count, max_parallel=parallel)

@@ -1,4 +1,4 @@
-"""When a group is scaled and when not: single decisions, and random policies under random load."""
+"""Scaling decisions: single cases, and random policies under random load."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def policy(*checks: Check, interval: float = 10, cooldown: float = 60, up: float
 def measured(
     value: float | None, name: str = "load", strategy: Strategy | None = None, **check: Any
 ) -> Result:
-    """None: nothing yet."""
+    """A value of None means no data yet."""
     points = () if value is None else (value,)
     made = Check(name=name, query="q", strategy=strategy or PassThrough(), **check)
     return Result(check=made, found=Measurement(points=points))
@@ -76,18 +76,18 @@ def verdict(
     )[0]
 
 
-def test_the_highest_check_wins_and_says_why() -> None:
+def test_the_highest_check_wins_and_reports_why() -> None:
     found = verdict(measured(7, "a"), measured(9, "b"), measured(1, "c"))
     assert (found.count, found.deciding, found.why) == (9, "b", "measured 9")
     capped = verdict(measured(99))
     assert (capped.count, capped.why) == (20, "measured 99; 20 is the maximum")
-    # At the maximum there is nothing to do, however much is wanted.
+    # At the maximum, demand has no effect.
     assert verdict(measured(99), count=20) == Verdict(
         count=20, wanted=20, why="measured 99; 20 is the maximum", deciding="load"
     )
 
 
-def test_alternatives_of_one_group_can_take_allocations_away() -> None:
+def test_grouped_checks_can_scale_in() -> None:
     busy = Threshold(lower=70, delta=1)
     idle = Threshold(upper=30, delta=-1)
     alone = verdict(measured(10, "busy", busy), measured(10, "idle", idle))
@@ -97,14 +97,14 @@ def test_alternatives_of_one_group_can_take_allocations_away() -> None:
     assert verdict(*together, measured(5, "other")).count == 5
 
 
-def test_a_cool_down_follows_every_scaling_and_is_shorter_after_one_that_added() -> None:
+def test_cooldown_follows_every_scaling_and_is_shorter_after_scale_out() -> None:
     for up, until in ((True, 1010), (False, 1050)):
         held = verdict(measured(9), last=Scaled(990 * SECOND, up))
         assert (held.count, held.held, held.until_ns) == (5, "cooling down", until * SECOND)
     assert verdict(measured(9), last=Scaled(979 * SECOND, up=True)).count == 9
 
 
-def test_a_scale_in_needs_a_whole_cool_down_of_low_load() -> None:
+def test_scale_in_needs_a_full_cooldown_of_low_load() -> None:
     new_leader = verdict(measured(2), seen=Seen())
     assert (new_leader.count, new_leader.wanted) == (5, 2)
     assert new_leader.held == "waiting to see if the load stays low"
@@ -131,7 +131,7 @@ def test_earlier_evaluations_take_little_memory() -> None:
     assert len(seen.wanted) <= 10
 
 
-def test_what_cannot_be_measured_takes_nothing_away() -> None:
+def test_missing_metrics_prevent_scale_in() -> None:
     assert verdict(measured(2), failed()).held == (
         'check "broken" failed, so the group is not scaled down'
     )
@@ -149,7 +149,7 @@ def test_a_group_that_is_in_use_keeps_one_allocation() -> None:
     assert verdict(measured(None), count=0, use=Use(connections=1)).count == 0
 
 
-def test_a_count_outside_the_bounds_is_put_right_at_once() -> None:
+def test_out_of_bounds_count_is_corrected_immediately() -> None:
     now = Scaled(1000 * SECOND, up=True)
     assert verdict(measured(2), count=30, last=now).count == 20
     assert verdict(failed(), count=1, last=now, bounds=Bounds(3, 9)).count == 3
@@ -167,7 +167,7 @@ def test_a_connection_that_waits_wakes_a_group(
     assert (found and found[0].count) == expected
 
 
-def test_who_was_woken_is_not_put_to_sleep_before_the_load_was_low_for_a_cool_down() -> None:
+def test_woken_group_stays_up_for_a_cooldown_of_low_load() -> None:
     idle = Seen(0, ((950 * SECOND, 0), (990 * SECOND, 0)))
     woken = wake(
         policy(),
@@ -187,7 +187,7 @@ def test_who_was_woken_is_not_put_to_sleep_before_the_load_was_low_for_a_cool_do
 
 
 class Service:
-    """A service whose load spreads evenly over what runs. An allocation takes a while to start and does at most 100."""
+    """A service with evenly distributed load. Each allocation takes time to start and handles a load of at most 100."""
 
     def __init__(self, chance: random.Random) -> None:
         self.interval = chance.choice([1, 5, 10, 30])
@@ -208,7 +208,7 @@ class Service:
         self.changes: list[float] = []
 
     def run(self, load: float, begin: float, seconds: float) -> None:
-        """Evaluate the policy as often as it says."""
+        """Evaluate the policy at its interval."""
         now = begin
         while now < begin + seconds:
             now += self.interval
@@ -238,14 +238,14 @@ class Service:
                 self.changes.append(now)
 
     def settling_s(self) -> float:
-        """A scale-out may take several steps, because nobody sees more than 100 of an allocation that does its utmost."""
+        """A scale-out may take several steps, because a saturated allocation reports only 100."""
         steps = math.ceil(math.log(self.high + 1) / math.log(min(1.5, 100 / self.target))) + 1
         window = max(self.cooldown, 2 * self.interval)
         return steps * (self.up + self.starts_s + 2 * self.interval) + 2 * window + self.cooldown
 
 
 @pytest.mark.parametrize("seed", range(150))
-def test_a_group_settles_in_time_and_stays_while_the_load_does(seed: int) -> None:
+def test_group_converges_and_is_stable_under_constant_load(seed: int) -> None:
     chance = random.Random(seed)
     service = Service(chance)
     now = 0.0
@@ -266,7 +266,7 @@ def test_a_group_settles_in_time_and_stays_while_the_load_does(seed: int) -> Non
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_noise_around_a_load_moves_a_group_up_and_not_down_again(seed: int) -> None:
+def test_noisy_load_does_not_cause_flapping(seed: int) -> None:
     chance = random.Random(seed)
     service = Service(chance)
     while service.cooldown < 30 * service.interval:

@@ -1,4 +1,4 @@
-"""Policies in the form of Nomad's autoscaler."""
+"""Scaling policies in the Nomad Autoscaler's format."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def check(name: str = "cpu", **body: Any) -> dict[str, Any]:
     return {name: [{k: v for k, v in made.items() if v is not None}]}
 
 
-def test_a_policy_as_job_files_have_it_is_read_whole() -> None:
+def test_full_policy_is_parsed() -> None:
     found = read_policy(
         {
             "cooldown": "1m30s",
@@ -66,7 +66,7 @@ def test_a_policy_as_job_files_have_it_is_read_whole() -> None:
     assert (second.on_error, second.strategy) == ("ignore", Threshold(lower=1, delta=-1))
 
 
-def test_what_is_not_said_has_the_defaults_of_nomads_autoscaler() -> None:
+def test_defaults_match_the_nomad_autoscaler() -> None:
     found = read_policy({"check": [check()]}, Defaults())
     policy = found.policy
     assert found.problems == []
@@ -93,12 +93,12 @@ def test_what_is_not_said_has_the_defaults_of_nomads_autoscaler() -> None:
         ({"check": [check(str(n)) for n in range(21)]}, "has 21 checks, but the limit is 20"),
     ],
 )
-def test_every_fault_is_named_with_its_place(block: dict[str, Any], fault: str) -> None:
+def test_every_error_includes_its_location(block: dict[str, Any], fault: str) -> None:
     (said,) = read_policy(block, Defaults(), sources=["nomad-apm"]).problems
     assert fault in said
 
 
-def test_settings_that_nobody_knows_are_named_and_change_nothing() -> None:
+def test_unknown_settings_are_reported_and_ignored() -> None:
     strategy = {"driver": "threshold", "lower_bound": 30, "higher_bound": 100, "delta": 1}
     block = {
         "enabled": True,
@@ -129,11 +129,11 @@ def test_settings_that_nobody_knows_are_named_and_change_nothing() -> None:
         ("pass-through", {"max_scale_up": "no"}, "max_scale_up must be a number"),
     ],
 )
-def test_strategies_say_what_they_lack(name: str, body: dict[str, Any], fault: str) -> None:
+def test_strategies_report_missing_settings(name: str, body: dict[str, Any], fault: str) -> None:
     assert fault in " ".join(read_strategy(name, body)[1])
 
 
-def test_no_block_breaks_the_reader() -> None:
+def test_no_block_crashes_the_parser() -> None:
     chance = random.Random(7)
     words = ["check", "strategy", "target-value", "target", "query", "cooldown", "5s", "", "x"]
 
@@ -167,9 +167,9 @@ def test_target_value_is_extrapolated(value: float, count: int, expected: int | 
     assert TargetValue(target=70).advise(found, count).count == expected
 
 
-def test_allocations_that_still_start_make_no_group_grow_or_shrink_too_far() -> None:
+def test_starting_allocations_do_not_cause_overshoot() -> None:
     target = TargetValue(target=50)
-    # Five of ten run at their limit: ten are what they need.
+    # Five of ten are running and saturated, so ten are needed.
     assert target.advise(Measurement(points=(100,), of=5), 10).count == 10
     # Five of ten are nearly idle: the other five are counted as loaded.
     assert target.advise(Measurement(points=(10,), of=5), 10).count == 6

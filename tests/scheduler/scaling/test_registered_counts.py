@@ -60,7 +60,7 @@ def test_running_the_same_file_again_keeps_the_scaled_count_however_often() -> N
         running = again.job
 
 
-def test_a_changed_count_of_the_file_wins_and_is_said() -> None:
+def test_changed_count_in_the_file_wins_and_is_reported() -> None:
     changed = register(job(8), scaled(job(6), 19))
     assert (count_of(changed), file_count(changed.job)) == (8, None)
     assert changed.lost == [
@@ -68,15 +68,15 @@ def test_a_changed_count_of_the_file_wins_and_is_said() -> None:
     ]
 
 
-def test_a_count_that_follows_the_minimum_is_no_count_of_its_own() -> None:
+def test_count_that_tracks_the_minimum_is_not_explicit() -> None:
     running = scaled(job(2, low=2), 19)
     assert count_of(register(job(4, low=4), running)) == 19
     assert count_of(register(job(4, low=4), running, given=False)) == 19
-    # Only one of both changed: the file does say a count.
+    # Only one of the two changed, so the file sets an explicit count.
     assert count_of(register(job(4, low=2), running)) == 4
 
 
-def test_a_file_that_no_longer_says_a_count_keeps_it() -> None:
+def test_removing_the_count_from_the_file_keeps_the_current_one() -> None:
     assert count_of(register(job(1), scaled(job(10), 19), given=False)) == 19
 
 
@@ -106,25 +106,25 @@ def test_without_a_policy_only_the_flag_keeps_a_count(
     assert [reason in text for text in found.lost] == ([True] if reason else [])
 
 
-def test_counts_that_nobody_scaled_change_without_a_word() -> None:
+def test_unscaled_counts_change_without_a_warning() -> None:
     assert register(plain(6), plain(19)).lost == []
     assert register(job(6), job(19)).lost == []
     assert register(job(6), None) == Counted(job=job(6))
 
 
-def test_a_stopped_job_begins_with_the_count_of_its_file() -> None:
+def test_a_stopped_job_starts_with_the_count_of_its_file() -> None:
     (group,) = scaled(job(6), 19).task_groups or []
     stopped = Job(id="web", stop=True, task_groups=[group])
     again = register(job(6), stopped)
     assert (count_of(again), again.lost) == (6, [])
 
 
-def test_a_stored_job_that_is_written_back_says_nothing_of_its_file() -> None:
+def test_resubmitting_a_stored_job_keeps_the_recorded_file_count() -> None:
     running = scaled(job(6), 19)
     written = register(job(19), running, from_file=False)
     assert (count_of(written), file_count(written.job)) == (19, 6)
     assert count_of(register(job(6), written.job)) == 19
-    # A file that says 19 does so from now on.
+    # From now on, the file's count is 19.
     said = register(job(19), running)
     assert file_count(said.job) is None
     assert count_of(register(job(19), scaled(said.job, 25))) == 25

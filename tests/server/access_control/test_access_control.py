@@ -1,4 +1,4 @@
-"""Access control on whole servers: whose a token is, on each of them, and what lists show."""
+"""ACLs on full servers: token resolution on each server, and list filtering."""
 
 from __future__ import annotations
 
@@ -77,7 +77,7 @@ async def put(world: World, token: str, name: str, namespace: str = "default") -
     await world.call(jobs.REGISTER, JobWrite(job=job(name), options=options))
 
 
-async def test_nobody_may_do_anything_without_a_token_unless_a_policy_says_so() -> None:
+async def test_anonymous_requests_are_denied_unless_a_policy_allows_them() -> None:
     async with controlled() as (world, access):
         for token in ("", "garbage", "a.b.c"):
             with pytest.raises(PermissionDeniedError, match=r"^Permission denied$"):
@@ -91,7 +91,7 @@ async def test_nobody_may_do_anything_without_a_token_unless_a_policy_says_so() 
             await put(world, "", "web")
 
 
-async def test_a_token_has_the_policies_of_its_roles_as_they_are_now() -> None:
+async def test_token_uses_the_current_policies_of_its_roles() -> None:
     async with controlled() as (world, access):
         await access.policy("dev", 'namespace "default" { policy = "write" }')
         role = Role(id="r", name="developers", policies=[RolePolicy(name="dev")])
@@ -104,7 +104,7 @@ async def test_a_token_has_the_policies_of_its_roles_as_they_are_now() -> None:
             await ids(world, token)
 
 
-async def test_an_expired_token_opens_nothing_and_its_owner_learns_why() -> None:
+async def test_expired_token_is_denied_with_a_reason() -> None:
     async with controlled() as (world, access):
         now_ns = world.leader.server.core.clock.now_ns()
         token = await access.token(type="management", expires_ns=now_ns + 60 * SECOND)
@@ -118,7 +118,7 @@ async def test_an_expired_token_opens_nothing_and_its_owner_learns_why() -> None
             assert refused.value.details == {"reason": reason}
 
 
-async def test_lists_show_the_rows_that_the_caller_may_see_and_share_them_among_equals() -> None:
+async def test_lists_are_filtered_and_shared_between_equal_permissions() -> None:
     async with controlled() as (world, access):
         await access.propose(commands.NamespaceUpsert(namespaces=[Namespace(name="dev")]))
         for name, namespace in (("a", "default"), ("b", "dev"), ("c", "dev")):
@@ -161,7 +161,7 @@ async def test_an_allocation_that_is_hidden_looks_like_one_that_does_not_exist()
         assert [status for status, *_ in answers[:2]] == [403, 404]
 
 
-async def test_the_secret_of_a_node_reads_jobs_and_nodes() -> None:
+async def test_node_secret_can_read_jobs_and_nodes() -> None:
     async with controlled() as (world, _):
         node = await world.node()
         secret = node.node.secret_id
@@ -190,7 +190,7 @@ async def test_a_token_works_on_every_server_as_soon_as_it_was_acknowledged() ->
                     await ids(world, token, at=server)
 
 
-async def test_a_blocking_query_ends_with_a_refusal_when_its_token_was_revoked() -> None:
+async def test_a_blocking_query_ends_with_a_rejection_when_its_token_was_revoked() -> None:
     async with controlled(3) as (world, access):
         await access.policy("ops", 'namespace "default" { policy = "read" }')
         token = await access.token("ops")
@@ -208,7 +208,7 @@ async def test_a_blocking_query_ends_with_a_refusal_when_its_token_was_revoked()
             body(await waiting)
 
 
-async def test_the_first_token_waits_for_agents_that_check_tokens() -> None:
+async def test_bootstrap_waits_for_agents_that_enforce_acls() -> None:
     async with running(acl_enabled=True) as world:
         old = await world.node("n1", attributes={"nomad.version": "2.0.0"})
         with pytest.raises(ConflictError, match=f"n1 \\({old.id}"):

@@ -1,4 +1,4 @@
-"""Policies, tokens and roles: who sees what."""
+"""Visibility of policies, tokens and roles."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ async def test_a_reader_sees_its_own_token_policies_and_roles_and_writes_nothing
         for method in (acl.DELETE_POLICY, acl.DELETE_TOKEN, acl.DELETE_ROLE):
             with pytest.raises(PermissionDeniedError):
                 await reader.ask(method, token["AccessorID"])
-        # What it may see follows its token, though the policies are the same.
+        # Visibility depends on the token, even with identical policies.
         await operator.token("others", accessor_id=token["AccessorID"])
         assert [row["Name"] for row in await reader.get(acl.LIST_POLICIES)] == ["others"]
 
@@ -68,7 +68,7 @@ async def test_callers_without_a_token_see_the_anonymous_one() -> None:
             await nobody.ask(acl.UPSERT_ONE_TIME_TOKEN)
 
 
-async def test_a_one_time_token_is_exchanged_once_for_the_token_of_who_made_it() -> None:
+async def test_one_time_token_is_exchanged_once_for_its_creators_token() -> None:
     async with managed() as operator:
         token = await operator.token("a")
         reader, nobody = Operator(operator.world, token["SecretID"]), Operator(operator.world)
@@ -87,7 +87,7 @@ async def test_a_one_time_token_is_exchanged_once_for_the_token_of_who_made_it()
                 await nobody.write(acl.EXCHANGE_ONE_TIME_TOKEN, request)
 
 
-async def test_a_token_counts_and_ends_on_all_servers_at_once() -> None:
+async def test_token_creation_and_revocation_apply_on_all_servers_immediately() -> None:
     async with running(3, acl_enabled=True) as world:
         here, there = world.followers
         first = await Operator(world, at=here).write(acl.BOOTSTRAP, BootstrapWrite())

@@ -1,4 +1,4 @@
-"""Policies, tokens and roles: what is accepted, and what comes back."""
+"""Validation and responses of the policy, token and role endpoints."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ MINUTE = 60 * 10**9
 # -- bootstrap ------------------------------------------------------------------------------------------
 
 
-async def test_a_cluster_without_access_control_refuses_every_method_of_it() -> None:
+async def test_acl_methods_are_rejected_when_acls_are_disabled() -> None:
     async with running() as world:
         requests = {
             acl.UPSERT_POLICY: PolicyWrite(policy=Policy(name="a")),
@@ -44,7 +44,7 @@ async def test_a_cluster_without_access_control_refuses_every_method_of_it() -> 
             ),
         }
         mine = [method for method in vars(acl).values() if METHODS.get(str(method)) is method]
-        # New nodes may be asked for a token also where users are not.
+        # New nodes can require a token even when users do not.
         mine.remove(acl.INTRODUCE)
         assert len(mine) == 17
         for method in mine:
@@ -53,7 +53,7 @@ async def test_a_cluster_without_access_control_refuses_every_method_of_it() -> 
             assert refused.value.status == 400
 
 
-async def test_the_first_token_is_made_once_and_may_have_a_given_secret() -> None:
+async def test_bootstrap_works_once_and_accepts_a_secret() -> None:
     async with running(acl_enabled=True) as world:
         nobody = Operator(world)
         with pytest.raises(InvalidRequestError, match=r"^invalid acl token$"):
@@ -89,7 +89,7 @@ async def test_a_file_on_the_leader_permits_another_bootstrap_once(tmp_path: pat
 # -- policies -------------------------------------------------------------------------------------------
 
 
-async def test_a_policy_is_shown_with_its_rules_as_they_were_understood() -> None:
+async def test_policy_includes_its_parsed_rules() -> None:
     async with managed() as operator:
         await operator.policy("readers", description="who reads")
         (row,) = await operator.get(acl.LIST_POLICIES)
@@ -133,7 +133,7 @@ async def test_a_policy_is_shown_with_its_rules_as_they_were_understood() -> Non
         ),
     ],
 )
-async def test_a_bad_policy_is_refused_by_what_is_wrong(policy: Policy, fault: str) -> None:
+async def test_invalid_policy_is_rejected_with_a_reason(policy: Policy, fault: str) -> None:
     async with managed() as operator:
         with pytest.raises(InvalidRequestError) as refused:
             await operator.write(acl.UPSERT_POLICY, PolicyWrite(policy=policy))
@@ -142,7 +142,7 @@ async def test_a_bad_policy_is_refused_by_what_is_wrong(policy: Policy, fault: s
         assert refused.value.status == 400
 
 
-async def test_a_name_without_effect_is_refused_unless_it_is_stored_already() -> None:
+async def test_a_name_without_effect_is_rejected_unless_it_is_stored_already() -> None:
     mistyped = 'namespace "shop" {\n  policy = "write"\n  capabilites = ["deny"]\n}'
     async with managed() as operator:
         with pytest.raises(InvalidRequestError) as refused:
@@ -150,7 +150,7 @@ async def test_a_name_without_effect_is_refused_unless_it_is_stored_already() ->
         assert 'rules:3,3: Invalid or duplicate policy keys: capabilites: Did you mean "cap' in (
             refused.value.message
         )
-        # What an earlier release has stored.
+        # As stored by an earlier release.
         stored = Policy(name="dev", rules=mistyped)
         await operator.world.leader.server.core.propose(commands.ACLPolicyUpsert(policies=[stored]))
         await operator.policy("dev", mistyped, description="the same rules")
@@ -222,7 +222,7 @@ async def test_a_token_has_its_times_as_text_and_its_roles_by_name() -> None:
         ),
     ],
 )
-async def test_a_bad_token_is_refused_by_what_is_wrong(
+async def test_invalid_token_is_rejected_with_a_reason(
     wanted: dict[str, Any], faults: list[str]
 ) -> None:
     async with managed() as operator:
@@ -234,7 +234,7 @@ async def test_a_bad_token_is_refused_by_what_is_wrong(
         assert "\n\t* ".join(rest).strip() == "\n\t* ".join(faults)
 
 
-async def test_a_token_may_end_at_a_moment_and_only_at_one() -> None:
+async def test_token_accepts_a_single_expiration_time() -> None:
     async with managed() as operator:
         now_ns = operator.world.leader.server.core.clock.now_ns()
         end = from_ns(now_ns + 30 * MINUTE)
@@ -244,7 +244,7 @@ async def test_a_token_may_end_at_a_moment_and_only_at_one() -> None:
                 await operator.token("a", expiration_time=text)
 
 
-async def test_a_token_can_change_all_but_its_secret_its_life_and_its_locality() -> None:
+async def test_token_secret_lifetime_and_locality_are_immutable() -> None:
     async with managed() as operator:
         token = await operator.token("a", name="ann", expiration_ttl=10 * MINUTE)
         same = {
@@ -274,7 +274,7 @@ async def test_an_update_that_repeats_the_ttl_without_the_time_keeps_the_expiry(
             await operator.token("b", accessor_id=accessor_id, expiration_ttl=20 * MINUTE)
 
 
-async def test_a_lost_client_token_can_be_made_again_with_the_ids_that_it_had() -> None:
+async def test_lost_client_token_can_be_recreated_with_the_same_ids() -> None:
     async with managed() as operator:
         lost = await operator.token("a")
         await operator.ask(acl.DELETE_TOKEN, lost["AccessorID"])
@@ -287,7 +287,7 @@ async def test_a_lost_client_token_can_be_made_again_with_the_ids_that_it_had() 
         assert (again["AccessorID"], again["SecretID"]) == tuple(ids.values())
 
 
-async def test_a_repeated_request_makes_one_token() -> None:
+async def test_retried_request_creates_one_token() -> None:
     async with managed() as operator:
         request = TokenWrite(wanted=ACLToken(type="client", policies=["a"]))
         first = await operator.write(acl.UPSERT_TOKEN, request, request_id="same")
@@ -295,7 +295,7 @@ async def test_a_repeated_request_makes_one_token() -> None:
         assert len(await operator.get(acl.LIST_TOKENS)) == 2
 
 
-async def test_unknown_tokens_and_roles_are_refused_by_name() -> None:
+async def test_unknown_tokens_and_roles_are_rejected_by_name() -> None:
     async with managed() as operator:
         with pytest.raises(InvalidRequestError, match=r"^cannot find role none$"):
             await operator.token(roles=[ACLTokenRoleLink(name="none")])
@@ -310,7 +310,7 @@ async def test_unknown_tokens_and_roles_are_refused_by_name() -> None:
 # -- roles ----------------------------------------------------------------------------------------------
 
 
-async def test_a_role_has_a_name_of_its_own_and_policies_that_exist() -> None:
+async def test_role_needs_a_unique_name_and_existing_policies() -> None:
     async with managed() as operator:
         await operator.policy("readers")
         role = await operator.role("team", "readers", "readers", description="all")

@@ -1,4 +1,4 @@
-"""The autoscaler of the leader: whole servers on virtual time, with nodes that report what a test says."""
+"""The leader's autoscaler, on full servers with virtual time and scripted node reports."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def count(world: World) -> int:
 
 
 def events(world: World) -> list[ScalingEvent]:
-    """The newest first."""
+    """Return the scaling events, newest first."""
     return world.state.scaling_events("default", "web").get("group", [])
 
 
@@ -56,7 +56,7 @@ async def shown(world: World) -> Any:
 
 
 class Traffic:
-    """A node whose proxy reports the same again and again, and whose allocations start at once."""
+    """A node whose proxy reports constant traffic and whose allocations start immediately."""
 
     def __init__(self, node: FakeNode) -> None:
         self.node = node
@@ -87,7 +87,7 @@ async def passed(seconds: float) -> None:
     await asyncio.sleep(seconds)
 
 
-async def test_a_service_follows_its_requests_out_at_once_and_in_after_a_cool_down() -> None:
+async def test_service_scales_out_immediately_and_in_after_a_cooldown() -> None:
     async with running() as world, asyncio.TaskGroup() as tasks:
         traffic = Traffic(await world.node())
         reporting = tasks.create_task(traffic.run())
@@ -116,7 +116,7 @@ async def test_a_service_follows_its_requests_out_at_once_and_in_after_a_cool_do
 
 
 @pytest.mark.parametrize("update", [{"MaxParallel": 0}, rolling()], ids=["at once", "deployed"])
-async def test_a_group_without_load_goes_to_zero_and_comes_back_for_the_first_connection(
+async def test_idle_group_scales_to_zero_and_wakes_on_a_connection(
     update: dict[str, Any],
 ) -> None:
     async with running() as world, asyncio.TaskGroup() as tasks:
@@ -140,7 +140,7 @@ async def test_a_group_without_load_goes_to_zero_and_comes_back_for_the_first_co
         reporting.cancel()
 
 
-async def test_a_new_leader_wakes_nobody() -> None:
+async def test_new_leader_does_not_wake_idle_groups() -> None:
     async with running() as world:
         await world.register(scaled(check("avg_requests", source="proxy"), count=0))
         await passed(40)
@@ -149,7 +149,7 @@ async def test_a_new_leader_wakes_nobody() -> None:
         assert (found["Count"], found["Wanted"], found["Held"]) == (0, 0, "")
 
 
-async def test_a_new_leader_keeps_cool_downs_and_takes_nothing_away_at_first() -> None:
+async def test_new_leader_keeps_cooldowns_and_delays_scale_in() -> None:
     async with running(3) as world, asyncio.TaskGroup() as tasks:
         traffic = Traffic(await world.node())
         reporting = tasks.create_task(traffic.run())
@@ -161,13 +161,13 @@ async def test_a_new_leader_keeps_cool_downs_and_takes_nothing_away_at_first() -
         before = world.leader
         await world.leading.crash(power=False)
         await world.has_leader(not_=before)
-        # Nobody reports: the new leader knows of no traffic, and must not take that for none.
+        # Without reports, the new leader must treat traffic as unknown, not zero.
         await passed(19)
         assert (count(world), len(events(world))) == (5, 1)
 
 
 class Agent:
-    """Answers for the allocations of one node what they use."""
+    """Reports resource usage for one node's allocations."""
 
     def __init__(self, percent: float) -> None:
         self.percent = percent
@@ -184,7 +184,7 @@ class Agent:
         return Answer(body=msgspec.json.encode(AllocResourceUsage(resource_usage=usage)))
 
 
-async def test_the_cpu_of_allocations_is_asked_from_their_agents() -> None:
+async def test_cpu_usage_is_queried_from_agents() -> None:
     async with running() as world:
         node = await world.node()
         agent = Agent(percent=90)
@@ -204,7 +204,7 @@ async def test_the_cpu_of_allocations_is_asked_from_their_agents() -> None:
             assert (found["Checks"][0]["Value"], found["Held"]) == (45, "")
 
 
-async def test_access_control_does_not_stand_in_the_way_of_the_servers_own_autoscaler() -> None:
+async def test_acls_do_not_block_the_built_in_autoscaler() -> None:
     async with controlled() as (world, _):
         node = await world.node()
         agent = Agent(percent=90)
@@ -216,7 +216,7 @@ async def test_access_control_does_not_stand_in_the_way_of_the_servers_own_autos
 
 
 class Prometheus:
-    """Stands for the web: answers queries, or does not."""
+    """A fake Prometheus that can stop responding."""
 
     def __init__(self) -> None:
         self.value = "3"
@@ -232,7 +232,7 @@ class Prometheus:
         return WebReply(200, msgspec.json.encode({"status": "success", "data": data}))
 
 
-async def test_a_source_that_fails_changes_nothing_and_is_said_once(
+async def test_failing_source_changes_nothing_and_is_reported_once(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(autoscaler_module, "REPEAT_NS", 90 * SECOND)
@@ -257,7 +257,7 @@ async def test_a_source_that_fails_changes_nothing_and_is_said_once(
         assert events(world)[0].error
         assert events(world)[0].message.endswith("metrics:9090 cannot be reached")
         assert (await shown(world))["Checks"][0]["Error"] == "metrics:9090 cannot be reached"
-        # A source that comes and goes is not said each time.
+        # A flapping source is not reported every time.
         metrics.down = False
         await passed(4)
         metrics.down = True
@@ -267,7 +267,7 @@ async def test_a_source_that_fails_changes_nothing_and_is_said_once(
         assert len(events(world)) == 3
 
 
-async def test_two_scalings_and_a_registration_at_the_same_time_all_count() -> None:
+async def test_concurrent_scalings_and_a_registration_all_apply() -> None:
     async with running() as world:
         await world.register(job(count=1))
         scale = calls.JobScale(job_id="web", group="group", count=4)
@@ -280,7 +280,7 @@ async def test_two_scalings_and_a_registration_at_the_same_time_all_count() -> N
         assert (found.priority, count(world)) == (70, 4)
 
 
-async def test_a_job_that_is_deployed_or_cannot_be_registered_waits() -> None:
+async def test_scaling_waits_for_a_deploying_or_unregistrable_job() -> None:
     async with running() as world:
         traffic = Traffic(await world.node())
         traffic.requests = 45
@@ -304,7 +304,7 @@ async def test_a_job_that_is_deployed_or_cannot_be_registered_waits() -> None:
         assert count(world) == 1
 
 
-async def test_a_policy_with_a_mistake_is_said_at_the_registration_and_where_it_is_shown() -> None:
+async def test_invalid_policy_is_reported_on_registration_and_on_read() -> None:
     async with running() as world:
         answer = await world.register(scaled(check("avg_cpus")))
         assert (

@@ -31,7 +31,7 @@ TIMES = {
 
 
 class Provider:
-    """machines: by name, None until it has joined. fails: actions that do. obeys: whether agents start and stop tasks."""
+    """machines: nodes by name, None until joined. fails: the actions that fail. obeys: whether agents start and stop tasks."""
 
     def __init__(self, world, most):
         self.world, self.most = world, most
@@ -120,20 +120,20 @@ def scaled(monkeypatch):
     return start
 
 
-async def test_a_pool_grows_by_what_is_needed_beside_system_jobs_and_returns_to_zero(scaled):
+async def test_pool_growth_accounts_for_system_jobs_and_returns_to_zero(scaled):
     async with scaled() as (world, provider):
         await world.register(job("logs", Type="system", cpu=1100, Priority=90))
         for requests in (2, 3):
             await world.register(job(count=6, cpu=400))
             await provider.reaches(nodes=3, allocs=9)
             await asyncio.sleep(20)
-            # The first time one node shows what nodes are like; the second time that is known.
+            # The first scale-out adds one node to learn its capacity; the second already knows it.
             assert (len(provider.requests("add")), len(provider.machines)) == (requests, 3)
             await world.call(jobs.DEREGISTER, JobDeregister(job_id="web"))
             await provider.reaches(nodes=0, allocs=0)
 
 
-async def test_min_max_step_and_cooldown_hold(scaled):
+async def test_min_max_step_and_cooldown_are_enforced(scaled):
     async with scaled(min=2, max_step=2, cooldown=10 * SECOND) as (world, provider):
         await provider.reaches(nodes=2, allocs=0)
         await world.register(job(count=9, cpu=1500))
@@ -145,7 +145,7 @@ async def test_min_max_step_and_cooldown_hold(scaled):
         assert all(b[2] - a[2] > 10 for a, b in itertools.pairwise(provider.calls))
 
 
-async def test_work_that_a_new_node_would_not_take_adds_none(scaled):
+async def test_work_that_would_not_fit_a_new_node_adds_none(scaled):
     pinned = [{"LTarget": "${node.unique.name}", "Operand": "=", "RTarget": "n0"}]
     async with scaled(present=1) as (world, provider):
         await limit(world, cpu=50)
@@ -168,7 +168,7 @@ async def test_work_that_a_new_node_would_not_take_adds_none(scaled):
         ({"Constraints": [{"Operand": "distinct_hosts", "RTarget": "true"}]}, 2),
     ],
 )
-async def test_a_little_used_node_goes_only_if_its_work_can_move(scaled, fields, left):
+async def test_underused_node_is_removed_only_if_its_work_can_move(scaled, fields, left):
     async with scaled(present=2) as (world, provider):
         await world.register(job(count=2, **fields))
         await asyncio.sleep(40)
@@ -204,9 +204,7 @@ async def test_a_node_whose_tasks_still_run_is_not_removed_and_can_return(scaled
 
 
 @pytest.mark.parametrize("fails", [("add",), ()])
-async def test_a_request_that_brings_no_node_is_repeated_under_its_id_ever_more_slowly(
-    scaled, fails
-):
+async def test_unfulfilled_request_is_retried_with_backoff_and_the_same_id(scaled, fails):
     async with scaled() as (world, provider):
         provider.fails, provider.boots = fails, False
         await world.register(job())
@@ -218,7 +216,7 @@ async def test_a_request_that_brings_no_node_is_repeated_under_its_id_ever_more_
         assert len(set(provider.requests("add"))) == 1
 
 
-async def test_machines_of_a_call_that_failed_half_way_are_not_ordered_twice(scaled):
+async def test_partially_failed_call_does_not_order_machines_twice(scaled):
     async with scaled(min=3, max=3) as (world, provider):
         provider.fails, provider.boots = ("add",), False
         await provider.event("failed to add nodes")
@@ -249,7 +247,7 @@ async def test_machines_that_never_join_are_replaced_only_within_max(scaled, mos
 
 
 @pytest.mark.parametrize(("pool", "warnings"), [("default", 0), ("defualt", 1)])
-async def test_a_mistyped_pool_is_warned_of(scaled, caplog, pool, warnings):
+async def test_mistyped_pool_produces_a_warning(scaled, caplog, pool, warnings):
     async with scaled(pool=pool):
         await asyncio.sleep(5)
     assert caplog.text.count("node pool does not exist") == warnings

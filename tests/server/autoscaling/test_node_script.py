@@ -1,4 +1,4 @@
-"""The script of a node pool as a real process. The manual's page runs the example, which starts and stops an agent."""
+"""A node pool's script as a real process. The manual's tests run the example, which starts and stops an agent."""
 
 import asyncio
 import contextlib
@@ -26,11 +26,11 @@ async def test_a_failure_names_its_cause(tmp_path, text, mode, failure):
     assert failure in await run_script([str(script)], {"CODE": "3"}, 60)
 
 
-async def test_a_script_is_ended_at_its_time_limit():
+async def test_script_is_killed_on_timeout():
     assert "timed out after 0.1s" in await run_script(["/bin/sleep", "100"], {}, 0.1)
 
 
-async def test_what_a_successful_script_starts_goes_on(tmp_path):
+async def test_children_of_a_successful_script_keep_running(tmp_path):
     file = tmp_path / "pid"
     assert await run_script(["/bin/sh", "-c", f"sleep 100 & echo $! > {file}"], {}, 60) == ""
     child = psutil.Process(int(file.read_text()))
@@ -38,7 +38,7 @@ async def test_what_a_successful_script_starts_goes_on(tmp_path):
     child.kill()
 
 
-async def test_the_end_of_a_leadership_kills_the_script_with_its_children(tmp_path):
+async def test_losing_leadership_kills_the_script_and_its_children(tmp_path):
     file = tmp_path / "pid"
     file.touch()
     async with asyncio.timeout(60), asyncio.TaskGroup() as tasks:

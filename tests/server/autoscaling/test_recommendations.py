@@ -1,4 +1,4 @@
-"""Recommendations: those that are submitted, and those that the leader makes from what agents measure."""
+"""Submitted recommendations, and those that the leader derives from measured usage."""
 
 import asyncio
 import contextlib
@@ -67,7 +67,7 @@ async def settle(user, **fields):
 
 @contextlib.asynccontextmanager
 async def measured(world, *specs):
-    """Run jobs on a node whose agent reports what the yielded dict says, and a large page cache."""
+    """Run jobs on a node whose agent reports the yielded dict's values and a large page cache."""
     node, use = await world.node(), {"cpu": 100, "memory": 200, "calls": 0}
 
     async def stats(_context, _request):
@@ -118,7 +118,7 @@ async def test_a_new_leader_knows_an_earlier_peak_and_a_dismissal():
         await world.until(lambda: offered(world) == {"CPU": 115, "MemoryMB": 230})
 
 
-async def test_a_recommendation_follows_usage_and_goes_with_its_policy():
+async def test_recommendation_tracks_usage_and_is_deleted_with_its_policy():
     async with running(autoscaler=QUICK) as world, measured(world, sized()) as use:
         await submit(Operator(world))
         await world.until(lambda: offered(world) == {"CPU": 300, "MemoryMB": 230})
@@ -150,7 +150,7 @@ async def test_a_task_that_runs_out_of_memory_at_its_start_gets_more_once(memory
             assert offered(world) == {"MemoryMB": value}
 
 
-async def test_agents_are_asked_only_for_sized_jobs_and_at_a_limited_rate(monkeypatch):
+async def test_agents_are_polled_only_for_sized_jobs_and_with_a_rate_limit(monkeypatch):
     monkeypatch.setattr(recommender, "CALLS_PER_S", 5)
     async with running(autoscaler=QUICK) as world, measured(world, job()) as use:
         await asyncio.sleep(20)
@@ -200,7 +200,7 @@ async def test_bad_requests_change_nothing():
         assert offered(world) == {"MemoryMB": 451}
 
 
-async def test_a_policy_refuses_one_job_and_the_other_is_updated():
+async def test_a_policy_rejects_one_job_and_the_other_is_updated():
     async with running() as world:
         user = Operator(world)
         for name in ("web", "api"):
@@ -214,7 +214,7 @@ async def test_a_policy_refuses_one_job_and_the_other_is_updated():
         assert "overridden" in answer["UpdatedJobs"][0]["Warnings"]
 
 
-async def test_a_quota_holds_for_an_applied_recommendation():
+async def test_quota_limits_an_applied_recommendation():
     async with running() as world:
         await world.node()
         await limit(world, cpu=150)
@@ -227,7 +227,7 @@ async def test_a_quota_holds_for_an_applied_recommendation():
         await world.until(lambda: any(one.quota_limit_reached for one in world.state.evals()))
 
 
-async def test_the_namespace_of_the_recommendation_decides_who_may_do_what():
+async def test_recommendation_is_authorized_in_its_namespace():
     async with managed() as root:
         await root.write(jobs.REGISTER, JobWrite(job=job()))
         await root.policy(

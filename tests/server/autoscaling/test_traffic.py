@@ -1,4 +1,4 @@
-"""What the leader keeps of the traffic that nodes report."""
+"""The leader's store of node traffic reports."""
 
 from __future__ import annotations
 
@@ -51,14 +51,14 @@ def test_the_newest_report_of_each_node_counts_until_it_is_too_old() -> None:
         ([of("web", 1.0, -1)], "non-negative numbers"),
     ],
 )
-def test_senseless_and_too_large_reports_are_refused(
+def test_invalid_and_oversized_reports_are_rejected(
     services: list[ServiceTraffic], message: str
 ) -> None:
     with pytest.raises(InvalidRequestError, match=message):
         Traffic().report("a", services, now_s=0.0)
 
 
-def test_all_reports_together_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_total_report_size_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(traffic, "MAX_ROWS", 3)
     kept = Traffic()
     kept.report("a", [of("x"), of("y")], now_s=0.0)
@@ -67,7 +67,7 @@ def test_all_reports_together_are_bounded(monkeypatch: pytest.MonkeyPatch) -> No
     kept.report("a", [of("x"), of("y"), of("z")], now_s=0.0)
 
 
-async def test_a_node_reports_for_itself_and_any_server_hands_it_to_the_leader() -> None:
+async def test_node_reports_its_own_traffic_through_any_server() -> None:
     async with running(3) as world:
         node = await world.node()
         await world.caught_up()

@@ -19,7 +19,7 @@ async def db(world: World, namespace: str, port: int) -> None:
     await put(world, catalog.REGISTER_SERVICE, {"Name": "db", "Port": port}, namespace=namespace)
 
 
-async def test_a_name_resolves_in_the_own_namespace_and_then_in_shared_ones() -> None:
+async def test_name_resolves_in_the_callers_namespace_then_in_shared_ones() -> None:
     async with running() as world:
         await client(world)
         await share(world, "infra", "default")

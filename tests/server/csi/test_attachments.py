@@ -31,7 +31,7 @@ MULTI = "multi-node-multi-writer"
         (MULTI, 2, False, False),
     ],
 )
-def test_access_modes_exclude_what_the_specification_says(mode, writers, other_node, same_node):
+def test_access_modes_follow_the_specification(mode, writers, other_node, same_node):
     one, other = (
         Claim(alloc_id=str(n), name="v", access_mode=mode, attachment_mode="", writes=n < writers)
         for n in range(2)

@@ -1,4 +1,4 @@
-"""Deployments that promote their canaries and go back to the last stable version by themselves."""
+"""Automatic canary promotion and rollback to the last stable version."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ async def stable(world: World, node: FakeNode, made: dict[str, Any]) -> None:
 
 
 async def obey_but(world: World, node: FakeNode, bad: str, look: Any) -> None:
-    """Let the node run everything but one style, which fails at once."""
+    """Make the node run every style except `bad`, which fails immediately."""
     for _ in range(400):
         if look():
             return
@@ -87,7 +87,7 @@ async def test_healthy_canaries_are_promoted_by_the_leader() -> None:
         assert [style_of(a) for a in node.wanted()] == ["b"] * 3
 
 
-async def test_a_failed_deployment_goes_back_to_the_last_stable_version() -> None:
+async def test_failed_deployment_reverts_to_the_last_stable_version() -> None:
     async with running() as world:
         node = await world.node()
         await stable(world, node, spec("good"))
@@ -111,7 +111,7 @@ async def test_a_rollback_that_fails_does_not_roll_back_again() -> None:
         await stable(world, node, spec("good", policy=NEVER, Canary=0, AutoPromote=False))
         await world.register(spec("bad", policy=NEVER, Canary=0, AutoPromote=False))
         await obey_but(world, node, "bad", lambda: latest(world).job_version == 2)
-        # What worked yesterday fails today.
+        # The previously stable version now fails too.
         await obey_but(world, node, "good", lambda: latest(world).status == "failed")
         assert latest(world).status_description.endswith(
             " - not rolling back to stable job version 2 as current job has same specification"
@@ -122,7 +122,7 @@ async def test_a_rollback_that_fails_does_not_roll_back_again() -> None:
         assert current.version == 2
 
 
-async def test_without_a_stable_version_the_description_says_so() -> None:
+async def test_description_reports_a_missing_stable_version() -> None:
     async with running() as world:
         await world.node()
         await world.register(spec("a", Canary=0, AutoPromote=False))
@@ -135,7 +135,7 @@ async def test_without_a_stable_version_the_description_says_so() -> None:
 
 
 @pytest.mark.parametrize("by_health", [False, True])
-async def test_an_operator_who_fails_a_deployment_is_told_the_version_it_goes_back_to(
+async def test_manual_failure_returns_the_rollback_version(
     by_health: bool,
 ) -> None:
     async with running() as world:
@@ -218,7 +218,7 @@ def waiting(**fields: Any) -> DeploymentState:
     )
 
 
-def test_groups_without_canaries_have_no_say_in_the_promotion() -> None:
+def test_groups_without_canaries_do_not_affect_promotion() -> None:
     both = Deployment(task_groups={"g": waiting(), "plain": DeploymentState(desired_total=1)})
     assert promotes_itself(both, {"g": [canary("a")]})
     assert not promotes_itself(both, {"g": [canary("a", healthy=None)]})
@@ -226,7 +226,7 @@ def test_groups_without_canaries_have_no_say_in_the_promotion() -> None:
     assert not promotes_itself(by_hand, {"g": [canary("a")], "h": [canary("a")]})
 
 
-def test_a_canary_that_followed_a_healthy_one_does_not_count_twice() -> None:
+def test_replacement_of_a_healthy_canary_does_not_count_twice() -> None:
     state = waiting(desired_canaries=2, placed_canaries=["a", "b", "c"], healthy_allocs=2)
     one = Deployment(task_groups={"g": state})
     ended = canary("a", client_status="complete", desired_status="stop", modify_time=NOW)
@@ -234,7 +234,7 @@ def test_a_canary_that_followed_a_healthy_one_does_not_count_twice() -> None:
     assert promotes_itself(one, {"g": [ended, canary("b"), canary("c")]})
 
 
-def test_a_canary_that_was_lost_while_it_waited_has_the_time_of_a_new_one() -> None:
+def test_lost_canarys_replacement_gets_a_new_deadline() -> None:
     one = Deployment(status="running", task_groups={"g": waiting(placed_canaries=["a", "b"])})
     ended = canary("a", client_status="lost", desired_status="stop", modify_time=NOW)
     fresh = canary("b", healthy=None)
@@ -244,7 +244,7 @@ def test_a_canary_that_was_lost_while_it_waited_has_the_time_of_a_new_one() -> N
     assert late.fail == "Failed due to progress deadline"
 
 
-def test_only_a_group_that_failed_decides_about_the_rollback() -> None:
+def test_only_failed_groups_determine_the_rollback() -> None:
     late = DeploymentState(
         desired_total=1, progress_deadline=SECOND, require_progress_by=from_ns(NOW)
     )
@@ -280,7 +280,7 @@ async def test_pulling_an_image_does_not_use_up_the_deadline() -> None:
         await node.report(alloc, status="pending", tasks=pulls("Downloaded image web:2"))
         after = to_ns((latest(world).task_groups or {})["group"].require_progress_by)
         assert 599 * SECOND < after - before < 602 * SECOND
-        # Of the 90 seconds 30 were used before.
+        # 30 of the 90 seconds were already used.
         await asyncio.sleep(55)
         assert latest(world).status == "running"
         await asyncio.sleep(10)
@@ -290,7 +290,7 @@ async def test_pulling_an_image_does_not_use_up_the_deadline() -> None:
 # -- system jobs ---------------------------------------------------------------------------------------------
 
 
-async def test_a_system_job_promotes_its_canaries_and_goes_back_from_a_bad_version() -> None:
+async def test_system_job_promotes_canaries_and_reverts_a_bad_version() -> None:
     def everywhere(style: str) -> dict[str, Any]:
         update = rolling(**{**AUTO, "Canary": 30}, ProgressDeadline=70 * SECOND)
         return job("web", Type="system", config={"style": style}, Update=update)
@@ -332,10 +332,10 @@ async def test_a_system_job_promotes_its_canaries_and_goes_back_from_a_bad_versi
         assert [style_of(a) for a in alive] == ["b"] * 3
 
 
-# -- what users of other orchestrators have met ----------------------------------------------------------------
+# -- problems reported in other orchestrators --
 
 
-async def test_going_back_in_the_middle_of_a_rollout_asks_for_no_canaries() -> None:
+async def test_revert_during_a_rollout_needs_no_canaries() -> None:
     async with running() as world:
         node = await world.node()
         await stable(world, node, spec("a", AutoPromote=False))
@@ -350,7 +350,7 @@ async def test_going_back_in_the_middle_of_a_rollout_asks_for_no_canaries() -> N
         assert [style_of(a) for a in node.wanted()] == ["a"] * 3
 
 
-async def test_canaries_that_had_no_room_at_first_are_promoted_all_the_same() -> None:
+async def test_initially_blocked_canaries_are_still_promoted() -> None:
     def big(style: str) -> dict[str, Any]:
         return job("web", cpu=1500, config={"style": style}, Update=rolling(**AUTO))
 
@@ -366,11 +366,11 @@ async def test_canaries_that_had_no_room_at_first_are_promoted_all_the_same() ->
         assert [style_of(a) for a in (*node.wanted(), *other.wanted())] == ["b"]
 
 
-async def test_a_drain_of_canaries_that_are_not_healthy_yet_leaves_the_deployment_whole() -> None:
+async def test_draining_unready_canaries_does_not_break_the_deployment() -> None:
     async with running() as world:
         first = await world.node()
         await stable(world, first, spec("a", Canary=2))
-        # The canaries find room on another node only.
+        # The canaries fit only on another node.
         await world.call(
             nodes.ELIGIBILITY, NodeEligibilityWrite(node_id=first.id, eligibility="ineligible")
         )
@@ -389,7 +389,7 @@ async def test_a_drain_of_canaries_that_are_not_healthy_yet_leaves_the_deploymen
         assert [style_of(a) for a in alive] == ["b"] * 3
 
 
-async def test_a_lower_count_in_the_middle_of_canaries_ends_well() -> None:
+async def test_scaling_down_during_canaries_succeeds() -> None:
     async with running() as world:
         node = await world.node()
         await stable(world, node, spec("a", count=5))
@@ -409,7 +409,7 @@ def ended(world: World) -> bool:
     return latest(world).status not in DEPLOYMENT_ACTIVE
 
 
-async def test_a_count_that_was_scaled_stays_when_the_job_goes_back() -> None:
+async def test_rollback_keeps_the_scaled_count() -> None:
     def scaled(style: str) -> dict[str, Any]:
         made = spec(style, count=2, policy=NEVER, Canary=0, AutoPromote=False)
         made["TaskGroups"][0]["Scaling"] = {"Min": 1, "Max": 5, "Enabled": True, "Policy": {}}

@@ -73,7 +73,7 @@ async def test_canaries_that_are_not_healthy_are_not_promoted() -> None:
             )
 
 
-def test_the_deadline_holds_for_canaries_that_never_become_healthy() -> None:
+def test_deadline_applies_to_canaries_that_never_become_healthy() -> None:
     state = DeploymentState(
         desired_canaries=1,
         desired_total=3,
@@ -84,7 +84,7 @@ def test_the_deadline_holds_for_canaries_that_never_become_healthy() -> None:
     assert review(deployment, now_ns=1 << 62, seen=(0, 0)).fail
 
 
-async def test_with_canaries_waiting_all_comes_back_when_the_only_node_is_replaced() -> None:
+async def test_replacing_the_only_node_before_promotion_restores_all_allocations() -> None:
     async with running() as world:
         node = await world.node()
         await canaries_are_healthy(world, node)

@@ -65,7 +65,7 @@ async def test_the_canaries_errors_are_added_up_across_nodes(reports, is_canary,
             )
 
 
-async def test_a_limit_without_canaries_is_warned_about():
+async def test_limit_without_canaries_produces_a_warning():
     async with running() as world:
         answer = await world.register(site("a", canaries=0))
         assert "has no effect: set canary" in answer["Warnings"]

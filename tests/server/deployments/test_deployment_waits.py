@@ -1,4 +1,4 @@
-"""A deployment always says what each of its groups waits for."""
+"""A deployment always reports what each group is waiting for."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.support.server.server_world import SECOND, World, job, rolling, runni
 
 
 async def said(world: World, group: str = "group") -> str:
-    """As a client reads it; both routes say the same."""
+    """Return the reason that a client sees, asserting that both routes agree."""
     latest = await world.get(jobs.LATEST_DEPLOYMENT, "web")
     same = await world.get(deployments.GET, latest["ID"])
     assert same["WaitsFor"] == latest["WaitsFor"]
@@ -25,7 +25,7 @@ def pulling(message: str) -> dict[str, TaskState]:
     return {"task": TaskState(state="pending", events=[event])}
 
 
-async def test_each_step_of_a_rollout_has_its_sentence() -> None:
+async def test_each_rollout_step_has_a_description() -> None:
     async with running() as world:
         node = await world.node()
         await world.register(job(count=3, Update=rolling(MaxParallel=3)))
@@ -57,7 +57,7 @@ async def test_each_step_of_a_rollout_has_its_sentence() -> None:
         assert "paused" in await said(world)
 
 
-async def test_a_group_without_room_says_what_nodes_lack() -> None:
+async def test_blocked_group_reports_the_missing_resources() -> None:
     async with running() as world:
         await world.node()
         await world.register(job(count=2, cpu=1500, Update=rolling()))
@@ -65,7 +65,7 @@ async def test_a_group_without_room_says_what_nodes_lack() -> None:
         assert await said(world) == "0 of 2 healthy; no node fits: 1 without enough cpu"
 
 
-async def test_canaries_say_who_is_to_promote_them() -> None:
+async def test_canaries_report_manual_or_automatic_promotion() -> None:
     async with running() as world:
         node = await world.node()
         for style in "ab":
@@ -92,7 +92,7 @@ async def test_canaries_say_who_is_to_promote_them() -> None:
         assert "WaitsFor" not in ended, "clients of Nomad see its own fields only"
 
 
-def test_every_kind_of_refusal_has_words() -> None:
+def test_every_placement_failure_has_a_description() -> None:
     assert (
         no_room_text(AllocationMetric())
         == "no nodes are ready in the job's datacenters and node pool"

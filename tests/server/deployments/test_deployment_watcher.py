@@ -1,4 +1,4 @@
-"""Deployments move on as allocations become healthy, and fail when they do not."""
+"""Deployments advance as allocations become healthy, and fail otherwise."""
 
 from __future__ import annotations
 
@@ -36,14 +36,14 @@ def group(
     )
 
 
-def test_news_of_health_calls_for_an_evaluation_once() -> None:
+def test_health_change_triggers_one_evaluation() -> None:
     one = deployment(group(healthy=1))
     assert review(one, now_ns=NOW, seen=(0, 0)).evaluate
     assert not review(one, now_ns=NOW, seen=(1, 0)).evaluate
     assert review(deployment(group(healthy=1, unhealthy=1)), now_ns=NOW, seen=(1, 0)).evaluate
 
 
-def test_the_nearest_deadline_of_a_group_that_is_not_done_counts() -> None:
+def test_earliest_deadline_of_an_unfinished_group_applies() -> None:
     one = deployment(group(by_s=90), group(by_s=30), group(by_s=5, healthy=2))
     verdict = review(one, now_ns=NOW, seen=(0, 0))
     assert verdict.deadline_ns == NOW + 30 * SECOND
@@ -119,7 +119,7 @@ async def test_a_deployment_without_progress_fails_at_its_deadline() -> None:
         assert world.state.job("default", "web").stable is False  # type: ignore[union-attr]
 
 
-async def test_each_healthy_allocation_buys_more_time() -> None:
+async def test_each_healthy_allocation_extends_the_deadline() -> None:
     async with running() as world:
         node = await world.node()
         update = rolling(ProgressDeadline=90 * SECOND, MaxParallel=2)
@@ -135,7 +135,7 @@ async def test_each_healthy_allocation_buys_more_time() -> None:
         await world.until(lambda: latest(world).status == "successful")
 
 
-async def test_what_fails_within_a_deployment_is_replaced_while_there_is_time() -> None:
+async def test_failed_allocations_are_replaced_until_the_deadline() -> None:
     async with running() as world:
         node = await world.node()
         await world.register(job(count=1, Update=rolling()))
@@ -163,7 +163,7 @@ async def test_without_a_progress_deadline_a_failure_ends_the_deployment() -> No
         assert latest(world).status_description == "Failed due to unhealthy allocations"
 
 
-async def test_a_paused_deployment_takes_no_step_and_a_resumed_one_goes_on() -> None:
+async def test_a_paused_deployment_takes_no_step_and_a_resumed_one_continues() -> None:
     async with running() as world:
         node = await world.node()
         await world.register(job(count=2, Update=rolling(), Meta={"v": "0"}))
@@ -238,7 +238,7 @@ async def test_a_deployment_that_ended_cannot_be_changed(
             await world.call(method, Write(id="0" * 36, flags=flags))
 
 
-async def test_a_failure_to_write_is_not_the_end_of_watching() -> None:
+async def test_watcher_survives_a_failed_write() -> None:
     async with running() as world:
         node = await world.node()
         core = world.leader.server.core
@@ -304,7 +304,7 @@ async def test_a_deployment_fails_when_no_reschedule_attempt_is_left(attempts: i
         assert text.startswith(f'Failed because allocation {alloc.id} of group "group" failed')
 
 
-async def test_a_deployment_that_only_has_to_be_ended_is_looked_at_again() -> None:
+async def test_deployment_awaiting_completion_is_reevaluated() -> None:
     async with running() as world:
         node = await world.node()
         core = world.leader.server.core
@@ -312,7 +312,7 @@ async def test_a_deployment_that_only_has_to_be_ended_is_looked_at_again() -> No
         swallowed = 0
 
         async def without_effect(command: Any, **named: Any) -> Any:
-            """The scheduler looks, and finds something else to do."""
+            """Simulate a scheduler pass that does something else."""
             nonlocal swallowed
             watched = (
                 type(command).__name__ == "EvalUpsert"

@@ -1,4 +1,4 @@
-"""The health of allocations that an operator sets by hand, and a deployment that it moves on or ends."""
+"""Setting allocation health manually advances or fails a deployment."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ async def test_an_allocation_that_is_set_unhealthy_fails_the_deployment() -> Non
             await set_health(world, healthy=[two.id])
 
 
-async def test_health_is_refused_for_nothing_and_for_what_is_not_of_the_deployment() -> None:
+async def test_empty_requests_and_unrelated_allocations_are_rejected() -> None:
     async with running() as world:
         node = await world.node()
         await world.register(job(count=1, Update=BY_HAND))
@@ -85,7 +85,7 @@ async def test_health_is_refused_for_nothing_and_for_what_is_not_of_the_deployme
         assert latest(world).status == "running"
 
 
-async def test_no_deployment_of_a_single_region_can_be_unblocked() -> None:
+async def test_single_region_deployment_cannot_be_unblocked() -> None:
     async with running() as world:
         await world.node()
         await world.register(job(count=1, Update=BY_HAND))

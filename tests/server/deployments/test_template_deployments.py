@@ -1,4 +1,4 @@
-"""Changed inputs of templates with change_mode "deploy": one deployment for all reports, with all that a deployment has."""
+"""With change_mode "deploy", all reports of changed template inputs result in one regular deployment."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def version(alloc: Allocation) -> int:
 
 
 async def report(node: FakeNode, *allocs: Allocation) -> None:
-    """As an agent does whose template has changed inputs."""
+    """Report changed template inputs, as an agent does."""
     for alloc in allocs:
         details = {VERSION: str(version(alloc))}
         events = [TaskEvent(type="Started"), TaskEvent(type=KIND, details=details)]
@@ -64,7 +64,7 @@ async def test_reports_of_all_instances_give_one_rolling_deployment() -> None:
         assert current is not None
         assert current.version == 1
         assert [version(a) for a in node.wanted()] == [1, 1, 1]
-        # The file of the job is run again: nothing is replaced.
+        # Resubmitting the job file replaces nothing.
         await world.register(spec())
         assert world.state.job("default", "web").version == 1  # type: ignore[union-attr]
 
@@ -85,7 +85,7 @@ async def test_a_change_that_breaks_the_job_is_held_up_by_canaries_and_not_tried
         assert latest(world).job_version == 2, "the old reports count no more"
         alive = [a for a in node.wanted() if a.client_status == "running"]
         assert sorted(a.id for a in alive) == kept
-        # The next change is a new reason.
+        # The next change triggers a new deployment.
         await report(node, alive[0])
         await world.until(lambda: latest(world).job_version == 3)
 
@@ -105,7 +105,7 @@ async def test_a_bad_value_that_replaced_tasks_is_not_rolled_back_as_if_it_were_
         assert sorted(version(a) for a in node.wanted()) == [0, 0, 1]
 
 
-async def test_while_a_deployment_is_paused_nothing_begins() -> None:
+async def test_while_a_deployment_is_paused_nothing_starts() -> None:
     async with running() as world:
         node = await world.node()
         await world.register(spec(MaxParallel=3))
@@ -124,7 +124,7 @@ async def test_servers_of_an_earlier_release_must_be_upgraded_first() -> None:
             await world.register(spec())
 
 
-async def test_a_job_without_deployments_is_refused() -> None:
+async def test_a_job_without_deployments_is_rejected() -> None:
     async with running() as world:
         with pytest.raises(
             ValidationError, match="max_parallel greater than 0 in its update block"

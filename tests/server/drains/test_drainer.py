@@ -1,4 +1,4 @@
-"""Emptying nodes: how many at a time, what waits, what goes last, and whole drains on a live cluster."""
+"""Node drains: concurrency, ordering, and complete drains on a running cluster."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ NOW = 1_795_000_000 * SECOND
 
 
 class State:
-    """A state made row by row."""
+    """A state built row by row."""
 
     def __init__(self) -> None:
         self.store = StateStore()
@@ -85,7 +85,7 @@ def ids(allocs: list[Allocation]) -> list[str]:
 
 
 @pytest.mark.parametrize("parallel", [1, 2, 5])
-def test_of_a_group_as_many_move_at_once_as_it_allows(parallel: int) -> None:
+def test_group_migrates_up_to_max_parallel(parallel: int) -> None:
     state = State()
     web = state.job("web", count=4, parallel=parallel)
     for _ in range(4):
@@ -96,7 +96,7 @@ def test_of_a_group_as_many_move_at_once_as_it_allows(parallel: int) -> None:
     assert step.deadline_ns == NOW + 3600 * SECOND
 
 
-def test_what_is_missing_elsewhere_counts_against_the_group() -> None:
+def test_allocations_missing_elsewhere_count_against_the_limit() -> None:
     state = State()
     web = state.job("web", count=3, parallel=2)
     state.alloc(web, "n")
@@ -120,7 +120,7 @@ def test_a_replacement_counts_once_it_is_healthy() -> None:
     assert ids(decide(state.snapshot(), draining(), now_ns=NOW).migrate) == ["alloc-1"]
 
 
-def test_what_is_moving_already_is_not_asked_again_and_keeps_its_place() -> None:
+def test_migrating_allocation_keeps_its_slot_and_is_not_marked_again() -> None:
     state = State()
     web = state.job("web", count=2)
     state.alloc(web, "n", desired_transition=DesiredTransition(migrate=True))
@@ -130,12 +130,12 @@ def test_what_is_moving_already_is_not_asked_again_and_keeps_its_place() -> None
     assert not step.done
 
 
-def test_the_count_is_that_of_the_job_as_it_is_now() -> None:
+def test_drain_uses_the_current_job_count() -> None:
     state = State()
     old = state.job("web", count=1)
     state.alloc(old, "n")
     state.job("web", count=3)
-    # The two that are to come are missing, so this one must stay until they are there.
+    # Two allocations are not placed yet, so this one must stay until they are.
     assert decide(state.snapshot(), draining(), now_ns=NOW).migrate == []
 
 
@@ -149,7 +149,7 @@ def test_batch_work_stays_until_the_deadline() -> None:
     assert late.deadline_ns == 0
 
 
-def test_a_drain_without_a_deadline_waits_for_batch_work_for_ever() -> None:
+def test_a_drain_without_a_deadline_waits_for_batch_work_forever() -> None:
     state = State()
     state.alloc(state.job("work", kind="batch"), "n")
     node = draining(deadline=0, force_deadline=from_ns(0))
@@ -157,7 +157,7 @@ def test_a_drain_without_a_deadline_waits_for_batch_work_for_ever() -> None:
     assert (step.migrate, step.done, step.deadline_ns) == ([], False, 0)
 
 
-def test_a_forced_drain_moves_everything_at_once() -> None:
+def test_a_forced_drain_moves_everything_immediately() -> None:
     state = State()
     web = state.job("web", count=3)
     for _ in range(3):
@@ -169,7 +169,7 @@ def test_a_forced_drain_moves_everything_at_once() -> None:
 
 
 @pytest.mark.parametrize("kind", ["system", "sysbatch"])
-def test_system_jobs_go_when_the_others_are_gone(kind: str) -> None:
+def test_system_jobs_stop_last(kind: str) -> None:
     state = State()
     web = state.job("web")
     state.alloc(state.job("log", kind=kind), "n")
@@ -179,7 +179,7 @@ def test_system_jobs_go_when_the_others_are_gone(kind: str) -> None:
         *state.rows[-1][:2],
         msgspec.structs.replace(state.rows[-1][2], desired_status="stop", client_status="running"),
     )
-    # Its task has not ended yet.
+    # Its task has not exited yet.
     assert decide(state.snapshot(), draining(), now_ns=NOW).migrate == []
     state.rows[-1] = (
         *state.rows[-1][:2],
@@ -188,7 +188,7 @@ def test_system_jobs_go_when_the_others_are_gone(kind: str) -> None:
     assert ids(decide(state.snapshot(), draining(), now_ns=NOW).migrate) == ["alloc-1"]
 
 
-def test_system_jobs_that_are_to_be_ignored_do_not_hold_up_the_drain() -> None:
+def test_ignored_system_jobs_do_not_block_the_drain() -> None:
     state = State()
     state.alloc(state.job("log", kind="system"), "n")
     node = draining(ignore_system_jobs=True)
@@ -197,7 +197,7 @@ def test_system_jobs_that_are_to_be_ignored_do_not_hold_up_the_drain() -> None:
     assert decide(state.snapshot(), forced, now_ns=NOW).done
 
 
-def test_a_node_with_nothing_left_is_done_and_one_that_does_not_drain_needs_nothing() -> None:
+def test_empty_node_is_done_and_non_draining_node_is_skipped() -> None:
     state = State()
     state.alloc(state.job("web"), "n", status="failed")
     snapshot = state.snapshot()
@@ -213,7 +213,7 @@ def test_a_node_with_nothing_left_is_done_and_one_that_does_not_drain_needs_noth
     count=st.integers(1, 12),
     parallel=st.integers(1, 6),
 )
-def test_a_drain_never_takes_a_group_further_down_than_it_allows(
+def test_drain_never_takes_a_group_below_its_minimum(
     running_here: int, running_elsewhere: int, pending: int, count: int, parallel: int
 ) -> None:
     state = State()
@@ -256,7 +256,7 @@ def test_each_allocation_that_remains_has_its_reason() -> None:
     assert reasons(state, Node(id="n")) == {}
 
 
-def test_a_drain_leaves_a_group_what_its_availability_asks_for() -> None:
+def test_drain_respects_group_availability() -> None:
     state = State()
     web = state.job("web", count=4, parallel=4, availability=Availability(min_up="3"))
     for _ in range(4):
@@ -264,12 +264,12 @@ def test_a_drain_leaves_a_group_what_its_availability_asks_for() -> None:
     step = decide(state.snapshot(), draining(), now_ns=NOW)
     assert (len(step.migrate), step.overruled) == (1, [])
     assert list(reasons(state, draining()).values()) == ["migrate", *["availability"] * 3]
-    # The deadline wins, and says so.
+    # The deadline takes precedence, and that is reported.
     late = decide(state.snapshot(), draining(), now_ns=NOW + 3600 * SECOND)
     assert (len(late.migrate), late.overruled) == (4, ["web/group"])
 
 
-def test_what_has_just_come_up_does_not_count_before_its_window_has_passed() -> None:
+def test_new_allocation_counts_only_after_its_window() -> None:
     state = State()
     asked = Availability(min_up="50%", window=60 * SECOND)
     web = state.job("web", count=2, parallel=2, availability=asked)
@@ -280,7 +280,7 @@ def test_what_has_just_come_up_does_not_count_before_its_window_has_passed() -> 
     assert ids(decide(state.snapshot(), draining(), now_ns=step.deadline_ns).migrate) == ["alloc-1"]
 
 
-def test_a_replacement_without_a_deployment_is_healthy_after_the_time_that_the_group_asks() -> None:
+def test_replacement_without_a_deployment_waits_for_min_healthy_time() -> None:
     state = State()
     web = state.job("web", count=2)
     group = (web.task_groups or [])[0]
@@ -331,7 +331,7 @@ def test_a_replacement_that_is_not_ready_holds_the_drain_until_its_deadline(
     assert ids(step.migrate) == ["alloc-1"]
 
 
-def test_the_time_to_stop_is_that_of_the_waves_in_which_tasks_are_killed() -> None:
+def test_stop_time_is_the_sum_of_the_kill_phases() -> None:
     sidecar, after = TaskLifecycle(hook="prestart", sidecar=True), TaskLifecycle(hook="poststop")
     tasks = [
         Task(name="main", leader=True, kill_timeout=10 * SECOND, shutdown_delay=2 * SECOND),
@@ -366,7 +366,7 @@ async def full_cluster(world: World, count: int) -> list[FakeNode]:
     return nodes
 
 
-async def test_a_drain_moves_work_one_by_one_and_never_lets_the_group_sink() -> None:
+async def test_drain_migrates_one_at_a_time_and_keeps_the_group_available() -> None:
     async with running() as world:
         nodes = await full_cluster(world, 6)
         drained = max(nodes, key=lambda n: len(n.wanted()))
@@ -399,7 +399,7 @@ async def test_a_drain_moves_work_one_by_one_and_never_lets_the_group_sink() -> 
         assert node.events[-1].message == "Node drain complete"
 
 
-async def test_a_drain_of_two_nodes_at_once_keeps_what_the_availability_asks_for() -> None:
+async def test_concurrent_drains_respect_availability() -> None:
     async with running() as world:
         nodes = [await world.node(f"n{number}") for number in range(4)]
         group = {
@@ -431,7 +431,7 @@ async def test_a_drain_of_two_nodes_at_once_keeps_what_the_availability_asks_for
         assert lowest == 3
 
 
-async def test_at_the_deadline_everything_goes() -> None:
+async def test_deadline_stops_everything() -> None:
     async with running() as world:
         node = await world.node("n0")
         await world.register(job("work", Type="batch", Update=None))
@@ -447,14 +447,14 @@ async def test_at_the_deadline_everything_goes() -> None:
         await world.until(lambda: done(world, node), "the end of the drain")
 
 
-async def test_a_drain_of_an_empty_node_is_done_at_once() -> None:
+async def test_a_drain_of_an_empty_node_is_done_immediately() -> None:
     async with running() as world:
         node = await world.node()
         await drain(world, node)
         await world.until(lambda: done(world, node), "the end of the drain", seconds=2)
 
 
-async def test_a_drain_ends_when_the_tasks_have_and_says_what_it_waits_for() -> None:
+async def test_drain_waits_for_tasks_to_exit_and_reports_why() -> None:
     async with running() as world:
         node = await world.node("n0")
         await world.register(job())
@@ -508,13 +508,13 @@ async def test_during_a_deployment_a_drain_waits_for_health() -> None:
             for alloc in node.wanted():
                 await node.report(alloc, status="running")
         await asyncio.sleep(5)
-        # Both run, but nobody has said that they are healthy.
+        # Both are running, but neither is reported healthy.
         assert len(drained.wanted()) >= 1
         await world.obeyed(nodes, lambda: done(world, drained), "the drain to end")
         assert sum(len(n.wanted()) for n in nodes) == 2
 
 
-async def test_a_step_that_failed_is_taken_again() -> None:
+async def test_failed_step_is_retried() -> None:
     async with running() as world:
         nodes = await full_cluster(world, 3)
         core = world.leader.server.core

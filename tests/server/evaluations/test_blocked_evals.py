@@ -32,29 +32,29 @@ def jobs(evaluations: list[Evaluation]) -> list[str]:
     return [e.job_id for e in evaluations]
 
 
-def test_room_on_an_eligible_class_wakes_and_on_an_ineligible_one_does_not() -> None:
+def test_only_capacity_in_an_eligible_class_unblocks() -> None:
     waiting = parked(blocked("a", {"big": True}), blocked("b", {"big": False}))
     assert jobs(waiting.unblock("big", 11)) == ["a"]
     assert len(waiting) == 1
 
 
-def test_a_class_never_seen_wakes() -> None:
+def test_new_class_unblocks() -> None:
     assert jobs(parked(blocked("a", {"big": False})).unblock("new", 11)) == ["a"]
 
 
-def test_constraints_that_escape_classes_wake_on_any_room() -> None:
+def test_escaped_constraints_unblock_on_any_capacity() -> None:
     waiting = parked(blocked("a", {"big": False}, escaped_computed_class=True))
     assert jobs(waiting.unblock("big", 11)) == ["a"]
 
 
-def test_room_that_came_between_snapshot_and_blocking_is_not_missed() -> None:
+def test_capacity_that_came_between_snapshot_and_blocking_is_not_missed() -> None:
     waiting = parked()
     waiting.unblock("big", 12)
     late = blocked("a", {"big": True})
     assert waiting.block(late) is late
 
 
-def test_room_older_than_the_snapshot_does_not_wake() -> None:
+def test_capacity_older_than_the_snapshot_does_not_wake() -> None:
     waiting = parked()
     waiting.unblock("big", 9)
     assert waiting.block(blocked("a", {"big": True})) is None
@@ -67,7 +67,7 @@ def test_a_job_has_one_blocked_evaluation_and_an_untracked_one_is_forgotten() ->
     assert waiting.unblock("any", 20) == []
 
 
-def test_losers_of_plan_races_are_woken_apart() -> None:
+def test_plan_conflicts_are_unblocked_separately() -> None:
     waiting = parked(blocked("a", triggered_by="max-plan-attempts"), blocked("b"))
     assert jobs(waiting.unblock_failed()) == ["a"]
 
@@ -84,12 +84,12 @@ asleep_ones = st.lists(
 
 
 def by_node(eligible: dict[str, bool], *, escaped: bool, quota: str, name: str) -> bool:
-    """Whether room on a node of this class may help. Who waits for a quota alone knows of no classes."""
+    """Whether capacity in this class may help. An evaluation blocked only by quota has no classes."""
     return escaped or ((not quota or bool(eligible)) and eligible.get(name, True))
 
 
 @given(waiting=asleep_ones, news=st.lists(st.tuples(st.booleans(), classes), max_size=6))
-def test_exactly_those_are_woken_whom_the_news_may_help(
+def test_change_unblocks_exactly_the_evaluations_it_may_help(
     waiting: list[tuple[dict[str, bool], bool, str]], news: list[tuple[bool, str]]
 ) -> None:
     blocked = BlockedEvals()
@@ -125,7 +125,7 @@ def test_exactly_those_are_woken_whom_the_news_may_help(
 
 
 @given(waiting=asleep_ones, name=classes)
-def test_news_that_came_before_the_blocking_are_not_missed(
+def test_changes_before_blocking_are_not_missed(
     waiting: list[tuple[dict[str, bool], bool, str]], name: str
 ) -> None:
     blocked = BlockedEvals()
@@ -145,7 +145,7 @@ def test_news_that_came_before_the_blocking_are_not_missed(
         assert (blocked.block(one) is one) == helped
 
 
-def test_everybody_is_woken_when_the_rules_change() -> None:
+def test_rule_change_unblocks_everything() -> None:
     blocked = BlockedEvals()
     blocked.set_enabled(True)
     blocked.block(

@@ -1,4 +1,4 @@
-"""Jobs that wait for other jobs, on running servers: they are placed as soon as they may, whoever leads."""
+"""On running servers, dependent jobs are placed as soon as possible, even across leader changes."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ async def test_a_chain_of_jobs_runs_in_order_and_without_polling() -> None:
         assert {e.status for e in world.state.evals()} <= {"complete", "canceled"}
 
 
-async def test_a_new_leader_goes_on_with_what_waits() -> None:
+async def test_new_leader_resumes_waiting_jobs() -> None:
     async with running(3) as world:
         node = await world.node()
         await world.register(batch("a"))
@@ -59,7 +59,7 @@ async def test_a_new_leader_goes_on_with_what_waits() -> None:
         await world.until(lambda: placed(node) == ["a", "b"])
 
 
-async def test_a_failure_ends_what_waits_for_it_at_once() -> None:
+async def test_failure_ends_its_dependents_immediately() -> None:
     async with running() as world:
         node = await world.node()
         for name, needs in (("a", ()), ("b", ({"Job": "a"},)), ("c", ({"Job": "b"},))):
@@ -78,7 +78,7 @@ async def test_a_failure_ends_what_waits_for_it_at_once() -> None:
         await world.until(lambda: placed(node) == ["a", "a", "d"])
 
 
-async def test_a_circle_is_refused_with_its_path() -> None:
+async def test_cycle_is_rejected_with_its_path() -> None:
     async with running() as world:
         await world.register(batch("a", {"Job": "c"}))
         await world.register(batch("b", {"Job": "a"}))
@@ -87,7 +87,7 @@ async def test_a_circle_is_refused_with_its_path() -> None:
         assert world.state.job("default", "c") is None
 
 
-async def test_a_plan_says_what_a_job_would_wait_for() -> None:
+async def test_a_plan_reports_what_a_job_would_wait_for() -> None:
     async with running() as world:
         await world.node()
         answer = await world.call(jobs.PLAN, JobWrite(job=batch("b", {"Job": "a"})))
@@ -155,7 +155,7 @@ async def test_a_stopped_dispatch_keeps_its_place_until_its_tasks_have_ended() -
         await world.until(lambda: second in placed(node))
 
 
-async def test_a_higher_limit_starts_those_who_wait() -> None:
+async def test_raising_the_limit_starts_queued_jobs() -> None:
     async with running() as world:
         node = await world.node()
         await world.register(queued(MaxRunning=1))
@@ -167,7 +167,7 @@ async def test_a_higher_limit_starts_those_who_wait() -> None:
         await world.until(lambda: placed(node) == sorted(made))
 
 
-async def test_a_dispatch_that_is_evaluated_while_it_waits_goes_on_waiting() -> None:
+async def test_a_dispatch_that_is_evaluated_while_it_waits_continues_waiting() -> None:
     async with running() as world:
         node = await world.node()
         await world.register(queued(MaxRunning=1))
@@ -180,7 +180,7 @@ async def test_a_dispatch_that_is_evaluated_while_it_waits_goes_on_waiting() -> 
         await world.until(lambda: second in placed(node))
 
 
-async def test_a_queue_has_an_end(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_queue_length_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("nomadpy.server.jobs.children.MAX_QUEUED", 3)
     async with running() as world:
         await world.register(queued(MaxRunning=1))
@@ -242,7 +242,7 @@ async def test_the_groups_of_a_service_start_and_are_updated_in_order() -> None:
             await world.obeyed([node], done)
 
 
-async def test_a_repeat_is_refused_while_an_older_server_could_lead() -> None:
+async def test_a_repeat_is_rejected_while_an_older_server_could_lead() -> None:
     periodic = {"Specs": ["R/2026-01-01T00:00:00Z/P1D"], "SpecType": "cron", "Enabled": True}
     async with running(log_formats=(1, 8)) as world:
         with pytest.raises(ValidationError, match="repeating schedule requires log format 9"):

@@ -1,4 +1,4 @@
-"""Who waits for a device or a port is woken when one becomes free, healthy or known, and not by other news of nodes."""
+"""Evaluations blocked on a device or port wake when one becomes available, and not on other node updates."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def gpus(**healthy: bool) -> list[NodeDeviceResource]:
 
 
 async def tell(node: FakeNode, devices: list[NodeDeviceResource] | None) -> None:
-    """The node registers with these devices."""
+    """Register the node with these devices."""
     resources = msgspec.structs.replace(node.node.node_resources, devices=devices)
     await node.register(node_resources=resources)
 
@@ -53,7 +53,7 @@ async def waits(world: World, name: str, count: int = 1) -> None:
         (None, gpus(a=True, b=True)),
     ],
 )
-async def test_a_device_that_becomes_healthy_or_known_wakes_who_waits(
+async def test_healthy_or_new_device_unblocks(
     before: list[NodeDeviceResource] | None, after: list[NodeDeviceResource]
 ) -> None:
     async with running(1) as world:
@@ -67,7 +67,7 @@ async def test_a_device_that_becomes_healthy_or_known_wakes_who_waits(
         await world.until(node.wanted, "the placement")
 
 
-async def test_a_second_node_of_the_class_with_more_devices_wakes_who_waits() -> None:
+async def test_node_of_the_same_class_with_more_devices_unblocks() -> None:
     async with running(1) as world:
         await tell(await world.node("n0"), gpus(a=True))
         await waits(world, "patient", 2)
@@ -76,7 +76,7 @@ async def test_a_second_node_of_the_class_with_more_devices_wakes_who_waits() ->
         await world.until(other.wanted, "the placement")
 
 
-async def test_a_device_that_becomes_sick_wakes_nobody() -> None:
+async def test_unhealthy_device_does_not_unblock() -> None:
     async with running(1) as world:
         node = await world.node()
         await tell(node, gpus(a=True, b=True))
@@ -87,7 +87,7 @@ async def test_a_device_that_becomes_sick_wakes_nobody() -> None:
         assert len(list(world.state.evals())) == known
 
 
-async def test_a_freed_device_wakes_who_waits_for_it() -> None:
+async def test_freed_device_unblocks() -> None:
     async with running(1) as world:
         node = await world.node()
         await tell(node, gpus(a=True))
@@ -102,7 +102,7 @@ async def test_a_freed_device_wakes_who_waits_for_it() -> None:
 
 
 @pytest.mark.parametrize("kind", ["service", "system"])
-async def test_the_end_of_a_stopping_allocation_wakes_who_waits_for_its_port(kind: str) -> None:
+async def test_exit_of_a_stopping_allocation_unblocks_its_port(kind: str) -> None:
     network = {"ReservedPorts": [{"Label": "http", "Value": 8080}]}
     spec = job(Type=kind, group={"Networks": [network]})
     async with running(1) as world:

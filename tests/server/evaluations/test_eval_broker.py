@@ -1,4 +1,4 @@
-"""The broker as a value: time is a number that the tests choose."""
+"""The evaluation broker, with time as an explicit input."""
 
 from __future__ import annotations
 
@@ -36,14 +36,14 @@ def put(target: EvalBroker, *evaluations: Evaluation, now: float = 0.0) -> None:
         target.enqueue(one, now=now, now_ns=int(now * 1e9))
 
 
-def test_higher_priority_comes_first_and_equals_come_in_order() -> None:
+def test_order_is_by_priority_then_fifo() -> None:
     queue = broker()
     put(queue, evaluation(2), evaluation(1), evaluation(3, priority=90))
     order = [queue.dequeue(TYPES, "t", now=0.0) for _ in range(3)]
     assert [e.create_index for e in order if e] == [3, 1, 2]
 
 
-def test_one_job_has_one_evaluation_at_work_at_a_time() -> None:
+def test_one_evaluation_per_job_is_in_flight() -> None:
     queue = broker()
     put(queue, evaluation(1, "web"), evaluation(2, "web"))
     first = queue.dequeue(TYPES, "a", now=0.0)
@@ -55,7 +55,7 @@ def test_one_job_has_one_evaluation_at_work_at_a_time() -> None:
     assert second.create_index == 2
 
 
-def test_an_acknowledgement_with_an_old_token_is_refused() -> None:
+def test_an_acknowledgement_with_an_old_token_is_rejected() -> None:
     queue = broker()
     put(queue, evaluation(1))
     taken = queue.dequeue(TYPES, "mine", now=0.0)
@@ -95,7 +95,7 @@ def test_after_the_delivery_limit_an_evaluation_fails_and_frees_its_job() -> Non
     assert following.id == "eval-2"
 
 
-def test_a_delayed_evaluation_waits_for_its_moment() -> None:
+def test_delayed_evaluation_waits_until_due() -> None:
     queue = broker()
     put(queue, evaluation(1, wait_until=from_ns(10_000_000_000)), now=4.0)
     assert queue.dequeue(TYPES, "t", now=4.0) is None
@@ -104,7 +104,7 @@ def test_a_delayed_evaluation_waits_for_its_moment() -> None:
     assert queue.dequeue(TYPES, "t", now=10.0) is not None
 
 
-def test_an_evaluation_offered_again_while_at_work_runs_again_after() -> None:
+def test_evaluation_enqueued_while_in_flight_runs_again() -> None:
     queue = broker()
     put(queue, evaluation(1))
     taken = queue.dequeue(TYPES, "t", now=0.0)
@@ -130,14 +130,14 @@ def test_a_forgotten_evaluation_is_never_handed_out_and_frees_its_job() -> None:
     assert queue.is_outstanding("eval-2", "t")
 
 
-def test_a_moment_to_wait_for_counts_more_than_a_length_of_time() -> None:
+def test_wait_until_overrides_wait_duration() -> None:
     queue = broker()
-    # Offered again by the next leader, when most of the time is over.
+    # The next leader enqueues it again after most of the delay.
     put(queue, evaluation(1, wait=60 * 10**9, wait_until=from_ns(100 * 10**9)), now=90.0)
     assert queue.next_deadline() == 100.0
 
 
-def test_a_full_broker_turns_away_and_says_once_that_there_is_room_again() -> None:
+def test_full_broker_rejects_and_signals_free_capacity_once() -> None:
     queue = broker(max_pending=4)
     put(queue, *(evaluation(number) for number in range(6)))
     assert not queue.knows("eval-5")
@@ -153,7 +153,7 @@ def test_a_full_broker_turns_away_and_says_once_that_there_is_room_again() -> No
     assert queue.knows("eval-5")
 
 
-def test_a_disabled_broker_takes_and_gives_nothing() -> None:
+def test_disabled_broker_neither_enqueues_nor_dequeues() -> None:
     queue = broker()
     put(queue, evaluation(1))
     queue.set_enabled(False)
@@ -164,7 +164,7 @@ def test_a_disabled_broker_takes_and_gives_nothing() -> None:
 
 @given(st.lists(st.tuples(st.integers(0, 4), st.sampled_from("dan")), max_size=60))
 def test_no_job_is_worked_on_twice_and_nothing_is_lost(steps: list[tuple[int, str]]) -> None:
-    """d: dequeue, a: acknowledge the oldest, n: give the oldest back; each step first offers an evaluation."""
+    """d: dequeue, a: ack the oldest, n: nack the oldest. Each step first enqueues an evaluation."""
     queue = broker(delivery_limit=1000)
     held: list[tuple[Evaluation, str]] = []
     offered: set[str] = set()

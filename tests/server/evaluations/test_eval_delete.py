@@ -24,7 +24,7 @@ async def delete(world: World, *eval_ids: str, **more: Any) -> Any:
     return body(await world.call(evals.DELETE, call))
 
 
-async def test_deleted_evaluations_are_not_scheduled_when_the_broker_goes_on() -> None:
+async def test_deleted_evaluations_are_not_scheduled_after_resume() -> None:
     async with running() as world:
         node = await world.node()
         await pause(world)
@@ -40,13 +40,13 @@ async def test_deleted_evaluations_are_not_scheduled_when_the_broker_goes_on() -
         assert world.leader.server.duties.broker.stats().ready == 0
 
 
-async def test_nothing_is_deleted_while_the_broker_works() -> None:
+async def test_deletion_requires_a_paused_broker() -> None:
     async with running() as world:
         with pytest.raises(NomadError, match="eval broker must be paused to delete evals"):
             await delete(world, "0" * 36)
 
 
-async def test_a_blocked_evaluation_that_was_deleted_waits_no_more() -> None:
+async def test_deleted_evaluation_is_no_longer_blocked() -> None:
     async with running() as world:
         answer = await world.register(job())
         blocked = (await world.evaluated(answer["EvalID"])).blocked_eval
@@ -59,7 +59,7 @@ async def test_a_blocked_evaluation_that_was_deleted_waits_no_more() -> None:
         assert node.wanted() == []
 
 
-async def test_what_a_living_job_needs_stays_and_a_filter_leaves_it_out() -> None:
+async def test_evaluations_needed_by_a_live_job_are_kept_and_skipped_by_filters() -> None:
     async with running() as world:
         node = await world.node()
         needed = (await world.register(job()))["EvalID"]
@@ -88,7 +88,7 @@ async def test_what_a_living_job_needs_stays_and_a_filter_leaves_it_out() -> Non
         ([], "JobID ==", "read filter expression"),
     ],
 )
-async def test_a_request_that_names_nothing_to_delete_says_why(
+async def test_request_without_a_selection_is_rejected(
     ids: list[str], expression: str, text: str
 ) -> None:
     async with running() as world:
@@ -97,7 +97,7 @@ async def test_a_request_that_names_nothing_to_delete_says_why(
             await delete(world, *ids, filter=expression)
 
 
-async def test_allocations_whose_evaluation_was_deleted_are_collected_when_they_are_over() -> None:
+async def test_terminal_allocations_of_a_deleted_evaluation_are_collected() -> None:
     async with running() as world:
         node = await world.node()
         answer = await world.register(job())

@@ -1,4 +1,4 @@
-"""Whose turn it is: nobody starves, weights hold, and within one namespace priority and age decide."""
+"""Fair queuing: no starvation, weighted namespaces, and priority then age within a namespace."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def a_broker(weights: dict[str, float] | None = None, **shares: float) -> EvalBr
 
 
 def served(broker: EvalBroker, count: int) -> list[str]:
-    """The namespaces of the next evaluations, each acknowledged at once."""
+    """Dequeue and acknowledge `count` evaluations, and return their namespaces."""
     found = []
     for number in range(count):
         taken = broker.dequeue(KINDS, f"t{number}", now=0.0)
@@ -55,7 +55,7 @@ def enqueue(broker: EvalBroker, *evaluations: Evaluation) -> None:
         broker.enqueue(one, now=0.0, now_ns=0)
 
 
-def test_one_evaluation_is_not_kept_back_by_a_thousand_of_another_namespace() -> None:
+def test_backlog_does_not_starve_another_namespace() -> None:
     broker = a_broker()
     enqueue(broker, *(evaluation(n, namespace="busy") for n in range(1000)))
     served(broker, 300)
@@ -63,7 +63,7 @@ def test_one_evaluation_is_not_kept_back_by_a_thousand_of_another_namespace() ->
     assert "quiet" in served(broker, 2)
 
 
-def test_a_higher_priority_means_more_turns_and_not_all_of_them() -> None:
+def test_higher_priority_gets_more_turns_but_not_all() -> None:
     broker = a_broker()
     enqueue(broker, *(evaluation(n, namespace="high", priority=100) for n in range(300)))
     enqueue(broker, *(evaluation(n, namespace="low", priority=25) for n in range(300)))
@@ -71,7 +71,7 @@ def test_a_higher_priority_means_more_turns_and_not_all_of_them() -> None:
     assert 75 <= first.count("high") <= 85
 
 
-def test_weights_share_out_the_turns() -> None:
+def test_turns_follow_weights() -> None:
     broker = a_broker({"prod": 4.0})
     for name in ("prod", "test"):
         enqueue(broker, *(evaluation(n, namespace=name) for n in range(300)))
@@ -79,7 +79,7 @@ def test_weights_share_out_the_turns() -> None:
     assert 78 <= first.count("prod") <= 82
 
 
-def test_who_has_less_of_the_cluster_is_served_first() -> None:
+def test_smaller_cluster_share_is_served_first() -> None:
     broker = a_broker(rich=0.60, poor=0.05)
     for name in ("rich", "poor"):
         enqueue(broker, *(evaluation(n, namespace=name) for n in range(300)))
@@ -88,7 +88,7 @@ def test_who_has_less_of_the_cluster_is_served_first() -> None:
     assert "rich" in first
 
 
-def test_without_fairness_priority_and_age_decide_over_all() -> None:
+def test_without_fairness_order_is_by_priority_and_age() -> None:
     broker = EvalBroker()
     broker.set_enabled(True)
     enqueue(broker, *(evaluation(n, namespace="busy") for n in range(50)))
@@ -96,7 +96,7 @@ def test_without_fairness_priority_and_age_decide_over_all() -> None:
     assert served(broker, 51)[-1] == "quiet"
 
 
-def test_a_job_with_many_evaluations_does_not_keep_back_another_job() -> None:
+def test_job_with_many_evaluations_does_not_starve_another() -> None:
     broker = a_broker()
     enqueue(broker, *(evaluation(n, job="busy") for n in range(100)))
     enqueue(broker, evaluation(200, job="quiet"))
@@ -116,7 +116,7 @@ arrivals = st.lists(
 
 
 @given(arrived=arrivals, weights=st.dictionaries(namespaces, st.floats(0.1, 10)))
-def test_everything_comes_out_once_and_each_namespace_in_its_own_order(
+def test_each_evaluation_is_dequeued_once_in_namespace_order(
     arrived: list[tuple[str, int, str]], weights: dict[str, float]
 ) -> None:
     queue = FairQueue(weighted(weights))
@@ -137,9 +137,7 @@ def test_everything_comes_out_once_and_each_namespace_in_its_own_order(
     before=st.integers(0, 400),
     others=st.integers(1, 6),
 )
-def test_a_newcomer_waits_for_no_more_than_one_turn_of_each_other(
-    backlog: int, before: int, others: int
-) -> None:
+def test_new_namespace_waits_at_most_one_round(backlog: int, before: int, others: int) -> None:
     queue = FairQueue(weighted({}))
     for name in range(others):
         for age in range(backlog):
@@ -154,7 +152,7 @@ def test_a_newcomer_waits_for_no_more_than_one_turn_of_each_other(
 
 
 @given(arrived=arrivals, gone=st.sets(st.integers(0, 79)))
-def test_what_is_taken_out_never_comes_up(
+def test_removed_evaluation_is_never_dequeued(
     arrived: list[tuple[str, int, str]], gone: set[int]
 ) -> None:
     queue = FairQueue(weighted({}))

@@ -1,4 +1,4 @@
-"""Which evaluations the leader wakes when the jobs change that they wait for, and what that costs."""
+"""Which evaluations the leader wakes when their dependencies change, and at what cost."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def waiting(name: str) -> Evaluation:
     )
 
 
-def test_a_long_batch_asks_nothing_of_those_who_wait_for_its_end(
+def test_long_batch_job_does_not_reevaluate_its_dependents(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     m = Machine()

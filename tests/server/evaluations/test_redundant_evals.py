@@ -26,7 +26,9 @@ def evaluations(world, trigger, count):
 
 
 @pytest.mark.parametrize(("failed_writes", "scheduled"), [(0, 3), (1, 4)])
-async def test_most_are_canceled_and_the_work_moves(failed_writes, scheduled, monkeypatch):
+async def test_redundant_evaluations_are_canceled_and_allocations_move(
+    failed_writes, scheduled, monkeypatch
+):
     async with running() as world:
         lost = await world.node("n0")
         await world.register(job())

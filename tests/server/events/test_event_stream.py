@@ -1,4 +1,4 @@
-"""Readers of the event stream: what they get, where they go on, and what ends them."""
+"""Event stream subscribers: delivery, resumption and termination."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from tests.support.server.server_world import World, job, running
 
 
 async def change(world: World, *names: str) -> int:
-    """Write evaluations, each in an entry of its own; the index of the last."""
+    """Write one evaluation per entry and return the last index."""
     index = 0
     for name in names:
         done = evaluation(name, status="complete")
@@ -44,7 +44,7 @@ async def keys(reader: Reader, count: int) -> list[str]:
     return found
 
 
-async def test_a_reader_gets_a_heartbeat_at_once_and_then_what_changes() -> None:
+async def test_reader_gets_an_immediate_heartbeat_and_then_changes() -> None:
     async with running() as world, reading(world.leader, "Job") as reader:
         assert await reader.line(seconds=0.1) == {}
         await world.register(job())
@@ -63,7 +63,7 @@ async def test_a_reader_gets_a_heartbeat_at_once_and_then_what_changes() -> None
         }
 
 
-async def test_a_quiet_stream_has_a_heartbeat_every_30_seconds_whatever_others_get() -> None:
+async def test_idle_stream_gets_a_heartbeat_every_30_seconds() -> None:
     async with running() as world, reading(world.leader, "Job") as reader:
         loop = asyncio.get_running_loop()
         assert await reader.line() == {}
@@ -78,7 +78,7 @@ async def test_a_quiet_stream_has_a_heartbeat_every_30_seconds_whatever_others_g
             assert 29 < loop.time() - began < 34
 
 
-async def test_topics_keys_and_the_namespace_choose_events() -> None:
+async def test_events_are_filtered_by_topic_key_and_namespace() -> None:
     async with running() as world:
         core = world.leader.server.core
         await core.propose(c.NamespaceUpsert(namespaces=[Namespace(name="red")]))
@@ -102,7 +102,7 @@ async def test_topics_keys_and_the_namespace_choose_events() -> None:
                     await reader.frame(seconds=1.0)
 
 
-async def test_a_reader_goes_on_at_any_server_without_a_gap_or_a_repetition() -> None:
+async def test_reader_resumes_on_any_server_without_gaps_or_duplicates() -> None:
     async with running(3) as world:
         names = [f"e{number}" for number in range(12)]
         await change(world, *names[:6])
@@ -119,7 +119,7 @@ async def test_a_reader_goes_on_at_any_server_without_a_gap_or_a_repetition() ->
                 last = frame["Index"]
 
 
-async def test_an_index_that_is_gone_is_answered_with_what_there_is_and_says_so() -> None:
+async def test_expired_index_returns_available_events_and_reports_the_gap() -> None:
     async with running(event_buffer_size=3) as world:
         first = await change(world, "e1")
         last = await change(world, "e2", "e3", "e4", "e5", "e6")
@@ -134,7 +134,7 @@ async def test_an_index_that_is_gone_is_answered_with_what_there_is_and_says_so(
                 assert await keys(reader, len(expected)) == expected
 
 
-async def test_a_server_that_has_just_started_passes_a_reader_on_to_one_with_all_events() -> None:
+async def test_new_server_forwards_readers_to_one_with_all_events() -> None:
     async with running(3) as world:
         names = [f"e{number}" for number in range(150)]
         first = await change(world, *names)
@@ -150,7 +150,7 @@ async def test_a_server_that_has_just_started_passes_a_reader_on_to_one_with_all
             assert await keys(reader, len(names)) == names
 
 
-async def test_a_reader_that_falls_behind_is_told_so_and_holds_up_nobody() -> None:
+async def test_slow_reader_gets_an_error_and_blocks_no_others() -> None:
     async with (
         running(event_buffer_size=50) as world,
         reading(world.leader, "Evaluation") as slow,
@@ -167,7 +167,7 @@ async def test_a_reader_that_falls_behind_is_told_so_and_holds_up_nobody() -> No
         with pytest.raises(EventsGoneError, match="this subscriber fell behind") as told:
             while True:
                 seen += await keys(slow, 1)
-        # What had been sent before is whole, and the error names where to go on.
+        # Earlier events are complete, and the error gives the index to resume from.
         assert seen == [f"e{number}" for number in range(len(seen))]
         assert 0 < len(seen) < 150
         assert "resume with index=" in told.value.message
@@ -201,11 +201,11 @@ async def test_a_thousand_readers_get_everything_while_a_hundred_of_them_do_not_
                 while True:
                     size += len(await stream.receive() or b"")
             held.append(size)
-        # What waits for a reader is what its stream may hold, and one more chunk.
+        # A reader's backlog is at most the stream window plus one chunk.
         assert max(held) <= WINDOW + 2 * CHUNK_BYTES
 
 
-async def test_a_restored_snapshot_ends_readers_and_is_an_event_for_those_who_come_back() -> None:
+async def test_snapshot_restore_disconnects_readers_and_emits_an_event() -> None:
     async with running(3) as world:
         await world.register(job("kept"))
         data = await save(world)
@@ -233,7 +233,7 @@ async def test_a_restored_snapshot_ends_readers_and_is_an_event_for_those_who_co
             assert await keys(reader, 1) == ["later"]
 
 
-async def test_events_that_go_while_the_first_line_is_sent_are_no_silent_gap() -> None:
+async def test_events_evicted_during_the_first_line_are_reported_as_a_gap() -> None:
     async with running(event_buffer_size=3) as world:
         first = await change(world, "e1", "e2")
 
@@ -249,7 +249,7 @@ async def test_events_that_go_while_the_first_line_is_sent_are_no_silent_gap() -
             )
 
 
-async def test_an_entry_whose_events_cannot_be_made_is_no_silent_gap(
+async def test_failure_to_build_events_is_reported_as_a_gap(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async with running() as world, reading(world.leader, "Evaluation") as reader:
@@ -262,7 +262,7 @@ async def test_an_entry_whose_events_cannot_be_made_is_no_silent_gap(
             await reader.line()
 
 
-async def test_a_server_that_keeps_no_events_says_so() -> None:
+async def test_disabled_event_stream_is_reported() -> None:
     async with running(event_buffer_size=0) as world, reading(world.leader) as reader:
         with pytest.raises(UnsupportedError, match="enable_event_broker"):
             await reader.line()
@@ -277,7 +277,7 @@ namespace "default" { policy = "read"
 
 
 async def status_of(world: World, *topics: str, **more: Any) -> str:
-    """What a reader is answered at first."""
+    """Return the initial response to a reader."""
     try:
         async with reading(world.leader, *topics, **more) as reader:
             return "open" if await reader.line() == {} else "strange"
@@ -285,7 +285,7 @@ async def status_of(world: World, *topics: str, **more: Any) -> str:
         return error.message
 
 
-async def test_each_topic_asks_for_its_own_capability() -> None:
+async def test_each_topic_requires_its_own_capability() -> None:
     async with managed() as root:
         await root.policy("jobs", NAMESPACES)
         await root.policy("nodes", 'node { policy = "read" }\noperator { policy = "read" }')
@@ -324,7 +324,7 @@ async def test_events_of_objects_that_a_caller_may_not_see_are_not_sent() -> Non
 
 
 @pytest.mark.parametrize("namespace", ["default", "*"])
-async def test_the_stream_ends_when_its_token_is_revoked_or_may_see_less(namespace: str) -> None:
+async def test_stream_ends_when_its_token_is_revoked_or_loses_permissions(namespace: str) -> None:
     async with managed() as root:
         await root.policy("jobs", NAMESPACES)
         revoked, shrunk = [await root.token("jobs") for _ in range(2)]
@@ -341,7 +341,7 @@ async def test_the_stream_ends_when_its_token_is_revoked_or_may_see_less(namespa
                     await one.line(seconds=5)
 
 
-async def test_a_policy_that_leaves_a_reader_all_it_sees_does_not_end_its_stream() -> None:
+async def test_policy_change_that_keeps_access_does_not_end_the_stream() -> None:
     async with managed() as root:
         await root.policy("jobs", NAMESPACES)
         token = (await root.token("jobs"))["SecretID"]

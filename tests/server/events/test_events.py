@@ -1,4 +1,4 @@
-"""Which events each command of the log causes, and what they do not tell."""
+"""The events that each command emits, and the secrets that they omit."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ _LOCK = "the-id-of-a-lock"
 
 
 def of(kind: type, **changes: object) -> c.Command:
-    """The sample of a command, changed."""
+    """Return a sample command with overrides."""
     return msgspec.structs.replace(SAMPLES[kind], **changes)
 
 
@@ -321,7 +321,7 @@ FIRST = {
     c.CatalogCheckUpdate: of(c.CatalogRegister),
     c.DeploymentPromote: c.DeploymentAllocHealth(deployment_id="d1", healthy=["a1"]),
 }
-"""What a command needs that would change what others cause."""
+"""Per-command setup that would change the events of other commands."""
 
 
 def begun() -> tuple[Machine, list[PendingEvent]]:
@@ -335,13 +335,13 @@ def begun() -> tuple[Machine, list[PendingEvent]]:
 
 
 def told(events: list[PendingEvent]) -> str:
-    """As in EXPECTED."""
+    """Format events as in EXPECTED."""
     types = sorted({event.type for event in events})
     return " ".join([f"{t}:" for t in types] + [f"{event.topic}/{event.key}" for event in events])
 
 
 @pytest.mark.parametrize(("command", "expected"), EXPECTED, ids=lambda one: type(one).__name__)
-def test_a_command_causes_these_events(command: c.Command, expected: str) -> None:
+def test_command_emits_the_expected_events(command: c.Command, expected: str) -> None:
     machine, found = begun()
     if type(command) in FIRST:
         machine.run(FIRST[type(command)])

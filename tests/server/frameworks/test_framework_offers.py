@@ -1,4 +1,4 @@
-"""Who is offered what: fairness between frameworks and jobs, filters, hoarded offers, reservations."""
+"""Resource offers: fairness between frameworks and jobs, filters, hoarding and reservations."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ async def test_the_two_users_of_the_drf_paper_get_three_and_two_tasks_and_equal_
 
 
 @pytest.mark.parametrize("first", ["job", "framework"])
-async def test_shares_reach_the_weights_as_tasks_end_whoever_had_the_cluster_first(
+async def test_shares_converge_to_weights_regardless_of_arrival_order(
     first: str,
 ) -> None:
     async with running() as world:
@@ -201,7 +201,7 @@ async def test_a_role_is_open_only_to_the_namespaces_that_it_names() -> None:
                 await subscribed(world, role=name)
 
 
-async def test_without_frameworks_the_leader_makes_no_round_for_them() -> None:
+async def test_leader_skips_offer_rounds_without_frameworks() -> None:
     async with running() as world:
         await world.node()
         await world.register(job())

@@ -62,7 +62,7 @@ async def test_an_update_outlives_leader_framework_and_allocation_until_it_is_ac
             await one.call(frameworks.KILL, task_id="short")
 
 
-async def test_a_framework_that_stays_away_loses_its_tasks_and_may_register_again() -> None:
+async def test_disconnected_framework_loses_its_tasks_and_can_register_again() -> None:
     async with running() as world:
         await world.node()
         one = await subscribed(world, failover_timeout=20 * SECOND)
@@ -144,7 +144,7 @@ _LARGE = {"Task": {**MOCK, "Resources": {"CPU": 1901}}}
         (_PORT, 409, "port collision"),
     ],
 )
-async def test_one_bad_task_refuses_the_whole_accept(
+async def test_one_bad_task_rejects_the_whole_accept(
     task: dict[str, Any], status: int, text: str
 ) -> None:
     async with running() as world:
@@ -170,14 +170,14 @@ async def test_one_bad_task_refuses_the_whole_accept(
     ],
     ids=str,
 )
-async def test_a_framework_with_a_bad_setting_is_refused(settings: dict[str, Any]) -> None:
+async def test_a_framework_with_a_bad_setting_is_rejected(settings: dict[str, Any]) -> None:
     async with running() as world:
         with pytest.raises(InvalidRequestError):
             await subscribed(world, **settings)
         assert not list(world.state.frameworks())
 
 
-async def test_the_rules_and_the_quota_of_a_namespace_hold_for_tasks() -> None:
+async def test_namespace_rules_and_quota_apply_to_tasks() -> None:
     async with running() as world:
         limit = QuotaLimit(region="global", region_limit=QuotaResources(cpu=150))
         await world.call(quotas.UPSERT, QuotaWrite(quota=QuotaSpec(name="small", limits=[limit])))
@@ -198,7 +198,7 @@ async def test_the_rules_and_the_quota_of_a_namespace_hold_for_tasks() -> None:
         assert len(one.live()) == 1
 
 
-async def test_a_task_mounts_only_the_volumes_that_its_token_may() -> None:
+async def test_task_mounts_only_volumes_that_its_token_allows() -> None:
     async with managed() as admin:
         await admin.world.node()
         await admin.policy("jobs", 'namespace "default" { policy = "write" }')
@@ -210,7 +210,7 @@ async def test_a_task_mounts_only_the_volumes_that_its_token_may() -> None:
         assert await one.accept(offer)
 
 
-async def test_an_accept_whose_leader_steps_down_says_that_its_outcome_is_unknown() -> None:
+async def test_an_accept_whose_leader_steps_down_reports_that_its_outcome_is_unknown() -> None:
     async with running(3) as world:
         await world.node()
         one = await subscribed(world)

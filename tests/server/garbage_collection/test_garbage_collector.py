@@ -1,4 +1,4 @@
-"""What is removed when it is over and old, and what must stay."""
+"""Garbage collection of old terminal objects, and what it must keep."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ HOUR_NS = 3_600 * 10**9
 
 
 def collected(world: World, *, hours: float = 0.0, force: bool = False) -> Collected:
-    """What a sweep would take in so many hours."""
+    """Return what a sweep would collect `hours` from now."""
     core = world.leader.server.core
     now_ns = core.clock.now_ns() + int(hours * HOUR_NS)
     return collect(world.state, core.settings, now_ns=now_ns, force=force)
@@ -37,7 +37,7 @@ async def sweep(world: World) -> None:
 
 
 async def ran(world: World, spec: dict[str, Any], *, status: str = "running") -> FakeNode:
-    """A node on which the job's allocations have come to this status."""
+    """Return a node on which the job's allocations have this status."""
     node = await world.node()
     await world.register(spec)
     await world.settled()
@@ -53,7 +53,7 @@ async def stop(world: World, job_id: str = "web", *, purge: bool = False) -> Non
     await world.settled()
 
 
-async def test_what_lives_stays_whatever_its_age() -> None:
+async def test_live_objects_are_kept_at_any_age() -> None:
     async with running() as world:
         await ran(world, job(count=2))
         found = collected(world, hours=10_000, force=True)
@@ -63,7 +63,7 @@ async def test_what_lives_stays_whatever_its_age() -> None:
         assert len(world.state.allocs_by_job("default", "web")) == 2
 
 
-async def test_a_stopped_job_goes_with_all_that_was_of_it_once_it_is_old() -> None:
+async def test_old_stopped_job_is_collected_with_its_objects() -> None:
     async with running() as world:
         node = await ran(world, job())
         await stop(world)
@@ -81,7 +81,7 @@ async def test_a_stopped_job_goes_with_all_that_was_of_it_once_it_is_old() -> No
         assert world.state.job_summary("default", "web") is None
 
 
-async def test_the_sweep_comes_by_itself() -> None:
+async def test_sweep_runs_automatically() -> None:
     async with running(
         gc_interval_s=60.0, job_gc_s=30.0, eval_gc_s=30.0, batch_eval_gc_s=30.0
     ) as world:
@@ -104,14 +104,14 @@ async def test_finished_batch_work_keeps_its_allocations_while_its_job_stays() -
         assert late.allocs == [node.allocs()[0].id]
 
 
-async def test_a_finished_job_stays_as_long_as_a_living_one_depends_on_it() -> None:
+async def test_finished_job_is_kept_while_a_live_job_depends_on_it() -> None:
     async with running() as world:
         migrate = job("migrate", Type="batch", Update=None)
         node = await ran(world, migrate, status="complete")
         await world.register(job("web", DependsOn=[{"Job": "migrate"}]))
         await world.until(lambda: len(node.wanted()) == 2)
         assert collected(world, hours=1_000, force=True).jobs == []
-        # So a new version finds what it waits for.
+        # A new version can then still find its dependency.
         new = job("web", DependsOn=[{"Job": "migrate"}], config={"run_for": 9})
         await world.register(new)
         await node.obey()
@@ -122,7 +122,7 @@ async def test_a_finished_job_stays_as_long_as_a_living_one_depends_on_it() -> N
         assert len(collected(world, hours=1_000).jobs) == 2
 
 
-async def test_batch_work_that_was_scaled_to_zero_stays_for_the_load_that_comes_back() -> None:
+async def test_batch_job_scaled_to_zero_is_kept() -> None:
     async with running() as world:
         policy = {"Min": 0, "Max": 3, "Enabled": True}
         scaled = {"Type": "batch", "Update": None, "count": 0, "group": {"Scaling": policy}}
@@ -132,7 +132,7 @@ async def test_batch_work_that_was_scaled_to_zero_stays_for_the_load_that_comes_
         assert collected(world, hours=48).jobs == [("default", "over")]
 
 
-async def test_old_evaluations_of_a_living_job_go_without_its_allocations() -> None:
+async def test_old_evaluations_of_a_live_job_are_collected_but_not_its_allocations() -> None:
     async with running() as world:
         node = await ran(world, job(count=1))
         await world.register(job(count=1, Priority=60))
@@ -158,7 +158,7 @@ async def test_a_failed_allocation_that_is_yet_to_be_replaced_stays() -> None:
         assert alloc.id in collected(world, hours=100).allocs
 
 
-async def test_a_node_that_is_gone_for_long_goes_unless_it_may_still_run_something() -> None:
+async def test_long_down_node_is_collected_unless_it_may_still_run_tasks() -> None:
     async with running() as world:
         node = await ran(world, job())
         core = world.leader.server.core
@@ -173,7 +173,7 @@ async def test_a_node_that_is_gone_for_long_goes_unless_it_may_still_run_somethi
         assert world.state.node(node.id) is None
 
 
-async def test_a_deployment_that_ended_goes_after_its_allocations() -> None:
+async def test_finished_deployment_is_collected_after_its_allocations() -> None:
     async with running() as world:
         node = await ran(world, job(Update={"MaxParallel": 1}))
         await node.report(*node.wanted(), healthy=True)
@@ -201,7 +201,7 @@ async def test_a_failed_deployment_is_kept_for_the_job_history() -> None:
         assert failed in collected(world, force=True).deployments
 
 
-async def test_a_job_that_was_registered_again_meanwhile_is_not_collected() -> None:
+async def test_a_job_that_was_registered_again_in_the_meantime_is_not_collected() -> None:
     async with running() as world:
         node = await ran(world, job())
         await stop(world)
@@ -215,7 +215,7 @@ async def test_a_job_that_was_registered_again_meanwhile_is_not_collected() -> N
 
         async def late(command: Any, **named: Any) -> Any:
             if isinstance(command, JobBatchPurge) and not proposed:
-                # Its owner wants it back, between the decision and its log entry.
+                # The job is re-registered between the decision and its log entry.
                 proposed.append("purge")
                 await world.register(job())
             return await propose(command, **named)
@@ -240,7 +240,7 @@ async def test_a_purged_job_leaves_nothing_once_its_tasks_have_ended() -> None:
         assert world.state.deployments_by_job("default", "web") == []
 
 
-async def test_a_job_purged_while_it_waits_for_room_leaves_nothing() -> None:
+async def test_a_job_purged_while_it_waits_for_capacity_leaves_nothing() -> None:
     async with running() as world:
         await world.register(job())
         await world.settled()
@@ -265,7 +265,7 @@ async def test_a_purged_job_that_comes_back_keeps_the_record_of_the_old_one() ->
 
 
 @pytest.mark.parametrize("purge", [False, True])
-async def test_force_collects_what_is_over_and_only_that(purge: bool) -> None:
+async def test_force_collects_only_terminal_objects(purge: bool) -> None:
     async with running() as world:
         node = await ran(world, job("gone"))
         await world.register(job("stays"))
@@ -293,7 +293,7 @@ async def test_a_purged_job_stays_until_its_poststop_tasks_have_run() -> None:
         await world.until(lambda: world.state.alloc(alloc.id) is None, "the end")
 
 
-async def test_a_sweep_that_fails_does_not_end_sweeping() -> None:
+async def test_collector_survives_a_failed_sweep() -> None:
     async with running(gc_interval_s=10.0, job_gc_s=1.0, eval_gc_s=1.0) as world:
         node = await ran(world, job())
         core = world.leader.server.core
@@ -316,11 +316,11 @@ async def test_a_sweep_that_fails_does_not_end_sweeping() -> None:
         assert failures == 3
 
 
-def test_what_is_collected_says_so_only_when_there_is_something() -> None:
+def test_empty_collection_is_falsy() -> None:
     assert Collected() == msgspec.structs.replace(Collected(evals=["x"]), evals=[])
 
 
-async def test_expired_tokens_go_when_they_are_old_and_others_stay() -> None:
+async def test_only_long_expired_tokens_are_collected() -> None:
     async with running() as world:
         core = world.leader.server.core
         end = core.clock.now_ns() + HOUR_NS

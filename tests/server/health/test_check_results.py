@@ -40,7 +40,7 @@ async def deploy(world, node):
 @pytest.mark.parametrize(
     ("reason", "version"), [("used up its retries", 2), ("not passing by healthy_deadline", 1)]
 )
-async def test_only_used_up_retries_roll_back_before_the_progress_deadline(reason, version):
+async def test_only_exhausted_retries_roll_back_before_the_progress_deadline(reason, version):
     async with running() as world:
         node = await world.node()
         await deploy(world, node)

@@ -1,4 +1,4 @@
-"""Host volumes at the servers: what is refused and why, where one is made, and what happens when the node does not do it."""
+"""Host volume endpoints: validation, node selection and node failures."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def asked(name: str = "data", **more: Any) -> HostVolume:
 
 
 class VolumeNode:
-    """A node that makes volumes as it is told, and tells of them when it registers."""
+    """A node that creates volumes on request and reports them when it registers."""
 
     def __init__(self, node: FakeNode) -> None:
         self.node = node
@@ -128,7 +128,7 @@ def stored(world: World) -> list[HostVolume]:
 # -- create ---------------------------------------------------------------------------------------------------
 
 
-async def test_a_volume_is_made_on_a_node_and_is_ready_with_what_the_node_answered() -> None:
+async def test_created_volume_is_ready_with_the_nodes_response() -> None:
     async with running() as world, volume_node(world) as node:
         parameters = {"mode": "0750"}
         made = await create(
@@ -153,7 +153,7 @@ async def test_a_volume_is_made_on_a_node_and_is_ready_with_what_the_node_answer
         assert "HostPath" not in row
 
 
-async def test_a_volume_is_pending_while_its_node_makes_it() -> None:
+async def test_volume_is_pending_during_creation() -> None:
     async with running() as world, volume_node(world) as node:
         node.hold = asyncio.Event()
         async with asyncio.TaskGroup() as group:
@@ -166,7 +166,7 @@ async def test_a_volume_is_pending_while_its_node_makes_it() -> None:
         assert task.result().state == "ready"
 
 
-async def test_what_the_node_could_not_make_is_not_left_behind() -> None:
+async def test_failed_creation_leaves_no_record() -> None:
     async with running() as world, volume_node(world) as node:
         node.failure = DefiniteError("disk on fire")
         with pytest.raises(
@@ -177,7 +177,7 @@ async def test_what_the_node_could_not_make_is_not_left_behind() -> None:
         node.failure = IndefiniteError("no answer")
         with pytest.raises(IndefiniteError, match=r"no answer.*delete volume"):
             await create(world, asked())
-        # It may have been made: who forgot it could never have it removed.
+        # The volume may exist, and could never be deleted without its record.
         (left,) = stored(world)
         assert left.state == "pending"
         node.failure = None
@@ -185,7 +185,7 @@ async def test_what_the_node_could_not_make_is_not_left_behind() -> None:
         assert (await create(world, asked())).state == "ready"
 
 
-async def test_a_node_without_a_connection_makes_nothing_and_the_error_says_so() -> None:
+async def test_creation_on_a_disconnected_node_fails_with_a_reason() -> None:
     async with running() as world:
         node = await world.node()
         await node.register(attributes=MKDIR)
@@ -194,7 +194,7 @@ async def test_a_node_without_a_connection_makes_nothing_and_the_error_says_so()
         assert stored(world) == []
 
 
-async def test_a_request_that_is_sent_again_makes_one_volume() -> None:
+async def test_retried_request_creates_one_volume() -> None:
     async with running() as world, volume_node(world) as node:
         first = await create(world, asked(), request_id="r1")
         again = await create(world, asked(), request_id="r1")
@@ -202,7 +202,7 @@ async def test_a_request_that_is_sent_again_makes_one_volume() -> None:
         assert len(node.calls) == 1
 
 
-async def test_a_plugin_may_take_a_minute_whichever_server_is_asked() -> None:
+async def test_plugin_can_take_a_minute_through_any_server() -> None:
     async with running(3) as world, volume_node(world) as node:
         node.hold = asyncio.Event()
         asyncio.get_running_loop().call_later(55, node.hold.set)
@@ -213,7 +213,7 @@ async def test_a_plugin_may_take_a_minute_whichever_server_is_asked() -> None:
 
 
 @pytest.mark.parametrize("power", [False, True])
-async def test_a_volume_outlives_the_leader_that_was_making_it(power: bool) -> None:
+async def test_creation_survives_leader_loss(power: bool) -> None:
     async with running(3) as world, volume_node(world) as node:
         node.hold = asyncio.Event()
         old, asked_of = world.leading, world.followers[0]
@@ -226,14 +226,14 @@ async def test_a_volume_outlives_the_leader_that_was_making_it(power: bool) -> N
             await world.has_leader(not_=old.process)
             node.hold.set()
         made = msgspec.convert(body(answer.result())["Volume"], HostVolume)
-        # The same volume was asked for again, and the node answers for what it has.
+        # On the retry, the node returns the volume that it already has.
         assert {request.id for _, request in node.calls} == {made.id}
         assert len(node.calls) > 1
         assert stored(world) == [made]
         assert made.state == "ready"
 
 
-async def test_the_node_with_the_fewest_volumes_is_chosen_of_those_that_will_do() -> None:
+async def test_feasible_node_with_the_fewest_volumes_is_chosen() -> None:
     async with (
         running() as world,
         volume_node(world) as one,
@@ -244,7 +244,7 @@ async def test_the_node_with_the_fewest_volumes_is_chosen_of_those_that_will_do(
         nodes = [volume.node_id for volume in made]
         assert sorted(nodes) == sorted([one.node.id, other.node.id] * 2)
         assert len(set(nodes[:2])) == 2
-        # One of a name on each node, then there is none left.
+        # Names are unique per node, so eventually no node is left.
         same = [await create(world, asked("same")) for _ in range(2)]
         assert {volume.node_id for volume in same} == {one.node.id, other.node.id}
         message = await refused(world, asked("same"))
@@ -253,7 +253,7 @@ async def test_the_node_with_the_fewest_volumes_is_chosen_of_those_that_will_do(
         assert 'it has no host volume plugin "mkdir"' in message
 
 
-async def test_constraints_pool_capacity_and_plugin_decide_about_a_node() -> None:
+async def test_node_selection_uses_constraints_pool_capacity_and_plugin() -> None:
     async with running() as world:
         await world.call(node_pools.UPSERT, calls.NodePoolWrite(pool=NodePool(name="gpu")))
         async with volume_node(world) as node:
@@ -315,22 +315,20 @@ async def test_constraints_pool_capacity_and_plugin_decide_about_a_node() -> Non
         ({"id": "f" * 36}, f"volume {'f' * 36} not found in namespace"),
     ],
 )
-async def test_a_volume_that_makes_no_sense_is_refused_with_the_reason(
-    wrong: dict[str, Any], said: str
-) -> None:
+async def test_invalid_volume_is_rejected_with_a_reason(wrong: dict[str, Any], said: str) -> None:
     async with running() as world, volume_node(world) as node:
         assert said in await refused(world, asked(**wrong))
         assert node.calls == []
         assert stored(world) == []
 
 
-async def test_all_that_is_wrong_is_said_at_once() -> None:
+async def test_all_errors_are_reported_together() -> None:
     async with running() as world:
         message = await refused(world, HostVolume())
         assert "3 errors occurred" in message
 
 
-async def test_a_volume_that_exists_is_changed_by_its_plugin_and_not_made_anew() -> None:
+async def test_existing_volume_is_updated_by_its_plugin_not_recreated() -> None:
     async with running() as world, volume_node(world) as node:
         made = await create(world, asked())
         more = msgspec.structs.replace(made, requested_capacity_max_bytes=4096, host_path="")
@@ -360,7 +358,7 @@ async def test_volumes_wait_until_every_server_can_read_them() -> None:
         assert node.calls == []
 
 
-async def test_a_request_does_not_say_what_only_servers_know() -> None:
+async def test_request_cannot_set_server_owned_fields() -> None:
     async with running() as world, volume_node(world):
         more = {"deleting": True, "state": "unavailable", "create_index": 7, "modify_time": 7}
         made = await create(world, asked(**more))
@@ -372,7 +370,7 @@ async def test_a_request_does_not_say_what_only_servers_know() -> None:
 # -- register -------------------------------------------------------------------------------------------------
 
 
-async def test_a_directory_that_exists_is_registered_where_it_is() -> None:
+async def test_existing_directory_is_registered_in_place() -> None:
     async with running() as world, volume_node(world, attributes={}) as node:
         there = asked(
             "old", plugin_id="", node_id=node.node.id, host_path="/srv/old", capacity_bytes=9
@@ -388,7 +386,7 @@ async def test_a_directory_that_exists_is_registered_where_it_is() -> None:
         assert stored(world) == [made]
 
 
-async def test_a_registration_says_where_the_directory_is() -> None:
+async def test_registration_requires_a_location() -> None:
     async with running() as world:
         message = await refused(world, asked(plugin_id=""), host_volumes.REGISTER)
         assert "missing node_id" in message
@@ -398,7 +396,7 @@ async def test_a_registration_says_where_the_directory_is() -> None:
 # -- delete ---------------------------------------------------------------------------------------------------
 
 
-async def test_a_volume_is_removed_from_its_node_and_forgotten() -> None:
+async def test_delete_removes_the_volume_from_its_node_and_the_state() -> None:
     async with running() as world, volume_node(world) as node:
         made = await create(world, asked())
         assert (await delete(world, made))["Index"] > made.modify_index
@@ -463,7 +461,7 @@ async def test_only_the_capacity_of_a_volume_in_use_can_change() -> None:
         assert (await create(world, more)).capacity_bytes == 4096
 
 
-# -- what follows ---------------------------------------------------------------------------------------------
+# -- effects on jobs and reads --
 
 
 def job_with_volume(name: str = "db", **more: Any) -> dict[str, Any]:
@@ -474,7 +472,7 @@ def job_with_volume(name: str = "db", **more: Any) -> dict[str, Any]:
     return found
 
 
-async def test_a_job_that_waits_for_a_volume_is_placed_when_it_is_there() -> None:
+async def test_blocked_job_is_placed_once_its_volume_exists() -> None:
     async with running() as world, volume_node(world) as node:
         await world.register(job_with_volume())
         await world.settled()
@@ -487,7 +485,7 @@ async def test_a_job_that_waits_for_a_volume_is_placed_when_it_is_there() -> Non
         assert alloc.job_id == "db"
 
 
-async def test_a_system_job_comes_to_a_node_that_gets_its_volume() -> None:
+async def test_system_job_is_placed_when_a_node_gets_its_volume() -> None:
     async with running() as world, volume_node(world) as one, volume_node(world) as other:
         wanted = {**job_with_volume(), "Type": "system"}
         await one.tell(await create(world, asked(node_id=one.node.id)))
@@ -498,7 +496,7 @@ async def test_a_system_job_comes_to_a_node_that_gets_its_volume() -> None:
         await world.until(other.node.wanted, "the system job to be placed")
 
 
-async def test_a_drain_stops_what_holds_a_sticky_volume_and_it_comes_back_after() -> None:
+async def test_sticky_allocation_stops_during_a_drain_and_returns_afterward() -> None:
     async with running() as world, volume_node(world) as one, volume_node(world) as other:
         await one.tell(await create(world, asked(node_id=one.node.id)))
         await world.register(job_with_volume(Sticky=True))
@@ -519,7 +517,7 @@ async def test_a_drain_stops_what_holds_a_sticky_volume_and_it_comes_back_after(
         assert other.node.wanted() == []
 
 
-async def test_a_node_that_goes_down_takes_its_volumes_with_it_and_brings_them_back() -> None:
+async def test_volume_availability_follows_node_status() -> None:
     async with running() as world, volume_node(world) as node:
         made = await create(world, asked())
         await node.tell(made)
@@ -529,7 +527,7 @@ async def test_a_node_that_goes_down_takes_its_volumes_with_it_and_brings_them_b
         assert stored(world)[0].state == "ready"
 
 
-async def test_lists_are_filtered_and_come_in_pages() -> None:
+async def test_lists_are_filtered_and_paginated() -> None:
     async with running() as world, volume_node(world) as one, volume_node(world):
         made = sorted([(await create(world, asked(f"v{n}"))) for n in range(4)], key=lambda v: v.id)
         rows = await world.get(host_volumes.LIST, flags={"node_id": one.node.id})
@@ -564,7 +562,7 @@ async def test_a_read_waits_for_a_volume_to_change() -> None:
         assert waiting.result()["Parameters"] == {"a": "b"}
 
 
-async def test_claims_are_listed_filtered_and_forgotten() -> None:
+async def test_claims_are_listed_filtered_and_deleted() -> None:
     async with running() as world, volume_node(world) as node:
         made = await create(world, asked())
         await node.tell(made)
@@ -588,7 +586,7 @@ async def test_claims_are_listed_filtered_and_forgotten() -> None:
             await world.call(host_volumes.DELETE_CLAIM, calls.Write(id=claim.id))
 
 
-async def test_a_group_whose_claim_is_forgotten_may_go_elsewhere() -> None:
+async def test_group_can_move_after_its_claim_is_deleted() -> None:
     async with running() as world, volume_node(world) as one, volume_node(world) as other:
         first = await create(world, asked(node_id=one.node.id))
         await one.tell(first)

@@ -1,5 +1,4 @@
-"""What only the agent that holds an allocation gets: certificates of its tasks and their signed identities; and the root
-keys behind both."""
+"""Task certificates and identities, which only the allocation's own node can get, and the root keys that sign them."""
 
 from __future__ import annotations
 
@@ -38,7 +37,7 @@ from tests.support.server.server_world import FakeNode, World, body, job, runnin
 
 
 def signing_request(*, name: str = "", uri: str = "") -> tuple[bytes, ec.EllipticCurvePrivateKey]:
-    """A signing request, which may ask for names that it should not get."""
+    """Return a CSR and its key. The CSR may request names that it should not get."""
     key = ec.generate_private_key(ec.SECP256R1())
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)] if name else [])
     builder = x509.CertificateSigningRequestBuilder().subject_name(subject)
@@ -66,9 +65,7 @@ def asking(
     return msgspec.structs.replace(request, **changes)
 
 
-async def test_a_certificate_names_its_task_for_the_key_that_asked_and_chains_to_the_bundle() -> (
-    None
-):
+async def test_certificate_names_its_task_matches_the_csr_and_chains_to_the_bundle() -> None:
     async with running(3, task_certificate_ttl_s=3600.0) as world:
         node, alloc_id = await holder(world)
         csr, key = signing_request(name="root", uri="spiffe://global.nomad/ns/other/job/x")
@@ -91,7 +88,7 @@ async def test_a_certificate_names_its_task_for_the_key_that_asked_and_chains_to
         assert abs(ends - reply.not_after_ns / 1e9) <= 1.0
 
 
-async def test_nobody_but_the_holder_gets_a_certificate() -> None:
+async def test_only_the_allocations_node_gets_a_certificate() -> None:
     async with running() as world:
         node, alloc_id = await holder(world)
         other = await world.node("n1")
@@ -121,7 +118,7 @@ async def test_an_allocation_gets_credentials_until_its_client_reports_the_end()
         await world.call(jobs.DEREGISTER, calls.JobDeregister(job_id="web"))
         await world.settled()
         csr, _ = signing_request()
-        # Its poststop tasks start after the stop, and want credentials like all others.
+        # Poststop tasks start after the stop and also need credentials.
         assert await world.call(allocs.SIGN_CERTIFICATE, asking(node, alloc_id, csr))
         assert await world.call(allocs.SIGN_IDENTITIES, identities(node, alloc_id))
         await node.report(*node.allocs(), status="complete")
@@ -204,7 +201,7 @@ async def test_a_task_gets_each_of_its_identities_signed_by_a_published_key() ->
         assert [k["kid"] for k in published["keys"]] == [k.key_id for k in opened(world)]
 
 
-async def test_only_the_holder_gets_identities() -> None:
+async def test_only_the_allocations_node_gets_identities() -> None:
     async with running() as world:
         node, alloc_id = await holder(world)
         other = await world.node("n1")
@@ -217,7 +214,7 @@ async def test_only_the_holder_gets_identities() -> None:
 # -- root keys --------------------------------------------------------------------------------------------------
 
 
-async def test_what_an_old_key_signed_holds_after_a_rotation() -> None:
+async def test_old_signatures_stay_valid_after_a_rotation() -> None:
     async with running(3) as world:
         node, alloc_id = await holder(world)
         before = (await world.call(allocs.SIGN_IDENTITIES, identities(node, alloc_id))).identities
@@ -236,7 +233,7 @@ async def test_what_an_old_key_signed_holds_after_a_rotation() -> None:
         now_ns = world.leader.server.core.clock.now_ns()
         for one in (*before, *after):
             assert verify_identity(one.jwt, opened(world), now_ns=now_ns)
-        # The next key alone does not vouch for what the old one signed.
+        # The new key alone cannot verify the old key's signatures.
         newest = [k for k in opened(world) if k.key_id == new.key_id]
         with pytest.raises(PermissionDeniedError):
             verify_identity(before[0].jwt, newest, now_ns=now_ns)
@@ -257,7 +254,7 @@ async def test_a_retired_key_stays_while_an_allocation_that_it_signed_for_is_sto
         assert unused_keys(world.state, core.settings, now_ns=late_ns) == [old.key_id]
 
 
-async def test_no_answer_holds_a_secret_of_a_root_key() -> None:
+async def test_no_response_contains_root_key_secrets() -> None:
     async with running() as world:
         key = opened(world)[0]
         shown = [
@@ -272,7 +269,7 @@ async def test_no_answer_holds_a_secret_of_a_root_key() -> None:
 
 
 class Loaded(msgspec.Struct):
-    """What a running task uses: its certificate and the authorities that came with it."""
+    """A running task's certificate and CA bundle."""
 
     certificate: x509.Certificate
     bundle: list[x509.Certificate]
@@ -283,14 +280,14 @@ class Loaded(msgspec.Struct):
         policy.build_client_verifier().verify(other.certificate, [])
 
 
-async def test_old_and_new_tasks_accept_each_other_at_every_moment_of_a_rotation(
+async def test_old_and_new_tasks_trust_each_other_throughout_a_rotation(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     life_s = 800.0
     virtual = SimClock(asyncio.get_running_loop())
 
     def with_authority(key: RootKey, entropy: SeededEntropy) -> RootKey:
-        """Every root key has an authority of its own; other tests save the time for it."""
+        """Give each root key its own CA. Other tests skip this for speed."""
         ca, ca_key = create_workload_ca("global.nomad", now_ns=virtual.now_ns())
         return msgspec.structs.replace(
             key, key_id=entropy.uuid(), ca_certificate_pem=ca, ca_key_pem=ca_key
@@ -307,7 +304,7 @@ async def test_old_and_new_tasks_accept_each_other_at_every_moment_of_a_rotation
         signers: list[bytes | None] = []
 
         async def pass_time(steps: int) -> None:
-            """In every step a task starts, and each uses what it has to the very end of its life."""
+            """Start a task in every step. Each one uses its credentials until they expire."""
             for _ in range(steps):
                 csr, _ = signing_request()
                 reply = await world.call(allocs.SIGN_CERTIFICATE, asking(node, alloc_id, csr))
@@ -343,7 +340,7 @@ async def test_old_and_new_tasks_accept_each_other_at_every_moment_of_a_rotation
         await world.until(lambda: len(world.state.root_keys()) <= 2, seconds=600)
 
 
-async def test_before_the_first_root_key_the_agent_is_told_to_go_on_asking() -> None:
+async def test_agent_is_told_to_retry_before_the_first_root_key_exists() -> None:
     async def never() -> RootKey:
         raise UnreachableError("no key today")
 

@@ -1,4 +1,4 @@
-"""Signed identities of nodes, and tokens for nodes that are to join."""
+"""Signed node identities and introduction tokens."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ async def join(world: World, node: Node, token: str = "") -> None:
     await world.call(nodes.REGISTER, NodeRegister(node=node, introduction=token))
 
 
-async def test_a_node_gets_an_identity_that_says_who_it_is_and_is_a_credential() -> None:
+async def test_node_identity_names_the_node_and_works_as_a_credential() -> None:
     async with controlled() as (world, _):
         node = await world.node()
         request = NodeIdentityRequest(node_id=node.id, secret_id=node.node.secret_id)
@@ -53,7 +53,7 @@ async def test_a_node_gets_an_identity_that_says_who_it_is_and_is_a_credential()
             await world.call(nodes.SIGN_IDENTITY, wrong)
 
 
-async def test_where_it_is_demanded_a_new_node_needs_a_token_that_fits_it() -> None:
+async def test_enforcement_requires_a_matching_token_from_new_nodes() -> None:
     async with running(3, introduction_enforcement="strict") as world:
         node = stranger(world)
         with pytest.raises(PermissionDeniedError, match="has no introduction token"):
@@ -74,7 +74,7 @@ async def test_where_it_is_demanded_a_new_node_needs_a_token_that_fits_it() -> N
             await join(world, stranger(world), short)
 
 
-async def test_a_token_is_for_one_pool_and_not_for_ever() -> None:
+async def test_token_is_bound_to_a_pool_and_expires() -> None:
     async with running(introduction_enforcement="strict") as world:
         with pytest.raises(DefiniteError, match='node pool "none" does not exist'):
             await introduction(world, node_pool="none")
@@ -82,7 +82,7 @@ async def test_a_token_is_for_one_pool_and_not_for_ever() -> None:
             await introduction(world, ttl=1801 * SECOND)
 
 
-async def test_without_a_word_about_it_nodes_need_no_token() -> None:
+async def test_nodes_need_no_token_by_default() -> None:
     async with running() as world:
         await join(world, stranger(world))
         assert world.state.node_count() == 1

@@ -119,7 +119,7 @@ async def test_a_tasks_service_events_end_when_its_policy_is_withdrawn():
                 await reader.line()
 
 
-async def test_nodes_hear_of_changed_grants():
+async def test_nodes_are_notified_of_changed_grants():
     async with controlled(restrict_service_lookups=True) as (world, access):
         node = await world.node()
         for name in ("team-a", "team-b"):

@@ -105,7 +105,7 @@ async def test_policies_bound_to_a_job_are_those_of_its_tasks_until_they_end() -
             await ids(world, web)
 
 
-async def test_a_missing_variable_of_the_own_job_is_not_found() -> None:
+async def test_missing_variable_of_the_tasks_own_job_is_not_found() -> None:
     async with controlled() as (world, _):
         node = await world.node()
         await put(world, ROOT, "web")

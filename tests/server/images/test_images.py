@@ -198,7 +198,7 @@ async def test_an_upload_moves_on_when_its_node_disconnects(tmp_path):
         await cluster.copies(image, without=gone)
 
 
-async def test_a_damaged_copy_is_never_passed_on_and_is_repaired(tmp_path):
+async def test_a_corrupt_copy_is_never_passed_on_and_is_repaired(tmp_path):
     async with cluster_of(tmp_path) as cluster:
         image = Built(BASE)
         await cluster.push(image)

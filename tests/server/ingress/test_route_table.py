@@ -105,7 +105,7 @@ async def test_a_host_belongs_to_one_namespace_and_a_path_to_one_service():
         await rejected(world, routed_job(HostNames=[HOST]), "overlaps with a host name")
 
 
-async def test_of_namespaces_that_claim_a_host_at_the_same_time_one_gets_it():
+async def test_only_one_of_several_concurrent_host_claims_wins():
     async with running(3, ingress_tags=BOTH) as world:
         node, names = await world.node(), ["a", "b", "c"]
         for name in names:
@@ -209,7 +209,7 @@ async def test_a_route_has_only_its_own_instances_and_follows_a_promotion():
         assert not any(one.canary for one in route.instances)
 
 
-async def test_a_certificate_that_was_not_uploaded_is_warned_about():
+async def test_missing_uploaded_certificate_produces_a_warning():
     async with running() as world:
         for name, is_missing in (("clutser", True), ("cluster", False)):
             reply = await world.register(routed_job(HostNames=["a.example.org"], Certificate=name))

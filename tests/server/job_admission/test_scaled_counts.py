@@ -1,4 +1,4 @@
-"""Registering a job again does not undo what it was scaled to."""
+"""Re-registering a job preserves its scaled count."""
 
 from __future__ import annotations
 
@@ -79,7 +79,7 @@ async def test_a_revert_brings_back_the_job_and_not_its_old_size() -> None:
         assert (found.priority, group(world).count) == (50, 19)
 
 
-async def test_resources_are_kept_when_asked() -> None:
+async def test_resources_are_preserved_on_request() -> None:
     async with running() as world:
         await world.register(job(cpu=300))
         await world.register(job(cpu=100, Priority=60), preserve_resources=True)

@@ -21,7 +21,7 @@ def notes(
     return without_effect(canonicalize(raw))
 
 
-def test_a_job_that_is_acted_on_wholly_is_not_warned_of() -> None:
+def test_fully_supported_job_has_no_warnings() -> None:
     assert notes() == []
     assert notes(Periodic={"Enabled": True, "Spec": "@daily"}) == []
     assert notes(ParameterizedJob={}) == []
@@ -29,7 +29,7 @@ def test_a_job_that_is_acted_on_wholly_is_not_warned_of() -> None:
     assert notes(Type="service", group={"Networks": [{"DynamicPorts": [{"Label": "http"}]}]}) == []
 
 
-def test_what_is_only_stored_is_told_with_its_place() -> None:
+def test_ignored_fields_are_reported_with_their_location() -> None:
     update = {"Canary": 1, "MaxParallel": 1, "AutoPromote": True, "AutoRevert": True}
     assert notes({"Update": update}, Type="service") == []
     assert notes(task={"Vault": {}}) == []

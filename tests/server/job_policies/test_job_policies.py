@@ -1,4 +1,4 @@
-"""Policies for jobs: their language, their levels, and every way on which a job is submitted."""
+"""Job policies: the language, enforcement levels, and every submission path."""
 
 import asyncio
 
@@ -46,7 +46,7 @@ async def apply(operator, source, level=HARD, name="small", **more):
         "job.TaskGroups.map(g, g.Name)",
     ],
 )
-def test_these_policies_are_accepted_and_pass(source):
+def test_valid_policies_are_accepted_and_pass(source):
     assert evaluate(Question(source)).passed
     assert evaluate(Question(source, VARIABLES)).passed
 
@@ -65,7 +65,7 @@ def test_these_policies_are_accepted_and_pass(source):
         ("1 / 0", "division by zero"),
     ],
 )
-def test_a_failure_has_its_reason_and_no_value_of_the_job(source, reason):
+def test_failure_has_a_reason_but_no_job_values(source, reason):
     verdict = evaluate(Question(source, VARIABLES))
     assert not verdict.passed
     assert reason in verdict.reason
@@ -84,7 +84,7 @@ def test_a_failure_has_its_reason_and_no_value_of_the_job(source, reason):
         ({"name": "a b"}, "name must be"),
     ],
 )
-async def test_a_wrong_policy_is_not_stored(wrong, message):
+async def test_invalid_policy_is_not_stored(wrong, message):
     async with running() as world:
         with pytest.raises(InvalidRequestError, match=message):
             await apply(Operator(world), **{"source": "true", **wrong})
@@ -92,7 +92,7 @@ async def test_a_wrong_policy_is_not_stored(wrong, message):
 
 
 @pytest.mark.parametrize("method", [jobs.REGISTER, jobs.PLAN], ids=["run", "plan"])
-async def test_each_level_warns_or_refuses(method):
+async def test_each_level_warns_or_rejects(method):
     async with managed() as admin:
         await admin.policy("write", 'namespace "default" { policy = "write" }')
         user = Operator(admin.world, (await admin.token("write"))["SecretID"])
@@ -114,7 +114,7 @@ async def test_each_level_warns_or_refuses(method):
         assert "policy" not in (await user.write(method, plain))["Warnings"]
 
 
-async def test_scaling_and_reverting_meet_the_policies_too_on_any_server():
+async def test_policies_apply_to_scale_and_revert_on_any_server():
     async with running(3) as world:
         user = Operator(world, at=world.followers[0])
         await world.register(job(count=3))
@@ -129,7 +129,7 @@ async def test_scaling_and_reverting_meet_the_policies_too_on_any_server():
         await user.write(jobs.REVERT, calls.JobRevert(job_id="web", version=0))
 
 
-async def test_the_tasks_of_a_framework_meet_the_policies():
+async def test_policies_apply_to_framework_tasks():
     async with running() as world:
         await world.node()
         await apply(Operator(world), "job.Type != 'batch'")
@@ -150,7 +150,7 @@ async def test_a_job_that_changes_while_it_is_checked_is_checked_again():
 
 
 @pytest.mark.real_time
-async def test_an_endless_policy_is_ended_and_the_next_one_is_evaluated():
+async def test_endless_policy_is_aborted_and_the_next_is_evaluated():
     enforcement, endless = Enforcement(), "true"
     for _ in range(6):
         endless = f"{list(range(100))}.all(x, {endless})"

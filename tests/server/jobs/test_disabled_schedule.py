@@ -11,7 +11,7 @@ DISABLED = job(
 )
 
 
-async def test_it_runs_neither_at_once_nor_by_the_clock():
+async def test_job_runs_neither_immediately_nor_on_schedule():
     async with running() as world:
         await world.node()
         assert not (await world.register(DISABLED))["EvalID"]
@@ -19,7 +19,7 @@ async def test_it_runs_neither_at_once_nor_by_the_clock():
         assert not list(world.state.evals())
 
 
-async def test_stopping_it_stops_what_an_earlier_version_runs():
+async def test_stopping_the_job_stops_allocations_of_an_earlier_version():
     async with running() as world:
         node = await world.node()
         await world.register(job(Type="batch", Update=None))

@@ -78,7 +78,7 @@ async def test_a_dispatch_runs_the_job_with_its_payload_and_metadata() -> None:
         ({}, {"job_id": "web"}, "is not a parameterized job"),
     ],
 )
-async def test_a_dispatch_that_the_job_does_not_permit_is_refused(
+async def test_a_dispatch_that_the_job_does_not_permit_is_rejected(
     rules: dict[str, Any], request_: dict[str, Any], fault: str
 ) -> None:
     async with running() as world:
@@ -90,7 +90,7 @@ async def test_a_dispatch_that_the_job_does_not_permit_is_refused(
         assert not children(world, "etl")
 
 
-async def test_a_repeated_token_answers_with_the_first_dispatch() -> None:
+async def test_repeated_token_returns_the_first_dispatch() -> None:
     async with running(3) as world:
         await world.register(parameterized())
         await world.register(parameterized() | {"ID": "other", "Name": "other"})
@@ -122,7 +122,7 @@ async def pass_time(world: World, seconds: float) -> None:
     )
 
 
-async def test_a_periodic_job_is_launched_at_its_times_whoever_leads() -> None:
+async def test_periodic_job_launches_on_time_across_leader_changes() -> None:
     async with running(3) as world:
         node = await world.node()
         answer = await world.register(nightly())
@@ -145,11 +145,11 @@ async def test_a_periodic_job_is_launched_at_its_times_whoever_leads() -> None:
         assert child.parent_id == "nightly"
 
 
-async def test_no_launch_overlaps_another_where_that_is_prohibited() -> None:
+async def test_prohibit_overlap_prevents_concurrent_launches() -> None:
     async with running(1) as world:
         await world.register(nightly(ProhibitOverlap=True))
         await pass_time(world, 180)
-        # Nobody can run the first one, so it stays pending.
+        # No node can run the first launch, so it stays pending.
         (first,) = children(world, "nightly")
         await world.call(jobs.DEREGISTER, JobDeregister(job_id=first.id, purge=True))
         await pass_time(world, 70)
@@ -157,7 +157,7 @@ async def test_no_launch_overlaps_another_where_that_is_prohibited() -> None:
         assert second.id != first.id
 
 
-async def test_a_stopped_job_is_not_launched_and_a_forced_one_is_at_once() -> None:
+async def test_stopped_job_does_not_launch_and_force_launches_immediately() -> None:
     async with running(1) as world:
         await world.register(nightly(Enabled=True))
         forced = [
@@ -173,7 +173,7 @@ async def test_a_stopped_job_is_not_launched_and_a_forced_one_is_at_once() -> No
             await world.call(jobs.PERIODIC_FORCE, Write(id="web"))
 
 
-async def test_every_token_of_many_dispatches_at_once_makes_one_job() -> None:
+async def test_concurrent_dispatches_create_one_job_per_token() -> None:
     async with running(3) as world:
         await world.register(parameterized(MetaRequired=["n"]))
         places = [world.leader, *world.followers]

@@ -1,4 +1,4 @@
-"""What may be done to jobs: what is stored, what is refused and with which words, and what follows from it."""
+"""Job endpoints: stored state, error messages and side effects."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def stored(world: World, name: str = "web") -> Job:
 # -- register ---------------------------------------------------------------------------------------------
 
 
-async def test_the_same_job_again_is_evaluated_again_and_keeps_its_version() -> None:
+async def test_unchanged_job_is_reevaluated_and_keeps_its_version() -> None:
     async with running() as world:
         first = await world.register(job())
         again = await world.register(job())
@@ -55,7 +55,7 @@ async def test_the_same_job_again_is_evaluated_again_and_keeps_its_version() -> 
         (5, False, "Enforcing job modify index 5: job does not exist"),
     ],
 )
-async def test_an_enforced_index_that_does_not_hold_changes_nothing(
+async def test_mismatched_enforce_index_changes_nothing(
     index: int, exists: bool, text: str
 ) -> None:
     async with running() as world:
@@ -69,7 +69,7 @@ async def test_an_enforced_index_that_does_not_hold_changes_nothing(
         assert world.state.job("default", "web") == before
 
 
-async def test_an_enforced_index_that_holds_lets_the_job_in() -> None:
+async def test_matching_enforce_index_is_accepted() -> None:
     async with running() as world:
         first = await world.register(job(), enforce_index=0)
         await world.register(job(Priority=70), enforce_index=first["JobModifyIndex"])
@@ -86,7 +86,7 @@ async def test_an_enforced_index_that_holds_lets_the_job_in() -> None:
         (job(count=-1), ValidationError, "count"),
     ],
 )
-async def test_a_job_that_breaks_a_rule_is_refused_and_named(
+async def test_invalid_job_is_rejected_with_a_reason(
     spec: dict[str, Any], error: type[NomadError], text: str
 ) -> None:
     async with running() as world:
@@ -96,7 +96,7 @@ async def test_a_job_that_breaks_a_rule_is_refused_and_named(
         assert list(world.state.jobs(None)) == []
 
 
-async def test_all_faults_of_a_job_are_told_at_once_and_validating_stores_nothing() -> None:
+async def test_validation_reports_all_errors_and_stores_nothing() -> None:
     async with running() as world:
         spec = job(Priority=1000, Type="odd")
         answer = body(await world.call(jobs.VALIDATE, calls.JobWrite(job=spec)))
@@ -107,14 +107,14 @@ async def test_all_faults_of_a_job_are_told_at_once_and_validating_stores_nothin
         assert list(world.state.jobs(None)) == []
 
 
-async def test_counts_are_kept_when_asked() -> None:
+async def test_counts_are_preserved_on_request() -> None:
     async with running() as world:
         await world.register(job(count=4))
         await world.register(job(count=1, Priority=70), preserve_counts=True)
         assert (stored(world).task_groups or [])[0].count == 4
 
 
-async def test_registration_can_be_closed_by_the_operator() -> None:
+async def test_operator_can_disable_registration() -> None:
     async with running() as world:
         config = msgspec.structs.replace(
             world.state.scheduler_config(), reject_job_registration=True
@@ -133,7 +133,7 @@ async def test_registration_can_be_closed_by_the_operator() -> None:
         {"Type": "batch", "ParameterizedJob": {}},
     ],
 )
-async def test_a_job_that_only_launches_others_is_not_evaluated(parent: dict[str, Any]) -> None:
+async def test_parent_job_is_not_evaluated(parent: dict[str, Any]) -> None:
     async with running() as world:
         answer = await world.register(job(Update=None, **parent))
         assert (answer["EvalID"], answer["EvalCreateIndex"]) == ("", 0)
@@ -145,7 +145,7 @@ async def test_a_job_that_only_launches_others_is_not_evaluated(parent: dict[str
         assert gone["EvalID"] == ""
 
 
-async def test_a_write_to_all_namespaces_is_refused() -> None:
+async def test_a_write_to_all_namespaces_is_rejected() -> None:
     async with running() as world:
         await world.register(job())
         options = WriteOptions(namespace="*")
@@ -161,7 +161,7 @@ async def test_a_write_to_all_namespaces_is_refused() -> None:
 # -- stop, evaluate -----------------------------------------------------------------------------------------
 
 
-async def test_stopping_an_unknown_job_does_nothing_and_says_so() -> None:
+async def test_stopping_an_unknown_job_is_a_reported_no_op() -> None:
     async with running() as world:
         answer = body(await world.call(jobs.DEREGISTER, calls.JobDeregister(job_id="zz")))
         assert (answer["EvalID"], answer["Index"]) == ("", 0)
@@ -178,14 +178,14 @@ async def test_a_stopped_job_stays_and_its_allocations_stop() -> None:
         assert node.wanted() == []
         await node.obey()
         assert stored(world).status == "dead"
-        # The same job again starts it anew.
+        # Resubmitting the job restarts it.
         await world.register(job(count=2))
         await world.settled()
         assert not stored(world).stop
         assert len(node.wanted()) == 2
 
 
-async def test_what_failed_for_good_is_placed_again_only_by_force() -> None:
+async def test_permanently_failed_allocation_is_replaced_only_by_force() -> None:
     never = {"Attempts": 0, "Interval": 10**9, "Unlimited": False}
     async with running() as world:
         node = await world.node()
@@ -287,7 +287,7 @@ async def test_a_scaling_that_is_not_allowed_changes_nothing(
         assert world.state.scaling_events("default", "web") == {}
 
 
-async def test_a_job_that_is_being_deployed_or_runs_everywhere_is_not_scaled() -> None:
+async def test_deploying_and_system_jobs_cannot_be_scaled() -> None:
     async with running() as world:
         await world.node()
         await world.register(job(Update=rolling()))
@@ -344,7 +344,7 @@ async def test_reverting_makes_a_new_version_of_the_old_content() -> None:
         ({"version": 0, "tag_name": "zz"}, NotFoundError, 'tag "zz" not found for job "web"'),
     ],
 )
-async def test_a_revert_that_cannot_be_says_why(
+async def test_invalid_revert_is_rejected_with_a_reason(
     fields: dict[str, Any], error: type[NomadError], text: str
 ) -> None:
     async with running() as world:
@@ -377,7 +377,7 @@ async def test_a_tagged_version_is_kept_and_can_be_reverted_to_by_name() -> None
             await world.call(jobs.TAG, calls.JobTag(job_id="web", name="golden", unset=True))
 
 
-async def test_a_version_can_be_called_stable() -> None:
+async def test_version_can_be_marked_stable() -> None:
     async with running() as world:
         await versions(world, 2)
         request = calls.JobStability(job_id="web", version=0, stable=True)
@@ -393,7 +393,7 @@ async def test_a_version_can_be_called_stable() -> None:
                 )
 
 
-async def test_versions_are_told_newest_first_with_what_changed_between_them() -> None:
+async def test_versions_are_listed_newest_first_with_diffs() -> None:
     async with running() as world:
         await versions(world, 3)
         shown = await world.get(jobs.VERSIONS, "web", flags={"diffs": "true"})
@@ -419,7 +419,7 @@ async def test_versions_are_told_newest_first_with_what_changed_between_them() -
 # -- plan -----------------------------------------------------------------------------------------------------
 
 
-async def test_a_dry_run_tells_what_would_happen_and_changes_nothing() -> None:
+async def test_a_dry_run_reports_what_would_happen_and_changes_nothing() -> None:
     async with running(3) as world:
         node = await world.node()
         await world.register(job(count=1, Meta={"v": "0"}))
@@ -429,7 +429,7 @@ async def test_a_dry_run_tells_what_would_happen_and_changes_nothing() -> None:
         request = calls.JobWrite(job=job(count=3, Meta={"v": "0"}), diff=True)
         answer = body(await world.call(jobs.PLAN, request, at=world.followers[0]))
         updates = answer["Annotations"]["DesiredTGUpdates"]["group"]
-        # One is there already.
+        # One already exists.
         assert updates["Place"] == 2
         assert answer["JobModifyIndex"] == stored(world).job_modify_index
         assert answer["Diff"]["Type"] == "Edited"
@@ -443,7 +443,7 @@ async def test_a_dry_run_tells_what_would_happen_and_changes_nothing() -> None:
         assert stored(world).version == 0
 
 
-async def test_a_dry_run_of_a_job_that_breaks_a_rule_is_refused() -> None:
+async def test_dry_run_of_an_invalid_job_is_rejected() -> None:
     async with running() as world:
         with pytest.raises(ValidationError, match="nonexistent node pool"):
             await world.call(jobs.PLAN, calls.JobWrite(job=job(NodePool="zz")))

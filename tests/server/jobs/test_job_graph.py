@@ -1,4 +1,4 @@
-"""The graph of jobs: its nodes and edges with their states, the queue, and who may see what."""
+"""The job graph: nodes, edges, states, the queue and visibility."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def states(found: Any) -> dict[str, str]:
 
 
 async def chain(world: World) -> None:
-    """a <- b <- c, x <- c, and one that has nothing to do with them."""
+    """Register a <- b <- c, x <- c, and one unrelated job."""
     for one in (batch("c", "b", "x"), batch("b", "a"), batch("a"), batch("alone")):
         await world.register(one)
     await world.settled()
@@ -47,7 +47,7 @@ async def test_a_graph_has_every_job_that_waits_or_is_waited_for() -> None:
         assert states(found) == {"a": "failed", "b": "failed", "c": "failed", "x": "absent"}
 
 
-async def test_the_graph_of_one_job_leaves_out_what_it_does_not_concern() -> None:
+async def test_graph_of_one_job_omits_unrelated_jobs() -> None:
     async with running() as world:
         await chain(world)
         await world.register(batch("beside", "a"))

@@ -1,4 +1,4 @@
-"""What a server does only while it leads: it finds all of it in the state when it wins, and stops all of it when it loses."""
+"""Leader duties are restored from the state on election and stopped when leadership is lost."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from tests.support.server.server_world import World, WorldServer, job, rolling, 
 
 
 async def change_leader(world: World) -> None:
-    """The leader dies and comes back as a follower of another."""
+    """Crash the leader and restart it as a follower."""
     old = world.leading
     process = old.process
     await world.caught_up()
@@ -46,7 +46,7 @@ async def test_a_new_cluster_gets_its_id_its_settings_and_a_key_once() -> None:
         assert world.state.cluster_metadata() == cluster
 
 
-async def test_the_leader_tells_what_its_duties_did_last() -> None:
+async def test_leader_reports_the_last_run_of_each_duty() -> None:
     async with running(3) as world:
         await world.node()
         await world.evaluated((await world.register(job()))["EvalID"])
@@ -59,7 +59,7 @@ async def test_the_leader_tells_what_its_duties_did_last() -> None:
         assert all(one["Running"] for one in loops.values())
 
 
-async def test_a_round_that_fails_is_told_with_its_error_and_its_length() -> None:
+async def test_failed_round_reports_its_error_and_duration() -> None:
     clock = SimClock(asyncio.get_running_loop())
     rounds = Rounds()
     with pytest.raises(DefiniteError), rounds.one(clock):
@@ -70,7 +70,7 @@ async def test_a_round_that_fails_is_told_with_its_error_and_its_length() -> Non
     assert told.last_error == "the log is full"
 
 
-async def test_the_next_leader_works_on_what_the_last_one_left() -> None:
+async def test_new_leader_resumes_pending_work() -> None:
     async with running(3, schedulers=0) as world:
         node = await world.node()
         answer = await world.register(job())
@@ -88,7 +88,7 @@ async def test_the_next_leader_works_on_what_the_last_one_left() -> None:
         assert len(node.wanted()) == 1
 
 
-async def test_the_next_leader_knows_what_waits_for_room() -> None:
+async def test_new_leader_restores_blocked_evaluations() -> None:
     async with running(3) as world:
         answer = await world.register(job())
         waiting = (await world.evaluated(answer["EvalID"])).blocked_eval
@@ -98,7 +98,7 @@ async def test_the_next_leader_knows_what_waits_for_room() -> None:
         assert world.state.eval(waiting).status == "complete"  # type: ignore[union-attr]
 
 
-async def test_a_server_that_lost_the_lead_does_none_of_its_duties() -> None:
+async def test_former_leader_runs_no_duties() -> None:
     async with running(3) as world:
         old = world.leading
         assert old.process is not None
@@ -122,7 +122,7 @@ async def test_a_server_that_lost_the_lead_does_none_of_its_duties() -> None:
 
 
 class Noted(Duty):
-    """A duty that notes how it is called."""
+    """A duty that records its calls."""
 
     name = "noted"
 
@@ -143,7 +143,7 @@ class Noted(Duty):
         self.calls.append("stop")
 
 
-async def test_a_duty_follows_the_log_from_the_beginning_of_a_leadership_to_its_end() -> None:
+async def test_duty_follows_the_log_throughout_a_leadership() -> None:
     async with running(3) as world:
         duties = {}
         for server in world.servers:
@@ -162,7 +162,7 @@ async def test_a_duty_follows_the_log_from_the_beginning_of_a_leadership_to_its_
         await world.until(lambda: noted.calls == ["restore", "run", "stop"], "the end of the duty")
 
 
-async def test_a_single_server_that_starts_again_takes_up_its_duties() -> None:
+async def test_restarted_single_server_resumes_its_duties() -> None:
     async with running(1) as world:
         server = world.leading
         await server.crash(power=True)
@@ -174,7 +174,7 @@ async def test_a_single_server_that_starts_again_takes_up_its_duties() -> None:
         assert len(node.wanted()) == 1
 
 
-async def test_a_drain_goes_on_under_the_next_leader() -> None:
+async def test_a_drain_continues_under_the_next_leader() -> None:
     async with running(3) as world:
         nodes = [await world.node(f"n{number}") for number in range(2)]
         await world.register(job(count=2, cpu=900))
@@ -193,7 +193,7 @@ async def test_a_drain_goes_on_under_the_next_leader() -> None:
         assert drained.wanted() == []
 
 
-async def test_a_deployment_goes_on_under_the_next_leader() -> None:
+async def test_a_deployment_continues_under_the_next_leader() -> None:
     async with running(3) as world:
         node = await world.node()
         await world.register(job(count=3, Update=rolling()))
@@ -209,7 +209,7 @@ async def test_a_deployment_goes_on_under_the_next_leader() -> None:
         )
 
 
-async def test_what_an_earlier_leader_did_not_finish_of_a_purge_the_next_one_does() -> None:
+async def test_new_leader_finishes_an_interrupted_purge() -> None:
     async with running(3) as world:
         node = await world.node()
         await world.register(job())
@@ -217,7 +217,7 @@ async def test_what_an_earlier_leader_did_not_finish_of_a_purge_the_next_one_doe
         await node.obey()
         await world.call(jobs.DEREGISTER, JobDeregister(job_id="web", purge=True))
         await world.settled()
-        # Its task has not ended yet, so its allocation must stay.
+        # Its task has not exited yet, so the allocation must stay.
         await asyncio.sleep(3)
         assert len(world.state.allocs_by_job("default", "web")) == 1
         await change_leader(world)

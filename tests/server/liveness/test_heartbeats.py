@@ -1,4 +1,4 @@
-"""How long a node may be silent, and what happens when it was silent for longer."""
+"""Heartbeat TTLs, and what happens when they expire."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from tests.support.server.server_world import FakeNode, World, job, running
 
 
 class Watched:
-    """Heartbeats and the nodes that they reported, with the moment."""
+    """A heartbeat tracker that records expired nodes and their times."""
 
     def __init__(self, **settings: float) -> None:
         self.loop = asyncio.get_running_loop()
@@ -36,7 +36,7 @@ class Watched:
         self.reported.append((self.loop.time(), nodes))
 
 
-async def test_the_time_to_live_grows_with_the_cluster_and_is_spread_over_its_double() -> None:
+async def test_ttl_grows_with_the_cluster_and_has_up_to_2x_jitter() -> None:
     few = Watched().beats
     assert all(10.0 <= few.reset(f"n{number}") <= 20.0 for number in range(100))
     many = Watched().beats
@@ -47,14 +47,14 @@ async def test_the_time_to_live_grows_with_the_cluster_and_is_spread_over_its_do
     assert 190.0 < max(ttls) <= 200.0
 
 
-async def test_a_node_that_is_heard_again_is_counted_once() -> None:
+async def test_repeated_heartbeats_count_a_node_once() -> None:
     beats = Watched(heartbeats_per_second=1.0, heartbeat_min_ttl_s=0.0).beats
     ttls = [beats.reset("only") for _ in range(50)]
     assert len(beats) == 1
     assert all(1.0 <= ttl <= 2.0 for ttl in ttls)
 
 
-async def test_a_node_is_reported_once_after_its_time_and_the_grace() -> None:
+async def test_node_expires_once_after_its_ttl_and_grace_period() -> None:
     world = Watched(heartbeat_grace_s=5.0)
     async with asyncio.TaskGroup() as group:
         task = group.create_task(world.beats.run())
@@ -95,13 +95,13 @@ async def test_heartbeats_keep_a_node_alive_and_a_forgotten_one_is_never_reporte
     assert len(world.beats) == 1
 
 
-async def test_a_new_leader_gives_every_node_the_failover_time_until_it_is_heard() -> None:
+async def test_new_leader_uses_the_failover_ttl_until_the_first_heartbeat() -> None:
     world = Watched(heartbeat_failover_ttl_s=300.0)
     world.beats.restore(["a", "b"])
     async with asyncio.TaskGroup() as group:
         task = group.create_task(world.beats.run())
         await asyncio.sleep(250.0)
-        # One is heard, and is back to the usual time, which is over sooner.
+        # A heartbeat returns one node to the normal, shorter TTL.
         ttl = world.beats.reset("a")
         await asyncio.sleep(200.0)
         task.cancel()
@@ -179,7 +179,7 @@ def test_throttling_needs_a_share_of_a_large_cluster_or_most_of_a_small_one(
     assert is_slow(EvictionPace(), silent=silent, nodes=nodes) is slow
 
 
-async def test_of_many_nodes_that_fall_silent_at_once_those_that_return_keep_their_work() -> None:
+async def test_nodes_that_return_from_a_mass_outage_keep_their_work() -> None:
     pace = EvictionPace(min_nodes=10, interval_s=5.0)
     async with running(**SHORT, eviction_pace=pace) as world:
         fleet = [await world.node(f"n{number}") for number in range(12)]
@@ -196,7 +196,7 @@ async def test_of_many_nodes_that_fall_silent_at_once_those_that_return_keep_the
                     await node.heartbeat()
                 await asyncio.sleep(1.0)
 
-        # Silent for long enough that all would be down, and two are.
+        # Every TTL has expired, but only two nodes are marked down.
         await beat(others, 18)
         down = [node for node in cut if node_of(world, node.id).status == "down"]
         assert 1 <= len(down) <= 3
@@ -210,7 +210,7 @@ async def test_of_many_nodes_that_fall_silent_at_once_those_that_return_keep_the
         lost = {node.id for node in down}
         kept = {a.id for a in world.state.allocs() if a.desired_status == "run"}
         assert {i for i, node_id in before.items() if node_id not in lost} <= kept
-        # One that falls silent alone is marked at once, as ever.
+        # A single silent node is still marked down immediately.
         await beat(fleet[1:], 8)
         assert node_of(world, fleet[0].id).status == "down"
 
@@ -230,7 +230,7 @@ async def test_a_node_that_comes_back_is_ready_again_and_its_system_jobs_are_pla
         assert len(node.wanted()) == 1
 
 
-async def test_an_agent_that_leaves_is_down_at_once_and_not_reported_later() -> None:
+async def test_an_agent_that_leaves_is_down_immediately_and_not_reported_later() -> None:
     async with running(**SHORT) as world:
         node = await world.node()
         reply = await node.heartbeat("down")
@@ -241,7 +241,7 @@ async def test_an_agent_that_leaves_is_down_at_once_and_not_reported_later() -> 
         assert node_of(world, node.id).events == events
 
 
-async def test_after_an_election_nodes_have_the_failover_time_to_be_heard() -> None:
+async def test_nodes_get_the_failover_ttl_after_an_election() -> None:
     async with running(3, **SHORT) as world:
         node = await world.node()
         await world.caught_up()

@@ -1,4 +1,4 @@
-"""A server whose event loop stood still blames neither the nodes nor the leader for it."""
+"""A server does not mistake its own event loop stall for a node or leader failure."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ def stall(seconds: float) -> None:
     loop._jump.now += seconds
 
 
-async def test_time_does_not_pass_on_a_loop_clock_while_the_loop_stands_still() -> None:
+async def test_loop_clock_pauses_during_a_stall() -> None:
     real = SimClock(asyncio.get_running_loop())
     clock = LoopClock(real)
     async with asyncio.TaskGroup() as tasks:

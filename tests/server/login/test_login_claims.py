@@ -1,4 +1,4 @@
-"""Claims to names, and selectors over them, against a second reading of the same rules."""
+"""Claim mappings and selectors, compared with an independent implementation."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def as_text(value: Any) -> str:
     claims=st.dictionaries(NAMES, SCALARS),
     groups=st.dictionaries(NAMES, SCALARS | st.lists(SCALARS)),
 )
-def test_every_claim_that_is_there_gets_its_name_and_no_other(
+def test_exactly_the_present_claims_are_mapped(
     claims: dict[str, Any], groups: dict[str, Any]
 ) -> None:
     raw = {**claims, "in": {"groups/all": groups}}
@@ -46,7 +46,7 @@ def test_every_claim_that_is_there_gets_its_name_and_no_other(
 
 
 def expressions() -> st.SearchStrategy[tuple[str, Any]]:
-    """A selector, and a function of (values, lists) that says what it must give."""
+    """Generate a selector and a function of (values, lists) that returns its expected result."""
 
     def compare(name: str, text: str, form: str) -> tuple[str, Any]:
         quoted = f'"{text}"'
@@ -82,7 +82,7 @@ def expressions() -> st.SearchStrategy[tuple[str, Any]]:
     values=st.dictionaries(NAMES, TEXTS),
     lists=st.dictionaries(NAMES, st.lists(TEXTS)),
 )
-def test_a_selector_is_true_of_exactly_the_claims_that_it_describes(
+def test_selector_matches_exactly_the_described_claims(
     expression: tuple[str, Any], values: dict[str, str], lists: dict[str, list[str]]
 ) -> None:
     text, expected = expression
@@ -90,12 +90,12 @@ def test_a_selector_is_true_of_exactly_the_claims_that_it_describes(
     assert selector_error(text) == ""
 
 
-def test_a_selector_that_cannot_be_read_matches_nobody() -> None:
+def test_invalid_selector_matches_nothing() -> None:
     assert not matches("value.a ==", Claims({"a": ""}))
     assert not matches('other.a != "x"', Claims({"a": ""}))
 
 
-def test_what_the_provider_says_of_a_user_cannot_change_who_it_is() -> None:
+def test_user_info_cannot_change_the_users_identity() -> None:
     signed = {"iss": "idp", "sub": "alice", "team": "a"}
     said = {"iss": "evil", "sub": "root", "team": "b", "email": "a@b"}
     assert with_user_info(signed, said) == {
@@ -106,7 +106,7 @@ def test_what_the_provider_says_of_a_user_cannot_change_who_it_is() -> None:
     }
 
 
-def test_names_are_replaced_once_and_unknown_ones_refused() -> None:
+def test_names_are_replaced_once_and_unknown_ones_rejected() -> None:
     values = {"value.a": "${value.b}", "value.b": "x"}
     assert interpolate("${value.a}-${ value.b }-$${value.a}", values) == "${value.b}-x-${value.a}"
     with pytest.raises(InvalidRequestError, match=r"available values: value\.a, value\.b"):

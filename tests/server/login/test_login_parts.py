@@ -1,4 +1,4 @@
-"""Parts of a login by OIDC: where it may return to, and how the cluster proves itself."""
+"""OIDC redirect URIs and client authentication."""
 
 from __future__ import annotations
 
@@ -49,9 +49,7 @@ ALLOWED = ["http://localhost:4649/oidc/callback", "https://nomad.example/ui/sett
         ("", False),
     ],
 )
-def test_a_login_returns_only_to_an_allowed_place_on_loopback_at_any_port(
-    uri: str, allowed: bool
-) -> None:
+def test_redirect_uri_must_be_allowed_but_loopback_ports_may_vary(uri: str, allowed: bool) -> None:
     assert redirect_allowed(uri, ALLOWED) is allowed
 
 
@@ -59,7 +57,7 @@ def proof(config: AuthMethodConfig, provider: Discovery = PROVIDER) -> Proof:
     return prove_client(config, provider, root_key=None, now_ns=10**18, token_id="t1")
 
 
-def test_a_secret_goes_where_the_provider_wants_it() -> None:
+def test_client_secret_is_sent_as_the_provider_requires() -> None:
     config = AuthMethodConfig(oidc_client_id="a b", oidc_client_secret="c:d")
     (value,) = proof(config).headers.values()
     assert base64.b64decode(value.removeprefix("Basic ")) == b"a%20b:c%3Ad"
@@ -105,7 +103,7 @@ def test_an_assertion_names_its_key_by_the_certificate(tmp_path: Path) -> None:
         proof(config)
 
 
-def test_an_assertion_that_cannot_be_signed_is_refused_at_once() -> None:
+def test_an_assertion_that_cannot_be_signed_is_rejected_immediately() -> None:
     def faults(**fields: object) -> str:
         config = AuthMethodConfig(
             oidc_discovery_url="https://idp.example",

@@ -1,4 +1,4 @@
-"""Logins by JWT: what a token is given for, and each reason that it is not."""
+"""JWT logins: when a token is issued, and each reason for rejection."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ CI = AuthMethod(name="ci", type="JWT", token_locality="local", max_token_ttl=HOU
 
 
 class Cluster:
-    """A cluster with a manager's token, a policy and a role."""
+    """A cluster with a management token, a policy and a role."""
 
     def __init__(self, world: World) -> None:
         self.world = world
@@ -99,7 +99,7 @@ async def cluster(servers: int = 1) -> AsyncIterator[Cluster]:
         yield made
 
 
-async def test_a_login_gets_what_its_rules_give() -> None:
+async def test_login_gets_the_grants_of_its_binding_rules() -> None:
     async with cluster() as c:
         await c.method()
         await c.rule(selector='value.user == "alice"', bind_name="deploy")
@@ -123,7 +123,7 @@ async def test_a_login_gets_what_its_rules_give() -> None:
         )
 
 
-async def test_the_name_and_the_locality_of_a_token_are_those_of_the_method() -> None:
+async def test_token_name_and_locality_come_from_the_auth_method() -> None:
     async with cluster() as c:
         changed = {
             "token_locality": "global",
@@ -135,7 +135,7 @@ async def test_the_name_and_the_locality_of_a_token_are_those_of_the_method() ->
         assert (token["Name"], token["Global"]) == ("alice by ci", True)
 
 
-async def test_a_token_lives_no_longer_than_the_servers_permit_now() -> None:
+async def test_token_ttl_is_capped_by_the_current_server_limit() -> None:
     async with cluster() as c:
         await c.core.propose(
             commands.ACLAuthMethodUpsert(methods=[_with(CI, max_token_ttl=HOUR * 90)])
@@ -144,7 +144,7 @@ async def test_a_token_lives_no_longer_than_the_servers_permit_now() -> None:
         assert (await c.log_in())["ExpirationTTL"] == "24h0m0s"
 
 
-async def test_who_matches_no_rule_gets_nothing() -> None:
+async def test_login_without_a_matching_rule_gets_nothing() -> None:
     async with cluster() as c:
         await c.method()
         with pytest.raises(InvalidRequestError, match="no role or policy bindings matched"):
@@ -176,9 +176,7 @@ async def test_who_matches_no_rule_gets_nothing() -> None:
         ({"sub": {"name": "alice"}}, "error converting claim 'sub'"),
     ],
 )
-async def test_a_token_that_is_not_for_here_and_now_is_refused(
-    claims: dict[str, Any], said: str
-) -> None:
+async def test_jwt_with_invalid_claims_is_rejected(claims: dict[str, Any], said: str) -> None:
     async with cluster() as c:
         await c.method()
         await c.rule(bind_name="deploy")
@@ -186,7 +184,7 @@ async def test_a_token_that_is_not_for_here_and_now_is_refused(
             await c.log_in(**claims)
 
 
-async def test_leeways_are_for_clocks_that_differ() -> None:
+async def test_leeways_tolerate_clock_skew() -> None:
     async with cluster() as c:
         await c.method()
         await c.rule(bind_name="deploy")
@@ -197,12 +195,12 @@ async def test_leeways_are_for_clocks_that_differ() -> None:
             await c.log_in(iat=c.now_s - 90, exp=c.now_s - 30)
 
 
-async def test_only_a_private_key_of_the_method_signs() -> None:
+async def test_only_the_methods_private_keys_are_accepted() -> None:
     async with cluster() as c:
         await c.method()
         await c.rule(bind_name="deploy")
         claims = {"iss": ISSUER, "aud": "nomad", "sub": "alice", "exp": c.now_s + 300}
-        # The public key as the secret of an HMAC; PyJWT refuses to make this one, so it is made by hand.
+        # Use the public key as an HMAC secret. PyJWT rejects this, so build the token manually.
         forged = jwt.encode(claims, SIGNER.pem.replace("-----", "") * 2, algorithm="HS256")
         for token, said in (
             (forged, "signed with 'HS256'"),
@@ -325,7 +323,7 @@ async def test_keys_are_found_by_discovery() -> None:
         assert web.asked == [where, KEYS_URL]
 
 
-async def test_a_login_sent_again_gives_the_same_token_and_to_nobody_else() -> None:
+async def test_retried_login_returns_the_same_token_only_to_the_same_caller() -> None:
     async with cluster(servers=3) as c:
         await c.method()
         await c.rule(bind_name="deploy")
@@ -336,7 +334,7 @@ async def test_a_login_sent_again_gives_the_same_token_and_to_nobody_else() -> N
         assert other["SecretID"] != first["SecretID"]
 
 
-async def test_the_api_shows_no_secret_and_a_redacted_one_stays() -> None:
+async def test_api_redacts_secrets_and_updates_preserve_them() -> None:
     sso = AuthMethod(
         name="sso",
         type="OIDC",
@@ -372,7 +370,7 @@ async def test_the_api_shows_no_secret_and_a_redacted_one_stays() -> None:
             )
 
 
-async def test_what_cannot_work_is_refused_with_all_its_faults() -> None:
+async def test_invalid_configuration_is_rejected_with_all_errors() -> None:
     async with cluster() as c:
         with pytest.raises(InvalidRequestError) as caught:
             await c.method(
@@ -429,7 +427,7 @@ async def test_a_rule_is_changed_in_place_and_keeps_its_method() -> None:
             await c.read(logins.GET_RULE, made["ID"])
 
 
-async def test_without_access_control_nothing_of_this_is_there() -> None:
+async def test_logins_are_unavailable_without_acls() -> None:
     async with running() as world:
         for method in vars(logins).values():
             kind = getattr(method, "request", None)

@@ -1,4 +1,4 @@
-"""The sources of scaling policies: what they read, and what they make of answers that are none."""
+"""Metric sources for scaling policies, including their handling of malformed responses."""
 
 from __future__ import annotations
 
@@ -58,14 +58,12 @@ SECOND = 1_000_000_000
         ("url", "value", "is not one of"),
     ],
 )
-def test_a_query_that_nobody_understands_says_what_there_is(
-    driver: str, query: str, fault: str
-) -> None:
+def test_unknown_query_lists_the_valid_ones(driver: str, query: str, fault: str) -> None:
     with pytest.raises(ValueError, match=fault):
         read_query(driver, query)
 
 
-def test_operations_say_what_of_all_allocations_counts() -> None:
+def test_operations_aggregate_across_allocations() -> None:
     def value(operation: str) -> float:
         query = read_query("nomad-apm", f"{operation}_cpu")
         return over_allocations(query, [1.0, 2.0, 6.0], 6).points[0]
@@ -77,7 +75,7 @@ def test_operations_say_what_of_all_allocations_counts() -> None:
     assert per_allocation(requests, 12.0, 0) == Measurement(points=(12.0,))
 
 
-def test_what_an_allocation_uses_is_compared_with_what_it_was_given() -> None:
+def test_usage_is_relative_to_allocated_resources() -> None:
     task = AllocatedTaskResources(
         cpu=AllocatedCpuResources(cpu_shares=500), memory=AllocatedMemoryResources(memory_mb=64)
     )
@@ -92,7 +90,7 @@ def test_what_an_allocation_uses_is_compared_with_what_it_was_given() -> None:
     assert nothing == [0, 0, 0, 0]
 
 
-def test_files_that_a_container_has_read_are_no_load() -> None:
+def test_page_cache_is_not_load() -> None:
     memory = MemoryStats(rss=10, cache=80, usage=92)
     found = AllocResourceUsage(resource_usage=ResourceUsage(memory_stats=memory))
     assert value_of(found, Allocation(), "memory") == 12
@@ -102,7 +100,7 @@ def prometheus(kind: str, result: Any) -> Any:
     return {"status": "success", "data": {"resultType": kind, "result": result}}
 
 
-def test_the_answers_of_prometheus_are_points() -> None:
+def test_prometheus_responses_become_points() -> None:
     assert points_of(prometheus("scalar", [1, "4.5"]), "p") == (4.5,)
     assert points_of(prometheus("vector", [{"value": [1, "4"]}]), "p") == (4,)
     series = {"values": [[1, "1"], [2, "NaN"], [3, "+Inf"], [4, "7"]]}
@@ -116,7 +114,7 @@ def test_the_answers_of_prometheus_are_points() -> None:
         points_of({"status": "error", "error": "parse error\n at char 3"}, "p")
 
 
-def test_no_answer_breaks_a_source() -> None:
+def test_no_response_crashes_a_source() -> None:
     chance = random.Random(3)
     words = ["status", "success", "data", "result", "resultType", "matrix", "vector", "values", "1"]
 
@@ -142,7 +140,7 @@ def test_no_answer_breaks_a_source() -> None:
 
 
 class Site:
-    """Stands for the web."""
+    """A fake HTTP source."""
 
     def __init__(self, body: Any, status: int = 200) -> None:
         self.reply = WebReply(status, msgspec.json.encode(body))
@@ -162,14 +160,14 @@ async def document(site: Site, query: str) -> Measurement:
     return await source(GROUP, one, read_query("url", query))
 
 
-async def test_a_document_has_a_number_or_names_its_place() -> None:
+async def test_document_is_a_number_or_has_one_at_a_path() -> None:
     assert (await document(Site(7), "sum_value")).points == (7,)
     site = Site({"mail": [{"depth": "12"}]})
     assert (await document(site, "sum_value/mail.0.depth")).points == (12,)
     for path in ("mail.1.depth", "mail.x", "mail.0", "mail.0.depth.z", "mail.99999999999999999999"):
         with pytest.raises(DefiniteError, match="the response"):
             await document(site, f"sum_value/{path}")
-    # Whatever a query says, the address is the operator's.
+    # A query cannot change the address that the operator configured.
     with pytest.raises(DefiniteError):
         await document(site, "sum_value/http://elsewhere/../x?y")
     assert set(site.asked) == {"http://q/depth"}
@@ -177,7 +175,7 @@ async def test_a_document_has_a_number_or_names_its_place() -> None:
         await document(Site(1, status=302), "sum_value")
 
 
-async def test_a_query_cannot_leave_its_parameter() -> None:
+async def test_query_cannot_escape_its_parameter() -> None:
     site = Site(prometheus("scalar", [1, "2"]))
     settings = ApmSettings(driver="prometheus", address="http://p:9090/x/")
     source = PrometheusQuery(settings, site, SystemClock())
@@ -194,7 +192,7 @@ async def dispatch(world: World) -> None:
     await world.call(jobs.DISPATCH, JobDispatch(job_id="etl"))
 
 
-async def test_workers_follow_the_dispatched_jobs_that_wait() -> None:
+async def test_workers_scale_with_pending_dispatches() -> None:
     async with running() as world:
         await world.register(job("etl", Type="batch", Update=None, ParameterizedJob={}))
         for _ in range(3):
@@ -215,7 +213,7 @@ async def test_workers_follow_the_dispatched_jobs_that_wait() -> None:
         ("avg_memory", (60, 1), Measurement(points=(1000.0,), of=2)),
     ],
 )
-async def test_the_cpu_that_new_allocations_use_to_start_is_not_measured(query, ages_s, expected):
+async def test_startup_cpu_is_not_measured(query, ages_s, expected):
     now_ns = 1_800_000_000 * 10**9
 
     class Nodes:

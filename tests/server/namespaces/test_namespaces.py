@@ -1,4 +1,4 @@
-"""Namespaces through the rpc: who may be made, what the rules of one refuse, and that all kinds of objects live in each."""
+"""Namespace RPCs: validation, namespace rules and object scoping."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ async def refusal(world: World, spec: dict[str, Any]) -> str:
     return caught.value.message.removeprefix("1 error occurred:\n\t* ").strip()
 
 
-async def test_jobs_and_variables_of_one_name_live_in_each_namespace() -> None:
+async def test_job_and_variable_names_are_scoped_by_namespace() -> None:
     async with running() as world:
         node = await world.node()
         await make(world)
@@ -63,12 +63,12 @@ async def test_jobs_and_variables_of_one_name_live_in_each_namespace() -> None:
         assert len(node.wanted()) == 1
 
 
-async def test_a_job_in_a_namespace_that_is_not_there_is_refused() -> None:
+async def test_job_in_a_missing_namespace_is_rejected() -> None:
     async with running() as world:
         assert await refusal(world, job()) == 'job "web" is in nonexistent namespace "team"'
 
 
-async def test_drivers_and_network_modes_are_refused_at_registration_plan_and_revert() -> None:
+async def test_drivers_and_network_modes_are_rejected_at_registration_plan_and_revert() -> None:
     async with running() as world:
         await make(world)
         await world.register(job(), namespace="team")
@@ -102,7 +102,7 @@ async def test_disabling_exec_disables_the_drivers_built_on_it(driver: str) -> N
         )
 
 
-async def test_jobs_go_to_the_namespaces_own_node_pool_and_to_no_forbidden_one() -> None:
+async def test_jobs_use_the_namespaces_default_pool_and_never_a_denied_one() -> None:
     async with running() as world:
         for name in ("gpu-1", "cpu"):
             await world.call(node_pools.UPSERT, NodePoolWrite(pool=NodePool(name=name)))
@@ -148,7 +148,7 @@ def test_a_pool_is_allowed_by_its_name_or_a_pattern(
         ),
     ],
 )
-async def test_a_faulty_namespace_is_refused_with_its_fault(
+async def test_invalid_namespace_is_rejected_with_a_reason(
     fields: dict[str, Any], fault: str
 ) -> None:
     async with running() as world:

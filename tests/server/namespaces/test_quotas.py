@@ -1,4 +1,4 @@
-"""Quotas through the rpc: what is refused, what is told of their use, and that whoever waits for one is woken."""
+"""Quota RPCs: validation, usage reports and unblocking."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def live(node: FakeNode) -> list[tuple[str, str]]:
     return sorted((alloc.namespace, alloc.name) for alloc in node.wanted())
 
 
-async def test_two_plans_at_one_time_do_not_exceed_a_quota() -> None:
+async def test_concurrent_plans_do_not_exceed_a_quota() -> None:
     async with running(schedulers=0) as world:
         await limit(world, cpu=150)
         one, two = await world.node("n0"), await world.node("n1")
@@ -72,7 +72,7 @@ async def test_two_plans_at_one_time_do_not_exceed_a_quota() -> None:
         assert world.state.use_of_quota("small")["cpu"] == 100
 
 
-async def test_who_waits_for_a_quota_is_placed_when_others_end_or_it_grows() -> None:
+async def test_blocked_job_is_placed_when_quota_is_freed_or_raised() -> None:
     async with running() as world:
         node = await world.node()
         await limit(world, cpu=100)
@@ -94,7 +94,7 @@ async def test_who_waits_for_a_quota_is_placed_when_others_end_or_it_grows() -> 
         await world.until(lambda: len(live(node)) == 3, "all to be placed")
 
 
-async def test_what_is_used_is_told_by_the_hash_of_the_limit() -> None:
+async def test_usage_is_keyed_by_the_limit_hash() -> None:
     async with running() as world:
         node = await world.node()
         storage = QuotaStorage(variables_mb=2)
@@ -122,7 +122,7 @@ async def test_what_is_used_is_told_by_the_hash_of_the_limit() -> None:
         ]
 
 
-async def test_plan_and_explain_say_which_quota_stands_in_the_way_and_what_helps() -> None:
+async def test_plan_and_explain_name_the_blocking_quota_and_a_fix() -> None:
     async with running() as world:
         await world.node()
         await limit(world, cpu=150)
@@ -140,7 +140,7 @@ async def test_plan_and_explain_say_which_quota_stands_in_the_way_and_what_helps
         assert "namespaces that share quota small" in group["Suggestions"][0]
 
 
-async def test_a_volume_that_is_too_large_for_the_quota_is_made_nowhere() -> None:
+async def test_volume_over_the_quota_is_not_created() -> None:
     async with running() as world:
         await limit(world, storage=QuotaStorage(host_volumes_mb=10))
         node = await world.node(attributes={"plugins.host_volume.mkdir.version": "1"})
@@ -176,7 +176,7 @@ async def test_a_volume_that_is_too_large_for_the_quota_is_made_nowhere() -> Non
         ({"limits": spec(devices=[RequestedDevice(name="a", share=5)]).limits}, "only a count"),
     ],
 )
-def test_a_faulty_quota_is_refused_with_its_fault(changes: dict[str, Any], fault: str) -> None:
+def test_invalid_quota_is_rejected_with_a_reason(changes: dict[str, Any], fault: str) -> None:
     assert errors_of(spec(), "global") == []
     (found,) = errors_of(msgspec.structs.replace(spec(), **changes), "global")
     assert fault in found
@@ -189,7 +189,7 @@ async def test_an_unknown_quota_is_not_found() -> None:
                 await world.get(method, "none")
 
 
-async def test_quotas_and_namespaces_are_written_only_by_who_may() -> None:
+async def test_writing_quotas_and_namespaces_requires_permission() -> None:
     async with managed() as operator:
         write = QuotaWrite(quota=spec(cpu=1))
         space = NamespaceWrite(namespace=Namespace(name="team", quota="small"))
@@ -219,7 +219,7 @@ async def test_quotas_and_namespaces_are_written_only_by_who_may() -> None:
                 await operator.world.call(method, asked)
 
 
-async def test_of_many_that_wait_for_a_quota_only_those_are_woken_that_fit() -> None:
+async def test_only_jobs_that_fit_the_quota_are_unblocked() -> None:
     async with running() as world:
         node = await world.node()
         await limit(world, cpu=100)
@@ -237,13 +237,13 @@ async def test_of_many_that_wait_for_a_quota_only_those_are_woken_that_fit() -> 
             assert len(decided) == 1
 
 
-async def test_room_that_the_first_in_line_cannot_use_goes_to_the_next() -> None:
+async def test_unused_quota_passes_to_the_next_blocked_job() -> None:
     async with running() as world:
         node = await world.node()
         await limit(world, allocations=1)
         await world.register(job("first"), namespace="team")
         await world.until(lambda: len(live(node)) == 1)
-        # It fits into the quota and on no node; the servers learn that only by trying.
+        # It fits the quota but no node, which the servers only learn by trying.
         await world.register(job("large", cpu=100_000, Priority=90), namespace="team")
         await world.register(job("small"), namespace="twin")
         await world.settled()
@@ -251,7 +251,7 @@ async def test_room_that_the_first_in_line_cannot_use_goes_to_the_next() -> None
         await world.until(lambda: live(node) == [("twin", "small.group[0]")], "the next one")
 
 
-async def test_a_new_leader_wakes_whom_the_former_one_had_woken() -> None:
+async def test_new_leader_unblocks_the_same_evaluations() -> None:
     async with running(schedulers=0) as world:
         await limit(world, cpu=100)
         node = await world.node()

@@ -235,7 +235,7 @@ async def test_check_names_the_step_that_blocks_a_path():
         assert last_step("db:5432") == ("route", False)
 
 
-async def test_check_tells_a_caller_nothing_about_a_namespace_that_it_cannot_read():
+async def test_check_reports_a_caller_nothing_about_a_namespace_that_it_cannot_read():
     async with two_clients() as (world, first, second):
         await first.start("web", "10.160.0.2")
         secret = await second.start("secret", "10.160.1.2", "other")

@@ -1,4 +1,4 @@
-"""`strict_network_policy` judges the network that a task gets, and extends `isolate` to mapped ports and the proxy."""
+"""`strict_network_policy` validates a task's effective network, and extends `isolate` to mapped ports and the proxy."""
 
 import asyncio
 

@@ -109,7 +109,7 @@ async def test_a_key_rotation_waits_for_a_peer_that_is_down():
         assert [row.endpoint for row in update.subnets] == [with_key(3)]
 
 
-async def test_a_node_that_saw_another_history_is_answered_at_once():
+async def test_a_node_that_saw_another_history_is_answered_immediately():
     async with running(cluster_network=TWO_SUBNETS) as world:
         node = await world.node()
         request = calls.NetworkChangesRequest(
@@ -156,5 +156,5 @@ def work_for_one_join(count, monkeypatch):
     return len(reads), len(update.subnets), len(batch.ip + batch.bridge + batch.nft + batch.wg)
 
 
-def test_a_join_costs_each_of_5000_nodes_what_it_costs_each_of_5(monkeypatch):
+def test_per_node_join_cost_is_the_same_for_5_and_5000_nodes(monkeypatch):
     assert work_for_one_join(5000, monkeypatch) == work_for_one_join(5, monkeypatch) == (2, 1, 2)

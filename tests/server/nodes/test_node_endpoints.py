@@ -1,4 +1,4 @@
-"""What agents and operators may do to nodes, and what a node may say of allocations."""
+"""Node endpoints for agents and operators, including allocation updates."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ async def test_a_full_node_takes_no_new_work_and_keeps_what_it_has() -> None:
         assert (found.events or [])[-1].message.endswith(
             "not accepting new allocations: disk at least 95% full"
         )
-        # An operator's word is one of its own, and is still there when the pressure has passed.
+        # The operator's setting is independent, and remains after the pressure ends.
         eligible = calls.NodeEligibilityWrite(node_id=node.id, eligibility="eligible")
         await world.call(nodes.ELIGIBILITY, eligible)
         await world.settled()
@@ -88,7 +88,7 @@ async def test_the_first_registration_binds_the_secret() -> None:
 
 
 @pytest.mark.parametrize("missing", ["id", "secret_id", "name", "datacenter"])
-async def test_a_node_that_does_not_say_who_it_is_is_refused(missing: str) -> None:
+async def test_node_without_an_identity_is_rejected(missing: str) -> None:
     async with running() as world:
         node = await world.node()
         bad = msgspec.structs.replace(node.node, **{missing: ""})
@@ -96,7 +96,7 @@ async def test_a_node_that_does_not_say_who_it_is_is_refused(missing: str) -> No
             await world.call(nodes.REGISTER, calls.NodeRegister(node=bad))
 
 
-async def test_a_node_of_another_region_or_an_unknown_pool_is_told_what_to_do() -> None:
+async def test_wrong_region_or_unknown_pool_error_has_instructions() -> None:
     async with running() as world:
         node = await world.node()
         with pytest.raises(InvalidRequestError, match='node is in region "mars"'):
@@ -139,12 +139,12 @@ async def test_a_ready_node_gets_the_system_jobs_that_may_run_there_and_no_other
         assert len(reply.eval_ids) == 1
         await world.settled()
         assert [a.job_id for a in node.wanted()] == ["all"]
-        # Saying it again is no news.
+        # Repeating the update changes nothing.
         assert (await node.register()).eval_ids == []
         assert (await node.heartbeat()).eval_ids == []
 
 
-async def test_a_changed_class_of_node_is_new_capacity() -> None:
+async def test_node_class_change_counts_as_new_capacity() -> None:
     async with running() as world:
         node = await world.node()
         constraint = {"LTarget": "${meta.disk}", "RTarget": "fast", "Operand": "="}
@@ -220,7 +220,7 @@ async def test_a_draining_node_cannot_be_made_eligible() -> None:
 
 
 @pytest.mark.parametrize("deadline", [0, -1])
-async def test_a_drain_without_a_deadline_and_a_forced_one_have_no_moment(deadline: int) -> None:
+async def test_unlimited_and_forced_drains_have_no_deadline_time(deadline: int) -> None:
     async with running() as world:
         node = await world.node()
         await world.register(job("work", Type="batch", Update=None))
@@ -241,7 +241,7 @@ async def test_a_drain_without_a_deadline_and_a_forced_one_have_no_moment(deadli
         (nodes.PURGE, calls.Write(id="0" * 36)),
     ],
 )
-async def test_an_unknown_node_is_not_found_and_half_an_id_is_an_error(
+async def test_unknown_node_is_not_found_and_a_partial_id_is_an_error(
     method: Method[Any, Any], request_: Any
 ) -> None:
     field = "id" if isinstance(request_, calls.Write) else "node_id"
@@ -252,7 +252,7 @@ async def test_an_unknown_node_is_not_found_and_half_an_id_is_an_error(
             await world.call(method, msgspec.structs.replace(request_, **{field: "abc"}))
 
 
-async def test_a_word_that_is_no_eligibility_is_refused() -> None:
+async def test_invalid_eligibility_is_rejected() -> None:
     async with running() as world:
         node = await world.node()
         with pytest.raises(ValidationError, match='invalid scheduling eligibility "maybe"'):
@@ -276,7 +276,7 @@ async def test_a_purged_node_is_forgotten_and_its_work_moves() -> None:
         await one.register()
 
 
-async def test_evaluating_a_node_looks_at_all_that_touches_it() -> None:
+async def test_node_evaluation_covers_all_affected_jobs() -> None:
     async with running() as world:
         node = await world.node()
         await world.register(job("web"))
@@ -289,10 +289,10 @@ async def test_evaluating_a_node_looks_at_all_that_touches_it() -> None:
         assert answer["NumNodes"] == 1
 
 
-# -- what a node says of allocations ------------------------------------------------------------------------------
+# -- allocation updates --
 
 
-async def test_a_node_cannot_speak_of_what_another_one_runs() -> None:
+async def test_node_cannot_update_another_nodes_allocations() -> None:
     async with running() as world:
         one = await world.node("n0")
         await world.register(job())
@@ -311,7 +311,7 @@ async def test_a_node_cannot_speak_of_what_another_one_runs() -> None:
             await world.call(nodes.UPDATE_ALLOCS, request)
 
 
-async def test_a_node_is_given_its_own_allocations_only_and_only_to_its_secret() -> None:
+async def test_node_gets_only_its_own_allocations_and_needs_its_secret() -> None:
     async with running() as world:
         one = await world.node("n0")
         await world.register(job())
@@ -333,7 +333,7 @@ async def test_a_node_is_given_its_own_allocations_only_and_only_to_its_secret()
             )
 
 
-async def test_what_a_client_may_not_say_is_not_heard() -> None:
+async def test_client_cannot_set_server_owned_fields() -> None:
     async with running() as world:
         node = await world.node()
         await world.register(job())
@@ -355,11 +355,11 @@ async def test_what_a_client_may_not_say_is_not_heard() -> None:
         assert found is not None
         assert (found.desired_status, found.job_id, found.namespace) == ("run", "web", "default")
         assert found.client_status == "running"
-        # The agent's own report does not look like news from the servers to it.
+        # The agent's own report must not look like a server update to it.
         assert found.alloc_modify_index == alloc.alloc_modify_index
 
 
-async def test_a_failure_has_its_job_looked_at_once_and_an_end_does_not() -> None:
+async def test_failure_triggers_one_evaluation_and_completion_does_not() -> None:
     async with running() as world:
         node = await world.node()
         await world.register(job(count=3))
@@ -378,8 +378,8 @@ async def test_a_failure_has_its_job_looked_at_once_and_an_end_does_not() -> Non
 
 
 @pytest.mark.parametrize("kind", ["service", "system"])
-async def test_what_is_to_run_and_has_ended_without_an_error_is_replaced(kind: str) -> None:
-    """Servers hear this when their state was restored to a time before the allocation was stopped."""
+async def test_completed_allocation_that_should_be_running_is_replaced(kind: str) -> None:
+    """This happens after restoring a snapshot from before the allocation was stopped."""
     async with running() as world:
         node = await world.node()
         await world.register(job(Type=kind, Update=None))
@@ -391,7 +391,7 @@ async def test_what_is_to_run_and_has_ended_without_an_error_is_replaced(kind: s
         assert [a.client_status for a in node.wanted() if a.id != first.id] == ["pending"]
 
 
-async def test_a_node_hears_at_once_that_one_of_its_allocations_was_removed() -> None:
+async def test_node_is_notified_immediately_of_a_removed_allocation() -> None:
     async with running() as world:
         node = await world.node()
         for name in ("gone", "kept"):
@@ -417,16 +417,16 @@ async def test_a_node_hears_at_once_that_one_of_its_allocations_was_removed() ->
         after = await ask(before.index, 2)
         assert gone.id not in after.allocs
         assert asyncio.get_running_loop().time() - started < 1
-        # From then on it sleeps until something changes, and does not take the state for one that went back.
+        # It then blocks until a change, and does not mistake this for a state rollback.
         again = await ask(after.index, 1)
         assert (again.index, len(again.allocs)) == (after.index, 1)
         assert asyncio.get_running_loop().time() - started > 5
 
 
-# -- evaluations made for a node ----------------------------------------------------------------------------------
+# -- node evaluations --
 
 
-async def test_a_job_with_several_allocations_on_a_node_is_looked_at_once() -> None:
+async def test_job_with_several_allocations_on_a_node_is_evaluated_once() -> None:
     async with running() as world:
         node = await world.node()
         await world.register(job(count=3))

@@ -1,4 +1,4 @@
-"""How much the cluster has, and how much of it is taken."""
+"""Total and allocated cluster capacity."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from nomadpy.server.operator_api.cluster_capacity import cluster_capacity
 from tests.support.scheduler.scheduling_world import make_node
 
 
-def test_only_nodes_that_are_ready_have_room() -> None:
+def test_only_nodes_that_are_ready_have_capacity() -> None:
     nodes = [
         make_node("a", cpu=4000, memory=8000),
         make_node("b", cpu=2000, memory=4000, drain_strategy=DrainStrategy()),

@@ -1,4 +1,4 @@
-"""The log of a server, asked for at any other."""
+"""Streaming one server's log through another."""
 
 from __future__ import annotations
 

@@ -31,7 +31,7 @@ async def set_scheduler(world: World, cas: int | None = None, **fields: Any) -> 
     return body(await world.call(operator.SET_SCHEDULER_CONFIGURATION, request))
 
 
-async def test_scheduler_settings_are_stored_and_told() -> None:
+async def test_scheduler_config_round_trips() -> None:
     async with running() as world:
         shown = await world.get(operator.SCHEDULER_CONFIGURATION)
         assert shown["SchedulerConfig"]["SchedulerAlgorithm"] == "binpack"
@@ -46,7 +46,7 @@ async def test_scheduler_settings_are_stored_and_told() -> None:
             await set_scheduler(world, scheduler_algorithm="fastest")
 
 
-async def test_scheduler_settings_are_set_only_at_the_index_that_was_named() -> None:
+async def test_scheduler_config_supports_cas() -> None:
     async with running() as world:
         index = world.state.scheduler_config().modify_index
         assert (await set_scheduler(world, index + 1, scheduler_algorithm="spread"))[
@@ -56,7 +56,7 @@ async def test_scheduler_settings_are_set_only_at_the_index_that_was_named() -> 
         assert (await set_scheduler(world, index, scheduler_algorithm="spread"))["Updated"] is True
 
 
-async def test_autopilot_settings_are_set_and_told_in_the_same_way() -> None:
+async def test_autopilot_config_round_trips_with_cas() -> None:
     async with running() as world:
         shown = await world.get(operator.AUTOPILOT_CONFIGURATION)
         assert shown["CleanupDeadServers"] is True
@@ -69,7 +69,7 @@ async def test_autopilot_settings_are_set_and_told_in_the_same_way() -> None:
         assert (await world.get(operator.AUTOPILOT_CONFIGURATION))["MaxTrailingLogs"] == 7
 
 
-async def test_every_server_tells_the_same_leader_peers_and_configuration() -> None:
+async def test_every_server_reports_the_same_leader_peers_and_configuration() -> None:
     async with running(3) as world:
         for server in world.servers:
             read = calls.Read()
@@ -84,7 +84,7 @@ async def test_every_server_tells_the_same_leader_peers_and_configuration() -> N
             assert all(r["Voter"] for r in rows)
 
 
-async def test_health_counts_how_many_servers_may_still_be_lost() -> None:
+async def test_health_reports_failure_tolerance() -> None:
     async with running(3) as world:
         await asyncio.sleep(5)
         shown = await world.get(operator.AUTOPILOT_HEALTH)
@@ -105,7 +105,7 @@ async def upsert(world: World, **fields: Any) -> None:
     await world.call(node_pools.UPSERT, calls.NodePoolWrite(pool=NodePool(**fields)))
 
 
-async def test_a_pool_holds_its_nodes_and_jobs_and_cannot_go_while_it_does() -> None:
+async def test_pool_with_nodes_or_jobs_cannot_be_deleted() -> None:
     async with running() as world:
         await upsert(world, name="gpu", description="fast")
         node = await world.node(node_pool="gpu")
@@ -137,7 +137,7 @@ async def test_a_pool_holds_its_nodes_and_jobs_and_cannot_go_while_it_does() -> 
         ({"name": "default"}, 'modifying node pool "default" is not allowed'),
     ],
 )
-async def test_a_pool_that_breaks_a_rule_is_refused(fields: dict[str, str], text: str) -> None:
+async def test_invalid_pool_is_rejected(fields: dict[str, str], text: str) -> None:
     async with running() as world:
         with pytest.raises(InvalidRequestError) as caught:
             await upsert(world, **fields)
@@ -154,10 +154,10 @@ async def test_built_in_pools_and_unknown_ones_cannot_be_deleted() -> None:
             await world.write(node_pools.DELETE, "zz")
 
 
-# -- search, and reads of many kinds ----------------------------------------------------------------------------
+# -- search and other reads --
 
 
-async def test_a_search_finds_by_prefix_in_every_kind_and_says_when_there_is_more() -> None:
+async def test_prefix_search_covers_every_kind_and_reports_truncation() -> None:
     async with running() as world:
         node = await world.node()
         for number in range(25):
@@ -176,7 +176,7 @@ async def test_a_search_finds_by_prefix_in_every_kind_and_says_when_there_is_mor
             await world.read(search.PREFIX, "x", flags={"context": "zzz"})
 
 
-async def test_a_search_that_waits_is_woken_by_any_change() -> None:
+async def test_blocking_search_wakes_on_any_change() -> None:
     async with running() as world:
         first = await world.read(search.PREFIX, "web")
         loop = asyncio.get_running_loop()
@@ -215,7 +215,7 @@ async def test_reads_of_one_job_show_what_belongs_to_it() -> None:
         assert (await world.get(evals.COUNT))["Count"] == len(list(world.state.evals()))
 
 
-async def test_a_job_of_the_same_name_as_a_purged_one_does_not_show_its_past() -> None:
+async def test_recreated_job_does_not_show_purged_history() -> None:
     async with running() as world:
         node = await world.node()
         await world.register(job(Update=rolling()))
@@ -241,7 +241,7 @@ async def test_related_evaluations_are_those_of_one_chain() -> None:
         assert "RelatedEvals" not in plain
 
 
-async def test_a_filter_beside_other_narrowing_of_evaluations_is_refused() -> None:
+async def test_evaluation_filter_cannot_be_combined_with_other_selectors() -> None:
     async with running() as world:
         await world.register(job())
         await world.settled()
@@ -251,7 +251,7 @@ async def test_a_filter_beside_other_narrowing_of_evaluations_is_refused() -> No
             await world.read(evals.LIST, filter='JobID == "web"', flags={"job": "web"})
 
 
-async def test_a_row_of_an_allocation_holds_resources_and_states_only_when_asked() -> None:
+async def test_allocation_stub_has_resources_and_states_only_on_request() -> None:
     async with running() as world:
         node = await world.node()
         await world.register(job())

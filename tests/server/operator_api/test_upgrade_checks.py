@@ -1,4 +1,4 @@
-"""Jobs that ask for Vault without an identity for it are listed; schedules of tasks are refused."""
+"""Jobs that use Vault without an identity are listed, and task schedules are rejected."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ async def test_jobs_without_an_identity_for_their_vault_are_listed() -> None:
         assert (found["OutdatedNodes"], found["VaultTokens"]) == ([], [])
 
 
-async def test_the_schedule_of_a_task_is_refused_as_belonging_to_enterprise() -> None:
+async def test_task_schedule_is_rejected_as_an_enterprise_feature() -> None:
     async with running() as world:
         node = await world.node()
         await world.register(job())

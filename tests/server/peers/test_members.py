@@ -1,4 +1,4 @@
-"""How servers find each other, form one cluster or none, and notice who has gone."""
+"""Server discovery, bootstrapping and failure detection."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from tests.support.server.server_world import World, WorldServer, body, job, run
 
 
 def statuses(world: World, number: int) -> dict[str, str]:
-    """What one server thinks of all."""
+    """Return one server's view of all member statuses."""
     process = world.servers[number].process
     assert process is not None
     return {m.hello.name: m.status for m in process.server.members.all()}
@@ -45,7 +45,7 @@ async def test_three_servers_that_know_each_other_form_one_cluster_of_three() ->
     async with running(3, form=False) as world:
         for server in world.servers:
             await server.start()
-            # However far apart they start.
+            # Regardless of the delay between their starts.
             await asyncio.sleep(7)
         await world.has_leader()
         await asyncio.sleep(2)
@@ -55,7 +55,7 @@ async def test_three_servers_that_know_each_other_form_one_cluster_of_three() ->
         assert sum(s.process.raft.is_leader for s in world.servers if s.process) == 1
 
 
-async def test_fewer_servers_than_expected_form_nothing() -> None:
+async def test_too_few_servers_do_not_bootstrap() -> None:
     async with running(3, form=False) as world:
         for server in world.servers[:2]:
             await server.start()
@@ -71,7 +71,7 @@ async def test_fewer_servers_than_expected_form_nothing() -> None:
         await world.has_leader()
 
 
-async def test_servers_that_expect_different_numbers_form_nothing() -> None:
+async def test_mismatched_bootstrap_expect_prevents_bootstrap() -> None:
     async with running(3, form=False) as world:
         odd = world.servers[2]
         assert isinstance(odd, WorldServer)
@@ -83,7 +83,7 @@ async def test_servers_that_expect_different_numbers_form_nothing() -> None:
         assert [configured(world, number) for number in range(3)] == [[], [], []]
 
 
-async def test_more_servers_than_expected_form_nothing_and_say_so(
+async def test_too_many_servers_do_not_bootstrap_and_log_why(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     async with running(4, form=False, bootstrap_expect=3) as world:
@@ -98,7 +98,7 @@ async def test_more_servers_than_expected_form_nothing_and_say_so(
         assert 4 <= len(said) <= 8
 
 
-async def test_a_server_that_missed_the_forming_is_part_of_it() -> None:
+async def test_server_that_missed_the_bootstrap_is_still_a_member() -> None:
     async with running(3, form=False) as world:
         for server in world.servers:
             await server.start()
@@ -107,7 +107,7 @@ async def test_a_server_that_missed_the_forming_is_part_of_it() -> None:
             lambda: set(statuses(world, 0)) == set(statuses(world, 2)) == {"s0", "s1", "s2"},
             "all to be known",
         )
-        # It goes just as the others may start, and comes back when they have.
+        # It stops just before the others bootstrap, and returns afterward.
         await late.crash(power=True)
         await asyncio.sleep(10)
         await late.start()
@@ -119,7 +119,7 @@ async def test_a_server_that_missed_the_forming_is_part_of_it() -> None:
         assert late.process.store.snapshot().job("default", "web") is not None
 
 
-async def test_a_single_server_forms_a_cluster_by_itself() -> None:
+async def test_single_server_bootstraps_alone() -> None:
     async with running(1) as world:
         assert configured(world, 0) == ["s0"]
         assert body(await world.call(status.LEADER, Read())) == "s0:4647"
@@ -138,7 +138,7 @@ async def test_a_server_that_falls_silent_is_failed_and_one_that_returns_is_aliv
         assert statuses(world, other)[f"s{gone}"] == "failed"
         members = body(await world.call(status.MEMBERS, Read()))["Members"]
         assert {m["Name"]: m["Status"] for m in members}[f"s{gone}.global"] == "failed"
-        # Agents are told of the living ones only, the leader first.
+        # Agents get only live servers, with the leader first.
         known = world.leader.server.members.addresses()
         assert [known[0].name, len(known)] == [world.leading.name, 2]
         await world.servers[gone].start()
@@ -160,7 +160,7 @@ async def test_a_host_without_power_does_not_make_live_servers_look_failed() -> 
         assert statuses(world, live[0])[gone.name] == "failed"
 
 
-async def test_a_server_made_to_leave_is_left_until_it_speaks_again() -> None:
+async def test_force_left_server_stays_left_until_it_makes_contact() -> None:
     async with running(3) as world:
         await asyncio.sleep(2)
         gone = next(s for s in world.servers if s is not world.leading)
@@ -192,7 +192,7 @@ async def test_a_pruned_server_is_forgotten() -> None:
         assert gone.name not in names
 
 
-async def test_a_server_of_another_region_is_no_member() -> None:
+async def test_server_in_another_region_is_not_a_member() -> None:
     async with running(1) as world:
         stranger = ServerHello(
             id="x",
@@ -209,7 +209,7 @@ async def test_a_server_of_another_region_is_no_member() -> None:
         assert [m.hello.name for m in members.all()] == ["s0"]
 
 
-# -- one server with others made up ------------------------------------------------------------------------
+# -- one server with fake peers --
 
 
 class FakeRaft:
@@ -235,7 +235,7 @@ class Silence:
 
 
 class Lone:
-    """One server's members, told of others by hand."""
+    """One server's member list, fed manually with peers."""
 
     def __init__(
         self,
@@ -291,7 +291,7 @@ class Lone:
             return
 
 
-async def test_all_start_from_one_list_in_one_order() -> None:
+async def test_all_servers_bootstrap_from_the_same_ordered_list() -> None:
     lone = Lone()
     lone.hear("c")
     lone.hear("b")
@@ -308,7 +308,7 @@ async def test_all_start_from_one_list_in_one_order() -> None:
         {"initialized": True, "configuration": [ServerAddress(name="c", rpc="c:1", id="c")]},
     ],
 )
-async def test_nobody_starts_while_another_sees_it_differently(other: dict[str, Any]) -> None:
+async def test_no_server_bootstraps_while_views_differ(other: dict[str, Any]) -> None:
     lone = Lone()
     lone.hear("b")
     lone.hear("c", **other)
@@ -316,13 +316,13 @@ async def test_nobody_starts_while_another_sees_it_differently(other: dict[str, 
     assert lone.started == []
 
 
-async def test_a_server_that_is_to_wait_for_others_never_starts_by_itself() -> None:
+async def test_server_that_expects_peers_never_bootstraps_alone() -> None:
     lone = Lone(expect=0)
     await lone.live(10)
     assert lone.started == []
 
 
-async def test_a_configuration_that_came_in_the_same_moment_is_no_fault() -> None:
+async def test_concurrently_received_configuration_is_not_an_error() -> None:
     lone = Lone()
     lone.fails = True
     lone.hear("b")
@@ -331,21 +331,21 @@ async def test_a_configuration_that_came_in_the_same_moment_is_no_fault() -> Non
     assert lone.core.raft.initialized
 
 
-async def test_a_server_whose_join_address_is_mistyped_waits_and_says_so_once(
+async def test_server_with_a_mistyped_join_address_waits_and_logs_once(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     lone = Lone(expect=1, join="node-b..example:4647", error=AddressError("not a valid host name"))
     await lone.live(10)
     assert lone.started == []
     assert len([r for r in caplog.records if "is not responding" in r.getMessage()]) == 1
-    # One that is only not there yet, or cannot be used from here, does not keep the first server from beginning.
+    # An address that is only down or unusable from here does not block the first server.
     for error in (NoLeaderError("nobody there"), ConfigError("not a loopback address")):
         first = Lone(expect=1, join="node-b:4647", error=error)
         await first.live(10)
         assert first.started == [["a"]]
 
 
-async def test_servers_that_name_one_address_form_no_cluster() -> None:
+async def test_servers_with_the_same_address_do_not_bootstrap() -> None:
     for claimed in ("b:1", "a:1"):
         lone = Lone()
         lone.hear("b", rpc="b:1")
@@ -354,5 +354,5 @@ async def test_servers_that_name_one_address_form_no_cluster() -> None:
         assert lone.started == []
 
 
-def test_one_lost_hello_is_no_failure() -> None:
+def test_one_lost_hello_is_not_a_failure() -> None:
     assert HELLO_INTERVAL_S + HELLO_TIMEOUT_S < FAILED_AFTER_S

@@ -1,4 +1,4 @@
-"""Servers come and go while the cluster works: who is let in, who votes, who is let go, who may not come back."""
+"""Membership changes in a running cluster: joining, promotion, removal and rejoining."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ async def everyone_knows(world: World, names: set[str]) -> None:
     await world.until(look, f"{names} to vote", seconds=120)
 
 
-async def test_a_server_that_comes_later_learns_first_and_votes_then() -> None:
+async def test_new_server_joins_as_a_learner_and_is_then_promoted() -> None:
     async with running(3) as world:
         await settings(world)
         await world.register(job("web"))
@@ -87,7 +87,7 @@ async def test_a_single_server_grows_to_three() -> None:
         await world.register(job("after"))
 
 
-async def test_a_removed_server_is_not_let_in_again_before_it_is_a_new_one() -> None:
+async def test_removed_server_can_rejoin_only_as_a_new_server() -> None:
     async with running(3) as world:
         await settings(world)
         victim = next(s for s in world.servers if s is not world.leading)
@@ -103,7 +103,7 @@ async def test_a_removed_server_is_not_let_in_again_before_it_is_a_new_one() -> 
         await everyone_knows(world, {"s0", "s1", "s2"})
 
 
-async def test_a_host_that_lost_its_disk_takes_its_own_place_again() -> None:
+async def test_host_that_lost_its_disk_replaces_its_old_entry() -> None:
     async with running(3) as world:
         await settings(world)
         lost = next(s for s in world.servers if s is not world.leading)
@@ -114,7 +114,7 @@ async def test_a_host_that_lost_its_disk_takes_its_own_place_again() -> None:
         assert old in world.leader.raft.removed
 
 
-async def test_a_newcomer_that_claims_another_servers_address_removes_nobody(
+async def test_claiming_another_servers_address_does_not_remove_it(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     async with running(3) as world:
@@ -154,7 +154,7 @@ async def test_a_server_that_is_down_keeps_its_vote_when_another_claims_its_addr
 
 
 async def test_servers_that_all_come_back_at_other_addresses_find_each_other() -> None:
-    """As after a restart of all machines that get their addresses anew; the names in retry_join lead to the new ones."""
+    """All machines restart with new addresses, to which the names in retry_join resolve."""
     async with running(3) as world:
         await world.register(job("web"))
         await world.caught_up()
@@ -176,7 +176,7 @@ async def test_servers_that_all_come_back_at_other_addresses_find_each_other() -
         await world.until(lambda: addresses() == {f"moved{n}:4647" for n in range(3)})
 
 
-async def test_the_leader_can_be_removed_and_another_one_carries_it_out() -> None:
+async def test_leader_is_removed_by_its_successor() -> None:
     async with running(3) as world:
         victim = world.leading
         await world.call(operator.REMOVE_PEER, Write(flags={"address": victim.address}))
@@ -184,7 +184,7 @@ async def test_the_leader_can_be_removed_and_another_one_carries_it_out() -> Non
         assert voters(world) == {"s0", "s1", "s2"} - {victim.name}
 
 
-async def test_a_removal_that_would_leave_no_live_majority_is_refused() -> None:
+async def test_a_removal_that_would_leave_no_live_majority_is_rejected() -> None:
     async with running(3) as world:
         await settings(world, AutopilotConfiguration(cleanup_dead_servers=False))
         dead, alive = (s for s in world.servers if s is not world.leading)
@@ -196,7 +196,7 @@ async def test_a_removal_that_would_leave_no_live_majority_is_refused() -> None:
         assert dead.name not in voters(world)
 
 
-async def test_a_peer_is_named_once_and_must_be_there() -> None:
+async def test_request_must_name_exactly_one_existing_peer() -> None:
     async with running(1) as world:
         with pytest.raises(InvalidRequestError):
             await world.call(operator.REMOVE_PEER, Write())
@@ -206,7 +206,7 @@ async def test_a_peer_is_named_once_and_must_be_there() -> None:
             await world.call(servers.LEAVE, Write(id=world.servers[0].id))
 
 
-async def test_leadership_goes_where_the_operator_wants_it() -> None:
+async def test_leadership_transfers_to_the_requested_server() -> None:
     async with running(3) as world:
         to = next(s for s in world.servers if s is not world.leading)
         answer = await world.call(operator.TRANSFER_LEADERSHIP, Write(id=to.id))
@@ -238,7 +238,7 @@ async def test_min_quorum_keeps_dead_servers() -> None:
         assert dead.name in voters(world)
 
 
-async def test_a_server_that_leaves_may_come_back_as_the_same() -> None:
+async def test_server_that_leaves_can_rejoin_with_the_same_id() -> None:
     async with running(3) as world:
         await settings(world)
         leaver = next(s for s in world.servers if s is not world.leading)

@@ -1,4 +1,4 @@
-"""What thousands of agents and readers cost when they come at once, counted without a clock."""
+"""The cost of thousands of concurrent agents and readers, measured by counting instead of timing."""
 
 import asyncio
 import random
@@ -16,7 +16,7 @@ from nomadpy.server.reads import listing
 from tests.support.server.server_world import job, running
 
 
-async def test_a_crowd_continues_in_order_and_a_few_at_a_time():
+async def test_burst_resumes_in_order_and_in_small_batches():
     given, passed = task_pacing.Turns(), []
 
     async def one(number):
@@ -41,7 +41,7 @@ async def busy_nodes(world, count):
     return crowd
 
 
-async def test_reports_that_come_together_share_an_entry_and_an_evaluation():
+async def test_concurrent_reports_share_an_entry_and_an_evaluation():
     async with running() as world:
         crowd = await busy_nodes(world, 20)
         replies = await asyncio.gather(*(n.report(*n.allocs(), status="failed") for n in crowd))
@@ -101,7 +101,7 @@ async def test_a_backlog_longer_than_agents_wait_writes_each_report_about_once(m
     assert 600 <= len(entries) < 630
 
 
-async def test_an_agent_is_woken_by_what_servers_want_and_not_by_its_own_reports():
+async def test_agent_wakes_for_server_changes_but_not_its_own_reports():
     async with running() as world:
         (node,) = await busy_nodes(world, 1)
         woken = []
@@ -112,7 +112,7 @@ async def test_an_agent_is_woken_by_what_servers_want_and_not_by_its_own_reports
         await world.until(lambda: woken)
 
 
-async def test_a_write_of_a_user_does_not_wait_for_all_nodes_that_register():
+async def test_user_write_does_not_wait_behind_node_registrations():
     async with running() as world, asyncio.TaskGroup() as tasks:
         for number in range(300):
             tasks.create_task(world.node(f"n{number}"))

@@ -1,4 +1,4 @@
-"""`any` and `all`, and comparisons that do not fit, held against an evaluator that is slow and plain."""
+"""`any`, `all` and mismatched comparisons, checked against a simple reference evaluator."""
 
 from __future__ import annotations
 
@@ -85,7 +85,7 @@ def test_expression_matches(text: str) -> None:
         ("any TaskGroups as g { g.None == g }", 'at part 1: couldn\'t find key: struct field with name "None"'),
     ],
 )  # fmt: skip
-def test_a_comparison_that_does_not_fit_says_what_does(text: str, says: str) -> None:
+def test_mismatched_comparison_suggests_a_valid_one(text: str, says: str) -> None:
     with pytest.raises(InvalidRequestError, match=re.escape(says)) as caught:
         parse(text)(JOB)
     assert caught.value.status == 400
@@ -106,7 +106,7 @@ def test_a_comparison_that_does_not_fit_says_what_does(text: str, says: str) -> 
         "} any",
     ],
 )
-def test_an_expression_that_is_not_whole_is_refused(text: str) -> None:
+def test_incomplete_expression_is_rejected(text: str) -> None:
     with pytest.raises(InvalidRequestError) as caught:
         parse(text)
     assert caught.value.status == 400
@@ -116,7 +116,7 @@ def test_fields_may_be_named_any_and_all() -> None:
     assert parse("Meta.any == x and any == `as`")({"Meta": {"any": "x"}, "any": "as"})
 
 
-def test_nested_lists_that_are_long_are_refused_before_they_take_long() -> None:
+def test_long_nested_lists_are_rejected_early() -> None:
     job = Job(datacenters=["dc"] * 1000)
     nested = "any Datacenters as a { any Datacenters as b { any Datacenters as c { c == x } } }"
     with pytest.raises(InvalidRequestError, match=f"more than {MAX_WORK:,} comparisons"):
@@ -134,7 +134,7 @@ def test_a_list_pauses_after_some_comparisons() -> None:
     assert 8 <= sum(1 for _ in listing.steps()) <= 12
 
 
-def test_a_match_that_may_take_long_is_handed_out_of_the_list() -> None:
+def test_expensive_match_is_offloaded() -> None:
     texts = {"long": "a" * 5_000, "match": "a" * 5_000 + "x", "short": "a"}
     jobs = Span(SortedKeys.of(texts), lambda name: Job(id=name, meta={"text": texts[name]}))
     options = QueryOptions(filter='Meta.text matches "a[ab]{999}x"')
@@ -150,7 +150,7 @@ def test_a_list_pauses_after_some_short_matches() -> None:
     assert list(listing.steps()) == [None] * 59
 
 
-def test_regular_expressions_beyond_their_limits_are_refused_before_they_run() -> None:
+def test_regular_expressions_beyond_their_limits_are_rejected_before_they_run() -> None:
     with pytest.raises(InvalidRequestError, match="1,000,000,000 steps"):
         parse(r"Meta.text matches `\pL{17}`")(Job(meta={"text": "a" * 100_000}))
     with pytest.raises(InvalidRequestError, match="instructions in total"):
@@ -162,7 +162,7 @@ def test_nil_is_an_absent_object_or_key() -> None:
     assert not parse("Meta.team is nil or Priority is nil")(JOB)
 
 
-# -- against a plain evaluator ------------------------------------------------------------------------------
+# -- comparison with a reference evaluator --
 
 
 class Thing(Wire, frozen=True, kw_only=True):
@@ -305,7 +305,7 @@ def is_object(value: Any) -> bool:
 
 
 @given(expressions(), things())
-def test_every_expression_says_what_the_plain_evaluator_says(
+def test_every_expression_matches_the_reference_evaluator(
     tree: tuple[Any, ...], thing: Thing
 ) -> None:
     try:
@@ -320,6 +320,6 @@ def test_every_expression_says_what_the_plain_evaluator_says(
 
 
 @given(st.text("anylxsd {}(),_.=\"`'and or not Meta as", max_size=80))
-def test_any_text_of_these_characters_parses_or_is_refused(text: str) -> None:
+def test_any_text_of_these_characters_parses_or_is_rejected(text: str) -> None:
     with contextlib.suppress(InvalidRequestError):
         assert parse(text)(JOB) in (True, False)

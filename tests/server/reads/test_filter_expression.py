@@ -71,14 +71,14 @@ def test_lists_are_selected_by_number_and_searched() -> None:
     assert parse('TaskGroups.0.Name == "web"')(job)
 
 
-def test_a_syntax_error_says_where_and_what_was_expected() -> None:
+def test_a_syntax_error_reports_where_and_what_was_expected() -> None:
     with pytest.raises(InvalidRequestError) as caught:
         parse("Status = ready")
     assert caught.value.status == 400
     assert "1:8 (7): no match found, expected: " in caught.value.message
 
 
-def test_an_unknown_field_is_an_error_only_when_an_object_is_looked_at() -> None:
+def test_unknown_field_is_an_error_only_on_evaluation() -> None:
     predicate = parse("Nonsense == 1")
     with pytest.raises(InvalidRequestError, match="Nonsense"):
         predicate(NODE)
@@ -87,14 +87,14 @@ def test_an_unknown_field_is_an_error_only_when_an_object_is_looked_at() -> None
 @pytest.mark.parametrize(
     "text", ["(" * 1000, "not " * 1000 + "A == 1", "A == 1 and", "x" * 5000, "A matches '['"]
 )
-def test_hostile_text_is_refused_with_400(text: str) -> None:
+def test_hostile_text_is_rejected_with_400(text: str) -> None:
     with pytest.raises(InvalidRequestError) as caught:
         parse(text)
     assert caught.value.status == 400
 
 
 @given(st.text(max_size=60))
-def test_any_text_parses_or_is_refused(text: str) -> None:
+def test_any_text_parses_or_is_rejected(text: str) -> None:
     try:
         predicate = parse(text)
     except InvalidRequestError:

@@ -20,12 +20,12 @@ async def test_deleting_a_root_key_returns_the_index_of_the_write():
         assert answer.index == world.state.table_index("root_keys") > 0
 
 
-async def test_a_node_id_that_is_no_uuid_has_no_allocations():
+async def test_non_uuid_node_id_has_no_allocations():
     async with running() as world:
         assert await world.get(nodes.ALLOCATIONS, "nope") == []
 
 
-async def test_an_unknown_peer_is_reported_in_nomads_words():
+async def test_unknown_peer_error_matches_nomad():
     async with running() as world:
         with pytest.raises(NotFoundError, match='id "nope" was not found in the Raft config'):
             await world.call(operator.REMOVE_PEER, Write(id="nope"))

@@ -1,4 +1,4 @@
-"""Lists that are made at the same time share each iteration of the event loop."""
+"""Concurrent list requests share each event loop iteration."""
 
 import asyncio
 
@@ -10,7 +10,7 @@ from tests.support.server.server_world import body, job, running
 
 
 class Lists:
-    """A clock that only steps move, each by a whole share."""
+    """A clock that advances by a full time slice on each step."""
 
     def __init__(self):
         self.taken = []
@@ -31,7 +31,7 @@ class Lists:
         return asyncio.create_task(self.pace.finish(steps()))
 
 
-async def test_a_crowd_of_lists_takes_few_steps_in_one_iteration_and_all_end():
+async def test_concurrent_lists_take_few_steps_per_iteration_and_all_finish():
     lists = Lists()
     tasks = [lists.start(number, 5) for number in range(40)]
     while not all(task.done() for task in tasks):
@@ -51,7 +51,7 @@ async def test_a_new_list_does_not_wait_for_those_that_have_begun():
     assert lists.taken.index("page") - before <= 3
 
 
-async def test_a_cancelled_list_takes_no_more_steps_and_a_fault_reaches_only_its_list():
+async def test_canceled_list_stops_and_an_error_affects_only_its_list():
     lists = Lists()
     cancelled, sound = lists.start("cancelled", 100), lists.start("sound", 10)
     await asyncio.sleep(0)
@@ -63,7 +63,7 @@ async def test_a_cancelled_list_takes_no_more_steps_and_a_fault_reaches_only_its
     assert lists.taken.count("sound") == 10
 
 
-async def test_a_slow_filter_is_long_work_of_the_server(monkeypatch):
+async def test_slow_filter_runs_as_long_work(monkeypatch):
     async with running() as world:
         await world.register(job("found", Meta={"text": "a" * 5_000 + "x"}))
         await world.register(job("other", Meta={"text": "a"}))

@@ -1,4 +1,4 @@
-"""How reads are answered: at once or when something changed, by whom, and in pages."""
+"""Blocking queries, consistency modes and pagination."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ async def timed(work: Any) -> tuple[float, Any]:
     return loop.time() - start, result
 
 
-async def test_a_read_without_an_index_answers_at_once() -> None:
+async def test_read_without_an_index_returns_immediately() -> None:
     async with running() as world:
         await world.register(job("web"))
         await world.settled()
@@ -81,7 +81,7 @@ async def test_a_change_of_another_row_keeps_a_read_waiting() -> None:
         assert answer.index == first.index
 
 
-async def test_time_up_answers_with_the_present_data_within_a_sixteenth_more() -> None:
+async def test_timeout_returns_current_data_with_at_most_a_sixteenth_of_jitter() -> None:
     async with running() as world:
         await world.register(job("web"))
         await world.settled()
@@ -100,7 +100,7 @@ async def test_time_up_answers_with_the_present_data_within_a_sixteenth_more() -
 
 
 @pytest.mark.parametrize("wait_ns", [0, -5, 3_600 * SECOND])
-async def test_a_wait_that_is_not_given_or_too_long_is_five_minutes(wait_ns: int) -> None:
+async def test_missing_or_excessive_wait_is_five_minutes(wait_ns: int) -> None:
     async with running() as world:
         took, _ = await timed(world.read(jobs.LIST, min_index=10**6, wait_ns=wait_ns))
         assert 300.0 <= took <= 300.0 * 17 / 16 + 0.05
@@ -128,7 +128,7 @@ async def test_an_object_that_is_missing_is_not_found_with_an_index_to_wait_on()
         assert body(answer)["ID"] == "web"
 
 
-async def test_deleting_moves_the_index_of_the_list_and_wakes_who_waits_for_the_object() -> None:
+async def test_delete_advances_the_list_index_and_wakes_object_watchers() -> None:
     async with running() as world:
         await world.register(job("web"))
         await world.settled()
@@ -160,7 +160,7 @@ async def test_an_empty_list_of_a_new_cluster_has_an_index_to_wait_with() -> Non
             assert (answer.index, answer.body) == (1, b"[]")
 
 
-async def test_a_read_that_is_given_up_leaves_no_watch_behind() -> None:
+async def test_canceled_read_leaks_no_watch() -> None:
     async with running() as world:
         watch = world.leader.store.watch
         before = len(watch)
@@ -198,7 +198,7 @@ async def _client_allocs(world: World, node: FakeNode, index: int, wait_s: int) 
     )
 
 
-# -- who answers ----------------------------------------------------------------------------------------
+# -- consistency --
 
 
 async def test_a_default_read_on_any_server_sees_every_acknowledged_write() -> None:
@@ -211,7 +211,7 @@ async def test_a_default_read_on_any_server_sees_every_acknowledged_write() -> N
             assert shown["Meta"] == {"n": str(number)}
 
 
-async def test_a_stale_read_is_answered_by_what_is_here() -> None:
+async def test_stale_read_uses_local_state() -> None:
     async with running(3) as world:
         await world.register(job("web", Meta={"n": "1"}))
         await world.caught_up()
@@ -226,9 +226,7 @@ async def test_a_stale_read_is_answered_by_what_is_here() -> None:
         assert answer.last_contact_ms >= 400
 
 
-async def test_without_a_leader_a_default_read_says_so_in_time_and_a_stale_one_is_answered() -> (
-    None
-):
+async def test_without_a_leader_default_reads_fail_promptly_and_stale_reads_succeed() -> None:
     async with running(3) as world:
         await world.register(job("web"))
         await world.caught_up()
@@ -247,7 +245,7 @@ async def test_without_a_leader_a_default_read_says_so_in_time_and_a_stale_one_i
         assert stale.last_contact_ms > 5000
 
 
-async def test_a_server_that_never_heard_a_leader_answers_stale_reads() -> None:
+async def test_server_that_never_had_a_leader_serves_stale_reads() -> None:
     async with running(3, form=False) as world:
         only = world.servers[0]
         await only.start()
@@ -266,14 +264,14 @@ async def test_a_leader_that_was_cut_off_does_not_answer_a_default_read() -> Non
         assert old.process is not None
         others = [s.name for s in world.servers if s is not old]
         world.cluster.network.partition([old.name], others)
-        # Asked at once, while it still believes that it leads.
+        # Query immediately, while it still considers itself the leader.
         async with asyncio.TaskGroup() as group:
             asked = group.create_task(_failure(world.read(jobs.GET, "web", at=old.process)))
             await asyncio.sleep(0)
         assert isinstance(asked.result(), NoLeaderError)
 
 
-async def test_a_default_read_lives_through_the_death_of_the_leader() -> None:
+async def test_default_read_survives_a_leader_crash() -> None:
     async with running(3) as world:
         await world.register(job("web"))
         follower = world.followers[0]
@@ -283,7 +281,7 @@ async def test_a_default_read_lives_through_the_death_of_the_leader() -> None:
         assert asked.result()["ID"] == "web"
 
 
-async def test_a_default_read_lives_through_a_leader_that_falls_silent() -> None:
+async def test_default_read_survives_an_unresponsive_leader() -> None:
     async with running(3) as world:
         await world.register(job("web"))
         follower = world.followers[0]
@@ -329,7 +327,7 @@ async def pages(world: World, method: Method[Any, Any], **options: Any) -> list[
     [jobs.LIST, jobs.STATUSES, allocs.LIST, evals.LIST, node_methods.LIST, deployments.LIST],
 )
 @pytest.mark.parametrize("reverse", [False, True])
-async def test_pages_are_the_list_cut_in_pieces(method: Method[Any, Any], reverse: bool) -> None:
+async def test_pages_add_up_to_the_full_list(method: Method[Any, Any], reverse: bool) -> None:
     async with running() as world:
         for number in range(5):
             await world.node(f"n{number}")
@@ -344,7 +342,7 @@ async def test_pages_are_the_list_cut_in_pieces(method: Method[Any, Any], revers
             assert await pages(world, method, per_page=per_page, reverse=reverse) == whole
 
 
-async def test_a_token_names_the_first_of_the_next_page() -> None:
+async def test_token_names_the_first_row_of_the_next_page() -> None:
     async with running() as world:
         for number in range(3):
             await world.register(job(f"p{number}"))
@@ -358,7 +356,7 @@ async def test_a_token_names_the_first_of_the_next_page() -> None:
         assert [row["ID"] for row in answer] == ["p2"]
 
 
-async def test_the_filter_comes_before_the_cut() -> None:
+async def test_filter_applies_before_pagination() -> None:
     async with running() as world:
         for number in range(6):
             await world.register(job(f"p{number}", Meta={"even": str(number % 2 == 0)}))
@@ -404,12 +402,12 @@ def test_pages_by_number_cover_every_row_once(
 
 
 @pytest.mark.parametrize("token", ["nonsense", "x.id", ".", "\N{SUPERSCRIPT TWO}.a", "-1.x"])
-def test_a_token_of_another_list_is_refused(token: str) -> None:
+def test_a_token_of_another_list_is_rejected(token: str) -> None:
     with pytest.raises(InvalidRequestError):
         page(numbered([1, 2]), QueryOptions(per_page=1, next_token=token))
 
 
-def test_a_negative_page_is_refused() -> None:
+def test_negative_page_size_is_rejected() -> None:
     with pytest.raises(InvalidRequestError, match="per_page"):
         page(numbered([1]), QueryOptions(per_page=-1))
 
@@ -435,7 +433,7 @@ async def test_a_page_reads_and_encodes_only_its_own_rows(monkeypatch: pytest.Mo
                 assert queries.rows.encoded - before <= 3
 
 
-async def test_many_who_wait_for_a_list_share_one_encoding() -> None:
+async def test_list_watchers_share_one_encoding() -> None:
     async with running() as world:
         await world.register(job("web"))
         await world.settled()
@@ -465,9 +463,7 @@ async def test_many_who_wait_for_a_list_share_one_encoding() -> None:
         ("ab" * 20, "Invalid UUID length"),
     ],
 )
-async def test_a_prefix_that_cannot_begin_a_uuid_is_told_as_the_wire_does(
-    prefix: str, text: str
-) -> None:
+async def test_invalid_uuid_prefix_error_matches_nomad(prefix: str, text: str) -> None:
     async with running() as world:
         with pytest.raises(InvalidRequestError) as caught:
             await world.read(allocs.LIST, prefix=prefix)
@@ -491,7 +487,7 @@ async def test_an_id_of_another_length_is_an_error_not_a_missing_object() -> Non
             await world.read(node_methods.GET, "0" * 36)
 
 
-async def test_a_prefix_lists_what_begins_with_it() -> None:
+async def test_prefix_lists_matching_objects() -> None:
     async with running() as world:
         nodes = [await world.node(f"n{number}") for number in range(4)]
         for node in nodes:

@@ -1,4 +1,4 @@
-"""Reads of single objects and lists: what they show, and what they say when there is nothing."""
+"""Object and list reads, including not-found errors."""
 
 from __future__ import annotations
 
@@ -46,9 +46,7 @@ async def test_one_allocation_comes_with_its_job_and_lists_by_prefix() -> None:
         (namespaces.GET, "Namespace not found"),
     ],
 )
-async def test_what_does_not_exist_is_named_by_its_kind(
-    method: Method[Any, Any], text: str
-) -> None:
+async def test_not_found_error_names_the_object_kind(method: Method[Any, Any], text: str) -> None:
     async with running() as world:
         with pytest.raises(NotFoundError) as caught:
             await world.read(method, "0" * 36)
@@ -56,7 +54,7 @@ async def test_what_does_not_exist_is_named_by_its_kind(
         assert "index" in caught.value.details
 
 
-async def test_the_text_of_each_version_is_kept_as_it_was_submitted() -> None:
+async def test_submitted_source_is_kept_for_each_version() -> None:
     async with running() as world:
         for number in range(2):
             text = JobSubmission(source=f"job v{number}", format="hcl2")
@@ -80,7 +78,7 @@ async def test_deployments_are_listed_oldest_first_and_by_prefix() -> None:
         assert [row["ID"] for row in prefix] == [rows[1]["ID"]]
 
 
-async def test_pools_and_namespaces_are_there_from_the_beginning() -> None:
+async def test_built_in_pools_and_namespaces_exist() -> None:
     async with running() as world:
         assert [row["Name"] for row in await world.get(node_pools.LIST)] == ["all", "default"]
         assert [row["Name"] for row in await world.get(node_pools.LIST, prefix="d")] == ["default"]
@@ -103,7 +101,7 @@ async def test_actions_of_all_tasks_are_listed_with_their_task() -> None:
         assert await world.get(jobs.SERVICES, "web") == []
 
 
-async def test_rows_of_nodes_hold_resources_and_system_only_when_asked() -> None:
+async def test_node_stubs_have_resources_and_os_only_on_request() -> None:
     async with running() as world:
         await world.node(attributes={"os.name": "debian", "driver.mock_driver": "1"})
         (plain,) = await world.get(nodes.LIST)
@@ -133,7 +131,7 @@ async def test_jobs_are_listed_by_namespace_and_prefix() -> None:
     [jobs.GET, jobs.SUMMARY, jobs.ALLOCATIONS, jobs.EVALUATIONS, jobs.VERSIONS],
     ids=str,
 )
-async def test_a_change_of_one_job_wakes_nobody_who_waits_for_another(
+async def test_job_change_does_not_wake_watchers_of_another_job(
     method: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with running() as world:

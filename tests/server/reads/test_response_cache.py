@@ -1,4 +1,4 @@
-"""Encoded rows and answers are shared as long as they are true, and kept within a limit."""
+"""Encoded rows and responses are shared while valid, within a memory limit."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from nomadpy.server.reads.response_cache import MAX_BODIES, Body, EncodedRows, S
 from tests.support.server.server_world import job, running
 
 
-def test_a_row_is_encoded_again_only_when_a_part_of_it_is_another() -> None:
+def test_row_is_reencoded_only_when_a_part_changes() -> None:
     rows = EncodedRows()
     one, two = (1, 2), (1, 2, 3)
     assert rows.row("kind", "key", (one,), len) == b"2"
@@ -23,14 +23,14 @@ def test_a_row_is_encoded_again_only_when_a_part_of_it_is_another() -> None:
     assert rows.encoded == 3
 
 
-def test_the_oldest_rows_go_when_all_need_too_much_memory() -> None:
+def test_oldest_rows_are_evicted_over_the_memory_limit() -> None:
     rows = EncodedRows(max_bytes=50)
     for number in range(100):
         assert rows.row("kind", number, (number,), str) == f'"{number}"'.encode()
     assert len(rows._rows) < 20
 
 
-async def test_those_who_ask_together_share_one_body_also_when_it_is_too_large_to_keep() -> None:
+async def test_concurrent_readers_share_a_body_even_if_too_large_to_cache() -> None:
     bodies, made, tables = SharedBodies(max_bytes=100), 0, (1,)
 
     async def make() -> Body:
@@ -47,7 +47,7 @@ async def test_those_who_ask_together_share_one_body_also_when_it_is_too_large_t
     assert made == 2
 
 
-async def test_another_version_of_a_table_needs_another_body_and_old_ones_go() -> None:
+async def test_new_table_version_replaces_the_cached_body() -> None:
     bodies = SharedBodies(max_bytes=100)
 
     async def make(size: int) -> Body:
@@ -63,7 +63,7 @@ async def test_another_version_of_a_table_needs_another_body_and_old_ones_go() -
     assert list(bodies._entries) == ["d", "e"]
 
 
-async def test_an_error_is_the_makers_own_and_the_others_try_themselves() -> None:
+async def test_error_affects_only_the_builder_and_other_readers_retry() -> None:
     bodies, tables, attempts = SharedBodies(), (1,), 0
 
     async def make() -> Body:
@@ -93,7 +93,7 @@ async def test_small_bodies_are_limited_by_their_number() -> None:
     assert len(bodies._entries) == MAX_BODIES
 
 
-async def test_encoded_rows_go_with_their_objects() -> None:
+async def test_encoded_rows_are_freed_with_their_objects() -> None:
     async with running() as world:
         node, rows = await world.node(), world.leader.server.queries.rows
         await world.evaluated((await world.register(job()))["EvalID"])

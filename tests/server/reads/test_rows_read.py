@@ -163,7 +163,7 @@ async def test_the_index_of_policies_takes_changes_while_it_is_built(
         assert found == [("b", 5), ("d", 9)]
 
 
-async def test_a_new_leader_takes_up_scaling_policies_in_steps(
+async def test_new_leader_loads_scaling_policies_in_steps(
     reads: Reads, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(task_pacing, "IN_ONE_STEP", 2)
@@ -191,9 +191,9 @@ async def test_a_full_key_rotation_does_not_read_all_variables_for_each_batch(
         assert reads["variables"] <= 2 * MANY
 
 
-# Two steps are handed over: admission, and the search for what will not work here.
+# Two steps are offloaded: admission and the check for unsupported features.
 @pytest.mark.parametrize(("groups", "beside"), [(1, 0), (MANY, 2)])
-async def test_only_a_large_job_is_admitted_beside_the_event_loop(
+async def test_only_large_jobs_are_admitted_off_the_event_loop(
     groups: int, beside: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     handed_over = []
@@ -211,7 +211,7 @@ async def test_only_a_large_job_is_admitted_beside_the_event_loop(
     assert len(handed_over) == beside
 
 
-def test_a_list_pauses_between_rows_that_it_leaves_out() -> None:
+def test_list_yields_between_skipped_rows() -> None:
     seen: list[int] = []
     rows = Span(SortedKeys.of(range(3 * STEP)), seen.append).where(lambda _: False)
     listing = Listing(rows, QueryOptions(), token=str, row=str)

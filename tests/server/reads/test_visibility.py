@@ -1,4 +1,4 @@
-"""Visible rows: one namespace or all of them, chosen before a list is cut into pages."""
+"""Rows are filtered by namespace before pagination."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def test_a_list_shows_one_namespace_or_all() -> None:
     assert ids(visible_to(CONTEXT, QueryOptions(namespace="*")).filter(ROWS)) == "012345"
 
 
-def test_a_table_ordered_by_namespace_is_asked_for_one_namespace_only() -> None:
+def test_table_ordered_by_namespace_scans_only_that_namespace() -> None:
     asked: list[str | None] = []
 
     def read(namespace: str | None) -> Span[Evaluation]:
@@ -42,7 +42,7 @@ def test_a_table_ordered_by_namespace_is_asked_for_one_namespace_only() -> None:
     assert asked == ["default", None]
 
 
-def test_pages_are_full_although_rows_are_left_out() -> None:
+def test_pages_are_full_although_rows_are_omitted() -> None:
     options = QueryOptions(per_page=2)
     rows = visible_to(CONTEXT, options).filter(ROWS)
     found = Listing(rows, options, token=lambda row: row.id, row=lambda row: row.id)

@@ -1,4 +1,4 @@
-"""What the plan applier makes of plans that evict, on a state that has moved on."""
+"""How the plan applier handles preemptions when the state has changed."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.support.scheduler.scheduling_world import World
 from tests.support.server.server_world import body, job, running
 
 
-def test_an_older_plan_does_not_bring_back_what_was_evicted_since() -> None:
+def test_stale_plan_does_not_revive_an_evicted_allocation() -> None:
     world = a_world("n1", "n2")
     low = sized("low", 20, 3000)
     world.deploy(low)
@@ -31,15 +31,13 @@ def test_an_older_plan_does_not_bring_back_what_was_evicted_since() -> None:
 
 
 class TestApplier:
-    """What the applier makes of a plan that evicts."""
-
     def plan(self, world: World, count: int = 1) -> tuple[Job, Job, Plan]:
         low = sized("low", 20, 3000, count=count)
         world.deploy(low)
         high = world.register(sized("high", 70, 3000, count=count))
         return low, high, world.decide(world.evaluation(high)).plan
 
-    def test_each_job_that_loses_gets_one_evaluation(self) -> None:
+    def test_each_preempted_job_gets_one_evaluation(self) -> None:
         world = a_world("n1", "n2")
         low, _, plan = self.plan(world, count=2)
         made = evaluations_of_evicted(world.snapshot, plan, entropy=world.entropy, now_ns=world.now)
@@ -47,7 +45,7 @@ class TestApplier:
             (low.id, "preemption", "pending")
         ]
 
-    def test_a_node_that_is_left_out_keeps_what_would_have_been_evicted(self) -> None:
+    def test_rejected_node_keeps_its_victims(self) -> None:
         world = a_world("n1", "n2")
         _, _, plan = self.plan(world, count=2)
         world.change_node("n1", scheduling_eligibility="ineligible")
@@ -55,7 +53,7 @@ class TestApplier:
         assert rejected == ["n1"]
         assert [s.node_id for s in part.stops] == ["n2"]
 
-    def test_what_has_ended_is_not_evicted(self) -> None:
+    def test_terminal_allocation_is_not_evicted(self) -> None:
         world = a_world("n1")
         low, _, plan = self.plan(world)
         world.report(*world.live(low), status="complete")
@@ -64,14 +62,14 @@ class TestApplier:
         assert part.stops == []
         assert part.placements[0].preempted_allocations is None
 
-    def test_what_has_become_important_is_not_evicted(self) -> None:
+    def test_allocation_with_raised_priority_is_not_evicted(self) -> None:
         world = a_world("n1")
         low, _, plan = self.plan(world)
         world.deploy(msgspec.structs.replace(low, priority=65))
         part, rejected = check_plan(world.snapshot, plan)
         assert (part.placements, part.stops, rejected) == ([], [], ["n1"])
 
-    def test_an_eviction_stays_with_its_placement_when_a_plan_is_cut(self) -> None:
+    def test_eviction_stays_with_its_placement_when_a_plan_is_split(self) -> None:
         world = a_world("n1", "n2", "n3")
         _, _, plan = self.plan(world, count=3)
         parts = split_plan(plan, limit=1)
@@ -87,7 +85,7 @@ class TestApplier:
         assert check_plan(world.snapshot, plan, table) == (plan, [])
 
 
-async def test_the_evicted_job_is_looked_at_and_comes_back_when_there_is_room() -> None:
+async def test_evicted_job_is_evaluated_and_returns_when_capacity_frees_up() -> None:
     async with running() as world:
         await world.call(
             operator.SET_SCHEDULER_CONFIGURATION,
@@ -116,7 +114,7 @@ async def test_the_evicted_job_is_looked_at_and_comes_back_when_there_is_room() 
         assert other.wanted()[0].job_id == "low"
 
 
-async def test_a_plan_shows_who_would_be_evicted_and_evicts_nobody() -> None:
+async def test_dry_run_shows_victims_without_evicting_them() -> None:
     async with running() as world:
         node = await world.node("n0")
         await world.register(job("low", cpu=1500, Priority=20))

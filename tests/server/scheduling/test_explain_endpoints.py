@@ -1,4 +1,4 @@
-"""Job.Explain and Eval.Explain over the servers."""
+"""The Job.Explain and Eval.Explain RPCs."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from nomadpy.runtime.errors import NomadError
 from tests.support.server.server_world import body, job, running
 
 
-async def test_a_job_that_waits_is_explained_with_the_evaluation_that_waits() -> None:
+async def test_blocked_job_is_explained_with_its_evaluation() -> None:
     async with running() as world:
         await world.node()
         answer = await world.register(job("huge", cpu=99_999))
@@ -28,7 +28,7 @@ async def test_a_job_that_waits_is_explained_with_the_evaluation_that_waits() ->
 
 
 @pytest.mark.parametrize("kind", ["service", "system"])
-async def test_an_update_without_a_place_is_missing_though_the_old_version_runs(kind: str) -> None:
+async def test_unplaced_update_is_reported_while_the_old_version_runs(kind: str) -> None:
     async with running() as world:
         node = await world.node()
         await world.register(job(Type=kind))
@@ -41,7 +41,7 @@ async def test_an_update_without_a_place_is_missing_though_the_old_version_runs(
         await world.settled()
         (group,) = (await world.get(jobs.EXPLAIN, "web"))["Groups"]
         if kind == "system":
-            # No node is meant to run it now, so the old ones end.
+            # No node is feasible now, so the old allocations stop.
             assert group["Placed"] == 0
         else:
             assert (group["Placed"], group["Missing"]) == (0, 1)
@@ -58,7 +58,7 @@ async def test_a_job_is_explained_before_it_is_registered() -> None:
         assert world.state.job("default", "new") is None
 
 
-async def test_how_many_nodes_are_listed_is_asked_for() -> None:
+async def test_number_of_listed_nodes_is_configurable() -> None:
     async with running() as world:
         for number in range(3):
             await world.node(f"n{number}")
@@ -70,7 +70,7 @@ async def test_how_many_nodes_are_listed_is_asked_for() -> None:
             await world.get(jobs.EXPLAIN, "huge", flags={"nodes": "many"})
 
 
-async def test_what_is_unknown_is_said_so() -> None:
+async def test_unknown_objects_are_reported() -> None:
     async with running() as world:
         with pytest.raises(NomadError, match="job not found"):
             await world.get(jobs.EXPLAIN, "nobody")

@@ -157,7 +157,7 @@ async def test_a_new_leader_places_once_what_followers_were_planning(passes: Pas
         await placed_once(world)
 
 
-async def test_a_long_pass_of_a_follower_that_answers_is_waited_for(passes: Passes) -> None:
+async def test_leader_waits_for_a_slow_but_responsive_follower(passes: Passes) -> None:
     passes.follower_s = 6.0
     async with planning() as world:
         await burst(world)
@@ -223,7 +223,7 @@ async def test_followers_see_the_last_plan_of_a_job_when_the_leader_plans_nothin
         assert counted(world, "plan_submitted", "leader") == 0
 
 
-async def test_room_that_was_assumed_for_a_rejected_plan_wakes_the_rest_of_its_batch(
+async def test_capacity_that_was_assumed_for_a_rejected_plan_wakes_the_rest_of_its_batch(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async with running() as world:

@@ -1,4 +1,4 @@
-"""A state of an earlier release may hold a job with a count that nobody can schedule."""
+"""State from an earlier release may contain a job whose count is too large to schedule."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Plans meet the newest state: what still holds becomes true, the rest is looked at again."""
+"""Plans are checked against the latest state. Valid parts are committed, and the rest is retried."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ ENTROPY = SeededEntropy("plans")
 
 
 async def planned(world: World, spec: dict[str, Any]) -> Plan:
-    """The plan that a worker would make for the job now; with no workers, nobody submits it."""
+    """Return the plan that a worker would compute now, without submitting it."""
     answer = await world.register(spec)
     return plan_of(world, answer["EvalID"])
 
@@ -46,7 +46,7 @@ def live(node: FakeNode) -> list[str]:
     return sorted(a.name for a in node.wanted())
 
 
-async def test_a_plan_that_holds_is_committed_with_its_evaluations() -> None:
+async def test_valid_plan_is_committed_with_its_evaluations() -> None:
     async with running(schedulers=0) as world:
         node = await world.node()
         plan = await planned(world, job(count=2))
@@ -58,7 +58,7 @@ async def test_a_plan_that_holds_is_committed_with_its_evaluations() -> None:
         assert (evaluation.status, evaluation.modify_index) == ("complete", outcome.index)
 
 
-async def test_of_two_plans_for_the_same_room_one_holds_and_the_other_must_look_again() -> None:
+async def test_one_of_two_conflicting_plans_commits_and_the_other_retries() -> None:
     async with running(schedulers=0) as world:
         node = await world.node()
         plans = [await planned(world, job(f"big-{n}", cpu=1500)) for n in range(2)]
@@ -68,7 +68,7 @@ async def test_of_two_plans_for_the_same_room_one_holds_and_the_other_must_look_
         assert second.rejected_nodes == [node.id]
         assert second.refresh_index >= first.index
         assert live(node) == ["big-0.group[0]"]
-        # The evaluation is not over, so that the worker looks again.
+        # The evaluation stays open, so that the worker retries.
         assert world.state.eval(plans[1].eval_id).status == "pending"  # type: ignore[union-attr]
 
 
@@ -83,7 +83,7 @@ async def test_plans_that_touch_different_nodes_share_one_entry() -> None:
         assert len({o.index for o in outcomes}) == 1
 
 
-async def test_small_plans_on_one_node_hold_in_one_entry() -> None:
+async def test_small_plans_on_one_node_share_an_entry() -> None:
     async with running(schedulers=0) as world:
         node = await world.node()
         plans = [await planned(world, job(f"small-{n}")) for n in range(3)]
@@ -106,7 +106,7 @@ async def test_the_part_on_nodes_that_still_fit_is_kept() -> None:
         assert live(two) == ["rival.group[0]"]
 
 
-async def test_a_gang_is_placed_whole_or_not_at_all() -> None:
+async def test_gang_is_placed_atomically() -> None:
     async with running(schedulers=0) as world:
         one, two = await world.node("n0"), await world.node("n1")
         plan = await planned(world, job(count=2, cpu=1500, AllAtOnce=True))
@@ -118,7 +118,7 @@ async def test_a_gang_is_placed_whole_or_not_at_all() -> None:
 
 
 @pytest.mark.parametrize("change", ["down", "ineligible", "gone"])
-async def test_nothing_is_placed_on_a_node_that_left_meanwhile(change: str) -> None:
+async def test_nothing_is_placed_on_a_node_that_left_in_the_meantime(change: str) -> None:
     async with running(schedulers=0) as world:
         node = await world.node()
         plan = await planned(world, job())
@@ -134,7 +134,7 @@ async def test_nothing_is_placed_on_a_node_that_left_meanwhile(change: str) -> N
         assert world.state.allocs_by_job("default", "web") == []
 
 
-async def test_an_update_in_place_holds_on_a_node_that_takes_nothing_new() -> None:
+async def test_in_place_update_succeeds_on_an_ineligible_node() -> None:
     async with running(schedulers=0) as world:
         node = await world.node()
         await submit(world, await planned(world, job(Meta={"v": "1"})))
@@ -173,7 +173,7 @@ async def test_a_stop_waits_for_the_placement_that_replaces_it() -> None:
         assert part.placements == []
 
 
-async def test_a_stop_makes_room_for_what_the_same_plan_places() -> None:
+async def test_stop_frees_capacity_within_the_same_plan() -> None:
     async with running(schedulers=0) as world:
         node = await world.node()
         await submit(world, await planned(world, job(cpu=1500, Meta={"v": "1"})))
@@ -184,7 +184,7 @@ async def test_a_stop_makes_room_for_what_the_same_plan_places() -> None:
         assert len(node.wanted()) == 1
 
 
-async def test_the_plan_of_a_job_that_was_purged_is_refused_and_told_so() -> None:
+async def test_plan_for_a_purged_job_is_rejected_with_a_reason() -> None:
     async with running(schedulers=0) as world:
         node = await world.node()
         plan = await planned(world, job())
@@ -195,7 +195,7 @@ async def test_the_plan_of_a_job_that_was_purged_is_refused_and_told_so() -> Non
         assert live(node) == []
 
 
-async def test_the_plan_of_a_former_job_is_not_applied_to_a_new_one_of_its_name() -> None:
+async def test_plan_for_a_purged_job_does_not_apply_to_its_namesake() -> None:
     async with running(schedulers=0) as world:
         node = await world.node()
         plan = await planned(world, job(count=2))
@@ -216,7 +216,7 @@ async def test_the_plan_of_the_higher_priority_is_applied_first() -> None:
         assert live(node) == ["high.group[0]"]
 
 
-async def test_a_plan_without_quorum_fails_and_those_behind_it_fail_with_the_leadership() -> None:
+async def test_losing_quorum_fails_the_current_and_queued_plans() -> None:
     async with running(3, schedulers=0) as world:
         await world.node()
         plans = [await planned(world, job(f"small-{n}")) for n in range(2)]
@@ -231,7 +231,7 @@ async def test_a_plan_without_quorum_fails_and_those_behind_it_fail_with_the_lea
         assert len(applier) == 0
 
 
-async def test_after_its_end_the_applier_holds_nothing_back() -> None:
+async def test_stopped_applier_leaves_no_plan_waiting() -> None:
     async with running(schedulers=0) as world:
         await world.node()
         plan = await planned(world, job())
@@ -246,7 +246,7 @@ async def test_after_its_end_the_applier_holds_nothing_back() -> None:
         assert len(applier) == 0
 
 
-async def test_a_full_queue_refuses_definitely(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_full_queue_rejects_definitely(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("nomadpy.server.scheduling.plan_applier.MAX_QUEUE", 1)
     async with running(schedulers=0) as world:
         applier = PlanApplier(world.leader.server.core)
@@ -270,7 +270,7 @@ async def test_parts_of_a_large_plan_add_up_to_it() -> None:
         assert split_plan(plan, 10) == [plan]
 
 
-async def test_stops_are_cut_as_well_and_stay_with_what_replaces_them() -> None:
+async def test_split_plans_keep_stops_with_their_replacements() -> None:
     async with running(schedulers=0) as world:
         for number in range(3):
             await world.node(f"n{number}")
@@ -317,7 +317,7 @@ async def test_a_large_job_is_stopped_in_parts(monkeypatch: pytest.MonkeyPatch) 
         assert node.wanted() == []
 
 
-async def test_a_large_plan_is_true_after_its_last_part(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_large_plan_is_complete_after_its_last_part(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(split_plan, "__defaults__", (4,))
     async with running(schedulers=0) as world:
         node = await world.node()

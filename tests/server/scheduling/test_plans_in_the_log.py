@@ -1,4 +1,4 @@
-"""Which form plans have in the log: the packed one where every server reads it, and then on every server the same state."""
+"""Plans are packed in the log once every server supports it, and give the same state on all servers."""
 
 from __future__ import annotations
 
@@ -21,9 +21,7 @@ def plans_in_the_log(world: World) -> list[Command]:
 
 
 @pytest.mark.parametrize(("highest", "form"), [(2, PlanResults), (3, PackedPlans)])
-async def test_plans_are_packed_from_the_third_format_of_the_log_on(
-    highest: int, form: type[Command]
-) -> None:
+async def test_plans_are_packed_from_log_format_3(highest: int, form: type[Command]) -> None:
     async with running(servers=3, log_formats=(1, highest)) as world:
         await world.node()
         answer = await world.register(job(count=3, cpu=10))

@@ -1,4 +1,4 @@
-"""Nodes whose plans are refused again and again are taken out, a few at a time."""
+"""Nodes with repeated plan rejections are marked ineligible, a few at a time."""
 
 from __future__ import annotations
 
@@ -10,17 +10,17 @@ from nomadpy.server.scheduling.rejections import REASON, Rejections
 from tests.support.server.server_world import job, running
 
 
-def test_the_threshold_within_the_window_takes_a_node_out() -> None:
+def test_reaching_the_threshold_within_the_window_marks_a_node() -> None:
     tracker = Rejections(threshold=3, window_s=60)
     assert [tracker.add("n1", now=at) for at in (0.0, 10.0, 20.0)] == [False, False, True]
 
 
-def test_refusals_far_apart_do_not_add_up() -> None:
+def test_rejections_far_apart_do_not_add_up() -> None:
     tracker = Rejections(threshold=3, window_s=60)
     assert not any(tracker.add("n1", now=at * 40.0) for at in range(10))
 
 
-def test_nodes_count_for_themselves() -> None:
+def test_nodes_are_counted_separately() -> None:
     tracker = Rejections(threshold=2, window_s=60)
     assert not tracker.add("n1", now=0)
     assert not tracker.add("n2", now=0)
@@ -32,7 +32,7 @@ def test_without_a_threshold_nothing_is_counted() -> None:
     assert not any(tracker.add("n1", now=0) for _ in range(1000))
 
 
-def test_no_more_than_a_few_nodes_are_taken_out_at_one_time() -> None:
+def test_only_a_few_nodes_are_marked_at_a_time() -> None:
     tracker = Rejections(threshold=1, window_s=60)
     taken = sum(tracker.add(f"n{number}", now=1.0) for number in range(100))
     assert taken == 10

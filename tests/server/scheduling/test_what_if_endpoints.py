@@ -13,7 +13,7 @@ from nomadpy.runtime.errors import NomadError
 from tests.support.server.server_world import body, job, running
 
 
-async def test_what_would_move_is_said_and_nothing_moves() -> None:
+async def test_simulation_reports_moves_without_applying_them() -> None:
     async with running() as world:
         one, two = await world.node("n0"), await world.node("n1")
         await world.register(job("web", count=2))
@@ -30,7 +30,7 @@ async def test_what_would_move_is_said_and_nothing_moves() -> None:
             await world.call(scheduler.SIMULATE, WhatIf(request=WhatIfRequest(jobs=[{"ID": "x"}])))
 
 
-async def test_moves_are_said_and_then_made() -> None:
+async def test_moves_are_previewed_and_then_applied() -> None:
     async with running(scheduler_algorithm="spread") as world:
         one = await world.node("n0")
         for name in "abcd":
@@ -50,7 +50,7 @@ async def test_moves_are_said_and_then_made() -> None:
             await world.call(scheduler.REBALANCE, Rebalance(request=RebalanceRequest(goal="best")))
 
 
-async def test_two_requests_at_once_leave_a_group_what_its_availability_asks_for() -> None:
+async def test_concurrent_requests_respect_group_availability() -> None:
     async with running(scheduler_algorithm="spread") as world:
         one = await world.node("n0")
         await world.register(job(count=4, cpu=400, group={"Availability": {"MinUp": "3"}}))

@@ -1,4 +1,4 @@
-"""The loop from an evaluation to its outcome: conflicts, exhausted attempts, faults of the scheduler, waiting for room."""
+"""The scheduler worker: conflicts, exhausted attempts, scheduler errors and blocked evaluations."""
 
 from __future__ import annotations
 
@@ -22,19 +22,19 @@ def by_trigger(world: World, job_id: str, trigger: str) -> list[Evaluation]:
     return [e for e in world.state.evals_by_job("default", job_id) if e.triggered_by == trigger]
 
 
-async def test_plans_that_collide_are_made_again_until_all_is_placed() -> None:
+async def test_conflicting_plans_are_retried_until_all_are_placed() -> None:
     async with running(schedulers=4) as world:
         nodes = [await world.node(f"n{number}") for number in range(6)]
         async with asyncio.TaskGroup() as group:
             for number in range(6):
                 group.create_task(world.register(job(f"big-{number}", cpu=1500)))
-        # Who lost every race gets another chance after a minute.
+        # An evaluation that lost every race is retried after a minute.
         await world.until(lambda: all(node.wanted() for node in nodes), "all", seconds=130)
         placed = sorted(a.job_id for node in nodes for a in node.wanted())
         assert placed == [f"big-{number}" for number in range(6)]
 
 
-async def test_after_the_last_attempt_an_evaluation_fails_and_another_waits_for_better_times(
+async def test_exhausted_evaluation_fails_and_creates_a_blocked_one(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async with running() as world:
@@ -55,13 +55,13 @@ async def test_after_the_last_attempt_an_evaluation_fails_and_another_waits_for_
         (waiting,) = by_trigger(world, "web", "max-plan-attempts")
         assert (waiting.id, waiting.status) == (ended.blocked_eval, "blocked")
         assert waiting.previous_eval == ended.id
-        # Nothing changed its capacity, so it is time that wakes it.
+        # Capacity has not changed, so the timer wakes it.
         monkeypatch.undo()
         await world.until(lambda: node.wanted(), "the second chance", seconds=70)
         assert world.state.eval(waiting.id).status == "complete"  # type: ignore[union-attr]
 
 
-async def test_attempts_are_counted_anew_when_a_part_of_the_plan_held() -> None:
+async def test_partial_commit_resets_the_attempts() -> None:
     async with running() as world:
         nodes = [await world.node(f"n{number}") for number in range(9)]
         applier = world.leader.server.duties.applier
@@ -69,7 +69,7 @@ async def test_attempts_are_counted_anew_when_a_part_of_the_plan_held() -> None:
         made: list[int] = []
 
         async def one_at_a_time(plan: Plan) -> PlanOutcome:
-            # Others take all nodes but one from under each plan.
+            # Competing jobs fill all but one of each plan's nodes.
             made.append(len(plan.placements))
             if len(plan.placements) == 1:
                 return await submit(plan)
@@ -91,7 +91,7 @@ async def test_attempts_are_counted_anew_when_a_part_of_the_plan_held() -> None:
         assert all(len(node.wanted()) == 1 for node in nodes)
 
 
-async def test_a_fault_of_the_scheduler_fails_the_evaluation_and_nothing_else(
+async def test_scheduler_error_fails_only_its_evaluation(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     tries: list[float] = []
@@ -125,7 +125,7 @@ async def test_a_fault_of_the_scheduler_fails_the_evaluation_and_nothing_else(
         assert world.state.eval(again.id).status == "complete"  # type: ignore[union-attr]
 
 
-async def test_a_plan_whose_answer_was_lost_is_not_made_twice() -> None:
+async def test_plan_with_a_lost_response_is_not_applied_twice() -> None:
     async with running() as world:
         node = await world.node()
         core = world.leader.server.core
@@ -149,7 +149,7 @@ async def test_a_plan_whose_answer_was_lost_is_not_made_twice() -> None:
         assert world.leader.server.duties.broker.stats().delayed == 0
 
 
-async def test_a_paused_broker_hands_out_nothing_until_it_is_let_go_on() -> None:
+async def test_paused_broker_delivers_nothing_until_resumed() -> None:
     async with running() as world:
         node = await world.node()
         config = world.state.scheduler_config()
@@ -163,7 +163,7 @@ async def test_a_paused_broker_hands_out_nothing_until_it_is_let_go_on() -> None
         assert len(node.wanted()) == 1
 
 
-async def test_evaluations_that_the_broker_had_no_room_for_are_offered_again() -> None:
+async def test_evaluations_rejected_by_a_full_broker_are_requeued() -> None:
     async with running(schedulers=0) as world:
         duties = world.leader.server.duties
         duties.broker._max_pending = 2
@@ -180,7 +180,7 @@ async def test_evaluations_that_the_broker_had_no_room_for_are_offered_again() -
         assert [duties.broker.knows(identity) for identity in made[2:]] == [True, True]
 
 
-async def test_an_evaluation_of_an_unknown_type_stays_out_of_the_workers_way() -> None:
+async def test_unknown_evaluation_type_does_not_block_workers() -> None:
     async with running() as world:
         await world.node()
         odd = Evaluation(
@@ -191,7 +191,7 @@ async def test_an_evaluation_of_an_unknown_type_stays_out_of_the_workers_way() -
         assert (await world.evaluated(answer["EvalID"])).status == "complete"
 
 
-async def test_what_finds_no_room_is_placed_when_a_node_comes() -> None:
+async def test_blocked_job_is_placed_when_a_node_joins() -> None:
     async with running() as world:
         answer = await world.register(job())
         ended = await world.evaluated(answer["EvalID"])
@@ -204,7 +204,7 @@ async def test_what_finds_no_room_is_placed_when_a_node_comes() -> None:
         assert world.state.eval(waiting.id).status == "complete"  # type: ignore[union-attr]
 
 
-async def test_what_finds_no_room_is_placed_when_another_job_leaves() -> None:
+async def test_blocked_job_is_placed_when_another_job_stops() -> None:
     async with running() as world:
         node = await world.node()
         await world.register(job("first", cpu=1500))
@@ -237,7 +237,7 @@ async def test_a_blocked_evaluation_that_was_canceled_is_not_worked_on_again() -
             assert found.status == "canceled"
 
 
-async def test_a_job_that_stops_leaves_nothing_waiting_for_room() -> None:
+async def test_stopped_job_leaves_no_blocked_evaluation() -> None:
     async with running() as world:
         answer = await world.register(job())
         waiting = (await world.evaluated(answer["EvalID"])).blocked_eval

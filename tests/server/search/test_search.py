@@ -1,4 +1,4 @@
-"""Searches for a part of a name, and lists of scaling policies."""
+"""Fuzzy search and scaling policy lists."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def scaled(name: str) -> dict[str, Any]:
     return job(name, group={"Scaling": policy})
 
 
-async def test_a_name_is_found_by_a_part_of_it_in_any_case_with_the_place_it_belongs_to() -> None:
+async def test_case_insensitive_substring_match_includes_its_scope() -> None:
     async with running() as world:
         await world.register(
             job("shop", config={"command": "/opt/cart"}, group={"Name": "shopping-CART"})
@@ -45,7 +45,7 @@ async def test_commands_and_images_are_found_with_their_task() -> None:
         }
 
 
-async def test_names_that_begin_with_the_text_come_first_and_at_most_100_come() -> None:
+async def test_prefix_matches_come_first_and_results_are_capped_at_100() -> None:
     async with running() as world:
         node = await world.node()
         await world.register(job("my-web", cpu=1, count=0))
@@ -64,7 +64,7 @@ async def test_names_that_begin_with_the_text_come_first_and_at_most_100_come() 
 @pytest.mark.parametrize(
     ("text", "message"), [("w", "at least 2 .* got 1"), ("w" * 257, "at most")]
 )
-async def test_a_search_that_would_find_all_or_nothing_is_refused(text: str, message: str) -> None:
+async def test_a_search_that_would_find_all_or_nothing_is_rejected(text: str, message: str) -> None:
     async with running() as world:
         with pytest.raises(ValidationError, match=message):
             await fuzzy(world, text)

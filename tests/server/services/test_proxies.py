@@ -1,4 +1,4 @@
-"""Services with a `proxy` block: who may have which port, and the table that all nodes follow."""
+"""Services with a `proxy` block: port ownership, and the table that nodes watch."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def proxied(name: str, port: int, service: str = "", **more: Any) -> dict[str, A
 
 
 async def table(world: World, node: FakeNode, mark: str = "") -> calls.ProxyTable:
-    """The table, as soon as it has another mark."""
+    """Return the table once its mark changes."""
     request = calls.ProxyTableRequest(
         node_id=node.id,
         secret_id=node.node.secret_id,
@@ -60,7 +60,7 @@ async def test_two_services_cannot_have_one_port_or_name_and_both_are_named() ->
         await world.register(proxied("names", 8080, Protocol="udp"))
 
 
-async def test_of_two_jobs_that_ask_at_the_same_time_one_gets_the_port() -> None:
+async def test_one_of_two_concurrent_jobs_gets_the_port() -> None:
     async with running() as world:
         wanted = [proxied(name, 8080) for name in ("a", "b", "c")]
         found = await asyncio.gather(*map(world.register, wanted), return_exceptions=True)
@@ -77,13 +77,13 @@ async def test_the_port_of_a_stopped_job_is_free() -> None:
             await world.register(proxied("web", 8080))
 
 
-async def test_servers_of_an_older_release_keep_proxies_away() -> None:
+async def test_older_servers_prevent_proxies() -> None:
     async with running(log_formats=(1, 6)) as world:
         with pytest.raises(ValidationError, match="service proxy block requires log format 7"):
             await world.register(proxied("web", 8080))
 
 
-async def test_nodes_hear_of_each_change_and_of_nothing_else() -> None:
+async def test_nodes_are_notified_only_of_changes() -> None:
     async with running() as world:
         node = await world.node()
         empty = await table(world, node)
@@ -128,7 +128,7 @@ async def test_only_the_node_itself_reads_the_table() -> None:
                 await world.call(method, request)
 
 
-async def test_name_servers_hear_of_every_service_with_index_tags_and_health() -> None:
+async def test_dns_table_has_every_service_with_index_tags_and_health() -> None:
     async with running() as world:
         node = await world.node()
 
@@ -169,7 +169,7 @@ async def test_name_servers_hear_of_every_service_with_index_tags_and_health() -
         assert (service.namespace, service.name) == ("default", "db")
         found = [(one.index, one.tags, one.failing) for one in service.instances]
         assert found == [(0, ["a"], False), (0, ["a"], True)]
-        # One who has an older table gets the one that was made last; it asks again soon.
+        # A node with an older table gets the most recently built one, and polls again soon.
         await report("")
         second = await names(first.mark)
         await report()
@@ -177,11 +177,11 @@ async def test_name_servers_hear_of_every_service_with_index_tags_and_health() -
         assert unpack((await names(second.mark)).packed) == []
         last = await names()
         assert unpack(last.packed) == []
-        # Nothing new within the time that it waits.
+        # Nothing changes before the wait expires.
         assert await names(last.mark, 1) == calls.NameTable(mark=last.mark)
 
 
-async def test_a_port_of_the_proxies_is_no_dynamic_port() -> None:
+async def test_proxy_port_is_not_assigned_dynamically() -> None:
     async with running() as world:
         node = await world.node()
         resources = node.node.node_resources

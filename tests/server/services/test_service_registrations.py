@@ -1,4 +1,4 @@
-"""ServiceRegistration.*: reports of agents, lists, and the choice of instances."""
+"""ServiceRegistration RPCs: agent reports, lists and instance selection."""
 
 from __future__ import annotations
 
@@ -110,7 +110,7 @@ async def test_a_reader_of_one_service_waits_for_its_changes_alone() -> None:
         assert (await waiting).body == b"[]"
 
 
-async def test_a_report_that_says_nothing_new_is_not_written() -> None:
+async def test_unchanged_report_is_not_written() -> None:
     async with running() as world:
         node, alloc_id = await placed(world)
         mark = await report(world, node, {alloc_id: [service("web")]})
@@ -168,7 +168,7 @@ def test_a_key_always_gets_the_same_instances_and_loses_only_those_that_end() ->
         assert (left[0], left[1]) == (part[0], part[2])
 
 
-def test_a_choice_never_changes_with_the_version() -> None:
+def test_selection_is_stable_across_releases() -> None:
     # Servers of several versions answer for one cluster, and the order is Nomad's.
     rows = [service("web", number, namespace="default", tags=["v1"]) for number in range(4)]
     assert [row.port for row in choose(rows, "4|blue")] == [8003, 8001, 8000, 8002]
@@ -176,7 +176,7 @@ def test_a_choice_never_changes_with_the_version() -> None:
 
 
 @pytest.mark.parametrize("text", ["1", "1|", "|key", "x|key", "-1|key", "²|key", "1" * 10 + "|k"])
-async def test_a_choice_that_cannot_be_read_is_refused(text: str) -> None:
+async def test_invalid_choose_parameter_is_rejected(text: str) -> None:
     async with running() as world:
         with pytest.raises(InvalidRequestError, match="must be in form '<number>"):
             await world.get(service_registrations.GET_SERVICE, "web", flags={"choose": text})

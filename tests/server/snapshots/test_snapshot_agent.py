@@ -1,4 +1,4 @@
-"""Snapshots on a schedule: by the leader alone, whole or not at all, the oldest removed, failures told, and good for a restore."""
+"""Scheduled snapshots: leader-only atomic writes, retention, failure reports and restores."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def agent_of(world: World) -> SnapshotAgent:
     return agent
 
 
-async def test_the_leader_saves_at_once_and_then_on_schedule_and_keeps_the_newest(
+async def test_the_leader_saves_immediately_and_then_on_schedule_and_keeps_the_newest(
     tmp_path: Path,
 ) -> None:
     folder = tmp_path / "snapshots"
@@ -57,7 +57,7 @@ async def test_the_leader_saves_at_once_and_then_on_schedule_and_keeps_the_newes
         assert stats["last_snapshot"] == str(files(folder)[-1])
 
 
-async def test_a_change_of_leader_makes_the_next_one_neither_earlier_nor_later(
+async def test_leader_change_does_not_shift_the_schedule(
     tmp_path: Path,
 ) -> None:
     async with running(3, snapshots=scheduled(tmp_path)) as world:
@@ -87,7 +87,7 @@ async def test_a_scheduled_snapshot_restores_what_it_holds(tmp_path: Path) -> No
         assert [j.id for j in world.state.jobs(None)] == ["kept"]
 
 
-async def test_a_folder_that_cannot_be_written_is_told_and_tried_again(
+async def test_unwritable_directory_is_reported_and_retried(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     blocked = tmp_path / "file"
@@ -119,7 +119,7 @@ async def test_a_snapshot_that_does_not_read_back_leaves_no_file(tmp_path: Path)
         assert folder.newest() == (1_795_393_293_000, path)
 
 
-def test_only_the_prefixs_own_files_make_room(tmp_path: Path) -> None:
+def test_retention_deletes_only_files_with_the_prefix(tmp_path: Path) -> None:
     names = [f"nomad-20261123T00000{n}.000Z-7.snap" for n in range(5)]
     others = ["nomad.snap", "by-hand-20261123T000000.000Z-7.snap", "nomad-2026.snap", "notes.txt"]
     torn = "nomad-20261123T000009.000Z-9.snap" + UNVERIFIED
@@ -129,7 +129,7 @@ def test_only_the_prefixs_own_files_make_room(tmp_path: Path) -> None:
     assert {p.name for p in tmp_path.iterdir()} == {*names[3:], *others}
 
 
-async def test_the_check_reads_the_disk_and_not_the_kernels_memory(
+async def test_verification_bypasses_the_page_cache(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     done: list[tuple[str, int]] = []

@@ -1,4 +1,4 @@
-"""An operator's snapshot: what it holds, what is refused, and that a restore replaces the state of every server at one index."""
+"""Operator snapshots: contents, validation, and restoring every server at the same index."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ async def test_a_restore_brings_the_saved_state_back_on_every_server() -> None:
 
 
 @pytest.mark.parametrize("method", [jobs.GET, jobs.VERSIONS])
-async def test_a_restore_answers_who_waits_for_a_change_of_one_object(method) -> None:
+async def test_restore_wakes_object_watchers(method) -> None:
     async with running(1) as world:
         await world.register(job("web"))
         await world.settled()
@@ -88,7 +88,7 @@ async def test_a_restore_leaves_nothing_of_the_old_state_in_memory() -> None:
         await world.register(job("web"))
         await world.settled()
         data = await save(world)
-        # A row that is as it was saved would be used again.
+        # An unchanged row would be reused.
         await world.register(job("web", count=2))
         await world.settled()
         for method in (jobs.LIST, jobs.STATUSES, jobs.GET):
@@ -101,7 +101,7 @@ async def test_a_restore_leaves_nothing_of_the_old_state_in_memory() -> None:
         assert sys.getrefcount(old) == sys.getrefcount(unshared)
 
 
-async def test_the_leaders_duties_begin_anew_with_the_restored_state() -> None:
+async def test_the_leaders_duties_start_again_with_the_restored_state() -> None:
     async with running(1) as world:
         data = await save(world)
         await world.node()
@@ -111,7 +111,7 @@ async def test_the_leaders_duties_begin_anew_with_the_restored_state() -> None:
         await world.until(lambda: len(node.wanted()) == 1, "the placement")
 
 
-async def test_a_state_goes_into_another_cluster_whose_log_is_shorter() -> None:
+async def test_snapshot_restores_into_a_cluster_with_a_shorter_log() -> None:
     async with running(3) as world:
         for number in range(60):
             await world.register(job("web", Meta={"n": str(number)}))
@@ -148,7 +148,7 @@ async def test_a_restore_survives_the_loss_of_a_server_and_a_restart_of_all() ->
 
 
 @pytest.mark.parametrize("damage", ["empty", "cut", "flipped", "not gzip"])
-async def test_a_damaged_snapshot_changes_nothing(damage: str) -> None:
+async def test_a_corrupt_snapshot_changes_nothing(damage: str) -> None:
     async with running(1) as world:
         await world.register(job("web"))
         await world.settled()
@@ -166,7 +166,7 @@ async def test_a_damaged_snapshot_changes_nothing(damage: str) -> None:
         assert world.state.index == index
 
 
-async def test_a_second_restore_overtakes_the_first() -> None:
+async def test_second_restore_supersedes_the_first() -> None:
     async with running(1) as world:
         await world.register(job("web"))
         data = await save(world)

@@ -1,4 +1,4 @@
-"""Machines join with a token and renew their certificates, whichever server is left to sign."""
+"""Machines join with a token, and any surviving server can renew their certificates."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ KEY = new_key()
 
 
 async def founded(world: World) -> bytes:
-    """Give the cluster an authority; return its certificate."""
+    """Give the cluster a CA and return its certificate."""
     certificate, key = create_ca(now_ns=world.leader.server.core.clock.now_ns())
     authority = AuthorityRequest(certificate=certificate.decode(), key=key.decode())
     await world.call(joining.SET_AUTHORITY, AuthorityWrite(authority=authority))
@@ -90,7 +90,7 @@ async def test_a_machine_gets_a_certificate_for_its_own_key_and_all_servers_addr
         assert len(got["Servers"]) == 3
 
 
-async def test_a_certificate_never_has_the_names_of_a_server_unless_it_is_one() -> None:
+async def test_only_servers_get_server_names_in_their_certificates() -> None:
     async with running() as world:
         await founded(world)
         server = world.leader.server.settings
@@ -114,7 +114,7 @@ async def test_a_certificate_never_has_the_names_of_a_server_unless_it_is_one() 
         ({"role": "server"}, "for clients, not for servers"),
     ],
 )
-async def test_who_lacks_the_token_is_refused(fields: dict[str, str], reason: str) -> None:
+async def test_join_without_the_token_is_rejected(fields: dict[str, str], reason: str) -> None:
     async with running() as world:
         await founded(world)
         said = await token(world)
@@ -125,7 +125,7 @@ async def test_who_lacks_the_token_is_refused(fields: dict[str, str], reason: st
         assert [one.joined for one in world.state.join_tokens()] == [0]
 
 
-async def test_an_expired_or_deleted_token_is_refused_with_the_reason() -> None:
+async def test_an_expired_or_deleted_token_is_rejected_with_the_reason() -> None:
     async with running() as world:
         await founded(world)
         short, gone = await token(world, ttl=MINUTE), await token(world)
@@ -138,7 +138,7 @@ async def test_an_expired_or_deleted_token_is_refused_with_the_reason() -> None:
             await joined(world, short)
 
 
-async def test_the_state_holds_neither_a_secret_nor_the_authoritys_key_in_the_clear() -> None:
+async def test_state_has_no_plaintext_secret_or_ca_key() -> None:
     async with running() as world:
         await founded(world)
         said = await token(world)
@@ -167,7 +167,7 @@ async def test_any_server_signs_after_the_loss_of_the_first() -> None:
             for server in world.cluster.live():
                 request = Renewal(signing_request=signing_request(KEY, Names()))
                 reply = await pool.call(server.address, joining.RENEW, request, timeout_s=5)
-                # Whatever it asks for, an agent stays an agent.
+                # The request cannot change the agent's role.
                 assert name_of(reply.certificate) == "CN=client.global.nomad"
         finally:
             await pool.close()
@@ -177,7 +177,7 @@ async def test_a_server_without_a_state_signs_its_own_next_certificate() -> None
     async with running() as world:
         await founded(world)
         kept = world.state.node_authority()
-    # All servers were off until their certificates ended: none reaches another, and there is no leader.
+    # All servers were down until their certificates expired, so they cannot connect or elect a leader.
     async with running(3, form=False) as world:
         server = world.servers[0]
         await server.start()
@@ -190,13 +190,13 @@ async def test_a_server_without_a_state_signs_its_own_next_certificate() -> None
         assert name_of(reply.certificate) == "CN=server.global.nomad"
 
 
-async def test_a_cluster_without_an_authority_says_how_certificates_are_made() -> None:
+async def test_cluster_without_a_ca_explains_how_to_create_certificates() -> None:
     async with running() as world:
         with pytest.raises(NotFoundError, match="nomadpy tls cert create"):
             await token(world)
 
 
-async def test_the_authority_of_a_cluster_is_not_replaced() -> None:
+async def test_the_ca_of_a_cluster_is_not_replaced() -> None:
     async with running() as world:
         await founded(world)
         with pytest.raises(ConflictError):
@@ -204,7 +204,7 @@ async def test_the_authority_of_a_cluster_is_not_replaced() -> None:
 
 
 @pytest.mark.parametrize("fields", [{"role": "cli"}, {"ttl": -1}, {"ttl": 10**18}, {"uses": -1}])
-async def test_bad_wishes_for_a_token_are_refused(fields: dict[str, Any]) -> None:
+async def test_invalid_token_options_are_rejected(fields: dict[str, Any]) -> None:
     async with running() as world:
         await founded(world)
         with pytest.raises(InvalidRequestError, match="must be"):

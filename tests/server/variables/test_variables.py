@@ -1,4 +1,4 @@
-"""Variables on whole servers: what is written where, locks in time and over a change of leaders, rotation of keys."""
+"""Variables on full servers: storage, lock timing across leader changes, and key rotation."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ ZERO = {
 
 
 class Client:
-    """Writes one path, at one server."""
+    """Writes one path through one server."""
 
     def __init__(self, world: World, path: str = "p", at: ServerProcess | None = None) -> None:
         self.world = world
@@ -55,13 +55,13 @@ class Client:
         return reply
 
     async def do(self, op: str, **more: Any) -> Any:
-        """The decoded answer of a write that must be done."""
+        """Return the decoded response of a write that must succeed."""
         reply = await self.raw(op, **more)
         assert not reply.conflict, reply.body
         return msgspec.json.decode(reply.body) if reply.body else None
 
     async def conflict(self, op: str, **more: Any) -> Any:
-        """The decoded body of a write that must be refused by a check or a lock."""
+        """Return the decoded body of a write that must fail with a CAS or lock conflict."""
         reply = await self.raw(op, **more)
         assert reply.conflict, reply.body
         return msgspec.json.decode(reply.body)
@@ -78,7 +78,7 @@ class Client:
 
 
 async def until(look: Any, *, seconds: float = 60.0) -> float:
-    """Wait until the coroutine function gives something true; return how long it took."""
+    """Wait until `look` returns a true value, and return the elapsed time."""
     loop = asyncio.get_running_loop()
     began = loop.time()
     while not await look():
@@ -90,7 +90,7 @@ async def until(look: Any, *, seconds: float = 60.0) -> float:
 # -- reads and writes -----------------------------------------------------------------------------------
 
 
-async def test_what_one_server_wrote_every_server_reads_at_once() -> None:
+async def test_write_is_immediately_readable_on_every_server() -> None:
     async with running(3) as world:
         for number, server in enumerate([world.leader, *world.followers]):
             client = Client(world, at=server)
@@ -123,7 +123,7 @@ async def test_a_write_to_a_new_cluster_waits_for_its_first_key() -> None:
         assert (await Client(world).get())["Items"] == {"a": "b"}
 
 
-async def test_a_write_does_not_wait_for_ever_for_a_key() -> None:
+async def test_a_write_does_not_wait_forever_for_a_key() -> None:
     async def never() -> RootKey:
         raise UnreachableError("no key today")
 
@@ -138,7 +138,7 @@ async def test_a_write_does_not_wait_for_ever_for_a_key() -> None:
             await Client(world).do("set", items={"a": "b"})
 
 
-async def test_a_stale_read_says_how_old_it_may_be() -> None:
+async def test_stale_read_reports_its_staleness() -> None:
     async with running(3) as world:
         await Client(world).do("set", items={"a": "b"})
         await world.caught_up()
@@ -166,7 +166,7 @@ async def test_a_missing_variable_is_not_found_and_can_be_waited_for() -> None:
         assert waiting.result()["Items"] == {"a": "b"}
 
 
-async def test_a_list_shows_neither_items_nor_lock_ids_and_goes_by_pages() -> None:
+async def test_list_is_paginated_and_omits_items_and_lock_ids() -> None:
     async with running() as world:
         for path in ("b", "a/1", "a/2", "a-/3", "c"):
             await Client(world, path).do("set", items={"secret": "value"})
@@ -203,7 +203,7 @@ async def test_paths_are_found_by_a_search() -> None:
         assert found["Matches"]["vars"] == []
 
 
-async def test_check_and_set_tells_what_is_in_the_way() -> None:
+async def test_cas_conflict_returns_the_current_variable() -> None:
     async with running() as world:
         client = Client(world)
         assert await client.conflict("set", items={"a": "b"}, cas=5) == ZERO
@@ -219,7 +219,7 @@ async def test_check_and_set_tells_what_is_in_the_way() -> None:
         assert await client.conflict("delete", cas=7) == ZERO
 
 
-async def test_of_many_who_check_the_same_index_one_wins() -> None:
+async def test_one_of_many_concurrent_cas_writes_wins() -> None:
     async with running(3) as world:
         first = await Client(world).do("set", items={"n": "0"})
         servers = [world.leader, *world.followers]
@@ -288,7 +288,7 @@ async def test_a_repeated_request_is_one_write() -> None:
         ({"op": "nonsense"}, "RPC Error:: 400,unknown operation 'nonsense'"),
     ],
 )
-async def test_a_write_that_breaks_a_rule_is_refused(request_: dict[str, Any], text: str) -> None:
+async def test_invalid_write_is_rejected(request_: dict[str, Any], text: str) -> None:
     async with running() as world:
         before = world.state.table_index("variables")
         with pytest.raises(InvalidRequestError) as error:
@@ -297,7 +297,7 @@ async def test_a_write_that_breaks_a_rule_is_refused(request_: dict[str, Any], t
         assert world.state.table_index("variables") == before
 
 
-async def test_just_64_kibibytes_fit() -> None:
+async def test_size_limit_is_exactly_64_kib() -> None:
     async with running() as world:
         client = Client(world)
         await client.do("set", items={"a": "x" * 65535})
@@ -327,7 +327,7 @@ async def test_just_64_kibibytes_fit() -> None:
         ("nomad/job-templates/one/two", False),
     ],
 )
-def test_paths(path: str, good: bool) -> None:
+def test_path_validation(path: str, good: bool) -> None:
     assert (path_error(path) == "") is good
 
 
@@ -340,7 +340,7 @@ def logged(caplog: pytest.LogCaptureFixture) -> Iterator[pytest.LogCaptureFixtur
         yield caplog
 
 
-async def test_secrets_are_in_no_log_entry_no_snapshot_no_line_and_no_repr(
+async def test_secrets_never_appear_in_entries_snapshots_logs_or_reprs(
     logged: pytest.LogCaptureFixture,
 ) -> None:
     secret = "correct-horse-battery-staple"
@@ -376,7 +376,7 @@ def _disk(server: Any) -> Iterator[bytes]:
         yield bytes(content.data)
 
 
-async def test_moved_ciphertext_is_an_error_that_says_so() -> None:
+async def test_moved_ciphertext_is_reported_as_an_error() -> None:
     async with running() as world:
         await Client(world, "a").do("set", items={"x": "y"})
         row = world.state.variable("default", "a")
@@ -393,7 +393,7 @@ async def test_moved_ciphertext_is_an_error_that_says_so() -> None:
 # -- locks ----------------------------------------------------------------------------------------------
 
 
-async def test_a_lock_is_taken_kept_and_released() -> None:
+async def test_lock_is_acquired_renewed_and_released() -> None:
     async with running() as world:
         client = Client(world)
         taken = await client.do(
@@ -417,7 +417,7 @@ async def test_a_lock_is_taken_kept_and_released() -> None:
         await client.lock()
 
 
-async def test_times_have_defaults_and_a_lock_without_items_keeps_them() -> None:
+async def test_lock_has_default_timings_and_keeps_existing_items() -> None:
     async with running() as world:
         client = Client(world)
         await client.do("set", items={"a": "b"})
@@ -452,7 +452,7 @@ async def test_a_lock_expires_a_ttl_after_its_last_renewal_and_then_its_delay_ru
         assert (await client.get())["Items"] == {"who": "b"}
 
 
-async def test_many_locks_expire_each_in_its_time() -> None:
+async def test_many_locks_expire_independently() -> None:
     async with running() as world:
         loop = asyncio.get_running_loop()
         began = loop.time()
@@ -463,7 +463,7 @@ async def test_many_locks_expire_each_in_its_time() -> None:
         assert len(world.leader.server.duties.locks) == 0
 
 
-async def test_a_new_leader_gives_every_lock_its_full_time_again() -> None:
+async def test_new_leader_resets_every_lock_ttl() -> None:
     async with running(3) as world:
         loop = asyncio.get_running_loop()
         held = Client(world, "held")
@@ -496,7 +496,7 @@ async def test_a_new_leader_gives_every_lock_its_full_time_again() -> None:
         assert 39 < loop.time() - begun < 43
 
 
-async def test_a_leader_cut_off_renews_nothing_though_it_still_believes() -> None:
+async def test_partitioned_leader_cannot_renew_locks() -> None:
     async with running(3) as world:
         client = Client(world, at=world.leader)
         lock_id = await client.lock(ttl_s=10, delay_s=1)
@@ -539,7 +539,7 @@ async def test_a_lock_outlives_snapshots_and_restarts_of_all_servers() -> None:
         assert (await Client(world, "x149").get())["Items"] == {"n": "149"}
 
 
-async def test_a_restored_state_has_its_locks_for_their_full_time() -> None:
+async def test_restore_resets_lock_ttls() -> None:
     async with running() as world:
         client = Client(world)
         lock_id = await client.lock(ttl_s=10, delay_s=1)
@@ -598,7 +598,7 @@ async def test_a_rotation_keeps_old_variables_readable_and_uses_the_new_key() ->
         assert _states(world) == ["active"]
 
 
-async def test_a_full_rotation_encrypts_everything_anew_and_changes_no_index() -> None:
+async def test_full_rotation_reencrypts_everything_without_changing_indexes() -> None:
     async with running(3) as world:
         for number in range(230):
             await Client(world, f"p{number}").do("set", items={"n": str(number)})
@@ -618,7 +618,7 @@ async def test_a_full_rotation_encrypts_everything_anew_and_changes_no_index() -
         assert len(sums) == 1
 
 
-async def test_writes_go_on_during_a_full_rotation() -> None:
+async def test_writes_continue_during_a_full_rotation() -> None:
     async with running(3) as world:
         for number in range(120):
             await Client(world, f"p{number}").do("set", items={"n": "old"})
@@ -659,7 +659,7 @@ async def test_a_new_leader_finishes_a_rotation() -> None:
         assert (await Client(world, "p59").get())["Items"] == {"n": "59"}
 
 
-async def test_a_published_key_becomes_active_in_its_time() -> None:
+async def test_prepublished_key_activates_on_time() -> None:
     async with running() as world:
         now_ns = world.leader.server.core.clock.now_ns()
         flags = {"publish_time": str(now_ns + 60 * SECOND)}
@@ -701,14 +701,14 @@ async def test_a_key_is_rotated_by_age_and_removed_when_nothing_needs_it() -> No
         ({"publish_time": "tomorrow"}, "Unix timestamp in nanoseconds"),
     ],
 )
-async def test_a_rotation_that_makes_no_sense_is_refused(flags: dict[str, str], words: str) -> None:
+async def test_invalid_rotation_is_rejected(flags: dict[str, str], words: str) -> None:
     async with running() as world:
         with pytest.raises(InvalidRequestError, match=words):
             await world.write(keyring.ROTATE, flags=flags)
         assert len(world.state.root_keys()) == 1
 
 
-async def test_a_variable_whose_key_was_removed_by_force_says_so() -> None:
+async def test_reading_a_variable_with_a_force_removed_key_fails_with_a_reason() -> None:
     async with running() as world:
         await Client(world).do("set", items={"a": "b"})
         (first,) = world.state.root_keys()
@@ -716,20 +716,20 @@ async def test_a_variable_whose_key_was_removed_by_force_says_so() -> None:
         await world.write(keyring.DELETE, first.key_id, flags={"force": "true"})
         with pytest.raises(NotFoundError, match="forcibly removed"):
             await Client(world).get()
-        # It can be written anew, or removed.
+        # It can still be overwritten or deleted.
         await Client(world).do("set", items={"a": "b"})
         assert (await Client(world).get())["Items"] == {"a": "b"}
 
 
 def _with_file(world: World, key: bytes | None) -> None:
-    """Give every server's process the key of a file, as its next boot would."""
+    """Load a file key into every server, as a restart would."""
     for server in world.servers:
         assert server.process is not None
         ring = server.process.server.duties.keys._keyring
         ring.__init__(key)  # type: ignore[misc]
 
 
-async def test_a_file_given_later_takes_every_key_out_of_the_state() -> None:
+async def test_adding_a_key_file_removes_every_key_from_the_state() -> None:
     kek = bytes(range(32))
     async with running(3) as world:
         await Client(world).do("set", items={"a": "b"})
@@ -742,7 +742,7 @@ async def test_a_file_given_later_takes_every_key_out_of_the_state() -> None:
         assert kek not in b"".join(world.leader.state_machine.snapshot()())
         assert (await Client(world).get())["Items"] == {"a": "b"}
         assert len((await world.get(keyring.JWKS))["keys"]) == 2
-        # A server without the file can neither read nor write, and says which it lacks.
+        # A server without the file cannot read or write, and names the missing key.
         _with_file(world, None)
         with pytest.raises(ConfigError, match="every server needs the same file"):
             await Client(world).get()
@@ -751,12 +751,12 @@ async def test_a_file_given_later_takes_every_key_out_of_the_state() -> None:
         _with_file(world, b"x" * 32)
         with pytest.raises(ConfigError, match="this server's file contains key"):
             await Client(world).get()
-        # Nothing was made worse by trying.
+        # The failed attempts did no damage.
         _with_file(world, kek)
         assert (await Client(world).get())["Items"] == {"a": "b"}
 
 
-async def test_a_key_that_was_stored_before_keys_were_wrapped_is_wrapped_by_the_leader() -> None:
+async def test_leader_wraps_legacy_unwrapped_keys() -> None:
     async with running() as world:
         old = RootKey(key_id="old", signing_key_pem=b"PRIVATE KEY", state="inactive")
         await world.leader.server.core.propose(RootKeyUpsert(key=old))

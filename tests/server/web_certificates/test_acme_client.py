@@ -113,7 +113,7 @@ def test_a_wildcard_is_validated_through_the_dns_hook(ca, tmp_path):
         ("ours.example.org", {"ca_file": ""}, "not trusted; check server.acme.ca_file"),
     ],
 )
-def test_a_failed_order_says_why(ca, host_name, changes, reason):
+def test_a_failed_order_reports_why(ca, host_name, changes, reason):
     with pytest.raises(OrderError, match=reason) as raised:
         order(ca, host_name, **changes)
     assert raised.value.wait_s == 0

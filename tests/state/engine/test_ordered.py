@@ -14,7 +14,7 @@ _KEYS = st.sets(st.integers(0, 60))
 
 
 @given(start=_KEYS, later=st.lists(_KEYS, max_size=6), place=st.integers(-1, 61))
-def test_sorted_keys_are_a_sorted_list_whatever_comes_and_goes(
+def test_sorted_keys_match_a_sorted_list_under_inserts_and_deletes(
     start: set[int], later: list[set[int]], place: int
 ) -> None:
     chunk, ordered.CHUNK = ordered.CHUNK, 3
@@ -64,7 +64,7 @@ def test_a_page_reads_only_its_own_rows() -> None:
 
 @settings(max_examples=30)
 @given(st.lists(st.tuples(st.sets(st.integers(0, 80), max_size=6), st.booleans()), min_size=30))
-def test_small_changes_are_merged_rightly_whenever_the_keys_are_read(steps) -> None:
+def test_small_changes_merge_correctly_on_every_read(steps) -> None:
     with mock.patch.multiple(ordered, CHUNK=4, MAX_NOTED=5):
         there = set(range(20, 60, 2))
         keys = SortedKeys.of(there)

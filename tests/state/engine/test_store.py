@@ -91,7 +91,7 @@ def test_entries_are_applied_once_and_in_order() -> None:
         store.advance(2)
 
 
-def test_the_feed_tells_each_row_once_with_what_it_was_and_what_it_is() -> None:
+def test_feed_reports_each_row_once_with_old_and_new_values() -> None:
     m = Machine()
     m.run(NodeRegister(node=node()))
     before = m.state.node("n1")
@@ -108,7 +108,7 @@ def test_the_feed_tells_each_row_once_with_what_it_was_and_what_it_is() -> None:
     assert (change.after.status, change.after.scheduling_eligibility) == ("ready", "ineligible")
 
 
-def test_the_feed_tells_of_every_index_in_order_even_when_nothing_changed() -> None:
+def test_feed_reports_every_index_in_order_even_without_changes() -> None:
     m = Machine()
     seen: list[ChangeSet] = []
     m.store.subscribe(seen.append)
@@ -118,7 +118,7 @@ def test_the_feed_tells_of_every_index_in_order_even_when_nothing_changed() -> N
     assert [(s.index, len(s.changes)) for s in seen] == [(1, 0), (2, 1), (3, 0)]
 
 
-def test_what_came_and_went_within_a_transaction_was_never_there() -> None:
+def test_row_created_and_deleted_in_one_transaction_is_not_reported() -> None:
     store = StateStore()
     seen: list[ChangeSet] = []
     store.subscribe(seen.append)

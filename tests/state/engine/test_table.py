@@ -1,4 +1,4 @@
-"""Examples of the table, and its behaviour against a plain dict."""
+"""Table examples, and a comparison with a plain dict."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ def test_rows_are_found_by_key_and_by_index() -> None:
     assert table.count("odd", 1) == 2
 
 
-def test_a_row_without_an_index_key_is_in_no_set_of_that_index() -> None:
+def test_row_without_an_index_key_is_not_indexed() -> None:
     assert filled(c=("", 3)).members("colour", "") == []
 
 
@@ -67,7 +67,7 @@ def test_the_keys_of_an_index_are_those_that_have_rows() -> None:
     assert list(writer.commit().index_keys("colour")) == []
 
 
-def test_a_writer_leaves_the_version_it_came_from_alone() -> None:
+def test_writer_does_not_change_its_base_version() -> None:
     table = filled(a=("red", 1))
     writer = table.writer()
     writer.put("b", ("red", 2))
@@ -101,7 +101,7 @@ def test_what_was_committed_does_not_see_later_writes_of_the_same_writer() -> No
     assert list(writer.commit().keys()) == ["a", "b"]
 
 
-def test_prefix_scans_find_exactly_what_begins_so() -> None:
+def test_prefix_scan_returns_exactly_the_matching_keys() -> None:
     table = filled(ab=("", 1), abc=("", 2), ac=("", 3), b=("", 4))
     assert [row[1] for row in prefixed(table, "ab")] == [1, 2]
     assert [row[1] for row in prefixed(table, "")] == [1, 2, 3, 4]
@@ -130,7 +130,7 @@ _ROWS = st.dictionaries(_KEYS, st.tuples(st.sampled_from(["", "red"]), st.intege
 
 
 @given(transactions=st.lists(st.tuples(_WRITES, _ROWS, st.booleans()), max_size=8))
-def test_a_table_is_a_dict_with_indexes_whatever_is_written_and_whenever_it_is_listed(
+def test_table_matches_a_dict_under_any_writes_and_listings(
     transactions: list[tuple[list[tuple[str, Row | None]], dict[str, Row], bool]],
 ) -> None:
     model: dict[str, Row] = {}
@@ -170,7 +170,7 @@ def test_a_table_is_a_dict_with_indexes_whatever_is_written_and_whenever_it_is_l
             assert table_of(SPEC, expected.items()).total(color) == version.total(color)
 
 
-def test_keys_stay_in_order_when_far_more_changes_than_the_order_remembers() -> None:
+def test_keys_stay_ordered_after_the_change_buffer_overflows() -> None:
     table = filled()
     expected: set[str] = set()
     for number in range(40):
@@ -197,7 +197,7 @@ def test_keys_stay_in_order_when_far_more_changes_than_the_order_remembers() -> 
         max_size=6,
     )
 )
-def test_another_order_holds_every_row_at_its_present_place(
+def test_secondary_order_tracks_row_updates(
     transactions: list[tuple[list[tuple[str, int | None]], bool]],
 ) -> None:
     table, model = table_of(NUMBERED), {}

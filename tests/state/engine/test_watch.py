@@ -1,4 +1,4 @@
-"""Watches: who is woken by what, once."""
+"""Watches fire once, and only for matching changes."""
 
 from __future__ import annotations
 
@@ -99,12 +99,12 @@ def test_every_watch_fires_when_the_state_is_replaced() -> None:
     "key",
     [(), ("table",), ("table", "nonsense"), ("by", "allocs", "colour", 1), ("jobs",), ("index", 1)],
 )
-def test_watching_what_does_not_exist_is_refused(key: tuple[str, ...]) -> None:
+def test_watching_what_does_not_exist_is_rejected(key: tuple[str, ...]) -> None:
     with pytest.raises(KeyError):
         Machine().store.watch([key], lambda _: None)
 
 
-def test_a_callback_that_fails_keeps_neither_the_entry_nor_the_other_readers() -> None:
+def test_failing_callback_blocks_neither_the_entry_nor_other_readers() -> None:
     m = Machine()
     fired: list[int] = []
 

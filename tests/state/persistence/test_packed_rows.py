@@ -60,7 +60,7 @@ def test_a_snapshot_encodes_only_the_packs_with_changed_rows(monkeypatch):
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_every_snapshot_of_a_changing_state_holds_the_state_of_its_moment(seed):
+def test_every_snapshot_captures_its_point_in_time(seed):
     m, chance = filled(), random.Random(seed)
     saved = [list(m.machine.snapshot()())]
     for step in range(30):
@@ -73,7 +73,7 @@ def test_every_snapshot_of_a_changing_state_holds_the_state_of_its_moment(seed):
         m.run(commands.JobBatchPurge(jobs=[("default", f"job{step}")], only_dead=False))
         if chance.random() < 0.1:
             m.machine.restore(chance.choice(saved))
-        # The others stand for snapshots that failed.
+        # The others simulate failed snapshots.
         if chance.random() < 0.8:
             saved.append(list(write()))
             assert restored(saved[-1]).machine.checksum() == expected
@@ -87,12 +87,12 @@ def test_packs_are_not_written_for_older_servers_and_not_taken_from_an_upload():
         persist.Reader().feed(b"".join(filled().machine.snapshot()()))
 
 
-def test_a_damaged_pack_is_refused():
+def test_a_corrupt_pack_is_rejected():
     with pytest.raises(CorruptionError, match="damaged pack"):
         packed_rows.unpacked(b"no zlib")
 
 
-def test_reported_events_share_all_but_their_time_also_after_a_restore():
+def test_events_share_everything_but_their_time_even_after_a_restore():
     m = filled()
     report(m, "0-job0")
     report(m, "0-job9")

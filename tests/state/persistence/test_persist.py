@@ -1,4 +1,4 @@
-"""A state written and read back is the same state, jobs shared as they were; a damaged stream is refused."""
+"""State round-trips with job sharing intact, and a corrupt stream is rejected."""
 
 from __future__ import annotations
 
@@ -270,8 +270,8 @@ def test_jobs_are_written_once_and_shared_again() -> None:
     assert a1.job is a2.job
     assert a3.job is restored.job_version("default", "web", 9)
     text = b"".join(persist.write(full()))
-    # Those of web, and db. What runs by the clock has another status than its version; then come a launch
-    # and a framework's task.
+    # The versions of web, and db. The periodic job's status differs from its stored version's. The rest are a launch
+    # and a framework task.
     assert text.count(b"mock_driver") == 6 + 1 + 1 + 2 + 2 + 1 + 2
 
 
@@ -310,7 +310,7 @@ def test_a_reader_that_only_checks_a_table_counts_its_rows_and_keeps_none() -> N
     assert not list(reader.finish().snapshot.allocs())
 
 
-def test_a_new_state_survives_too() -> None:
+def test_empty_state_round_trips() -> None:
     state = StateStore().snapshot()
     assert_same(state, persist.read(persist.write(state)).snapshot)
 
@@ -321,7 +321,7 @@ def test_extras_come_back_in_order() -> None:
 
 
 @given(cuts=st.lists(st.integers(1, 400), min_size=1, max_size=50))
-def test_a_reader_may_cut_the_stream_anywhere(cuts: list[int]) -> None:
+def test_stream_can_be_split_anywhere(cuts: list[int]) -> None:
     state = _STATE
     stream = b"".join(persist.write(state))
     chunks, start, turn = [], 0, 0
@@ -336,7 +336,7 @@ _STATE = full()
 
 
 @given(position=st.integers(0, 1 << 20), byte=st.integers(0, 255))
-def test_a_damaged_byte_is_refused_or_changes_a_value_and_nothing_else(
+def test_a_corrupt_byte_is_rejected_or_changes_a_value_and_nothing_else(
     position: int, byte: int
 ) -> None:
     stream = bytearray(b"".join(persist.write(_STATE)))
@@ -346,13 +346,13 @@ def test_a_damaged_byte_is_refused_or_changes_a_value_and_nothing_else(
 
 
 @given(length=st.integers(0, 1 << 20))
-def test_a_stream_that_is_cut_is_refused(length: int) -> None:
+def test_truncated_stream_is_rejected(length: int) -> None:
     stream = b"".join(persist.write(_STATE))
     with pytest.raises(CorruptionError):
         persist.read([stream[: length % len(stream)]])
 
 
-def test_a_section_of_a_newer_server_is_refused_with_a_reason() -> None:
+def test_a_section_of_a_newer_server_is_rejected_with_a_reason() -> None:
     chunks = list(persist.write(_STATE))
     for section, version in (("table", 2), ("novelty", 1)):
         body = msgspec.msgpack.encode((section, version, None))
@@ -372,7 +372,7 @@ def test_frames_that_are_missing_or_repeated_are_noticed() -> None:
             persist.read(wrong)
 
 
-def test_the_checksum_tells_states_apart() -> None:
+def test_the_checksum_reports_states_apart() -> None:
     m = Machine()
     seen = {m.store.checksum()}
     m.run(NodeRegister(node=node()))
@@ -394,7 +394,7 @@ def test_the_checksum_does_not_depend_on_which_jobs_are_shared() -> None:
     assert checksum(Snapshot(state.index, tables, state.table_indexes)) == checksum(state)
 
 
-def test_the_checksum_looks_at_rows_at_jobs_of_allocations_and_not_at_the_order_of_a_dict() -> None:
+def test_checksum_covers_rows_and_allocation_jobs_but_not_dict_order() -> None:
     def of(meta: dict[str, str], count: int) -> str:
         m = Machine()
         m.run(NodeRegister(node=node(meta=meta)))
@@ -415,7 +415,7 @@ def test_the_checksum_looks_at_rows_at_jobs_of_allocations_and_not_at_the_order_
     assert of({"a": "1", "b": "2"}, 3) != base
 
 
-def test_a_restore_uses_the_equal_rows_of_the_present_state_again() -> None:
+def test_restore_reuses_equal_rows() -> None:
     state = full()
     restored = persist.read(persist.write(state), lambda: state).snapshot
     assert_same(state, restored)
@@ -426,7 +426,7 @@ def test_a_restore_uses_the_equal_rows_of_the_present_state_again() -> None:
                 assert restored.tables[name].get(key) is row, (name, key)
 
 
-def test_a_restore_takes_nothing_from_the_present_state_that_differs() -> None:
+def test_restore_does_not_reuse_changed_rows() -> None:
     m = Machine()
     m.run(NodeRegister(node=node(meta={"a": "1", "b": "2"})))
     m.run(JobRegister(job=job()))

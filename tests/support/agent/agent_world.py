@@ -1,4 +1,4 @@
-"""A world for agent tests: the simulator's driver, servers in memory, a clock that follows the loop, jobs by the handful."""
+"""The agent test environment: a simulated driver, in-memory servers, an event loop clock and job builders."""
 
 from __future__ import annotations
 
@@ -88,7 +88,7 @@ class FakeServers:
         """Place or change an allocation."""
         self.index += 1
         self.wanted[alloc.id] = msgspec.structs.replace(alloc, alloc_modify_index=self.index)
-        self._move()
+        self._advance_index()
 
     def change(self, alloc_id: str, **changes: Any) -> None:
         self.want(msgspec.structs.replace(self.wanted[alloc_id], **changes))
@@ -96,25 +96,25 @@ class FakeServers:
     def forget(self, alloc_id: str) -> None:
         self.index += 1
         del self.wanted[alloc_id]
-        self._move()
+        self._advance_index()
 
     def restore(self, wanted: dict[str, Allocation], reported: dict[str, Allocation]) -> None:
-        """An earlier state comes back, at a new index; versions of allocations are what they were then."""
+        """Restore an earlier state at a new index, with the allocations' earlier versions."""
         self.index += 1
         self.restored = self.index
         self.wanted, self.reported = dict(wanted), dict(reported)
-        self._move()
+        self._advance_index()
 
     def stop(self, up: bool) -> None:
         self.up = up
-        self._move()
+        self._advance_index()
 
-    def _move(self) -> None:
+    def _advance_index(self) -> None:
         self._moved.set()
         self._moved = asyncio.Event()
 
     def lose_services(self) -> None:
-        """As when the node counted as down."""
+        """Drop the services, as when the node is marked down."""
         self.services.clear()
         self.service_mark += 1
 
@@ -219,7 +219,7 @@ class FakeServers:
 
 
 class NoLogs:
-    """Task logs of a world without files."""
+    """A task log stub that writes no files."""
 
     async def frames(
         self, logs_dir: str, task: str, kind: str, *, offset: int, origin: str, follow: bool
@@ -297,7 +297,7 @@ def allocation(
 
 
 class World:
-    """Servers, a driver and what survives agents; `agent()` makes the next agent process."""
+    """Servers, a driver and the state that survives agent restarts. `agent()` creates the next agent."""
 
     def __init__(self) -> None:
         self.servers = FakeServers()
@@ -345,7 +345,7 @@ class World:
         )
 
     def running(self, **config: Any) -> Running:
-        """An agent process for the length of a block; leaving the block is its death."""
+        """Run an agent for the duration of a block, and kill it on exit."""
         return Running(self.agent(**config))
 
 

@@ -1,4 +1,4 @@
-"""Tasks of the docker driver for tests: one allocation below a folder, its logs, and waiting for a state."""
+"""Helpers for Docker driver tasks: an allocation directory, logs and polling."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def make_driver(endpoint: str, **policy: Any) -> DockerDriver:
 
 
 def make_task(root: Path, script: str, **changes: Any) -> TaskConfig:
-    # Containers of one daemon have one name space, so every test folder has its own allocation.
+    # Container names are global to a daemon, so each test directory gets its own allocation.
     file = root / "alloc-id"
     if not file.exists():
         root.mkdir(parents=True, exist_ok=True)

@@ -1,4 +1,4 @@
-"""A device plugin that says what it is told to."""
+"""A scripted device plugin."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from nomadpy.models.nodes.stats import DeviceGroupStats, DeviceStats
 
 
 class Scripted:
-    """A plugin that says what it is told to."""
+    """Reports the devices that the test sets."""
 
     interval_s = 10.0
 

@@ -18,12 +18,12 @@ def make_driver(policy: dict[str, Any] | None = None, **more: Any) -> ExecDriver
 
 
 def make_task(root: Path, script: str, **changes: Any) -> TaskConfig:
-    """Control groups are named by the allocation: another one than that of tests beside this process."""
+    """Cgroups are named after the allocation, so its ID must differ between test processes."""
     return plain_tasks.make_task(root, script, alloc_id=f"exec-{os.getpid()}", **changes)
 
 
 def open_to_all(folder: Path) -> Path:
-    """pytest keeps its folders to their owner, and tasks are nobody."""
+    """pytest's directories are owner-only, and tasks run as `nobody`."""
     for one in (folder, *folder.parents):
         if one.owner() == "root" and one != Path("/"):
             one.chmod(one.stat().st_mode | 0o011)
@@ -31,7 +31,7 @@ def open_to_all(folder: Path) -> Path:
 
 
 async def run(driver: ExecDriver, task: TaskConfig) -> int:
-    """Run a task to its end; returns its exit code."""
+    """Run a task to completion and return its exit code."""
     await driver.start(task)
     result = await driver.wait(task.id)
     await driver.destroy(task.id)

@@ -1,4 +1,4 @@
-"""Hooks that write down what is asked of them, for tests."""
+"""Hooks that record their calls."""
 
 from __future__ import annotations
 
@@ -13,11 +13,16 @@ from nomadpy.agent.hooks.base import AllocHook, Hook, HookState, Prepared, Setup
 
 
 class Recording(Hook[Any]):
-    """Has a side effect, `made`, that it undoes; fails or hangs in the steps that a test names."""
+    """A hook with an undoable side effect (`made`) that fails or hangs in the configured steps."""
 
     def __init__(self, name: str, trail: list[str], **more: Any) -> None:
-        """more: fails, hangs: names of steps; passing: how often `prepare` fails with what may pass; prepared: what it
-        returns; works: called by `run`."""
+        """Options in `more`:
+
+        fails, hangs: step names.
+        passing: how many times `prepare` fails with a transient error.
+        prepared: the result of `prepare`.
+        works: called by `run`.
+        """
         self.name = name
         self.trail = trail
         self.made: set[str] = set()
@@ -59,9 +64,9 @@ class Recording(Hook[Any]):
 
 
 class Deadly(TaskHook):
-    """Its side effect is a file; at one moment it kills its own process, as `kill -9` does.
+    """A hook that creates a file and kills its own process at a chosen point, like `kill -9`.
 
-    Moments: stored, made (within `prepare`), run, before_stop, stop, undone (at the begin and end of `stop`).
+    Points: stored and made (in `prepare`), run, before_stop, stop and undone (at the start and end of `stop`).
     """
 
     name = "deadly"
@@ -89,14 +94,14 @@ class Deadly(TaskHook):
 
     async def stop(self, subject: Any, state: HookState) -> None:
         self._at("stop")
-        # What to undo is known by what was stored.
+        # The stored state identifies what to undo.
         Path(state.saved.decode() or "/nonexistent").unlink(missing_ok=True)
         self._at("undone")
 
 
 class RecordingTaskHook(Recording, TaskHook):
-    """One of a task."""
+    """A recording task hook."""
 
 
 class RecordingAllocHook(Recording, AllocHook):
-    """One of an allocation."""
+    """A recording allocation hook."""

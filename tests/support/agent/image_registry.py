@@ -1,4 +1,4 @@
-"""A registry for images on loopback, with images made of the host's busybox, for tests that pull."""
+"""An image registry on loopback for pull tests. Images are built from the host's busybox."""
 
 from __future__ import annotations
 
@@ -26,10 +26,12 @@ def _digest(data: bytes) -> str:
 
 
 class Registry:
-    """Serves what was pushed; `asked` are the paths of all requests for manifests.
+    """Serves pushed images, and records manifest request paths in `asked`.
 
-    login: the only "user:password" that may read, "" for anybody. flows: while it is not set, downloads of layers hang half
-    way; `halves` counts those, and `dropped` those of them that the other side gave up."""
+    login: the required "user:password", or "" for anonymous access.
+    flows: while unset, layer downloads stall halfway. `halves` counts the stalled downloads, and `dropped` those that
+    the client abandoned.
+    """
 
     def __init__(self, port: int) -> None:
         self.host = f"127.0.0.1:{port}"
@@ -51,7 +53,7 @@ class Registry:
         health: dict[str, Any] | None = None,
         volumes: tuple[str, ...] = (),
     ) -> str:
-        """Make an image whose file /says has this text; returns its name. health: its HEALTHCHECK."""
+        """Build an image with this text in /says and return its name. `health` is its HEALTHCHECK."""
         layer = _layer(says)
         config = {
             "architecture": "amd64",
@@ -77,7 +79,7 @@ class Registry:
         return f"{self.host}/{repository}:{tag}"
 
     def forget(self) -> None:
-        """Have no images any more."""
+        """Remove all images."""
         self._manifests.clear()
 
     def _blob(self, data: bytes, kind: str) -> dict[str, Any]:
@@ -90,7 +92,7 @@ class Registry:
         return not self.login or authorization == wanted
 
     def send(self, data: bytes, connection: socket.socket) -> None:
-        """Send a layer; while it does not flow, a byte now and then: a daemon that gave up hangs up at the next one."""
+        """Send a layer. While stalled, trickle bytes to detect a daemon that has given up."""
         at = len(data) // 2
         connection.sendall(data[:at])
         self.halves += not self.flows.is_set()
@@ -102,7 +104,7 @@ class Registry:
         connection.sendall(data[at:])
 
     def answer(self, path: str) -> tuple[str, bytes] | None:
-        """Type and content for a path; None when there is nothing."""
+        """Return the content type and body for a path, or None."""
         if "/manifests/" in path:
             self.asked.append(path)
         if path == "/v2/":
@@ -114,7 +116,7 @@ class Registry:
 
 
 def _is_sent(data: bytes, connection: socket.socket) -> bool:
-    """False when the other side has hung up. One that has unread bytes does so with a reset."""
+    """Return False if the peer has disconnected. A peer with unread bytes sends a reset."""
     try:
         readable, _, _ = select.select([connection], [], [], 0)
         if readable and not connection.recv(1, socket.MSG_PEEK):
@@ -146,7 +148,7 @@ def _layer(says: str) -> bytes:
 
 @contextlib.contextmanager
 def registry() -> Iterator[Registry]:
-    """Serve one until the end of the block."""
+    """Run a registry for the duration of the block."""
 
     class Handler(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
@@ -174,7 +176,7 @@ def registry() -> Iterator[Registry]:
         do_HEAD = do_GET  # noqa: N815 - the name is the library's
 
         def log_message(self, *_: object) -> None:
-            """Not to the output of tests."""
+            """Suppress request logging."""
 
     server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
     served = Registry(server.server_port)

@@ -1,4 +1,4 @@
-"""Tasks of the raw_exec driver for tests: one allocation below a folder, its logs, and waiting for a state."""
+"""Helpers for raw_exec tasks: an allocation directory, logs and polling."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from nomadpy.agent.drivers.base import TaskConfig, TaskPaths
 from nomadpy.agent.drivers.raw_exec import RawExecDriver, RawExecPolicy
 from nomadpy.runtime.clock import SystemClock
 
-# Control groups are named after it, and other test processes use the driver at the same time.
+# Cgroups are named after this ID, and other test processes use the driver concurrently.
 ALLOC = f"a1{os.environ.get('PYTEST_XDIST_WORKER', '')}"
 
 
@@ -57,7 +57,7 @@ async def until(condition: object, what: str, timeout_s: float = 15) -> None:
 
 
 def is_alive(pid: int) -> bool:
-    """Whether a process exists and is no zombie."""
+    """Whether a process exists and is not a zombie."""
     try:
         return Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split()[0] != "Z"
     except FileNotFoundError:

@@ -19,7 +19,7 @@ WITHIN_S = 10.0
 
 
 class Backend:
-    """Says its name to each connection and then repeats what it gets, until the client has ended."""
+    """Sends its name on each connection, then echoes until the client closes."""
 
     def __init__(self, name: str) -> None:
         self.name = name
@@ -42,7 +42,7 @@ class Backend:
                 connection.sendall(data)
 
     def close(self) -> None:
-        """Refuse connections from now on; those that are open go on."""
+        """Stop accepting connections, but keep existing ones open."""
         with contextlib.suppress(OSError):
             self.sock.shutdown(socket.SHUT_RDWR)
         self.sock.close()
@@ -57,7 +57,7 @@ class World:
         (self.port,) = free_ports(1)
 
     async def serve(self, *backends: Backend, **more: Any) -> Status:
-        """Have one service with these instances."""
+        """Configure one service with these instances."""
         instances = [one.instance for one in backends]
         fields = {"namespace": "default", "name": "web", "port": self.port, **more}
         table = Table(

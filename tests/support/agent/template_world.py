@@ -32,7 +32,7 @@ class Signed(NoCredentials):
 
 
 class Shelf(FakeServers):
-    """FakeServers with variables of the namespace default, and services. denied: paths that nobody may read."""
+    """FakeServers with services and default-namespace variables. `denied` lists unreadable paths."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -49,12 +49,12 @@ class Shelf(FakeServers):
             **{"Namespace": "default", "Path": path, "CreateIndex": 1, "ModifyIndex": self.index},
             **{"CreateTime": 0, "ModifyTime": self.index * SECOND, "Items": items},
         }
-        self._tell()
+        self._notify()
 
     def drop(self, path: str = PATH) -> None:
         self.index += 1
         del self.held[path]
-        self._tell()
+        self._notify()
 
     def list_service(self, name: str, *addresses: str) -> None:
         self.index += 1
@@ -63,13 +63,13 @@ class Shelf(FakeServers):
             {"ID": address, "Address": address, "JobID": name, "AllocID": address, **fields}
             for address in addresses
         ]
-        self._tell()
+        self._notify()
 
     def stop(self, up: bool) -> None:
         super().stop(up)
-        self._tell()
+        self._notify()
 
-    def _tell(self) -> None:
+    def _notify(self) -> None:
         self._changed.set()
         self._changed = asyncio.Event()
 
@@ -130,7 +130,7 @@ class Shelf(FakeServers):
 
 
 class TemplateWorld(World):
-    """A World with a Shelf. settings: the operator's, for agents that start from now on."""
+    """A World with a Shelf. `settings` configures agents that start afterward."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -163,6 +163,6 @@ def templated(*templates: Template, number: int = 1, **more: Any) -> Allocation:
 
 
 def said(world: World, alloc: Allocation, name: str = "task") -> list[str]:
-    """The texts of a task's events."""
+    """Return a task's event messages."""
     states = world.servers.reported[alloc.id].task_states or {}
     return [event.display_message for event in states[name].events or []]

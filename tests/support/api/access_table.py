@@ -1,6 +1,6 @@
-"""What each route of the API asks of its caller, and what it answers to one who has that.
+"""The capabilities that each API route requires, and its status for an authorized caller.
 
-The capabilities are those of Nomad's API for the same routes. Where a route is our own, or differs, the reason stands beside it.
+Capabilities match Nomad's for the same routes. Comments explain routes that differ or are our own.
 """
 
 from __future__ import annotations
@@ -8,30 +8,31 @@ from __future__ import annotations
 from typing import Any, NamedTuple
 
 OPEN = ""
-"""Anybody, whatever token is sent."""
+"""Any caller, with any token."""
 ANY = "any"
-"""Anybody without a token, or with one that is known."""
+"""Any caller with no token or a valid one."""
 
 READ_CAPABILITIES = frozenset(
     "list-jobs parse-job read-job csi-list-volume csi-read-volume read-job-scaling list-scaling-policies "
     "read-scaling-policy host-volume-read".split()
 )
-"""What the policy `read` of a namespace stands for."""
+"""The capabilities of the `read` namespace policy."""
 WRITE_CAPABILITIES = READ_CAPABILITIES | frozenset(
     "scale-job submit-job dispatch-job read-logs read-fs alloc-exec alloc-lifecycle csi-mount-volume csi-write-volume "
     "submit-recommendation host-volume-create".split()
 )
-"""What `write` stands for."""
+"""The capabilities of the `write` namespace policy."""
 
 
 class Row(NamedTuple):
-    """One route, asked for in the namespace `red`.
+    """One route, requested in the namespace `red`.
 
-    needs: capabilities after their block, `|` between those of which one suffices and `&` between those that are all needed.
-    allowed: the status for a caller who has them. missing: the same when the path names an object that does not exist; None
-    where the path names none, or the answer does not depend on it. writes: an object that exists is asked for only by those who
-    are refused, so that it is there for the next. on_client: the status on a node without a server, where it is another.
-    endless: the answer is a stream, of which the first line is read.
+    needs: capabilities prefixed by their block, joined by `|` (any) or `&` (all).
+    allowed: the status for an authorized caller.
+    missing: that status for a nonexistent object, or None if the path has no object or it makes no difference.
+    writes: only denied callers target the existing object, so that it remains for later requests.
+    on_client: the status on a client-only agent, if different.
+    endless: the response is a stream, so only its first line is read.
     """
 
     methods: str
@@ -90,9 +91,9 @@ ROWS = [
         body={},
         writes=True,
     ),
-    # Refused to all alike.
+    # Rejected for all callers.
     Row("GET", "/v1/job/{job}/action", OPEN, 400, query="allocID={alloc}"),
-    # Why a job is placed as it is: Nomad has no such route. It shows what a plan shows.
+    # Placement explanations are our own route. They reveal the same data as a plan.
     Row("GET", "/v1/job/{job}/explain", "namespace:read-job", missing=404),
     Row("GET", "/v1/jobs/graph", "namespace:read-job"),
     Row("GET", "/v1/jobs/graph", "namespace:read-job", query="job={job}"),
@@ -140,7 +141,7 @@ ROWS = [
         body={},
         writes=True,
     ),
-    # The job is there, and neither periodic nor parameterized.
+    # The job exists, but is neither periodic nor parameterized.
     Row(
         "PUT POST",
         "/v1/job/{job}/periodic/force",
@@ -218,7 +219,7 @@ ROWS = [
         body={"Signal": "SIGHUP"},
         writes=True,
     ),
-    # Schedules of tasks belong to Enterprise.
+    # Task schedules are an Enterprise feature.
     Row("GET", "/v1/client/allocation/{alloc}/pause", "namespace:read-job", 500, missing=404),
     Row(
         "PUT POST",
@@ -228,7 +229,7 @@ ROWS = [
         missing=404,
         body={"Task": "t", "ScheduleState": "pause"},
     ),
-    # A websocket answers before it knows its caller; test_access_matrix.py opens it.
+    # A WebSocket upgrades before authentication; test_access_matrix.py covers it.
     Row("GET", "/v1/client/allocation/{alloc}/exec", OPEN, 400, query="command=[]"),
     Row("GET", "/v1/client/allocation/{alloc}/port-forward", OPEN, 400),
     Row("GET", "/v1/client/fs/ls/{alloc}", "namespace:read-fs", missing=404),
@@ -281,7 +282,7 @@ ROWS = [
     Row("PUT POST", "/v1/agent/join", "agent:write", 400, on_client=501),
     Row("PUT POST", "/v1/agent/force-leave", "agent:write", 400, on_client=501),
     Row("GET", "/v1/agent/monitor", "agent:read", 400, query="log_level=none"),
-    # -- events: each topic asks for its own
+    # -- events: each topic requires its own capability
     *(
         Row("GET", "/v1/event/stream", needs, query=f"topic={topic}", endless=True)
         for topic, needs in (
@@ -312,7 +313,7 @@ ROWS = [
     # No agent of the test writes a log file.
     Row("GET", "/v1/agent/monitor/export", "agent:read", 400, query="on_disk=true"),
     Row("GET", "/v1/agent/pprof/goroutine", "agent:write"),
-    # Ours: no level of a policy brings this capability. The agents of the test do not allow faults.
+    # Our own route. No policy level grants this capability, and the test agents do not allow faults.
     Row("PUT POST", "/v1/agent/fault", "operator:inject-faults", 400, body={"Fault": "x"}),
     Row("PUT POST", "/v1/agent/fault/check", "operator:inject-faults", 400, body={"Fault": "x"}),
     Row("GET", "/v1/agent/faults", "operator:read|operator:inject-faults"),
@@ -476,7 +477,7 @@ ROWS = [
         body={"Name": "none", "Description": "x" * 300},
     ),
     Row("DELETE", "/v1/quota/none", "quota:write", 404),
-    # -- frameworks: our own; they ask for what jobs do. Only an executor's token finds an executor.
+    # -- frameworks (our own): the same capabilities as jobs. Executor routes need an executor's token.
     Row("GET", "/v1/frameworks", "namespace:list-jobs", 200),
     Row("PUT POST", "/v1/frameworks", _SUBMIT, 400, body={"Weight": 0}),
     Row(
@@ -510,7 +511,7 @@ ROWS = [
     Row("GET", "/v1/usage/waste", "namespace:read-job"),
     # -- recommendations
     Row("GET", "/v1/recommendations", f"namespace:read-job|{_RECOMMEND}"),
-    # Nomad asks for read-job alone, although its list shows the same rows.
+    # Nomad accepts only read-job, although its list shows the same rows.
     Row("GET", "/v1/recommendation/none", f"namespace:read-job|{_RECOMMEND}", 404),
     Row("PUT POST", "/v1/recommendation", _RECOMMEND, 400, body={}),
     Row("PUT POST", "/v1/recommendations/apply", _SUBMIT, 404, body={"Apply": ["none"]}),

@@ -1,4 +1,4 @@
-"""A real API server on loopback whose Caller and node are played by the test."""
+"""A real API server on loopback with a fake Caller and node."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ Reply = Answer | NomadError | Callable[[msgspec.Struct], Any]
 
 
 class FakeStream:
-    """Chunks given beforehand out; what the API sends in, kept."""
+    """Yields preset chunks and records those that the API sends."""
 
     def __init__(self, chunks: list[bytes | NomadError], *, echo: bool = False) -> None:
         self._out: asyncio.Queue[bytes | NomadError | None] = asyncio.Queue()
@@ -75,7 +75,7 @@ class FakeStream:
 
 
 class FakeCaller:
-    """Replies by method name; keeps every call."""
+    """Replies by method name and records every call."""
 
     def __init__(self, **replies: Any) -> None:
         self.replies: dict[str, Any] = {k.replace("__", "."): v for k, v in replies.items()}
@@ -114,7 +114,7 @@ class FakeCaller:
 
 
 class FakeLocal:
-    """A node that is server and client at once."""
+    """An agent that is both a server and a client."""
 
     region = "global"
     is_server = True
@@ -156,7 +156,7 @@ class FakeLocal:
 
 
 class Served:
-    """What a test holds: the caller, the node, the server, and a client session bound to it."""
+    """The caller, the node, the server, and a client session bound to it."""
 
     def __init__(
         self,
@@ -192,7 +192,7 @@ async def serving(
     guard: Any = None,
     **config: Any,
 ) -> AsyncIterator[Served]:
-    """Serve on a free port for the length of the block."""
+    """Serve on a free port for the duration of the block."""
     caller, local = caller or FakeCaller(), local or FakeLocal()
     config.setdefault("addresses", ("127.0.0.1:0",))
     server = ApiServer(create_app(caller, local, ApiConfig(**config), audit=audit, guard=guard))

@@ -1,4 +1,4 @@
-"""An agent on loopback that answers from a table, and the command line run against it in this process."""
+"""A fake agent with canned responses, and an in-process CLI runner."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def recorded(scenario: str, name: str) -> Any:
 
 
 class FakeAgent:
-    """routes: "GET /v1/jobs" to a reply. Keeps what it was asked."""
+    """Records requests. `routes` maps keys such as "GET /v1/jobs" to replies."""
 
     def __init__(self, routes: dict[str, Reply]) -> None:
         self.routes = routes
@@ -72,11 +72,11 @@ class FakeAgent:
             do_GET = do_PUT = do_POST = do_DELETE = answer  # noqa: N815
 
             def log_message(self, *_: Any) -> None:
-                """Say nothing."""
+                """Suppress request logging."""
 
         class Server(http.server.ThreadingHTTPServer):
             def handle_error(self, request: Any, client_address: Any) -> None:
-                """A command that hangs up early is its right; the traceback would look like the command's own."""
+                """Commands may disconnect early, and the traceback would look like the command's own."""
 
         self.server = Server(("127.0.0.1", 0), Handler)
         self.server.daemon_threads = True
@@ -115,6 +115,6 @@ def run(capsys: pytest.CaptureFixture[str], *line: str) -> tuple[int, str, str]:
 
 
 def sequence(*replies: Reply) -> Callable[[Any, Any], Reply]:
-    """One reply after the other; the last one stays."""
+    """Return the replies in order, repeating the last one."""
     left = list(replies)
     return lambda query, body: left.pop(0) if len(left) > 1 else left[0]

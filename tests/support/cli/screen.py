@@ -1,4 +1,4 @@
-"""A terminal for commands: a pseudo terminal, and what would stand on its screen."""
+"""A pseudoterminal and a minimal screen emulator for CLI tests."""
 
 from __future__ import annotations
 
@@ -108,7 +108,7 @@ class OnTerminal:
                 raise AssertionError(f"no {words!r} on the screen:\n{self.screen.text}")
             try:
                 data = os.read(self._master, 65536)
-            except OSError:  # the command has ended
+            except OSError:  # the command has exited
                 data = b""
             if not data:
                 assert not words, f"ended without {words!r}:\n{self.screen.text}"
@@ -119,7 +119,7 @@ class OnTerminal:
         return self.screen.text
 
     def settle(self, quiet_s: float = 0.3, limit_s: float = 5.0) -> None:
-        """Read until something has come, and then nothing for a while."""
+        """Read until output has arrived and then paused for `quiet_s`."""
         wait_s = limit_s
         while select.select([self._master], [], [], wait_s)[0]:
             try:
@@ -131,7 +131,7 @@ class OnTerminal:
             wait_s = quiet_s
 
     def close(self) -> int:
-        """Its exit code; what still runs is ended."""
+        """Stop the command if it is still running, and return its exit code."""
         try:
             return self.process.wait(10)
         except subprocess.TimeoutExpired:

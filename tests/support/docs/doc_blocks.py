@@ -1,4 +1,4 @@
-"""Read documents: fenced blocks with their language, line and marks, headings with their anchors, links."""
+"""Parse fenced blocks, headings and links from Markdown documents."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _LINK = re.compile(r"\[[^\]]*\]\(([^)\s]+)\)")
 
 @dataclasses.dataclass(frozen=True)
 class Block:
-    """One fenced block. mark: the HTML comment before it, "" without; heading: the last one above it."""
+    """A fenced block. mark: the preceding HTML comment, or "". heading: the nearest heading above it."""
 
     document: Path
     line: int
@@ -31,12 +31,12 @@ class Block:
 
     @property
     def place(self) -> str:
-        """`docs/how-to/operations.md:12`."""
+        """The location, such as `docs/how-to/operations.md:12`."""
         return f"{name_of(self.document)}:{self.line}"
 
 
 def name_of(document: Path) -> str:
-    """The document's path below the repository."""
+    """Return the document's path relative to the repository."""
     return document.relative_to(ROOT).as_posix()
 
 
@@ -93,6 +93,6 @@ def links_of(document: Path) -> list[str]:
 
 
 def anchors_of(document: Path) -> set[str]:
-    """The anchors of all headings, as code hosts make them."""
+    """Return all heading anchors, as code hosts generate them."""
     headings = re.findall(r"^#+\s+(.*)$", prose_of(document), re.MULTILINE)
     return {re.sub(r"[^\w\- ]", "", h.lower()).replace(" ", "-") for h in headings}

@@ -1,4 +1,4 @@
-"""Histories written by hand, a line an operation: (process, from, to, f, ...). Times are in milliseconds."""
+"""Builders for example histories, one operation per call: (process, start, end, f, ...). Times are in milliseconds."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ MS = 1_000_000
 def call(
     process: int, start: int, end: int, f: str, outcome: str = "ok", **fields: Any
 ) -> list[Op]:
-    """An invocation and its completion. got: the completion's value, where it is not the invocation's."""
+    """An invocation and its completion. got: the completion's value, if it differs from the invocation's."""
     got = fields.pop("got", fields.get("value"))
     version = fields.pop("version", None)
     phase = {"phase": fields.pop("phase", "safety"), "node": fields.pop("node", "n1")}
@@ -38,7 +38,7 @@ def write(process: int, start: int, end: int, cas: int, version: int | None, val
 
 
 def refused(process: int, start: int, end: int, cas: int, there: int, value: str) -> list[Op]:
-    """A check-and-set that met version `there` with this value."""
+    """A check-and-set that conflicted with version `there` and this value."""
     return call(process, start, end, "cas", "fail", key="x", value=f"new-{start}", cas=cas, version=there, got=value)  # fmt: skip
 
 
@@ -48,10 +48,10 @@ def read(process: int, start: int, end: int, version: int, value: str | None, **
 
 
 def event(at: int, f: str, key: str = "", node: str = "") -> list[Op]:
-    """Something the nemesis did."""
+    """A nemesis event."""
     return [Op(time=at * MS, type="info", process=NEMESIS, f=f, key=key, node=node)]
 
 
 def history(*parts: list[Op]) -> History:
-    """All together."""
+    """Combine operations into a history."""
     return History(op for part in parts for op in part)

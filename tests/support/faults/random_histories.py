@@ -1,8 +1,7 @@
-"""Random histories that are right by construction, and the means to break them.
+"""Random histories that are valid by construction, and ways to corrupt them.
 
-A history is made from its end: operations take effect one after another at known moments, and what they answer follows from
-the state at their moment. Then each gets a beginning before and an end after it, so that many overlap. What breaks a
-history uses these known effects, never the checkers.
+Operations take effect sequentially at known times, which determine their results. Each then gets an earlier start and a
+later end, so that many overlap. Corruptions rely on these known effects, never on the checkers.
 """
 
 from __future__ import annotations
@@ -20,9 +19,11 @@ MS = 1_000_000
 
 @dataclasses.dataclass
 class Entry:
-    """One operation; times in milliseconds. rank: how many changes of the state it has seen, its own included.
+    """One operation, with times in milliseconds.
 
-    shows: whether its answer tells the state. unsure: the outcome that the client cannot know.
+    rank: the number of state changes that it has seen, including its own.
+    shows: whether its response reveals the state.
+    unsure: the outcome that the client cannot know.
     """
 
     f: str
@@ -42,17 +43,17 @@ class Entry:
 
     @property
     def ended(self) -> float:
-        """When it was over for sure."""
+        """The time by which it had definitely finished."""
         return float("inf") if self.outcome == "info" else self.end
 
 
 Break = Callable[[random.Random, list[Entry]], str]
-"""Makes a right history wrong; returns what it did, "" when this history gives no occasion."""
+"""Corrupts a valid history. Returns a description, or "" if it does not apply."""
 
 
 @dataclasses.dataclass(frozen=True)
 class Subject:
-    """A checker with its histories. make: a right one. breaks: ways to make it wrong."""
+    """A checker, a generator of valid histories (`make`), and corruptions (`breaks`)."""
 
     check: Callable[[History], Result]
     make: Callable[[random.Random], list[Entry]]
@@ -60,7 +61,7 @@ class Subject:
 
 
 def recorded(entries: Sequence[Entry]) -> History:
-    """The history as the kit would have written it; clients are given out so that each has one operation at a time."""
+    """Return the history as the kit would record it, with one operation at a time per client."""
     ops: list[Op] = []
     busy: dict[int, int] = {}
     for entry in sorted(entries, key=lambda e: (e.start, e.end)):
@@ -91,7 +92,7 @@ def recorded(entries: Sequence[Entry]) -> History:
 
 
 class Moments:
-    """Moments of effects that follow one another, and intervals about them."""
+    """Generates increasing effect times, and an interval around each."""
 
     def __init__(self, source: random.Random, *, step: int = 12, reach: int = 25) -> None:
         self.source = source
@@ -99,21 +100,21 @@ class Moments:
         self._step, self._reach = step, reach
 
     def next(self) -> tuple[int, int]:
-        """The next effect's (beginning, end)."""
+        """Return the next effect's (start, end)."""
         self.now += self.source.randint(1, self._step)
         reach = self.source.choice((2, self._reach))
         return self.now - self.source.randint(0, reach), self.now + self.source.randint(0, reach)
 
 
 def unsure(source: random.Random, entry: Entry) -> Entry:
-    """The same with an unknown outcome; it may take effect long after the client gave up."""
+    """Make the entry's outcome unknown. It may take effect long after the client gave up."""
     if source.random() < 0.5:
         entry.end = source.randint(entry.start, entry.end)
     return dataclasses.replace(entry, outcome="info", got=None, version=None, shows=False)
 
 
 def contradicted(entries: Sequence[Entry], entry: Entry, rank: int) -> bool:
-    """Whether others prove that `entry` cannot have seen the state of `rank`: the state never goes back."""
+    """Whether other entries prove that `entry` cannot have seen the state at `rank`, since state never regresses."""
     return any(
         other is not entry
         and other.shows
@@ -128,15 +129,15 @@ def contradicted(entries: Sequence[Entry], entry: Entry, rank: int) -> bool:
 def pick(
     source: random.Random, entries: Sequence[Entry], allowed: Callable[[Entry], bool]
 ) -> Entry | None:
-    """Any entry that is allowed; None when there is none."""
+    """Return a random allowed entry, or None."""
     found = [e for e in entries if allowed(e)]
     return source.choice(found) if found else None
 
 
 def seen_at_another_time(states: Callable[[Sequence[Entry]], dict[int, Entry]]) -> Break:
-    """Let a read answer the state of another time, where others prove that it is too old or too new.
+    """Make a read return a state that other entries prove too old or too new.
 
-    states: of a history, an answer for each rank that some read showed.
+    states: given a history, returns a response for each rank that was read.
     """
 
     def break_it(source: random.Random, entries: list[Entry]) -> str:
@@ -159,12 +160,12 @@ def seen_at_another_time(states: Callable[[Sequence[Entry]], dict[int, Entry]]) 
 
 
 def shown(entries: Sequence[Entry]) -> dict[int, Entry]:
-    """An answered read for each rank that was read."""
+    """Return a successful read for each rank that was read."""
     return {e.rank: dataclasses.replace(e) for e in entries if e.f == "read" and e.outcome == "ok"}
 
 
 def denied(f: str) -> Break:
-    """Say of a write that somebody saw that it surely did not happen."""
+    """Mark an observed write as definitely failed."""
 
     def break_it(source: random.Random, entries: list[Entry]) -> str:
         def visible(entry: Entry) -> bool:

@@ -1,4 +1,4 @@
-"""Random histories of locks with a time to live."""
+"""Random histories of locks with a TTL."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ REFUSED = "409 there is another"
 
 
 class _Leader:
-    """Who has the lock, and until when. Every change has a version of its own."""
+    """The lock's holder and expiry. Every change gets a new version."""
 
     def __init__(self, source: random.Random) -> None:
         self.source = source
@@ -24,7 +24,7 @@ class _Leader:
         self.until = 0
 
     def look(self, now: int) -> None:
-        """End a lease whose time is over; the leader may be a little late."""
+        """End an expired lease, possibly a little late."""
         if self.holder and now >= self.until:
             self.version += 1
             if self.holder == "delay":
@@ -42,10 +42,10 @@ class _Leader:
 
 
 def locks(source: random.Random) -> list[Entry]:
-    """Clients that take one lock, write, renew, release or forget it; the others are refused."""
+    """Clients acquire one lock, then write, renew, release or abandon it. Other clients are rejected."""
     leader = _Leader(source)
     now, number = 100, 0
-    # The client that believes it has the lock, and when its last request was over.
+    # The client that believes it holds the lock, and when its last request finished.
     mine, free_at, forgetful = "", 0, False
     entries: list[Entry] = []
     for _ in range(source.randint(10, 40)):
@@ -96,7 +96,7 @@ def _serve(entry: Entry, leader: _Leader, now: int) -> None:
 
 
 def _leases(entries: list[Entry]) -> Iterator[tuple[Entry, str, int]]:
-    """(acquisition, id, until when nobody else can have got the lock)."""
+    """Yield (acquisition, lock ID, time until which the lock is definitely held)."""
     for entry in entries:
         if entry.f != "acquire" or entry.outcome != "ok":
             continue
@@ -108,7 +108,7 @@ def _leases(entries: list[Entry]) -> Iterator[tuple[Entry, str, int]]:
 
 
 def _second_holder(source: random.Random, entries: list[Entry]) -> str:
-    """Give the lock to another while it is held; the two requests may overlap."""
+    """Grant a held lock to another client. The two requests may overlap."""
     choices = [(one, until) for one, _, until in _leases(entries) if until > one.end + 5]
     if not choices:
         return ""
@@ -119,7 +119,7 @@ def _second_holder(source: random.Random, entries: list[Entry]) -> str:
     return f"a second holder from {start} to {end}, the first from {first.start}"
 
 
-def _refused_holder(source: random.Random, entries: list[Entry]) -> str:
+def _rejected_holder(source: random.Random, entries: list[Entry]) -> str:
     choices = [
         entry
         for first, lock, until in _leases(entries)
@@ -129,7 +129,7 @@ def _refused_holder(source: random.Random, entries: list[Entry]) -> str:
         and entry.outcome == "ok"
         and entry.start > first.end
         and entry.end < until
-        # What it confirmed itself does not count any more.
+        # The request's own confirmation no longer counts.
         and entry.end < first.start + TTL_MS - 60
     ]
     if not choices:
@@ -175,7 +175,7 @@ def _after_release(source: random.Random, entries: list[Entry]) -> str:
     return f"a renewal at {start} succeeds after the release at {release.start}"
 
 
-def _token_goes_back(source: random.Random, entries: list[Entry]) -> str:
+def _token_regresses(source: random.Random, entries: list[Entry]) -> str:
     known = [e for e in entries if e.f in ("acquire", "write") and e.outcome == "ok"]
     choices = [(a, b) for a in known for b in known if a.end < b.start]
     if not choices:
@@ -201,10 +201,10 @@ LOCKS = {
         locks,
         (
             _second_holder,
-            _refused_holder,
+            _rejected_holder,
             _old_token,
             _after_release,
-            _token_goes_back,
+            _token_regresses,
             _never_free,
         ),
     )

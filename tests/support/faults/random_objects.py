@@ -26,7 +26,7 @@ from tests.support.faults.random_histories import (
 
 
 def register(source: random.Random) -> list[Entry]:
-    """Reads, writes that demand the right version, and refused ones."""
+    """Generate reads, and successful and conflicting CAS writes."""
     moments = Moments(source)
     version, value, rank = 0, None, 0
     versions = [0]
@@ -42,7 +42,7 @@ def register(source: random.Random) -> list[Entry]:
         if demanded != version:
             entry = dataclasses.replace(entry, outcome="fail", got=value, version=version)
         elif source.random() < 0.1:
-            # It never happened, and nobody knows.
+            # It never took effect, but the client cannot know that.
             entry = unsure(source, entry)
         else:
             version += source.randint(2, 9)
@@ -56,7 +56,7 @@ def register(source: random.Random) -> list[Entry]:
     return entries
 
 
-def _ghost(source: random.Random, entries: list[Entry]) -> str:
+def _phantom_value(source: random.Random, entries: list[Entry]) -> str:
     entry = pick(source, entries, lambda e: e.f == "read" and e.outcome == "ok" and bool(e.version))
     if entry is None:
         return ""
@@ -90,7 +90,7 @@ def _same_version(source: random.Random, entries: list[Entry]) -> str:
 
 
 def stale_reads(source: random.Random) -> list[Entry]:
-    """Nodes that lag behind by different amounts, and may fall back when they are restarted."""
+    """Nodes lag by different amounts, and may regress when they restart."""
     moments = Moments(source)
     applied = {"n1": 0, "n2": 0, "n3": 0}
     entries: list[Entry] = []
@@ -98,7 +98,7 @@ def stale_reads(source: random.Random) -> list[Entry]:
         start, end = moments.next()
         node = source.choice(list(applied))
         if source.random() < 0.08:
-            # Nothing is answered while it is down.
+            # The node does not respond while it is down.
             moments.now += 100
             entries.append(Entry("restarted", moments.now, moments.now, node=node))
             moments.now += 100
@@ -110,7 +110,7 @@ def stale_reads(source: random.Random) -> list[Entry]:
     return entries
 
 
-def _node_goes_back(source: random.Random, entries: list[Entry]) -> str:
+def _node_regresses(source: random.Random, entries: list[Entry]) -> str:
     restarts = [(e.node, e.start) for e in entries if e.f == "restarted"]
     choices = [
         (one, other)
@@ -158,7 +158,7 @@ def counter(source: random.Random) -> list[Entry]:
     if not versions:
         for entry in entries:
             entry.version = None
-            # Unknown additions can stand for one that is missing, so only reads prove something.
+            # An indeterminate add could account for a missing one, so only reads are evidence.
             entry.shows = entry.f == "read"
     return entries
 
@@ -173,7 +173,7 @@ def _impossible_sum(source: random.Random, entries: list[Entry]) -> str:
 
 
 def _forgotten_sum(source: random.Random, entries: list[Entry]) -> str:
-    """Less than an earlier read with all that was added since."""
+    """Make a read return less than an earlier read plus the adds since."""
     reads = [e for e in entries if e.f == "read"]
     choices = []
     for one in reads:
@@ -204,7 +204,7 @@ def _wrong_sum(source: random.Random, entries: list[Entry]) -> str:
 
 
 def append(source: random.Random) -> list[Entry]:
-    """Appends of growing numbers and reads; some histories have no versions."""
+    """Generate appends of increasing numbers, and reads. Some histories have no versions."""
     moments = Moments(source)
     versions = source.random() < 0.7
     version = rank = 0
@@ -238,7 +238,7 @@ def _long_read(source: random.Random, entries: Sequence[Entry]) -> Entry | None:
     return pick(source, entries, lambda e: e.f == "read" and len(e.got) > 1)
 
 
-def _doubled(source: random.Random, entries: list[Entry]) -> str:
+def _duplicated(source: random.Random, entries: list[Entry]) -> str:
     entry = _long_read(source, entries)
     if entry is None:
         return ""
@@ -276,7 +276,7 @@ def _hole(source: random.Random, entries: list[Entry]) -> str:
 
 
 def elements(source: random.Random) -> list[Entry]:
-    """Elements that are added and perhaps taken out again, and reads of all; some reads have indexes."""
+    """Generate adds, optional removes and full reads. Some reads have indexes."""
     moments = Moments(source)
     versions = source.random() < 0.5
     version = rank = 0
@@ -316,7 +316,7 @@ def elements(source: random.Random) -> list[Entry]:
 
 
 def _life(entries: Sequence[Entry], value: int) -> tuple[Entry, Entry | None]:
-    """How an element was added and, perhaps, taken out."""
+    """Return the entries that added and, optionally, removed an element."""
     add = next(e for e in entries if e.f == "add" and e.value == value)
     removes = [e for e in entries if e.f == "remove" and e.value == value and e.outcome != "fail"]
     return add, removes[0] if removes else None
@@ -339,7 +339,7 @@ def _element_lost(source: random.Random, entries: list[Entry]) -> str:
     return f"{value} is missing in the read at {entry.start}"
 
 
-def _element_back(source: random.Random, entries: list[Entry]) -> str:
+def _element_reappears(source: random.Random, entries: list[Entry]) -> str:
     choices = []
     for entry in (e for e in entries if e.f == "read"):
         for add in (e for e in entries if e.f == "add" and e.value not in entry.got):
@@ -363,8 +363,8 @@ def _element_back(source: random.Random, entries: list[Entry]) -> str:
     return f"{value} is in the read at {entry.start}"
 
 
-def _other_order(source: random.Random, entries: list[Entry]) -> str:
-    """Of two elements that stay, one read has the first alone, another the second alone."""
+def _conflicting_order(source: random.Random, entries: list[Entry]) -> str:
+    """Make two reads each see a different one of two permanent elements."""
     stay = {e.value for e in entries if e.f == "add"} - {e.value for e in entries if e.f == "remove"}  # fmt: skip
     reads = [e for e in entries if e.f == "read"]
     choices = [
@@ -382,8 +382,8 @@ def _other_order(source: random.Random, entries: list[Entry]) -> str:
     return f"the read at {one.start} has {first} without {second}, the one at {other.start} {second} without {first}"
 
 
-def _as_index_says(source: random.Random, entries: list[Entry]) -> str:
-    """With an index, a read must have exactly what was there at it."""
+def _index_mismatch(source: random.Random, entries: list[Entry]) -> str:
+    """A read with an index must contain exactly the elements at that index."""
     sure = [
         e.value
         for e in entries
@@ -403,9 +403,9 @@ OBJECTS = {
     "register": Subject(
         check_register,
         register,
-        (seen_at_another_time(shown), _ghost, _lost_update, _same_version, denied("cas")),
+        (seen_at_another_time(shown), _phantom_value, _lost_update, _same_version, denied("cas")),
     ),
-    "monotonic": Subject(check_monotonic, stale_reads, (_node_goes_back,)),
+    "monotonic": Subject(check_monotonic, stale_reads, (_node_regresses,)),
     "counter": Subject(
         check_counter,
         counter,
@@ -416,10 +416,10 @@ OBJECTS = {
         append,
         (
             seen_at_another_time(shown),
-            _ghost,
+            _phantom_value,
             _same_version,
             denied("append"),
-            _doubled,
+            _duplicated,
             _swapped,
             _hole,
         ),
@@ -427,6 +427,6 @@ OBJECTS = {
     "set": Subject(
         check_set,
         elements,
-        (_element_lost, _element_back, _other_order, _as_index_says, denied("add")),
+        (_element_lost, _element_reappears, _conflicting_order, _index_mismatch, denied("add")),
     ),
 }

@@ -1,4 +1,4 @@
-"""Random histories of capacity, deployments, leaks and of the checks that every run has."""
+"""Random histories for the capacity, deployment, leak and common checkers."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ NODES = {"node-a": {"cpu": 1000, "memory_mb": 800}, "node-b": {"cpu": 500, "memo
 
 
 def crowds(source: random.Random) -> list[Entry]:
-    """Allocations that come and go on two nodes, as far as they fit; every state is read."""
+    """Allocations start and stop on two nodes, within capacity. Every state is read."""
     moments = Moments(source)
     index = 10
     allocs: list[dict[str, Any]] = []
@@ -77,7 +77,7 @@ def _change_alloc(source: random.Random, entries: list[Entry], change: str) -> s
 
 
 def _two_states(source: random.Random, entries: list[Entry]) -> str:
-    """An index that was read before has other allocations now."""
+    """Return different allocations for an index that was already read."""
     choices = [(a, b) for a in entries for b in entries if a is not b and a.got["index"] == b.got["index"] and a.got["allocs"]]  # fmt: skip
     if not choices:
         return ""
@@ -99,7 +99,7 @@ def _older_state(source: random.Random, entries: list[Entry]) -> str:
 
 
 def rollouts(source: random.Random) -> list[Entry]:
-    """New versions of jobs, sound ones and others, whose deployments end as they deserve."""
+    """Generate good and bad job versions whose deployments have the expected outcomes."""
     moments = Moments(source, step=200)
     rows: dict[str, dict[str, Any]] = {}
     good: dict[str, bool] = {}
@@ -141,7 +141,7 @@ def _some_row(source: random.Random, entries: list[Entry], *statuses: str) -> tu
     return source.choice(found) if found else None
 
 
-def _undeserved(source: random.Random, entries: list[Entry]) -> str:
+def _wrong_outcome(source: random.Random, entries: list[Entry]) -> str:
     found = _some_row(source, entries, "failed")
     if found is None:
         return ""
@@ -176,7 +176,7 @@ def _ended_twice(source: random.Random, entries: list[Entry]) -> str:
 
 
 def leftovers(source: random.Random) -> list[Entry]:
-    """Jobs between two measures, the second of them clean."""
+    """Generate jobs between two measurements, the second of which is clean."""
     files = {f"agent-{n}": source.randint(20, 60) for n in (1, 2)}
     after = {agent: count + source.randint(-5, MORE_FILES) for agent, count in files.items()}
     busy = {"files": files, "processes": ["1: agent"] if source.random() < 0.5 else []}
@@ -204,11 +204,11 @@ def _more_files(source: random.Random, entries: list[Entry]) -> str:
     return f"{agent} has {files[agent]} files open"
 
 
-# -- what every run has -------------------------------------------------------------------------------------------------
+# -- common checkers --
 
 
 def answers(source: random.Random) -> list[Entry]:
-    """Writes after all faults through three nodes; some are refused by whoever knows better."""
+    """Generate writes through three nodes after all faults. Some are legitimately rejected."""
     moments = Moments(source)
     entries: list[Entry] = []
     for number in range(source.randint(8, 30)):
@@ -233,7 +233,7 @@ def _check_liveness(history: History) -> Result:
 
 
 def lines(source: random.Random) -> list[Entry]:
-    """Lines of logs: one an entry, the node's name as the key."""
+    """Generate one log line per entry, keyed by node name."""
     words = ("[INFO] started", "[WARN] slow", "leadership lost: term=3", "Traceback of nothing")
     return [
         Entry("line", n, n, key=f"server-{n % 3}", got=f"{n} {source.choice(words)}")
@@ -268,7 +268,7 @@ STATES = {
             _older_state,
         ),
     ),
-    "deployments": Subject(check_deployments, rollouts, (_undeserved, _not_ended, _ended_twice)),
+    "deployments": Subject(check_deployments, rollouts, (_wrong_outcome, _not_ended, _ended_twice)),
     "leaks": Subject(check_leaks, leftovers, (_left, _more_files)),
     "liveness": Subject(_check_liveness, answers, (_silent,)),
     "logs": Subject(_check_logs, lines, (_bad_line,)),

@@ -1,4 +1,4 @@
-"""Random histories of tasks on agents: what servers want and what runs, at every look."""
+"""Random task histories: the desired and actual state at each observation."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ LOOK_MS = 500
 
 @dataclasses.dataclass
 class Alloc:
-    """An allocation with its process. pid: 0 without one. ends: after how many looks the process is gone."""
+    """An allocation and its process. pid: 0 if there is none. ends: the observations until the process exits."""
 
     id: str
     name: str
@@ -30,11 +30,11 @@ class Alloc:
     ends: int = 0
 
     def row(self) -> dict[str, Any]:
-        """As servers have it."""
+        """The servers' view."""
         return {k: getattr(self, k) for k in ("id", "name", "job", "node", "desired", "client")}
 
     def live(self) -> dict[str, Any]:
-        """As the machine shows it."""
+        """The host's view."""
         return {
             "alloc": self.id,
             "name": self.name,
@@ -46,7 +46,7 @@ class Alloc:
 
 
 class _Cluster:
-    """Places, starts and stops; a node that is down goes on with its tasks until it is back."""
+    """Places, starts and stops tasks. A down node keeps running its tasks until it returns."""
 
     def __init__(self, source: random.Random) -> None:
         self.source = source
@@ -60,7 +60,7 @@ class _Cluster:
         self.reconcile()
 
     def reconcile(self) -> None:
-        """Let every job have one allocation of each name on a ready node."""
+        """Give every job one allocation per name on a ready node."""
         for job, count in self.counts.items():
             names = [f"{job}.group[{n}]" for n in range(count)]
             wanted = [a for a in self.allocs if a.job == job and a.desired == "run"]
@@ -101,7 +101,7 @@ class _Cluster:
 
 
 def placements(source: random.Random) -> list[Entry]:
-    """Jobs that come, change and go, on nodes of which one may be down for a while."""
+    """Jobs are added, updated and removed, while one node may be down temporarily."""
     cluster = _Cluster(source)
     now = 100
     entries: list[Entry] = []
@@ -136,7 +136,7 @@ def placements(source: random.Random) -> list[Entry]:
     return entries
 
 
-def _looks(entries: list[Entry]) -> list[Entry]:
+def _observations(entries: list[Entry]) -> list[Entry]:
     return [e for e in entries if e.f in ("look", "settle")]
 
 
@@ -148,7 +148,7 @@ def _wanted(entry: Entry) -> list[dict[str, Any]]:
 
 
 def _placed_twice(source: random.Random, entries: list[Entry]) -> str:
-    entry = pick(source, _looks(entries), lambda e: bool(_wanted(e)))
+    entry = pick(source, _observations(entries), lambda e: bool(_wanted(e)))
     if entry is None:
         return ""
     row = source.choice(_wanted(entry))
@@ -157,8 +157,8 @@ def _placed_twice(source: random.Random, entries: list[Entry]) -> str:
 
 
 def _two_processes(source: random.Random, entries: list[Entry]) -> str:
-    """One task in two processes at two looks in a row."""
-    looks = _looks(entries)
+    """Run one task as two processes in two consecutive observations."""
+    looks = _observations(entries)
     choices = [(a, b, live) for a, b in itertools.pairwise(looks) for live in a.got["live"] if live in b.got["live"]]  # fmt: skip
     if not choices:
         return ""
@@ -170,8 +170,8 @@ def _two_processes(source: random.Random, entries: list[Entry]) -> str:
 
 
 def _goes_on(source: random.Random, entries: list[Entry]) -> str:
-    """A process that nobody wants stays."""
-    looks = _looks(entries)
+    """Keep an unwanted process running."""
+    looks = _observations(entries)
     calm = [e for e in looks if "down" not in e.got["nodes"].values()]
     if len(calm) < len(looks):
         return ""
@@ -192,7 +192,7 @@ def _not_running(source: random.Random, entries: list[Entry]) -> str:
     return f"{gone['name']} does not run in the end"
 
 
-def _other_count(source: random.Random, entries: list[Entry]) -> str:
+def _wrong_count(source: random.Random, entries: list[Entry]) -> str:
     counts = entries[-1].got["counts"]
     if not counts:
         return ""
@@ -202,7 +202,7 @@ def _other_count(source: random.Random, entries: list[Entry]) -> str:
 
 
 def _wanted_again(source: random.Random, entries: list[Entry]) -> str:
-    looks = _looks(entries)
+    looks = _observations(entries)
     choices = [
         (one, row, other)
         for place, one in enumerate(looks)
@@ -224,7 +224,7 @@ def _wanted_again(source: random.Random, entries: list[Entry]) -> str:
 
 
 def lives(source: random.Random) -> list[Entry]:
-    """Tasks that tick for ever or end with a code, seen now and then, and asked about at the end."""
+    """Tasks tick forever or exit with a code. They are observed periodically and queried at the end."""
     entries: list[Entry] = []
     tasks: list[tuple[Alloc, int, int, int]] = []
     for number in range(source.randint(2, 6)):
@@ -282,19 +282,19 @@ def _wrong_end(source: random.Random, entries: list[Entry]) -> str:
     return f"{change} of {entry.key} is wrong"
 
 
-def _apart(subject: Subject) -> Subject:
-    """Entries that share no value, so that a change of one does not change another."""
+def _unshared(subject: Subject) -> Subject:
+    """Copy shared values, so that changing one entry does not affect another."""
     make = subject.make
     return dataclasses.replace(subject, make=lambda source: copy.deepcopy(make(source)))
 
 
 TASKS = {
-    "placement": _apart(
+    "placement": _unshared(
         Subject(
             check_placement,
             placements,
-            (_placed_twice, _two_processes, _goes_on, _not_running, _other_count, _wanted_again),
+            (_placed_twice, _two_processes, _goes_on, _not_running, _wrong_count, _wanted_again),
         )
     ),
-    "survive": _apart(Subject(check_survive, lives, (_new_process, _wrong_end))),
+    "survive": _unshared(Subject(check_survive, lives, (_new_process, _wrong_end))),
 }

@@ -13,7 +13,7 @@ WAIT_MS = 4_000
 
 
 def waits(source: random.Random) -> list[Entry]:
-    """Writes, and queries that wait for a newer one than they know."""
+    """Generate writes, and queries that block for a newer version."""
     now, version = 100, 0
     entries: list[Entry] = []
     # When each version took effect.
@@ -55,7 +55,7 @@ def _body(versions: list[int], elements: list[int], rank: int) -> dict[str, Any]
 
 
 def _bodies(entries: list[Entry]) -> dict[int, dict[str, Any]]:
-    """What each rank that is known for sure looks like."""
+    """Return the body for each rank that is known with certainty."""
     found = {e.rank: {k: e.got[k] for k in ("found", "version", "element")} for e in entries if e.f == "wait"}  # fmt: skip
     for entry in entries:
         if entry.f == "write" and entry.outcome == "ok":
@@ -84,7 +84,7 @@ def _another_time(source: random.Random, entries: list[Entry]) -> str:
 
 
 def _index_ahead(source: random.Random, entries: list[Entry]) -> str:
-    """An index with a body that lacks a write up to it."""
+    """Return an index whose body lacks an earlier write."""
     bodies = _bodies(entries)
     entry = pick(source, entries, lambda e: e.f == "wait" and e.rank < max(bodies))
     if entry is None:
@@ -111,7 +111,7 @@ def _other_element(source: random.Random, entries: list[Entry]) -> str:
     return f"the query at {entry.start} shows {entry.got['element']}"
 
 
-def _asleep(source: random.Random, entries: list[Entry]) -> str:
+def _missed_wakeup(source: random.Random, entries: list[Entry]) -> str:
     choices = [
         (entry, change)
         for entry in entries
@@ -142,6 +142,6 @@ WAITS = {
     "blocking": Subject(
         check_blocking,
         waits,
-        (_another_time, _index_ahead, _index_behind, _other_element, _asleep, _denied),
+        (_another_time, _index_ahead, _index_behind, _other_element, _missed_wakeup, _denied),
     )
 }

@@ -8,7 +8,7 @@ MS = 1_000_000
 
 
 def asked(at_ms: int, took_ms: int = 10, error: str = "", probe: str = "web") -> Call:
-    """One request; error: "" for a good answer."""
+    """Return one request. `error` is "" on success."""
     kind = "fail" if error else "ok"
     return Call(
         invoke=Op(time=at_ms * MS, type="invoke", process=1, f="get", key=probe),

@@ -1,7 +1,7 @@
-"""One entry with each command, every field filled. `python -m tests.support.fsm.command_samples` writes those without a case.
+"""A fully populated sample of each command. `python -m tests.support.fsm.command_samples` records missing cases.
 
-A case is written once and then must decode for ever, so it is never written again. When a command gets a new field, its
-sample keeps the old value: the field's default.
+A recorded case must decode forever, so it is never rewritten. When a command gains a field, its sample keeps that
+field's default.
 """
 
 from __future__ import annotations
@@ -720,7 +720,7 @@ def entry_of(command: c.Command) -> c.Entry:
 
 
 def case_of(command: c.Command) -> Path:
-    """Where the case of a command is: its tag and name, the bytes as hexadecimal lines."""
+    """Return the path of a command's case: a hex dump named after its tag and name."""
     kind = type(command)
     return CASES / f"{kind.__struct_config__.tag:02d}-{kind.__name__}.hex"
 

@@ -123,13 +123,13 @@ class Machine:
         return START_NS + len(self.log) * SECOND
 
     def run(self, command: Command, *, request_id: str = "") -> Any:
-        """Apply a command that must hold; return its value."""
+        """Apply a command that must succeed, and return its value."""
         result = self.try_run(command, request_id=request_id)
         assert isinstance(result, Applied), result
         return result.value
 
     def refused(self, command: Command) -> NomadError:
-        """Apply a command that must be refused, and check that nothing but the index moved."""
+        """Apply a command that must be rejected, and check that only the index changed."""
         before = self.state
         result = self.try_run(command)
         assert isinstance(result, NomadError), result

@@ -26,7 +26,7 @@ def node_with(name: str, *devices: NodeDeviceResource) -> Node:
 
 
 def with_gpus(node: Node, number: int) -> Node:
-    """The node with so many devices besides."""
+    """Return the node with `number` GPUs added."""
     gpus = NodeDeviceResource(
         vendor="nvidia",
         type="gpu",

@@ -26,14 +26,14 @@ NONE = PreemptionConfig()
 def sized(
     name: str, priority: int, cpu: int, memory: int = 100, count: int = 1, **fields: Any
 ) -> Job:
-    """A job of one group that asks for this much."""
+    """Return a one-group job that requests these resources."""
     kind = fields.pop("type", "service")
     group = make_group(count=count, tasks=[make_task(cpu=cpu, memory=memory)], **fields)
     return make_job(name, group, priority=priority, type=kind)
 
 
 def a_world(*nodes: str, allowed: PreemptionConfig = ALL, **fields: Any) -> World:
-    """Nodes of 4000 MHz and 8 GiB, unless fields say otherwise, under these switches."""
+    """Return a world with these preemption settings. Nodes default to 4000 MHz and 8 GiB."""
     world = World()
     world.add_nodes(*(make_node(name, **fields) for name in nodes))
     world.configure(scheduler_algorithm="binpack", preemption_config=allowed)
@@ -41,5 +41,5 @@ def a_world(*nodes: str, allowed: PreemptionConfig = ALL, **fields: Any) -> Worl
 
 
 def evicted(world: World) -> list[str]:
-    """The names of what was evicted."""
+    """Return the names of the evicted allocations."""
     return sorted(a.name for a in world.snapshot.allocs() if a.desired_status == "evict")

@@ -1,7 +1,7 @@
-"""The slow, obvious scheduler: which node an allocation of a group goes to, by the documented rules.
+"""A slow, simple reference scheduler that follows the documented placement rules.
 
-One node at a time, everything counted anew for every choice, and nothing of the product is used but its structs. It
-says which node; ports, cores and ids are taken from the product's own allocation, which `place` then counts.
+It checks one node at a time, recomputes everything for each choice, and shares only structs with the real scheduler. It
+selects only the node: `place` takes ports, cores and IDs from the real scheduler's allocation.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ def devices_of(alloc: Allocation) -> list[tuple[Device, int]]:
 
 
 def taken_by(alloc: Allocation) -> tuple[int, int]:
-    """MHz and MiB that an allocation's tasks take."""
+    """Return the MHz and MiB that an allocation's tasks reserve."""
     assert alloc.allocated_resources is not None
     tasks = (alloc.allocated_resources.tasks or {}).values()
     return sum(task.cpu.cpu_shares for task in tasks), sum(task.memory.memory_mb for task in tasks)
@@ -55,17 +55,17 @@ def _mode(asked: VolumeRequest) -> str:
 
 
 def has_exited(alloc: Allocation) -> bool:
-    """Its client says so, or nobody expects to hear of it again."""
+    """Whether its client reported an exit, or no further report is expected."""
     return alloc.client_status in ("complete", "failed", "lost")
 
 
 def is_to_stop(alloc: Allocation) -> bool:
-    """It gives its cpu, memory and disk back, and all else when it has exited."""
+    """A stopping allocation releases CPU, memory and disk immediately, and everything else on exit."""
     return alloc.desired_status in ("stop", "evict")
 
 
 class Reference:
-    """A cluster and a job; `place` and `remove` move it on, `best` says where the next allocation goes."""
+    """A cluster and a job. `place` and `remove` update it, and `best` selects the next node."""
 
     def __init__(
         self,
@@ -77,7 +77,7 @@ class Reference:
         volumes: Iterable[HostVolume] = (),
         jobs: Iterable[Job] = (),
     ) -> None:
-        """volumes: the dynamic ones. jobs: those of the allocations."""
+        """volumes: the dynamic volumes. jobs: the allocations' jobs."""
         self.volumes = {volume.id: volume for volume in volumes}
         self.jobs = {one.id: one for one in (*jobs, job)}
         self.nodes = {node.id: node for node in nodes}
@@ -85,7 +85,7 @@ class Reference:
         self.allocs = {alloc.id: alloc for alloc in there if not is_to_stop(alloc)}
         self.leaving = {alloc.id: alloc for alloc in there if is_to_stop(alloc)}
         self.before = ""
-        """Whom the next allocation succeeds: it may have the ports, cores, devices and volumes of that one."""
+        """The next allocation's predecessor, whose ports, cores, devices and volumes it may reuse."""
         self.successors: dict[str, Allocation] = {}
         self.job = job
         self.algorithm = algorithm
@@ -99,12 +99,12 @@ class Reference:
             self.before = ""
 
     def remove(self, alloc_id: str) -> None:
-        """It is to stop."""
+        """Mark an allocation as stopping."""
         if alloc_id in self.allocs:
             self.leaving[alloc_id] = self.allocs.pop(alloc_id)
 
     def best(self, group: TaskGroup, penalties: Collection[str] = (), name: str = "") -> list[str]:
-        """The ids of the best nodes for one more allocation, in order; several only when their scores are the same."""
+        """Return the IDs of the nodes tied for the best score, in order."""
         scores = {
             node.id: self.score(node, group, penalties)
             for node in self.nodes.values()
@@ -116,24 +116,24 @@ class Reference:
         return sorted(name for name, score in scores.items() if score >= top - EPSILON)
 
     def problem(self, node: Node, group: TaskGroup, name: str = "") -> str:
-        """Why the node cannot take one more allocation of the group, of this name, or ""."""
+        """Return why the node cannot run the group's allocation `name`, or ""."""
         for found in (
             self._not_eligible(node, group),
             self._no_volumes(node, group, name),
             self._forbidden_by_others(node, group),
-            self._no_room(node, group),
+            self._no_capacity(node, group),
         ):
             if found:
                 return found
         return ""
 
-    # -- who may run it -----------------------------------------------------------------------------------
+    # -- feasibility --
 
-    def _is_mine(self, node: Node) -> bool:
+    def _is_in_scope(self, node: Node) -> bool:
         """Whether the job may use the node at all."""
-        return not self._not_mine(node)
+        return not self._out_of_scope(node)
 
-    def _not_mine(self, node: Node) -> str:
+    def _out_of_scope(self, node: Node) -> str:
         if node.status != "ready" or node.scheduling_eligibility == "ineligible":
             return "not ready"
         if node.drain or node.drain_strategy is not None:
@@ -147,14 +147,14 @@ class Reference:
         return ""
 
     def _not_eligible(self, node: Node, group: TaskGroup) -> str:
-        if found := self._not_mine(node):
+        if found := self._out_of_scope(node):
             return found
         for task in group.tasks or []:
             driver = (node.drivers or {}).get(task.driver)
             if driver is None or not driver.detected or not driver.healthy:
                 return "driver"
         for one in self._constraints(group):
-            if not one.operand.startswith("distinct") and not self._holds(one, node):
+            if not one.operand.startswith("distinct") and not self._is_satisfied(one, node):
                 return f"constraint {one.l_target} {one.operand} {one.r_target}"
         return ""
 
@@ -202,7 +202,7 @@ class Reference:
             found += task.constraints or []
         return found
 
-    def _holds(self, one: Constraint | Affinity, node: Node) -> bool:
+    def _is_satisfied(self, one: Constraint | Affinity, node: Node) -> bool:
         left, right = self.value(one.l_target, node), self.value(one.r_target, node)
         match one.operand:
             case "=" | "==" | "is":
@@ -222,7 +222,7 @@ class Reference:
         raise AssertionError(f"the reference does not know {one.operand}")
 
     def value(self, target: str, node: Node) -> str | None:
-        """What a target stands for on the node."""
+        """Resolve a constraint target on the node."""
         if not target.startswith("${"):
             return target
         name = target.removeprefix("${").removesuffix("}")
@@ -238,10 +238,10 @@ class Reference:
         kind, _, key = name.partition(".")
         return ({"attr": node.attributes, "meta": node.meta}.get(kind) or {}).get(key)
 
-    # -- what the job's other allocations forbid ----------------------------------------------------------
+    # -- distinct constraints --
 
-    def _own(self, group: TaskGroup | None = None) -> list[Allocation]:
-        """The job's live allocations; only one group's when it is given."""
+    def _job_allocs(self, group: TaskGroup | None = None) -> list[Allocation]:
+        """Return the job's live allocations, optionally for one group."""
         return [
             alloc
             for alloc in self.allocs.values()
@@ -253,8 +253,8 @@ class Reference:
         for task in group.tasks or []:
             of_group += task.constraints or []
         for constraints, others in (
-            (self.job.constraints or [], self._own()),
-            (of_group, self._own(group)),
+            (self.job.constraints or [], self._job_allocs()),
+            (of_group, self._job_allocs(group)),
         ):
             for one in constraints:
                 hosts = one.operand == "distinct_hosts" and one.r_target != "false"
@@ -273,24 +273,24 @@ class Reference:
                         return "distinct_property"
         return ""
 
-    # -- is there room ------------------------------------------------------------------------------------
+    # -- capacity --
 
-    def _there(self, node: Node) -> list[Allocation]:
+    def _allocs_on(self, node: Node) -> list[Allocation]:
         return [alloc for alloc in self.allocs.values() if alloc.node_id == node.id]
 
     def _holders(self, node: Node) -> list[Allocation]:
-        """Those that are there, and those that have yet to exit and do not make way."""
+        """Return live allocations, and stopping ones whose resources cannot be reused."""
         leaving = [
             alloc
             for alloc in self.leaving.values()
             if alloc.node_id == node.id and alloc.id != self.before
         ]
-        return [*self._there(node), *leaving]
+        return [*self._allocs_on(node), *leaving]
 
     def used(self, node: Node) -> tuple[int, int, int]:
-        """MHz, MiB, MiB that live allocations take."""
+        """Return the CPU (MHz), memory and disk (MiB) of live allocations."""
         cpu = memory = disk = 0
-        for alloc in self._there(node):
+        for alloc in self._allocs_on(node):
             assert alloc.allocated_resources is not None
             of_tasks = taken_by(alloc)
             cpu, memory = cpu + of_tasks[0], memory + of_tasks[1]
@@ -298,7 +298,7 @@ class Reference:
         return cpu, memory, disk
 
     def usable(self, node: Node) -> tuple[int, int, int]:
-        """MHz, MiB, MiB of the node for allocations."""
+        """Return the node's allocatable CPU (MHz), memory and disk (MiB)."""
         have, keep = node.node_resources, node.reserved_resources
         assert have is not None
         total = have.cpu.cpu_shares, have.memory.memory_mb, have.disk.disk_mb
@@ -308,7 +308,7 @@ class Reference:
         return total[0] - kept[0], total[1] - kept[1], total[2] - kept[2]
 
     def asked(self, node: Node, group: TaskGroup) -> tuple[int, int, int]:
-        """MHz, MiB, MiB that one more allocation takes there. A whole core counts with its share of the node's MHz."""
+        """Return one allocation's CPU (MHz), memory and disk (MiB). A core counts as its share of the node's MHz."""
         assert node.node_resources is not None
         have = node.node_resources.cpu
         cpu = memory = 0
@@ -320,7 +320,7 @@ class Reference:
             memory += resources.memory_mb
         return cpu, memory, group.ephemeral_disk.size_mb if group.ephemeral_disk else 0
 
-    def _no_room(self, node: Node, group: TaskGroup) -> str:
+    def _no_capacity(self, node: Node, group: TaskGroup) -> str:
         sums = zip(
             self.used(node),
             self.asked(node, group),
@@ -331,7 +331,7 @@ class Reference:
         for used, asked, usable, name in sums:
             if used + asked > usable:
                 return name
-        if node.node_max_allocs and len(self._there(node)) >= node.node_max_allocs:
+        if node.node_max_allocs and len(self._allocs_on(node)) >= node.node_max_allocs:
             return "max allocations"
         return (
             self._no_cores(node, group)
@@ -372,7 +372,7 @@ class Reference:
     # -- devices ------------------------------------------------------------------------------------------
 
     def left_of_devices(self, node: Node) -> dict[Device, int]:
-        """Thousandths that are left of each healthy device."""
+        """Return the free thousandths of each healthy device."""
         assert node.node_resources is not None
         left = {
             (one.vendor, one.type, one.name, instance.id): 1000
@@ -394,7 +394,7 @@ class Reference:
                 yield device, max(0, share - passed.get(device, 0))
 
     def accepts(self, asked: RequestedDevice, device: Device, node: Node) -> bool:
-        """Whether a device is of the kind that is asked for."""
+        """Whether a device matches the request."""
         parts = asked.name.split("/")
         if parts != {1: [device[1]], 2: [*device[:2]], 3: [*device[:3]]}[len(parts)]:
             return False
@@ -417,7 +417,7 @@ class Reference:
         )
 
     def _device_choices(self, node: Node, group: TaskGroup) -> list[list[Device]]:
-        """Every way to give each request a model of which there is enough: one device of it for each request."""
+        """Return every feasible assignment of models to requests, with one representative device per request."""
         asked = [one for resources in _resources(group) for one in resources.devices or []]
         found: list[list[Device]] = []
 
@@ -439,7 +439,7 @@ class Reference:
         return found
 
     def _device_affinity(self, node: Node, group: TaskGroup) -> float:
-        """The first request gets the model it likes best of those that leave enough for the others, and so on."""
+        """Each request in turn gets its preferred model among those that leave enough for the rest."""
         asked = [one for resources in _resources(group) for one in resources.devices or []]
         total = sum(abs(a.weight or 0) for one in asked for a in one.affinities or [])
         if not total:
@@ -466,12 +466,12 @@ class Reference:
         others = self._holders(node)
         return any(_held(alloc) & _held(other) for other in others if other.id != alloc.id)
 
-    # -- how good it is -----------------------------------------------------------------------------------
+    # -- scoring --
 
     def score(self, node: Node, group: TaskGroup, penalties: Collection[str] = ()) -> float:
-        """The average of how full the node gets and of what else says something about it."""
+        """Return the mean of the packing score and the other applicable scores."""
         parts = [self._packing(node, group)]
-        same = sum(alloc.node_id == node.id for alloc in self._own(group))
+        same = sum(alloc.node_id == node.id for alloc in self._job_allocs(group))
         if same:
             parts.append(-(same + 1) / max(group.count, 1))
         if node.id in penalties:
@@ -496,7 +496,7 @@ class Reference:
             left.append(1 - (used + asked) / usable if usable else 0.0)
         cpu, memory, _ = left
         if self.algorithm == "gpu-aware":
-            return self._still_of_use(node, group, cpu + memory)
+            return self._stranding_score(node, group, cpu + memory)
         if self.algorithm == "balanced":
             score = 1 - (cpu + memory + 6 * abs(cpu - memory)) / 8
         elif self.algorithm == "spread":
@@ -509,15 +509,15 @@ class Reference:
         return (score + 2 * (1 - full if self.algorithm == "spread" else full)) / 3
 
     def _devices_full(self, node: Node, group: TaskGroup) -> float:
-        """The share of the healthy devices that is taken with one more allocation."""
+        """Return the fraction of healthy devices in use after one more allocation."""
         healthy = _healthy(node)
         taken = sum(share for _, share in self._taken_devices(node)) / 1000
         return min(1.0, (taken + _devices_wanted(group)) / healthy) if healthy else 0.0
 
     def _per_device(self) -> tuple[float, float]:
-        """MHz and MiB that go with one device, in quarters of a doubling, when the pass begins."""
-        mine = [node for node in self.nodes.values() if self._is_mine(node)]
-        held = [alloc for node in mine for alloc in self._there(node) if devices_of(alloc)]
+        """Return the MHz and MiB per device at the start of the pass, in quarter steps on a log2 scale."""
+        mine = [node for node in self.nodes.values() if self._is_in_scope(node)]
+        held = [alloc for node in mine for alloc in self._allocs_on(node) if devices_of(alloc)]
         devices = sum(share for alloc in held for _, share in devices_of(alloc)) / 1000
         cpu, memory = (sum(taken_by(alloc)[kind] for alloc in held) for kind in (0, 1))
         if not held:
@@ -528,8 +528,8 @@ class Reference:
             return 1.0, 1.0
         return _quarter(cpu / devices), _quarter(memory / devices)
 
-    def _still_of_use(self, node: Node, group: TaskGroup, empty: float) -> float:
-        """How little of the node's free devices is lost, for want of cpu or memory, to one more allocation."""
+    def _stranding_score(self, node: Node, group: TaskGroup, empty: float) -> float:
+        """Score higher when one more allocation strands fewer free devices without CPU or memory."""
         devices = _healthy(node)
         taken = sum(share for _, share in self._taken_devices(node)) / 1000
         wanted = _devices_wanted(group)
@@ -556,7 +556,7 @@ class Reference:
         for task in group.tasks or []:
             affinities += task.affinities or []
         total = sum(abs(one.weight or 0) for one in affinities)
-        met = sum(one.weight or 0 for one in affinities if self._holds(one, node))
+        met = sum(one.weight or 0 for one in affinities if self._is_satisfied(one, node))
         return met / total if total else 0.0
 
     def _spread(self, node: Node, group: TaskGroup) -> float:
@@ -572,7 +572,7 @@ class Reference:
             return -1.0
         counts = Counter(
             self.value(spread.attribute, self.nodes[alloc.node_id])
-            for alloc in self._own(group)
+            for alloc in self._job_allocs(group)
             if alloc.node_id in self.nodes
         )
         del counts[None]
@@ -622,7 +622,7 @@ def _resources(group: TaskGroup) -> list[Resources]:
 
 
 def _held(alloc: Allocation) -> set[tuple[str, object]]:
-    """What only one allocation of a node can hold."""
+    """Return the allocation's exclusive resources."""
     assert alloc.allocated_resources is not None
     held: set[tuple[str, object]] = {
         ("port", port.value) for port in alloc.allocated_resources.shared.ports or []

@@ -151,7 +151,7 @@ def rolling(max_parallel: int = 1) -> UpdateStrategy:
 
 
 def constraint(left: str, operand: str, right: str = "") -> Constraint:
-    """A constraint in the order in which it is read."""
+    """Build a constraint from arguments in reading order."""
     return Constraint(l_target=left, r_target=right, operand=operand)
 
 
@@ -181,7 +181,7 @@ class World:
         return self.store.snapshot()
 
     def transaction(self) -> Any:
-        """The next entry."""
+        """Start the next entry's transaction."""
         return self.store.transaction(self.store.index + 1, self.now)
 
     def add_nodes(self, *added: Node) -> None:
@@ -196,7 +196,7 @@ class World:
             host_volumes.upsert(tx, added)
 
     def claim_volumes(self) -> None:
-        """From now on placements claim sticky volumes: the log has the format for it."""
+        """Raise the log format so that placements claim sticky volumes."""
         with self.transaction() as tx:
             operator.set_cluster_metadata(tx, "cluster", log_format=3)
 
@@ -249,7 +249,7 @@ class World:
                 evals.upsert(tx, decision.evaluations)
 
     def check_plan(self, decision: Decision) -> None:
-        """The plan applier is not stricter than the scheduler, or it would refuse the same plan for ever."""
+        """The plan applier must not be stricter than the scheduler, or it would reject the same plan forever."""
         plan = decision.plan
         for node_id in {alloc.node_id for alloc in plan.placements} if plan else ():
             assert plan_fits_node(self.snapshot, plan, node_id) == (True, "")
@@ -273,7 +273,7 @@ class World:
         )
 
     def live(self, job: Job) -> list[Allocation]:
-        """The allocations of the job that are wanted and not over."""
+        """Return the job's non-terminal allocations."""
         return [alloc for alloc in self.allocs(job) if not terminal(alloc)]
 
     def names(self, job: Job) -> list[str]:
@@ -281,7 +281,7 @@ class World:
         return [alloc.name for alloc in self.live(job)]
 
     def report(self, *reported: Allocation, status: str = "running", **fields: Any) -> None:
-        """The clients' word on allocations; complete and failed ones have just ended."""
+        """Report a client status. Complete and failed allocations finish at the current time."""
         ended = gotime.from_ns(self.now) if status in ("complete", "failed") else None
         state = TaskState(
             state="dead" if ended else "running", failed=status == "failed", finished_at=ended
@@ -298,19 +298,19 @@ class World:
             )
 
     def healthy(self, *reported: Allocation, healthy: bool = True) -> None:
-        """The clients find allocations running and healthy, or not."""
+        """Report allocations as running, with the given health."""
         status = AllocDeploymentStatus(healthy=healthy, timestamp=gotime.from_ns(self.now))
         self.report(*reported, deployment_status=status)
 
     def transition(self, reported: Iterable[Allocation], **fields: Any) -> None:
-        """Ask for allocations to be moved or rescheduled."""
+        """Mark allocations for migration or rescheduling."""
         with self.transaction() as tx:
             alloc_writes.transition(
                 tx, {alloc.id: DesiredTransition(**fields) for alloc in reported}
             )
 
     def check(self) -> None:
-        """Every node can hold what is wanted on it."""
+        """Assert that no node is overcommitted."""
         for node in self.snapshot.nodes():
             result = allocs_fit(node, self.snapshot.allocs_by_node(node.id))
             assert result.ok, f"{node.id}: {result.dimension}"

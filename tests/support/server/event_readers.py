@@ -34,7 +34,7 @@ class Reader:
         return json.loads(line)
 
     async def frame(self, *, seconds: float = 60.0) -> Any:
-        """The next line that is no heartbeat."""
+        """Return the next line that is not a heartbeat."""
         while not (found := await self.line(seconds=seconds)):
             pass
         return found
@@ -51,7 +51,7 @@ class Reader:
 async def reading(
     server: ServerProcess, *topics: str, token: str = "", namespace: str = "default", **more: Any
 ) -> AsyncIterator[Reader]:
-    """Read topics (`Job:web`, `Job`; all without any) at a server."""
+    """Subscribe to topics such as `Job:web` or `Job` on a server. The default is all topics."""
     asked: dict[str, list[str]] = {}
     for one in topics or ("*",):
         topic, _, key = one.partition(":")

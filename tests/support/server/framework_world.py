@@ -1,4 +1,4 @@
-"""A framework for server tests: it records its events, and answers offers as the test says."""
+"""A test framework that records events and responds to offers with a given policy."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from nomadpy.simulator.workloads.frameworks import events_of
 from tests.support.server.server_world import World, body
 
 SMALL = Size(100, 64, 110)
-"""As the jobs of server_world.py; 20 fill a node."""
+"""The same size as the jobs in server_world.py. 20 fill a node."""
 MOCK = {"Driver": "mock_driver"}
 
 
@@ -39,14 +39,14 @@ class Scheduler:
         self.reader: asyncio.Task[Any] | None = None
 
     async def call(self, method: Method[Any, Any], **fields: Any) -> Any:
-        """fields: of the call's body where it has one."""
+        """fields: the request body, if the method has one."""
         kind = get_type_hints(method.request).get("body")
         given = fields if kind is None else {"body": kind(**fields)}
         request = method.request(id=self.id, options=WriteOptions(**self.options), **given)
         return body(await self.world.call(method, request))
 
     async def subscribe(self, method: Any = frameworks.STREAM) -> None:
-        """At a follower where there is one."""
+        """Subscribe through a follower, if there is one."""
         server = (self.world.followers or [self.world.leader])[0].server
         self.events = []
 
@@ -99,7 +99,7 @@ Policy = Callable[[Scheduler, Offer], Awaitable[None]]
 
 
 def live_of(world: World, framework_id: str) -> list[Allocation]:
-    """The live allocations of a framework; with "" those of jobs."""
+    """Return a framework's live allocations, or those of regular jobs for ""."""
     return [
         a for a in world.state.allocs() if launched_by(a.job) == framework_id and not terminal(a)
     ]

@@ -1,4 +1,4 @@
-"""An identity provider for tests of servers: keys that sign, and the documents that it publishes."""
+"""A fake identity provider: signing keys and published documents."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ class Signer:
 
 
 class FakeWeb:
-    """Answers from a table of URLs; counts what it is asked. down: nothing answers."""
+    """Serves a table of URLs and counts requests. Set `down` to simulate an outage."""
 
     def __init__(self, documents: dict[str, Any]) -> None:
         self.documents = documents

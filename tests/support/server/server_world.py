@@ -1,4 +1,4 @@
-"""A world for server tests: whole servers on the simulator's network and disks, nodes that do only what a test says."""
+"""The server test environment: full servers on simulated networks and disks, with scripted nodes."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ FOREVER_S = 1e7
 
 @functools.cache
 def root_key_material() -> RootKey:
-    """One real key for the whole run; making it costs more than most tests."""
+    """Share one real key across the run, because generating it takes longer than most tests."""
     return create_root_key("global", SeededEntropy("root"), SystemClock())
 
 
@@ -67,7 +67,7 @@ class WorldServer(SimServer):
 
 
 class FakeNode:
-    """A node that registers and reports when told to; it never heartbeats by itself."""
+    """A node that registers and reports on demand, and never sends heartbeats automatically."""
 
     def __init__(self, world: World, node: Node) -> None:
         self.world = world
@@ -115,7 +115,7 @@ class FakeNode:
         return reply
 
     async def obey(self) -> None:
-        """Report what a good agent would: what is wanted runs and is healthy, what is not wanted has ended."""
+        """Report desired allocations as running and healthy, and the others as exited."""
         for alloc in self.allocs():
             final = alloc.client_status in ("complete", "failed", "lost")
             health = alloc.deployment_status
@@ -128,7 +128,7 @@ class FakeNode:
 
     @asynccontextmanager
     async def attached(self, dispatcher: Dispatcher, *addresses: str) -> AsyncIterator[None]:
-        """Connect to these servers and serve what they ask of the node."""
+        """Connect to these servers and serve their RPCs."""
         network = self.world.cluster.network.host(f"agent-{self.node.name}", role="client")
         pool = Pool(network, dispatcher, SeededEntropy(self.id))
         try:
@@ -153,7 +153,7 @@ class World:
 
     @property
     def leader(self) -> ServerProcess:
-        """The process that leads; its absence fails the test."""
+        """The leader's process. Fails the test if there is none."""
         leader = self.cluster.leader()
         assert leader is not None, "no leader"
         assert leader.process is not None
@@ -213,7 +213,7 @@ class World:
     async def register(
         self, spec: dict[str, Any], *, at: ServerProcess | None = None, **more: Any
     ) -> Any:
-        """Register a job and return the decoded answer."""
+        """Register a job and return the decoded response."""
         options = WriteOptions(
             request_id=more.pop("request_id", ""), namespace=more.pop("namespace", "default")
         )
@@ -229,7 +229,7 @@ class World:
         return node
 
     async def until(self, look: Callable[[], Any], what: str = "", *, seconds: float = 30.0) -> Any:
-        """Wait until `look` gives something true, and return it."""
+        """Wait for `look` to return a true value, and return it."""
         loop = asyncio.get_running_loop()
         deadline = loop.time() + seconds
         while not (found := _tried(look)):
@@ -238,7 +238,7 @@ class World:
         return found
 
     async def settled(self) -> None:
-        """Wait until no evaluation is pending (those that wait for a time excepted)."""
+        """Wait until no evaluation is pending, except delayed ones."""
         await self.until(
             lambda: all(
                 e.status != "pending" or e.wait_until != ZERO_TIME for e in self.state.evals()
@@ -281,7 +281,7 @@ class World:
             await server.process.raft.wait_applied(index, timeout_s=20)
 
     async def obeyed(self, nodes: list[FakeNode], look: Callable[[], Any], what: str = "") -> None:
-        """Let the nodes report like good agents until `look` is true."""
+        """Have the nodes call `obey` until `look` is true."""
         loop = asyncio.get_running_loop()
         deadline = loop.time() + 120.0
         while not _tried(look):
@@ -293,7 +293,7 @@ class World:
 
 @asynccontextmanager
 async def running(servers: int = 1, *, form: bool = True, **changes: Any) -> AsyncIterator[World]:
-    """A cluster whose servers have these settings; fake nodes live for ever unless heartbeat_min_ttl_s is given."""
+    """Run a cluster with these server settings. Fake nodes never expire unless heartbeat_min_ttl_s is set."""
     cluster = SimCluster(1, servers=servers, clients=0)
     settings = {
         "heartbeat_min_ttl_s": FOREVER_S,
@@ -315,7 +315,7 @@ async def running(servers: int = 1, *, form: bool = True, **changes: Any) -> Asy
 
 
 class _Smallest(SeededEntropy):
-    """Draws the first of every choice, so that nodes are alike."""
+    """Always picks the first choice, so that nodes are identical."""
 
     def choice(self, items: Any) -> Any:
         return items[0]
@@ -330,13 +330,13 @@ def _tried(look: Callable[[], Any]) -> Any:
 
 
 def body(answer: Any) -> Any:
-    """The decoded JSON of an answer, None for an empty one."""
+    """Return a response's decoded JSON, or None if it is empty."""
     assert isinstance(answer, Answer)
     return msgspec.json.decode(answer.body) if answer.body else None
 
 
 def job(name: str = "web", *, count: int = 1, **fields: Any) -> dict[str, Any]:
-    """A job of one group as a request brings it; cpu, memory, group, update change their parts."""
+    """Return a one-group job in API form. cpu, memory, group and update override its parts."""
     group: dict[str, Any] = {
         "Name": "group",
         "Count": count,
@@ -358,7 +358,7 @@ def job(name: str = "web", *, count: int = 1, **fields: Any) -> dict[str, Any]:
         "Type": "service",
         "Datacenters": ["dc1"],
         "TaskGroups": [group],
-        # No deployments unless asked for: they need health reports to move on.
+        # Deployments are opt-in, because they need health reports to progress.
         "Update": {"MaxParallel": 0},
         **fields,
     }
@@ -366,7 +366,7 @@ def job(name: str = "web", *, count: int = 1, **fields: Any) -> dict[str, Any]:
 
 
 def rolling(**fields: Any) -> dict[str, Any]:
-    """An update block that makes deployments."""
+    """Return an update block that enables deployments."""
     return {
         "MaxParallel": 1,
         "MinHealthyTime": SECOND,

@@ -1,4 +1,4 @@
-"""A handful of real RaftNodes on virtual time, with clients, faults, and the promises of raft checked all the time."""
+"""Real RaftNodes on virtual time, with clients, faults and continuous safety checks."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from nomadpy.simulator.network import HostNetwork, SimNetwork
 
 
 class BrokenPromiseError(Exception):
-    """A promise of raft was broken."""
+    """A Raft safety property was violated."""
 
 
 class Register:
@@ -49,7 +49,7 @@ class Register:
 
 
 class WatchedCore(RaftCore):
-    """Tells the world what happens."""
+    """Reports events to the world."""
 
     world: World
 
@@ -95,7 +95,7 @@ class Server:
 
 
 class World:
-    """One run. `seed` decides all of it."""
+    """One run, fully determined by `seed`."""
 
     def __init__(
         self,
@@ -145,7 +145,7 @@ class World:
         self.violations: list[str] = []
         self.tasks: list[asyncio.Task[None]] = []
 
-    # ---- what the watched nodes tell
+    # ---- events from the watched nodes
 
     def violate(self, text: str) -> None:
         self.violations.append(f"seed {self.seed} at {self.loop.time():.3f} s: {text}")
@@ -256,10 +256,10 @@ class World:
             await listening.close()
 
     async def blocking(self, server: Server, node: WatchedNode, work: Callable[[], None]) -> None:
-        """The disk: takes its time, and is where the power likes to go, before the sync or after it."""
+        """Simulate disk latency, with possible power cuts before or after the sync."""
         draw = self.chance.uniform(0, 1) if self.crashing else 1.0
         if draw < self.sync_crashes:
-            # What this round sent is out, nothing of it is on disk; and the leader may not live to repeat it.
+            # This round's messages are sent but nothing is on disk, and the leader may crash before resending.
             if self.chance.uniform(0, 1) < 0.5:
                 self.loop.call_later(self.chance.uniform(0, 0.05), self.crash_leaders)
             self.crash_during_sync(server, node)
@@ -367,7 +367,7 @@ class World:
         except NomadError:
             return
         if server.node is not node:
-            return  # the answer died with the process
+            return  # the response was lost with the process
         self.stats["reads"] += 1
         if index < wanted or node.applied_index < wanted:
             self.violate(f"a read at {index} (applied {node.applied_index}) misses write {wanted}")
@@ -426,10 +426,10 @@ class World:
                 for server, _ in self.running():
                     self.restart_later(server, power=True)
 
-    # ---- the whole
+    # ---- running
 
     async def play(self, seconds: float = 25.0) -> None:
-        """Faults and clients, then peace; raises BrokenPromiseError."""
+        """Run clients under faults, then heal. Raises BrokenPromiseError."""
         for peer in self.founders:
             self.start(self.servers[peer.id])
         until = self.loop.time() + seconds
@@ -440,7 +440,7 @@ class World:
         await self.finish()
 
     async def finish(self) -> None:
-        """Heal everything, wait until all agree, check what is left."""
+        """Heal all faults, wait for convergence, and check the final state."""
         self.crashing = False
         self.net.heal()
         self.disk_delay_s = 0.0
@@ -487,7 +487,7 @@ class World:
         return ""
 
     async def close(self) -> None:
-        """End every task."""
+        """Cancel every task."""
         for server in self.servers.values():
             if server.task is not None:
                 server.task.cancel()
@@ -500,7 +500,7 @@ class World:
 
 
 def play(seed: int, *, seconds: float = 25.0, **options) -> World:  # type: ignore[no-untyped-def]
-    """Run one world to its end; raises BrokenPromiseError."""
+    """Run one simulation to completion. Raises BrokenPromiseError."""
 
     async def main() -> World:
         world = World(seed, **options)

@@ -1,4 +1,4 @@
-"""The pages of the web interface that the tests open. Names in braces are of what the test's cluster has (ui_stage.py)."""
+"""The web UI pages that tests open. Names in braces refer to objects from ui_stage.py."""
 
 from __future__ import annotations
 

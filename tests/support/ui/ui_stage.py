@@ -1,4 +1,4 @@
-"""The cluster that the browser looks at, with something on each page."""
+"""The cluster for browser tests, with data for every page."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ SPOILT = {
 
 @dataclasses.dataclass(frozen=True)
 class Stage:
-    """What the tests share. names: what the addresses of PAGES hold in braces."""
+    """Shared test state. names: the values for the placeholders in PAGES."""
 
     address: str
     api: ApiClient
@@ -32,7 +32,7 @@ class Stage:
 
 
 def fill(api: ApiClient) -> dict[str, str]:
-    """Make one of each kind, and return the names for the addresses."""
+    """Create one object of each kind, and return their names for the URLs."""
     script = f"echo '{HARMLESS}'; sleep 2; echo later; sleep 1000"
     port = {"Networks": [{"DynamicPorts": [{"Label": "http"}]}]}
     check = {"Name": HARMLESS, "Type": "tcp", "Interval": SECOND, "Timeout": SECOND}

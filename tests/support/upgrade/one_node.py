@@ -1,4 +1,4 @@
-"""One node, server and client, on a given data folder; and all that its API tells of what it has stored."""
+"""Run a single server-and-client agent on a data directory, and dump its state through the API."""
 
 from __future__ import annotations
 
@@ -63,9 +63,9 @@ def run_csi_plugin(api: ApiClient, directory: Path) -> None:
 def running(
     data: Path, *, source: Path | None = None, threshold: int = 8192, token: str = ""
 ) -> Iterator[ApiClient]:
-    """A ready node on the data folder `data`, of this checkout or of the one at `source`; stopped in an orderly way.
+    """Run a ready node on the data directory `data`, from this checkout or `source`, and stop it gracefully.
 
-    token: with access control, which is bootstrapped with this secret where it was not before.
+    token: enables ACLs, and bootstraps them with this secret if needed.
     """
     configuration = data.with_name("agent.hcl")
     text = CONFIGURATION.format(host=HOST, data=data, threshold=threshold)
@@ -99,7 +99,7 @@ def running(
 
 
 def told(api: ApiClient, *, logs: bool = True) -> dict[str, Any]:
-    """The answers that show what is stored, by path. logs: also those of tasks, which need their node."""
+    """Return the API's view of the stored state, by path. logs: include task logs, which need their node."""
     answers: dict[str, Any] = {}
 
     def ask(path: str) -> Any:

@@ -19,7 +19,7 @@ from typing import Any, NamedTuple
 
 UUID = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}")
 TIME = re.compile(r"^\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d")
-# Maps whose keys depend on the machine, the build or the run: only the kind of their values is compared.
+# Maps whose keys depend on the machine, build or run. Only the types of their values are compared.
 OPEN_MAPS = {
     "Attributes",
     "Drivers",
@@ -46,9 +46,9 @@ OPEN_MAPS = {
     "ReservedResources",
 }
 ADDRESS = re.compile(r"\d+\.\d+\.\d+\.\d+(:\d+)?")
-# Everything below these paths is a measurement: only its kind is compared.
+# Values under these paths are measurements, so only their types are compared.
 MEASURED = re.compile(r"^\.(stats|Counters|Gauges|Samples|Points)\b|ScoreMetaData")
-# Values that differ between two honest servers.
+# Values that legitimately differ between servers.
 VOLATILE = re.compile(
     r"(Index$|Time$|^ID$|ID$|^Address|Addr$|^Name$|Hash$|^Node|Revision|Version$|^Size$|^ModTime$|Duration|Percent|Ticks|Usage|"
     r"^UserMode$|^SystemMode$|"
@@ -71,7 +71,7 @@ def kind(value: Any) -> str:
 
 
 def merged(items: list[Any]) -> Any:
-    """One specimen that has every key any of the items has."""
+    """Return one item with the union of all items' keys."""
     if items and all(isinstance(item, dict) for item in items):
         out: dict[str, Any] = {}
         for item in items:
@@ -152,7 +152,7 @@ def differences(want: Any, got: Any, path: str = "", key: str = "") -> Iterator[
 
 
 def stable(item: dict) -> str:
-    """A sort key out of what two honest servers would agree on, so that lists need no common order."""
+    """Return a sort key built from stable values, so that list order does not matter."""
     return json.dumps(
         {k: v for k, v in item.items() if isinstance(v, (str, bool)) and not VOLATILE.search(k)}
         | {"Name": item.get("Name", "")},
@@ -168,7 +168,7 @@ def load(folder: pathlib.Path, name: str) -> dict[str, dict]:
 
 
 def plain(text: str) -> list[str]:
-    """An answer's words without ids, addresses and folders."""
+    """Return a response's words without IDs, addresses and directories."""
     return re.sub(r"/\S+/", "/", ADDRESS.sub("<address>", UUID.sub("<id>", text))).split()
 
 
@@ -202,7 +202,7 @@ SOFT = {"extra", "empty-kind", "text", "length"}
 
 
 class Counts(NamedTuple):
-    """One scenario: exchanges in all, without a hard difference, without any; and what failed, a line an exchange."""
+    """A scenario's exchange counts (total, no hard difference, identical), and one line per failure."""
 
     total: int
     passed: int
@@ -211,7 +211,7 @@ class Counts(NamedTuple):
 
 
 def compare_scenarios(reference: pathlib.Path, candidate: pathlib.Path) -> dict[str, Counts]:
-    """Hold every recorded scenario of `candidate` against the one of the same name in `reference`."""
+    """Compare each scenario in `candidate` with the same scenario in `reference`."""
     results: dict[str, Counts] = {}
     for path in sorted(candidate.glob("*.jsonl")):
         wanted, recorded = load(reference, path.stem), load(candidate, path.stem)

@@ -1,4 +1,4 @@
-"""A fresh `nomadpy agent -dev` for tests of the wire."""
+"""A fresh `nomadpy agent -dev` for API compatibility tests."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ STOP_S = 20.0
 
 
 def is_ready(address: str) -> bool:
-    """Whether the agent has a leader that is well and has a root key, and a ready node."""
+    """Whether the agent has a healthy leader, a root key and a ready node."""
     nodes = requests.get(f"{address}/v1/nodes", timeout=5).json()
     keys = requests.get(f"{address}/v1/operator/keyring/keys", timeout=5).json()
     health = requests.get(f"{address}/v1/operator/autopilot/health", timeout=5)
@@ -30,7 +30,7 @@ def is_ready(address: str) -> bool:
 
 
 def is_well(address: str) -> bool:
-    """Whether the agent says that it is well: all that can be seen without a token."""
+    """Whether the agent reports itself healthy, which is all that is visible without a token."""
     return requests.get(f"{address}/v1/agent/health", timeout=5).ok
 
 
@@ -42,7 +42,7 @@ def wait_until(
     while time.monotonic() < deadline:
         if process.poll() is not None:
             break
-        # Until it answers there is nothing to see.
+        # The agent is not responding yet.
         with contextlib.suppress(requests.RequestException, ValueError):
             if ready(address):
                 return
@@ -54,7 +54,7 @@ def wait_until(
 def running(
     folder: pathlib.Path, config: dict[str, Any], ready: Callable[[str], bool] = is_ready
 ) -> Iterator[str]:
-    """Run an agent with this configuration (its ports included) and yield its address; the folder is removed."""
+    """Run an agent with this configuration, including ports, and yield its address. Removes `folder` on exit."""
     (folder / "agent.json").write_text(json.dumps(config))
     log = folder / "agent.log"
     environment = {k: v for k, v in os.environ.items() if not k.startswith("NOMAD_")}

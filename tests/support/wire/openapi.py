@@ -1,4 +1,4 @@
-"""The API as an OpenAPI 3.1 document, made of the table of routes, the access matrix and the structs of the wire."""
+"""Generate the OpenAPI 3.1 document from the route table, the access matrix and the API structs."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ _CONTENT = {
     "stream": "*/*",
     "ndjson": "*/*",
 }
-"""Replies that are no JSON document."""
+"""Non-JSON responses."""
 
 READ = {
     "region": ("string", "The region to send the request to."),
@@ -58,25 +58,25 @@ _GROUPS = {
     "W": [f"write_{name}" for name in WRITE],
     **{name: [f"read_{name}"] for name in READ},
 }
-"""The shared parameters that a word in the table stands for."""
+"""The shared parameters for each abbreviation in the table."""
 _HEADERS = {
     "X-Nomad-Index": "The `index` for the next blocking query.",
     "X-Nomad-Lastcontact": "Milliseconds since the server heard from the leader.",
     "X-Nomad-Knownleader": "Whether there is a leader.",
     "X-Nomad-Nexttoken": "The `next_token` for the next page. Absent on the last page.",
 }
-_MORE: dict[tuple[str, str], dict[str, tuple[str, str]]] = {
+_EXTRA_RESPONSES: dict[tuple[str, str], dict[str, tuple[str, str]]] = {
     ("GET", "/v1/volumes"): {"404": ("-", "Unknown type.")},
     ("GET", "/v1/plugins"): {"404": ("-", "Unknown type.")},
     ("PUT", "/v1/var/{path}"): {"409": ("-", "The current variable, as JSON.")},
     ("DELETE", "/v1/var/{path}"): {"409": ("-", "The current variable, as JSON.")},
     ("GET", "/v1/operator/autopilot/health"): {"429": ("OperatorHealthReply", "Not healthy.")},
 }
-"""Answers with a status of their own."""
+"""Responses with route-specific statuses."""
 
 
 def structs() -> dict[str, type[msgspec.Struct]]:
-    """The structs of the wire by name."""
+    """Return the API structs by name."""
     modules = [importlib.import_module(one.name) for one in _models() if ".calls." not in one.name]
     return {
         name: kind
@@ -93,7 +93,7 @@ def _models() -> list[pkgutil.ModuleInfo]:
 
 
 def schema_of(text: str, known: dict[str, type[msgspec.Struct]]) -> Schema:
-    """The schema of a type as the table writes it."""
+    """Return the schema for a type in the table's notation."""
     if text.endswith("|null"):
         return {"anyOf": [schema_of(text.removesuffix("|null"), known), {"type": "null"}]}
     if text.startswith("{"):
@@ -110,9 +110,9 @@ def schema_of(text: str, known: dict[str, type[msgspec.Struct]]) -> Schema:
 
 
 def components(facts: list[RouteFacts]) -> dict[str, Schema]:
-    """The schemas of all structs that the routes name, and of those within them."""
+    """Return the schemas of all structs that the routes use, including nested ones."""
     known = structs()
-    more = [reply for by_status in _MORE.values() for reply, _ in by_status.values()]
+    more = [reply for by_status in _EXTRA_RESPONSES.values() for reply, _ in by_status.values()]
     texts = [*(one.body for one in facts), *(one.reply for one in facts), *more]
     names = sorted({name for text in texts for name in re.findall(r"\w+", text)} & known.keys())
     _, found = msgspec.json.schema_components(
@@ -125,7 +125,7 @@ def components(facts: list[RouteFacts]) -> dict[str, Schema]:
 
 
 def _short(schema: Any) -> Any:
-    """Without what says nothing: titles that repeat the name, and defaults."""
+    """Strip defaults, and titles that repeat the name."""
     if isinstance(schema, list):
         return [_short(one) for one in schema]
     if not isinstance(schema, dict):
@@ -161,7 +161,7 @@ _NEEDS = {
     "/v1/scaling/policy/{id}": "`read-scaling-policy`, or `list-jobs` and `read-job`",
     "/v1/acl/token/onetime": "a token",
 }
-"""Where the matrix asks with one example."""
+"""Overrides for routes where the matrix covers only one example."""
 
 
 def _field(name: str, schema: Schema) -> Schema:
@@ -171,7 +171,7 @@ def _field(name: str, schema: Schema) -> Schema:
 
 
 def needs_of(method: str, path: str) -> str:
-    """What access control asks for, in words."""
+    """Describe the route's required capabilities."""
     if path in _NEEDS:
         return _NEEDS[path]
     found = [
@@ -203,7 +203,7 @@ def needs_of(method: str, path: str) -> str:
 
 
 def documented() -> list[tuple[str, RouteFacts]]:
-    """The operations of the document. POST does what PUT does, and is left out where both are served."""
+    """Return the documented operations. POST is an alias of PUT, and is omitted where both are served."""
     return [
         (method, facts)
         for facts in read_routes()
@@ -281,20 +281,20 @@ def _responses(method: str, facts: RouteFacts, known: dict[str, type[msgspec.Str
     elif facts.reply == "204":
         found["204"] = {"description": "Done"}
     elif facts.reply not in ("refused", "missing"):
-        found["200"] = _answer(facts.reply, known)
+        found["200"] = _success_response(facts.reply, known)
         if "Q" in facts.query and method == "GET":
             found["200"]["headers"] = {
                 name: {"$ref": f"#/components/headers/{name}"}
                 for name in _HEADERS
                 if name != "X-Nomad-Nexttoken" or "P" in facts.query
             }
-    for status, (reply, text) in _MORE.get((method, facts.path), {}).items():
-        found[status] = {**_answer(reply, known), "description": text}
+    for status, (reply, text) in _EXTRA_RESPONSES.get((method, facts.path), {}).items():
+        found[status] = {**_success_response(reply, known), "description": text}
     found["default"] = {"$ref": "#/components/responses/Error"}
     return found
 
 
-def _answer(reply: str, known: dict[str, type[msgspec.Struct]]) -> Schema:
+def _success_response(reply: str, known: dict[str, type[msgspec.Struct]]) -> Schema:
     if reply == "-":
         return {"description": "Done"}
     if reply in _CONTENT:
@@ -324,7 +324,7 @@ def _identifier(method: str, path: str) -> str:
 
 
 def strict(document: dict[str, Any]) -> dict[str, Any]:
-    """The document with objects that have no fields but the named ones: for tests of what is answered."""
+    """Return the document with additional properties forbidden, for validating responses."""
     if isinstance(document, list):
         return [strict(one) for one in document]
     if not isinstance(document, dict):
@@ -336,7 +336,7 @@ def strict(document: dict[str, Any]) -> dict[str, Any]:
 
 
 def operation_for(method: str, path: str) -> tuple[str, str]:
-    """The path in the document that this one is an example of, and the method that stands there for it."""
+    """Return the documented path template and method for a request."""
     for wanted, facts in documented():
         same = method == wanted or (method == "POST" and wanted == "PUT")
         same = same and same_shape(facts.path, path)

@@ -1,10 +1,14 @@
-"""routes.tsv: every route of the API, with what it takes and answers.
+"""Parse routes.tsv, which lists every API route with its request and response.
 
-edition: CE is a route of Nomad's open edition, ENT one that Nomad keeps for its Enterprise edition, own one that Nomad has not.
-query: only what the route honours. Q are the options of reads that can wait, P those of pages and filters, W those of writes;
-an option of reads may also stand alone (openapi.READ). Then the route's own: `name`, `name:bool`, `name:int`; `!` is required.
-body, reply: structs of nomadpy.models and nomadpy.api.bodies, `[]X` a list, `map[]X` a map by name,
-`{Name:X,...}` an object, with `+` one that has more, `?` an optional body. `json` has no fixed form; `refused` is 501 or an error that says why, `missing` always 404, `-` nothing, `204` that status.
+edition: CE (Nomad Community Edition), ENT (Nomad Enterprise) or own (not in Nomad).
+
+query: only the parameters that the route honors. Q is the blocking query options, P pagination and filters, and W the
+write options. A read option can also appear alone (openapi.READ). Route-specific ones follow: `name`, `name:bool`,
+`name:int`, with `!` if required.
+
+body, reply: structs from nomadpy.models and nomadpy.api.bodies. `[]X` is a list, `map[]X` a map by name, and
+`{Name:X,...}` an object, with `+` if it has more fields. `?` marks an optional body. `json` is free-form, `refused` is
+a 501 or an explanatory error, `missing` is always 404, `-` is empty, and `204` is that status.
 """
 
 from __future__ import annotations
@@ -21,7 +25,7 @@ FILE = Path(__file__).parents[2] / "wire/routes.tsv"
 
 
 class RouteFacts(NamedTuple):
-    """One line. path: with names in braces."""
+    """One table row. `path` has placeholders in braces."""
 
     edition: str
     methods: list[str]
@@ -33,7 +37,7 @@ class RouteFacts(NamedTuple):
 
 
 def read_routes() -> list[RouteFacts]:
-    """All lines, in their order."""
+    """Return all rows in order."""
     found = []
     for line in FILE.read_text(encoding="utf-8").splitlines()[1:]:
         edition, methods, path, query, body, reply, what = line.split("\t")
@@ -45,14 +49,14 @@ def read_routes() -> list[RouteFacts]:
 MISSING = {
     "/v1/client/allocation/{alloc}/snapshot": "nodes hand the disks of allocations on by rpc",
 }
-"""Routes that are not served, and why. It must shrink: one that is served may not be listed."""
+"""Unimplemented routes, with reasons. Remove a route from here once it is served."""
 
 ROUTES = [*(route for module in _MODULES for route in module.ROUTES), *UI_ROUTES]
 ROUTER = Router(ROUTES)
 
 
 def served_by(method: str, path: str) -> AnyRoute | None:
-    """The route that answers this method, if one does."""
+    """Return the route that handles this method, if any."""
     found = ROUTER.find(path)
     if found is None:
         return None
@@ -60,7 +64,7 @@ def served_by(method: str, path: str) -> AnyRoute | None:
 
 
 def same_shape(path: str, other: str) -> bool:
-    """Whether `other` is an example of a path of the table. A last name `{path}` stands for all that follows."""
+    """Whether `other` matches a path template. A final `{path}` matches the remainder."""
     ours, theirs = path.split("/"), other.split("/")
     if ours[-1] == "{path}" and len(theirs) > len(ours):
         theirs = theirs[: len(ours)]
