@@ -34,7 +34,7 @@ def text(folder: Path, name: str, content: str | None = None) -> str:
     return (folder / name).read_text().strip()
 
 
-# -- cgroup versions --
+# -- cgroup versions -------------------------------------------------------------------------------
 
 
 def test_v1_is_used_if_it_has_all_controllers() -> None:
@@ -72,27 +72,27 @@ def test_error_names_what_is_missing(tmp_path: Path) -> None:
 
 
 def test_v2_limits(tmp_path: Path) -> None:
-    folder = tmp_path / "a"
-    folder.mkdir()
+    directory = tmp_path / "a"
+    directory.mkdir()
     for name in ("cpu.max", "memory.max", "memory.high", "memory.swap.max", "pids.max"):
-        text(folder, name, "max\n")
-    text(folder, "memory.stat", "anon 5000000\nfile 70000\n")
-    text(folder, "memory.events", "low 0\noom 2\noom_kill 1\n")
-    text(folder, "pids.current", "12\n")
+        text(directory, name, "max\n")
+    text(directory, "memory.stat", "anon 5000000\nfile 70000\n")
+    text(directory, "memory.events", "low 0\noom 2\noom_kill 1\n")
+    text(directory, "pids.current", "12\n")
     group = NewGroup(tmp_path, "a")
     group.limit_cpu(0.1)
-    assert text(folder, "cpu.max") == "10000 100000"
+    assert text(directory, "cpu.max") == "10000 100000"
     group.choke_memory()
-    assert text(folder, "memory.max") == "5000000"
-    assert text(folder, "memory.swap.max") == "0"
+    assert text(directory, "memory.max") == "5000000"
+    assert text(directory, "memory.swap.max") == "0"
     group.hold_memory()
-    assert text(folder, "memory.high") == "5000000"
+    assert text(directory, "memory.high") == "5000000"
     group.limit_tasks(more=3)
-    assert text(folder, "pids.max") == "15"
+    assert text(directory, "pids.max") == "15"
     assert group.killed_for_memory() == 1
     group.heal()
-    assert text(folder, "cpu.max") == "max 100000"
-    assert {text(folder, n) for n in ("memory.max", "memory.high", "pids.max")} == {"max"}
+    assert text(directory, "cpu.max") == "max 100000"
+    assert {text(directory, n) for n in ("memory.max", "memory.high", "pids.max")} == {"max"}
 
 
 def test_v1_limits(tmp_path: Path) -> None:
@@ -128,12 +128,12 @@ def group(tmp_path: Path) -> Iterator[Group]:
     for top in trees.tops(tag):
         notes.note("cgroup", str(top))
     trees.prepare(tag)
-    made = trees.group(tag, "a")
-    made.make()
-    yield made
-    made.heal()
+    group = trees.group(tag, "a")
+    group.make()
+    yield group
+    group.heal()
     notes.undo_all()
-    assert not any(folder.parent.exists() for folder in made.folders)
+    assert not any(directory.parent.exists() for directory in group.folders)
 
 
 def run(group: Group, code: str) -> subprocess.Popen[str]:

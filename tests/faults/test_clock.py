@@ -98,13 +98,13 @@ def test_drift_accumulates(shown: Shown) -> None:
 
 def test_later_process_shares_the_same_clock(shown: Shown, tmp_path: Path) -> None:
     shown.clock.bump(600)
-    told = subprocess.run(
+    result = subprocess.run(
         [sys.executable, "-c", "import time; print(time.time())"],
         capture_output=True,
         text=True,
         env={**os.environ, **environment(tmp_path / "skew.so", shown.clock.file)},
     )
-    assert float(told.stdout) - SystemClock().now_ns() / 1e9 == pytest.approx(600, abs=10)
+    assert float(result.stdout) - SystemClock().now_ns() / 1e9 == pytest.approx(600, abs=10)
 
 
 class StillClock:

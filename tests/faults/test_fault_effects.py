@@ -75,12 +75,12 @@ def sent(source: str, target: str, count: int = 1) -> socket.socket:
 
 
 def received(receiver: socket.socket, quiet_s: float = 0.3) -> list[int]:
-    found = []
+    numbers = []
     receiver.settimeout(quiet_s)
     with receiver, contextlib.suppress(TimeoutError):
         while True:
-            found.append(int(receiver.recv(16)))
-    return found
+            numbers.append(int(receiver.recv(16)))
+    return numbers
 
 
 def await_effect() -> None:
@@ -145,9 +145,9 @@ def test_delay_on_an_interface_affects_its_neighbor(tmp_path: Path, prefix: str,
             shell(f"{ip} addr add {prefix}{host}{mask} dev {name} && {ip} link set {name} up")
 
         def is_slow() -> bool:
-            began = time.monotonic()
+            started = time.monotonic()
             socket.create_connection((f"{prefix}2", 80), 10).close()
-            return time.monotonic() - began >= 0.5
+            return time.monotonic() - started >= 0.5
 
         until(lambda: not is_slow(), seconds=30, what="the link")
         with fault(tmp_path, "packet-slow", 0.5, link=Link(address=f"{prefix}1", interface=name)):

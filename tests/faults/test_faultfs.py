@@ -26,7 +26,7 @@ MISSING = Disks.missing()
 needs_fuse = pytest.mark.skipif(bool(MISSING), reason=MISSING)
 
 
-# -- disk model: each node has a current and a durable state --
+# -- disk model: each node has a current and a durable state ---------------------------------------
 
 
 class File:
@@ -49,34 +49,34 @@ def made_durable(directory: Directory) -> None:
         if not more:
             break
         group |= more
-    for one in group:
-        one.durable = dict(one.names)
-        one.with_ = set()
+    for member in group:
+        member.durable = dict(member.names)
+        member.with_ = set()
 
 
 def together(*directories: Directory) -> None:
-    for one in directories:
-        one.with_ |= set(directories)
+    for directory in directories:
+        directory.with_ |= set(directories)
 
 
 def tree_of(directory: Directory, *, durable: bool) -> dict[str, object]:
-    found: dict[str, object] = {}
+    tree: dict[str, object] = {}
     for name, node in (directory.durable if durable else directory.names).items():
         if isinstance(node, Directory):
-            found[name] = tree_of(node, durable=durable)
+            tree[name] = tree_of(node, durable=durable)
         else:
-            found[name] = node.durable if durable else node.data
-    return found
+            tree[name] = node.durable if durable else node.data
+    return tree
 
 
 def tree_on_disk(folder: Path) -> dict[str, object]:
-    found: dict[str, object] = {}
+    tree: dict[str, object] = {}
     for entry in os.scandir(folder):
         if entry.is_dir(follow_symlinks=False):
-            found[entry.name] = tree_on_disk(Path(entry.path))
+            tree[entry.name] = tree_on_disk(Path(entry.path))
         else:
-            found[entry.name] = Path(entry.path).read_bytes()
-    return found
+            tree[entry.name] = Path(entry.path).read_bytes()
+    return tree
 
 
 OPERATIONS = (
@@ -94,63 +94,63 @@ class World:
         self.disk = disk
 
     def everything(self) -> list[tuple[str, str, Directory, File | Directory]]:
-        found = []
+        rows = []
         waiting = [("", self.root)]
         while waiting:
             path, directory = waiting.pop()
             for name, node in directory.names.items():
-                found.append((f"{path}/{name}", name, directory, node))
+                rows.append((f"{path}/{name}", name, directory, node))
                 if isinstance(node, Directory):
                     waiting.append((f"{path}/{name}", node))
-        return found
+        return rows
 
     def directories(self) -> list[tuple[str, Directory]]:
         rows = self.everything()
         return [("", self.root), *((p, n) for p, _, _, n in rows if isinstance(n, Directory))]
 
     def step(self) -> None:
-        chance = self.chance
+        rng = self.chance
         rows = self.everything()
         files = [row for row in rows if isinstance(row[3], File)]
-        what = chance.choice(OPERATIONS)
-        where, directory = chance.choice(self.directories())
-        name = chance.choice("abcdef")
+        operation = rng.choice(OPERATIONS)
+        where, directory = rng.choice(self.directories())
+        name = rng.choice("abcdef")
         target = f"{where}/{name}"
-        if what == "create" and name not in directory.names:
+        if operation == "create" and name not in directory.names:
             directory.names[name] = File()
             self.create(target)
-        elif what == "mkdir" and name not in directory.names and len(rows) < 30:
+        elif operation == "mkdir" and name not in directory.names and len(rows) < 30:
             directory.names[name] = Directory()
             self.mkdir(target)
-        elif what == "fsyncdir":
+        elif operation == "fsyncdir":
             made_durable(directory)
             self.fsyncdir(where)
-        elif what == "rmdir":
+        elif operation == "rmdir":
             empty = [r for r in rows if isinstance(r[3], Directory) and not r[3].names]
             if empty:
-                path, name, parent, node = chance.choice(empty)
+                path, name, parent, node = rng.choice(empty)
                 del parent.names[name]
                 together(parent, node)
                 self.rmdir(path)
-        elif what == "rename" and rows:
+        elif operation == "rename" and rows:
             self.rename_one(rows, where, directory, name)
         elif files:
-            self.change(what, chance.choice(files), directory, name, target)
+            self.change(operation, rng.choice(files), directory, name, target)
 
     def rename_one(self, rows, where: str, directory: Directory, name: str) -> None:
         path, old_name, parent, node = self.chance.choice(rows)
-        there = directory.names.get(name)
+        existing = directory.names.get(name)
         target = f"{where}/{name}"
-        if target == path or target.startswith(f"{path}/") or there is node:
+        if target == path or target.startswith(f"{path}/") or existing is node:
             return
         involved = [parent, directory]
-        if there is not None:
-            if isinstance(there, Directory) != isinstance(node, Directory):
+        if existing is not None:
+            if isinstance(existing, Directory) != isinstance(node, Directory):
                 return
-            if isinstance(there, Directory):
-                if there.names:
+            if isinstance(existing, Directory):
+                if existing.names:
                     return
-                involved.append(there)
+                involved.append(existing)
         directory.names[name] = node
         del parent.names[old_name]
         together(*involved)
@@ -158,12 +158,12 @@ class World:
 
     def change(self, what: str, row, directory: Directory, name: str, target: str) -> None:
         path, own_name, parent, file = row
-        chance = self.chance
+        rng = self.chance
         if what in ("write", "append", "rewrite"):
-            data = chance.randbytes(chance.choice([1, 10, 511, 512, 513, 1500]))
+            data = rng.randbytes(rng.choice([1, 10, 511, 512, 513, 1500]))
             offset = len(file.data)
             if what == "write":
-                offset = chance.randrange(len(file.data) + 700)
+                offset = rng.randrange(len(file.data) + 700)
             if what == "rewrite":
                 file.data = data
                 self.rewrite(path, data)
@@ -172,7 +172,7 @@ class World:
             file.data = grown[:offset] + data + grown[offset + len(data) :]
             self.write(path, offset, data)
         elif what == "truncate":
-            size = chance.randrange(len(file.data) + 600)
+            size = rng.randrange(len(file.data) + 600)
             file.data = file.data[:size].ljust(size, b"\0")
             self.truncate(path, size)
         elif what == "fsync":
@@ -322,28 +322,28 @@ def test_power_cut_leaves_exactly_the_durable_data(tmp_path: Path, seed: int) ->
 def test_torn_power_cut_keeps_durable_data_and_mixes_other_sectors(
     tmp_path: Path, seed: int
 ) -> None:
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     disk = fresh(tmp_path)
     handle = disk.create("/file", os.O_RDWR, 0o600)
     disk.directory_synced("")
-    durable = chance.randbytes(chance.randrange(6000))
+    durable = rng.randbytes(rng.randrange(6000))
     disk.before_write(handle, 0, len(durable))
     os.pwrite(handle, durable, 0)
     disk.file_synced(handle)
     now = bytearray(durable)
-    for _ in range(chance.randrange(1, 6)):
-        offset = chance.randrange(len(now) + 1)
-        data = chance.randbytes(chance.randrange(1, 1500))
+    for _ in range(rng.randrange(1, 6)):
+        offset = rng.randrange(len(now) + 1)
+        data = rng.randbytes(rng.randrange(1, 1500))
         disk.before_write(handle, offset, len(data))
         os.pwrite(handle, data, offset)
         now[offset : offset + len(data)] = data
     os.close(handle)
     disk.cut(SeededEntropy(seed), torn=0.5)
-    found = (disk.tree / "file").read_bytes()
-    assert len(durable) <= len(found) <= len(now)
+    content = (disk.tree / "file").read_bytes()
+    assert len(durable) <= len(content) <= len(now)
     old = durable.ljust(len(now), b"\0")
-    for start in range(0, len(found), SECTOR):
-        piece = found[start : start + SECTOR]
+    for start in range(0, len(content), SECTOR):
+        piece = content[start : start + SECTOR]
         assert piece in (old[start : start + len(piece)], bytes(now[start : start + len(piece)]))
 
 
@@ -380,9 +380,9 @@ def test_rules_match_by_operation_path_and_probability() -> None:
     rules.add(Rule(operations=["write"], pattern="log$", error="EIO"))
     rules.add(Rule(operations=["fsync"], probability=0.5, error="ENOSPC"))
     rules.add(Rule(operations=["*"], pattern="liar", lie=True))
-    with pytest.raises(OSError) as found:
+    with pytest.raises(OSError) as raised:
         rules.meet("write", "/a.log")
-    assert found.value.errno == errno.EIO
+    assert raised.value.errno == errno.EIO
     assert rules.meet("write", "/a.txt") is False
     assert rules.meet("fsyncdir", "/liar") is True
     failed = 0
@@ -405,19 +405,19 @@ def test_invalid_rule_is_rejected(rule) -> None:
 def test_an_operation_that_waits_continues_when_the_rules_are_cleared() -> None:
     rules = Rules(SeededEntropy(1))
     rules.add(Rule(operations=["fsync"], delay_s=600))
-    over = threading.Event()
+    done = threading.Event()
 
     def work() -> None:
         rules.meet("fsync", "/a")
-        over.set()
+        done.set()
 
     thread = threading.Thread(target=work)
     thread.start()
     while not rules.counts.get("faults"):
         time.sleep(0.001)
-    assert not over.is_set()
+    assert not done.is_set()
     rules.clear()
-    assert over.wait(30)
+    assert done.wait(30)
     thread.join()
 
 
@@ -427,9 +427,9 @@ def test_full_disk_accepts_a_partial_write_and_then_fails() -> None:
     space.free = 100
     assert space.take(60) == 60
     assert space.take(60) == 40
-    with pytest.raises(OSError) as found:
+    with pytest.raises(OSError) as raised:
         space.take(1)
-    assert found.value.errno == errno.ENOSPC
+    assert raised.value.errno == errno.ENOSPC
     assert space.take(0) == 0
     space.give(10)
     assert space.take(20) == 10
@@ -467,9 +467,9 @@ def test_a_mounted_disk_behaves_like_the_model_and_a_cut_leaves_what_is_durable(
         _adopt(world.root, mount.mounted_at)
 
 
-def _adopt(directory: Directory, folder: Path) -> None:
+def _adopt(directory: Directory, dir_path: Path) -> None:
     seen: dict[int, File] = {}
-    waiting = [(directory, folder)]
+    waiting = [(directory, dir_path)]
     while waiting:
         node, path = waiting.pop()
         for entry in os.scandir(path):
@@ -491,22 +491,22 @@ def _backing(path: Path) -> int:
 
 
 @needs_fuse
-def test_errors_by_operation_and_path_reach_the_process_and_go_away(mount: Mount) -> None:
+def test_injected_errors_reach_the_process_until_cleared(mount: Mount) -> None:
     log, other = mount.mounted_at / "a.log", mount.mounted_at / "b"
     log.write_bytes(b"one")
     mount.ask("fault", operations=["write", "fsync"], pattern=r"\.log$", error="EIO")
     other.write_bytes(b"two")
-    with pytest.raises(OSError) as found, log.open("ab", buffering=0) as file:
+    with pytest.raises(OSError) as raised, log.open("ab", buffering=0) as file:
         file.write(b"more")
-    assert found.value.errno == errno.EIO
-    with pytest.raises(OSError) as found, log.open("ab", buffering=0) as file:
+    assert raised.value.errno == errno.EIO
+    with pytest.raises(OSError) as raised, log.open("ab", buffering=0) as file:
         os.fsync(file)
-    assert found.value.errno == errno.EIO
+    assert raised.value.errno == errno.EIO
     mount.ask("clear")
     mount.ask("fault", operations=["create", "rename"], error="EROFS")
-    with pytest.raises(OSError) as found:
+    with pytest.raises(OSError) as raised:
         (mount.mounted_at / "c").write_bytes(b"")
-    assert found.value.errno == errno.EROFS
+    assert raised.value.errno == errno.EROFS
     mount.ask("clear")
     log.write_bytes(b"again")
     assert log.read_bytes() == b"again"
@@ -521,12 +521,12 @@ def test_a_full_disk_is_full_until_there_is_space(mount: Mount) -> None:
     mount.ask("space", free=500)
     with file.open("ab", buffering=0) as opened:
         assert opened.write(b"y" * 800) == 500
-        with pytest.raises(OSError) as found:
+        with pytest.raises(OSError) as raised:
             opened.write(b"y")
-        assert found.value.errno == errno.ENOSPC
-    with pytest.raises(OSError) as found:
+        assert raised.value.errno == errno.ENOSPC
+    with pytest.raises(OSError) as raised:
         (mount.mounted_at / "b").write_bytes(b"")
-    assert found.value.errno == errno.ENOSPC
+    assert raised.value.errno == errno.ENOSPC
     assert os.statvfs(mount.mounted_at).f_bavail == 0
     file.unlink()
     (mount.mounted_at / "b").write_bytes(b"z" * 1500)
@@ -576,9 +576,9 @@ def test_a_slow_disk_is_slow_and_others_do_not_wait_for_it(mount: Mount) -> None
 
     def sync(file: Path) -> float:
         with file.open("ab", buffering=0) as opened:
-            began = time.monotonic()
+            started = time.monotonic()
             os.fsync(opened)
-            return time.monotonic() - began
+            return time.monotonic() - started
 
     assert sync(slow) >= 0.4
     thread = threading.Thread(target=sync, args=(slow,))
@@ -593,9 +593,9 @@ def test_a_process_that_outlives_the_power_can_do_nothing(mount: Mount) -> None:
     file.write_bytes(b"x")
     mount.ask("cut")
     for work in (lambda: file.write_bytes(b"y"), lambda: file.read_bytes(), file.stat):
-        with pytest.raises(OSError) as found:
+        with pytest.raises(OSError) as raised:
             work()
-        assert found.value.errno == errno.EIO
+        assert raised.value.errno == errno.EIO
 
 
 @needs_fuse
@@ -619,9 +619,12 @@ def test_sqlite_keeps_every_commit_over_power_cuts(mount: Mount) -> None:
         assert done.returncode == 9, done.stderr
         commits += 30
         mount.cut(torn)
-        look = "import sqlite3; print([r[0] for r in sqlite3.connect('t.db').execute('SELECT n FROM t ORDER BY n')])"
+        query_script = "import sqlite3; print([r[0] for r in sqlite3.connect('t.db').execute('SELECT n FROM t ORDER BY n')])"
         seen = subprocess.run(
-            [sys.executable, "-c", look], cwd=mount.mounted_at, capture_output=True, text=True
+            [sys.executable, "-c", query_script],
+            cwd=mount.mounted_at,
+            capture_output=True,
+            text=True,
         )
         assert seen.stdout.strip() == str(list(range(commits))), seen.stderr
 

@@ -137,7 +137,7 @@ def test_faults_need_permission_and_a_listed_target_and_expire(
 
 def test_a_fault_whose_process_was_killed_can_still_be_stopped(cluster: RealCluster) -> None:
     api = cluster.any_api
-    begun = api.put(
+    started = api.put(
         "/v1/agent/fault", {"Fault": "memory-pressure", "Amount": "1MiB", "Duration": 60 * SECOND}
     )
     until(lambda: api.get("/v1/agent/faults")["Faults"], seconds=30, what="the listed fault")
@@ -146,5 +146,5 @@ def test_a_fault_whose_process_was_killed_can_still_be_stopped(cluster: RealClus
         child for child in children if "nomadpy.faults.injector.process" in child.cmdline()
     )
     holder.kill()
-    assert api.delete(f"/v1/agent/faults/{begun['ID']}")["Node"] == "server-1"
+    assert api.delete(f"/v1/agent/faults/{started['ID']}")["Node"] == "server-1"
     assert api.get("/v1/agent/faults")["Faults"] == []

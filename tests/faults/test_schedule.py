@@ -58,9 +58,9 @@ def test_any_text_gives_a_valid_schedule_or_a_one_line_error(text: str) -> None:
     try:
         steps = parse_schedule(text, NAMES)
     except ValueError as error:
-        said = str(error)
+        message = str(error)
         steps = []
-        assert 0 < len(said) < 400, said
+        assert 0 < len(message) < 400, message
     assert steps == sorted(steps, key=lambda s: (s.start_s, s.nemesis))
     for step in steps:
         assert step.nemesis in NAMES

@@ -41,9 +41,9 @@ ALLOWED = 'chaos { enabled = true targets = ["n1", "job/web", "job/db@prod"] }'
 )
 def test_node_allows_only_configured_targets(text: str, request_: FaultStart, why: str) -> None:
     config = load_text(f'data_dir = "/tmp/x"\nserver {{ enabled = true }}\n{text}')
-    found = refusal(config, "n1", request_)
-    assert why in found
-    assert bool(found) == bool(why)
+    rejection = refusal(config, "n1", request_)
+    assert why in rejection
+    assert bool(rejection) == bool(why)
 
 
 def test_every_fault_has_an_effect_and_a_parsable_syntax() -> None:
@@ -91,8 +91,8 @@ def test_network_fault_targets_the_node_interface_or_loopback_address() -> None:
     interfaces = {"lo": ["127.0.0.1"], "eth1:0": ["192.0.2.7"]}
     assert link_of(["203.0.113.1", "192.0.2.7"], 4646, interfaces).interface == "eth1"
     assert link_of(["127.0.1.4"], 4646, interfaces).interface == ""
-    for address, why in (("127.0.0.1", "share"), ("203.0.113.1", "no network interface")):
-        with pytest.raises(InvalidRequestError, match=why):
+    for address, reason in (("127.0.0.1", "share"), ("203.0.113.1", "no network interface")):
+        with pytest.raises(InvalidRequestError, match=reason):
             link_of([address], 4646, interfaces)
 
 

@@ -101,9 +101,9 @@ def repeated_after(others: int, log_format: int) -> int:
             f"x{number}", 3, START_NS, Applied(index=3), most=m.machine._requests_kept()
         )
     m.try_run(JobRegister(job=job(priority=10)), request_id="one")
-    found = m.state.job("default", "web")
-    assert found is not None
-    return found.priority
+    stored_job = m.state.job("default", "web")
+    assert stored_job is not None
+    return stored_job.priority
 
 
 def test_a_write_repeated_after_many_others_is_applied_once() -> None:
@@ -184,8 +184,8 @@ def test_a_listener_that_fails_changes_no_result() -> None:
 
     m, other = Machine(), Machine()
     m.machine.on_checkpoint = fails
-    for one in (m, other):
-        one.run(Checkpoint(), request_id="r1")
+    for machine in (m, other):
+        machine.run(Checkpoint(), request_id="r1")
     assert m.machine.checksum() == other.machine.checksum()
 
 
@@ -237,21 +237,21 @@ def test_snapshot_is_unaffected_by_later_entries() -> None:
 
 def test_changes_name_the_command_that_caused_them() -> None:
     m = Machine()
-    heard: list[ChangeSet] = []
-    m.store.subscribe(heard.append)
+    change_sets: list[ChangeSet] = []
+    m.store.subscribe(change_sets.append)
     m.run(NodeRegister(node=node("n")))
     m.run(JobRegister(job=job("j")))
-    assert [changes.command for changes in heard] == ["NodeRegister", "JobRegister"]
+    assert [changes.command for changes in change_sets] == ["NodeRegister", "JobRegister"]
 
 
 def test_restore_replaces_everything_and_notifies_listeners() -> None:
     target = Machine()
     target.run(NodeRegister(node=node("other")), request_id="mine")
-    heard: list[ChangeSet] = []
-    target.store.subscribe(heard.append)
+    change_sets: list[ChangeSet] = []
+    target.store.subscribe(change_sets.append)
     target.machine.restore(busy().machine.snapshot()())
     assert [n.id for n in target.state.nodes()] == ["n1"]
-    assert heard == [ChangeSet(3, [], restored=True)]
+    assert change_sets == [ChangeSet(3, [], restored=True)]
     assert isinstance(target.try_run(NodeRegister(node=node("other")), request_id="mine"), Applied)
     assert target.state.node("other") is not None
 
@@ -279,8 +279,8 @@ def test_two_machines_with_one_log_are_equal_at_every_index() -> None:
         JobRegister(job=job(), enforce_index=0),
         PlanResults(plans=[plan(alloc("a1"))]),
     ]
-    one, other = Machine(), Machine()
+    first, other = Machine(), Machine()
     for command in commands:
-        one.try_run(command)
+        first.try_run(command)
         other.try_run(command)
-        assert one.machine.checksum() == other.machine.checksum()
+        assert first.machine.checksum() == other.machine.checksum()

@@ -48,7 +48,7 @@ def test_a_rule_needs_its_method_and_outlives_it() -> None:
     m.run(ACLAuthMethodUpsert(methods=[AuthMethod(name="ci")]))
     m.run(ACLBindingRuleUpsert(rules=[rule]))
     m.run(ACLAuthMethodDelete(names=["ci"]))
-    assert [found.id for found in m.state.acl_binding_rules_by_method("ci")] == ["b1"]
+    assert [rule.id for rule in m.state.acl_binding_rules_by_method("ci")] == ["b1"]
     m.run(ACLBindingRuleDelete(ids=["b1"]))
     assert not m.state.acl_binding_rules_by_method("ci")
 
@@ -63,6 +63,6 @@ def test_no_secret_of_a_method_is_in_its_repr() -> None:
     assertion = ClientAssertion(private_key=AssertionKey(pem_key="hidden"))
     config = AuthMethodConfig(oidc_client_secret="hidden", oidc_client_assertion=assertion)
     method = AuthMethod(name="sso", config=config)
-    shown = f"{method!r} {config} {assertion} {ACLAuthMethodUpsert(methods=[method])}"
-    assert "sso" in shown
-    assert "hidden" not in shown
+    text = f"{method!r} {config} {assertion} {ACLAuthMethodUpsert(methods=[method])}"
+    assert "sso" in text
+    assert "hidden" not in text

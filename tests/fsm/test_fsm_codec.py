@@ -26,10 +26,10 @@ def entry(number: int = 1) -> Entry:
 
 def prepared(codec: EntryCodec | None) -> StateMachine:
     machine = StateMachine(StateStore(), codec)
-    made = Machine()
-    made.run(commands.NodeRegister(node=node()))
-    made.run(JobRegister(job=job(), evaluation=evaluation("e1")))
-    for index, data in enumerate(made.log, 1):
+    new_machine = Machine()
+    new_machine.run(commands.NodeRegister(node=node()))
+    new_machine.run(JobRegister(job=job(), evaluation=evaluation("e1")))
+    for index, data in enumerate(new_machine.log, 1):
         assert isinstance(machine.apply(index, data), Applied)
     return machine
 
@@ -50,36 +50,40 @@ def test_locally_encoded_plan_gives_the_same_state_as_on_other_servers(
 
 def test_a_plan_is_not_decoded_where_it_was_encoded() -> None:
     codec = EntryCodec()
-    made = entry()
-    data = codec.encode(made)
-    assert codec.decode(data) is made
+    new_entry = entry()
+    data = codec.encode(new_entry)
+    assert codec.decode(data) is new_entry
     # The cache is used once. A replay, such as after a Raft restart, is decoded.
-    assert codec.decode(data) is not made
-    assert codec.decode(data) == made
+    assert codec.decode(data) is not new_entry
+    assert codec.decode(data) == new_entry
 
 
 def test_a_packed_plan_is_not_unpacked_where_it_was_encoded() -> None:
     codec = EntryCodec()
-    made = entry()
-    data = codec.encode(made, packed=True)
-    assert codec.decode(data) is made
+    new_entry = entry()
+    data = codec.encode(new_entry, packed=True)
+    assert codec.decode(data) is new_entry
     read = codec.decode(data).command
     assert isinstance(read, PackedPlans)
-    assert isinstance(made.command, PlanResults)
-    assert [unpack(plan) for plan in read.plans] == made.command.plans
+    assert isinstance(new_entry.command, PlanResults)
+    assert [unpack(plan) for plan in read.plans] == new_entry.command.plans
 
 
 def test_unapplied_entries_are_evicted() -> None:
     codec = EntryCodec()
     entries = [entry(number) for number in range(40)]
-    texts = [codec.encode(one) for one in entries]
-    kept = [one for one, data in zip(entries, texts, strict=True) if codec.decode(data) is one]
+    texts = [codec.encode(entry) for entry in entries]
+    kept = [
+        original
+        for original, data in zip(entries, texts, strict=True)
+        if codec.decode(data) is original
+    ]
     assert kept == entries[-16:]
 
 
 def test_other_commands_are_decoded_everywhere() -> None:
     codec = EntryCodec()
-    made = Entry(now_ns=START_NS, command=JobRegister(job=job(), evaluation=None))
-    found = codec.decode(codec.encode(made))
-    assert found == made
-    assert msgspec.structs.asdict(found)["command"] is not made.command
+    entry = Entry(now_ns=START_NS, command=JobRegister(job=job(), evaluation=None))
+    decoded = codec.decode(codec.encode(entry))
+    assert decoded == entry
+    assert msgspec.structs.asdict(decoded)["command"] is not entry.command

@@ -27,9 +27,9 @@ CANARY = AllocDeploymentStatus(canary=True)
 
 
 def stored(m: Machine) -> Deployment:
-    found = m.state.deployment("d1")
-    assert found is not None
-    return found
+    deployment = m.state.deployment("d1")
+    assert deployment is not None
+    return deployment
 
 
 def group(m: Machine) -> DeploymentState:
@@ -70,9 +70,9 @@ def test_success_marks_the_version_of_the_job_stable() -> None:
         3,
     )
     assert stored(m).modify_time == m.now_ns
-    found = m.state.job("default", "web")
-    assert found is not None
-    assert found.stable
+    job = m.state.job("default", "web")
+    assert job is not None
+    assert job.stable
     assert m.state.eval("e2") is not None
 
 
@@ -90,9 +90,9 @@ def test_failure_can_include_a_rollback_job() -> None:
             deployment_id="d1", status="failed", job=job(count=9), evaluation=evaluation("e2")
         )
     )
-    found = m.state.job("default", "web")
-    assert found is not None
-    assert found.version == 1
+    stored_job = m.state.job("default", "web")
+    assert stored_job is not None
+    assert stored_job.version == 1
 
 
 def test_rollback_yields_to_a_concurrent_job_update() -> None:
@@ -103,19 +103,19 @@ def test_rollback_yields_to_a_concurrent_job_update() -> None:
     stable = m.state.job("default", "web")
     assert stable is not None
     m.run(JobRegister(job=job(count=9)))
-    made = deployment(job_version=1, job_create_index=stable.create_index)
-    m.run(PlanResults(plans=[plan(deployment=made)]))
-    back = DeploymentUpdate(deployment_id="d1", status="failed", job=stable)
+    new_deployment = deployment(job_version=1, job_create_index=stable.create_index)
+    m.run(PlanResults(plans=[plan(deployment=new_deployment)]))
+    rollback = DeploymentUpdate(deployment_id="d1", status="failed", job=stable)
     m.run(JobRegister(job=job(count=5)))
-    error = m.refused(back)
+    error = m.refused(rollback)
     assert isinstance(error, ConflictError)
     assert "was changed since version 1" in error.message
     assert stored(m).status == "running", "nothing of the command happened"
     m.run(PlanResults(plans=[plan(deployment=deployment("d2", job_version=2, job_create_index=2))]))
-    m.run(msgspec.structs.replace(back, deployment_id="d2"))
-    found = m.state.job("default", "web")
-    assert found is not None
-    assert (found.version, found.stable) == (3, True)
+    m.run(msgspec.structs.replace(rollback, deployment_id="d2"))
+    stored_job = m.state.job("default", "web")
+    assert stored_job is not None
+    assert (stored_job.version, stored_job.stable) == (3, True)
     assert m.state.job_submission("default", "web", 3) == text
 
 
@@ -163,9 +163,9 @@ def test_servers_can_set_allocation_health() -> None:
     )
     assert (group(m).healthy_allocs, group(m).unhealthy_allocs) == (1, 1)
     assert group(m).require_progress_by == gotime.from_ns(m.now_ns + 40 * SECOND)
-    found = m.state.alloc("a1")
-    assert found is not None
-    assert found.deployment_status == AllocDeploymentStatus(
+    alloc = m.state.alloc("a1")
+    assert alloc is not None
+    assert alloc.deployment_status == AllocDeploymentStatus(
         healthy=True, timestamp=gotime.from_ns(m.now_ns), modify_index=m.index
     )
     assert stored(m).status == "failed"
@@ -174,11 +174,11 @@ def test_servers_can_set_allocation_health() -> None:
 def test_health_of_an_unrelated_allocation_is_rejected_atomically() -> None:
     m = deploying()
     m.run(PlanResults(plans=[plan(alloc("a3"))]))
-    for stranger, text in (
+    for alloc_id, text in (
         ("a9", 'unknown alloc "a9"'),
         ("a3", 'alloc "a3" is not part of deployment "d1"'),
     ):
-        error = m.refused(DeploymentAllocHealth(deployment_id="d1", healthy=["a1", stranger]))
+        error = m.refused(DeploymentAllocHealth(deployment_id="d1", healthy=["a1", alloc_id]))
         assert error.message == text
     assert group(m).healthy_allocs == 0
 
@@ -193,10 +193,10 @@ def test_canaries_are_promoted_when_all_of_them_are_healthy() -> None:
     m.run(DeploymentPromote(deployment_id="d1", groups=["group"], evaluation=evaluation("e2")))
     assert group(m).promoted
     assert stored(m).status_description == "Deployment is running"
-    found = m.state.alloc("a1")
-    assert found is not None
-    assert found.deployment_status is not None
-    assert (found.deployment_status.canary, found.deployment_status.healthy) == (False, True)
+    alloc = m.state.alloc("a1")
+    assert alloc is not None
+    assert alloc.deployment_status is not None
+    assert (alloc.deployment_status.canary, alloc.deployment_status.healthy) == (False, True)
     assert group(m).placed_canaries == ["a1", "a2"]
     assert (group(m).healthy_allocs, group(m).placed_allocs) == (2, 2)
 

@@ -27,10 +27,14 @@ def test_evaluation_update_keeps_its_creation_fields() -> None:
     m = Machine()
     m.run(EvalUpsert(evals=[evaluation("e1", create_time=5)]))
     m.run(EvalUpsert(evals=[evaluation("e1", status="complete", create_time=9, create_index=9)]))
-    found = m.state.eval("e1")
-    assert found is not None
-    assert (found.create_index, found.modify_index, found.create_time) == (1, 2, 5)
-    assert found.modify_time == m.now_ns
+    stored_evaluation = m.state.eval("e1")
+    assert stored_evaluation is not None
+    assert (
+        stored_evaluation.create_index,
+        stored_evaluation.modify_index,
+        stored_evaluation.create_time,
+    ) == (1, 2, 5)
+    assert stored_evaluation.modify_time == m.now_ns
     assert [e.id for e in m.state.evals_by_prefix("e")] == ["e1"]
     assert [e.id for e in m.state.evals_by_job("default", "web")] == ["e1"]
 
@@ -44,10 +48,12 @@ def test_a_new_blocked_evaluation_cancels_the_older_ones_of_its_job() -> None:
     )
     m.run(EvalUpsert(evals=[evaluation("e2", status="blocked")]))
     assert statuses(m) == {"e1": "canceled", "e2": "blocked", "x1": "blocked"}
-    found = m.state.eval("e1")
-    assert found is not None
-    assert found.status_description == 'existing blocked evaluation exists for job "web"'
-    assert found.modify_index == 2
+    stored_evaluation = m.state.eval("e1")
+    assert stored_evaluation is not None
+    assert (
+        stored_evaluation.status_description == 'existing blocked evaluation exists for job "web"'
+    )
+    assert stored_evaluation.modify_index == 2
 
 
 def test_an_evaluation_that_placed_everything_cancels_the_blocked_ones() -> None:
@@ -63,9 +69,9 @@ def test_an_evaluation_that_placed_everything_cancels_the_blocked_ones() -> None
     assert statuses(m)["e1"] == "blocked"
     m.run(EvalUpsert(evals=[evaluation("e3", status="complete")]))
     assert statuses(m)["e1"] == "canceled"
-    found = m.state.eval("e1")
-    assert found is not None
-    assert found.status_description == 'evaluation "e3" successful'
+    stored_evaluation = m.state.eval("e1")
+    assert stored_evaluation is not None
+    assert stored_evaluation.status_description == 'evaluation "e3" successful'
 
 
 def test_blocked_evaluations_of_single_nodes_do_not_cancel_each_other() -> None:
@@ -85,9 +91,9 @@ def test_collected_evaluations_are_gone_from_every_index() -> None:
     m.run(JobRegister(job=job(), evaluation=evaluation("e1")))
     m.run(EvalDelete(eval_ids=["e1"]))
     assert m.state.evals_by_job("default", "web") == []
-    found = m.state.job("default", "web")
-    assert found is not None
-    assert found.status == "dead"
+    stored_job = m.state.job("default", "web")
+    assert stored_job is not None
+    assert stored_job.status == "dead"
 
 
 def test_scheduler_config_is_set_with_or_without_cas() -> None:
@@ -96,10 +102,14 @@ def test_scheduler_config_is_set_with_or_without_cas() -> None:
         m.run(SchedulerConfigSet(config=SchedulerConfiguration(scheduler_algorithm="spread")))
         is True
     )
-    found = m.state.scheduler_config()
-    assert (found.scheduler_algorithm, found.create_index, found.modify_index) == ("spread", 1, 1)
+    stored_config = m.state.scheduler_config()
+    assert (
+        stored_config.scheduler_algorithm,
+        stored_config.create_index,
+        stored_config.modify_index,
+    ) == ("spread", 1, 1)
     assert m.run(SchedulerConfigSet(config=SchedulerConfiguration(), cas=7)) is False
-    assert m.state.scheduler_config() is found
+    assert m.state.scheduler_config() is stored_config
     assert m.state.table_index("scheduler_config") == 1
     assert m.run(SchedulerConfigSet(config=SchedulerConfiguration(), cas=1)) is True
     assert (m.state.scheduler_config().create_index, m.state.scheduler_config().modify_index) == (

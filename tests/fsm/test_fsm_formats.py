@@ -113,8 +113,8 @@ def test_a_restored_snapshot_does_not_lower_the_format_and_is_remembered_by_its_
 
 def test_restore_in_the_first_format_matches_older_servers() -> None:
     earlier, m = Machine(), Machine()
-    for one in (earlier, m):
-        one.run(ClusterMetadataSet(cluster_id="c1"))
+    for replica in (earlier, m):
+        replica.run(ClusterMetadataSet(cluster_id="c1"))
     m.run(JobRegister(job=job()))
     restored(m, b"".join(persist.write(earlier.state)))
     assert m.state.table_index(RESTORED) == 0
@@ -122,7 +122,7 @@ def test_restore_in_the_first_format_matches_older_servers() -> None:
 
 def test_checkpoint_checksums_the_state_without_changing_it() -> None:
     def sums(m: Machine) -> Sums:
-        found: list[Sums] = []
+        results: list[Sums] = []
 
         def take(index: int, walk: object) -> None:
             assert index == m.index
@@ -135,27 +135,27 @@ def test_checkpoint_checksums_the_state_without_changing_it() -> None:
                 while True:
                     next(steps)  # type: ignore[call-overload]
             except StopIteration as end:
-                found.append(end.value)
+                results.append(end.value)
 
         m.machine.on_checkpoint = take
         before = m.state
         m.run(Checkpoint())
         assert m.state.tables == before.tables
-        return found[0]
+        return results[0]
 
-    one, other = Machine(), Machine()
-    for m in (one, other):
+    first, other = Machine(), Machine()
+    for m in (first, other):
         m.run(JobRegister(job=job()), request_id="r1")
-    assert sums(one) == sums(other)
-    one.run(JobRegister(job=job()), request_id="r2")
+    assert sums(first) == sums(other)
+    first.run(JobRegister(job=job()), request_id="r2")
     other.run(JobRegister(job=job(count=9)), request_id="r2")
-    a, b = sums(one), sums(other)
+    a, b = sums(first), sums(other)
     assert {name for name in a if a[name] != b[name]} >= {"jobs", "job_versions"}
     assert a["nodes"] == b["nodes"]
     # Restoring from a snapshot gives the same checksums.
     again = Machine()
-    again.machine.restore(one.machine.snapshot()())
-    assert sums(again) == sums(one)
+    again.machine.restore(first.machine.snapshot()())
+    assert sums(again) == sums(first)
 
 
 def test_the_state_check_compares_the_kind_of_a_remembered_error_but_not_its_wording():

@@ -27,11 +27,11 @@ def volume(
 
 def holder(node_id: str = "n1", **ids: str) -> Node:
     """Return a node that reports these volumes (name to ID)."""
-    there = {
+    infos = {
         name: HostVolumeInfo(name=name, path=f"/volumes/{volume_id}", id=volume_id)
         for name, volume_id in ids.items()
     }
-    return node(node_id, host_volumes=there)
+    return node(node_id, host_volumes=infos)
 
 
 def request(source: str = "data", **more: Any) -> VolumeRequest:
@@ -242,8 +242,8 @@ def test_claims_are_deleted_with_their_volume_or_individually() -> None:
     assert isinstance(m.refused(c.VolumeClaimDelete(claim_id=claim.id)), NotFoundError)
     place(m, "a2")
     assert len(claims(m)) == 1
-    for each in ("a1", "a2"):
-        m.run(c.AllocClientUpdate(allocs=[alloc(each, "db", client_status="failed")]))
+    for alloc_id in ("a1", "a2"):
+        m.run(c.AllocClientUpdate(allocs=[alloc(alloc_id, "db", client_status="failed")]))
     m.run(c.HostVolumeDelete(namespace="default", ids=["v1"]))
     assert claims(m) == []
 
@@ -267,16 +267,16 @@ def test_group_never_claims_a_volume_twice(steps: list[tuple[str, int, int]]) ->
             c.HostVolumeUpsert(volumes=[volume(f"v{number}", node_id=f"n{number}", state="ready")])
         )
     m.run(c.JobRegister(job=user(sticky=True)))
-    version, made = 0, 0
-    for kind, which, pick in steps:
+    version, created = 0, 0
+    for kind, target, pick in steps:
         allocs = [a for a in m.state.allocs() if a.client_status == "pending"]
         if kind == "place" and m.state.job("default", "db") is not None:
-            made += 1
+            created += 1
             placed = alloc(
-                f"a{made:03d}",
+                f"a{created:03d}",
                 "db",
                 name=f"db.group[{pick}]",
-                node_id=f"n{which}",
+                node_id=f"n{target}",
                 previous_allocation=allocs[pick % len(allocs)].id if allocs and pick % 2 else "",
             )
             m.run(c.PlanResults(plans=[plan(placed, job_id="db", version=version)]))
@@ -291,9 +291,9 @@ def test_group_never_claims_a_volume_twice(steps: list[tuple[str, int, int]]) ->
             version = m.state.job("default", "db").version
         elif kind == "forget" and claims(m):
             m.run(c.VolumeClaimDelete(claim_id=claims(m)[0].id))
-        held = [(one.job_id, one.task_group_name, one.volume_id) for one in claims(m)]
+        held = [(claim.job_id, claim.task_group_name, claim.volume_id) for claim in claims(m)]
         assert len(held) == len(set(held))
-        for one in claims(m):
-            at = m.state.alloc(one.alloc_id)
+        for claim in claims(m):
+            at = m.state.alloc(claim.alloc_id)
             assert at is not None
-            assert at.node_id == one.volume_id.replace("v", "n")
+            assert at.node_id == claim.volume_id.replace("v", "n")

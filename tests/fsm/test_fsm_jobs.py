@@ -46,9 +46,9 @@ from tests.support.fsm.fsm_samples import (
 
 
 def stored(m: Machine, job_id: str = "web") -> Job:
-    found = m.state.job("default", job_id)
-    assert found is not None
-    return found
+    job = m.state.job("default", job_id)
+    assert job is not None
+    return job
 
 
 def summary_of(m: Machine, group: str = "group", job_id: str = "web") -> TaskGroupSummary:
@@ -67,21 +67,29 @@ def children_of(m: Machine, job_id: str) -> JobChildrenSummary | None:
 def test_a_new_job_is_version_0_pending_and_has_all_its_indexes_from_its_entry() -> None:
     m = Machine()
     value = m.run(JobRegister(job=job(), evaluation=evaluation("e1")))
-    found = stored(m)
-    assert (found.version, found.status, found.stable) == (0, "pending", False)
-    assert (found.create_index, found.modify_index, found.job_modify_index) == (1, 1, 1)
-    assert found.submit_time == m.now_ns
+    stored_job = stored(m)
+    assert (stored_job.version, stored_job.status, stored_job.stable) == (0, "pending", False)
+    assert (stored_job.create_index, stored_job.modify_index, stored_job.job_modify_index) == (
+        1,
+        1,
+        1,
+    )
+    assert stored_job.submit_time == m.now_ns
     assert value == {"job_modify_index": 1, "version": 0}
-    assert m.state.job_versions("default", "web") == [found]
+    assert m.state.job_versions("default", "web") == [stored_job]
 
 
 def test_the_evaluation_of_a_registration_learns_the_job_modify_index() -> None:
     m = Machine()
     m.run(JobRegister(job=job(), evaluation=evaluation("e1")))
-    found = m.state.eval("e1")
-    assert found is not None
-    assert (found.job_modify_index, found.create_index, found.modify_index) == (1, 1, 1)
-    assert found.create_time == found.modify_time == m.now_ns
+    stored_evaluation = m.state.eval("e1")
+    assert stored_evaluation is not None
+    assert (
+        stored_evaluation.job_modify_index,
+        stored_evaluation.create_index,
+        stored_evaluation.modify_index,
+    ) == (1, 1, 1)
+    assert stored_evaluation.create_time == stored_evaluation.modify_time == m.now_ns
     m.run(JobRegister(job=job(), evaluation=evaluation("e2")))
     again = m.state.eval("e2")
     assert again is not None
@@ -102,8 +110,13 @@ def test_changed_job_is_a_new_version() -> None:
     m = Machine()
     m.run(JobRegister(job=job()))
     m.run(JobRegister(job=job(count=3)))
-    found = stored(m)
-    assert (found.version, found.create_index, found.modify_index, found.job_modify_index) == (
+    stored_job = stored(m)
+    assert (
+        stored_job.version,
+        stored_job.create_index,
+        stored_job.modify_index,
+        stored_job.job_modify_index,
+    ) == (
         1,
         1,
         2,
@@ -155,10 +168,10 @@ def test_stopping_is_a_new_version_and_the_row_stays() -> None:
     m = Machine()
     m.run(JobRegister(job=job(), evaluation=evaluation("e1", status="complete")))
     value = m.run(JobDeregister(namespace="default", job_id="web", evaluation=evaluation("e2")))
-    found = stored(m)
-    assert (found.stop, found.version, found.job_modify_index) == (True, 1, 2)
+    stored_job = stored(m)
+    assert (stored_job.stop, stored_job.version, stored_job.job_modify_index) == (True, 1, 2)
     assert value == {"job_modify_index": 2, "version": 1}
-    assert found.status == "pending"
+    assert stored_job.status == "pending"
     m.run(EvalUpsert(evals=[evaluation("e2", status="complete")]))
     assert stored(m).status == "dead"
 

@@ -32,11 +32,11 @@ def authority(certificate: bytes = b"one", **more: bytes) -> RootKey:
 
 def joined(m: Machine, machine: str = "m1", role: str = "client") -> str:
     """Return "" if the machine was admitted, or the rejection reason."""
-    found = m.try_run(c.JoinTokenUse(id="j1", role=role, machine=machine))  # type: ignore[arg-type]
-    if isinstance(found, c.Applied):
+    result = m.try_run(c.JoinTokenUse(id="j1", role=role, machine=machine))  # type: ignore[arg-type]
+    if isinstance(result, c.Applied):
         return ""
-    assert isinstance(found, PermissionDeniedError)
-    return found.message
+    assert isinstance(result, PermissionDeniedError)
+    return result.message
 
 
 def test_token_admits_any_number_of_machines_until_it_expires() -> None:
@@ -77,7 +77,7 @@ def test_only_expired_tokens_are_collected() -> None:
     m.run(c.JoinTokenUpsert(token=token(expires_ns=START_NS)))
     m.run(c.JoinTokenUpsert(token=token(id="j2")))
     m.run(c.JoinTokenDelete())
-    assert [one.id for one in m.state.join_tokens()] == ["j2"]
+    assert [token.id for token in m.state.join_tokens()] == ["j2"]
 
 
 def test_token_ids_are_unique_and_the_count_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -94,9 +94,9 @@ def test_ca_can_be_rewrapped_but_not_replaced() -> None:
     m.run(c.NodeAuthoritySet(authority=authority()))
     m.run(c.NodeAuthoritySet(authority=authority(ca_key_pem=b"wrapped")))
     assert isinstance(m.refused(c.NodeAuthoritySet(authority=authority(b"other"))), ConflictError)
-    found = m.state.node_authority()
-    assert found is not None
-    assert (found.ca_key_pem, found.create_index, found.modify_index) == (b"wrapped", 1, 2)
+    ca = m.state.node_authority()
+    assert ca is not None
+    assert (ca.ca_key_pem, ca.create_index, ca.modify_index) == (b"wrapped", 1, 2)
 
 
 def test_a_restore_keeps_the_ca_and_the_tokens_of_the_running_cluster() -> None:
@@ -110,7 +110,7 @@ def test_a_restore_keeps_the_ca_and_the_tokens_of_the_running_cluster() -> None:
     m.run(c.RestorePart(restore_id="r1", number=0, data=data))
     m.run(c.Restore(restore_id="r1", parts=1, sha256=hashlib.sha256(data).hexdigest()))
     assert m.state.node_authority().ca_certificate_pem == b"one"  # type: ignore[union-attr]
-    assert [one.id for one in m.state.join_tokens()] == ["j1"]
+    assert [token.id for token in m.state.join_tokens()] == ["j1"]
 
 
 def test_logged_token_omits_the_digest() -> None:

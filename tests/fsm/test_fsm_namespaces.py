@@ -44,17 +44,21 @@ def m() -> Machine:
 def placed(m: Machine, *ids: str) -> None:
     """A job in team-a with these allocations."""
     m.run(JobRegister(job=job(namespace="team-a"), evaluation=evaluation("e1", namespace="team-a")))
-    allocs = [alloc(one, namespace="team-a", allocated_resources=TAKEN) for one in ids]
+    allocs = [alloc(alloc_id, namespace="team-a", allocated_resources=TAKEN) for alloc_id in ids]
     reference = JobRef(namespace="team-a", job_id="web", version=0)
     assert m.run(PlanResults(plans=[plan(*allocs, job=reference)])) == [""]
 
 
 def test_a_changed_namespace_keeps_its_create_index(m: Machine) -> None:
-    made = m.index
+    create_index = m.index
     m.run(NamespaceUpsert(namespaces=[Namespace(name="team-a", description="b")]))
-    found = m.state.namespace("team-a")
-    assert found is not None
-    assert (found.description, found.create_index, found.modify_index) == ("b", made, m.index)
+    namespace = m.state.namespace("team-a")
+    assert namespace is not None
+    assert (namespace.description, namespace.create_index, namespace.modify_index) == (
+        "b",
+        create_index,
+        m.index,
+    )
 
 
 def test_deleting_a_nonempty_namespace_fails_and_lists_its_contents(
@@ -97,6 +101,10 @@ def test_namespace_usage_tracks_allocations_and_survives_a_snapshot(m: Machine) 
     assert restored.use_of("team-a") == three
     m.run(AllocClientUpdate(allocs=[alloc("a1", client_status="running")]))
     assert m.state.use_of("team-a") == three
-    m.run(AllocClientUpdate(allocs=[alloc(one, client_status="complete") for one in ("a1", "a2")]))
+    m.run(
+        AllocClientUpdate(
+            allocs=[alloc(alloc_id, client_status="complete") for alloc_id in ("a1", "a2")]
+        )
+    )
     assert m.state.use_of("team-a") == USE
     assert m.state.use_of("default") == {}

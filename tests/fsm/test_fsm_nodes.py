@@ -45,9 +45,9 @@ EVENT = NodeEvent(message="Node drain strategy set", subsystem="Drain")
 
 
 def stored(m: Machine, node_id: str = "n1") -> Node:
-    found = m.state.node(node_id)
-    assert found is not None
-    return found
+    node = m.state.node(node_id)
+    assert node is not None
+    return node
 
 
 def messages(m: Machine) -> list[str]:
@@ -57,12 +57,12 @@ def messages(m: Machine) -> list[str]:
 def test_a_first_registration_makes_an_eligible_node_with_an_event() -> None:
     m = Machine()
     m.run(NodeRegister(node=node(drain=True, drain_strategy=DrainStrategy())))
-    found = stored(m)
-    assert (found.create_index, found.modify_index) == (1, 1)
-    assert (found.status, found.scheduling_eligibility) == ("initializing", "eligible")
-    assert (found.drain, found.drain_strategy) == (False, None)
-    assert found.status_updated_at == m.now_ns // SECOND
-    assert [(e.message, e.subsystem, e.create_index) for e in found.events or []] == [
+    stored_node = stored(m)
+    assert (stored_node.create_index, stored_node.modify_index) == (1, 1)
+    assert (stored_node.status, stored_node.scheduling_eligibility) == ("initializing", "eligible")
+    assert (stored_node.drain, stored_node.drain_strategy) == (False, None)
+    assert stored_node.status_updated_at == m.now_ns // SECOND
+    assert [(e.message, e.subsystem, e.create_index) for e in stored_node.events or []] == [
         ("Node registered", "Cluster", 0)
     ]
 
@@ -74,9 +74,9 @@ def test_reregistration_keeps_server_owned_fields() -> None:
     m.run(NodeDrain(node_id="n1", drain=DrainStrategy(deadline=SECOND), event=EVENT))
     before = stored(m)
     m.run(NodeRegister(node=node(meta={"rack": "r2"})))
-    found = stored(m)
-    assert (found.create_index, found.modify_index) == (1, 4)
-    assert found.meta == {"rack": "r2"}
+    stored_node = stored(m)
+    assert (stored_node.create_index, stored_node.modify_index) == (1, 4)
+    assert stored_node.meta == {"rack": "r2"}
     for name in (
         "status",
         "status_updated_at",
@@ -86,7 +86,7 @@ def test_reregistration_keeps_server_owned_fields() -> None:
         "events",
         "last_drain",
     ):
-        assert getattr(found, name) == getattr(before, name)
+        assert getattr(stored_node, name) == getattr(before, name)
 
 
 def test_a_node_that_was_down_registers_with_an_event_and_its_new_status() -> None:
@@ -124,10 +124,10 @@ def test_a_status_change_is_timed_in_seconds_and_carries_its_evaluations() -> No
     m = Machine()
     m.run(NodeRegister(node=node()))
     m.run(NodeStatus(node_id="n1", status="down", event=EVENT, evaluations=[evaluation("e1")]))
-    found = stored(m)
-    assert (found.status, found.modify_index) == ("down", 2)
-    assert found.status_updated_at == START_NS // SECOND + 2
-    assert (found.events or [])[-1].create_index == 2
+    stored_node = stored(m)
+    assert (stored_node.status, stored_node.modify_index) == ("down", 2)
+    assert stored_node.status_updated_at == START_NS // SECOND + 2
+    assert (stored_node.events or [])[-1].create_index == 2
     assert m.state.eval("e1") is not None
 
 
@@ -155,13 +155,13 @@ def test_drain_marks_the_node_ineligible_and_records_its_end() -> None:
         )
     )
     started = gotime.from_ns(m.now_ns)
-    found = stored(m)
-    assert (found.drain, found.drain_strategy, found.scheduling_eligibility) == (
+    stored_node = stored(m)
+    assert (stored_node.drain, stored_node.drain_strategy, stored_node.scheduling_eligibility) == (
         True,
         strategy,
         "ineligible",
     )
-    assert found.last_drain == DrainMetadata(
+    assert stored_node.last_drain == DrainMetadata(
         started_at=started,
         updated_at=started,
         status="draining",
@@ -169,13 +169,13 @@ def test_drain_marks_the_node_ineligible_and_records_its_end() -> None:
         meta={"reason": "kernel"},
     )
     m.run(NodeDrain(node_id="n1", drain=None, last_drain_status="complete"))
-    found = stored(m)
-    assert (found.drain, found.drain_strategy, found.scheduling_eligibility) == (
+    stored_node = stored(m)
+    assert (stored_node.drain, stored_node.drain_strategy, stored_node.scheduling_eligibility) == (
         False,
         None,
         "ineligible",
     )
-    assert found.last_drain == DrainMetadata(
+    assert stored_node.last_drain == DrainMetadata(
         started_at=started,
         updated_at=gotime.from_ns(m.now_ns),
         status="complete",
@@ -184,7 +184,7 @@ def test_drain_marks_the_node_ineligible_and_records_its_end() -> None:
     )
     m.run(NodeDrain(node_id="n1", drain=None, mark_eligible=True, last_drain_status="canceled"))
     assert stored(m).scheduling_eligibility == "eligible"
-    assert stored(m).last_drain == found.last_drain
+    assert stored(m).last_drain == stored_node.last_drain
 
 
 def test_a_second_drain_is_a_new_one_but_a_changed_drain_is_not() -> None:
@@ -271,11 +271,11 @@ def test_a_report_after_missed_heartbeats_is_noted_on_the_node_and_others_are_no
 
 
 def test_nodes_that_differ_only_in_unique_attributes_share_a_class() -> None:
-    one = node("n1", meta={"rack": "r1", "unique.serial": "1"})
+    first = node("n1", meta={"rack": "r1", "unique.serial": "1"})
     other = node("n2", meta={"rack": "r1", "unique.serial": "2"}, http_addr="elsewhere")
-    assert computed_class(one) == computed_class(other)
-    assert computed_class(one).startswith("v1:")
-    assert 0 <= int(computed_class(one)[3:]) < 1 << 64
+    assert computed_class(first) == computed_class(other)
+    assert computed_class(first).startswith("v1:")
+    assert 0 <= int(computed_class(first)[3:]) < 1 << 64
 
 
 @pytest.mark.parametrize(
@@ -298,9 +298,9 @@ def test_feasibility_inputs_change_the_class(more: dict[str, object]) -> None:
 
 
 def test_class_ignores_attribute_order() -> None:
-    one = node(attributes={"a": "1", "b": "2"})
-    assert computed_class(one) == computed_class(
-        msgspec.structs.replace(one, attributes={"b": "2", "a": "1"})
+    first = node(attributes={"a": "1", "b": "2"})
+    assert computed_class(first) == computed_class(
+        msgspec.structs.replace(first, attributes={"b": "2", "a": "1"})
     )
 
 

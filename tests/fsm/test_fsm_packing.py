@@ -52,11 +52,11 @@ def written(packed: PackedPlan) -> PackedPlan:
 
 @given(st.lists(_ALLOCS, max_size=6))
 def test_packing_round_trips_exactly(allocs: list[Allocation]) -> None:
-    made = plan(*allocs, evaluations=[evaluation("e1")])
-    found = unpack(written(pack(made)))
-    assert found == made
+    new_plan = plan(*allocs, evaluations=[evaluation("e1")])
+    unpacked = unpack(written(pack(new_plan)))
+    assert unpacked == new_plan
     # Compare bytes, because equality ignores key order and treats 0.0 and -0.0 alike.
-    assert msgspec.msgpack.encode(found) == msgspec.msgpack.encode(made)
+    assert msgspec.msgpack.encode(unpacked) == msgspec.msgpack.encode(new_plan)
 
 
 def many(number: int) -> Plan:
@@ -81,10 +81,10 @@ def many(number: int) -> Plan:
 
 
 def test_a_plan_of_one_group_is_one_run_whose_scores_are_written_once() -> None:
-    made = many(50)
-    (placed,) = pack(made).placed
+    original = many(50)
+    (placed,) = pack(original).placed
     assert (len(placed.ids), len(placed.scores.at), len(placed.metrics)) == (50, 54, 1)
-    first, second, *_ = unpack(written(pack(made))).placements
+    first, second, *_ = unpack(written(pack(original))).placements
     assert first.metrics is not None
     assert second.metrics is not None
     assert first.metrics.score_meta_data is not None
@@ -93,14 +93,14 @@ def test_a_plan_of_one_group_is_one_run_whose_scores_are_written_once() -> None:
 
 
 def test_a_packed_plan_is_much_shorter() -> None:
-    made = many(200)
-    short, long = msgspec.msgpack.encode(pack(made)), msgspec.msgpack.encode(made)
+    original = many(200)
+    short, long = msgspec.msgpack.encode(pack(original)), msgspec.msgpack.encode(original)
     assert len(short) < len(long) / 6
 
 
 def test_dissimilar_allocation_starts_a_new_run() -> None:
-    made = plan(alloc("a1"), alloc("a2"), alloc("a3", task_group="other"), alloc("a4"))
-    assert [placed.ids for placed in pack(made).placed] == [["a1", "a2"], ["a3"], ["a4"]]
+    new_plan = plan(alloc("a1"), alloc("a2"), alloc("a3", task_group="other"), alloc("a4"))
+    assert [placed.ids for placed in pack(new_plan).placed] == [["a1", "a2"], ["a3"], ["a4"]]
 
 
 def ready() -> Machine:
@@ -143,9 +143,9 @@ def test_missing_score_component_changes_nothing() -> None:
 
 
 def test_packed_and_unpacked_entries_give_the_same_state() -> None:
-    made = many(30)
-    one, other = ready(), ready()
-    assert one.run(PackedPlans(plans=[pack(made)])) == [""]
-    assert other.run(PlanResults(plans=[made])) == [""]
-    assert list(one.state.tables["allocs"].keys()) == [alloc.id for alloc in made.placements]
-    assert one.store.checksum() == other.store.checksum()
+    original = many(30)
+    first, other = ready(), ready()
+    assert first.run(PackedPlans(plans=[pack(original)])) == [""]
+    assert other.run(PlanResults(plans=[original])) == [""]
+    assert list(first.state.tables["allocs"].keys()) == [alloc.id for alloc in original.placements]
+    assert first.store.checksum() == other.store.checksum()

@@ -38,9 +38,9 @@ from tests.support.fsm.fsm_samples import (
 
 
 def stored(m: Machine, alloc_id: str = "a1") -> Allocation:
-    found = m.state.alloc(alloc_id)
-    assert found is not None
-    return found
+    alloc = m.state.alloc(alloc_id)
+    assert alloc is not None
+    return alloc
 
 
 def placed(*allocs: Allocation) -> Machine:
@@ -54,12 +54,16 @@ def placed(*allocs: Allocation) -> Machine:
 
 def test_a_placement_gets_its_indexes_and_times_and_the_shared_job() -> None:
     m = placed(alloc("a1", client_status="", desired_status=""), alloc("a2"))
-    found = stored(m)
-    assert (found.create_index, found.modify_index, found.alloc_modify_index) == (3, 3, 3)
-    assert found.create_time == found.modify_time == m.now_ns
-    assert (found.desired_status, found.client_status) == ("run", "pending")
-    assert found.job is m.state.job_version("default", "web", 0)
-    assert stored(m, "a2").job is found.job
+    stored_alloc = stored(m)
+    assert (
+        stored_alloc.create_index,
+        stored_alloc.modify_index,
+        stored_alloc.alloc_modify_index,
+    ) == (3, 3, 3)
+    assert stored_alloc.create_time == stored_alloc.modify_time == m.now_ns
+    assert (stored_alloc.desired_status, stored_alloc.client_status) == ("run", "pending")
+    assert stored_alloc.job is m.state.job_version("default", "web", 0)
+    assert stored(m, "a2").job is stored_alloc.job
 
 
 def test_allocations_are_found_by_job_node_eval_and_deployment() -> None:
@@ -72,7 +76,7 @@ def test_allocations_are_found_by_job_node_eval_and_deployment() -> None:
     assert state.allocs_by_job("other", "web") == []
 
 
-def test_a_replacement_is_linked_from_what_it_replaces() -> None:
+def test_replaced_allocation_links_to_its_replacement() -> None:
     m = placed()
     m.run(
         PlanResults(
@@ -101,11 +105,18 @@ def test_stop_records_the_reason_and_advances_the_client_index() -> None:
         alloc_id="a1", node_id="n1", description="alloc not needed", followup_eval_id="e9"
     )
     m.run(PlanResults(plans=[plan(stops=[stop, AllocStop(alloc_id="collected", node_id="n1")])]))
-    found = stored(m)
-    assert (found.desired_status, found.desired_description) == ("stop", "alloc not needed")
-    assert (found.client_status, found.followup_eval_id) == ("pending", "e9")
-    assert (found.modify_index, found.alloc_modify_index, found.create_index) == (4, 4, 3)
-    assert found.modify_time == m.now_ns
+    stored_alloc = stored(m)
+    assert (stored_alloc.desired_status, stored_alloc.desired_description) == (
+        "stop",
+        "alloc not needed",
+    )
+    assert (stored_alloc.client_status, stored_alloc.followup_eval_id) == ("pending", "e9")
+    assert (
+        stored_alloc.modify_index,
+        stored_alloc.alloc_modify_index,
+        stored_alloc.create_index,
+    ) == (4, 4, 3)
+    assert stored_alloc.modify_time == m.now_ns
 
 
 def test_a_lost_mark_does_not_overwrite_how_an_allocation_ended() -> None:
@@ -146,13 +157,16 @@ def test_in_place_update_keeps_client_fields() -> None:
     m.run(JobRegister(job=job(count=3)))
     m.run(AllocTransition(transitions={"a1": DesiredTransition(migrate=True)}))
     m.run(PlanResults(plans=[plan(alloc("a1", eval_id="e2", client_status="pending"), version=1)]))
-    found = stored(m)
-    assert (found.client_status, found.client_description) == ("running", "up")
-    assert (found.task_states, found.network_status) == (states, network)
-    assert found.desired_transition == DesiredTransition(migrate=True)
-    assert (found.create_index, found.create_time) == (created.create_index, created.create_time)
-    assert (found.eval_id, found.alloc_modify_index) == ("e2", m.index)
-    assert found.job is m.state.job_version("default", "web", 1)
+    stored_alloc = stored(m)
+    assert (stored_alloc.client_status, stored_alloc.client_description) == ("running", "up")
+    assert (stored_alloc.task_states, stored_alloc.network_status) == (states, network)
+    assert stored_alloc.desired_transition == DesiredTransition(migrate=True)
+    assert (stored_alloc.create_index, stored_alloc.create_time) == (
+        created.create_index,
+        created.create_time,
+    )
+    assert (stored_alloc.eval_id, stored_alloc.alloc_modify_index) == ("e2", m.index)
+    assert stored_alloc.job is m.state.job_version("default", "web", 1)
 
 
 def test_a_placement_of_an_older_version_shares_the_stored_job() -> None:
@@ -325,9 +339,9 @@ def test_terminal_status_is_final(ended: str) -> None:
             ]
         )
     )
-    found = stored(m)
-    assert (found.client_status, found.client_description) == (ended, "ended")
-    assert found.task_states == states
+    stored_alloc = stored(m)
+    assert (stored_alloc.client_status, stored_alloc.client_description) == (ended, "ended")
+    assert stored_alloc.task_states == states
 
 
 def test_invalid_status_and_missing_task_states_are_ignored() -> None:
@@ -353,10 +367,10 @@ def test_reported_health_counts_in_the_deployment_and_moves_its_deadline() -> No
     )
 
     def group() -> tuple[int, int, int, str]:
-        found = m.state.deployment("d1")
-        assert found is not None
-        assert found.task_groups is not None
-        state = found.task_groups["group"]
+        deployment = m.state.deployment("d1")
+        assert deployment is not None
+        assert deployment.task_groups is not None
+        state = deployment.task_groups["group"]
         return (
             state.placed_allocs,
             state.healthy_allocs,
@@ -375,8 +389,8 @@ def test_reported_health_counts_in_the_deployment_and_moves_its_deadline() -> No
     )
     second = gotime.from_ns(m.now_ns + 40 * SECOND)
     assert group() == (2, 1, 0, second)
-    told = stored(m, "a2").deployment_status
-    assert told == msgspec.structs.replace(healthy, modify_index=m.index)
+    reported = stored(m, "a2").deployment_status
+    assert reported == msgspec.structs.replace(healthy, modify_index=m.index)
     m.run(
         AllocClientUpdate(allocs=[alloc("a2", client_status="running", deployment_status=healthy)])
     )
@@ -405,10 +419,10 @@ def test_a_canary_stays_a_canary_when_its_health_is_reported() -> None:
     assert status is not None
     assert (status.canary, status.healthy) == (True, True)
     assert status.timestamp == gotime.from_ns(m.now_ns)
-    found = m.state.deployment("d1")
-    assert found is not None
-    assert found.task_groups is not None
-    assert found.task_groups["group"].placed_canaries == ["a2"]
+    stored_deployment = m.state.deployment("d1")
+    assert stored_deployment is not None
+    assert stored_deployment.task_groups is not None
+    assert stored_deployment.task_groups["group"].placed_canaries == ["a2"]
 
 
 def test_health_of_an_allocation_without_a_deployment_is_not_kept() -> None:
@@ -452,10 +466,10 @@ def test_an_allocation_that_joins_another_deployment_counts_there_as_placed() ->
         )
     )
     m.run(PlanResults(plans=[plan(alloc("a2", deployment_id="d2"), deployment=deployment("d2"))]))
-    found = m.state.deployment("d2")
-    assert found is not None
-    assert found.task_groups is not None
-    state = found.task_groups["group"]
+    stored_deployment = m.state.deployment("d2")
+    assert stored_deployment is not None
+    assert stored_deployment.task_groups is not None
+    state = stored_deployment.task_groups["group"]
     assert (state.placed_allocs, state.healthy_allocs) == (1, 0)
     assert stored(m, "a2").deployment_status is None
 
@@ -469,9 +483,9 @@ def test_transitions_are_merged_and_reach_the_client() -> None:
         )
     )
     m.run(AllocTransition(transitions={"a1": DesiredTransition(reschedule=False)}))
-    found = stored(m)
-    assert found.desired_transition == DesiredTransition(migrate=True, reschedule=False)
-    assert (found.modify_index, found.alloc_modify_index) == (5, 5)
+    stored_alloc = stored(m)
+    assert stored_alloc.desired_transition == DesiredTransition(migrate=True, reschedule=False)
+    assert (stored_alloc.modify_index, stored_alloc.alloc_modify_index) == (5, 5)
     assert m.state.eval("e2") is not None
 
 

@@ -290,13 +290,13 @@ def aimed(m: Machine, command: Command) -> Command:
     if not isinstance(command, c.PlanResults):
         return command
     result = []
-    for one in command.plans:
-        assert one.job is not None
-        current = m.state.job("default", one.job.job_id)
-        if current is not None and one.job.version < 3:
-            ref = msgspec.structs.replace(one.job, version=current.version)
-            one = msgspec.structs.replace(one, job=ref)
-        result.append(one)
+    for next_plan in command.plans:
+        assert next_plan.job is not None
+        current = m.state.job("default", next_plan.job.job_id)
+        if current is not None and next_plan.job.version < 3:
+            ref = msgspec.structs.replace(next_plan.job, version=current.version)
+            next_plan = msgspec.structs.replace(next_plan, job=ref)
+        result.append(next_plan)
     return c.PlanResults(plans=result)
 
 
@@ -332,10 +332,10 @@ class Forgotten:
 
 def recounted(state: Snapshot, owner: Job, forgotten: Forgotten) -> dict[str, Counter[str]]:
     counts: dict[str, Counter[str]] = {}
-    for found in state.allocs_by_job("default", owner.id):
-        assert found.job is not None
-        if found.job.create_index == owner.create_index:
-            counts.setdefault(found.task_group, Counter())[BINS[found.client_status]] += 1
+    for row in state.allocs_by_job("default", owner.id):
+        assert row.job is not None
+        if row.job.create_index == owner.create_index:
+            counts.setdefault(row.task_group, Counter())[BINS[row.client_status]] += 1
     for (job_id, created, group, status), number in forgotten.ended.items():
         if (job_id, created) == (owner.id, owner.create_index):
             counts.setdefault(group, Counter())[BINS[status]] += number
@@ -351,9 +351,9 @@ def check_job(m: Machine, owner: Job, forgotten: Forgotten) -> None:
     groups = summary.summary or {}
     assert {g.name for g in owner.task_groups or []} <= set(groups)
     for name in {*groups, *expected}:
-        told = msgspec.structs.asdict(groups.get(name, TaskGroupSummary()))
-        assert told.pop("queued") >= 0
-        assert told == {key: expected.get(name, Counter())[key] for key in told}
+        actual = msgspec.structs.asdict(groups.get(name, TaskGroupSummary()))
+        assert actual.pop("queued") >= 0
+        assert actual == {key: expected.get(name, Counter())[key] for key in actual}
     children = Counter(child.status for child in state.jobs_by_parent("default", owner.id))
     children["dead"] += forgotten.children[(owner.id, owner.create_index)]
     assert summary.children is not None
@@ -380,13 +380,13 @@ def check(m: Machine, before: Snapshot, forgotten: Forgotten) -> None:
     assert [(s.namespace, s.job_id) for s in summaries] == [
         (j.namespace, j.id) for j in state.jobs()
     ]
-    for found in state.allocs():
-        assert found.create_index <= found.alloc_modify_index <= found.modify_index <= state.index
-        old = before.alloc(found.id)
+    for row in state.allocs():
+        assert row.create_index <= row.alloc_modify_index <= row.modify_index <= state.index
+        old = before.alloc(row.id)
         if old is not None and old.client_status in CLIENT_TERMINAL:
-            assert found.client_status == old.client_status
-    for one in state.evals():
-        assert one.create_index <= one.modify_index <= state.index
+            assert row.client_status == old.client_status
+    for stored_eval in state.evals():
+        assert stored_eval.create_index <= stored_eval.modify_index <= state.index
     blocked = Counter(e.job_id for e in state.evals() if e.status == "blocked")
     assert all(number == 1 for number in blocked.values())
     for one_node in state.nodes():
@@ -460,13 +460,13 @@ def test_serialization_preserves_job_sharing(
         assert list(values(restored.tables[name])) == list(values(table))
         assert list(restored.tables[name].keys()) == list(table.keys())
     ids = [a.id for a in state.allocs()]
-    for one in ids:
+    for alloc_id in ids:
         for other in ids:
-            together = _job_of(state, one) is _job_of(state, other)
-            assert (_job_of(restored, one) is _job_of(restored, other)) == together
+            together = _job_of(state, alloc_id) is _job_of(state, other)
+            assert (_job_of(restored, alloc_id) is _job_of(restored, other)) == together
 
 
 def _job_of(state: Snapshot, alloc_id: str) -> Job | None:
-    found = state.alloc(alloc_id)
-    assert found is not None
-    return found.job
+    alloc = state.alloc(alloc_id)
+    assert alloc is not None
+    return alloc.job

@@ -128,8 +128,8 @@ def test_a_host_volume_needs_a_size_where_a_quota_limits_them(m: Machine) -> Non
     m.run(quota(storage=QuotaStorage(host_volumes_mb=10)))
 
     def volume(name: str, **more: object) -> HostVolumeUpsert:
-        made = HostVolume(namespace="default", id=name, name=name, node_id="n1", **more)
-        return HostVolumeUpsert(volumes=[made])
+        volume = HostVolume(namespace="default", id=name, name=name, node_id="n1", **more)
+        return HostVolumeUpsert(volumes=[volume])
 
     assert "has no size" in m.refused(volume("a")).message
     m.run(volume("a", requested_capacity_max_bytes=8 * MIB))
@@ -151,46 +151,44 @@ def test_quota_in_use_cannot_be_deleted_and_references_must_exist(m: Machine) ->
 @pytest.mark.parametrize("seed", range(10))
 def test_no_entry_takes_a_quota_further_beyond_a_limit(m: Machine, seed: int) -> None:
     """Mix unchecked plans, stops, exits, quota changes and namespace changes."""
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     known: list[str] = []
     refused = 0
     for number in range(150):
         before = m.state.use_of_quota("small")
-        what = chance.random()
-        if what < 0.6:
-            place = chance.choice(PLACES)
+        roll = rng.random()
+        if roll < 0.6:
+            place = rng.choice(PLACES)
             new = [
                 alloc(
                     f"a{number}-{k}",
                     namespace=place,
-                    allocated_resources=taking(chance.randrange(400), chance.randrange(300)),
+                    allocated_resources=taking(rng.randrange(400), rng.randrange(300)),
                 )
-                for k in range(chance.randrange(1, 4))
+                for k in range(rng.randrange(1, 4))
             ]
             again = [
                 msgspec.structs.replace(
-                    found, job=None, allocated_resources=taking(chance.randrange(600))
+                    existing, job=None, allocated_resources=taking(rng.randrange(600))
                 )
-                for found in map(m.state.alloc, chance.sample(known, min(2, len(known))))
-                if found is not None and found.namespace == place
+                for existing in map(m.state.alloc, rng.sample(known, min(2, len(known))))
+                if existing is not None and existing.namespace == place
             ]
             stops = [
-                AllocStop(
-                    alloc_id=name, node_id="n1", desired_status=chance.choice(["stop", "evict"])
-                )
-                for name in chance.sample(known, min(2, len(known)))
+                AllocStop(alloc_id=name, node_id="n1", desired_status=rng.choice(["stop", "evict"]))
+                for name in rng.sample(known, min(2, len(known)))
             ]
             (reason,) = m.run(PlanResults(plans=[placing(*new, *again, place=place, stops=stops)]))
             refused += bool(reason)
-            known += [] if reason else [one.id for one in new]
-        elif what < 0.8 and known:
-            name = chance.choice(known)
+            known += [] if reason else [placed.id for placed in new]
+        elif roll < 0.8 and known:
+            name = rng.choice(known)
             m.run(AllocClientUpdate(allocs=[alloc(name, client_status="complete")]))
-        elif what < 0.9:
-            m.run(quota(cpu=chance.randrange(3000), allocations=chance.randrange(12)))
+        elif roll < 0.9:
+            m.run(quota(cpu=rng.randrange(3000), allocations=rng.randrange(12)))
             continue
         else:
-            own = chance.choice(["", "small"])
+            own = rng.choice(["", "small"])
             m.run(NamespaceUpsert(namespaces=[Namespace(name="other", quota=own)]))
             continue
         after = m.state.use_of_quota("small")
@@ -204,6 +202,6 @@ def test_no_entry_takes_a_quota_further_beyond_a_limit(m: Machine, seed: int) ->
             for a in m.state.allocs()
             if a.desired_status == "run" and a.client_status != "complete"
         ]
-        members = {one.name for one in m.state.namespaces_of_quota("small")}
+        members = {namespace.name for namespace in m.state.namespaces_of_quota("small")}
         assert after.get("allocations", 0) == sum(a.namespace in members for a in live)
     assert refused > 3

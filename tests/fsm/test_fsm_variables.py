@@ -79,11 +79,11 @@ class Vars:
 def test_write_advances_the_modify_index_and_keeps_creation_fields() -> None:
     v = Vars()
     first = v.set()
-    begun = v.m.now_ns
+    created_ns = v.m.now_ns
     second = v.set("two")
-    assert (first.create_index, first.modify_index, first.create_time) == (2, 2, begun)
+    assert (first.create_index, first.modify_index, first.create_time) == (2, 2, created_ns)
     assert (second.create_index, second.modify_index) == (2, 3)
-    assert (second.create_time, second.modify_time) == (begun, v.m.now_ns)
+    assert (second.create_time, second.modify_time) == (created_ns, v.m.now_ns)
     assert v.m.state.table_index("variables") == 3
     assert v.row is not None
     assert v.row.sealed.data == b"two"
@@ -210,8 +210,8 @@ def test_a_variable_needs_its_namespace(locked: bool) -> None:
 
 def test_writes_under_a_missing_or_retiring_key_are_rejected() -> None:
     v = Vars()
-    stranger = VariableSet(namespace="default", path="p", sealed=sealed(key_id="none"))
-    assert isinstance(v.m.refused(stranger), RetiredKeyError)
+    unknown_key = VariableSet(namespace="default", path="p", sealed=sealed(key_id="none"))
+    assert isinstance(v.m.refused(unknown_key), RetiredKeyError)
     v.set()
     v.m.run(RootKeyUpsert(key=RootKey(key_id="k2"), full=True))
     late = VariableSet(namespace="default", path="p", sealed=sealed("late"))

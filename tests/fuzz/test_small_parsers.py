@@ -142,8 +142,8 @@ def test_a_bucket_listing_is_parsed_or_rejected(tmp_path):
 
 def test_a_huge_exponent_is_not_expanded_into_digits():
     expressions = ["A + 1e999999", "strlen(1e-999999)", 'substr("a", 1e999999999, 1)']
-    found = evaluated([*expressions, "max(1e999999)"], {"A": "1"})
-    assert found == {expressions[0]: "Inf", expressions[1]: "1", "max(1e999999)": "Inf"}
+    results = evaluated([*expressions, "max(1e999999)"], {"A": "1"})
+    assert results == {expressions[0]: "Inf", expressions[1]: "1", "max(1e999999)": "Inf"}
 
 
 def test_a_huge_number_in_a_template_is_an_error():

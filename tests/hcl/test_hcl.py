@@ -21,7 +21,7 @@ def plain(value: ast.Node) -> Any:
     if isinstance(value, ast.Traversal):
         return ("reference", value.root)
     if isinstance(value, ast.Items):
-        return [plain(one) for one in value.items]
+        return [plain(item) for item in value.items]
     assert isinstance(value, Part)
     if value.is_block:
         return tree(value)
@@ -96,8 +96,8 @@ def test_names_and_values_have_positions() -> None:
     block = document.body.entries[1]
     assert isinstance(block.value, Part)
     inner = block.value.entries[0]
-    places = [document.text.place(at) for at in (block.start, inner.start, inner.value.start)]
-    assert places == [(3, 1), (4, 2), (4, 6)]
+    positions = [document.text.place(at) for at in (block.start, inner.start, inner.value.start)]
+    assert positions == [(3, 1), (4, 2), (4, 6)]
     assert document.typed(inner.value) == "[2]"
 
 
@@ -132,10 +132,10 @@ def test_error_shows_position_line_caret_and_hint(
 ) -> None:
     with pytest.raises(HclError) as refused:
         read(text, name="server.hcl")
-    first, shown, caret = refused.value.message.split("\n")
+    first, source_line, caret = refused.value.message.split("\n")
     assert first.startswith(f"server.hcl:{place}: {what}")
-    line, column = (int(one) for one in place.split(","))
-    assert text.split("\n")[line - 1] in shown
+    line, column = (int(part) for part in place.split(","))
+    assert text.split("\n")[line - 1] in source_line
     assert caret.index("^") - caret.index("|") - 2 == column - 1
     assert hint in first
 

@@ -93,26 +93,26 @@ def test_expression_over_resource_limits_is_rejected(text: str) -> None:
     assert fault(text).summary in ("Too much work", "Error in function call", "Nested too deeply")
 
 
-def _generated(chance: random.Random, depth: int) -> tuple[str, object]:
+def _generated(rng: random.Random, depth: int) -> tuple[str, object]:
     """Return an expression of integers, strings and booleans, and its expected value."""
     if depth == 0:
-        number = chance.randint(0, 99)
+        number = rng.randint(0, 99)
         return str(number), number
-    left, a = _generated(chance, depth - 1)
-    right, b = _generated(chance, depth - 1)
+    left, a = _generated(rng, depth - 1)
+    right, b = _generated(rng, depth - 1)
     assert isinstance(a, int)
     assert isinstance(b, int)
-    sign = chance.choice("+-*")
+    sign = rng.choice("+-*")
     value = {"+": a + b, "-": a - b, "*": a * b}[sign]
-    form = chance.randrange(4)
-    whole = f"({left}) {sign} ({right})"
+    form = rng.randrange(4)
+    expression = f"({left}) {sign} ({right})"
     if form == 0:
-        return f"({whole})", value
+        return f"({expression})", value
     if form == 1:
         return f"(({left}) > ({right}) ? ({left}) : ({right}))", max(a, b)
     if form == 2:
         return f"max([{left}, {right}]...)", max(a, b)
-    return f"{{ a = [{whole}] }}.a[0]", value
+    return f"{{ a = [{expression}] }}.a[0]", value
 
 
 @pytest.mark.parametrize("seed", range(40))
@@ -144,13 +144,13 @@ _PIECES = [
 
 def _fuzz(seeds: range) -> None:
     for seed in seeds:
-        chance = random.Random(seed)
-        text = "".join(chance.choices(_PIECES, k=chance.randint(1, 40)))
+        rng = random.Random(seed)
+        text = "".join(rng.choices(_PIECES, k=rng.randint(1, 40)))
         try:
             evaluate(text, local={"a": "b"})
         except DiagnosticError as error:
-            found = error.problem
-            assert 0 <= found.start <= found.end <= len(text), (seed, text)
+            problem = error.problem
+            assert 0 <= problem.start <= problem.end <= len(text), (seed, text)
 
 
 def test_random_text_is_read_or_rejected() -> None:

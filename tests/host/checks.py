@@ -21,17 +21,15 @@ CLI = ". /etc/nomadpy/admin.env; nomadpy"
 
 @pytest.fixture(scope="module")
 def guest():
-    found = Guest(Path(os.environ["NOMADPY_HOST_CACHE"]))
+    vm = Guest(Path(os.environ["NOMADPY_HOST_CACHE"]))
     try:
-        found.power_on()
-        yield found
+        vm.power_on()
+        yield vm
     finally:
         try:
-            (found.cache / "journal.log").write_text(
-                found.attempt("journalctl -o short-precise").stdout
-            )
+            (vm.cache / "journal.log").write_text(vm.attempt("journalctl -o short-precise").stdout)
         finally:
-            found.cut_power()
+            vm.cut_power()
 
 
 def submit(guest, hcl):
@@ -40,16 +38,16 @@ def submit(guest, hcl):
 
 def allocs(guest, job):
     """The newest allocation of each group."""
-    found = sorted(guest.api(f"job/{job}/allocations"), key=lambda alloc: alloc["CreateIndex"])
-    return {alloc["TaskGroup"]: alloc for alloc in found}
+    rows = sorted(guest.api(f"job/{job}/allocations"), key=lambda alloc: alloc["CreateIndex"])
+    return {alloc["TaskGroup"]: alloc for alloc in rows}
 
 
 def until_status(guest, job, status, count):
     def check():
-        found = allocs(guest, job)
-        statuses = [alloc["ClientStatus"] for alloc in found.values()]
-        assert set(statuses) & {"failed", "complete"} <= {status}, found
-        return found if statuses == [status] * count else None
+        actual_allocs = allocs(guest, job)
+        statuses = [alloc["ClientStatus"] for alloc in actual_allocs.values()]
+        assert set(statuses) & {"failed", "complete"} <= {status}, actual_allocs
+        return actual_allocs if statuses == [status] * count else None
 
     return guest.until(check, f"{count} allocations of {job} are {status}")
 
@@ -74,9 +72,9 @@ def lives(guest, found):
 
 def start_work(guest, name, drivers=DRIVERS):
     submit(guest, jobs.work(name, drivers))
-    found = until_status(guest, name, "running", len(drivers))
-    until_lives(guest, found, dict.fromkeys(drivers, "start"))
-    return found
+    running = until_status(guest, name, "running", len(drivers))
+    until_lives(guest, running, dict.fromkeys(drivers, "start"))
+    return running
 
 
 def until_lives(guest, found, expected):
@@ -160,11 +158,11 @@ def test_doctor_finds_nothing_that_fails(guest):
 
 def test_tasks_of_every_driver_serve_on_the_bridge(guest):
     guest.run(f"cat > web.hcl; {CLI} job run -detach web.hcl", stdin=jobs.web())
-    found = until_status(guest, "web", "running", 3)
+    running = until_status(guest, "web", "running", 3)
     until_served(guest)
     wget = "busybox wget -T 30 -qO- http://exec.proxy.nomad:8082/"
-    assert guest.run(f"docker exec t-{found['docker']['ID']} {wget}") == "exec"
-    for alloc in found.values():
+    assert guest.run(f"docker exec t-{running['docker']['ID']} {wget}") == "exec"
+    for alloc in running.values():
         usage = guest.api(f"client/allocation/{alloc['ID']}/stats")["ResourceUsage"]["MemoryStats"]
         assert usage["MaxUsage"] >= usage["Usage"] > 0
 
@@ -213,7 +211,7 @@ def test_cpu_weights_hold_across_drivers_and_reserved_cores_are_exclusive(guest)
     after = guest.until(lambda: sum(now := used_s()) - sum(before) > 10 and now, "they have run")
     used = [new - old for old, new in zip(before, after, strict=True)]
     total = sum(jobs.SHARES.values())
-    fractions = {name: one / sum(used) for name, one in zip(spinners, used, strict=True)}
+    fractions = {name: cpu_s / sum(used) for name, cpu_s in zip(spinners, used, strict=True)}
     assert fractions == pytest.approx({n: cpu / total for n, cpu in jobs.SHARES.items()}, rel=0.25)
     stop(guest, "spin")
 
@@ -320,20 +318,20 @@ def test_wireguard_connects_a_node_behind_nat_and_survives_key_rotation(guest):
     guest.until(lambda: guest.run(f"{join} {token['Token']}"), "the client joins")
 
     def backends():
-        return {one["Name"]: one["Backend"] for one in guest.api("network/status")["Nodes"]}
+        return {node["Name"]: node["Backend"] for node in guest.api("network/status")["Nodes"]}
 
     guest.until(lambda: backends() == {"guest": "wireguard", "remote": "wireguard"}, "both join")
     assert "WireGuard on 2 nodes" in guest.attempt(f"{CLI} doctor").stdout
     submit(guest, overlay.JOB)
-    found = until_status(guest, "echo", "running", 2)
+    running = until_status(guest, "echo", "running", 2)
     addresses = {
         name: guest.api(f"allocation/{alloc['ID']}")["NetworkStatus"]["Address"]
-        for name, alloc in found.items()
+        for name, alloc in running.items()
     }
 
     def both_directions_keep_their_source():
         for source, target in (("guest", "remote"), ("remote", "guest")):
-            command = overlay.ask(found[source]["ID"], addresses[target])
+            command = overlay.ask(running[source]["ID"], addresses[target])
             seen = guest.until(lambda: guest.run(command), f"{source} reaches {target}")  # noqa: B023
             assert seen == addresses[source]
 

@@ -98,8 +98,8 @@ class Guest:
 
     def log_in(self):
         """Use the CA and the token that `cluster init` created."""
-        found = self.run('. /etc/nomadpy/admin.env; echo "$NOMAD_TOKEN"; cat "$NOMAD_CACERT"')
-        self._token, _, ca = found.partition("\n")
+        output = self.run('. /etc/nomadpy/admin.env; echo "$NOMAD_TOKEN"; cat "$NOMAD_CACERT"')
+        self._token, _, ca = output.partition("\n")
         self._tls = ssl.create_default_context(cadata=ca)
 
     def api(self, path, body=None, method=None):

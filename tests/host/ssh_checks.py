@@ -101,8 +101,8 @@ def test_init_and_up_take_a_fresh_server_to_https(tmp_path):
         assert "did not start" not in output
         assert packages < set(guest.run("dpkg-query -W").splitlines())
         for state, expected in (("is-enabled", "disabled"), ("is-active", "inactive")):
-            shown = guest.attempt(f"systemctl {state} haproxy keepalived nftables").stdout
-            assert shown.split() == [expected] * 3
+            unit_states = guest.attempt(f"systemctl {state} haproxy keepalived nftables").stdout
+            assert unit_states.split() == [expected] * 3
         assert "wireguard" in laptop.nomadpy("network", "status")
 
         guest.run(IMPORT_IMAGE)

@@ -77,7 +77,7 @@ class Host:
             self.kernel.configure(
                 self.name,
                 self.member,
-                [one.row for one in hosts],
+                [host.row for host in hosts],
                 address=self.row.endpoint.address,
                 private_key=self.key.private,
                 keepalive=True,
@@ -94,7 +94,7 @@ class Host:
             self.policy.route_through_host(self.member, self.port, f"/run/netns/{inside}")
 
     def enforce(self, endpoints):
-        view = View(endpoints={one.address: one for one in endpoints})
+        view = View(endpoints={endpoint.address: endpoint for endpoint in endpoints})
         with entered(self.name):
             self.policy.load(rules.ruleset(self.member, [self.port], view))
 

@@ -84,12 +84,12 @@ app = Process(name='app', cmdline='x')
 task = Task(processes=[db, wait, app], constraints=order(wait, app), resources=Resources(cpu=1))
 jobs = [Job(role='r', name='p', service={service}, task=task)]
 """
-    found = imported("aurora", text)
-    tasks = found.group().tasks
-    states = {one.name: TaskState() for one in tasks}
+    result = imported("aurora", text)
+    tasks = result.group().tasks
+    states = {task.name: TaskState() for task in tasks}
     assert may_start(tasks, states) == ["db", "wait"]
-    assert 999 <= sum(one.resources.cpu for one in tasks if one.lifecycle) <= 1000
+    assert 999 <= sum(task.resources.cpu for task in tasks if task.lifecycle) <= 1000
     states["db"] = TaskState(state="running", started_at="2026-01-01T00:00:00Z")
     states["wait"] = TaskState(state="dead")
     assert may_start(tasks, states) == ["db", "wait", "app"]
-    assert "until after the exit" not in str(found.report)
+    assert "until after the exit" not in str(result.report)

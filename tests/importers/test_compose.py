@@ -20,9 +20,9 @@ def service(fields: str, **more: Any) -> Imported:
 
 def published(found: Imported) -> list[tuple[int, str, bool]]:
     return [
-        (one.proxy.port, one.port_label, one.proxy.publish)
-        for one in found.group().services
-        if one.proxy
+        (service.proxy.port, service.port_label, service.proxy.publish)
+        for service in found.group().services
+        if service.proxy
     ]
 
 
@@ -45,18 +45,18 @@ def test_variables_are_replaced(written: str, meant: str) -> None:
 
 
 def test_unset_variable_is_reported_without_leaking_a_password() -> None:
-    said = "\n".join(map(str, service("environment: [A=$TAG, B=pa$sword]").report))
-    assert "file0:2: services.a.environment.A: differs: the variable TAG is not set" in said
-    assert "environment.B: differs" in said
-    assert "sword" not in said
+    report = "\n".join(map(str, service("environment: [A=$TAG, B=pa$sword]").report))
+    assert "file0:2: services.a.environment.A: differs: the variable TAG is not set" in report
+    assert "environment.B: differs" in report
+    assert "sword" not in report
 
 
 def test_env_files_are_parsed_as_in_compose() -> None:
     text = "\ufeffA=abcd$1efg # note\r\nB='$A # x'\nC=\"l1\nl2\\n$(awk '{print $5}')\"\nD=a=b#c\nE=\nF\n"
-    found = service(
+    result = service(
         "env_file: [{path: e, required: true}, {path: none, required: false}]", files={"e": text}
     )
-    assert found.env() == {
+    assert result.env() == {
         "A": "abcd$1efg",
         "B": "$A # x",
         "C": "l1\nl2\n$(awk '{print $5}')",
@@ -95,7 +95,7 @@ def test_ports_that_no_service_lists_are_found_in_images_and_settings() -> None:
       queue: {image: i}
       cache: {image: i, networks: {default: {aliases: [kv]}}}"""
     upstreams = imported("compose", text).group().services[0].upstreams
-    assert {one.destination_name: one.local_bind_port for one in upstreams} == {
+    assert {upstream.destination_name: upstream.local_bind_port for upstream in upstreams} == {
         "s-db": 5432,
         "s-queue": 5673,
         "s-cache": 7000,
@@ -103,16 +103,16 @@ def test_ports_that_no_service_lists_are_found_in_images_and_settings() -> None:
 
 
 def test_a_later_file_overrides_an_earlier_one() -> None:
-    found = imported(
+    result = imported(
         "compose",
         "services: {a: {image: i, command: [x, y], environment: [A=1, B=1], ports: ['81:80'], pid: host}}",
         "services: {a: {command: [z], environment: {B: 2}, ports: ['81:80', '91:90'], Restart: always}}",
     )
-    assert (found.env(), found.group().tasks[0].config["args"]) == ({"A": "1", "B": "2"}, ["z"])
-    assert [one[0] for one in published(found)] == [81, 91]
-    assert found.missing == ["services.a.pid", "services.a.Restart"]
-    assert str(found.report[-1]).startswith("file1:1")
-    assert 'did you mean "restart"' in found.report[-1].reason
+    assert (result.env(), result.group().tasks[0].config["args"]) == ({"A": "1", "B": "2"}, ["z"])
+    assert [port[0] for port in published(result)] == [81, 91]
+    assert result.missing == ["services.a.pid", "services.a.Restart"]
+    assert str(result.report[-1]).startswith("file1:1")
+    assert 'did you mean "restart"' in result.report[-1].reason
 
 
 def test_extended_file_paths_are_relative_to_its_directory() -> None:
@@ -129,7 +129,7 @@ def test_update_settings_and_volumes_are_imported() -> None:
         True,
         600 * 10**9,
     )
-    assert [one.names for one in sample("compose/database.yaml").stack.volumes] == [
+    assert [volume.names for volume in sample("compose/database.yaml").stack.volumes] == [
         {"s-data", "s-backups"}
     ]
 
@@ -157,10 +157,10 @@ def test_error_includes_its_line(fields: str, message: str) -> None:
 
 
 def test_reservation_needs_no_limit_and_the_effect_is_reported() -> None:
-    found = service("mem_reservation: 128m, cpu_shares: 512, restart: always")
-    resources = found.group().tasks[0].resources
+    result = service("mem_reservation: 128m, cpu_shares: 512, restart: always")
+    resources = result.group().tasks[0].resources
     assert (resources.cpu, resources.memory_mb, resources.memory_max_mb) == (500, 128, -1)
-    assert "it is 128 MiB unless" in found.report[0].reason
+    assert "it is 128 MiB unless" in result.report[0].reason
 
 
 @pytest.mark.parametrize(
@@ -173,7 +173,7 @@ def test_the_report_reports_that_a_port_at_loopback_is_not_private(port: str) ->
 def test_a_variable_that_gets_no_value_is_reported_without_its_text() -> None:
     text = 'services: {a: {image: i, restart: always, mem_limit: 64m, env_file: e, environment: ["A: s3cret", B, C]}}'
     report = imported("compose", text, files={"e": "s3cret"}, C="1").report
-    assert [(one.path, one.kind) for one in report] == [
+    assert [(row.path, row.kind) for row in report] == [
         ("services.a.environment[0]", "not taken"),
         ("services.a.environment.B", "differs"),
         ("", "differs"),
@@ -204,39 +204,39 @@ def config(found: Imported) -> Any:
 def test_a_volume_that_is_replaced_need_not_be_declared() -> None:
     text = "services: {a: {extends: {file: b, service: b}, volumes: ['d:/app']}}\nvolumes: {d: }"
     files = {"b": "services: {b: {image: i, volumes: ['undeclared:/app/']}}"}
-    found = imported("compose", text, files=files)
-    assert (list(found.group().volumes), found.missing) == (["s-d"], [])
+    result = imported("compose", text, files=files)
+    assert (list(result.group().volumes), result.missing) == (["s-d"], [])
 
 
 def test_a_later_mount_replaces_any_earlier_one_at_its_path() -> None:
-    found = overridden(
+    result = overridden(
         "restart: always, tmpfs: /run, volumes: [{type: tmpfs, target: /t}, '/old:/l:z']",
         "tmpfs: '/run:size=1m', volumes: ['/new:/t', {type: tmpfs, target: /l}]",
     )
-    assert (config(found)["volumes"], config(found)["tmpfs"]) == (
+    assert (config(result)["volumes"], config(result)["tmpfs"]) == (
         ["/new:/t"],
         ["/run:size=1m", "/l"],
     )
-    assert [one.place for one in found.report] == ["file1:1"]
+    assert [row.place for row in result.report] == ["file1:1"]
 
 
 def test_the_file_of_a_secret_that_is_replaced_need_not_exist() -> None:
-    found = imported(
+    result = imported(
         "compose",
         "services: {a: {image: i, secrets: [key]}}\nsecrets: {key: {file: absent}}",
         "services: {a: {secrets: [{source: b, target: key}]}}\nsecrets: {b: {external: true}}",
     )
-    assert len(found.group().tasks[0].templates) == 1
+    assert len(result.group().tasks[0].templates) == 1
 
 
 def test_duplicate_entries_across_files_are_merged() -> None:
     gpu = "deploy: {resources: {reservations: {devices: [{capabilities: [gpu], count: 1}]}}}"
-    found = overridden(
+    result = overridden(
         f"dns: 10.0.0.1, dns_search: a, security_opt: [x], {gpu}",
         "extends: {file: file0, service: a}, dns: 10.0.0.2, dns_search: b",
     )
-    assert found.group().tasks[0].resources.devices[0].count == 1
-    lists = [config(found)[key] for key in ("dns_servers", "dns_search_domains", "security_opt")]
+    assert result.group().tasks[0].resources.devices[0].count == 1
+    lists = [config(result)[key] for key in ("dns_servers", "dns_search_domains", "security_opt")]
     assert lists == [["10.0.0.1", "10.0.0.2"], ["a", "b"], ["x"]]
 
 
@@ -244,7 +244,7 @@ def test_duplicate_entries_across_files_are_merged() -> None:
 @pytest.mark.parametrize("later", ["[x=10.0.0.3, 'x:[::3]']", "{x: [10.0.0.3, '::3']}"])
 def test_a_later_file_gives_a_host_other_addresses(earlier: str, later: str) -> None:
     hosts = config(overridden(f"extra_hosts: {earlier}", f"extra_hosts: {later}"))["extra_hosts"]
-    assert [one for one in hosts if one[0] in "xy"] == ["y:10.0.0.2", "x:10.0.0.3", "x:::3"]
+    assert [host for host in hosts if host[0] in "xy"] == ["y:10.0.0.2", "x:10.0.0.3", "x:::3"]
 
 
 @pytest.mark.parametrize(
@@ -252,10 +252,10 @@ def test_a_later_file_gives_a_host_other_addresses(earlier: str, later: str) -> 
     [("", {"a", "b"}), ("driver: local,", {"a", "b"}), ("driver: syslog,", {"b"})],
 )
 def test_logging_options_are_kept_for_the_same_driver(driver: str, options: set[str]) -> None:
-    found = overridden(
+    result = overridden(
         "logging: {driver: local, options: {a: 1}}", f"logging: {{{driver} options: {{b: 1}}}}"
     )
-    assert set(config(found)["logging"][0]["config"]) == options
+    assert set(config(result)["logging"][0]["config"]) == options
 
 
 def test_a_variable_with_the_name_of_a_list_is_overridden() -> None:
@@ -264,31 +264,31 @@ def test_a_variable_with_the_name_of_a_list_is_overridden() -> None:
 
 def test_each_file_resolves_its_own_extends() -> None:
     files = {"b": "services: {b: {environment: {B: b}}, c: {environment: {A: c}}}"}
-    found = overridden(
+    result = overridden(
         "extends: {file: b, service: b}, environment: {A: a}",
         "extends: {file: b, service: c}",
         files=files,
     )
-    assert (found.env(), found.missing) == ({"A": "c", "B": "b"}, [])
+    assert (result.env(), result.missing) == ({"A": "c", "B": "b"}, [])
 
 
 def test_an_override_of_a_service_does_not_reach_those_that_extend_it() -> None:
-    found = imported(
+    result = imported(
         "compose",
         "services: {a: {image: i, environment: {V: 1}}, b: {extends: a}}",
         "services: {a: {environment: {V: 2}}}",
     )
-    assert (found.env(0), found.env(1)) == ({"V": "2"}, {"V": "1"})
+    assert (result.env(0), result.env(1)) == ({"V": "2"}, {"V": "1"})
 
 
 def test_a_later_file_may_extend_a_service_of_an_earlier_one() -> None:
-    found = imported(
+    result = imported(
         "compose", "services: {a: {image: i, environment: {V: 1}}}", "services: {b: {extends: a}}"
     )
-    assert found.env(1) == {"V": "1"}
+    assert result.env(1) == {"V": "1"}
 
 
 def test_only_a_constraint_on_the_platform_is_normalized() -> None:
     rules = "node.platform.os == Linux, node.platform.arch==X86_64, node.labels.cpu==x86_64"
-    found = service(f"deploy: {{placement: {{constraints: [{rules}]}}}}").group().constraints
-    assert [one.r_target for one in found[:3]] == ["linux", "amd64", "x86_64"]
+    constraints = service(f"deploy: {{placement: {{constraints: [{rules}]}}}}").group().constraints
+    assert [constraint.r_target for constraint in constraints[:3]] == ["linux", "amd64", "x86_64"]

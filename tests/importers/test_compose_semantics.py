@@ -30,7 +30,11 @@ def report(found):
 
 
 def routes(found):
-    return [(one.port_label, one.ingress) for one in found.group().services if one.ingress]
+    return [
+        (service.port_label, service.ingress)
+        for service in found.group().services
+        if service.ingress
+    ]
 
 
 @pytest.mark.parametrize(
@@ -43,12 +47,12 @@ def routes(found):
         ("deploy: {restart_policy: {delay: 1s}}", "service", 10),
     ],
 )
-def test_a_service_restarts_only_if_the_file_reports_so(fields, kind, attempts):
-    found = service(fields)
-    assert (found.job().type, found.group().restart_policy.attempts) == (kind, attempts)
+def test_service_restarts_only_if_configured(fields, kind, attempts):
+    result = service(fields)
+    assert (result.job().type, result.group().restart_policy.attempts) == (kind, attempts)
 
 
-def test_only_swarm_restarts_an_unhealthy_service_and_the_report_reports_so():
+def test_only_swarm_restarts_unhealthy_services_and_this_is_reported():
     text = "services: {a: {image: i, healthcheck: {test: x}}}"
     swarm = imported("compose", text)
     assert swarm.group().services[0].checks[0].check_restart
@@ -59,8 +63,8 @@ def test_only_swarm_restarts_an_unhealthy_service_and_the_report_reports_so():
 
 @pytest.mark.parametrize(("mount", "canaries"), [("v:/v:ro", 1), ("v:/v", 0), ("/srv:/v", 0)])
 def test_two_versions_never_write_to_the_same_data(mount, canaries):
-    found = service(f"ports: [80], volumes: ['{mount}']", "\nvolumes: {v: }")
-    assert found.group().update.canary == canaries
+    result = service(f"ports: [80], volumes: ['{mount}']", "\nvolumes: {v: }")
+    assert result.group().update.canary == canaries
 
 
 @pytest.mark.parametrize(
@@ -80,8 +84,8 @@ def test_memory_is_borrowed_only_where_no_quota_counts_it(fields, borrow_mb, exp
 def test_every_name_of_a_service_resolves_through_the_stacks_search_domain():
     group = service("container_name: My_A, hostname: a.example, expose: [80]").group()
     directory = Directory(
-        ProxiedService(namespace="default", name=one.name, virtual_address="10.159.0.1")
-        for one in group.services
+        ProxiedService(namespace="default", name=service.name, virtual_address="10.159.0.1")
+        for service in group.services
     )
     [domain] = group.networks[0].dns.searches
     for name in ("a", "my_a", "a.example"):
@@ -90,18 +94,20 @@ def test_every_name_of_a_service_resolves_through_the_stacks_search_domain():
 
 
 def test_without_the_cluster_network_the_reachable_ports_are_reported():
-    found = service("expose: [80]", "b: {image: i}", cluster=Cluster(network=False))
-    assert "only on these ports: 80" in report(found)
-    assert found.job().network_policy is None
+    result = service("expose: [80]", "b: {image: i}", cluster=Cluster(network=False))
+    assert "only on these ports: 80" in report(result)
+    assert result.job().network_policy is None
 
 
 def test_services_connect_only_within_their_networks():
-    found = project(
+    result = project(
         "networks: {front: , back: {internal: true}}\nservices:\n  a: {image: i, networks: [front]}\n"
         "  b: {image: i, networks: [front, back]}\n  c: {image: i, networks: [back]}"
     )
-    policies = [found.job(at).network_policy for at in range(3)]
-    assert [(one.isolate, one.allow_from, one.egress is not None) for one in policies] == [
+    policies = [result.job(at).network_policy for at in range(3)]
+    assert [
+        (policy.isolate, policy.allow_from, policy.egress is not None) for policy in policies
+    ] == [
         (True, ["default/s-b"], False),
         (True, ["default/s-a", "default/s-c"], False),
         (True, ["default/s-b"], True),
@@ -110,9 +116,9 @@ def test_services_connect_only_within_their_networks():
 
 def test_traefik_labels_become_a_route_and_replace_traefik():
     port = "traefik.http.services.x.loadbalancer.server.port=81, traefik.http.routers.r.service=x"
-    found = service(f"labels: [{ROUTE}, {port}], depends_on: [t]", f"{TRAEFIK}}}")
-    [(label, route)] = routes(found)
-    assert (label, route.host_names, len(found.stack.jobs)) == ("81", ["a.example"], 1)
+    result = service(f"labels: [{ROUTE}, {port}], depends_on: [t]", f"{TRAEFIK}}}")
+    [(label, route)] = routes(result)
+    assert (label, route.host_names, len(result.stack.jobs)) == ("81", ["a.example"], 1)
 
 
 @pytest.mark.parametrize(
@@ -124,34 +130,34 @@ def test_traefik_labels_become_a_route_and_replace_traefik():
     ],
 )
 def test_protection_that_cannot_be_honored_blocks_the_route(label, more):
-    found = service(f"expose: [80], labels: [{ROUTE}, {label}]", more)
-    assert not routes(found)
-    assert "services.a.labels: not imported: the route is blocked" in report(found)
+    result = service(f"expose: [80], labels: [{ROUTE}, {label}]", more)
+    assert not routes(result)
+    assert "services.a.labels: not imported: the route is blocked" in report(result)
 
 
 def test_middleware_labels_of_any_service_become_middleware_blocks():
     defined = "traefik.http.middlewares"
-    found = service(
+    result = service(
         f"expose: [80], labels: [{ROUTE}, 'traefik.http.routers.r.middlewares=sso@docker,old,h,lan@file',"
         " traefik.http.routers.r.tls.certresolver=le]",
         f"b: {{image: i, labels: ['{defined}.sso.forwardauth.address=http://b:9091/verify',"
         f" '{defined}.old.redirectregex.regex=/old/(.*)', '{defined}.old.redirectregex.replacement=/$${{1}}',"
         f" {defined}.h.headers.stsSeconds=60, {defined}.h.headers.customResponseHeaders.Server=]}}",
     )
-    [(_, route)] = routes(found)
+    [(_, route)] = routes(result)
     sso, old, headers, lan = route.middleware
-    assert f'"{sso.forward_auth.service}"' in found.stack.jobs[1].text
+    assert f'"{sso.forward_auth.service}"' in result.stack.jobs[1].text
     assert (old.redirect.replacement, lan.use) == ("/${1}", ["lan"])
     assert (headers.hsts.header, headers.response_headers) == ("max-age=60", {"server": ""})
     assert route.timeout == 86_400 * 10**9
-    assert "certificate comes from the cluster's CA" in report(found)
+    assert "certificate comes from the cluster's CA" in report(result)
 
 
 def test_a_shared_network_is_one_group_and_an_unknown_one_is_an_error():
-    found = service(
+    result = service(
         "network_mode: 'container:vpn', restart: always", "b: {image: i, container_name: vpn}"
     )
-    assert [one.name for one in found.group().tasks] == ["b", "a"]
+    assert [task.name for task in result.group().tasks] == ["b", "a"]
     with pytest.raises(InvalidRequestError, match="must name a service of this project"):
         service("network_mode: 'container:vpn'")
 
@@ -172,38 +178,38 @@ def test_an_included_project_has_its_own_directory_and_variables():
 def test_a_build_gets_its_arguments():
     sources = []
     build = "build: {context: web, dockerfile: D, target: t, args: [A=1, UNSET]}"
-    found = service(build, provide_image=lambda one: sources.append(one) or "built")
+    result = service(build, provide_image=lambda source: sources.append(source) or "built")
     assert sources[0].build == ("--target=t", "--build-arg=A=1", "--file=web/D", "--", "web")
-    assert (found.group().tasks[0].config["image"], found.missing) == ("built", [])
+    assert (result.group().tasks[0].config["image"], result.missing) == ("built", [])
 
 
 def test_a_project_directory_is_a_volume_a_copy_or_reported():
     listed = {"new": [], "conf": ["x/y"], "db": ["rows"]}
-    found = service(
+    result = service(
         "volumes: ['./new:/new', './conf:/conf:ro', './db:/db']",
         files={"conf/x/y": "1", "db/rows": "\0"},
         list_files=listed.get,
     )
-    assert sorted(found.group().volumes) == ["s-dir-new", "s-host-paths"]
-    assert found.group().tasks[0].templates[0].dest_path.endswith("/x/y")
-    assert found.missing == ["services.a.volumes[2]"]
+    assert sorted(result.group().volumes) == ["s-dir-new", "s-host-paths"]
+    assert result.group().tasks[0].templates[0].dest_path.endswith("/x/y")
+    assert result.missing == ["services.a.volumes[2]"]
 
 
 @pytest.mark.parametrize("placeholder", [".gitkeep", ".keep", ".gitignore"])
 def test_a_directory_with_only_a_placeholder_keeps_its_data(placeholder):
-    found = service(
+    result = service(
         "volumes: ['./data:/data']",
         files={f"data/{placeholder}": ""},
         list_files={"data": [placeholder]}.get,
     )
-    assert list(found.group().volumes) == ["s-dir-data"]
+    assert list(result.group().volumes) == ["s-dir-data"]
 
 
 def test_the_error_for_forbidden_options_has_the_settings_that_allow_them():
     fields = "cap_add: [NET_ADMIN, CHOWN], volumes: ['/srv:/srv'], devices: ['/dev/fuse']"
-    found = service(fields)
-    assert "needs net_admin in allow_caps" in report(found)
-    wanted = [("s-a", list(needs_of(found.group().tasks[0].config)))]
+    result = service(fields)
+    assert "needs net_admin in allow_caps" in report(result)
+    wanted = [("s-a", list(needs_of(result.group().tasks[0].config)))]
     error = unmet(wanted, [{CAPS: "chown"}, {CAPS: "chown", VOLUMES: "true"}])
     assert 'allow_privileged = true\n      allow_caps = ["chown", "net_admin"]\n    }' in error
     assert 'allowed_paths = ["/srv"]' in unmet(wanted, [{CAPS: "all"}])
@@ -251,10 +257,10 @@ def test_a_service_is_exposed_on_a_host_name_without_labels():
         "x-nomadpy-expose: 'A.example:81'",
         "expose: [81], x-nomadpy-expose: [a.example]",
     ):
-        found = service(fields)
-        ((port, ingress),) = routes(found)
+        result = service(fields)
+        ((port, ingress),) = routes(result)
         assert (port.lstrip("p"), ingress.host_names) == ("81", ["a.example"])
-        assert found.job().type == "service"
+        assert result.job().type == "service"
 
 
 @pytest.mark.parametrize(
@@ -281,11 +287,11 @@ def preview(fields, volume="{}"):
 
 def test_a_preview_shares_no_host_name_port_or_volume_with_the_original():
     fields = f"ports: ['81:81'], labels: [{ROUTE}], x-nomadpy-expose: b.example, volumes: ['v:/v']"
-    name, found = preview(fields, f"{{name: {'production' * 9}}}")
-    hosts = [host for _, ingress in routes(found) for host in ingress.host_names]
+    name, result = preview(fields, f"{{name: {'production' * 9}}}")
+    hosts = [host for _, ingress in routes(result) for host in ingress.host_names]
     assert hosts == [f"{name}.a.example", f"{name}.b.example"]
-    assert not any(block.proxy and block.proxy.publish for block in found.group().services)
-    (volume,) = found.group().volumes.values()
+    assert not any(block.proxy and block.proxy.publish for block in result.group().services)
+    (volume,) = result.group().volumes.values()
     assert volume.source.startswith(f"{name}-")
 
 
@@ -298,9 +304,9 @@ def test_a_preview_cannot_write_to_shared_storage_or_use_the_host_network(fields
 
 
 def test_a_stored_secret_replaces_the_environment_variable_that_compose_uses():
-    found = service("environment: [URL=local], x-nomadpy-secret-env: [URL]")
-    (task,) = found.group().tasks
+    result = service("environment: [URL=local], x-nomadpy-secret-env: [URL]")
+    (task,) = result.group().tasks
     assert task.env == {"URL": "${secret.supplied.URL}"}
-    assert [secret.path for secret in task.secrets] == [f"nomad/jobs/{found.job().id}"]
+    assert [secret.path for secret in task.secrets] == [f"nomad/jobs/{result.job().id}"]
     with pytest.raises(InvalidRequestError, match="name of an environment variable"):
         service("x-nomadpy-secret-env: ['a}b']")

@@ -23,7 +23,7 @@ from nomadpy.importers.registry import FORMATS
 from nomadpy.runtime.errors import InvalidRequestError
 from tests.support.import_samples import FOLDER, SAMPLES, imported, sample, text_of
 
-DATA = [one for one in SAMPLES if not one.startswith("aurora")]
+DATA = [sample for sample in SAMPLES if not sample.startswith("aurora")]
 ROUNDS = int(os.environ.get("NOMADPY_FUZZ_ROUNDS", "8"))
 ODD: list[Any] = [
     None,
@@ -84,19 +84,19 @@ def data_of(name: str) -> list[Any]:
 
 
 def as_text(documents: list[Any]) -> str:
-    return "\n---\n".join(json.dumps(one) for one in documents)
+    return "\n---\n".join(json.dumps(document) for document in documents)
 
 
 def test_each_format_has_five_samples() -> None:
-    assert all(sum(one.startswith(name) for one in SAMPLES) >= 5 for name in FORMATS)
+    assert all(sum(sample.startswith(name) for sample in SAMPLES) >= 5 for name in FORMATS)
 
 
 @pytest.mark.parametrize("name", SAMPLES)
 def test_the_report_names_what_a_sample_loses_and_no_secret_is_shown(name: str) -> None:
-    found = sample(name)
-    assert [one.rpartition(".")[2] for one in found.missing] == SAMPLES[name].missing.split()
-    assert "s3cret" not in repr(found)
-    assert all(format_text(one.text) == one.text for one in found.stack.jobs)
+    result = sample(name)
+    assert [path.rpartition(".")[2] for path in result.missing] == SAMPLES[name].missing.split()
+    assert "s3cret" not in repr(result)
+    assert all(format_text(job.text) == job.text for job in result.stack.jobs)
 
 
 @pytest.mark.parametrize("name", SAMPLES)
@@ -107,7 +107,7 @@ def test_a_sample_means_the_same_however_it_is_saved(name: str) -> None:
         quoted = json.loads(text, parse_int=str, parse_float=str)
         variants.append(json.dumps(quoted, indent="\t").encode("utf-16-be"))
     wanted = sample(name).stack
-    assert [sample(name, one).stack for one in variants] == [wanted] * len(variants)
+    assert [sample(name, variant).stack for variant in variants] == [wanted] * len(variants)
     if not text.isascii():
         with pytest.raises(InvalidRequestError, match=r"at line \d+.*save it as UTF-8"):
             sample(name, text.encode("cp1252"))
@@ -118,7 +118,7 @@ def test_a_sample_means_the_same_however_it_is_saved(name: str) -> None:
 def test_a_field_that_is_added_anywhere_is_used_reported_or_rejected(name: str) -> None:
     documents = data_of(name)
     before = sample(name, as_text(documents))
-    whole = [
+    reported = [
         row.path for row in before.report if row.kind != "differs" or "no size limit" in row.reason
     ]
     for holder, key in places(documents):
@@ -127,7 +127,7 @@ def test_a_field_that_is_added_anywhere_is_used_reported_or_rejected(name: str) 
             holder[key]["surprise"] = "MQ=="
             with contextlib.suppress(InvalidRequestError):
                 after = sample(name, as_text(documents))
-                assert after != before or is_reported(documents, holder[key], whole), key
+                assert after != before or is_reported(documents, holder[key], reported), key
             del holder[key]["surprise"]
 
 
@@ -138,7 +138,7 @@ def is_reported(documents: list[Any], part: Any, missing: list[str]) -> bool:
         if value is part or any(inner[at] is part for inner, at in places(value)):
             end = f"[{key}]" if isinstance(key, int) else key
             kind = value.get("kind") if isinstance(value, dict) else None
-            if any(one.endswith(end) or re.fullmatch(rf"{kind}/\S+", one) for one in missing):
+            if any(path.endswith(end) or re.fullmatch(rf"{kind}/\S+", path) for path in missing):
                 return True
     return False
 
@@ -151,21 +151,21 @@ def damaged(name: str, chance: random.Random) -> str:
         return as_text(documents)
     words = re.findall(r"'[^'\n]*'|\w+|\W", text_of(name))
     for _ in range(chance.randint(1, 2)):
-        at = chance.choice([at for at, one in enumerate(words) if len(one) > 1 or one in "$:/"])
+        at = chance.choice([at for at, word in enumerate(words) if len(word) > 1 or word in "$:/"])
         words[at] = chance.choice([chance.choice(words), repr(chance.choice(ODD))])
     return "".join(words)
 
 
 @pytest.mark.parametrize("name", SAMPLES)
 def test_corrupt_file_gives_jobs_or_an_error_with_a_position(name: str) -> None:
-    chance = random.Random(name)
+    rng = random.Random(name)
     messages = []
     for _ in range(ROUNDS):
         try:
-            sample(name, damaged(name, chance))
+            sample(name, damaged(name, rng))
         except InvalidRequestError as error:
             messages.append(error.message)
-    assert [one for one in messages if not re.match(r"file0|\w+\.inc", one)] == []
+    assert [message for message in messages if not re.match(r"file0|\w+\.inc", message)] == []
 
 
 @settings(max_examples=30, derandomize=True, deadline=None)
@@ -173,13 +173,16 @@ def test_corrupt_file_gives_jobs_or_an_error_with_a_position(name: str) -> None:
 def test_any_string_survives_import_and_export(text: str) -> None:
     escaped = text.replace("$", "$$")
     service = {"image": "i", "environment": {"A": "a", "B": escaped}, "configs": ["c"]}
-    found = imported(
+    result = imported(
         "compose", json.dumps({"services": {"a": service}, "configs": {"c": {"content": escaped}}})
     )
-    job = found.stack.jobs[0].job
-    for one in (found, *(imported(to, export(to, [job])[0]) for to in ("compose", "kubernetes"))):
-        assert one.env()["B"] == text
-        (template,) = one.group().tasks[0].templates
+    job = result.stack.jobs[0].job
+    for candidate in (
+        result,
+        *(imported(to, export(to, [job])[0]) for to in ("compose", "kubernetes")),
+    ):
+        assert candidate.env()["B"] == text
+        (template,) = candidate.group().tasks[0].templates
         assert template.embedded_tmpl == text
         assert template.left_delim not in text
 
@@ -191,8 +194,10 @@ def test_files_are_written_once_and_secrets_for_their_owner_only(
     assert main([*words, "-strict"]) == 1
     assert list(tmp_path.iterdir()) == []
     assert main(words) == 0
-    secret = [one for one in tmp_path.iterdir() if "s3cret" in one.read_text()]
-    assert [(one.name, one.stat().st_mode & 0o777) for one in secret] == [("dump.nv.json", 0o600)]
+    secret = [path for path in tmp_path.iterdir() if "s3cret" in path.read_text()]
+    assert [(path.name, path.stat().st_mode & 0o777) for path in secret] == [
+        ("dump.nv.json", 0o600)
+    ]
     assert main(["job", "run", "-output", str(tmp_path / "dump.nomad.hcl")]) == 0
     assert main(words) == 1
     assert "already exists" in capsys.readouterr().err

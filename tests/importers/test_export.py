@@ -26,7 +26,7 @@ def essence(found: Imported) -> list[str]:
     return sorted(
         f"{job.type} {group.count} {task.resources.cpu} {task.resources.memory_mb} {task.user} "
         f"{[task.config.get(key) for key in ('image', 'memory_hard_limit')]} "
-        f"{command_of(task.config)} {[one.destination for one in task.volume_mounts or ()]}"
+        f"{command_of(task.config)} {[mount.destination for mount in task.volume_mounts or ()]}"
         for job in jobs
         for group in job.task_groups
         for task in group.tasks
@@ -36,11 +36,11 @@ def essence(found: Imported) -> list[str]:
 
 @pytest.mark.parametrize("target", ["compose", "kubernetes"])
 @pytest.mark.parametrize(
-    "name", [one for one in SAMPLES if one.startswith(("compose", "kubernetes"))]
+    "name", [sample for sample in SAMPLES if sample.startswith(("compose", "kubernetes"))]
 )
 def test_sample_round_trips(name: str, target: str) -> None:
     before = sample(name)
-    text, _ = export(target, [one.job for one in before.stack.jobs])
+    text, _ = export(target, [job.job for job in before.stack.jobs])
     assert essence(imported(target, text)) == essence(before)
 
 
@@ -59,7 +59,7 @@ def test_report_lists_unexported_non_default_fields(target: str) -> None:
         "Tasks": [task, {"Name": "u", "Driver": "exec"}],
     }
     text, report = export(target, [{"ID": "j", "Priority": 80, "TaskGroups": [group]}])
-    paths = {one.path.removeprefix("TaskGroups[0].") for one in report}
+    paths = {row.path.removeprefix("TaskGroups[0].") for row in report}
     assert paths == {"Priority", "Tasks[0].Config.auth", "Tasks[0].Env.A", "Tasks[1]"}
     assert "s3cret" not in f"{text}{report}"
     assert "'1e3'" in text
@@ -82,31 +82,31 @@ def test_a_job_file_is_exported_without_a_cluster(capsys: pytest.CaptureFixture[
 
 def exported(target: str, found: Imported) -> tuple[list[Any], str]:
     """The documents and the report."""
-    text, report = export(target, [one.job for one in found.stack.jobs])
+    text, report = export(target, [job.job for job in found.stack.jobs])
     return list(yaml.safe_load_all(text)), str(report)
 
 
 def test_names_and_ports_that_tasks_call_are_kept_or_reported() -> None:
-    found = imported(
+    result = imported(
         "compose",
         "services: {api: {image: i, ports: ['8080:80'], container_name: my_api}, front: {image: i}}",
     )
-    objects, report = exported("kubernetes", found)
-    assert next(one["spec"] for one in objects if one["metadata"]["name"] == "api") == {
+    objects, report = exported("kubernetes", result)
+    assert next(obj["spec"] for obj in objects if obj["metadata"]["name"] == "api") == {
         "selector": {"app.kubernetes.io/name": "s-api"},
         "ports": [{"name": "p80", "port": 80, "targetPort": 80}],
     }
     assert "cannot reach my_api:80, tasks.api:80" in report
-    (project,), report = exported("compose", found)
+    (project,), report = exported("compose", result)
     assert "my_api" in project["services"]["api"]["networks"]["default"]["aliases"]
     assert "cannot reach" not in report
-    assert "cannot reach api:80" in str(export("compose", [found.stack.jobs[1].job])[1])
+    assert "cannot reach api:80" in str(export("compose", [result.stack.jobs[1].job])[1])
 
 
 def test_a_mapped_port_is_lost_in_compose_only() -> None:
-    found = sample("kubernetes/web.yaml")
-    assert "site:80" in exported("compose", found)[1]
-    assert "cannot reach" not in exported("kubernetes", found)[1]
+    result = sample("kubernetes/web.yaml")
+    assert "site:80" in exported("compose", result)[1]
+    assert "cannot reach" not in exported("kubernetes", result)[1]
 
 
 @pytest.mark.parametrize(("command", "words"), [("run it", ["run", "it"]), ("", None)])
@@ -122,9 +122,9 @@ def test_empty_entrypoint_is_not_exported_as_a_pod_command(
 
 def test_two_volumes_are_not_exported_as_one() -> None:
     text = "services: {a: {image: i, volumes: [a_b:/x, a-b:/y]}}\nvolumes: {a_b: {external: true}, a-b: {external: true}}"
-    found = imported("compose", text)
+    result = imported("compose", text)
     with pytest.raises(InvalidRequestError, match='both become the volume "a-b"'):
-        exported("kubernetes", found)
+        exported("kubernetes", result)
 
 
 @pytest.mark.parametrize("ordered", [False, True])
@@ -135,4 +135,4 @@ def test_prestart_tasks_that_ran_side_by_side_are_reported(ordered: bool) -> Non
     tasks = [{**early, "Name": "a"}, {**early, "Name": "b", "Meta": meta}, {**task, "Name": "c"}]
     group = {"Name": "g", "Networks": [{"Mode": "bridge"}], "Tasks": tasks}
     _, report = export("kubernetes", [{"ID": "j", "TaskGroups": [group]}])
-    assert [one.path for one in report] == ([] if ordered else ["TaskGroups[0].Tasks[1].Lifecycle"])
+    assert [row.path for row in report] == ([] if ordered else ["TaskGroups[0].Tasks[1].Lifecycle"])

@@ -11,26 +11,26 @@ from tests.support.import_samples import Imported, imported
 
 
 def marathon(*host_ports: int) -> Imported:
-    mappings = [{"containerPort": 80, "hostPort": one} for one in host_ports]
+    mappings = [{"containerPort": 80, "hostPort": port} for port in host_ports]
     container = {"docker": {"image": "web"}, "portMappings": mappings}
     app = {"id": "web", "networks": [{"mode": "container/bridge"}], "container": container}
     return imported("marathon", json.dumps(app))
 
 
 def compose(*host_ports: int) -> Imported:
-    ports = [{"target": 80, "published": one, "mode": "host"} for one in host_ports]
+    ports = [{"target": 80, "published": port, "mode": "host"} for port in host_ports]
     return imported("compose", json.dumps({"services": {"web": {"image": "web", "ports": ports}}}))
 
 
 def kubernetes(*host_ports: int) -> Imported:
-    ports = [{"containerPort": 80, "hostPort": one} for one in host_ports]
+    ports = [{"containerPort": 80, "hostPort": port} for port in host_ports]
     spec = {"containers": [{"name": "web", "image": "web", "ports": ports}]}
     pod = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "web"}, "spec": spec}
     return imported("kubernetes", json.dumps(pod))
 
 
 def ecs(*host_ports: int) -> Imported:
-    mappings = [{"containerPort": 80, "hostPort": one} for one in host_ports]
+    mappings = [{"containerPort": 80, "hostPort": port} for port in host_ports]
     container = {"name": "web", "image": "web", "memory": 64, "portMappings": mappings}
     return imported("ecs", json.dumps({"family": "web", "containerDefinitions": [container]}))
 
@@ -52,7 +52,7 @@ def ecs(*host_ports: int) -> Imported:
 def test_host_port_is_kept_or_reported(
     read: Callable[..., Imported], host_ports: tuple[int, ...], kept: int, remarks: list[str]
 ) -> None:
-    found = read(*host_ports)
-    ports = found.group().networks[0].reserved_ports or []
-    assert [(one.value, one.to) for one in ports] == [(kept, 80)]
-    assert [one.reason for one in found.report if "replaces" in one.reason] == remarks
+    result = read(*host_ports)
+    ports = result.group().networks[0].reserved_ports or []
+    assert [(port.value, port.to) for port in ports] == [(kept, 80)]
+    assert [row.reason for row in result.report if "replaces" in row.reason] == remarks

@@ -16,23 +16,23 @@ def marathon(**app):
 
 def test_a_container_gets_marathons_variables_and_its_sandbox():
     note = {"containerPath": "/note", "hostPath": "conf/b", "mode": "RO"}
-    found = marathon(
+    result = marathon(
         labels={"my-tier": "front"},
         container={**DOCKER, "volumes": [note]},
         fetch=[{"uri": URL, "destPath": "conf/b"}],
     )
-    env, (task,) = found.env(), found.group().tasks
+    env, (task,) = result.env(), result.group().tasks
     names = ("RESOURCE_MEM", "LABEL_MY_TIER", "DOCKER_IMAGE")
     assert [env[f"MARATHON_APP_{name}"] for name in names] == ["32.0", "front", "i"]
     assert task.config["volumes"] == [f"local:{env['MESOS_SANDBOX']}", "local/conf/b:/note:ro"]
     (artifact,) = task.artifacts
     assert (artifact.relative_dest, artifact.getter_options) == ("local/conf", {"filename": "b"})
-    assert found.report == []
+    assert result.report == []
 
 
 def test_the_mesos_containerizer_starts_in_the_sandbox():
-    found = marathon(container={**DOCKER, "type": "MESOS"})
-    assert found.group().tasks[0].config["work_dir"] == "/mnt/mesos/sandbox"
+    result = marathon(container={**DOCKER, "type": "MESOS"})
+    assert result.group().tasks[0].config["work_dir"] == "/mnt/mesos/sandbox"
 
 
 @pytest.mark.parametrize(
@@ -64,11 +64,11 @@ def test_an_ecs_task_ends_with_its_application_and_not_with_its_log_router():
     router = {"name": "router", "image": "i", "firelensConfiguration": {"type": "fluentbit"}}
     task = {"family": "f", "containerDefinitions": [router, {"name": "app", "image": "i"}]}
     tasks = imported("ecs", json.dumps(task)).group().tasks
-    assert [one.name for one in tasks if one.leader] == ["app"]
+    assert [task.name for task in tasks if task.leader] == ["app"]
 
 
 def test_aurora_tasks_are_concatenated_by_functions_with_any_arguments():
-    found = imported(
+    result = imported(
         "aurora",
         """
 def step(name, ram):
@@ -79,8 +79,8 @@ volume = Volume(container_path='/c', host_path='/h', mode=Mode('RO'))
 jobs = [make(step('a', 64*MB), step('b', 32*MB), instances=2, container=Mesos(image='{{docker.image[i][1]}}', volumes=[volume]))]
 """,
     )
-    first, second = found.group().tasks
-    assert (found.group().count, first.lifecycle.hook, second.lifecycle) == (2, "prestart", None)
+    first, second = result.group().tasks
+    assert (result.group().count, first.lifecycle.hook, second.lifecycle) == (2, "prestart", None)
     assert (second.resources.memory_mb, second.config["volumes"]) == (64, ["/h:/c:ro"])
     assert first.config["image"] == "i:1"
     assert first.config["args"] == ["[ -f .thermos_profile ] && . ./.thermos_profile; a"]

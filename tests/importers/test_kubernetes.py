@@ -33,28 +33,28 @@ def group_of(found, name):
 
 
 def reasons(found):
-    return " | ".join(one.reason for one in found.report)
+    return " | ".join(row.reason for row in found.report)
 
 
 def test_probes_expand_literal_variables_and_read_zero_as_the_default():
     probe = {"exec": {"command": ["psql", "$(USER)"]}, "periodSeconds": 0, "failureThreshold": 0}
-    found = k8s(pod("db", env=[{"name": "USER", "value": "app"}], livenessProbe=probe))
-    (check,) = found.group().services[0].checks
+    result = k8s(pod("db", env=[{"name": "USER", "value": "app"}], livenessProbe=probe))
+    (check,) = result.group().services[0].checks
     assert (check.args, check.interval, check.check_restart.limit) == (["app"], 10 * 10**9, 3)
 
 
 def test_a_second_load_balancer_on_a_port_gets_another_one():
     services = [service(name, type="LoadBalancer") for name in ("shop", "admin")]
-    found = k8s(*services, pod("admin"), pod("shop"))
-    assert [group_of(found, n).services[0].proxy.port for n in ("shop", "admin")] == [80, 8080]
-    assert "port 8080, because 80 is taken" in reasons(found)
+    result = k8s(*services, pod("admin"), pod("shop"))
+    assert [group_of(result, n).services[0].proxy.port for n in ("shop", "admin")] == [80, 8080]
+    assert "port 8080, because 80 is taken" in reasons(result)
 
 
 def test_pods_get_service_variables_unless_they_opt_out():
     client = pod("client", args=["$(MY_DB_SERVICE_HOST):$(MY_DB_SERVICE_PORT)"])
-    found = k8s(service("my-db"), pod("my-db", {"enableServiceLinks": False}), client)
-    assert group_of(found, "client").tasks[0].config["args"] == ["my-db:80"]
-    assert not group_of(found, "my-db").tasks[0].env
+    result = k8s(service("my-db"), pod("my-db", {"enableServiceLinks": False}), client)
+    assert group_of(result, "client").tasks[0].config["args"] == ["my-db:80"]
+    assert not group_of(result, "my-db").tasks[0].env
 
 
 def test_a_projected_volume_replaces_its_directory():
@@ -69,12 +69,12 @@ def test_a_projected_volume_replaces_its_directory():
     app = pod("app", volumes, volumeMounts=mounts, resources={"limits": {"cpu": "1500m"}})
     (task,) = k8s(obj("ConfigMap", "m", data={"own.conf": "x"}), app).group().tasks
     (bind,) = task.config["volumes"]
-    folder = bind.removesuffix(":/etc/conf.d:ro")
-    assert {one.dest_path: one.embedded_tmpl for one in task.templates} == {
-        f"{folder}/own.conf": "x",
-        f"{folder}/labels": r'{{ "app=\"app\"" }}',
-        f"{folder}/cpu": '{{ "2" }}',
-        f"{folder}/uid": '{{ "" }}{{ env "NOMAD_ALLOC_ID" }}{{ "" }}',
+    directory = bind.removesuffix(":/etc/conf.d:ro")
+    assert {template.dest_path: template.embedded_tmpl for template in task.templates} == {
+        f"{directory}/own.conf": "x",
+        f"{directory}/labels": r'{{ "app=\"app\"" }}',
+        f"{directory}/cpu": '{{ "2" }}',
+        f"{directory}/uid": '{{ "" }}{{ env "NOMAD_ALLOC_ID" }}{{ "" }}',
     }
     with pytest.raises(InvalidRequestError, match="outside the volume"):
         k8s(obj("ConfigMap", "m", data={"../x": "x"}), app)
@@ -88,15 +88,15 @@ def ingress(annotations=None, **path):
 
 
 def routes(found):
-    return [one.ingress for one in found.group().services if one.ingress]
+    return [service.ingress for service in found.group().services if service.ingress]
 
 
 def test_an_ingress_becomes_a_route():
     limit = {"nginx.ingress.kubernetes.io/proxy-body-size": "8m", "cert-manager.io/issuer": "x"}
-    found = k8s(ingress(limit), service("web"), pod("web"))
-    (route,) = routes(found)
+    result = k8s(ingress(limit), service("web"), pod("web"))
+    (route,) = routes(result)
     assert (route.prefixes, route.max_body_mb, route.redirect) == (["a.example.org/api/"], 8, False)
-    assert found.missing == []
+    assert result.missing == []
 
 
 @pytest.mark.parametrize(
@@ -109,9 +109,9 @@ def test_an_ingress_becomes_a_route():
     ],
 )
 def test_an_ingress_that_would_expose_more_creates_no_route(document, reason):
-    found = k8s(document, service("web"), pod("web"))
-    assert routes(found) == []
-    assert reason in reasons(found)
+    result = k8s(document, service("web"), pod("web"))
+    assert routes(result) == []
+    assert reason in reasons(result)
 
 
 def test_network_policies_are_combined_for_addresses_and_service_names():
@@ -124,18 +124,18 @@ def test_network_policies_are_combined_for_addresses_and_service_names():
     elsewhere = {"matchLabels": {"kubernetes.io/metadata.name": "ops"}}
     peers = [{"podSelector": app("web")}, {"namespaceSelector": elsewhere, "podSelector": app("m")}]
     block = {"ipBlock": {"cidr": "10.0.0.0/8", "except": ["10.128.0.0/9"]}}
-    found = k8s(
+    result = k8s(
         policy("deny"),
         policy("db", podSelector=app("db"), ingress=[{"from": peers}], egress=[{"to": [block]}]),
         service("db"),
         *(pod(name) for name in ("db", "web", "m")),
         pod("m", namespace="ops"),
     )
-    by_name = {(job.namespace, job.id): found.job(at) for at, job in enumerate(found.stack.jobs)}
+    by_name = {(job.namespace, job.id): result.job(at) for at, job in enumerate(result.stack.jobs)}
     rules = by_name["default", "db"].network_policy
     assert (rules.isolate, rules.allow_from) == (True, ["default/web", "ops/m"])
     assert rules.egress.allow == ["10.0.0.0/9"]
-    assert group_of(found, "db").services[0].proxy.allow == ["default/db", "default/web", "ops/m"]
+    assert group_of(result, "db").services[0].proxy.allow == ["default/db", "default/web", "ops/m"]
     assert by_name["default", "web"].network_policy.isolate
     assert by_name["ops", "m"].network_policy is None
 
@@ -148,7 +148,7 @@ def test_claims_become_csi_volumes_if_the_files_name_a_driver():
     names = ("new", "old", "plain")
     volumes = [{"name": n, "persistentVolumeClaim": {"claimName": n}} for n in names]
     parameters = {"type": "${gp3}", "csi.storage.k8s.io/fstype": "xfs"}
-    found = k8s(
+    result = k8s(
         obj("StorageClass", "fast", provisioner="ebs.csi.aws.com", parameters=parameters),
         obj("PersistentVolume", "pv", spec={"csi": {"driver": "nfs", "volumeHandle": "h"}}),
         claim("new", storageClassName="fast"),
@@ -160,13 +160,15 @@ def test_claims_become_csi_volumes_if_the_files_name_a_driver():
             volumeMounts=[{"name": n, "mountPath": f"/{n}"} for n in names],
         ),
     )
-    assert {name: (one.type, one.access_mode) for name, one in found.group().volumes.items()} == {
+    assert {
+        name: (volume.type, volume.access_mode) for name, volume in result.group().volumes.items()
+    } == {
         "new": ("csi", "single-node-writer"),
         "old": ("csi", "multi-node-multi-writer"),
         "plain": ("host", ""),
     }
-    assert [set(one.names) for one in found.stack.volumes] == [{"plain"}]
-    new, old = (read_spec(one.specification(), name="f") for one in found.stack.csi_volumes)
+    assert [set(volume.names) for volume in result.stack.volumes] == [{"plain"}]
+    new, old = (read_spec(volume.specification(), name="f") for volume in result.stack.csi_volumes)
     assert (new["Parameters"], new["RequestedCapacityMin"]) == ({"type": "${gp3}"}, 2**30)
     assert (new["MountOptions"]["FSType"], old["ExternalID"]) == ("xfs", "h")
 
@@ -178,21 +180,21 @@ def test_tabs_at_the_end_of_a_line_are_ignored():
 
 def test_a_built_in_volume_type_becomes_a_volume_of_its_csi_driver():
     disk = {"name": "v", "awsElasticBlockStore": {"volumeID": "aws://eu-west-1a/vol-1"}}
-    found = k8s(pod("db", {"volumes": [disk]}, volumeMounts=[{"name": "v", "mountPath": "/v"}]))
-    (needed,) = found.stack.csi_volumes
+    result = k8s(pod("db", {"volumes": [disk]}, volumeMounts=[{"name": "v", "mountPath": "/v"}]))
+    (needed,) = result.stack.csi_volumes
     assert (needed.volume.plugin, needed.request()["ExternalID"]) == ("ebs.csi.aws.com", "vol-1")
-    assert found.group().volumes[needed.id].type == "csi"
+    assert result.group().volumes[needed.id].type == "csi"
 
 
 def test_a_claim_that_also_allows_readers_stays_writable():
     spec = {"storageClassName": "s", "accessModes": ["ReadWriteOnce", "ReadOnlyMany"]}
     volumes = [{"name": "v", "persistentVolumeClaim": {"claimName": "v"}}]
-    found = k8s(
+    result = k8s(
         obj("StorageClass", "s", provisioner="ebs.csi.aws.com"),
         obj("PersistentVolumeClaim", "v", spec=spec),
         pod("db", {"volumes": volumes}, volumeMounts=[{"name": "v", "mountPath": "/v"}]),
     )
-    volume = found.group().volumes["v"]
+    volume = result.group().volumes["v"]
     assert (volume.access_mode, volume.read_only) == ("single-node-writer", False)
 
 
@@ -204,5 +206,5 @@ def test_an_ingress_class_is_reported(annotations, spec):
     path = {"path": "/", "backend": {"service": {"name": "web", "port": {"number": 80}}}}
     rules = [{"host": "a.example", "http": {"paths": [path]}}]
     ingress = obj("Ingress", "i", {"annotations": annotations}, spec={"rules": rules, **spec})
-    found = k8s(ingress, service("web"), pod("web"))
-    assert ("no ingress classes" in reasons(found), found.missing) == (True, [])
+    result = k8s(ingress, service("web"), pod("web"))
+    assert ("no ingress classes" in reasons(result), result.missing) == (True, [])

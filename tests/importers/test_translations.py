@@ -18,8 +18,8 @@ def changed(name: str, old: str, new: str) -> Imported:
 
 
 def test_a_deployment_keeps_its_probes_resources_and_autoscaler() -> None:
-    found = sample("kubernetes/web.yaml")
-    group, periodic = found.group(), found.job(1).periodic
+    result = sample("kubernetes/web.yaml")
+    group, periodic = result.group(), result.job(1).periodic
     ready, alive = group.services[0].checks
     assert (ready.check_restart, ready.header, alive.check_restart.limit) == (
         None,
@@ -42,22 +42,25 @@ def test_a_deployment_keeps_its_probes_resources_and_autoscaler() -> None:
 
 
 def test_each_member_of_a_stateful_set_has_its_volume() -> None:
-    found = sample("kubernetes/stateful.yaml")
-    assert [one.names for one in found.stack.volumes] == [{"data-store[0]"}, {"data-store[1]"}]
-    assert found.group().availability.min_up == "1"
+    result = sample("kubernetes/stateful.yaml")
+    assert [volume.names for volume in result.stack.volumes] == [
+        {"data-store[0]"},
+        {"data-store[1]"},
+    ]
+    assert result.group().availability.min_up == "1"
 
 
 def test_short_name_resolves_only_in_the_same_namespace() -> None:
-    found = changed("kubernetes/web.yaml", "{name: visit}", "{name: visit, namespace: other}")
-    hosts = [one.partition(":")[0] for one in found.group(1).tasks[0].config["extra_hosts"]]
+    result = changed("kubernetes/web.yaml", "{name: visit}", "{name: visit, namespace: other}")
+    hosts = [host.partition(":")[0] for host in result.group(1).tasks[0].config["extra_hosts"]]
     assert ("site" in hosts, "site.default" in hosts) == (False, True)
-    assert found.group(1).services[0].upstreams[0].destination_namespace == "default"
+    assert result.group(1).services[0].upstreams[0].destination_namespace == "default"
 
 
 def test_marathon_keeps_its_capacity_dependencies_and_whole_matches() -> None:
     update = changed("marathon/docker.json", '"mem"', '"instances": 10, "mem"').group().update
     assert (update.max_parallel, update.canary) == (5, 2)
-    assert [one.job for one in sample("marathon/group.json").group(1).depends_on] == [
+    assert [dependency.job for dependency in sample("marathon/group.json").group(1).depends_on] == [
         "market-back-prices"
     ]
     assert '"^(?:client-[0-9])$"' in sample("marathon/command.json").stack.jobs[0].text
@@ -81,18 +84,20 @@ def test_a_job_with_two_scheduled_parents_runs_with_the_slower_one(
         {"name": "c", "command": "x", "parents": ["a", "b"]},
     ]
     job = imported("chronos", json.dumps(jobs)).job(-1)
-    assert [one.name for one in job.task_groups] == list(groups)
-    assert [one.job for one in job.task_groups[-1].depends_on] == waits
+    assert [group.name for group in job.task_groups] == list(groups)
+    assert [dependency.job for dependency in job.task_groups[-1].depends_on] == waits
 
 
 def test_containers_of_an_ecs_task_share_its_resources_and_keep_their_order() -> None:
     tasks = sample("ecs/ordered.json").group().tasks
-    assert [(one.name, one.lifecycle and one.lifecycle.sidecar, one.leader) for one in tasks] == [
+    assert [
+        (task.name, task.lifecycle and task.lifecycle.sidecar, task.leader) for task in tasks
+    ] == [
         ("fill", False, False),
         ("server", True, False),
         ("client", None, True),
     ]
-    assert {(one.resources.memory_mb, one.config["memory_hard_limit"]) for one in tasks} == {
+    assert {(task.resources.memory_mb, task.config["memory_hard_limit"]) for task in tasks} == {
         (32, 96)
     }
     resources = sample("ecs/fargate.json").group().tasks[0].resources
@@ -137,9 +142,9 @@ def test_error_names_the_problem(name: str, old: str, new: str, message: str) ->
 
 
 def test_an_app_waits_for_a_dependency_that_is_not_in_the_files() -> None:
-    found = changed("marathon/group.json", "../back", "missing")
-    assert [one.job for one in found.group(1).depends_on] == ["market-missing"]
-    assert "is not in the imported files" in found.report[-1].reason
+    result = changed("marathon/group.json", "../back", "missing")
+    assert [dependency.job for dependency in result.group(1).depends_on] == ["market-missing"]
+    assert "is not in the imported files" in result.report[-1].reason
 
 
 def test_a_job_whose_schedule_is_switched_off_keeps_its_count() -> None:
@@ -156,7 +161,7 @@ def test_a_name_gives_one_job_however_its_accents_are_encoded(word: str) -> None
 
 
 def ecs_task(*containers: dict[str, object], **more: object) -> str:
-    specs = [{"image": "i", "memory": 64, **one} for one in containers]
+    specs = [{"image": "i", "memory": 64, **container} for container in containers]
     return json.dumps({"family": "w", "containerDefinitions": specs, **more})
 
 
@@ -189,7 +194,7 @@ def test_another_revision_of_a_task_definition_is_reported(held: dict[str, objec
 def test_an_ecs_container_that_waits_longer_here_is_reported() -> None:
     needs = [{"containerName": "wait", "condition": "SUCCESS"}]
     text = ecs_task({"name": "db"}, {"name": "wait"}, {"name": "app", "dependsOn": needs})
-    late = [one.path for one in imported("ecs", text).report if "exit of wait" in one.reason]
+    late = [row.path for row in imported("ecs", text).report if "exit of wait" in row.reason]
     assert late == ["containerDefinitions[0]"]
 
 
@@ -240,9 +245,9 @@ def test_colliding_names_are_rejected(format_: str, text: str, message: str) -> 
 )
 def test_only_groups_that_need_new_agents_stay_off_earlier_ones(name: str, needs: bool) -> None:
     rules = tuple(
-        one
-        for one in sample(name).group(-1).constraints or ()
-        if FEATURES_ATTRIBUTE in one.l_target
+        constraint
+        for constraint in sample(name).group(-1).constraints or ()
+        if FEATURES_ATTRIBUTE in constraint.l_target
     )
     assert bool(failed_constraint(rules, Node())) == needs
     assert not failed_constraint(rules, Node(attributes={FEATURES_ATTRIBUTE: FEATURES}))
@@ -254,11 +259,11 @@ def test_a_port_without_a_name_does_not_replace_a_named_one() -> None:
 
 
 def test_a_constraint_on_the_region_is_reported_and_excludes_no_node() -> None:
-    found = imported(
+    result = imported(
         "marathon", '{"id": "a", "cmd": "x", "constraints": [["@region", "IS", "eu"]]}'
     )
-    assert found.missing == ["constraints[0]"]
-    assert "region" not in found.stack.jobs[0].text
+    assert result.missing == ["constraints[0]"]
+    assert "region" not in result.stack.jobs[0].text
 
 
 @pytest.mark.parametrize(("start_s", "grace_s"), [(0, 20), (90, 90)])
@@ -267,11 +272,11 @@ def test_a_health_check_of_docker_counts_no_failure_in_its_first_interval(
 ) -> None:
     compose = f"{{test: x, interval: 20s, retries: 1, start_period: {start_s}s}}"
     ecs = {"command": ["CMD", "x"], "interval": 20, "retries": 1, "startPeriod": start_s}
-    for found in (
+    for result in (
         imported("compose", f"services: {{a: {{image: i, healthcheck: {compose}}}}}"),
         imported("ecs", ecs_task({"name": "a", "healthCheck": ecs})),
     ):
-        assert found.group().services[0].checks[0].check_restart.grace == grace_s * 10**9
+        assert result.group().services[0].checks[0].check_restart.grace == grace_s * 10**9
 
 
 def test_a_balanced_port_of_ecs_keeps_its_protocols() -> None:
@@ -282,8 +287,11 @@ def test_a_balanced_port_of_ecs_keeps_its_protocols() -> None:
     ]
     balancers = [{"containerPort": 53}, {"containerPort": 8125}]
     service = json.dumps({"serviceName": "w", "taskDefinition": "w", "loadBalancers": balancers})
-    found = imported("ecs", ecs_task({"name": "a", "portMappings": mappings}), service)
-    assert [(one.name, one.proxy.port, one.proxy.protocol) for one in found.group().services] == [
+    result = imported("ecs", ecs_task({"name": "a", "portMappings": mappings}), service)
+    assert [
+        (service.name, service.proxy.port, service.proxy.protocol)
+        for service in result.group().services
+    ] == [
         ("w", 53, ""),
         ("w-53-udp", 53, "udp"),
         ("w-8125", 8125, "udp"),
@@ -298,6 +306,6 @@ def test_second_ecs_port_mapping_never_silently_drops_a_host_port(
         {"containerPort": 53, "hostPort": 53},
         {"containerPort": 53, "hostPort": second, "protocol": "udp"},
     ]
-    found = imported("ecs", ecs_task({"name": "a", "portMappings": mappings}))
-    assert found.group().networks[0].reserved_ports[0].value == static
-    assert ("replaces port 53" in str(found.report)) is reported
+    result = imported("ecs", ecs_task({"name": "a", "portMappings": mappings}))
+    assert result.group().networks[0].reserved_ports[0].value == static
+    assert ("replaces port 53" in str(result.report)) is reported

@@ -60,12 +60,12 @@ class Certificates:
         self, role: str, *, ca: str = "ours", region: str = "global", days: float = 1
     ) -> tuple[Path, Path, Path]:
         """Return the paths of the trusted CA (ours), the certificate and the key."""
-        made = self.folder / f"{ca}-{role}-{region}-{days}"
-        made.mkdir(exist_ok=True)
-        stem = made / f"{region}-{role}-nomad"
+        directory = self.folder / f"{ca}-{role}-{region}-{days}"
+        directory.mkdir(exist_ok=True)
+        stem = directory / f"{region}-{role}-nomad"
         if not stem.with_suffix(".pem").exists():
-            write_certificate(made, *self.cas[ca], role, region, days=days, now_ns=NOW)
-        key = made / f"{region}-{role}-nomad-key.pem"
+            write_certificate(directory, *self.cas[ca], role, region, days=days, now_ns=NOW)
+        key = directory / f"{region}-{role}-nomad-key.pem"
         return self.cas["ours"][0], stem.with_suffix(".pem"), key
 
     def material(self, role: str, *, region: str = "global") -> TLSMaterial:
@@ -214,13 +214,13 @@ async def test_unauthenticated_peer_is_rejected_and_logged_once_before_parsing(
     caplog.set_level(logging.DEBUG)
     async with target(certificates) as server, asyncio.timeout(10):
         caplog.clear()
-        answer = await ATTACKS[name](certificates, server.port)
+        response = await ATTACKS[name](certificates, server.port)
         await _until(lambda: server.network.refused == 1)
         await asyncio.sleep(0.05)
         lines = [record for record in caplog.records if record.levelno > logging.DEBUG]
         assert server.reached == []
         assert server.listener.connections == []
-        assert len(answer) < 50, "at most a TLS alert"
+        assert len(response) < 50, "at most a TLS alert"
     assert [record.getMessage() for record in lines] == ["connection refused"]
     assert lines[0].fields["address"].startswith("127.0.0.1:")  # type: ignore[attr-defined]
     assert lines[0].fields["reason"]  # type: ignore[attr-defined]
@@ -410,10 +410,10 @@ async def test_half_open_handshakes_of_one_host_do_not_lock_out_the_others(
         idle = [await asyncio.open_connection("127.0.0.1", server.port) for _ in range(200)]
         await _until(lambda: server.network.refused >= 72)
         network = TLSNetwork(certificates.material("client"))
-        stranger = _bound_to("127.0.0.9", server.port)
+        other_host = _bound_to("127.0.0.9", server.port)
         with pytest.raises(BlockingIOError):
-            stranger.recv(1)
-        stranger.close()
+            other_host.recv(1)
+        other_host.close()
         for _reader, writer in idle:
             writer.transport.abort()
         await _until(lambda: not network._handshakes and not server.network._handshakes)

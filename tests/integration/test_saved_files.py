@@ -72,7 +72,7 @@ def test_variables_and_schedules_accept_a_bom_and_any_line_endings(end: str) -> 
 def test_a_trace_from_a_spreadsheet_is_read_like_a_clean_one(text: str, save: Save) -> None:
     clean = shapes(f"openb:{save('clean.csv', HEADER + '64000,512,2,P100')}", None)
     assert shapes(f"openb:{save('nodes.csv', text)}", None) == clean
-    assert [(one.gpus, one.gpu_model) for one in clean] == [(2, "P100")]
+    assert [(row.gpus, row.gpu_model) for row in clean] == [(2, "P100")]
 
 
 @pytest.mark.parametrize(

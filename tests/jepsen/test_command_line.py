@@ -53,17 +53,17 @@ def test_invalid_option_prints_an_error_and_no_verdict(
 
 
 def test_mutation_defaults_to_the_run_that_detects_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    ran: list[tuple[str, str]] = []
+    runs: list[tuple[str, str]] = []
 
     def one(_: object, workload: str, nemesis: str) -> cli.Done:
-        ran.append((workload, nemesis))
+        runs.append((workload, nemesis))
         return cli.Done(1)
 
     monkeypatch.setattr(cli, "run_one", one)
     for mutation in ("double-lock", "skip-fsync"):
         assert main(["--mutation", mutation]) == 1
     assert main(["--nemesis", "power", "--mutation", "skip-fsync"]) == 1
-    assert ran == [("lock", "none"), ("register", "power-all"), ("register", "power")]
+    assert runs == [("lock", "none"), ("register", "power-all"), ("register", "power")]
 
 
 def test_an_address_without_a_node_fails_immediately(
@@ -100,11 +100,11 @@ def test_interrupted_run_explains_how_to_analyze_its_history(
     assert "--time-limit 5 is too short for all requested faults" in out
 
 
-def _written_run(folder: Path) -> None:
-    folder.mkdir(parents=True)
+def _written_run(directory: Path) -> None:
+    directory.mkdir(parents=True)
     run = Run(options=Options(), nodes=["n1"], began_ns=1_700_000_000_000_000_000, version="1")
-    (folder / "run.json").write_bytes(msgspec.json.encode(run))
-    recorder = Recorder(folder / "history.jsonl")
+    (directory / "run.json").write_bytes(msgspec.json.encode(run))
+    recorder = Recorder(directory / "history.jsonl")
     for op in history(write(1, 0, 1, 0, 10, "a", phase="liveness"), read(2, 2, 3, 10, "a")).ops:
         recorder.write(op)
     recorder.close()
@@ -113,9 +113,9 @@ def _written_run(folder: Path) -> None:
 def test_analyzing_a_run_writes_into_its_directory_alone(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    folder = tmp_path / "store" / "register" / "one"
-    _written_run(folder)
-    assert main(["analyze", str(folder)]) == 0
+    directory = tmp_path / "store" / "register" / "one"
+    _written_run(directory)
+    assert main(["analyze", str(directory)]) == 0
     verdict, promises = capsys.readouterr().out.splitlines()[-2:]
     assert verdict == "register, no faults: valid"
     assert "checks passed. Failed requests: none." in promises
@@ -127,10 +127,12 @@ def test_analyzing_a_run_writes_into_its_directory_alone(
 def test_directory_without_a_run_is_rejected(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    for folder in (tmp_path, tmp_path / "nothing"):
-        assert main(["analyze", str(folder)]) == FAILED
-        told = f"{folder} is not a run directory: run.json is missing; runs are stored in store/"
-        assert capsys.readouterr().err.startswith(told)
+    for directory in (tmp_path, tmp_path / "nothing"):
+        assert main(["analyze", str(directory)]) == FAILED
+        message = (
+            f"{directory} is not a run directory: run.json is missing; runs are stored in store/"
+        )
+        assert capsys.readouterr().err.startswith(message)
     (tmp_path / "run.json").write_text("{}")
     (tmp_path / "history.jsonl").write_text("")
     assert main(["analyze", str(tmp_path)]) == FAILED
@@ -149,10 +151,10 @@ def test_an_interrupted_suite_ends_with_its_table(
     runs = iter([cli.Done(0), KeyboardInterrupt()])
 
     def one(*_: object) -> cli.Done:
-        found = next(runs)
-        if isinstance(found, KeyboardInterrupt):
-            raise found
-        return found
+        result = next(runs)
+        if isinstance(result, KeyboardInterrupt):
+            raise result
+        return result
 
     monkeypatch.setattr(cli, "run_one", one)
     assert main(["test-all", "--suite", "smoke"]) == FAILED

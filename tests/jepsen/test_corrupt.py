@@ -51,22 +51,22 @@ def test_corrupt_log_is_fully_read_or_rejected_with_instructions(
         journal.append(b"x" * (index * 37 % 300), index, 1)
         journal.sync()
     journal.close()
-    whole = list(journal.entries)
+    original = list(journal.entries)
     source = SeededEntropy(f"{damage}/{seed}")
     file = source.choice(sorted(directory.glob("segment-*.log")))
     words = DAMAGES[damage](file, source)
-    refusal = ""
+    rejection = ""
     try:
         again = Journal(RealFiles(), str(directory))
     except CorruptionError as error:
-        refusal = error.message
+        rejection = error.message
     else:
         # The bit is in a header field that nothing relies on.
-        assert again.entries == whole, words
+        assert again.entries == original, words
         again.close()
-    if refusal:
-        assert str(directory) in refusal
-        assert any(advice in refusal for advice in RECOVERY_ADVICE)
+    if rejection:
+        assert str(directory) in rejection
+        assert any(advice in rejection for advice in RECOVERY_ADVICE)
 
 
 def test_faults_that_kill_processes_are_serialized() -> None:

@@ -30,13 +30,13 @@ LIMIT_S = 60.0
 
 @pytest.fixture
 def folder() -> Iterator[Path]:
-    made = Path(tempfile.mkdtemp(prefix="nomadpy-disks-"))
-    notes = UndoList(made / "undo")
+    path = Path(tempfile.mkdtemp(prefix="nomadpy-disks-"))
+    notes = UndoList(path / "undo")
     try:
-        yield made
+        yield path
     finally:
         notes.undo_all()
-        shutil.rmtree(made)
+        shutil.rmtree(path)
 
 
 def started(folder: Path, servers: int) -> OwnCluster:
@@ -54,8 +54,8 @@ def written(cluster: OwnCluster, name: str, value: str) -> bool:
 
 
 def value_of(cluster: OwnCluster, name: str) -> str | None:
-    found = Voters(cluster).ask("GET", f"/v1/var/{name}")
-    return None if found is None else str(found["Items"]["value"])
+    response = Voters(cluster).ask("GET", f"/v1/var/{name}")
+    return None if response is None else str(response["Items"]["value"])
 
 
 def mount_of(cluster: OwnCluster, name: str) -> Mount:
@@ -94,10 +94,10 @@ def test_disk_failure_stops_the_server_without_losing_acknowledged_writes(
         cluster.start_node(name)
         until(lambda: not host.alive, seconds=LIMIT_S, what="the server to refuse")
         assert host.process.returncode not in (0, None)
-        said = host.log_text()[len(text) :]
-        assert "cannot access a file or directory that the agent needs" in said
-        assert "Traceback" not in said
-        assert "Internal error" not in said
+        output = host.log_text()[len(text) :]
+        assert "cannot access a file or directory that the agent needs" in output
+        assert "Traceback" not in output
+        assert "Internal error" not in output
 
         mount_of(cluster, name).ask("clear")
         cluster.start_node(name)
@@ -134,7 +134,7 @@ def test_server_with_a_truncated_log_fails_to_start_and_rejoins_as_new(folder: P
         before = {p["ID"] for p in Voters(cluster).peers().values()}
         nemesis.begin(SeededEntropy(3))
         nemesis.end()
-        assert "wiped as instructed" in [what for what, _ in notes]
+        assert "wiped as instructed" in [message for message, _ in notes]
         after = {p["ID"] for p in Voters(cluster).peers().values()}
         assert len(before & after) == 2
         assert len(after) == 3

@@ -27,16 +27,16 @@ def daemon() -> Iterator[PrivateDaemon]:
     # Unix socket paths must be short, and pytest's are long.
     place = Path(tempfile.mkdtemp(prefix="kit-"))
     bridge = Path("/sys/class/net/docker0")
-    there = bridge.exists()
+    existed = bridge.exists()
     notes = UndoList(place / "notes")
     # As in a run, mounts under the directory are removed with it.
     notes.note("folder", str(place / "docker"))
-    made = PrivateDaemon(place / "docker", notes)
+    private_daemon = PrivateDaemon(place / "docker", notes)
     try:
-        made.begin()
-        yield made
+        private_daemon.begin()
+        yield private_daemon
     finally:
-        made.down()
+        private_daemon.down()
         notes.undo_all()
     left = [p for p in Path("/run").iterdir() if p.name == f"nomadpy-jepsen-{os.getpid()}"]
     left += Path("/sys/fs/cgroup").glob(f"**/nomadpy-jepsen-docker-{os.getpid()}")
@@ -44,17 +44,17 @@ def daemon() -> Iterator[PrivateDaemon]:
     mounts = Path("/proc/self/mounts").read_text(encoding="utf-8")
     assert str(place) not in mounts
     # The default bridge belongs to the machine's own Docker daemon.
-    assert bridge.exists() == there
+    assert bridge.exists() == existed
     shutil.rmtree(place)
 
 
 def start(daemon: PrivateDaemon) -> tuple[str, int]:
     """Start a long-running container and return its ID and PID."""
     with daemon.client() as client:
-        made = client.containers.run(
+        container = client.containers.run(
             daemon.image, ["/bin/sleep", "1000"], detach=True, network_mode="none"
         )
-        return made.id, int(client.api.inspect_container(made.id)["State"]["Pid"])
+        return container.id, int(client.api.inspect_container(container.id)["State"]["Pid"])
 
 
 def test_containers_survive_a_daemon_kill_and_are_reattached(daemon: PrivateDaemon) -> None:

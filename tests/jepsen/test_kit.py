@@ -65,8 +65,8 @@ def test_every_grudge_cuts_a_link_but_never_a_self_link(
     assert all(a != b and min(a, b) >= 1 and max(a, b) <= count for a, b in pairs)
     if name == "ring" and count > 3:
         for host in range(1, count + 1):
-            heard = count - sum(receiver == host for _, receiver in pairs)
-            assert heard > count // 2
+            reachable = count - sum(receiver == host for _, receiver in pairs)
+            assert reachable > count // 2
     if name == "halves":
         cut_off = {a for a, b in pairs if b not in {leads} and (leads, b) in pairs}
         assert leads in cut_off
@@ -170,8 +170,8 @@ def _strike(*steps: Step) -> list[str]:
 
 
 def test_every_fault_is_undone_whatever_happens_to_the_others() -> None:
-    one = Step("one", 1.0, 9.0, "1/a")
-    assert _strike(one, Step("two", 2.0, 5.0, "1/b")) == [
+    first = Step("one", 1.0, 9.0, "1/a")
+    assert _strike(first, Step("two", 2.0, 5.0, "1/b")) == [
         "one begins",
         "two begins",
         "two ends",
@@ -179,12 +179,16 @@ def test_every_fault_is_undone_whatever_happens_to_the_others() -> None:
     ]
     # A fault blocked by another is undone and marked as missed. If it fails alone, the kit has failed.
     missed = Step("fails-to-begin", 2.0, 5.0, "1/b")
-    assert _strike(one, missed)[1:] == ["fails-to-begin begins", "fails-to-begin ends", "one ends"]
+    assert _strike(first, missed)[1:] == [
+        "fails-to-begin begins",
+        "fails-to-begin ends",
+        "one ends",
+    ]
     with pytest.raises(RuntimeError, match="no such thing"):
         _strike(missed)
     assert Fragile.done == ["fails-to-begin begins", "fails-to-begin ends"]
     with pytest.raises(RuntimeError, match="it stays"):
-        _strike(one, Step("fails-to-end", 2.0, 5.0, "1/b"))
+        _strike(first, Step("fails-to-end", 2.0, 5.0, "1/b"))
     assert Fragile.done[2:] == ["fails-to-end ends", "one ends"]
 
 
@@ -374,6 +378,6 @@ def test_undetected_mutation_makes_the_run_unknown(tmp_path: Path) -> None:
     options = Options(workload="register", mutation="double-lock")
     run = Run(options=options, nodes=["server-1"], began_ns=0, version="x", agents=[])
     seen = history(write(1, 0, 1, 0, 10, "a"), read(2, 2, 3, 10, "a"))
-    (found,) = [result for result in judge(run, seen, {}) if result.checker == "mutation"]
-    assert found.valid is None
-    assert "--workload lock" in found.summary
+    (verdict,) = [result for result in judge(run, seen, {}) if result.checker == "mutation"]
+    assert verdict.valid is None
+    assert "--workload lock" in verdict.summary

@@ -63,10 +63,10 @@ def refute(store: Path, mutation: str, workload: str, *words: str, seconds: int 
 def test_a_broken_server_is_detected(
     tmp_path: Path, mutation: str, workload: str, checker: str, reason: str
 ) -> None:
-    found = refute(tmp_path, mutation, workload)[checker]
-    assert found.valid is False
-    assert re.search(reason, found.summary)
-    assert found.offending
+    result = refute(tmp_path, mutation, workload)[checker]
+    assert result.valid is False
+    assert re.search(reason, result.summary)
+    assert result.offending
     assert "BROKEN ON PURPOSE" in (tmp_path / "latest" / "server-1.log").read_text()
 
 
@@ -83,45 +83,45 @@ def test_a_broken_server_is_detected(
     ],
 )
 def test_agent_leaks_are_detected(tmp_path: Path, mutation: str, kind: str) -> None:
-    found = refute(tmp_path, mutation, "leaks", seconds=8)["leaks"]
-    assert found.valid is False
-    assert any(kind in line for line in found.offending), found.offending
+    result = refute(tmp_path, mutation, "leaks", seconds=8)["leaks"]
+    assert result.valid is False
+    assert any(kind in line for line in result.offending), result.offending
 
 
 @pytest.mark.real_time
 @pytest.mark.slow
 @pytest.mark.rotating(12)
 def test_an_agent_that_starts_its_tasks_again_is_detected(tmp_path: Path) -> None:
-    found = refute(tmp_path, "forget-task", "survive", "--nemesis", "kill-agent", seconds=8)
-    assert found["survive"].valid is False
-    assert "restarted" in found["survive"].summary
+    results = refute(tmp_path, "forget-task", "survive", "--nemesis", "kill-agent", seconds=8)
+    assert results["survive"].valid is False
+    assert "restarted" in results["survive"].summary
 
 
 @pytest.mark.real_time
 @pytest.mark.slow
 @pytest.mark.long
 def test_duplicate_address_is_detected(tmp_path: Path) -> None:
-    found = refute(tmp_path, "reuse-address", "addresses", seconds=20)["addresses"]
-    assert found.valid is False
-    assert "in use by allocation" in found.summary
+    result = refute(tmp_path, "reuse-address", "addresses", seconds=20)["addresses"]
+    assert result.valid is False
+    assert "in use by allocation" in result.summary
 
 
 @pytest.mark.real_time
 @pytest.mark.slow
 @pytest.mark.rotating(12)
 def test_falsely_successful_deployment_is_detected(tmp_path: Path) -> None:
-    found = refute(tmp_path, "bless-deployment", "deployments", seconds=8)["deploy"]
-    assert found.valid is False
-    assert "broken version" in found.summary
+    result = refute(tmp_path, "bless-deployment", "deployments", seconds=8)["deploy"]
+    assert result.valid is False
+    assert "broken version" in result.summary
 
 
 @pytest.mark.real_time
 @pytest.mark.slow
 @pytest.mark.rotating(12)
 def test_a_secret_in_a_log_is_found_and_does_not_reach_the_report(tmp_path: Path) -> None:
-    found = refute(tmp_path, "print-secret", "placement", seconds=4)["logs"]
-    assert found.valid is False
-    assert "secret" in found.summary
+    result = refute(tmp_path, "print-secret", "placement", seconds=4)["logs"]
+    assert result.valid is False
+    assert "secret" in result.summary
     assert CANARY not in (tmp_path / "latest" / "results.json").read_text()
 
 
@@ -153,7 +153,9 @@ def test_the_product_contains_no_deliberate_faults() -> None:
     assert packages == ["nomadpy"]
     words = ["NOMADPY_MUTATION", "jepsen_style", "BROKEN ON PURPOSE", *mutations.MUTATIONS]
     files = [
-        file for folder in ("nomadpy", "agent") for file in sorted((ROOT / folder).rglob("*.py"))
+        file
+        for directory in ("nomadpy", "agent")
+        for file in sorted((ROOT / directory).rglob("*.py"))
     ]
     assert len(files) > 100
     # It has only the names that a release exported, and calls the kit for the rest.
@@ -172,8 +174,8 @@ def test_the_product_contains_no_deliberate_faults() -> None:
     [("csi-skip-detach", "attached to"), ("csi-silent-wait", "without a reason")],
 )
 def test_unsafe_or_silent_csi_attachments_are_detected(tmp_path, mutation, reason) -> None:
-    found = refute(
+    result = refute(
         tmp_path, mutation, "csi", "--nemesis", "partition-agents,kill-agent", seconds=90
     )["csi"]
-    assert found.valid is False
-    assert reason in found.summary
+    assert result.valid is False
+    assert reason in result.summary

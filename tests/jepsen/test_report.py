@@ -30,7 +30,7 @@ from tests.support.faults.histories import MS, call, event, history, read, write
 def test_a_report_is_one_file_that_shows_the_verdict_and_escapes_what_it_shows(
     tmp_path: Path,
 ) -> None:
-    happened = history(
+    ops = history(
         write(1, 0, 1, 0, 10, "<script>"),
         write(1, 10, 12, 10, 20, "b"),
         read(2, 1013, 1014, 10, "<script>"),
@@ -44,18 +44,18 @@ def test_a_report_is_one_file_that_shows_the_verdict_and_escapes_what_it_shows(
         began_ns=1_700_000_000_000_000_000,
         version="1",
     )
-    results = judge(run, happened, {})
-    folder = tmp_path / "register" / "one"
-    folder.mkdir(parents=True)
-    page = write_report(folder, run, happened, results, {"n1": "2023-11-14T22:13:20.5Z <b>\n"})
+    results = judge(run, ops, {})
+    directory = tmp_path / "register" / "one"
+    directory.mkdir(parents=True)
+    page = write_report(directory, run, ops, results, {"n1": "2023-11-14T22:13:20.5Z <b>\n"})
     text = page.read_text()
     assert "class=invalid" in text
     assert "<script" not in text
     assert "&lt;b&gt;" in text
     assert "http" not in text.replace("http://www.w3.org/2000/svg", "")
-    (folder / "run.json").write_bytes(msgspec.json.encode(run))
+    (directory / "run.json").write_bytes(msgspec.json.encode(run))
     verdicts = {"valid": False, "results": results}
-    (folder / "results.json").write_bytes(msgspec.json.encode(verdicts))
+    (directory / "results.json").write_bytes(msgspec.json.encode(verdicts))
     assert "register/one/report.html" in write_index(tmp_path).read_text()
 
 
@@ -63,7 +63,7 @@ def test_report_starts_with_guarantees_and_failures_per_fault(
     tmp_path: Path,
 ) -> None:
     conflict = call(2, 20, 21, "cas", "fail", key="x", cas=5, value="c", version=10, got="a")
-    happened = history(
+    ops = history(
         write(1, 0, 1, 0, 10, "a"),
         event(10, "start", "kill-leader"),
         conflict,
@@ -72,31 +72,33 @@ def test_report_starts_with_guarantees_and_failures_per_fault(
         event(40, "stop", "kill-leader"),
         call(5, 50, 51, "read", "fail", key="x"),
     )
-    during, calm = failures(happened)
+    during, baseline = failures(ops)
     assert (during.fault, during.requests, during.failed, during.unknown) == (
         "kill-leader",
         3,
         1,
         1,
     )
-    assert (calm.fault, calm.requests, calm.failed, calm.unknown) == ("", 2, 1, 0)
+    assert (baseline.fault, baseline.requests, baseline.failed, baseline.unknown) == ("", 2, 1, 0)
     run = Run(
         options=Options(nemeses=["kill-leader"], mutation="stale-reads"),
         nodes=["n1"],
         began_ns=1_700_000_000_000_000_000,
         version="1",
     )
-    results = judge(run, happened, {})
-    folder = tmp_path / "register" / "one"
-    folder.mkdir(parents=True)
-    text = write_report(folder, run, happened, results, {}).read_text()
+    results = judge(run, ops, {})
+    directory = tmp_path / "register" / "one"
+    directory.mkdir(parents=True)
+    text = write_report(directory, run, ops, results, {}).read_text()
     first = text.partition("<svg")[0]
     assert "Reads and check-and-set writes are linearizable" in first
     assert "Failed requests: 1 during kill-leader, 1 without a fault." in first
     assert "Unknown outcome: 1 during kill-leader." in first
     assert "slowest (ms)" in text
-    (folder / "run.json").write_bytes(msgspec.json.encode(run))
-    (folder / "results.json").write_bytes(msgspec.json.encode({"valid": True, "results": results}))
+    (directory / "run.json").write_bytes(msgspec.json.encode(run))
+    (directory / "results.json").write_bytes(
+        msgspec.json.encode({"valid": True, "results": results})
+    )
     assert "mutation: stale-reads" in write_index(tmp_path).read_text()
 
 
@@ -105,7 +107,7 @@ def _led(at: int, node: str, leader: str) -> list[Op]:
 
 
 def test_failures_count_against_a_fault_until_its_server_responds() -> None:
-    happened = history(
+    ops = history(
         _led(1, "n1", "n1"),
         _led(1, "n2", "n1"),
         event(1000, "start", "kill-leader"),
@@ -117,9 +119,9 @@ def test_failures_count_against_a_fault_until_its_server_responds() -> None:
         _led(7000, "n1", "n2"),
         call(1, 8000, 8001, "read", "fail", key="x"),
     )
-    during, calm = failures(happened)
+    during, baseline = failures(ops)
     assert (during.failed, during.unknown) == (1, 1)
-    assert (calm.failed, calm.unknown) == (1, 0)
+    assert (baseline.failed, baseline.unknown) == (1, 0)
 
 
 @pytest.mark.parametrize(
@@ -134,54 +136,56 @@ def test_failures_count_against_a_fault_until_its_server_responds() -> None:
 )
 def test_fault_bar_names_its_targets(words: str, whom: str) -> None:
     start = msgspec.structs.replace(event(1000, "start", "partition-x")[0], value=words)
-    happened = history([start], event(1100, "stop", "partition-x"), read(1, 0, 60_000, 0, None))
-    assert f">{whom}</text>" in fault_lanes(Axis(happened))
+    ops = history([start], event(1100, "stop", "partition-x"), read(1, 0, 60_000, 0, None))
+    assert f">{whom}</text>" in fault_lanes(Axis(ops))
 
 
 def test_index_explains_unknown_verdicts(tmp_path: Path) -> None:
-    folder = tmp_path / "register" / "one"
-    folder.mkdir(parents=True)
+    directory = tmp_path / "register" / "one"
+    directory.mkdir(parents=True)
     run = Run(options=Options(), nodes=["n1"], began_ns=0, version="1")
-    (folder / "run.json").write_bytes(msgspec.json.encode(run))
+    (directory / "run.json").write_bytes(msgspec.json.encode(run))
     result = Result(checker="faults", valid=None, summary="kill was never injected")
-    (folder / "results.json").write_bytes(msgspec.json.encode({"valid": None, "results": [result]}))
+    (directory / "results.json").write_bytes(
+        msgspec.json.encode({"valid": None, "results": [result]})
+    )
     assert "unknown</span> kill was never injected" in write_index(tmp_path).read_text()
 
 
 def test_a_leader_that_is_none_of_the_nodes_is_shown_by_its_address() -> None:
-    happened = history(_led(1, "node-1", "127.0.0.11:4647"), read(1, 5000, 5001, 0, None))
-    lanes = charts.leader_lanes(happened, ["node-1"], {}, 0, Axis(happened))
+    ops = history(_led(1, "node-1", "127.0.0.11:4647"), read(1, 5000, 5001, 0, None))
+    lanes = charts.leader_lanes(ops, ["node-1"], {}, 0, Axis(ops))
     assert "class='node1'><title>node-1: 127.0.0.11:4647 leads" in lanes
 
 
 def test_a_picture_shows_every_operation_that_the_verdict_depends_on(tmp_path: Path) -> None:
     # The two are far apart, with many operations of the same key between them.
     between = [read(3 + n % 5, 20 + 2 * n, 21 + 2 * n, 20, "b") for n in range(3000)]
-    happened = history(
+    ops = history(
         write(1, 0, 1, 0, 10, "a"),
         write(1, 10, 12, 10, 20, "b"),
         *between,
         read(2, 7000, 7001, 10, "a"),
     )
-    result = check_register(happened)
+    result = check_register(ops)
     assert result.valid is False
-    picture = charts.offence(happened, happened.calls(), result)
-    for told in result.offending:
-        assert escape(told) in picture
+    picture = charts.offence(ops, ops.calls(), result)
+    for description in result.offending:
+        assert escape(description) in picture
 
 
 @pytest.fixture
 def store(tmp_path: Path) -> Iterator[Store]:
     """Serve a directory of runs on loopback."""
-    folder = tmp_path / "store"
-    (folder / "register" / "one").mkdir(parents=True)
-    (folder / "index.html").write_text("the index")
-    (folder / "register" / "one" / "report.html").write_text("a report")
-    (folder / "register" / "one" / "binary").write_text("no report")
-    (folder / "latest").symlink_to(Path("register") / "one")
+    directory = tmp_path / "store"
+    (directory / "register" / "one").mkdir(parents=True)
+    (directory / "index.html").write_text("the index")
+    (directory / "register" / "one" / "report.html").write_text("a report")
+    (directory / "register" / "one" / "binary").write_text("no report")
+    (directory / "latest").symlink_to(Path("register") / "one")
     (tmp_path / "secret.html").write_text("a secret")
-    (folder / "out.html").symlink_to(tmp_path / "secret.html")
-    with Store(folder, 0) as server:
+    (directory / "out.html").symlink_to(tmp_path / "secret.html")
+    with Store(directory, 0) as server:
         thread = threading.Thread(target=server.serve_forever, args=(0.05,))
         thread.start()
         yield server
@@ -195,8 +199,8 @@ def _request(store: Store, target: str, method: str = "GET", host: str = "") -> 
     if host:
         connection.putheader("Host", host)
     connection.endheaders()
-    answer = connection.getresponse()
-    return answer.status, answer.read().decode()
+    response = connection.getresponse()
+    return response.status, response.read().decode()
 
 
 @pytest.mark.real_time
@@ -237,9 +241,9 @@ def test_store_limits_concurrent_requests(store: Store) -> None:
 
 
 def _closed(address: tuple[str, int]) -> bool:
-    with socket.create_connection(address, timeout=30) as one:
+    with socket.create_connection(address, timeout=30) as connection:
         try:
-            one.sendall(b"GET / HTTP/1.0\r\nHost: 127.0.0.1\r\n\r\n")
-            return one.recv(1) == b""
+            connection.sendall(b"GET / HTTP/1.0\r\nHost: 127.0.0.1\r\n\r\n")
+            return connection.recv(1) == b""
         except ConnectionError:
             return True

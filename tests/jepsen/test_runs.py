@@ -79,22 +79,22 @@ class Kit:
 
     def results(self) -> dict[str, object]:
         """The verdicts of the latest run by checker."""
-        found = msgspec.json.decode((self.store / "latest" / "results.json").read_bytes())
-        return {r["checker"]: r["valid"] for r in found["results"]}
+        decoded = msgspec.json.decode((self.store / "latest" / "results.json").read_bytes())
+        return {r["checker"]: r["valid"] for r in decoded["results"]}
 
     def left(self) -> list[str]:
         """Return leftover cluster directories, undo notes and processes."""
         notes = self.folder / f"nomadpy-jepsen-{os.getuid()}"
-        found = [p.name for p in self.folder.glob("nomadpy-jepsen-*") if p != notes]
-        return [*found, *(p.name for p in notes.glob("*.json"))]
+        leftovers = [p.name for p in self.folder.glob("nomadpy-jepsen-*") if p != notes]
+        return [*leftovers, *(p.name for p in notes.glob("*.json"))]
 
 
 @pytest.fixture
 def kit() -> Iterator[Kit]:
     """A kit with an empty directory. pytest's paths are too long for Unix sockets."""
-    folder = Path(tempfile.mkdtemp(prefix="kit-"))
-    yield Kit(folder)
-    remove_folder(folder)
+    directory = Path(tempfile.mkdtemp(prefix="kit-"))
+    yield Kit(directory)
+    remove_folder(directory)
 
 
 @pytest.mark.rotating(12)
@@ -131,8 +131,8 @@ def _cluster(kit: Kit) -> tuple[Path, list[int], list[str]]:
     """Return the cluster's directory, PIDs and network namespaces."""
     [note] = kit.folder.glob("nomadpy-jepsen-*/*.json")
     entries = msgspec.json.decode(note.read_bytes(), type=Run).entries
-    [folder] = [Path(e.name) for e in entries if e.kind == "folder"]
-    return folder, processes_of(folder), [e.name for e in entries if e.kind == "netns"]
+    [directory] = [Path(e.name) for e in entries if e.kind == "folder"]
+    return directory, processes_of(directory), [e.name for e in entries if e.kind == "netns"]
 
 
 # Pauses leave processes that do not respond to SIGTERM; partitions leave namespaces.
@@ -148,12 +148,12 @@ def test_heal_cleans_up_after_a_killed_kit(kit: Kit) -> None:
         _until_a_fault(process.stdout)
         process.kill()
         process.wait()
-        folder, pids, namespaces = _cluster(kit)
+        directory, pids, namespaces = _cluster(kit)
         assert len(pids) >= 3
         assert all(Path(f"/run/netns/{name}").exists() for name in namespaces)
-        said = kit.heal()
-        assert f"folder {folder}" in said
-        assert not folder.exists()
+        output = kit.heal()
+        assert f"folder {directory}" in output
+        assert not directory.exists()
         assert [pid for pid in pids if is_alive(pid)] == []
         assert not any(Path(f"/run/netns/{name}").exists() for name in namespaces)
         assert kit.left() == []

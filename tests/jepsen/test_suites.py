@@ -25,7 +25,7 @@ def test_every_plan_of_every_suite_can_be_run_and_the_long_one_leaves_no_nemesis
             agents = "agents" in WORKLOADS[plan.workload].needs
             assert expand(names, agents=agents) or plan.nemeses in ("combined", "none")
     assert len(suites.SUITES["ci"]) == 6
-    struck = {
+    injected = {
         nemesis
         for plan in suites.SUITES["long"]
         for nemesis in expand(
@@ -34,7 +34,7 @@ def test_every_plan_of_every_suite_can_be_run_and_the_long_one_leaves_no_nemesis
         )
     }
     # Runs that must be invalid have their own tests.
-    assert {n for n, kind in NEMESES.items() if not kind.refuted} == struck
+    assert {n for n, kind in NEMESES.items() if not kind.refuted} == injected
     refuted = {n for n, kind in NEMESES.items() if kind.refuted}
     assert refuted <= {p.nemeses for p in suites.SUITES["proofs"]}
     assert set(mutations.MUTATIONS) == {p.mutation for p in suites.SUITES["proofs"]} - {""}
@@ -54,8 +54,8 @@ def test_every_plan_has_the_time_for_all_faults_that_it_requests() -> None:
             time_limit_s=plan.seconds,
             seed=1,
         )
-        struck = {step.nemesis for step in steps_of(options)}
-        assert [r for r in requested if not any(meets(r, n) for n in struck)] == [], plan
+        injected = {step.nemesis for step in steps_of(options)}
+        assert [r for r in requested if not any(meets(r, n) for n in injected)] == [], plan
 
 
 def test_suggested_time_limit_is_the_minimum() -> None:
@@ -67,8 +67,8 @@ def test_suggested_time_limit_is_the_minimum() -> None:
         enough = enough_s(options)
         for limit, all_strike in ((enough, True), (enough - 1, False)):
             steps = steps_of(msgspec.structs.replace(options, time_limit_s=float(limit)))
-            struck = [any(meets(r, s.nemesis) for s in steps) for r in requested]
-            assert all(struck) is all_strike
+            injected = [any(meets(r, s.nemesis) for s in steps) for r in requested]
+            assert all(injected) is all_strike
 
 
 def test_the_manual_names_the_checker_of_every_deliberate_fault() -> None:
@@ -97,21 +97,21 @@ def test_a_suite_ends_with_a_verdict_for_each_run_and_the_longest_outage_for_eac
     (tmp_path / "results.json").write_bytes(
         msgspec.json.encode({"valid": True, "results": results})
     )
-    ran = suites.Outcome(suites.Plan("register", "kill-leader"), 0, tmp_path)
+    completed = suites.Outcome(suites.Plan("register", "kill-leader"), 0, tmp_path)
     proof = suites.Plan("register", "none", mutation="stale-reads", found_by="register")
     for checker, code, word in (("register", 0, "found by register"), ("logs", 1, "NOT FOUND")):
-        folder = tmp_path / checker
-        folder.mkdir()
+        directory = tmp_path / checker
+        directory.mkdir()
         refuted = Result(checker=checker, valid=False, summary="")
-        (folder / "results.json").write_bytes(
+        (directory / "results.json").write_bytes(
             msgspec.json.encode({"valid": False, "results": [refuted]})
         )
-        outcome = suites.Outcome(proof, suites.INVALID, folder)
+        outcome = suites.Outcome(proof, suites.INVALID, directory)
         # Only detection by the intended checker counts.
         assert (outcome.code, outcome.word) == (code, word)
     assert suites.Outcome(proof, suites.FAILED, None).code == suites.FAILED
     failed = suites.Outcome(suites.Plan("append", "none"), suites.FAILED, None)
-    lines = list(suites.table([ran, failed]))
+    lines = list(suites.table([completed, failed]))
     assert lines[1].split() == ["valid", "register", "512.5", "s", "kill-leader"]
     assert lines[2].split() == ["FAILED", "append", "none"]
     assert lines[-1].split() == ["kill-leader", "2", "4.25", "s", "-", "NOT", "met"]

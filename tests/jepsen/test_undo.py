@@ -27,8 +27,8 @@ def test_heal_cleans_up_dead_runs_but_not_live_ones(tmp_path: Path) -> None:
     gone = subprocess.Popen([sys.executable, "-c", ""])
     gone.wait()
     _note(notes, undo.Run(gone.pid, 1, [undo.Undo("folder", str(left))]))
-    mine = undo.started(os.getpid())
-    alive = _note(notes, undo.Run(os.getpid(), mine, [undo.Undo("folder", str(other))]))
+    start_time = undo.started(os.getpid())
+    alive = _note(notes, undo.Run(os.getpid(), start_time, [undo.Undo("folder", str(other))]))
     assert undo.heal(notes) == [undo.Undo("folder", str(left))]
     assert sleeper.wait(5) == -9
     assert not left.exists()
@@ -59,17 +59,17 @@ def test_heal_reads_the_notes_of_earlier_versions(tmp_path: Path) -> None:
 def test_heal_keeps_notes_for_resources_still_in_a_cluster(tmp_path: Path) -> None:
     entry = undo.Undo("written", "register 20260101T000000-000 127.0.0.1:4646")
     note = _note(tmp_path / "notes", undo.Run(os.getpid(), 1, [entry]))
-    asked: list[str] = []
+    removals: list[str] = []
 
     def remove(name: str) -> bool:
-        asked.append(name)
-        return len(asked) > 1
+        removals.append(name)
+        return len(removals) > 1
 
     assert undo.heal(tmp_path / "notes", remove_written=remove) == []
     assert note.exists()
     assert undo.heal(tmp_path / "notes", remove_written=remove) == [entry]
     assert not note.exists()
-    assert asked == [entry.name] * 2
+    assert removals == [entry.name] * 2
 
 
 def test_heal_ignores_foreign_resources(tmp_path: Path) -> None:
@@ -87,14 +87,14 @@ def test_heal_ignores_foreign_resources(tmp_path: Path) -> None:
         undo.Undo("cgroup", "/sys/fs/cgroup"),
     ]
     _note(notes, undo.Run(os.getpid(), 1, entries))
-    told: list[str] = []
+    messages: list[str] = []
     try:
-        assert undo.heal(notes, told.append) == []
+        assert undo.heal(notes, messages.append) == []
         assert older.poll() is None
     finally:
         older.kill()
         older.wait()
-    assert len(told) == len(entries)
+    assert len(messages) == len(entries)
     assert precious.exists()
 
 

@@ -198,24 +198,24 @@ print(back, late)
 def wire(folder: Path, *names: str) -> Iterator[Wire]:
     """A wire whose every host echoes datagrams."""
     notes = UndoList(folder / "notes")
-    made = Wire(folder, notes)
+    network = Wire(folder, notes)
     echoes = []
     try:
-        made.connect(names)
+        network.connect(names)
         for name in names:
-            command = [*made.inside(name), sys.executable, "-c", ECHO, made.address(name)]
+            command = [*network.inside(name), sys.executable, "-c", ECHO, network.address(name)]
             echo = subprocess.Popen(command, stdout=subprocess.PIPE)
             echoes.append(echo)
             assert echo.stdout is not None
             assert echo.stdout.readline() == b"ready\n"
-        yield made
+        yield network
     finally:
         for echo in echoes:
             echo.kill()
             echo.wait()
             assert echo.stdout is not None
             echo.stdout.close()
-        made.down()
+        network.down()
         notes.undo_all()
 
 
@@ -223,8 +223,10 @@ def ask(made: Wire, sender: str, receiver: str, count: int = 5) -> tuple[int, fl
     """Send datagrams between hosts (KIT is this one). Return the reply count and the longest round trip in seconds."""
     inside = [] if sender == KIT else made.inside(sender)
     command = [*inside, sys.executable, "-c", ASK, made.address(receiver), str(count)]
-    back, late = subprocess.run(command, capture_output=True, text=True, check=True).stdout.split()
-    return int(back), float(late)
+    replies, late = subprocess.run(
+        command, capture_output=True, text=True, check=True
+    ).stdout.split()
+    return int(replies), float(late)
 
 
 @needs_wire
@@ -232,27 +234,27 @@ def ask(made: Wire, sender: str, receiver: str, count: int = 5) -> tuple[int, fl
 def test_link_faults_are_one_way_and_last_until_healed(
     tmp_path: Path,
 ) -> None:
-    with wire(tmp_path, "a", "b", "c") as made:
-        assert ask(made, "a", "b")[0] == 5
-        assert ask(made, KIT, "c")[0] == 5
-        made.cut([("b", "a")])
-        assert ask(made, "a", "b", 2)[0] == 0
-        assert ask(made, "a", "c")[0] == 5
-        made.lay("slow", {("c", "a"): Link(delay_ms=80)})
-        back, late = ask(made, "a", "c")
-        assert back == 5
+    with wire(tmp_path, "a", "b", "c") as network:
+        assert ask(network, "a", "b")[0] == 5
+        assert ask(network, KIT, "c")[0] == 5
+        network.cut([("b", "a")])
+        assert ask(network, "a", "b", 2)[0] == 0
+        assert ask(network, "a", "c")[0] == 5
+        network.lay("slow", {("c", "a"): Link(delay_ms=80)})
+        replies, late = ask(network, "a", "c")
+        assert replies == 5
         assert late >= 0.08
-        made.mend()
-        assert ask(made, "a", "b")[0] == 5
-        assert ask(made, "a", "c")[1] >= 0.08
-        made.lay("lossy", {("a", "b"): Link(loss=1.0), ("a", "c"): Link(corrupt=1.0)}, seed="7")
-        assert ask(made, "a", "b", 1)[0] == 0
-        assert ask(made, "a", "c", 1)[0] == 0  # the receiver's kernel saw the checksum
-        made.lay("lossy", {("a", "b"): Link(duplicate=1.0)})
-        assert ask(made, "a", "b")[0] == 5
-        made.heal()
-        assert ask(made, "a", "c")[0] == 5
-        counted = made.counters()
+        network.mend()
+        assert ask(network, "a", "b")[0] == 5
+        assert ask(network, "a", "c")[1] >= 0.08
+        network.lay("lossy", {("a", "b"): Link(loss=1.0), ("a", "c"): Link(corrupt=1.0)}, seed="7")
+        assert ask(network, "a", "b", 1)[0] == 0
+        assert ask(network, "a", "c", 1)[0] == 0  # the receiver's kernel saw the checksum
+        network.lay("lossy", {("a", "b"): Link(duplicate=1.0)})
+        assert ask(network, "a", "b")[0] == 5
+        network.heal()
+        assert ask(network, "a", "c")[0] == 5
+        counted = network.counters()
         assert counted.dropped >= 3
         assert counted.delayed >= 10
         assert counted.corrupted == 1
@@ -264,25 +266,28 @@ def test_link_faults_are_one_way_and_last_until_healed(
 @needs_wire
 @pytest.mark.real_time
 def test_receiver_accepts_a_forged_payload(tmp_path: Path) -> None:
-    with wire(tmp_path, "a", "b") as made:
-        made.lay("forged", {(KIT, "a"): Link(forge=1.0)})
-        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as asking:
-            asking.settimeout(10)
-            asking.sendto(bytes(100), (made.address("a"), 7))
-            assert differing_bits(asking.recv(200), bytes(100)) == 1
+    with wire(tmp_path, "a", "b") as network:
+        network.lay("forged", {(KIT, "a"): Link(forge=1.0)})
+        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sender:
+            sender.settimeout(10)
+            sender.sendto(bytes(100), (network.address("a"), 7))
+            assert differing_bits(sender.recv(200), bytes(100)) == 1
 
 
 @needs_wire
 @pytest.mark.real_time
 def test_nothing_stays_when_the_wire_goes_down(tmp_path: Path) -> None:
-    with wire(tmp_path, "a", "b") as made:
-        host, kit = Path("/run/netns") / made.namespace("a"), Path("/sys/class/net") / made.device
+    with wire(tmp_path, "a", "b") as network:
+        host, kit = (
+            Path("/run/netns") / network.namespace("a"),
+            Path("/sys/class/net") / network.device,
+        )
         assert host.exists()
         assert kit.exists()
     assert not host.exists()
     assert not kit.exists()
     with pytest.raises(RuntimeError, match="the packet forwarder is not running"):
-        made.counters()
+        network.counters()
 
 
 @needs_wire
@@ -299,9 +304,9 @@ made.connect(["a", "b"])
 print(made.namespace("a"), made.device, flush=True)
 sys.stdin.read()
 """
-    folder = str(Path(undo.__file__).parents[1])
+    directory = str(Path(undo.__file__).parents[1])
     killed = subprocess.Popen(
-        [sys.executable, "-c", kit, str(tmp_path / "notes"), folder],
+        [sys.executable, "-c", kit, str(tmp_path / "notes"), directory],
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         text=True,

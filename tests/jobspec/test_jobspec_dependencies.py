@@ -87,8 +87,8 @@ def test_unset_fields_are_not_serialized() -> None:
 
 
 def job(name: str = "x", *needs: Dependency, groups: int = 1, **fields: Any) -> Job:
-    made = [TaskGroup(name=f"g{n}") for n in range(groups)]
-    defaults = {"type": "batch", "namespace": "default", "task_groups": made}
+    task_groups = [TaskGroup(name=f"g{n}") for n in range(groups)]
+    defaults = {"type": "batch", "namespace": "default", "task_groups": task_groups}
     return Job(id=name, name=name, depends_on=list(needs) or None, **{**defaults, **fields})
 
 
@@ -144,16 +144,16 @@ def test_dependencies_are_limited_and_unique() -> None:
 )
 def test_invalid_queue_is_rejected(text: str, fault: str) -> None:
     file = f'job "x" {{\n type = "batch"\n {text}\n group "g" {{\n TASK\n }}\n}}'
-    assert any(fault in one for one in validate(read(file)))
+    assert any(fault in error for error in validate(read(file)))
 
 
 def test_plan_shows_a_new_dependency() -> None:
-    (shown,) = diff_jobs(job(), job("x", Dependency(job="a"))).objects or []
-    assert (shown.type, shown.name) == ("Added", "DependsOn")
-    assert [(one.name, one.new) for one in shown.fields or []] == [("Job", "a")]
+    (diff,) = diff_jobs(job(), job("x", Dependency(job="a"))).objects or []
+    assert (diff.type, diff.name) == ("Added", "DependsOn")
+    assert [(field.name, field.new) for field in diff.fields or []] == [("Job", "a")]
 
 
-# -- cycles --
+# -- cycles ----------------------------------------------------------------------------------------
 
 
 def test_group_cycle_error_lists_its_groups() -> None:
@@ -170,8 +170,8 @@ def test_two_jobs_may_depend_on_different_groups_of_each_other() -> None:
     first = job("first", task_groups=groups)
     second = job("second", Dependency(job="first", group="g0"))
     assert find_cycle(second, lambda _, name: first if name == "first" else None) == ""
-    whole = job("second", Dependency(job="first"))
-    circle = find_cycle(whole, lambda _, name: first if name == "first" else None)
+    on_whole_job = job("second", Dependency(job="first"))
+    circle = find_cycle(on_whole_job, lambda _, name: first if name == "first" else None)
     assert circle == "second -> first -> second"
 
 
@@ -182,17 +182,17 @@ def test_a_long_chain_does_not_break_the_search() -> None:
 
 def test_exactly_the_jobs_that_close_a_cycle_are_rejected() -> None:
     for seed in range(200):
-        chance = random.Random(seed)
+        rng = random.Random(seed)
         known: dict[str, Job] = {}
         for _ in range(12):
-            name = str(chance.randrange(8))
-            needs = {str(chance.randrange(8)) for _ in range(chance.randrange(3))} - {name}
-            one = job(name, *(Dependency(job=need) for need in sorted(needs)), groups=2)
-            found = find_cycle(one, lambda _, other: known.get(other))  # noqa: B023
-            graph = {**{k: targets(v) for k, v in known.items()}, name: targets(one)}
-            assert bool(found) == _reaches(graph, name), (seed, found)
-            if not found:
-                known[name] = one
+            name = str(rng.randrange(8))
+            needs = {str(rng.randrange(8)) for _ in range(rng.randrange(3))} - {name}
+            candidate = job(name, *(Dependency(job=need) for need in sorted(needs)), groups=2)
+            cycle = find_cycle(candidate, lambda _, other: known.get(other))  # noqa: B023
+            graph = {**{k: targets(v) for k, v in known.items()}, name: targets(candidate)}
+            assert bool(cycle) == _reaches(graph, name), (seed, cycle)
+            if not cycle:
+                known[name] = candidate
 
 
 def _reaches(graph: dict[str, list[tuple[str, str]]], start: str) -> bool:

@@ -19,16 +19,16 @@ from tests.support.job_recordings import answered, complete, sent, small_job, wi
 @pytest.mark.parametrize(("name", "old"), [("plan-new", None), ("plan-change", "register")])
 def test_plan_diff_matches_nomad(name: str, old: str | None) -> None:
     before = complete(sent("jobs", old)["Job"]) if old else None
-    answer = answered("jobs", name)
-    annotations = msgspec.convert(answer["Annotations"], PlanAnnotations)
+    response = answered("jobs", name)
+    annotations = msgspec.convert(response["Annotations"], PlanAnnotations)
     diff = annotate(diff_jobs(before, complete(sent("jobs", name)["Job"])), annotations)
-    assert wire(diff) == answer["Diff"]
+    assert wire(diff) == response["Diff"]
 
 
 def test_version_diff_matches_nomad() -> None:
-    answer = answered("jobs", "versions-after")
-    new, old = msgspec.convert(answer["Versions"], list[Job])
-    assert wire([diff_jobs(old, new)]) == answer["Diffs"]
+    response = answered("jobs", "versions-after")
+    new, old = msgspec.convert(response["Versions"], list[Job])
+    assert wire([diff_jobs(old, new)]) == response["Diffs"]
 
 
 def difference(old: dict[str, Any], new: dict[str, Any]) -> JobDiff:
@@ -79,10 +79,13 @@ def test_an_edited_object_shows_its_equal_fields_for_context() -> None:
 
 
 def test_constraints_are_a_set() -> None:
-    one = {"LTarget": "a", "Operand": "=", "RTarget": "1"}
-    two = {"LTarget": "a", "Operand": "=", "RTarget": "2"}
-    assert difference({"Constraints": [one, two]}, {"Constraints": [two, one]}).type == "None"
-    diff = difference({"Constraints": [one]}, {"Constraints": [two]})
+    first = {"LTarget": "a", "Operand": "=", "RTarget": "1"}
+    second = {"LTarget": "a", "Operand": "=", "RTarget": "2"}
+    assert (
+        difference({"Constraints": [first, second]}, {"Constraints": [second, first]}).type
+        == "None"
+    )
+    diff = difference({"Constraints": [first]}, {"Constraints": [second]})
     assert [(o.type, o.name) for o in diff.objects or []] == [
         ("Added", "Constraint"),
         ("Deleted", "Constraint"),
@@ -188,7 +191,7 @@ def test_diff_is_nonempty_exactly_when_user_fields_differ(
     old: dict[str, Any], new: dict[str, Any]
 ) -> None:
     before, after = complete(small_job(**old)), complete(small_job(**new))
-    forward, back = diff_jobs(before, after), diff_jobs(after, before)
-    assert (forward.type == "None") == (back.type == "None")
+    forward, backward = diff_jobs(before, after), diff_jobs(after, before)
+    assert (forward.type == "None") == (backward.type == "None")
     if before == after:
         assert forward.type == "None"

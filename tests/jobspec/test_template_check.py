@@ -12,7 +12,9 @@ def test_every_unknown_unsupported_and_denied_function_is_reported_with_its_line
         '{{ range loop 2 }}{{ break }}{{ end }}{{ scratch.Set "key" 1 }}{{/* tree */}} ls'
     )
     problems = check_template(text, denied=["sprig_b64*"]).problems
-    assert [(one.line, one.kind, one.function, one.feature) for one in problems] == [
+    assert [
+        (problem.line, problem.kind, problem.function, problem.feature) for problem in problems
+    ] == [
         (1, "unsupported", "connect", "Consul Connect"),
         (1, "unknown", "toUper", ""),
         (2, "unsupported", "plugin", "host access"),
@@ -29,12 +31,15 @@ def test_a_syntax_error_has_its_line():
 
 
 def test_only_literal_variable_paths_are_listed():
-    found = check_template(
+    result = check_template(
         '{{ with nomadVar "a/b@prod" }}{{ nomadVar .next }}{{ end }}\n'
         '{{ "c" | nomadVarList }}{{ "d" | toUpper | nomadVar }}{{ nomadVar "e@*" }}'
     )
-    assert [(one.line, one.path, one.namespace, one.is_prefix) for one in found.variables] == [
+    assert [
+        (variable.line, variable.path, variable.namespace, variable.is_prefix)
+        for variable in result.variables
+    ] == [
         (1, "a/b", "prod", False),
         (2, "c", "", True),
     ]
-    assert [(one.kind, one.line) for one in found.problems] == [("argument", 2)]
+    assert [(problem.kind, problem.line) for problem in result.problems] == [("argument", 2)]

@@ -30,15 +30,15 @@ def saved(path: Path, data: bytes) -> Path:
 
 
 def texts(path: Path, split_bytes: int) -> list[bytes]:
-    return [b"".join(splits.read(one)) for one in splits.cut([path], split_bytes)]
+    return [b"".join(splits.read(split)) for split in splits.cut([path], split_bytes)]
 
 
 def test_each_line_is_in_exactly_one_split(tmp_path: Path) -> None:
-    chance = random.Random(1)
+    rng = random.Random(1)
     for _ in range(300):
-        data = bytes(chance.choices(b"ab\t\r\n\n\xe9", k=chance.randrange(40)))
-        found = texts(saved(tmp_path / "in", data), chance.randint(1, 12))
-        assert [line for text in found for line in text.splitlines()] == data.splitlines()
+        data = bytes(rng.choices(b"ab\t\r\n\n\xe9", k=rng.randrange(40)))
+        actual = texts(saved(tmp_path / "in", data), rng.randint(1, 12))
+        assert [line for text in actual for line in text.splitlines()] == data.splitlines()
     long = b"x" * (CHUNK_BYTES - 1)
     assert texts(saved(tmp_path / "in", long + b"\r\nb"), 1) == [long + b"\n", b"b"]
 

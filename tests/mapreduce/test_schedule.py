@@ -34,7 +34,9 @@ def test_a_slow_task_gets_one_more_attempt_on_another_node(speculative: bool) ->
     quick, slow = schedule.assign(0)
     schedule.succeeded(quick, {}, 10)
     assert schedule.assign(19) == []
-    more = [(one.task, one.worker.node) for one in schedule.assign(21) + schedule.assign(99)]
+    more = [
+        (attempt.task, attempt.worker.node) for attempt in schedule.assign(21) + schedule.assign(99)
+    ]
     assert more == [(slow.task, "b")] * speculative
 
 
@@ -62,34 +64,36 @@ class World:
     """Workers on virtual time. A dead worker is replaced immediately, and its lost output is reported later."""
 
     def __init__(self, seed: int) -> None:
-        self.chance = chance = random.Random(seed)
-        nodes = "abcab"[: chance.randint(1, 5)]
-        self.schedule = schedule_of(chance.randint(0, 20), chance.randint(0, 5), nodes)
-        self.deaths = chance.sample(range(80), 4)
+        self.chance = rng = random.Random(seed)
+        nodes = "abcab"[: rng.randint(1, 5)]
+        self.schedule = schedule_of(rng.randint(0, 20), rng.randint(0, 5), nodes)
+        self.deaths = rng.sample(range(80), 4)
         self.names = map(str, itertools.count(10))
         self.ends: dict[Attempt, int] = {}
 
     def step(self, now: int) -> None:
-        schedule, chance = self.schedule, self.chance
+        schedule, rng = self.schedule, self.chance
         for attempt in schedule.assign(now):
             assert attempt.worker not in {other.worker for other in self.ends}
             assert sum(other.task is attempt.task for other in self.ends) < 2
-            self.ends[attempt] = now + chance.choice([1, 1, 2, 2, 3, 40])
+            self.ends[attempt] = now + rng.choice([1, 1, 2, 2, 3, 40])
         if now in self.deaths:
-            del schedule.workers[chance.choice(sorted(schedule.workers))]
+            del schedule.workers[rng.choice(sorted(schedule.workers))]
             name = next(self.names)
-            schedule.workers[name] = Worker(name, chance.choice("abc"), name)
+            schedule.workers[name] = Worker(name, rng.choice("abc"), name)
         if now % 15 == 0:
             schedule.keep_output_of(set(schedule.workers))
-        for attempt in [one for one, end in self.ends.items() if end <= now]:
+        for attempt in [running for running, end in self.ends.items() if end <= now]:
             del self.ends[attempt]
             self.end(attempt, now)
 
     def end(self, attempt: Attempt, now: int) -> None:
         schedule = self.schedule
-        gone = [one for one in attempt.sources if one.worker.alloc_id not in schedule.workers]
+        gone = [
+            source for source in attempt.sources if source.worker.alloc_id not in schedule.workers
+        ]
         if attempt.task.kind == REDUCE:
-            assert [one.task for one in attempt.sources] == schedule.maps
+            assert [source.task for source in attempt.sources] == schedule.maps
         if attempt.worker.alloc_id not in schedule.workers:
             schedule.interrupted(attempt, "gone")
         elif gone:

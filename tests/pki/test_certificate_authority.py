@@ -118,7 +118,7 @@ def test_two_common_names_in_a_certificate_are_ambiguous_and_rejected() -> None:
         identity_of(b"not der")
 
 
-# -- the CA and its certificates --
+# -- the CA and its certificates -------------------------------------------------------------------
 
 
 def test_ca_certificate_has_only_ca_usages(ca: tuple[bytes, bytes]) -> None:
@@ -407,20 +407,20 @@ def test_only_the_key_of_a_csr_is_used(
 
 
 def test_task_certificate_does_not_outlive_its_ca() -> None:
-    authority = create_workload_ca("global.nomad", now_ns=NOW, days=2)
+    ca = create_workload_ca("global.nomad", now_ns=NOW, days=2)
     request = csr(ec.generate_private_key(ec.SECP256R1()))
-    pem = sign_task_certificate(*authority, request, TASK, ttl_s=10 * 86_400, now_ns=NOW)
+    pem = sign_task_certificate(*ca, request, TASK, ttl_s=10 * 86_400, now_ns=NOW)
     assert x509.load_pem_x509_certificate(pem).not_valid_after_utc == moment(NOW + 2 * DAY)
     with pytest.raises(ConfigError, match="expired"):
-        sign_task_certificate(*authority, request, TASK, now_ns=NOW + 3 * DAY)
+        sign_task_certificate(*ca, request, TASK, now_ns=NOW + 3 * DAY)
 
 
 def test_invalid_hostname_is_omitted(workload_ca: tuple[bytes, bytes]) -> None:
     request = csr(ec.generate_private_key(ec.SECP256R1()))
     names = ["*.app.web.default.nomad", "jöb.nomad", "a/b.nomad", "ok.nomad", "x..y", "a" * 64]
     pem = sign_task_certificate(*workload_ca, request, TASK, names, now_ns=NOW)
-    found = names_of(x509.load_pem_x509_certificate(pem))
-    assert found.get_values_for_type(x509.DNSName) == ["ok.nomad"]
+    actual_names = names_of(x509.load_pem_x509_certificate(pem))
+    assert actual_names.get_values_for_type(x509.DNSName) == ["ok.nomad"]
 
 
 @pytest.mark.parametrize(

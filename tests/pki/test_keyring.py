@@ -61,9 +61,9 @@ def test_ciphertext_moved_to_another_place_is_rejected(
 def test_a_single_changed_bit_is_noticed(items: dict[str, str], place: int, bit: int) -> None:
     ring = Keyring()
     sealed = ring.encrypt(ROOT, "default", "p", items, ENTROPY)
-    whole = bytearray(sealed.nonce + sealed.data)
-    whole[place % len(whole)] ^= 1 << bit
-    changed = Sealed("k1", bytes(whole[:12]), bytes(whole[12:]))
+    blob = bytearray(sealed.nonce + sealed.data)
+    blob[place % len(blob)] ^= 1 << bit
+    changed = Sealed("k1", bytes(blob[:12]), bytes(blob[12:]))
     with pytest.raises(CorruptionError):
         ring.decrypt(ROOT, "default", "p", changed)
 
@@ -106,8 +106,8 @@ def test_wrapped_key_round_trips_and_exposes_nothing(ring: Keyring) -> None:
     stored = msgspec.msgpack.encode(wrapped)
     assert not any(secret in stored for secret in SECRETS)
     assert b"public" in stored
-    shown = repr(wrapped) + repr(ROOT) + repr(ring) + repr(wrapped.wrapped)
-    assert not any(secret.decode() in shown for secret in SECRETS)
+    text = repr(wrapped) + repr(ROOT) + repr(ring) + repr(wrapped.wrapped)
+    assert not any(secret.decode() in text for secret in SECRETS)
     assert msgspec.msgpack.decode(stored, type=RootKey) == wrapped
     assert ring.open(msgspec.structs.replace(wrapped, state="inactive")).state == "inactive"
 
@@ -140,10 +140,10 @@ def test_migration_to_a_key_file_and_back() -> None:
     filed = to_file.wrap(to_file.open(plain), ENTROPY)
     assert to_file.is_current(filed)
     # The block stays, inactive, until every key is wrapped without it.
-    back = Keyring(KEK, wrap_with_file=False)
-    assert not back.is_current(filed)
-    again = back.wrap(back.open(filed), ENTROPY)
-    assert back.is_current(again)
+    reverted = Keyring(KEK, wrap_with_file=False)
+    assert not reverted.is_current(filed)
+    again = reverted.wrap(reverted.open(filed), ENTROPY)
+    assert reverted.is_current(again)
     assert Keyring().open(again) == ROOT
     # Another file is another provider.
     assert not Keyring(b"x" * 32).is_current(filed)

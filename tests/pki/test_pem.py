@@ -62,8 +62,8 @@ def test_nodes_and_clients_load_saved_and_concatenated_files(way: str, tmp_path:
 
 
 def test_a_truncated_block_is_not_dropped() -> None:
-    whole = create_ca("ours", now_ns=NOW)[0]
-    assert plain_pem(whole + whole[:100]) == whole + whole[:100]
+    complete = create_ca("ours", now_ns=NOW)[0]
+    assert plain_pem(complete + complete[:100]) == complete + complete[:100]
 
 
 def test_normalization_is_idempotent() -> None:
@@ -77,7 +77,7 @@ def test_normalization_is_idempotent() -> None:
         b": ",
         b"A" * 50,
     ]
-    chance = random.Random(1)
+    rng = random.Random(1)
     for _ in range(2000):
-        plain = plain_pem(b"".join(chance.choices(pieces, k=6)))
+        plain = plain_pem(b"".join(rng.choices(pieces, k=6)))
         assert plain_pem(plain) == plain

@@ -125,18 +125,23 @@ def test_an_intermediate_ca_is_enough_on_either_side(
     ca: Pair, intermediate: Pair, tmp_path: Path
 ) -> None:
     certificate, key = issue_certificate(*intermediate, "server", "global", now_ns=NOW)
-    made = []
+    materials = []
     for name, trusted, sent in (
         ("alone", intermediate[0], certificate),
         ("sent", ca[0], certificate + intermediate[0]),
         ("both", intermediate[0] + ca[0], certificate),
     ):
-        folder = tmp_path / name
-        folder.mkdir()
-        made.append(files(folder, trusted, sent, key))
-    alone, sent_along, both = made
-    for one, other in ((alone, alone), (sent_along, sent_along), (both, both), (alone, sent_along)):
-        shake_hands(rpc_client_context(one), rpc_server_context(other))
+        directory = tmp_path / name
+        directory.mkdir()
+        materials.append(files(directory, trusted, sent, key))
+    alone, sent_along, both = materials
+    for first, other in (
+        (alone, alone),
+        (sent_along, sent_along),
+        (both, both),
+        (alone, sent_along),
+    ):
+        shake_hands(rpc_client_context(first), rpc_server_context(other))
     # Peers that trust only the root would reject this certificate, so report it early.
     with pytest.raises(ConfigError, match=r"CN=nomad intermediate.*intermediate CA, append it to"):
         files(tmp_path, ca[0], certificate, key)
@@ -177,18 +182,18 @@ def test_a_renewed_https_certificate_is_served_whatever_its_key(ca: Pair, tmp_pa
     again = issue_certificate(*ca, "server", "global", now_ns=NOW)
     for certificate, key in (with_rsa(ca), again, with_rsa(ca), elliptic):
         renew_https(served, files(tmp_path, ca[0], certificate, key))
-        shown = shake_hands(client, served).getpeercert(binary_form=True)
-        assert shown == ssl.PEM_cert_to_DER_cert(certificate.decode())
+        presented = shake_hands(client, served).getpeercert(binary_form=True)
+        assert presented == ssl.PEM_cert_to_DER_cert(certificate.decode())
 
 
 def test_removed_ca_is_no_longer_trusted(ca: Pair, tmp_path: Path) -> None:
     new = create_ca("the next root", now_ns=NOW)
     before = files(tmp_path, ca[0], *issue_certificate(*ca, "server", "global", now_ns=NOW))
     served = https_server_context(before, verify_client=True)
-    folder = tmp_path / "client"
-    folder.mkdir()
+    directory = tmp_path / "client"
+    directory.mkdir()
     issued = issue_certificate(*ca, "cli", "global", now_ns=NOW)
-    old_client = rpc_client_context(files(folder, ca[0] + new[0], *issued))
+    old_client = rpc_client_context(files(directory, ca[0] + new[0], *issued))
     shake_hands(old_client, served)
     own = issue_certificate(*new, "server", "global", now_ns=NOW)
     # While both CAs are listed, old clients are accepted.

@@ -120,10 +120,10 @@ def test_third_party_can_verify_a_token_with_the_key_set(key: RootKey) -> None:
     token, _ = signed(key)
     other = with_new_id(key, SeededEntropy(9))
     keys = jwt.PyJWKSet.from_dict(jwks([other, key]))
-    found = keys[jwt.get_unverified_header(token)["kid"]]
+    public_key = keys[jwt.get_unverified_header(token)["kid"]]
     options = {"verify_nbf": False, "verify_iat": False}
     claims = jwt.decode(
-        token, found.key, algorithms=["RS256"], audience="nomadproject.io", options=options
+        token, public_key.key, algorithms=["RS256"], audience="nomadproject.io", options=options
     )
     assert claims["nomad_job_id"] == "web"
 
@@ -140,7 +140,7 @@ def test_token_is_valid_from_issuance_to_expiry(key: RootKey) -> None:
 def test_forged_tokens_are_rejected(key: RootKey) -> None:
     token, _ = signed(key)
     header, payload, signature = token.split(".")
-    stranger = SigningKey.create(key.key_id)
+    other_key = SigningKey.create(key.key_id)
     public = signing_key(key).public_jwk()
     for forged in (
         "",
@@ -148,7 +148,7 @@ def test_forged_tokens_are_rejected(key: RootKey) -> None:
         f"{header}.{payload}.",
         f"{header}.{payload}.{signature[:-4]}AAAA",
         f"{header}.{payload[:-2]}AA.{signature}",
-        stranger.sign(claims_of(token)),
+        other_key.sign(claims_of(token)),
         jwt.encode(claims_of(token), "", algorithm="none", headers={"kid": key.key_id}),
         jwt.encode(claims_of(token), public["n"], algorithm="HS256", headers={"kid": key.key_id}),
         SigningKey.create("unknown").sign(claims_of(token)),
@@ -166,9 +166,9 @@ def test_a_root_key_has_its_own_ca_and_survives_storage(key: RootKey) -> None:
 
 
 def test_no_secret_shows_in_a_repr(key: RootKey) -> None:
-    shown = f"{key!r} {key} {signing_key(key)!r}"
-    assert "PRIVATE" not in shown
-    assert "MII" not in shown
+    text = f"{key!r} {key} {signing_key(key)!r}"
+    assert "PRIVATE" not in text
+    assert "MII" not in text
 
 
 def test_the_id_of_a_root_key_follows_the_seed(key: RootKey) -> None:

@@ -47,10 +47,10 @@ def test_truncating_and_rebasing_never_changes_what_remains(
 
 
 def test_the_first_configuration_does_not_depend_on_the_order_of_its_servers() -> None:
-    one = begin([peer("b"), peer("a")])
+    first = begin([peer("b"), peer("a")])
     other = begin([peer("a"), peer("b")])
-    assert one == other == decode_change(encode_change(one))
-    assert begin([peer("a")]).cluster != one.cluster
+    assert first == other == decode_change(encode_change(first))
+    assert begin([peer("a")]).cluster != first.cluster
 
 
 def test_adding_a_known_server_moves_it() -> None:

@@ -255,9 +255,9 @@ async def test_disk_failure_is_reported_in_one_line_with_instructions(
         member.files.fail("write", error)
         with pytest.raises(ProposalTimeoutError):
             await member.node.propose(b"x", timeout_s=1)
-        (said,) = [r for r in caplog.records if "the disk failed" in r.getMessage()]
-        assert not said.exc_info
-        assert advice in str(said.__dict__)
+        (record,) = [r for r in caplog.records if "the disk failed" in r.getMessage()]
+        assert not record.exc_info
+        assert advice in str(record.__dict__)
 
 
 async def test_snapshot_on_a_full_disk_is_retried_without_stopping_the_server() -> None:
@@ -303,19 +303,19 @@ async def test_received_snapshot_is_decoded_off_the_event_loop() -> None:
             await leader.node.propose(b"value %d" % n)
         joiner = c.member("late")
         joiner.start()
-        machine, steps, beside = joiner.machine, [], []
+        machine, steps, off_loop = joiner.machine, [], []
 
         async def run_blocking(work):
-            beside.append(work)
+            off_loop.append(work)
             work()
-            beside.pop()
+            off_loop.pop()
 
         def prepare_restore(chunks):
             values = list(chunks)
-            steps.append(("decoded", bool(beside)))
+            steps.append(("decoded", bool(off_loop)))
 
             def restore():
-                steps.append(("replaced", bool(beside)))
+                steps.append(("replaced", bool(off_loop)))
                 machine.values = values
 
             return restore
@@ -455,10 +455,10 @@ async def test_leadership_moves_to_the_named_server_within_a_second() -> None:
         await c.started(3)
         leader, follower = await c.leader(), await c.follower()
         await leader.node.propose(b"x")
-        began = c.loop.time()
+        started = c.loop.time()
         await leader.node.transfer_leadership(follower.peer.id)
         await until(lambda: follower.node.is_leader)
-        assert c.loop.time() - began < 1
+        assert c.loop.time() - started < 1
         with pytest.raises(NotLeaderError):
             await leader.node.transfer_leadership(None)
 
@@ -479,13 +479,13 @@ async def test_proposals_wait_while_leadership_moves_and_are_rejected_definitely
 
 async def test_separately_bootstrapped_clusters_do_not_merge() -> None:
     async with cluster() as c:
-        one, other = c.member("one"), c.member("other")
-        await one.start().bootstrap([one.peer])
+        first, other = c.member("one"), c.member("other")
+        await first.start().bootstrap([first.peer])
         await other.start().bootstrap([other.peer])
         await asyncio.sleep(1)
         with pytest.raises(UnreachableError, match="bootstrapped separately"):
-            await one.node.add_server(other.peer)
-        assert one.node.is_leader
+            await first.node.add_server(other.peer)
+        assert first.node.is_leader
         assert other.node.is_leader
 
 

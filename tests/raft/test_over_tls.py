@@ -35,10 +35,10 @@ class Values:
 
 @pytest.fixture(scope="module")
 def material(tmp_path_factory: pytest.TempPathFactory) -> TLSMaterial:
-    folder = tmp_path_factory.mktemp("certificates")
+    directory = tmp_path_factory.mktemp("certificates")
     now_ns = SystemClock().now_ns()
-    ca, ca_key = write_ca(folder, now_ns=now_ns)
-    return load_material(ca, *write_certificate(folder, ca, ca_key, "server", now_ns=now_ns))
+    ca, ca_key = write_ca(directory, now_ns=now_ns)
+    return load_material(ca, *write_certificate(directory, ca, ca_key, "server", now_ns=now_ns))
 
 
 class Server:
@@ -151,10 +151,10 @@ async def test_a_single_server_leads_immediately_and_its_cancelled_run_leaves_no
     await server.open()
     try:
         node = server.start()
-        began = asyncio.get_running_loop().time()
+        started = asyncio.get_running_loop().time()
         await node.bootstrap([server.peer])
         await leader_of([server])
-        assert asyncio.get_running_loop().time() - began < 0.5
+        assert asyncio.get_running_loop().time() - started < 0.5
         await node.propose(b"x")
         await server.stop()
         server.start()

@@ -29,10 +29,10 @@ def test_frames_survive_any_split_and_invalid_ones_are_rejected() -> None:
     data = encode_frame(message) * 3
     for step in (1, 7, 1000):
         decoder = FrameDecoder()
-        found = []
+        decoded = []
         for start in range(0, len(data), step):
-            found += decoder.feed(data[start : start + step])
-        assert [m for _, m in found] == [message] * 3
+            decoded += decoder.feed(data[start : start + step])
+        assert [m for _, m in decoded] == [message] * 3
     for bad in (b"\xff\xff\xff\xff", b"\x00\x00\x00\x01\x00", b"\x00\x00\x00\x02\x91\x63"):
         with pytest.raises(ValueError, match="raft frame"):
             FrameDecoder().feed(bad)

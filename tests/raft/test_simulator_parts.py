@@ -78,11 +78,11 @@ def test_the_order_of_tasks_in_a_group_is_the_order_of_their_start() -> None:
 async def test_bytes_arrive_in_order_after_a_delay() -> None:
     net = SimNetwork(SeededEntropy(1), delay_s=(0.01, 0.05))
     stream = await pair(net)
-    began = asyncio.get_running_loop().time()
+    started = asyncio.get_running_loop().time()
     for number in range(100):
         stream.write(b"%03d" % number)
     assert await read_all(stream, 300) == b"".join(b"%03d" % n for n in range(100))
-    assert 0.02 <= asyncio.get_running_loop().time() - began < 0.5
+    assert 0.02 <= asyncio.get_running_loop().time() - started < 0.5
     stream.close()
     assert await stream.read(10) == b""
 
@@ -143,22 +143,22 @@ async def test_cut_and_crash_end_connections_and_a_silent_crash_does_so_late() -
     for silent in (None, False, True):
         net = SimNetwork(SeededEntropy(1), give_up_s=8)
         stream = await pair(net)
-        began = loop.time()
+        started = loop.time()
         if silent is None:
             net.cut("a", "b")
         else:
             net.crash("b", silent=silent)
         with pytest.raises(ConnectionResetError):
             await stream.read(10)
-        waited = loop.time() - began
+        waited = loop.time() - started
         assert (waited > 5) == (silent is True)
         if silent is None:
             continue
         # A powered-off host does not even refuse the connection.
-        began = loop.time()
+        started = loop.time()
         with pytest.raises(UnreachableError, match="timed out" if silent else "refused"):
             await net.host("a").dial("b:1", role="server")
-        assert (loop.time() - began >= net.dial_s) == silent
+        assert (loop.time() - started >= net.dial_s) == silent
         net.host("b")
         with pytest.raises(UnreachableError, match="refused"):
             await net.host("a").dial("b:1", role="server")

@@ -44,10 +44,10 @@ class Held(NoObjects):
         group = TaskGroup(
             name="g", tasks=[Task(name="t", driver="raw_exec"), Task(name="d", driver="docker")]
         )
-        found = Allocation(
+        stored = Allocation(
             id=ALLOC, namespace="dev", task_group="g", job=Job(id="j", task_groups=[group])
         )
-        return found if alloc_id == ALLOC else None
+        return stored if alloc_id == ALLOC else None
 
 
 class People:
@@ -72,9 +72,9 @@ class People:
             self.rights.update(self.heard)
         if not token:
             return Identified(NOBODY, newest)
-        rights = EVERYTHING if token == "root" else self.rights.get(token)
-        found = Principal(kind="token", rights=rights, name=token) if rights else None
-        return Identified(found, newest)
+        permissions = EVERYTHING if token == "root" else self.rights.get(token)
+        principal = Principal(kind="token", rights=permissions, name=token) if permissions else None
+        return Identified(principal, newest)
 
 
 def decide(method: AnyMethod[Any], rules: str, request: Any) -> Any:
@@ -146,7 +146,7 @@ def test_denial_does_not_reveal_whether_an_object_exists() -> None:
     elsewhere = 'namespace "default" { policy = "write" }'
     for namespace in ("dev", "other"):
         hidden, absent = (
-            reason(allocs.GET, elsewhere, in_(namespace, one)) for one in (ALLOC, OTHER)
+            reason(allocs.GET, elsewhere, in_(namespace, alloc_id)) for alloc_id in (ALLOC, OTHER)
         )
         assert hidden == absent == f"lacks read-job in namespace {namespace}"
 
@@ -219,8 +219,8 @@ async def read(
     dispatcher: Dispatcher, method: Any, token: str, identity: str = "", namespace: str = "dev"
 ) -> Answer:
     request = calls.Read(id=identity, options=QueryOptions(token=token, namespace=namespace))
-    answer: Answer = await dispatcher.dispatch_local(method, request, CallContext(peer=CLIENT))
-    return answer
+    response: Answer = await dispatcher.dispatch_local(method, request, CallContext(peer=CLIENT))
+    return response
 
 
 async def name(context: CallContext, request: calls.Read) -> Answer:
@@ -280,20 +280,20 @@ async def test_blocking_query_is_authorized_when_it_returns() -> None:
 
     dispatcher = guarded(people)
     dispatcher.register(jobs.GET, slow)
-    asked = asyncio.create_task(read(dispatcher, jobs.GET, "reader"))
+    pending = asyncio.create_task(read(dispatcher, jobs.GET, "reader"))
     await asyncio.sleep(1)
     people.rights.clear()
     waiting.set()
     with pytest.raises(PermissionDeniedError):
-        await asked
+        await pending
 
 
 async def test_token_just_created_on_another_server_is_accepted() -> None:
     people = People()
     people.heard["fresh"] = compile_rights([parse_rules(READER)])
-    found = await Guard(people, Held).who("fresh")
-    assert found is not None
-    assert found.name == "fresh"
+    principal = await Guard(people, Held).who("fresh")
+    assert principal is not None
+    assert principal.name == "fresh"
     assert await Guard(people, Held).who("never made") is None
 
 
@@ -309,8 +309,8 @@ async def test_stream_ends_when_its_caller_loses_permission() -> None:
     loop = asyncio.get_running_loop()
     request = calls.LogsRead(alloc_id=ALLOC, task="t", type="stdout", token="reader")
     async with dispatcher.open_local(client.LOGS, request, CallContext(peer=CLIENT)) as stream:
-        began = loop.time()
-        while loop.time() < began + 3 * LOOK_AGAIN_S:
+        started = loop.time()
+        while loop.time() < started + 3 * LOOK_AGAIN_S:
             assert await stream.receive() == b"line"
         people.rights.clear()
         revoked = loop.time()
@@ -326,10 +326,10 @@ async def test_agent_trusts_calls_from_a_server() -> None:
 
     dispatcher = guarded(People())
     dispatcher.register(client.STATS, stats)
-    answer = await dispatcher.dispatch_local(
+    response = await dispatcher.dispatch_local(
         client.STATS, calls.NodeRead(), CallContext(peer=SERVER)
     )
-    assert answer.body == b"open"
+    assert response.body == b"open"
     with pytest.raises(PermissionDeniedError):
         await dispatcher.dispatch_local(client.STATS, calls.NodeRead(), CallContext(peer=CLIENT))
 

@@ -93,8 +93,8 @@ async def until(condition: Callable[[], bool]) -> None:
 
 async def test_a_call_gets_its_reply() -> None:
     async with connected(serving(Job_Get=echo)) as (dialer, *_):
-        answer = await dialer.call(jobs.GET, READ)
-    assert answer == Answer(body=b"web")
+        response = await dialer.call(jobs.GET, READ)
+    assert response == Answer(body=b"web")
 
 
 async def test_both_ends_call_each_other_over_the_same_connection() -> None:
@@ -118,10 +118,10 @@ async def test_thousand_concurrent_calls_each_get_their_own_reply() -> None:
         return Answer(body=request.id.encode())
 
     async with connected(serving(Job_Get=slow)) as (dialer, *_), asyncio.TaskGroup() as group:
-        asked = [
+        pending = [
             group.create_task(dialer.call(jobs.GET, calls.Read(id=str(n)))) for n in range(1000)
         ]
-    assert [task.result().body for task in asked] == [str(n).encode() for n in range(1000)]
+    assert [task.result().body for task in pending] == [str(n).encode() for n in range(1000)]
 
 
 async def test_burst_of_reports_does_not_delay_a_heartbeat(monkeypatch):
@@ -158,14 +158,14 @@ async def test_calls_of_a_lost_connection_are_canceled_in_batches():
             waiting.remove(request.id)
 
     async with connected(serving(Job_Get=wait)) as (dialer, _, near, _):
-        asked = [dialer.call(jobs.GET, calls.Read(id=str(number))) for number in range(500)]
-        crowd = asyncio.gather(*asked, return_exceptions=True)
+        pending = [dialer.call(jobs.GET, calls.Read(id=str(number))) for number in range(500)]
+        burst = asyncio.gather(*pending, return_exceptions=True)
         await until(lambda: len(waiting) == 500)
         near.abort()
         while before := len(waiting):
             await asyncio.sleep(0)
             assert before - len(waiting) <= AT_ONCE + 1
-        assert {type(error) for error in await crowd} == {ConnectionLostError}
+        assert {type(error) for error in await burst} == {ConnectionLostError}
 
 
 async def test_a_reply_larger_than_a_frame_arrives() -> None:
@@ -173,8 +173,8 @@ async def test_a_reply_larger_than_a_frame_arrives() -> None:
         return Answer(body=b"x" * 40_000_000, index=7)
 
     async with connected(serving(Job_List=large)) as (dialer, *_):
-        answer = await dialer.call(jobs.LIST, READ)
-    assert (len(answer.body), answer.index) == (40_000_000, 7)
+        response = await dialer.call(jobs.LIST, READ)
+    assert (len(response.body), response.index) == (40_000_000, 7)
 
 
 async def test_a_request_over_the_frame_limit_is_rejected_before_it_is_sent() -> None:
@@ -406,11 +406,11 @@ async def test_excess_calls_are_queued_and_then_rejected() -> None:
         connected(serving(Job_Get=slow), max_running=4, max_waiting=6) as (dialer, *_),
         asyncio.TaskGroup() as group,
     ):
-        asked = [
+        pending = [
             group.create_task(_outcome(dialer.call(jobs.GET, calls.Read(id=str(n)))))
             for n in range(12)
         ]
-    results = [task.result() for task in asked]
+    results = [task.result() for task in pending]
     assert most == 4
     assert results[:10] == [Answer(body=str(n).encode()) for n in range(10)]
     assert all(isinstance(r, DefiniteError) and r.status == 429 for r in results[10:])

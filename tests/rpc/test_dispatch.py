@@ -118,14 +118,14 @@ async def test_unencodable_reply_is_an_internal_error() -> None:
 
 
 async def test_local_call_passes_structs_without_copying() -> None:
-    answer = Answer(body=b"x")
+    response = Answer(body=b"x")
     seen: list[object] = []
 
     async def handler(context: CallContext, request: calls.Read) -> Answer:
         seen.append(request)
-        return answer
+        return response
 
-    assert await one(jobs.GET, handler).dispatch_local(jobs.GET, READ, AS_SERVER) is answer
+    assert await one(jobs.GET, handler).dispatch_local(jobs.GET, READ, AS_SERVER) is response
     assert seen[0] is READ
 
 

@@ -133,18 +133,18 @@ def pair() -> tuple[Multiplexer, Multiplexer]:
 
 
 def test_both_sides_call_at_the_same_time_without_mixing_ids() -> None:
-    one, two = pair()
-    first, data_one = one.request("Job.List", NIL)
-    second, data_two = two.request("Client.Stats", NIL)
+    dialer, acceptor = pair()
+    first, data_one = dialer.request("Job.List", NIL)
+    second, data_two = acceptor.request("Client.Stats", NIL)
     assert (first % 2, second % 2) == (1, 0)
-    assert [frame.id for frame in two.receive(data_one)] == [first]  # type: ignore[union-attr]
-    assert [frame.id for frame in one.receive(data_two)] == [second]  # type: ignore[union-attr]
-    for piece in two.reply(first, b"\x01"):
-        (reply,) = one.receive(piece)
+    assert [frame.id for frame in acceptor.receive(data_one)] == [first]  # type: ignore[union-attr]
+    assert [frame.id for frame in dialer.receive(data_two)] == [second]  # type: ignore[union-attr]
+    for piece in acceptor.reply(first, b"\x01"):
+        (reply,) = dialer.receive(piece)
         assert isinstance(reply, Reply)
         assert bytes(reply.body) == b"\x01"
-    assert one.under_way == 1
-    assert two.under_way == 1
+    assert dialer.under_way == 1
+    assert acceptor.under_way == 1
 
 
 @pytest.mark.parametrize(
@@ -181,69 +181,69 @@ def test_a_call_id_cannot_be_used_twice() -> None:
 
 
 def test_frames_for_a_finished_call_are_dropped() -> None:
-    one, two = pair()
-    call_id, data = one.open("FS.Logs", NIL)
-    two.receive(data)
-    late = [two.chunk(call_id, b"late"), two.finish(call_id), *two.reply(call_id, b"")]
-    two_hears = one.cancel(call_id)
-    assert one.receive(b"".join(late)) == []
-    assert two.receive(two_hears) == []
-    assert one.under_way == two.under_way == 0
+    first, second = pair()
+    call_id, data = first.open("FS.Logs", NIL)
+    second.receive(data)
+    late = [second.chunk(call_id, b"late"), second.finish(call_id), *second.reply(call_id, b"")]
+    two_hears = first.cancel(call_id)
+    assert first.receive(b"".join(late)) == []
+    assert second.receive(two_hears) == []
+    assert first.under_way == second.under_way == 0
 
 
 @given(size=st.sampled_from([0, 1, PART_SIZE, PART_SIZE + 1, 3 * PART_SIZE, 20 * 1024 * 1024]))
 @settings(max_examples=12, deadline=None)
 def test_reply_of_any_size_arrives_intact(size: int) -> None:
-    one, two = pair()
-    call_id, data = one.request("Job.List", NIL)
-    two.receive(data)
+    first, second = pair()
+    call_id, data = first.request("Job.List", NIL)
+    second.receive(data)
     body = msgspec.msgpack.encode(b"\xab" * size)
-    frames_out = [frame for piece in two.reply(call_id, body) for frame in one.receive(piece)]
+    frames_out = [frame for piece in second.reply(call_id, body) for frame in first.receive(piece)]
     (reply,) = frames_out
     assert isinstance(reply, Reply)
     assert bytes(reply.body) == body
-    assert one.under_way == two.under_way == 0
-    assert one._parts_held == 0
+    assert first.under_way == second.under_way == 0
+    assert first._parts_held == 0
 
 
 def test_parts_beyond_the_limit_of_replies_end_the_connection(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(frames, "MAX_REPLY", 3 * PART_SIZE)
-    one = Multiplexer(dialer=True)
-    call_id, _ = one.request("Job.List", NIL)
+    dialer = Multiplexer(dialer=True)
+    call_id, _ = dialer.request("Job.List", NIL)
     with pytest.raises(ProtocolError, match="parts"):
         for _ in range(5):
-            one.receive(encode(Part(call_id, b"x" * PART_SIZE)))
+            dialer.receive(encode(Part(call_id, b"x" * PART_SIZE)))
 
 
 def test_sender_rejects_oversized_messages() -> None:
-    one = Multiplexer(dialer=True)
+    dialer = Multiplexer(dialer=True)
     with pytest.raises(TooLargeError):
-        one.request("Job.Register", msgspec.msgpack.encode(b"x" * MAX_FRAME))
-    assert one.under_way == 0
-    call_id, _ = one.open("FS.Logs", NIL)
+        dialer.request("Job.Register", msgspec.msgpack.encode(b"x" * MAX_FRAME))
+    assert dialer.under_way == 0
+    call_id, _ = dialer.open("FS.Logs", NIL)
     with pytest.raises(TooLargeError):
-        one.chunk(call_id, b"x" * (MAX_CHUNK + 1))
+        dialer.chunk(call_id, b"x" * (MAX_CHUNK + 1))
 
 
 def test_a_peer_that_sends_beyond_its_window_is_cut_off() -> None:
-    one = Multiplexer(dialer=True)
-    call_id, _ = one.open("FS.Logs", NIL)
+    dialer = Multiplexer(dialer=True)
+    call_id, _ = dialer.open("FS.Logs", NIL)
     allowed = 0
     with pytest.raises(ProtocolError, match="window"):
         while allowed < 100_000:
-            one.receive(encode(Chunk(call_id, b"")))
+            dialer.receive(encode(Chunk(call_id, b"")))
             allowed += 1
     assert allowed == WINDOW // CHUNK_OVERHEAD
 
 
 def test_excess_credit_is_rejected() -> None:
-    one = Multiplexer(dialer=True)
-    call_id, _ = one.open("FS.Logs", NIL)
+    dialer = Multiplexer(dialer=True)
+    call_id, _ = dialer.open("FS.Logs", NIL)
     for amount in (1, 0, -5, 2**62):
         with pytest.raises(ProtocolError, match="credit"):
-            one.receive(encode(Credit(call_id, amount)))
+            dialer.receive(encode(Credit(call_id, amount)))
 
 
 @given(
@@ -254,9 +254,9 @@ def test_excess_credit_is_rejected() -> None:
 def test_a_reader_of_any_speed_gets_everything_and_bounds_the_memory(
     sizes: list[int], reads: list[bool]
 ) -> None:
-    one, two = pair()
-    call_id, data = one.open("FS.Logs", NIL)
-    two.receive(data)
+    first, second = pair()
+    call_id, data = first.open("FS.Logs", NIL)
+    second.receive(data)
     to_send = [bytes([n % 256]) * size for n, size in enumerate(sizes)]
     sent, got, waiting = 0, 0, []
     steps = iter(reads)
@@ -267,12 +267,12 @@ def test_a_reader_of_any_speed_gets_everything_and_bounds_the_memory(
             chunk = waiting.pop(0)
             assert chunk == to_send[got]
             got += 1
-            two.receive(one.consumed(call_id, len(chunk)))
-        elif sent < len(to_send) and two.may_send(call_id):
-            for frame in one.receive(two.chunk(call_id, to_send[sent])):
+            second.receive(first.consumed(call_id, len(chunk)))
+        elif sent < len(to_send) and second.may_send(call_id):
+            for frame in first.receive(second.chunk(call_id, to_send[sent])):
                 assert isinstance(frame, Chunk)
                 waiting.append(frame.data)
             sent += 1
-        assert waiting or sent == len(to_send) or two.may_send(call_id)
+        assert waiting or sent == len(to_send) or second.may_send(call_id)
         assert sum(map(len, waiting)) <= WINDOW + MAX_CHUNK
     assert got == len(to_send)

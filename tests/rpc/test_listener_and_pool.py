@@ -65,20 +65,20 @@ async def cluster(
 
 async def test_callers_share_one_connection_and_one_dial() -> None:
     async with cluster() as (network, _listener, pool), asyncio.TaskGroup() as group:
-        asked = [
+        pending = [
             group.create_task(pool.call(SERVER_ADDRESS, jobs.GET, calls.Read(id=str(n))))
             for n in range(50)
         ]
-    assert [task.result().body for task in asked] == [f"client {n}".encode() for n in range(50)]
+    assert [task.result().body for task in pending] == [f"client {n}".encode() for n in range(50)]
     assert network.dials == 1
 
 
 async def test_hooks_see_connects_and_disconnects_and_can_call_back() -> None:
-    heard: list[str] = []
+    events: list[str] = []
     connections: list[Connection] = []
 
     def on_connect(connection: Connection) -> None:
-        heard.append(f"connect {connection.peer.role}")
+        events.append(f"connect {connection.peer.role}")
         connections.append(connection)
 
     async def stats(context: CallContext, request: calls.NodeRead) -> Answer:
@@ -92,7 +92,7 @@ async def test_hooks_see_connects_and_disconnects_and_can_call_back() -> None:
             network,
             serving(),
             on_connect=on_connect,
-            on_disconnect=lambda connection: heard.append("disconnect"),
+            on_disconnect=lambda connection: events.append("disconnect"),
         )
         await listener.start(SERVER_ADDRESS)
         pool = Pool(network, agent, SeededEntropy(1))
@@ -101,7 +101,7 @@ async def test_hooks_see_connects_and_disconnects_and_can_call_back() -> None:
         assert (await connections[0].call(client.STATS, calls.NodeRead())).body == b"stats"
         await pool.close()
         await asyncio.sleep(1)
-        assert heard == ["connect client", "disconnect"]
+        assert events == ["connect client", "disconnect"]
         assert listener.connections == []
         await listener.close()
 
@@ -175,11 +175,11 @@ async def test_call_timeout_includes_the_dial() -> None:
 
         network.before_dial = slowly
         loop = asyncio.get_running_loop()
-        began = loop.time()
+        started = loop.time()
         # Nothing was sent, so the error is definite.
         with pytest.raises(UnreachableError, match="no connection within 3 seconds"):
             await pool.call(SERVER_ADDRESS, jobs.GET, READ, timeout_s=3)
-        assert loop.time() - began == pytest.approx(3)
+        assert loop.time() - started == pytest.approx(3)
         # The dial continued for the next caller.
         assert (await pool.call(SERVER_ADDRESS, jobs.GET, READ, timeout_s=3)).body == b"client web"
         assert network.dials == 1
@@ -297,7 +297,7 @@ async def test_closing_the_listener_ends_every_stream() -> None:
         assert listener.connections == []
 
 
-# -- rejection log --
+# -- rejection log ---------------------------------------------------------------------------------
 
 
 def test_logs_for_one_address_are_rate_limited_and_counted(

@@ -43,6 +43,6 @@ def test_type_checking_finds_every_wrong_use_of_a_method(tmp_path: Path) -> None
     # This shares the cache of `./run types`, so it takes a second after that has run.
     command = [sys.executable, "-m", "mypy", "--config-file", "pyproject.toml", str(sample)]
     output = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False).stdout
-    found = {int(line) for line in re.findall(r"sample\.py:(\d+): error", output)}
+    error_lines = {int(line) for line in re.findall(r"sample\.py:(\d+): error", output)}
     wrong = {n for n, line in enumerate(SAMPLE.splitlines(), 1) if "  # " in line}
-    assert found == wrong, output
+    assert error_lines == wrong, output

@@ -147,14 +147,14 @@ async def test_first_success_wins_and_cancels_the_other_attempts() -> None:
         return [lambda n=n, s=s, f=f: attempt(n, s, fails=f) for n, s, f in made]
 
     loop = asyncio.get_running_loop()
-    began = loop.time()
+    started = loop.time()
     slow, quick = ("slow", 9.0, False), ("quick", 1.0, False)
-    found = await first_success(
+    winner = await first_success(
         attempts(slow, quick),  # type: ignore[arg-type]
         head_start_s=0.5,
         discard=discarded.append,
     )
-    assert (found, loop.time() - began) == ("quick", 1.5)
+    assert (winner, loop.time() - started) == ("quick", 1.5)
     assert (ended, discarded) == (["quick", "slow"], [])
     # The second fails before the first: errors are in the order of the attempts.
     errors = await first_success(

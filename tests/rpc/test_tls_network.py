@@ -25,10 +25,10 @@ pytestmark = pytest.mark.real_time
 
 @pytest.fixture(scope="module")
 def material(tmp_path_factory: pytest.TempPathFactory) -> TLSMaterial:
-    folder = tmp_path_factory.mktemp("certificates")
+    directory = tmp_path_factory.mktemp("certificates")
     now_ns = SystemClock().now_ns()
-    ca, ca_key = write_ca(folder, now_ns=now_ns)
-    return load_material(ca, *write_certificate(folder, ca, ca_key, "server", now_ns=now_ns))
+    ca, ca_key = write_ca(directory, now_ns=now_ns)
+    return load_material(ca, *write_certificate(directory, ca, ca_key, "server", now_ns=now_ns))
 
 
 @pytest.fixture(params=["tls", "plain"])
@@ -254,15 +254,15 @@ async def test_other_regions_connect_only_with_listed_servers_from_our_ca(
             await stream.read(1)
 
     for dialer, listener in ((ours, theirs), (theirs, ours)):
-        told = b""
+        received = b""
         async with listening(listener, tell_role) as address:
             with contextlib.suppress(PermissionDeniedError, UnreachableError, OSError):
                 stream = await dialer.dial(address, role=FEDERATED)
                 with contextlib.closing(stream):
-                    told = await stream.read(100)
+                    received = await stream.read(100)
             with pytest.raises(PermissionDeniedError):
                 await dialer.dial(address, role="server")
-        assert told == (FEDERATED.encode() if accepted else b"")
+        assert received == (FEDERATED.encode() if accepted else b"")
 
 
 async def test_one_side_with_tls_and_one_without_reject_each_other(
@@ -360,6 +360,6 @@ async def test_neither_side_holds_back_small_writes(network: TLSNetwork) -> None
 
     async with listening(network, tell) as address:
         stream = await network.dial(address, role="server")
-        found = no_delay(stream), await stream.read(1)
+        actual = no_delay(stream), await stream.read(1)
         stream.close()
-    assert found == (1, b"\x01")
+    assert actual == (1, b"\x01")

@@ -95,11 +95,11 @@ async def test_timer_collects_cycles_without_new_allocations(clock: Hands) -> No
 def test_large_change_is_not_scanned_but_older_cycles_are(clock: Hands) -> None:
     older = weakref.ref(Knot())
     with without_cycles():
-        made = weakref.ref(Knot())
+        ref = weakref.ref(Knot())
     gc.collect()
     assert gc.isenabled()
     assert older() is None
-    assert made() is not None
+    assert ref() is not None
 
 
 def test_a_heap_that_grew_with_the_state_is_not_scanned() -> None:

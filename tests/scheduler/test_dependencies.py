@@ -204,8 +204,8 @@ def test_a_service_that_runs_stays_when_its_dependency_ends() -> None:
     world.report(world.live(web)[0], status="failed")
     world.now += 3600 * SECOND
     world.run(web)
-    more = msgspec.structs.replace(web, task_groups=[make_group(count=3)])
-    world.deploy(more)
+    updated = msgspec.structs.replace(web, task_groups=[make_group(count=3)])
+    world.deploy(updated)
     assert len(world.live(web)) == 3
 
 

@@ -25,10 +25,10 @@ def claimant(number: int, unit: Size, weight: float = 1) -> Claimant:
 def test_grants_stay_within_unreserved_capacity_and_leave_none_for_another_task(
     free: list[Size], units: list[Size], reserved: Size
 ) -> None:
-    rooms = [Room(Node(id=str(n)), size, {"other": reserved}) for n, size in enumerate(free)]
+    capacities = [Room(Node(id=str(n)), size, {"other": reserved}) for n, size in enumerate(free)]
     grants = fill(
         [claimant(n, unit) for n, unit in enumerate(units)],
-        rooms,
+        capacities,
         Usage(EMPTY, Size(8000, 8000, 8000), {}),
     )
     for number, size in enumerate(free):
@@ -44,7 +44,10 @@ def test_dominant_shares_per_weight_differ_by_less_than_a_percent(
     wanted: list[tuple[Size, int]],
 ) -> None:
     total = Size(10_000, 10_000, 10_000)
-    claimants = [claimant(n, *one) for n, one in enumerate(wanted)]
+    claimants = [claimant(n, *demand) for n, demand in enumerate(wanted)]
     grants = fill(claimants, [Room(Node(id="n"), total)], Usage(EMPTY, total, {}))
-    shares = [dominant_share(grants[one.owner, "n"], total) / one.weight for one in claimants]
+    shares = [
+        dominant_share(grants[claimant.owner, "n"], total) / claimant.weight
+        for claimant in claimants
+    ]
     assert max(shares) - min(shares) < 0.01

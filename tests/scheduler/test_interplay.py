@@ -154,8 +154,8 @@ def test_new_distinct_constraint_moves_only_violators() -> None:
         assert {alloc.id for alloc in world.live(job)} == before
         world.add_nodes(make_node("b", meta={"rack": "r2"}))
         world.run(job)
-        found = sorted((alloc.node_id, alloc.id in before) for alloc in world.live(job))
-        assert found == [("a", True), ("b", False)]
+        placements = sorted((alloc.node_id, alloc.id in before) for alloc in world.live(job))
+        assert placements == [("a", True), ("b", False)]
 
 
 def test_system_job_respects_a_new_distinct_property() -> None:

@@ -41,9 +41,9 @@ def limit(world: World, *shared: str, **allowed: Any) -> None:
 
 @pytest.fixture
 def world() -> World:
-    made = World()
-    made.add_nodes(make_node("n1"), make_node("n2"))
-    return made
+    new_world = World()
+    new_world.add_nodes(make_node("n1"), make_node("n2"))
+    return new_world
 
 
 def reasons(decision: Decision) -> list[str]:
@@ -146,15 +146,15 @@ def test_quota_does_not_trigger_preemption(world: World) -> None:
 
 def test_plans_of_one_batch_count_those_before_them(world: World) -> None:
     limit(world, cpu=1000)
-    made = [world.register(make_job(name)) for name in ("a", "b", "c")]
+    jobs = [world.register(make_job(name)) for name in ("a", "b", "c")]
     decisions = schedule_batch(
-        [world.evaluation(job) for job in made],
+        [world.evaluation(job) for job in jobs],
         world.snapshot,
         now_ns=world.now,
         entropy=world.entropy,
         table=world.table,
     )
-    plans = [one.plan for one in decisions if isinstance(one, Decision)]
+    plans = [decision.plan for decision in decisions if isinstance(decision, Decision)]
     assert [plan is not None and len(plan.placements) for plan in plans] == [1, 1, False]
 
 
@@ -218,7 +218,7 @@ def test_job_blocked_on_capacity_and_quota_is_woken_by_either(world: World) -> N
 @pytest.mark.parametrize("seed", range(12))
 def test_no_plan_ever_exceeds_a_quota_or_is_rejected_by_one(seed: int) -> None:
     """World.apply fails on a rejected plan, because the scheduler would retry it forever."""
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     world = World(seed)
     world.add_nodes(*(make_node(f"n{number}", cpu=2500) for number in range(4)))
     everybody = PreemptionConfig(service_scheduler_enabled=True, system_scheduler_enabled=True)
@@ -226,44 +226,46 @@ def test_no_plan_ever_exceeds_a_quota_or_is_rejected_by_one(seed: int) -> None:
     limit(world, cpu=3000)
     waited = 0
     for _ in range(60):
-        what = chance.random()
-        name = chance.choice("abcdef")
-        if what < 0.15:
+        roll = rng.random()
+        name = rng.choice("abcdef")
+        if roll < 0.15:
             limit(
                 world,
-                cpu=chance.randrange(0, 6000),
-                memory_max_mb=chance.choice([0, 1500]),
-                allocations=chance.choice([0, 0, 5]),
+                cpu=rng.randrange(0, 6000),
+                memory_max_mb=rng.choice([0, 1500]),
+                allocations=rng.choice([0, 0, 5]),
             )
             continue
-        if what < 0.25:
-            more = chance.random() < 0.5
+        if roll < 0.25:
+            more = rng.random() < 0.5
             world.configure(preemption_config=everybody, memory_oversubscription_enabled=more)
             continue
         before = world.snapshot.use_of_quota("small")
-        if what < 0.4:
+        if roll < 0.4:
             live = [alloc for alloc in world.snapshot.allocs() if not terminal(alloc)]
             if live:
-                status = chance.choice(["complete", "failed"])
-                world.report(*chance.sample(live, min(2, len(live))), status=status)
+                status = rng.choice(["complete", "failed"])
+                world.report(*rng.sample(live, min(2, len(live))), status=status)
             continue
         resources = Resources(
-            cpu=chance.choice([200, 400, 900]),
+            cpu=rng.choice([200, 400, 900]),
             memory_mb=100,
-            memory_max_mb=chance.choice([0, 300]),
+            memory_max_mb=rng.choice([0, 300]),
         )
         job = make_job(
             name,
-            make_group(count=chance.randrange(0, 6), tasks=[make_task(resources=resources)]),
+            make_group(count=rng.randrange(0, 6), tasks=[make_task(resources=resources)]),
             type="system" if name == "f" else "service",
             priority=10 + 15 * "abcdef".index(name),
             all_at_once=name == "e",
         )
-        waited += "small" in [one.quota_limit_reached for one in world.deploy(job).created]
+        waited += "small" in [
+            evaluation.quota_limit_reached for evaluation in world.deploy(job).created
+        ]
         after = world.snapshot.use_of_quota("small")
         quota = world.snapshot.quota("small")
         assert quota is not None
-        for one in limits(quota):
-            assert after.get(one.name, 0) <= max(one.most, before.get(one.name, 0))
+        for bound in limits(quota):
+            assert after.get(bound.name, 0) <= max(bound.most, before.get(bound.name, 0))
         world.check()
     assert waited

@@ -159,18 +159,18 @@ def dynamic_volumes(nodes: list[Node]) -> list[HostVolume]:
     return [
         HostVolume(
             namespace="default",
-            id=one.id,
-            name=one.name,
+            id=volume.id,
+            name=volume.name,
             node_id=node.id,
-            state="pending" if one.path == "pending" else "ready",
+            state="pending" if volume.path == "pending" else "ready",
             requested_capabilities=[
                 HostVolumeCapability(attachment_mode="file-system", access_mode=mode)
-                for mode in OFFERS[one.path]
+                for mode in OFFERS[volume.path]
             ],
         )
         for node in nodes
-        for one in (node.host_volumes or {}).values()
-        if one.id
+        for volume in (node.host_volumes or {}).values()
+        if volume.id
     ]
 
 
@@ -206,8 +206,8 @@ def clusters(draw: st.DrawFn, with_devices: bool = False, with_volumes: bool = F
             node = msgspec.structs.replace(node, node_resources=narrow)
         if with_devices:
             assert node.node_resources is not None
-            more = msgspec.structs.replace(node.node_resources, devices=draw(device_groups()))
-            node = msgspec.structs.replace(node, node_resources=more)
+            updated = msgspec.structs.replace(node.node_resources, devices=draw(device_groups()))
+            node = msgspec.structs.replace(node, node_resources=updated)
         nodes.append(node)
     return nodes
 
@@ -244,12 +244,12 @@ def groups(
 def jobs(
     draw: st.DrawFn, name: str = "job", with_devices: bool = False, with_volumes: bool = False
 ) -> Job:
-    made = [draw(groups("one", with_devices, with_volumes))]
+    task_groups = [draw(groups("one", with_devices, with_volumes))]
     if draw(st.booleans()):
-        made.append(draw(groups("two", with_devices, with_volumes)))
+        task_groups.append(draw(groups("two", with_devices, with_volumes)))
     return make_job(
         name,
-        *made,
+        *task_groups,
         type=draw(st.sampled_from(["service", "batch"])),
         datacenters=draw(st.sampled_from([["*"], ["dc1"], ["dc*"]])),
         constraints=draw(st.lists(st.sampled_from(CONSTRAINTS[2:]), max_size=1)),
@@ -306,7 +306,7 @@ def check(world: World, job: Job, decision: Decision) -> None:
 def missing(world: World, slow: Reference, group: TaskGroup) -> list[str]:
     """Return the names that the group has never placed, or one representative if they are interchangeable."""
     names = [f"{slow.job.id}.{group.name}[{index}]" for index in range(group.count)]
-    if not any(asked.per_alloc for asked in (group.volumes or {}).values()):
+    if not any(request.per_alloc for request in (group.volumes or {}).values()):
         return names[:1]
     # A failed allocation may be waiting for its reschedule delay.
     placed = {alloc.name for alloc in (*world.allocs(slow.job), *slow.allocs.values())}
@@ -318,7 +318,7 @@ def check_choice(world: World, slow: Reference, group: TaskGroup, alloc: Allocat
     events = (alloc.reschedule_tracker.events or []) if alloc.reschedule_tracker else []
     if events and events[-1].prev_alloc_id == alloc.previous_allocation:
         event("rescheduled")
-        penalties = {one.prev_node_id for one in events}
+        penalties = {event.prev_node_id for event in events}
     elif alloc.previous_allocation and group.ephemeral_disk and group.ephemeral_disk.sticky:
         previous = world.snapshot.alloc(alloc.previous_allocation)
         assert previous is not None
@@ -395,8 +395,8 @@ def test_device_placements_match_the_reference(
     world = World()
     world.configure(scheduler_algorithm=algorithm)
     world.add_nodes(*nodes)
-    for number, one in enumerate(made):
-        job = msgspec.structs.replace(one, id=f"job{number}", constraints=None, datacenters=["*"])
+    for number, spec in enumerate(made):
+        job = msgspec.structs.replace(spec, id=f"job{number}", constraints=None, datacenters=["*"])
         world.register(job)
         decide(world, job)
         if number == 1 and (live := world.live(job)):
@@ -429,43 +429,43 @@ def test_volume_placements_match_the_reference(
     world.add_nodes(*nodes)
     world.add_volumes(*dynamic_volumes(nodes))
     registered: list[Job] = []
-    for number, one in enumerate(made):
+    for number, spec in enumerate(made):
         job = msgspec.structs.replace(
-            one, id=f"job{number}", type="service", constraints=None, datacenters=["*"]
+            spec, id=f"job{number}", type="service", constraints=None, datacenters=["*"]
         )
         world.register(job)
         decide(world, job)
         registered.append(job)
-    for what, pick in picks:
+    for status, pick in picks:
         job = registered[pick % len(registered)]
         live = world.live(job)
-        if what == "exit":
+        if status == "exit":
             exit_all(world)
-        elif what == "stop":
+        elif status == "stop":
             # Re-registered immediately, before the old allocations exit.
             world.stop(job)
             world.run(job)
             world.register(job)
         elif live:
-            world.report(live[pick % len(live)], status=what)
+            world.report(live[pick % len(live)], status=status)
         else:
             continue
         world.now += 60 * SECOND
         decide(world, job)
     slow = reference_for(world, registered[0])
     for node in nodes:
-        for one in (node.host_volumes or {}).values():
-            modes = slow.written(node, one.name) if one.id else []
+        for spec in (node.host_volumes or {}).values():
+            modes = slow.written(node, spec.name) if spec.id else []
             if modes:
                 event("a dynamic volume is written")
             assert len(modes) < 2 or "single-node-single-writer" not in modes
     for alloc in slow.allocs.values():
         assert alloc.job is not None
         (group,) = [g for g in alloc.job.task_groups or [] if g.name == alloc.task_group]
-        for asked in (group.volumes or {}).values():
-            if asked.per_alloc:
+        for request in (group.volumes or {}).values():
+            if request.per_alloc:
                 event("an allocation has a volume of its own")
-                own = asked.source + alloc.name[alloc.name.rindex("[") :]
+                own = request.source + alloc.name[alloc.name.rindex("[") :]
                 assert own in (slow.nodes[alloc.node_id].host_volumes or {})
 
 
@@ -488,7 +488,7 @@ def test_stale_plan_places_only_what_still_fits(
     world.add_nodes(*nodes)
     world.register(job)
     world.register(other)
-    first, late = (world.decide(world.evaluation(one)) for one in (other, job))
+    first, late = (world.decide(world.evaluation(spec)) for spec in (other, job))
     world.apply(first)
     for number in away:
         if number < len(nodes):
@@ -503,22 +503,22 @@ def test_stale_plan_places_only_what_still_fits(
     }
     for node_id in {alloc.node_id for alloc in late.plan.placements}:
         holds, reason = plan_fits_node(world.snapshot, late.plan, node_id)
-        mine = [alloc for alloc in late.plan.placements if alloc.node_id == node_id]
+        on_node = [alloc for alloc in late.plan.placements if alloc.node_id == node_id]
         if not holds:
             event(f"refused: {reason}")
             # In a fully rejected set, at least one allocation must not fit.
-            assert not all(_try_place(slow, by_name[alloc.task_group], alloc) for alloc in mine)
+            assert not all(_try_place(slow, by_name[alloc.task_group], alloc) for alloc in on_node)
             continue
         node = slow.nodes[node_id]
         assert node.status == "ready"
-        everything = [*present[node_id], *mine]
+        everything = [*present[node_id], *on_node]
         ports = [
             port.value
             for alloc in everything
             for port in alloc.allocated_resources.shared.ports or []
         ]
         assert len(ports) == len(set(ports))
-        for alloc in mine:
+        for alloc in on_node:
             slow.place(alloc)
         assert all(u <= h for u, h in zip(slow.used(node), slow.usable(node), strict=True))
 

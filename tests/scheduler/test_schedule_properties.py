@@ -87,14 +87,16 @@ def jobs(
     draw: st.DrawFn, kinds: tuple[str, ...] = ("service", "batch", "system", "sysbatch")
 ) -> Job:
     kind = draw(st.sampled_from(kinds))
-    made = [draw(groups("one"))]
+    task_groups = [draw(groups("one"))]
     if draw(st.booleans()):
-        made.append(draw(groups("two")))
+        task_groups.append(draw(groups("two")))
     if kind in ("system", "sysbatch"):
-        made = [msgspec.structs.replace(group, count=1, spreads=None) for group in made]
+        task_groups = [
+            msgspec.structs.replace(group, count=1, spreads=None) for group in task_groups
+        ]
     return make_job(
         "job",
-        *made,
+        *task_groups,
         type=kind,
         datacenters=draw(st.sampled_from([["*"], ["dc1"], ["dc*"]])),
         update=rolling(2) if kind == "system" else None,
@@ -120,7 +122,7 @@ def check_placements(world: World, job: Job) -> None:
         assert alloc.job is not None
         group = next(g for g in alloc.job.task_groups or [] if g.name == alloc.task_group)
         assert not failed_constraint(requirements(alloc.job, group).constraints, node)
-        operands = {one.operand for one in group.constraints or []}
+        operands = {constraint.operand for constraint in group.constraints or []}
         same = [a for a in live if a.task_group == alloc.task_group and a.job is alloc.job]
         if "distinct_hosts" in operands:
             assert sum(a.node_id == alloc.node_id for a in same) == 1
@@ -141,11 +143,11 @@ def check_placements(world: World, job: Job) -> None:
 def test_plan_is_valid_convergent_and_deterministic(nodes: list[Node], job: Job, seed: int) -> None:
     world = prepared(nodes, job, seed)
     evaluation = world.evaluation(job)
-    one, other = (
+    first, other = (
         schedule(evaluation, world.snapshot, now_ns=world.now, entropy=SeededEntropy(seed))
         for _ in range(2)
     )
-    assert one == other
+    assert first == other
     cached = schedule(
         evaluation,
         world.snapshot,
@@ -153,8 +155,8 @@ def test_plan_is_valid_convergent_and_deterministic(nodes: list[Node], job: Job,
         entropy=SeededEntropy(seed),
         table=world.table,
     )
-    assert cached == one
-    world.apply(one)
+    assert cached == first
+    world.apply(first)
     check_placements(world, job)
     again = world.run(job)
     assert again.plan is None or not (again.plan.placements or again.plan.stops)
@@ -171,14 +173,16 @@ def test_queued_allocations_fit_on_no_node(nodes: list[Node], job: Job) -> None:
         assert placed[group.name] + decision.queued[group.name] == group.count
         if not decision.queued[group.name]:
             continue
-        asked = (group.tasks or [])[0].resources
-        assert asked is not None
+        requested = (group.tasks or [])[0].resources
+        assert requested is not None
         metric = decision.failed_tg_allocs[group.name]
         assert metric.nodes_filtered + metric.nodes_exhausted == metric.nodes_evaluated
         if (
             group.networks
-            or asked.cores
-            or any(one.operand.startswith("distinct") for one in group.constraints or [])
+            or requested.cores
+            or any(
+                constraint.operand.startswith("distinct") for constraint in group.constraints or []
+            )
         ):
             continue
         for node in nodes:
@@ -188,10 +192,10 @@ def test_queued_allocations_fit_on_no_node(nodes: list[Node], job: Job) -> None:
                 continue
             if failed_constraint(requirements(job, group).constraints, node):
                 continue
-            assert not _has_capacity(world, node, asked)
+            assert not _has_capacity(world, node, requested)
 
 
-def _has_capacity(world: World, node: Node, asked: Resources) -> bool:
+def _has_capacity(world: World, node: Node, requested: Resources) -> bool:
     used = [
         task
         for alloc in world.snapshot.allocs_by_node(node.id)
@@ -199,8 +203,8 @@ def _has_capacity(world: World, node: Node, asked: Resources) -> bool:
         for task in (alloc.allocated_resources.tasks or {}).values()
     ]
     assert node.node_resources is not None
-    cpu = sum(task.cpu.cpu_shares for task in used) + asked.cpu
-    memory = sum(task.memory.memory_mb for task in used) + asked.memory_mb
+    cpu = sum(task.cpu.cpu_shares for task in used) + requested.cpu
+    memory = sum(task.memory.memory_mb for task in used) + requested.memory_mb
     have = node.node_resources
     return cpu <= have.cpu.cpu_shares and memory <= have.memory.memory_mb
 
@@ -313,8 +317,8 @@ def test_system_job_never_has_two_allocations_on_a_node(
         story.do(kind, pick, replacement)
         world.run(story.job)
         world.check()
-        places = Counter((a.node_id, a.task_group) for a in world.live(story.job))
-        assert not places or max(places.values()) == 1
+        counts = Counter((a.node_id, a.task_group) for a in world.live(story.job))
+        assert not counts or max(counts.values()) == 1
     for _ in range(10):
         decision = world.run(story.job)
     assert decision.plan is None

@@ -251,7 +251,7 @@ def test_unblocked_evaluation_reblocks_under_the_same_id() -> None:
     world.add_nodes(make_node("b", cpu=500))
     decision = world.decide(still)
     world.apply(decision)
-    assert [one.status for one in decision.evaluations] == ["complete"]
+    assert [evaluation.status for evaluation in decision.evaluations] == ["complete"]
     assert len(world.live(job)) == 2
 
 

@@ -61,7 +61,7 @@ def test_a_group_that_no_node_can_run_is_a_failure_with_the_reasons(kind: str) -
     assert name == "nowhere"
     assert decision.failed_tg_allocs[name].constraint_filtered == {"${node.class} = nobody": 3}
     assert len(world.live(job)) == 3
-    assert [one.status for one in decision.created] == ["blocked"]
+    assert [evaluation.status for evaluation in decision.created] == ["blocked"]
 
 
 def test_a_full_node_waits_for_capacity() -> None:

@@ -64,13 +64,13 @@ def test_semver_orders_pre_releases_before_the_release(
 def test_comparison_is_antisymmetric_and_padded_with_zeros(
     left: list[int], right: list[int]
 ) -> None:
-    one, other = (parse_version(".".join(map(str, parts))) for parts in (left, right))
-    assert one is not None
+    first, other = (parse_version(".".join(map(str, parts))) for parts in (left, right))
+    assert first is not None
     assert other is not None
-    assert compare(one, other) == -compare(other, one)
+    assert compare(first, other) == -compare(other, first)
     padded = parse_version(".".join(map(str, [*left, 0, 0])))
     assert padded is not None
-    assert compare(one, padded) == 0
+    assert compare(first, padded) == 0
 
 
 @given(st.text(max_size=30), st.text(max_size=30))

@@ -44,11 +44,11 @@ from tests.support.server.server_world import FakeNode, World, body, job, rollin
 async def test_write_to_any_server_is_forwarded_to_the_leader() -> None:
     async with running(3) as world:
         for number, follower in enumerate(world.followers):
-            answer = await world.register(job(f"web-{number}"), at=follower)
+            response = await world.register(job(f"web-{number}"), at=follower)
             stored = world.state.job("default", f"web-{number}")
             assert stored is not None
-            assert answer["JobModifyIndex"] == stored.job_modify_index
-            assert world.state.eval(answer["EvalID"]) is not None
+            assert response["JobModifyIndex"] == stored.job_modify_index
+            assert world.state.eval(response["EvalID"]) is not None
 
 
 async def test_leaders_error_reaches_the_caller_unchanged() -> None:
@@ -86,44 +86,44 @@ async def test_write_with_a_lost_response_applies_once_and_succeeds(
         await world.register(job("web", Meta={"n": "1"}))
         await world.settled()
         async with answer_lost(world, power=power) as follower:
-            answer = await world.register(job("web", Meta={"n": "2"}), at=follower)
+            response = await world.register(job("web", Meta={"n": "2"}), at=follower)
         stored = world.state.job("default", "web")
         assert stored is not None
         assert (stored.version, stored.meta) == (1, {"n": "2"})
-        assert answer["JobModifyIndex"] == stored.job_modify_index
-        made = [e for e in world.state.evals_by_job("default", "web") if e.create_index > 0]
-        assert len([e for e in made if e.triggered_by == "job-register"]) == 2
-        assert answer["EvalID"] in {e.id for e in made}
+        assert response["JobModifyIndex"] == stored.job_modify_index
+        created = [e for e in world.state.evals_by_job("default", "web") if e.create_index > 0]
+        assert len([e for e in created if e.triggered_by == "job-register"]) == 2
+        assert response["EvalID"] in {e.id for e in created}
 
 
 async def test_retried_write_returns_the_original_result() -> None:
     async with running(3) as world:
         node = await world.node()
-        answer = await world.register(job("web", count=2))
-        await world.evaluated(answer["EvalID"])
+        response = await world.register(job("web", count=2))
+        await world.evaluated(response["EvalID"])
         alloc = node.allocs()[0]
         async with answer_lost(world, power=False) as follower:
             stopped = body(await world.call(allocs.STOP, Write(id=alloc.id), at=follower))
-        found = world.state.eval(stopped["EvalID"])
-        assert found is not None, "the answer names an evaluation that does not exist"
-        assert found.triggered_by == "alloc-stop"
+        evaluation = world.state.eval(stopped["EvalID"])
+        assert evaluation is not None, "the answer names an evaluation that does not exist"
+        assert evaluation.triggered_by == "alloc-stop"
         assert sum(e.triggered_by == "alloc-stop" for e in world.state.evals()) == 1
 
 
 async def test_retried_rotation_returns_the_stored_key() -> None:
     async with running(3) as world:
         async with answer_lost(world, power=False) as follower:
-            answer = body(await world.call(keyring.ROTATE, Write(), at=follower))
+            response = body(await world.call(keyring.ROTATE, Write(), at=follower))
         keys = {key.key_id: key.state for key in world.state.root_keys()}
         assert len(keys) == 2
-        assert keys[answer["Key"]["KeyID"]] == "active"
+        assert keys[response["Key"]["KeyID"]] == "active"
 
 
 async def test_retry_of_an_applied_write_is_not_reported_as_a_no_op() -> None:
     async with running(3) as world:
         await world.node()
-        answer = await world.register(job("web", Update=rolling()))
-        await world.evaluated(answer["EvalID"])
+        response = await world.register(job("web", Update=rolling()))
+        await world.evaluated(response["EvalID"])
         deployment = world.state.latest_deployment("default", "web")
         assert deployment is not None
         async with answer_lost(world, power=False) as follower:
@@ -140,8 +140,8 @@ async def test_write_to_a_partitioned_leader_is_applied_by_the_next_one() -> Non
         follower = world.followers[0]
         others = [s.name for s in world.servers if s is not old]
         world.cluster.network.partition([old.name], others)
-        answer = await world.register(job("web"), at=follower)
-        assert world.state.eval(answer["EvalID"]) is not None
+        response = await world.register(job("web"), at=follower)
+        assert world.state.eval(response["EvalID"]) is not None
         world.cluster.network.heal()
         await asyncio.sleep(5.0)
         await world.caught_up()
@@ -170,8 +170,8 @@ async def test_a_write_waits_for_the_election_to_be_over() -> None:
     async with running(3) as world:
         follower = world.followers[0]
         await world.leading.crash(power=False)
-        answer = await world.register(job("web"), at=follower)
-        assert answer["EvalID"]
+        response = await world.register(job("web"), at=follower)
+        assert response["EvalID"]
 
 
 async def test_write_outcome_is_unknown_after_losing_quorum() -> None:
@@ -244,8 +244,8 @@ async def _stats(_: CallContext, request: NodeRead) -> Answer:
 async def placed(world: World) -> tuple[FakeNode, str]:
     """A node with one allocation, which every server knows."""
     node = await world.node()
-    answer = await world.register(job("web"))
-    await world.evaluated(answer["EvalID"])
+    response = await world.register(job("web"))
+    await world.evaluated(response["EvalID"])
     await world.caught_up()
     return node, node.allocs()[0].id
 
@@ -256,10 +256,10 @@ async def test_any_server_reaches_a_node_that_is_connected_to_any_other() -> Non
         holder = world.servers[1]
         async with node.attached(_serving(client.STATS, _stats), holder.address):
             for server in world.servers:
-                answer = await world.call(
+                response = await world.call(
                     client.STATS, NodeRead(node_id=node.id), at=server.process
                 )
-                assert body(answer) == {"node": node.id}
+                assert body(response) == {"node": node.id}
         # The agent is gone, so there is no route to its node.
         await asyncio.sleep(0.1)
         for server in world.servers:
@@ -309,8 +309,8 @@ async def test_a_server_that_lags_finds_an_allocation_that_was_just_placed() -> 
         async with node.attached(_serving(client.ALLOC_STATS, _stats), world.leading.address):
             await world.caught_up()
             world.cluster.network.slow(world.leading.name, slow.server.settings.name, (0.3, 0.4))
-            answer = await world.register(job("web"))
-            await world.evaluated(answer["EvalID"])
+            response = await world.register(job("web"))
+            await world.evaluated(response["EvalID"])
             alloc_id = node.allocs()[0].id
             assert slow.store.snapshot().alloc(alloc_id) is None
             assert await world.call(client.ALLOC_STATS, NodeRead(alloc_id=alloc_id), at=slow)
@@ -360,10 +360,10 @@ async def test_a_call_waits_a_moment_for_a_node_that_is_ready_and_not_connected_
                 assert await task == b"found"
         await asyncio.sleep(0.1)
         # The wait is short if the node never connects.
-        began = asyncio.get_running_loop().time()
+        started = asyncio.get_running_loop().time()
         with pytest.raises(NotFoundError, match=f"No path to node {node.id}"):
             await asked()
-        assert asyncio.get_running_loop().time() - began < 5
+        assert asyncio.get_running_loop().time() - started < 5
 
 
 def exec_on(alloc_id: str) -> ExecStart:

@@ -35,10 +35,10 @@ async def test_concurrency_is_limited_and_excess_work_is_rejected() -> None:
     long_work = LongWork(machine.run_blocking)
     async with asyncio.TaskGroup() as tasks:
         serving = tasks.create_task(long_work.run())
-        asked = [asyncio.create_task(long_work.do(lambda n=n: n)) for n in range(AT_ONCE)]
+        pending = [asyncio.create_task(long_work.do(lambda n=n: n)) for n in range(AT_ONCE)]
         while machine.running < AT_ONCE:
             await asyncio.sleep(0)
-        asked += [
+        pending += [
             asyncio.create_task(long_work.do(lambda n=n: n))
             for n in range(AT_ONCE, AT_ONCE + MAX_WAITING)
         ]
@@ -47,7 +47,7 @@ async def test_concurrency_is_limited_and_excess_work_is_rejected() -> None:
             await long_work.do(lambda: None)
         assert refused.value.status == 429
         machine.go_on.set()
-        assert await asyncio.gather(*asked) == list(range(AT_ONCE + MAX_WAITING))
+        assert await asyncio.gather(*pending) == list(range(AT_ONCE + MAX_WAITING))
         assert machine.most == AT_ONCE
         serving.cancel()
 
@@ -58,7 +58,7 @@ async def test_canceled_caller_leaves_the_queue_and_running_work_keeps_its_slot(
     async with asyncio.TaskGroup() as tasks:
         serving = tasks.create_task(long_work.run())
         done: list[str] = []
-        asked = [
+        pending = [
             asyncio.create_task(long_work.do(lambda: done.append("running")))
             for _ in range(AT_ONCE)
         ]
@@ -66,8 +66,8 @@ async def test_canceled_caller_leaves_the_queue_and_running_work_keeps_its_slot(
             await asyncio.sleep(0)
         waiting = asyncio.create_task(long_work.do(lambda: done.append("waiting")))
         await asyncio.sleep(0)
-        for one in (*asked, waiting):
-            one.cancel()
+        for task in (*pending, waiting):
+            task.cancel()
         await asyncio.sleep(0)
         assert machine.running == AT_ONCE
         machine.go_on.set()

@@ -95,7 +95,7 @@ async def test_a_rotation_waits_for_an_offline_client_and_resumes(tmp_path):
         await asyncio.sleep(40)
         again = await world.rotate()
         assert (again["Phase"], again["StartTime"]) == ("reissue", started["StartTime"])
-        assert [(one["Name"], one["Reason"]) for one in again["Waiting"]] == [("c0", "offline")]
+        assert [(row["Name"], row["Reason"]) for row in again["Waiting"]] == [("c0", "offline")]
         client.start()
         await world.rotated()
         assert_only_new_ca(world, world.hosts)
@@ -108,7 +108,7 @@ async def test_force_leaves_an_offline_client_behind_and_names_it(tmp_path):
         await until(lambda: world.phase == "reissue")
         await world.rotate(force="true")
         await world.rotated()
-        assert [one["Name"] for one in (await world.rotation())["LeftBehind"]] == ["c0"]
+        assert [row["Name"] for row in (await world.rotation())["LeftBehind"]] == ["c0"]
         assert world.rejections(["s0", "c0"]) == ["s0 rejects c0: s0 does not trust the CA of c0"]
 
 
@@ -128,13 +128,13 @@ async def test_the_holder_of_a_leaked_ca_key_gets_no_certificate_from_the_new_ca
 
 async def test_a_server_that_missed_a_rotation_keeps_the_certificate_it_rejoined_with(tmp_path):
     async with trust_world(tmp_path) as world:
-        server = next(one for one in world.servers if one is not world.leader())
+        server = next(server for server in world.servers if server is not world.leader())
         await server.crash(power=False)
         await world.rotate(force="true")
         await asyncio.sleep(30)
-        assert [one["Name"] for one in (await world.rotation())["Waiting"]] == [server.name]
+        assert [row["Name"] for row in (await world.rotation())["Waiting"]] == [server.name]
         await world.rotated()  # after autopilot has removed it
-        assert [one["Name"] for one in (await world.rotation())["LeftBehind"]] == [server.name]
+        assert [row["Name"] for row in (await world.rotation())["LeftBehind"]] == [server.name]
         files = server.tls.material
         admission = await join(world, files.key_file.read_bytes(), "server")
         assert succeeds(
@@ -178,7 +178,7 @@ async def test_a_client_of_an_older_release_prevents_a_rotation_but_can_be_revok
         await asyncio.sleep(5)
         with pytest.raises(ConflictError, match=r"client c1 .*upgrade them"):
             await world.rotate()
-        assert [one["Name"] for one in (await world.revoke("c1"))["Revoked"]] == ["c1"]
+        assert [row["Name"] for row in (await world.revoke("c1"))["Revoked"]] == ["c1"]
         await world.rotate()
         await world.rotated()
         await old.crash(power=False)

@@ -38,10 +38,10 @@ class Application:
         while True:
             await self._write(catalog.REGISTER_SERVICE, body=json.dumps(definition).encode())
             while self._random.random() < 0.8:
-                began = self._now()
+                started = self._now()
                 flags = {"status": "passing"}
                 if await self._write(catalog.UPDATE_CHECK, id=f"service:{self._id}", flags=flags):
-                    self._passes_until = began + TTL_S
+                    self._passes_until = started + TTL_S
                 await self._watch(self._random.uniform(1.0, 16.0))
             self._passes_until = 0.0
             await self._write(catalog.DEREGISTER_SERVICE, id=self._id)
@@ -68,7 +68,7 @@ class Application:
         return True
 
     def _servers(self):
-        return [one.process for one in self._world.cluster.live() if one.process is not None]
+        return [alloc.process for alloc in self._world.cluster.live() if alloc.process is not None]
 
     def _now(self) -> float:
         return asyncio.get_running_loop().time()
@@ -81,12 +81,12 @@ async def test_a_ttl_check_never_expires_early_and_always_expires(seed: int) -> 
         await client(world)
         applications = [Application(world, number, seed) for number in range(6)]
         async with asyncio.TaskGroup() as group:
-            tasks = [group.create_task(one.run()) for one in applications]
+            tasks = [group.create_task(application.run()) for application in applications]
             tasks.append(group.create_task(disturb(world, seed)))
             await asyncio.sleep(RUN_S)
             for task in tasks:
                 task.cancel()
-        assert sum(one.expirations for one in applications)
+        assert sum(application.expirations for application in applications)
         world.cluster.network.heal()
         for server in world.servers:
             if server not in world.cluster.live():
@@ -96,9 +96,9 @@ async def test_a_ttl_check_never_expires_early_and_always_expires(seed: int) -> 
         await world.caught_up()
         state = world.state
         stored = list(values(state.rows(schema.SERVICE_DETAILS)))
-        assert [one.id for one in stored] == [row.id for row in state.services()]
+        assert [service.id for service in stored] == [row.id for row in state.services()]
         assert bool(stored) == (("default", "app") in list(state.rows(schema.NAME_CLAIMS).keys()))
-        for one in stored:
-            found = find_check(state, "default", "n0", f"service:{one.service_id}")
-            assert found is not None
-            assert found.check.status == "critical"
+        for service in stored:
+            result = find_check(state, "default", "n0", f"service:{service.service_id}")
+            assert result is not None
+            assert result.check.status == "critical"

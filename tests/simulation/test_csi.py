@@ -31,8 +31,8 @@ def test_a_build_that_releases_a_lost_node_without_detaching_it_is_caught(monkey
         return correct(snapshot, row)
 
     monkeypatch.setattr(decide, "decide", broken)
-    found = first_violation()
-    assert "is attached to [" in found or "two writers" in found
+    violation = first_violation()
+    assert "is attached to [" in violation or "two writers" in violation
 
 
 @pytest.mark.long

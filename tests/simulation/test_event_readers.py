@@ -104,7 +104,7 @@ async def disturb(world: World, seed: int) -> None:
             await asyncio.sleep(chosen.uniform(0.1, 3.0))
             await server.start()
         else:
-            others = [one.name for one in world.servers if one is not server]
+            others = [peer.name for peer in world.servers if peer is not server]
             world.cluster.network.partition([server.name], others)
             await asyncio.sleep(chosen.uniform(0.5, 4.0))
             world.cluster.network.heal()
@@ -116,8 +116,12 @@ def follow(server: SimServer, applied: Applied, led: set[int]) -> None:
     assert process is not None
 
     def note(changes: ChangeSet) -> None:
-        found = [one for one in changes.changes if one.table == "evals" and one.after is not None]
-        keys = [one.key for one in found]
+        eval_changes = [
+            change
+            for change in changes.changes
+            if change.table == "evals" and change.after is not None
+        ]
+        keys = [change.key for change in eval_changes]
         if keys:
             assert applied.setdefault(changes.index, keys) == keys
 

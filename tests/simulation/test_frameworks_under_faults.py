@@ -42,4 +42,4 @@ def test_control_a_scheduler_that_replaces_the_tasks_of_frameworks_is_caught(
 ) -> None:
     monkeypatch.setattr(service_scheduler, "launched_by", lambda _: "")
     violations = (run_seed(seed, frameworks=True).violation for seed in range(1, 30))
-    assert any("no task agrees" in one for one in violations)
+    assert any("no task agrees" in violation for violation in violations)

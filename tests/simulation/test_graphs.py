@@ -40,9 +40,9 @@ def test_control_a_scheduler_that_does_not_wait_is_caught(
     """condition: the kind of wait that it ignores."""
 
     def hasty(*arguments: Any) -> waiting_groups.Holds:
-        found = waiting_groups.holds(*arguments)
-        ignored = any(one.condition == condition for one in found.waits)
-        return waiting_groups.NOTHING if ignored else found
+        result = waiting_groups.holds(*arguments)
+        ignored = any(wait.condition == condition for wait in result.waits)
+        return waiting_groups.NOTHING if ignored else result
 
     monkeypatch.setattr(service_scheduler, "holds", hasty)
     violation = run_seed(1, graphs=True, trouble_s=12.0).violation

@@ -35,5 +35,5 @@ def test_transactions_are_atomic_and_locks_are_exclusive(seed):
 )
 def test_control_a_broken_server_is_caught(monkeypatch, module, name, broken, violation):
     monkeypatch.setattr(module, name, broken)
-    found = (run_seed(seed, kv=True, trouble_s=30.0).violation for seed in (1, 2, 4, 5))
-    assert any(violation in one for one in found)
+    violations = (run_seed(seed, kv=True, trouble_s=30.0).violation for seed in (1, 2, 4, 5))
+    assert any(violation in message for message in violations)

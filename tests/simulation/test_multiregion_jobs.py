@@ -43,8 +43,12 @@ def stored(region: Region) -> Job:
 
 
 def latest(region: Region) -> Deployment:
-    found = region.state.latest_deployment("default", "web")
-    return found if found and found.job_version == stored(region).version else Deployment()
+    deployment = region.state.latest_deployment("default", "web")
+    return (
+        deployment
+        if deployment and deployment.job_version == stored(region).version
+        else Deployment()
+    )
 
 
 def running(regions: list[Region]) -> list[int]:
@@ -108,12 +112,12 @@ async def test_on_failure_controls_which_other_regions_fail(on_failure: str, end
 async def test_canaries_wait_for_their_turn_and_a_failure_reverts_all_regions() -> None:
     async with federation(clients=1) as both:
         east, west = both
-        said = {
+        settings = {
             "update": {"Canary": 1, "AutoRevert": True},
             "Strategy": {"MaxParallel": 1, "OnFailure": "fail_all"},
         }
-        await deploy(both, web(1, 1, **said))
-        await east.call(jobs.REGISTER, job=web(1, 1, version="2", **said))
+        await deploy(both, web(1, 1, **settings))
+        await east.call(jobs.REGISTER, job=web(1, 1, version="2", **settings))
         await asyncio.sleep(8)
         assert running(both) == [2, 1]
         await east.call(deployments.PROMOTE, deployment_id=latest(east).id)
@@ -150,9 +154,9 @@ async def test_a_job_that_one_region_rejects_is_registered_nowhere() -> None:
 async def test_removed_region_is_reported() -> None:
     async with federation() as (east, _):
         await east.call(jobs.REGISTER, job=web(1, 1))
-        answer = await east.call(jobs.REGISTER, job=web(Regions=[{"Name": "west"}]))
-        assert answer["Region"] == "west"
-        assert '"east" is no longer listed' in answer["Warnings"]
+        response = await east.call(jobs.REGISTER, job=web(Regions=[{"Name": "west"}]))
+        assert response["Region"] == "west"
+        assert '"east" is no longer listed' in response["Warnings"]
 
 
 async def test_partition_moves_nothing_without_failover_and_global_stop_reports_missed_regions() -> (
@@ -199,28 +203,28 @@ SEEDS = [1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 13
 
 @pytest.mark.parametrize("seed", SEEDS)
 async def test_a_job_fails_over_and_back_while_leaders_change(seed: int) -> None:
-    chance = SeededEntropy(f"failover {seed}")
+    rng = SeededEntropy(f"failover {seed}")
     async with federation(seed=seed, servers=3, clients=1) as both:
         east, west = both
         job = web(2, 3, Failover={"After": 20 * S}, Strategy={"MaxParallel": 1})
         first = asyncio.create_task(east.call(jobs.REGISTER, job=job))
-        await asyncio.sleep(chance.uniform(0, 0.04))
-        await chance.choice(both).change_leader()
+        await asyncio.sleep(rng.uniform(0, 0.04))
+        await rng.choice(both).change_leader()
         with contextlib.suppress(NomadError):
             await first
         await asyncio.sleep(10)
         await deploy(both, job)
         own = [(region.clients[0].running, stored(region).version + 2) for region in both]
         east.cut_from(west)
-        await asyncio.sleep(chance.uniform(0, 17))
+        await asyncio.sleep(rng.uniform(0, 17))
         assert running(both) == [2, 3]
-        await chance.choice(both).change_leader()
+        await rng.choice(both).change_leader()
         await until(lambda: running(both) == [5, 5])
-        await chance.choice(both).change_leader()
+        await rng.choice(both).change_leader()
         east.network.heal()
-        await asyncio.sleep(chance.uniform(0, 17))
+        await asyncio.sleep(rng.uniform(0, 17))
         assert running(both) == [5, 5]
-        await chance.choice(both).change_leader()
+        await rng.choice(both).change_leader()
         await until(lambda: running(both) == [2, 3])
         await statuses(both, "successful successful")
         assert [(region.clients[0].running, stored(region).version) for region in both] == own

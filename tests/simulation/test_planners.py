@@ -25,11 +25,11 @@ def held(seed: int, trouble_s: float) -> list[Registry]:
 
 
 def test_followers_plan_under_faults_and_all_invariants_hold() -> None:
-    assert sum(total(one, "plan_submitted", "follower") for one in held(2, 15.0)) > 5
+    assert sum(total(registry, "plan_submitted", "follower") for registry in held(2, 15.0)) > 5
 
 
 @pytest.mark.long
 def test_invariants_hold_through_conflicts_and_followers_lost_during_a_pass() -> None:
-    registries = [one for seed in range(1, 9) for one in held(seed, 45.0)]
-    assert sum(total(one, "plan_conflicts", "follower") for one in registries) > 0
-    assert sum(total(one, "worker_taken_back") for one in registries) > 0
+    registries = [registry for seed in range(1, 9) for registry in held(seed, 45.0)]
+    assert sum(total(registry, "plan_conflicts", "follower") for registry in registries) > 0
+    assert sum(total(registry, "worker_taken_back") for registry in registries) > 0

@@ -77,7 +77,7 @@ def fingerprint(seed: int) -> str:
 
 
 def test_run_is_deterministic_across_hash_seeds() -> None:
-    here = [fingerprint(seed) for seed in (3, 4)]
+    local = [fingerprint(seed) for seed in (3, 4)]
     code = "import test_raft_safety as t; print(t.fingerprint(3), t.fingerprint(4))"
     for hash_seed in ("1", "2"):
         environment = {**os.environ, "PYTHONHASHSEED": hash_seed, "PYTHONPATH": ":".join(sys.path)}
@@ -89,7 +89,7 @@ def test_run_is_deterministic_across_hash_seeds() -> None:
             text=True,
             check=True,
         ).stdout
-        assert output.split() == here
+        assert output.split() == local
 
 
 # ---- controls: each breaks one rule, and the checks above must notice

@@ -118,10 +118,12 @@ class StartsFromTermZeroNode(WatchedNode):
 
 def test_control_the_sequence_catches_servers_that_forget_term_and_vote() -> None:
     """The client history reveals the bug, even without the vote and leader checks."""
-    found = []
+    violations = []
     for seed in range(20):
         try:
             play_sequence(seed, StartsFromTermZeroNode, check_votes=False)
         except (BrokenPromiseError, AssertionError, TimeoutError) as caught:
-            found.append(str(caught))
-    assert any("is acknowledged" in text or "writes are lost" in text for text in found), found
+            violations.append(str(caught))
+    assert any("is acknowledged" in text or "writes are lost" in text for text in violations), (
+        violations
+    )

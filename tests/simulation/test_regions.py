@@ -49,7 +49,11 @@ READER = Policy(name="reader", rules='namespace "default" { policy = "read" }')
 
 
 def spaces(region: Region) -> dict[str, str]:
-    return {one.name: one.description for one in region.state.namespaces() if one.name != "default"}
+    return {
+        namespace.name: namespace.description
+        for namespace in region.state.namespaces()
+        if namespace.name != "default"
+    }
 
 
 async def put(region: Region, name: str, description: str = "", **more: Any) -> None:
@@ -118,9 +122,9 @@ async def test_a_forwarded_query_blocks_until_a_change_or_until_the_link_is_cut(
 async def test_a_region_that_does_not_list_the_other_cannot_be_joined() -> None:
     async with federation(join=False) as (east, west):
         await east.restart(federated_regions=())
-        for one, other in ((east, west), (west, east)):
+        for region, other in ((east, west), (west, east)):
             with pytest.raises(PermissionDeniedError, match="federated_regions"):
-                await one.join(other)
+                await region.join(other)
             assert await other.call(status.REGIONS) == [other.region]
 
 
@@ -165,15 +169,15 @@ async def test_global_tokens_work_everywhere_and_local_ones_in_their_region() ->
         wanted = ACLToken(type="client", policies=["reader"], is_global=True)
         with pytest.raises(PermissionDeniedError):
             await west.call(acl.UPSERT_TOKEN, wanted=wanted, token=local["SecretID"])
-        made = await west.call(acl.UPSERT_TOKEN, wanted=wanted)
+        response = await west.call(acl.UPSERT_TOKEN, wanted=wanted)
         east.cut_from(west)
-        await east.call(acl.DELETE_TOKEN, id=made["AccessorID"])
+        await east.call(acl.DELETE_TOKEN, id=response["AccessorID"])
         await asyncio.sleep(20)
-        assert await west.call(jobs.LIST, token=made["SecretID"]) == []
+        assert await west.call(jobs.LIST, token=response["SecretID"]) == []
         east.network.heal()
         await asyncio.sleep(15)
         with pytest.raises(PermissionDeniedError):
-            await west.call(jobs.LIST, token=made["SecretID"])
+            await west.call(jobs.LIST, token=response["SecretID"])
 
 
 async def test_login_token_locality_follows_the_auth_method() -> None:
@@ -192,10 +196,10 @@ async def test_login_token_locality_follows_the_auth_method() -> None:
             await west.call(
                 logins.UPSERT_RULE, rule=BindingRule(auth_method=name, bind_type="management")
             )
-            said = LoginRequest(auth_method_name=name, login_token=signed)
-            made = await west.call(logins.LOGIN, request=said, token="")
-            assert await west.call(jobs.LIST, token=made["SecretID"]) == []
-            assert bool(east.state.acl_token(made["AccessorID"])) == (name == "global")
+            request = LoginRequest(auth_method_name=name, login_token=signed)
+            response = await west.call(logins.LOGIN, request=request, token="")
+            assert await west.call(jobs.LIST, token=response["SecretID"]) == []
+            assert bool(east.state.acl_token(response["AccessorID"])) == (name == "global")
 
 
 async def test_every_kind_replicates_once_and_quota_limits_are_per_region() -> None:
@@ -279,24 +283,24 @@ async def test_regions_that_name_each_other_as_authoritative_reject_writes() -> 
 )
 async def test_regions_converge_after_partitions_and_leader_changes(seed: int) -> None:
     """Seed 3 stops a leader while it dials the authoritative region."""
-    chance = SeededEntropy(f"regions {seed}")
+    rng = SeededEntropy(f"regions {seed}")
     async with federation(seed=seed, servers=3, replicate=True) as both:
         east, west = both
         kept, deleted = set(), set()
         for step in range(20):
-            fault = chance.choice(["cut", "heal", "heal", "leader", "none"])
+            fault = rng.choice(["cut", "heal", "heal", "leader", "none"])
             if fault == "cut":
                 east.cut_from(west)
             elif fault == "heal":
                 east.network.heal()
             elif fault == "leader":
-                await chance.choice(both).change_leader()
+                await rng.choice(both).change_leader()
             with contextlib.suppress(NomadError):
-                await put(chance.choice(both), f"n{step}")
+                await put(rng.choice(both), f"n{step}")
                 kept.add(f"n{step}")
                 if step % 3 == 2:
                     kept.remove(name := min(kept))
-                    await chance.choice(both).call(namespaces.DELETE, id=name)
+                    await rng.choice(both).call(namespaces.DELETE, id=name)
                     deleted.add(name)
         east.network.heal()
         await until(lambda: spaces(east) == spaces(west))

@@ -88,10 +88,10 @@ def test_exits_since_the_snapshot_are_reported_within_seconds() -> None:
 def test_control_agents_that_report_only_changes_leave_it_running_forever(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    made = agents.SimAgent.__init__
+    original_init = agents.SimAgent.__init__
 
     def deaf(self: agents.SimAgent, *parts: object, **named: object) -> None:
-        made(self, *parts, **named)  # type: ignore[arg-type]
+        original_init(self, *parts, **named)  # type: ignore[arg-type]
         self._restored = 1 << 60
 
     monkeypatch.setattr(agents.SimAgent, "__init__", deaf)

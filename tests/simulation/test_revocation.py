@@ -195,13 +195,13 @@ async def test_a_cluster_rebuilt_from_a_snapshot_has_its_revocations_and_reports
         for server in world.servers:
             await server.start()
         await until(world.leader)
-        authority = AuthorityRequest(
+        ca_request = AuthorityRequest(
             certificate=ca.ca_certificate_pem.decode(), key=ca.ca_key_pem.decode()
         )
-        await world.call(joining.SET_AUTHORITY, AuthorityWrite(authority=authority))
+        await world.call(joining.SET_AUTHORITY, AuthorityWrite(authority=ca_request))
         await restore(world, snapshot)
         await asyncio.sleep(3)
-        assert [one.name for one in revocations(world.state)] == ["c0"]
+        assert [revocation.name for revocation in revocations(world.state)] == ["c0"]
         assert (await world.rotation())["Retired"] == [world.first_ca[0].decode()]
         warning = new_cluster_warning(world.state, "noon")
         assert (
@@ -211,7 +211,7 @@ async def test_a_cluster_rebuilt_from_a_snapshot_has_its_revocations_and_reports
         # The advice works, and a client that saw the later revocation has not forgotten it.
         assert "revoked" in world.hosts["c2"].gate.rejection(world.hosts["c1"].material.identity)
         await world.revoke("c1")
-        assert [one.name for one in revocations(world.state)] == ["c0", "c1"]
+        assert [revocation.name for revocation in revocations(world.state)] == ["c0", "c1"]
 
 
 async def test_an_upgraded_cluster_records_nothing_and_revokes_nothing_until_it_is_finalized(
@@ -251,7 +251,7 @@ async def test_a_shared_certificate_is_only_revoked_by_force(tmp_path):
             with pytest.raises(ConflictError, match=r"shared by client c0 .*client c1 .*-force"):
                 await world.revoke(**request)
         assert revocations(world.state) == []
-        assert [one["Name"] for one in (await world.revoke("c0", force=True))["Revoked"]] in (
+        assert [row["Name"] for row in (await world.revoke("c0", force=True))["Revoked"]] in (
             ["c0", "c1"],
             ["c1", "c0"],
         )

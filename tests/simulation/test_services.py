@@ -33,8 +33,8 @@ def test_partitioned_nodes_services_are_removed_and_restored() -> None:
 
             def missing(count: int) -> Any:
                 def look() -> str:
-                    found = len(list(state().services()))
-                    return "" if found == count else f"{found} services"
+                    actual = len(list(state().services()))
+                    return "" if actual == count else f"{actual} services"
 
                 return look
 

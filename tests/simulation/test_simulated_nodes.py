@@ -101,12 +101,12 @@ def test_live_nodes_join_over_tls_and_report_what_is_placed_on_them(tmp_path: Pa
         line += [f"-ca={files / 'nomad-agent-ca.pem'}"]
         line += [f"-cert={files / 'global-client-nomad.pem'}"]
         line += [f"-key={files / 'global-client-nomad-key.pem'}"]
-        crowd = subprocess.Popen(
+        simulator = subprocess.Popen(
             [*line, f"-address=127.0.0.1:{server.rpc_port}"], stdout=subprocess.PIPE, text=True
         )
         try:
-            assert crowd.stdout is not None
-            assert crowd.stdout.readline().startswith("20 nodes registered")
+            assert simulator.stdout is not None
+            assert simulator.stdout.readline().startswith("20 nodes registered")
             group = {
                 "Name": "group",
                 "Count": 30,
@@ -120,8 +120,8 @@ def test_live_nodes_join_over_tls_and_report_what_is_placed_on_them(tmp_path: Pa
 
             until(running, seconds=30, what="30 running allocations")
         finally:
-            crowd.send_signal(signal.SIGINT)
-            assert crowd.wait(10) == 0
+            simulator.send_signal(signal.SIGINT)
+            assert simulator.wait(10) == 0
 
 
 async def test_static_nodes_stay_on_schedule_despite_slow_responses(monkeypatch) -> None:
@@ -136,8 +136,8 @@ async def test_static_nodes_stay_on_schedule_despite_slow_responses(monkeypatch)
         deadlines[beat.node_id] = clock.monotonic() + ttl_s
         return NodeReply(ttl_ns=ttl_s * 10**9)
 
-    crowd = SimulatedNodes(nodes, [], live=False, network=None, clock=clock, entropy=entropy)
-    monkeypatch.setattr(crowd, "_call", answer)
+    fleet = SimulatedNodes(nodes, [], live=False, network=None, clock=clock, entropy=entropy)
+    monkeypatch.setattr(fleet, "_call", answer)
     with pytest.raises(TimeoutError):
-        await asyncio.wait_for(crowd._keep_alive(None, nodes, 10), 60)
+        await asyncio.wait_for(fleet._keep_alive(None, nodes, 10), 60)
     assert min(margins) > 0

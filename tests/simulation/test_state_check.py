@@ -75,12 +75,12 @@ def test_one_changed_row_is_found_and_named_by_every_server(
                 assert list(verdict(server).odd) == [victim.id]
                 assert verdict(server).odd[victim.id] == ["nodes"]
                 assert server.process is not None
-                shown = server.process.server.state_check.stats()
-                assert shown["differing_servers"] == f"{victim.name}:nodes"
-            asked = leader.process
-            assert asked is not None
-            answer = await asked.server.call(operator.AUTOPILOT_HEALTH, Read())
-            health = {s["ID"]: s["Healthy"] for s in msgspec.json.decode(answer.body)["Servers"]}
+                stats = server.process.server.state_check.stats()
+                assert stats["differing_servers"] == f"{victim.name}:nodes"
+            process = leader.process
+            assert process is not None
+            response = await process.server.call(operator.AUTOPILOT_HEALTH, Read())
+            health = {s["ID"]: s["Healthy"] for s in msgspec.json.decode(response.body)["Servers"]}
             assert health == {s.id: s is not victim for s in cluster.servers}
         finally:
             await cluster.close()

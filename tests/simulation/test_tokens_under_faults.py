@@ -89,11 +89,11 @@ class User:
                 if server.process is None:
                     # It was killed during another request.
                     break
-                found = await self.may_read(server.process, secret, stale=stale)
-                self.answered += found is not None
-                if found is not None and found is not good:
+                allowed = await self.may_read(server.process, secret, stale=stale)
+                self.answered += allowed is not None
+                if allowed is not None and allowed is not good:
                     state = "acknowledged" if good else "revoked"
-                    self.wrong.append(f"{state} token on {server.name} (stale: {stale}): {found}")
+                    self.wrong.append(f"{state} token on {server.name} (stale: {stale}): {allowed}")
 
     async def run(self, done: asyncio.Event) -> None:
         while not done.is_set():
@@ -120,9 +120,9 @@ async def test_acknowledged_token_changes_apply_on_every_server(seed: int) -> No
                 group.create_task(user.run(done), name=f"user {user.number}")
         assert [text for user in users for text in user.wrong] == []
         assert len(set(faults.leaders)) > 1
-        made = sum(user.made for user in users)
-        assert made > 10 * USERS
-        assert sum(user.answered for user in users) > 4 * made
+        created = sum(user.made for user in users)
+        assert created > 10 * USERS
+        assert sum(user.answered for user in users) > 4 * created
 
 
 async def test_partitioned_server_does_not_authorize_node_calls_from_stale_state() -> None:

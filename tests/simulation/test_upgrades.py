@@ -66,13 +66,13 @@ async def install(cluster: SimCluster, formats: Formats) -> None:
 
 
 async def finalize(cluster: SimCluster) -> dict:
-    answer = await cluster.ask(cluster.entropy, operator.FINALIZE, Write(), within_s=30)
-    return json.loads(answer.body)
+    response = await cluster.ask(cluster.entropy, operator.FINALIZE, Write(), within_s=30)
+    return json.loads(response.body)
 
 
 async def upgrade_status(cluster: SimCluster) -> dict:
-    answer = await cluster.ask(cluster.entropy, operator.CLUSTER_STATUS, Read(), within_s=30)
-    return json.loads(answer.body)["Upgrade"]
+    response = await cluster.ask(cluster.entropy, operator.CLUSTER_STATUS, Read(), within_s=30)
+    return json.loads(response.body)["Upgrade"]
 
 
 def log_formats(cluster: SimCluster) -> set[int]:
@@ -194,8 +194,8 @@ def test_the_upgrade_fault_downgrades_and_finalizes() -> None:
 
 def test_control_unrequested_finalization_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(LogFormats, "_deadline_ns", lambda self: 1)
-    found = (run_seed(seed, trouble_s=5.0).violation for seed in range(3, 60, 3))
-    assert any("rose before the upgrade was finalized" in text for text in found)
+    violations = (run_seed(seed, trouble_s=5.0).violation for seed in range(3, 60, 3))
+    assert any("rose before the upgrade was finalized" in text for text in violations)
 
 
 def test_downgraded_server_does_not_participate_and_logs_why(
@@ -203,16 +203,16 @@ def test_downgraded_server_does_not_participate_and_logs_why(
 ) -> None:
     async def story(cluster: SimCluster) -> None:
         leader = cluster.leader()
-        back = next(s for s in cluster.servers if s is not leader)
-        await back.upgrade(OLD)
+        downgraded = next(s for s in cluster.servers if s is not leader)
+        await downgraded.upgrade(OLD)
         await asyncio.sleep(10)
-        assert cluster.leader() is not back
-        others = [s for s in cluster.servers if s is not back]
+        assert cluster.leader() is not downgraded
+        others = [s for s in cluster.servers if s is not downgraded]
         assert {log_format(s) for s in others} == {HIGHEST}
         at = max(s.process.store.index for s in others if s.process)
-        assert back.process is None or back.process.store.index < at
-        await back.upgrade(OWN)
-        await until(lambda: back.process is not None and back.process.store.index >= at)
+        assert downgraded.process is None or downgraded.process.store.index < at
+        await downgraded.upgrade(OWN)
+        await until(lambda: downgraded.process is not None and downgraded.process.store.index >= at)
 
     with caplog.at_level(logging.INFO):
         play(story)
@@ -269,5 +269,5 @@ def test_control_a_leader_that_writes_what_others_cannot_read_is_caught(
 ) -> None:
     monkeypatch.setattr(LogFormats, "common", lambda self: HIGHEST)
     monkeypatch.setattr(LogFormats, "too_old", lambda self, hello: "")
-    found = [run_seed(seed, trouble_s=10.0).violation for seed in (3, 6, 9)]
-    assert any("LogFormatError" in text or "log" in text for text in found), found
+    violations = [run_seed(seed, trouble_s=10.0).violation for seed in (3, 6, 9)]
+    assert any("LogFormatError" in text or "log" in text for text in violations), violations

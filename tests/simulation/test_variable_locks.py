@@ -46,32 +46,32 @@ class Holder:
         """Contend until cancelled."""
         while True:
             await asyncio.sleep(self._random.uniform(0.2, 2.0))
-            began = self._now()
+            started = self._now()
             reply = await self._request("lock-acquire", ttl=int(TTL_S * SECOND), delay=SECOND // 2)
             if reply is None or reply.conflict:
                 continue
-            answer = msgspec.json.decode(reply.body)
-            self.tokens.append(answer["ModifyIndex"])
-            lease = Lease(self._number, self._now(), began + TTL_S)
+            response = msgspec.json.decode(reply.body)
+            self.tokens.append(response["ModifyIndex"])
+            lease = Lease(self._number, self._now(), started + TTL_S)
             self._leases.append(lease)
-            await self._hold(lease, answer["Lock"]["ID"])
+            await self._hold(lease, response["Lock"]["ID"])
 
     async def _hold(self, lease: Lease, lock_id: str) -> None:
         while self._now() < lease.ends:
             await asyncio.sleep(self._random.uniform(0.5, 9.0))
-            began = self._now()
-            if began >= lease.ends:
+            started = self._now()
+            if started >= lease.ends:
                 return
             choice = self._random.random()
             if choice < 0.15:
                 return  # no release, so the lease lasts until it expires
             if choice < 0.25:
-                lease.ends = began
+                lease.ends = started
                 await self._request("lock-release", lock_id=lock_id)
                 return
             reply = await self._request("lock-renew", lock_id=lock_id)
             if reply is not None and not reply.conflict:
-                lease.ends = max(lease.ends, began + TTL_S)
+                lease.ends = max(lease.ends, started + TTL_S)
             elif reply is not None:
                 lease.ends = min(lease.ends, self._now())
                 return
@@ -95,23 +95,21 @@ class Holder:
 
 async def disturb(world: World, seed: int) -> None:
     """Crash or cut off leaders, mostly, until cancelled."""
-    chance = random.Random(f"{seed}-faults")
+    rng = random.Random(f"{seed}-faults")
     while True:
-        await asyncio.sleep(chance.uniform(3.0, 12.0))
+        await asyncio.sleep(rng.uniform(3.0, 12.0))
         leading = world.cluster.leader()
         victim = (
-            leading
-            if leading is not None and chance.random() < 0.8
-            else chance.choice(world.servers)
+            leading if leading is not None and rng.random() < 0.8 else rng.choice(world.servers)
         )
-        if chance.random() < 0.5:
-            await victim.crash(power=chance.random() < 0.5)
-            await asyncio.sleep(chance.uniform(0.5, 8.0))
+        if rng.random() < 0.5:
+            await victim.crash(power=rng.random() < 0.5)
+            await asyncio.sleep(rng.uniform(0.5, 8.0))
             await victim.start()
         else:
             others = [s.name for s in world.servers if s is not victim]
             world.cluster.network.partition([victim.name], others)
-            await asyncio.sleep(chance.uniform(2.0, 15.0))
+            await asyncio.sleep(rng.uniform(2.0, 15.0))
             world.cluster.network.heal()
 
 
@@ -129,10 +127,10 @@ async def test_leases_never_overlap(seed: int) -> None:
                 task.cancel()
         leases.sort(key=lambda lease: lease.begins)
         overlaps = [
-            (one, other)
-            for place, one in enumerate(leases)
+            (lease, other)
+            for place, lease in enumerate(leases)
             for other in leases[place + 1 :]
-            if other.begins < one.ends
+            if other.begins < lease.ends
         ]
         assert overlaps == [], f"seed {seed}"
         assert len({lease.client for lease in leases}) >= 3, "the lock went round"

@@ -69,13 +69,13 @@ def test_a_detached_release_is_good_once_it_is_stable():
 
 
 def test_a_task_can_only_read_the_release_variables_of_its_own_group():
-    rights = WorkloadRights(Workload("default", "j", "g", "t"), compile_rights([]))
+    permissions = WorkloadRights(Workload("default", "j", "g", "t"), compile_rights([]))
     own = "nomad/jobs/j/g/~0123456789ab"
-    assert rights.allows_variable("default", own, "read")
-    assert not rights.allows_variable("default", own, "write")
-    assert not rights.allows_variable("other", own, "read")
+    assert permissions.allows_variable("default", own, "read")
+    assert not permissions.allows_variable("default", own, "write")
+    assert not permissions.allows_variable("other", own, "read")
     for path in (own.replace("/g/", "/h/"), f"{own}/x", "nomad/jobs/j/g/u", "nomad/jobs/~stack-j"):
-        assert not rights.allows_variable("default", path, "read")
+        assert not permissions.allows_variable("default", path, "read")
 
 
 def test_a_deployment_for_a_changed_secret_stays_in_its_release():

@@ -81,9 +81,9 @@ class AgentProcess:
         """Return the first true result of `happened`. Fail if the agent exits or the wait times out."""
         deadline = time.monotonic() + PATIENCE_S
         while time.monotonic() < deadline:
-            found = happened()
-            if found:
-                return found
+            result = happened()
+            if result:
+                return result
             assert self.process.poll() is None, f"the agent ended before {what}:\n{self.output}"
             time.sleep(0.05)
         raise AssertionError(f"not in {PATIENCE_S:g} s: {what}\n{self.output}")

@@ -149,19 +149,19 @@ class PrivateDocker:
         return connection.getresponse().read()
 
     def _start_containerd(self) -> None:
-        folder = self.root / "containerd"
-        folder.mkdir()
-        config = folder / "config.toml"
+        directory = self.root / "containerd"
+        directory.mkdir()
+        config = directory / "config.toml"
         config.write_text(
-            f'version = 2\nroot = "{folder}/root"\nstate = "{folder}/state"\n'
+            f'version = 2\nroot = "{directory}/root"\nstate = "{directory}/state"\n'
             'disabled_plugins = ["io.containerd.grpc.v1.cri"]\n'
-            f'[grpc]\n  address = "{folder}/c.sock"\n'
+            f'[grpc]\n  address = "{directory}/c.sock"\n'
         )
-        with open(folder / "log", "wb") as log:
+        with open(directory / "log", "wb") as log:
             self._containerd = subprocess.Popen(
                 ["containerd", "--config", str(config)], stdout=log, stderr=log
             )
-        _until(lambda: (folder / "c.sock").exists(), "containerd's socket")
+        _until(lambda: (directory / "c.sock").exists(), "containerd's socket")
 
     def _try_start(self, options: list[str]) -> bool:
         with open(self.root / "dockerd.log", "ab") as log:
@@ -218,9 +218,9 @@ def import_image(path: str, name: str = IMAGE, *, command: list[str] | None = No
         raise DockerUnavailableError("busybox-static is not installed")
     buffer = io.BytesIO()
     with tarfile.open(fileobj=buffer, mode="w") as archive:
-        for folder in ("bin", "tmp", "etc", "proc", "sys", "dev"):
-            entry = tarfile.TarInfo(folder)
-            entry.type, entry.mode = tarfile.DIRTYPE, 0o1777 if folder == "tmp" else 0o755
+        for directory in ("bin", "tmp", "etc", "proc", "sys", "dev"):
+            entry = tarfile.TarInfo(directory)
+            entry.type, entry.mode = tarfile.DIRTYPE, 0o1777 if directory == "tmp" else 0o755
             archive.addfile(entry)
         for name_in, text in (
             ("etc/passwd", "root:x:0:0::/:/bin/sh\nnobody:x:65534:65534::/:/\n"),
@@ -245,10 +245,10 @@ def import_image(path: str, name: str = IMAGE, *, command: list[str] | None = No
         body=buffer.getvalue(),
         headers={"Content-Type": "application/x-tar"},
     )
-    answer = connection.getresponse()
-    body = answer.read()
-    if answer.status != 200 or b'"error"' in body:
-        raise DockerUnavailableError(f"image import: {answer.status} {body[-300:]!r}")
+    response = connection.getresponse()
+    body = response.read()
+    if response.status != 200 or b'"error"' in body:
+        raise DockerUnavailableError(f"image import: {response.status} {body[-300:]!r}")
 
 
 @pytest.fixture(scope="session")

@@ -74,7 +74,7 @@ class Imported(NamedTuple):
     @property
     def missing(self) -> list[str]:
         """The paths that were not imported."""
-        return [one.path for one in self.report if one.kind == NOT_TAKEN]
+        return [row.path for row in self.report if row.kind == NOT_TAKEN]
 
     def job(self, at: int = 0) -> Any:
         """Return a job as the servers would store it."""
@@ -101,13 +101,13 @@ def imported(
     options: additional fields of Inputs.
     """
     named = {f"file{at}": text for at, text in enumerate(texts)}
-    beside = {one.name: one.read_bytes() for one in (FOLDER / format_).iterdir()}
+    siblings = {file.name: file.read_bytes() for file in (FOLDER / format_).iterdir()}
 
     def load(path: str) -> bytes:
-        found = {**beside, **named, **(files or {})}.get(os.path.normpath(path))
-        if found is None:
+        content = {**siblings, **named, **(files or {})}.get(os.path.normpath(path))
+        if content is None:
             raise FileNotFoundError(errno.ENOENT, "No such file or directory")
-        return found if isinstance(found, bytes) else found.encode()
+        return content if isinstance(content, bytes) else content.encode()
 
     fields = {"name": "s", "environment": environment, **(options or {})}
     return Imported(*convert(format_, Inputs(list(named), load, NOW_NS, **fields)))

@@ -22,12 +22,12 @@ PATIENCE_S = 60
 
 @contextlib.contextmanager
 def scratch_directory() -> Iterator[Path]:
-    made = Path(tempfile.mkdtemp(prefix="nomadpy-installed-"))
+    path = Path(tempfile.mkdtemp(prefix="nomadpy-installed-"))
     try:
-        yield made
+        yield path
     finally:
-        end_processes_of(made)
-        remove_folder(made)
+        end_processes_of(path)
+        remove_folder(path)
 
 
 def run(*words: str | Path, cwd: Path, **more: str) -> str:
@@ -50,9 +50,9 @@ def run(*words: str | Path, cwd: Path, **more: str) -> str:
 
 def uv() -> str:
     sibling = Path(sys.executable).with_name("uv")
-    found = str(sibling) if sibling.exists() else shutil.which("uv")
-    assert found, "./run installs uv into the virtual environment"
-    return found
+    path = str(sibling) if sibling.exists() else shutil.which("uv")
+    assert path, "./run installs uv into the virtual environment"
+    return path
 
 
 def check_license_notices(built_ui: Path) -> None:

@@ -19,7 +19,7 @@ REFERENCE = pathlib.Path(__file__).parents[1] / "wire" / "reference"
 @cache
 def exchanges(scenario: str) -> dict[str, dict[str, Any]]:
     lines = (REFERENCE / f"{scenario}.jsonl").read_text(encoding="utf-8").splitlines()
-    return {one["name"]: one for one in map(json.loads, lines)}
+    return {exchange["name"]: exchange for exchange in map(json.loads, lines)}
 
 
 def sent(scenario: str, name: str) -> Any:

@@ -92,7 +92,7 @@ class Host:
         return self.nomadpy(*words, *target, "-token", token or self.admin_token())
 
     def node(self, name):
-        return next((one for one in self.api().get("/v1/nodes") if one["Name"] == name), None)
+        return next((node for node in self.api().get("/v1/nodes") if node["Name"] == name), None)
 
     def running(self, job_id):
         allocs = self.api().get(f"/v1/job/{job_id}/allocations")

@@ -68,10 +68,10 @@ class MemoryStream:
     def _push(self) -> None:
         """Deliver as much as the peer's window allows."""
         other = self._other
-        room = self._window - len(other._inbox)
-        if room > 0 and self._unsent:
-            other._inbox += self._unsent[:room]
-            del self._unsent[:room]
+        space = self._window - len(other._inbox)
+        if space > 0 and self._unsent:
+            other._inbox += self._unsent[:space]
+            del self._unsent[:space]
             other._changed.set()
         if len(self._unsent) < LOW:
             self._drained.set()
@@ -118,10 +118,10 @@ def memory_pair(
     window: int = 256 * 1024,
 ) -> tuple[MemoryStream, MemoryStream]:
     """(the dialer's end, the acceptor's end)."""
-    one = MemoryStream(acceptor, "acceptor:4647", delay_s, window)
-    two = MemoryStream(dialer, "dialer:50000", delay_s, window)
-    one._other, two._other = two, one
-    return one, two
+    first = MemoryStream(acceptor, "acceptor:4647", delay_s, window)
+    second = MemoryStream(dialer, "dialer:50000", delay_s, window)
+    first._other, second._other = second, first
+    return first, second
 
 
 class MemoryListening:

@@ -106,5 +106,6 @@ def _decode(body):
 
 def _attributes(message):
     return {
-        one.key: getattr(one.value, one.value.WhichOneof("value")) for one in message.attributes
+        attribute.key: getattr(attribute.value, attribute.value.WhichOneof("value"))
+        for attribute in message.attributes
     }

@@ -23,8 +23,8 @@ def install(*command, **options):
 def partner(name, package="", *, from_path=True):
     """Return the path of a program from PATH or `$NOMADPY_PARTNERS/NAME/bin`, installing it there if needed."""
     installed = HOME / name / "bin" / name
-    if found := (from_path and shutil.which(name)) or shutil.which(installed):
-        return Path(found)
+    if path := (from_path and shutil.which(name)) or shutil.which(installed):
+        return Path(path)
     assert shutil.which("micromamba"), f"put {name} on PATH, or install micromamba to download it"
     install("micromamba", "create", "-qy", "-p", HOME / name, "-c", "conda-forge", package or name)
     return installed
@@ -43,8 +43,8 @@ def python_partner(name, *requirements):
 def debian_program(package, name):
     """Return the path of a program from PATH, or unpack its Debian package. Installing it would start a service."""
     unpacked = HOME / package / "usr/bin" / name
-    if found := shutil.which(name) or shutil.which(unpacked):
-        return Path(found)
+    if path := shutil.which(name) or shutil.which(unpacked):
+        return Path(path)
     HOME.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory() as directory:
         install("apt-get", "download", "-qq", package, cwd=directory)

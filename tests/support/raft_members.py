@@ -134,11 +134,11 @@ async def inline(work: Callable[[], None]) -> None:
 
 @contextlib.asynccontextmanager
 async def cluster() -> AsyncIterator[Cluster]:
-    made = Cluster()
+    new_cluster = Cluster()
     try:
-        yield made
+        yield new_cluster
     finally:
-        for member in made.members:
+        for member in new_cluster.members:
             await member.stop()
         await asyncio.sleep(30)  # wait for cut connections to time out
 

@@ -126,8 +126,8 @@ class RealCluster(LocalCluster):
             servers = [d for d in self.running() if d.role == "server"]
             return next((self.api(d) for d in servers if _listens(d)), None)
 
-        found: ApiClient = until(look, seconds=30, what="a server that answers")
-        return found
+        client: ApiClient = until(look, seconds=30, what="a server that answers")
+        return client
 
     def command(self, daemon: Daemon, *words: str) -> str:
         """Run `nomadpy WORDS` against a node and return what it printed."""
@@ -157,8 +157,8 @@ class RealCluster(LocalCluster):
 
     def allocs(self, job_id: str, *, status: str = "") -> list[Json]:
         """Return a job's allocations, optionally filtered by client status."""
-        found: list[Json] = self.any_api.get(f"/v1/job/{job_id}/allocations")
-        return [a for a in found if not status or a["ClientStatus"] == status]
+        rows: list[Json] = self.any_api.get(f"/v1/job/{job_id}/allocations")
+        return [a for a in rows if not status or a["ClientStatus"] == status]
 
     def wait_allocs(
         self, job_id: str, status: str, count: int, *, seconds: float = 40
@@ -166,8 +166,8 @@ class RealCluster(LocalCluster):
         """Wait for exactly `count` allocations with this client status, and return them."""
 
         def look() -> list[Json] | None:
-            found = self.allocs(job_id, status=status)
-            return found if len(found) == count else None
+            allocs = self.allocs(job_id, status=status)
+            return allocs if len(allocs) == count else None
 
         try:
             result: list[Json] = until(look, seconds=seconds, what=f"{count} {status} of {job_id}")
@@ -185,16 +185,16 @@ class RealCluster(LocalCluster):
             )
             for name, state in (alloc["TaskStates"] or {}).items():
                 lines += [f"  {name}: {e['Type']}: {e['DisplayMessage']}" for e in state["Events"]]
-        for one in self.any_api.get(f"/v1/job/{job_id}/evaluations"):
+        for evaluation in self.any_api.get(f"/v1/job/{job_id}/evaluations"):
             lines.append(
-                f"evaluation {one['TriggeredBy']}: {one['Status']} {one.get('StatusDescription', '')}"
+                f"evaluation {evaluation['TriggeredBy']}: {evaluation['Status']} {evaluation.get('StatusDescription', '')}"
             )
-            lines.append(f"  {one.get('FailedTGAllocs')}")
+            lines.append(f"  {evaluation.get('FailedTGAllocs')}")
         return "\n".join(lines)
 
     def alloc(self, alloc_id: str) -> Json:
-        found: Json = self.any_api.get(f"/v1/allocation/{alloc_id}")
-        return found
+        rows: Json = self.any_api.get(f"/v1/allocation/{alloc_id}")
+        return rows
 
     def logs(self, alloc: Json, *, task: str = "main", kind: str = "stdout") -> str:
         """Return a task's full log."""
@@ -205,8 +205,8 @@ class RealCluster(LocalCluster):
         """Wait until a task's log contains `text`, and return the log."""
 
         def look() -> str:
-            found = self.logs(alloc, **which)
-            return found if text in found else ""
+            log = self.logs(alloc, **which)
+            return log if text in log else ""
 
         return str(until(look, seconds=seconds, what=f"{text!r} in the log of {alloc['Name']}"))
 
@@ -227,12 +227,14 @@ class RealCluster(LocalCluster):
         """Return Docker's description of the allocation's only container."""
         assert self.docker is not None
         with contextlib.closing(self.docker.client()) as client:
-            found = client.containers.list(all=True, filters={"label": f"{LABEL}={alloc['ID']}"})
-            assert len(found) == 1, f"{len(found)} containers of {alloc['ID']}"
-            attrs: Json = found[0].attrs
+            containers = client.containers.list(
+                all=True, filters={"label": f"{LABEL}={alloc['ID']}"}
+            )
+            assert len(containers) == 1, f"{len(containers)} containers of {alloc['ID']}"
+            attrs: Json = containers[0].attrs
             return attrs
 
-    # -- cleanup --
+    # -- cleanup -----------------------------------------------------------------------------------
 
     def remove(self) -> None:
         """Stop everything that the cluster started, including orphans, and remove its files."""
@@ -250,8 +252,8 @@ def real_cluster(
     """A started cluster with a leader and ready nodes. acl: with access control. options: as LocalCluster's."""
     for extra in ("server_extra", "client_extra") if acl else ():
         options[extra] = options.get(extra, "") + "acl {\n  enabled = true\n}\n"
-    folder = Path(tempfile.mkdtemp(prefix="nomadpy-e2e-"))
-    cluster = RealCluster(folder, docker, **options)
+    directory = Path(tempfile.mkdtemp(prefix="nomadpy-e2e-"))
+    cluster = RealCluster(directory, docker, **options)
     try:
         cluster.prepare()
         cluster.start()
@@ -278,11 +280,11 @@ def _remove_containers(docker: Docker, alloc_ids: set[str]) -> None:
 
 def processes_in(alloc_ids: set[str]) -> list[int]:
     """Return the host PIDs of these allocations' tasks."""
-    found = set()
-    for folder in control_groups(alloc_ids):
+    pids = set()
+    for directory in control_groups(alloc_ids):
         with contextlib.suppress(FileNotFoundError):
-            found |= {int(pid) for pid in (folder / "cgroup.procs").read_text().split()}
-    return sorted(found)
+            pids |= {int(pid) for pid in (directory / "cgroup.procs").read_text().split()}
+    return sorted(pids)
 
 
 def _listens(daemon: Daemon) -> bool:

@@ -42,7 +42,7 @@ class S3Server:
 
     def keys(self, bucket):
         pages = self.client.get_paginator("list_objects_v2").paginate(Bucket=bucket)
-        return sorted(one["Key"] for page in pages for one in page.get("Contents", []))
+        return sorted(entry["Key"] for page in pages for entry in page.get("Contents", []))
 
     def get(self, bucket, key):
         return self.client.get_object(Bucket=bucket, Key=key)["Body"].read()
@@ -58,9 +58,9 @@ def free_port():
 
 def _minio():
     prefix = Path(sys.prefix) / "minio"
-    found = shutil.which("minio") or shutil.which(prefix / "bin/minio")
-    if found:
-        return found
+    path = shutil.which("minio") or shutil.which(prefix / "bin/minio")
+    if path:
+        return path
     assert shutil.which("micromamba"), "put minio on PATH, or install micromamba to download it"
     subprocess.run(
         ["micromamba", "create", "-qy", "-p", prefix, "-c", "conda-forge", "minio-server"],

@@ -69,19 +69,19 @@ class Host:
     def containers(self) -> list[str]:
         """Every container of the daemon."""
         with contextlib.closing(self.docker.client()) as client:
-            found = client.containers.list(all=True, ignore_removed=True)
-            return sorted(one.name for one in found)
+            containers = client.containers.list(all=True, ignore_removed=True)
+            return sorted(container.name for container in containers)
 
 
 @contextlib.contextmanager
 def host(*, disk_mb: int = 0) -> Iterator[Host]:
     """Yield a Host and remove it on exit. disk_mb: the size of the agent's own disk, or 0 for none."""
     with own_network(), contextlib.ExitStack() as undo:
-        folder = Path(tempfile.mkdtemp(prefix="nomadpy-survive-"))
-        undo.callback(remove_folder, folder)
-        neighbour = Neighbour(folder / "neighbour", "outside", "10.98.0.1/24", "10.98.0.2/24")
+        directory = Path(tempfile.mkdtemp(prefix="nomadpy-survive-"))
+        undo.callback(remove_folder, directory)
+        neighbour = Neighbour(directory / "neighbour", "outside", "10.98.0.1/24", "10.98.0.2/24")
         undo.callback(neighbour.close)
-        docker = start_private(folder / "docker")
+        docker = start_private(directory / "docker")
         undo.callback(docker.close)
         undo.callback(shutil.rmtree, LEASES, ignore_errors=True)
         extra = (
@@ -90,7 +90,7 @@ def host(*, disk_mb: int = 0) -> Iterator[Host]:
         # A busy machine must not look like a lost node.
         patient = 'server {\n  heartbeat_grace = "120s"\n}\n'
         options = {"servers": 1, "clients": 1, "client_extra": extra, "server_extra": patient}
-        cluster = RealCluster(folder / "cluster", docker, **options)
+        cluster = RealCluster(directory / "cluster", docker, **options)
         undo.callback(cluster.remove)
         cluster.prepare()
         if disk_mb:
@@ -122,9 +122,9 @@ def census(here: Host) -> Census:
     """Count every resource that tasks create."""
     agent = here.cluster.clients[0]
     names = [
-        one["ServiceName"]
+        service["ServiceName"]
         for row in here.cluster.any_api.get("/v1/services")
-        for one in row["Services"]
+        for service in row["Services"]
     ]
     return Census(
         containers=here.containers(),
@@ -157,22 +157,24 @@ class Survival:
 
     def moment(self) -> str:
         """Make a change, kill and restart the agent, and check everything. Return a description."""
-        told = self._change()
+        description = self._change()
         wait_s = self._source.choice((0.0, 0.3, 1.0, 2.0, 4.0)) * self._source.random()
         time.sleep(wait_s)
         agent = self.host.cluster.clients[0]
         agent.kill()
         time.sleep(self._source.random() * 0.5)
         agent.start()
-        told = f"{told}, killed after {wait_s:.2f} s"
-        self.check(told)
-        return told
+        description = f"{description}, killed after {wait_s:.2f} s"
+        self.check(description)
+        return description
 
     def check(self, told: str) -> None:
         """Wait for the desired tasks to run. Existing tasks must keep their PIDs."""
         now = self._settled(told)
-        anew = {key: (pid, now[key]) for key, pid in self.pids.items() if now.get(key, pid) != pid}
-        assert not anew, f"{told}: tasks that should have survived started anew: {anew}"
+        restarted = {
+            key: (pid, now[key]) for key, pid in self.pids.items() if now.get(key, pid) != pid
+        }
+        assert not restarted, f"{told}: tasks that should have survived started anew: {restarted}"
         self.pids = now
 
     def expect_new_processes(self, *tasks: str) -> None:
@@ -222,9 +224,9 @@ class Survival:
         del self._jobs[name]
         self.host.cluster.any_api.delete(f"/v1/job/{name}")
 
-    # -- invariants --
+    # -- invariants --------------------------------------------------------------------------------
 
-    def _settled(self, told: str) -> Pids:
+    def _settled(self, description: str) -> Pids:
         """Wait until exactly the desired tasks run, and return their main PIDs."""
         seen = ""
 
@@ -234,7 +236,7 @@ class Survival:
             self.host.seen.update(row["ID"] for row in rows)
             rows = [r for r in rows if r["DesiredStatus"] == "run" or r["ClientStatus"] in ALIVE]
             live = live_tasks(PREFIX)
-            found = {(one.alloc, one.task): one.identity for one in live}
+            pids = {(alloc.alloc, alloc.task): alloc.identity for alloc in live}
             seen = "\n".join(
                 [
                     f"wanted: {self._jobs}",
@@ -242,25 +244,27 @@ class Survival:
                         f"{r['ID']} {r['JobID']} {r['DesiredStatus']}/{r['ClientStatus']}"
                         for r in rows
                     ),
-                    *(f"{one.alloc} {one.task} runs as {one.pid}" for one in live),
+                    *(f"{alloc.alloc} {alloc.task} runs as {alloc.pid}" for alloc in live),
                 ]
             )
             running = {r["JobID"]: r["JobVersion"] for r in rows if r["ClientStatus"] == "running"}
             wanted = {name: sum(changes) for name, changes in self._jobs.items()}
             tasks = {(r["ID"], task) for r in rows for task in TASKS}
-            whole = running == wanted and len(rows) == len(running)
-            return [found] if whole and set(found) == tasks and len(live) == len(found) else []
+            converged = running == wanted and len(rows) == len(running)
+            return [pids] if converged and set(pids) == tasks and len(live) == len(pids) else []
 
         try:
             return dict(until(look, seconds=SETTLED_S, what="every wanted task once")[0])
         except TimeoutError as error:
             explained = [self.host.cluster.explain(name) for name in self._jobs]
-            raise AssertionError("\n".join([f"{told}: {error}", seen, *explained])) from error
+            raise AssertionError(
+                "\n".join([f"{description}: {error}", seen, *explained])
+            ) from error
 
 
 def running() -> Pids:
     """Return the main PID of every task on this machine."""
-    return {(one.alloc, one.task): one.identity for one in live_tasks(PREFIX)}
+    return {(task.alloc, task.task): task.identity for task in live_tasks(PREFIX)}
 
 
 def everything(name: str, image: str, artifact: str, *, tag: int = 0, env: int = 0) -> Json:
@@ -298,8 +302,8 @@ def quiet(here: Host) -> Census:
     """Return the census of an idle host. Supervisors exit a few seconds after their last task."""
 
     def look() -> Census | None:
-        found = census(here)
-        return None if found.processes else found
+        current = census(here)
+        return None if current.processes else current
 
     result: Census = until(look, seconds=40, what="supervisors to leave", every_s=0.5)
     return result
@@ -321,16 +325,16 @@ def assert_back_to(before: Census, here: Host, *, seconds: float = 60) -> None:
 
 def differences(before: Census, after: Census) -> list[str]:
     """Return the added and missing resources, by kind."""
-    found = []
-    old, new = (_flat(msgspec.to_builtins(one)) for one in (before, after))
+    lines = []
+    old, new = (_flat(msgspec.to_builtins(snapshot)) for snapshot in (before, after))
     for kind, things in new.items():
-        found += [f"{kind}: +{one}" for one in things if one not in old[kind]]
-        found += [f"{kind}: -{one}" for one in old[kind] if one not in things]
-    return found
+        lines += [f"{kind}: +{item}" for item in things if item not in old[kind]]
+        lines += [f"{kind}: -{item}" for item in old[kind] if item not in things]
+    return lines
 
 
-def _flat(told: Json) -> Json:
-    return {**told, **told.pop("objects")}
+def _flat(fields: Json) -> Json:
+    return {**fields, **fields.pop("objects")}
 
 
 def _is_task(pid: int, agent: int) -> bool:

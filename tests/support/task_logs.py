@@ -141,15 +141,15 @@ class Reading:
     def lines(self, *, steps=None):
         """Return the lines that are new since the last call."""
         self._search.update(self._node.store.live(), self._node.store.retained())
-        found = []
+        new_lines = []
         for _ in range(steps) if steps else itertools.count():
             batch = self._search.step()
-            found += map(json.loads, b"".join(batch.records).split(b"\n")[:-1])
+            new_lines += map(json.loads, b"".join(batch.records).split(b"\n")[:-1])
             self.warnings += batch.warnings
             self.positions.update(batch.positions)
             if self._search.is_idle:
                 break
-        return found
+        return new_lines
 
     def messages(self, **options):
         return [line["Message"] for line in self.lines(**options)]

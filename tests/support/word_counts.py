@@ -14,9 +14,9 @@ LOOPBACK = 'client {\n  network_interface = "lo"\n}\n'
 
 def write_text(path: Path, lines: int) -> Counter[str]:
     """Write lines of ten words, and return the expected counts."""
-    chance = random.Random(lines)
+    rng = random.Random(lines)
     words = [f"{stem}{number}" for stem in ("word", "Wörter", "語") for number in range(300)]
-    path.write_text("".join(" ".join(chance.choices(words, k=10)) + "\n" for _ in range(lines)))
+    path.write_text("".join(" ".join(rng.choices(words, k=10)) + "\n" for _ in range(lines)))
     return Counter(path.read_text().split())
 
 

@@ -46,9 +46,11 @@ def stage() -> Iterator[Stage]:
 def browser() -> Iterator[Browser]:
     with sync_playwright() as driver:
         # Chromium's own sandbox cannot be set up by root.
-        found = driver.chromium.launch(executable_path="/usr/bin/chromium", args=["--no-sandbox"])
-        yield found
-        found.close()
+        chromium = driver.chromium.launch(
+            executable_path="/usr/bin/chromium", args=["--no-sandbox"]
+        )
+        yield chromium
+        chromium.close()
 
 
 @contextlib.contextmanager
@@ -66,9 +68,9 @@ def _opened(browser: Browser, token: str = "") -> Iterator[tuple[Page, list[str]
     tab.on(
         "console",
         # A rejected request is a normal response that pages display.
-        lambda said: (
-            faults.append(said.text)
-            if said.type == "error" and "Failed to load resource" not in said.text
+        lambda message: (
+            faults.append(message.text)
+            if message.type == "error" and "Failed to load resource" not in message.text
             else None
         ),
     )

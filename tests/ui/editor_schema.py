@@ -18,17 +18,19 @@ def _block(attributes=None, blocks=None, *, labeled=False):
 
 
 def _job_block(name):
-    found = schema(name)
-    attributes = {key: one.shape or one.type for key, one in found.attributes.items()}
-    blocks = {key: one.type for key, one in found.blocks.items()}
+    block_schema = schema(name)
+    attributes = {
+        key: attribute.shape or attribute.type for key, attribute in block_schema.attributes.items()
+    }
+    blocks = {key: attribute.type for key, attribute in block_schema.blocks.items()}
     if name == "Task":
         attributes.pop("config", None)
         blocks["config"] = "Config"
-    labeled = name == "Job" or bool(found.label)
+    labeled = name == "Job" or bool(block_schema.label)
     labeled |= any(
-        one.type == name and one.shape == "by_label"
+        block.type == name and block.shape == "by_label"
         for parent in BLOCKS
-        for one in schema(parent).blocks.values()
+        for block in schema(parent).blocks.values()
     )
     return _block(attributes, blocks, labeled=labeled)
 

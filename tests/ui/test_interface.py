@@ -310,7 +310,7 @@ def test_sidebar_links_have_no_route_patterns_and_control_characters_are_escaped
     links = page.get_by_role("navigation", name="Pages").get_by_role("link")
     addresses = [link.get_attribute("href") for link in links.all()]
     assert "/ui/servers" in addresses
-    assert [one for one in addresses if ":" in one] == []
+    assert [address for address in addresses if ":" in address] == []
     stage.api.delete("/v1/job/bell", purge="true")
 
 

@@ -64,8 +64,8 @@ def write(api: ApiClient) -> None:
 
     def allocations(job_id: str, status: str, count: int) -> None:
         def look() -> bool:
-            found = api.get(f"/v1/job/{job_id}/allocations")
-            return sum(a["ClientStatus"] == status for a in found) == count
+            allocs = api.get(f"/v1/job/{job_id}/allocations")
+            return sum(a["ClientStatus"] == status for a in allocs) == count
 
         until(look, seconds=30, what=f"{count} {status} of {job_id}")
 
@@ -136,8 +136,8 @@ def write(api: ApiClient) -> None:
         api.delete(f"/v1/job/{job_id}")
 
     def over() -> bool:
-        found = api.get("/v1/allocations", namespace="*")
-        return all(a["ClientStatus"] in ("complete", "failed") for a in found)
+        allocs = api.get("/v1/allocations", namespace="*")
+        return all(a["ClientStatus"] in ("complete", "failed") for a in allocs)
 
     until(over, seconds=30, what="the end of all tasks")
 
@@ -161,8 +161,8 @@ def attend(api: ApiClient) -> None:
     api.put("/v1/jobs", {"Job": scaled})
 
     def ended(version: int) -> bool:
-        found = api.get("/v1/job/shop/deployment") or {}
-        return found.get("JobVersion") == version and found["Status"] == "successful"
+        allocs = api.get("/v1/job/shop/deployment") or {}
+        return allocs.get("JobVersion") == version and allocs["Status"] == "successful"
 
     until(lambda: ended(0), seconds=30, what="the first deployment of shop")
     group["Tasks"][0]["Config"]["args"] = ["-c", "exit 1"]
@@ -223,7 +223,7 @@ def store_keys(api: ApiClient) -> None:
         {"Verb": "set", "Key": "app/color", "Value": "Ymx1ZQ==", "Flags": 7},
         {"Verb": "lock", "Key": "app/leader", "Value": "MQ==", "Session": session},
     ]
-    api.put("/v1/kv/txn", [{"KV": one} for one in operations])
+    api.put("/v1/kv/txn", [{"KV": operation} for operation in operations])
     api.put("/v1/namespace/platform", {"Name": "platform", "SharedWith": ["team"]})
 
 
@@ -287,8 +287,8 @@ def push_image(api: ApiClient, directory: Path, source: Path) -> None:
 def let_join(api: ApiClient) -> None:
     """Store a CA, a join token that will have expired before any test runs, and a revocation."""
     certificate, key = create_ca(now_ns=SystemClock().now_ns())
-    authority = {"Certificate": certificate.decode(), "Key": key.decode()}
-    api.put("/v1/cluster/authority", authority)
+    ca = {"Certificate": certificate.decode(), "Key": key.decode()}
+    api.put("/v1/cluster/authority", ca)
     api.put("/v1/cluster/join-token", {"Role": "server", "TTL": "168h", "Uses": 2})
     api.put("/v1/cluster/revoke", {"Serial": "5d41402abc4b"})
 

@@ -30,7 +30,7 @@ async def test_followers_report_the_last_backup_even_after_its_leader_is_lost(tm
         follower = next(s for s in world.servers if s is not leader).process.server
         await world.until(
             lambda: any(
-                one.last_snapshot for m in follower.members.all() for one in m.hello.backups
+                backup.last_snapshot for m in follower.members.all() for backup in m.hello.backups
             ),
             "the leader's report",
         )

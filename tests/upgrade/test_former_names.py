@@ -85,10 +85,10 @@ def test_every_module_of_a_release_exists_or_has_a_former_name(release):
 @pytest.mark.parametrize("module", FORMER)
 def test_a_former_attribute_warns_and_is_the_current_object(module):
     for target, names in FORMER[module].items():
-        for old, _, new in (one.partition("=") for one in names.split()):
+        for old, _, new in (pair.partition("=") for pair in names.split()):
             with pytest.warns(DeprecationWarning, match=f"has moved to nomadpy.{target}"):
-                found = getattr(import_module(f"nomadpy.{module}"), old)
-            assert found is getattr(import_module(f"nomadpy.{target}"), new or old)
+                value = getattr(import_module(f"nomadpy.{module}"), old)
+            assert value is getattr(import_module(f"nomadpy.{target}"), new or old)
     assert not hasattr(import_module(f"nomadpy.{module}"), "never_existed")
 
 
@@ -97,9 +97,9 @@ def test_every_former_route_handler_is_the_one_that_serves_its_route():
     for (name, handler), (method, path) in former_handlers().items():
         module = import_module(name)
         with pytest.warns(DeprecationWarning, match="is now the handler of") as caught:
-            found = getattr(module, handler)
+            value = getattr(module, handler)
         assert caught[0].filename == __file__
-        assert Router(module.ROUTES).find(path).by_method[method].handler is found
+        assert Router(module.ROUTES).find(path).by_method[method].handler is value
         assert not hasattr(module, "never_existed")
 
 

@@ -71,14 +71,14 @@ def missing(was: Any, now: Any, at: str = "") -> list[str]:
     if isinstance(was, list) and isinstance(now, list):
         if len(was) == len(now):
             return [
-                line for i, one in enumerate(was) for line in missing(one, now[i], f"{at}[{i}]")
+                line for i, item in enumerate(was) for line in missing(item, now[i], f"{at}[{i}]")
             ]
-        if all("ID" in one for one in was):
-            by_id = {one["ID"]: one for one in now}
+        if all("ID" in item for item in was):
+            by_id = {item["ID"]: item for item in now}
             return [
                 line
-                for one in was
-                for line in missing(one, by_id.get(one["ID"]), f"{at} {one['ID']}")
+                for item in was
+                for line in missing(item, by_id.get(item["ID"]), f"{at} {item['ID']}")
             ]
     return [] if was == now else [f"{at}: was {was!r}, is {now!r}"]
 
@@ -91,9 +91,9 @@ def token_of(recorded: dict[str, Any]) -> str:
 def lost_of(recorded: dict[str, Any], now: dict[str, Any]) -> list[str]:
     return [
         line
-        for path, answer in recorded.items()
+        for path, response in recorded.items()
         if path not in OF_THE_MOMENT
-        for line in missing(answer, now.get(path), path)
+        for line in missing(response, now.get(path), path)
     ]
 
 
@@ -162,9 +162,9 @@ def test_saved_snapshot_restores_without_loss(stored: Path) -> None:
     # Snapshots have no allocation files, and the new cluster keeps its own join credentials.
     not_restored = ("/v1/client/", "/v1/cluster/")
     kept = {
-        path: answer
-        for path, answer in recorded.items()
-        if not any(one in path for one in not_restored)
+        path: response
+        for path, response in recorded.items()
+        if not any(fragment in path for fragment in not_restored)
     }
     with running(stored / "new", token=token_of(recorded)) as api:
         body = (stored / "saved.snap").read_bytes()
@@ -174,6 +174,6 @@ def test_saved_snapshot_restores_without_loss(stored: Path) -> None:
             {"X-Nomad-Token": api.token} if api.token else {},
             method="PUT",
         )
-        with urllib.request.urlopen(request) as answer:
-            assert answer.status == 200
+        with urllib.request.urlopen(request) as response:
+            assert response.status == 200
         check(kept, told(api, logs=False))

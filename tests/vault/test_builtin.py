@@ -23,7 +23,7 @@ async def test_a_secret_follows_its_variable_and_is_read_with_the_tasks_identity
         for password in ("one", "two"):
             world.shelf.put("vault/kv/app~2Econf", password=password)
             await world.until_file(alloc, "local/0", password)
-    readers = {(one.options.token, one.options.namespace) for one in world.shelf.reads}
+    readers = {(read.options.token, read.options.namespace) for read in world.shelf.reads}
     assert readers == {("web/task", "default")}
     assert "VAULT_TOKEN" not in world.driver.configs[0].env
     attributes = world.servers.node.attributes

@@ -31,7 +31,7 @@ async def call(address, **settings):
 async def echo(request):
     seen = [
         request.raw_path,
-        *(request.headers[f"X-Vault-{one}"] for one in ("Token", "Namespace")),
+        *(request.headers[f"X-Vault-{header}"] for header in ("Token", "Namespace")),
     ]
     return web.json_response({"data": {"seen": seen}})
 

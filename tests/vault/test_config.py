@@ -29,7 +29,7 @@ def load(text, *, dev=False):
 )  # fmt: skip
 def test_only_dev_agents_are_built_in_by_default(text, dev, modes):
     config = load(text, dev=dev)
-    assert {name: one.builtin for name, one in vault_clusters(config).items()} == modes
+    assert {name: cluster.builtin for name, cluster in vault_clusters(config).items()} == modes
     assert unused_settings(config) == []
 
 

@@ -40,7 +40,7 @@ def found(vault, text="", **block):
         ('{{ (secret "kv/app").Data.password }}', 'mount "kv" { version = 1 }'),
     ],
 )
-def test_what_only_a_real_vault_serves_is_reported_in_the_built_in_mode(text, words):
+def test_built_in_mode_reports_features_that_need_a_real_vault(text, words):
     (finding,) = found(BUILTIN, text)
     assert words in finding
     assert found(EXTERNAL, text) == []
@@ -79,7 +79,7 @@ def test_a_proposed_policy_allows_the_same_kv_reads(path, capabilities, rules):
     policy = f'path "{path}" {{ capabilities = [{capabilities}] }}'
     proposal = translate([policy], {"kv": 2, "old": 1}, "default", "a.b")
     parts = re.findall(r'path "(.*?)" \{ capabilities = \[(.*?)\]', proposal)
-    assert [" ".join(one) for one in parts] == rules
+    assert [" ".join(words) for words in parts] == rules
 
 
 def test_a_denial_in_any_policy_is_kept():

@@ -53,8 +53,8 @@ def check_migration(vault):
     def copied(*folders):
         kind = VaultSecrets(setting(*folders))
         assert kind.rows("other") == []
-        found = [kind.read(Item("default", row["Name"], row)) for row in kind.rows("default")]
-        return {one["Path"]: one["Items"] for one in found}
+        rows = [kind.read(Item("default", row["Name"], row)) for row in kind.rows("default")]
+        return {variable["Path"]: variable["Items"] for variable in rows}
 
     web = {
         "vault/secret/web": {"a": "b"},

@@ -130,12 +130,16 @@ def leaks(agent, name, secrets):
     }
     (bundle,) = agent.folder.glob("*debug*.tar.gz")
     with tarfile.open(bundle) as archive:
-        places |= {one.name: archive.extractfile(one).read() for one in archive if one.isfile()}
+        places |= {
+            member.name: archive.extractfile(member).read() for member in archive if member.isfile()
+        }
     assert any("event" in place and b"Vault is sealed" in text for place, text in places.items())
     for file in (agent.folder / "data").rglob("*"):
         if file.is_file() and "secrets" not in file.parts:
             places[str(file)] = file.read_bytes()
-    return [place for place, text in places.items() if any(one in str(text) for one in secrets)]
+    return [
+        place for place, text in places.items() if any(secret in str(text) for secret in secrets)
+    ]
 
 
 def test_the_default_role_lets_a_job_read_only_its_own_secrets(vault, agent):
@@ -230,7 +234,7 @@ def test_migrated_jobs_read_copied_secrets_once_the_proposed_policy_is_applied(v
         assert agent.api.get("/v1/vars") == []
         report = agent.cli(*command, **environment)
         assert "hush" not in report
-        notes = {(one["Kind"], one["Name"]): one["Notes"] for one in json.loads(report)["Objects"]}
+        notes = {(row["Kind"], row["Name"]): row["Notes"] for row in json.loads(report)["Objects"]}
         assert 'mount "old" { version = 1 }' in notes["vault-secret", "old/app"][0]
         task = agent.task_of("web")
         task.until_event("Permission denied")
@@ -240,4 +244,4 @@ def test_migrated_jobs_read_copied_secrets_once_the_proposed_policy_is_applied(v
         )
         assert task.until_running().file("kv") == before
         again = json.loads(agent.cli(*command, **environment))["Objects"]
-        assert {one["Result"] for one in again} == {"unchanged", "skipped"}
+        assert {row["Result"] for row in again} == {"unchanged", "skipped"}

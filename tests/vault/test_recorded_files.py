@@ -7,8 +7,8 @@ from tests.support.vault import comparison
 from tests.support.vault.vault_world import BUILTIN, RECORDED, ReplayedVault, VaultWorld
 
 BLOCKS = [
-    Secret(name=one["Name"], provider="vault", path=one["Path"], config=one.get("Config"))
-    for one in comparison.SECRET_BLOCKS
+    Secret(name=block["Name"], provider="vault", path=block["Path"], config=block.get("Config"))
+    for block in comparison.SECRET_BLOCKS
 ]
 
 
@@ -17,8 +17,8 @@ async def files(world, templates, *more):
     alloc = templated(*blocks, vault=Vault(role="all"), secrets=BLOCKS, env=comparison.ENV)
     async with world.running():
         await world.run(alloc)
-        found = {name: await world.file(alloc, f"secrets/{name}") for name in (*templates, *more)}
-    return found | {"env": world.driver.configs[0].env["FROM_BLOCKS"]}
+        files = {name: await world.file(alloc, f"secrets/{name}") for name in (*templates, *more)}
+    return files | {"env": world.driver.configs[0].env["FROM_BLOCKS"]}
 
 
 async def test_with_vault_the_requests_and_the_files_are_nomads():

@@ -42,7 +42,9 @@ async def test_the_vault_block_decides_how_the_task_gets_its_token(block, variab
         assert await world.file(alloc, "secrets/vault_token") == file
         assert await world.file(alloc, "local/0") == "hush-1"
     assert {k: v for k, v in world.driver.configs[0].env.items() if "VAULT" in k} == variables
-    namespaces = {one.namespace for one in world.vault.requests if one.path != "sys/seal-status"}
+    namespaces = {
+        request.namespace for request in world.vault.requests if request.path != "sys/seal-status"
+    }
     assert namespaces == {block.namespace or ""}
 
 
@@ -113,8 +115,8 @@ async def test_during_an_outage_running_tasks_continue_and_new_ones_wait(status,
         world.vault.status, before = status, len(world.vault.requests)
         world.servers.want(new)
         await asyncio.sleep(900)
-        (waiting,) = [one for one in world.events(new) if "Vault" in one]
-        (outage,) = [one for one in world.events(old) if "Vault" in one]
+        (waiting,) = [event for event in world.events(new) if "Vault" in event]
+        (outage,) = [event for event in world.events(old) if "Vault" in event]
         assert waiting.startswith("Waiting for a Vault token")
         assert reason in waiting
         assert reason in outage
@@ -226,7 +228,10 @@ async def test_allocations_of_one_job_share_no_token_or_credentials():
     async with world.running():
         await world.run(first)
         await world.run(second)
-        assert [await world.file(one, "local/0") for one in (first, second)] == ["user-1", "user-2"]
+        assert [await world.file(alloc, "local/0") for alloc in (first, second)] == [
+            "user-1",
+            "user-2",
+        ]
     assert world.vault.leases["user-2"].parent is world.vault.leases["token-2"]
 
 

@@ -4,7 +4,7 @@
 
 Each scenario is a function that calls `call(name, method, path, ...)`; each call becomes one JSON line
 {"name", "request": {...}, "response": {"status", "headers", "body"}} in DIR/SCENARIO.jsonl.
-comparison.py holds two such folders against each other.
+comparison.py compares two such directories.
 """
 
 from __future__ import annotations
@@ -92,9 +92,9 @@ class Recorder:
             )
             return None
         try:
-            answer = response.json()
+            reply = response.json()
         except ValueError:
-            answer = response.text
+            reply = response.text
         self.exchanges.append(
             {
                 "name": name,
@@ -109,11 +109,11 @@ class Recorder:
                     "headers": {
                         h: response.headers[h] for h in HEADERS_KEPT if h in response.headers
                     },
-                    "body": answer,
+                    "body": reply,
                 },
             }
         )
-        return answer
+        return reply
 
     def until(
         self,
@@ -125,17 +125,17 @@ class Recorder:
     ) -> Any:
         """Poll (unrecorded) until `ready(answer)`; returns the last answer either way."""
         deadline = time.monotonic() + seconds
-        answer = None
+        reply = None
         while time.monotonic() < deadline:
             try:
                 response = self.raw("GET", path, query=query)
-                answer = response.json()
-                if ready(answer):
-                    return answer
+                reply = response.json()
+                if ready(reply):
+                    return reply
             except (requests.RequestException, ValueError):
                 pass
             time.sleep(0.25)
-        return answer
+        return reply
 
 
 def raw_exec_job(

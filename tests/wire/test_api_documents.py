@@ -21,8 +21,8 @@ def test_the_documents_are_current() -> None:
 
 
 def test_the_document_names_each_operation_once() -> None:
-    operations = [one for path in openapi()["paths"].values() for one in path.values()]
-    names = [one["operationId"] for one in operations]
+    operations = [operation for path in openapi()["paths"].values() for operation in path.values()]
+    names = [operation["operationId"] for operation in operations]
     assert len(names) == len(set(names)) > 200
 
 
@@ -30,8 +30,8 @@ def test_the_document_lists_pages_filters_and_waits_only_where_they_work() -> No
     paths = openapi()["paths"]
 
     def shared(path: str) -> set[str]:
-        references = [one.get("$ref", "") for one in paths[path]["get"]["parameters"]]
-        return {one.partition("/read_")[2] for one in references if one}
+        references = [parameter.get("$ref", "") for parameter in paths[path]["get"]["parameters"]]
+        return {reference.partition("/read_")[2] for reference in references if reference}
 
     place, waits = {"region", "namespace"}, {"stale", "index", "wait"}
     pages = {"filter", "per_page", "next_token", "reverse"}
@@ -50,10 +50,10 @@ def recorded() -> list[Any]:
         for line in file.read_text(encoding="utf-8").splitlines()
     ]
     return [
-        one
-        for one in exchanges
-        if one["response"]["status"] == 200
-        and "json" in one["response"]["headers"].get("Content-Type", "")
+        exchange
+        for exchange in exchanges
+        if exchange["response"]["status"] == 200
+        and "json" in exchange["response"]["headers"].get("Content-Type", "")
     ]
 
 
@@ -63,8 +63,8 @@ def test_real_nomad_responses_match_the_document() -> None:
     for exchange in recorded():
         request = exchange["request"]
         path, method = operation_for(request["method"], request["path"].partition("?")[0])
-        answer = document["paths"][path][method.lower()]["responses"]["200"]
-        schema = answer["content"].get("application/json", {}).get("schema")
+        response = document["paths"][path][method.lower()]["responses"]["200"]
+        schema = response["content"].get("application/json", {}).get("schema")
         if schema is None:
             continue
         looked_at += 1

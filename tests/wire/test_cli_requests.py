@@ -63,19 +63,17 @@ def test_every_request_of_nomads_command_line_is_answered(tmp_path: pathlib.Path
             # Go writes a newline after the JSON, and no Content-Type.
             body = None if row["body"] is None else json.dumps(row["body"]).encode() + b"\n"
             url = f"{address}{row['path']}" + (f"?{row['query']}" if row["query"] else "")
-            answer = requests.request(
+            response = requests.request(
                 row["method"], url, data=body, headers=row["headers"], timeout=20
             )
-            said = (
-                f"nomad {row['command']}: {row['method']} {url}: {answer.status_code} {answer.text}"
-            )
-            assert answer.status_code == row["status"], said
+            message = f"nomad {row['command']}: {row['method']} {url}: {response.status_code} {response.text}"
+            assert response.status_code == row["status"], message
             if "text" in row:
-                assert answer.text == row["text"], said
+                assert response.text == row["text"], message
             if "holds" in row:
-                assert holds(answer.json(), row["holds"]), said
+                assert holds(response.json(), row["holds"]), message
             for name, path in row.get("keep", {}).items():
-                part = answer.json()
+                part = response.json()
                 for key in path.split("."):
                     part = part[key]
                 names[name] = part

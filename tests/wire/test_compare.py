@@ -40,7 +40,7 @@ def test_a_missing_exchange_is_a_failure(tmp_path: pathlib.Path) -> None:
 def test_different_status_is_detected() -> None:
     other = copy.deepcopy(READ)
     other["response"]["status"] = 201
-    assert ("status" in {what for what, _ in judge(READ, other)}) is True
+    assert ("status" in {problem for problem, _ in judge(READ, other)}) is True
 
 
 def test_missing_header_is_detected() -> None:

@@ -61,7 +61,7 @@ OPERATIONS = sorted(
         for method, facts in documented()
         if facts.path not in ENDLESS and not facts.path.startswith(CALLS_ADDRESSES)
     ),
-    key=lambda one: ORDER.index(one[0]),
+    key=lambda pair: ORDER.index(pair[0]),
 )
 NEVER_WELL = (
     "/v1/acl/role/",
@@ -130,13 +130,13 @@ def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Agent]:
         "acl": {"enabled": True},
         "server": {"oidc_issuer": "https://nomad.example.org"},
     }
-    folder = tmp_path_factory.mktemp("agent")
-    with running(folder, config, is_well) as address, requests.Session() as session:
+    directory = tmp_path_factory.mktemp("agent")
+    with running(directory, config, is_well) as address, requests.Session() as session:
         root = session.put(f"{address}/v1/acl/bootstrap", timeout=ANSWER_S).json()
         session.headers["X-Nomad-Token"] = root["SecretID"]
         for path, body in MADE.items():
-            answer = session.put(f"{address}/v1/{path}", json=body, timeout=ANSWER_S)
-            assert answer.ok, answer.text
+            response = session.put(f"{address}/v1/{path}", json=body, timeout=ANSWER_S)
+            assert response.ok, response.text
         # Each query blocks until it has a result.
         for path in ("allocations", "deployments"):
             session.get(f"{address}/v1/{path}?index=1&wait=20s", timeout=30)
@@ -146,16 +146,16 @@ def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Agent]:
 @pytest.fixture(scope="module")
 def names(agent: Agent) -> dict[str, str]:
     """The names of existing objects, by path parameter."""
-    found = {"job": "web", "path": "app", "pool": "spare", "name": "default"}
+    by_parameter = {"job": "web", "path": "app", "pool": "spare", "name": "default"}
     for name, path in (
         ("node", "nodes"),
         ("eval", "evaluations"),
         ("deployment", "deployments"),
         ("alloc", "allocations"),
     ):
-        found[name] = agent.list(path)[0]["ID"]
+        by_parameter[name] = agent.list(path)[0]["ID"]
     tokens = {row["Name"]: row["AccessorID"] for row in agent.list("acl/tokens")}
-    return {**found, "accessor": tokens["spare"]}
+    return {**by_parameter, "accessor": tokens["spare"]}
 
 
 @pytest.fixture(scope="module")
@@ -166,9 +166,9 @@ def schema() -> Any:
     for operations in document["paths"].values():
         for operation in operations.values():
             operation["parameters"] = [
-                one
-                for one in operation["parameters"]
-                if one.get("$ref", "").rpartition("_")[2] not in NOT_SENT
+                parameter
+                for parameter in operation["parameters"]
+                if parameter.get("$ref", "").rpartition("_")[2] not in NOT_SENT
             ]
     return schemathesis.openapi.from_dict(document)
 
@@ -183,18 +183,20 @@ def requests_to(operation: Any, facts: RouteFacts) -> st.SearchStrategy[Any]:
 
 def fitted(case: Any, names: dict[str, str], choice: int) -> None:
     """Point a request at existing objects, without filters. A job keeps one generated field and is otherwise valid."""
-    case.path_parameters = {key: names.get(key, one) for key, one in case.path_parameters.items()}
-    case.query = {key: one for key, one in case.query.items() if key not in NARROWING}
+    case.path_parameters = {
+        key: names.get(key, value) for key, value in case.path_parameters.items()
+    }
+    case.query = {key: value for key, value in case.query.items() if key not in NARROWING}
     if not isinstance(case.body, dict):
         return
     body = {
-        key: names.get(IN_BODIES.get(key, ""), one)
-        for key, one in case.body.items()
+        key: names.get(IN_BODIES.get(key, ""), value)
+        for key, value in case.body.items()
         if key not in ("Namespace", "Region")
     }
     if isinstance(body.get("Job"), dict):
-        made = sorted(body["Job"].items()) or [("Priority", 50)]
-        body["Job"] = dict([made[choice % len(made)]]) | JOB
+        items = sorted(body["Job"].items()) or [("Priority", 50)]
+        body["Job"] = dict([items[choice % len(items)]]) | JOB
     if "Name" in body and "name" in case.path_parameters:
         body["Name"] = names["name"]
     case.body = body
@@ -203,7 +205,7 @@ def fitted(case: Any, names: dict[str, str], choice: int) -> None:
 def test_existing_objects_match_the_document(
     agent: Agent, schema: Any, names: dict[str, str]
 ) -> None:
-    shown = 0
+    checked = 0
     for method, facts in OPERATIONS:
         if method != "GET" or facts.reply in ("refused", "missing"):
             continue
@@ -218,15 +220,17 @@ def test_existing_objects_match_the_document(
             write = [{"KV": {"Verb": "set", "Key": "shown", "Value": "MQ=="}}]
             agent.session.put(f"{agent.address}/v1/kv/txn", json=write).raise_for_status()
         case = schema[facts.path][method].Case(path_parameters=path, query=query)
-        answer = case.call(agent.address, agent.session, timeout=ANSWER_S)
-        assert answer.status_code in (200, 204), f"{facts.path}: {answer.content!r}"
-        case.validate_response(answer, checks=CHECKS)
-        shown += 1
-    assert shown > 70
+        response = case.call(agent.address, agent.session, timeout=ANSWER_S)
+        assert response.status_code in (200, 204), f"{facts.path}: {response.content!r}"
+        case.validate_response(response, checks=CHECKS)
+        checked += 1
+    assert checked > 70
 
 
 @pytest.mark.rotating(4)
-@pytest.mark.parametrize(("method", "facts"), OPERATIONS, ids=lambda one: getattr(one, "path", one))
+@pytest.mark.parametrize(
+    ("method", "facts"), OPERATIONS, ids=lambda value: getattr(value, "path", value)
+)
 def test_responses_match_the_document(
     method: str, facts: RouteFacts, agent: Agent, schema: Any, names: dict[str, str]
 ) -> None:
@@ -240,9 +244,9 @@ def test_responses_match_the_document(
     def ask(case: Any, choice: int) -> None:
         if choice % 4:
             fitted(case, names, choice)
-        answer = case.call(agent.address, agent.session, timeout=ANSWER_S)
-        text = answer.content[:300]
+        response = case.call(agent.address, agent.session, timeout=ANSWER_S)
+        text = response.content[:300]
         assert not text.startswith(b"internal error"), f"{case.as_curl_command()}\n{text!r}"
-        case.validate_response(answer, checks=CHECKS)
+        case.validate_response(response, checks=CHECKS)
 
     ask()

@@ -54,9 +54,9 @@ def docker_endpoint(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 @pytest.fixture(scope="module")
 def dev_agent(tmp_path_factory: pytest.TempPathFactory, docker_endpoint: str) -> Iterator[str]:
     """The address of a fresh `nomadpy agent -dev`."""
-    folder = tmp_path_factory.mktemp("agent")
+    directory = tmp_path_factory.mktemp("agent")
     http, rpc, serf = free_ports(3)
-    shared = folder / "shared"
+    shared = directory / "shared"
     shared.mkdir()
     config = {
         "ports": {"http": http, "rpc": rpc, "serf": serf},
@@ -68,7 +68,7 @@ def dev_agent(tmp_path_factory: pytest.TempPathFactory, docker_endpoint: str) ->
             "docker": {"config": {"endpoint": docker_endpoint, "volumes": {"enabled": True}}}
         },
     }
-    with running(folder, config) as address:
+    with running(directory, config) as address:
         yield address
 
 
@@ -81,10 +81,10 @@ def test_dev_agent_matches_the_recording(
 
 def test_agent_with_acls_matches_the_recording(tmp_path: pathlib.Path) -> None:
     http, rpc, serf = free_ports(3)
-    folder = tmp_path / "agent"
-    folder.mkdir()
+    directory = tmp_path / "agent"
+    directory.mkdir()
     config = {"ports": {"http": http, "rpc": rpc, "serf": serf}, "acl": {"enabled": True}}
-    with running(folder, config, is_well) as address:
+    with running(directory, config, is_well) as address:
         check("access_control", address, tmp_path, MIN_WITH_TOKENS)
 
 

@@ -145,8 +145,8 @@ def differences(want: Any, got: Any, where: str = "") -> Iterator[str]:
     elif isinstance(want, list):
         if len(want) != len(got):
             yield f"{where}: {len(want)} items became {len(got)}"
-        for number, (one, other) in enumerate(zip(want, got, strict=False)):
-            yield from differences(one, other, f"{where}[{number}]")
+        for number, (expected, other) in enumerate(zip(want, got, strict=False)):
+            yield from differences(expected, other, f"{where}[{number}]")
     elif want != got:
         yield f"{where}: {want!r:.60} became {got!r:.60}"
 

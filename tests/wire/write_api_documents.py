@@ -20,14 +20,16 @@ def openapi_text() -> str:
     parts = {"paths": document.pop("paths"), "components": document.pop("components")}
     head = json.dumps(document, indent=1).removesuffix("\n}")
     for name, part in parts.items():
-        groups = ",\n".join(f"  {json.dumps(one)}: {_lines(group)}" for one, group in part.items())
+        groups = ",\n".join(
+            f"  {json.dumps(section)}: {_lines(group)}" for section, group in part.items()
+        )
         head += f',\n "{name}": {{\n{groups}\n }}'
     return head + "\n}\n"
 
 
 def _lines(group: dict[str, object]) -> str:
     inside = ",\n".join(
-        f"   {json.dumps(one)}: {json.dumps(value)}" for one, value in group.items()
+        f"   {json.dumps(section)}: {json.dumps(value)}" for section, value in group.items()
     )
     return f"{{\n{inside}\n  }}"
 

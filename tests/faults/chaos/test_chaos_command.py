@@ -87,14 +87,14 @@ def test_run_reports_each_fault_and_leaves_the_service_healthy(
     ]
     status = main(command)
     out, err = capfd.readouterr()
-    told = json.loads(out)
-    assert status == told["ExitCode"] == 2, err
-    pause, broken, calm = told["Rows"]
+    parsed = json.loads(out)
+    assert status == parsed["ExitCode"] == 2, err
+    pause, broken, baseline = parsed["Rows"]
     assert pause["Fault"] == "pause"
     assert pause["Reasons"]["timeout"] == pause["Failed"] > 10
     assert 0.5 < pause["WellAfterS"] < 3
-    assert (calm["Fault"], calm["Failed"]) == ("", 0)
-    assert calm["Requests"] > 40
+    assert (baseline["Fault"], baseline["Failed"]) == ("", 0)
+    assert baseline["Requests"] > 40
     # A start command that fails is undone as well.
     assert broken["Trouble"] == "the start command failed with exit code 3: no such thing"
     assert (tmp_path / "undone").exists()
@@ -122,8 +122,10 @@ def test_the_fault_is_undone_when_a_process_is_killed(
     killed: str, service: Service, tmp_path: Path
 ) -> None:
     command = [sys.executable, "-m", "nomadpy", "chaos", "-probe", service.url, *service.faults()]
-    with (tmp_path / "said").open("w") as said:
-        tool = subprocess.Popen([*command, "-schedule", "pause@100ms+1h"], stdout=said, stderr=said)
+    with (tmp_path / "said").open("w") as output:
+        tool = subprocess.Popen(
+            [*command, "-schedule", "pause@100ms+1h"], stdout=output, stderr=output
+        )
         until(service.is_paused, "the fault to begin")
         children = Path(f"/proc/{tool.pid}/task/{tool.pid}/children").read_text(encoding="ascii")
         (keeper,) = map(int, children.split())

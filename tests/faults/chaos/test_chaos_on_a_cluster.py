@@ -80,12 +80,12 @@ class Operator:
 
 def in_this_network() -> list[psutil.Process]:
     """Return the processes that these tests started."""
-    ours, found = os.readlink("/proc/thread-self/ns/net"), []
+    ours, processes = os.readlink("/proc/thread-self/ns/net"), []
     for process in psutil.process_iter():
         with contextlib.suppress(OSError):
             if process.pid != os.getpid() and os.readlink(f"/proc/{process.pid}/ns/net") == ours:
-                found.append(process)
-    return found
+                processes.append(process)
+    return processes
 
 
 def first_block(document: str, heading: str) -> str:

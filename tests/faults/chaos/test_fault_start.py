@@ -36,15 +36,15 @@ def test_node_fault_starts_at_the_request_time(tmp_path: Path) -> None:
     command = shlex.join([sys.executable, "-c", ASKING, str(tmp_path / "times")])
 
     async def first_told() -> FaultEvent:
-        heard: asyncio.Queue[FaultEvent] = asyncio.Queue()
-        async with GuardianClient(SystemClock(), heard.put_nowait, lambda: None) as keeping:
+        events: asyncio.Queue[FaultEvent] = asyncio.Queue()
+        async with GuardianClient(SystemClock(), events.put_nowait, lambda: None) as keeping:
             keeping.begin(Fault("kill", command, own_timer=True), 1)
-            return await asyncio.wait_for(heard.get(), 60)
+            return await asyncio.wait_for(events.get(), 60)
 
-    told = asyncio.run(first_told())
-    loaded, struck = map(float, (tmp_path / "times").read_text().split())
-    assert told.event == "began"
-    assert loaded < told.at < struck
+    event = asyncio.run(first_told())
+    loaded, injected = map(float, (tmp_path / "times").read_text().split())
+    assert event.event == "began"
+    assert loaded < event.at < injected
 
 
 # The fault has expired, and the keeper's signal arrives while Python shuts down.
@@ -65,5 +65,5 @@ raise SystemExit(main(["operator", "fault", "-wait", "kill-task=web"]))
 
 
 def test_a_fault_that_ends_with_the_time_limit_counts_as_undone() -> None:
-    line, given = [sys.executable, "-c", SIGNALLED_LATE], {**os.environ, LENGTH: "1"}
-    assert subprocess.run(line, env=given, check=False).returncode == 0
+    line, env = [sys.executable, "-c", SIGNALLED_LATE], {**os.environ, LENGTH: "1"}
+    assert subprocess.run(line, env=env, check=False).returncode == 0

@@ -19,12 +19,12 @@ def strike(fault: str, begin_ms: int, end_ms: int) -> Strike:
 def test_failures_count_against_a_fault_until_recovery() -> None:
     # One request every 100 ms. The fault lasts from 1 s to 2 s, and requests fail from 1 s to 2.5 s.
     calls = [asked(at, error="refused" if 1000 <= at < 2500 else "") for at in range(0, 6000, 100)]
-    during, calm = rows(calls, [strike("db", 1000, 2000)], ["web"])
+    during, baseline = rows(calls, [strike("db", 1000, 2000)], ["web"])
     assert (during.fault, during.begin_s, during.end_s) == ("db", 1.0, 2.0)
     assert (during.requests, during.failed, during.reasons) == (15, 15, {"refused": 15})
     assert during.well_after_s == 1.5
-    assert (calm.fault, calm.requests, calm.failed) == ("", 45, 0)
-    assert (calm.p50_ms, calm.slowest_ms) == (10.0, 10.0)
+    assert (baseline.fault, baseline.requests, baseline.failed) == ("", 45, 0)
+    assert (baseline.p50_ms, baseline.slowest_ms) == (10.0, 10.0)
 
 
 def test_service_can_recover_during_the_fault() -> None:
@@ -36,43 +36,43 @@ def test_service_can_recover_during_the_fault() -> None:
 
 def test_unaffected_service_has_zero_recovery_time() -> None:
     calls = [asked(at, took_ms=300 if 1000 <= at < 2000 else 10) for at in range(0, 5000, 100)]
-    during, calm = rows(calls, [strike("slow", 1000, 2000)], ["web"])
+    during, baseline = rows(calls, [strike("slow", 1000, 2000)], ["web"])
     assert (during.failed, during.well_after_s, during.p50_ms) == (0, 0.0, 300.0)
-    assert calm.slowest_ms == 10.0
+    assert baseline.slowest_ms == 10.0
 
 
 def test_service_that_still_fails_at_the_end_has_not_recovered() -> None:
     calls = [asked(at, error="timeout" if at >= 1000 else "") for at in range(0, 4000, 100)]
-    during, calm = rows(calls, [strike("db", 1000, 2000)], ["web"])
+    during, baseline = rows(calls, [strike("db", 1000, 2000)], ["web"])
     assert during.well_after_s is None
     assert during.failed == 30
-    assert calm.failed == 0
+    assert baseline.failed == 0
 
 
 def test_late_isolated_failure_is_not_attributed_to_the_fault() -> None:
     calls = [asked(at, error="status 500" if at == 4000 else "") for at in range(0, 5000, 100)]
     assert 2000 + 100 * STEADY < 4000
-    during, calm = rows(calls, [strike("db", 1000, 2000)], ["web"])
-    assert (during.failed, during.well_after_s, calm.failed) == (0, 0.0, 1)
+    during, baseline = rows(calls, [strike("db", 1000, 2000)], ["web"])
+    assert (during.failed, during.well_after_s, baseline.failed) == (0, 0.0, 1)
 
 
 def test_in_flight_request_is_attributed_only_to_the_fault_that_broke_it() -> None:
     in_flight = asked(900, took_ms=200, error="connection lost")
     late = asked(1900, took_ms=1200, error="timeout")
     calls = [in_flight, late, *(asked(at) for at in range(2000, 6000, 100))]
-    first, second, calm = rows(
+    first, second, baseline = rows(
         calls, [strike("db", 1000, 2000), strike("net", 3000, 4000)], ["web"]
     )
     assert first.reasons == {"connection lost": 1, "timeout": 1}
     assert (second.failed, second.well_after_s) == (0, 0.0)
-    assert calm.failed == 0
+    assert baseline.failed == 0
 
 
 def test_each_probe_has_rows_of_its_own() -> None:
     calls = [asked(at, error="refused", probe="a") for at in range(1000, 1500, 100)]
     calls += [asked(at, probe="b") for at in range(1000, 1500, 100)]
-    found = rows(calls, [strike("db", 1000, 2000)], ["a", "b"])
-    assert [(r.fault, r.probe, r.failed) for r in found] == [
+    actual_rows = rows(calls, [strike("db", 1000, 2000)], ["a", "b"])
+    assert [(r.fault, r.probe, r.failed) for r in actual_rows] == [
         ("db", "a", 5),
         ("db", "b", 0),
         ("", "a", 0),

@@ -72,9 +72,9 @@ def test_rejected_element_must_be_absent_and_indeterminate_one_may_appear() -> N
 
 def test_two_reads_that_disagree_about_the_order_are_invalid() -> None:
     parts = [call(n, 0, 40, "append", "info", key="l", value=n) for n in (1, 2)]
-    one = call(8, 50, 51, "read", key="l", got=[2])
+    first = call(8, 50, 51, "read", key="l", got=[2])
     assert (
-        check_append(history(*parts, one, call(9, 60, 61, "read", key="l", got=[1, 2]))).valid
+        check_append(history(*parts, first, call(9, 60, 61, "read", key="l", got=[1, 2]))).valid
         is False
     )
 
@@ -117,7 +117,7 @@ def test_removed_job_must_not_reappear_after_an_indeterminate_removal() -> None:
 
 
 def jobs(*reads: tuple[int, list[int]]) -> list[list]:  # type: ignore[type-arg]
-    return [call(9, at, at + 1, "read", got=there) for at, there in reads]
+    return [call(9, at, at + 1, "read", got=present) for at, present in reads]
 
 
 ONE = call(1, 0, 5, "add", value=1)
@@ -169,10 +169,10 @@ def test_quantiles_are_measured_values() -> None:
 
 
 def test_faults_are_pairs_and_an_open_one_lasts_to_the_end() -> None:
-    found = faults(
+    intervals = faults(
         history(event(1, "start", "kill"), event(5, "stop", "kill"), event(9, "start", "pause"))
     )
-    assert found == [(1 * MS, 5 * MS, "kill"), (9 * MS, 9 * MS, "pause")]
+    assert intervals == [(1 * MS, 5 * MS, "kill"), (9 * MS, 9 * MS, "pause")]
 
 
 def test_a_node_that_accepts_nothing_after_the_faults_is_named() -> None:

@@ -245,8 +245,8 @@ def test_lost_exit_is_invalid(fields: dict[str, Any], reason: str) -> None:
 def test_start_failure_during_a_daemon_fault_is_valid_unless_the_task_ran() -> None:
     unstarted = end("e", client="failed", exit_code=None, lines=[], refused=True)
     assert check_survive(history(*SOUND, lasting(), unstarted)).valid is True
-    ran = look(30_000, [row("e")], [live("e", 7)])
-    assert check_survive(history(*SOUND, ran, lasting(), unstarted)).valid is False
+    observation = look(30_000, [row("e")], [live("e", 7)])
+    assert check_survive(history(*SOUND, observation, lasting(), unstarted)).valid is False
 
 
 @pytest.mark.parametrize(
@@ -266,18 +266,18 @@ def test_log_may_be_truncated_only_if_the_task_exited_while_its_daemon_was_down(
         look(15_000, [row("e")], [live("e", 7), live("t", 100)]),
         look(30_000, [row("e")], [live("t", 100)]),
     )
-    struck = [
+    fault_ops = [
         Op(time=at * 1_000_000, type="info", process=NEMESIS, f=f, key="docker-kill-daemon")
         for f, at in (("start", begins), ("stop", ends))
     ]
     ended = end("e", client="failed", exit_code=7, lines=lines)
-    result = check_survive(history(*SOUND, *looked, struck, lasting(), ended))
+    result = check_survive(history(*SOUND, *looked, fault_ops, lasting(), ended))
     assert result.valid is valid, result
 
 
 def test_a_task_in_a_new_process_is_invalid() -> None:
-    anew = (*SOUND, ticking(45_000, 101))
-    result = check_survive(history(*anew, lasting(), end("e", client="failed", exit_code=7)))
+    restarted = (*SOUND, ticking(45_000, 101))
+    result = check_survive(history(*restarted, lasting(), end("e", client="failed", exit_code=7)))
     assert "restarted in a new process" in result.summary
 
 
@@ -355,8 +355,8 @@ def version(at: int, number: int, *, good: bool = True, phase: str = "safety") -
 
 
 def shown(at: int, *rows: tuple[str, int, str], f: str = "look", process: int = 0) -> Ops:
-    found = [deployments.Row(id=i, job="d", version=v, status=s) for i, v, s in rows]
-    value = deployments.Deployments(rows=found, seconds=3.0)
+    deployment_rows = [deployments.Row(id=i, job="d", version=v, status=s) for i, v, s in rows]
+    value = deployments.Deployments(rows=deployment_rows, seconds=3.0)
     return call(process, at, at + 10, f, got=msgspec.to_builtins(value))
 
 

@@ -25,8 +25,8 @@ def acquire(process: int, start: int, lock: str, token: int, outcome: str = "ok"
 
 def refused(process: int, start: int, f: str = "acquire", lock: str = "") -> Ops:
     value = {"lock": lock} if lock else None
-    begun, done = call(process, start, start + 10, f, "fail", key="l", value=value)
-    return [begun, Op(**{**_fields(done), "error": "409 there is another"})]
+    invoked, done = call(process, start, start + 10, f, "fail", key="l", value=value)
+    return [invoked, Op(**{**_fields(done), "error": "409 there is another"})]
 
 
 def _fields(op: Op) -> dict[str, Any]:
@@ -138,8 +138,8 @@ def test_faults_and_indeterminate_acquisitions_may_keep_a_lock_held() -> None:
 
 
 def test_a_lock_must_be_free_in_the_end() -> None:
-    begun, done = call(9, 60_000, 120_000, "take", "fail", key="l")
-    assert judge(acquire(1, 0, "a", 5), [begun, done]).valid is False
+    invoked, done = call(9, 60_000, 120_000, "take", "fail", key="l")
+    assert judge(acquire(1, 0, "a", 5), [invoked, done]).valid is False
 
 
 # -- blocking queries -------------------------------------------------------------------------------------------
@@ -150,9 +150,9 @@ def write(start: int, version: int, element: int, outcome: str = "ok") -> Ops:
 
 
 def wait(start: int, end: int, index: int, found: int, version: int, element: int | None, node: str = "n1") -> Ops:  # fmt: skip
-    asked = {"index": index, "wait_s": 4.0}
-    got = {**asked, "found": found, "version": version, "element": element}
-    return call(2, start, end, "wait", key="v", value=asked, got=got, node=node)
+    request = {"index": index, "wait_s": 4.0}
+    got = {**request, "found": found, "version": version, "element": element}
+    return call(2, start, end, "wait", key="v", value=request, got=got, node=node)
 
 
 FIRST = (write(0, 5, 1), wait(20, 30, 0, 5, 5, 1))

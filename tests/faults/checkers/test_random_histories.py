@@ -30,15 +30,15 @@ def judge(name: str, count: int) -> None:
         right = subject.check(recorded(entries))
         assert right.valid is not False, (name, number, right)
         for break_it in source.sample(subject.breaks, len(subject.breaks)):
-            told = break_it(source, entries)
-            if told:
+            description = break_it(source, entries)
+            if description:
                 broken += 1
                 used.add(break_it)
-                found = subject.check(recorded(entries))
-                assert found.valid is False, (name, number, told, found)
-                assert found.offending, (name, number, told)
+                result = subject.check(recorded(entries))
+                assert result.valid is False, (name, number, description, result)
+                assert result.offending, (name, number, description)
                 # A log has no timestamps from the run's clock.
-                assert found.moments or name == "logs"
+                assert result.moments or name == "logs"
                 break
     if count >= 10_000:
         # A rare corruption may not apply to any history in a small sample.

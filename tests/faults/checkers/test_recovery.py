@@ -16,7 +16,7 @@ def test_an_outage_starts_with_its_fault_and_ends_with_the_next_write() -> None:
     def said(at: int, who: str) -> list[Op]:
         return [Op(time=at * MS, type="info", process=OBSERVER, f="leader", node="n1", value=who)]
 
-    happened = history(
+    ops = history(
         wrote(900),
         event(1000, "start", "kill-leader"),
         said(1100, "?"),
@@ -34,13 +34,13 @@ def test_an_outage_starts_with_its_fault_and_ends_with_the_next_write() -> None:
         event(10_000, "heal"),
         wrote(14_000, phase="liveness"),
     )
-    kill, pause = outages(happened)
+    kill, pause = outages(ops)
     assert kill.silence_ns == 2700 * MS
     assert (kill.up_ns, kill.after_up_ns) == (5000 * MS, 200 * MS)
     assert pause.silence_ns == 1899 * MS
     assert pause.up_ns == 0
-    [told] = [r for r in by_nemesis([kill]) if r.nemesis == "kill-leader"]
-    assert told.promised == "at most 3 s: met"
+    [summary] = [r for r in by_nemesis([kill]) if r.nemesis == "kill-leader"]
+    assert summary.promised == "at most 3 s: met"
 
 
 @pytest.mark.parametrize(
@@ -61,15 +61,15 @@ def test_client_idle_time_does_not_violate_the_recovery_bound(
         for at in range(0, 50_000, every_ms)
     ]
     fault = [event(17_000, "start", "kill-leader"), event(19_000, "stop", "kill-leader")]
-    [told] = by_nemesis(outages(history(*writes, *fault)))
-    assert told.promised == f"at most 3 s: {verdict}"
+    [summary] = by_nemesis(outages(history(*writes, *fault)))
+    assert summary.promised == f"at most 3 s: {verdict}"
 
 
 def test_outage_is_not_attributed_to_a_fault_that_starts_during_it() -> None:
     def said(at: int, who: str) -> list[Op]:
         return [Op(time=at * MS, type="info", process=OBSERVER, f="leader", node="n1", value=who)]
 
-    happened = history(
+    ops = history(
         call(1, 0, 1, "cas", key="x", cas=0, value="a", version=1),
         event(1000, "start", "kill-all"),
         said(1100, "?"),
@@ -79,7 +79,7 @@ def test_outage_is_not_attributed_to_a_fault_that_starts_during_it() -> None:
         event(5000, "stop", "pause-one"),
         call(1, 9000, 9100, "cas", key="x", cas=1, value="b", version=2),
     )
-    [first] = outages(happened)
+    [first] = outages(ops)
     # Only until the next fault, which may have caused the rest.
     assert (first.nemesis, first.silence_ns, first.after_up_ns) == ("kill-all", 3500 * MS, 500 * MS)
 
@@ -89,20 +89,20 @@ def test_outage_that_starts_with_the_next_fault_is_attributed_to_it() -> None:
         call(1, at, at + 1, "cas", key="x", cas=at, value=str(at), version=at + 10)
         for at in (*range(0, 19_900, 100), 24_000)
     ]
-    happened = history(
+    ops = history(
         *writes,
         event(10_000, "start", "partition-halves"),
         event(15_000, "stop", "partition-halves"),
         event(19_900, "start", "kill-majority"),
         event(22_000, "stop", "kill-majority"),
     )
-    partition, kill = outages(happened)
+    partition, kill = outages(ops)
     assert partition.silence_ns < 200 * MS
     assert kill.silence_ns == 4101 * MS
 
 
 def test_overlapping_faults_have_no_outage_of_their_own() -> None:
-    happened = history(
+    ops = history(
         call(1, 0, 1, "cas", key="x", cas=0, value="a", version=1),
         event(10, "start", "kill-one"),
         event(20, "start", "pause-one"),
@@ -111,7 +111,7 @@ def test_overlapping_faults_have_no_outage_of_their_own() -> None:
         event(50, "start", "kill-all"),
         event(60, "stop", "kill-all"),
     )
-    assert [o.nemesis for o in outages(happened)] == ["kill-all"]
+    assert [o.nemesis for o in outages(ops)] == ["kill-all"]
 
 
 def test_cluster_that_never_recovers_is_invalid() -> None:

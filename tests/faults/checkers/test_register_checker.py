@@ -60,7 +60,7 @@ def test_a_lost_update_is_found() -> None:
     assert "required version 10 was accepted at version 20" in result.summary
 
 
-def test_an_unknown_write_that_nobody_saw_need_not_have_happened() -> None:
+def test_unobserved_indeterminate_write_may_not_have_applied() -> None:
     assert check_register(
         history(
             write(1, 0, 1, 0, 10, "a"),
@@ -101,7 +101,7 @@ def test_a_rejection_that_shows_an_old_value_is_a_stale_read() -> None:
     assert result.valid is False
 
 
-def test_a_value_that_nobody_wrote_is_found() -> None:
+def test_read_of_an_unwritten_value_is_detected() -> None:
     result = check_register(history(write(1, 0, 1, 0, 10, "a"), read(2, 2, 3, 15, "ghost")))
     assert result.valid is False
     assert "nobody wrote" in result.summary
@@ -124,17 +124,17 @@ def test_fifty_thousand_operations_on_one_key_are_checked_in_seconds() -> None:
     for n in range(25_000):
         parts.append(write(n % 10, 10 * n, 10 * n + 9, n, n + 1, f"v{n}"))
         parts.append(read(10 + n % 10, 10 * n, 10 * n + 15, n + 1, f"v{n}"))
-    happened = history(*parts)
-    began = time.process_time()
-    assert check_register(happened).valid
-    assert time.process_time() - began < 10
+    ops = history(*parts)
+    started = time.process_time()
+    assert check_register(ops).valid
+    assert time.process_time() - started < 10
 
 
 def test_reads_on_one_node_are_monotonic_unless_it_restarted() -> None:
-    back = (write(1, 0, 1, 0, 10, "a"), read(2, 2, 3, 10, "a"), read(2, 6, 7, 0, None))
-    assert check_monotonic(history(*back)).valid is False
-    assert check_monotonic(history(*back, event(4, "restarted", node="n1"))).valid
-    assert check_monotonic(history(*back, event(4, "restarted", node="n2"))).valid is False
+    regressing = (write(1, 0, 1, 0, 10, "a"), read(2, 2, 3, 10, "a"), read(2, 6, 7, 0, None))
+    assert check_monotonic(history(*regressing)).valid is False
+    assert check_monotonic(history(*regressing, event(4, "restarted", node="n1"))).valid
+    assert check_monotonic(history(*regressing, event(4, "restarted", node="n2"))).valid is False
 
 
 VERSIONS = 4
@@ -149,7 +149,7 @@ def small_histories(draw: st.DrawFn) -> list[Small]:
         st.lists(st.sampled_from(("ok", "info", "read", "refused")), min_size=1, max_size=5)
     )
     written = [f"v{n}" for n, kind in enumerate(kinds) if kind in ("ok", "info")]
-    found = []
+    ops = []
     for number, kind in enumerate(kinds):
         start = draw(st.integers(0, 12))
         end = draw(st.integers(start, 14))
@@ -157,8 +157,8 @@ def small_histories(draw: st.DrawFn) -> list[Small]:
         value = f"v{number}"
         if kind in ("read", "refused"):
             value = draw(st.sampled_from(written)) if version and written else "null"
-        found.append((kind, start, end, draw(st.integers(0, VERSIONS)), version, value))
-    return found
+        ops.append((kind, start, end, draw(st.integers(0, VERSIONS)), version, value))
+    return ops
 
 
 def _brute_force(small: list[Small]) -> bool:
@@ -202,5 +202,5 @@ def _recorded(number: int, op: Small) -> list[Op]:
 @settings(max_examples=5000 if selection.LONG else 500, deadline=None)
 @given(small=small_histories())
 def test_the_verdict_agrees_with_trying_every_order(small: list[Small]) -> None:
-    happened = history(*(_recorded(number, op) for number, op in enumerate(small)))
-    assert (check_register(happened).valid is not False) is _brute_force(small)
+    ops = history(*(_recorded(number, op) for number, op in enumerate(small)))
+    assert (check_register(ops).valid is not False) is _brute_force(small)

@@ -53,13 +53,13 @@ SEEN = {"mark": 1, "count": 1, "stop": False, "children": []}
 def test_a_read_must_show_what_was_acknowledged(
     *, f: str, value: Any, outcome: str, read_s: int, seen: dict[str, Any] | None, valid: bool
 ) -> None:
-    found = None if seen is None else SEEN | seen
-    made = history(
+    observed = None if seen is None else SEEN | seen
+    ops = history(
         call(1, 0, 1, "run", key="job", value=RUN),
         call(1, 2, 3, f, outcome, key="job", value=value, got="child"),
-        call(2, read_s * 1000, read_s * 1000 + 1, "read", key="job", got=found),
+        call(2, read_s * 1000, read_s * 1000 + 1, "read", key="job", got=observed),
     )
-    assert check_job_writes(made).valid is valid
+    assert check_job_writes(ops).valid is valid
 
 
 @pytest.mark.parametrize(
@@ -80,8 +80,8 @@ def test_a_read_must_show_what_was_acknowledged(
 def test_convergence_requires_exactly_the_desired_tasks(
     job: dict[str, Any], cluster: dict[str, Any], told: str
 ) -> None:
-    sound = JobState(id="web", kind="service", count=1, version=3, running={"a": 3})
-    state = ClusterState(agents=2, jobs=[msgspec.structs.replace(sound, **job)], tasks=["a"])
+    converged = JobState(id="web", kind="service", count=1, version=3, running={"a": 3})
+    state = ClusterState(agents=2, jobs=[msgspec.structs.replace(converged, **job)], tasks=["a"])
     value = msgspec.to_builtins(state) | cluster
     result = check_convergence(history(call(0, 0, 1, "settle", got=value)))
     assert result.valid is (not told)
@@ -113,15 +113,15 @@ def test_footprint_separates_the_log_from_other_files(tmp_path: Path) -> None:
     (tmp_path / "log").mkdir()
     (tmp_path / "log" / "segment-1.log").write_bytes(bytes(300_000))
     (tmp_path / "other").write_bytes(bytes(100_000))
-    found = footprint(os.getpid(), tmp_path)
-    assert set(found) == {"pid", *ALLOWED}
-    assert (found["raft_log_mb"], found["disk_mb"]) == (0.3, 0.1)
+    usage = footprint(os.getpid(), tmp_path)
+    assert set(usage) == {"pid", *ALLOWED}
+    assert (usage["raft_log_mb"], usage["disk_mb"]) == (0.3, 0.1)
 
 
 @pytest.mark.parametrize("left", [0, 1])
 def test_a_row_that_outlives_its_job_is_a_leak(left: int) -> None:
-    made = history(call(0, 0, 1, "rows", got={"nodes": 2, "scaling_events": left}))
-    assert check_rows(made).valid is (not left)
+    ops = history(call(0, 0, 1, "rows", got={"nodes": 2, "scaling_events": left}))
+    assert check_rows(ops).valid is (not left)
 
 
 def test_an_empty_history_proves_nothing() -> None:

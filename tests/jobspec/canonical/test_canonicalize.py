@@ -224,7 +224,7 @@ def test_default_identity_is_configurable_except_for_its_audience() -> None:
     assert task.identity is not None
     assert task.identity.env
     assert task.identity.audience == ["nomadproject.io"]
-    assert [one.name for one in task.identities or []] == ["aws"]
+    assert [identity.name for identity in task.identities or []] == ["aws"]
 
 
 def test_undecoded_value_of_the_wrong_type_is_rejected() -> None:

@@ -36,19 +36,23 @@ def mistakes(text: str, **options: Any) -> str:
 
 
 def _services(job):
-    holders = [one for group in job["TaskGroups"] or [] for one in (group, *(group["Tasks"] or []))]
+    holders = [
+        holder for group in job["TaskGroups"] or [] for holder in (group, *(group["Tasks"] or []))
+    ]
     return [service for holder in holders for service in holder["Services"] or []]
 
 
-def _with_our_default_provider(answer, parsed):
-    for theirs, written in zip(_services(answer), _services(parsed), strict=True):
+def _with_our_default_provider(response, parsed):
+    for theirs, written in zip(_services(response), _services(parsed), strict=True):
         if not written["Provider"] and not written["Connect"]:
             theirs["Provider"] = "nomad"
-    return answer
+    return response
 
 
 def test_every_block_type_in_a_schema_has_a_schema() -> None:
-    used = {one.type for name in BLOCKS for one in schema(name).blocks.values() if one.is_block}
+    used = {
+        block.type for name in BLOCKS for block in schema(name).blocks.values() if block.is_block
+    }
     assert used <= set(BLOCKS)
 
 
@@ -74,25 +78,25 @@ def test_job_file_matches_the_recording(number: int) -> None:
 
 def test_all_errors_are_reported_together_with_lines() -> None:
     text = 'job "x" {\n  typ = "batch"\n  group "g" {\n    cuont = 3\n    task "t" {\n      driver = upper()\n    }\n  }\n}\n'
-    said = mistakes(text)
+    errors = mistakes(text)
     assert (
         'input.hcl:2,3: Unsupported argument: An argument named "typ" is not expected here. Did you mean "type"?'
-        in said
+        in errors
     )
-    assert "  4 |     cuont = 3\n    |     ^^^^^" in said
-    assert "input.hcl:6,22: Not enough function arguments" in said
+    assert "  4 |     cuont = 3\n    |     ^^^^^" in errors
+    assert "input.hcl:6,22: Not enough function arguments" in errors
 
 
 def test_all_syntax_errors_are_reported_together() -> None:
     text = 'job "x" {\n  a = 1 2\n  b "c" = 3\n  group "g" {\n    count = (1 +)\n    x y z\n  }\n  d = [1, 2\n}\n'
     with pytest.raises(HclError) as caught:
         parse(text)
-    places = [source.place(fault.start)[0] for source, fault in caught.value.problems]
-    assert places == [2, 3, 5, 6, 9]
+    positions = [source.place(fault.start)[0] for source, fault in caught.value.problems]
+    assert positions == [2, 3, 5, 6, 9]
     with pytest.raises(HclError) as caught:
         parse("a = 1 2\n}\n) 3\nb = 1 2\nc {\n")
-    places = [source.place(fault.start)[0] for source, fault in caught.value.problems]
-    assert places == [1, 2, 3, 4, 5]
+    positions = [source.place(fault.start)[0] for source, fault in caught.value.problems]
+    assert positions == [1, 2, 3, 4, 5]
 
 
 def test_a_cycle_of_locals_is_named() -> None:
@@ -137,8 +141,11 @@ def test_a_variable_is_validated() -> None:
 )
 def test_an_error_shows_no_value_of_a_variable(use: str) -> None:
     text = 'variable "secret" {\n  type = string\n}\n' + SMALL.replace("{\n", f"{{\n  {use}\n", 1)
-    for given in ({"flags": {"secret": "*hunter2: ["}}, {"environment": {"secret": "*hunter2: ["}}):
-        assert "hunter2" not in mistakes(text, **given)
+    for inputs in (
+        {"flags": {"secret": "*hunter2: ["}},
+        {"environment": {"secret": "*hunter2: ["}},
+    ):
+        assert "hunter2" not in mistakes(text, **inputs)
 
 
 @pytest.mark.parametrize("kind", ["number", "bool", "list(string)", "any"])
@@ -146,9 +153,9 @@ def test_a_value_that_does_not_fit_its_variable_is_not_shown(kind: str) -> None:
     text = f'variable "secret" {{\n  type = {kind}\n}}\n' + SMALL.replace(
         "{\n", "{\n  priority = var.secret\n", 1
     )
-    said = mistakes(text, flags={"secret": "hunter2"})
-    assert "hunter2" not in said
-    assert "secret" in said
+    errors = mistakes(text, flags={"secret": "hunter2"})
+    assert "hunter2" not in errors
+    assert "secret" in errors
 
 
 def test_dynamic_blocks_that_multiply_are_rejected() -> None:
@@ -231,13 +238,13 @@ def test_all_formats_of_a_job_give_the_same_job() -> None:
 def _damaged(seeds: range) -> None:
     texts = [case["hcl"] for case in CASES if case["hcl"]]
     for seed in seeds:
-        chance = random.Random(seed)
-        text = chance.choice(texts)
-        for _ in range(chance.randint(1, 4)):
-            at, width = chance.randrange(len(text) + 1), chance.choice((0, 1, 3, 30))
+        rng = random.Random(seed)
+        text = rng.choice(texts)
+        for _ in range(rng.randint(1, 4)):
+            at, width = rng.randrange(len(text) + 1), rng.choice((0, 1, 3, 30))
             text = (
                 text[:at]
-                + chance.choice(("", "{", "}", '"', "${", "%{ if", "[", "\n", "dynamic", "=", "~}"))
+                + rng.choice(("", "{", "}", '"', "${", "%{ if", "[", "\n", "dynamic", "=", "~}"))
                 + text[at + width :]
             )
         try:

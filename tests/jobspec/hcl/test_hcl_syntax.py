@@ -38,11 +38,11 @@ def _accepted_by_go(text: str) -> bool:
 
 def _compare(seeds: range) -> None:
     for seed in seeds:
-        chance = random.Random(seed)
-        text = chance.choice(TEXTS)
-        for _ in range(chance.randint(0, 2)):
-            at = chance.randrange(len(text) + 1)
-            text = text[:at] + chance.choice(PIECES) + text[at + chance.randint(0, 2) :]
+        rng = random.Random(seed)
+        text = rng.choice(TEXTS)
+        for _ in range(rng.randint(0, 2)):
+            at = rng.randrange(len(text) + 1)
+            text = text[:at] + rng.choice(PIECES) + text[at + rng.randint(0, 2) :]
         assert _accepted(text) == _accepted_by_go(text), (seed, text)
 
 
@@ -87,8 +87,8 @@ _HEREDOC = [
 
 def test_heredocs_have_the_indent_and_line_breaks_that_go_gives_them() -> None:
     for seed in range(1000):
-        chance = random.Random(seed)
-        inner = "".join(chance.choices(_HEREDOC, k=chance.randint(1, 9)))
-        text = f"a = <<{chance.choice(('', '-'))}EOT\n{inner}\n  EOT\n"
+        rng = random.Random(seed)
+        inner = "".join(rng.choices(_HEREDOC, k=rng.randint(1, 9)))
+        text = f"a = <<{rng.choice(('', '-'))}EOT\n{inner}\n  EOT\n"
         value = Evaluator(text, {}, {}).value(parse_body(text).attributes["a"].value)
         assert value == pygohcl.loads(text)["a"], (seed, text)

@@ -207,16 +207,16 @@ def structs_in(hint, found):
         inner = typing.get_type_hints(hint).values()
     else:
         inner = typing.get_args(hint)
-    for one in inner:
-        structs_in(one, found)
+    for inner_hint in inner:
+        structs_in(inner_hint, found)
     return found
 
 
 def test_every_struct_in_a_request_body_can_be_decoded():
     # A nested struct's decoder is built on first use, so an unsupported field type would fail only in a request.
-    found = set()
+    structs = set()
     for kind in vars(bodies).values():
-        structs_in(kind, found)
-    assert len(found) > 50
-    for kind in found:
+        structs_in(kind, structs)
+    assert len(structs) > 50
+    for kind in structs:
         assert decode({}, kind) == {}

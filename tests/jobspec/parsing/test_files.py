@@ -214,13 +214,13 @@ def test_a_second_job_in_a_file_is_rejected_with_its_line() -> None:
 
 def stored_jobs() -> list[Any]:
     """Return every job recorded from a real server, as users would save it."""
-    found: list[Any] = []
+    jobs: list[Any] = []
     for file in sorted(REFERENCE.glob("*.jsonl")):
         for line in file.read_text(encoding="utf-8").splitlines():
             body = json.loads(line)["response"]["body"]
             bodies = [body, *(body.get("Versions") or [])] if isinstance(body, dict) else []
-            found += [one for one in bodies if one.get("TaskGroups") and "Datacenters" in one]
-    return found
+            jobs += [body for body in bodies if body.get("TaskGroups") and "Datacenters" in body]
+    return jobs
 
 
 def test_a_job_that_nomad_printed_is_read_as_the_api_reads_it() -> None:
@@ -279,17 +279,17 @@ def test_any_document_is_a_job_or_one_error_in_both_languages(document: dict[str
         try:
             parse(text, name=name)
         except InvalidRequestError as error:
-            said = error.message
+            message = error.message
         else:
-            said = name
-        assert name in said
+            message = name
+        assert name in message
 
 
 @given(st.binary(max_size=40))
 def test_any_bytes_are_text_or_one_error(data: bytes) -> None:
     try:
-        said = read_text(data).replace("\n", "")
+        text = read_text(data).replace("\n", "")
     except ValueError as error:
-        said = str(error)
-    assert "\r" not in said
-    assert "\n" not in said
+        text = str(error)
+    assert "\r" not in text
+    assert "\n" not in text

@@ -13,8 +13,8 @@ from nomadpy.runtime.errors import InvalidRequestError
 @pytest.mark.parametrize("piece_bytes", [1, 2, 3, 7, 64])
 def test_the_count_is_exact_wherever_the_text_is_cut(piece_bytes, monkeypatch):
     monkeypatch.setattr(json_size, "_PIECE_BYTES", piece_bytes)
-    chance = random.Random(piece_bytes)
-    values = ["".join(chance.choices('\\",[{\né', k=chance.randrange(6))) for _ in range(500)]
+    rng = random.Random(piece_bytes)
+    values = ["".join(rng.choices('\\",[{\né', k=rng.randrange(6))) for _ in range(500)]
     text = json.dumps(values).encode()
     monkeypatch.setattr(json_size, "MAX_VALUES", 500)
     assert load_json(text) == values

@@ -19,11 +19,11 @@ def launches(spec: str, start: str, zone: str = "UTC", count: int = 1) -> list[s
     """The next launches as wall times of the zone."""
     after, out = at(start, zone), []
     for _ in range(count):
-        found = next_launch(spec, after, zone)
-        assert found is not None
-        after = found
+        launch = next_launch(spec, after, zone)
+        assert launch is not None
+        after = launch
         out.append(
-            datetime.fromtimestamp(found // 10**9, ZoneInfo(zone)).strftime("%Y-%m-%d %H:%M:%S")
+            datetime.fromtimestamp(launch // 10**9, ZoneInfo(zone)).strftime("%Y-%m-%d %H:%M:%S")
         )
     return out
 
@@ -37,17 +37,19 @@ def test_launches_match_nomad_except_at_dst_changes() -> None:
     for line in RECORDED.read_text(encoding="utf-8").splitlines():
         spec, zone, start, expected = line.split("\t")
         after: int | None = int(datetime.fromisoformat(start).timestamp()) * 10**9
-        found: list[int] = []
+        times: list[int] = []
         try:
-            while len(found) < 6 and (after := next_launch(spec, after or 0, zone)) is not None:
-                found.append(after // 10**9)
-            ours = found
+            while len(times) < 6 and (after := next_launch(spec, after or 0, zone)) is not None:
+                times.append(after // 10**9)
+            ours = times
         except CronError:
             ours = None
         if expected == "error":
             wanted = None
         else:
-            wanted = [int(datetime.fromisoformat(one).timestamp()) for one in expected.split()]
+            wanted = [
+                int(datetime.fromisoformat(timestamp).timestamp()) for timestamp in expected.split()
+            ]
         if ours == wanted:
             same += 1
         elif spec in ("@midnight", "5-1 * * * *"):
@@ -57,7 +59,12 @@ def test_launches_match_nomad_except_at_dst_changes() -> None:
             # Nomad skips or repeats a fixed time at a DST change; we run it once.
             assert zone in ("Europe/Berlin", "America/New_York"), line
             assert ours is not None
-            assert len({datetime.fromtimestamp(one, ZoneInfo(zone)).date() for one in ours}) == 6
+            assert (
+                len(
+                    {datetime.fromtimestamp(timestamp, ZoneInfo(zone)).date() for timestamp in ours}
+                )
+                == 6
+            )
     assert same == 417
 
 
@@ -98,7 +105,7 @@ def test_a_fixed_time_that_the_clock_skips_runs_right_after_the_gap() -> None:
     ]
 
 
-def test_a_fixed_time_that_comes_twice_runs_once() -> None:
+def test_repeated_wall_time_runs_once() -> None:
     assert launches("30 1 * * *", "2026-11-01 00:00", "America/New_York", 2) == [
         "2026-11-01 01:30:00",
         "2026-11-02 01:30:00",
@@ -109,10 +116,10 @@ def test_an_hourly_job_runs_every_real_hour_through_both_changes() -> None:
     for start in ("2026-03-08 00:00", "2026-11-01 00:00"):
         after = at(start, "America/New_York")
         for _ in range(30):
-            found = next_launch("15 * * * *", after, "America/New_York")
-            assert found is not None
-            assert found - after <= 3600 * 10**9
-            after = found
+            launch = next_launch("15 * * * *", after, "America/New_York")
+            assert launch is not None
+            assert launch - after <= 3600 * 10**9
+            after = launch
 
 
 def test_an_expression_without_a_future_has_no_next_launch() -> None:
@@ -161,15 +168,13 @@ def test_an_unknown_zone_is_rejected() -> None:
     st.integers(0, int(datetime(2090, 1, 1, tzinfo=UTC).timestamp())),
     st.sampled_from(["UTC", "Europe/Berlin", "Australia/Lord_Howe", "Asia/Kolkata"]),
 )
-def test_the_next_launch_is_later_and_nothing_lies_between(
-    spec: str, second: int, zone: str
-) -> None:
+def test_next_launch_is_the_earliest_future_match(spec: str, second: int, zone: str) -> None:
     after = second * 10**9
-    found = next_launch(spec, after, zone)
-    assert found is not None
-    assert found > after
-    middle = after + (found - after) // 2 // 10**9 * 10**9
-    assert next_launch(spec, middle, zone) == found
+    launch = next_launch(spec, after, zone)
+    assert launch is not None
+    assert launch > after
+    middle = after + (launch - after) // 2 // 10**9 * 10**9
+    assert next_launch(spec, middle, zone) == launch
 
 
 @given(st.text(alphabet="0123456789*/,-LW#?@ abcdjmnorfu", max_size=24))

@@ -33,10 +33,10 @@ NEW_YEAR_NS = 1_767_225_600 * 10**9
     ],
 )
 def test_all_launches_after_new_year(spec: str, zone: str, launches: str) -> None:
-    found, after = [], NEW_YEAR_NS
+    times, after = [], NEW_YEAR_NS
     while after := next_launch(spec, after, zone) or 0:
-        found.append(f"{datetime.fromtimestamp(after // 10**9, UTC):%m-%dT%H:%M}")
-    assert found == launches.split()
+        times.append(f"{datetime.fromtimestamp(after // 10**9, UTC):%m-%dT%H:%M}")
+    assert times == launches.split()
 
 
 def test_distant_start_is_skipped_without_iterating() -> None:
@@ -49,5 +49,5 @@ def test_unusual_repeat_is_rejected_or_launches_later() -> None:
     periods = ["", "P", "PT0S", "P1H", "P1Y1M1W1DT1S", "PT99999999H", "PT1S/"]
     for spec in map("/".join, itertools.product(counts, starts, periods)):
         if not error_of(spec):
-            found = next_launch(spec, NEW_YEAR_NS, "Asia/Tokyo")
-            assert found is None or found > NEW_YEAR_NS
+            launch = next_launch(spec, NEW_YEAR_NS, "Asia/Tokyo")
+            assert launch is None or launch > NEW_YEAR_NS

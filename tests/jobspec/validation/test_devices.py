@@ -59,7 +59,7 @@ def test_share_must_be_an_integer(share: Any) -> None:
         parse(msgspec.json.encode({"Job": raw}).decode(), name="job.json")
 
 
-def test_hcl_and_api_shares_match() -> None:
+def test_job_file_and_api_shares_match() -> None:
     text = """
 ID: train
 Type: batch
@@ -73,30 +73,30 @@ TaskGroups:
           Devices:
             - {Name: nvidia/gpu, Share: 500}
 """
-    made = canonicalize(parse(text, name="job.yaml"), region="global")
-    assert validate(made) == []
-    assert device_of(made) == RequestedDevice(name="nvidia/gpu", count=1, share=500)
+    parsed = canonicalize(parse(text, name="job.yaml"), region="global")
+    assert validate(parsed) == []
+    assert device_of(parsed) == RequestedDevice(name="nvidia/gpu", count=1, share=500)
 
 
 def test_share_is_serialized_only_when_set() -> None:
-    shared, whole = job({"Name": "gpu", "Share": 500}), job({"Name": "gpu"})
+    shared, exclusive = job({"Name": "gpu", "Share": 500}), job({"Name": "gpu"})
     wire = msgspec.to_builtins(device_of(shared))
     assert wire["Share"] == 500
     assert msgspec.convert(wire, RequestedDevice) == device_of(shared)
-    assert "Share" not in msgspec.to_builtins(device_of(whole))
-    for made in (shared, whole):
-        assert msgspec.json.decode(msgspec.json.encode(made), type=Job) == made
+    assert "Share" not in msgspec.to_builtins(device_of(exclusive))
+    for variant in (shared, exclusive):
+        assert msgspec.json.decode(msgspec.json.encode(variant), type=Job) == variant
 
 
 @pytest.mark.parametrize("affinity", ["prefer", "require"])
 def test_devices_can_request_the_numa_node_of_the_cores(affinity: str) -> None:
-    made = job(
+    new_job = job(
         {"Name": "nvidia/gpu"},
         {"Name": "fpga"},
         Cores=2,
         NUMA={"Affinity": affinity, "Devices": ["nvidia/gpu"]},
     )
-    assert validate(made) == []
+    assert validate(new_job) == []
 
 
 @pytest.mark.parametrize(

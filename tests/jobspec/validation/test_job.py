@@ -192,4 +192,4 @@ def test_validation_never_crashes(value: Any) -> None:
 )
 def test_a_stagger_that_a_system_job_will_not_wait_for_produces_a_warning(kind, stagger_s, warns):
     job = complete(small_job() | {"Type": kind, "Update": {"Stagger": stagger_s * 10**9}})
-    assert any("stagger has no effect" in one for one in warnings(job)) is warns
+    assert any("stagger has no effect" in warning for warning in warnings(job)) is warns

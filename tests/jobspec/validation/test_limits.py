@@ -28,9 +28,9 @@ RULE = {"LTarget": "a", "RTarget": "b", "Operand": "="}
     ],
 )
 def test_a_job_beyond_a_limit_is_rejected_and_the_limit_named(job: dict, error: str) -> None:
-    (found,) = size_errors(job)
-    assert error in found
-    assert any(character.isdigit() for character in found)
+    (message,) = size_errors(job)
+    assert error in message
+    assert any(character.isdigit() for character in message)
 
 
 def test_a_job_at_the_limits_is_accepted() -> None:

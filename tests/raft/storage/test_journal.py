@@ -67,9 +67,9 @@ def test_truncating_the_last_segment_anywhere_leaves_a_prefix() -> None:
     files = MemoryFiles()
     _, states = filled(files)
     (path,) = segments(files)
-    whole = files.size(path)
+    full_size = files.size(path)
     seen = set()
-    for size in range(whole + 1):
+    for size in range(full_size + 1):
         copy = copy_of(files)
         copy.truncate(path, size)
         again = Journal(copy, DIRECTORY)
@@ -148,8 +148,8 @@ def test_truncation_below_the_durability_marker_prevents_startup() -> None:
     files = MemoryFiles()
     _, states = filled(files)
     (path,) = segments(files)
-    whole = files.size(path)
-    for size in range(whole):
+    full_size = files.size(path)
+    for size in range(full_size):
         copy = copy_of(files, knows_how_far=True)
         copy.truncate(path, size)
         with pytest.raises(CorruptionError, match=r"had been synced|valid record follows"):

@@ -28,47 +28,47 @@ def readable():
 
 async def served(sockets, iterations, *, before_serving=lambda: None):
     """The sockets that each iteration of the event loop reports."""
-    loop, found = asyncio.get_running_loop(), [[]]
-    for one in sockets:
-        loop.add_reader(one, lambda one=one: found[-1].append(one))
+    loop, batches = asyncio.get_running_loop(), [[]]
+    for sock in sockets:
+        loop.add_reader(sock, lambda one=sock: batches[-1].append(one))
     before_serving()
     for _ in range(iterations + 1):
         await asyncio.sleep(0)
-        found.append([])
-    for one in sockets:
-        loop.remove_reader(one)
-    return found[1:-1]
+        batches.append([])
+    for sock in sockets:
+        loop.remove_reader(sock)
+    return batches[1:-1]
 
 
 async def test_each_socket_of_a_busy_class_gets_its_turn_and_others_do_not_wait(readable):
     burst, other = [readable() for _ in range(3 * AT_ONCE)], readable()
-    for one in burst:
-        assign(one, TrafficClass.CLIENTS)
-    found = await served([*burst, other], 3)
-    assert [(some[0], len(some)) for some in found] == [(other, 1 + AT_ONCE)] * 3
-    assert {one for some in found for one in some} == {*burst, other}
+    for sock in burst:
+        assign(sock, TrafficClass.CLIENTS)
+    batches = await served([*burst, other], 3)
+    assert [(some[0], len(some)) for some in batches] == [(other, 1 + AT_ONCE)] * 3
+    assert {sock for some in batches for sock in some} == {*burst, other}
 
 
 @pytest.mark.parametrize(("traffic", "at_once"), [(TrafficClass.CLIENTS, AT_ONCE), (None, 50)])
 async def test_a_socket_changes_its_class_while_it_is_watched(readable, traffic, at_once):
     burst = [readable() for _ in range(50)]
-    for one in burst:
-        assign(one, TrafficClass.HANDSHAKES)
-    (found,) = await served(
-        burst, 1, before_serving=lambda: [assign(one, traffic) for one in burst]
+    for sock in burst:
+        assign(sock, TrafficClass.HANDSHAKES)
+    (batches,) = await served(
+        burst, 1, before_serving=lambda: [assign(sock, traffic) for sock in burst]
     )
-    assert len(found) == at_once
+    assert len(batches) == at_once
 
 
 async def test_closed_descriptor_has_no_class(readable):
     closed = [socket.socket() for _ in range(20)]
-    for one in closed:
-        assign(one, TrafficClass.HANDSHAKES)
-    for one in closed:
-        one.close()
-        assign(one, TrafficClass.HANDSHAKES)
-    (found,) = await served([readable() for _ in range(10)], 1)
-    assert len(found) == 10
+    for sock in closed:
+        assign(sock, TrafficClass.HANDSHAKES)
+    for sock in closed:
+        sock.close()
+        assign(sock, TrafficClass.HANDSHAKES)
+    (batches,) = await served([readable() for _ in range(10)], 1)
+    assert len(batches) == 10
 
 
 async def test_a_socket_of_a_class_reads_and_writes_more_than_its_buffers_hold():
@@ -77,13 +77,13 @@ async def test_a_socket_of_a_class_reads_and_writes_more_than_its_buffers_hold()
     reader, writer = await asyncio.open_connection(sock=near)
     far_reader, far_writer = await asyncio.open_connection(sock=far)
     data = bytes(range(256)) * 20_000
-    for one in (writer, far_writer):
-        one.write(data)
-        one.write_eof()
+    for endpoint in (writer, far_writer):
+        endpoint.write(data)
+        endpoint.write_eof()
     assert await asyncio.gather(reader.read(), far_reader.read()) == [data, data]
-    for one in (writer, far_writer):
-        one.close()
-        await one.wait_closed()
+    for endpoint in (writer, far_writer):
+        endpoint.close()
+        await endpoint.wait_closed()
 
 
 async def test_stop_iteration_in_a_thread_reaches_the_caller_as_an_error():

@@ -31,7 +31,10 @@ async def test_a_short_stall_does_not_hide_a_much_longer_one(monkeypatch):
     watching = watchdog.Watchdog(Registry(SystemClock()), SystemClock())
     for stalled_s in (0.1, 0.2, 2.4, 3.0):
         watching._report(asyncio.get_running_loop(), stalled_s, stalled_s, "task", "work")
-    assert [(one["stalled_ms"], one["not_logged"]) for one in logged] == [(100, 0), (2400, 1)]
+    assert [(record["stalled_ms"], record["not_logged"]) for record in logged] == [
+        (100, 0),
+        (2400, 1),
+    ]
 
 
 @pytest.mark.real_time
@@ -55,7 +58,7 @@ async def test_a_stall_is_logged_once_with_the_function_that_caused_it(
     await asyncio.sleep(0.2)
     watching.stop()
     # A stall without work does not hide the next one with work.
-    assert [int(str(one["cpu_ms"])) >= 200 for one in logged] == [False, True]
+    assert [int(str(record["cpu_ms"])) >= 200 for record in logged] == [False, True]
     assert "keep_busy" in str(logged[1]["work"])
     assert logged[1]["task"] == "the-task"
     assert "event_loop_stall" in metrics.prometheus_text()
@@ -128,9 +131,9 @@ def test_only_busy_threads_are_reported() -> None:
     for thread in threads:
         thread.start()
     busy.wait()
-    told = watchdog.beside(watchdog.other_frames(), 0)
+    description = watchdog.beside(watchdog.other_frames(), 0)
     ended.set()
     for thread in threads:
         thread.join()
-    assert "holds_the_interpreter" in told
-    assert " wait" not in told
+    assert "holds_the_interpreter" in description
+    assert " wait" not in description

@@ -96,8 +96,8 @@ def test_shares_fill_the_device_that_is_in_use_before_another() -> None:
     second = asking("second", 1, RequestedDevice(name="gpu", count=1, share=300))
     world.deploy(second)  # type: ignore[arg-type]
     assert given(world, second) == [["T4-1"]]
-    whole = asking("whole", 1, RequestedDevice(name="gpu", count=1))
-    assert world.deploy(whole).queued == {"group": 1}  # type: ignore[arg-type]
+    exclusive = asking("whole", 1, RequestedDevice(name="gpu", count=1))
+    assert world.deploy(exclusive).queued == {"group": 1}  # type: ignore[arg-type]
     world.check()
 
 
@@ -112,20 +112,20 @@ def test_constraints_and_affinities_choose_the_model() -> None:
         count=1,
         affinities=[Affinity(l_target="${device.model}", operand="=", r_target="V100", weight=50)],
     )
-    for name, asked, wanted in (
+    for name, request, wanted in (
         ("a", large, "V100-0"),
         ("b", liked, "V100-1"),
         ("c", liked, "T4-0"),
     ):
-        job = asking(name, 1, asked)
+        job = asking(name, 1, request)
         world.deploy(job)  # type: ignore[arg-type]
         assert given(world, job) == [[wanted]]
 
 
 def test_earlier_request_leaves_devices_that_a_later_one_requires() -> None:
     groups = device_groups([gpus("T4", 1), gpus("V100", 1)])
-    asked = (DeviceRequest("a", "gpu", 1, 1000), DeviceRequest("b", "nvidia/gpu/T4", 1, 1000))
-    chosen = assign(asked, groups, {})
+    requests = (DeviceRequest("a", "gpu", 1, 1000), DeviceRequest("b", "nvidia/gpu/T4", 1, 1000))
+    chosen = assign(requests, groups, {})
     assert chosen is not None
     assert [keys[0][3] for _, _, keys in chosen] == ["V100-0", "T4-0"]
 
@@ -133,12 +133,12 @@ def test_earlier_request_leaves_devices_that_a_later_one_requires() -> None:
 def test_request_without_affinity_leaves_devices_that_a_later_one_prefers() -> None:
     groups = device_groups([gpus("V100", 1), gpus("T4", 1)])
     likes = (Affinity(l_target="${device.model}", operand="=", r_target="V100", weight=50),)
-    asked = (DeviceRequest("a", "gpu", 1, 300), DeviceRequest("b", "gpu", 1, 800, (), likes))
-    chosen = assign(asked, groups, {})
+    requests = (DeviceRequest("a", "gpu", 1, 300), DeviceRequest("b", "gpu", 1, 800, (), likes))
+    chosen = assign(requests, groups, {})
     assert chosen is not None
     assert [keys[0][3] for _, _, keys in chosen] == ["T4-0", "V100-0"]
     # Its own affinity takes precedence.
-    greedy = (DeviceRequest("a", "gpu", 1, 300, (), likes), asked[1])
+    greedy = (DeviceRequest("a", "gpu", 1, 300, (), likes), requests[1])
     chosen = assign(greedy, groups, {})
     assert chosen is not None
     assert [keys[0][3] for _, _, keys in chosen] == ["V100-0", "T4-0"]
@@ -147,10 +147,12 @@ def test_request_without_affinity_leaves_devices_that_a_later_one_prefers() -> N
 def test_the_plan_applier_rejects_a_device_that_is_taken_or_gone() -> None:
     world = World()
     world.add_nodes(node_with("n", gpus("T4", 1)))
-    one, other = (asking(name, 1, RequestedDevice(name="gpu", count=1)) for name in ("a", "b"))
-    world.register(one)  # type: ignore[arg-type]
+    first_job, other = (
+        asking(name, 1, RequestedDevice(name="gpu", count=1)) for name in ("a", "b")
+    )
+    world.register(first_job)  # type: ignore[arg-type]
     world.register(other)  # type: ignore[arg-type]
-    first, late = (world.decide(world.evaluation(job)) for job in (one, other))  # type: ignore[arg-type]
+    first, late = (world.decide(world.evaluation(job)) for job in (first_job, other))  # type: ignore[arg-type]
     assert first.plan is not None
     assert late.plan is not None
     world.apply(first)
@@ -159,7 +161,7 @@ def test_the_plan_applier_rejects_a_device_that_is_taken_or_gone() -> None:
     world.change_node("n", node_resources=node.node_resources)
     assert plan_fits_node(world.snapshot, late.plan, "n") == (False, "device is not there")
     # A running allocation whose device is gone does not block others.
-    assert allocs_fit(node, world.live(one)).ok  # type: ignore[arg-type]
+    assert allocs_fit(node, world.live(first_job)).ok  # type: ignore[arg-type]
 
 
 PLACES = {0: 0, 1: 0, 2: 1, 3: 1, 4: 1}

@@ -193,10 +193,10 @@ def test_a_task_network_gets_ports_on_one_address() -> None:
     for alloc in world.live(job):
         assert alloc.allocated_resources is not None
         assert alloc.allocated_resources.tasks is not None
-        (given,) = alloc.allocated_resources.tasks["task"].networks or []
-        assert given.ip.startswith("10.0.0.")
-        assert given.device == "eth0"
-        values.add((given.dynamic_ports or [])[0].value)
+        (assigned,) = alloc.allocated_resources.tasks["task"].networks or []
+        assert assigned.ip.startswith("10.0.0.")
+        assert assigned.device == "eth0"
+        values.add((assigned.dynamic_ports or [])[0].value)
     assert len(values) == 2
     world.check()
 
@@ -207,9 +207,9 @@ def test_cores_are_exclusive() -> None:
     task = make_task(resources=Resources(cores=2, memory_mb=100))
     job = make_job("web", make_group(tasks=[task], count=3))
     decision = world.deploy(job)
-    given = [alloc.allocated_resources.tasks["task"].cpu for alloc in world.live(job)]  # type: ignore[union-attr,index]
-    assert sorted(core for cpu in given for core in cpu.reserved_cores or ()) == [0, 1, 2, 3]
-    assert [cpu.cpu_shares for cpu in given] == [2000, 2000]
+    assigned = [alloc.allocated_resources.tasks["task"].cpu for alloc in world.live(job)]  # type: ignore[union-attr,index]
+    assert sorted(core for cpu in assigned for core in cpu.reserved_cores or ()) == [0, 1, 2, 3]
+    assert [cpu.cpu_shares for cpu in assigned] == [2000, 2000]
     assert decision.failed_tg_allocs["group"].dimension_exhausted == {"cores": 1}
 
 

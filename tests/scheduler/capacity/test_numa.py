@@ -50,7 +50,7 @@ def two_sockets(
     """Cores 0 and 1 on NUMA node 0, 2 and 3 on 1; a GPU on each of the buses."""
     node = make_node(name)
     assert node.node_resources is not None
-    found = NodeTopology(
+    layout = NodeTopology(
         nodes=[0, 1],
         cores=[NodeCore(id=core, node_id=core // 2) for core in range(4)],
         bus_associativity=BUSES,
@@ -72,7 +72,7 @@ def two_sockets(
     resources = msgspec.structs.replace(
         node.node_resources,
         devices=[gpus],
-        processors=NodeProcessors(topology=found if topology else None),
+        processors=NodeProcessors(topology=layout if topology else None),
     )
     return msgspec.structs.replace(node, node_resources=resources)
 
@@ -93,13 +93,15 @@ def asking(
 
 def places(world: World, job: Job) -> list[tuple[list[int], list[str]]]:
     """Cores and devices of each live allocation."""
-    found = []
+    assignments = []
     for alloc in world.live(job):
         assert alloc.allocated_resources is not None
         for task in (alloc.allocated_resources.tasks or {}).values():
-            ids = [one for device in task.devices or [] for one in device.device_ids or []]
-            found.append((list(task.cpu.reserved_cores or []), ids))
-    return sorted(found)
+            ids = [
+                device_id for device in task.devices or [] for device_id in device.device_ids or []
+            ]
+            assignments.append((list(task.cpu.reserved_cores or []), ids))
+    return sorted(assignments)
 
 
 def test_required_devices_are_on_the_numa_node_of_the_cores() -> None:
@@ -173,7 +175,7 @@ def test_bus_ids_are_equal_however_they_are_written(spelling: str) -> None:
     assert bus_key("0001:3b:00.0") != bus_key("0000:3b:00.0")
 
 
-# -- comparison with brute force --
+# -- comparison with brute force -------------------------------------------------------------------
 
 
 class Wish(msgspec.Struct, frozen=True):
@@ -198,7 +200,7 @@ stocks = st.lists(st.tuples(st.integers(0, 3), st.integers(0, 2)), min_size=1, m
 
 def ways(asked: list[Wish], stock: list[tuple[int, int]]) -> list[tuple[int | None, ...]]:
     """Return every choice of NUMA nodes that satisfies all requests."""
-    found = []
+    choices = []
     options = {"": [None], "require": list(range(len(stock))), "prefer": [None, *range(len(stock))]}
     for way in itertools.product(*(options[wish.beside] for wish in asked)):  # type: ignore[arg-type]
         cores: Counter[int | None] = Counter()
@@ -211,11 +213,11 @@ def ways(asked: list[Wish], stock: list[tuple[int, int]]) -> list[tuple[int | No
                 cores[place] <= stock[place][0] and devices[place] <= stock[place][1]
                 for place in range(len(stock))
             )
-            and cores.total() <= sum(one for one, _ in stock)
-            and devices.total() <= sum(one for _, one in stock)
+            and cores.total() <= sum(free_cores for free_cores, _ in stock)
+            and devices.total() <= sum(free_cores for _, free_cores in stock)
         ):
-            found.append(way)
-    return found
+            choices.append(way)
+    return choices
 
 
 @settings(max_examples=300, deadline=None)
@@ -240,7 +242,7 @@ def test_feasible_assignment_is_found_and_maximizes_preferences(
         DeviceRequest(str(n), "gpu", wish.devices, 1000, beside=wish.beside)
         for n, wish in enumerate(asked)
     )
-    found = numa.assign(
+    assignment = numa.assign(
         core_requests,
         device_requests,
         free=set(range(len(core_places))),
@@ -249,11 +251,11 @@ def test_feasible_assignment_is_found_and_maximizes_preferences(
         taken={},
     )
     possible = ways(asked, stock)
-    assert (found is not None) == bool(possible)
-    if found is None:
+    assert (assignment is not None) == bool(possible)
+    if assignment is None:
         return
-    cores, chosen = found
-    used = [core for mine in cores.values() for core in mine]
+    cores, chosen = assignment
+    used = [core for task_cores in cores.values() for core in task_cores]
     held = [key for _, _, keys in chosen for key in keys]
     assert len(set(used)) == len(used) == sum(wish.cores for wish in asked)
     assert len(set(held)) == len(held) == sum(wish.devices for wish in asked)
@@ -311,17 +313,17 @@ def test_allocated_shares_never_exceed_a_device(shares: list[int | None]) -> Non
     world = World()
     world.add_nodes(two_sockets(buses=("0000:3b:00.0", "0000:af:00.0")))
     for number, share in enumerate(shares):
-        asked = RequestedDevice(name="gpu", count=1, share=share)
-        task = make_task(resources=Resources(cpu=1, memory_mb=1, devices=[asked]))
+        request = RequestedDevice(name="gpu", count=1, share=share)
+        task = make_task(resources=Resources(cpu=1, memory_mb=1, devices=[request]))
         world.deploy(make_job(f"job{number}", make_group(tasks=[task])))
     taken: Counter[str] = Counter()
     live = [alloc for alloc in world.snapshot.allocs() if alloc.desired_status == "run"]
     for alloc in live:
         assert alloc.allocated_resources is not None
         for task_given in (alloc.allocated_resources.tasks or {}).values():
-            for one in task_given.devices or []:
-                for device in one.device_ids or []:
-                    taken[device] += one.share or 1000
+            for device_group in task_given.devices or []:
+                for device in device_group.device_ids or []:
+                    taken[device] += device_group.share or 1000
     assert all(share <= 1000 for share in taken.values())
     # No request waits while a single device could satisfy it.
     smallest = min((share or 1000 for share in shares), default=1000)

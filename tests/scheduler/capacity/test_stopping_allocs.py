@@ -56,10 +56,10 @@ def test_restarted_job_waits_for_its_old_resources(what: str, kind: str) -> None
     assert world.live(job) == []
     assert waits.failed_tg_allocs["group"].nodes_exhausted == 1
     assert [e.status for e in waits.created] == ["blocked"]
-    (told,) = explain_job(job, world.snapshot, world.entropy).groups or []
-    (obstacle,) = (told.nodes or [])[0].obstacles or []
+    (explanation,) = explain_job(job, world.snapshot, world.entropy).groups or []
+    (obstacle,) = (explanation.nodes or [])[0].obstacles or []
     assert obstacle.text.endswith(f'until allocation {old.id} of job "web" exits')
-    assert told.suggestions == [
+    assert explanation.suggestions == [
         f"no action needed; the group will be placed shortly. n1: {obstacle.text}"
     ]
     world.report(old, status="complete")
@@ -80,7 +80,7 @@ def test_replacement_is_placed_immediately_and_names_its_predecessor(what: str, 
     assert new.previous_allocation == old.id
     # The first is still running, so the second cannot be replaced yet.
     world.deploy(holding("web", what, type=kind, env={"V": "3"}))
-    assert [one.id for one in world.live(job)] == [new.id]
+    assert [alloc.id for alloc in world.live(job)] == [new.id]
     world.report(old, status="complete")
     world.run(job, "queued-allocs")
     (newest,) = world.live(job)

@@ -66,18 +66,20 @@ def test_proposed_change_needs_capacity_for_its_replacements() -> None:
 
 def test_misspelled_driver_lists_the_available_ones() -> None:
     job = make_job("web", make_group(tasks=[make_task(driver="dokcer")]))
-    found = unplaced(a_cluster(), job)
-    assert found.suggestions == [
+    explanation = unplaced(a_cluster(), job)
+    assert explanation.suggestions == [
         'no node has driver "dokcer"; available: docker, raw_exec. Did you mean "docker"?'
     ]
-    assert found.summary == "1 of 1 cannot be placed: none of the 3 nodes meets the requirements"
-    assert found.tally == {"driver": 3}
-    assert found.nearest.obstacles[0].text == 'it does not have the "dokcer" driver'
+    assert (
+        explanation.summary == "1 of 1 cannot be placed: none of the 3 nodes meets the requirements"
+    )
+    assert explanation.tally == {"driver": 3}
+    assert explanation.nearest.obstacles[0].text == 'it does not have the "dokcer" driver'
 
 
 def test_missing_unhealthy_and_busy_devices_are_distinguished() -> None:
     world = World()
-    sick = NodeDeviceResource(
+    unhealthy = NodeDeviceResource(
         vendor="nvidia",
         type="gpu",
         name="T4",
@@ -85,17 +87,17 @@ def test_missing_unhealthy_and_busy_devices_are_distinguished() -> None:
     )
     node = make_node("some")
     assert node.node_resources is not None
-    resources = msgspec.structs.replace(node.node_resources, devices=[sick])
+    resources = msgspec.structs.replace(node.node_resources, devices=[unhealthy])
     world.add_nodes(make_node("none"), msgspec.structs.replace(node, node_resources=resources))
 
     def wanting(name: str, count: int) -> Job:
-        asked = [RequestedDevice(name="gpu", count=count)]
-        task = make_task(resources=Resources(cpu=1, memory_mb=1, devices=asked))
+        requests = [RequestedDevice(name="gpu", count=count)]
+        task = make_task(resources=Resources(cpu=1, memory_mb=1, devices=requests))
         return make_job(name, make_group(tasks=[task]))
 
     def told(job: Job) -> dict[str, list[str]]:
-        found = unplaced(world, job)
-        return {one.node_name: [o.text for o in one.obstacles] for one in found.nodes}
+        explanation = unplaced(world, job)
+        return {node.node_name: [o.text for o in node.obstacles] for node in explanation.nodes}
 
     nothing = "devices: needs 2 gpu, but the node has none"
     assert told(wanting("two", 2)) == {
@@ -120,14 +122,14 @@ def test_all_obstacles_of_a_node_are_reported() -> None:
         ],
         datacenters=["dc9"],
     )
-    found = unplaced(world, job)
-    kinds = [one.kind for one in found.nodes[0].obstacles]
+    explanation = unplaced(world, job)
+    kinds = [obstacle.kind for obstacle in explanation.nodes[0].obstacles]
     assert kinds == ["datacenter", "driver", "constraint", "constraint", "cpu", "memory"]
-    assert found.nodes[0].obstacles[2].text == (
+    assert explanation.nodes[0].obstacles[2].text == (
         'constraint ${attr.kernel.name} = plan9: the node\'s value is "linux"'
     )
     assert (
-        found.nodes[0].obstacles[3].text
+        explanation.nodes[0].obstacles[3].text
         == "constraint ${meta.rack} = r1: the node's value is not set"
     )
 
@@ -160,8 +162,8 @@ def test_unknown_attribute_suggests_the_closest_name() -> None:
     ],
 )
 def test_pools_and_datacenters_without_nodes_are_reported(fields: dict, start: str) -> None:
-    found = unplaced(a_cluster(), make_job("web", make_group(), **fields))
-    assert found.suggestions[0].startswith(start)
+    explanation = unplaced(a_cluster(), make_job("web", make_group(), **fields))
+    assert explanation.suggestions[0].startswith(start)
 
 
 def test_oversized_request_reports_the_size_that_would_fit() -> None:
@@ -179,12 +181,13 @@ def test_exhausted_resource_reports_the_node_with_the_most_free() -> None:
     world = a_cluster()
     world.deploy(sized("other", 50, 2500, count=3))
     job = make_job("web", make_group(tasks=[make_task(cpu=2000)]))
-    found = unplaced(world, job)
-    assert found.suggestions == [
+    explanation = unplaced(world, job)
+    assert explanation.suggestions == [
         "no node has 2,000 MHz of cpu free: n2 has the most, with 1,500. It would fit with cpu <= 1,500"
     ]
     assert (
-        found.nearest.obstacles[0].text == "cpu: needs 2,000 MHz, but only 1,500 of 4,000 is free"
+        explanation.nearest.obstacles[0].text
+        == "cpu: needs 2,000 MHz, but only 1,500 of 4,000 is free"
     )
 
 
@@ -192,9 +195,9 @@ def test_a_port_that_is_taken_everywhere_is_reported() -> None:
     world = a_cluster()
     world.deploy(make_job("other", make_group(count=3, networks=[static_port("http", 80)])))
     job = make_job("web", make_group(networks=[static_port("http", 80)]))
-    found = unplaced(world, job)
-    assert found.suggestions[0].startswith("port 80 is in use on every node")
-    assert found.nearest.obstacles[0].text == "port 80 is in use"
+    explanation = unplaced(world, job)
+    assert explanation.suggestions[0].startswith("port 80 is in use on every node")
+    assert explanation.nearest.obstacles[0].text == "port 80 is in use"
 
 
 def test_ineligible_nodes_are_reported_with_the_command_to_enable_them() -> None:
@@ -202,8 +205,8 @@ def test_ineligible_nodes_are_reported_with_the_command_to_enable_them() -> None
     for name in ("n0", "n1"):
         world.change_node(name, scheduling_eligibility="ineligible")
     world.change_node("n2", status="down")
-    found = unplaced(world, make_job("web", make_group()))
-    assert found.suggestions == [
+    explanation = unplaced(world, make_job("web", make_group()))
+    assert explanation.suggestions == [
         "n2 could run the group but is down",
         "n0, n1 could run the group but are not eligible; to enable scheduling: nomadpy node eligibility -enable NODE",
     ]
@@ -212,8 +215,8 @@ def test_ineligible_nodes_are_reported_with_the_command_to_enable_them() -> None
 def test_disabled_preemption_is_reported_if_it_would_help() -> None:
     world = a_world("n1", allowed=NONE)
     world.deploy(sized("low", 10, 3500))
-    found = unplaced(world, sized("high", 90, 3000))
-    assert found.suggestions[-1] == (
+    explanation = unplaced(world, sized("high", 90, 3000))
+    assert explanation.suggestions[-1] == (
         "preempting lower-priority allocations would free enough capacity, but preemption is disabled for service jobs;"
         " to enable it: nomadpy operator scheduler set-config -preempt-service-scheduler=true"
     )
@@ -224,9 +227,9 @@ def test_conflicting_allocations_of_the_same_job_are_reported() -> None:
     job = make_job(
         "web", make_group(count=4), constraints=[constraint("", "distinct_hosts", "true")]
     )
-    found = unplaced(world, job)
-    assert (found.placed, found.missing) == (3, 1)
-    assert found.nearest.obstacles[0].text == (
+    explanation = unplaced(world, job)
+    assert (explanation.placed, explanation.missing) == (3, 1)
+    assert explanation.nearest.obstacles[0].text == (
         "distinct_hosts: the job already has an allocation on n0"
     )
 
@@ -246,18 +249,18 @@ def test_absence_of_a_single_cause_is_reported() -> None:
 
 def test_empty_cluster_explains_how_to_start_an_agent() -> None:
     world = World()
-    found = unplaced(world, make_job("web", make_group()))
-    assert found.summary == "the cluster has no nodes"
-    assert "start one" in found.suggestions[0]
+    explanation = unplaced(world, make_job("web", make_group()))
+    assert explanation.summary == "the cluster has no nodes"
+    assert "start one" in explanation.suggestions[0]
 
 
 def test_placements_are_reported_with_scores() -> None:
     world = a_cluster()
     job = make_job("web", make_group(count=2))
-    found = unplaced(world, job)
-    assert found.summary == "2 of 2 placed; 3 of 3 nodes can fit at least one more"
-    assert found.suggestions is None
-    first = found.allocs[0]
+    explanation = unplaced(world, job)
+    assert explanation.summary == "2 of 2 placed; 3 of 3 nodes can fit at least one more"
+    assert explanation.suggestions is None
+    first = explanation.allocs[0]
     assert first.scores["binpack"] > 0
     assert first.score > 0
     assert first.runner_up in ("n0", "n1", "n2")
@@ -276,9 +279,9 @@ def test_a_system_job_is_explained_for_the_nodes_that_lack_it() -> None:
     world = a_cluster()
     world.add_nodes(make_node("tiny", cpu=100))
     job = make_job("agent", make_group(), type="system")
-    found = unplaced(world, job)
-    assert (found.placed, found.missing) == (3, 1)
-    assert found.nearest.node_name == "tiny"
+    explanation = unplaced(world, job)
+    assert (explanation.placed, explanation.missing) == (3, 1)
+    assert explanation.nearest.node_name == "tiny"
 
 
 def test_node_list_is_capped_and_the_rest_are_counted() -> None:
@@ -286,8 +289,8 @@ def test_node_list_is_capped_and_the_rest_are_counted() -> None:
     world.add_nodes(*(make_node(f"n{number:03}") for number in range(50)))
     job = make_job("web", make_group(tasks=[make_task(cpu=9000)]))
     world.deploy(job)
-    (found,) = explain(world, job, nodes_shown=5).groups
-    assert (len(found.nodes), found.left_out, found.total_nodes) == (5, 45, 50)
+    (explanation,) = explain(world, job, nodes_shown=5).groups
+    assert (len(explanation.nodes), explanation.left_out, explanation.total_nodes) == (5, 45, 50)
 
 
 @given(
@@ -319,7 +322,7 @@ def test_node_is_reported_to_fit_exactly_when_the_scheduler_accepts_it(
         node_pool=pool,
     )
     world.register(job)
-    verdicts = {one.node_id: one for one in of(world, job).nodes}
+    verdicts = {node.node_id: node for node in of(world, job).nodes}
     for name, verdict in verdicts.items():
         pinned = msgspec.structs.replace(
             job,
@@ -331,7 +334,7 @@ def test_node_is_reported_to_fit_exactly_when_the_scheduler_accepts_it(
         placed = decision.plan is not None and bool(decision.plan.placements)
         assert placed == verdict.fits
         assert verdict.fits == (not verdict.obstacles)
-    if not any(one.fits for one in verdicts.values()):
+    if not any(verdict.fits for verdict in verdicts.values()):
         assert of(world, job).suggestions
 
 

@@ -43,11 +43,11 @@ def scattered(*sizes: int) -> tuple[World, list[Job]]:
 
 def ask(world: World, **fields) -> RebalanceResponse:
     before = world.store.checksum()
-    found = rebalance(
+    result = rebalance(
         world.snapshot, RebalanceRequest(**fields), entropy=world.entropy, now_ns=world.now
     )
     assert world.store.checksum() == before
-    return found
+    return result
 
 
 def carry_out(world: World, found: RebalanceResponse) -> None:
@@ -60,16 +60,16 @@ def carry_out(world: World, found: RebalanceResponse) -> None:
 
 def test_packing_empties_nodes_as_predicted() -> None:
     world, jobs = scattered(500, 500, 500, 500)
-    found = ask(world)
-    assert found.goal == "pack"
-    assert found.nodes_used_after < found.nodes_used_before == 4
-    assert found.score_after > found.score_before
-    carry_out(world, found)
-    for move in found.moves:
+    result = ask(world)
+    assert result.goal == "pack"
+    assert result.nodes_used_after < result.nodes_used_before == 4
+    assert result.score_after > result.score_before
+    carry_out(world, result)
+    for move in result.moves:
         (alloc,) = [a for job in jobs for a in world.live(job) if a.name == move.name]
         assert alloc.node_name == move.to_node
     used = {a.node_id for job in jobs for a in world.live(job)}
-    assert len(used) == found.nodes_used_after
+    assert len(used) == result.nodes_used_after
 
 
 @pytest.mark.parametrize(("min_up", "moves"), [("4", 0), ("75%", 1), ("50%", 2), ("0", 3)])
@@ -93,11 +93,11 @@ def test_spreading_uses_a_node_that_has_joined() -> None:
         world.deploy(job)
         world.report(*world.live(job))
     world.add_nodes(make_node("n1"))
-    found = ask(world)
-    assert found.goal == "spread"
-    assert {move.to_node for move in found.moves} == {"n1"}
-    assert len(found.moves) == 2
-    assert found.score_after > found.score_before
+    result = ask(world)
+    assert result.goal == "spread"
+    assert {move.to_node for move in result.moves} == {"n1"}
+    assert len(result.moves) == 2
+    assert result.score_after > result.score_before
 
 
 def test_no_more_moves_than_the_budget() -> None:
@@ -145,8 +145,8 @@ def test_unsettled_and_unselected_allocations_do_not_move(why: str) -> None:
     world.report(*world.live(job))
     for name in ("n0", "n1"):
         world.change_node(name, scheduling_eligibility="eligible")
-    asked = {"job_id": "j0"} if why == "other job" else {}
-    assert all(move.job_id != "kept" for move in ask(world, **asked).moves)
+    selection = {"job_id": "j0"} if why == "other job" else {}
+    assert all(move.job_id != "kept" for move in ask(world, **selection).moves)
 
 
 @given(
@@ -161,9 +161,9 @@ def test_every_move_fits_the_budget_and_improves_the_goal(
 ) -> None:
     world, _ = scattered(*(size * 100 for size in sizes))
     world.configure(scheduler_algorithm=algorithm)
-    found = ask(world, goal=goal, max_moves=moves)
-    assert len(found.moves) <= moves
-    assert all(move.gain > 0 and move.from_node != move.to_node for move in found.moves)
-    assert len({move.alloc_id for move in found.moves}) == len(found.moves)
-    carry_out(world, found)
+    result = ask(world, goal=goal, max_moves=moves)
+    assert len(result.moves) <= moves
+    assert all(move.gain > 0 and move.from_node != move.to_node for move in result.moves)
+    assert len({move.alloc_id for move in result.moves}) == len(result.moves)
+    carry_out(world, result)
     world.check()

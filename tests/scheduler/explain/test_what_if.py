@@ -36,33 +36,33 @@ def running(world: World, *deployed: Job) -> None:
 
 def ask(world: World, *jobs: Job, **fields) -> WhatIfResponse:
     before = world.store.checksum()
-    found = what_if(
+    result = what_if(
         world.snapshot, WhatIfRequest(**fields), jobs, now_ns=world.now, entropy=world.entropy
     )
     assert world.store.checksum() == before
-    assert found.settled
-    return found
+    assert result.settled
+    return result
 
 
 def test_allocations_move_off_a_failed_node() -> None:
     world = a_cluster("n1", "n2")
     job = make_job("web", make_group(count=2))
     running(world, job)
-    (there,) = [a.name for a in world.live(job) if a.node_id == "n1"]
-    found = ask(world, nodes_down=["n1"])
-    assert [(m.name, m.from_node, m.to_node) for m in found.moved] == [(there, "n1", "n2")]
-    assert (found.placed, found.stopped, found.unplaced) == ([], [], [])
-    assert {load.node: load.allocs_after for load in found.nodes} == {"n1": 0, "n2": 2}
+    (on_node,) = [a.name for a in world.live(job) if a.node_id == "n1"]
+    result = ask(world, nodes_down=["n1"])
+    assert [(m.name, m.from_node, m.to_node) for m in result.moved] == [(on_node, "n1", "n2")]
+    assert (result.placed, result.stopped, result.unplaced) == ([], [], [])
+    assert {load.node: load.allocs_after for load in result.nodes} == {"n1": 0, "n2": 2}
 
 
 def test_unplaceable_allocations_are_reported_with_a_reason() -> None:
     world = a_cluster("n1", "n2")
     job = make_job("web", make_group(count=2, tasks=[make_task(cpu=3000)]))
     running(world, job)
-    found = ask(world, nodes_down=["n1"])
-    (one,) = found.unplaced
-    assert (one.job_id, one.count) == ("web", 1)
-    assert one.metrics.dimension_exhausted == {"cpu": 1}
+    result = ask(world, nodes_down=["n1"])
+    (unplaced,) = result.unplaced
+    assert (unplaced.job_id, unplaced.count) == ("web", 1)
+    assert unplaced.metrics.dimension_exhausted == {"cpu": 1}
 
 
 def test_new_nodes_receive_blocked_and_system_jobs() -> None:
@@ -70,23 +70,23 @@ def test_new_nodes_receive_blocked_and_system_jobs() -> None:
     system = make_job("agent", make_group(tasks=[make_task(cpu=100)]), type="system")
     job = make_job("web", make_group(count=2, tasks=[make_task(cpu=3000)]))
     running(world, system, job)
-    found = ask(world, nodes_added=[AddedNodes(count=2, like="n1")])
-    assert [(m.name, m.to_node) for m in found.placed] == [
+    result = ask(world, nodes_added=[AddedNodes(count=2, like="n1")])
+    assert [(m.name, m.to_node) for m in result.placed] == [
         ("agent.group[0]", "n1-added-1"),
         ("agent.group[0]", "n1-added-2"),
-        ("web.group[1]", found.placed[2].to_node),
+        ("web.group[1]", result.placed[2].to_node),
     ]
-    assert found.unplaced == []
+    assert result.unplaced == []
 
 
 def test_a_drained_node_is_emptied() -> None:
     world = a_cluster("n1", "n2")
     job = make_job("web", make_group(count=3))
     running(world, job)
-    there = sorted(a.name for a in world.live(job) if a.node_id == "n1")
-    found = ask(world, nodes_drained=["n1"])
-    assert [(m.name, m.from_node, m.to_node) for m in found.moved] == [
-        (name, "n1", "n2") for name in there
+    on_node = sorted(a.name for a in world.live(job) if a.node_id == "n1")
+    result = ask(world, nodes_drained=["n1"])
+    assert [(m.name, m.from_node, m.to_node) for m in result.moved] == [
+        (name, "n1", "n2") for name in on_node
     ]
 
 
@@ -95,25 +95,25 @@ def test_a_rolling_update_is_followed_to_its_end() -> None:
     job = make_job("web", make_group(count=4, update=rolling(1)))
     running(world, job)
     changed = make_job("web", make_group(count=4, update=rolling(1), tasks=[make_task(cpu=600)]))
-    found = ask(world, changed)
-    assert len(found.moved) == 4
+    result = ask(world, changed)
+    assert len(result.moved) == 4
 
 
 def test_higher_priority_job_shows_its_preemptions() -> None:
     world = a_world("n1")
     running(world, sized("low", 20, 3000))
-    found = ask(world, sized("high", 80, 3000))
-    assert [m.name for m in found.evicted] == ["low.group[0]"]
-    assert [u.job_id for u in found.unplaced] == ["low"]
+    result = ask(world, sized("high", 80, 3000))
+    assert [m.name for m in result.evicted] == ["low.group[0]"]
+    assert [u.job_id for u in result.unplaced] == ["low"]
 
 
 def test_stopped_job_frees_capacity_for_blocked_jobs() -> None:
     world = a_cluster("n1")
     first, second = (make_job(name, make_group(tasks=[make_task(cpu=3000)])) for name in "ab")
     running(world, first, second)
-    found = ask(world, jobs_stopped=["a"])
-    assert [m.name for m in found.stopped] == ["a.group[0]"]
-    assert [m.name for m in found.placed] == ["b.group[0]"]
+    result = ask(world, jobs_stopped=["a"])
+    assert [m.name for m in result.stopped] == ["a.group[0]"]
+    assert [m.name for m in result.placed] == ["b.group[0]"]
 
 
 def test_stopped_or_evicted_allocation_frees_its_port() -> None:
@@ -121,17 +121,17 @@ def test_stopped_or_evicted_allocation_frees_its_port() -> None:
     low = make_job("low", make_group(networks=[static_port("a", 80)]), priority=20)
     running(world, low)
     high = make_job("high", make_group(networks=[static_port("a", 80)]), priority=70)
-    found = ask(world, high)
-    assert [one.name for one in found.evicted] == ["low.group[0]"]
-    assert [one.job_id for one in found.unplaced] == ["low"]
+    result = ask(world, high)
+    assert [alloc.name for alloc in result.evicted] == ["low.group[0]"]
+    assert [group.job_id for group in result.unplaced] == ["low"]
     same = make_job("same", make_group(networks=[static_port("a", 80)]), priority=20)
     world.deploy(same)
-    found = ask(world, jobs_stopped=["low"])
-    assert [one.name for one in found.placed] == ["same.group[0]"]
+    result = ask(world, jobs_stopped=["low"])
+    assert [alloc.name for alloc in result.placed] == ["same.group[0]"]
     world.stop(low)
     world.run(low)
     # It has not exited yet, but it will.
-    assert [one.name for one in ask(world, same).placed] == ["same.group[0]"]
+    assert [alloc.name for alloc in ask(world, same).placed] == ["same.group[0]"]
 
 
 def test_unknown_objects_are_rejected() -> None:
@@ -158,15 +158,15 @@ def test_node_failure_predictions_are_accurate(
         for number, (cpu, count) in enumerate(sizes)
     ]
     running(world, *deployed)
-    found = ask(world, nodes_down=sorted(down))
+    result = ask(world, nodes_down=sorted(down))
     for name in sorted(down):
         world.change_node(name, status="down")
     for job in sorted(deployed, key=lambda job: (-job.priority, job.id)):
         if any(a.node_id in down for a in world.live(job)):
             world.run(job, "node-update")
-    foretold = sorted((m.name, m.to_node) for m in found.moved)
-    came = sorted(
+    foretold = sorted((m.name, m.to_node) for m in result.moved)
+    actual = sorted(
         (a.name, a.node_name) for job in deployed for a in world.live(job) if a.previous_allocation
     )
-    assert foretold == came
+    assert foretold == actual
     world.check()

@@ -211,7 +211,7 @@ def test_service_rule_needs_an_agent_that_enforces_it() -> None:
     assert world.deploy(job).failed_tg_allocs["group"].constraint_filtered == refused
     world.add_nodes(make_node("n2", attributes={"unique.proxy.address": "10.0.0.2:4649"}))
     world.deploy(job)
-    assert [one.node_id for one in world.live(job)] == ["n2"]
+    assert [alloc.node_id for alloc in world.live(job)] == ["n2"]
 
 
 def test_bridge_networks_need_a_node_with_a_bridge() -> None:
@@ -237,23 +237,23 @@ def test_group_network_matches_the_wire_format() -> None:
     job = make_job("svc", make_group(networks=[dynamic_ports("http")]))
     world.deploy(job)
     (alloc,) = world.live(job)
-    mine, theirs = msgspec.to_builtins(alloc), recording
-    port = mine["AllocatedResources"]["Shared"]["Ports"][0]
+    actual, theirs = msgspec.to_builtins(alloc), recording
+    port = actual["AllocatedResources"]["Shared"]["Ports"][0]
     assert 20_000 <= port["Value"] <= 32_000
     for shared in (
-        mine["AllocatedResources"]["Shared"],
-        mine["SharedResources"],
-        mine["Resources"],
+        actual["AllocatedResources"]["Shared"],
+        actual["SharedResources"],
+        actual["Resources"],
     ):
         (network,) = shared["Networks"]
         assert network["DynamicPorts"][0]["Value"] == port["Value"]
         assert network["Mode"] == "host"
     assert port.keys() == theirs["AllocatedResources"]["Shared"]["Ports"][0].keys()
     assert (
-        mine["AllocatedResources"]["Shared"]["Networks"][0].keys()
+        actual["AllocatedResources"]["Shared"]["Networks"][0].keys()
         == theirs["AllocatedResources"]["Shared"]["Networks"][0].keys()
     )
-    assert mine["AllocatedResources"]["TaskLifecycles"] == {"task": None}
+    assert actual["AllocatedResources"]["TaskLifecycles"] == {"task": None}
 
 
 def test_a_placement_is_scored_and_summed_as_recorded() -> None:
@@ -265,7 +265,7 @@ def test_a_placement_is_scored_and_summed_as_recorded() -> None:
     job = make_job("once", make_group(tasks=[task]), type="batch", datacenters=["dc1"])
     world.deploy(job)
     (alloc,) = world.live(job)
-    mine = msgspec.to_builtins(alloc)
+    actual = msgspec.to_builtins(alloc)
     for name in (
         "AllocatedResources",
         "Resources",
@@ -274,13 +274,13 @@ def test_a_placement_is_scored_and_summed_as_recorded() -> None:
         "Name",
         "DesiredStatus",
     ):
-        assert mine[name] == recording[name], name
+        assert actual[name] == recording[name], name
     theirs = recording["Metrics"] | {"AllocationTime": 0}
     theirs["ScoreMetaData"][0]["NodeID"] = "vm"
-    (score,) = mine["Metrics"]["ScoreMetaData"]
+    (score,) = actual["Metrics"]["ScoreMetaData"]
     assert score["NormScore"] == pytest.approx(theirs["ScoreMetaData"][0]["NormScore"])
     score["NormScore"] = score["Scores"]["binpack"] = theirs["ScoreMetaData"][0]["NormScore"]
-    assert mine["Metrics"] == theirs
+    assert actual["Metrics"] == theirs
 
 
 @pytest.mark.parametrize(
@@ -309,14 +309,14 @@ def test_an_unplaceable_job_blocks_as_recorded(recording: str, fields: dict[str,
     world.register(job)
     decision = world.run(job, job_modify_index=1)
     assert decision.plan is None
-    ended, blocked = (msgspec.to_builtins(one) for one in decision.evaluations)
+    ended, blocked = (msgspec.to_builtins(evaluation) for evaluation in decision.evaluations)
     (eligible,) = blocked["ClassEligibility"].values()
     assert [eligible] == list(blocked_there["ClassEligibility"].values())
     assert blocked["PreviousEval"] == ended["ID"]
     assert ended["BlockedEval"] == blocked["ID"]
-    for mine, theirs in ((ended, ended_there), (blocked, blocked_there)):
+    for actual, theirs in ((ended, ended_there), (blocked, blocked_there)):
         indexes = {"CreateIndex", "ModifyIndex"}
-        assert mine.keys() == theirs.keys() - indexes
+        assert actual.keys() == theirs.keys() - indexes
         theirs["FailedTGAllocs"]["group"]["AllocationTime"] = 0
         for name in (
             "FailedTGAllocs",
@@ -328,7 +328,7 @@ def test_an_unplaceable_job_blocks_as_recorded(recording: str, fields: dict[str,
             "Type",
             "Priority",
         ):
-            assert mine.get(name) == theirs.get(name), name
+            assert actual.get(name) == theirs.get(name), name
 
 
 def test_a_unique_constraint_escapes_classes() -> None:

@@ -78,7 +78,7 @@ def test_small_changes_rarely_affect_typical_demand(cpu: int, more: int) -> None
     parts=st.tuples(*[st.integers(0, 100)] * 5),
     beside=st.tuples(st.integers(1, 10**5), st.integers(1, 10**5)),
 )
-def test_a_score_lies_between_0_and_1(
+def test_score_is_between_0_and_1(
     devices: int,
     total: tuple[int, int],
     parts: tuple[int, int, int, int, int],
@@ -87,14 +87,14 @@ def test_a_score_lies_between_0_and_1(
     free_cpu, free_memory = total[0] * parts[0] // 100, total[1] * parts[1] // 100
     free_devices = devices * parts[2] / 100
     node = There(*total, devices, free_cpu, free_memory, free_devices)
-    found = score(
+    actual_score = score(
         node,
         free_cpu * parts[3] // 100,
         free_memory * parts[4] // 100,
         free_devices * parts[3] / 100,
         PerDevice(*beside),
     )
-    assert 0 < found < 1
+    assert 0 < actual_score < 1
 
 
 def test_cpu_heavy_task_prefers_nodes_with_more_cpu_per_device() -> None:
@@ -135,10 +135,12 @@ def test_running_allocations_define_typical_demand() -> None:
 
 
 def test_unhealthy_devices_reserve_no_cpu() -> None:
-    sick = gpus("T4", 2)
-    unhealthy = [msgspec.structs.replace(one, healthy=False) for one in sick.instances or []]
+    faulty = gpus("T4", 2)
+    unhealthy = [
+        msgspec.structs.replace(instance, healthy=False) for instance in faulty.instances or []
+    ]
     world = world_of(
-        node_with("sick", msgspec.structs.replace(sick, instances=unhealthy)),
+        node_with("sick", msgspec.structs.replace(faulty, instances=unhealthy)),
         node_with("well", gpus("T4", 2)),
     )
     assert homes(world, asking("plain", 100, gpu=0)) == ["sick"]

@@ -85,7 +85,7 @@ def both(world: World, job: Job, seed: int) -> Decision:
 
 def step(world: World, what: str, job: Job, number: int, seed: int) -> None:
     """Apply one event to the cluster."""
-    found = list(world.snapshot.nodes())
+    nodes = list(world.snapshot.nodes())
     if what == "deploy":
         world.register(job)
     elif what == "scale":
@@ -99,8 +99,8 @@ def step(world: World, what: str, job: Job, number: int, seed: int) -> None:
             world.stop(job)
     elif what == "fail":
         world.report(*world.live(job)[: number % 3], status="failed")
-    elif what == "node" and found:
-        node = found[number % len(found)]
+    elif what == "node" and nodes:
+        node = nodes[number % len(nodes)]
         fields: list[dict[str, Any]] = [
             {"status": "down"},
             {"status": "ready"},
@@ -132,8 +132,8 @@ def test_cached_nodes_never_change_a_decision(
         *(node if number % 3 else with_gpus(node, number + 1) for number, node in enumerate(nodes))
     )
     jobs = small_jobs()
-    for at, (what, which, number) in enumerate(steps):
-        step(world, what, jobs[which], number, seed + at)
+    for at, (action, job_index, number) in enumerate(steps):
+        step(world, action, jobs[job_index], number, seed + at)
     world.check()
 
 

@@ -44,8 +44,8 @@ def test_victim_and_preemptor_reference_each_other() -> None:
     assert victim.preempted_by_allocation == winner.id
     assert winner.preempted_allocations == [victim.id]
     assert decision.annotations.desired_tg_updates["group"].preemptions == 1
-    (told,) = winner.metrics.score_meta_data
-    assert 0.9 < told.scores["preemption"] <= 1
+    (score,) = winner.metrics.score_meta_data
+    assert 0.9 < score.scores["preemption"] <= 1
     assert winner.metrics.dimension_exhausted == {"cpu": 1}
 
 
@@ -188,7 +188,7 @@ def test_a_system_job_evicts_on_each_node_that_lacks_capacity() -> None:
     world.check()
 
 
-def test_evictions_are_separate_from_the_jobs_own_allocations() -> None:
+def test_job_never_evicts_its_own_allocations() -> None:
     world = a_world("n1")
     high = sized("high", 70, 1500, count=2)
     world.deploy(high)

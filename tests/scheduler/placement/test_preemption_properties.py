@@ -44,20 +44,20 @@ def pools(draw: st.DrawFn, largest: int = 10) -> list[Candidate]:
             max_size=largest,
         )
     )
-    made = [
+    pool = [
         Candidate(
             Allocation(id=f"alloc-{number:02}"), priority, amount, ("default", f"j{job}", "g"), 2
         )
         for number, (priority, amount, job) in enumerate(drawn)
     ]
-    return sorted(made, key=lambda one: one.priority)
+    return sorted(pool, key=lambda candidate: candidate.priority)
 
 
 def suffices(taken: Sequence[Candidate], need: Amount) -> bool:
     return (
-        sum(one.amount.cpu for one in taken) >= need.cpu
-        and sum(one.amount.memory_mb for one in taken) >= need.memory_mb
-        and sum(one.amount.disk_mb for one in taken) >= need.disk_mb
+        sum(candidate.amount.cpu for candidate in taken) >= need.cpu
+        and sum(candidate.amount.memory_mb for candidate in taken) >= need.memory_mb
+        and sum(candidate.amount.disk_mb for candidate in taken) >= need.disk_mb
     )
 
 
@@ -65,10 +65,10 @@ def reference(pool: list[Candidate], need: Amount) -> list[Candidate] | None:
     """The published algorithm: by priority, pick the closest in size to the shortfall, then drop unneeded victims."""
     rest, taken = list(pool), []
     missing = need
-    for priority in sorted({one.priority for one in pool}):
-        tier = [one for one in rest if one.priority == priority]
+    for priority in sorted({candidate.priority for candidate in pool}):
+        tier = [candidate for candidate in rest if candidate.priority == priority]
         while tier and not suffices(taken, need):
-            nearest = min(tier, key=lambda one: distance(one.amount, missing))
+            nearest = min(tier, key=lambda candidate: distance(candidate.amount, missing))
             tier.remove(nearest)
             taken.append(nearest)
             missing = Amount(
@@ -79,8 +79,8 @@ def reference(pool: list[Candidate], need: Amount) -> list[Candidate] | None:
     if not suffices(taken, need):
         return None
     kept: list[Candidate] = []
-    for one in sorted(taken, key=lambda one: -distance(one.amount, need)):
-        kept.append(one)
+    for candidate in sorted(taken, key=lambda candidate: -distance(candidate.amount, need)):
+        kept.append(candidate)
         if suffices(kept, need):
             break
     return kept
@@ -92,32 +92,34 @@ def distance(amount: Amount, need: Amount) -> float:
         (amount.memory_mb, need.memory_mb),
         (amount.disk_mb, need.disk_mb),
     )
-    return math.sqrt(sum(((wanted - has) / wanted) ** 2 for has, wanted in parts if wanted))
+    return math.sqrt(
+        sum(((wanted - available) / wanted) ** 2 for available, wanted in parts if wanted)
+    )
 
 
 @given(pool=pools(), need=needs)
 def test_minimal_victim_set_is_found_whenever_one_exists(
     pool: list[Candidate], need: Amount
 ) -> None:
-    found = least_harm(pool, need, lambda taken: bool(taken) and suffices(taken, need), {})
-    assert (found is None) == (not pool or not suffices(pool, need))
-    for one in found or ():
-        rest = [other for other in found if other is not one]
+    victims = least_harm(pool, need, lambda taken: bool(taken) and suffices(taken, need), {})
+    assert (victims is None) == (not pool or not suffices(pool, need))
+    for victim in victims or ():
+        rest = [other for other in victims if other is not victim]
         assert not rest or not suffices(rest, need)
 
 
 @given(pool=pools(), need=needs)
 def test_cost_never_exceeds_the_published_algorithm(pool: list[Candidate], need: Amount) -> None:
-    found = least_harm(pool, need, lambda taken: bool(taken) and suffices(taken, need), {})
+    victims = least_harm(pool, need, lambda taken: bool(taken) and suffices(taken, need), {})
     other = reference(pool, need)
-    if found is not None and other:
-        assert net_priority(found) <= net_priority(other) + 1e-9
+    if victims is not None and other:
+        assert net_priority(victims) <= net_priority(other) + 1e-9
 
 
 @given(pool=pools(largest=6), need=needs)
 @settings(max_examples=60)
 def test_small_pool_has_no_better_set_of_at_most_two(pool: list[Candidate], need: Amount) -> None:
-    found = least_harm(pool, need, lambda taken: bool(taken) and suffices(taken, need), {})
+    victims = least_harm(pool, need, lambda taken: bool(taken) and suffices(taken, need), {})
     small = [
         list(taken)
         for size in (1, 2)
@@ -126,8 +128,8 @@ def test_small_pool_has_no_better_set_of_at_most_two(pool: list[Candidate], need
     ]
     if small:
         least = min(harm(taken, need, {}) for taken in small)
-        assert found is not None
-        assert harm(found, need, {}).net_priority <= least.net_priority + 1e-9
+        assert victims is not None
+        assert harm(victims, need, {}).net_priority <= least.net_priority + 1e-9
 
 
 jobs = st.lists(
@@ -183,12 +185,16 @@ def test_every_victim_is_necessary_and_has_much_lower_priority(
                 assert victim.job.priority + PRIORITY_GAP <= priority
                 # Without this eviction, the placements on the node would not have fit.
                 after = [
-                    one for one in world.snapshot.allocs_by_node(alloc.node_id) if not terminal(one)
+                    neighbor
+                    for neighbor in world.snapshot.allocs_by_node(alloc.node_id)
+                    if not terminal(neighbor)
                 ]
                 node = world.snapshot.node(alloc.node_id)
                 assert node is not None
                 assert not allocs_fit(node, [*after, victim]).ok
         # Victims and preemptors reference each other consistently.
-        named = {one for alloc in placements for one in alloc.preempted_allocations or ()}
+        named = {
+            victim_id for alloc in placements for victim_id in alloc.preempted_allocations or ()
+        }
         stops = decision.plan.stops if decision.plan else []
         assert named == {stop.alloc_id for stop in stops if stop.desired_status == "evict"}

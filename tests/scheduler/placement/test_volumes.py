@@ -58,8 +58,10 @@ def volume(
 
 def holder(name: str, *volumes: str, **fields: Any) -> Node:
     """Return a node that reports these volumes."""
-    there = {one: HostVolumeInfo(name=one, path="/v", id=f"{name}-{one}") for one in volumes}
-    return make_node(name, host_volumes=there, **fields)
+    infos = {
+        volume: HostVolumeInfo(name=volume, path="/v", id=f"{name}-{volume}") for volume in volumes
+    }
+    return make_node(name, host_volumes=infos, **fields)
 
 
 def user(name: str = "db", count: int = 1, **more: Any) -> Job:
@@ -86,15 +88,15 @@ def waits(world: World, job: Job) -> dict[str, int]:
     world.run(job)
     assert not world.live(job)
     evaluations = world.snapshot.evals_by_job(NAMESPACE, job.id)
-    (blocked,) = [one for one in evaluations if one.status == "blocked"]
+    (blocked,) = [evaluation for evaluation in evaluations if evaluation.status == "blocked"]
     (metric,) = (blocked.failed_tg_allocs or {}).values()
     return dict(metric.constraint_filtered or {})
 
 
 def explained(world: World, job: Job) -> GroupExplanation:
-    found = explain_job(job, world.snapshot, world.entropy).groups
-    assert found
-    return found[0]
+    groups = explain_job(job, world.snapshot, world.entropy).groups
+    assert groups
+    return groups[0]
 
 
 def test_missing_volume_suggests_similar_names() -> None:
@@ -102,13 +104,13 @@ def test_missing_volume_suggests_similar_names() -> None:
     world.add_nodes(holder("n1", "data1"), holder("n2", "data1", "logs"))
     job = world.register(user())
     assert waits(world, job) == {"missing compatible host volumes": 2}
-    (said,) = explained(world, job).suggestions or []
-    assert said == (
+    (suggestion,) = explained(world, job).suggestions or []
+    assert suggestion == (
         'no node has host volume "data"; available: data1 (n1, n2), logs (n2). Did you mean "data1"?'
     )
 
 
-# -- access modes --
+# -- access modes ----------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -140,12 +142,12 @@ def test_unready_or_incompatible_volume_is_infeasible(
     world = world_of("n1", **wrong)
     job = world.register(user(**asked))
     assert waits(world, job) == {"missing compatible host volumes": 1}
-    found = explained(world, job)
-    (verdict,) = found.nodes or []
+    explanation = explained(world, job)
+    (verdict,) = explanation.nodes or []
     (obstacle,) = verdict.obstacles or []
     assert obstacle.kind == "host volume"
     assert said in obstacle.text
-    assert any(said in one for one in found.suggestions or [])
+    assert any(said in suggestion for suggestion in explanation.suggestions or [])
 
 
 def test_volume_missing_from_the_state_is_infeasible() -> None:
@@ -173,18 +175,18 @@ def test_single_writer_is_exclusive(
     first: dict[str, Any], second: dict[str, Any], both: bool
 ) -> None:
     world = world_of("n1")
-    one, other = user("one", **first), user("other", **second)
-    world.deploy(one)
+    first_job, other = user("one", **first), user("other", **second)
+    world.deploy(first_job)
     world.deploy(other)
-    assert homes(world, one) == ["n1"]
+    assert homes(world, first_job) == ["n1"]
     assert homes(world, other) == (["n1"] if both else [])
     if not both:
         (verdict,) = explained(world, other).nodes or []
         assert "is in use for writing by allocation" in (verdict.obstacles or [])[0].text
         # When the first has exited, the volume is free.
-        (writer,) = world.live(one)
-        world.stop(one)
-        world.run(one)
+        (writer,) = world.live(first_job)
+        world.stop(first_job)
+        world.run(first_job)
         world.run(other)
         assert homes(world, other) == []
         world.report(writer, status="complete")
@@ -213,10 +215,12 @@ def test_replaced_allocation_does_not_block_its_replacement() -> None:
 
 def test_concurrent_plans_cannot_share_a_single_writer_volume() -> None:
     world = world_of("n1")
-    one, other = (user(name, access_mode="single-node-single-writer") for name in ("one", "other"))
-    for job in (one, other):
+    first_job, other = (
+        user(name, access_mode="single-node-single-writer") for name in ("one", "other")
+    )
+    for job in (first_job, other):
         world.register(job)
-    decisions = [world.decide(world.evaluation(job)) for job in (one, other)]
+    decisions = [world.decide(world.evaluation(job)) for job in (first_job, other)]
     world.apply(decisions[0])
     late = decisions[1].plan
     assert late is not None
@@ -252,7 +256,7 @@ def test_a_system_job_runs_where_the_volume_is() -> None:
     assert homes(world, job) == ["n1", "n3"]
 
 
-# -- per_alloc --
+# -- per_alloc -------------------------------------------------------------------------------------
 
 
 def test_per_alloc_matches_allocation_and_volume_indexes() -> None:
@@ -264,8 +268,11 @@ def test_per_alloc_matches_allocation_and_volume_indexes() -> None:
     world.deploy(job)
     placed = {alloc.name: alloc.node_id for alloc in world.live(job)}
     assert placed == {"db.group[0]": "n2", "db.group[1]": "n1", "db.group[3]": "n2"}
-    found = explained(world, job)
-    assert any('no node has host volume "data[2]"' in one for one in found.suggestions or [])
+    explanation = explained(world, job)
+    assert any(
+        'no node has host volume "data[2]"' in suggestion
+        for suggestion in explanation.suggestions or []
+    )
     # The waiting allocation finds a volume that is created later.
     world.add_nodes(holder("n4", "data[2]"))
     world.add_volumes(volume("n4", "data[2]"))
@@ -287,7 +294,7 @@ def test_in_place_update_checks_the_volume_for_its_index() -> None:
 # -- sticky ---------------------------------------------------------------------------------------------------
 
 
-def test_a_replacement_goes_where_the_volume_is_even_if_it_failed_there() -> None:
+def test_replacement_follows_its_volume_even_after_failing_there() -> None:
     world = world_of("n1", "n2", "n3")
     job = user(sticky=True)
     world.deploy(job)
@@ -310,12 +317,13 @@ def test_replacement_waits_while_the_volumes_node_is_unavailable() -> None:
     world.change_node(home, status="down")
     decision = world.run(job, "node-update")
     assert homes(world, job) == []
-    found = explained(world, job)
+    explanation = explained(world, job)
     (claim,) = world.snapshot.volume_claims()
     assert any(
-        f'the group has claimed volume "data" on node {home}' in one and claim.id in one
-        for one in found.suggestions or []
-    ), found.suggestions
+        f'the group has claimed volume "data" on node {home}' in suggestion
+        and claim.id in suggestion
+        for suggestion in explanation.suggestions or []
+    ), explanation.suggestions
     assert decision.queued == {"group": 1}
     world.change_node(home, status="ready")
     world.run(job, "node-update")
@@ -414,9 +422,13 @@ def test_rebalancing_does_not_move_volume_writers() -> None:
         world.report(*world.live(job))
         assert len({alloc.node_id for alloc in world.snapshot.allocs()}) == 2
         world.configure(scheduler_algorithm="binpack")
-        asked = msgspec.structs.replace(request, job_id=job.id)
+        job_request = msgspec.structs.replace(request, job_id=job.id)
         assert (
-            len(rebalance(world.snapshot, asked, entropy=world.entropy, now_ns=world.now).moves)
+            len(
+                rebalance(
+                    world.snapshot, job_request, entropy=world.entropy, now_ns=world.now
+                ).moves
+            )
             == moves
         )
         world.stop(job)
@@ -446,7 +458,7 @@ def test_replacement_is_placed_only_on_its_predecessors_volume(
         n: names[n] or (["data", "logs"] if held[i] == "both" else []) for i, n in enumerate(names)
     }
     world.add_nodes(*(holder(node, *volumes) for node, volumes in names.items()))
-    world.add_volumes(*(volume(node, one) for node, volumes in names.items() for one in volumes))
+    world.add_volumes(*(volume(node, name) for node, volumes in names.items() for name in volumes))
 
     def wanted(count: int, version: int) -> Job:
         job = user(count=count, sticky=True, ephemeral_disk=EphemeralDisk(size_mb=300, sticky=disk))

@@ -296,8 +296,8 @@ def test_group_and_canary_counts_are_always_maintained(
             world.register(version(number, canary, count, max_parallel=parallel))
         elif step == "promote" and active:
             state = deployment.task_groups["group"]
-            sound = [a for a in live if a.id in (state.placed_canaries or []) and _healthy(a)]
-            if state.desired_canaries and len(sound) >= state.desired_canaries:
+            healthy = [a for a in live if a.id in (state.placed_canaries or []) and _healthy(a)]
+            if state.desired_canaries and len(healthy) >= state.desired_canaries:
                 promote(world, job)
         elif step == "fail" and active:
             with world.transaction() as tx:

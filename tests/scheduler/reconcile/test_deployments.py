@@ -37,9 +37,9 @@ def cluster() -> World:
 
 
 def latest(world: World) -> Deployment:
-    found = world.snapshot.latest_deployment("default", "web")
-    assert found is not None
-    return found
+    deployment = world.snapshot.latest_deployment("default", "web")
+    assert deployment is not None
+    return deployment
 
 
 def set_status(world: World, status: str) -> None:
@@ -249,9 +249,9 @@ def test_a_job_that_is_run_again_after_its_deployment_failed_gets_a_new_one(
     world.now += 3600 * SECOND
     assert world.run(job, "deployment-watcher").plan is None
     registered = world.snapshot.job("default", "web")
-    told = explain_job(registered, world.snapshot, world.entropy).groups[0]
-    assert "no more allocations will be placed until you run the job again" in told.summary
-    assert "job eval -force-reschedule web" in (told.suggestions or [""])[0]
+    explanation = explain_job(registered, world.snapshot, world.entropy).groups[0]
+    assert "no more allocations will be placed until you run the job again" in explanation.summary
+    assert "job eval -force-reschedule web" in (explanation.suggestions or [""])[0]
     if forced:
         world.transition([world.snapshot.alloc(broken.id)], force_reschedule=True)
     world.deploy(job)

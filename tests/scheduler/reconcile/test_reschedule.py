@@ -79,9 +79,9 @@ def test_a_failure_is_replaced_after_its_delay_by_a_follow_up() -> None:
             reschedule_time=world.now, prev_alloc_id=broken.id, prev_node_id=broken.node_id
         )
     ]
-    over = world.snapshot.alloc(broken.id)
-    assert over is not None
-    assert over.desired_description == "alloc was rescheduled because it failed"
+    failed = world.snapshot.alloc(broken.id)
+    assert failed is not None
+    assert failed.desired_description == "alloc was rescheduled because it failed"
 
 
 def test_the_replacement_avoids_the_node_where_it_failed() -> None:
@@ -161,10 +161,10 @@ def test_simultaneous_failures_share_a_follow_up() -> None:
     world.report(second, status="failed")
     world.now += 10 * SECOND
     world.report(third, status="failed")
-    made = world.run(job, "alloc-failure").evaluations[1:]
-    assert len(made) == 2
+    evaluations = world.run(job, "alloc-failure").evaluations[1:]
+    assert len(evaluations) == 2
     follows = [world.snapshot.alloc(a.id).followup_eval_id for a in (first, second, third)]  # type: ignore[union-attr]
-    assert follows == [made[0].id, made[0].id, made[1].id]
+    assert follows == [evaluations[0].id, evaluations[0].id, evaluations[1].id]
 
 
 def failing(times: list[int], failed_at: int) -> Allocation:
@@ -199,9 +199,9 @@ def test_delays_grow_and_reset(function: str, times: list[int], failed_at: int, 
     policy = ReschedulePolicy(
         delay=10 * SECOND, delay_function=function, max_delay=100 * SECOND, unlimited=True
     )
-    found = next_reschedule(failing(times, failed_at), policy)
-    assert found.eligible
-    assert found.when_ns == START + (failed_at + delay) * SECOND
+    result = next_reschedule(failing(times, failed_at), policy)
+    assert result.eligible
+    assert result.when_ns == START + (failed_at + delay) * SECOND
 
 
 @given(
@@ -215,8 +215,8 @@ def test_delay_is_between_the_initial_and_maximum_values(
     policy = ReschedulePolicy(
         delay=5 * SECOND, delay_function=function, max_delay=3600 * SECOND, unlimited=True
     )
-    found = next_reschedule(failing(sorted(times), failed_at), policy)
-    delay = found.when_ns - START - failed_at * SECOND
+    result = next_reschedule(failing(sorted(times), failed_at), policy)
+    delay = result.when_ns - START - failed_at * SECOND
     assert 5 * SECOND <= delay <= 3600 * SECOND
 
 

@@ -237,10 +237,10 @@ def test_rollout_respects_max_parallel_and_reaches_every_node(
     for number in range(count):
         world.change_node(f"n{number}", status="ready")
     settle(world, job)
-    found = latest(world)
-    if found.status == "running":
+    deployment = latest(world)
+    if deployment.status == "running":
         with world.transaction() as tx:
-            deployments.promote(tx, found.id, None)
+            deployments.promote(tx, deployment.id, None)
         settle(world, job)
     assert versions(world, job) == [1] * count
     assert latest(world).status == "successful"

@@ -45,13 +45,13 @@ def measured(
 ) -> Result:
     """A value of None means no data yet."""
     points = () if value is None else (value,)
-    made = Check(name=name, query="q", strategy=strategy or PassThrough(), **check)
-    return Result(check=made, found=Measurement(points=points))
+    new_check = Check(name=name, query="q", strategy=strategy or PassThrough(), **check)
+    return Result(check=new_check, found=Measurement(points=points))
 
 
 def failed(name: str = "broken", **check: Any) -> Result:
-    made = Check(name=name, query="q", strategy=PassThrough(), **check)
-    return Result(check=made, error="no answer")
+    new_check = Check(name=name, query="q", strategy=PassThrough(), **check)
+    return Result(check=new_check, error="no answer")
 
 
 def verdict(
@@ -77,8 +77,12 @@ def verdict(
 
 
 def test_the_highest_check_wins_and_reports_why() -> None:
-    found = verdict(measured(7, "a"), measured(9, "b"), measured(1, "c"))
-    assert (found.count, found.deciding, found.why) == (9, "b", "measured 9")
+    actual_verdict = verdict(measured(7, "a"), measured(9, "b"), measured(1, "c"))
+    assert (actual_verdict.count, actual_verdict.deciding, actual_verdict.why) == (
+        9,
+        "b",
+        "measured 9",
+    )
     capped = verdict(measured(99))
     assert (capped.count, capped.why) == (20, "measured 99; 20 is the maximum")
     # At the maximum, demand has no effect.
@@ -115,12 +119,12 @@ def test_scale_in_needs_a_full_cooldown_of_low_load() -> None:
 
 
 def test_earlier_evaluations_take_little_memory() -> None:
-    chance, seen = random.Random(1), Seen()
+    rng, seen = random.Random(1), Seen()
     forever = policy(cooldown=1e6)
     for second in range(2000):
         _, seen = decide(
             forever,
-            [measured(chance.randrange(10))],
+            [measured(rng.randrange(10))],
             count=9,
             bounds=Bounds(0, 20),
             last=None,
@@ -163,8 +167,8 @@ def test_a_connection_that_waits_wakes_a_group(
     count: int, bounds: Bounds, waiting: int, expected: int | None
 ) -> None:
     use = Use(connections=waiting, waiting=waiting)
-    found = wake(policy(), count=count, bounds=bounds, use=use, seen=Seen(), now_ns=SECOND)
-    assert (found and found[0].count) == expected
+    decision = wake(policy(), count=count, bounds=bounds, use=use, seen=Seen(), now_ns=SECOND)
+    assert (decision and decision[0].count) == expected
 
 
 def test_woken_group_stays_up_for_a_cooldown_of_low_load() -> None:
@@ -216,7 +220,7 @@ class Service:
             points = (min(100.0, load / running),) if running else ()
             result = Result(check=self.check, found=Measurement(points=points, of=running))
             now_ns = round(now * SECOND)
-            found, self.seen = decide(
+            decision, self.seen = decide(
                 self.policy,
                 [result],
                 count=self.count,
@@ -226,15 +230,15 @@ class Service:
                 seen=self.seen,
                 now_ns=now_ns,
             )
-            assert self.low <= found.count <= self.high
-            if found.count != self.count:
+            assert self.low <= decision.count <= self.high
+            if decision.count != self.count:
                 if self.last is not None:
                     rest_s = self.up if self.last.up else self.cooldown
                     assert now_ns - self.last.at_ns >= rest_s * SECOND
-                self.last = Scaled(now_ns, found.count > self.count)
-                added = [now + self.starts_s] * (found.count - self.count)
-                self.ready_at = [*self.ready_at, *added][: found.count]
-                self.count = found.count
+                self.last = Scaled(now_ns, decision.count > self.count)
+                added = [now + self.starts_s] * (decision.count - self.count)
+                self.ready_at = [*self.ready_at, *added][: decision.count]
+                self.count = decision.count
                 self.changes.append(now)
 
     def settling_s(self) -> float:
@@ -246,11 +250,11 @@ class Service:
 
 @pytest.mark.parametrize("seed", range(150))
 def test_group_converges_and_is_stable_under_constant_load(seed: int) -> None:
-    chance = random.Random(seed)
-    service = Service(chance)
+    rng = random.Random(seed)
+    service = Service(rng)
     now = 0.0
     for _ in range(4):
-        load = chance.uniform(0, service.high * 100)
+        load = rng.uniform(0, service.high * 100)
         settling_s = service.settling_s()
         service.run(load, now, settling_s)
         service.changes.clear()
@@ -267,17 +271,17 @@ def test_group_converges_and_is_stable_under_constant_load(seed: int) -> None:
 
 @pytest.mark.parametrize("seed", range(20))
 def test_noisy_load_does_not_cause_flapping(seed: int) -> None:
-    chance = random.Random(seed)
-    service = Service(chance)
+    rng = random.Random(seed)
+    service = Service(rng)
     while service.cooldown < 30 * service.interval:
-        service = Service(chance)
+        service = Service(rng)
     service.run(service.high * 40, 0.0, service.settling_s())
     now, ups = service.settling_s(), []
     for _ in range(300):
         before = service.count
-        service.run(service.high * chance.uniform(38, 42), now, service.interval)
+        service.run(service.high * rng.uniform(38, 42), now, service.interval)
         now += service.interval
         if service.count != before:
             ups.append(service.count > before)
-    turns = sum(one != other for one, other in itertools.pairwise(ups))
+    turns = sum(earlier != other for earlier, other in itertools.pairwise(ups))
     assert turns <= 2

@@ -21,16 +21,16 @@ SECOND = 1_000_000_000
 
 
 def check(name: str = "cpu", **body: Any) -> dict[str, Any]:
-    made = {
+    block = {
         "query": "avg_cpu",
         "strategy": [{"target-value": [{"target": 70}]}],
         **body,
     }
-    return {name: [{k: v for k, v in made.items() if v is not None}]}
+    return {name: [{k: v for k, v in block.items() if v is not None}]}
 
 
 def test_full_policy_is_parsed() -> None:
-    found = read_policy(
+    actual_policy = read_policy(
         {
             "cooldown": "1m30s",
             "cooldown_on_scale_up": "10s",
@@ -52,8 +52,8 @@ def test_full_policy_is_parsed() -> None:
         },
         Defaults(),
     )
-    policy = found.policy
-    assert (found.problems, found.ignored) == ([], [])
+    policy = actual_policy.policy
+    assert (actual_policy.problems, actual_policy.ignored) == ([], [])
     assert (policy.interval_ns, policy.cooldown_ns) == (5 * SECOND, 90 * SECOND)
     assert policy.cooldown_up_ns == 10 * SECOND
     first, second = policy.checks
@@ -67,9 +67,9 @@ def test_full_policy_is_parsed() -> None:
 
 
 def test_defaults_match_the_nomad_autoscaler() -> None:
-    found = read_policy({"check": [check()]}, Defaults())
-    policy = found.policy
-    assert found.problems == []
+    actual_policy = read_policy({"check": [check()]}, Defaults())
+    policy = actual_policy.policy
+    assert actual_policy.problems == []
     assert (policy.interval_ns, policy.cooldown_ns) == (10 * SECOND, 300 * SECOND)
     assert policy.cooldown_up_ns == policy.cooldown_ns
     assert read_policy(None, Defaults()).policy.checks == ()
@@ -94,8 +94,8 @@ def test_defaults_match_the_nomad_autoscaler() -> None:
     ],
 )
 def test_every_error_includes_its_location(block: dict[str, Any], fault: str) -> None:
-    (said,) = read_policy(block, Defaults(), sources=["nomad-apm"]).problems
-    assert fault in said
+    (problem,) = read_policy(block, Defaults(), sources=["nomad-apm"]).problems
+    assert fault in problem
 
 
 def test_unknown_settings_are_reported_and_ignored() -> None:
@@ -105,10 +105,10 @@ def test_unknown_settings_are_reported_and_ignored() -> None:
         "coldown": "5s",
         "check": [check(strategy=[{"threshold": [strategy]}], qery="x")],
     }
-    found = read_policy(block, Defaults())
-    assert found.problems == []
-    assert found.policy.checks[0].strategy == Threshold(lower=30, delta=1)
-    assert [text.partition(": ")[2] or text for text in found.ignored] == [
+    policy = read_policy(block, Defaults())
+    assert policy.problems == []
+    assert policy.policy.checks[0].strategy == Threshold(lower=30, delta=1)
+    assert [text.partition(": ")[2] or text for text in policy.ignored] == [
         'unknown setting "enabled".',
         'unknown setting "coldown". Did you mean "cooldown"?',
         'unknown setting "qery". Did you mean "query"?',
@@ -134,16 +134,16 @@ def test_strategies_report_missing_settings(name: str, body: dict[str, Any], fau
 
 
 def test_no_block_crashes_the_parser() -> None:
-    chance = random.Random(7)
+    rng = random.Random(7)
     words = ["check", "strategy", "target-value", "target", "query", "cooldown", "5s", "", "x"]
 
     def anything(depth: int) -> Any:
-        kind = chance.randrange(8 if depth else 5)
+        kind = rng.randrange(8 if depth else 5)
         if kind < 5:
-            return [None, True, chance.uniform(-1e300, 1e300), chance.choice(words), 3][kind]
+            return [None, True, rng.uniform(-1e300, 1e300), rng.choice(words), 3][kind]
         if kind == 5:
-            return [anything(depth - 1) for _ in range(chance.randrange(3))]
-        return {chance.choice(words): anything(depth - 1) for _ in range(chance.randrange(4))}
+            return [anything(depth - 1) for _ in range(rng.randrange(3))]
+        return {rng.choice(words): anything(depth - 1) for _ in range(rng.randrange(4))}
 
     for _ in range(3000):
         block = anything(6)
@@ -163,8 +163,8 @@ def test_no_block_crashes_the_parser() -> None:
     ],
 )
 def test_target_value_is_extrapolated(value: float, count: int, expected: int | None) -> None:
-    found = Measurement(points=(1.0, value))
-    assert TargetValue(target=70).advise(found, count).count == expected
+    measurement = Measurement(points=(1.0, value))
+    assert TargetValue(target=70).advise(measurement, count).count == expected
 
 
 def test_starting_allocations_do_not_cause_overshoot() -> None:

@@ -34,8 +34,8 @@ def register(
     remember: bool = True,
     **wishes: Any,
 ) -> Counted:
-    said = {"api"} if given else set()
-    wanted = Wishes(given=said, **{"from_file": True, **wishes})
+    explicit = {"api"} if given else set()
+    wanted = Wishes(given=explicit, **{"from_file": True, **wishes})
     return settle(new, present, wanted, events={"api": events or []}, remember=remember)
 
 
@@ -101,9 +101,9 @@ def test_without_a_policy_only_the_flag_keeps_a_count(
     new: Job, preserve: bool | None, expected: int, reason: str
 ) -> None:
     events = [ScalingEvent(message="cannot"), ScalingEvent(count=19)]
-    found = register(new, plain(19), events=events, preserve=preserve)
-    assert count_of(found) == expected
-    assert [reason in text for text in found.lost] == ([True] if reason else [])
+    result = register(new, plain(19), events=events, preserve=preserve)
+    assert count_of(result) == expected
+    assert [reason in text for text in result.lost] == ([True] if reason else [])
 
 
 def test_unscaled_counts_change_without_a_warning() -> None:
@@ -125,9 +125,9 @@ def test_resubmitting_a_stored_job_keeps_the_recorded_file_count() -> None:
     assert (count_of(written), file_count(written.job)) == (19, 6)
     assert count_of(register(job(6), written.job)) == 19
     # From now on, the file's count is 19.
-    said = register(job(19), running)
-    assert file_count(said.job) is None
-    assert count_of(register(job(19), scaled(said.job, 25))) == 25
+    result = register(job(19), running)
+    assert file_count(result.job) is None
+    assert count_of(register(job(19), scaled(result.job, 25))) == 25
 
 
 def test_an_old_log_gets_no_new_field() -> None:

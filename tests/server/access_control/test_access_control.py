@@ -68,8 +68,8 @@ async def controlled(servers: int = 1, **changes: Any) -> AsyncIterator[tuple[Wo
 
 
 async def ids(world: World, token: str, namespace: str = "default", **more: Any) -> list[str]:
-    found = await world.get(jobs.LIST, token=token, namespace=namespace, **more)
-    return [row["ID"] for row in found]
+    rows = await world.get(jobs.LIST, token=token, namespace=namespace, **more)
+    return [row["ID"] for row in rows]
 
 
 async def put(world: World, token: str, name: str, namespace: str = "default") -> None:
@@ -136,9 +136,9 @@ async def test_lists_are_filtered_and_shared_between_equal_permissions() -> None
         page = await world.read(jobs.LIST, token=dev, namespace="*", per_page=1)
         assert page.next_token == "dev.c"
         assert [n["Name"] for n in await world.get(namespaces.LIST, token=dev)] == ["dev"]
-        found = await world.get(search.PREFIX, "", token=dev, namespace="dev")
-        assert found["Matches"]["jobs"] == ["b", "c"]
-        assert "nodes" not in found["Matches"]
+        rows = await world.get(search.PREFIX, "", token=dev, namespace="dev")
+        assert rows["Matches"]["jobs"] == ["b", "c"]
+        assert "nodes" not in rows["Matches"]
 
 
 async def test_an_allocation_that_is_hidden_looks_like_one_that_does_not_exist() -> None:
@@ -150,15 +150,15 @@ async def test_an_allocation_that_is_hidden_looks_like_one_that_does_not_exist()
         missing = alloc.id[:-4] + ("0000" if alloc.id[-4:] != "0000" else "1111")
         await access.policy("ops", 'namespace "dev" { policy = "read" }')
         ops = await access.token("ops")
-        answers = []
+        responses = []
         for identity in (alloc.id, missing):
             for namespace in ("default", "dev"):
                 try:
                     await world.read(allocs.GET, identity, token=ops, namespace=namespace)
                 except (NotFoundError, PermissionDeniedError) as error:
-                    answers.append((error.status, error.message, error.details))
-        assert answers[:2] == answers[2:]
-        assert [status for status, *_ in answers[:2]] == [403, 404]
+                    responses.append((error.status, error.message, error.details))
+        assert responses[:2] == responses[2:]
+        assert [status for status, *_ in responses[:2]] == [403, 404]
 
 
 async def test_node_secret_can_read_jobs_and_nodes() -> None:

@@ -20,14 +20,14 @@ async def test_a_reader_sees_its_own_token_policies_and_roles_and_writes_nothing
     async with managed() as operator:
         for name in ("readers", "direct", "others"):
             await operator.policy(name)
-        mine = await operator.role("team", "readers")
+        own_role = await operator.role("team", "readers")
         await operator.role("others", "others")
         token = await operator.token("direct", roles=[ACLTokenRoleLink(name="team")])
         reader = Operator(operator.world, token["SecretID"])
         assert [row["Name"] for row in await reader.get(acl.LIST_POLICIES)] == ["direct", "readers"]
-        assert await reader.get(acl.LIST_ROLES) == [mine]
-        assert await reader.get(acl.GET_ROLE, mine["ID"]) == mine
-        assert await reader.get(acl.GET_ROLE_BY_NAME, "team") == mine
+        assert await reader.get(acl.LIST_ROLES) == [own_role]
+        assert await reader.get(acl.GET_ROLE, own_role["ID"]) == own_role
+        assert await reader.get(acl.GET_ROLE_BY_NAME, "team") == own_role
         assert (await reader.get(acl.GET_POLICY, "readers"))["Name"] == "readers"
         assert await reader.get(acl.SELF) == token
         assert await reader.get(acl.GET_TOKEN, token["AccessorID"]) == token
@@ -72,29 +72,29 @@ async def test_one_time_token_is_exchanged_once_for_its_creators_token() -> None
     async with managed() as operator:
         token = await operator.token("a")
         reader, nobody = Operator(operator.world, token["SecretID"]), Operator(operator.world)
-        made = (await reader.ask(acl.UPSERT_ONE_TIME_TOKEN))["OneTimeToken"]
-        assert made["AccessorID"] == token["AccessorID"]
+        new_token = (await reader.ask(acl.UPSERT_ONE_TIME_TOKEN))["OneTimeToken"]
+        assert new_token["AccessorID"] == token["AccessorID"]
 
         def exchange(secret: str) -> OneTimeTokenExchange:
             return OneTimeTokenExchange(
                 request=OneTimeTokenExchangeRequest(one_time_secret_id=secret)
             )
 
-        given = exchange(made["OneTimeSecretID"])
-        assert (await nobody.write(acl.EXCHANGE_ONE_TIME_TOKEN, given))["Token"] == token
-        for request in (given, exchange(""), exchange(token["SecretID"])):
+        exchange_request = exchange(new_token["OneTimeSecretID"])
+        assert (await nobody.write(acl.EXCHANGE_ONE_TIME_TOKEN, exchange_request))["Token"] == token
+        for request in (exchange_request, exchange(""), exchange(token["SecretID"])):
             with pytest.raises(PermissionDeniedError):
                 await nobody.write(acl.EXCHANGE_ONE_TIME_TOKEN, request)
 
 
 async def test_token_creation_and_revocation_apply_on_all_servers_immediately() -> None:
     async with running(3, acl_enabled=True) as world:
-        here, there = world.followers
-        first = await Operator(world, at=here).write(acl.BOOTSTRAP, BootstrapWrite())
-        operator = Operator(world, first["SecretID"], at=there)
+        follower, other_follower = world.followers
+        first = await Operator(world, at=follower).write(acl.BOOTSTRAP, BootstrapWrite())
+        operator = Operator(world, first["SecretID"], at=other_follower)
         for _ in range(5):
             token = await operator.token("a")
-            reader = Operator(world, token["SecretID"], at=here)
+            reader = Operator(world, token["SecretID"], at=follower)
             assert await reader.get(acl.SELF) == token
             await operator.ask(acl.DELETE_TOKEN, token["AccessorID"])
             with pytest.raises(PermissionDeniedError):

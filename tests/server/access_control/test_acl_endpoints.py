@@ -43,11 +43,13 @@ async def test_acl_methods_are_rejected_when_acls_are_disabled() -> None:
                 request=OneTimeTokenExchangeRequest()
             ),
         }
-        mine = [method for method in vars(acl).values() if METHODS.get(str(method)) is method]
+        acl_methods = [
+            method for method in vars(acl).values() if METHODS.get(str(method)) is method
+        ]
         # New nodes can require a token even when users do not.
-        mine.remove(acl.INTRODUCE)
-        assert len(mine) == 17
-        for method in mine:
+        acl_methods.remove(acl.INTRODUCE)
+        assert len(acl_methods) == 17
+        for method in acl_methods:
             with pytest.raises(InvalidRequestError, match=r"^ACL support disabled$") as refused:
                 await world.call(method, requests.get(method) or method.request())
             assert refused.value.status == 400
@@ -60,11 +62,11 @@ async def test_bootstrap_works_once_and_accepts_a_secret() -> None:
             await nobody.write(
                 acl.BOOTSTRAP, BootstrapWrite(request=BootstrapRequest(bootstrap_secret="easy"))
             )
-        given = BootstrapWrite(request=BootstrapRequest(bootstrap_secret=UUID))
-        token = await nobody.write(acl.BOOTSTRAP, given, request_id="r1")
+        with_secret = BootstrapWrite(request=BootstrapRequest(bootstrap_secret=UUID))
+        token = await nobody.write(acl.BOOTSTRAP, with_secret, request_id="r1")
         assert (token["SecretID"], token["Type"], token["Global"]) == (UUID, "management", True)
         assert (token["Name"], token["Policies"], token["Roles"]) == ("Bootstrap Token", None, None)
-        assert await nobody.write(acl.BOOTSTRAP, given, request_id="r1") == token
+        assert await nobody.write(acl.BOOTSTRAP, with_secret, request_id="r1") == token
         done = f"ACL bootstrap already done \\(reset index: {token['CreateIndex']}\\)"
         with pytest.raises(InvalidRequestError, match=done):
             await nobody.write(acl.BOOTSTRAP, BootstrapWrite())
@@ -93,15 +95,15 @@ async def test_policy_includes_its_parsed_rules() -> None:
     async with managed() as operator:
         await operator.policy("readers", description="who reads")
         (row,) = await operator.get(acl.LIST_POLICIES)
-        whole = await operator.get(acl.GET_POLICY, "readers")
-        assert whole["Rules"] == whole["RulesJSON"]["Raw"] == READ
-        assert whole["RulesJSON"]["Namespaces"][0]["Name"] == "default"
-        assert {key: whole[key] for key in row} == row
+        full = await operator.get(acl.GET_POLICY, "readers")
+        assert full["Rules"] == full["RulesJSON"]["Raw"] == READ
+        assert full["RulesJSON"]["Namespaces"][0]["Name"] == "default"
+        assert {key: full[key] for key in row} == row
         assert (row["JobACL"], row["Description"]) == (None, "who reads")
         await operator.policy("readers", description="others")
         changed = await operator.get(acl.GET_POLICY, "readers")
-        assert changed["Hash"] != whole["Hash"]
-        assert changed["CreateIndex"] == whole["CreateIndex"] < changed["ModifyIndex"]
+        assert changed["Hash"] != full["Hash"]
+        assert changed["CreateIndex"] == full["CreateIndex"] < changed["ModifyIndex"]
         await operator.ask(acl.DELETE_POLICY, "readers")
         await operator.ask(acl.DELETE_POLICY, "readers")
         with pytest.raises(NotFoundError, match=r"^ACL policy not found$"):
@@ -234,7 +236,7 @@ async def test_invalid_token_is_rejected_with_a_reason(
         assert "\n\t* ".join(rest).strip() == "\n\t* ".join(faults)
 
 
-async def test_token_accepts_a_single_expiration_time() -> None:
+async def test_token_expiration_time_must_be_a_valid_timestamp() -> None:
     async with managed() as operator:
         now_ns = operator.world.leader.server.core.clock.now_ns()
         end = from_ns(now_ns + 30 * MINUTE)

@@ -327,8 +327,8 @@ def context(tmp_path, monkeypatch, receiver):
 
 async def wait_for(look):
     for _ in range(400):
-        if found := look():
-            return found
+        if result := look():
+            return result
         await asyncio.sleep(2)
     pytest.fail("timed out")
 

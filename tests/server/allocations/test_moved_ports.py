@@ -33,14 +33,14 @@ async def node_with_jobs(world):
 async def test_allocations_with_ports_move_to_the_new_address():
     async with running() as world:
         node = await node_with_jobs(world)
-        [worker] = [one.id for one in node.wanted() if one.job_id == "worker"]
+        [worker] = [alloc.id for alloc in node.wanted() if alloc.job_id == "worker"]
         await move(world, node, "10.0.0.9", ["10.0.0.9", "127.0.0.1"])
 
         def addresses():
-            return [port[0] for one in node.wanted() for port in ports_of(one)]
+            return [port[0] for alloc in node.wanted() for port in ports_of(alloc)]
 
         await world.obeyed([node], lambda: addresses() == ["10.0.0.9"] * 2)
-        assert worker in [one.id for one in node.wanted()]
+        assert worker in [alloc.id for alloc in node.wanted()]
         assert "address changed" in world.state.node(node.id).events[-1].message
 
 
@@ -56,8 +56,8 @@ async def test_allocations_with_ports_move_to_the_new_address():
 async def test_allocations_stay_unless_their_address_was_replaced(offered, local):
     async with running() as world:
         node = await node_with_jobs(world)
-        before = sorted(one.id for one in node.allocs())
+        before = sorted(alloc.id for alloc in node.allocs())
         await move(world, node, offered, local)
         await world.settled()
-        assert sorted(one.id for one in node.allocs()) == before
+        assert sorted(alloc.id for alloc in node.allocs()) == before
         assert not any(a.desired_transition and a.desired_transition.migrate for a in node.allocs())

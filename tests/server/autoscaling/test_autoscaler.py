@@ -40,9 +40,9 @@ def scaled(checks: Any = None, *, count: int = 1, low: int = 0, high: int = 9, *
 
 
 def count(world: World) -> int:
-    found = world.state.job("default", "web")
-    assert found is not None
-    return (found.task_groups or [])[0].count
+    job = world.state.job("default", "web")
+    assert job is not None
+    return (job.task_groups or [])[0].count
 
 
 def events(world: World) -> list[ScalingEvent]:
@@ -64,7 +64,7 @@ class Traffic:
         self.waiting = 0
 
     async def report(self) -> None:
-        one = calls.ServiceTraffic(
+        traffic = calls.ServiceTraffic(
             namespace="default",
             service="web",
             requests_per_s=self.requests,
@@ -72,7 +72,7 @@ class Traffic:
             waiting=self.waiting,
         )
         report = calls.TrafficReport(
-            node_id=self.node.id, secret_id=self.node.node.secret_id, services=[one]
+            node_id=self.node.id, secret_id=self.node.node.secret_id, services=[traffic]
         )
         await self.node.world.call(scaling.REPORT_TRAFFIC, report)
 
@@ -104,11 +104,11 @@ async def test_service_scales_out_immediately_and_in_after_a_cooldown() -> None:
         assert len(events(world)) == 1
         traffic.requests = 12
         await passed(15)
-        found = await shown(world)
-        assert (found["Count"], found["Wanted"]) == (5, 2)
-        assert found["Held"] == "waiting to see if the load stays low"
-        assert found["Until"] > found["Time"]
-        assert found["Checks"][0]["Value"] == 2.4
+        status = await shown(world)
+        assert (status["Count"], status["Wanted"]) == (5, 2)
+        assert status["Held"] == "waiting to see if the load stays low"
+        assert status["Until"] > status["Time"]
+        assert status["Checks"][0]["Value"] == 2.4
         await world.until(lambda: count(world) == 2, "two allocations", seconds=15)
         await passed(40)
         assert count(world) == 2
@@ -145,8 +145,8 @@ async def test_new_leader_does_not_wake_idle_groups() -> None:
         await world.register(scaled(check("avg_requests", source="proxy"), count=0))
         await passed(40)
         assert (count(world), events(world)) == (0, [])
-        found = await shown(world)
-        assert (found["Count"], found["Wanted"], found["Held"]) == (0, 0, "")
+        status = await shown(world)
+        assert (status["Count"], status["Wanted"], status["Held"]) == (0, 0, "")
 
 
 async def test_new_leader_keeps_cooldowns_and_delays_scale_in() -> None:
@@ -200,8 +200,8 @@ async def test_cpu_usage_is_queried_from_agents() -> None:
                 await passed(1)
             assert count(world) == 2
             assert agent.asked > 20
-            found = await shown(world)
-            assert (found["Checks"][0]["Value"], found["Held"]) == (45, "")
+            status = await shown(world)
+            assert (status["Checks"][0]["Value"], status["Held"]) == (45, "")
 
 
 async def test_acls_do_not_block_the_built_in_autoscaler() -> None:
@@ -275,9 +275,9 @@ async def test_concurrent_scalings_and_a_registration_all_apply() -> None:
             world.register(job(count=1, Priority=70), preserve_counts=True),
             world.call(jobs.SCALE, scale),
         )
-        found = world.state.job("default", "web")
-        assert found is not None
-        assert (found.priority, count(world)) == (70, 4)
+        stored_job = world.state.job("default", "web")
+        assert stored_job is not None
+        assert (stored_job.priority, count(world)) == (70, 4)
 
 
 async def test_scaling_waits_for_a_deploying_or_unregistrable_job() -> None:
@@ -306,10 +306,10 @@ async def test_scaling_waits_for_a_deploying_or_unregistrable_job() -> None:
 
 async def test_invalid_policy_is_reported_on_registration_and_on_read() -> None:
     async with running() as world:
-        answer = await world.register(scaled(check("avg_cpus")))
+        response = await world.register(scaled(check("avg_cpus")))
         assert (
             'its scaling policy is not evaluated: check "load": the query "avg_cpus"'
-            in (answer["Warnings"])
+            in (response["Warnings"])
         )
         await passed(5)
         assert "is not one of avg|min|max|sum_cpu" in (await shown(world))["Held"]
@@ -319,8 +319,8 @@ async def test_servers_without_an_autoscaler_leave_policies_to_others() -> None:
     async with running(autoscaler=None) as world:
         traffic = Traffic(await world.node())
         traffic.requests = 45
-        answer = await world.register(scaled(check("whatever", source="mine")))
-        assert "scaling" not in answer["Warnings"]
+        response = await world.register(scaled(check("whatever", source="mine")))
+        assert "scaling" not in response["Warnings"]
         for _ in range(10):
             await traffic.report()
             await passed(1)

@@ -84,13 +84,13 @@ class Provider:
 
     async def event(self, text):
         await self.world.until(
-            lambda: any(text in one.message for one in self.scaling.events), text, seconds=90
+            lambda: any(text in event.message for event in self.scaling.events), text, seconds=90
         )
 
     async def reaches(self, *, nodes, allocs):
         def reached():
             state = self.world.state
-            live = sum(one.client_status == "running" for one in state.allocs())
+            live = sum(alloc.client_status == "running" for alloc in state.allocs())
             return (len(self.machines), state.node_count(), live) == (nodes, nodes, allocs)
 
         await self.world.until(reached, f"{nodes} nodes with {allocs} allocations", seconds=200)
@@ -100,8 +100,10 @@ class Provider:
 def scaled(monkeypatch):
     @contextlib.asynccontextmanager
     async def start(servers=1, present=0, pool="default", **settings):
-        said = ScaledPool(**{"max": 5, **{key: s * SECOND for key, s in TIMES.items()}, **settings})
-        autoscaler = AutoscalerSettings(pools=(pool_rules(pool, said),))
+        pool_config = ScaledPool(
+            **{"max": 5, **{key: s * SECOND for key, s in TIMES.items()}, **settings}
+        )
+        autoscaler = AutoscalerSettings(pools=(pool_rules(pool, pool_config),))
         async with running(
             servers,
             autoscaler=autoscaler,
@@ -109,7 +111,7 @@ def scaled(monkeypatch):
             heartbeat_grace_s=4,
             heartbeat_failover_ttl_s=12,
         ) as world:
-            provider = Provider(world, said.max)
+            provider = Provider(world, pool_config.max)
             monkeypatch.setattr(node_pool_loop, "run_script", provider.script)
             for number in range(present):
                 await provider.join(f"n{number}")
@@ -173,7 +175,7 @@ async def test_underused_node_is_removed_only_if_its_work_can_move(scaled, field
         await world.register(job(count=2, **fields))
         await asyncio.sleep(40)
         await provider.reaches(nodes=left, allocs=2)
-        assert sum("draining" in one.message for one in provider.scaling.events) == 2 - left
+        assert sum("draining" in event.message for event in provider.scaling.events) == 2 - left
 
 
 async def test_servers_marked_nodes_and_those_that_an_operator_drained_stay(scaled):
@@ -293,12 +295,12 @@ async def test_a_new_leader_continues_from_every_phase(scaled):
 @pytest.mark.long
 @pytest.mark.parametrize("seed", range(8))
 async def test_a_pool_settles_after_random_load_failures_and_elections(scaled, seed):
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     async with scaled(3, min=1) as (world, provider):
         for _ in range(10):
-            await world.register(job(count=chance.choice([0, 1, 4, 12]), cpu=900))
-            provider.fails = chance.choice([(), (), ("add",), ("remove",)])
-            await asyncio.sleep(chance.uniform(0, 15))
+            await world.register(job(count=rng.choice([0, 1, 4, 12]), cpu=900))
+            provider.fails = rng.choice([(), (), ("add",), ("remove",)])
+            await asyncio.sleep(rng.uniform(0, 15))
             await change_leader(world)
         provider.fails = ()
         await world.register(job(count=4, cpu=900))

@@ -36,14 +36,14 @@ WANTED = Recommendation(job_id="web", group="group", task="task", resource="CPU"
 
 
 def sized(name="web", *, policy=None, resources=None, **fields):
-    made = job(name, **{"cpu": 500, "memory": 400, **fields})
-    task = made["TaskGroups"][0]["Tasks"][0]
+    new_job = job(name, **{"cpu": 500, "memory": 400, **fields})
+    task = new_job["TaskGroups"][0]["Tasks"][0]
     task["Resources"] |= resources or {}
     task["ScalingPolicies"] = [
         {"Type": f"vertical_{kind}", "Policy": policy or {"cooldown": "30s"}}
         for kind in ("cpu", "mem")
     ]
-    return made
+    return new_job
 
 
 def rows(world):
@@ -98,8 +98,8 @@ async def test_measured_usage_is_recommended_and_applied_as_one_version():
         assert world.state.table_index("recommendations", "task_usage") == index, (
             "steady usage writes nothing"
         )
-        answer = await settle(Operator(world), apply=[row.id for row in rows(world)])
-        await world.evaluated(answer["UpdatedJobs"][0]["EvalID"])
+        response = await settle(Operator(world), apply=[row.id for row in rows(world)])
+        await world.evaluated(response["UpdatedJobs"][0]["EvalID"])
         stored = world.state.job("default", "web")
         resources = stored.task_groups[0].tasks[0].resources
         assert (stored.version, resources.cpu, resources.memory_mb) == (1, 115, 230)
@@ -182,21 +182,21 @@ async def test_bad_requests_change_nothing():
     async with running(autoscaler=None) as world:
         user = Operator(world)
         await world.register(sized(resources={"MemoryMaxMB": 450}))
-        one = await submit(user, resource="MemoryMB", value=451)
+        submitted = await submit(user, resource="MemoryMB", value=451)
         for fields, fault in [
             ({"resource": "cpu"}, "Resource must be"),
             ({"value": 0}, "must be between 1 and"),
             ({"task": "other"}, 'no task "other"'),
-            ({"id": one}, "another task or resource"),
+            ({"id": submitted}, "another task or resource"),
             ({"meta": {"text": "x" * 20_000}}, "is limited to"),
         ]:
             with pytest.raises(InvalidRequestError, match=fault):
                 await submit(user, **fields)
         with pytest.raises(InvalidRequestError, match="both"):
-            await settle(user, apply=[one], dismiss=[one])
+            await settle(user, apply=[submitted], dismiss=[submitted])
         with pytest.raises(NotFoundError):
-            await settle(user, apply=["none"], dismiss=[one])
-        assert "MemoryMaxMB" in (await settle(user, apply=[one]))["Errors"][0]["Error"]
+            await settle(user, apply=["none"], dismiss=[submitted])
+        assert "MemoryMaxMB" in (await settle(user, apply=[submitted]))["Errors"][0]["Error"]
         assert offered(world) == {"MemoryMB": 451}
 
 
@@ -207,11 +207,11 @@ async def test_a_policy_rejects_one_job_and_the_other_is_updated():
             await world.register(job(name))
         await apply_policy(user, "job.TaskGroups[0].Tasks[0].Resources.CPU < 250", SOFT)
         ids = [await submit(user), await submit(user, job_id="api", value=200)]
-        answer = await settle(user, apply=ids)
-        assert [one["JobID"] for one in answer["UpdatedJobs"]] == ["api"]
-        assert 'policy "small"' in answer["Errors"][0]["Error"]
-        answer = await settle(user, apply=ids[:1], policy_override=True)
-        assert "overridden" in answer["UpdatedJobs"][0]["Warnings"]
+        response = await settle(user, apply=ids)
+        assert [job["JobID"] for job in response["UpdatedJobs"]] == ["api"]
+        assert 'policy "small"' in response["Errors"][0]["Error"]
+        response = await settle(user, apply=ids[:1], policy_override=True)
+        assert "overridden" in response["UpdatedJobs"][0]["Warnings"]
 
 
 async def test_quota_limits_an_applied_recommendation():
@@ -224,7 +224,9 @@ async def test_quota_limits_an_applied_recommendation():
             RecommendationWrite(recommendation=WANTED, options=WriteOptions(namespace="team")),
         )
         await settle(Operator(world), apply=[rows(world)[0].id])
-        await world.until(lambda: any(one.quota_limit_reached for one in world.state.evals()))
+        await world.until(
+            lambda: any(evaluation.quota_limit_reached for evaluation in world.state.evals())
+        )
 
 
 async def test_recommendation_is_authorized_in_its_namespace():
@@ -235,26 +237,26 @@ async def test_recommendation_is_authorized_in_its_namespace():
         )
         await root.policy("stranger", 'namespace "other" { policy = "write" }')
         await root.policy("reader")
-        adviser, stranger, reader = [
+        adviser, outsider, reader = [
             Operator(root.world, (await root.token(name))["SecretID"])
             for name in ("adviser", "stranger", "reader")
         ]
-        one = await submit(adviser)
-        for user, what in ((adviser, "apply"), (reader, "dismiss")):
+        submitted = await submit(adviser)
+        for user, action in ((adviser, "apply"), (reader, "dismiss")):
             with pytest.raises(PermissionDeniedError):
-                await settle(user, **{what: [one]})
+                await settle(user, **{action: [submitted]})
         assert (
-            await root.world.get(recommendations.LIST, namespace="*", token=stranger.secret) == []
+            await root.world.get(recommendations.LIST, namespace="*", token=outsider.secret) == []
         )
-        elsewhere = WriteOptions(namespace="other", token=stranger.secret)
+        elsewhere = WriteOptions(namespace="other", token=outsider.secret)
         with pytest.raises(NotFoundError):
             await root.world.call(
                 recommendations.APPLY,
                 RecommendationsApply(
-                    body=RecommendationApplyRequest(apply=[one]), options=elsewhere
+                    body=RecommendationApplyRequest(apply=[submitted]), options=elsewhere
                 ),
             )
-        await settle(adviser, dismiss=[one])
+        await settle(adviser, dismiss=[submitted])
         assert not rows(root.world)
 
 

@@ -67,7 +67,9 @@ async def test_a_job_service_looks_as_it_does_when_nomad_registers_it_in_consul(
             "Proxy": {"MeshGateway": {}, "Expose": {}},
             "Connect": {},
         }
-        assert [(one["CheckID"], one["ServiceName"], one["Status"]) for one in row["Checks"]] == [
+        assert [
+            (check["CheckID"], check["ServiceName"], check["Status"]) for check in row["Checks"]
+        ] == [
             ("serfHealth", "", "passing"),
             ("check-web-80", "web", "passing"),
         ]
@@ -91,8 +93,8 @@ async def test_flags_and_filters_narrow_the_instances() -> None:
         assert await ports(world, "web", passing="") == [1]
         assert await ports(world, "web", tag="a\np2") == [2]
         assert await ports(world, "web", **{"node-meta": "rack:nowhere"}) == []
-        found = await world.get(catalog.SERVICE, "web", filter="ServicePort == 3")
-        assert [row["ServiceID"] for row in found] == ["_web-3"]
+        filtered = await world.get(catalog.SERVICE, "web", filter="ServicePort == 3")
+        assert [row["ServiceID"] for row in filtered] == ["_web-3"]
         warned = await world.get(catalog.HEALTH_STATE, "warning")
         assert [row["CheckID"] for row in warned] == ["check-web-2"]
         with pytest.raises(InvalidRequestError, match="No path to datacenter"):

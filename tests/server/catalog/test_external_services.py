@@ -150,12 +150,12 @@ async def test_errors_tell_another_namespace_nothing_about_services_and_checks()
                 (catalog.REGISTER_CHECK, {"Name": "c", "TTL": "5s", "ServiceID": "one"}, {}),
                 (catalog.DEREGISTER, {"Node": "n0", "ServiceID": "one"}, {}),
             ]
-            found = []
+            messages = []
             for method, body, more in requests:
                 with pytest.raises(PermissionDeniedError) as denied:
                     await put(world, method, body, token=token, **more)
-                found.append(str(denied.value))
-            return found
+                messages.append(str(denied.value))
+            return messages
 
         before = await errors()
         await put(world, catalog.REGISTER_SERVICE, {**TTL, "ID": "one"}, token=operator.secret)

@@ -32,12 +32,12 @@ MULTI = "multi-node-multi-writer"
     ],
 )
 def test_access_modes_follow_the_specification(mode, writers, other_node, same_node):
-    one, other = (
+    claim, other = (
         Claim(alloc_id=str(n), name="v", access_mode=mode, attachment_mode="", writes=n < writers)
         for n in range(2)
     )
-    assert conflict(one, other, same_node=False) is other_node
-    assert conflict(one, other, same_node=True) is same_node
+    assert conflict(claim, other, same_node=False) is other_node
+    assert conflict(claim, other, same_node=True) is same_node
 
 
 async def test_a_partitioned_writer_is_detached_first_and_cleans_up_when_it_returns():

@@ -13,12 +13,12 @@ from tests.support.server.server_world import body, running
 @pytest.mark.parametrize("method", [csi.LIST, csi.LIST_PLUGINS])
 async def test_an_empty_list_blocks_and_rejects_an_invalid_filter(method):
     async with running() as world:
-        answer = await world.read(method)
-        assert body(answer) == []
-        assert (answer.index, answer.last_contact_ms, answer.known_leader) == (1, 0, True)
+        response = await world.read(method)
+        assert body(response) == []
+        assert (response.index, response.last_contact_ms, response.known_leader) == (1, 0, True)
         loop = asyncio.get_running_loop()
         before_s = loop.time()
-        await world.read(method, min_index=answer.index, wait_ns=60_000_000_000)
+        await world.read(method, min_index=response.index, wait_ns=60_000_000_000)
         assert loop.time() - before_s >= 60
         with pytest.raises(InvalidRequestError):
             await world.read(method, filter="ID =")
@@ -28,8 +28,8 @@ async def test_a_new_volume_ends_a_blocking_query():
     async with csi_world(1) as w:
         index = (await w.world.read(csi.LIST)).index
         waiting = w.world.read(csi.LIST, min_index=index, wait_ns=300_000_000_000)
-        answer, _ = await asyncio.wait_for(asyncio.gather(waiting, w.create("db")), 60)
-        assert [one["ID"] for one in body(answer)] == ["db"]
+        response, _ = await asyncio.wait_for(asyncio.gather(waiting, w.create("db")), 60)
+        assert [row["ID"] for row in body(response)] == ["db"]
 
 
 async def test_unknown_volumes_and_plugins_are_not_found():

@@ -33,14 +33,14 @@ async def test_secrets_reach_the_plugin_and_nothing_else():
         created = await w.create("db", **SECRETS)
         await w.world.register(database_job("db"))
         await w.until(lambda: "[REDACTED]" in w.waiting())
-        shown = [created, await w.world.get(csi.GET, "db"), await w.world.get(csi.LIST)]
+        responses = [created, await w.world.get(csi.GET, "db"), await w.world.get(csi.LIST)]
         stored = [
             w.world.state.csi_volume("default", "db"),
             w.world.state.csi_attachments("default", "db"),
         ]
         w.storage.failing.clear()
         host = await w.writer()
-        visible = msgspec.msgpack.encode([shown, stored, w.live(), host.state.records()])
+        visible = msgspec.msgpack.encode([responses, stored, w.live(), host.state.records()])
         assert b"hunter2" not in visible
         assert b"swordfish" not in visible
         staged = next(request for _, name, request in w.storage.calls if name == "NodeStageVolume")

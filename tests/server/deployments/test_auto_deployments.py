@@ -35,20 +35,20 @@ NEVER = {"Attempts": 0, "Unlimited": False}
 
 
 def latest(world: World) -> Deployment:
-    found = world.state.latest_deployment("default", "web")
-    assert found is not None
-    return found
+    deployment = world.state.latest_deployment("default", "web")
+    assert deployment is not None
+    return deployment
 
 
 def of_version(world: World, version: int) -> Deployment | None:
     every = world.state.deployments_by_job("default", "web")
-    return next((one for one in every if one.job_version == version), None)
+    return next((candidate for candidate in every if candidate.job_version == version), None)
 
 
 def spec(style: str, count: int = 3, policy: Any = None, **update: Any) -> dict[str, Any]:
-    made = rolling(**{**AUTO, **update})
+    strategy = rolling(**{**AUTO, **update})
     group = {"ReschedulePolicy": policy} if policy else {}
-    return job("web", count=count, config={"style": style}, Update=made, group=group)
+    return job("web", count=count, config={"style": style}, Update=strategy, group=group)
 
 
 async def stable(world: World, node: FakeNode, made: dict[str, Any]) -> None:
@@ -127,8 +127,8 @@ async def test_description_reports_a_missing_stable_version() -> None:
         await world.node()
         await world.register(spec("a", Canary=0, AutoPromote=False))
         await world.settled()
-        answer = await world.write(deployments.FAIL, latest(world).id)
-        assert answer["RevertedJobVersion"] is None
+        response = await world.write(deployments.FAIL, latest(world).id)
+        assert response["RevertedJobVersion"] is None
         assert latest(world).status_description == (
             "Deployment marked as failed - no stable job version to auto revert to"
         )
@@ -147,12 +147,12 @@ async def test_manual_failure_returns_the_rollback_version(
         if by_health:
             (canary,) = [a for a in node.wanted() if style_of(a) == "b"]
             call = DeploymentHealthWrite(deployment_id=identity, unhealthy=[canary.id])
-            answer = body(await world.call(deployments.SET_ALLOC_HEALTH, call))
+            response = body(await world.call(deployments.SET_ALLOC_HEALTH, call))
             reason = "Failed due to unhealthy allocations"
         else:
-            answer = await world.write(deployments.FAIL, identity)
+            response = await world.write(deployments.FAIL, identity)
             reason = "Deployment marked as failed"
-        assert answer["RevertedJobVersion"] == 0
+        assert response["RevertedJobVersion"] == 0
         ended = world.state.deployment(identity)
         assert ended is not None
         assert ended.status_description == f"{reason} - rolling back to job version 0"
@@ -162,10 +162,10 @@ async def test_manual_failure_returns_the_rollback_version(
 
 async def test_one_group_of_several_is_promoted_alone_and_the_rest_waits() -> None:
     def made(style: str) -> dict[str, Any]:
-        one = job("web", count=1, config={"style": style}, Update=rolling(Canary=1))
-        (group,) = one["TaskGroups"]
-        one["TaskGroups"] = [{**group, "Name": name} for name in ("api", "ui")]
-        return one
+        single = job("web", count=1, config={"style": style}, Update=rolling(Canary=1))
+        (group,) = single["TaskGroups"]
+        single["TaskGroups"] = [{**group, "Name": name} for name in ("api", "ui")]
+        return single
 
     async with running() as world:
         node = await world.node()
@@ -228,19 +228,21 @@ def test_groups_without_canaries_do_not_affect_promotion() -> None:
 
 def test_replacement_of_a_healthy_canary_does_not_count_twice() -> None:
     state = waiting(desired_canaries=2, placed_canaries=["a", "b", "c"], healthy_allocs=2)
-    one = Deployment(task_groups={"g": state})
+    deployment = Deployment(task_groups={"g": state})
     ended = canary("a", client_status="complete", desired_status="stop", modify_time=NOW)
-    assert not promotes_itself(one, {"g": [ended, canary("b"), canary("c", healthy=None)]})
-    assert promotes_itself(one, {"g": [ended, canary("b"), canary("c")]})
+    assert not promotes_itself(deployment, {"g": [ended, canary("b"), canary("c", healthy=None)]})
+    assert promotes_itself(deployment, {"g": [ended, canary("b"), canary("c")]})
 
 
 def test_lost_canarys_replacement_gets_a_new_deadline() -> None:
-    one = Deployment(status="running", task_groups={"g": waiting(placed_canaries=["a", "b"])})
+    deployment = Deployment(
+        status="running", task_groups={"g": waiting(placed_canaries=["a", "b"])}
+    )
     ended = canary("a", client_status="lost", desired_status="stop", modify_time=NOW)
     fresh = canary("b", healthy=None)
-    verdict = review(one, [ended, fresh], now_ns=NOW, seen=(1, 0))
+    verdict = review(deployment, [ended, fresh], now_ns=NOW, seen=(1, 0))
     assert (verdict.fail, verdict.deadline_ns) == ("", NOW + 60 * SECOND)
-    late = review(one, [ended, fresh], now_ns=NOW + 60 * SECOND, seen=(1, 0))
+    late = review(deployment, [ended, fresh], now_ns=NOW + 60 * SECOND, seen=(1, 0))
     assert late.fail == "Failed due to progress deadline"
 
 
@@ -249,11 +251,11 @@ def test_only_failed_groups_determine_the_rollback() -> None:
         desired_total=1, progress_deadline=SECOND, require_progress_by=from_ns(NOW)
     )
     done = DeploymentState(desired_total=1, healthy_allocs=1, auto_revert=True)
-    one = Deployment(status="running", task_groups={"late": late, "done": done})
-    assert not review(one, now_ns=NOW, seen=(0, 0)).revert
+    deployment = Deployment(status="running", task_groups={"late": late, "done": done})
+    assert not review(deployment, now_ns=NOW, seen=(0, 0)).revert
     late = msgspec.structs.replace(late, auto_revert=True)
-    one = Deployment(status="running", task_groups={"late": late, "done": done})
-    assert review(one, now_ns=NOW, seen=(0, 0)).revert
+    deployment = Deployment(status="running", task_groups={"late": late, "done": done})
+    assert review(deployment, now_ns=NOW, seen=(0, 0)).revert
 
 
 # -- fetching ------------------------------------------------------------------------------------------------
@@ -332,7 +334,7 @@ async def test_system_job_promotes_canaries_and_reverts_a_bad_version() -> None:
         assert [style_of(a) for a in alive] == ["b"] * 3
 
 
-# -- problems reported in other orchestrators --
+# -- problems reported in other orchestrators ------------------------------------------------------
 
 
 async def test_revert_during_a_rollout_needs_no_canaries() -> None:
@@ -411,9 +413,9 @@ def ended(world: World) -> bool:
 
 async def test_rollback_keeps_the_scaled_count() -> None:
     def scaled(style: str) -> dict[str, Any]:
-        made = spec(style, count=2, policy=NEVER, Canary=0, AutoPromote=False)
-        made["TaskGroups"][0]["Scaling"] = {"Min": 1, "Max": 5, "Enabled": True, "Policy": {}}
-        return made
+        new_spec = spec(style, count=2, policy=NEVER, Canary=0, AutoPromote=False)
+        new_spec["TaskGroups"][0]["Scaling"] = {"Min": 1, "Max": 5, "Enabled": True, "Policy": {}}
+        return new_spec
 
     def count() -> int:
         current = world.state.job("default", "web")

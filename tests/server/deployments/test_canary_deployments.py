@@ -20,9 +20,9 @@ def spec(style: str, **fields):
 
 
 def latest(world: World) -> Deployment:
-    found = world.state.latest_deployment("default", "web")
-    assert found is not None
-    return found
+    deployment = world.state.latest_deployment("default", "web")
+    assert deployment is not None
+    return deployment
 
 
 async def canaries_are_healthy(world: World, node) -> None:
@@ -45,12 +45,12 @@ async def test_a_canary_waits_past_the_deadline_and_is_then_promoted() -> None:
         await asyncio.sleep(100)
         assert latest(world).status == "running"
         assert len(node.wanted()) == 4
-        answer = body(
+        response = body(
             await world.call(
                 deployments.PROMOTE, DeploymentPromoteWrite(deployment_id=latest(world).id)
             )
         )
-        assert answer["EvalID"]
+        assert response["EvalID"]
         await world.obeyed([node], lambda: latest(world).status == "successful")
         assert [a.job.version for a in node.wanted()] == [1, 1, 1]
         with pytest.raises(NomadError, match="can't promote terminal deployment"):
@@ -125,8 +125,8 @@ async def test_a_service_with_a_static_port_on_one_node_can_be_updated_again_and
     async with running() as world:
         node = await world.node()
         for number in range(3):
-            made = job(config={"style": str(number)}, Update=rolling(), group=network)
-            await world.register(made)
+            new_job = job(config={"style": str(number)}, Update=rolling(), group=network)
+            await world.register(new_job)
             await world.obeyed(
                 [node],
                 lambda: (latest(world).job_version, latest(world).status) == (number, "successful"),  # noqa: B023 - awaited at once

@@ -36,8 +36,10 @@ async def test_the_canaries_errors_are_added_up_across_nodes(reports, is_canary,
         nodes = [await world.node() for _ in reports]
 
         def deployment(version):
-            found = world.state.deployments_by_job("default", "web")
-            return next((one for one in found if one.job_version == version), None)
+            deployments = world.state.deployments_by_job("default", "web")
+            return next(
+                (candidate for candidate in deployments if candidate.job_version == version), None
+            )
 
         await world.register(site("a"))
         await world.obeyed(nodes, lambda: deployment(0) and deployment(0).status == "successful")
@@ -67,5 +69,5 @@ async def test_the_canaries_errors_are_added_up_across_nodes(reports, is_canary,
 
 async def test_limit_without_canaries_produces_a_warning():
     async with running() as world:
-        answer = await world.register(site("a", canaries=0))
-        assert "has no effect: set canary" in answer["Warnings"]
+        response = await world.register(site("a", canaries=0))
+        assert "has no effect: set canary" in response["Warnings"]

@@ -30,23 +30,23 @@ async def test_each_rollout_step_has_a_description() -> None:
         node = await world.node()
         await world.register(job(count=3, Update=rolling(MaxParallel=3)))
         await world.settled()
-        one, two, three = sorted(node.wanted(), key=lambda a: (a.create_index, a.id))
+        first, second, third = sorted(node.wanted(), key=lambda a: (a.create_index, a.id))
         text = await said(world)
         assert text.startswith(
-            f"0 of 3 healthy; allocation {one.id[:8]} and 2 more are starting and must be"
+            f"0 of 3 healthy; allocation {first.id[:8]} and 2 more are starting and must be"
         )
-        await node.report(one, two, healthy=True)
-        await node.report(three, status="pending", tasks=pulling("Downloading image web:2"))
+        await node.report(first, second, healthy=True)
+        await node.report(third, status="pending", tasks=pulling("Downloading image web:2"))
         assert (
-            await said(world) == f"2 of 3 healthy; allocation {three.id[:8]} is pulling its image"
+            await said(world) == f"2 of 3 healthy; allocation {third.id[:8]} is pulling its image"
         )
-        await node.report(three, status="running")
+        await node.report(third, status="running")
         text = await said(world)
         assert text.startswith(
-            f"2 of 3 healthy; allocation {three.id[:8]} is not healthy yet (deadline "
+            f"2 of 3 healthy; allocation {third.id[:8]} is not healthy yet (deadline "
         )
         assert text.endswith(" UTC)")
-        await node.report(three, status="failed", healthy=False)
+        await node.report(third, status="failed", healthy=False)
         await world.settled()
         assert "failed and will be " in await said(world)
         await world.write(

@@ -37,18 +37,18 @@ def group(
 
 
 def test_health_change_triggers_one_evaluation() -> None:
-    one = deployment(group(healthy=1))
-    assert review(one, now_ns=NOW, seen=(0, 0)).evaluate
-    assert not review(one, now_ns=NOW, seen=(1, 0)).evaluate
+    current = deployment(group(healthy=1))
+    assert review(current, now_ns=NOW, seen=(0, 0)).evaluate
+    assert not review(current, now_ns=NOW, seen=(1, 0)).evaluate
     assert review(deployment(group(healthy=1, unhealthy=1)), now_ns=NOW, seen=(1, 0)).evaluate
 
 
 def test_earliest_deadline_of_an_unfinished_group_applies() -> None:
-    one = deployment(group(by_s=90), group(by_s=30), group(by_s=5, healthy=2))
-    verdict = review(one, now_ns=NOW, seen=(0, 0))
+    current = deployment(group(by_s=90), group(by_s=30), group(by_s=5, healthy=2))
+    verdict = review(current, now_ns=NOW, seen=(0, 0))
     assert verdict.deadline_ns == NOW + 30 * SECOND
     assert not verdict.fail
-    late = review(one, now_ns=NOW + 30 * SECOND, seen=(0, 0))
+    late = review(current, now_ns=NOW + 30 * SECOND, seen=(0, 0))
     assert late.fail == "Failed due to progress deadline"
 
 
@@ -70,9 +70,9 @@ def test_a_paused_deployment_has_no_deadline() -> None:
 
 
 def latest(world: World) -> Deployment:
-    found = world.state.latest_deployment("default", "web")
-    assert found is not None
-    return found
+    deployment = world.state.latest_deployment("default", "web")
+    assert deployment is not None
+    return deployment
 
 
 def versions(node: FakeNode) -> list[int]:
@@ -125,13 +125,13 @@ async def test_each_healthy_allocation_extends_the_deadline() -> None:
         update = rolling(ProgressDeadline=90 * SECOND, MaxParallel=2)
         await world.register(job(count=2, Update=update))
         await world.settled()
-        one, two = node.wanted()
-        await node.report(one, two, status="running")
+        first, second = node.wanted()
+        await node.report(first, second, status="running")
         await asyncio.sleep(80)
-        await node.report(one, healthy=True)
+        await node.report(first, healthy=True)
         await asyncio.sleep(80)
         assert latest(world).status == "running"
-        await node.report(two, healthy=True)
+        await node.report(second, healthy=True)
         await world.until(lambda: latest(world).status == "successful")
 
 
@@ -190,8 +190,8 @@ async def test_a_failed_deployment_stops_rolling_until_the_next_version() -> Non
         await world.obeyed([node], lambda: latest(world).status == "successful")
         await world.register(job(count=3, Update=rolling(), Meta={"v": "1"}))
         await world.settled()
-        answer = await world.write(deployments.FAIL, latest(world).id)
-        assert answer["EvalID"]
+        response = await world.write(deployments.FAIL, latest(world).id)
+        assert response["EvalID"]
         for _ in range(10):
             await node.obey()
             await asyncio.sleep(1)

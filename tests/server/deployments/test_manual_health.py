@@ -16,9 +16,9 @@ BY_HAND = rolling(HealthCheck="manual")
 
 
 def latest(world: World) -> Deployment:
-    found = world.state.latest_deployment("default", "web")
-    assert found is not None
-    return found
+    deployment = world.state.latest_deployment("default", "web")
+    assert deployment is not None
+    return deployment
 
 
 async def set_health(world: World, **health: Any) -> Any:
@@ -32,20 +32,20 @@ async def test_a_rollout_takes_a_step_for_each_allocation_that_is_set_healthy() 
         await world.register(job(count=2, Update=BY_HAND, Meta={"v": "0"}))
         await world.settled()
         await node.report(*node.wanted(), status="running")
-        answer = await set_health(world, healthy=[a.id for a in node.wanted()])
-        assert (await world.evaluated(answer["EvalID"])).triggered_by == "deployment-watcher"
+        response = await set_health(world, healthy=[a.id for a in node.wanted()])
+        assert (await world.evaluated(response["EvalID"])).triggered_by == "deployment-watcher"
         await world.until(lambda: latest(world).status == "successful")
         await world.register(job(count=2, Update=BY_HAND, Meta={"v": "1"}))
         for new in (1, 2):
 
             def step(new: int = new) -> Any:
-                found = [a for a in node.wanted() if a.job is not None and a.job.version == 1]
-                return found if len(found) == new else None
+                updated = [a for a in node.wanted() if a.job is not None and a.job.version == 1]
+                return updated if len(updated) == new else None
 
-            found = await world.until(step, f"{new} allocations of the new version")
+            updated = await world.until(step, f"{new} allocations of the new version")
             assert latest(world).status == "running"
-            await node.report(*found, status="running")
-            await set_health(world, healthy=[a.id for a in found])
+            await node.report(*updated, status="running")
+            await set_health(world, healthy=[a.id for a in updated])
         await world.until(lambda: latest(world).status == "successful")
 
 
@@ -54,9 +54,9 @@ async def test_an_allocation_that_is_set_unhealthy_fails_the_deployment() -> Non
         node = await world.node()
         await world.register(job(count=2, Update=BY_HAND))
         await world.settled()
-        one, two = node.wanted()
-        await node.report(one, two, status="running")
-        answer = await set_health(world, healthy=[one.id], unhealthy=[two.id])
+        first, second = node.wanted()
+        await node.report(first, second, status="running")
+        response = await set_health(world, healthy=[first.id], unhealthy=[second.id])
         ended = latest(world)
         assert (ended.status, ended.status_description) == (
             "failed",
@@ -64,9 +64,9 @@ async def test_an_allocation_that_is_set_unhealthy_fails_the_deployment() -> Non
         )
         (group,) = (ended.task_groups or {}).values()
         assert (group.healthy_allocs, group.unhealthy_allocs) == (1, 1)
-        assert answer["DeploymentModifyIndex"] == ended.modify_index
+        assert response["DeploymentModifyIndex"] == ended.modify_index
         with pytest.raises(NomadError, match="allocations for a terminal deployment"):
-            await set_health(world, healthy=[two.id])
+            await set_health(world, healthy=[second.id])
 
 
 async def test_empty_requests_and_unrelated_allocations_are_rejected() -> None:
@@ -75,11 +75,11 @@ async def test_empty_requests_and_unrelated_allocations_are_rejected() -> None:
         await world.register(job(count=1, Update=BY_HAND))
         await world.register(job("other"))
         await world.settled()
-        (stranger,) = [a for a in node.wanted() if a.job_id == "other"]
+        (unrelated,) = [a for a in node.wanted() if a.job_id == "other"]
         with pytest.raises(NomadError, match="must specify at least one healthy/unhealthy"):
             await set_health(world)
         with pytest.raises(NomadError, match="is not part of deployment"):
-            await set_health(world, unhealthy=[stranger.id])
+            await set_health(world, unhealthy=[unrelated.id])
         with pytest.raises(NomadError, match="unknown alloc"):
             await set_health(world, healthy=["0" * 36])
         assert latest(world).status == "running"

@@ -19,15 +19,15 @@ NEVER = {"Attempts": 0, "Unlimited": False}
 
 
 def spec(**update: Any) -> dict[str, Any]:
-    made = job(count=3, Update=rolling(**update), group={"ReschedulePolicy": NEVER})
-    made["TaskGroups"][0]["Tasks"][0]["Templates"] = [TEMPLATE]
-    return made
+    new_job = job(count=3, Update=rolling(**update), group={"ReschedulePolicy": NEVER})
+    new_job["TaskGroups"][0]["Tasks"][0]["Templates"] = [TEMPLATE]
+    return new_job
 
 
 def latest(world: World) -> Deployment:
-    found = world.state.latest_deployment("default", "web")
-    assert found is not None
-    return found
+    deployment = world.state.latest_deployment("default", "web")
+    assert deployment is not None
+    return deployment
 
 
 def version(alloc: Allocation) -> int:

@@ -49,13 +49,13 @@ class State:
     ) -> Job:
         fields.setdefault("migrate", MigrateStrategy(max_parallel=parallel))
         group = TaskGroup(name="group", count=count, **fields)
-        made = Job(id=name, namespace="default", type=kind, task_groups=[group])
-        self.rows.append((schema.JOBS, ("default", name), made))
-        return made
+        job = Job(id=name, namespace="default", type=kind, task_groups=[group])
+        self.rows.append((schema.JOBS, ("default", name), job))
+        return job
 
     def alloc(self, job: Job, node: str, *, status: str = "running", **fields: Any) -> Allocation:
         self.number += 1
-        made = Allocation(
+        alloc = Allocation(
             id=f"alloc-{self.number}",
             namespace="default",
             job_id=job.id,
@@ -65,8 +65,8 @@ class State:
             client_status=status,
             **{"desired_status": "run", **fields},
         )
-        self.rows.append((schema.ALLOCS, made.id, made))
-        return made
+        self.rows.append((schema.ALLOCS, alloc.id, alloc))
+        return alloc
 
     def snapshot(self) -> Snapshot:
         with self.store.transaction(self.store.index + 1, NOW) as tx:
@@ -157,7 +157,7 @@ def test_a_drain_without_a_deadline_waits_for_batch_work_forever() -> None:
     assert (step.migrate, step.done, step.deadline_ns) == ([], False, 0)
 
 
-def test_a_forced_drain_moves_everything_immediately() -> None:
+def test_forced_drain_moves_everything_in_one_step() -> None:
     state = State()
     web = state.job("web", count=3)
     for _ in range(3):
@@ -271,8 +271,8 @@ def test_drain_respects_group_availability() -> None:
 
 def test_new_allocation_counts_only_after_its_window() -> None:
     state = State()
-    asked = Availability(min_up="50%", window=60 * SECOND)
-    web = state.job("web", count=2, parallel=2, availability=asked)
+    availability = Availability(min_up="50%", window=60 * SECOND)
+    web = state.job("web", count=2, parallel=2, availability=availability)
     state.alloc(web, "n", create_time=NOW - 3600 * SECOND)
     state.alloc(web, "other", create_time=NOW - 20 * SECOND)
     step = decide(state.snapshot(), draining(), now_ns=NOW)
@@ -284,8 +284,10 @@ def test_replacement_without_a_deployment_waits_for_min_healthy_time() -> None:
     state = State()
     web = state.job("web", count=2)
     group = (web.task_groups or [])[0]
-    asked = MigrateStrategy(max_parallel=1, min_healthy_time=30 * SECOND)
-    web = msgspec.structs.replace(web, task_groups=[msgspec.structs.replace(group, migrate=asked)])
+    strategy = MigrateStrategy(max_parallel=1, min_healthy_time=30 * SECOND)
+    web = msgspec.structs.replace(
+        web, task_groups=[msgspec.structs.replace(group, migrate=strategy)]
+    )
     state.rows[-1] = (*state.rows[-1][:2], web)
     state.alloc(web, "n", create_time=NOW - 3600 * SECOND)
     # The clock of its node is an hour ahead.
@@ -311,14 +313,14 @@ def test_a_replacement_that_is_not_ready_holds_the_drain_until_its_deadline(
     health_check, checks, main, waits
 ) -> None:
     state = State()
-    asked = MigrateStrategy(
+    strategy = MigrateStrategy(
         max_parallel=1,
         health_check=health_check,
         min_healthy_time=10 * SECOND,
         healthy_deadline=300 * SECOND,
     )
     tasks = [Task(name="main"), Task(name="last", lifecycle=TaskLifecycle(hook="poststop"))]
-    web = state.job("web", count=2, migrate=asked, tasks=tasks)
+    web = state.job("web", count=2, migrate=strategy, tasks=tasks)
     state.alloc(web, "n", create_time=NOW - 3600 * SECOND)
     states = {"main": TaskState(state=main), "last": TaskState(state="pending")}
     new = state.alloc(web, "other", create_time=NOW - 20 * SECOND, task_states=states)
@@ -353,8 +355,8 @@ async def drain(world: World, node: FakeNode, **spec: Any) -> None:
 
 
 def done(world: World, node: FakeNode) -> bool:
-    found = world.state.node(node.id)
-    return found is not None and found.drain_strategy is None
+    stored_node = world.state.node(node.id)
+    return stored_node is not None and stored_node.drain_strategy is None
 
 
 async def full_cluster(world: World, count: int) -> list[FakeNode]:
@@ -384,8 +386,8 @@ async def test_drain_migrates_one_at_a_time_and_keeps_the_group_available() -> N
                 if a.client_status == "running" and a.desired_status == "run"
             ]
             lowest = min(lowest, len(alive))
-            for one in nodes:
-                await one.obey()
+            for member in nodes:
+                await member.obey()
             await asyncio.sleep(0.1)
         assert done(world, drained)
         assert lowest >= 5
@@ -472,8 +474,8 @@ async def test_drain_waits_for_tasks_to_exit_and_reports_why() -> None:
         assert (progress.draining, left.reason, left.client_status) == (True, "stopping", "running")
         await node.obey()
         await world.until(lambda: done(world, node), "the end of the drain")
-        answer = await world.read(node_methods.DRAIN_PROGRESS, node.id)
-        progress = msgspec.json.decode(answer.body, type=DrainProgress)
+        response = await world.read(node_methods.DRAIN_PROGRESS, node.id)
+        progress = msgspec.json.decode(response.body, type=DrainProgress)
         assert (progress.draining, progress.allocations) == (False, [])
 
 
@@ -486,8 +488,8 @@ async def test_a_canceled_drain_leaves_the_rest_where_it_is() -> None:
         await asyncio.sleep(2)
         await world.call(node_methods.DRAIN, NodeDrainWrite(node_id=drained.id, mark_eligible=True))
         for _ in range(20):
-            for one in nodes:
-                await one.obey()
+            for member in nodes:
+                await member.obey()
             await asyncio.sleep(0.25)
         assert len(drained.wanted()) >= before - 1
         node = world.state.node(drained.id)

@@ -21,11 +21,11 @@ def blocked(job: str, classes: dict[str, bool] | None = None, **more: object) ->
 
 
 def parked(*evaluations: Evaluation) -> BlockedEvals:
-    made = BlockedEvals()
-    made.set_enabled(True)
-    for one in evaluations:
-        assert made.block(one) is None
-    return made
+    evals = BlockedEvals()
+    evals.set_enabled(True)
+    for evaluation in evaluations:
+        assert evals.block(evaluation) is None
+    return evals
 
 
 def jobs(evaluations: list[Evaluation]) -> list[str]:
@@ -96,7 +96,7 @@ def test_change_unblocks_exactly_the_evaluations_it_may_help(
     blocked.set_enabled(True)
     asleep = {}
     for number, (eligible, escaped, quota) in enumerate(waiting):
-        one = Evaluation(
+        evaluation = Evaluation(
             id=f"e{number}",
             job_id=f"job-{number}",
             status="blocked",
@@ -105,22 +105,22 @@ def test_change_unblocks_exactly_the_evaluations_it_may_help(
             escaped_computed_class=escaped,
             quota_limit_reached=quota,
         )
-        assert blocked.block(one) is None
-        asleep[one.id] = (eligible, escaped, quota)
+        assert blocked.block(evaluation) is None
+        asleep[evaluation.id] = (eligible, escaped, quota)
     for index, (is_quota, name) in enumerate(news, 11):
         if is_quota:
             woken = blocked.unblock_quota("q1", index)
-            helped = {one for one, (_, _, quota) in asleep.items() if quota == "q1"}
+            helped = {eval_id for eval_id, (_, _, quota) in asleep.items() if quota == "q1"}
         else:
             woken = blocked.unblock(name, index)
             helped = {
-                one
-                for one, (eligible, escaped, quota) in asleep.items()
+                eval_id
+                for eval_id, (eligible, escaped, quota) in asleep.items()
                 if by_node(eligible, escaped=escaped, quota=quota, name=name)
             }
-        assert {one.id for one in woken} == helped
-        for one in helped:
-            del asleep[one]
+        assert {unblocked.id for unblocked in woken} == helped
+        for evaluation in helped:
+            del asleep[evaluation]
     assert len(blocked) == len(asleep)
 
 
@@ -133,7 +133,7 @@ def test_changes_before_blocking_are_not_missed(
     blocked.unblock(name, 20)
     blocked.unblock_quota("q1", 20)
     for number, (eligible, escaped, quota) in enumerate(waiting):
-        one = Evaluation(
+        evaluation = Evaluation(
             id=f"e{number}",
             job_id=f"job-{number}",
             snapshot_index=10,
@@ -142,7 +142,7 @@ def test_changes_before_blocking_are_not_missed(
             quota_limit_reached=quota,
         )
         helped = quota == "q1" or by_node(eligible, escaped=escaped, quota=quota, name=name)
-        assert (blocked.block(one) is one) == helped
+        assert (blocked.block(evaluation) is evaluation) == helped
 
 
 def test_rule_change_unblocks_everything() -> None:

@@ -14,9 +14,9 @@ from tests.support.server.server_world import FakeNode, World, body, job, rollin
 
 
 def batch(name: str, *needs: dict[str, Any], **fields: Any) -> dict[str, Any]:
-    made = job(name, Type="batch", Update=None, **fields)
-    made["TaskGroups"][0]["ReschedulePolicy"] = {"Attempts": 0, "Unlimited": False}
-    return made | ({"DependsOn": list(needs)} if needs else {})
+    new_job = job(name, Type="batch", Update=None, **fields)
+    new_job["TaskGroups"][0]["ReschedulePolicy"] = {"Attempts": 0, "Unlimited": False}
+    return new_job | ({"DependsOn": list(needs)} if needs else {})
 
 
 async def end(world: World, node: FakeNode, job_id: str, status: str = "complete") -> None:
@@ -69,7 +69,7 @@ async def test_failure_ends_its_dependents_immediately() -> None:
         await end(world, node, "a", "failed")
 
         def statuses() -> list[str]:
-            return [one.status for one in world.state.jobs()]
+            return [job.status for job in world.state.jobs()]
 
         await world.until(lambda: statuses() == ["dead", "dead", "dead", "pending"], seconds=2.0)
         await world.register(batch("a", Meta={"run": "2"}))
@@ -90,11 +90,11 @@ async def test_cycle_is_rejected_with_its_path() -> None:
 async def test_a_plan_reports_what_a_job_would_wait_for() -> None:
     async with running() as world:
         await world.node()
-        answer = await world.call(jobs.PLAN, JobWrite(job=batch("b", {"Job": "a"})))
-        (wait,) = body(answer)["WaitsFor"]
+        response = await world.call(jobs.PLAN, JobWrite(job=batch("b", {"Job": "a"})))
+        (wait,) = body(response)["WaitsFor"]
         assert wait["Text"] == 'job "a" to be registered'
-        answer = await world.call(jobs.PLAN, JobWrite(job=batch("a")))
-        assert "WaitsFor" not in body(answer)
+        response = await world.call(jobs.PLAN, JobWrite(job=batch("a")))
+        assert "WaitsFor" not in body(response)
 
 
 # -- queues -----------------------------------------------------------------------------------------
@@ -113,13 +113,13 @@ async def test_dispatches_beyond_the_limit_wait_in_order() -> None:
     async with running() as world:
         node = await world.node()
         await world.register(queued())
-        made = [await dispatch(world) for _ in range(6)]
+        children = [await dispatch(world) for _ in range(6)]
         for done in range(6):
-            expected = sorted(made[: done + 2])
+            expected = sorted(children[: done + 2])
             await world.until(lambda e=expected: len(placed(node)) == len(e))
             await world.settled()
             assert placed(node) == expected
-            await end(world, node, made[done])
+            await end(world, node, children[done])
         await world.settled()
         assert not len(world.state.queued_children("default", "etl"))
 
@@ -128,7 +128,7 @@ async def test_each_value_of_the_key_has_a_queue_of_its_own() -> None:
     async with running() as world:
         node = await world.node()
         await world.register(queued(MaxRunning=1, MetaRequired=["who"], ConcurrencyKey="who"))
-        first, second, other = [await dispatch(world, who=who) for who in ("x", "x", "y")]
+        first, second, other = [await dispatch(world, who=key) for key in ("x", "x", "y")]
         await world.settled()
         assert placed(node) == sorted([first, other])
         await end(world, node, other)
@@ -159,12 +159,12 @@ async def test_raising_the_limit_starts_queued_jobs() -> None:
     async with running() as world:
         node = await world.node()
         await world.register(queued(MaxRunning=1))
-        made = [await dispatch(world) for _ in range(4)]
+        children = [await dispatch(world) for _ in range(4)]
         await world.until(lambda: len(placed(node)) == 1)
         await world.register(queued(MaxRunning=3))
-        await world.until(lambda: placed(node) == sorted(made[:3]))
+        await world.until(lambda: placed(node) == sorted(children[:3]))
         await world.register(queued(MaxRunning=0))
-        await world.until(lambda: placed(node) == sorted(made))
+        await world.until(lambda: placed(node) == sorted(children))
 
 
 async def test_a_dispatch_that_is_evaluated_while_it_waits_continues_waiting() -> None:
@@ -215,11 +215,11 @@ async def test_nothing_is_accepted_that_an_older_server_would_drop() -> None:
 
 async def test_the_groups_of_a_service_start_and_are_updated_in_order() -> None:
     def site(version: int) -> dict[str, Any]:
-        made = job("site", Update=rolling())
-        (db,) = made["TaskGroups"]
+        new_job = job("site", Update=rolling())
+        (db,) = new_job["TaskGroups"]
         db["Tasks"][0]["Config"] = {"version": version}
         web = {**db, "Name": "web", "DependsOn": [{"Group": "group"}]}
-        return made | {"TaskGroups": [web, db]}
+        return new_job | {"TaskGroups": [web, db]}
 
     async with running() as world:
         node = await world.node()
@@ -230,11 +230,11 @@ async def test_the_groups_of_a_service_start_and_are_updated_in_order() -> None:
             assert [a.task_group for a in new] == ["group"]
 
             def done(number: int = version) -> bool:
-                found = world.state.latest_deployment("default", "site")
+                deployment = world.state.latest_deployment("default", "site")
                 live = node.wanted()
                 return (
-                    found is not None
-                    and (found.job_version, found.status) == (number, "successful")
+                    deployment is not None
+                    and (deployment.job_version, deployment.status) == (number, "successful")
                     and sorted(a.task_group for a in live) == ["group", "web"]
                     and all(a.job and a.job.version == number for a in live)
                 )

@@ -32,15 +32,15 @@ async def tell(node: FakeNode, devices: list[NodeDeviceResource] | None) -> None
 
 
 def wanting(name: str, count: int = 1) -> dict[str, Any]:
-    made = job(name)
-    asked = [{"Name": "nvidia/gpu", "Count": count}]
-    made["TaskGroups"][0]["Tasks"][0]["Resources"]["Devices"] = asked
-    return made
+    new_job = job(name)
+    requests = [{"Name": "nvidia/gpu", "Count": count}]
+    new_job["TaskGroups"][0]["Tasks"][0]["Resources"]["Devices"] = requests
+    return new_job
 
 
 async def waits(world: World, name: str, count: int = 1) -> None:
-    answer = await world.register(wanting(name, count))
-    assert (await world.evaluated(answer["EvalID"])).blocked_eval
+    response = await world.register(wanting(name, count))
+    assert (await world.evaluated(response["EvalID"])).blocked_eval
     await world.settled()
 
 
@@ -60,7 +60,7 @@ async def test_healthy_or_new_device_unblocks(
         node = await world.node()
         await tell(node, before)
         count = len(after[0].instances or []) - sum(
-            not one.healthy for one in after[0].instances or []
+            not instance.healthy for instance in after[0].instances or []
         )
         await waits(world, "patient", count)
         await tell(node, after)
@@ -97,7 +97,7 @@ async def test_freed_device_unblocks() -> None:
         await waits(world, "second")
         await node.report(alloc, status="complete")
         await world.until(
-            lambda: [one for one in node.wanted() if one.job_id == "second"], "the placement"
+            lambda: [alloc for alloc in node.wanted() if alloc.job_id == "second"], "the placement"
         )
 
 
@@ -112,8 +112,8 @@ async def test_exit_of_a_stopping_allocation_unblocks_its_port(kind: str) -> Non
         (old,) = node.wanted()
         await node.report(old, status="running")
         await world.call(jobs.DEREGISTER, JobDeregister(job_id="web"))
-        answer = await world.register(spec)
-        assert (await world.evaluated(answer["EvalID"])).blocked_eval
+        response = await world.register(spec)
+        assert (await world.evaluated(response["EvalID"])).blocked_eval
         assert node.wanted() == []
         await node.report(old, status="complete")
         await world.until(node.wanted, "the placement")

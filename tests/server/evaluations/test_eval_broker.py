@@ -26,14 +26,14 @@ def evaluation(number: int, job: str = "", *, priority: int = 50, **more: object
 
 
 def broker(**options: object) -> EvalBroker:
-    made = EvalBroker(**options)  # type: ignore[arg-type]
-    made.set_enabled(True)
-    return made
+    new_broker = EvalBroker(**options)  # type: ignore[arg-type]
+    new_broker.set_enabled(True)
+    return new_broker
 
 
 def put(target: EvalBroker, *evaluations: Evaluation, now: float = 0.0) -> None:
-    for one in evaluations:
-        target.enqueue(one, now=now, now_ns=int(now * 1e9))
+    for evaluation in evaluations:
+        target.enqueue(evaluation, now=now, now_ns=int(now * 1e9))
 
 
 def test_order_is_by_priority_then_fifo() -> None:
@@ -181,21 +181,21 @@ def test_no_job_is_worked_on_twice_and_nothing_is_lost(steps: list[tuple[int, st
                 assert taken.job_id not in {e.job_id for e, _ in held}
                 held.append((taken, f"t{number}"))
         elif held:
-            one, token = held.pop(0)
+            oldest, token = held.pop(0)
             if action == "a":
-                if queue.ack(one.id, token, now=now, now_ns=0):
-                    done.add(one.id)
+                if queue.ack(oldest.id, token, now=now, now_ns=0):
+                    done.add(oldest.id)
             else:
-                queue.nack(one.id, token, now=now)
+                queue.nack(oldest.id, token, now=now)
     while len(done) < len(offered):
         now += 61.0
         queue.tick(now=now)
         taken = queue.dequeue(TYPES, "end", now=now)
         if taken is not None and queue.ack(taken.id, "end", now=now, now_ns=0):
             done.add(taken.id)
-        for one, token in held:
-            if queue.ack(one.id, token, now=now, now_ns=0):
-                done.add(one.id)
+        for oldest, token in held:
+            if queue.ack(oldest.id, token, now=now, now_ns=0):
+                done.add(oldest.id)
         held.clear()
         assert now < 61.0 * 500, "an evaluation was lost"
     assert done == offered

@@ -31,8 +31,8 @@ async def test_deleted_evaluations_are_not_scheduled_after_resume() -> None:
         dropped = [(await world.register(job(f"j{n}")))["EvalID"] for n in range(3)]
         kept = (await world.register(job("kept")))["EvalID"]
         assert (await delete(world, *dropped[:2]))["Count"] == 2
-        found = await delete(world, filter='JobID == "j2"')
-        assert (found["Count"], found["Index"]) == (1, world.state.index)
+        result = await delete(world, filter='JobID == "j2"')
+        assert (result["Count"], result["Index"]) == (1, world.state.index)
         await pause(world, on=False)
         await world.evaluated(kept)
         await world.settled()
@@ -48,8 +48,8 @@ async def test_deletion_requires_a_paused_broker() -> None:
 
 async def test_deleted_evaluation_is_no_longer_blocked() -> None:
     async with running() as world:
-        answer = await world.register(job())
-        blocked = (await world.evaluated(answer["EvalID"])).blocked_eval
+        response = await world.register(job())
+        blocked = (await world.evaluated(response["EvalID"])).blocked_eval
         await pause(world)
         await delete(world, blocked)
         await pause(world, on=False)
@@ -100,7 +100,7 @@ async def test_request_without_a_selection_is_rejected(
 async def test_terminal_allocations_of_a_deleted_evaluation_are_collected() -> None:
     async with running() as world:
         node = await world.node()
-        answer = await world.register(job())
+        response = await world.register(job())
         await world.settled()
         (alloc,) = node.wanted()
         await node.report(alloc, status="running")
@@ -108,7 +108,7 @@ async def test_terminal_allocations_of_a_deleted_evaluation_are_collected() -> N
         await world.settled()
         await node.report(alloc, status="complete")
         await pause(world)
-        await delete(world, answer["EvalID"])
+        await delete(world, response["EvalID"])
         await world.register(job())
         core = world.leader.server.core
         now_ns = core.clock.now_ns()

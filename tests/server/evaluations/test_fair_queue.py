@@ -40,19 +40,19 @@ def a_broker(weights: dict[str, float] | None = None, **shares: float) -> EvalBr
 
 def served(broker: EvalBroker, count: int) -> list[str]:
     """Dequeue and acknowledge `count` evaluations, and return their namespaces."""
-    found = []
+    namespaces = []
     for number in range(count):
         taken = broker.dequeue(KINDS, f"t{number}", now=0.0)
         if taken is None:
             break
-        found.append(taken.namespace)
+        namespaces.append(taken.namespace)
         broker.ack(taken.id, f"t{number}", now=0.0, now_ns=0)
-    return found
+    return namespaces
 
 
 def enqueue(broker: EvalBroker, *evaluations: Evaluation) -> None:
-    for one in evaluations:
-        broker.enqueue(one, now=0.0, now_ns=0)
+    for evaluation in evaluations:
+        broker.enqueue(evaluation, now=0.0, now_ns=0)
 
 
 def test_backlog_does_not_starve_another_namespace() -> None:
@@ -123,13 +123,13 @@ def test_each_evaluation_is_dequeued_once_in_namespace_order(
     for age, (namespace, priority, kind) in enumerate(arrived):
         queue.push(kind, namespace, (-priority, age, f"{namespace}-{age}"))
     out = []
-    while (found := queue.pop(KINDS)) is not None:
-        out.append(found)
+    while (popped := queue.pop(KINDS)) is not None:
+        out.append(popped)
     assert len(queue) == 0
     assert sorted(out) == sorted(f"{n}-{age}" for age, (n, _, _) in enumerate(arrived))
     for name in "abcd":
-        mine = [int(one.partition("-")[2]) for one in out if one.startswith(name)]
-        assert mine == sorted(mine, key=lambda age: (-arrived[age][1], age))
+        numbers = [int(eval_id.partition("-")[2]) for eval_id in out if eval_id.startswith(name)]
+        assert numbers == sorted(numbers, key=lambda age: (-arrived[age][1], age))
 
 
 @given(
@@ -162,6 +162,6 @@ def test_removed_evaluation_is_never_dequeued(
         if age < len(arrived):
             queue.discard(arrived[age][2], arrived[age][0], str(age))
     out = set()
-    while (found := queue.pop(KINDS)) is not None:
-        out.add(int(found))
+    while (popped := queue.pop(KINDS)) is not None:
+        out.add(int(popped))
     assert out == set(range(len(arrived))) - gone

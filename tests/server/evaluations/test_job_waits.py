@@ -38,14 +38,14 @@ def test_long_batch_job_does_not_reevaluate_its_dependents(
         m.run(JobRegister(job=job(name, type="batch", depends_on=[Dependency(job="load")])))
         m.run(EvalUpsert(evals=[waiting(name)]))
         assert waits.wait(waiting(name), m.state)
-    asked: list[Any] = []
-    look = job_waits.holds
-    monkeypatch.setattr(job_waits, "holds", lambda *a: asked.append(a) or look(*a))  # type: ignore[func-returns-value]
+    checks: list[Any] = []
+    original = job_waits.holds
+    monkeypatch.setattr(job_waits, "holds", lambda *a: checks.append(a) or original(*a))  # type: ignore[func-returns-value]
     woken: list[Evaluation] = []
     m.store.subscribe(lambda changes: woken.extend(waits.changed(m.state, changes)))
-    for number, one in enumerate(allocs, 1):
-        done = alloc(one.id, "load", client_status="complete")
+    for number, placed in enumerate(allocs, 1):
+        done = alloc(placed.id, "load", client_status="complete")
         m.run(AllocClientUpdate(allocs=[done]))
         assert len(woken) == (WAITING if number == SIZE else 0)
-    assert len(asked) == WAITING
+    assert len(checks) == WAITING
     assert not len(waits)

@@ -43,13 +43,13 @@ async def test_redundant_evaluations_are_canceled_and_allocations_move(
             return await propose(command, **options)
 
         monkeypatch.setattr(core, "propose", unreliable)
-        made = evaluations(world, "node-update", 450)
-        await propose(NodeStatus(node_id=lost.id, status="down", evaluations=made))
+        new_evaluations = evaluations(world, "node-update", 450)
+        await propose(NodeStatus(node_id=lost.id, status="down", evaluations=new_evaluations))
         others = evaluations(world, "job-register", 5)
         await propose(EvalUpsert(evals=others))
         await world.settled()
 
-        statuses = Counter(world.state.eval(one.id).status for one in made)
+        statuses = Counter(world.state.eval(evaluation.id).status for evaluation in new_evaluations)
         assert statuses == {"complete": scheduled, "canceled": 450 - scheduled}
-        assert {world.state.eval(one.id).status for one in others} == {"complete"}
+        assert {world.state.eval(evaluation.id).status for evaluation in others} == {"complete"}
         assert len(spare.wanted()) == 1

@@ -38,10 +38,10 @@ async def change(world: World, *names: str) -> int:
 
 async def keys(reader: Reader, count: int) -> list[str]:
     """The keys of the next events."""
-    found: list[str] = []
-    while len(found) < count:
-        found += [event["Key"] for event in (await reader.frame())["Events"]]
-    return found
+    received: list[str] = []
+    while len(received) < count:
+        received += [event["Key"] for event in (await reader.frame())["Events"]]
+    return received
 
 
 async def test_reader_gets_an_immediate_heartbeat_and_then_changes() -> None:
@@ -68,14 +68,14 @@ async def test_idle_stream_gets_a_heartbeat_every_30_seconds() -> None:
         loop = asyncio.get_running_loop()
         assert await reader.line() == {}
         for busy in (False, True, True):
-            began = loop.time()
+            started = loop.time()
             async with asyncio.TaskGroup() as group:
                 beat = group.create_task(reader.line())
                 while busy and not beat.done():
                     await change(world, "e1")
                     await asyncio.sleep(3.0)
                 assert await beat == {}
-            assert 29 < loop.time() - began < 34
+            assert 29 < loop.time() - started < 34
 
 
 async def test_events_are_filtered_by_topic_key_and_namespace() -> None:
@@ -88,14 +88,14 @@ async def test_events_are_filtered_by_topic_key_and_namespace() -> None:
                     evals=[evaluation(key, f"job-{key}", namespace=namespace, status="complete")]
                 )
             )
-        asked: list[tuple[tuple[str, ...], str, list[str]]] = [
+        cases: list[tuple[tuple[str, ...], str, list[str]]] = [
             (("Evaluation",), "default", ["a", "b"]),
             (("Evaluation",), "*", ["a", "b", "c"]),
             (("Evaluation:b",), "default", ["b"]),
             (("Evaluation:job-a", "Evaluation:c"), "*", ["a", "c"]),
             (("Node", "*:job-b"), "default", ["b"]),
         ]
-        for topics, namespace, expected in asked:
+        for topics, namespace, expected in cases:
             async with reading(world.leader, *topics, namespace=namespace) as reader:
                 assert await keys(reader, len(expected)) == expected
                 with pytest.raises(TimeoutError):
@@ -164,13 +164,13 @@ async def test_slow_reader_gets_an_error_and_blocks_no_others() -> None:
                 await core.propose(c.EvalUpsert(evals=[done]))
                 assert await keys(quick, 1) == [f"e{number}"]
         seen: list[str] = []
-        with pytest.raises(EventsGoneError, match="this subscriber fell behind") as told:
+        with pytest.raises(EventsGoneError, match="this subscriber fell behind") as raised:
             while True:
                 seen += await keys(slow, 1)
         # Earlier events are complete, and the error gives the index to resume from.
         assert seen == [f"e{number}" for number in range(len(seen))]
         assert 0 < len(seen) < 150
-        assert "resume with index=" in told.value.message
+        assert "resume with index=" in raised.value.message
 
 
 async def test_a_thousand_readers_get_everything_while_a_hundred_of_them_do_not_read() -> None:
@@ -211,19 +211,19 @@ async def test_snapshot_restore_disconnects_readers_and_emits_an_event() -> None
         data = await save(world)
         before = await change(world, "e1")
         async with (
-            reading(world.leader, "Job", index=before) as one,
+            reading(world.leader, "Job", index=before) as resumed,
             reading(world.followers[0], "Job", index=before) as other,
         ):
-            assert [await one.line(), await other.line()] == [{}, {}]
+            assert [await resumed.line(), await other.line()] == [{}, {}]
             await restore(world, data)
             await world.caught_up()
-            for reader in (one, other):
+            for reader in (resumed, other):
                 with pytest.raises(
                     EventsGoneError, match="state was restored from a snapshot"
-                ) as told:
+                ) as raised:
                     await reader.line()
         at = world.leader.server.events.replaced
-        assert told.value.message.endswith(f"resume with index={at + 1}")
+        assert raised.value.message.endswith(f"resume with index={at + 1}")
         async with reading(world.leader, "Operator", index=before) as reader:
             assert (await reader.frame())["MissedUntil"] == at
             (event,) = (await reader.frame())["Events"]
@@ -295,9 +295,11 @@ async def test_each_topic_requires_its_own_capability() -> None:
         of_nodes = ("Node", "Operator")
         others = ("*", "NodePool", "ACLToken", "ACLPolicy", "ACLRole", "ACLAuthMethod")
         for topic in (*of_jobs, *of_nodes, *others):
-            asked = [await status_of(root.world, topic, token=t) for t in (jobs, nodes, "")]
+            statuses = [await status_of(root.world, topic, token=t) for t in (jobs, nodes, "")]
             expected = [topic in of_jobs, topic in of_nodes, False]
-            assert asked == ["open" if one else "Permission denied" for one in expected], topic
+            assert statuses == [
+                "open" if allowed else "Permission denied" for allowed in expected
+            ], topic
             assert await status_of(root.world, topic, token=root.secret) == "open"
         assert await status_of(root.world, "Job", "Node", token=jobs) == "Permission denied"
         assert await status_of(root.world, "Job", token=jobs, namespace="red") != "open"
@@ -328,17 +330,19 @@ async def test_stream_ends_when_its_token_is_revoked_or_loses_permissions(namesp
     async with managed() as root:
         await root.policy("jobs", NAMESPACES)
         revoked, shrunk = [await root.token("jobs") for _ in range(2)]
-        for how in ("revoke", "shrink"):
-            secret = (revoked if how == "revoke" else shrunk)["SecretID"]
-            async with reading(root.world.leader, "Job", token=secret, namespace=namespace) as one:
-                assert await one.line() == {}
-                if how == "revoke":
+        for action in ("revoke", "shrink"):
+            secret = (revoked if action == "revoke" else shrunk)["SecretID"]
+            async with reading(
+                root.world.leader, "Job", token=secret, namespace=namespace
+            ) as reader:
+                assert await reader.line() == {}
+                if action == "revoke":
                     await root.ask(acl.DELETE_TOKEN, revoked["AccessorID"])
                 else:
                     await root.policy("jobs", 'namespace "red" { policy = "read" }')
-                await change(root.world, how)
+                await change(root.world, action)
                 with pytest.raises(PermissionDeniedError):
-                    await one.line(seconds=5)
+                    await reader.line(seconds=5)
 
 
 async def test_policy_change_that_keeps_access_does_not_end_the_stream() -> None:

@@ -325,13 +325,13 @@ FIRST = {
 
 
 def begun() -> tuple[Machine, list[PendingEvent]]:
-    machine, found = Machine(), []
+    machine, emitted = Machine(), []
     machine.store.subscribe(
-        lambda changes: found.extend(events_of(changes, machine.store.snapshot()))
+        lambda changes: emitted.extend(events_of(changes, machine.store.snapshot()))
     )
     for command in BEFORE:
         machine.run(command)
-    return machine, found
+    return machine, emitted
 
 
 def told(events: list[PendingEvent]) -> str:
@@ -340,15 +340,15 @@ def told(events: list[PendingEvent]) -> str:
     return " ".join([f"{t}:" for t in types] + [f"{event.topic}/{event.key}" for event in events])
 
 
-@pytest.mark.parametrize(("command", "expected"), EXPECTED, ids=lambda one: type(one).__name__)
+@pytest.mark.parametrize(("command", "expected"), EXPECTED, ids=lambda value: type(value).__name__)
 def test_command_emits_the_expected_events(command: c.Command, expected: str) -> None:
-    machine, found = begun()
+    machine, emitted = begun()
     if type(command) in FIRST:
         machine.run(FIRST[type(command)])
-    found.clear()
+    emitted.clear()
     machine.try_run(command)
-    assert told(found) == expected
-    assert {event.index for event in found} <= {machine.index}
+    assert told(emitted) == expected
+    assert {event.index for event in emitted} <= {machine.index}
 
 
 def test_every_command_has_an_expectation() -> None:
@@ -359,13 +359,13 @@ def test_every_command_has_an_expectation() -> None:
 
 
 def test_no_event_shows_a_secret() -> None:
-    machine, found = begun()
+    machine, emitted = begun()
     for command, _ in EXPECTED:
         machine.try_run(command)
-    assert {event.topic for event in found} > {"Node", "Variable", "ACLToken", "ACLAuthMethod"}
+    assert {event.topic for event in emitted} > {"Node", "Variable", "ACLToken", "ACLAuthMethod"}
 
-    for event in found:
-        shown = event.encoded().decode()
-        assert [secret for secret in SECRETS if f'"{secret}"' in shown] == [], shown
-        assert "ciphertext" not in shown
-        assert b64encode(b"ciphertext").decode() not in shown
+    for event in emitted:
+        text = event.encoded().decode()
+        assert [secret for secret in SECRETS if f'"{secret}"' in text] == [], text
+        assert "ciphertext" not in text
+        assert b64encode(b"ciphertext").decode() not in text

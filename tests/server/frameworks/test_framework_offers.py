@@ -46,7 +46,7 @@ async def test_the_two_users_of_the_drf_paper_get_three_and_two_tasks_and_equal_
         await node.heartbeat()
         await asyncio.sleep(5)
         assert (len(a.live()), len(b.live())) == (3, 2)
-        assert [one["Share"] for one in await world.get(frameworks.LIST)] == [2 / 3, 2 / 3]
+        assert [row["Share"] for row in await world.get(frameworks.LIST)] == [2 / 3, 2 / 3]
 
 
 @pytest.mark.parametrize("first", ["job", "framework"])
@@ -122,35 +122,35 @@ async def test_a_framework_whose_tasks_fit_nowhere_holds_no_job_back() -> None:
 async def test_filters_and_suppression_stop_offers_until_they_end_or_are_revived() -> None:
     async with running() as world:
         await world.node()
-        one = await subscribed(world, task_size=None)
-        offer = (await one.next("OFFER")).offer
+        framework = await subscribed(world, task_size=None)
+        offer = (await framework.next("OFFER")).offer
         assert (offer.resources, offer.drivers) == (Size(2000, 2048, 20_000), ["mock_driver"])
-        await one.call(
+        await framework.call(
             frameworks.DECLINE, offer_ids=[offer.id], filters=OfferFilters(refuse_seconds=100)
         )
         await asyncio.sleep(99)
-        assert {event.type for event in one.events} == {"HEARTBEAT"}
-        offer = (await one.next("OFFER", 3)).offer
-        await one.call(frameworks.DECLINE, offer_ids=[offer.id])
-        await one.call(frameworks.REVIVE)
-        offer = (await one.next("OFFER", 1)).offer
-        await one.call(frameworks.SUPPRESS)
-        assert (await one.next("RESCIND")).offer_id == offer.id
+        assert {event.type for event in framework.events} == {"HEARTBEAT"}
+        offer = (await framework.next("OFFER", 3)).offer
+        await framework.call(frameworks.DECLINE, offer_ids=[offer.id])
+        await framework.call(frameworks.REVIVE)
+        offer = (await framework.next("OFFER", 1)).offer
+        await framework.call(frameworks.SUPPRESS)
+        assert (await framework.next("RESCIND")).offer_id == offer.id
         await asyncio.sleep(100)
-        assert not one.seen("OFFER")
-        await one.call(frameworks.REVIVE)
-        await one.next("OFFER", 1)
+        assert not framework.seen("OFFER")
+        await framework.call(frameworks.REVIVE)
+        await framework.next("OFFER", 1)
 
 
 async def test_an_offer_serves_its_owner_only_and_only_once() -> None:
     async with running() as world:
         await world.node()
-        one, other = await subscribed(world), await subscribed(world, "other")
-        offer = (await one.next("OFFER")).offer
-        found = await asyncio.gather(
-            other.accept(offer), one.accept(offer), one.accept(offer), return_exceptions=True
+        owner, other = await subscribed(world), await subscribed(world, "other")
+        offer = (await owner.next("OFFER")).offer
+        results = await asyncio.gather(
+            other.accept(offer), owner.accept(offer), owner.accept(offer), return_exceptions=True
         )
-        assert [type(result) for result in found] == [ConflictError, list, ConflictError]
+        assert [type(result) for result in results] == [ConflictError, list, ConflictError]
 
 
 async def test_a_reservation_is_kept_from_jobs_and_other_roles_until_it_is_deleted() -> None:
@@ -185,9 +185,9 @@ async def test_a_reservation_is_kept_from_jobs_and_other_roles_until_it_is_delet
 async def test_the_plan_applier_rejects_a_plan_that_is_older_than_a_reservation() -> None:
     async with running(schedulers=0) as world:
         node = await world.node()
-        made = await world.register(job(count=20))
+        registered = await world.register(job(count=20))
         plan = schedule(
-            world.state.eval(made["EvalID"]), world.state, now_ns=0, entropy=world.entropy
+            world.state.eval(registered["EvalID"]), world.state, now_ns=0, entropy=world.entropy
         ).plan
         await role(world, "db", reservations=[Reservation(node_id=node.id, resources=SMALL)])
         assert (await world.leader.server.duties.applier.submit(plan)).rejected_nodes == [node.id]
@@ -217,8 +217,8 @@ async def test_a_slow_framework_may_accept_an_overdue_offer_that_nobody_else_wan
 
     async with running() as world:
         await world.node()
-        one = await subscribed(world, policy=slow)
-        await world.until(one.live, seconds=100)
+        framework = await subscribed(world, policy=slow)
+        await world.until(framework.live, seconds=100)
 
 
 async def test_one_namespace_cannot_use_up_the_clusters_frameworks(monkeypatch) -> None:

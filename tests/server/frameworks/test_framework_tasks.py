@@ -39,41 +39,41 @@ async def test_an_update_outlives_leader_framework_and_allocation_until_it_is_ac
 ):
     async with running(3) as world:
         node = await world.node()
-        one = await subscribed(world)
-        offer = (await one.next("OFFER")).offer
+        framework = await subscribed(world)
+        offer = (await framework.next("OFFER")).offer
         tasks = [{"ID": name, **PLAIN} for name in ("short", "long")]
-        launched = await one.accept(offer, *tasks)
-        one.die()
+        launched = await framework.accept(offer, *tasks)
+        framework.die()
         await node.obey()
         await node.report(world.state.alloc(launched[0]["AllocID"]), status="complete")
         await world.leader.server.duties.garbage.sweep(force=True)
         assert len(node.allocs()) == len(list(world.state.jobs())) == 1
         await world.leading.crash(power=True)
         await world.has_leader()
-        await one.subscribe()
-        again = await one.accept(offer, *tasks)
+        await framework.subscribe()
+        again = await framework.accept(offer, *tasks)
         assert [task["AllocID"] for task in again] == [task["AllocID"] for task in launched]
-        end = await one.told("finished")
-        assert await one.told("finished") == end
-        await one.call(frameworks.ACKNOWLEDGE, updates=[end])
-        states = await one.call(frameworks.RECONCILE, task_ids=["short", "long"])
+        end = await framework.told("finished")
+        assert await framework.told("finished") == end
+        await framework.call(frameworks.ACKNOWLEDGE, updates=[end])
+        states = await framework.call(frameworks.RECONCILE, task_ids=["short", "long"])
         assert [task["State"] for task in states] == ["unknown", "running"]
         with pytest.raises(NotFoundError, match="its end was acknowledged"):
-            await one.call(frameworks.KILL, task_id="short")
+            await framework.call(frameworks.KILL, task_id="short")
 
 
 async def test_disconnected_framework_loses_its_tasks_and_can_register_again() -> None:
     async with running() as world:
         await world.node()
-        one = await subscribed(world, failover_timeout=20 * SECOND)
-        await one.launch()
+        framework = await subscribed(world, failover_timeout=20 * SECOND)
+        await framework.launch()
         await asyncio.sleep(60)
-        one.die()
+        framework.die()
         await asyncio.sleep(19)
-        assert one.live()
-        await world.until(lambda: not one.live(), seconds=3)
+        assert framework.live()
+        await world.until(lambda: not framework.live(), seconds=3)
         with pytest.raises(NotFoundError, match="FailoverTimeout"):
-            await one.call(frameworks.RECONCILE)
+            await framework.call(frameworks.RECONCILE)
         again = await subscribed(world)
         assert await again.call(frameworks.RECONCILE) == []
         assert (await again.launch())[0]["TaskID"] == "t0"
@@ -94,35 +94,38 @@ async def test_a_second_subscriber_replaces_the_first_whose_offers_end() -> None
 async def test_the_task_of_a_lost_node_is_reported_lost_and_not_replaced() -> None:
     async with running(heartbeat_min_ttl_s=5) as world:
         node = await world.node()
-        one = await subscribed(world)
-        await one.launch({"Executor": True, **PLAIN})
-        await one.call(frameworks.LAUNCH, executor_id="t0", tasks=[ExecutorTask(id="inner")])
-        assert (await one.next("FAILURE", 90)).node_id == node.id
-        assert (await one.next("FAILURE")).executor_id == "t0"
-        assert [task["State"] for task in await one.call(frameworks.RECONCILE)] == ["lost", "lost"]
+        framework = await subscribed(world)
+        await framework.launch({"Executor": True, **PLAIN})
+        await framework.call(frameworks.LAUNCH, executor_id="t0", tasks=[ExecutorTask(id="inner")])
+        assert (await framework.next("FAILURE", 90)).node_id == node.id
+        assert (await framework.next("FAILURE")).executor_id == "t0"
+        assert [task["State"] for task in await framework.call(frameworks.RECONCILE)] == [
+            "lost",
+            "lost",
+        ]
         await world.node("n1")
         await asyncio.sleep(2)
-        assert not one.live()
+        assert not framework.live()
 
 
 async def test_a_drain_is_announced_rescinds_offers_and_kills_tasks_at_its_deadline() -> None:
     async with running() as world:
         node = await world.node()
-        one = await subscribed(world)
-        await one.launch()
+        framework = await subscribed(world)
+        await framework.launch()
         await node.obey()
-        rest = (await one.next("OFFER")).offer
+        rest = (await framework.next("OFFER")).offer
         await world.node("n1")
         await world.leader.server.core.propose(
             commands.NodeDrain(node_id=node.id, drain=DrainStrategy(deadline=-1))
         )
-        assert (await one.next("DRAIN")).node_id == node.id
-        assert (await one.next("RESCIND", 1)).offer_id == rest.id
-        await one.told("killing")
+        assert (await framework.next("DRAIN")).node_id == node.id
+        assert (await framework.next("RESCIND", 1)).offer_id == rest.id
+        await framework.told("killing")
         await node.obey()
-        await one.told("killed")
+        await framework.told("killed")
         await world.until(lambda: world.state.node(node.id).drain_strategy is None)
-        assert not one.live()
+        assert not framework.live()
 
 
 _PORT = group(Networks=[{"ReservedPorts": [{"Label": "http", "Value": 8080}]}])
@@ -149,12 +152,12 @@ async def test_one_bad_task_rejects_the_whole_accept(
 ) -> None:
     async with running() as world:
         await world.node()
-        one = await subscribed(world)
+        framework = await subscribed(world)
         with pytest.raises(NomadError, match=text) as refused:
-            await one.launch(_PORT, task)
+            await framework.launch(_PORT, task)
         assert refused.value.status == status
         assert not list(world.state.jobs())
-        assert await one.launch(_PORT)
+        assert await framework.launch(_PORT)
 
 
 @pytest.mark.parametrize(
@@ -188,14 +191,16 @@ async def test_namespace_rules_and_quota_apply_to_tasks() -> None:
         )
         for name in ("n0", "n1", "n2"):
             await world.node(name)
-        one = await subscribed(world, namespace="team")
+        framework = await subscribed(world, namespace="team")
         with pytest.raises(NomadError, match="has frameworks"):
             await world.write(namespaces.DELETE, "team")
         with pytest.raises(InvalidRequestError, match="not allowed in namespace"):
-            await one.launch({"Task": {"Driver": "raw_exec"}})
-        _, second = await asyncio.gather(one.launch(), one.launch(), return_exceptions=True)
+            await framework.launch({"Task": {"Driver": "raw_exec"}})
+        _, second = await asyncio.gather(
+            framework.launch(), framework.launch(), return_exceptions=True
+        )
         assert 'quota "small"' in str(second)
-        assert len(one.live()) == 1
+        assert len(framework.live()) == 1
 
 
 async def test_task_mounts_only_volumes_that_its_token_allows() -> None:
@@ -203,19 +208,19 @@ async def test_task_mounts_only_volumes_that_its_token_allows() -> None:
         await admin.world.node()
         await admin.policy("jobs", 'namespace "default" { policy = "write" }')
         token = await admin.token("jobs")
-        one = await subscribed(admin.world, token=token["SecretID"])
-        offer = (await one.next("OFFER")).offer
+        framework = await subscribed(admin.world, token=token["SecretID"])
+        offer = (await framework.next("OFFER")).offer
         with pytest.raises(PermissionDeniedError):
-            await one.accept(offer, group(Volumes={"v": {"Type": "host", "Source": "data"}}))
-        assert await one.accept(offer)
+            await framework.accept(offer, group(Volumes={"v": {"Type": "host", "Source": "data"}}))
+        assert await framework.accept(offer)
 
 
 async def test_an_accept_whose_leader_steps_down_reports_that_its_outcome_is_unknown() -> None:
     async with running(3) as world:
         await world.node()
-        one = await subscribed(world)
-        offer = (await one.next("OFFER")).offer
+        framework = await subscribed(world)
+        offer = (await framework.next("OFFER")).offer
         for server in [server for server in world.servers if server is not world.leading]:
             await server.crash(power=False)
         with pytest.raises(IndefiniteError):
-            await one.accept(offer)
+            await framework.accept(offer)

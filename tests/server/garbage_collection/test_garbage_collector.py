@@ -56,8 +56,13 @@ async def stop(world: World, job_id: str = "web", *, purge: bool = False) -> Non
 async def test_live_objects_are_kept_at_any_age() -> None:
     async with running() as world:
         await ran(world, job(count=2))
-        found = collected(world, hours=10_000, force=True)
-        assert (found.jobs, found.allocs, found.deployments, found.nodes) == ([], [], [], [])
+        garbage = collected(world, hours=10_000, force=True)
+        assert (garbage.jobs, garbage.allocs, garbage.deployments, garbage.nodes) == (
+            [],
+            [],
+            [],
+            [],
+        )
         await sweep(world)
         assert world.state.job("default", "web") is not None
         assert len(world.state.allocs_by_job("default", "web")) == 2
@@ -207,8 +212,8 @@ async def test_a_job_that_was_registered_again_in_the_meantime_is_not_collected(
         await stop(world)
         await node.obey()
         await world.settled()
-        found = collected(world, force=True)
-        assert found.jobs == [("default", "web")]
+        garbage = collected(world, force=True)
+        assert garbage.jobs == [("default", "web")]
         core = world.leader.server.core
         propose = core.propose
         proposed: list[str] = []
@@ -316,7 +321,7 @@ async def test_collector_survives_a_failed_sweep() -> None:
         assert failures == 3
 
 
-def test_empty_collection_is_falsy() -> None:
+def test_collected_compares_by_value() -> None:
     assert Collected() == msgspec.structs.replace(Collected(evals=["x"]), evals=[])
 
 
@@ -349,10 +354,10 @@ async def test_a_node_that_returns_during_a_sweep_stays() -> None:
         await world.settled()
 
         async def look_while_it_returns(look):
-            found = look()
-            assert found.nodes == [node.id]
+            garbage = look()
+            assert garbage.nodes == [node.id]
             await core.propose(NodeStatus(node_id=node.id, status="ready"))
-            return found
+            return garbage
 
         await Garbage(core, look_while_it_returns).sweep(force=True)
         assert world.state.node(node.id).status == "ready"

@@ -49,8 +49,8 @@ def crashed(world: World, state: str) -> dict[str, TaskState]:
 
 
 async def health(world: World, job_id: str = "web") -> tuple[str, str]:
-    found = await world.get(jobs.HEALTH, job_id)
-    return found["State"], found["Reason"]
+    response = await world.get(jobs.HEALTH, job_id)
+    return response["State"], response["Reason"]
 
 
 async def started(world: World, spec: dict) -> FakeNode:
@@ -158,17 +158,21 @@ async def test_the_last_run_outlives_garbage_collection_and_its_leader(failed: b
         await world.register(batch("etl", ParameterizedJob={}))
         assert await health(world, "etl") == ("healthy", "no runs yet")
         for result in (not failed, failed):
-            answer = body(await world.call(jobs.DISPATCH, JobDispatch(job_id="etl")))
+            response = body(await world.call(jobs.DISPATCH, JobDispatch(job_id="etl")))
             await finish(world, node, failed=result)
         await world.leader.server.duties.garbage.sweep(force=True)
-        assert [one.id for one in world.state.jobs(None)] == ["etl"]
+        assert [job.id for job in world.state.jobs(None)] == ["etl"]
         old = world.leader
         await world.leading.crash(power=True)
         await world.has_leader(not_=old)
-        found = await world.get(jobs.HEALTH, "etl")
-        assert found["State"] == found["LastRun"]["State"] == ("failed" if failed else "succeeded")
-        assert found["LastRun"]["JobID"] == answer["DispatchedJobID"]
-        assert found["Reason"] == (f"last run: {EXITED}" if failed else "")
+        etl_health = await world.get(jobs.HEALTH, "etl")
+        assert (
+            etl_health["State"]
+            == etl_health["LastRun"]["State"]
+            == ("failed" if failed else "succeeded")
+        )
+        assert etl_health["LastRun"]["JobID"] == response["DispatchedJobID"]
+        assert etl_health["Reason"] == (f"last run: {EXITED}" if failed else "")
         await world.until(lambda: len(world.state.rows(schema.JOB_HEALTH)) == 1)
 
 
@@ -210,5 +214,5 @@ async def test_reads_of_a_large_job_use_the_leaders_record(monkeypatch: pytest.M
         await node.report(node.wanted()[0], status="pending", tasks=crashed(world, "pending"))
         await world.health_recorded()
         monkeypatch.delattr(cache, "assess")
-        found = await world.get(jobs.HEALTH, "web", at=world.followers[0])
-        assert (found["State"], found["Running"], found["Desired"]) == ("degraded", 2, 3)
+        response = await world.get(jobs.HEALTH, "web", at=world.followers[0])
+        assert (response["State"], response["Running"], response["Desired"]) == ("degraded", 2, 3)

@@ -56,13 +56,13 @@ async def test_each_change_of_state_is_sent_once_and_in_order() -> None:
         await world.health_recorded()
         await world.call(jobs.DEREGISTER, JobDeregister(job_id="web", purge=True))
         await world.until(lambda: receiver.events[-1]["Health"]["Reason"] == "purged")
-        states = [(one["PreviousState"], one["Health"]["State"]) for one in receiver.events]
+        states = [(event["PreviousState"], event["Health"]["State"]) for event in receiver.events]
         assert states[-3:] == [
             ("blocked", "deploying"),
             ("deploying", "healthy"),
             ("healthy", "stopped"),
         ]
-        assert [one["Sequence"] for one in receiver.events] == list(range(1, len(states) + 1))
+        assert [event["Sequence"] for event in receiver.events] == list(range(1, len(states) + 1))
 
 
 async def test_a_full_backlog_drops_the_oldest_events_and_counts_them() -> None:
@@ -78,7 +78,7 @@ async def test_a_full_backlog_drops_the_oldest_events_and_counts_them() -> None:
         await world.until(
             lambda: not len(world.state.rows(schema.HEALTH_NOTIFICATIONS)), seconds=90
         )
-        assert [one["JobID"] for one in receiver.events] == ["idle-2", "idle-3", "idle-4"]
+        assert [event["JobID"] for event in receiver.events] == ["idle-2", "idle-3", "idle-4"]
 
 
 async def test_a_change_that_is_proposed_twice_is_queued_once() -> None:

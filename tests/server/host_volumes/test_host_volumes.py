@@ -76,8 +76,8 @@ class VolumeNode:
 
     async def tell(self, *volumes: HostVolume) -> None:
         """Register with these volumes."""
-        there = {v.name: HostVolumeInfo(name=v.name, path=v.host_path, id=v.id) for v in volumes}
-        await self.node.register(host_volumes=there)
+        infos = {v.name: HostVolumeInfo(name=v.name, path=v.host_path, id=v.id) for v in volumes}
+        await self.node.register(host_volumes=infos)
 
 
 @asynccontextmanager
@@ -85,9 +85,9 @@ async def volume_node(world: World, **changes: Any) -> AsyncIterator[VolumeNode]
     node = await world.node(f"n{sum(1 for _ in world.state.nodes())}")
     attributes = {**(node.node.attributes or {}), **MKDIR}
     await node.register(**{"attributes": attributes, **changes})
-    made = VolumeNode(node)
-    async with node.attached(made.dispatcher, *(s.address for s in world.servers)):
-        yield made
+    new_node = VolumeNode(node)
+    async with node.attached(new_node.dispatcher, *(s.address for s in world.servers)):
+        yield new_node
 
 
 async def create(world: World, volume: HostVolume, **options: Any) -> HostVolume:
@@ -102,9 +102,9 @@ async def _written(
     world: World, method: Method[Any, Any], volume: HostVolume, **options: Any
 ) -> HostVolume:
     request = calls.HostVolumeWrite(volume=volume, options=WriteOptions(**options))
-    found = body(await world.call(method, request))
-    assert set(found) == {"Volume", "Warnings", "Index"}
-    return msgspec.convert(found["Volume"], HostVolume)
+    response = body(await world.call(method, request))
+    assert set(response) == {"Volume", "Warnings", "Index"}
+    return msgspec.convert(response["Volume"], HostVolume)
 
 
 async def refused(
@@ -131,7 +131,7 @@ def stored(world: World) -> list[HostVolume]:
 async def test_created_volume_is_ready_with_the_nodes_response() -> None:
     async with running() as world, volume_node(world) as node:
         parameters = {"mode": "0750"}
-        made = await create(
+        created = await create(
             world,
             asked(
                 requested_capacity_min_bytes=1,
@@ -141,15 +141,15 @@ async def test_created_volume_is_ready_with_the_nodes_response() -> None:
         )
         ((method, request),) = node.calls
         assert (method, request.name, request.plugin_id) == ("Create", "data", "mkdir")
-        assert (request.id, request.node_id) == (made.id, node.node.id)
+        assert (request.id, request.node_id) == (created.id, node.node.id)
         assert request.parameters == parameters
-        assert (made.state, made.host_path) == ("ready", f"/volumes/{made.id}")
-        assert (made.capacity_bytes, made.node_pool) == (1 << 30, "default")
-        assert made.modify_index > made.create_index > 0
-        assert stored(world) == [made]
-        assert await world.get(host_volumes.GET, made.id) == msgspec.to_builtins(made)
+        assert (created.state, created.host_path) == ("ready", f"/volumes/{created.id}")
+        assert (created.capacity_bytes, created.node_pool) == (1 << 30, "default")
+        assert created.modify_index > created.create_index > 0
+        assert stored(world) == [created]
+        assert await world.get(host_volumes.GET, created.id) == msgspec.to_builtins(created)
         (row,) = await world.get(host_volumes.LIST)
-        assert (row["ID"], row["Name"], row["State"]) == (made.id, "data", "ready")
+        assert (row["ID"], row["Name"], row["State"]) == (created.id, "data", "ready")
         assert "HostPath" not in row
 
 
@@ -207,8 +207,10 @@ async def test_plugin_can_take_a_minute_through_any_server() -> None:
         node.hold = asyncio.Event()
         asyncio.get_running_loop().call_later(55, node.hold.set)
         request = calls.HostVolumeWrite(volume=asked(), options=WriteOptions())
-        answer = await world.call(host_volumes.CREATE, request, at=world.followers[0], timeout_s=90)
-        assert body(answer)["Volume"]["State"] == "ready"
+        response = await world.call(
+            host_volumes.CREATE, request, at=world.followers[0], timeout_s=90
+        )
+        assert body(response)["Volume"]["State"] == "ready"
         assert len(node.calls) == 1
 
 
@@ -219,34 +221,34 @@ async def test_creation_survives_leader_loss(power: bool) -> None:
         old, asked_of = world.leading, world.followers[0]
         request = calls.HostVolumeWrite(volume=asked(), options=WriteOptions())
         async with asyncio.TaskGroup() as group:
-            answer = group.create_task(world.call(host_volumes.CREATE, request, at=asked_of))
+            response = group.create_task(world.call(host_volumes.CREATE, request, at=asked_of))
             while not node.calls:
                 await asyncio.sleep(0.01)
             await old.crash(power=power)
             await world.has_leader(not_=old.process)
             node.hold.set()
-        made = msgspec.convert(body(answer.result())["Volume"], HostVolume)
+        created = msgspec.convert(body(response.result())["Volume"], HostVolume)
         # On the retry, the node returns the volume that it already has.
-        assert {request.id for _, request in node.calls} == {made.id}
+        assert {request.id for _, request in node.calls} == {created.id}
         assert len(node.calls) > 1
-        assert stored(world) == [made]
-        assert made.state == "ready"
+        assert stored(world) == [created]
+        assert created.state == "ready"
 
 
 async def test_feasible_node_with_the_fewest_volumes_is_chosen() -> None:
     async with (
         running() as world,
-        volume_node(world) as one,
+        volume_node(world) as first,
         volume_node(world) as other,
         volume_node(world, attributes={}),
     ):
-        made = [await create(world, asked(f"v{number}")) for number in range(4)]
-        nodes = [volume.node_id for volume in made]
-        assert sorted(nodes) == sorted([one.node.id, other.node.id] * 2)
+        created = [await create(world, asked(f"v{number}")) for number in range(4)]
+        nodes = [volume.node_id for volume in created]
+        assert sorted(nodes) == sorted([first.node.id, other.node.id] * 2)
         assert len(set(nodes[:2])) == 2
         # Names are unique per node, so eventually no node is left.
         same = [await create(world, asked("same")) for _ in range(2)]
-        assert {volume.node_id for volume in same} == {one.node.id, other.node.id}
+        assert {volume.node_id for volume in same} == {first.node.id, other.node.id}
         message = await refused(world, asked("same"))
         assert "2 nodes" in message
         assert 'it already has a volume "same" in namespace "default"' in message
@@ -330,24 +332,26 @@ async def test_all_errors_are_reported_together() -> None:
 
 async def test_existing_volume_is_updated_by_its_plugin_not_recreated() -> None:
     async with running() as world, volume_node(world) as node:
-        made = await create(world, asked())
-        more = msgspec.structs.replace(made, requested_capacity_max_bytes=4096, host_path="")
-        grown = await create(world, more)
+        created = await create(world, asked())
+        updated = msgspec.structs.replace(created, requested_capacity_max_bytes=4096, host_path="")
+        grown = await create(world, updated)
         assert (grown.id, grown.create_index, grown.capacity_bytes) == (
-            made.id,
-            made.create_index,
+            created.id,
+            created.create_index,
             4096,
         )
-        assert [request.id for _, request in node.calls] == [made.id] * 2
-        message = await refused(world, msgspec.structs.replace(more, name="other"))
+        assert [request.id for _, request in node.calls] == [created.id] * 2
+        message = await refused(world, msgspec.structs.replace(updated, name="other"))
         assert 'name cannot be changed from "data" to "other"' in message
         message = await refused(
-            world, msgspec.structs.replace(more, requested_capacity_max_bytes=9)
+            world, msgspec.structs.replace(updated, requested_capacity_max_bytes=9)
         )
         assert "capacity_max (9) must not be less than the current capacity (4096)" in message
         node.failure = DefiniteError("cannot grow")
         with pytest.raises(NomadError, match="The volume is unchanged"):
-            await create(world, msgspec.structs.replace(more, requested_capacity_max_bytes=1 << 20))
+            await create(
+                world, msgspec.structs.replace(updated, requested_capacity_max_bytes=1 << 20)
+            )
         assert stored(world) == [grown]
 
 
@@ -361,10 +365,10 @@ async def test_volumes_wait_until_every_server_can_read_them() -> None:
 async def test_request_cannot_set_server_owned_fields() -> None:
     async with running() as world, volume_node(world):
         more = {"deleting": True, "state": "unavailable", "create_index": 7, "modify_time": 7}
-        made = await create(world, asked(**more))
-        assert (made.deleting, made.state) == (False, "ready")
-        assert made.create_index != 7
-        assert made.modify_time > 7
+        created = await create(world, asked(**more))
+        assert (created.deleting, created.state) == (False, "ready")
+        assert created.create_index != 7
+        assert created.modify_time > 7
 
 
 # -- register -------------------------------------------------------------------------------------------------
@@ -372,18 +376,22 @@ async def test_request_cannot_set_server_owned_fields() -> None:
 
 async def test_existing_directory_is_registered_in_place() -> None:
     async with running() as world, volume_node(world, attributes={}) as node:
-        there = asked(
+        existing = asked(
             "old", plugin_id="", node_id=node.node.id, host_path="/srv/old", capacity_bytes=9
         )
-        made = await register(world, there)
+        registered = await register(world, existing)
         ((method, request),) = node.calls
         assert (method, request.host_path, request.capacity_bytes) == ("Register", "/srv/old", 9)
-        assert (made.state, made.host_path, made.capacity_bytes) == ("ready", "/srv/old", 9)
-        assert made.node_pool == "default"
+        assert (registered.state, registered.host_path, registered.capacity_bytes) == (
+            "ready",
+            "/srv/old",
+            9,
+        )
+        assert registered.node_pool == "default"
         node.failure = DefiniteError("no such directory")
         with pytest.raises(NomadError, match="no such directory"):
-            await register(world, msgspec.structs.replace(there, name="older"))
-        assert stored(world) == [made]
+            await register(world, msgspec.structs.replace(existing, name="older"))
+        assert stored(world) == [registered]
 
 
 async def test_registration_requires_a_location() -> None:
@@ -398,78 +406,78 @@ async def test_registration_requires_a_location() -> None:
 
 async def test_delete_removes_the_volume_from_its_node_and_the_state() -> None:
     async with running() as world, volume_node(world) as node:
-        made = await create(world, asked())
-        assert (await delete(world, made))["Index"] > made.modify_index
+        created = await create(world, asked())
+        assert (await delete(world, created))["Index"] > created.modify_index
         assert stored(world) == []
         method, request = node.calls[-1]
-        assert (method, request.id, request.plugin_id) == ("Delete", made.id, "mkdir")
+        assert (method, request.id, request.plugin_id) == ("Delete", created.id, "mkdir")
         with pytest.raises(NotFoundError, match="volume not found"):
-            await delete(world, made)
+            await delete(world, created)
 
 
 async def test_a_volume_whose_node_does_not_remove_it_stays_unless_forced() -> None:
     async with running() as world, volume_node(world) as node:
-        made = await create(world, asked())
+        created = await create(world, asked())
         node.failure = DefiniteError("device is busy")
         with pytest.raises(
             NomadError, match=r"failed to delete .* device is busy.* force the deletion"
         ):
-            await delete(world, made)
+            await delete(world, created)
         (left,) = stored(world)
         assert left.state == "ready"
-        await delete(world, made, force=True)
+        await delete(world, created, force=True)
         assert stored(world) == []
 
 
 async def test_a_volume_that_allocations_use_is_not_deleted_even_by_force() -> None:
     async with running() as world, volume_node(world) as node:
-        made = await create(world, asked())
-        await node.tell(made)
+        created = await create(world, asked())
+        await node.tell(created)
         await world.register(job_with_volume())
         await world.settled()
         (alloc,) = node.node.wanted()
         for force in (False, True):
             with pytest.raises(NomadError, match=f"in use by allocations: {alloc.id}") as caught:
-                await delete(world, made, force=force)
+                await delete(world, created, force=force)
             assert caught.value.status == 400
         assert [method for method, _ in node.calls] == ["Create"]
-        shown = await world.get(host_volumes.GET, made.id)
-        assert [one["ID"] for one in shown["Allocations"]] == [alloc.id]
+        response = await world.get(host_volumes.GET, created.id)
+        assert [row["ID"] for row in response["Allocations"]] == [alloc.id]
         await world.call(jobs.DEREGISTER, calls.JobDeregister(job_id="db"))
         await world.settled()
-        shown = await world.get(host_volumes.GET, made.id)
-        assert [one["ID"] for one in shown["Allocations"]] == [alloc.id], "it is still stopping"
+        response = await world.get(host_volumes.GET, created.id)
+        assert [row["ID"] for row in response["Allocations"]] == [alloc.id], "it is still stopping"
         await node.node.obey()
-        assert not (await world.get(host_volumes.GET, made.id)).get("Allocations")
+        assert not (await world.get(host_volumes.GET, created.id)).get("Allocations")
 
 
 async def test_only_the_capacity_of_a_volume_in_use_can_change() -> None:
     async with running() as world, volume_node(world) as node:
-        made = await create(world, asked())
-        await node.tell(made)
+        created = await create(world, asked())
+        await node.tell(created)
         await world.register(job_with_volume())
         await world.settled()
         (alloc,) = node.node.wanted()
-        same = msgspec.structs.replace(made, host_path="")
+        same = msgspec.structs.replace(created, host_path="")
         first = same.requested_capabilities[0]
         reader = msgspec.structs.replace(first, access_mode="single-node-reader-only")
         for change in ({"requested_capabilities": [reader]}, {"parameters": {"mode": "0700"}}):
             with pytest.raises(NomadError, match=f"in use by allocations: {alloc.id}"):
                 await create(world, msgspec.structs.replace(same, **change))
         assert len(node.calls) == 1
-        more = msgspec.structs.replace(same, requested_capacity_max_bytes=4096)
-        assert (await create(world, more)).capacity_bytes == 4096
+        updated = msgspec.structs.replace(same, requested_capacity_max_bytes=4096)
+        assert (await create(world, updated)).capacity_bytes == 4096
 
 
-# -- effects on jobs and reads --
+# -- effects on jobs and reads ---------------------------------------------------------------------
 
 
 def job_with_volume(name: str = "db", **more: Any) -> dict[str, Any]:
     volume = {"Name": "v", "Type": "host", "Source": "data", **more}
-    found: dict[str, Any] = job(name)
-    found["TaskGroups"][0]["Volumes"] = {"v": volume}
-    found["TaskGroups"][0]["Count"] = 1
-    return found
+    actual_job: dict[str, Any] = job(name)
+    actual_job["TaskGroups"][0]["Volumes"] = {"v": volume}
+    actual_job["TaskGroups"][0]["Count"] = 1
+    return actual_job
 
 
 async def test_blocked_job_is_placed_once_its_volume_exists() -> None:
@@ -477,50 +485,50 @@ async def test_blocked_job_is_placed_once_its_volume_exists() -> None:
         await world.register(job_with_volume())
         await world.settled()
         assert node.node.wanted() == []
-        made = await create(world, asked())
+        created = await create(world, asked())
         await world.settled()
         assert node.node.wanted() == []
-        await node.tell(made)
+        await node.tell(created)
         (alloc,) = await world.until(node.node.wanted, "the job to be placed")
         assert alloc.job_id == "db"
 
 
 async def test_system_job_is_placed_when_a_node_gets_its_volume() -> None:
-    async with running() as world, volume_node(world) as one, volume_node(world) as other:
+    async with running() as world, volume_node(world) as first, volume_node(world) as other:
         wanted = {**job_with_volume(), "Type": "system"}
-        await one.tell(await create(world, asked(node_id=one.node.id)))
+        await first.tell(await create(world, asked(node_id=first.node.id)))
         await world.register(wanted)
         await world.settled()
-        assert (len(one.node.wanted()), len(other.node.wanted())) == (1, 0)
+        assert (len(first.node.wanted()), len(other.node.wanted())) == (1, 0)
         await other.tell(await create(world, asked(node_id=other.node.id)))
         await world.until(other.node.wanted, "the system job to be placed")
 
 
 async def test_sticky_allocation_stops_during_a_drain_and_returns_afterward() -> None:
-    async with running() as world, volume_node(world) as one, volume_node(world) as other:
-        await one.tell(await create(world, asked(node_id=one.node.id)))
+    async with running() as world, volume_node(world) as first, volume_node(world) as other:
+        await first.tell(await create(world, asked(node_id=first.node.id)))
         await world.register(job_with_volume(Sticky=True))
         await world.settled()
         await other.tell(await create(world, asked(node_id=other.node.id)))
-        nodes = [one.node, other.node]
-        await world.obeyed(nodes, lambda: one.node.allocs()[0].client_status == "running")
-        drain = calls.NodeDrainWrite(node_id=one.node.id, spec=DrainSpec(deadline=3600 * SECOND))
+        nodes = [first.node, other.node]
+        await world.obeyed(nodes, lambda: first.node.allocs()[0].client_status == "running")
+        drain = calls.NodeDrainWrite(node_id=first.node.id, spec=DrainSpec(deadline=3600 * SECOND))
         await world.call(node_methods.DRAIN, drain)
-        await world.obeyed(nodes, lambda: one.node.allocs()[0].client_status == "complete")
+        await world.obeyed(nodes, lambda: first.node.allocs()[0].client_status == "complete")
         await world.until(
-            lambda: world.state.node(one.node.id).drain_strategy is None, "the drain to end"
+            lambda: world.state.node(first.node.id).drain_strategy is None, "the drain to end"
         )
-        assert one.node.wanted() == other.node.wanted() == []
-        again = calls.NodeEligibilityWrite(node_id=one.node.id, eligibility="eligible")
+        assert first.node.wanted() == other.node.wanted() == []
+        again = calls.NodeEligibilityWrite(node_id=first.node.id, eligibility="eligible")
         await world.call(node_methods.ELIGIBILITY, again)
-        await world.until(one.node.wanted, "the job to be placed again")
+        await world.until(first.node.wanted, "the job to be placed again")
         assert other.node.wanted() == []
 
 
 async def test_volume_availability_follows_node_status() -> None:
     async with running() as world, volume_node(world) as node:
-        made = await create(world, asked())
-        await node.tell(made)
+        created = await create(world, asked())
+        await node.tell(created)
         await node.node.heartbeat("down")
         assert stored(world)[0].state == "unavailable"
         await node.node.heartbeat("ready")
@@ -528,57 +536,67 @@ async def test_volume_availability_follows_node_status() -> None:
 
 
 async def test_lists_are_filtered_and_paginated() -> None:
-    async with running() as world, volume_node(world) as one, volume_node(world):
-        made = sorted([(await create(world, asked(f"v{n}"))) for n in range(4)], key=lambda v: v.id)
-        rows = await world.get(host_volumes.LIST, flags={"node_id": one.node.id})
-        assert [r["ID"] for r in rows] == [v.id for v in made if v.node_id == one.node.id]
+    async with running() as world, volume_node(world) as holder, volume_node(world):
+        created = sorted(
+            [(await create(world, asked(f"v{n}"))) for n in range(4)], key=lambda v: v.id
+        )
+        rows = await world.get(host_volumes.LIST, flags={"node_id": holder.node.id})
+        assert [r["ID"] for r in rows] == [v.id for v in created if v.node_id == holder.node.id]
         assert await world.get(host_volumes.LIST, flags={"node_pool": "gpu"}) == []
         assert await world.get(host_volumes.LIST, namespace="elsewhere") == []
         assert len(await world.get(host_volumes.LIST, namespace="*")) == 4
-        (row,) = await world.get(host_volumes.LIST, prefix=made[2].id[:8])
-        assert row["ID"] == made[2].id
+        (row,) = await world.get(host_volumes.LIST, prefix=created[2].id[:8])
+        assert row["ID"] == created[2].id
         first = await world.read(host_volumes.LIST, per_page=3)
-        assert [r["ID"] for r in body(first)] == [v.id for v in made[:3]]
-        assert first.next_token == f"default.{made[3].id}"
+        assert [r["ID"] for r in body(first)] == [v.id for v in created[:3]]
+        assert first.next_token == f"default.{created[3].id}"
         (row,) = await world.get(host_volumes.LIST, per_page=3, next_token=first.next_token)
-        assert row["ID"] == made[3].id
-        found = await world.get(host_volumes.LIST, filter='Name == "v2"')
-        assert [r["Name"] for r in found] == ["v2"]
-        matches = await world.get(search.PREFIX, made[0].id[:6], flags={"context": "host_volumes"})
-        assert matches["Matches"]["host_volumes"] == [made[0].id]
+        assert row["ID"] == created[3].id
+        filtered = await world.get(host_volumes.LIST, filter='Name == "v2"')
+        assert [r["Name"] for r in filtered] == ["v2"]
+        matches = await world.get(
+            search.PREFIX, created[0].id[:6], flags={"context": "host_volumes"}
+        )
+        assert matches["Matches"]["host_volumes"] == [created[0].id]
 
 
 async def test_a_read_waits_for_a_volume_to_change() -> None:
     async with running() as world, volume_node(world):
-        made = await create(world, asked())
+        created = await create(world, asked())
         async with asyncio.TaskGroup() as group:
             waiting = group.create_task(
-                world.get(host_volumes.GET, made.id, min_index=made.modify_index, wait_ns=10**12)
+                world.get(
+                    host_volumes.GET, created.id, min_index=created.modify_index, wait_ns=10**12
+                )
             )
             await asyncio.sleep(1)
             assert not waiting.done()
-            more = msgspec.structs.replace(made, parameters={"a": "b"}, host_path="")
-            await create(world, more)
+            updated = msgspec.structs.replace(created, parameters={"a": "b"}, host_path="")
+            await create(world, updated)
         assert waiting.result()["Parameters"] == {"a": "b"}
 
 
 async def test_claims_are_listed_filtered_and_deleted() -> None:
     async with running() as world, volume_node(world) as node:
-        made = await create(world, asked())
-        await node.tell(made)
+        created = await create(world, asked())
+        await node.tell(created)
         await world.register(job_with_volume(Sticky=True))
         await world.settled()
         (alloc,) = node.node.wanted()
         (row,) = await world.get(host_volumes.LIST_CLAIMS)
         claim = msgspec.convert(row, TaskGroupHostVolumeClaim)
-        assert (claim.alloc_id, claim.volume_id, claim.volume_name) == (alloc.id, made.id, "data")
-        for flags, there in (
+        assert (claim.alloc_id, claim.volume_id, claim.volume_name) == (
+            alloc.id,
+            created.id,
+            "data",
+        )
+        for flags, matches in (
             ({"job_id": "db"}, True),
             ({"job_id": "web"}, False),
             ({"task_group": claim.task_group_name, "volume_name": "data"}, True),
             ({"volume_name": "logs"}, False),
         ):
-            assert (await world.get(host_volumes.LIST_CLAIMS, flags=flags) == [row]) is there
+            assert (await world.get(host_volumes.LIST_CLAIMS, flags=flags) == [row]) is matches
         assert await world.get(host_volumes.LIST_CLAIMS, prefix=claim.id[:4]) == [row]
         await world.call(host_volumes.DELETE_CLAIM, calls.Write(id=claim.id))
         assert await world.get(host_volumes.LIST_CLAIMS) == []
@@ -587,15 +605,15 @@ async def test_claims_are_listed_filtered_and_deleted() -> None:
 
 
 async def test_group_can_move_after_its_claim_is_deleted() -> None:
-    async with running() as world, volume_node(world) as one, volume_node(world) as other:
-        first = await create(world, asked(node_id=one.node.id))
-        await one.tell(first)
+    async with running() as world, volume_node(world) as holder, volume_node(world) as other:
+        first = await create(world, asked(node_id=holder.node.id))
+        await holder.tell(first)
         await world.register(job_with_volume(Sticky=True))
         await world.settled()
-        await one.node.obey()
+        await holder.node.obey()
         second = await create(world, asked(node_id=other.node.id))
         await other.tell(second)
-        await one.node.heartbeat("down")
+        await holder.node.heartbeat("down")
         await world.settled()
         assert other.node.wanted() == []
         (row,) = await world.get(host_volumes.LIST_CLAIMS)

@@ -45,9 +45,9 @@ def settings(blocks=BLOCKS):
 
 
 def job_with(services=(), **task):
-    made = job("j", group={"Name": "g", "Services": list(services)})
-    made["TaskGroups"][0]["Tasks"][0].update(Name="t", **task)
-    return made
+    new_job = job("j", group={"Name": "g", "Services": list(services)})
+    new_job["TaskGroups"][0]["Tasks"][0].update(Name="t", **task)
+    return new_job
 
 
 async def placed(world, made):
@@ -63,7 +63,8 @@ async def tokens(world, node, alloc_id, task="t", **fields):
         node_id=node.id, secret_id=node.node.secret_id, alloc_id=alloc_id, task=task, **fields
     )
     return {
-        one.name: one.jwt for one in (await world.call(allocs.SIGN_IDENTITIES, request)).identities
+        identity.name: identity.jwt
+        for identity in (await world.call(allocs.SIGN_IDENTITIES, request)).identities
     }
 
 
@@ -86,9 +87,9 @@ async def verified(world, token, audience):
 
 async def test_default_identities_have_nomads_claims():
     services = [{"Name": "gs-${NOMAD_GROUP_NAME}"}]
-    made = job_with(services, Vault={"Role": "r"}, Consul={}, Services=[{"Name": "ts"}])
+    spec = job_with(services, Vault={"Role": "r"}, Consul={}, Services=[{"Name": "ts"}])
     async with running(identities=settings()) as world:
-        node, alloc_id = await placed(world, made)
+        node, alloc_id = await placed(world, spec)
         common = {
             "iss": ISSUER,
             "nomad_allocation_id": alloc_id,

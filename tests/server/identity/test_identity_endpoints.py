@@ -73,8 +73,8 @@ async def test_certificate_names_its_task_matches_the_csr_and_chains_to_the_bund
             allocs.SIGN_CERTIFICATE, asking(node, alloc_id, csr), at=world.followers[0]
         )
         leaf = x509.load_pem_x509_certificate(reply.certificate_pem)
-        (authority,) = x509.load_pem_x509_certificates(reply.bundle_pem)
-        leaf.verify_directly_issued_by(authority)
+        (ca,) = x509.load_pem_x509_certificates(reply.bundle_pem)
+        leaf.verify_directly_issued_by(ca)
         assert leaf.public_key() == key.public_key()
         names = leaf.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         assert names.get_values_for_type(x509.UniformResourceIdentifier) == [
@@ -177,7 +177,7 @@ async def test_a_task_gets_each_of_its_identities_signed_by_a_published_key() ->
     async with running() as world:
         node, alloc_id = await holder(world, group={"Tasks": [task]})
         reply = await world.call(allocs.SIGN_IDENTITIES, identities(node, alloc_id))
-        signed = {one.name: one for one in reply.identities}
+        signed = {identity.name: identity for identity in reply.identities}
         assert set(signed) == {"default", "vault"}
         now_ns = world.leader.server.core.clock.now_ns()
         claims = verify_identity(signed["default"].jwt, opened(world), now_ns=now_ns)
@@ -219,11 +219,11 @@ async def test_old_signatures_stay_valid_after_a_rotation() -> None:
         node, alloc_id = await holder(world)
         before = (await world.call(allocs.SIGN_IDENTITIES, identities(node, alloc_id))).identities
         old = world.state.active_root_key()
-        answer = body(await world.call(keyring.ROTATE, calls.Write(), at=world.followers[0]))
+        response = body(await world.call(keyring.ROTATE, calls.Write(), at=world.followers[0]))
         new = world.state.active_root_key()
         assert old is not None
         assert new is not None
-        assert answer["Key"]["KeyID"] == new.key_id != old.key_id
+        assert response["Key"]["KeyID"] == new.key_id != old.key_id
         rows = await world.get(keyring.LIST)
         assert {r["KeyID"]: r["State"] for r in rows} == {
             old.key_id: "inactive",
@@ -231,8 +231,8 @@ async def test_old_signatures_stay_valid_after_a_rotation() -> None:
         }
         after = (await world.call(allocs.SIGN_IDENTITIES, identities(node, alloc_id))).identities
         now_ns = world.leader.server.core.clock.now_ns()
-        for one in (*before, *after):
-            assert verify_identity(one.jwt, opened(world), now_ns=now_ns)
+        for identity in (*before, *after):
+            assert verify_identity(identity.jwt, opened(world), now_ns=now_ns)
         # The new key alone cannot verify the old key's signatures.
         newest = [k for k in opened(world) if k.key_id == new.key_id]
         with pytest.raises(PermissionDeniedError):
@@ -257,15 +257,15 @@ async def test_a_retired_key_stays_while_an_allocation_that_it_signed_for_is_sto
 async def test_no_response_contains_root_key_secrets() -> None:
     async with running() as world:
         key = opened(world)[0]
-        shown = [
+        responses = [
             await world.read(keyring.LIST),
             await world.read(keyring.JWKS),
             await world.call(keyring.ROTATE, calls.Write()),
         ]
         private = key.signing_key_pem.splitlines()[1]
-        for answer in shown:
-            assert private not in answer.body
-            assert b"PRIVATE" not in answer.body
+        for response in responses:
+            assert private not in response.body
+            assert b"PRIVATE" not in response.body
 
 
 class Loaded(msgspec.Struct):
@@ -313,9 +313,9 @@ async def test_old_and_new_tasks_trust_each_other_throughout_a_rotation(
                 tasks.append(Loaded(certificate, bundle))
                 now = datetime.datetime.fromtimestamp(clock.now_ns() // 10**9, datetime.UTC)
                 tasks[:] = [t for t in tasks if t.certificate.not_valid_after_utc > now]
-                for one in tasks:
-                    one.accepts(tasks[-1], now)
-                    tasks[-1].accepts(one, now)
+                for task in tasks:
+                    task.accepts(tasks[-1], now)
+                    tasks[-1].accepts(task, now)
                 identifier = certificate.extensions.get_extension_for_class(
                     x509.AuthorityKeyIdentifier
                 ).value

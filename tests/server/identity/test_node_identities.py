@@ -25,8 +25,8 @@ async def introduction(world: World, **more: Any) -> str:
 
 
 def stranger(world: World, name: str = "new", **changes: Any) -> Node:
-    made = make_node("n9", world.entropy.uuid(), world.entropy.uuid(), world.entropy)
-    return msgspec.structs.replace(made, name=name, **changes)
+    node = make_node("n9", world.entropy.uuid(), world.entropy.uuid(), world.entropy)
+    return msgspec.structs.replace(node, name=name, **changes)
 
 
 async def join(world: World, node: Node, token: str = "") -> None:

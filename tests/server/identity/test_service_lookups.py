@@ -130,9 +130,9 @@ async def test_nodes_are_notified_of_changed_grants():
             waiting = group.create_task(table(world, node, first.mark))
             await asyncio.sleep(1)
             await bind(access, "all", 'namespace "team-*" { policy = "read" }')
-        assert [one.readable for one in waiting.result().lookups] == [["team-a", "team-b"]]
+        assert [lookup.readable for lookup in waiting.result().lookups] == [["team-a", "team-b"]]
         await bind(access, "web", 'namespace "team-b" { policy = "deny" }', job_id="web")
-        grants = {one.job: one.readable for one in (await table(world, node)).lookups}
+        grants = {lookup.job: lookup.readable for lookup in (await table(world, node)).lookups}
         assert grants == {"": ["team-a", "team-b"], "web": ["team-a"]}
 
 

@@ -24,7 +24,7 @@ async def identity_of(world: World, node: FakeNode, job_id: str) -> str:
             node_id=node.id, secret_id=node.node.secret_id, alloc_id=alloc.id, task="task"
         ),
     )
-    identity = next(one for one in reply.identities if one.name == "default")
+    identity = next(identity for identity in reply.identities if identity.name == "default")
     return str(identity.jwt)
 
 

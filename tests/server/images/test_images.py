@@ -117,8 +117,8 @@ class Cluster:
         return [image.data[digest] for digest in missing]
 
     def row(self, image: Built):
-        found = decide.in_namespace(self.world.state, "default")
-        return next((row for row in found if row.reference == image.reference), None)
+        namespace = decide.in_namespace(self.world.state, "default")
+        return next((row for row in namespace if row.reference == image.reference), None)
 
     async def copies(self, image: Built, *, without: str = "") -> tuple[str, ...]:
         def look():
@@ -227,7 +227,7 @@ async def test_an_image_is_kept_for_old_job_versions_and_collected_afterwards(tm
         await asyncio.sleep(UNUSED_S + 60)
         assert cluster.files() == {*old.data.values(), *new.data.values()}
         listed = await cluster.world.get(images.LIST)
-        assert [(one["Status"], one["Jobs"]) for one in listed] == [("ready", ["web"])] * 2
+        assert [(row["Status"], row["Jobs"]) for row in listed] == [("ready", ["web"])] * 2
         for node in cluster.nodes.values():
             await node.obey()
         with pytest.raises(ConflictError, match='version of job "web"'):

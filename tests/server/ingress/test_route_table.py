@@ -113,11 +113,11 @@ async def test_only_one_of_several_concurrent_host_claims_wins():
         claims = [routed_job("web", name, HostNames=["shop.test"]) for name in names]
         claims += [tagged_job("tags", *TAGS, namespace=name) for name in names]
         await asyncio.gather(
-            *(world.register(one, namespace=one["Namespace"]) for one in claims),
+            *(world.register(claim, namespace=claim["Namespace"]) for claim in claims),
             return_exceptions=True,
         )
         routes = (await table(world, node)).routes
-        assert sorted(one.prefixes for one in routes) == [("shop.test/",), (f"{HOST}/",)]
+        assert sorted(route.prefixes for route in routes) == [("shop.test/",), (f"{HOST}/",)]
 
 
 async def test_namespace_rules_apply_to_blocks_wildcards_and_tags():
@@ -157,7 +157,7 @@ async def test_tags_create_no_route_unless_the_operator_enables_them():
         node = await world.node()
         await world.register(tagged_job("web", *TAGS))
         await world.register(tagged_job("app", "urlprefix-/${NOMAD_JOB_NAME}"))
-        assert [one.prefixes for one in (await table(world, node)).routes] == [("*/app",)]
+        assert [route.prefixes for route in (await table(world, node)).routes] == [("*/app",)]
         assert not list(wanted_certificates(world.state, ("fabio",)))
 
 
@@ -168,7 +168,7 @@ async def test_instances_that_rely_on_a_middleware_are_never_exposed():
         assert 'create no route: the middleware "auth" is not supported' in reply["Warnings"]
         await register_instances(world, node)
         assert (await table(world, node)).routes == []
-        assert {one["Status"] for one in await world.get(proxies.ROUTES)} == {"blocked"}
+        assert {row["Status"] for row in await world.get(proxies.ROUTES)} == {"blocked"}
 
         (old,) = node.wanted()
         update = tagged_job("web", *TAGS) | {"Update": {"MaxParallel": 1, "Canary": 1}}
@@ -176,8 +176,8 @@ async def test_instances_that_rely_on_a_middleware_are_never_exposed():
         await world.register(update)
         await register_instances(world, node)
         (route,) = (await table(world, node)).routes
-        assert old.id in {one.id for one in node.wanted()}
-        assert [one.canary for one in route.instances] == [True]
+        assert old.id in {alloc.id for alloc in node.wanted()}
+        assert [instance.canary for instance in route.instances] == [True]
 
 
 async def test_a_route_has_only_its_own_instances_and_follows_a_promotion():
@@ -194,11 +194,11 @@ async def test_a_route_has_only_its_own_instances_and_follows_a_promotion():
             await register_instances(world, node)
         before = await table(world, node)
         (route,) = before.routes
-        assert sorted((one.job, one.canary) for one in route.instances) == [
+        assert sorted((instance.job, instance.canary) for instance in route.instances) == [
             ("web", False),
             ("web", True),
         ]
-        (canary,) = [one for one in node.wanted() if one.job.version == 1]
+        (canary,) = [alloc for alloc in node.wanted() if alloc.job.version == 1]
         waiting = asyncio.create_task(table(world, node, before.mark))
         await asyncio.sleep(1)
         await world.call(
@@ -206,7 +206,7 @@ async def test_a_route_has_only_its_own_instances_and_follows_a_promotion():
             calls.DeploymentPromoteWrite(deployment_id=canary.deployment_id, groups=["group"]),
         )
         (route,) = (await asyncio.wait_for(waiting, 5)).routes
-        assert not any(one.canary for one in route.instances)
+        assert not any(instance.canary for instance in route.instances)
 
 
 async def test_missing_uploaded_certificate_produces_a_warning():
@@ -237,4 +237,4 @@ async def test_a_second_service_block_cannot_point_a_route_at_another_address(na
         )
         await world.call(service_registrations.REPORT, report)
         (route,) = (await table(world, node)).routes
-        assert [one.address for one in route.instances] == [own]
+        assert [instance.address for instance in route.instances] == [own]

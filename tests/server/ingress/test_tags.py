@@ -83,7 +83,9 @@ def test_traefik_tags_need_to_be_enabled():
 
 def test_fabio_tags_become_plain_http_routes():
     tags = ["urlprefix-/x strip=/x", "urlprefix-a.org/", "urlprefix-*.b.org", "other"]
-    assert [(one.prefixes, one.strip_path, one.certificate) for one in fabio_routes(tags)] == [
+    assert [
+        (route.prefixes, route.strip_path, route.certificate) for route in fabio_routes(tags)
+    ] == [
         (("*/x",), True, None),
         (("a.org/", "*.b.org/"), False, None),
     ]

@@ -12,9 +12,9 @@ SUBMIT = 'namespace "default" { capabilities = ["submit-job", "read-job"] }'
 
 
 def with_task(**fields):
-    made = job("web")
-    made["TaskGroups"][0]["Tasks"][0].update(fields)
-    return made
+    new_job = job("web")
+    new_job["TaskGroups"][0]["Tasks"][0].update(fields)
+    return new_job
 
 
 def reading(text):

@@ -21,9 +21,9 @@ def spec(count: int, **fields: Any) -> dict[str, Any]:
 
 
 def group(world: World) -> TaskGroup:
-    found = world.state.job("default", "web")
-    assert found is not None
-    return (found.task_groups or [])[0]
+    job = world.state.job("default", "web")
+    assert job is not None
+    return (job.task_groups or [])[0]
 
 
 async def scale(world: World, count: int) -> None:
@@ -41,15 +41,15 @@ async def test_a_new_image_does_not_undo_the_scaled_count_and_a_new_count_does()
         first = group(world).scaling
         assert first is not None
         assert first.file_count == 6
-        shown = await plan(world, spec(6, Priority=60))
-        assert "keeping the scaled count of 19" in shown["Warnings"]
-        assert shown["Diff"]["TaskGroups"][0]["Fields"] is None
-        answer = await world.register(spec(6, Priority=60), submission=FILE)
-        assert (group(world).count, answer["Warnings"].count("19")) == (19, 0)
-        shown = await plan(world, spec(8))
+        planned = await plan(world, spec(6, Priority=60))
+        assert "keeping the scaled count of 19" in planned["Warnings"]
+        assert planned["Diff"]["TaskGroups"][0]["Fields"] is None
+        response = await world.register(spec(6, Priority=60), submission=FILE)
+        assert (group(world).count, response["Warnings"].count("19")) == (19, 0)
+        planned = await plan(world, spec(8))
         assert (
             "count 19 -> 8 because the count in the job file changed from 6 to 8"
-            in (shown["Warnings"])
+            in (planned["Warnings"])
         )
         assert "19 -> 8" in (await world.register(spec(8), submission=FILE))["Warnings"]
         assert group(world).count == 8
@@ -74,9 +74,9 @@ async def test_a_revert_brings_back_the_job_and_not_its_old_size() -> None:
         await world.register(spec(6, Priority=60), submission=FILE)
         await scale(world, 19)
         await world.call(jobs.REVERT, calls.JobRevert(job_id="web", version=1))
-        found = world.state.job("default", "web")
-        assert found is not None
-        assert (found.priority, group(world).count) == (50, 19)
+        job = world.state.job("default", "web")
+        assert job is not None
+        assert (job.priority, group(world).count) == (50, 19)
 
 
 async def test_resources_are_preserved_on_request() -> None:

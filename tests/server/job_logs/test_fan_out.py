@@ -108,7 +108,7 @@ async def test_each_node_that_fails_is_reported_and_the_others_are_still_read():
     )
     lines = await read(nodes, hidden=["secret"])
     assert of(lines, "Time") == [1, 2, 5]
-    reasons = {one["NodeName"]: one["Reason"] for one in of(lines, "Unreachable")}
+    reasons = {line["NodeName"]: line["Reason"] for line in of(lines, "Unreachable")}
     assert set(reasons) == {"down", "old", "silent", "stalls", "garbled", ""}
     assert "older version" in reasons["old"]
     assert "secret" not in json.dumps(lines)
@@ -134,8 +134,8 @@ async def test_following_holds_streams_only_to_nodes_with_allocations():
         return [Target("later", "later")] if nodes.requests else []
 
     await read(nodes, followed=followed, until={"Time": 7})
-    asked = [(request.node_id, request.follow) for request in nodes.requests]
-    assert asked == [("idle", False), ("later", False), ("later", True)]
+    requested = [(request.node_id, request.follow) for request in nodes.requests]
+    assert requested == [("idle", False), ("later", False), ("later", True)]
 
 
 async def test_nodes_beyond_the_limit_are_reported_instead_of_buffered(monkeypatch):

@@ -25,8 +25,8 @@ NOW = 1_767_268_800  # date -d 2026-01-01T12:00:00Z +%s
     ],
 )
 def test_a_time_is_a_duration_before_now_or_a_date_that_defaults_to_utc(text, ago_s):
-    asked = node_request(JobLogsRead(job_id="web", since=text), NOW * SECOND)
-    assert asked.since_ns == (NOW - ago_s) * SECOND
+    request = node_request(JobLogsRead(job_id="web", since=text), NOW * SECOND)
+    assert request.since_ns == (NOW - ago_s) * SECOND
 
 
 @pytest.mark.parametrize(

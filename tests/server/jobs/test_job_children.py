@@ -55,14 +55,14 @@ async def test_a_dispatch_runs_the_job_with_its_payload_and_metadata() -> None:
         node = await world.node()
         rules = {"Payload": "optional", "MetaRequired": ["day"], "MetaOptional": ["force"]}
         await world.register(parameterized(**rules) | {"Meta": {"own": "1"}})
-        answer = await dispatch(world, payload=b"hello", meta={"day": "monday"}, id_prefix="a")
-        child = world.state.job("default", answer["DispatchedJobID"])
+        response = await dispatch(world, payload=b"hello", meta={"day": "monday"}, id_prefix="a")
+        child = world.state.job("default", response["DispatchedJobID"])
         assert child is not None
         assert child.id.startswith("etl/dispatch-a-")
         assert (child.parent_id, child.dispatched, child.payload) == ("etl", True, b"hello")
         assert child.meta == {"own": "1", "day": "monday"}
-        assert answer["JobCreateIndex"] == answer["EvalCreateIndex"] == child.create_index
-        await world.evaluated(answer["EvalID"])
+        assert response["JobCreateIndex"] == response["EvalCreateIndex"] == child.create_index
+        await world.evaluated(response["EvalID"])
         assert [alloc.job_id for alloc in node.wanted()] == [child.id]
 
 
@@ -110,8 +110,8 @@ def nightly(**periodic: Any) -> dict[str, Any]:
 
 
 def launches(world: World) -> list[datetime]:
-    found = (int(child.id.rpartition("-")[2]) for child in children(world, "nightly"))
-    return [datetime.fromtimestamp(seconds, UTC) for seconds in found]
+    timestamps = (int(child.id.rpartition("-")[2]) for child in children(world, "nightly"))
+    return [datetime.fromtimestamp(seconds, UTC) for seconds in timestamps]
 
 
 async def pass_time(world: World, seconds: float) -> None:
@@ -125,8 +125,8 @@ async def pass_time(world: World, seconds: float) -> None:
 async def test_periodic_job_launches_on_time_across_leader_changes() -> None:
     async with running(3) as world:
         node = await world.node()
-        answer = await world.register(nightly())
-        assert answer["EvalID"] == ""
+        response = await world.register(nightly())
+        assert response["EvalID"] == ""
         for _ in range(3):
             await pass_time(world, 60)
             await node.register()
@@ -136,10 +136,10 @@ async def test_periodic_job_launches_on_time_across_leader_changes() -> None:
             await world.has_leader(not_=old)
             await next(s for s in world.servers if s.process is None).start()
         await pass_time(world, 60)
-        found = launches(world)
-        assert len(found) in (4, 5)
-        assert all(moment.second == 0 for moment in found)
-        assert len({(b - a).total_seconds() for a, b in itertools.pairwise(found)}) == 1
+        times = launches(world)
+        assert len(times) in (4, 5)
+        assert all(moment.second == 0 for moment in times)
+        assert len({(b - a).total_seconds() for a, b in itertools.pairwise(times)}) == 1
         child = children(world, "nightly")[0]
         assert child.periodic is None
         assert child.parent_id == "nightly"
@@ -164,7 +164,7 @@ async def test_stopped_job_does_not_launch_and_force_launches_immediately() -> N
             body(await world.call(jobs.PERIODIC_FORCE, Write(id="nightly"))) for _ in range(2)
         ]
         assert len(launches(world)) == 2
-        assert all(answer["EvalID"] for answer in forced)
+        assert all(response["EvalID"] for response in forced)
         await world.register(nightly(Enabled=False))
         await pass_time(world, 120)
         assert len(launches(world)) == 2
@@ -176,14 +176,14 @@ async def test_stopped_job_does_not_launch_and_force_launches_immediately() -> N
 async def test_concurrent_dispatches_create_one_job_per_token() -> None:
     async with running(3) as world:
         await world.register(parameterized(MetaRequired=["n"]))
-        places = [world.leader, *world.followers]
+        servers = [world.leader, *world.followers]
 
         async def one(number: int) -> str:
             request = JobDispatch(
                 job_id="etl", meta={"n": str(number)}, idempotency_token=str(number // 2)
             )
-            answer = await world.call(jobs.DISPATCH, request, at=places[number % 3])
-            return str(body(answer)["DispatchedJobID"])
+            response = await world.call(jobs.DISPATCH, request, at=servers[number % 3])
+            return str(body(response)["DispatchedJobID"])
 
         answered = await asyncio.gather(*(one(number) for number in range(200)))
         assert {child.id for child in children(world, "etl")} == set(answered)

@@ -23,9 +23,9 @@ from tests.support.server.server_world import World, body, job, rolling, running
 
 
 def stored(world: World, name: str = "web") -> Job:
-    found = world.state.job("default", name)
-    assert found is not None
-    return found
+    job = world.state.job("default", name)
+    assert job is not None
+    return job
 
 
 # -- register ---------------------------------------------------------------------------------------------
@@ -99,9 +99,9 @@ async def test_invalid_job_is_rejected_with_a_reason(
 async def test_validation_reports_all_errors_and_stores_nothing() -> None:
     async with running() as world:
         spec = job(Priority=1000, Type="odd")
-        answer = body(await world.call(jobs.VALIDATE, calls.JobWrite(job=spec)))
-        assert len(answer["ValidationErrors"]) >= 2
-        assert answer["Error"]
+        response = body(await world.call(jobs.VALIDATE, calls.JobWrite(job=spec)))
+        assert len(response["ValidationErrors"]) >= 2
+        assert response["Error"]
         good = body(await world.call(jobs.VALIDATE, calls.JobWrite(job=job())))
         assert (good["ValidationErrors"], good["Error"]) == (None, "")
         assert list(world.state.jobs(None)) == []
@@ -135,8 +135,8 @@ async def test_operator_can_disable_registration() -> None:
 )
 async def test_parent_job_is_not_evaluated(parent: dict[str, Any]) -> None:
     async with running() as world:
-        answer = await world.register(job(Update=None, **parent))
-        assert (answer["EvalID"], answer["EvalCreateIndex"]) == ("", 0)
+        response = await world.register(job(Update=None, **parent))
+        assert (response["EvalID"], response["EvalCreateIndex"]) == ("", 0)
         assert world.state.evals_by_job("default", "web") == []
         assert stored(world).status == "running"
         with pytest.raises(ValidationError, match="can't evaluate p"):
@@ -161,10 +161,10 @@ async def test_a_write_to_all_namespaces_is_rejected() -> None:
 # -- stop, evaluate -----------------------------------------------------------------------------------------
 
 
-async def test_stopping_an_unknown_job_is_a_reported_no_op() -> None:
+async def test_stopping_an_unknown_job_is_a_no_op() -> None:
     async with running() as world:
-        answer = body(await world.call(jobs.DEREGISTER, calls.JobDeregister(job_id="zz")))
-        assert (answer["EvalID"], answer["Index"]) == ("", 0)
+        response = body(await world.call(jobs.DEREGISTER, calls.JobDeregister(job_id="zz")))
+        assert (response["EvalID"], response["Index"]) == ("", 0)
 
 
 async def test_a_stopped_job_stays_and_its_allocations_stop() -> None:
@@ -172,8 +172,8 @@ async def test_a_stopped_job_stays_and_its_allocations_stop() -> None:
         node = await world.node()
         await world.register(job(count=2))
         await world.settled()
-        answer = body(await world.call(jobs.DEREGISTER, calls.JobDeregister(job_id="web")))
-        assert (await world.evaluated(answer["EvalID"])).triggered_by == "job-deregister"
+        response = body(await world.call(jobs.DEREGISTER, calls.JobDeregister(job_id="web")))
+        assert (await world.evaluated(response["EvalID"])).triggered_by == "job-deregister"
         assert stored(world).stop
         assert node.wanted() == []
         await node.obey()
@@ -194,13 +194,13 @@ async def test_permanently_failed_allocation_is_replaced_only_by_force() -> None
         (alloc,) = node.wanted()
         await node.report(alloc, status="failed")
         await world.settled()
-        answer = body(await world.call(jobs.EVALUATE, calls.JobEvaluate(job_id="web")))
-        await world.evaluated(answer["EvalID"])
+        response = body(await world.call(jobs.EVALUATE, calls.JobEvaluate(job_id="web")))
+        await world.evaluated(response["EvalID"])
         assert len(node.allocs()) == 1
-        answer = body(
+        response = body(
             await world.call(jobs.EVALUATE, calls.JobEvaluate(job_id="web", force_reschedule=True))
         )
-        await world.evaluated(answer["EvalID"])
+        await world.evaluated(response["EvalID"])
         assert len(node.allocs()) == 2
         assert world.state.alloc(alloc.id).next_allocation  # type: ignore[union-attr]
 
@@ -212,8 +212,8 @@ async def test_stopping_an_allocation_moves_it() -> None:
         await world.settled()
         await node.obey()
         (alloc,) = node.wanted()
-        answer = await world.write(allocs.STOP, alloc.id, flags={"no_shutdown_delay": "true"})
-        assert (await world.evaluated(answer["EvalID"])).triggered_by == "alloc-stop"
+        response = await world.write(allocs.STOP, alloc.id, flags={"no_shutdown_delay": "true"})
+        assert (await world.evaluated(response["EvalID"])).triggered_by == "alloc-stop"
         (moved,) = node.wanted()
         assert moved.previous_allocation == alloc.id
         wish = world.state.alloc(alloc.id).desired_transition  # type: ignore[union-attr]
@@ -238,14 +238,14 @@ async def test_scaling_changes_the_count_and_remembers_it() -> None:
         node = await world.node()
         await world.register(job(count=1))
         await world.settled()
-        answer = await scale(world, count=3, message="more", meta={"by": "me"})
-        assert (await world.evaluated(answer["EvalID"])).triggered_by == "job-scaling"
+        response = await scale(world, count=3, message="more", meta={"by": "me"})
+        assert (await world.evaluated(response["EvalID"])).triggered_by == "job-scaling"
         assert len(node.wanted()) == 3
-        shown = await world.get(jobs.SCALE_STATUS, "web")
-        (event,) = shown["TaskGroups"]["group"]["Events"]
+        status = await world.get(jobs.SCALE_STATUS, "web")
+        (event,) = status["TaskGroups"]["group"]["Events"]
         assert (event["Count"], event["PreviousCount"], event["Message"]) == (3, 1, "more")
-        assert event["EvalID"] == answer["EvalID"]
-        assert shown["TaskGroups"]["group"]["Desired"] == 3
+        assert event["EvalID"] == response["EvalID"]
+        assert status["TaskGroups"]["group"]["Desired"] == 3
 
 
 async def test_without_a_count_only_the_event_is_kept() -> None:
@@ -253,8 +253,8 @@ async def test_without_a_count_only_the_event_is_kept() -> None:
         await world.register(job(count=2))
         await world.settled()
         version = stored(world).version
-        answer = await scale(world, message="cannot", error=True)
-        assert (answer["EvalID"], answer["EvalCreateIndex"]) == ("", 0)
+        response = await scale(world, message="cannot", error=True)
+        assert (response["EvalID"], response["EvalCreateIndex"]) == ("", 0)
         assert stored(world).version == version
         (event,) = world.state.scaling_events("default", "web")["group"]
         assert (event.count, event.error, event.message) == (None, True, "cannot")
@@ -317,8 +317,8 @@ async def revert(world: World, version: int = 0, **fields: Any) -> Any:
 async def test_reverting_makes_a_new_version_of_the_old_content() -> None:
     async with running() as world:
         await versions(world, 3)
-        answer = await revert(world, 0, enforce_prior_version=2)
-        assert answer["EvalID"]
+        response = await revert(world, 0, enforce_prior_version=2)
+        assert response["EvalID"]
         assert (stored(world).version, stored(world).meta) == (3, {"v": "0"})
 
 
@@ -359,9 +359,9 @@ async def test_a_tagged_version_is_kept_and_can_be_reverted_to_by_name() -> None
     async with running() as world:
         await versions(world, 2)
         tag = calls.JobTag(job_id="web", name="golden", version=0, description="works")
-        answer = body(await world.call(jobs.TAG, tag))
-        assert (answer["Name"], answer["Description"]) == ("golden", "works")
-        assert answer["TaggedTime"] > 0
+        response = body(await world.call(jobs.TAG, tag))
+        assert (response["Name"], response["Description"]) == ("golden", "works")
+        assert response["TaggedTime"] > 0
         for number in range(2, 12):
             await world.register(job(Meta={"v": str(number)}))
         kept = [v.version for v in world.state.job_versions("default", "web")]
@@ -381,11 +381,11 @@ async def test_version_can_be_marked_stable() -> None:
     async with running() as world:
         await versions(world, 2)
         request = calls.JobStability(job_id="web", version=0, stable=True)
-        answer = body(await world.call(jobs.STABILITY, request))
-        assert answer["Index"] > 0
-        found = world.state.job_version("default", "web", 0)
-        assert found is not None
-        assert found.stable
+        response = body(await world.call(jobs.STABILITY, request))
+        assert response["Index"] > 0
+        stored_version = world.state.job_version("default", "web", 0)
+        assert stored_version is not None
+        assert stored_version.stable
         for missing, error in (("web", NomadError), ("zz", NotFoundError)):
             with pytest.raises(error, match="not found"):
                 await world.call(
@@ -396,17 +396,17 @@ async def test_version_can_be_marked_stable() -> None:
 async def test_versions_are_listed_newest_first_with_diffs() -> None:
     async with running() as world:
         await versions(world, 3)
-        shown = await world.get(jobs.VERSIONS, "web", flags={"diffs": "true"})
-        assert [v["Version"] for v in shown["Versions"]] == [2, 1, 0]
-        assert len(shown["Diffs"]) == 2
-        (field,) = shown["Diffs"][0]["Fields"]
+        response = await world.get(jobs.VERSIONS, "web", flags={"diffs": "true"})
+        assert [v["Version"] for v in response["Versions"]] == [2, 1, 0]
+        assert len(response["Diffs"]) == 2
+        (field,) = response["Diffs"][0]["Fields"]
         assert (field["Name"], field["Old"], field["New"]) == ("Meta[v]", "1", "2")
         plain = await world.get(jobs.VERSIONS, "web")
         assert plain["Diffs"] is None
         to_first = {"diffs": "true", "diff_version": "0"}
-        shown = await world.get(jobs.VERSIONS, "web", flags=to_first)
-        assert [diff["Type"] for diff in shown["Diffs"]] == ["Edited", "Edited", "None"]
-        (field,) = shown["Diffs"][0]["Fields"]
+        response = await world.get(jobs.VERSIONS, "web", flags=to_first)
+        assert [diff["Type"] for diff in response["Diffs"]] == ["Edited", "Edited", "None"]
+        (field,) = response["Diffs"][0]["Fields"]
         assert (field["Name"], field["Old"], field["New"]) == ("Meta[v]", "0", "2")
         for base, text in (("version", "version 7 not found"), ("tag", 'tag "7" not found')):
             with pytest.raises(InvalidRequestError, match=text):
@@ -427,16 +427,16 @@ async def test_a_dry_run_reports_what_would_happen_and_changes_nothing() -> None
         await world.health_recorded()
         index = world.state.index
         request = calls.JobWrite(job=job(count=3, Meta={"v": "0"}), diff=True)
-        answer = body(await world.call(jobs.PLAN, request, at=world.followers[0]))
-        updates = answer["Annotations"]["DesiredTGUpdates"]["group"]
+        response = body(await world.call(jobs.PLAN, request, at=world.followers[0]))
+        updates = response["Annotations"]["DesiredTGUpdates"]["group"]
         # One already exists.
         assert updates["Place"] == 2
-        assert answer["JobModifyIndex"] == stored(world).job_modify_index
-        assert answer["Diff"]["Type"] == "Edited"
+        assert response["JobModifyIndex"] == stored(world).job_modify_index
+        assert response["Diff"]["Type"] == "Edited"
         too_much = calls.JobWrite(job=job(count=1, cpu=100_000))
-        answer = body(await world.call(jobs.PLAN, too_much))
-        assert list(answer["FailedTGAllocs"]) == ["group"]
-        assert answer["Diff"] is None
+        response = body(await world.call(jobs.PLAN, too_much))
+        assert list(response["FailedTGAllocs"]) == ["group"]
+        assert response["Diff"] is None
         await asyncio.sleep(2)
         assert world.state.index == index
         assert len(node.wanted()) == 1
@@ -455,5 +455,5 @@ async def test_a_group_without_allocations_shows_none_of_an_earlier_deployment()
         for count in (1, 0):
             await world.register(job(count=count, Update=rolling()))
             await world.settled()
-            shown = await world.get(jobs.SCALE_STATUS, "web")
-            assert shown["TaskGroups"]["group"]["Placed"] == count
+            response = await world.get(jobs.SCALE_STATUS, "web")
+            assert response["TaskGroups"]["group"]["Placed"] == count

@@ -15,19 +15,19 @@ from tests.support.server.server_world import World, job, running
 
 
 def batch(name: str, *needs: str, **fields: Any) -> dict[str, Any]:
-    made = job(name, Type="batch", Update=None, **fields)
-    made["TaskGroups"][0]["ReschedulePolicy"] = {"Attempts": 0, "Unlimited": False}
-    return made | {"DependsOn": [{"Job": need} for need in needs]}
+    new_job = job(name, Type="batch", Update=None, **fields)
+    new_job["TaskGroups"][0]["ReschedulePolicy"] = {"Attempts": 0, "Unlimited": False}
+    return new_job | {"DependsOn": [{"Job": need} for need in needs]}
 
 
 def states(found: Any) -> dict[str, str]:
-    return {one["JobID"]: one["State"] for one in found["Nodes"]}
+    return {node["JobID"]: node["State"] for node in found["Nodes"]}
 
 
 async def chain(world: World) -> None:
     """Register a <- b <- c, x <- c, and one unrelated job."""
-    for one in (batch("c", "b", "x"), batch("b", "a"), batch("a"), batch("alone")):
-        await world.register(one)
+    for spec in (batch("c", "b", "x"), batch("b", "a"), batch("a"), batch("alone")):
+        await world.register(spec)
     await world.settled()
 
 
@@ -35,16 +35,16 @@ async def test_a_graph_has_every_job_that_waits_or_is_waited_for() -> None:
     async with running() as world:
         node = await world.node()
         await chain(world)
-        found = await world.get(jobs.GRAPH)
-        assert states(found) == {"a": "running", "b": "waiting", "c": "waiting", "x": "absent"}
-        edges = {(one["JobID"], one["DependsOn"]): one for one in found["Edges"]}
+        graph = await world.get(jobs.GRAPH)
+        assert states(graph) == {"a": "running", "b": "waiting", "c": "waiting", "x": "absent"}
+        edges = {(edge["JobID"], edge["DependsOn"]): edge for edge in graph["Edges"]}
         assert set(edges) == {("b", "a"), ("c", "b"), ("c", "x")}
         assert (edges["b", "a"]["State"], edges["b", "a"]["Condition"]) == ("waits", "complete")
         assert edges["c", "x"]["Text"] == 'job "x" to be registered'
         await node.report(*[a for a in node.wanted() if a.job_id == "a"], status="failed")
         await world.until(lambda: world.state.job("default", "c").status == "dead")  # type: ignore[union-attr]
-        found = await world.get(jobs.GRAPH)
-        assert states(found) == {"a": "failed", "b": "failed", "c": "failed", "x": "absent"}
+        graph = await world.get(jobs.GRAPH)
+        assert states(graph) == {"a": "failed", "b": "failed", "c": "failed", "x": "absent"}
 
 
 async def test_graph_of_one_job_omits_unrelated_jobs() -> None:
@@ -66,7 +66,7 @@ async def test_a_caller_sees_no_state_of_a_namespace_that_it_may_not_read(
         await chain(world)
 
         def shown(found: JobGraph) -> dict[str, str]:
-            return {one.job_id: one.state for one in found.nodes}
+            return {node.job_id: node.state for node in found.nodes}
 
         assert shown(graph_of_jobs(world.state, None, lambda _: False)) == {}
         hidden = graph_of_job(world.state, ("default", "b"), lambda _: False)

@@ -17,7 +17,9 @@ from tests.support.server.kv_client import KVClient
 
 
 def rules(paths, namespace="default"):
-    lines = (f'path "{path}" {{ capabilities = ["{one}"] }}\n' for path, one in paths.items())
+    lines = (
+        f'path "{path}" {{ capabilities = ["{granted}"] }}\n' for path, granted in paths.items()
+    )
     return f'namespace "{namespace}" {{\n kv {{\n{"".join(lines)}}}\n}}'
 
 
@@ -49,7 +51,7 @@ async def test_a_token_sees_and_changes_only_the_keys_that_its_rules_allow():
         assert await user.keys("app/", "/") == ["app/a", "app/locked/"]
         assert list(await user.values("", "recurse")) == ["app/a", "app/locked/a"]
         results = (await user.transact(("get-tree", "")))["Results"]
-        assert [one["KV"]["Key"] for one in results] == ["app/a", "app/locked/a"]
+        assert [result["KV"]["Key"] for result in results] == ["app/a", "app/locked/a"]
         await assert_denied(
             user.get("names/a"),
             user.get("missing"),
@@ -93,20 +95,20 @@ async def test_a_task_can_use_its_own_namespace_until_a_policy_narrows_that():
 
 
 def test_a_recursive_delete_is_never_allowed_over_a_key_that_cannot_be_written():
-    chance, allowed = random.Random(1), 0
+    rng, allowed = random.Random(1), 0
     keys = ["".join(word) for size in range(5) for word in itertools.product("ab/", repeat=size)]
     for _ in range(200):
         policies = []
-        for _ in range(chance.randint(0, 4)):
-            path = chance.choice("ab*") + "".join(chance.choices("ab/*", k=chance.randint(0, 2)))
-            capability = chance.choice(["write", "write", "read", "deny"])
-            text = rules({path: capability}, chance.choice(["default", "*", "def*", "other"]))
+        for _ in range(rng.randint(0, 4)):
+            path = rng.choice("ab*") + "".join(rng.choices("ab/*", k=rng.randint(0, 2)))
+            capability = rng.choice(["write", "write", "read", "deny"])
+            text = rules({path: capability}, rng.choice(["default", "*", "def*", "other"]))
             policies.append(parse_rules(text))
         token = compile_rights(policies)
-        for rights in (token, WorkloadRights(Workload("default", "j", "g", "t"), token)):
-            denied = [key for key in keys if not rights.allows_key("default", key, "write")]
+        for permissions in (token, WorkloadRights(Workload("default", "j", "g", "t"), token)):
+            denied = [key for key in keys if not permissions.allows_key("default", key, "write")]
             for prefix in keys[:13]:
-                if rights.allows_key_tree("default", prefix, "write"):
+                if permissions.allows_key_tree("default", prefix, "write"):
                     allowed += 1
                     assert not [key for key in denied if key.startswith(prefix)], policies
     assert allowed > 1000

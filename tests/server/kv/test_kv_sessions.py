@@ -88,9 +88,9 @@ async def test_a_failed_node_ends_the_sessions_that_check_it_and_a_removed_one_e
 async def test_a_session_on_a_server_ends_when_that_server_stops_responding():
     async with running(3) as world:
         store, leader = KVClient(world), world.cluster.leader()
-        failing, healthy = (one for one in world.servers if one is not leader)
+        failing, healthy = (server for server in world.servers if server is not leader)
         await store.session(failing.name)
-        kept = {await store.session(one.name) for one in (leader, healthy)}
+        kept = {await store.session(server.name) for server in (leader, healthy)}
         await asyncio.sleep(30)
         assert len(await store.sessions()) == 3
         await failing.crash(power=False)

@@ -104,8 +104,8 @@ async def test_one_change_wakes_only_its_own_watchers_among_5000(monkeypatch):
 
 async def test_reads_visit_only_the_rows_that_they_return(monkeypatch):
     async with kv_store() as store:
-        for folder in "abc":
-            await store.transact(*(("set", f"{folder}/{n}") for n in range(100)))
+        for directory in "abc":
+            await store.transact(*(("set", f"{directory}/{n}") for n in range(100)))
         visited = []
         real = entries.with_prefix
         monkeypatch.setattr(
@@ -122,25 +122,28 @@ async def test_indexes_advance_with_every_changed_result_and_never_go_back(monke
         shared = await store.namespace("shared", shared_with=["*"])
         keys = ["a", "a/", "a/b", "a/b/c", "a/\U0010ffff/x", "a/\U0010ffffy", "ab", "b/c"]
         queries = [("a/b",), ("a/", "recurse"), ("a", "keys"), ("a/", "keys"), ("", "recurse")]
-        model, last, chance = {store: set(), shared: set()}, {}, random.Random(1)
+        model, last, rng = {store: set(), shared: set()}, {}, random.Random(1)
         for step in range(200):
-            writer, key = chance.choice([store, shared]), chance.choice(keys)
-            verb = chance.choice(["set", "set", "set", "delete", "delete-tree"])
+            writer, key = rng.choice([store, shared]), rng.choice(keys)
+            verb = rng.choice(["set", "set", "set", "delete", "delete-tree"])
             await writer.apply(verb, key, b"%d" % step)
             model[writer] = {
                 "set": model[writer] | {key},
                 "delete": model[writer] - {key},
-                "delete-tree": {one for one in model[writer] if not one.startswith(key)},
+                "delete-tree": {name for name in model[writer] if not name.startswith(key)},
             }[verb]
             present = model[store] | model[shared]
             assert await store.keys() == sorted(present)
-            folders = {"".join(one.partition("/")[:2]) for one in present}
-            assert await store.keys("", "/") == sorted(folders)
+            directories = {"".join(name.partition("/")[:2]) for name in present}
+            assert await store.keys("", "/") == sorted(directories)
             for query in queries:
-                answer = await store.read(*query, separator="/")
-                before = last.get(query, answer)
-                assert answer.index >= before.index + (answer.body != before.body), (step, query)
-                last[query] = answer
+                response = await store.read(*query, separator="/")
+                before = last.get(query, response)
+                assert response.index >= before.index + (response.body != before.body), (
+                    step,
+                    query,
+                )
+                last[query] = response
         assert len(store.world.state.rows(schema.KV_TOMBSTONES)) <= 2 * 3
 
 
@@ -257,7 +260,7 @@ async def test_a_large_tree_is_deleted_in_batches_and_never_inside_a_transaction
             await store.transact(("delete-tree", "tree/"), ("set", "a"))
         sizes = []
         store.world.leader.store.subscribe(
-            lambda changes: sizes.append(sum(one.table == "kv" for one in changes.changes))
+            lambda changes: sizes.append(sum(change.table == "kv" for change in changes.changes))
         )
         await store.transact(("delete-tree", "tree/"))
         assert ([size for size in sizes if size], await store.keys()) == ([4, 4, 2, 10], ["kept"])
@@ -278,14 +281,14 @@ async def test_a_namespace_has_a_limited_number_of_locks(monkeypatch):
 async def test_scanning_a_large_tree_lets_other_work_run(monkeypatch, flag):
     async with kv_store() as store:
         await store.transact(*(("set", f"k{n}") for n in range(100)))
-        whole = await store.read("", flag)
+        listing = await store.read("", flag)
         monkeypatch.setattr(lookup, "SCAN_STEP", 1)
         scan, iterations = asyncio.create_task(store.read("", flag, allow_stale=True)), 0
         while not scan.done():
             await asyncio.sleep(0)
             iterations += 1
         assert iterations >= 100
-        assert scan.result().body == whole.body
+        assert scan.result().body == listing.body
 
 
 async def test_readers_of_a_large_tree_share_one_response_until_it_changes():

@@ -50,13 +50,13 @@ async def test_leader_reports_the_last_run_of_each_duty() -> None:
     async with running(3) as world:
         await world.node()
         await world.evaluated((await world.register(job()))["EvalID"])
-        answer = await world.call(operator.LOOPS, Read())
-        loops = {one["Name"]: one for one in msgspec.json.decode(answer.body)}
+        response = await world.call(operator.LOOPS, Read())
+        loops = {row["Name"]: row for row in msgspec.json.decode(response.body)}
         for name in ("workers", "plan-applier", "establish-leadership"):
             assert loops[name]["Rounds"] > 0
             assert not loops[name]["LastStart"].startswith("0001-")
         assert loops["drainer"]["Rounds"] == 0
-        assert all(one["Running"] for one in loops.values())
+        assert all(row["Running"] for row in loops.values())
 
 
 async def test_failed_round_reports_its_error_and_duration() -> None:
@@ -65,17 +65,17 @@ async def test_failed_round_reports_its_error_and_duration() -> None:
     with pytest.raises(DefiniteError), rounds.one(clock):
         await asyncio.sleep(2.0)
         raise DefiniteError("the log is full")
-    told = rounds.summary("drainer", running=True)
-    assert (told.rounds, told.failures, told.last_duration) == (1, 1, 2_000_000_000)
-    assert told.last_error == "the log is full"
+    summary = rounds.summary("drainer", running=True)
+    assert (summary.rounds, summary.failures, summary.last_duration) == (1, 1, 2_000_000_000)
+    assert summary.last_error == "the log is full"
 
 
 async def test_new_leader_resumes_pending_work() -> None:
     async with running(3, schedulers=0) as world:
         node = await world.node()
-        answer = await world.register(job())
+        response = await world.register(job())
         await asyncio.sleep(2)
-        assert world.state.eval(answer["EvalID"]).status == "pending"  # type: ignore[union-attr]
+        assert world.state.eval(response["EvalID"]).status == "pending"  # type: ignore[union-attr]
         for server in world.servers:
             assert isinstance(server, WorldServer)
             server.changes["schedulers"] = 1
@@ -84,14 +84,14 @@ async def test_new_leader_resumes_pending_work() -> None:
         for server in world.servers:
             await server.start()
         await world.has_leader()
-        assert (await world.evaluated(answer["EvalID"])).status == "complete"
+        assert (await world.evaluated(response["EvalID"])).status == "complete"
         assert len(node.wanted()) == 1
 
 
 async def test_new_leader_restores_blocked_evaluations() -> None:
     async with running(3) as world:
-        answer = await world.register(job())
-        waiting = (await world.evaluated(answer["EvalID"])).blocked_eval
+        response = await world.register(job())
+        waiting = (await world.evaluated(response["EvalID"])).blocked_eval
         await change_leader(world)
         node = await world.node()
         await world.until(lambda: node.wanted(), "the placement")
@@ -111,8 +111,8 @@ async def test_former_leader_runs_no_duties() -> None:
         assert not duties.broker.enabled
         assert not duties.blocked.enabled
         world.cluster.network.heal()
-        answer = await world.register(job())
-        await world.evaluated(answer["EvalID"])
+        response = await world.register(job())
+        await world.evaluated(response["EvalID"])
         await world.caught_up()
         assert duties.broker.stats().ready == 0
         assert len(duties.blocked) == 0
@@ -169,8 +169,8 @@ async def test_restarted_single_server_resumes_its_duties() -> None:
         await server.start()
         await world.has_leader()
         node = await world.node()
-        answer = await world.register(job())
-        await world.evaluated(answer["EvalID"])
+        response = await world.register(job())
+        await world.evaluated(response["EvalID"])
         assert len(node.wanted()) == 1
 
 

@@ -105,8 +105,8 @@ async def test_new_leader_uses_the_failover_ttl_until_the_first_heartbeat() -> N
         ttl = world.beats.reset("a")
         await asyncio.sleep(200.0)
         task.cancel()
-    found = {nodes[0]: moment for moment, nodes in world.reported}
-    assert found == {"a": pytest.approx(260.0 + ttl), "b": pytest.approx(300.0)}
+    expired_at = {nodes[0]: moment for moment, nodes in world.reported}
+    assert expired_at == {"a": pytest.approx(260.0 + ttl), "b": pytest.approx(300.0)}
 
 
 async def test_many_nodes_that_fall_silent_together_are_all_reported() -> None:
@@ -138,24 +138,24 @@ def node_of(world: World, node_id: str) -> Node:
 
 async def test_a_silent_node_goes_down_and_its_work_moves() -> None:
     async with running(**SHORT) as world:
-        one = await world.node("n0")
+        first = await world.node("n0")
         await world.register(job())
         await world.settled()
-        await one.obey()
-        (lost,) = one.wanted()
-        two = await world.node("n1")
+        await first.obey()
+        (lost,) = first.wanted()
+        second = await world.node("n1")
         loop = asyncio.get_running_loop()
         start = loop.time()
-        while node_of(world, one.id).status != "down":
+        while node_of(world, first.id).status != "down":
             assert loop.time() - start < 8.0
-            await two.heartbeat()
+            await second.heartbeat()
             await asyncio.sleep(0.5)
         assert loop.time() - start > 4.0
-        events = node_of(world, one.id).events or []
+        events = node_of(world, first.id).events or []
         assert events[-1].message == "Node heartbeat missed"
         await world.settled()
         assert world.state.alloc(lost.id).client_status == "lost"  # type: ignore[union-attr]
-        (moved,) = two.wanted()
+        (moved,) = second.wanted()
         assert (moved.previous_allocation, moved.name) == (lost.id, lost.name)
 
 
@@ -268,23 +268,23 @@ async def test_a_node_whose_work_may_outlive_a_disconnection_is_disconnected_and
     None
 ):
     async with running(**SHORT) as world:
-        one = await world.node("n0")
+        first = await world.node("n0")
         await world.register(job(group={"Disconnect": {"LostAfter": 600_000_000_000}}))
         await world.settled()
-        await one.obey()
-        (kept,) = one.wanted()
-        two = await world.node("n1")
-        while node_of(world, one.id).status == "ready":
-            await two.heartbeat()
+        await first.obey()
+        (kept,) = first.wanted()
+        second = await world.node("n1")
+        while node_of(world, first.id).status == "ready":
+            await second.heartbeat()
             await asyncio.sleep(0.5)
-        assert node_of(world, one.id).status == "disconnected"
+        assert node_of(world, first.id).status == "disconnected"
         await world.settled()
         assert world.state.alloc(kept.id).client_status == "unknown"  # type: ignore[union-attr]
-        assert len(two.wanted()) == 1
-        await two.obey()
+        assert len(second.wanted()) == 1
+        await second.obey()
         # It is back, and says that its task never stopped.
-        await one.heartbeat()
-        await one.report(kept, status="running")
+        await first.heartbeat()
+        await first.report(kept, status="running")
         await world.settled()
-        assert node_of(world, one.id).status == "ready"
-        assert len(one.wanted() + two.wanted()) == 1
+        assert node_of(world, first.id).status == "ready"
+        assert len(first.wanted() + second.wanted()) == 1

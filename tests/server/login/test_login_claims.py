@@ -70,7 +70,7 @@ def expressions() -> st.SearchStrategy[tuple[str, Any]]:
         leaves,
         lambda inner: (
             st.builds(both, inner, inner, st.sampled_from(["and", "or"]))
-            | inner.map(lambda one: (f"not ({one[0]})", lambda v, x: not one[1](v, x)))
+            | inner.map(lambda operand: (f"not ({operand[0]})", lambda v, x: not operand[1](v, x)))
         ),
         max_leaves=6,
     )
@@ -97,8 +97,8 @@ def test_invalid_selector_matches_nothing() -> None:
 
 def test_user_info_cannot_change_the_users_identity() -> None:
     signed = {"iss": "idp", "sub": "alice", "team": "a"}
-    said = {"iss": "evil", "sub": "root", "team": "b", "email": "a@b"}
-    assert with_user_info(signed, said) == {
+    user_info = {"iss": "evil", "sub": "root", "team": "b", "email": "a@b"}
+    assert with_user_info(signed, user_info) == {
         "iss": "idp",
         "sub": "alice",
         "team": "b",

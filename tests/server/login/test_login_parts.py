@@ -64,9 +64,12 @@ def test_client_secret_is_sent_as_the_provider_requires() -> None:
     post = msgspec.structs.replace(
         PROVIDER, token_endpoint_auth_methods_supported=["client_secret_post"]
     )
-    made = proof(config, post)
-    assert (made.form, made.headers) == ({"client_id": "a b", "client_secret": "c:d"}, {})
-    assert "c:d" not in repr(made)
+    credentials = proof(config, post)
+    assert (credentials.form, credentials.headers) == (
+        {"client_id": "a b", "client_secret": "c:d"},
+        {},
+    )
+    assert "c:d" not in repr(credentials)
     assert proof(AuthMethodConfig(oidc_client_id="public")).form == {"client_id": "public"}
 
 
@@ -81,14 +84,14 @@ def test_an_assertion_names_its_key_by_the_certificate(tmp_path: Path) -> None:
         oidc_discovery_url="https://idp.example",
         oidc_client_assertion=assertion,
     )
-    made = proof(config).form
-    assert made["client_assertion_type"] == ASSERTION_TYPE
+    form = proof(config).form
+    assert form["client_assertion_type"] == ASSERTION_TYPE
     pem = x509.load_pem_x509_certificate(certificate.read_bytes())
     digest = hashlib.sha256(pem.public_bytes(Encoding.DER)).digest()
-    header = jwt.get_unverified_header(made["client_assertion"])
+    header = jwt.get_unverified_header(form["client_assertion"])
     assert header["x5t#S256"] == base64.urlsafe_b64encode(digest).decode().rstrip("=")
     claims = jwt.decode(
-        made["client_assertion"],
+        form["client_assertion"],
         pem.public_key(),  # type: ignore[arg-type]
         algorithms=["ES256"],
         audience="https://idp.example",
@@ -126,6 +129,6 @@ def test_an_assertion_that_cannot_be_signed_is_rejected_immediately() -> None:
         key_source="private_key", private_key=bad
     )
     twice = AssertionKey(pem_key_file="key", key_id="k", pem_cert="c")
-    said = faults(key_source="private_key", private_key=twice)
-    assert "only one of PemCert, PemCertFile, or KeyID" in said
-    assert "must be an absolute path" in said
+    errors = faults(key_source="private_key", private_key=twice)
+    assert "only one of PemCert, PemCertFile, or KeyID" in errors
+    assert "must be an absolute path" in errors

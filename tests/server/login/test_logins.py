@@ -94,9 +94,9 @@ class Cluster:
 @asynccontextmanager
 async def cluster(servers: int = 1) -> AsyncIterator[Cluster]:
     async with running(servers, acl_enabled=True) as world:
-        made = Cluster(world)
-        await made.prepare()
-        yield made
+        new_cluster = Cluster(world)
+        await new_cluster.prepare()
+        yield new_cluster
 
 
 async def test_login_gets_the_grants_of_its_binding_rules() -> None:
@@ -202,14 +202,14 @@ async def test_only_the_methods_private_keys_are_accepted() -> None:
         claims = {"iss": ISSUER, "aud": "nomad", "sub": "alice", "exp": c.now_s + 300}
         # Use the public key as an HMAC secret. PyJWT rejects this, so build the token manually.
         forged = jwt.encode(claims, SIGNER.pem.replace("-----", "") * 2, algorithm="HS256")
-        for token, said in (
+        for token, message in (
             (forged, "signed with 'HS256'"),
             (jwt.encode(claims, None, algorithm="none"), "signed with 'none'"),
             (c.signed(Signer()), "not signed by any of the auth method's keys"),
             ("a.b.c", "not a signed JWT"),
             ("x" * 70_000, "longer than 65536"),
         ):
-            with pytest.raises(LoginDeniedError, match=said) as caught:
+            with pytest.raises(LoginDeniedError, match=message) as caught:
                 await c.log_in(token=token)
             assert caught.value.status == 401
             assert token not in caught.value.message
@@ -268,7 +268,7 @@ async def test_keys_of_both_edwards_curves_are_read_from_a_key_set(kind: Any) ->
 
 
 async def test_an_id_token_needs_an_expiration_time_and_a_plain_jwt_does_not() -> None:
-    back = "http://localhost:4649/oidc/callback"
+    callback = "http://localhost:4649/oidc/callback"
     discovery = {
         "issuer": ISSUER,
         "jwks_uri": KEYS_URL,
@@ -282,7 +282,7 @@ async def test_an_id_token_needs_an_expiration_time_and_a_plain_jwt_does_not() -
         oidc_discovery_url=ISSUER,
         oidc_client_id="nomad",
         oidc_client_secret="secret",
-        allowed_redirect_uris=[back],
+        allowed_redirect_uris=[callback],
         signing_algs=["ES256"],
     )
     async with cluster() as c:
@@ -294,7 +294,7 @@ async def test_an_id_token_needs_an_expiration_time_and_a_plain_jwt_does_not() -
 
         async def by_oidc(**claims: Any) -> Any:
             web.documents[f"{ISSUER}/token"] = {"id_token": c.signed(nonce="n", **claims)}
-            same = {"auth_method_name": "sso", "redirect_uri": back, "client_nonce": "n"}
+            same = {"auth_method_name": "sso", "redirect_uri": callback, "client_nonce": "n"}
             begin = login.AuthURL(request=login.AuthURLRequest(**same), options=WriteOptions())
             url = body(await c.world.call(logins.AUTH_URL, begin))["AuthURL"]
             (state,) = parse_qs(urlsplit(url).query)["state"]
@@ -327,9 +327,9 @@ async def test_retried_login_returns_the_same_token_only_to_the_same_caller() ->
     async with cluster(servers=3) as c:
         await c.method()
         await c.rule(bind_name="deploy")
-        mine = c.signed()
-        first = await c.log_in("one", token=mine)
-        assert await c.log_in("one", token=mine) == first
+        signed = c.signed()
+        first = await c.log_in("one", token=signed)
+        assert await c.log_in("one", token=signed) == first
         other = await c.log_in("one", sub="mallory")
         assert other["SecretID"] != first["SecretID"]
 
@@ -348,11 +348,11 @@ async def test_api_redacts_secrets_and_updates_preserve_them() -> None:
         ),
     )
     async with cluster() as c:
-        made = await c.method(sso)
-        shown = await c.read(logins.GET_METHOD, "sso")
-        assert made == shown
-        assert shown["Config"]["OIDCClientSecret"] == "redacted"
-        assert (shown["MaxTokenTTL"], shown["Config"]["ClockSkewLeeway"]) == ("1h0m0s", "")
+        created = await c.method(sso)
+        response = await c.read(logins.GET_METHOD, "sso")
+        assert created == response
+        assert response["Config"]["OIDCClientSecret"] == "redacted"
+        assert (response["MaxTokenTTL"], response["Config"]["ClockSkewLeeway"]) == ("1h0m0s", "")
         config = _with(sso.config, oidc_client_secret="redacted")
         await c.method(AuthMethod(name="sso", default=True, config=config))
         stored = c.world.state.acl_auth_method("sso")
@@ -382,7 +382,7 @@ async def test_invalid_configuration_is_rejected_with_all_errors() -> None:
                     config=AuthMethodConfig(signing_algs=["HS256"], jwks_url="file:///etc/passwd"),
                 )
             )
-        for said in (
+        for message in (
             "invalid name",
             "token locality",
             "token type",
@@ -390,7 +390,7 @@ async def test_invalid_configuration_is_rejected_with_all_errors() -> None:
             "HS256",
             "JWKSURL",
         ):
-            assert said in caught.value.message
+            assert message in caught.value.message
         with pytest.raises(
             InvalidRequestError, match="requires one of JWTValidationPubKeys, JWKSURL"
         ):
@@ -398,7 +398,7 @@ async def test_invalid_configuration_is_rejected_with_all_errors() -> None:
         with pytest.raises(InvalidRequestError, match="ACL auth method ci not found"):
             await c.rule(bind_name="deploy")
         await c.method()
-        for fields, said in (
+        for fields, message in (
             ({"bind_name": ""}, "bind name is missing"),
             ({"bind_type": "management", "bind_name": "x"}, "bind name should be empty"),
             ({"bind_type": "team", "bind_name": "x"}, "unsupported bind type"),
@@ -406,25 +406,25 @@ async def test_invalid_configuration_is_rejected_with_all_errors() -> None:
             ({"bind_name": "x", "selector": "user == x"}, "use value.NAME or list.NAME"),
             ({"bind_name": "x", "id": "gone"}, "cannot find binding rule gone"),
         ):
-            with pytest.raises(InvalidRequestError, match=said):
+            with pytest.raises(InvalidRequestError, match=message):
                 await c.rule(**fields)
 
 
 async def test_a_rule_is_changed_in_place_and_keeps_its_method() -> None:
     async with cluster() as c:
         await c.method()
-        made = await c.rule(bind_name="deploy")
+        rule = await c.rule(bind_name="deploy")
         changed = await c.rule(
-            id=made["ID"], auth_method="", bind_type="", description="all", selector=""
+            id=rule["ID"], auth_method="", bind_type="", description="all", selector=""
         )
         assert (changed["BindName"], changed["Description"]) == ("deploy", "all")
-        assert changed["CreateIndex"] == made["CreateIndex"]
+        assert changed["CreateIndex"] == rule["CreateIndex"]
         with pytest.raises(InvalidRequestError, match="cannot update auth method"):
-            await c.rule(id=made["ID"], auth_method="other")
-        assert [row["ID"] for row in await c.read(logins.LIST_RULES)] == [made["ID"]]
-        await c.world.call(logins.DELETE_RULE, calls.Write(id=made["ID"], options=MANAGER))
+            await c.rule(id=rule["ID"], auth_method="other")
+        assert [row["ID"] for row in await c.read(logins.LIST_RULES)] == [rule["ID"]]
+        await c.world.call(logins.DELETE_RULE, calls.Write(id=rule["ID"], options=MANAGER))
         with pytest.raises(NotFoundError, match="ACL binding rule not found"):
-            await c.read(logins.GET_RULE, made["ID"])
+            await c.read(logins.GET_RULE, rule["ID"])
 
 
 async def test_logins_are_unavailable_without_acls() -> None:
@@ -433,7 +433,7 @@ async def test_logins_are_unavailable_without_acls() -> None:
             kind = getattr(method, "request", None)
             if kind is None:
                 continue
-            made = {
+            builders = {
                 login.AuthMethodWrite: lambda: login.AuthMethodWrite(method=CI),
                 login.BindingRuleWrite: lambda: login.BindingRuleWrite(rule=BindingRule()),
                 login.Login: lambda: login.Login(request=login.LoginRequest()),
@@ -441,7 +441,7 @@ async def test_logins_are_unavailable_without_acls() -> None:
                 login.CompleteAuth: lambda: login.CompleteAuth(request=login.CompleteAuthRequest()),
             }.get(kind, kind)()
             with pytest.raises(NomadError, match="ACL support disabled") as caught:
-                await world.call(method, made)
+                await world.call(method, builders)
             assert caught.value.status == 400
 
 

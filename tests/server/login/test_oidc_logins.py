@@ -111,7 +111,7 @@ async def test_a_rule_that_uses_a_claim_the_user_lacks_grants_nothing():
 async def test_an_auth_method_shows_the_defaults_that_nomad_shows(source, algorithm):
     config = replace(CONFIG, oidc_client_assertion=ClientAssertion(key_source=source))
     async with cluster() as c:
-        shown = await c.method(replace(SSO, config=config))
-        assertion = shown["Config"]["OIDCClientAssertion"]
+        response = await c.method(replace(SSO, config=config))
+        assertion = response["Config"]["OIDCClientAssertion"]
         assert (assertion["Audience"], assertion["KeyAlgorithm"]) == ([ISSUER], algorithm)
-        assert shown["TokenNameFormat"] == "${auth_method_type}-${auth_method_name}"
+        assert response["TokenNameFormat"] == "${auth_method_type}-${auth_method_name}"

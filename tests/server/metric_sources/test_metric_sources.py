@@ -83,17 +83,17 @@ def test_usage_is_relative_to_allocated_resources() -> None:
     usage = ResourceUsage(
         cpu_stats=CpuStats(percent=50, total_ticks=1500), memory_stats=MemoryStats(rss=32 << 20)
     )
-    found = AllocResourceUsage(resource_usage=usage)
+    alloc_usage = AllocResourceUsage(resource_usage=usage)
     metrics = KINDS["nomad-apm"].metrics
-    assert [value_of(found, alloc, metric) for metric in metrics] == [50, 150, 32 << 20, 25]
+    assert [value_of(alloc_usage, alloc, metric) for metric in metrics] == [50, 150, 32 << 20, 25]
     nothing = [value_of(AllocResourceUsage(), Allocation(), metric) for metric in metrics]
     assert nothing == [0, 0, 0, 0]
 
 
 def test_page_cache_is_not_load() -> None:
     memory = MemoryStats(rss=10, cache=80, usage=92)
-    found = AllocResourceUsage(resource_usage=ResourceUsage(memory_stats=memory))
-    assert value_of(found, Allocation(), "memory") == 12
+    alloc_usage = AllocResourceUsage(resource_usage=ResourceUsage(memory_stats=memory))
+    assert value_of(alloc_usage, Allocation(), "memory") == 12
 
 
 def prometheus(kind: str, result: Any) -> Any:
@@ -115,26 +115,26 @@ def test_prometheus_responses_become_points() -> None:
 
 
 def test_no_response_crashes_a_source() -> None:
-    chance = random.Random(3)
+    rng = random.Random(3)
     words = ["status", "success", "data", "result", "resultType", "matrix", "vector", "values", "1"]
 
     def anything(depth: int) -> Any:
-        match chance.randrange(6 if depth else 3):
+        match rng.randrange(6 if depth else 3):
             case 0:
-                return chance.choice(words)
+                return rng.choice(words)
             case 1:
-                return chance.choice([None, True, 0, 1e308, -5])
+                return rng.choice([None, True, 0, 1e308, -5])
             case 2:
-                return prometheus(chance.choice(words), chance.choice([None, 4, "x"]))
+                return prometheus(rng.choice(words), rng.choice([None, 4, "x"]))
             case 3 | 4:
-                return {chance.choice(words): anything(depth - 1) for _ in range(3)}
-        return [anything(depth - 1) for _ in range(chance.randrange(3))]
+                return {rng.choice(words): anything(depth - 1) for _ in range(3)}
+        return [anything(depth - 1) for _ in range(rng.randrange(3))]
 
     for _ in range(3000):
-        answer = prometheus(chance.choice(["matrix", "vector", "scalar"]), anything(4))
+        response = prometheus(rng.choice(["matrix", "vector", "scalar"]), anything(4))
         for read in (lambda a: points_of(a, "p"), lambda a: number_at(a, "data.result.0", "p")):
             try:
-                read(answer)
+                read(response)
             except DefiniteError:
                 continue
 
@@ -156,8 +156,8 @@ GROUP = Group(Job(id="web"), TaskGroup(name="g"), StateStore().snapshot(), ())
 
 async def document(site: Site, query: str) -> Measurement:
     source = DocumentNumber(ApmSettings(driver="url", address="http://q/depth"), site)
-    one = Check(name="c", query=query, strategy=PassThrough())
-    return await source(GROUP, one, read_query("url", query))
+    check = Check(name="c", query=query, strategy=PassThrough())
+    return await source(GROUP, check, read_query("url", query))
 
 
 async def test_document_is_a_number_or_has_one_at_a_path() -> None:
@@ -181,8 +181,8 @@ async def test_query_cannot_escape_its_parameter() -> None:
     source = PrometheusQuery(settings, site, SystemClock())
     query = "up&time=0#/../../admin?\r\nHost: other"
     for window_ns, path in ((0, "query"), (3600 * SECOND, "query_range")):
-        one = Check(name="c", query=query, strategy=PassThrough(), window_ns=window_ns)
-        assert (await source(GROUP, one, read_query("prometheus", query))).points == (2,)
+        check = Check(name="c", query=query, strategy=PassThrough(), window_ns=window_ns)
+        assert (await source(GROUP, check, read_query("prometheus", query))).points == (2,)
         quoted = "up%26time%3D0%23%2F..%2F..%2Fadmin%3F%0D%0AHost%3A+other&"
         assert site.asked[-1].startswith(f"http://p:9090/x/api/v1/{path}?query={quoted}")
     assert site.asked[-1].endswith("&step=60")
@@ -222,8 +222,8 @@ async def test_startup_cpu_is_not_measured(query, ages_s, expected):
             usage = ResourceUsage(
                 cpu_stats=CpuStats(percent=percent), memory_stats=MemoryStats(rss=1000)
             )
-            found = AllocResourceUsage(resource_usage=usage, timestamp=now_ns)
-            return Answer(body=msgspec.json.encode(found))
+            alloc_usage = AllocResourceUsage(resource_usage=usage, timestamp=now_ns)
+            return Answer(body=msgspec.json.encode(alloc_usage))
 
     allocs = tuple(
         Allocation(

@@ -49,8 +49,8 @@ async def test_job_and_variable_names_are_scoped_by_namespace() -> None:
         await world.until(lambda: len(node.wanted()) == 2, "both to be placed")
         for place in ("default", "team"):
             assert [row["ID"] for row in await world.get(jobs.LIST, namespace=place)] == ["web"]
-            found = await world.get(variables.GET, "a", namespace=place)
-            assert found["Items"] == {"in": place}
+            variable = await world.get(variables.GET, "a", namespace=place)
+            assert variable["Items"] == {"in": place}
         with pytest.raises(ValidationError, match="has variables associated with it"):
             await world.write(namespaces.DELETE, "team")
         await world.call(variables.APPLY, VariableApply(path="a", op="delete", options=IN_TEAM))
@@ -83,8 +83,8 @@ async def test_drivers_and_network_modes_are_rejected_at_registration_plan_and_r
             await world.call(jobs.PLAN, JobWrite(job=job(), options=IN_TEAM))
         with pytest.raises(ValidationError, match="used task driver"):
             await world.call(jobs.REVERT, JobRevert(job_id="web", version=0, options=IN_TEAM))
-        answer = body(await world.call(jobs.VALIDATE, JobWrite(job=job(), options=IN_TEAM)))
-        assert answer["ValidationErrors"] == [text]
+        response = body(await world.call(jobs.VALIDATE, JobWrite(job=job(), options=IN_TEAM)))
+        assert response["ValidationErrors"] == [text]
         await make(world, capabilities=NamespaceCapabilities(enabled_network_modes=["bridge"]))
         network = {"Networks": [{"DynamicPorts": [{"Label": "http"}]}]}
         assert await refusal(world, job(group=network)) == (

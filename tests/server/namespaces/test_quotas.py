@@ -55,11 +55,11 @@ def live(node: FakeNode) -> list[tuple[str, str]]:
 async def test_concurrent_plans_do_not_exceed_a_quota() -> None:
     async with running(schedulers=0) as world:
         await limit(world, cpu=150)
-        one, two = await world.node("n0"), await world.node("n1")
+        node_a, node_b = await world.node("n0"), await world.node("n1")
         plans = []
         for place in ("team", "twin"):
-            answer = await world.register(job(), namespace=place)
-            evaluation = world.state.eval(answer["EvalID"])
+            response = await world.register(job(), namespace=place)
+            evaluation = world.state.eval(response["EvalID"])
             assert evaluation is not None
             plan = schedule(evaluation, world.state, now_ns=1, entropy=world.entropy).plan
             assert plan is not None
@@ -68,7 +68,7 @@ async def test_concurrent_plans_do_not_exceed_a_quota() -> None:
         first, second = await asyncio.gather(*(applier.submit(plan) for plan in plans))
         assert (first.complete, second.complete) == (True, False)
         assert second.refresh_index >= first.index
-        assert len(live(one) + live(two)) == 1
+        assert len(live(node_a) + live(node_b)) == 1
         assert world.state.use_of_quota("small")["cpu"] == 100
 
 
@@ -78,8 +78,8 @@ async def test_blocked_job_is_placed_when_quota_is_freed_or_raised() -> None:
         await limit(world, cpu=100)
         await world.register(job("first"), namespace="team")
         await world.until(lambda: len(live(node)) == 1)
-        answer = await world.register(job("second", count=3), namespace="twin")
-        done = await world.evaluated(answer["EvalID"])
+        response = await world.register(job("second", count=3), namespace="twin")
+        done = await world.evaluated(response["EvalID"])
         (metric,) = (done.failed_tg_allocs or {}).values()
         assert metric.quota_exhausted == ["small: cpu exhausted (200 needed > 100 limit, 100 used)"]
         waiting = world.state.eval(done.blocked_eval)
@@ -110,14 +110,14 @@ async def test_usage_is_keyed_by_the_limit_hash() -> None:
         assert await world.get(quotas.LIST_USAGES) == [usage]
         ((key, used),) = usage["Used"].items()
         assert key == stored["Limits"][0]["Hash"] == used["Hash"]
-        told = used["RegionLimit"]
-        assert {name: told[name] for name in ("CPU", "MemoryMB", "Allocations")} == {
+        region_limit = used["RegionLimit"]
+        assert {name: region_limit[name] for name in ("CPU", "MemoryMB", "Allocations")} == {
             "CPU": 200,
             "MemoryMB": 128,
             "Allocations": 2,
         }
-        assert told["Storage"] == {"VariablesMB": 1, "HostVolumesMB": 0}
-        assert told["Devices"] == [
+        assert region_limit["Storage"] == {"VariablesMB": 1, "HostVolumesMB": 0}
+        assert region_limit["Devices"] == [
             {"Name": "gpu", "Count": 0, "Constraints": None, "Affinities": None}
         ]
 
@@ -132,8 +132,8 @@ async def test_plan_and_explain_name_the_blocking_quota_and_a_fix() -> None:
         assert plan["FailedTGAllocs"]["group"]["QuotaExhausted"] == [text]
         await world.register(spec, namespace="team")
         await world.settled()
-        found = await world.get(jobs.EXPLAIN, "web", namespace="team")
-        (group,) = found["Groups"]
+        explanation = await world.get(jobs.EXPLAIN, "web", namespace="team")
+        (group,) = explanation["Groups"]
         assert group["Summary"] == (
             f'1 of 2 cannot be placed: the quota for namespace "team" is exhausted. {text}'
         )
@@ -178,8 +178,8 @@ async def test_volume_over_the_quota_is_not_created() -> None:
 )
 def test_invalid_quota_is_rejected_with_a_reason(changes: dict[str, Any], fault: str) -> None:
     assert errors_of(spec(), "global") == []
-    (found,) = errors_of(msgspec.structs.replace(spec(), **changes), "global")
-    assert fault in found
+    (error,) = errors_of(msgspec.structs.replace(spec(), **changes), "global")
+    assert fault in error
 
 
 async def test_an_unknown_quota_is_not_found() -> None:
@@ -214,9 +214,9 @@ async def test_writing_quotas_and_namespaces_requires_permission() -> None:
             (writer, namespaces.DELETE, Write(id="team")),
         ):
             options = QueryOptions if isinstance(request, Read) else WriteOptions
-            asked = msgspec.structs.replace(request, options=options(token=caller.secret))
+            with_token = msgspec.structs.replace(request, options=options(token=caller.secret))
             with pytest.raises(PermissionDeniedError):
-                await operator.world.call(method, asked)
+                await operator.world.call(method, with_token)
 
 
 async def test_only_jobs_that_fit_the_quota_are_unblocked() -> None:
@@ -228,7 +228,9 @@ async def test_only_jobs_that_fit_the_quota_are_unblocked() -> None:
             await world.register(spec, namespace="team")
         await world.settled()
         for number in range(3):
-            (alloc,) = [one for one in node.wanted() if one.client_status != "complete"]
+            (alloc,) = [
+                candidate for candidate in node.wanted() if candidate.client_status != "complete"
+            ]
             assert alloc.job_id == f"j{number:02d}"
             before = world.leader.store.index
             await node.report(alloc, status="complete")
@@ -255,8 +257,8 @@ async def test_new_leader_unblocks_the_same_evaluations() -> None:
     async with running(schedulers=0) as world:
         await limit(world, cpu=100)
         node = await world.node()
-        answer = await world.register(job(), namespace="team")
-        stored = world.state.eval(answer["EvalID"])
+        response = await world.register(job(), namespace="team")
+        stored = world.state.eval(response["EvalID"])
         assert stored is not None
         core = world.leader.server.core
         waiting = msgspec.structs.replace(

@@ -45,7 +45,13 @@ def addresses(view, address, *, port=8000, reported=True, mode="bridge"):
         store.snapshot(), row, ProxiedInstance(id="", address=address, port=port, node_id="own")
     )
     return [
-        next((f"{one.address}:{one.port}" for one in reachable_instances([instance], *node)), None)
+        next(
+            (
+                f"{reachable.address}:{reachable.port}"
+                for reachable in reachable_instances([instance], *node)
+            ),
+            None,
+        )
         for node in (("own", True), ("member", True), ("outside", False))
     ]
 

@@ -43,10 +43,10 @@ class Client:
         self.proof = {"node_id": node.id, "secret_id": node.node.secret_id}
 
     async def submit(self, name, namespace="default", services=(), **fields):
-        here = {"LTarget": "${node.unique.id}", "RTarget": self.node.id, "Operand": "="}
+        on_node = {"LTarget": "${node.unique.id}", "RTarget": self.node.id, "Operand": "="}
         group = {**BRIDGE, "Services": list(services)}
         await self.world.register(
-            job(name, group=group, Constraints=[here], **fields), namespace=namespace
+            job(name, group=group, Constraints=[on_node], **fields), namespace=namespace
         )
 
     async def start(self, name, address, namespace="default", **fields):
@@ -116,7 +116,10 @@ async def test_a_node_gets_only_the_endpoints_that_it_needs_and_then_only_change
         assert not waiting.done()
         await second.submit("api", "other", NetworkPolicy={"AllowFrom": ["default/web"]})
         changes = await waiting
-        assert (changes.complete, [one.alloc_id for one in changes.changed]) == (False, [api.id])
+        assert (changes.complete, [endpoint.alloc_id for endpoint in changes.changed]) == (
+            False,
+            [api.id],
+        )
         await second.node.report(api, status="complete")
         assert (await first.fetch(block=True)).removed == ["10.160.1.2"]
         assert list(first.view.endpoints) == ["10.160.0.2"]

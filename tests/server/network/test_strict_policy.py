@@ -43,9 +43,9 @@ async def warnings(world, spec):
 
 
 async def start_db(world, client, **fields):
-    here = {"LTarget": "${node.unique.id}", "RTarget": client.node.id, "Operand": "="}
+    on_node = {"LTarget": "${node.unique.id}", "RTarget": client.node.id, "Operand": "="}
     await world.register(
-        job("db", group={**MAPPED, **fields}, Constraints=[here], NetworkPolicy=ISOLATE)
+        job("db", group={**MAPPED, **fields}, Constraints=[on_node], NetworkPolicy=ISOLATE)
     )
     [alloc] = await world.until(lambda: world.state.allocs_by_job("default", "db"))
     await client.bind(alloc, "10.160.0.2")

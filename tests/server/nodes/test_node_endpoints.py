@@ -32,9 +32,9 @@ from tests.support.server.server_world import SECOND, FakeNode, World, body, job
 
 
 def node_of(world: World, node: FakeNode) -> Node:
-    found = world.state.node(node.id)
-    assert found is not None
-    return found
+    stored_node = world.state.node(node.id)
+    assert stored_node is not None
+    return stored_node
 
 
 # -- register -------------------------------------------------------------------------------------------------
@@ -56,10 +56,10 @@ async def test_a_full_node_takes_no_new_work_and_keeps_what_it_has() -> None:
         )
         reason = no_room_text(blocked.failed_tg_allocs["group"])
         assert reason == "1 excluded by node pressure (disk at least 95% full)"
-        found = world.state.node(node.id)
-        assert found is not None
-        assert (found.status, found.scheduling_eligibility) == ("ready", "eligible")
-        assert (found.events or [])[-1].message.endswith(
+        stored = world.state.node(node.id)
+        assert stored is not None
+        assert (stored.status, stored.scheduling_eligibility) == ("ready", "eligible")
+        assert (stored.events or [])[-1].message.endswith(
             "not accepting new allocations: disk at least 95% full"
         )
         # The operator's setting is independent, and remains after the pressure ends.
@@ -70,20 +70,20 @@ async def test_a_full_node_takes_no_new_work_and_keeps_what_it_has() -> None:
         await node.register(attributes=free)
         await world.settled()
         assert sorted(a.job_id for a in node.wanted()) == ["first", "second"]
-        found = world.state.node(node.id)
-        assert found is not None
-        assert (found.events or [])[-1].message == "Node is accepting new allocations again"
+        stored = world.state.node(node.id)
+        assert stored is not None
+        assert (stored.events or [])[-1].message == "Node is accepting new allocations again"
 
 
 async def test_the_first_registration_binds_the_secret() -> None:
     async with running() as world:
         node = await world.node()
-        stranger = msgspec.structs.replace(node.node, secret_id="another", name="evil")
+        impostor = msgspec.structs.replace(node.node, secret_id="another", name="evil")
         with pytest.raises(PermissionDeniedError, match="node secret ID does not match"):
-            await world.call(nodes.REGISTER, calls.NodeRegister(node=stranger))
+            await world.call(nodes.REGISTER, calls.NodeRegister(node=impostor))
         assert node_of(world, node).name == node.node.name
-        shown = await world.get(nodes.GET, node.id)
-        assert shown["SecretID"] == ""
+        response = await world.get(nodes.GET, node.id)
+        assert response["SecretID"] == ""
         assert node.node.secret_id not in str(await world.get(nodes.LIST))
 
 
@@ -125,7 +125,7 @@ async def test_a_new_node_with_tasks_of_another_cluster_waits_until_a_snapshot_i
         assert world.state.node("e" * 36) is not None
 
 
-async def test_a_ready_node_gets_the_system_jobs_that_may_run_there_and_no_others() -> None:
+async def test_ready_node_gets_only_feasible_system_jobs() -> None:
     async with running() as world:
         await world.call(node_pools.UPSERT, calls.NodePoolWrite(pool=NodePool(name="gpu")))
         await world.register(job("all", Type="system"))
@@ -184,8 +184,8 @@ async def test_an_ineligible_node_takes_nothing_new_and_keeps_what_it_has() -> N
         await world.register(job("second"))
         await world.settled()
         assert sorted(a.job_id for a in node.wanted()) == ["everywhere", "first"]
-        answer = await eligibility(world, node.id, "eligible")
-        assert len(answer["EvalIDs"]) == 1, "of the system job"
+        response = await eligibility(world, node.id, "eligible")
+        assert len(response["EvalIDs"]) == 1, "of the system job"
         await world.until(lambda: len(node.wanted()) == 3, "the second job's turn")
         messages = [e.message for e in node_of(world, node).events or []]
         assert messages[-2:] == [
@@ -201,15 +201,18 @@ async def test_a_draining_node_cannot_be_made_eligible() -> None:
         await world.settled()
         spec = DrainSpec(deadline=600 * SECOND, ignore_system_jobs=True)
         request = calls.NodeDrainWrite(node_id=node.id, spec=spec, meta={"why": "disk"})
-        answer = body(await world.call(nodes.DRAIN, request))
-        assert answer["NodeModifyIndex"] == answer["Index"]
-        found = node_of(world, node)
-        assert found.drain_strategy is not None
-        assert found.drain_strategy.ignore_system_jobs
-        started = to_ns(found.drain_strategy.started_at)
-        assert to_ns(found.drain_strategy.force_deadline) == started + 600 * SECOND
-        assert found.last_drain is not None
-        assert (found.last_drain.status, found.last_drain.meta) == ("draining", {"why": "disk"})
+        response = body(await world.call(nodes.DRAIN, request))
+        assert response["NodeModifyIndex"] == response["Index"]
+        actual_node = node_of(world, node)
+        assert actual_node.drain_strategy is not None
+        assert actual_node.drain_strategy.ignore_system_jobs
+        started = to_ns(actual_node.drain_strategy.started_at)
+        assert to_ns(actual_node.drain_strategy.force_deadline) == started + 600 * SECOND
+        assert actual_node.last_drain is not None
+        assert (actual_node.last_drain.status, actual_node.last_drain.meta) == (
+            "draining",
+            {"why": "disk"},
+        )
         with pytest.raises(ValidationError) as caught:
             await eligibility(world, node.id, "eligible")
         assert caught.value.message == (
@@ -261,19 +264,19 @@ async def test_invalid_eligibility_is_rejected() -> None:
 
 async def test_a_purged_node_is_forgotten_and_its_work_moves() -> None:
     async with running() as world:
-        one = await world.node("n0")
+        first = await world.node("n0")
         await world.register(job())
         await world.settled()
-        two = await world.node("n1")
-        answer = await world.write(nodes.PURGE, one.id)
-        assert len(answer["EvalIDs"]) == 1
+        second = await world.node("n1")
+        response = await world.write(nodes.PURGE, first.id)
+        assert len(response["EvalIDs"]) == 1
         await world.settled()
-        assert world.state.node(one.id) is None
-        assert len(two.wanted()) == 1
+        assert world.state.node(first.id) is None
+        assert len(second.wanted()) == 1
         # It still runs, so it registers again.
         with pytest.raises(NotFoundError):
-            await one.heartbeat()
-        await one.register()
+            await first.heartbeat()
+        await first.register()
 
 
 async def test_node_evaluation_covers_all_affected_jobs() -> None:
@@ -282,30 +285,30 @@ async def test_node_evaluation_covers_all_affected_jobs() -> None:
         await world.register(job("web"))
         await world.register(job("everywhere", Type="system"))
         await world.settled()
-        answer = await world.write(nodes.EVALUATE, node.id)
-        made = [world.state.eval(identity) for identity in answer["EvalIDs"]]
-        assert sorted(e.job_id for e in made if e is not None) == ["everywhere", "web"]
-        assert {e.triggered_by for e in made if e is not None} == {"node-update"}
-        assert answer["NumNodes"] == 1
+        response = await world.write(nodes.EVALUATE, node.id)
+        created = [world.state.eval(identity) for identity in response["EvalIDs"]]
+        assert sorted(e.job_id for e in created if e is not None) == ["everywhere", "web"]
+        assert {e.triggered_by for e in created if e is not None} == {"node-update"}
+        assert response["NumNodes"] == 1
 
 
-# -- allocation updates --
+# -- allocation updates ----------------------------------------------------------------------------
 
 
 async def test_node_cannot_update_another_nodes_allocations() -> None:
     async with running() as world:
-        one = await world.node("n0")
+        first = await world.node("n0")
         await world.register(job())
         await world.settled()
-        two = await world.node("n1")
-        (alloc,) = one.wanted()
+        second = await world.node("n1")
+        (alloc,) = first.wanted()
         index = world.state.index
-        await two.report(alloc, status="failed")
+        await second.report(alloc, status="failed")
         assert world.state.alloc(alloc.id) == alloc
         assert world.state.index == index
-        await two.report(Allocation(id="0" * 36), status="running")
+        await second.report(Allocation(id="0" * 36), status="running")
         request = calls.UpdateAllocsRequest(
-            node_id=one.id, secret_id=two.node.secret_id, allocs=[Allocation(id=alloc.id)]
+            node_id=first.id, secret_id=second.node.secret_id, allocs=[Allocation(id=alloc.id)]
         )
         with pytest.raises(PermissionDeniedError):
             await world.call(nodes.UPDATE_ALLOCS, request)
@@ -313,23 +316,23 @@ async def test_node_cannot_update_another_nodes_allocations() -> None:
 
 async def test_node_gets_only_its_own_allocations_and_needs_its_secret() -> None:
     async with running() as world:
-        one = await world.node("n0")
+        first = await world.node("n0")
         await world.register(job())
         await world.settled()
-        two = await world.node("n1")
-        (alloc,) = one.wanted()
-        for node, expected in ((one, [alloc.id]), (two, [])):
+        second = await world.node("n1")
+        (alloc,) = first.wanted()
+        for node, expected in ((first, [alloc.id]), (second, [])):
             request = calls.AllocsGetRequest(
                 node_id=node.id, secret_id=node.node.secret_id, ids=[alloc.id, "0" * 36]
             )
             reply = await world.call(allocs.GET_MANY, request)
             assert [a.id for a in reply.allocs] == expected
-        wrong = calls.AllocsGetRequest(node_id=one.id, secret_id="x", ids=[alloc.id])
+        wrong = calls.AllocsGetRequest(node_id=first.id, secret_id="x", ids=[alloc.id])
         with pytest.raises(PermissionDeniedError):
             await world.call(allocs.GET_MANY, wrong)
         with pytest.raises(PermissionDeniedError):
             await world.call(
-                nodes.CLIENT_ALLOCS, calls.ClientAllocsRequest(node_id=one.id, secret_id="")
+                nodes.CLIENT_ALLOCS, calls.ClientAllocsRequest(node_id=first.id, secret_id="")
             )
 
 
@@ -351,12 +354,16 @@ async def test_client_cannot_set_server_owned_fields() -> None:
             node_id=node.id, secret_id=node.node.secret_id, allocs=[lie]
         )
         await world.call(nodes.UPDATE_ALLOCS, request)
-        found = world.state.alloc(alloc.id)
-        assert found is not None
-        assert (found.desired_status, found.job_id, found.namespace) == ("run", "web", "default")
-        assert found.client_status == "running"
+        stored_alloc = world.state.alloc(alloc.id)
+        assert stored_alloc is not None
+        assert (stored_alloc.desired_status, stored_alloc.job_id, stored_alloc.namespace) == (
+            "run",
+            "web",
+            "default",
+        )
+        assert stored_alloc.client_status == "running"
         # The agent's own report must not look like a server update to it.
-        assert found.alloc_modify_index == alloc.alloc_modify_index
+        assert stored_alloc.alloc_modify_index == alloc.alloc_modify_index
 
 
 async def test_failure_triggers_one_evaluation_and_completion_does_not() -> None:
@@ -371,8 +378,8 @@ async def test_failure_triggers_one_evaluation_and_completion_does_not() -> None
         (batch,) = (a for a in node.wanted() if a.job_id == "work")
         await node.report(batch, status="complete")
         await world.settled()
-        made = [e for e in world.state.evals() if e.triggered_by == "alloc-failure"]
-        assert [e.job_id for e in made] == ["web"]
+        created = [e for e in world.state.evals() if e.triggered_by == "alloc-failure"]
+        assert [e.job_id for e in created] == ["web"]
         assert len(list(world.state.evals())) <= before + 2
         assert world.state.job("default", "work").status == "dead"  # type: ignore[union-attr]
 
@@ -423,7 +430,7 @@ async def test_node_is_notified_immediately_of_a_removed_allocation() -> None:
         assert asyncio.get_running_loop().time() - started > 5
 
 
-# -- node evaluations --
+# -- node evaluations ------------------------------------------------------------------------------
 
 
 async def test_job_with_several_allocations_on_a_node_is_evaluated_once() -> None:
@@ -433,9 +440,9 @@ async def test_job_with_several_allocations_on_a_node_is_evaluated_once() -> Non
         await world.register(job("over", Type="batch", Update=None))
         await world.settled()
         await node.report(*[a for a in node.wanted() if a.job_id == "over"], status="complete")
-        made = new_evaluations.for_node(
+        new_node = new_evaluations.for_node(
             world.state, node_of(world, node), entropy=SeededEntropy("x"), now_ns=1
         )
-        assert sorted(e.job_id for e in made) == ["over", "web"]
-        assert all(e.node_id == node.id for e in made)
-        assert all((e.status, e.type != "") == ("pending", True) for e in made)
+        assert sorted(e.job_id for e in new_node) == ["over", "web"]
+        assert all(e.node_id == node.id for e in new_node)
+        assert all((e.status, e.type != "") == ("pending", True) for e in new_node)

@@ -18,12 +18,16 @@ def test_only_nodes_that_are_ready_have_capacity() -> None:
         msgspec.structs.replace(make_node("d"), status="down"),
     ]
     taken = {usage.CPU: 1500, usage.MEMORY: 900, usage.ALLOCATIONS: 3}
-    found = cluster_capacity(nodes, taken)
-    assert (found.nodes, found.ready, found.eligible, found.draining) == (4, 3, 2, 1)
-    assert (found.cpu, found.memory_mb) == (7000, 13000)
-    assert (found.cpu_allocated, found.memory_allocated_mb, found.allocations) == (1500, 900, 3)
+    capacity = cluster_capacity(nodes, taken)
+    assert (capacity.nodes, capacity.ready, capacity.eligible, capacity.draining) == (4, 3, 2, 1)
+    assert (capacity.cpu, capacity.memory_mb) == (7000, 13000)
+    assert (capacity.cpu_allocated, capacity.memory_allocated_mb, capacity.allocations) == (
+        1500,
+        900,
+        3,
+    )
 
 
 def test_whole_cores_count_with_their_clock_rate() -> None:
-    found = cluster_capacity([make_node("a", cpu=4000)], {usage.CORES: 3})
-    assert found.cpu_allocated == 3000
+    capacity = cluster_capacity([make_node("a", cpu=4000)], {usage.CORES: 3})
+    assert capacity.cpu_allocated == 3000

@@ -37,8 +37,8 @@ async def first_text(world: World, server: str) -> str:
 async def test_a_server_is_named_by_its_id_its_name_or_as_the_leader() -> None:
     async with running(3) as world:
         logs.get("test").warning("something to read")
-        mine = world.leader.server.settings
-        for server in ("", mine.id, mine.name, mine.member_name, "leader"):
+        settings = world.leader.server.settings
+        for server in ("", settings.id, settings.name, settings.member_name, "leader"):
             assert "something to read" in await first_text(world, server)
         with pytest.raises(InvalidRequestError, match="unknown Nomad server none"):
             await first_text(world, "none")

@@ -33,13 +33,13 @@ async def set_scheduler(world: World, cas: int | None = None, **fields: Any) -> 
 
 async def test_scheduler_config_round_trips() -> None:
     async with running() as world:
-        shown = await world.get(operator.SCHEDULER_CONFIGURATION)
-        assert shown["SchedulerConfig"]["SchedulerAlgorithm"] == "binpack"
-        answer = await set_scheduler(world, scheduler_algorithm="spread")
-        assert answer["Updated"] is True
-        shown = await world.get(operator.SCHEDULER_CONFIGURATION)
-        assert shown["SchedulerConfig"]["SchedulerAlgorithm"] == "spread"
-        assert shown["Index"] == answer["Index"]
+        actual = await world.get(operator.SCHEDULER_CONFIGURATION)
+        assert actual["SchedulerConfig"]["SchedulerAlgorithm"] == "binpack"
+        response = await set_scheduler(world, scheduler_algorithm="spread")
+        assert response["Updated"] is True
+        actual = await world.get(operator.SCHEDULER_CONFIGURATION)
+        assert actual["SchedulerConfig"]["SchedulerAlgorithm"] == "spread"
+        assert actual["Index"] == response["Index"]
         await set_scheduler(world)
         assert world.state.scheduler_config().scheduler_algorithm == "binpack"
         with pytest.raises(InvalidRequestError, match="invalid scheduler algorithm: fastest"):
@@ -58,8 +58,8 @@ async def test_scheduler_config_supports_cas() -> None:
 
 async def test_autopilot_config_round_trips_with_cas() -> None:
     async with running() as world:
-        shown = await world.get(operator.AUTOPILOT_CONFIGURATION)
-        assert shown["CleanupDeadServers"] is True
+        actual = await world.get(operator.AUTOPILOT_CONFIGURATION)
+        assert actual["CleanupDeadServers"] is True
         config = AutopilotConfiguration(cleanup_dead_servers=False, max_trailing_logs=7)
         index = world.state.autopilot_config().modify_index
         request = calls.AutopilotConfigWrite(config=config, cas=index + 5)
@@ -73,13 +73,13 @@ async def test_every_server_reports_the_same_leader_peers_and_configuration() ->
     async with running(3) as world:
         for server in world.servers:
             read = calls.Read()
-            told = {
+            responses = {
                 method: body(await world.call(method, read, at=server.process))
                 for method in (status.LEADER, status.PEERS, operator.RAFT_CONFIGURATION)
             }
-            assert told[status.LEADER] == world.leading.address
-            assert sorted(told[status.PEERS]) == [s.address for s in world.servers]
-            rows = told[operator.RAFT_CONFIGURATION]["Servers"]
+            assert responses[status.LEADER] == world.leading.address
+            assert sorted(responses[status.PEERS]) == [s.address for s in world.servers]
+            rows = responses[operator.RAFT_CONFIGURATION]["Servers"]
             assert [r["Address"] for r in rows if r["Leader"]] == [world.leading.address]
             assert all(r["Voter"] for r in rows)
 
@@ -87,15 +87,15 @@ async def test_every_server_reports_the_same_leader_peers_and_configuration() ->
 async def test_health_reports_failure_tolerance() -> None:
     async with running(3) as world:
         await asyncio.sleep(5)
-        shown = await world.get(operator.AUTOPILOT_HEALTH)
-        assert (shown["Healthy"], shown["FailureTolerance"]) == (True, 1)
+        actual = await world.get(operator.AUTOPILOT_HEALTH)
+        assert (actual["Healthy"], actual["FailureTolerance"]) == (True, 1)
         gone = next(s for s in world.servers if s is not world.leading)
         await gone.crash(power=False)
         await asyncio.sleep(10)
-        shown = await world.get(operator.AUTOPILOT_HEALTH)
-        assert (shown["Healthy"], shown["FailureTolerance"]) == (False, 0)
-        sick = [s["Address"] for s in shown["Servers"] if not s["Healthy"]]
-        assert sick == [gone.address]
+        actual = await world.get(operator.AUTOPILOT_HEALTH)
+        assert (actual["Healthy"], actual["FailureTolerance"]) == (False, 0)
+        unhealthy = [s["Address"] for s in actual["Servers"] if not s["Healthy"]]
+        assert unhealthy == [gone.address]
 
 
 # -- pools ----------------------------------------------------------------------------------------------------
@@ -154,7 +154,7 @@ async def test_built_in_pools_and_unknown_ones_cannot_be_deleted() -> None:
             await world.write(node_pools.DELETE, "zz")
 
 
-# -- search and other reads --
+# -- search and other reads ------------------------------------------------------------------------
 
 
 async def test_prefix_search_covers_every_kind_and_reports_truncation() -> None:
@@ -163,15 +163,15 @@ async def test_prefix_search_covers_every_kind_and_reports_truncation() -> None:
         for number in range(25):
             await world.register(job(f"web-{number:02}", cpu=10))
         await world.settled()
-        found = await world.get(search.PREFIX, "web")
-        assert len(found["Matches"]["jobs"]) == 20
-        assert found["Truncations"]["jobs"] is True
-        assert found["Truncations"]["nodes"] is False
-        found = await world.get(search.PREFIX, node.id[:7], flags={"context": "nodes"})
-        assert found["Matches"] == {"nodes": [node.id]}
+        result = await world.get(search.PREFIX, "web")
+        assert len(result["Matches"]["jobs"]) == 20
+        assert result["Truncations"]["jobs"] is True
+        assert result["Truncations"]["nodes"] is False
+        result = await world.get(search.PREFIX, node.id[:7], flags={"context": "nodes"})
+        assert result["Matches"] == {"nodes": [node.id]}
         alloc = node.wanted()[0]
-        found = await world.get(search.PREFIX, alloc.id[:9])
-        assert found["Matches"]["allocs"] == [alloc.id]
+        result = await world.get(search.PREFIX, alloc.id[:9])
+        assert result["Matches"]["allocs"] == [alloc.id]
         with pytest.raises(ValidationError, match='got "zzz"'):
             await world.read(search.PREFIX, "x", flags={"context": "zzz"})
 
@@ -233,10 +233,10 @@ async def test_recreated_job_does_not_show_purged_history() -> None:
 
 async def test_related_evaluations_are_those_of_one_chain() -> None:
     async with running() as world:
-        answer = await world.register(job())
-        done = await world.evaluated(answer["EvalID"])
-        shown = await world.get(evals.GET, done.id, flags={"related": "true"})
-        assert [e["ID"] for e in shown["RelatedEvals"]] == [done.blocked_eval]
+        response = await world.register(job())
+        done = await world.evaluated(response["EvalID"])
+        actual = await world.get(evals.GET, done.id, flags={"related": "true"})
+        assert [e["ID"] for e in actual["RelatedEvals"]] == [done.blocked_eval]
         plain = await world.get(evals.GET, done.id)
         assert "RelatedEvals" not in plain
 

@@ -17,7 +17,7 @@ def with_vault(name: str, *identities: str, cluster: str = "") -> dict[str, Any]
     task = spec["TaskGroups"][0]["Tasks"][0]
     task["Vault"] = {"Cluster": cluster, "Role": "r"}
     task["Identities"] = [
-        {"Name": one, "Audience": ["vault.io"], "TTL": 10**12} for one in identities
+        {"Name": identity, "Audience": ["vault.io"], "TTL": 10**12} for identity in identities
     ]
     return spec
 
@@ -28,9 +28,9 @@ async def test_jobs_without_an_identity_for_their_vault_are_listed() -> None:
         await world.register(with_vault("ready", "vault_default"))
         await world.register(with_vault("bare"))
         await world.register(with_vault("other", "vault_default", cluster="second"))
-        found = await world.get(operator.VAULT_IDENTITIES)
-        assert [row["ID"] for row in found["JobsWithoutVaultIdentity"]] == ["bare", "other"]
-        assert (found["OutdatedNodes"], found["VaultTokens"]) == ([], [])
+        result = await world.get(operator.VAULT_IDENTITIES)
+        assert [row["ID"] for row in result["JobsWithoutVaultIdentity"]] == ["bare", "other"]
+        assert (result["OutdatedNodes"], result["VaultTokens"]) == ([], [])
 
 
 async def test_task_schedule_is_rejected_as_an_enterprise_feature() -> None:

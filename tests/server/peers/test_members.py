@@ -93,9 +93,9 @@ async def test_too_many_servers_do_not_bootstrap_and_log_why(
             await asyncio.sleep(20)
         assert world.cluster.leader() is None
         assert all(configured(world, number) == [] for number in range(4))
-        said = [r.getMessage() for r in caplog.records if "bootstrap_expect" in r.getMessage()]
+        messages = [r.getMessage() for r in caplog.records if "bootstrap_expect" in r.getMessage()]
         # Once each, not every second.
-        assert 4 <= len(said) <= 8
+        assert 4 <= len(messages) <= 8
 
 
 async def test_server_that_missed_the_bootstrap_is_still_a_member() -> None:
@@ -155,8 +155,8 @@ async def test_a_host_without_power_does_not_make_live_servers_look_failed() -> 
         for _ in range(300):
             await asyncio.sleep(0.1)
             for number in live:
-                found = statuses(world, number)
-                assert {found[f"s{n}"] for n in live} == {"alive"}
+                actual_statuses = statuses(world, number)
+                assert {actual_statuses[f"s{n}"] for n in live} == {"alive"}
         assert statuses(world, live[0])[gone.name] == "failed"
 
 
@@ -169,8 +169,8 @@ async def test_force_left_server_stays_left_until_it_makes_contact() -> None:
         await asyncio.sleep(8)
         members.force_leave(f"{gone.name}.global", prune=False)
         members.force_leave("nobody", prune=False)
-        found = {m.hello.name: m.status for m in members.all()}
-        assert found[gone.name] == "left"
+        by_name = {m.hello.name: m.status for m in members.all()}
+        assert by_name[gone.name] == "left"
         await asyncio.sleep(3)
         assert {m.hello.name: m.status for m in members.all()}[gone.name] == "left"
         await gone.start()
@@ -194,7 +194,7 @@ async def test_a_pruned_server_is_forgotten() -> None:
 
 async def test_server_in_another_region_is_not_a_member() -> None:
     async with running(1) as world:
-        stranger = ServerHello(
+        foreign = ServerHello(
             id="x",
             name="far",
             region="elsewhere",
@@ -204,12 +204,12 @@ async def test_server_in_another_region_is_not_a_member() -> None:
             version="1",
         )
         members = world.leader.server.members
-        reply = members.handle_hello(stranger)
+        reply = members.handle_hello(foreign)
         assert reply.me.name == "s0"
         assert [m.hello.name for m in members.all()] == ["s0"]
 
 
-# -- one server with fake peers --
+# -- one server with fake peers --------------------------------------------------------------------
 
 
 class FakeRaft:

@@ -44,7 +44,7 @@ async def test_a_new_leader_is_healthy_before_autopilot_takes_its_first_step(mon
     async with running() as world:
         health = await world.get(operator.AUTOPILOT_HEALTH)
         assert health["Healthy"]
-        assert [one["Healthy"] for one in health["Servers"]] == [True]
+        assert [server["Healthy"] for server in health["Servers"]] == [True]
 
 
 async def everyone_knows(world: World, names: set[str]) -> None:
@@ -70,9 +70,9 @@ async def test_new_server_joins_as_a_learner_and_is_then_promoted() -> None:
         await world.caught_up()
         assert server.process is not None
         assert server.process.store.snapshot().job("default", "web") is not None
-        shown = await world.get(operator.RAFT_CONFIGURATION)
-        assert [s["Voter"] for s in shown["Servers"]] == [True] * 4
-        assert shown["Index"] > 0
+        configuration = await world.get(operator.RAFT_CONFIGURATION)
+        assert [s["Voter"] for s in configuration["Servers"]] == [True] * 4
+        assert configuration["Index"] > 0
 
 
 async def test_a_single_server_grows_to_three() -> None:
@@ -128,12 +128,12 @@ async def test_claiming_another_servers_address_does_not_remove_it(
                 await asyncio.sleep(0.5)
                 assert voters(world) == {"s0", "s1", "s2"}
                 assert claimant.id not in {peer.id for peer, _ in world.leader.raft.peers()}
-                found = {m.hello.name: m.status for m in world.leader.server.members.all()}
-                assert found == {"s0": "alive", "s1": "alive", "s2": "alive"}
-        said = [str(getattr(r, "fields", {})) for r in caplog.records]
+                statuses = {m.hello.name: m.status for m in world.leader.server.members.all()}
+                assert statuses == {"s0": "alive", "s1": "alive", "s2": "alive"}
+        logged = [str(getattr(r, "fields", {})) for r in caplog.records]
         # Each of the others once, and the claimant itself.
-        assert any(f"{copied.name} is already using {copied.address}" in line for line in said)
-        assert len(said) < 10
+        assert any(f"{copied.name} is already using {copied.address}" in line for line in logged)
+        assert len(logged) < 10
 
 
 async def test_a_server_that_is_down_keeps_its_vote_when_another_claims_its_address() -> None:
@@ -149,8 +149,8 @@ async def test_a_server_that_is_down_keeps_its_vote_when_another_claims_its_addr
         assert voters(world) == {"s0", "s1", "s2"}
         await down.start()
         await asyncio.sleep(5)
-        found = {m.hello.name: m.status for m in world.leader.server.members.all()}
-        assert found == {"s0": "alive", "s1": "alive", "s2": "alive"}
+        statuses = {m.hello.name: m.status for m in world.leader.server.members.all()}
+        assert statuses == {"s0": "alive", "s1": "alive", "s2": "alive"}
 
 
 async def test_servers_that_all_come_back_at_other_addresses_find_each_other() -> None:
@@ -209,8 +209,8 @@ async def test_request_must_name_exactly_one_existing_peer() -> None:
 async def test_leadership_transfers_to_the_requested_server() -> None:
     async with running(3) as world:
         to = next(s for s in world.servers if s is not world.leading)
-        answer = await world.call(operator.TRANSFER_LEADERSHIP, Write(id=to.id))
-        assert json.loads(answer.body)["To"]["ID"] == to.id
+        response = await world.call(operator.TRANSFER_LEADERSHIP, Write(id=to.id))
+        assert json.loads(response.body)["To"]["ID"] == to.id
         await world.until(lambda: world.leading is to, "the new leader")
 
 

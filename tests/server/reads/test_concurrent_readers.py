@@ -17,16 +17,16 @@ from tests.support.server.server_world import job, running
 
 
 async def test_burst_resumes_in_order_and_in_small_batches():
-    given, passed = task_pacing.Turns(), []
+    turns, passed = task_pacing.Turns(), []
 
     async def one(number):
-        await given.take()
+        await turns.take()
         passed.append(number)
 
     async with asyncio.TaskGroup() as tasks:
-        crowd = [tasks.create_task(one(number)) for number in range(500)]
+        burst = [tasks.create_task(one(number)) for number in range(500)]
         await asyncio.sleep(0)
-        for gone in crowd[100:200]:
+        for gone in burst[100:200]:
             gone.cancel()
         while (before := len(passed)) < 400:
             await asyncio.sleep(0)
@@ -35,27 +35,27 @@ async def test_burst_resumes_in_order_and_in_small_batches():
 
 
 async def busy_nodes(world, count):
-    crowd = [await world.node(f"n{number}") for number in range(count)]
+    fleet = [await world.node(f"n{number}") for number in range(count)]
     await world.register(job(count=count, cpu=1500))
-    await world.until(lambda: all(node.allocs() for node in crowd))
-    return crowd
+    await world.until(lambda: all(node.allocs() for node in fleet))
+    return fleet
 
 
 async def test_concurrent_reports_share_an_entry_and_an_evaluation():
     async with running() as world:
-        crowd = await busy_nodes(world, 20)
-        replies = await asyncio.gather(*(n.report(*n.allocs(), status="failed") for n in crowd))
+        fleet = await busy_nodes(world, 20)
+        replies = await asyncio.gather(*(n.report(*n.allocs(), status="failed") for n in fleet))
         assert len({reply.index for reply in replies}) == 1
         assert {alloc.client_status for alloc in world.state.allocs()} == {"failed"}
-        made = [e for e in world.state.evals() if e.create_index == replies[0].index]
-        assert [e.triggered_by for e in made] == ["alloc-failure"]
+        created = [e for e in world.state.evals() if e.create_index == replies[0].index]
+        assert [e.triggered_by for e in created] == ["alloc-failure"]
 
 
 async def test_reports_that_are_too_large_together_get_an_entry_each(monkeypatch):
     monkeypatch.setattr(alloc_reports, "ENTRY_BYTES", 1)
     async with running() as world:
-        crowd = await busy_nodes(world, 3)
-        replies = await asyncio.gather(*(node.report(*node.allocs()) for node in crowd))
+        fleet = await busy_nodes(world, 3)
+        replies = await asyncio.gather(*(node.report(*node.allocs()) for node in fleet))
         assert len({reply.index for reply in replies}) == 3
 
 
@@ -63,7 +63,9 @@ async def test_every_report_of_an_entry_that_was_not_written_fails():
     async with running(3) as world, asyncio.TaskGroup() as tasks:
         reports = alloc_reports.AllocReports(world.followers[0].server.core)
         writer = tasks.create_task(reports.run())
-        writes = [asyncio.ensure_future(reports.write(one, [Allocation(id=one)])) for one in "ab"]
+        writes = [
+            asyncio.ensure_future(reports.write(name, [Allocation(id=name)])) for name in "ab"
+        ]
         for write in writes:
             with pytest.raises(NomadError):
                 await write
@@ -72,7 +74,7 @@ async def test_every_report_of_an_entry_that_was_not_written_fails():
 
 async def test_a_backlog_longer_than_agents_wait_writes_each_report_about_once(monkeypatch):
     monkeypatch.setattr(alloc_reports, "ENTRY_BYTES", 1)
-    chance, entries = random.Random(1), []
+    rng, entries = random.Random(1), []
 
     async def propose(command):
         entries.append(command)
@@ -80,13 +82,13 @@ async def test_a_backlog_longer_than_agents_wait_writes_each_report_about_once(m
         return SimpleNamespace(index=len(entries))
 
     async def agent(name):
-        await asyncio.sleep(chance.uniform(0, 10))
+        await asyncio.sleep(rng.uniform(0, 10))
         while True:
             try:
                 async with asyncio.timeout(10):
                     return await reports.write(name, [Allocation(id=name)])
             except TimeoutError:
-                await asyncio.sleep(chance.uniform(0.2, 1))
+                await asyncio.sleep(rng.uniform(0.2, 1))
 
     async with running() as world, asyncio.TaskGroup() as tasks:
         core = world.leader.server.core

@@ -162,7 +162,7 @@ def test_nil_is_an_absent_object_or_key() -> None:
     assert not parse("Meta.team is nil or Priority is nil")(JOB)
 
 
-# -- comparison with a reference evaluator --
+# -- comparison with a reference evaluator ---------------------------------------------------------
 
 
 class Thing(Wire, frozen=True, kw_only=True):
@@ -283,7 +283,7 @@ def collection(
     for key, item in pairs:
         single = key if isinstance(value, dict) else item
         new = zip(names, (key, item) if len(names) == 2 else (single,), strict=True)
-        result = truth(inner, {**known, **{name: one for name, one in new if name != "_"}})
+        result = truth(inner, {**known, **{name: bound for name, bound in new if name != "_"}})
         if result == (operator == "any"):
             return result
     return operator == "all"
@@ -296,8 +296,8 @@ def step(value: Any, name: str) -> Any:
         return value[0] if value else MISSING
     if not isinstance(value, dict) or (is_object(value) and name not in value):
         raise UnfitError
-    found = value.get(name, MISSING)
-    return EMPTY.get(name) if found is None else found
+    child = value.get(name, MISSING)
+    return EMPTY.get(name) if child is None else child
 
 
 def is_object(value: Any) -> bool:
@@ -313,10 +313,10 @@ def test_every_expression_matches_the_reference_evaluator(
     except UnfitError:
         expected = None
     try:
-        found: bool | None = parse(written(tree))(thing)
+        actual: bool | None = parse(written(tree))(thing)
     except InvalidRequestError:
-        found = None
-    assert found is expected, written(tree)
+        actual = None
+    assert actual is expected, written(tree)
 
 
 @given(st.text("anylxsd {}(),_.=\"`'and or not Meta as", max_size=80))

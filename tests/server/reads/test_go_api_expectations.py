@@ -16,8 +16,8 @@ async def test_deleting_a_root_key_returns_the_index_of_the_write():
     async with running() as world:
         (first,) = await world.until(lambda: list(world.state.root_keys()), "a root key")
         await world.write(keyring.ROTATE)
-        answer = await world.call(keyring.DELETE, Write(id=first.key_id, flags={"force": "true"}))
-        assert answer.index == world.state.table_index("root_keys") > 0
+        response = await world.call(keyring.DELETE, Write(id=first.key_id, flags={"force": "true"}))
+        assert response.index == world.state.table_index("root_keys") > 0
 
 
 async def test_non_uuid_node_id_has_no_allocations():

@@ -53,12 +53,12 @@ async def test_a_new_list_does_not_wait_for_those_that_have_begun():
 
 async def test_canceled_list_stops_and_an_error_affects_only_its_list():
     lists = Lists()
-    cancelled, sound = lists.start("cancelled", 100), lists.start("sound", 10)
+    cancelled, healthy = lists.start("cancelled", 100), lists.start("sound", 10)
     await asyncio.sleep(0)
     cancelled.cancel()
     with pytest.raises(ZeroDivisionError):
         await lists.pace.finish(None for number in (1, 0) if 1 / number)
-    await sound
+    await healthy
     assert lists.taken.count("cancelled") == 1
     assert lists.taken.count("sound") == 10
 
@@ -73,6 +73,6 @@ async def test_slow_filter_runs_as_long_work(monkeypatch):
             done.append(work())
 
         monkeypatch.setattr(long_work, "_run_blocking", run_blocking)
-        answer = await world.read(jobs.LIST, "", filter='Meta.text matches "a[ab]{999}x"')
-        assert [row["ID"] for row in body(answer)] == ["found"]
+        response = await world.read(jobs.LIST, "", filter='Meta.text matches "a[ab]{999}x"')
+        assert [row["ID"] for row in body(response)] == ["found"]
         assert len(done) == 1

@@ -40,10 +40,10 @@ async def test_read_without_an_index_returns_immediately() -> None:
     async with running() as world:
         await world.register(job("web"))
         await world.settled()
-        took, answer = await timed(world.read(jobs.GET, "web"))
-        assert took < 0.1
-        assert answer.index == world.state.job("default", "web").modify_index  # type: ignore[union-attr]
-        assert (answer.known_leader, answer.last_contact_ms) == (True, 0)
+        elapsed, response = await timed(world.read(jobs.GET, "web"))
+        assert elapsed < 0.1
+        assert response.index == world.state.job("default", "web").modify_index  # type: ignore[union-attr]
+        assert (response.known_leader, response.last_contact_ms) == (True, 0)
 
 
 async def test_a_blocking_read_returns_when_its_index_grows() -> None:
@@ -58,10 +58,10 @@ async def test_a_blocking_read_returns_when_its_index_grows() -> None:
             await asyncio.sleep(5.0)
             assert not waiting.done()
             await world.register(job("web", Meta={"a": "2"}))
-        took, answer = waiting.result()
-        assert 5.0 <= took < 6.0
-        assert answer.index > first.index
-        assert body(answer)["Meta"] == {"a": "2"}
+        elapsed, response = waiting.result()
+        assert 5.0 <= elapsed < 6.0
+        assert response.index > first.index
+        assert body(response)["Meta"] == {"a": "2"}
 
 
 async def test_a_change_of_another_row_keeps_a_read_waiting() -> None:
@@ -76,9 +76,9 @@ async def test_a_change_of_another_row_keeps_a_read_waiting() -> None:
             for number in range(3):
                 await asyncio.sleep(1.0)
                 await world.register(job(f"other-{number}"))
-        took, answer = waiting.result()
-        assert took >= 10.0
-        assert answer.index == first.index
+        elapsed, response = waiting.result()
+        assert elapsed >= 10.0
+        assert response.index == first.index
 
 
 async def test_timeout_returns_current_data_with_at_most_a_sixteenth_of_jitter() -> None:
@@ -89,21 +89,21 @@ async def test_timeout_returns_current_data_with_at_most_a_sixteenth_of_jitter()
         first = await world.read(jobs.LIST)
         times = []
         for _ in range(8):
-            took, answer = await timed(
+            elapsed, response = await timed(
                 world.read(jobs.LIST, min_index=first.index, wait_ns=2 * SECOND)
             )
-            assert answer.index == first.index
-            assert [row["ID"] for row in body(answer)] == ["web"]
-            times.append(took)
-        assert all(2.0 <= took <= 2.0 * 17 / 16 + 0.05 for took in times)
+            assert response.index == first.index
+            assert [row["ID"] for row in body(response)] == ["web"]
+            times.append(elapsed)
+        assert all(2.0 <= elapsed <= 2.0 * 17 / 16 + 0.05 for elapsed in times)
         assert len(set(times)) == len(times), "readers that started together come back together"
 
 
 @pytest.mark.parametrize("wait_ns", [0, -5, 3_600 * SECOND])
 async def test_missing_or_excessive_wait_is_five_minutes(wait_ns: int) -> None:
     async with running() as world:
-        took, _ = await timed(world.read(jobs.LIST, min_index=10**6, wait_ns=wait_ns))
-        assert 300.0 <= took <= 300.0 * 17 / 16 + 0.05
+        elapsed, _ = await timed(world.read(jobs.LIST, min_index=10**6, wait_ns=wait_ns))
+        assert 300.0 <= elapsed <= 300.0 * 17 / 16 + 0.05
 
 
 async def test_an_object_that_is_missing_is_not_found_with_an_index_to_wait_on() -> None:
@@ -123,9 +123,9 @@ async def test_an_object_that_is_missing_is_not_found_with_an_index_to_wait_on()
             )
             await asyncio.sleep(2.0)
             await world.register(job("web"))
-        took, answer = waiting.result()
-        assert 2.0 <= took < 3.0
-        assert body(answer)["ID"] == "web"
+        elapsed, response = waiting.result()
+        assert 2.0 <= elapsed < 3.0
+        assert body(response)["ID"] == "web"
 
 
 async def test_delete_advances_the_list_index_and_wakes_object_watchers() -> None:
@@ -134,7 +134,7 @@ async def test_delete_advances_the_list_index_and_wakes_object_watchers() -> Non
         await world.settled()
         await world.health_recorded()
         listed = await world.read(jobs.LIST)
-        shown = await world.read(jobs.GET, "web")
+        result = await world.read(jobs.GET, "web")
         async with asyncio.TaskGroup() as group:
             rows = group.create_task(
                 world.read(jobs.LIST, min_index=listed.index, wait_ns=60 * SECOND)
@@ -142,22 +142,22 @@ async def test_delete_advances_the_list_index_and_wakes_object_watchers() -> Non
 
             async def gone() -> int:
                 with pytest.raises(NotFoundError) as caught:
-                    await world.read(jobs.GET, "web", min_index=shown.index, wait_ns=60 * SECOND)
+                    await world.read(jobs.GET, "web", min_index=result.index, wait_ns=60 * SECOND)
                 return int(caught.value.details["index"])
 
             waiting = group.create_task(gone())
             await asyncio.sleep(1.0)
-            answer = await purge(world, "web")
+            response = await purge(world, "web")
         assert body(rows.result()) == []
-        assert rows.result().index >= answer["JobModifyIndex"]
-        assert waiting.result() > shown.index
+        assert rows.result().index >= response["JobModifyIndex"]
+        assert waiting.result() > result.index
 
 
 async def test_an_empty_list_of_a_new_cluster_has_an_index_to_wait_with() -> None:
     async with running() as world:
         for method in (jobs.LIST, allocs.LIST):
-            answer = await world.read(method)
-            assert (answer.index, answer.body) == (1, b"[]")
+            response = await world.read(method)
+            assert (response.index, response.body) == (1, b"[]")
 
 
 async def test_canceled_read_leaks_no_watch() -> None:
@@ -172,22 +172,25 @@ async def test_canceled_read_leaks_no_watch() -> None:
 
 async def test_the_node_wakes_for_its_own_allocations_only() -> None:
     async with running() as world:
-        one, two = await world.node("n0"), await world.node("n1")
+        node_a, node_b = await world.node("n0"), await world.node("n1")
         await world.register(
             job(
                 "pinned",
-                Constraints=[{"LTarget": "${node.unique.id}", "RTarget": one.id, "Operand": "="}],
+                Constraints=[
+                    {"LTarget": "${node.unique.id}", "RTarget": node_a.id, "Operand": "="}
+                ],
             )
         )
         await world.settled()
-        shown = await world.read(node_methods.ALLOCATIONS, one.id)
-        assert len(body(shown)) == 1
+        result = await world.read(node_methods.ALLOCATIONS, node_a.id)
+        assert len(body(result)) == 1
         asleep = await asyncio.gather(
-            timed(_client_allocs(world, two, 10**6, 3)), timed(_client_allocs(world, one, 1, 3))
+            timed(_client_allocs(world, node_b, 10**6, 3)),
+            timed(_client_allocs(world, node_a, 1, 3)),
         )
         assert asleep[0][0] >= 3.0
         assert asleep[1][0] < 0.1
-        assert list(asleep[1][1].allocs) == [one.allocs()[0].id]
+        assert list(asleep[1][1].allocs) == [node_a.allocs()[0].id]
 
 
 async def _client_allocs(world: World, node: FakeNode, index: int, wait_s: int) -> Any:
@@ -198,7 +201,7 @@ async def _client_allocs(world: World, node: FakeNode, index: int, wait_s: int) 
     )
 
 
-# -- consistency --
+# -- consistency -----------------------------------------------------------------------------------
 
 
 async def test_a_default_read_on_any_server_sees_every_acknowledged_write() -> None:
@@ -207,8 +210,8 @@ async def test_a_default_read_on_any_server_sees_every_acknowledged_write() -> N
         world.cluster.network.slow(leader.name, slow.server.settings.name, (0.05, 0.2))
         for number in range(10):
             await world.register(job("web", Meta={"n": str(number)}))
-            shown = await world.get(jobs.GET, "web", at=slow)
-            assert shown["Meta"] == {"n": str(number)}
+            result = await world.get(jobs.GET, "web", at=slow)
+            assert result["Meta"] == {"n": str(number)}
 
 
 async def test_stale_read_uses_local_state() -> None:
@@ -218,12 +221,12 @@ async def test_stale_read_uses_local_state() -> None:
         slow = world.followers[0]
         world.cluster.network.block(world.leading.name, slow.server.settings.name)
         await world.register(job("web", Meta={"n": "2"}))
-        took, answer = await timed(world.read(jobs.GET, "web", at=slow, allow_stale=True))
-        assert took < 0.01
-        assert body(answer)["Meta"] == {"n": "1"}
+        elapsed, response = await timed(world.read(jobs.GET, "web", at=slow, allow_stale=True))
+        assert elapsed < 0.01
+        assert body(response)["Meta"] == {"n": "1"}
         await asyncio.sleep(0.5)
-        answer = await world.read(jobs.GET, "web", at=slow, allow_stale=True)
-        assert answer.last_contact_ms >= 400
+        response = await world.read(jobs.GET, "web", at=slow, allow_stale=True)
+        assert response.last_contact_ms >= 400
 
 
 async def test_without_a_leader_default_reads_fail_promptly_and_stale_reads_succeed() -> None:
@@ -234,10 +237,10 @@ async def test_without_a_leader_default_reads_fail_promptly_and_stale_reads_succ
         for server in world.servers:
             if server.process is not last:
                 await server.crash(power=False)
-        took, error = await timed(_failure(world.read(jobs.GET, "web", at=last)))
+        elapsed, error = await timed(_failure(world.read(jobs.GET, "web", at=last)))
         assert isinstance(error, NoLeaderError)
         assert error.message == "No cluster leader"
-        assert took <= 5.5
+        assert elapsed <= 5.5
         await asyncio.sleep(5.0)
         stale = await world.read(jobs.GET, "web", at=last, allow_stale=True)
         assert body(stale)["ID"] == "web"
@@ -251,10 +254,10 @@ async def test_server_that_never_had_a_leader_serves_stale_reads() -> None:
         await only.start()
         assert only.process is not None
         await asyncio.sleep(3.0)
-        answer = await world.read(jobs.LIST, at=only.process, allow_stale=True)
-        assert body(answer) == []
-        assert answer.known_leader is False
-        assert answer.last_contact_ms >= 2900
+        response = await world.read(jobs.LIST, at=only.process, allow_stale=True)
+        assert body(response) == []
+        assert response.known_leader is False
+        assert response.last_contact_ms >= 2900
 
 
 async def test_a_leader_that_was_cut_off_does_not_answer_a_default_read() -> None:
@@ -266,9 +269,9 @@ async def test_a_leader_that_was_cut_off_does_not_answer_a_default_read() -> Non
         world.cluster.network.partition([old.name], others)
         # Query immediately, while it still considers itself the leader.
         async with asyncio.TaskGroup() as group:
-            asked = group.create_task(_failure(world.read(jobs.GET, "web", at=old.process)))
+            pending = group.create_task(_failure(world.read(jobs.GET, "web", at=old.process)))
             await asyncio.sleep(0)
-        assert isinstance(asked.result(), NoLeaderError)
+        assert isinstance(pending.result(), NoLeaderError)
 
 
 async def test_default_read_survives_a_leader_crash() -> None:
@@ -276,9 +279,9 @@ async def test_default_read_survives_a_leader_crash() -> None:
         await world.register(job("web"))
         follower = world.followers[0]
         async with asyncio.TaskGroup() as group:
-            asked = group.create_task(world.get(jobs.GET, "web", at=follower))
+            pending = group.create_task(world.get(jobs.GET, "web", at=follower))
             await world.leading.crash(power=False)
-        assert asked.result()["ID"] == "web"
+        assert pending.result()["ID"] == "web"
 
 
 async def test_default_read_survives_an_unresponsive_leader() -> None:
@@ -287,8 +290,8 @@ async def test_default_read_survives_an_unresponsive_leader() -> None:
         follower = world.followers[0]
         async with asyncio.TaskGroup() as group:
             await world.leading.crash(power=True)
-            asked = group.create_task(world.get(jobs.GET, "web", at=follower))
-        assert asked.result()["ID"] == "web"
+            pending = group.create_task(world.get(jobs.GET, "web", at=follower))
+        assert pending.result()["ID"] == "web"
 
 
 async def _failure(work: Any) -> BaseException | None:
@@ -309,16 +312,16 @@ class Row(msgspec.Struct, frozen=True):
 
 async def pages(world: World, method: Method[Any, Any], **options: Any) -> list[str]:
     """The ids of a list, read page by page."""
-    found: list[str] = []
+    ids: list[str] = []
     token = ""
     for _ in range(50):
-        answer = await world.read(method, next_token=token, **options)
-        rows = body(answer)
+        response = await world.read(method, next_token=token, **options)
+        rows = body(response)
         assert len(rows) <= options["per_page"]
-        found += [row["ID"] for row in rows]
-        token = answer.next_token
+        ids += [row["ID"] for row in rows]
+        token = response.next_token
         if not token:
-            return found
+            return ids
     raise AssertionError(f"{method} has no last page")
 
 
@@ -334,12 +337,12 @@ async def test_pages_add_up_to_the_full_list(method: Method[Any, Any], reverse: 
         for number in range(11):
             await world.register(job(f"p{number}", Update={"MaxParallel": 1}))
         await world.settled()
-        whole = [row["ID"] for row in await world.get(method, reverse=reverse)]
-        assert len(whole) >= 5
+        all_ids = [row["ID"] for row in await world.get(method, reverse=reverse)]
+        assert len(all_ids) >= 5
         opposite = [row["ID"] for row in await world.get(method, reverse=not reverse)]
-        assert whole == opposite[::-1]
+        assert all_ids == opposite[::-1]
         for per_page in (1, 2, 3):
-            assert await pages(world, method, per_page=per_page, reverse=reverse) == whole
+            assert await pages(world, method, per_page=per_page, reverse=reverse) == all_ids
 
 
 async def test_token_names_the_first_row_of_the_next_page() -> None:
@@ -352,8 +355,8 @@ async def test_token_names_the_first_row_of_the_next_page() -> None:
         assert (last.next_token, [r["ID"] for r in body(last)]) == ("", ["p1", "p2"])
         # The row it names may be gone: the page begins at the next one.
         await purge(world, "p1")
-        answer = await world.get(jobs.LIST, per_page=1, next_token="default.p1")
-        assert [row["ID"] for row in answer] == ["p2"]
+        response = await world.get(jobs.LIST, per_page=1, next_token="default.p1")
+        assert [row["ID"] for row in response] == ["p2"]
 
 
 async def test_filter_applies_before_pagination() -> None:
@@ -389,16 +392,16 @@ def test_pages_by_number_cover_every_row_once(
     numbers: list[int], per_page: int, reverse: bool, keep: int
 ) -> None:
     rows = numbered(numbers).where(lambda row: row.number % keep == 0)
-    found: list[int] = []
+    listed: list[int] = []
     token = ""
     while True:
         options = QueryOptions(per_page=per_page, next_token=token, reverse=reverse)
         cut = page(rows, options)
-        found += cut.rows
+        listed += cut.rows
         token = cut.next_token
         if not token:
             break
-    assert found == sorted((n for n in numbers if n % keep == 0), reverse=reverse)
+    assert listed == sorted((n for n in numbers if n % keep == 0), reverse=reverse)
 
 
 @pytest.mark.parametrize("token", ["nonsense", "x.id", ".", "\N{SUPERSCRIPT TWO}.a", "-1.x"])
@@ -446,8 +449,8 @@ async def test_list_watchers_share_one_encoding() -> None:
             await asyncio.sleep(1.0)
             before = world.leader.server.queries.rows.encoded
             await world.register(job("other"))
-        answers = [task.result() for task in waiting]
-        assert len({id(answer.body) for answer in answers}) <= 2
+        responses = [task.result() for task in waiting]
+        assert len({id(response.body) for response in responses}) <= 2
         assert world.leader.server.queries.rows.encoded - before <= 3
 
 

@@ -21,8 +21,8 @@ async def test_one_allocation_comes_with_its_job_and_lists_by_prefix() -> None:
         await world.register(job(count=3))
         await world.settled()
         alloc = node.wanted()[0]
-        shown = await world.get(allocs.GET, alloc.id)
-        assert (shown["ID"], shown["Job"]["ID"]) == (alloc.id, "web")
+        response = await world.get(allocs.GET, alloc.id)
+        assert (response["ID"], response["Job"]["ID"]) == (alloc.id, "web")
         rows = await world.get(allocs.LIST, prefix=alloc.id[:8])
         assert [row["ID"] for row in rows] == [alloc.id]
         assert await world.get(allocs.SERVICES, alloc.id) == []
@@ -60,8 +60,8 @@ async def test_submitted_source_is_kept_for_each_version() -> None:
             text = JobSubmission(source=f"job v{number}", format="hcl2")
             await world.register(job(Meta={"v": str(number)}), submission=text)
         for number in range(2):
-            shown = await world.get(jobs.SUBMISSION, "web", flags={"version": str(number)})
-            assert (shown["Source"], shown["Format"]) == (f"job v{number}", "hcl2")
+            response = await world.get(jobs.SUBMISSION, "web", flags={"version": str(number)})
+            assert (response["Source"], response["Format"]) == (f"job v{number}", "hcl2")
 
 
 async def test_deployments_are_listed_oldest_first_and_by_prefix() -> None:
@@ -72,8 +72,8 @@ async def test_deployments_are_listed_oldest_first_and_by_prefix() -> None:
             await world.settled()
         rows = await world.get(deployments.LIST)
         assert [row["JobID"] for row in rows] == ["web", "api"]
-        shown = await world.get(deployments.GET, rows[0]["ID"])
-        assert shown["Status"] == "running"
+        response = await world.get(deployments.GET, rows[0]["ID"])
+        assert response["Status"] == "running"
         prefix = await world.get(deployments.LIST, prefix=rows[1]["ID"][:8])
         assert [row["ID"] for row in prefix] == [rows[1]["ID"]]
 
@@ -159,4 +159,4 @@ async def test_job_change_does_not_wake_watchers_of_another_job(
             assert woken
             assert max(woken) < 50
             await world.register(job("quiet", count=2))
-        assert all(one.result().index > index for one in waiting)
+        assert all(task.result().index > index for task in waiting)

@@ -14,12 +14,12 @@ from tests.support.server.server_world import job, running
 
 def test_row_is_reencoded_only_when_a_part_changes() -> None:
     rows = EncodedRows()
-    one, two = (1, 2), (1, 2, 3)
-    assert rows.row("kind", "key", (one,), len) == b"2"
-    assert rows.row("kind", "key", (one,), len) == b"2"
+    first, second = (1, 2), (1, 2, 3)
+    assert rows.row("kind", "key", (first,), len) == b"2"
+    assert rows.row("kind", "key", (first,), len) == b"2"
     assert rows.encoded == 1
-    assert rows.row("kind", "key", (two,), len) == b"3"
-    assert rows.row("other", "key", (two,), list) == b"[1,2,3]"
+    assert rows.row("kind", "key", (second,), len) == b"3"
+    assert rows.row("other", "key", (second,), list) == b"[1,2,3]"
     assert rows.encoded == 3
 
 
@@ -40,8 +40,8 @@ async def test_concurrent_readers_share_a_body_even_if_too_large_to_cache() -> N
         return Body(b"x" * 90)
 
     async with asyncio.TaskGroup() as group:
-        asking = [group.create_task(bodies.get("list", tables, make)) for _ in range(20)]
-    assert len({id(task.result()) for task in asking}) == 1
+        readers = [group.create_task(bodies.get("list", tables, make)) for _ in range(20)]
+    assert len({id(task.result()) for task in readers}) == 1
     assert made == 1
     await bodies.get("list", tables, make)
     assert made == 2
@@ -54,8 +54,8 @@ async def test_new_table_version_replaces_the_cached_body() -> None:
         return Body(b"x" * size)
 
     first, second = (1,), (2,)
-    one = await bodies.get("a", first, lambda: make(40))
-    assert await bodies.get("a", first, lambda: make(1)) is one
+    original = await bodies.get("a", first, lambda: make(40))
+    assert await bodies.get("a", first, lambda: make(1)) is original
     assert (await bodies.get("a", second, lambda: make(2))).body == b"xx"
     for key in "bcde":
         await bodies.get(key, first, lambda: make(45))
@@ -69,9 +69,9 @@ async def test_error_affects_only_the_builder_and_other_readers_retry() -> None:
     async def make() -> Body:
         nonlocal attempts
         attempts += 1
-        mine = attempts
+        attempt = attempts
         await asyncio.sleep(1)
-        if mine == 1:
+        if attempt == 1:
             raise ValueError("the first fails")
         return Body(b"ok")
 

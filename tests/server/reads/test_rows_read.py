@@ -74,8 +74,8 @@ async def test_a_new_leader_and_a_search_read_no_finished_work(reads: Reads) -> 
     async with running() as world:
         await finished_dispatches(world)
         reads.clear()
-        found = await world.get(search.PREFIX, "zz", flags={"context": "all"})
-        assert not found["Matches"]["jobs"]
+        result = await world.get(search.PREFIX, "zz", flags={"context": "all"})
+        assert not result["Matches"]["jobs"]
         assert reads["jobs"] == 0
         world.leader.server.duties._restore()
         assert reads["evals"] == 0
@@ -159,8 +159,8 @@ async def test_the_index_of_policies_takes_changes_while_it_is_built(
             await world.call(jobs.DEREGISTER, JobDeregister(job_id=name, purge=True))
         await world.register(scaled("d", most=9))
         assert len(list(steps)) == 3
-        found = sorted((row.job.id, row.policy.max) for row in index.by_prefix(""))
-        assert found == [("b", 5), ("d", 9)]
+        actual = sorted((row.job.id, row.policy.max) for row in index.by_prefix(""))
+        assert actual == [("b", 5), ("d", 9)]
 
 
 async def test_new_leader_loads_scaling_policies_in_steps(

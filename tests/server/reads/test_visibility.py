@@ -31,20 +31,20 @@ def test_a_list_shows_one_namespace_or_all() -> None:
 
 
 def test_table_ordered_by_namespace_scans_only_that_namespace() -> None:
-    asked: list[str | None] = []
+    scanned: list[str | None] = []
 
     def read(namespace: str | None) -> Span[Evaluation]:
-        asked.append(namespace)
+        scanned.append(namespace)
         return ROWS.where(lambda row: row.id == "0")
 
     assert ids(visible_to(CONTEXT, QueryOptions()).select(read)) == "0"
     assert ids(visible_to(CONTEXT, QueryOptions(namespace="*")).select(read)) == "0"
-    assert asked == ["default", None]
+    assert scanned == ["default", None]
 
 
 def test_pages_are_full_although_rows_are_omitted() -> None:
     options = QueryOptions(per_page=2)
     rows = visible_to(CONTEXT, options).filter(ROWS)
-    found = Listing(rows, options, token=lambda row: row.id, row=lambda row: row.id)
-    assert list(found.steps()) == []
-    assert (found.rows, found.next_token) == (["0", "2"], "4")
+    result = Listing(rows, options, token=lambda row: row.id, row=lambda row: row.id)
+    assert list(result.steps()) == []
+    assert (result.rows, result.next_token) == (["0", "2"], "4")

@@ -40,8 +40,10 @@ class TestApplier:
     def test_each_preempted_job_gets_one_evaluation(self) -> None:
         world = a_world("n1", "n2")
         low, _, plan = self.plan(world, count=2)
-        made = evaluations_of_evicted(world.snapshot, plan, entropy=world.entropy, now_ns=world.now)
-        assert [(e.job_id, e.triggered_by, e.status) for e in made] == [
+        evaluations = evaluations_of_evicted(
+            world.snapshot, plan, entropy=world.entropy, now_ns=world.now
+        )
+        assert [(e.job_id, e.triggered_by, e.status) for e in evaluations] == [
             (low.id, "preemption", "pending")
         ]
 
@@ -74,7 +76,9 @@ class TestApplier:
         _, _, plan = self.plan(world, count=3)
         parts = split_plan(plan, limit=1)
         for part in parts:
-            named = [one for alloc in part.placements for one in alloc.preempted_allocations]
+            named = [
+                victim_id for alloc in part.placements for victim_id in alloc.preempted_allocations
+            ]
             assert [stop.alloc_id for stop in part.stops] == named
 
     def test_the_table_agrees(self) -> None:
@@ -99,8 +103,8 @@ async def test_evicted_job_is_evaluated_and_returns_when_capacity_frees_up() -> 
         node = await world.node("n0")
         await world.register(job("low", cpu=1500, Priority=20))
         await world.obeyed([node], lambda: len(node.wanted()) == 1)
-        answer = await world.register(job("high", cpu=1500, Priority=80))
-        await world.evaluated(answer["EvalID"])
+        response = await world.register(job("high", cpu=1500, Priority=80))
+        await world.evaluated(response["EvalID"])
         await world.settled()
         (victim,) = world.state.allocs_by_job("default", "low")
         (winner,) = world.state.allocs_by_job("default", "high")
@@ -120,8 +124,8 @@ async def test_dry_run_shows_victims_without_evicting_them() -> None:
         await world.register(job("low", cpu=1500, Priority=20))
         await world.obeyed([node], lambda: len(node.wanted()) == 1)
         spec = job("everywhere", cpu=1500, Priority=80, Type="system", Update=None)
-        answer = await world.call(jobs.PLAN, JobWrite(job=spec, diff=True))
-        annotations = body(answer)["Annotations"]
+        response = await world.call(jobs.PLAN, JobWrite(job=spec, diff=True))
+        annotations = body(response)["Annotations"]
         assert [stub["Name"] for stub in annotations["PreemptedAllocs"]] == ["low.group[0]"]
         assert annotations["DesiredTGUpdates"]["group"]["Preemptions"] == 1
         assert [alloc.desired_status for alloc in node.allocs()] == ["run"]

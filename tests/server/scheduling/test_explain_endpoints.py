@@ -13,18 +13,21 @@ from tests.support.server.server_world import body, job, running
 async def test_blocked_job_is_explained_with_its_evaluation() -> None:
     async with running() as world:
         await world.node()
-        answer = await world.register(job("huge", cpu=99_999))
-        await world.evaluated(answer["EvalID"])
+        response = await world.register(job("huge", cpu=99_999))
+        await world.evaluated(response["EvalID"])
         await world.settled()
-        found = await world.get(jobs.EXPLAIN, "huge")
-        (group,) = found["Groups"]
+        explanation = await world.get(jobs.EXPLAIN, "huge")
+        (group,) = explanation["Groups"]
         assert group["Missing"] == 1
         assert "99,999 MHz exceeds the capacity of every node" in group["Suggestions"][0]
         blocked = [e for e in world.state.evals_by_job("default", "huge") if e.status == "blocked"]
-        assert found["WaitingEval"] == blocked[0].id
-        told = await world.get(evals.EXPLAIN, answer["EvalID"])
-        assert (told["EvalStatus"], told["EvalTriggeredBy"]) == ("complete", "job-register")
-        assert told["Groups"] == found["Groups"]
+        assert explanation["WaitingEval"] == blocked[0].id
+        eval_explanation = await world.get(evals.EXPLAIN, response["EvalID"])
+        assert (eval_explanation["EvalStatus"], eval_explanation["EvalTriggeredBy"]) == (
+            "complete",
+            "job-register",
+        )
+        assert eval_explanation["Groups"] == explanation["Groups"]
 
 
 @pytest.mark.parametrize("kind", ["service", "system"])
@@ -53,8 +56,8 @@ async def test_a_job_is_explained_before_it_is_registered() -> None:
         await world.node()
         spec = job("new")
         spec["TaskGroups"][0]["Tasks"][0]["Driver"] = "mock_drivr"
-        found = body(await world.call(jobs.EXPLAIN_CHANGE, JobWrite(job=spec)))
-        assert 'Did you mean "mock_driver"?' in found["Groups"][0]["Suggestions"][0]
+        explanation = body(await world.call(jobs.EXPLAIN_CHANGE, JobWrite(job=spec)))
+        assert 'Did you mean "mock_driver"?' in explanation["Groups"][0]["Suggestions"][0]
         assert world.state.job("default", "new") is None
 
 
@@ -63,9 +66,9 @@ async def test_number_of_listed_nodes_is_configurable() -> None:
         for number in range(3):
             await world.node(f"n{number}")
         await world.register(job("huge", cpu=99_999))
-        found = await world.get(jobs.EXPLAIN, "huge", flags={"nodes": "1"})
-        assert len(found["Groups"][0]["Nodes"]) == 1
-        assert found["Groups"][0]["LeftOut"] == 2
+        explanation = await world.get(jobs.EXPLAIN, "huge", flags={"nodes": "1"})
+        assert len(explanation["Groups"][0]["Nodes"]) == 1
+        assert explanation["Groups"][0]["LeftOut"] == 2
         with pytest.raises(NomadError, match="nodes must be a number"):
             await world.get(jobs.EXPLAIN, "huge", flags={"nodes": "many"})
 

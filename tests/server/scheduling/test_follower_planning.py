@@ -36,12 +36,12 @@ def passes(monkeypatch: pytest.MonkeyPatch) -> Passes:
     seen, decide = Passes(), Planner.decide
 
     async def slowly(planner: Planner, *values: Any, **named: Any) -> Decisions:
-        made = await decide(planner, *values, **named)
+        decisions = await decide(planner, *values, **named)
         leads = planner._core.raft.is_leader
         if not leads:
             seen.on_followers.append(planner._core.settings.name)
         await asyncio.sleep(0.2 if leads else seen.follower_s)
-        return made
+        return decisions
 
     monkeypatch.setattr(Planner, "decide", slowly)
     return seen
@@ -78,7 +78,7 @@ async def placed_once(world: World, count: int = 8, *, within_s: float = 30.0) -
     await world.settled()
     names = [alloc.name for alloc in world.state.allocs()]
     assert len(names) == len(set(names)) == count
-    assert "failed" not in {one.status for one in world.state.evals()}
+    assert "failed" not in {evaluation.status for evaluation in world.state.evals()}
 
 
 async def test_single_jobs_are_planned_by_the_leader_on_the_best_node(passes: Passes) -> None:
@@ -132,9 +132,9 @@ async def test_a_follower_lost_during_a_pass_delays_its_batch_briefly(
     async with planning() as world:
         await burst(world)
         name = (await world.until(lambda: passes.on_followers))[0]
-        (lost,) = [one for one in world.servers if one.name == name]
+        (lost,) = [server for server in world.servers if server.name == name]
         if fault == "partition":
-            others = [one.name for one in world.servers if one is not lost]
+            others = [server.name for server in world.servers if server is not lost]
             world.cluster.network.partition([name], others)
         else:
             await lost.crash(power=fault == "power")
@@ -145,7 +145,7 @@ async def test_a_follower_lost_during_a_pass_delays_its_batch_briefly(
         await placed_once(world)
 
 
-async def test_a_new_leader_places_once_what_followers_were_planning(passes: Passes) -> None:
+async def test_new_leader_places_pending_follower_work_once(passes: Passes) -> None:
     passes.follower_s = 4.0
     async with planning() as world:
         await burst(world)

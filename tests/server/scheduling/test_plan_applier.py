@@ -25,8 +25,8 @@ ENTROPY = SeededEntropy("plans")
 
 async def planned(world: World, spec: dict[str, Any]) -> Plan:
     """Return the plan that a worker would compute now, without submitting it."""
-    answer = await world.register(spec)
-    return plan_of(world, answer["EvalID"])
+    response = await world.register(spec)
+    return plan_of(world, response["EvalID"])
 
 
 def plan_of(world: World, eval_id: str) -> Plan:
@@ -95,26 +95,26 @@ async def test_small_plans_on_one_node_share_an_entry() -> None:
 
 async def test_the_part_on_nodes_that_still_fit_is_kept() -> None:
     async with running(schedulers=0) as world:
-        one, two = await world.node("n0"), await world.node("n1")
+        node_a, node_b = await world.node("n0"), await world.node("n1")
         plan = await planned(world, job(count=2, cpu=1500))
-        assert {a.node_id for a in plan.placements} == {one.id, two.id}
-        rival = await planned(world, pinned("rival", two, cpu=1500))
+        assert {a.node_id for a in plan.placements} == {node_a.id, node_b.id}
+        rival = await planned(world, pinned("rival", node_b, cpu=1500))
         first, second = await submit(world, rival, plan)
         assert first.complete
-        assert (second.complete, second.rejected_nodes) == (False, [two.id])
-        assert len(live(one)) == 1
-        assert live(two) == ["rival.group[0]"]
+        assert (second.complete, second.rejected_nodes) == (False, [node_b.id])
+        assert len(live(node_a)) == 1
+        assert live(node_b) == ["rival.group[0]"]
 
 
 async def test_gang_is_placed_atomically() -> None:
     async with running(schedulers=0) as world:
-        one, two = await world.node("n0"), await world.node("n1")
+        node_a, node_b = await world.node("n0"), await world.node("n1")
         plan = await planned(world, job(count=2, cpu=1500, AllAtOnce=True))
         assert plan.all_at_once
-        rival = await planned(world, pinned("rival", two, cpu=1500))
+        rival = await planned(world, pinned("rival", node_b, cpu=1500))
         _, outcome = await submit(world, rival, plan)
         assert not outcome.complete
-        assert live(one) == []
+        assert live(node_a) == []
 
 
 @pytest.mark.parametrize("change", ["down", "ineligible", "gone"])
@@ -151,10 +151,10 @@ async def test_in_place_update_succeeds_on_an_ineligible_node() -> None:
 
 async def test_a_stop_waits_for_the_placement_that_replaces_it() -> None:
     async with running(schedulers=0) as world:
-        one, two = await world.node("n0"), await world.node("n1")
+        node_a, node_b = await world.node("n0"), await world.node("n1")
         await submit(world, await planned(world, job(count=2, cpu=1500)))
-        (old,) = one.wanted()
-        (other,) = two.wanted()
+        (old,) = node_a.wanted()
+        (other,) = node_b.wanted()
         replacement = msgspec.structs.replace(
             other, id=ENTROPY.uuid(), previous_allocation=old.id, name=old.name
         )
@@ -163,12 +163,12 @@ async def test_a_stop_waits_for_the_placement_that_replaces_it() -> None:
             snapshot_index=world.state.index,
             placements=[replacement],
             stops=[
-                AllocStop(alloc_id=old.id, node_id=one.id),
-                AllocStop(alloc_id="unrelated", node_id=one.id),
+                AllocStop(alloc_id=old.id, node_id=node_a.id),
+                AllocStop(alloc_id="unrelated", node_id=node_a.id),
             ],
         )
         part, rejected = check_plan(world.state, plan)
-        assert rejected == [two.id]
+        assert rejected == [node_b.id]
         assert [s.alloc_id for s in part.stops] == ["unrelated"]
         assert part.placements == []
 
@@ -327,9 +327,9 @@ async def test_large_plan_is_complete_after_its_last_part(monkeypatch: pytest.Mo
         assert outcome.complete
         assert outcome.index == before + 3
         assert len(node.wanted()) == 10
-        found = world.state.eval(plan.eval_id)
-        assert isinstance(found, Evaluation)
-        assert (found.status, found.modify_index) == ("complete", outcome.index)
+        evaluation = world.state.eval(plan.eval_id)
+        assert isinstance(evaluation, Evaluation)
+        assert (evaluation.status, evaluation.modify_index) == ("complete", outcome.index)
 
 
 def pinned(name: str, node: FakeNode, **fields: Any) -> dict[str, Any]:

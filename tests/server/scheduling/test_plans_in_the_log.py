@@ -17,15 +17,15 @@ def plans_in_the_log(world: World) -> list[Command]:
         for data, _index, _term in world.leader.raft.journal.entries
         if data[0] == REGULAR
     ]
-    return [one for one in commands if isinstance(one, PlanResults | PackedPlans)]
+    return [command for command in commands if isinstance(command, PlanResults | PackedPlans)]
 
 
 @pytest.mark.parametrize(("highest", "form"), [(2, PlanResults), (3, PackedPlans)])
 async def test_plans_are_packed_from_log_format_3(highest: int, form: type[Command]) -> None:
     async with running(servers=3, log_formats=(1, highest)) as world:
         await world.node()
-        answer = await world.register(job(count=3, cpu=10))
-        await world.evaluated(answer["EvalID"])
+        response = await world.register(job(count=3, cpu=10))
+        await world.evaluated(response["EvalID"])
         (written,) = plans_in_the_log(world)
         assert type(written) is form
         await world.caught_up()

@@ -57,10 +57,10 @@ async def test_a_bad_node_is_marked_with_an_event() -> None:
             )
             outcome = await world.leader.server.duties.applier.submit(plan)
             assert outcome.rejected_nodes == [node.id]
-        found = world.state.node(node.id)
-        assert found is not None
-        assert found.scheduling_eligibility == "ineligible"
-        assert any(event.message == REASON for event in found.events or ())
+        stored_node = world.state.node(node.id)
+        assert stored_node is not None
+        assert stored_node.scheduling_eligibility == "ineligible"
+        assert any(event.message == REASON for event in stored_node.events or ())
 
 
 def _copy(alloc: Allocation, identity: str) -> Allocation:

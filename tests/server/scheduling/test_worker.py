@@ -48,8 +48,8 @@ async def test_exhausted_evaluation_fails_and_creates_a_blocked_one(
             return PlanOutcome(complete=False, index=1, refresh_index=1, rejected_nodes=nodes)
 
         monkeypatch.setattr(applier, "submit", refuse)
-        answer = await world.register(job())
-        ended = await world.evaluated(answer["EvalID"])
+        response = await world.register(job())
+        ended = await world.evaluated(response["EvalID"])
         assert len(refused) == 5
         assert (ended.status, ended.status_description) == ("failed", "maximum attempts reached")
         (waiting,) = by_trigger(world, "web", "max-plan-attempts")
@@ -66,11 +66,11 @@ async def test_partial_commit_resets_the_attempts() -> None:
         nodes = [await world.node(f"n{number}") for number in range(9)]
         applier = world.leader.server.duties.applier
         submit = applier.submit
-        made: list[int] = []
+        sizes: list[int] = []
 
         async def one_at_a_time(plan: Plan) -> PlanOutcome:
             # Competing jobs fill all but one of each plan's nodes.
-            made.append(len(plan.placements))
+            sizes.append(len(plan.placements))
             if len(plan.placements) == 1:
                 return await submit(plan)
             kept = msgspec.structs.replace(plan, placements=plan.placements[:1], evaluations=[])
@@ -84,9 +84,9 @@ async def test_partial_commit_resets_the_attempts() -> None:
             )
 
         applier.submit = one_at_a_time  # type: ignore[method-assign]
-        answer = await world.register(job(count=9, cpu=1500))
-        ended = await world.evaluated(answer["EvalID"])
-        assert made == [9, 8, 7, 6, 5, 4, 3, 2, 1]
+        response = await world.register(job(count=9, cpu=1500))
+        ended = await world.evaluated(response["EvalID"])
+        assert sizes == [9, 8, 7, 6, 5, 4, 3, 2, 1]
         assert ended.status == "complete"
         assert all(len(node.wanted()) == 1 for node in nodes)
 
@@ -100,9 +100,9 @@ async def test_scheduler_error_fails_only_its_evaluation(
         if evaluation.job_id == "bad" and evaluation.triggered_by == "job-register":
             tries.append(asyncio.get_running_loop().time())
             raise ValueError("a bug")
-        return sound(evaluation, *arguments, **named)
+        return original(evaluation, *arguments, **named)
 
-    sound = scheduling.schedule
+    original = scheduling.schedule
     monkeypatch.setattr(scheduling, "schedule", faulty)
     async with running() as world:
         node = await world.node()
@@ -140,10 +140,10 @@ async def test_plan_with_a_lost_response_is_not_applied_twice() -> None:
             return applied
 
         core.propose = loses_one  # type: ignore[method-assign]
-        answer = await world.register(job(count=3))
-        await world.evaluated(answer["EvalID"])
+        response = await world.register(job(count=3))
+        await world.evaluated(response["EvalID"])
         await asyncio.sleep(10)
-        assert lost == [answer["EvalID"]]
+        assert lost == [response["EvalID"]]
         assert len(node.allocs()) == 3
         assert world.leader.server.duties.broker.stats().unacked == 0
         assert world.leader.server.duties.broker.stats().delayed == 0
@@ -155,11 +155,11 @@ async def test_paused_broker_delivers_nothing_until_resumed() -> None:
         config = world.state.scheduler_config()
         paused = msgspec.structs.replace(config, pause_eval_broker=True)
         await world.call(operator.SET_SCHEDULER_CONFIGURATION, SchedulerConfigWrite(config=paused))
-        answer = await world.register(job())
+        response = await world.register(job())
         await asyncio.sleep(10)
-        assert world.state.eval(answer["EvalID"]).status == "pending"  # type: ignore[union-attr]
+        assert world.state.eval(response["EvalID"]).status == "pending"  # type: ignore[union-attr]
         await world.call(operator.SET_SCHEDULER_CONFIGURATION, SchedulerConfigWrite(config=config))
-        assert (await world.evaluated(answer["EvalID"])).status == "complete"
+        assert (await world.evaluated(response["EvalID"])).status == "complete"
         assert len(node.wanted()) == 1
 
 
@@ -168,8 +168,15 @@ async def test_evaluations_rejected_by_a_full_broker_are_requeued() -> None:
         duties = world.leader.server.duties
         duties.broker._max_pending = 2
         await world.node()
-        made = [(await world.register(job(f"j{number}", cpu=10)))["EvalID"] for number in range(4)]
-        assert [duties.broker.knows(identity) for identity in made] == [True, True, False, False]
+        eval_ids = [
+            (await world.register(job(f"j{number}", cpu=10)))["EvalID"] for number in range(4)
+        ]
+        assert [duties.broker.knows(identity) for identity in eval_ids] == [
+            True,
+            True,
+            False,
+            False,
+        ]
         for _ in range(2):
             taken = duties.broker.dequeue(["service"], "t", now=0.0)
             assert taken is not None
@@ -177,7 +184,7 @@ async def test_evaluations_rejected_by_a_full_broker_are_requeued() -> None:
             await world.leader.server.core.propose(EvalUpsert(evals=[done]))
             duties.broker.ack(taken.id, "t", now=0.0, now_ns=0)
         await asyncio.sleep(61)
-        assert [duties.broker.knows(identity) for identity in made[2:]] == [True, True]
+        assert [duties.broker.knows(identity) for identity in eval_ids[2:]] == [True, True]
 
 
 async def test_unknown_evaluation_type_does_not_block_workers() -> None:
@@ -187,14 +194,14 @@ async def test_unknown_evaluation_type_does_not_block_workers() -> None:
             id=world.entropy.uuid(), type="odd", status="pending", namespace="default", job_id="x"
         )
         await world.leader.server.core.propose(EvalUpsert(evals=[odd]))
-        answer = await world.register(job())
-        assert (await world.evaluated(answer["EvalID"])).status == "complete"
+        response = await world.register(job())
+        assert (await world.evaluated(response["EvalID"])).status == "complete"
 
 
 async def test_blocked_job_is_placed_when_a_node_joins() -> None:
     async with running() as world:
-        answer = await world.register(job())
-        ended = await world.evaluated(answer["EvalID"])
+        response = await world.register(job())
+        ended = await world.evaluated(response["EvalID"])
         assert ended.status == "complete"
         assert ended.queued_allocations == {"group": 1}
         (waiting,) = by_trigger(world, "web", "queued-allocs")
@@ -232,15 +239,15 @@ async def test_a_blocked_evaluation_that_was_canceled_is_not_worked_on_again() -
         await asyncio.sleep(5)
         await world.settled()
         for identity in (blocked_id, newer_id):
-            found = world.state.eval(identity)
-            assert found is not None
-            assert found.status == "canceled"
+            evaluation = world.state.eval(identity)
+            assert evaluation is not None
+            assert evaluation.status == "canceled"
 
 
 async def test_stopped_job_leaves_no_blocked_evaluation() -> None:
     async with running() as world:
-        answer = await world.register(job())
-        waiting = (await world.evaluated(answer["EvalID"])).blocked_eval
+        response = await world.register(job())
+        waiting = (await world.evaluated(response["EvalID"])).blocked_eval
         await world.call(jobs.DEREGISTER, JobDeregister(job_id="web"))
         await world.settled()
         node = await world.node()

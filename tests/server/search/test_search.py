@@ -25,8 +25,8 @@ async def test_case_insensitive_substring_match_includes_its_scope() -> None:
         await world.register(
             job("shop", config={"command": "/opt/cart"}, group={"Name": "shopping-CART"})
         )
-        found = await fuzzy(world, "Cart", "jobs")
-        assert found == {"groups": [{"ID": "shopping-CART", "Scope": ["default", "shop"]}]}
+        result = await fuzzy(world, "Cart", "jobs")
+        assert result == {"groups": [{"ID": "shopping-CART", "Scope": ["default", "shop"]}]}
 
 
 async def test_commands_and_images_are_found_with_their_task() -> None:
@@ -38,8 +38,8 @@ async def test_commands_and_images_are_found_with_their_task() -> None:
             ]
         }
         await world.register(job("store", group=group))
-        found = await fuzzy(world, "redis", "jobs")
-        assert found == {
+        result = await fuzzy(world, "redis", "jobs")
+        assert result == {
             "images": [{"ID": "redis:7", "Scope": ["default", "store", "group", "a"]}],
             "commands": [{"ID": "/bin/redis-cli", "Scope": ["default", "store", "group", "b"]}],
         }
@@ -51,11 +51,11 @@ async def test_prefix_matches_come_first_and_results_are_capped_at_100() -> None
         await world.register(job("my-web", cpu=1, count=0))
         for number in range(105):
             await world.register(job(f"web-{number:03}", cpu=1, count=0))
-        answer = await world.get(search.FUZZY, "web")
-        names = [one["ID"] for one in answer["Matches"]["jobs"]]
+        response = await world.get(search.FUZZY, "web")
+        names = [job["ID"] for job in response["Matches"]["jobs"]]
         assert names == [f"web-{number:03}" for number in range(100)]
-        assert answer["Truncations"]["jobs"] is True
-        assert answer["Truncations"]["nodes"] is False
+        assert response["Truncations"]["jobs"] is True
+        assert response["Truncations"]["nodes"] is False
         name = world.state.node(node.id).name
         nodes = await fuzzy(world, name.upper(), "nodes")
         assert nodes == {"nodes": [{"ID": name, "Scope": [node.id]}]}
@@ -72,8 +72,8 @@ async def test_a_search_that_would_find_all_or_nothing_is_rejected(text: str, me
 
 async def test_scaling_policies_are_listed_by_job_and_read_by_id() -> None:
     async with running() as world:
-        for one in (scaled("web"), scaled("db"), job("plain")):
-            await world.register(one)
+        for spec in (scaled("web"), scaled("db"), job("plain")):
+            await world.register(spec)
         assert len(await world.get(scaling.LIST_POLICIES)) == 2
         (row,) = await world.get(scaling.LIST_POLICIES, flags={"job": "web"})
         target = {"Namespace": "default", "Job": "web", "Group": "group"}

@@ -94,16 +94,16 @@ async def test_a_new_host_name_is_checked_without_reading_unrelated_jobs_or_allo
 
         with monkeypatch.context() as patch:
             patch.setattr(Table, "get", recording_get)
-            found = port_claims.conflicts(world.state, rival)
-        assert "shop.example.org" in found[0]
+            conflicts = port_claims.conflicts(world.state, rival)
+        assert "shop.example.org" in conflicts[0]
         assert read == {("default", "shop"), ("team", "shop")}
 
 
 async def test_one_of_several_concurrent_claims_wins():
     async with running(3) as world:
         wanted = [make(name) for name, make in CLAIMS.items()]
-        found = await asyncio.gather(*map(world.register, wanted), return_exceptions=True)
-        assert sum(isinstance(one, ValidationError) for one in found) == 2
+        results = await asyncio.gather(*map(world.register, wanted), return_exceptions=True)
+        assert sum(isinstance(result, ValidationError) for result in results) == 2
 
 
 async def test_nomad_jobs_keep_their_static_ports_while_the_ingress_is_unused():
@@ -205,9 +205,9 @@ async def test_no_revert_or_rollback_takes_back_a_port_that_another_job_has_now(
         failed = Deployment(
             id="d", namespace="default", job_id="db", job_version=1, job_create_index=created
         )
-        found = rollback(world.state, failed, "Failed")
-        assert found.job is None
-        assert "static port 5432" in found.description
+        result = rollback(world.state, failed, "Failed")
+        assert result.job is None
+        assert "static port 5432" in result.description
 
 
 @pytest.mark.parametrize(

@@ -63,8 +63,8 @@ async def test_two_services_cannot_have_one_port_or_name_and_both_are_named() ->
 async def test_one_of_two_concurrent_jobs_gets_the_port() -> None:
     async with running() as world:
         wanted = [proxied(name, 8080) for name in ("a", "b", "c")]
-        found = await asyncio.gather(*map(world.register, wanted), return_exceptions=True)
-        refused = [one for one in found if isinstance(one, ValidationError)]
+        results = await asyncio.gather(*map(world.register, wanted), return_exceptions=True)
+        refused = [result for result in results if isinstance(result, ValidationError)]
         assert len(refused) == 2
 
 
@@ -98,7 +98,7 @@ async def test_nodes_are_notified_only_of_changes() -> None:
         assert (service.name, service.port, service.instances) == ("web", 8080, [])
         assert (service.balance, service.wait_s) == ("least_connections", 30.0)
         await world.settled()
-        (alloc,) = [one for one in node.wanted() if one.job_id == "web"]
+        (alloc,) = [candidate for candidate in node.wanted() if candidate.job_id == "web"]
         rows = [
             ServiceRegistration(
                 id=f"_{n}", service_name="web", address="10.0.0.1", port=n, status=s
@@ -112,7 +112,9 @@ async def test_nodes_are_notified_only_of_changes() -> None:
             waiting = group.create_task(table(world, node, waiting.result().mark))
             await world.call(service_registrations.REPORT, reported)
         (service,) = waiting.result().services
-        assert [(one.port, one.alloc_id) for one in service.instances] == [(1, alloc.id)]
+        assert [(instance.port, instance.alloc_id) for instance in service.instances] == [
+            (1, alloc.id)
+        ]
         async with asyncio.TaskGroup() as group:
             waiting = group.create_task(table(world, node, waiting.result().mark))
             await world.call(jobs.DEREGISTER, calls.JobDeregister(job_id="web"))
@@ -167,8 +169,10 @@ async def test_dns_table_has_every_service_with_index_tags_and_health() -> None:
         first = waiting.result()
         (service,) = unpack(first.packed)
         assert (service.namespace, service.name) == ("default", "db")
-        found = [(one.index, one.tags, one.failing) for one in service.instances]
-        assert found == [(0, ["a"], False), (0, ["a"], True)]
+        instances = [
+            (instance.index, instance.tags, instance.failing) for instance in service.instances
+        ]
+        assert instances == [(0, ["a"], False), (0, ["a"], True)]
         # A node with an older table gets the most recently built one, and polls again soon.
         await report("")
         second = await names(first.mark)
@@ -194,9 +198,9 @@ async def test_proxy_port_is_not_assigned_dynamically() -> None:
         await world.register(wanted)
         await world.settled()
         ports = [
-            one.allocated_resources.shared.ports[0].value
-            for one in node.wanted()
-            if one.job_id == "busy"
+            candidate.allocated_resources.shared.ports[0].value
+            for candidate in node.wanted()
+            if candidate.job_id == "busy"
         ]
         assert sorted(ports) == [20000, 20002]
 
@@ -204,8 +208,8 @@ async def test_proxy_port_is_not_assigned_dynamically() -> None:
 async def test_only_redirected_upstreams_share_a_port() -> None:
     def asking(*addresses: str) -> dict[str, Any]:
         upstreams = [
-            {"DestinationName": "a", "LocalBindAddress": one, "LocalBindPort": 80}
-            for one in addresses
+            {"DestinationName": "a", "LocalBindAddress": address, "LocalBindPort": 80}
+            for address in addresses
         ]
         service = {"Name": "b", "Connect": {"SidecarService": {"Proxy": {"Upstreams": upstreams}}}}
         wanted = job("b")

@@ -63,8 +63,8 @@ async def test_lists_show_names_with_the_tags_of_all_instances() -> None:
             assert listed == [{"Namespace": "default", "Services": services}]
         assert await world.get(service_registrations.LIST, namespace="other") == []
         for method, name in ((allocs.SERVICES, alloc_id), (jobs.SERVICES, "web")):
-            found = await world.get(method, name)
-            assert [row["ID"] for row in found] == ["_db-1", "_web-1", "_web-2"]
+            result = await world.get(method, name)
+            assert [row["ID"] for row in result] == ["_db-1", "_web-1", "_web-2"]
         with pytest.raises(NotFoundError, match="alloc not found"):
             await world.get(allocs.SERVICES, "11111111-2222-4333-8444-555555555555")
 
@@ -74,7 +74,7 @@ def test_many_names_are_sorted_in_steps() -> None:
     for name in reversed(wanted):
         names.add(service(name, namespace="default"))
     assert len(list(names.sort())) == 5
-    assert [one.service_name for one in names.stubs[0].services] == wanted
+    assert [service.service_name for service in names.stubs[0].services] == wanted
 
 
 async def test_a_service_is_read_in_pages_and_filtered() -> None:
@@ -88,11 +88,11 @@ async def test_a_service_is_read_in_pages_and_filtered() -> None:
             service_registrations.GET_SERVICE, "web", next_token=first.next_token
         )
         assert [(row["ID"], row.get("Status")) for row in rest] == [("_web-2", "failure")]
-        well = await world.get(
+        passing = await world.get(
             service_registrations.GET_SERVICE, "web", filter='Status != "failure"', namespace="*"
         )
-        assert [row["ID"] for row in well] == ["_web-0", "_web-1"]
-        assert "Status" not in well[0]
+        assert [row["ID"] for row in passing] == ["_web-0", "_web-1"]
+        assert "Status" not in passing[0]
 
 
 async def test_a_reader_of_one_service_waits_for_its_changes_alone() -> None:

@@ -38,23 +38,23 @@ def agent_of(world: World) -> SnapshotAgent:
 async def test_the_leader_saves_immediately_and_then_on_schedule_and_keeps_the_newest(
     tmp_path: Path,
 ) -> None:
-    folder = tmp_path / "snapshots"
-    async with running(3, snapshots=scheduled(folder)) as world:
+    directory = tmp_path / "snapshots"
+    async with running(3, snapshots=scheduled(directory)) as world:
         await world.register(job("web"))
-        await world.until(lambda: len(files(folder)) == 1, "the first snapshot")
-        assert files(folder)[0].stat().st_mode & 0o777 == 0o600
-        assert folder.stat().st_mode & 0o777 == 0o700
+        await world.until(lambda: len(files(directory)) == 1, "the first snapshot")
+        assert files(directory)[0].stat().st_mode & 0o777 == 0o600
+        assert directory.stat().st_mode & 0o777 == 0o700
         await asyncio.sleep(50)
-        assert len(files(folder)) == 1
-        await world.until(lambda: len(files(folder)) == 2, "the second snapshot")
-        first = files(folder)[0]
+        assert len(files(directory)) == 1
+        await world.until(lambda: len(files(directory)) == 2, "the second snapshot")
+        first = files(directory)[0]
         await world.until(lambda: not first.exists(), "the first to make room", seconds=200)
-        assert len(files(folder)) == 3
+        assert len(files(directory)) == 3
         assert [s.process.server.snapshots.saved for s in world.servers if s.process].count(0) == 2  # type: ignore[union-attr]
         stats = agent_of(world).stats()
         assert stats["saved"] == "4"
         assert stats["last_error"] == ""
-        assert stats["last_snapshot"] == str(files(folder)[-1])
+        assert stats["last_snapshot"] == str(files(directory)[-1])
 
 
 async def test_leader_change_does_not_shift_the_schedule(
@@ -108,15 +108,15 @@ async def test_unwritable_directory_is_reported_and_retried(
 async def test_a_snapshot_that_does_not_read_back_leaves_no_file(tmp_path: Path) -> None:
     async with running(1) as world:
         snapshot = world.state
-        folder = SnapshotFolder(str(tmp_path), "nomad")
+        directory = SnapshotFolder(str(tmp_path), "nomad")
         meta = archive.Meta(id="x", index=snapshot.index, term=1)
         chunks = list(persist.write(snapshot))
         with pytest.raises(CorruptionError):
-            folder.write(meta, 1_795_393_293_000_000_000, chunks[:-1])
+            directory.write(meta, 1_795_393_293_000_000_000, chunks[:-1])
         assert not list(tmp_path.iterdir())
-        path = folder.write(meta, 1_795_393_293_000_000_000, chunks)
+        path = directory.write(meta, 1_795_393_293_000_000_000, chunks)
         assert path.name == f"nomad-20261123T002133.000Z-{snapshot.index}.snap"
-        assert folder.newest() == (1_795_393_293_000, path)
+        assert directory.newest() == (1_795_393_293_000, path)
 
 
 def test_retention_deletes_only_files_with_the_prefix(tmp_path: Path) -> None:
@@ -154,12 +154,12 @@ async def test_verification_bypasses_the_page_cache(
 
 
 def test_a_file_whose_name_has_an_impossible_date_is_left_alone(tmp_path: Path) -> None:
-    stranger = tmp_path / "nomad-20269999T999999.000Z-1.snap"
-    stranger.touch()
-    folder = SnapshotFolder(str(tmp_path), "nomad")
-    assert folder.newest() is None
-    assert folder.keep(0) == []
-    assert stranger.exists()
+    misdated = tmp_path / "nomad-20269999T999999.000Z-1.snap"
+    misdated.touch()
+    directory = SnapshotFolder(str(tmp_path), "nomad")
+    assert directory.newest() is None
+    assert directory.keep(0) == []
+    assert misdated.exists()
 
 
 async def test_a_snapshot_dated_in_the_future_neither_stops_nor_displaces_new_ones(

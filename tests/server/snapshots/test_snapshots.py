@@ -76,11 +76,11 @@ async def test_restore_wakes_object_watchers(method) -> None:
         index = (await world.read(method, "web")).index
         waiting = asyncio.create_task(world.read(method, "web", min_index=index))
         await restore(world, data)
-        answer = await asyncio.wait_for(waiting, 5)
-        assert answer.body == saved.body
-        assert answer.index > index
+        response = await asyncio.wait_for(waiting, 5)
+        assert response.body == saved.body
+        assert response.index > index
         with pytest.raises(TimeoutError):
-            await asyncio.wait_for(world.read(method, "web", min_index=answer.index), 5)
+            await asyncio.wait_for(world.read(method, "web", min_index=response.index), 5)
 
 
 async def test_a_restore_leaves_nothing_of_the_old_state_in_memory() -> None:
@@ -122,9 +122,9 @@ async def test_snapshot_restores_into_a_cluster_with_a_shorter_log() -> None:
         assert world.state.index < old
         await restore(world, data)
         assert world.state.index > old
-        found = world.state.job("default", "web")
-        assert found is not None
-        assert found.version == 59
+        stored_job = world.state.job("default", "web")
+        assert stored_job is not None
+        assert stored_job.version == 59
 
 
 async def test_a_restore_survives_the_loss_of_a_server_and_a_restart_of_all() -> None:

@@ -41,28 +41,28 @@ KEY = new_key()
 async def founded(world: World) -> bytes:
     """Give the cluster a CA and return its certificate."""
     certificate, key = create_ca(now_ns=world.leader.server.core.clock.now_ns())
-    authority = AuthorityRequest(certificate=certificate.decode(), key=key.decode())
-    await world.call(joining.SET_AUTHORITY, AuthorityWrite(authority=authority))
+    ca = AuthorityRequest(certificate=certificate.decode(), key=key.decode())
+    await world.call(joining.SET_AUTHORITY, AuthorityWrite(authority=ca))
     return certificate
 
 
 async def token(world: World, **fields: Any) -> JoinText:
-    answer = await world.call(
+    response = await world.call(
         joining.CREATE_TOKEN, JoinTokenWrite(request=JoinTokenRequest(**fields))
     )
-    return decode(json.loads(answer.body)["Token"])
+    return decode(json.loads(response.body)["Token"])
 
 
 async def joined(world: World, said: JoinText, names: Names = Names(), **fields: Any) -> Any:  # noqa: B008
-    asked = {
+    defaults = {
         "id": said.id,
         "secret": said.secret.hex(),
         "role": said.role,
         "signing_request": signing_request(KEY, names).decode(),
         **fields,
     }
-    answer = await world.call(joining.JOIN, Join(request=JoinRequest(**asked)))
-    return json.loads(answer.body)
+    response = await world.call(joining.JOIN, Join(request=JoinRequest(**defaults)))
+    return json.loads(response.body)
 
 
 def name_of(pem: bytes) -> str:
@@ -70,19 +70,19 @@ def name_of(pem: bytes) -> str:
 
 
 def alternatives(pem: bytes) -> tuple[list[str], list[str]]:
-    found = x509.load_pem_x509_certificate(pem).extensions
-    names = found.get_extension_for_class(x509.SubjectAlternativeName).value
-    ips = [str(one) for one in names.get_values_for_type(x509.IPAddress)]
+    extensions = x509.load_pem_x509_certificate(pem).extensions
+    names = extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    ips = [str(address) for address in names.get_values_for_type(x509.IPAddress)]
     return names.get_values_for_type(x509.DNSName), ips
 
 
 async def test_a_machine_gets_a_certificate_for_its_own_key_and_all_servers_addresses() -> None:
     async with running(3) as world:
-        authority = await founded(world)
-        said = await token(world)
-        assert said.authority == fingerprint(authority)
-        assert (said.role, said.region) == ("client", "global")
-        got = await joined(world, said)
+        ca = await founded(world)
+        join_token = await token(world)
+        assert join_token.authority == fingerprint(ca)
+        assert (join_token.role, join_token.region) == ("client", "global")
+        got = await joined(world, join_token)
         leaf = x509.load_pem_x509_certificate(got["Certificate"].encode())
         leaf.verify_directly_issued_by(x509.load_pem_x509_certificate(got["Authority"].encode()))
         assert leaf.public_key() == public_key_of(KEY)
@@ -117,12 +117,12 @@ async def test_only_servers_get_server_names_in_their_certificates() -> None:
 async def test_join_without_the_token_is_rejected(fields: dict[str, str], reason: str) -> None:
     async with running() as world:
         await founded(world)
-        said = await token(world)
+        join_token = await token(world)
         with pytest.raises(PermissionDeniedError, match=reason):
-            await joined(world, said, **fields)
+            await joined(world, join_token, **fields)
         with pytest.raises(InvalidRequestError, match="signing request"):
-            await joined(world, said, signing_request="nonsense")
-        assert [one.joined for one in world.state.join_tokens()] == [0]
+            await joined(world, join_token, signing_request="nonsense")
+        assert [token.joined for token in world.state.join_tokens()] == [0]
 
 
 async def test_an_expired_or_deleted_token_is_rejected_with_the_reason() -> None:
@@ -141,13 +141,13 @@ async def test_an_expired_or_deleted_token_is_rejected_with_the_reason() -> None
 async def test_state_has_no_plaintext_secret_or_ca_key() -> None:
     async with running() as world:
         await founded(world)
-        said = await token(world)
+        join_token = await token(world)
         (stored,) = world.state.join_tokens()
-        assert said.secret.hex() not in stored.secret_hash
-        authority = world.state.node_authority()
-        assert authority is not None
-        assert authority.ca_key_pem == b""
-        assert authority.wrapped is not None
+        assert join_token.secret.hex() not in stored.secret_hash
+        ca = world.state.node_authority()
+        assert ca is not None
+        assert ca.ca_key_pem == b""
+        assert ca.wrapped is not None
         listed = await world.read(joining.LIST_TOKENS)
         assert "ecret" not in listed.body.decode()
         assert "KEY" not in (await world.read(joining.AUTHORITY)).body.decode()
@@ -156,11 +156,11 @@ async def test_state_has_no_plaintext_secret_or_ca_key() -> None:
 async def test_any_server_signs_after_the_loss_of_the_first() -> None:
     async with running(3) as world:
         await founded(world)
-        said = await token(world)
+        join_token = await token(world)
         first = world.leader
         await world.leading.crash(power=True)
         await world.has_leader(not_=first)
-        assert await joined(world, said)
+        assert await joined(world, join_token)
         network = world.cluster.network.host("agent", role="client")
         pool = Pool(network, Dispatcher(), SeededEntropy("agent"))
         try:

@@ -70,8 +70,10 @@ async def get(world, method=usage.HISTORY, *, at=None, token="", namespace="defa
 
 def values(history, metric, *keys):
     return {
-        " ".join(one[key] for key in keys): [v for v in one["Metrics"][metric] if v is not None]
-        for one in history["Series"]
+        " ".join(series[key] for key in keys): [
+            v for v in series["Metrics"][metric] if v is not None
+        ]
+        for series in history["Series"]
     }
 
 

@@ -71,8 +71,8 @@ class Client:
 
     async def lock(self, ttl_s: int = 10, delay_s: int = 1, **more: Any) -> str:
         more.setdefault("items", {"who": "a"})
-        answer = await self.do("lock-acquire", ttl=ttl_s * SECOND, delay=delay_s * SECOND, **more)
-        lock_id = answer["Lock"]["ID"]
+        response = await self.do("lock-acquire", ttl=ttl_s * SECOND, delay=delay_s * SECOND, **more)
+        lock_id = response["Lock"]["ID"]
         assert isinstance(lock_id, str)
         return lock_id
 
@@ -80,11 +80,11 @@ class Client:
 async def until(look: Any, *, seconds: float = 60.0) -> float:
     """Wait until `look` returns a true value, and return the elapsed time."""
     loop = asyncio.get_running_loop()
-    began = loop.time()
+    started = loop.time()
     while not await look():
-        assert loop.time() < began + seconds, f"waited {seconds} virtual seconds"
+        assert loop.time() < started + seconds, f"waited {seconds} virtual seconds"
         await asyncio.sleep(0.1)
-    return loop.time() - began
+    return loop.time() - started
 
 
 # -- reads and writes -----------------------------------------------------------------------------------
@@ -96,8 +96,8 @@ async def test_write_is_immediately_readable_on_every_server() -> None:
             client = Client(world, at=server)
             await client.do("set", items={"n": str(number)})
             for other in [world.leader, *world.followers]:
-                found = await Client(world, at=other).get()
-                assert found["Items"] == {"n": str(number)}
+                variable = await Client(world, at=other).get()
+                assert variable["Items"] == {"n": str(number)}
 
 
 async def test_a_write_to_a_new_cluster_waits_for_its_first_key() -> None:
@@ -143,9 +143,9 @@ async def test_stale_read_reports_its_staleness() -> None:
         await Client(world).do("set", items={"a": "b"})
         await world.caught_up()
         (follower, *_) = world.followers
-        answer = await world.read(variables.GET, "p", at=follower, allow_stale=True)
-        assert answer.last_contact_ms >= 0
-        assert msgspec.json.decode(answer.body)["Items"] == {"a": "b"}
+        response = await world.read(variables.GET, "p", at=follower, allow_stale=True)
+        assert response.last_contact_ms >= 0
+        assert msgspec.json.decode(response.body)["Items"] == {"a": "b"}
 
 
 async def test_a_missing_variable_is_not_found_and_can_be_waited_for() -> None:
@@ -171,11 +171,11 @@ async def test_list_is_paginated_and_omits_items_and_lock_ids() -> None:
         for path in ("b", "a/1", "a/2", "a-/3", "c"):
             await Client(world, path).do("set", items={"secret": "value"})
         lock_id = await Client(world, "c").lock()
-        answer = await world.read(variables.LIST)
-        rows = msgspec.json.decode(answer.body)
+        response = await world.read(variables.LIST)
+        rows = msgspec.json.decode(response.body)
         assert [row["Path"] for row in rows] == ["a-/3", "a/1", "a/2", "b", "c"]
-        assert b"value" not in answer.body
-        assert lock_id.encode() not in answer.body
+        assert b"value" not in response.body
+        assert lock_id.encode() not in response.body
         assert rows[-1]["Lock"] == {"TTL": "10s", "LockDelay": "1s"}
         assert set(rows[0]) == set(ZERO)
         assert [r["Path"] for r in await world.get(variables.LIST, prefix="a/")] == ["a/1", "a/2"]
@@ -197,10 +197,12 @@ async def test_paths_are_found_by_a_search() -> None:
     async with running() as world:
         for path in ("app/one", "app/two", "other"):
             await Client(world, path).do("set", items={"a": "b"})
-        found = await world.get(search.PREFIX, "app/", flags={"context": "vars"})
-        assert found["Matches"] == {"vars": ["app/one", "app/two"]}
-        found = await world.get(search.PREFIX, "app/", flags={"context": "all"}, namespace="none")
-        assert found["Matches"]["vars"] == []
+        variable = await world.get(search.PREFIX, "app/", flags={"context": "vars"})
+        assert variable["Matches"] == {"vars": ["app/one", "app/two"]}
+        variable = await world.get(
+            search.PREFIX, "app/", flags={"context": "all"}, namespace="none"
+        )
+        assert variable["Matches"]["vars"] == []
 
 
 async def test_cas_conflict_returns_the_current_variable() -> None:
@@ -238,9 +240,9 @@ async def test_one_of_many_concurrent_cas_writes_wins() -> None:
 async def test_a_repeated_request_is_one_write() -> None:
     async with running() as world:
         client = Client(world)
-        one = await client.do("set", items={"a": "b"}, request_id="same")
-        two = await client.do("set", items={"a": "b"}, request_id="same")
-        assert one == two
+        first = await client.do("set", items={"a": "b"}, request_id="same")
+        second = await client.do("set", items={"a": "b"}, request_id="same")
+        assert first == second
         taken = await client.lock(request_id="lock")
         assert await client.lock(request_id="lock") == taken
 
@@ -364,9 +366,9 @@ async def test_secrets_never_appear_in_entries_snapshots_logs_or_reprs(
         row = world.state.variable("default", "p")
         request = VariableApply(path="p", op="set", items={"a": secret}, lock_id=lock_id)
         reply = await client.raw("set", items={"password": secret}, lock_id=lock_id)
-        shown = f"{row!r} {request!r} {reply!r} {world.state.root_keys()!r}"
-        assert secret not in shown
-        assert lock_id not in shown
+        text = f"{row!r} {request!r} {reply!r} {world.state.root_keys()!r}"
+        assert secret not in text
+        assert lock_id not in text
         assert secret not in logged.text
         assert lock_id not in logged.text
 
@@ -447,19 +449,19 @@ async def test_a_lock_expires_a_ttl_after_its_last_renewal_and_then_its_delay_ru
         async def free() -> bool:
             return not (await client.raw("lock-acquire", items={"who": "b"})).conflict
 
-        took = await until(free)
-        assert 18.5 < took < 21
+        elapsed = await until(free)
+        assert 18.5 < elapsed < 21
         assert (await client.get())["Items"] == {"who": "b"}
 
 
 async def test_many_locks_expire_independently() -> None:
     async with running() as world:
         loop = asyncio.get_running_loop()
-        began = loop.time()
+        started = loop.time()
         for number in range(20):
             await Client(world, f"p{number}").lock(ttl_s=10 + number % 4, delay_s=1)
         await world.until(lambda: not world.state.locked_variables(), seconds=20)
-        assert 13.5 < loop.time() - began < 16
+        assert 13.5 < loop.time() - started < 16
         assert len(world.leader.server.duties.locks) == 0
 
 
@@ -474,7 +476,7 @@ async def test_new_leader_resets_every_lock_ttl() -> None:
         old = world.leader
         await world.leading.crash(power=True)
         await world.has_leader(not_=old)
-        begun = loop.time()
+        started = loop.time()
         client = Client(world, "held")
         await asyncio.sleep(10)
         assert await client.conflict("set", items={"who": "thief"}) == ZERO | {"Path": "held"}
@@ -486,14 +488,14 @@ async def test_new_leader_resets_every_lock_ttl() -> None:
             return not reply.conflict
 
         await until(free)
-        assert loop.time() - begun > 14
+        assert loop.time() - started > 14
 
         async def gone() -> bool:
             return not (await client.raw("lock-acquire", items={"who": "b"})).conflict
 
         await until(gone)
         # The renewal, a full TTL after it, and the delay.
-        assert 39 < loop.time() - begun < 43
+        assert 39 < loop.time() - started < 43
 
 
 async def test_partitioned_leader_cannot_renew_locks() -> None:
@@ -581,9 +583,9 @@ async def test_a_rotation_keeps_old_variables_readable_and_uses_the_new_key() ->
     async with running() as world:
         await Client(world, "old").do("set", items={"a": "1"})
         (first,) = world.state.root_keys()
-        answer = await world.write(keyring.ROTATE)
-        new_id = answer["Key"]["KeyID"]
-        assert answer["Key"]["State"] == "active"
+        response = await world.write(keyring.ROTATE)
+        new_id = response["Key"]["KeyID"]
+        assert response["Key"]["State"] == "active"
         await Client(world, "new").do("set", items={"a": "2"})
         row = world.state.variable("default", "new")
         assert row is not None
@@ -604,13 +606,13 @@ async def test_full_rotation_reencrypts_everything_without_changing_indexes() ->
             await Client(world, f"p{number}").do("set", items={"n": str(number)})
         lock_id = await Client(world, "locked").lock(ttl_s=600)
         before = {v.path: v for v in world.state.variables()}
-        answer = await world.write(keyring.ROTATE, flags={"full": "true"})
+        response = await world.write(keyring.ROTATE, flags={"full": "true"})
         await world.until(lambda: _states(world) == ["active", "inactive"])
         for variable in world.state.variables():
-            was = before[variable.path]
-            assert variable.sealed.key_id == answer["Key"]["KeyID"]
-            assert msgspec.structs.replace(variable, sealed=was.sealed) == was
-            assert variable.sealed.data != was.sealed.data
+            previous = before[variable.path]
+            assert variable.sealed.key_id == response["Key"]["KeyID"]
+            assert msgspec.structs.replace(variable, sealed=previous.sealed) == previous
+            assert variable.sealed.data != previous.sealed.data
         assert (await Client(world, "p229").get())["Items"] == {"n": "229"}
         await Client(world, "locked").do("set", items={"a": "b"}, lock_id=lock_id)
         await world.caught_up()
@@ -643,8 +645,8 @@ async def test_writes_continue_during_a_full_rotation() -> None:
         assert active is not None
         assert all(v.sealed.key_id == active.key_id for v in world.state.variables())
         for number, writer in enumerate(writers):
-            found = await Client(world, f"p{number}").get()
-            assert found["Items"] == {"n": str(writer.result() - 1)}
+            variable = await Client(world, f"p{number}").get()
+            assert variable["Items"] == {"n": str(writer.result() - 1)}
 
 
 async def test_a_new_leader_finishes_a_rotation() -> None:
@@ -663,8 +665,8 @@ async def test_prepublished_key_activates_on_time() -> None:
     async with running() as world:
         now_ns = world.leader.server.core.clock.now_ns()
         flags = {"publish_time": str(now_ns + 60 * SECOND)}
-        answer = await world.write(keyring.ROTATE, flags=flags)
-        assert answer["Key"]["State"] == "prepublished"
+        response = await world.write(keyring.ROTATE, flags=flags)
+        assert response["Key"]["State"] == "prepublished"
         assert _states(world) == ["active", "prepublished"]
         assert len((await world.get(keyring.JWKS))["keys"]) == 2
         await asyncio.sleep(50)
@@ -672,7 +674,7 @@ async def test_prepublished_key_activates_on_time() -> None:
         await asyncio.sleep(20)
         active = world.state.active_root_key()
         assert active is not None
-        assert active.key_id == answer["Key"]["KeyID"]
+        assert active.key_id == response["Key"]["KeyID"]
 
 
 async def test_a_key_is_rotated_by_age_and_removed_when_nothing_needs_it() -> None:

@@ -30,7 +30,7 @@ async def moves_under_faults(seed):
                     await s.start(host_volumes.CANCEL)
             await s.runs_and_is_idle(crash_at=s.rng.randrange(40) if number < 2 else -1)
             assert (s.volume.node_id == source) == bool(s.volume.operation.error)
-            assert [one.node.id for one in s.nodes if one.data is not None] == [s.volume.node_id]
+            assert [node.node.id for node in s.nodes if node.data is not None] == [s.volume.node_id]
             moved += s.volume.node_id != source
         assert moved
 

@@ -78,8 +78,8 @@ def site(source="", host=HOST, name="web"):
 
 
 def row(world, kind="acme", name=HOST, namespace="default"):
-    found = world.state.rows(schema.WEB_CERTIFICATES).get((namespace, kind, name))
-    return found or StoredCertificate(namespace="", kind=kind, name="")
+    row = world.state.rows(schema.WEB_CERTIFICATES).get((namespace, kind, name))
+    return row or StoredCertificate(namespace="", kind=kind, name="")
 
 
 async def bundles(world, node):
@@ -207,10 +207,10 @@ async def test_without_acme_the_cluster_ca_signs_and_keys_follow_a_rotation(ca, 
         await world.register(site())
         await world.until(lambda: "do not hold the cluster's CA key" in row(world, "cluster").error)
         certificate, key = create_ca("cluster", 365, now_ns=now_ns(world))
-        authority = RootKey(
+        root_key = RootKey(
             key_id="ca", signing_key_pem=b"", ca_certificate_pem=certificate, ca_key_pem=key
         )
-        await core.propose(NodeAuthoritySet(authority=authority))
+        await core.propose(NodeAuthoritySet(authority=root_key))
         await world.register(site(name="impostor", host="server.global.nomad"))
         chain = await world.until(lambda: row(world, "cluster").chain_pem)
         x509.load_pem_x509_certificate(chain.encode()).verify_directly_issued_by(
@@ -242,13 +242,13 @@ async def test_an_uploaded_certificate_serves_only_its_namespace_and_its_names(c
         await upload(world, ca.issue("*.example.org"))
         await world.until(lambda: not row(world, "reference").error)
         assert "not valid for this host name" in row(world, "reference", "a.b.example.org").error
-        assert [one.host_names for one in (await bundles(world, node)).bundles] == [[HOST]]
+        assert [bundle.host_names for bundle in (await bundles(world, node)).bundles] == [[HOST]]
         listed = body(
             await world.call(
                 web_certificates.LIST, calls.Read(options=QueryOptions(namespace="other"))
             )
         )
-        assert [(one["Namespace"], one["Name"], one["Status"]) for one in listed] == [
+        assert [(row["Namespace"], row["Name"], row["Status"]) for row in listed] == [
             ("other", "shop", "valid")
         ]
         with pytest.raises(ConflictError, match="is used by job"):
@@ -259,15 +259,15 @@ async def test_an_uploaded_certificate_serves_only_its_namespace_and_its_names(c
 
 def test_uploads_are_checked_and_accept_files_as_people_save_them():
     at_ns = 1_800_000_000 * SECOND
-    authority = create_ca("test", 365, now_ns=at_ns)
-    one, other = (issue_from_ca(*authority, HOST, now_ns=at_ns) for _ in range(2))
-    saved = b"\xef\xbb\xbfBag Attributes\n" + one.key_pem + one.chain_pem.encode()
-    assert key_pair(*[saved.replace(b"\n", b"\r\n")] * 2) == one
+    ca = create_ca("test", 365, now_ns=at_ns)
+    first, other = (issue_from_ca(*ca, HOST, now_ns=at_ns) for _ in range(2))
+    saved = b"\xef\xbb\xbfBag Attributes\n" + first.key_pem + first.chain_pem.encode()
+    assert key_pair(*[saved.replace(b"\n", b"\r\n")] * 2) == first
     for chain, key, reason in (
-        (one.chain_pem.encode(), other.key_pem, "does not match"),
-        (authority[0] + one.chain_pem.encode(), one.key_pem, "before its issuers"),
-        (one.key_pem, one.key_pem, "certificate is not valid PEM"),
-        (one.chain_pem.encode(), b"hunter2", "key is not valid"),
+        (first.chain_pem.encode(), other.key_pem, "does not match"),
+        (ca[0] + first.chain_pem.encode(), first.key_pem, "before its issuers"),
+        (first.key_pem, first.key_pem, "certificate is not valid PEM"),
+        (first.chain_pem.encode(), b"hunter2", "key is not valid"),
     ):
         with pytest.raises(InvalidRequestError, match=reason):
             key_pair(chain, key)
@@ -278,10 +278,10 @@ async def test_one_namespaces_certificate_does_not_wait_for_anothers_backlog(ca,
     async with running(acme=ACME) as world:
         ca.world = world
         certificate, key = create_ca("cluster", 365, now_ns=now_ns(world))
-        authority = RootKey(
+        root_key = RootKey(
             key_id="ca", signing_key_pem=b"", ca_certificate_pem=certificate, ca_key_pem=key
         )
-        await world.leader.server.core.propose(NodeAuthoritySet(authority=authority))
+        await world.leader.server.core.propose(NodeAuthoritySet(authority=root_key))
         await world.call(namespaces.UPSERT, calls.NamespaceWrite(namespace=Namespace(name="team")))
         for name in ("one", "two"):
             hosts = [f"h{number}.{name}.test" for number in range(500)]

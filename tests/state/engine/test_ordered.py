@@ -19,19 +19,21 @@ def test_sorted_keys_match_a_sorted_list_under_inserts_and_deletes(
 ) -> None:
     chunk, ordered.CHUNK = ordered.CHUNK, 3
     try:
-        keys, there = SortedKeys.of(start), set(start)
-        versions = [(keys, sorted(there))]
+        keys, model = SortedKeys.of(start), set(start)
+        versions = [(keys, sorted(model))]
         for changes in later:
-            keys = keys.changed([(one, one not in there) for one in changes])
-            there ^= changes
-            versions.append((keys, sorted(there)))
+            keys = keys.changed([(change, change not in model) for change in changes])
+            model ^= changes
+            versions.append((keys, sorted(model)))
     finally:
         ordered.CHUNK = chunk
     for version, expected in versions:
         assert list(version) == expected
         assert len(version) == len(expected)
-        assert list(version.rising(place)) == [one for one in expected if one >= place]
-        assert list(version.falling(place)) == [one for one in reversed(expected) if one <= place]
+        assert list(version.rising(place)) == [item for item in expected if item >= place]
+        assert list(version.falling(place)) == [
+            item for item in reversed(expected) if item <= place
+        ]
         assert list(version.falling()) == expected[::-1]
 
 
@@ -44,11 +46,11 @@ def test_a_span_has_the_rows_between_its_ends_in_both_directions(
 ) -> None:
     span = Span(SortedKeys.of(keys), lambda place: place * 10, low=low, high=high)
     inside = [
-        one for one in sorted(keys) if (low is None or one >= low) and (high is None or one < high)
+        key for key in sorted(keys) if (low is None or key >= low) and (high is None or key < high)
     ]
-    assert list(span) == [one * 10 for one in inside]
-    rising = [one * 10 for one in inside if start is None or one >= start]
-    falling = [one * 10 for one in reversed(inside) if start is None or one <= start]
+    assert list(span) == [key * 10 for key in inside]
+    rising = [key * 10 for key in inside if start is None or key >= start]
+    falling = [key * 10 for key in reversed(inside) if start is None or key <= start]
     assert list(span.rows(start)) == rising
     assert list(span.rows(start, falling=True)) == falling
     odd = span.where(lambda row: row % 20 == 10).where(lambda row: row != 30)
@@ -66,17 +68,17 @@ def test_a_page_reads_only_its_own_rows() -> None:
 @given(st.lists(st.tuples(st.sets(st.integers(0, 80), max_size=6), st.booleans()), min_size=30))
 def test_small_changes_merge_correctly_on_every_read(steps) -> None:
     with mock.patch.multiple(ordered, CHUNK=4, MAX_NOTED=5):
-        there = set(range(20, 60, 2))
-        keys = SortedKeys.of(there)
+        model = set(range(20, 60, 2))
+        keys = SortedKeys.of(model)
         for changes, read in steps:
-            keys = keys.changed([(one, one not in there) for one in changes])
-            there ^= changes
-            assert len(keys) == len(there)
+            keys = keys.changed([(change, change not in model) for change in changes])
+            model ^= changes
+            assert len(keys) == len(model)
             for place in changes if read else ():
                 assert next(keys.rising(place), None) == min(
-                    (one for one in there if one >= place), default=None
+                    (item for item in model if item >= place), default=None
                 )
                 assert next(keys.falling(place), None) == max(
-                    (one for one in there if one <= place), default=None
+                    (item for item in model if item <= place), default=None
                 )
-        assert list(keys) == sorted(there)
+        assert list(keys) == sorted(model)

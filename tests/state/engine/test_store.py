@@ -131,15 +131,15 @@ def test_row_created_and_deleted_in_one_transaction_is_not_reported() -> None:
 
 def test_a_listener_that_fails_does_not_undo_what_was_applied() -> None:
     m = Machine()
-    heard: list[int] = []
+    indexes: list[int] = []
 
     def fails(_: ChangeSet) -> None:
         raise RuntimeError("listener")
 
     m.store.subscribe(fails)
-    m.store.subscribe(lambda changes: heard.append(changes.index))
+    m.store.subscribe(lambda changes: indexes.append(changes.index))
     m.run(NodeRegister(node=node()))
-    assert heard == [1]
+    assert indexes == [1]
     assert m.state.node("n1") is not None
 
 

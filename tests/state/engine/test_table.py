@@ -91,7 +91,7 @@ def test_a_writer_reads_its_own_writes() -> None:
     assert (writer.get("a"), len(writer)) == (None, 2)
 
 
-def test_what_was_committed_does_not_see_later_writes_of_the_same_writer() -> None:
+def test_committed_version_does_not_see_later_writes() -> None:
     writer = filled().writer()
     writer.put("a", ("red", 1))
     first = writer.commit()

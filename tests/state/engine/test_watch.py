@@ -99,7 +99,7 @@ def test_every_watch_fires_when_the_state_is_replaced() -> None:
     "key",
     [(), ("table",), ("table", "nonsense"), ("by", "allocs", "colour", 1), ("jobs",), ("index", 1)],
 )
-def test_watching_what_does_not_exist_is_rejected(key: tuple[str, ...]) -> None:
+def test_watch_on_an_unknown_target_is_rejected(key: tuple[str, ...]) -> None:
     with pytest.raises(KeyError):
         Machine().store.watch([key], lambda _: None)
 

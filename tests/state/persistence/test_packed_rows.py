@@ -61,20 +61,20 @@ def test_a_snapshot_encodes_only_the_packs_with_changed_rows(monkeypatch):
 
 @pytest.mark.parametrize("seed", range(4))
 def test_every_snapshot_captures_its_point_in_time(seed):
-    m, chance = filled(), random.Random(seed)
+    m, rng = filled(), random.Random(seed)
     saved = [list(m.machine.snapshot()())]
     for step in range(30):
         write, expected = m.machine.snapshot(), m.machine.checksum()
-        ids = [one.id for one in m.state.allocs()]
-        place(m, f"new{step}", chance.randint(3, 9))
-        report(m, chance.choice(ids))
-        m.run(commands.EvalDelete(alloc_ids=chance.sample(ids, 3)))
+        ids = [alloc.id for alloc in m.state.allocs()]
+        place(m, f"new{step}", rng.randint(3, 9))
+        report(m, rng.choice(ids))
+        m.run(commands.EvalDelete(alloc_ids=rng.sample(ids, 3)))
         # Its allocations stay, and the positions of all later jobs move.
         m.run(commands.JobBatchPurge(jobs=[("default", f"job{step}")], only_dead=False))
-        if chance.random() < 0.1:
-            m.machine.restore(chance.choice(saved))
+        if rng.random() < 0.1:
+            m.machine.restore(rng.choice(saved))
         # The others simulate failed snapshots.
-        if chance.random() < 0.8:
+        if rng.random() < 0.8:
             saved.append(list(write()))
             assert restored(saved[-1]).machine.checksum() == expected
 
@@ -97,8 +97,8 @@ def test_events_share_everything_but_their_time_even_after_a_restore():
     report(m, "0-job0")
     report(m, "0-job9")
     for state in (m.state, restored(m.machine.snapshot()()).state):
-        one, other = (
+        first, other = (
             state.alloc(key).task_states["task"].events[0] for key in ("0-job0", "0-job9")
         )
-        assert one.details is other.details
-        assert one.time < other.time
+        assert first.details is other.details
+        assert first.time < other.time

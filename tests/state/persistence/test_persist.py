@@ -175,9 +175,9 @@ def full() -> Snapshot:
 def claimed(m: Machine) -> None:
     """A host volume, and an allocation whose group holds it."""
     m.run(LogFormatSet(version=3))
-    there = {"data": HostVolumeInfo(name="data", path="/volumes/v1", id="v1")}
+    infos = {"data": HostVolumeInfo(name="data", path="/volumes/v1", id="v1")}
     volume = HostVolume(namespace="default", id="v1", name="data", node_id="n1", state="ready")
-    m.run(NodeRegister(node=node(node_pool="gpu", host_volumes=there)))
+    m.run(NodeRegister(node=node(node_pool="gpu", host_volumes=infos)))
     m.run(HostVolumeUpsert(volumes=[volume]))
     wanted = {"data": VolumeRequest(name="data", type="host", source="data", sticky=True)}
     m.run(JobRegister(job=job("db", task_groups=[TaskGroup(name="group", volumes=wanted)])))
@@ -277,7 +277,7 @@ def test_jobs_are_written_once_and_shared_again() -> None:
 
 def test_equal_parts_of_allocations_are_one_object_after_a_restore() -> None:
     scores = [NodeScoreMeta(node_id="n1", scores={"binpack": 0.5}, norm_score=0.5)]
-    made = [
+    allocs = [
         alloc(
             name,
             allocated_resources=AllocatedResources(tasks={"task": AllocatedTaskResources()}),
@@ -288,16 +288,16 @@ def test_equal_parts_of_allocations_are_one_object_after_a_restore() -> None:
     m = Machine()
     m.run(NodeRegister(node=node()))
     m.run(JobRegister(job=job()))
-    m.run(PlanResults(plans=[plan(*made)]))
+    m.run(PlanResults(plans=[plan(*allocs)]))
     chunks = list(persist.write(m.state))
     restored = persist.read(chunks).snapshot
-    one, two = restored.allocs()
-    assert one.allocated_resources is two.allocated_resources
-    assert one.eval_id is two.eval_id
-    assert one.metrics is not None
-    assert two.metrics is not None
-    assert (one.metrics.nodes_evaluated, two.metrics.nodes_evaluated) == (0, 1)
-    assert (one.metrics.score_meta_data or [])[0] is (two.metrics.score_meta_data or [])[0]
+    first, second = restored.allocs()
+    assert first.allocated_resources is second.allocated_resources
+    assert first.eval_id is second.eval_id
+    assert first.metrics is not None
+    assert second.metrics is not None
+    assert (first.metrics.nodes_evaluated, second.metrics.nodes_evaluated) == (0, 1)
+    assert (first.metrics.score_meta_data or [])[0] is (second.metrics.score_meta_data or [])[0]
     assert list(persist.write(restored)) == chunks
 
 
@@ -384,10 +384,10 @@ def test_the_checksum_reports_states_apart() -> None:
 
 def test_the_checksum_does_not_depend_on_which_jobs_are_shared() -> None:
     state = full()
-    found = state.alloc("a2")
-    assert found is not None
-    assert found.job is not None
-    apart = msgspec.structs.replace(found, job=msgspec.structs.replace(found.job))
+    alloc = state.alloc("a2")
+    assert alloc is not None
+    assert alloc.job is not None
+    apart = msgspec.structs.replace(alloc, job=msgspec.structs.replace(alloc.job))
     writer = state.tables["allocs"].writer()
     writer.put("a2", apart)
     tables = {**state.tables, "allocs": writer.commit()}
@@ -400,8 +400,8 @@ def test_checksum_covers_rows_and_allocation_jobs_but_not_dict_order() -> None:
         m.run(NodeRegister(node=node(meta=meta)))
         m.run(JobRegister(job=job(count=count)))
         m.run(PlanResults(plans=[plan(alloc("a1"))]))
-        found = m.state.alloc("a1")
-        assert found is not None
+        stored_alloc = m.state.alloc("a1")
+        assert stored_alloc is not None
         # Only the allocation's own copy of the job is left to differ.
         writers = {name: m.state.tables[name].writer() for name in ("jobs", "job_versions")}
         writers["jobs"].delete(("default", "web"))

@@ -171,8 +171,8 @@ class FakeServers:
             case nodes.CLIENT_ALLOCS:
                 return await self._client_allocs(request)
             case allocs.GET_MANY:
-                found = [self.wanted[i] for i in request.ids if i in self.wanted]
-                return calls.AllocsGetReply(allocs=found)
+                matching = [self.wanted[i] for i in request.ids if i in self.wanted]
+                return calls.AllocsGetReply(allocs=matching)
             case nodes.UPDATE_ALLOCS:
                 self.batches.append(len(request.allocs))
                 for alloc in request.allocs:

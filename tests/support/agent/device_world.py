@@ -24,7 +24,7 @@ class Scripted:
                 vendor="acme",
                 type="gpu",
                 name="T4",
-                instances=[NodeDevice(id=one, healthy=True) for one in ids],
+                instances=[NodeDevice(id=device_id, healthy=True) for device_id in ids],
             )
         ]
         self.error: Exception | None = None
@@ -41,7 +41,7 @@ class Scripted:
         return self.found
 
     async def reserve(self, wanted: Sequence[AllocatedDeviceResource]) -> Reservation:
-        self.reserved.append([one for part in wanted for one in part.device_ids or ()])
+        self.reserved.append([device_id for part in wanted for device_id in part.device_ids or ()])
         if self.refusal is not None:
             raise self.refusal
         path = f"/dev/{self.name}"
@@ -53,13 +53,13 @@ class Scripted:
         self.measured += 1
         if self.error is not None:
             raise self.error
-        ids = [one.id for one in self.found[0].instances or ()]
+        ids = [instance.id for instance in self.found[0].instances or ()]
         return [
             DeviceGroupStats(
                 vendor="acme",
                 type="gpu",
                 name="T4",
-                instance_stats={one: DeviceStats() for one in ids},
+                instance_stats={device_id: DeviceStats() for device_id in ids},
             )
         ]
 

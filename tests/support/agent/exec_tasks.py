@@ -24,9 +24,9 @@ def make_task(root: Path, script: str, **changes: Any) -> TaskConfig:
 
 def open_to_all(folder: Path) -> Path:
     """pytest's directories are owner-only, and tasks run as `nobody`."""
-    for one in (folder, *folder.parents):
-        if one.owner() == "root" and one != Path("/"):
-            one.chmod(one.stat().st_mode | 0o011)
+    for directory in (folder, *folder.parents):
+        if directory.owner() == "root" and directory != Path("/"):
+            directory.chmod(directory.stat().st_mode | 0o011)
     return folder
 
 

@@ -158,11 +158,11 @@ def registry() -> Iterator[Registry]:
                 self.send_header("Content-Length", "0")
                 self.end_headers()
                 return
-            found = served.answer(self.path)
-            if found is None:
+            response = served.answer(self.path)
+            if response is None:
                 self.send_error(404)
                 return
-            kind, data = found
+            kind, data = response
             self.send_response(200)
             self.send_header("Content-Type", kind)
             self.send_header("Content-Length", str(len(data)))

@@ -60,9 +60,9 @@ def instance_at(name, port, **fields):
 async def until(look, seconds=30):
     """Return the first true result of the coroutine function `look`."""
     async with asyncio.timeout(seconds):
-        while not (found := await look()):
+        while not (result := await look()):
             await asyncio.sleep(0.03)
-    return found
+    return result
 
 
 async def output(*command, stdin=b""):
@@ -103,7 +103,7 @@ class IngressNode:
             self.haproxy,
             certificates,
             replace(self._settings, **settings),
-            publish=lambda found: setattr(self, "attributes", found),
+            publish=lambda attributes: setattr(self, "attributes", attributes),
         )
         self._task = asyncio.create_task(self.controller.run())
 
@@ -118,8 +118,8 @@ class IngressNode:
 
     async def certify(self, *hosts, more=(), **fields):
         """Deliver certificates as the servers would, and wait until the first is served."""
-        found = [*more, *(Bundle(host_names=[host], pem=self.pem(host)) for host in hosts)]
-        self.bundles.put_nowait(Bundles(mark=found[-1].pem, bundles=found, **fields))
+        bundles = [*more, *(Bundle(host_names=[host], pem=self.pem(host)) for host in hosts)]
+        self.bundles.put_nowait(Bundles(mark=bundles[-1].pem, bundles=bundles, **fields))
         await until(lambda: self.responds(f"https://{hosts[0]}/"))
 
     async def serve(self, *routes, services=(), wait=True, **settings):
@@ -129,7 +129,7 @@ class IngressNode:
         if services:
             await self._proxy.ensure()
             await self._proxy.ask(Request(op="table", table=table))
-        wanted = {(one.service, at.alloc_id) for one in routes for at in one.instances}
+        wanted = {(route.service, at.alloc_id) for route in routes for at in route.instances}
 
         async def applied():
             if await self.haproxy.api.worker() is None:
@@ -213,8 +213,8 @@ class IngressNode:
 
     async def get(self, url, *options, stdin=b""):
         """Send a request with curl. Ports 80 and 443 of every host lead to this node."""
-        shown = "%{stderr}%{http_code} %{http_version} %{header_json}"
-        text, facts = await output("curl", *self._curl, "-w", shown, *options, url, stdin=stdin)
+        write_out = "%{stderr}%{http_code} %{http_version} %{header_json}"
+        text, facts = await output("curl", *self._curl, "-w", write_out, *options, url, stdin=stdin)
         status, version, headers = facts.split(" ", 2)
         return Reply(int(status), version, json.loads(headers), text)
 

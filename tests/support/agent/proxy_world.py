@@ -58,7 +58,7 @@ class World:
 
     async def serve(self, *backends: Backend, **more: Any) -> Status:
         """Configure one service with these instances."""
-        instances = [one.instance for one in backends]
+        instances = [backend.instance for backend in backends]
         fields = {"namespace": "default", "name": "web", "port": self.port, **more}
         table = Table(
             services=[ProxiedService(instances=instances, **fields)], addresses=("127.0.0.1",)

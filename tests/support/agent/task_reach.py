@@ -22,12 +22,14 @@ def hardened() -> Config:
 
 def options_of(schema: type[msgspec.Struct]) -> set[str]:
     """The names of a struct's fields; those of nested blocks are dotted."""
-    found = set()
+    names = set()
     for name, kind in typing.get_type_hints(schema).items():
         kinds = (kind, *typing.get_args(kind))
-        blocks = [one for one in kinds if isinstance(one, type) and issubclass(one, msgspec.Struct)]
-        found |= {f"{name}.{inner}" for block in blocks for inner in options_of(block)} or {name}
-    return found
+        blocks = [
+            kind for kind in kinds if isinstance(kind, type) and issubclass(kind, msgspec.Struct)
+        ]
+        names |= {f"{name}.{inner}" for block in blocks for inner in options_of(block)} or {name}
+    return names
 
 
 def assert_covered(options: set[str], rows: set[str]) -> None:

@@ -76,13 +76,13 @@ class Shelf(FakeServers):
     async def call(
         self, method: Method[Any, Any], request: Any, *, timeout_s: float | None = None
     ) -> Any:
-        looks = {
+        handlers = {
             variables.GET.name: self._variable,
             variables.LIST.name: self._variables,
             service_registrations.GET_SERVICE.name: self._service,
         }
-        look = looks.get(method.name)
-        if look is None:
+        handler = handlers.get(method.name)
+        if handler is None:
             return await super().call(method, request, timeout_s=timeout_s)
         self.reads.append(request)
         end = asyncio.get_running_loop().time() + request.options.wait_ns / SECOND
@@ -91,8 +91,10 @@ class Shelf(FakeServers):
             await asyncio.sleep(0.001)
             if not self.up:
                 raise UnreachableError("connection refused")
-            answer = look(request)
-            index = answer.index if isinstance(answer, Answer) else answer.details.get("index", 0)
+            response = handler(request)
+            index = (
+                response.index if isinstance(response, Answer) else response.details.get("index", 0)
+            )
             left = end - asyncio.get_running_loop().time()
             if index > request.options.min_index or left <= 0:
                 break
@@ -104,17 +106,17 @@ class Shelf(FakeServers):
                 pass
             finally:
                 self.waiting -= 1
-        if isinstance(answer, Answer):
-            return answer
-        raise answer
+        if isinstance(response, Answer):
+            return response
+        raise response
 
     def _variable(self, request: Read) -> Answer | NotFoundError:
         if request.id in self.denied:
             raise PermissionDeniedError
-        found = self.held.get(request.id)
-        if found is None:
+        variable = self.held.get(request.id)
+        if variable is None:
             return NotFoundError("variable not found", index=self.index)
-        return Answer(body=msgspec.json.encode(found), index=found["ModifyIndex"])
+        return Answer(body=msgspec.json.encode(variable), index=variable["ModifyIndex"])
 
     def _variables(self, request: Read) -> Answer:
         rows = [

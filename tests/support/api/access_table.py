@@ -261,8 +261,8 @@ ROWS = [
         query="task=t&type=stdout",
     ),
     *(
-        Row("GET", f"/v1/client/fs/{what}/", OPEN, 400)
-        for what in ("ls", "stat", "cat", "readat", "stream", "logs")
+        Row("GET", f"/v1/client/fs/{operation}/", OPEN, 400)
+        for operation in ("ls", "stat", "cat", "readat", "stream", "logs")
     ),
     # -- agents
     Row("GET", "/v1/client/stats", "node:read", query="node_id={node}"),
@@ -302,9 +302,14 @@ ROWS = [
     Row("GET", "/v1/agent/keyring/list", "agent:write", 500, on_client=501),
     *(
         Row(
-            "PUT", f"/v1/agent/keyring/{what}", "agent:write", 500, body={"Key": "x"}, on_client=501
+            "PUT",
+            f"/v1/agent/keyring/{operation}",
+            "agent:write",
+            500,
+            body={"Key": "x"},
+            on_client=501,
         )
-        for what in ("install", "use", "remove")
+        for operation in ("install", "use", "remove")
     ),
     Row("PUT POST", "/v1/agent/reload", "agent:write"),
     # With enable_debug, agent:read suffices; test_inspection.py.

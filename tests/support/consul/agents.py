@@ -54,8 +54,8 @@ class ConsulClient:
         with contextlib.closing(connection):
             connection.request(method, path, body, headers or {})
             response = connection.getresponse()
-            found = {name.lower(): value for name, value in response.getheaders()}
-            return Response(response.status, found, response.read())
+            response_headers = {name.lower(): value for name, value in response.getheaders()}
+            return Response(response.status, response_headers, response.read())
 
     def get(self, path, **options):
         return self.send("GET", path, **options)
@@ -76,14 +76,14 @@ class DevAgent(NamedTuple):
 @contextlib.contextmanager
 def dev_agent(*, consul="", extra="", acl=False):
     """Run `nomadpy agent -dev`. `consul` goes inside its consul block. With `acl`, MANAGEMENT is the bootstrap token."""
-    folder = Path(tempfile.mkdtemp(prefix="nomadpy-consul-"))
+    directory = Path(tempfile.mkdtemp(prefix="nomadpy-consul-"))
     http_port, dns_port = free_ports(2)
     config = (
         f'name = "{NODE}"\nacl {{\n enabled = {json.dumps(acl)}\n}}\n{extra}\n'
         f"consul {{\n builtin = true\n http_port = {http_port}\n dns_port = {dns_port}\n{consul}\n}}\n"
     )
     try:
-        with AgentProcess(folder, config, "-dev") as process:
+        with AgentProcess(directory, config, "-dev") as process:
             nomad = ApiClient(f"127.0.0.1:{process.http}", token=MANAGEMENT if acl else "")
             process.until(lambda: process.get("/v1/status/leader"), "a leader")
             if acl:
@@ -98,8 +98,8 @@ def dev_agent(*, consul="", extra="", acl=False):
                 process.process.terminate()
                 process.exit_code()
     finally:
-        end_processes_of(folder)
-        remove_folder(folder)
+        end_processes_of(directory)
+        remove_folder(directory)
 
 
 @contextlib.contextmanager
@@ -111,8 +111,8 @@ def real_consul():
         "disable_update_check": True,
         "ports": {**ports, "dns": -1, "grpc": -1, "serf_wan": -1},
     }
-    with tempfile.TemporaryDirectory(prefix="nomadpy-consul-") as folder:
-        file = Path(folder, "consul.json")
+    with tempfile.TemporaryDirectory(prefix="nomadpy-consul-") as directory:
+        file = Path(directory, "consul.json")
         file.write_text(json.dumps(config))
         command = [partner("consul"), "agent", "-dev", "-bind", "127.0.0.1", "-config-file", file]
         with subprocess.Popen(command, stdout=subprocess.DEVNULL) as process:

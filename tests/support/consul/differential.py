@@ -43,15 +43,15 @@ class Recorder(ConsulClient):
         `ignore` names JSON fields, at any depth, whose values may differ. `status_only` is for errors that we word differently.
         """
         response = super().send(method, path, body, headers=headers)
-        shown = _NUMBERS_IN_PATH.sub(r"\1=N", self._with_stable_ids(path))
-        exchange = {"request": f"{method} {shown[:200]}", "status": response.status}
+        stable_path = _NUMBERS_IN_PATH.sub(r"\1=N", self._with_stable_ids(path))
+        exchange = {"request": f"{method} {stable_path[:200]}", "status": response.status}
         if not status_only:
             # After a failed RPC, Consul sends the zero values of its query headers.
-            found = response.headers if response.status != 500 else {}
-            exchange["headers"] = {name: found[name] for name in _HEADERS if name in found} | {
-                name: IGNORED for name in _HEADERS_BY_PRESENCE if name in found
-            }
-            if response.body and "json" in found.get("content-type", ""):
+            response_headers = response.headers if response.status != 500 else {}
+            exchange["headers"] = {
+                name: response_headers[name] for name in _HEADERS if name in response_headers
+            } | {name: IGNORED for name in _HEADERS_BY_PRESENCE if name in response_headers}
+            if response.body and "json" in response_headers.get("content-type", ""):
                 exchange["json"] = self._normalized(response.json, ignore)
             else:
                 exchange["text"] = self._with_stable_ids(response.text)
@@ -73,13 +73,13 @@ class Recorder(ConsulClient):
 
 def scenarios():
     """Return every scenario by its name, `module/name`."""
-    found = {}
+    by_name = {}
     for file in sorted((FOLDER / "scenarios").glob("[a-z]*.py")):
         module = importlib.import_module(f"tests.consul.scenarios.{file.stem}")
         for name, function in vars(module).items():
             if name.startswith("scenario_"):
-                found[f"{file.stem}/{name.removeprefix('scenario_')}"] = function
-    return found
+                by_name[f"{file.stem}/{name.removeprefix('scenario_')}"] = function
+    return by_name
 
 
 def transcript_of(name, client, *, is_real):
@@ -94,7 +94,7 @@ def recording_of(name):
 
 def differences(theirs, ours):
     """Return one line for each difference between two transcripts."""
-    if [one["request"] for one in theirs] != [one["request"] for one in ours]:
+    if [exchange["request"] for exchange in theirs] != [exchange["request"] for exchange in ours]:
         return ["the requests differ from the recorded ones; record the scenario again"]
     lines = []
     for number, (expected, actual) in enumerate(zip(theirs, ours, strict=True), 1):

@@ -45,14 +45,14 @@ def blocks_of(document: Path, *, hidden: bool = False) -> list[Block]:
 
     With `hidden`, each `<!-- test: COMMAND -->` comment is returned as a shell block too.
     """
-    found: list[Block] = []
+    blocks: list[Block] = []
     inside: list[str] | None = None
     fence, language, begins, mark, heading = "", "", 0, "", ""
     for number, line in enumerate(document.read_text(encoding="utf-8").splitlines(), 1):
         if inside is not None:
             if line.rstrip() == fence:
                 text = "\n".join(inside) + "\n"
-                found.append(Block(document, begins, language, text, mark, heading))
+                blocks.append(Block(document, begins, language, text, mark, heading))
                 inside, mark = None, ""
             else:
                 inside.append(line)
@@ -62,14 +62,14 @@ def blocks_of(document: Path, *, hidden: bool = False) -> list[Block]:
             mark = comment[1]
             if hidden and mark.startswith("test:"):
                 command = mark.removeprefix("test:").strip()
-                found.append(Block(document, number, "sh", command, "", heading))
+                blocks.append(Block(document, number, "sh", command, "", heading))
         elif line.strip():
             mark = ""
             if line.startswith("#"):
                 heading = line.lstrip("#").strip()
     if inside is not None:
         raise ValueError(f"{name_of(document)}:{begins}: the block does not end")
-    return found
+    return blocks
 
 
 def prose_of(document: Path) -> str:

@@ -25,19 +25,19 @@ _WILDCARDS = {
     "space": (r"\s+", r"\s+"),
 }
 _KINDS = _VALUES | _WILDCARDS
-_VARIABLE = re.compile("|".join(f"(?P<{kind}>{shown})" for kind, (shown, _) in _KINDS.items()))
+_VARIABLE = re.compile("|".join(f"(?P<{kind}>{pattern})" for kind, (pattern, _) in _KINDS.items()))
 
 
 def _pattern(line: str) -> tuple[re.Pattern[str], list[str]]:
     """Return the pattern for a line of a page, and the values that its groups stand for."""
     parts, values, end = [], [], 0
-    for found in _VARIABLE.finditer(line):
-        actual = _KINDS[found.lastgroup][1]
-        if found.lastgroup in _VALUES:
-            values.append(found[0])
+    for variable in _VARIABLE.finditer(line):
+        actual = _KINDS[variable.lastgroup][1]
+        if variable.lastgroup in _VALUES:
+            values.append(variable[0])
             actual = f"({actual})"
-        parts += [re.escape(line[end : found.start()]), actual]
-        end = found.end()
+        parts += [re.escape(line[end : variable.start()]), actual]
+        end = variable.end()
     return re.compile("".join(parts) + re.escape(line[end:])), values
 
 
@@ -49,15 +49,15 @@ def match(shown: list[str], output: str) -> tuple[list[str], dict[str, str]]:
         if line in ("", "..."):
             continue
         pattern, names = _pattern(line)
-        found = next(filter(None, map(pattern.fullmatch, unused)), None)
-        if found is None:
+        matched = next(filter(None, map(pattern.fullmatch, unused)), None)
+        if matched is None:
             missing.append(line)
         else:
-            unused.remove(found[0])
-            values.update(zip(names, found.groups(), strict=True))
+            unused.remove(matched[0])
+            values.update(zip(names, matched.groups(), strict=True))
     return missing, values
 
 
 def with_real_values(command: str, values: dict[str, str]) -> str:
     """Replace the IDs and ports that a page shows with those of this run."""
-    return _VARIABLE.sub(lambda found: values.get(found[0], found[0]), command)
+    return _VARIABLE.sub(lambda matched: values.get(matched[0], matched[0]), command)

@@ -25,8 +25,8 @@ class Step:
 
     @property
     def exit_code(self) -> int:
-        found = _EXIT_CODE.search(self.command)
-        return int(found[1]) if found else 0
+        match = _EXIT_CODE.search(self.command)
+        return int(match[1]) if match else 0
 
 
 def file_name(block: Block) -> str | None:

@@ -135,7 +135,9 @@ class Cluster:
     def leader(self):
         def find():
             address = self.api().get("/v1/status/leader")
-            return next((one for one in self.servers if address == f"{one.address}:4647"), None)
+            return next(
+                (server for server in self.servers if address == f"{server.address}:4647"), None
+            )
 
         return wait(find, "a leader")
 
@@ -178,7 +180,8 @@ class Cluster:
         addresses = {client.address for client in self.clients}
         instances = self._instances()
         return len(instances) == len(self.task_pids()) == 2 and all(
-            one["Address"] in addresses and self._passes(one["AllocID"]) for one in instances
+            instance["Address"] in addresses and self._passes(instance["AllocID"])
+            for instance in instances
         )
 
     def _passes(self, alloc_id):
@@ -217,14 +220,14 @@ class Cluster:
             http_failed=len(http_errors),
             writes_sent=len(writes),
             writes_failed=len(write_errors),
-            slowest_write_s=round(max(one.ended - one.started for one in writes), 1),
+            slowest_write_s=round(max(write.ended - write.started for write in writes), 1),
             writes_lost=len(lost),
             pids_kept=len(pids & self.task_pids()),
         )
         self.record(result)
         print(result, *http_errors[:20], *write_errors[:20], sep="\n", flush=True)
         since, until = self.rolled_back
-        unexpected = [one for one in lost if one.ended < since or one.started > until]
+        unexpected = [write for write in lost if write.ended < since or write.started > until]
         assert not unexpected, f"acknowledged writes were lost: {unexpected}"
         assert http_may_fail or not http_errors, http_errors
         assert writes_may_fail or not write_errors, write_errors

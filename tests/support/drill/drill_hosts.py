@@ -167,12 +167,12 @@ class Host:
 
     def pids(self, argument):
         """Return this machine's PIDs of the host's processes that have this command-line argument."""
-        found = set()
+        pids = set()
         for process in self.processes():
             with contextlib.suppress(psutil.Error):
                 if argument in process.cmdline():
-                    found.add(process.pid)
-        return found
+                    pids.add(process.pid)
+        return pids
 
     def journal(self):
         file = self.disk / "log/nomadpy.log"

@@ -70,7 +70,9 @@ class Stream:
 
         def is_steady():
             last = self.requests[-10:]
-            return len(last) == 10 and all(one.started > now and not one.error for one in last)
+            return len(last) == 10 and all(
+                request.started > now and not request.error for request in last
+            )
 
         wait(is_steady, "ten successful requests in a row")
 
@@ -84,8 +86,8 @@ def fetch_page(host, _number=0):
     with contextlib.closing(connection):
         connection.request("GET", "/")
         response = connection.getresponse()
-        if (answer := (response.status, response.read())) != (200, b"hello\n"):
-            raise ApiError(f"unexpected response: {answer}")
+        if (reply := (response.status, response.read())) != (200, b"hello\n"):
+            raise ApiError(f"unexpected response: {reply}")
 
 
 class Load:
@@ -118,5 +120,9 @@ class Load:
     def lost_writes(self):
         """Return the acknowledged writes that the cluster does not have."""
         listed = self._cluster.api().get("/v1/vars", prefix=f"{self._prefix}/")
-        stored = {int(one["Path"].rpartition("/")[2]) for one in listed}
-        return [one for one in self.writes.requests if not one.error and one.number not in stored]
+        stored = {int(row["Path"].rpartition("/")[2]) for row in listed}
+        return [
+            request
+            for request in self.writes.requests
+            if not request.error and request.number not in stored
+        ]

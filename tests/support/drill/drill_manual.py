@@ -46,10 +46,10 @@ def type_in(host, *steps, examples=None):
 
     def real(text):
         names = "|".join(map(re.escape, examples or ()))
-        return re.sub(names, lambda found: examples[found[0]], text) if names else text
+        return re.sub(names, lambda match: examples[match[0]], text) if names else text
 
     for step in steps:
-        command, shown = real(step.command), [real(line) for line in step.shown]
+        command, expected = real(step.command), [real(line) for line in step.shown]
         deadline = time.monotonic() + (PATIENCE_S if _READ_ONLY.match(command) else 0)
         while True:
             done = host.attempt(
@@ -57,7 +57,7 @@ def type_in(host, *steps, examples=None):
                 "trap 'declare -p old ${!NOMAD_@} ${!AWS_@} >.variables 2>/dev/null' EXIT\n"
                 f"{command}"
             )
-            missing, _ = match(shown, done.stdout)
+            missing, _ = match(expected, done.stdout)
             if (done.returncode == 0 and not missing) or time.monotonic() > deadline:
                 break
             time.sleep(2)

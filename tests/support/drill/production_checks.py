@@ -109,19 +109,19 @@ def leaks(site):
         for task, state in (alloc["TaskStates"] or {}).items()
         if state["State"] == "running"
     }
-    found = [f"cgroup {group}" for group in control_groups(ended)]
+    leaked = [f"cgroup {group}" for group in control_groups(ended)]
     tasks = live_tasks("")
     for host in site.running_hosts():
         pids = {process.pid for process in host.processes()}
-        found += [
+        leaked += [
             f"{host.name}: process {task.pid} of {task.name} runs, but is not reported as running"
             for task in tasks
             if task.pid in pids and (task.alloc, task.task) not in running
         ]
         for kind, command in _LISTINGS.items():
             lines = host.run(command).splitlines()
-            found += [f"{host.name}: {kind} {x}" for x in lines if any(id_ in x for id_ in ended)]
+            leaked += [f"{host.name}: {kind} {x}" for x in lines if any(id_ in x for id_ in ended)]
         bridged = [a for a in allocs if a["NodeName"] == host.name and a["JobID"] != "journal"]
         if len(names := interfaces(host.pid)) > len(bridged):
-            found.append(f"{host.name}: interfaces {names} for {len(bridged)} allocations")
-    return found
+            leaked.append(f"{host.name}: interfaces {names} for {len(bridged)} allocations")
+    return leaked

@@ -238,7 +238,7 @@ class ProductionSite:
                 bool(node["Backend"]) for node in self.get("/v1/network/status")["Nodes"] or ()
             ),
         }
-        return [f"{n} hosts are {what}" for what, n in counts.items() if n != len(self.hosts)]
+        return [f"{n} hosts are {label}" for label, n in counts.items() if n != len(self.hosts)]
 
     def _recovery_errors(self):
         assert not self._double_writers, self._double_writers[0]

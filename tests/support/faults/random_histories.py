@@ -130,8 +130,8 @@ def pick(
     source: random.Random, entries: Sequence[Entry], allowed: Callable[[Entry], bool]
 ) -> Entry | None:
     """Return a random allowed entry, or None."""
-    found = [e for e in entries if allowed(e)]
-    return source.choice(found) if found else None
+    candidates = [e for e in entries if allowed(e)]
+    return source.choice(candidates) if candidates else None
 
 
 def seen_at_another_time(states: Callable[[Sequence[Entry]], dict[int, Entry]]) -> Break:
@@ -152,9 +152,9 @@ def seen_at_another_time(states: Callable[[Sequence[Entry]], dict[int, Entry]]) 
         if not choices:
             return ""
         entry, rank = source.choice(choices)
-        told = f"the read at {entry.start} shows state {rank} and not {entry.rank}"
+        description = f"the read at {entry.start} shows state {rank} and not {entry.rank}"
         entry.got, entry.version, entry.rank = known[rank].got, known[rank].version, rank
-        return told
+        return description
 
     return break_it
 

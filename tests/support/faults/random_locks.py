@@ -46,23 +46,23 @@ def locks(source: random.Random) -> list[Entry]:
     leader = _Leader(source)
     now, number = 100, 0
     # The client that believes it holds the lock, and when its last request finished.
-    mine, free_at, forgetful = "", 0, False
+    held_id, free_at, forgetful = "", 0, False
     entries: list[Entry] = []
     for _ in range(source.randint(10, 40)):
         now += source.choice((5, 40, 300, 2_500))
         leader.look(now)
         start, end = now - source.randint(0, 20), now + source.randint(0, 20)
-        if mine and start > free_at and source.random() < 0.7:
+        if held_id and start > free_at and source.random() < 0.7:
             f = source.choice(("write", "write", "renew", "release"))
             if forgetful:
                 f = "write"
-            entry = Entry(f, start, end, value={"lock": mine})
-            if leader.holder != mine:
-                entry.outcome, entry.error, mine = "fail", REFUSED, ""
+            entry = Entry(f, start, end, value={"lock": held_id})
+            if leader.holder != held_id:
+                entry.outcome, entry.error, held_id = "fail", REFUSED, ""
             else:
                 _serve(entry, leader, now)
                 if entry.f == "release":
-                    mine = ""
+                    held_id = ""
             free_at = end
             entries.append(entry)
             continue
@@ -77,7 +77,7 @@ def locks(source: random.Random) -> list[Entry]:
             if source.random() < 0.1:
                 entry.outcome, entry.version, entry.got = "info", None, None
             else:
-                mine, free_at, forgetful = leader.holder, end, source.random() < 0.2
+                held_id, free_at, forgetful = leader.holder, end, source.random() < 0.2
         entries.append(entry)
     return entries
 
@@ -100,16 +100,20 @@ def _leases(entries: list[Entry]) -> Iterator[tuple[Entry, str, int]]:
     for entry in entries:
         if entry.f != "acquire" or entry.outcome != "ok":
             continue
-        mine = [e for e in entries if e.value and e.value.get("lock") == entry.got["lock"]]
-        confirmed = [entry, *(e for e in mine if e.f == "renew" and e.outcome == "ok")]
+        lock_entries = [e for e in entries if e.value and e.value.get("lock") == entry.got["lock"]]
+        confirmed = [entry, *(e for e in lock_entries if e.f == "renew" and e.outcome == "ok")]
         until = max(e.start for e in confirmed) + TTL_MS
-        ends = [e.start for e in mine if e.f == "release" and e.outcome != "fail"]
+        ends = [e.start for e in lock_entries if e.f == "release" and e.outcome != "fail"]
         yield entry, entry.got["lock"], min([until, *ends]) - 60
 
 
 def _second_holder(source: random.Random, entries: list[Entry]) -> str:
     """Grant a held lock to another client. The two requests may overlap."""
-    choices = [(one, until) for one, _, until in _leases(entries) if until > one.end + 5]
+    choices = [
+        (acquisition, until)
+        for acquisition, _, until in _leases(entries)
+        if until > acquisition.end + 5
+    ]
     if not choices:
         return ""
     first, until = source.choice(choices)
@@ -180,9 +184,9 @@ def _token_regresses(source: random.Random, entries: list[Entry]) -> str:
     choices = [(a, b) for a in known for b in known if a.end < b.start]
     if not choices:
         return ""
-    one, other = source.choice(choices)
-    one.version, other.version = other.version, one.version
-    return f"the versions at {one.start} and {other.start} are exchanged"
+    first, other = source.choice(choices)
+    first.version, other.version = other.version, first.version
+    return f"the versions at {first.start} and {other.start} are exchanged"
 
 
 def _never_free(source: random.Random, entries: list[Entry]) -> str:

@@ -81,9 +81,9 @@ def _same_version(source: random.Random, entries: list[Entry]) -> str:
     writes = [e for e in entries if e.f in ("cas", "append", "add") and e.outcome == "ok" and e.version]  # fmt: skip
     if len(writes) < 2:
         return ""
-    one, other = source.sample(writes, 2)
-    other.version = one.version
-    return f"{one.value} and {other.value} have version {one.version}"
+    first, other = source.sample(writes, 2)
+    other.version = first.version
+    return f"{first.value} and {other.value} have version {first.version}"
 
 
 # -- reads at one node ----------------------------------------------------------------------------------------------
@@ -113,20 +113,20 @@ def stale_reads(source: random.Random) -> list[Entry]:
 def _node_regresses(source: random.Random, entries: list[Entry]) -> str:
     restarts = [(e.node, e.start) for e in entries if e.f == "restarted"]
     choices = [
-        (one, other)
-        for one in entries
+        (entry, other)
+        for entry in entries
         for other in entries
-        if one.f == other.f == "read"
-        and one.node == other.node
-        and one.end < other.start
-        and one.rank > 0
-        and not any(node == one.node and one.end <= at <= other.start for node, at in restarts)
+        if entry.f == other.f == "read"
+        and entry.node == other.node
+        and entry.end < other.start
+        and entry.rank > 0
+        and not any(node == entry.node and entry.end <= at <= other.start for node, at in restarts)
     ]
     if not choices:
         return ""
-    one, other = source.choice(choices)
-    other.version = 10 * source.randint(0, one.rank - 1)
-    return f"{one.node} shows version {other.version} at {other.start} after {one.version}"
+    first, other = source.choice(choices)
+    other.version = 10 * source.randint(0, first.rank - 1)
+    return f"{first.node} shows version {other.version} at {other.start} after {first.version}"
 
 
 # -- counters -------------------------------------------------------------------------------------------------------
@@ -167,8 +167,8 @@ def _impossible_sum(source: random.Random, entries: list[Entry]) -> str:
     entry = pick(source, entries, lambda e: e.f == "read")
     if entry is None:
         return ""
-    begun = sum(e.value for e in entries if e.f == "add" and e.outcome != "fail")
-    entry.got = source.choice((-1, begun + source.randint(1, 5)))
+    attempted = sum(e.value for e in entries if e.f == "add" and e.outcome != "fail")
+    entry.got = source.choice((-1, attempted + source.randint(1, 5)))
     return f"the read at {entry.start} shows {entry.got}"
 
 
@@ -176,15 +176,15 @@ def _forgotten_sum(source: random.Random, entries: list[Entry]) -> str:
     """Make a read return less than an earlier read plus the adds since."""
     reads = [e for e in entries if e.f == "read"]
     choices = []
-    for one in reads:
-        for other in (e for e in reads if one.end < e.start):
+    for read in reads:
+        for other in (e for e in reads if read.end < e.start):
             since = [
                 e.value
                 for e in entries
-                if e.f == "add" and e.outcome == "ok" and e.start > one.end and e.end < other.start
+                if e.f == "add" and e.outcome == "ok" and e.start > read.end and e.end < other.start
             ]
-            if one.got + sum(since) > 0:
-                choices.append((other, one.got + sum(since) - 1))
+            if read.got + sum(since) > 0:
+                choices.append((other, read.got + sum(since) - 1))
     if not choices:
         return ""
     entry, got = source.choice(choices)
@@ -208,12 +208,12 @@ def append(source: random.Random) -> list[Entry]:
     moments = Moments(source)
     versions = source.random() < 0.7
     version = rank = 0
-    there: list[int] = []
+    present: list[int] = []
     entries: list[Entry] = []
     for number in range(source.randint(8, 40)):
         start, end = moments.next()
         if source.random() < 0.45:
-            entries.append(Entry("read", start, end, rank, got=list(there), version=version))
+            entries.append(Entry("read", start, end, rank, got=list(present), version=version))
             continue
         entry = Entry("append", start, end, rank, value=number)
         if source.random() < 0.1:
@@ -223,7 +223,7 @@ def append(source: random.Random) -> list[Entry]:
         else:
             version += source.randint(1, 5)
             rank += 1
-            there.append(number)
+            present.append(number)
             entry.rank, entry.version, entry.got = rank, version, number
             if source.random() < 0.15:
                 entry = unsure(source, entry)
@@ -280,14 +280,14 @@ def elements(source: random.Random) -> list[Entry]:
     moments = Moments(source)
     versions = source.random() < 0.5
     version = rank = 0
-    there: list[int] = []
+    present: list[int] = []
     known: list[int] = []
     entries: list[Entry] = []
     for number in range(source.randint(8, 40)):
         start, end = moments.next()
         roll = source.random()
         if roll < 0.5:
-            entries.append(Entry("read", start, end, rank, got=sorted(there), version=version))
+            entries.append(Entry("read", start, end, rank, got=sorted(present), version=version))
             continue
         removes = bool(known) and roll < 0.65
         value = known.pop(source.randrange(len(known))) if removes else number
@@ -300,9 +300,9 @@ def elements(source: random.Random) -> list[Entry]:
             version += source.randint(1, 5)
             rank += 1
             if removes:
-                there.remove(value)
+                present.remove(value)
             else:
-                there.append(value)
+                present.append(value)
                 known.append(value)
             entry.rank, entry.version, entry.got = rank, version, value
             if source.random() < 0.15:
@@ -368,23 +368,23 @@ def _conflicting_order(source: random.Random, entries: list[Entry]) -> str:
     stay = {e.value for e in entries if e.f == "add"} - {e.value for e in entries if e.f == "remove"}  # fmt: skip
     reads = [e for e in entries if e.f == "read"]
     choices = [
-        (one, other, first, second)
-        for one in reads
+        (read, other, first, second)
+        for read in reads
         for other in reads
-        for first in stay & set(one.got) - set(other.got)
-        for second in stay & set(one.got) & set(other.got)
+        for first in stay & set(read.got) - set(other.got)
+        for second in stay & set(read.got) & set(other.got)
         if len(reads) > 2
     ]
     if not choices:
         return ""
-    one, other, first, second = source.choice(choices)
-    one.got = [e for e in one.got if e != second]
-    return f"the read at {one.start} has {first} without {second}, the one at {other.start} {second} without {first}"
+    read, other, first, second = source.choice(choices)
+    read.got = [e for e in read.got if e != second]
+    return f"the read at {read.start} has {first} without {second}, the one at {other.start} {second} without {first}"
 
 
 def _index_mismatch(source: random.Random, entries: list[Entry]) -> str:
     """A read with an index must contain exactly the elements at that index."""
-    sure = [
+    permanent = [
         e.value
         for e in entries
         if e.f == "add"
@@ -392,9 +392,9 @@ def _index_mismatch(source: random.Random, entries: list[Entry]) -> str:
         and all(r.outcome == "ok" for r in entries if r.f == "remove" and r.value == e.value)
     ]
     entry = pick(source, entries, lambda e: e.f == "read" and e.version is not None)
-    if entry is None or not sure:
+    if entry is None or not permanent:
         return ""
-    value = source.choice(sure)
+    value = source.choice(permanent)
     entry.got = sorted({*entry.got} ^ {value})
     return f"the read at {entry.start} is wrong about {value}"
 

@@ -48,11 +48,12 @@ def crowds(source: random.Random) -> list[Entry]:
 
 
 def _fits(allocs: list[dict[str, Any]], new: dict[str, Any]) -> bool:
-    beside = [a for a in allocs if a["node"] == new["node"]]
-    has = NODES[new["node"]]
-    taken = {port for a in beside for port in a["ports"]}
+    neighbors = [a for a in allocs if a["node"] == new["node"]]
+    capacity = NODES[new["node"]]
+    taken = {port for a in neighbors for port in a["ports"]}
     return not taken & set(new["ports"]) and all(
-        sum(a[what] for a in beside) + new[what] <= has[what] for what in has
+        sum(a[resource] for a in neighbors) + new[resource] <= capacity[resource]
+        for resource in capacity
     )
 
 
@@ -62,7 +63,7 @@ def _change_alloc(source: random.Random, entries: list[Entry], change: str) -> s
         return ""
     allocs = [dict(a) for a in entry.got["allocs"]]
     alloc = source.choice(allocs)
-    beside = [a for a in allocs if a["node"] == alloc["node"]]
+    neighbors = [a for a in allocs if a["node"] == alloc["node"]]
     if change == "ports":
         other = {**alloc, "id": "twin", "cpu": 0, "memory_mb": 0, "ports": [":9"]}
         alloc["ports"] = [*alloc["ports"], ":9"]
@@ -70,7 +71,7 @@ def _change_alloc(source: random.Random, entries: list[Entry], change: str) -> s
     elif change == "node":
         alloc["node"] = "node-z"
     else:
-        left = NODES[alloc["node"]][change] - sum(a[change] for a in beside)
+        left = NODES[alloc["node"]][change] - sum(a[change] for a in neighbors)
         alloc[change] += left + source.randint(1, 50)
     entry.got = {**entry.got, "allocs": allocs}
     return f"{change} of {alloc['id']} at {entry.start}"
@@ -81,18 +82,18 @@ def _two_states(source: random.Random, entries: list[Entry]) -> str:
     choices = [(a, b) for a in entries for b in entries if a is not b and a.got["index"] == b.got["index"] and a.got["allocs"]]  # fmt: skip
     if not choices:
         return ""
-    one, _ = source.choice(choices)
-    one.got = {**one.got, "allocs": one.got["allocs"][1:]}
-    return f"the state at {one.start} lacks an allocation"
+    first, _ = source.choice(choices)
+    first.got = {**first.got, "allocs": first.got["allocs"][1:]}
+    return f"the state at {first.start} lacks an allocation"
 
 
 def _older_state(source: random.Random, entries: list[Entry]) -> str:
     choices = [(a, b) for a in entries for b in entries if a.end < b.start and a.got["index"] < b.got["index"]]  # fmt: skip
     if not choices:
         return ""
-    one, other = source.choice(choices)
-    one.got, other.got = other.got, one.got
-    return f"the states at {one.start} and {other.start} are exchanged"
+    first, other = source.choice(choices)
+    first.got, other.got = other.got, first.got
+    return f"the states at {first.start} and {other.start} are exchanged"
 
 
 # -- deployments ----------------------------------------------------------------------------------------------------
@@ -135,17 +136,17 @@ def rollouts(source: random.Random) -> list[Entry]:
 
 
 def _some_row(source: random.Random, entries: list[Entry], *statuses: str) -> tuple[Entry, dict[str, Any]] | None:  # fmt: skip
-    found = [
+    candidates = [
         (e, row) for e in entries if e.f in ("look", "settle") for row in e.got["rows"] if row["status"] in statuses
     ]  # fmt: skip
-    return source.choice(found) if found else None
+    return source.choice(candidates) if candidates else None
 
 
 def _wrong_outcome(source: random.Random, entries: list[Entry]) -> str:
-    found = _some_row(source, entries, "failed")
-    if found is None:
+    actual_row = _some_row(source, entries, "failed")
+    if actual_row is None:
         return ""
-    entry, row = found
+    entry, row = actual_row
     row["status"] = "successful"
     return f"{row['id']} is successful at {entry.start}"
 
@@ -158,17 +159,19 @@ def _not_ended(source: random.Random, entries: list[Entry]) -> str:
 
 
 def _ended_twice(source: random.Random, entries: list[Entry]) -> str:
-    found = _some_row(source, entries, *ENDED)
-    if found is None:
+    actual_row = _some_row(source, entries, *ENDED)
+    if actual_row is None:
         return ""
-    entry, row = found
+    entry, row = actual_row
     later = [e for e in entries if e.f == "look" and e.start > entry.end]
     if not later:
         return ""
     other = source.choice(later)
-    for one in other.got["rows"]:
-        if one["id"] == row["id"]:
-            one["status"] = source.choice([s for s in ("running", *ENDED) if s != row["status"]])
+    for other_row in other.got["rows"]:
+        if other_row["id"] == row["id"]:
+            other_row["status"] = source.choice(
+                [s for s in ("running", *ENDED) if s != row["status"]]
+            )
     return f"{row['id']} changes at {other.start} after its end at {entry.start}"
 
 
@@ -204,7 +207,7 @@ def _more_files(source: random.Random, entries: list[Entry]) -> str:
     return f"{agent} has {files[agent]} files open"
 
 
-# -- common checkers --
+# -- common checkers -------------------------------------------------------------------------------
 
 
 def answers(source: random.Random) -> list[Entry]:
@@ -228,8 +231,8 @@ def _silent(source: random.Random, entries: list[Entry]) -> str:
 
 
 def _check_liveness(history: History) -> Result:
-    found = [type(op)(**{**{f: getattr(op, f) for f in op.__struct_fields__}, "phase": "liveness"}) for op in history.ops]  # fmt: skip
-    return check_liveness(History(found), ["n1", "n2", "n3"])
+    ops = [type(op)(**{**{f: getattr(op, f) for f in op.__struct_fields__}, "phase": "liveness"}) for op in history.ops]  # fmt: skip
+    return check_liveness(History(ops), ["n1", "n2", "n3"])
 
 
 def lines(source: random.Random) -> list[Entry]:

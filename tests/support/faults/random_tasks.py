@@ -69,10 +69,10 @@ class _Cluster:
                     alloc.desired = "stop"
                     alloc.client = "lost" if alloc.node == self.down else alloc.client
                     alloc.ends = self.source.randint(1, 4)
-            there = {a.name for a in wanted if a.desired == "run"}
+            running_names = {a.name for a in wanted if a.desired == "run"}
             ready = [n for n in NODES if n != self.down]
             for name in names:
-                if name not in there:
+                if name not in running_names:
                     self._made += 1
                     self.allocs.append(Alloc(f"alloc-{self._made:04}", name, job, self.source.choice(ready)))  # fmt: skip
 
@@ -92,11 +92,11 @@ class _Cluster:
         return not self.down and all(bool(a.pid) is (a.desired == "run") for a in self.allocs)
 
     def look(self) -> dict[str, Any]:
-        shown = [a for a in self.allocs if a.desired == "run" or a.pid]
+        visible = [a for a in self.allocs if a.desired == "run" or a.pid]
         return {
             "nodes": {n: "down" if n == self.down else "ready" for n in NODES},
-            "allocs": [a.row() for a in shown],
-            "live": [a.live() for a in shown if a.pid],
+            "allocs": [a.row() for a in visible],
+            "live": [a.live() for a in visible if a.pid],
         }
 
 
@@ -158,30 +158,30 @@ def _placed_twice(source: random.Random, entries: list[Entry]) -> str:
 
 def _two_processes(source: random.Random, entries: list[Entry]) -> str:
     """Run one task as two processes in two consecutive observations."""
-    looks = _observations(entries)
-    choices = [(a, b, live) for a, b in itertools.pairwise(looks) for live in a.got["live"] if live in b.got["live"]]  # fmt: skip
+    observations = _observations(entries)
+    choices = [(a, b, live) for a, b in itertools.pairwise(observations) for live in a.got["live"] if live in b.got["live"]]  # fmt: skip
     if not choices:
         return ""
-    one, other, live = source.choice(choices)
+    first, other, live = source.choice(choices)
     twin = {**live, "pid": 9, "started": 9}
-    one.got["live"].append(twin)
+    first.got["live"].append(twin)
     other.got["live"].append(twin)
-    return f"{live['name']} has two processes at {one.start}"
+    return f"{live['name']} has two processes at {first.start}"
 
 
 def _goes_on(source: random.Random, entries: list[Entry]) -> str:
     """Keep an unwanted process running."""
-    looks = _observations(entries)
-    calm = [e for e in looks if "down" not in e.got["nodes"].values()]
-    if len(calm) < len(looks):
+    observations = _observations(entries)
+    baseline = [e for e in observations if "down" not in e.got["nodes"].values()]
+    if len(baseline) < len(observations):
         return ""
-    first = source.randrange(len(looks))
-    if looks[-1].start - looks[first].end <= (STOP_S + 0.5) * 1e3:
+    first = source.randrange(len(observations))
+    if observations[-1].start - observations[first].end <= (STOP_S + 0.5) * 1e3:
         return ""
     ghost = Alloc("ghost", "job-gone.group[0]", "job-gone", "node-a", pid=77)
-    for entry in looks[first:]:
+    for entry in observations[first:]:
         entry.got["live"].append(ghost.live())
-    return f"a process of a job that is gone runs from {looks[first].start} on"
+    return f"a process of a job that is gone runs from {observations[first].start} on"
 
 
 def _not_running(source: random.Random, entries: list[Entry]) -> str:
@@ -202,21 +202,21 @@ def _wrong_count(source: random.Random, entries: list[Entry]) -> str:
 
 
 def _wanted_again(source: random.Random, entries: list[Entry]) -> str:
-    looks = _observations(entries)
+    observations = _observations(entries)
     choices = [
-        (one, row, other)
-        for place, one in enumerate(looks)
-        for row in one.got["allocs"]
+        (first, row, other)
+        for place, first in enumerate(observations)
+        for row in first.got["allocs"]
         if row["desired"] == "run"
-        for other in looks[:place]
+        for other in observations[:place]
         if any(r["id"] == row["id"] for r in other.got["allocs"])
     ]
     if not choices:
         return ""
     _, row, other = source.choice(choices)
-    for one in other.got["allocs"]:
-        if one["id"] == row["id"]:
-            one["desired"] = "stop"
+    for alloc in other.got["allocs"]:
+        if alloc["id"] == row["id"]:
+            alloc["desired"] = "stop"
     return f"{row['id']} was stopped at {other.start} and is wanted again"
 
 
@@ -233,32 +233,32 @@ def lives(source: random.Random) -> list[Entry]:
         )
         code = source.choice((0, 1, 42)) if ticks else 0
         alloc = Alloc(f"alloc-{number}", f"j{number}.group[0]", f"j{number}", source.choice(NODES), "run", "running", 100 + number)  # fmt: skip
-        began = 100 * number + 10
-        tasks.append((alloc, ticks, code, began))
+        started = 100 * number + 10
+        tasks.append((alloc, ticks, code, started))
         value = {"ticks": ticks, "code": code}
-        entries.append(Entry("run", began, began + 20, key=alloc.job, value=value, got=value))
+        entries.append(Entry("run", started, started + 20, key=alloc.job, value=value, got=value))
     for now in range(200, 5_000, LOOK_MS):
-        there = [a for a, ticks, _, began in tasks if began + 30 < now and (not ticks or now < began + 200 * ticks)]  # fmt: skip
-        got = {"nodes": dict.fromkeys(NODES, "ready"), "allocs": [a.row() for a in there], "live": [a.live() for a in there]}  # fmt: skip
+        running = [a for a, ticks, _, started in tasks if started + 30 < now and (not ticks or now < started + 200 * ticks)]  # fmt: skip
+        got = {"nodes": dict.fromkeys(NODES, "ready"), "allocs": [a.row() for a in running], "live": [a.live() for a in running]}  # fmt: skip
         entries.append(Entry("look", now, now + 20, key="", got=got))
     for alloc, ticks, code, _ in tasks:
-        said = [str(n) for n in range(1, (ticks or source.randint(5, 20)) + 1)]
+        output = [str(n) for n in range(1, (ticks or source.randint(5, 20)) + 1)]
         end = {
             "alloc": alloc.id,
             "allocs": 1,
             "client": ("failed" if code else "complete") if ticks else "running",
             "exit_code": code if ticks else None,
             "restarts": 0,
-            "lines": [*said, LAST] if ticks else said,
+            "lines": [*output, LAST] if ticks else output,
         }
         entries.append(Entry("end", 6_000, 6_050, key=alloc.job, got=end))
     return entries
 
 
 def _new_process(source: random.Random, entries: list[Entry]) -> str:
-    looks = [e for e in entries if e.f == "look" and e.got["live"]]
-    one, other = sorted(source.sample(looks, 2), key=lambda e: e.start)
-    same = [x for x in other.got["live"] if x in one.got["live"]]
+    observations = [e for e in entries if e.f == "look" and e.got["live"]]
+    first, other = sorted(source.sample(observations, 2), key=lambda e: e.start)
+    same = [x for x in other.got["live"] if x in first.got["live"]]
     if not same:
         return ""
     live = source.choice(same)

@@ -21,14 +21,14 @@ def waits(source: random.Random) -> list[Entry]:
     for number in range(1, source.randint(4, 14)):
         now += source.choice((15, 200, 1_500, 6_000))
         entry = Entry("write", now - source.randint(0, 10), now + source.randint(0, 30), value={"element": number})  # fmt: skip
-        happened = source.random() < 0.9
-        if happened:
+        applied = source.random() < 0.9
+        if applied:
             version += source.randint(1, 5)
             times.append(now)
             versions.append(version)
             elements.append(number)
             entry.rank, entry.version, entry.got = len(times) - 1, version, entry.value
-        if not happened or source.random() < 0.15:
+        if not applied or source.random() < 0.15:
             entry.outcome, entry.version, entry.got, entry.shows = "info", None, None, False
         entries.append(entry)
     for _ in range(source.randint(6, 25)):
@@ -40,12 +40,12 @@ def waits(source: random.Random) -> list[Entry]:
             following = times[rank + 1] if rank + 1 < len(times) else start + 2 * WAIT_MS
             answered = min(following + source.randint(0, 15), start + WAIT_MS)
         rank = bisect.bisect_right(times, answered) - 1
-        asked = {"index": versions[known], "wait_s": WAIT_MS / 1e3}
-        got = {**asked, **_body(versions, elements, rank)}
+        request = {"index": versions[known], "wait_s": WAIT_MS / 1e3}
+        got = {**request, **_body(versions, elements, rank)}
         end = answered + source.randint(0, 20)
-        if got["found"] <= asked["index"]:
+        if got["found"] <= request["index"]:
             end = max(end, start + WAIT_MS)
-        entries.append(Entry("wait", start, end, rank, value=asked, got=got))
+        entries.append(Entry("wait", start, end, rank, value=request, got=got))
     return entries
 
 
@@ -56,15 +56,15 @@ def _body(versions: list[int], elements: list[int], rank: int) -> dict[str, Any]
 
 def _bodies(entries: list[Entry]) -> dict[int, dict[str, Any]]:
     """Return the body for each rank that is known with certainty."""
-    found = {e.rank: {k: e.got[k] for k in ("found", "version", "element")} for e in entries if e.f == "wait"}  # fmt: skip
+    bodies = {e.rank: {k: e.got[k] for k in ("found", "version", "element")} for e in entries if e.f == "wait"}  # fmt: skip
     for entry in entries:
         if entry.f == "write" and entry.outcome == "ok":
-            found[entry.rank] = {
+            bodies[entry.rank] = {
                 "found": entry.version,
                 "version": entry.version,
                 "element": entry.value["element"],
             }
-    return found
+    return bodies
 
 
 def _another_time(source: random.Random, entries: list[Entry]) -> str:
@@ -103,8 +103,8 @@ def _index_behind(source: random.Random, entries: list[Entry]) -> str:
 
 
 def _other_element(source: random.Random, entries: list[Entry]) -> str:
-    sure = {e.version for e in entries if e.f == "write" and e.outcome == "ok"}
-    entry = pick(source, entries, lambda e: e.f == "wait" and e.got["version"] in sure)
+    acknowledged = {e.version for e in entries if e.f == "write" and e.outcome == "ok"}
+    entry = pick(source, entries, lambda e: e.f == "wait" and e.got["version"] in acknowledged)
     if entry is None:
         return ""
     entry.got = {**entry.got, "element": entry.got["element"] + source.choice((-1, 1, 50))}

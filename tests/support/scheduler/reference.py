@@ -34,10 +34,10 @@ def devices_of(alloc: Allocation) -> list[tuple[Device, int]]:
     """The devices that an allocation holds, with the thousandths of each."""
     assert alloc.allocated_resources is not None
     return [
-        ((one.vendor, one.type, one.name, device_id), one.share or 1000)
+        ((device.vendor, device.type, device.name, device_id), device.share or 1000)
         for task in (alloc.allocated_resources.tasks or {}).values()
-        for one in task.devices or []
-        for device_id in one.device_ids or []
+        for device in task.devices or []
+        for device_id in device.device_ids or []
     ]
 
 
@@ -48,10 +48,10 @@ def taken_by(alloc: Allocation) -> tuple[int, int]:
     return sum(task.cpu.cpu_shares for task in tasks), sum(task.memory.memory_mb for task in tasks)
 
 
-def _mode(asked: VolumeRequest) -> str:
-    if asked.access_mode:
-        return asked.access_mode
-    return "single-node-reader-only" if asked.read_only else "single-node-writer"
+def _mode(request: VolumeRequest) -> str:
+    if request.access_mode:
+        return request.access_mode
+    return "single-node-reader-only" if request.read_only else "single-node-writer"
 
 
 def has_exited(alloc: Allocation) -> bool:
@@ -79,11 +79,11 @@ class Reference:
     ) -> None:
         """volumes: the dynamic volumes. jobs: the allocations' jobs."""
         self.volumes = {volume.id: volume for volume in volumes}
-        self.jobs = {one.id: one for one in (*jobs, job)}
+        self.jobs = {spec.id: spec for spec in (*jobs, job)}
         self.nodes = {node.id: node for node in nodes}
-        there = [alloc for alloc in allocs if not has_exited(alloc)]
-        self.allocs = {alloc.id: alloc for alloc in there if not is_to_stop(alloc)}
-        self.leaving = {alloc.id: alloc for alloc in there if is_to_stop(alloc)}
+        active = [alloc for alloc in allocs if not has_exited(alloc)]
+        self.allocs = {alloc.id: alloc for alloc in active if not is_to_stop(alloc)}
+        self.leaving = {alloc.id: alloc for alloc in active if is_to_stop(alloc)}
         self.before = ""
         """The next allocation's predecessor, whose ports, cores, devices and volumes it may reuse."""
         self.successors: dict[str, Allocation] = {}
@@ -117,17 +117,17 @@ class Reference:
 
     def problem(self, node: Node, group: TaskGroup, name: str = "") -> str:
         """Return why the node cannot run the group's allocation `name`, or ""."""
-        for found in (
+        for reason in (
             self._not_eligible(node, group),
             self._no_volumes(node, group, name),
             self._forbidden_by_others(node, group),
             self._no_capacity(node, group),
         ):
-            if found:
-                return found
+            if reason:
+                return reason
         return ""
 
-    # -- feasibility --
+    # -- feasibility -------------------------------------------------------------------------------
 
     def _is_in_scope(self, node: Node) -> bool:
         """Whether the job may use the node at all."""
@@ -147,37 +147,41 @@ class Reference:
         return ""
 
     def _not_eligible(self, node: Node, group: TaskGroup) -> str:
-        if found := self._out_of_scope(node):
-            return found
+        if reason := self._out_of_scope(node):
+            return reason
         for task in group.tasks or []:
             driver = (node.drivers or {}).get(task.driver)
             if driver is None or not driver.detected or not driver.healthy:
                 return "driver"
-        for one in self._constraints(group):
-            if not one.operand.startswith("distinct") and not self._is_satisfied(one, node):
-                return f"constraint {one.l_target} {one.operand} {one.r_target}"
+        for constraint in self._constraints(group):
+            if not constraint.operand.startswith("distinct") and not self._is_satisfied(
+                constraint, node
+            ):
+                return (
+                    f"constraint {constraint.l_target} {constraint.operand} {constraint.r_target}"
+                )
         return ""
 
     def _no_volumes(self, node: Node, group: TaskGroup, name: str) -> str:
-        for asked in (group.volumes or {}).values():
-            source = asked.source + (name[name.rindex("[") :] if asked.per_alloc else "")
+        for request in (group.volumes or {}).values():
+            source = request.source + (name[name.rindex("[") :] if request.per_alloc else "")
             offered = (node.host_volumes or {}).get(source)
-            if offered is None or (offered.read_only and not asked.read_only):
+            if offered is None or (offered.read_only and not request.read_only):
                 return "volume"
             if not offered.id:
                 continue
             volume = self.volumes.get(offered.id)
             if volume is None or volume.state != "ready" or volume.namespace != self.job.namespace:
                 return "volume is not ready"
-            mode = _mode(asked)
-            if (mode, asked.attachment_mode or "file-system") not in [
-                (one.access_mode, one.attachment_mode)
-                for one in volume.requested_capabilities or []
+            mode = _mode(request)
+            if (mode, request.attachment_mode or "file-system") not in [
+                (capability.access_mode, capability.attachment_mode)
+                for capability in volume.requested_capabilities or []
             ]:
                 return "volume does not offer this"
-            if mode == "single-node-reader-only" and not asked.read_only:
+            if mode == "single-node-reader-only" and not request.read_only:
                 return "volume is for readers"
-            modes = [] if asked.read_only else [*self.written(node, source), mode]
+            modes = [] if request.read_only else [*self.written(node, source), mode]
             if len(modes) > 1 and "single-node-single-writer" in modes:
                 return "volume has its writer"
         return ""
@@ -187,24 +191,24 @@ class Reference:
         modes = []
         for alloc in self._holders(node):
             groups = (alloc.job or self.jobs[alloc.job_id]).task_groups or []
-            (group,) = [one for one in groups if one.name == alloc.task_group]
-            for asked in (group.volumes or {}).values():
-                own = asked.source + (
-                    alloc.name[alloc.name.rindex("[") :] if asked.per_alloc else ""
+            (group,) = [group for group in groups if group.name == alloc.task_group]
+            for request in (group.volumes or {}).values():
+                own = request.source + (
+                    alloc.name[alloc.name.rindex("[") :] if request.per_alloc else ""
                 )
-                if own == source and not asked.read_only:
-                    modes.append(_mode(asked))
+                if own == source and not request.read_only:
+                    modes.append(_mode(request))
         return modes
 
     def _constraints(self, group: TaskGroup) -> list[Constraint]:
-        found = [*(self.job.constraints or []), *(group.constraints or [])]
+        constraints = [*(self.job.constraints or []), *(group.constraints or [])]
         for task in group.tasks or []:
-            found += task.constraints or []
-        return found
+            constraints += task.constraints or []
+        return constraints
 
-    def _is_satisfied(self, one: Constraint | Affinity, node: Node) -> bool:
-        left, right = self.value(one.l_target, node), self.value(one.r_target, node)
-        match one.operand:
+    def _is_satisfied(self, rule: Constraint | Affinity, node: Node) -> bool:
+        left, right = self.value(rule.l_target, node), self.value(rule.r_target, node)
+        match rule.operand:
             case "=" | "==" | "is":
                 return left is not None and left == right
             case "!=" | "not":
@@ -219,7 +223,7 @@ class Reference:
                 return left is not None and right is not None and int(left) < int(right)
             case "regexp":
                 return left is not None and right is not None and bool(re.search(right, left))
-        raise AssertionError(f"the reference does not know {one.operand}")
+        raise AssertionError(f"the reference does not know {rule.operand}")
 
     def value(self, target: str, node: Node) -> str | None:
         """Resolve a constraint target on the node."""
@@ -238,7 +242,7 @@ class Reference:
         kind, _, key = name.partition(".")
         return ({"attr": node.attributes, "meta": node.meta}.get(kind) or {}).get(key)
 
-    # -- distinct constraints --
+    # -- distinct constraints ----------------------------------------------------------------------
 
     def _job_allocs(self, group: TaskGroup | None = None) -> list[Allocation]:
         """Return the job's live allocations, optionally for one group."""
@@ -256,24 +260,24 @@ class Reference:
             (self.job.constraints or [], self._job_allocs()),
             (of_group, self._job_allocs(group)),
         ):
-            for one in constraints:
-                hosts = one.operand == "distinct_hosts" and one.r_target != "false"
+            for constraint in constraints:
+                hosts = constraint.operand == "distinct_hosts" and constraint.r_target != "false"
                 if hosts and any(alloc.node_id == node.id for alloc in others):
                     return "distinct_hosts"
-                if one.operand == "distinct_property":
-                    mine = self.value(one.l_target, node)
-                    if mine is None:
+                if constraint.operand == "distinct_property":
+                    actual = self.value(constraint.l_target, node)
+                    if actual is None:
                         return "distinct_property"
                     same = sum(
-                        self.value(one.l_target, self.nodes[alloc.node_id]) == mine
+                        self.value(constraint.l_target, self.nodes[alloc.node_id]) == actual
                         for alloc in others
                         if alloc.node_id in self.nodes
                     )
-                    if same >= int(one.r_target or 1):
+                    if same >= int(constraint.r_target or 1):
                         return "distinct_property"
         return ""
 
-    # -- capacity --
+    # -- capacity ----------------------------------------------------------------------------------
 
     def _allocs_on(self, node: Node) -> list[Allocation]:
         return [alloc for alloc in self.allocs.values() if alloc.node_id == node.id]
@@ -328,8 +332,8 @@ class Reference:
             ("cpu", "memory", "disk"),
             strict=True,
         )
-        for used, asked, usable, name in sums:
-            if used + asked > usable:
+        for used, requested, usable, name in sums:
+            if used + requested > usable:
                 return name
         if node.node_max_allocs and len(self._allocs_on(node)) >= node.node_max_allocs:
             return "max allocations"
@@ -375,9 +379,9 @@ class Reference:
         """Return the free thousandths of each healthy device."""
         assert node.node_resources is not None
         left = {
-            (one.vendor, one.type, one.name, instance.id): 1000
-            for one in node.node_resources.devices or []
-            for instance in one.instances or []
+            (device.vendor, device.type, device.name, instance.id): 1000
+            for device in node.node_resources.devices or []
+            for instance in device.instances or []
             if instance.healthy
         }
         for device, share in self._taken_devices(node):
@@ -399,10 +403,10 @@ class Reference:
         if parts != {1: [device[1]], 2: [*device[:2]], 3: [*device[:3]]}[len(parts)]:
             return False
         return all(
-            self._device_fact(one.l_target, device, node) >= int(one.r_target)
-            if one.operand == ">="
-            else self._device_fact(one.l_target, device, node) == one.r_target
-            for one in asked.constraints or []
+            self._device_fact(constraint.l_target, device, node) >= int(constraint.r_target)
+            if constraint.operand == ">="
+            else self._device_fact(constraint.l_target, device, node) == constraint.r_target
+            for constraint in asked.constraints or []
         )
 
     def _device_fact(self, target: str, device: Device, node: Node) -> Any:
@@ -411,47 +415,47 @@ class Reference:
             return device[2]
         assert target == "${device.attr.memory}"
         return next(
-            one.attributes["memory"].int_val
-            for one in node.node_resources.devices or []
-            if one.name == device[2] and one.attributes
+            device_group.attributes["memory"].int_val
+            for device_group in node.node_resources.devices or []
+            if device_group.name == device[2] and device_group.attributes
         )
 
     def _device_choices(self, node: Node, group: TaskGroup) -> list[list[Device]]:
         """Return every feasible assignment of models to requests, with one representative device per request."""
-        asked = [one for resources in _resources(group) for one in resources.devices or []]
-        found: list[list[Device]] = []
+        requests = [device for resources in _resources(group) for device in resources.devices or []]
+        choices: list[list[Device]] = []
 
         def search(
             rest: list[RequestedDevice], left: dict[Device, int], chosen: list[Device]
         ) -> None:
             if not rest:
-                found.append(chosen)
+                choices.append(chosen)
                 return
-            one, *others = rest
-            share = one.share or 1000
-            free = [d for d in left if left[d] >= share and self.accepts(one, d, node)]
-            for picked in combinations(free, one.count or 1):
+            request, *others = rest
+            share = request.share or 1000
+            free = [d for d in left if left[d] >= share and self.accepts(request, d, node)]
+            for picked in combinations(free, request.count or 1):
                 if len({device[:3] for device in picked}) == 1:
                     after = {d: n - share * (d in picked) for d, n in left.items()}
                     search(others, after, [*chosen, picked[0]])
 
-        search(asked, self.left_of_devices(node), [])
-        return found
+        search(requests, self.left_of_devices(node), [])
+        return choices
 
     def _device_affinity(self, node: Node, group: TaskGroup) -> float:
         """Each request in turn gets its preferred model among those that leave enough for the rest."""
-        asked = [one for resources in _resources(group) for one in resources.devices or []]
-        total = sum(abs(a.weight or 0) for one in asked for a in one.affinities or [])
+        requests = [device for resources in _resources(group) for device in resources.devices or []]
+        total = sum(abs(a.weight or 0) for request in requests for a in request.affinities or [])
         if not total:
             return 0.0
         liked = [
             [
                 sum(
                     affinity.weight or 0
-                    for affinity in one.affinities or []
+                    for affinity in request.affinities or []
                     if self._device_fact(affinity.l_target, device, node) == affinity.r_target
                 )
-                for one, device in zip(asked, choice, strict=True)
+                for request, device in zip(requests, choice, strict=True)
             ]
             for choice in self._device_choices(node, group)
         ]
@@ -466,7 +470,7 @@ class Reference:
         others = self._holders(node)
         return any(_held(alloc) & _held(other) for other in others if other.id != alloc.id)
 
-    # -- scoring --
+    # -- scoring -----------------------------------------------------------------------------------
 
     def score(self, node: Node, group: TaskGroup, penalties: Collection[str] = ()) -> float:
         """Return the mean of the packing score and the other applicable scores."""
@@ -490,10 +494,10 @@ class Reference:
     def _packing(self, node: Node, group: TaskGroup) -> float:
         assert node.node_resources is not None
         left = []
-        for used, asked, usable in zip(
+        for used, requested, usable in zip(
             self.used(node), self.asked(node, group), self.usable(node), strict=True
         ):
-            left.append(1 - (used + asked) / usable if usable else 0.0)
+            left.append(1 - (used + requested) / usable if usable else 0.0)
         cpu, memory, _ = left
         if self.algorithm == "gpu-aware":
             return self._stranding_score(node, group, cpu + memory)
@@ -516,12 +520,12 @@ class Reference:
 
     def _per_device(self) -> tuple[float, float]:
         """Return the MHz and MiB per device at the start of the pass, in quarter steps on a log2 scale."""
-        mine = [node for node in self.nodes.values() if self._is_in_scope(node)]
-        held = [alloc for node in mine for alloc in self._allocs_on(node) if devices_of(alloc)]
+        in_scope = [node for node in self.nodes.values() if self._is_in_scope(node)]
+        held = [alloc for node in in_scope for alloc in self._allocs_on(node) if devices_of(alloc)]
         devices = sum(share for alloc in held for _, share in devices_of(alloc)) / 1000
         cpu, memory = (sum(taken_by(alloc)[kind] for alloc in held) for kind in (0, 1))
         if not held:
-            equipped = [node for node in mine if _healthy(node)]
+            equipped = [node for node in in_scope if _healthy(node)]
             devices = sum(_healthy(node) for node in equipped)
             cpu, memory = (sum(self.usable(node)[kind] for node in equipped) for kind in (0, 1))
         if not devices:
@@ -537,8 +541,8 @@ class Reference:
         for more in (0, 1):
             free = max(0.0, devices - taken - more * wanted)
             cpu, memory = (
-                (have - used - more * ask) / each
-                for have, used, ask, each in zip(
+                (have - used - more * ask) / per_device
+                for have, used, ask, per_device in zip(
                     self.usable(node),
                     self.used(node),
                     self.asked(node, group),
@@ -555,20 +559,24 @@ class Reference:
         affinities = [*(self.job.affinities or []), *(group.affinities or [])]
         for task in group.tasks or []:
             affinities += task.affinities or []
-        total = sum(abs(one.weight or 0) for one in affinities)
-        met = sum(one.weight or 0 for one in affinities if self._is_satisfied(one, node))
-        return met / total if total else 0.0
+        total = sum(abs(affinity.weight or 0) for affinity in affinities)
+        matched = sum(
+            affinity.weight or 0 for affinity in affinities if self._is_satisfied(affinity, node)
+        )
+        return matched / total if total else 0.0
 
     def _spread(self, node: Node, group: TaskGroup) -> float:
         spreads = [*(group.spreads or []), *(self.job.spreads or [])]
-        total = sum(one.weight or 0 for one in spreads)
+        total = sum(spread.weight or 0 for spread in spreads)
         if not total:
             return 0.0
-        return sum(self._boost(one, node, group) * (one.weight or 0) / total for one in spreads)
+        return sum(
+            self._boost(spread, node, group) * (spread.weight or 0) / total for spread in spreads
+        )
 
     def _boost(self, spread: Spread, node: Node, group: TaskGroup) -> float:
-        mine = self.value(spread.attribute, node)
-        if mine is None:
+        actual = self.value(spread.attribute, node)
+        if actual is None:
             return -1.0
         counts = Counter(
             self.value(spread.attribute, self.nodes[alloc.node_id])
@@ -578,15 +586,15 @@ class Reference:
         del counts[None]
         targets = spread.spread_target or []
         if targets:
-            wanted = {one.value: one.percent / 100 * group.count for one in targets}
-            rest = 100 - sum(one.percent for one in targets)
-            desired = wanted.get(mine, rest / 100 * group.count if rest > 0 else 0.0)
-            return (desired - (counts[mine] + 1)) / desired if desired else -1.0
+            wanted = {target.value: target.percent / 100 * group.count for target in targets}
+            rest = 100 - sum(target.percent for target in targets)
+            desired = wanted.get(actual, rest / 100 * group.count if rest > 0 else 0.0)
+            return (desired - (counts[actual] + 1)) / desired if desired else -1.0
         if not counts:
             return 0.0
         least, most = min(counts.values()), max(counts.values())
-        if counts[mine] != least:
-            return (least - counts[mine]) / least
+        if counts[actual] != least:
+            return (least - counts[actual]) / least
         if least == most:
             return -1.0
         return (most - least) / least
@@ -596,17 +604,17 @@ def _healthy(node: Node) -> int:
     assert node.node_resources is not None
     return sum(
         instance.healthy
-        for one in node.node_resources.devices or []
-        for instance in one.instances or []
+        for device in node.node_resources.devices or []
+        for instance in device.instances or []
     )
 
 
 def _devices_wanted(group: TaskGroup) -> float:
     return (
         sum(
-            (one.count or 1) * (one.share or 1000)
+            (device.count or 1) * (device.share or 1000)
             for resources in _resources(group)
-            for one in resources.devices or []
+            for device in resources.devices or []
         )
         / 1000
     )

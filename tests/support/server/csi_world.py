@@ -69,17 +69,21 @@ class CSIWorld:
 
     async def writer(self, name: str = "db", *, not_: CSIClient | None = None) -> CSIClient:
         def look() -> CSIClient | None:
-            found = self.writers(name)
-            assert len(found) <= 1, "two writers"
-            return found[0] if found and found[0] is not not_ else None
+            writers = self.writers(name)
+            assert len(writers) <= 1, "two writers"
+            return writers[0] if writers and writers[0] is not not_ else None
 
         return await self.until(look, f"a writer of {name}", seconds=90)
 
     def waiting(self, name: str = "db") -> str:
         """Return everything that `volume status` lists as waiting."""
         state = self.world.state
-        found = [views.attachment_status(state, r) for r in state.csi_attachments("default", name)]
-        return "\n".join(f"{one.waiting_for} {one.resolution}" for one in found if one.waiting_for)
+        statuses = [
+            views.attachment_status(state, r) for r in state.csi_attachments("default", name)
+        ]
+        return "\n".join(
+            f"{status.waiting_for} {status.resolution}" for status in statuses if status.waiting_for
+        )
 
     async def released(self, name: str = "db") -> None:
         await self.until(lambda: not self.world.state.csi_attachments("default", name), seconds=90)
@@ -124,8 +128,8 @@ async def csi_world(
             host.calm_down()
             host.start()
         await world.until(lambda: sum(n.status == "ready" for n in world.state.nodes()) == clients)
-        found = CSIWorld(world, storage, hosts)
+        new_world = CSIWorld(world, storage, hosts)
         if plugin:
-            await found.plugin(plugin)
-        yield found
+            await new_world.plugin(plugin)
+        yield new_world
         assert not storage.violations

@@ -35,9 +35,9 @@ class Reader:
 
     async def frame(self, *, seconds: float = 60.0) -> Any:
         """Return the next line that is not a heartbeat."""
-        while not (found := await self.line(seconds=seconds)):
+        while not (line := await self.line(seconds=seconds)):
             pass
-        return found
+        return line
 
     async def event(self, type_: str) -> Any:
         """The next event of a type."""
@@ -52,11 +52,11 @@ async def reading(
     server: ServerProcess, *topics: str, token: str = "", namespace: str = "default", **more: Any
 ) -> AsyncIterator[Reader]:
     """Subscribe to topics such as `Job:web` or `Job` on a server. The default is all topics."""
-    asked: dict[str, list[str]] = {}
-    for one in topics or ("*",):
-        topic, _, key = one.partition(":")
-        asked.setdefault(topic, []).append(key or "*")
+    keys_by_topic: dict[str, list[str]] = {}
+    for selector in topics or ("*",):
+        topic, _, key = selector.partition(":")
+        keys_by_topic.setdefault(topic, []).append(key or "*")
     options = QueryOptions(token=token, namespace=namespace)
-    request = EventsRead(topics=asked, options=options, **more)
+    request = EventsRead(topics=keys_by_topic, options=options, **more)
     async with server.server.open(events.STREAM, request) as stream:
         yield Reader(stream)

@@ -41,8 +41,8 @@ class Scheduler:
     async def call(self, method: Method[Any, Any], **fields: Any) -> Any:
         """fields: the request body, if the method has one."""
         kind = get_type_hints(method.request).get("body")
-        given = fields if kind is None else {"body": kind(**fields)}
-        request = method.request(id=self.id, options=WriteOptions(**self.options), **given)
+        arguments = fields if kind is None else {"body": kind(**fields)}
+        request = method.request(id=self.id, options=WriteOptions(**self.options), **arguments)
         return body(await self.world.call(method, request))
 
     async def subscribe(self, method: Any = frameworks.STREAM) -> None:
@@ -73,9 +73,9 @@ class Scheduler:
 
     async def next(self, kind: str, seconds: float = 30) -> Any:
         """Take the oldest event of a type."""
-        found = (await self.world.until(lambda: self.seen(kind), kind, seconds=seconds))[0]
-        self.events.remove(found)
-        return found
+        event = (await self.world.until(lambda: self.seen(kind), kind, seconds=seconds))[0]
+        self.events.remove(event)
+        return event
 
     async def told(self, state: str) -> Any:
         """Take updates until one has this state."""

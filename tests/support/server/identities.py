@@ -30,8 +30,8 @@ class Signer:
 
     @property
     def jwk(self) -> dict[str, Any]:
-        made = jwt.algorithms.ECAlgorithm.to_jwk(self.private.public_key(), as_dict=True)
-        return {**made, "kid": self.key_id, "use": "sig"}
+        jwk = jwt.algorithms.ECAlgorithm.to_jwk(self.private.public_key(), as_dict=True)
+        return {**jwk, "kid": self.key_id, "use": "sig"}
 
     def sign(self, claims: dict[str, Any]) -> str:
         return jwt.encode(claims, self.private, algorithm="ES256", headers={"kid": self.key_id})
@@ -49,5 +49,5 @@ class FakeWeb:
         self.asked.append(url)
         if self.down:
             raise ProviderError("the identity provider idp.example cannot be reached: refused")
-        found = self.documents.get(url)
-        return WebReply(404 if found is None else 200, msgspec.json.encode(found))
+        document = self.documents.get(url)
+        return WebReply(404 if document is None else 200, msgspec.json.encode(document))

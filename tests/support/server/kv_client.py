@@ -36,7 +36,9 @@ class KVClient:
     async def transact(self, *operations, request_id=""):
         """Each operation is a verb, a key and optionally a value."""
         fields = ("verb", "key", "value")
-        sent = [KVOperation(**dict(zip(fields, one, strict=False))) for one in operations]
+        sent = [
+            KVOperation(**dict(zip(fields, operation, strict=False))) for operation in operations
+        ]
         reply = await self.call(kv.TRANSACTION, calls.KVTransaction, request_id, operations=sent)
         return msgspec.json.decode(reply.body)
 
@@ -48,8 +50,8 @@ class KVClient:
         return (await self.values(key)).get(key)
 
     async def values(self, key, *flags):
-        found = body(await self.read(key, *flags))
-        return {one["Key"]: base64.b64decode(one["Value"] or "") for one in found}
+        rows = body(await self.read(key, *flags))
+        return {row["Key"]: base64.b64decode(row["Value"] or "") for row in rows}
 
     async def keys(self, prefix="", separator=""):
         return body(await self.read(prefix, "keys", separator=separator))
@@ -64,11 +66,11 @@ class KVClient:
 
     async def session(self, node="n0", **fields):
         fields.setdefault("lock_delay_ns", 0)
-        answer = await self.call(kv.CREATE_SESSION, calls.SessionCreate, node=node, **fields)
-        return body(answer)["ID"]
+        response = await self.call(kv.CREATE_SESSION, calls.SessionCreate, node=node, **fields)
+        return body(response)["ID"]
 
     async def sessions(self):
-        return [one["ID"] for one in await self.world.get(kv.LIST_SESSIONS, **self.scope)]
+        return [row["ID"] for row in await self.world.get(kv.LIST_SESSIONS, **self.scope)]
 
     async def renew(self, session):
         await self.call(kv.RENEW_SESSION, calls.Write, id=session)

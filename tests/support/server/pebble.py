@@ -39,7 +39,7 @@ def pebble(http_port, *, lifetime_s=3600, address="127.0.0.1", bind="127.0.0.1")
         tempfile.TemporaryDirectory(prefix="nomadpy-pebble-") as name,
         contextlib.ExitStack() as stack,
     ):
-        folder, now_ns = Path(name), SystemClock().now_ns()
+        directory, now_ns = Path(name), SystemClock().now_ns()
         ca, ca_key = create_ca("pebble test", 1, now_ns=now_ns)
         certificate, key = issue_certificate(
             ca, ca_key, "server", "global", ips=[bind], now_ns=now_ns
@@ -47,15 +47,15 @@ def pebble(http_port, *, lifetime_s=3600, address="127.0.0.1", bind="127.0.0.1")
         config = {
             "listenAddress": acme,
             "managementListenAddress": management,
-            "certificate": f"{folder}/cert.pem",
-            "privateKey": f"{folder}/key.pem",
+            "certificate": f"{directory}/cert.pem",
+            "privateKey": f"{directory}/key.pem",
             "httpPort": http_port,
             "tlsPort": 1,
             "certificateValidityPeriod": lifetime_s,
         }
         for file, data in (("ca.pem", ca), ("cert.pem", certificate), ("key.pem", key)):
-            (folder / file).write_bytes(data)
-        (folder / "pebble.json").write_text(json.dumps({"pebble": config}))
+            (directory / file).write_bytes(data)
+        (directory / "pebble.json").write_text(json.dumps({"pebble": config}))
         only_dns = ["-http01=", "-https01=", "-tlsalpn01=", "-defaultIPv6="]
         for command in (
             [
@@ -68,7 +68,7 @@ def pebble(http_port, *, lifetime_s=3600, address="127.0.0.1", bind="127.0.0.1")
                 "-management",
                 dns_api,
             ],
-            ["pebble", "-config", f"{folder}/pebble.json", "-dnsserver", dns],
+            ["pebble", "-config", f"{directory}/pebble.json", "-dnsserver", dns],
         ):
             environment = {**os.environ, "PEBBLE_VA_NOSLEEP": "1", "PEBBLE_WFE_NONCEREJECT": "5"}
             process = stack.enter_context(
@@ -78,14 +78,14 @@ def pebble(http_port, *, lifetime_s=3600, address="127.0.0.1", bind="127.0.0.1")
 
         def roots():
             with contextlib.suppress(requests.ConnectionError):
-                requests.get(f"https://{acme}/dir", verify=f"{folder}/ca.pem", timeout=10)
+                requests.get(f"https://{acme}/dir", verify=f"{directory}/ca.pem", timeout=10)
                 return requests.get(
-                    f"https://{management}/roots/0", verify=f"{folder}/ca.pem", timeout=10
+                    f"https://{management}/roots/0", verify=f"{directory}/ca.pem", timeout=10
                 ).text
 
         yield Pebble(
             f"https://{acme}/dir",
-            f"{folder}/ca.pem",
+            f"{directory}/ca.pem",
             until(roots, seconds=60, what="pebble"),
             f"http://{dns_api}",
         )

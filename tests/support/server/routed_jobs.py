@@ -39,7 +39,7 @@ async def table(world, node, mark="", *, supports_middleware=True):
 async def register_instances(world, node, service="web", address="10.0.0.1"):
     await world.settled()
     await node.obey()
-    found = {
+    registrations = {
         alloc.id: [
             ServiceRegistration(
                 id=alloc.id, service_name=service or alloc.job_id, address=address, port=80
@@ -47,5 +47,7 @@ async def register_instances(world, node, service="web", address="10.0.0.1"):
         ]
         for alloc in node.wanted()
     }
-    report = calls.ServiceReport(node_id=node.id, secret_id=node.node.secret_id, services=found)
+    report = calls.ServiceReport(
+        node_id=node.id, secret_id=node.node.secret_id, services=registrations
+    )
     await world.call(service_registrations.REPORT, report)

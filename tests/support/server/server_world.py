@@ -196,9 +196,9 @@ class World:
         **options: Any,
     ) -> Answer:
         request = Read(id=identity, flags=flags or {}, options=QueryOptions(**options))
-        answer = await self.call(method, request, at=at, timeout_s=None)
-        assert isinstance(answer, Answer)
-        return answer
+        response = await self.call(method, request, at=at, timeout_s=None)
+        assert isinstance(response, Answer)
+        return response
 
     async def get(self, method: Method[Any, Any], identity: str = "", **more: Any) -> Any:
         """The decoded body of a read."""
@@ -207,8 +207,8 @@ class World:
     async def write(
         self, method: Method[Any, Any], identity: str = "", *, flags: dict[str, str] | None = None
     ) -> Any:
-        answer = await self.call(method, Write(id=identity, flags=flags or {}))
-        return body(answer)
+        response = await self.call(method, Write(id=identity, flags=flags or {}))
+        return body(response)
 
     async def register(
         self, spec: dict[str, Any], *, at: ServerProcess | None = None, **more: Any
@@ -223,8 +223,8 @@ class World:
 
     async def node(self, name: str = "n0", *, status: str = "ready", **changes: Any) -> FakeNode:
         """Register a node of 2000 MHz and 2048 MiB that has the mock driver."""
-        made = make_node(name, self.entropy.uuid(), self.entropy.uuid(), _Smallest(name))
-        node = FakeNode(self, msgspec.structs.replace(made, **changes))
+        new_node = make_node(name, self.entropy.uuid(), self.entropy.uuid(), _Smallest(name))
+        node = FakeNode(self, msgspec.structs.replace(new_node, **changes))
         await node.register(status)
         return node
 
@@ -232,10 +232,10 @@ class World:
         """Wait for `look` to return a true value, and return it."""
         loop = asyncio.get_running_loop()
         deadline = loop.time() + seconds
-        while not (found := _tried(look)):
+        while not (result := _tried(look)):
             assert loop.time() < deadline, f"waited {seconds} virtual seconds for {what or look}"
             await asyncio.sleep(0.05)
-        return found
+        return result
 
     async def settled(self) -> None:
         """Wait until no evaluation is pending, except delayed ones."""
@@ -254,12 +254,12 @@ class World:
         """Wait until an evaluation is done and return it."""
 
         def done() -> Evaluation | None:
-            found = self.state.eval(eval_id)
-            return found if found is not None and found.status != "pending" else None
+            evaluation = self.state.eval(eval_id)
+            return evaluation if evaluation is not None and evaluation.status != "pending" else None
 
-        found = await self.until(done, f"evaluation {eval_id}")
-        assert isinstance(found, Evaluation)
-        return found
+        evaluation = await self.until(done, f"evaluation {eval_id}")
+        assert isinstance(evaluation, Evaluation)
+        return evaluation
 
     async def has_leader(self, *, not_: ServerProcess | None = None) -> ServerProcess:
         """Wait until some server leads."""
@@ -269,9 +269,9 @@ class World:
             process = leader.process if leader is not None else None
             return process if process is not not_ else None
 
-        found = await self.until(look, "a leader")
-        assert isinstance(found, ServerProcess)
-        return found
+        evaluation = await self.until(look, "a leader")
+        assert isinstance(evaluation, ServerProcess)
+        return evaluation
 
     async def caught_up(self) -> None:
         """Wait until every live server has applied what the leader has."""
@@ -321,9 +321,9 @@ class _Smallest(SeededEntropy):
         return items[0]
 
 
-def _tried(look: Callable[[], Any]) -> Any:
+def _tried(check: Callable[[], Any]) -> Any:
     try:
-        return look()
+        return check()
     except AssertionError:
         # No leader at this moment.
         return None
@@ -352,7 +352,7 @@ def job(name: str = "web", *, count: int = 1, **fields: Any) -> dict[str, Any]:
         ],
         **fields.pop("group", {}),
     }
-    made = {
+    spec = {
         "ID": name,
         "Name": name,
         "Type": "service",
@@ -362,7 +362,7 @@ def job(name: str = "web", *, count: int = 1, **fields: Any) -> dict[str, Any]:
         "Update": {"MaxParallel": 0},
         **fields,
     }
-    return {k: v for k, v in made.items() if v is not None}
+    return {k: v for k, v in spec.items() if v is not None}
 
 
 def rolling(**fields: Any) -> dict[str, Any]:

@@ -87,8 +87,8 @@ class StorageNode:
 
     async def report(self):
         if (offered := self.offered) != self.reported:
-            there = {"data": HostVolumeInfo(name="data", path="/", id=offered)} if offered else {}
-            await self.node.register(host_volumes=there)
+            infos = {"data": HostVolumeInfo(name="data", path="/", id=offered)} if offered else {}
+            await self.node.register(host_volumes=infos)
             self.reported = offered
         if self.sends_heartbeats:
             await self.node.heartbeat()
@@ -103,8 +103,8 @@ class Storage:
 
     @property
     def volume(self):
-        (found,) = self.world.state.host_volumes()
-        return found
+        (volume,) = self.world.state.host_volumes()
+        return volume
 
     async def create(self, **fields):
         volume = HostVolume(name="data", plugin_id="mkdir", requested_capabilities=[WRITER])
@@ -144,11 +144,15 @@ class Storage:
 @contextlib.asynccontextmanager
 async def storage(seed=0, servers=1, **settings):
     async with running(servers, **settings) as world, contextlib.AsyncExitStack() as stack:
-        made = Storage(world, seed)
+        new_storage = Storage(world, seed)
         for name in ("n0", "n1"):
             node = await world.node(name)
             await node.register(attributes={**node.node.attributes, **ATTRIBUTES})
-            made.nodes.append(StorageNode(node, made.repository, made.rng, made.failures))
+            new_storage.nodes.append(
+                StorageNode(node, new_storage.repository, new_storage.rng, new_storage.failures)
+            )
             addresses = [server.address for server in world.servers]
-            await stack.enter_async_context(node.attached(made.nodes[-1].dispatcher, *addresses))
-        yield made
+            await stack.enter_async_context(
+                node.attached(new_storage.nodes[-1].dispatcher, *addresses)
+            )
+        yield new_storage

@@ -402,14 +402,14 @@ class World:
                 group = [name for name in names if self.chance.uniform(0, 1) < 0.5]
                 self.net.partition(group, [n for n in names if n not in group])
             elif draw < 0.3:
-                one, other = self.chance.choice(names), self.chance.choice(names)
-                if one != other:
-                    self.net.block(one, other)
+                first, other = self.chance.choice(names), self.chance.choice(names)
+                if first != other:
+                    self.net.block(first, other)
             elif draw < 0.55:
                 self.net.heal()
             elif draw < 0.65:
-                one, other = self.chance.choice(names), self.chance.choice(names)
-                self.net.cut(one, other)
+                first, other = self.chance.choice(names), self.chance.choice(names)
+                self.net.cut(first, other)
             elif draw < 0.8:
                 for server, _ in self.leading():
                     self.restart_later(server, power=self.chance.uniform(0, 1) < 0.7)

@@ -31,7 +31,7 @@ class Region(SimCluster):
 
     @property
     def state(self) -> Snapshot:
-        states = [one.process.store.snapshot() for one in self.servers if one.process]
+        states = [server.process.store.snapshot() for server in self.servers if server.process]
         return max(states, key=lambda state: state.index)
 
     @property
@@ -43,8 +43,10 @@ class Region(SimCluster):
     ) -> Any:
         kind = WriteOptions if method.where == "leader" else QueryOptions
         request = method.request(**{"options": kind(token=token), **fields})
-        answer = await (RegionCaller(self.server, to) if to else self.server).call(method, request)
-        return msgspec.json.decode(answer.body or b"null")
+        response = await (RegionCaller(self.server, to) if to else self.server).call(
+            method, request
+        )
+        return msgspec.json.decode(response.body or b"null")
 
     async def ready(self) -> None:
         await until(lambda: self.leader() and self.state.cluster_metadata())

@@ -38,8 +38,8 @@ class TrustWorld(TlsCluster):
     async def call(self, method, request):
         """Call through the leader's API and return the JSON. The server retries during an election."""
         await until(self.leader)
-        answer = await self.leader().process.server.call(method, request)
-        return json.loads(answer.body) if answer.body else None
+        response = await self.leader().process.server.call(method, request)
+        return json.loads(response.body) if response.body else None
 
     async def rotate(self, **flags):
         return await self.call(trust.ROTATE, Write(flags=flags))
@@ -83,7 +83,7 @@ class TrustWorld(TlsCluster):
 
     def rejections(self, names):
         """Why any of these hosts could not open a new connection to another."""
-        found = []
+        reasons = []
         for viewer in names:
             for peer in names:
                 if viewer.startswith("s") or peer.startswith("s"):
@@ -93,15 +93,15 @@ class TrustWorld(TlsCluster):
                         )
                     except (PermissionDeniedError, UnreachableError) as error:
                         reason = error.message
-                    found += [f"{viewer} rejects {peer}: {reason}"] if reason else []
-        return found
+                    reasons += [f"{viewer} rejects {peer}: {reason}"] if reason else []
+        return reasons
 
 
 async def join(world, key, role="client"):
-    made = await world.call(
+    response = await world.call(
         joining.CREATE_TOKEN, JoinTokenWrite(request=JoinTokenRequest(role=role))
     )
-    token, csr = decode(made["Token"]), signing_request(key, Names()).decode()
+    token, csr = decode(response["Token"]), signing_request(key, Names()).decode()
     request = JoinRequest(id=token.id, secret=token.secret.hex(), role=role, signing_request=csr)
     return await world.call(joining.JOIN, Join(request=request))
 

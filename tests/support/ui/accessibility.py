@@ -11,12 +11,12 @@ def serious_problems(page):
     problems = []
     for scheme, rules in (("dark", {"runOnly": ["color-contrast"]}), ("light", {})):
         page.emulate_media(color_scheme=scheme)
-        found = page.evaluate(
+        results = page.evaluate(
             "more => axe.run(document, {resultTypes: ['violations'], ...more})", rules
         )
         problems += [
             f"{scheme} {violation['id']}: {node['html'][:200]} {node['failureSummary'][:300]}"
-            for violation in found["violations"]
+            for violation in results["violations"]
             if violation["impact"] in ("serious", "critical")
             for node in violation["nodes"]
         ]

@@ -55,9 +55,9 @@ def fill(api: ApiClient) -> dict[str, str]:
     api.put("/v1/jobs", {"Job": behind})
 
     def placed() -> Any:
-        found = api.get("/v1/job/web/allocations")
-        states = [one["ClientStatus"] for one in found]
-        return states == ["running", "running"] and found
+        allocs = api.get("/v1/job/web/allocations")
+        states = [alloc["ClientStatus"] for alloc in allocs]
+        return states == ["running", "running"] and allocs
 
     alloc = until(placed, seconds=20, what="the job to run")[0]
     ways = [{"AccessMode": "single-node-writer", "AttachmentMode": "file-system"}]

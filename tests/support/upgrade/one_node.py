@@ -100,11 +100,11 @@ def running(
 
 def told(api: ApiClient, *, logs: bool = True) -> dict[str, Any]:
     """Return the API's view of the stored state, by path. logs: include task logs, which need their node."""
-    answers: dict[str, Any] = {}
+    responses: dict[str, Any] = {}
 
     def ask(path: str) -> Any:
-        answers[path] = api.get(path)
-        return answers[path]
+        responses[path] = api.get(path)
+        return responses[path]
 
     for stub in ask("/v1/jobs"):
         at = f"/v1/job/{stub['ID']}"
@@ -163,6 +163,6 @@ def told(api: ApiClient, *, logs: bool = True) -> dict[str, Any]:
         ask(f"/v1/sentinel/policy/{policy['Name']}")
     for framework in ask("/v1/frameworks"):
         path = f"/v1/framework/{framework['ID']}/reconcile"
-        answers[path] = api.put(path, {})
+        responses[path] = api.put(path, {})
     ask("/v1/framework-roles")
-    return answers
+    return responses

@@ -103,7 +103,7 @@ def other_responses(vault, token):
     """Return the responses that the job does not cause, by name."""
     lease = json.loads(vault.send("GET", "database/creds/app", token=token)[1])["lease_id"]
     renewal = {"lease_id": lease, "increment": 3600}
-    found = {
+    responses = {
         "renewed token": vault.send("PUT", "auth/token/renew-self", {}, token),
         "renewed lease": vault.send("PUT", "sys/leases/renew", renewal, token),
         "unknown lease": vault.send("PUT", "sys/leases/renew", {"lease_id": lease + "x"}, token),
@@ -114,9 +114,9 @@ def other_responses(vault, token):
         "invalid token": vault.send("PUT", "auth/token/renew-self", {}, "nobody"),
     }
     vault.seal()
-    found["sealed"] = vault.send("GET", "secret/data/app", token=token)
-    found["sealed status"] = vault.send("GET", "sys/seal-status")
-    return found
+    responses["sealed"] = vault.send("GET", "secret/data/app", token=token)
+    responses["sealed status"] = vault.send("GET", "sys/seal-status")
+    return responses
 
 
 @contextlib.contextmanager
@@ -128,7 +128,7 @@ def _recording_proxy(vault, exchanges):
             status, text = send(vault.address + self.path, self.command, body or None, headers)
             sent = {k: v for k, v in json.loads(body or "{}").items() if k != "jwt"}
             exchange = {"method": self.command, "url": self.path, "body": sent}
-            if not any(exchange.items() <= one.items() for one in exchanges):
+            if not any(exchange.items() <= recorded.items() for recorded in exchanges):
                 exchanges.append(exchange | {"status": status, "response": text})
             self.send_response(status)
             self.send_header("Content-Type", "application/json")
@@ -150,14 +150,14 @@ def record():
     """Run the job on a real Nomad, and return the recording."""
     exchanges = []
     with (
-        tempfile.TemporaryDirectory() as folder,
+        tempfile.TemporaryDirectory() as directory,
         Postgres() as postgres,
-        RealVault(Path(folder)) as vault,
+        RealVault(Path(directory)) as vault,
         _recording_proxy(vault, exchanges) as address,
         RealAgent(vault_block(address), program=[find_nomad()], poll="5m") as nomad,
     ):
         files = rendered_files(nomad, vault, postgres)
-        exchanges = sorted(exchanges, key=lambda one: one["url"])
+        exchanges = sorted(exchanges, key=lambda exchange: exchange["url"])
         others = other_responses(vault, files["vault_token"])
     return {"files": files, "exchanges": exchanges, "others": others}
 

@@ -185,12 +185,12 @@ class RealAgent:
         self._until_ready()
 
     def _until_ready(self):
-        self._until(lambda: [one["Status"] for one in self.api.get("/v1/nodes")] == ["ready"])
+        self._until(lambda: [node["Status"] for node in self.api.get("/v1/nodes")] == ["ready"])
 
-    def _until(self, look):
+    def _until(self, check):
         def is_done():
             assert self.process.poll() is None, self.log
-            return look()
+            return check()
 
         until(is_done, seconds=90, what="the agent", every_s=0.2)
 
@@ -214,5 +214,5 @@ class RealAgent:
 
     def task_of(self, name, namespace="default"):
         path = f"/v1/job/{name}/allocations"
-        found = until(lambda: self.api.get(path, namespace=namespace), seconds=60, what=path)
-        return Task(self, found[0]["ID"])
+        allocs = until(lambda: self.api.get(path, namespace=namespace), seconds=60, what=path)
+        return Task(self, allocs[0]["ID"])

@@ -142,17 +142,17 @@ class Postgres:
     """A PostgreSQL server that requires passwords. Its superuser is admin:admin."""
 
     def __enter__(self):
-        found = glob.glob("/usr/lib/postgresql/*/bin/initdb")
-        self.programs = Path(found[0] if found else partner("initdb", "postgresql")).parent
+        paths = glob.glob("/usr/lib/postgresql/*/bin/initdb")
+        self.programs = Path(paths[0] if paths else partner("initdb", "postgresql")).parent
         (self.port,) = free_ports(1)
-        self._folder = folder = Path(tempfile.mkdtemp(prefix="nomadpy-postgres-"))
-        folder.chmod(0o777)
-        (folder / "password").write_text("admin")
-        options = {"user": "nobody" if os.geteuid() == 0 else None, "cwd": folder}
+        self._folder = directory = Path(tempfile.mkdtemp(prefix="nomadpy-postgres-"))
+        directory.chmod(0o777)
+        (directory / "password").write_text("admin")
+        options = {"user": "nobody" if os.geteuid() == 0 else None, "cwd": directory}
         options |= {"stdout": subprocess.DEVNULL, "stderr": subprocess.DEVNULL}
         create = "-D data -U admin --pwfile=password -A scram-sha-256 --no-sync".split()
         subprocess.run([self.programs / "initdb", *create], check=True, **options)
-        serve = f"-D data -F -h 127.0.0.1 -p {self.port} -k {folder}".split()
+        serve = f"-D data -F -h 127.0.0.1 -p {self.port} -k {directory}".split()
         self._process = subprocess.Popen([self.programs / "postgres", *serve], **options)
         until(lambda: self.accepts("admin", "admin"), seconds=60, what="PostgreSQL")
         return self

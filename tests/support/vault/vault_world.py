@@ -43,15 +43,15 @@ class ReplayedVault:
 
     def respond(self, request):
         body = {k: v for k, v in json.loads(request.body or "{}").items() if k != "jwt"}
-        for one in RECORDED["exchanges"]:
-            path, _, query = one["url"].removeprefix("/v1/").partition("?")
-            is_same = (one["method"], dict(parse_qsl(query)), one["body"]) == (
+        for exchange in RECORDED["exchanges"]:
+            path, _, query = exchange["url"].removeprefix("/v1/").partition("?")
+            is_same = (exchange["method"], dict(parse_qsl(query)), exchange["body"]) == (
                 request.method,
                 dict(parse_qsl(request.query)),
                 body,
             )
             if unquote(path).rstrip("/") == request.path and is_same:
-                return one["status"], one["response"].encode()
+                return exchange["status"], exchange["response"].encode()
         self.unexpected.append((request.method, request.path, request.query, body))
         return _other("missing")
 
@@ -89,7 +89,9 @@ class FakeVault(ReplayedVault):
         self.user_ttl_s, self.user_max_s = 600, 3600
 
     def count(self, path):
-        return sum(path in one.path and "mounts" not in one.path for one in self.requests)
+        return sum(
+            path in request.path and "mounts" not in request.path for request in self.requests
+        )
 
     def respond(self, request):
         path, body = request.path, json.loads(request.body or "{}")
@@ -135,14 +137,16 @@ class FakeVault(ReplayedVault):
         return _other("missing")
 
     def _lease(self, kind, ttl_s, max_s, parent=None):
-        name = f"{kind}-{1 + sum(one.startswith(kind) for one in self.leases)}"
+        name = f"{kind}-{1 + sum(lease.startswith(kind) for lease in self.leases)}"
         self.leases[name] = Lease(ttl_s, _now_s() + ttl_s, _now_s() + max_s, parent)
         return name
 
 
 def _like(name, **changes):
     """A recorded response, by its name or a part of its URL, with changes."""
-    recorded = (one["response"] for one in RECORDED["exchanges"] if name in one["url"])
+    recorded = (
+        exchange["response"] for exchange in RECORDED["exchanges"] if name in exchange["url"]
+    )
     response = json.loads(_other(name)[1] if name in RECORDED["others"] else next(recorded))
     for key, value in changes.items():
         response[key] = response[key] | value if isinstance(value, dict) else value

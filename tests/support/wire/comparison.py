@@ -1,10 +1,10 @@
-"""Hold a recording of one server against a recording of another, exchange by exchange.
+"""Compare recordings of two servers, exchange by exchange.
 
     python comparison.py REFERENCE_DIR CANDIDATE_DIR [--show N] [--scenario NAME ...] [--json]
 
 An exchange passes when the status is equal, no field of the reference is missing, no field has another JSON
 type, and no stable value differs. Values that cannot be equal (ids, times, indexes, addresses, sizes measured
-on the machine) are compared by their kind only. Error texts are compared word for word, and counted apart.
+on the machine) are compared by type only. Error messages are compared exactly and counted separately.
 """
 
 from __future__ import annotations
@@ -120,10 +120,10 @@ def differences(want: Any, got: Any, path: str = "", key: str = "") -> Iterator[
             and len(want) == len(got)
             and key != "Events"
         ):
-            for number, (one, other) in enumerate(
+            for number, (expected, other) in enumerate(
                 zip(sorted(want, key=stable), sorted(got, key=stable), strict=False)
             ):
-                yield from differences(one, other, f"{path}[{number}]", key)
+                yield from differences(expected, other, f"{path}[{number}]", key)
         elif want and (
             key == "Events"
             or len(want) != len(got)
@@ -133,8 +133,8 @@ def differences(want: Any, got: Any, path: str = "", key: str = "") -> Iterator[
                 yield "length", f"{path}: {len(want)} items != {len(got)} items"
             yield from differences(merged(want), merged(got), path + "[]", "")
         else:
-            for number, (one, other) in enumerate(zip(want, got, strict=False)):
-                yield from differences(one, other, f"{path}[{number}]", key)
+            for number, (expected, other) in enumerate(zip(want, got, strict=False)):
+                yield from differences(expected, other, f"{path}[{number}]", key)
         return
     if want == got or VOLATILE.search(key) or MEASURED.search(path):
         return
@@ -175,27 +175,27 @@ def plain(text: str) -> list[str]:
 def judge(want: dict, got: dict | None) -> list[tuple[str, str]]:
     if got is None:
         return [("absent", "no such exchange")]
-    found: list[tuple[str, str]] = []
+    problems: list[tuple[str, str]] = []
     a, b = want["response"], got["response"]
     if a["status"] != b["status"]:
-        found.append(("status", f"{a['status']} != {b['status']}: {str(b['body'])[:100]!r}"))
+        problems.append(("status", f"{a['status']} != {b['status']}: {str(b['body'])[:100]!r}"))
     if (
         a["headers"].get("Content-Type", "").split(";")[0]
         != b["headers"].get("Content-Type", "").split(";")[0]
     ):
-        found.append(
+        problems.append(
             (
                 "header",
                 f"Content-Type {a['headers'].get('Content-Type')} != {b['headers'].get('Content-Type')}",
             )
         )
-    found.extend(("header", f"{h} missing") for h in a["headers"] if h not in b["headers"])
+    problems.extend(("header", f"{h} missing") for h in a["headers"] if h not in b["headers"])
     if isinstance(a["body"], str) and isinstance(b["body"], str):
         if plain(a["body"]) != plain(b["body"]):
-            found.append(("text", f"{a['body'][:120]!r} != {b['body'][:120]!r}"))
+            problems.append(("text", f"{a['body'][:120]!r} != {b['body'][:120]!r}"))
     elif a["status"] == b["status"]:
-        found.extend(differences(a["body"], b["body"], "", ""))
-    return found
+        problems.extend(differences(a["body"], b["body"], "", ""))
+    return problems
 
 
 SOFT = {"extra", "empty-kind", "text", "length"}
@@ -218,13 +218,13 @@ def compare_scenarios(reference: pathlib.Path, candidate: pathlib.Path) -> dict[
         passed = exact = 0
         failures: list[str] = []
         for step, want in wanted.items():
-            found = judge(want, recorded.get(step))
-            hard = [f for f in found if f[0] not in SOFT]
+            problems = judge(want, recorded.get(step))
+            hard = [f for f in problems if f[0] not in SOFT]
             passed += not hard
-            exact += not found
+            exact += not problems
             if hard:
                 failures.append(
-                    f"{step}: " + "; ".join(f"{what}: {where}" for what, where in hard[:4])
+                    f"{step}: " + "; ".join(f"{problem}: {where}" for problem, where in hard[:4])
                 )
         results[path.stem] = Counts(len(wanted), passed, exact, failures)
     return results
@@ -247,16 +247,16 @@ def main() -> int:
         passed = exact = 0
         lines: list[str] = []
         for step, want in reference.items():
-            found = judge(want, candidate.get(step))
-            hard = [f for f in found if f[0] not in SOFT]
+            problems = judge(want, candidate.get(step))
+            hard = [f for f in problems if f[0] not in SOFT]
             passed += not hard
-            exact += not found
-            if found and not options.quiet:
+            exact += not problems
+            if problems and not options.quiet:
                 lines.append(f"  {'FAIL' if hard else 'soft'} {step}")
-                ordered = sorted(found, key=lambda f: f[0] in SOFT)
-                lines += [f"      {what}: {where}" for what, where in ordered[: options.show]]
-                if len(found) > options.show:
-                    lines.append(f"      ... {len(found) - options.show} more")
+                ordered = sorted(problems, key=lambda f: f[0] in SOFT)
+                lines += [f"      {problem}: {where}" for problem, where in ordered[: options.show]]
+                if len(problems) > options.show:
+                    lines.append(f"      ... {len(problems) - options.show} more")
         all_passed, all_exact, all_total = (
             all_passed + passed,
             all_exact + exact,

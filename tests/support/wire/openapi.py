@@ -77,7 +77,9 @@ _EXTRA_RESPONSES: dict[tuple[str, str], dict[str, tuple[str, str]]] = {
 
 def structs() -> dict[str, type[msgspec.Struct]]:
     """Return the API structs by name."""
-    modules = [importlib.import_module(one.name) for one in _models() if ".calls." not in one.name]
+    modules = [
+        importlib.import_module(info.name) for info in _models() if ".calls." not in info.name
+    ]
     return {
         name: kind
         for module in (*modules, bodies)
@@ -98,8 +100,8 @@ def schema_of(text: str, known: dict[str, type[msgspec.Struct]]) -> Schema:
         return {"anyOf": [schema_of(text.removesuffix("|null"), known), {"type": "null"}]}
     if text.startswith("{"):
         fields = [field.split(":", 1) for field in text.rstrip("+")[1:-1].split(",")]
-        found = {"type": "object", "properties": {n: schema_of(kind, known) for n, kind in fields}}
-        return {**found, "additionalProperties": True} if text.endswith("+") else found
+        schema = {"type": "object", "properties": {n: schema_of(kind, known) for n, kind in fields}}
+        return {**schema, "additionalProperties": True} if text.endswith("+") else schema
     if text.startswith("[]"):
         return {"type": "array", "items": schema_of(text[2:], known)}
     if text.startswith("map[]"):
@@ -113,21 +115,21 @@ def components(facts: list[RouteFacts]) -> dict[str, Schema]:
     """Return the schemas of all structs that the routes use, including nested ones."""
     known = structs()
     more = [reply for by_status in _EXTRA_RESPONSES.values() for reply, _ in by_status.values()]
-    texts = [*(one.body for one in facts), *(one.reply for one in facts), *more]
+    texts = [*(route.body for route in facts), *(route.reply for route in facts), *more]
     names = sorted({name for text in texts for name in re.findall(r"\w+", text)} & known.keys())
-    _, found = msgspec.json.schema_components(
+    _, schemas = msgspec.json.schema_components(
         [known[name] for name in names], ref_template="#/components/schemas/{name}"
     )
-    for schema in found.values():
+    for schema in schemas.values():
         if "description" in schema:  # Python 3.13 dedents docstrings, and older versions do not.
             schema["description"] = inspect.cleandoc(schema["description"])
-    return {name: _short(found[name]) for name in sorted(found)}
+    return {name: _short(schemas[name]) for name in sorted(schemas)}
 
 
 def _short(schema: Any) -> Any:
     """Strip defaults, and titles that repeat the name."""
     if isinstance(schema, list):
-        return [_short(one) for one in schema]
+        return [_short(item) for item in schema]
     if not isinstance(schema, dict):
         return schema
     if schema.get("contentEncoding") == "base64":
@@ -140,7 +142,7 @@ def _short(schema: Any) -> Any:
     if schema.get("type") == "integer":
         schema = {"format": "int64", **schema}
     return {
-        key: {name: _field(name, one) for name, one in value.items()}
+        key: {name: _field(name, field) for name, field in value.items()}
         if key == "properties"
         else _short(value)
         for key, value in schema.items()
@@ -166,15 +168,15 @@ _NEEDS = {
 
 def _field(name: str, schema: Schema) -> Schema:
     """A field of a struct; indexes are never negative."""
-    found: Schema = _short(schema)
-    return {**found, "minimum": 0} if name.endswith("Index") and "type" in found else found
+    result: Schema = _short(schema)
+    return {**result, "minimum": 0} if name.endswith("Index") and "type" in result else result
 
 
 def needs_of(method: str, path: str) -> str:
     """Describe the route's required capabilities."""
     if path in _NEEDS:
         return _NEEDS[path]
-    found = [
+    requirements = [
         row.needs
         for row in ROWS
         if same_shape(path, row.path) and served_by(method, row.path) is served_by(method, path)
@@ -184,16 +186,17 @@ def needs_of(method: str, path: str) -> str:
         for row in ROWS
         if same_shape(path, row.path) and served_by(method, row.path) is served_by(method, path)
     ]
-    if not found:
+    if not requirements:
         assert (
-            any(same_shape(path, one) or path in one for one in NOT_ASKED) or path == "/ui/{path}"
+            any(same_shape(path, skipped) or path in skipped for skipped in NOT_ASKED)
+            or path == "/ui/{path}"
         )
         return "none"
-    if found[0] in (OPEN, ANY):
+    if requirements[0] in (OPEN, ANY):
         return "none"
     parts = [
-        " or ".join(f"`{one.removeprefix('namespace:')}`" for one in part.split("|"))
-        for part in found[0].split("&")
+        " or ".join(f"`{capability.removeprefix('namespace:')}`" for capability in part.split("|"))
+        for part in requirements[0].split("&")
     ]
     return (
         " and ".join(parts)
@@ -217,8 +220,8 @@ def openapi() -> dict[str, Any]:
     known, paths = structs(), {}
     for method, facts in documented():
         paths.setdefault(facts.path, {})[method.lower()] = _operation(method, facts, known)
-    shared = {f"read_{name}": _parameter(name, *one) for name, one in READ.items()} | {
-        f"write_{name}": _parameter(name, *one) for name, one in WRITE.items()
+    shared = {f"read_{name}": _parameter(name, *field) for name, field in READ.items()} | {
+        f"write_{name}": _parameter(name, *field) for name, field in WRITE.items()
     }
     return {
         "openapi": "3.1.0",
@@ -252,17 +255,17 @@ def openapi() -> dict[str, Any]:
 
 
 def _operation(method: str, facts: RouteFacts, known: dict[str, type[msgspec.Struct]]) -> Schema:
-    own = [one for one in facts.query if one not in _GROUPS]
+    own = [parameter for parameter in facts.query if parameter not in _GROUPS]
     parameters = [
         {"name": name, "in": "path", "required": True, "schema": {"type": "string"}}
         for name in re.findall(r"\{(\w+)\}", facts.path)
     ]
     shared = [name for word in facts.query for name in _GROUPS.get(word, ())]
     parameters += [{"$ref": f"#/components/parameters/{name}"} for name in shared]
-    for one in own:
-        name, _, kind = one.rstrip("!").partition(":")
-        parameters.append(_parameter(name, kind or "string", "", required=one.endswith("!")))
-    found: Schema = {
+    for parameter in own:
+        name, _, kind = parameter.rstrip("!").partition(":")
+        parameters.append(_parameter(name, kind or "string", "", required=parameter.endswith("!")))
+    operation: Schema = {
         "operationId": _identifier(method, facts.path),
         "summary": facts.what,
         "description": f"Needs {needs_of(method, facts.path)}.",
@@ -270,28 +273,28 @@ def _operation(method: str, facts: RouteFacts, known: dict[str, type[msgspec.Str
         "responses": _responses(method, facts, known),
     }
     if (facts.body != "-" and method not in ("GET", "DELETE")) or facts.body == "EvalDeleteRequest":
-        found["requestBody"] = _body(facts.body, known)
-    return found
+        operation["requestBody"] = _body(facts.body, known)
+    return operation
 
 
 def _responses(method: str, facts: RouteFacts, known: dict[str, type[msgspec.Struct]]) -> Schema:
-    found: Schema = {}
+    responses: Schema = {}
     if facts.reply == "websocket":
-        found["101"] = {"description": "A websocket"}
+        responses["101"] = {"description": "A websocket"}
     elif facts.reply == "204":
-        found["204"] = {"description": "Done"}
+        responses["204"] = {"description": "Done"}
     elif facts.reply not in ("refused", "missing"):
-        found["200"] = _success_response(facts.reply, known)
+        responses["200"] = _success_response(facts.reply, known)
         if "Q" in facts.query and method == "GET":
-            found["200"]["headers"] = {
+            responses["200"]["headers"] = {
                 name: {"$ref": f"#/components/headers/{name}"}
                 for name in _HEADERS
                 if name != "X-Nomad-Nexttoken" or "P" in facts.query
             }
     for status, (reply, text) in _EXTRA_RESPONSES.get((method, facts.path), {}).items():
-        found[status] = {**_success_response(reply, known), "description": text}
-    found["default"] = {"$ref": "#/components/responses/Error"}
-    return found
+        responses[status] = {**_success_response(reply, known), "description": text}
+    responses["default"] = {"$ref": "#/components/responses/Error"}
+    return responses
 
 
 def _success_response(reply: str, known: dict[str, type[msgspec.Struct]]) -> Schema:
@@ -310,12 +313,12 @@ def _body(body: str, known: dict[str, type[msgspec.Struct]]) -> Schema:
 
 
 def _parameter(name: str, kind: str, text: str, *, required: bool = False) -> Schema:
-    found: Schema = {"name": name, "in": "query", "schema": dict(_TYPES[kind])}
+    parameter: Schema = {"name": name, "in": "query", "schema": dict(_TYPES[kind])}
     if text:
-        found["description"] = text
+        parameter["description"] = text
     if required:
-        found["required"] = True
-    return found
+        parameter["required"] = True
+    return parameter
 
 
 def _identifier(method: str, path: str) -> str:
@@ -326,13 +329,13 @@ def _identifier(method: str, path: str) -> str:
 def strict(document: dict[str, Any]) -> dict[str, Any]:
     """Return the document with additional properties forbidden, for validating responses."""
     if isinstance(document, list):
-        return [strict(one) for one in document]
+        return [strict(item) for item in document]
     if not isinstance(document, dict):
         return document
-    found = {key: strict(value) for key, value in document.items()}
-    if found.get("type") == "object" and isinstance(found.get("properties"), dict):
-        found.setdefault("additionalProperties", False)
-    return found
+    result = {key: strict(value) for key, value in document.items()}
+    if result.get("type") == "object" and isinstance(result.get("properties"), dict):
+        result.setdefault("additionalProperties", False)
+    return result
 
 
 def operation_for(method: str, path: str) -> tuple[str, str]:

@@ -38,12 +38,14 @@ class RouteFacts(NamedTuple):
 
 def read_routes() -> list[RouteFacts]:
     """Return all rows in order."""
-    found = []
+    routes = []
     for line in FILE.read_text(encoding="utf-8").splitlines()[1:]:
-        edition, methods, path, query, body, reply, what = line.split("\t")
+        edition, methods, path, query, body, reply, summary = line.split("\t")
         parameters = [] if query == "-" else query.split()
-        found.append(RouteFacts(edition, methods.split(","), path, parameters, body, reply, what))
-    return found
+        routes.append(
+            RouteFacts(edition, methods.split(","), path, parameters, body, reply, summary)
+        )
+    return routes
 
 
 MISSING = {
@@ -57,10 +59,10 @@ ROUTER = Router(ROUTES)
 
 def served_by(method: str, path: str) -> AnyRoute | None:
     """Return the route that handles this method, if any."""
-    found = ROUTER.find(path)
-    if found is None:
+    match = ROUTER.find(path)
+    if match is None:
         return None
-    return found.by_method.get(method) or found.by_method.get("*")
+    return match.by_method.get(method) or match.by_method.get("*")
 
 
 def same_shape(path: str, other: str) -> bool:
@@ -69,5 +71,5 @@ def same_shape(path: str, other: str) -> bool:
     if ours[-1] == "{path}" and len(theirs) > len(ours):
         theirs = theirs[: len(ours)]
     return len(ours) == len(theirs) and all(
-        one == two or "{" in one for one, two in zip(ours, theirs, strict=True)
+        first == second or "{" in first for first, second in zip(ours, theirs, strict=True)
     )
