@@ -96,7 +96,7 @@ def test_volume_name_is_unique_per_node_and_namespace() -> None:
     assert m.state.host_volume("default", "v4") is None
 
 
-def test_a_volume_in_no_namespace_or_one_that_was_deleted_in_the_meantime_is_rejected() -> None:
+def test_deleted_volume_or_missing_namespace_is_rejected() -> None:
     m = Machine()
     error = m.refused(c.HostVolumeUpsert(volumes=[volume(namespace="prod")]))
     assert isinstance(error, InvalidRequestError)

@@ -47,7 +47,7 @@ def names(m: Machine) -> list[str]:
     return [row.service_name for row in m.state.services()]
 
 
-def test_a_registration_belongs_to_its_allocation_whatever_the_report_reports(m: Machine) -> None:
+def test_registration_ownership_comes_from_its_allocation(m: Machine) -> None:
     m.run(report(a1=[service("web", namespace="other", job_id="x", node_id="n2", tags=["blue"])]))
     (row,) = m.state.services()
     assert (row.namespace, row.job_id, row.node_id, row.alloc_id, row.datacenter) == (

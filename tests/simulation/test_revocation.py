@@ -181,7 +181,7 @@ async def test_a_restore_undoes_neither_a_revocation_nor_a_rotation(tmp_path):
         assert not stolen.running
 
 
-async def test_a_cluster_rebuilt_from_a_snapshot_has_its_revocations_and_reports_which(tmp_path):
+async def test_cluster_rebuilt_from_a_snapshot_keeps_and_lists_its_revocations(tmp_path):
     async with trust_world(tmp_path) as world:
         await world.revoke("c0")
         await world.rotate()

@@ -167,7 +167,7 @@ async def test_raising_the_limit_starts_queued_jobs() -> None:
         await world.until(lambda: placed(node) == sorted(children))
 
 
-async def test_a_dispatch_that_is_evaluated_while_it_waits_continues_waiting() -> None:
+async def test_queued_dispatch_stays_queued_when_evaluated() -> None:
     async with running() as world:
         node = await world.node()
         await world.register(queued(MaxRunning=1))
