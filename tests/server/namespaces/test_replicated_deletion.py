@@ -20,6 +20,6 @@ async def test_images_are_deleted_from_format_11_on(log_format, remaining):
             ImagePush(image=image, limit_bytes=1),
             Replicate(source="east", dropped=[(NAMESPACES.name, "team")]),
         ):
-            await world.leader.core.propose(command)
+            await world.leader.server.core.propose(command)
         assert world.state.namespace("team") is None
         assert len(world.state.rows(IMAGES)) == remaining
