@@ -22,7 +22,7 @@ _NOT_GOOD = {
     UNKNOWN: (
         "The cluster does not recognize this token. It may be mistyped, deleted, expired, or from "
         "another cluster.\n"
-        "Check NOMAD_TOKEN or -token."
+        "Check NOMAD_TOKEN, -token or the context that you use."
     ),
 }
 

@@ -74,7 +74,7 @@ def share(call: Call) -> int:
     request: dict[str, object] = {"Name": f"{call.operand()} ({role})", "Type": "management"}
     if "ttl" in call.options.given:
         if (parse_duration(call.options.text("ttl")) or 0) <= 0:
-            raise UsageError("-ttl must be a duration such as 8h")
+            raise UsageError("-ttl must be a duration such as 8h; the largest unit is hours")
         request["ExpirationTTL"] = call.options.text("ttl")
     context, scope = _recipient_context(call), "the whole cluster"
     if role != "admin":

@@ -9,6 +9,7 @@ from nomadpy.jobspec.validation.network import network_errors
 from nomadpy.jobspec.validation.placement import affinity_errors, constraint_errors, spread_errors
 from nomadpy.jobspec.validation.service import group_service_errors
 from nomadpy.jobspec.validation.task import task_errors
+from nomadpy.models.allocations._lease import MIN_LEASE_S
 from nomadpy.models.autoscaling.scaling import ScalingPolicy
 from nomadpy.models.jobs.job import (
     DisconnectStrategy,
@@ -81,6 +82,12 @@ def group_warnings(group: TaskGroup) -> list[str]:
                 f"Update canary count is greater than task group count ({update.canary} > {group.count})"
             )
     notes += availability_warnings(group)
+    lease_ns = group.disconnect.stop_on_client_after if group.disconnect else None
+    if lease_ns and 0 < lease_ns / 1e9 < MIN_LEASE_S:
+        notes.append(
+            f"stop_on_client_after is below the minimum, so {MIN_LEASE_S:g}s applies. "
+            'A number without a unit is in nanoseconds; use a duration such as "2m"'
+        )
     if group.max_client_disconnect is not None:
         notes.append("max_client_disconnect will be deprecated favor of disconnect.lost_after")
     if group.stop_after_client_disconnect is not None:

@@ -299,13 +299,17 @@ def is_suspect(node: Node | None) -> bool:
 
 
 def is_drained(node: Node) -> bool:
-    """Whether a node is draining, or was drained and is still ineligible."""
+    """Whether a node is draining, or has stayed ineligible since its last drain."""
     drain = node.last_drain
-    return (
-        drain is not None
-        and drain.status != "canceled"
-        and node.scheduling_eligibility != "eligible"
-    )
+    if drain is None or drain.status == "canceled" or node.scheduling_eligibility == "eligible":
+        return False
+    # A node that returned to service and was made ineligible later still runs its tasks.
+    for event in reversed(node.events or ()):
+        if event.message in ("Node marked as eligible for scheduling", "Node drain disabled"):
+            return False
+        if event.subsystem == "Drain":
+            return True
+    return node.drain_strategy is not None
 
 
 class NodeListStub(Wire, frozen=True, kw_only=True, omit_defaults=True):

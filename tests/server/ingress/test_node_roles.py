@@ -82,3 +82,14 @@ async def test_drain_does_not_wait_without_a_successor():
         holder, _ = await ingress_nodes(world, "active", "stopped")
         await drain(world, holder)
         assert not is_draining(world, holder)
+
+
+async def test_ineligible_node_takes_traffic_despite_an_earlier_drain():
+    async with running() as world:
+        node = await world.node()
+        await drain(world, node)
+        assert roles.drained_nodes(world.state) == [node.id]
+        for eligibility in ("eligible", "ineligible"):
+            request = calls.NodeEligibilityWrite(node_id=node.id, eligibility=eligibility)
+            await world.call(nodes.ELIGIBILITY, request)
+            assert roles.drained_nodes(world.state) == []
