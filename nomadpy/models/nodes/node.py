@@ -305,7 +305,7 @@ def is_drained(node: Node) -> bool:
         return False
     # A node that returned to service and was made ineligible later still runs its tasks.
     for event in reversed(node.events or ()):
-        if event.message in ("Node marked as eligible for scheduling", "Node drain disabled"):
+        if event.message in ("Node marked as eligible for scheduling", "Node drain strategy unset"):
             return False
         if event.subsystem == "Drain":
             return True
