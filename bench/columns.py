@@ -45,7 +45,7 @@ ASK = Sizes(100, 256, 10)
 
 
 class Timed(NamedTuple):
-    """CPU seconds of both steps, and the nodes that were chosen, one for each task."""
+    """CPU seconds for both steps, and the node chosen for each task."""
 
     scores_s: float
     heap_s: float
@@ -94,12 +94,12 @@ def fill(heap: list[tuple[float, int]], nodes: list[Sizes], count: int) -> list[
     """Pick the best node and rescore it with job anti-affinity, `count` times."""
     heapq.heapify(heap)
     chosen: list[int] = []
-    taken: dict[int, int] = {}
+    task_counts: dict[int, int] = {}
     while heap and len(chosen) < count:
         place = heap[0][1]
         chosen.append(place)
         capacity = nodes[place]
-        number = taken[place] = taken.get(place, 0) + 1
+        number = task_counts[place] = task_counts.get(place, 0) + 1
         cpu, memory = ASK.cpu * (number + 1), ASK.memory_mb * (number + 1)
         if (
             cpu > capacity.cpu
@@ -114,7 +114,7 @@ def fill(heap: list[tuple[float, int]], nodes: list[Sizes], count: int) -> list[
 
 
 def best(runs: list[Timed]) -> Timed:
-    """The quickest run."""
+    """Return the fastest run."""
     return min(runs, key=lambda timed: timed.scores_s + timed.heap_s)
 
 

@@ -1,9 +1,9 @@
-"""The built-in Consul API next to a real Consul, both as one server with a durable log.
+"""Compare the built-in Consul API with a real Consul, each as one server with a durable log.
 
-    ./run bench consul [--consul PATH] [--seconds 3] [--rounds 3] [--watchers 5000]
+./run bench consul [--consul PATH] [--seconds 3] [--rounds 3] [--watchers 5000]
 
-Each scenario runs against the two servers in turn, --rounds times, and the medians are reported. Then --watchers clients each
-block on a key, and later on a service, of their own. A response to any watcher but the changed object's is a spurious wakeup.
+Each scenario alternates between the servers --rounds times, and the medians are reported. Then --watchers clients each
+block on a separate key, and later on a separate service. A response for an unchanged object is a spurious wakeup.
 Connection and rate limits are off on both sides.
 """
 

@@ -26,8 +26,7 @@ WAIT_S = 1800.0
 
 
 class Step(msgspec.Struct, frozen=True):
-    """A job of the graph. needs: the jobs that it waits for. failures: how many of its runs fail, before it succeeds or
-    has used up its attempts."""
+    """A job in the graph. needs: its dependencies. failures: how many runs fail before it succeeds or runs out of attempts."""
 
     job_id: str
     needs: tuple[str, ...]
@@ -107,7 +106,7 @@ def check_graph(journal: Journal, steps: list[Step]) -> None:
 
 
 def run_dispatches(api: ApiClient, journal: Journal, count: int, at_once: int) -> float:
-    """Dispatch one job `count` times, and wait until all have run; returns the seconds. Raises AssertionError."""
+    """Dispatch a job `count` times, and return the seconds until all finish. Raises AssertionError."""
     script = (
         'echo "begin $NOMAD_META_number" >> {0}; sleep 0.05; echo "end $NOMAD_META_number" >> {0}'
     )

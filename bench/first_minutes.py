@@ -93,7 +93,7 @@ def main() -> None:
     try:
         command, install_s, wheel_mb = installed(folder)
         first_s = demo(command)
-        # As a second start, since the first one compiles the package.
+        # Measure the second start, because the first one compiles the package.
         again_s = demo(command)
         job_s = first_job(command, folder)
     finally:

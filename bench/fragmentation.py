@@ -36,7 +36,7 @@ SEEDS = "1-10"
 
 
 class Ask(NamedTuple):
-    """A job of the trace. milli: thousandths of a GPU, of each of `gpus`. models: "" takes any, else `A|B`."""
+    """A job from the trace. milli: thousandths of each of its `gpus`. models: `A|B`, or "" for any."""
 
     cpu: int
     memory_mb: int
@@ -75,7 +75,7 @@ class Run(NamedTuple):
 
 
 def read_jobs(path: Path) -> list[Ask]:
-    """The jobs of a trace file, in its order."""
+    """Return a trace file's jobs in order."""
     return [
         Ask(
             max(1, row.number("cpu_milli")),
@@ -98,7 +98,7 @@ def arrivals(asks: list[Ask], seed: int) -> Iterator[Ask]:
 
 
 def fill(algorithm: str, trace: Path, jobs: str, seed: int) -> Run:
-    """One run on a new cluster."""
+    """Run the benchmark once on a new cluster."""
     members = simulated(f"openb:{trace / NODES}", None, datacenter="dc1", entropy=SeededEntropy(1))
     total = 1000 * sum(
         len(group.instances or [])
@@ -128,7 +128,7 @@ def fill(algorithm: str, trace: Path, jobs: str, seed: int) -> Run:
 
 
 def parse_seeds(text: str) -> list[int]:
-    """`1-3,7` as numbers."""
+    """Parse a list of ranges such as `1-3,7`."""
     seeds: list[int] = []
     for part in text.split(","):
         low, _, high = part.partition("-")

@@ -101,7 +101,7 @@ class Bench:
         return Target("nomadpy", self.base, [self.daemon.pid], None)
 
     def run(self, only: str) -> Iterator[tuple[str, Measured]]:
-        """Every step in turn."""
+        """Run the steps in order."""
         steps: dict[str, Callable[[Connection], float]] = {
             "first 100 allocations": lambda c: self._page(c, "allocations"),
             "first 100 jobs": lambda c: self._page(c, "jobs"),
@@ -201,12 +201,12 @@ class Bench:
             with urllib.request.urlopen(f"{self.base}/v1/job/growth-00000", timeout=60) as response:
                 return bool(response.read())
         except urllib.error.HTTPError:
-            # The leader has not yet applied what an earlier one wrote.
+            # The leader has not applied the previous term's entries yet.
             return False
 
 
 def measure(options: argparse.Namespace, size: int) -> dict[str, Measured]:
-    """All steps at one size."""
+    """Measure all steps at one state size."""
     with (
         tempfile.TemporaryDirectory(prefix="nomadpy-growth-") as folder,
         one_server(Path(folder)) as daemon,
@@ -231,7 +231,7 @@ def measure(options: argparse.Namespace, size: int) -> dict[str, Measured]:
 
 
 def table(columns: dict[int, dict[str, Measured]]) -> str:
-    """One row for each step."""
+    """Format one row per step."""
     sizes = list(columns)
     heads = [f"{size:,} allocations | others waited, ms" for size in sizes]
     lines = ["| step | " + " | ".join(heads) + " | growth |"]

@@ -43,7 +43,6 @@ def handshake_ms(calling: ssl.SSLContext, called: ssl.SSLContext) -> tuple[float
 
 
 def main() -> None:
-    """Read the arguments and measure."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
     parser.add_argument("--times", type=int, default=200)
     options = parser.parse_args()

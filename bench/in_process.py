@@ -1,6 +1,6 @@
-"""A cluster for benches of decisions: the real scheduler over the real state store, in one process and without a log.
+"""A cluster for scheduling benchmarks: the real scheduler and state store in one process, without Raft.
 
-Each job is registered, scheduled and applied before the next, as one evaluation worker and the plan applier would.
+Each job is registered, scheduled and applied before the next, as with a single evaluation worker.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ def one_group(
 
 
 class Cluster:
-    """Nodes under one scheduler."""
+    """A set of nodes and their scheduler."""
 
     def __init__(self, members: list[Node], algorithm: str) -> None:
         self.store = StateStore()
@@ -93,7 +93,7 @@ class Cluster:
         )
 
     def run(self, job: Job) -> Decision:
-        """Register the job, schedule it, and apply what was decided."""
+        """Register and schedule the job, and apply the plan."""
         self.register(job)
         decision = schedule(
             self.evaluation(job),

@@ -43,7 +43,7 @@ LARGE_JOBS = "large jobs"
 
 
 def filled(state: Snapshot, kind: Kind, copy: Copy, model: Any, size: int) -> Snapshot:
-    """The same state with copies of a row, so that its table has `size`."""
+    """Return the state with the table padded to `size` rows by copying one."""
     store = StateStore()
     store.replace(state)
     for first in range(len(state.rows(kind.table)), size, IN_ONE_ENTRY):
@@ -126,7 +126,7 @@ def _ms(value: float) -> str:
 
 
 def print_large_job(groups: int) -> None:
-    """Print what the registration of a job with so many groups costs."""
+    """Print the cost of registering a job with `groups` groups."""
     body = job("large", 0, "service", "mock_driver")
     group = {"Count": 0, "Tasks": [{"Name": "task", "Driver": "mock_driver"}]}
     body["Job"]["TaskGroups"] = [{**group, "Name": f"g{n}"} for n in range(groups)]

@@ -29,10 +29,10 @@ NODE = replace(make_node("n0", _chance.uuid(), _chance.uuid(), _chance), status=
 
 
 class Kind(NamedTuple):
-    """usual: how many a large cluster has. write: makes the object of a number, by its route where a user can.
+    """usual: the count in a large cluster. write: creates the nth object, through the API if possible.
 
-    copy: the key and row of a number, from a row that was written, or None to write every object, for kinds that span
-    several tables. one: the path of the row {0}. many: of the list.
+    copy: derives the nth key and row from an existing row. None writes every object, for kinds that span several
+    tables. one: the API path of row {0}. many: the path of the list.
     """
 
     usual: int

@@ -60,7 +60,7 @@ def seconds_to_run(agent: DevAgent, wanted: dict[str, Any]) -> float:
 
 
 def docker_alone(docker: Docker, image: str, runs: int) -> list[float]:
-    """`docker run` of the same container until it returns, which is when it runs."""
+    """Time a plain `docker run` of the same container, which returns once it is running."""
     durations = []
     for _ in range(runs):
         began = time.monotonic()
@@ -73,13 +73,13 @@ def docker_alone(docker: Docker, image: str, runs: int) -> list[float]:
 
 
 def row(name: str, seconds: list[float]) -> str:
-    """A line of the table, in milliseconds."""
+    """Format a table row in milliseconds."""
     median, longest = statistics.median(seconds) * 1000, max(seconds) * 1000
     return f"| {name} | {median:,.0f} | {longest:,.0f} |"
 
 
 def measure(agent: DevAgent, driver: str, options: argparse.Namespace, image: str) -> None:
-    """Print both lines of one driver."""
+    """Print a driver's sequential and burst results."""
     jobs = [job(f"one-{driver}-{number}", driver, image) for number in range(options.runs)]
     print(row(f"{driver}, one job", [seconds_to_run(agent, spec) for spec in jobs]), flush=True)
     burst_jobs = [job(f"many-{driver}-{number}", driver, image) for number in range(options.burst)]

@@ -255,11 +255,13 @@ def _probe(address: str) -> Iterator[Callable[[], str]]:
                 latencies = []
 
     def result() -> str:
-        ours.send(None)
-        return str(ours.recv())
+        parent_end.send(None)
+        return str(parent_end.recv())
 
-    ours, theirs = multiprocessing.Pipe()
-    process = multiprocessing.get_context("fork").Process(target=poll, args=(theirs,), daemon=True)
+    parent_end, child_end = multiprocessing.Pipe()
+    process = multiprocessing.get_context("fork").Process(
+        target=poll, args=(child_end,), daemon=True
+    )
     process.start()
     try:
         yield result

@@ -32,12 +32,12 @@ def _encoded(command: commands.Command) -> bytes:
 def _report(allocs: list[Allocation]) -> bytes:
     reports = []
     for now_ns, alloc in enumerate(allocs, START_NS):
-        happened = [
+        task_events = [
             events.received(now_ns),
             events.setup(now_ns, "Building Task Directory"),
             events.started(now_ns),
         ]
-        task = TaskState(state="running", started_at=gotime.from_ns(now_ns), events=happened)
+        task = TaskState(state="running", started_at=gotime.from_ns(now_ns), events=task_events)
         reports.append(
             Allocation(
                 id=alloc.id,

@@ -30,7 +30,7 @@ def change(store: StateStore, numbers: range, running: int) -> None:
 
 
 def measure(groups: int, times: int) -> None:
-    """Print the time of the first reading, and the median of the others in both formats."""
+    """Print the duration of the first scrape, and the median of later ones in both formats."""
     store, registry = StateStore(), Registry(labels={"host": "server"})
     summaries = JobSummaryGauges(registry)
     registry.collect_with(lambda _: summaries.update(store.snapshot()))
@@ -53,7 +53,6 @@ def measure(groups: int, times: int) -> None:
 
 
 def main() -> None:
-    """Read the arguments and measure."""
     parser = argparse.ArgumentParser(description="Reading metrics")
     parser.add_argument("--groups", default="1000,10000")
     parser.add_argument("--times", type=int, default=9)

@@ -46,22 +46,22 @@ def allocations(hosts: list[Host]) -> list[End]:
         lambda: sum(bool(node["Backend"]) for node in api.get("/v1/network/status")["Nodes"]) == 2,
         "both nodes to join",
     )
-    ends = []
+    endpoints = []
     for host in hosts:
         tasks = group(shell("exec sleep 3600"), Networks=[{"Mode": "bridge"}])
         api.put("/v1/jobs", {"Job": job(host.name, tasks, Constraints=[on_node(host.name)])})
         [stub] = wait(lambda name=host.name: server.running(name), "the allocation to run")
         address = api.get(f"/v1/allocation/{stub['ID']}")["NetworkStatus"]["Address"]
-        ends.append((f"/run/nomadpy/network/{stub['ID']}/netns", address))
-    return ends
+        endpoints.append((f"/run/nomadpy/network/{stub['ID']}/netns", address))
+    return endpoints
 
 
 def by_hand(hosts: list[Host], *, masquerade: bool) -> list[End]:
     """Connect one container on each host through a tunnel."""
     keys = [generate(SystemEntropy(), 0) for _ in hosts]
-    ends = []
-    for own, other in ((0, 1), (1, 0)):
-        host, peer = hosts[own], hosts[other]
+    endpoints = []
+    for local, remote in ((0, 1), (1, 0)):
+        host, peer = hosts[local], hosts[remote]
         container = Path(f"{host.namespace}.container")
         container.touch()
         if wireguard_obstacle():
@@ -72,25 +72,25 @@ def by_hand(hosts: list[Host], *, masquerade: bool) -> list[End]:
         else:
             mtu = 1420
             tunnel = f"""ip link add tun type wireguard
-                echo {keys[own].private} | wg set tun listen-port 51820 private-key /dev/stdin \
-                    peer {keys[other].public} allowed-ips 0.0.0.0/0 endpoint {peer.address}:51820"""
+                echo {keys[local].private} | wg set tun listen-port 51820 private-key /dev/stdin \
+                    peer {keys[remote].public} allowed-ips 0.0.0.0/0 endpoint {peer.address}:51820"""
         script = f"""
             {tunnel}
-            ip address add 10.9.9.{own + 1}/24 dev tun; ip link set tun mtu {mtu} up
-            ip route add 10.9.{other}.0/24 via 10.9.9.{other + 1}
+            ip address add 10.9.9.{local + 1}/24 dev tun; ip link set tun mtu {mtu} up
+            ip route add 10.9.{remote}.0/24 via 10.9.9.{remote + 1}
             echo 1 > /proc/sys/net/ipv4/ip_forward
-            ip link add br0 type bridge; ip address add 10.9.{own}.1/24 dev br0; ip link set br0 up
+            ip link add br0 type bridge; ip address add 10.9.{local}.1/24 dev br0; ip link set br0 up
             unshare --net={container} true
             ip link add veth mtu {mtu} type veth peer eth0 mtu {mtu} netns {container}
             ip link set veth master br0 up
-            nsenter --net={container} sh -ec 'ip address add 10.9.{own}.2/24 dev eth0
-                ip link set eth0 up; ip route add default via 10.9.{own}.1'
+            nsenter --net={container} sh -ec 'ip address add 10.9.{local}.2/24 dev eth0
+                ip link set eth0 up; ip route add default via 10.9.{local}.1'
             """
         if masquerade:
             script += "iptables -t nat -A POSTROUTING -s 10.9.0.0/16 ! -d 10.9.0.0/16 -j MASQUERADE"
         subprocess.run(inside(host.namespace, "sh", "-ec", script), check=True)
-        ends.append((str(container), f"10.9.{own}.2"))
-    return ends
+        endpoints.append((str(container), f"10.9.{local}.2"))
+    return endpoints
 
 
 def measure(ends: list[End], seconds: int) -> tuple[float, float]:

@@ -27,7 +27,7 @@ SIZE = {"CPU": 50, "MemoryMB": 32, "DiskMB": 110}
 
 Offers = asyncio.Queue[str]
 Answer = Callable[[Api, str, Offers], Awaitable[int]]
-"""Answers the next offers of the framework at a path; returns how many."""
+"""Responds to a framework's next offers, and returns how many it handled."""
 
 
 async def _decline(api: Api, path: str, offer_ids: list[str]) -> int:
@@ -86,19 +86,19 @@ async def rate(
 
 
 async def measure(target: Target, options: argparse.Namespace) -> None:
-    """Print a line for each way to answer."""
+    """Print a row for each response strategy."""
     names = [f"bench-{number}" for number in range(options.frameworks)]
     async with aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=0)) as session:
         for name in names:
             await Api(session, target).ask("PUT", "/v1/frameworks", {"ID": name, "TaskSize": SIZE})
         paths = [f"/v1/framework/{name}" for name in names]
-        for title, answer in (
+        for title, respond in (
             ("declined one by one", decline_one),
             ("declined in batches", decline_all),
             ("accepted with one task", accept_one),
         ):
             cpu_s = target.cpu_s()
-            offers_per_s = await rate(session, target, paths, answer, options.seconds)
+            offers_per_s = await rate(session, target, paths, respond, options.seconds)
             used = (target.cpu_since(cpu_s) or 0.0) / options.seconds
             print(
                 f"{title}: {offers_per_s:,.0f} offers a second; servers: {used:.2f} cores",

@@ -52,7 +52,7 @@ SEEDS = (11, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30)
 """The seeds used in docs/reference/benchmarks.md. Tuning used seeds from 101 up."""
 
 Used = dict[str, tuple[int, int]]
-"""By node: MHz and MiB that allocations take."""
+"""Allocated MHz and MiB by node."""
 
 
 class Figures(NamedTuple):
@@ -76,7 +76,7 @@ def asks(seed: int) -> Iterator[tuple[int, int, int]]:
 def fill(
     capacity: Used, seed: int, place: Callable[[str, int, int, int], bool], used: Callable[[], Used]
 ) -> Figures:
-    """place: register one job, False when not all of it found a node. used: what is on the nodes now."""
+    """place: registers a job and returns whether it was fully placed. used: returns the nodes' current usage."""
     began = time.perf_counter()
     total = [sum(sizes) for sizes in zip(*capacity.values(), strict=True)]
     wanted = [0, 0]
@@ -88,8 +88,10 @@ def fill(
         wanted[1] += memory * count
         if marks and max(wanted[0] / total[0], wanted[1] / total[1]) >= marks[0]:
             reached[marks.pop(0)] = (len(used()), lower_bound(capacity, wanted))
-    taken = [sum(sizes) for sizes in zip(*used().values(), strict=True)]
-    return Figures(taken[0] / total[0], taken[1] / total[1], reached, time.perf_counter() - began)
+    allocated = [sum(sizes) for sizes in zip(*used().values(), strict=True)]
+    return Figures(
+        allocated[0] / total[0], allocated[1] / total[1], reached, time.perf_counter() - began
+    )
 
 
 def lower_bound(capacity: Used, wanted: list[int]) -> int:
@@ -107,7 +109,7 @@ def lower_bound(capacity: Used, wanted: list[int]) -> int:
 
 
 def in_process(algorithm: str, seed: int, number: int, kind: str) -> Figures:
-    """One run on a new cluster."""
+    """Run the benchmark once on a new cluster."""
     members = simulated("hetero", number, datacenter="dc1", entropy=SeededEntropy(1))
     capacity = {
         node.id: (node.node_resources.cpu.cpu_shares, node.node_resources.memory.memory_mb)
@@ -130,7 +132,7 @@ def in_process(algorithm: str, seed: int, number: int, kind: str) -> Figures:
 
 
 def ask(base: str, method: str, path: str, body: object = None) -> Any:
-    """One HTTP request."""
+    """Send an HTTP request."""
     data = None if body is None else json.dumps(body).encode()
     request = urllib.request.Request(f"{base}{path}", data, method=method)
     with urllib.request.urlopen(request, timeout=120) as response:
@@ -140,7 +142,7 @@ def ask(base: str, method: str, path: str, body: object = None) -> Any:
 
 
 def over_http(base: str, seed: int, kind: str, driver: str) -> Figures:
-    """One run on a server whose nodes are empty; its jobs are purged afterwards."""
+    """Run the benchmark once on a server with empty nodes, and purge the jobs afterward."""
     capacity = {}
     for node in ask(base, "GET", "/v1/nodes?resources=true"):
         if node["Status"] != "ready":
@@ -168,16 +170,16 @@ def over_http(base: str, seed: int, kind: str, driver: str) -> Figures:
             time.sleep(0.002)
 
     def used() -> Used:
-        taken: Used = {}
+        allocated: Used = {}
         for alloc in ask(base, "GET", "/v1/allocations?resources=true"):
             if alloc["DesiredStatus"] != "run":
                 continue
-            cpu, memory = taken.get(alloc["NodeID"], (0, 0))
+            cpu, memory = allocated.get(alloc["NodeID"], (0, 0))
             for task in alloc["AllocatedResources"]["Tasks"].values():
                 cpu += task["Cpu"]["CpuShares"]
                 memory += task["Memory"]["MemoryMB"]
-            taken[alloc["NodeID"]] = cpu, memory
-        return taken
+            allocated[alloc["NodeID"]] = cpu, memory
+        return allocated
 
     try:
         return fill(capacity, seed, place, used)
@@ -193,7 +195,7 @@ def over_http(base: str, seed: int, kind: str, driver: str) -> Figures:
 
 
 def row(name: str, runs: dict[int, Figures]) -> str:
-    """A line of the table: the first seed on its own, then the mean of the others."""
+    """Format a table row: the first seed's result, then the mean of the others."""
     first, *others = runs.values()
     cells = [f"{first.cpu:.1%} / {first.memory:.1%}"]
     cells.append(

@@ -50,7 +50,7 @@ START_S = 60.0
 PLACE_S = 300.0
 SETTLE_S = 5.0
 COLLECT_S = 120.0
-"""How long the other server may take to forget a purged job."""
+"""The timeout for the other server to garbage collect a purged job."""
 
 Figures = dict[str, float | None]
 """Results by name. None means unavailable."""
@@ -85,7 +85,7 @@ class Target:
         return {"X-Nomad-Token": self.token} if self.token else {}
 
     def cpu_s(self) -> float | None:
-        """CPU seconds that the processes and their children have used; None when there is none to look at."""
+        """Return the CPU seconds of the processes and their children, or None if there are no processes."""
         if not self.pids:
             return None
         return sum(sum(process.cpu_times()[:2]) for process in self._processes())
@@ -96,7 +96,7 @@ class Target:
         return None if now is None or before is None else now - before
 
     def rss_mb(self) -> float | None:
-        """Their resident memory, MiB; None as for `cpu_s`."""
+        """Return their resident memory in MiB, or None if there are no processes."""
         if not self.pids:
             return None
         return sum(process.memory_info().rss for process in self._processes()) / 2**20
@@ -110,7 +110,7 @@ class Target:
 
 
 class Api:
-    """As much of the HTTP API as the work needs."""
+    """A minimal HTTP API client."""
 
     def __init__(self, session: aiohttp.ClientSession, target: Target) -> None:
         self._session = session
@@ -138,7 +138,7 @@ class Api:
             return len(body)
 
     async def term(self) -> int:
-        """The raft term, which each election raises."""
+        """Return the Raft term, which increases with each election."""
         return int((await self.ask("GET", "/v1/agent/self"))["stats"]["raft"]["term"])
 
     async def placed(self, job_id: str) -> int:
@@ -171,7 +171,7 @@ def job(job_id: str, count: int, kind: str, driver: str) -> dict[str, Any]:
 
 
 async def idle(target: Target, seconds: float) -> Figures:
-    """What the nodes cost when nothing else happens, once their registration is over."""
+    """Measure the cost of idle nodes after they have registered."""
     await asyncio.sleep(SETTLE_S)
     cpu_s = target.cpu_s()
     await asyncio.sleep(seconds)
@@ -183,7 +183,7 @@ async def idle(target: Target, seconds: float) -> Figures:
 
 
 async def one_large(api: Api, target: Target, job_id: str, count: int, kind: str) -> Figures:
-    """One job; the time from its registration until all its allocations exist."""
+    """Time one job from registration until all its allocations exist."""
     cpu_s, began = target.cpu_s(), time.perf_counter()
     await api.ask("PUT", "/v1/jobs", job(job_id, count, kind, target.driver))
     submitted = time.perf_counter() - began
@@ -192,13 +192,13 @@ async def one_large(api: Api, target: Target, job_id: str, count: int, kind: str
             raise RuntimeError(f"{job_id}: not all of {count} placed in {PLACE_S:.0f} s")
         await asyncio.sleep(0.02)
     elapsed = time.perf_counter() - began
-    return _figures(target, count, elapsed, cpu_s, [submitted])
+    return _summarize(target, count, elapsed, cpu_s, [submitted])
 
 
 async def many_small(
     api: Api, target: Target, prefix: str, jobs: int, count: int, clients: int
 ) -> Figures:
-    """Many jobs from concurrent clients; the time until the allocations of all exist."""
+    """Time many jobs from concurrent clients until all their allocations exist."""
     numbers = iter(range(jobs))
     latencies: list[float] = []
     cpu_s, began = target.cpu_s(), time.perf_counter()
@@ -223,10 +223,10 @@ async def many_small(
         # Poll long lists less often, so that polling does not skew the result.
         await asyncio.sleep(max(0.05, 5 * (time.perf_counter() - polled_at)))
     elapsed = time.perf_counter() - began
-    return _figures(target, jobs * count, elapsed, cpu_s, latencies)
+    return _summarize(target, jobs * count, elapsed, cpu_s, latencies)
 
 
-def _figures(
+def _summarize(
     target: Target, placed: int, elapsed: float, cpu_s: float | None, latencies: list[float]
 ) -> Figures:
     ordered = sorted(latencies)
@@ -278,7 +278,7 @@ async def _wait_nodes(api: Api, wanted: int) -> None:
 
 
 async def _purge(api: Api, target: Target, job_ids: list[str]) -> None:
-    """Purge jobs, and wait until all they left is gone: removing it is not what is measured next."""
+    """Purge jobs and wait for garbage collection, so that it does not affect the next measurement."""
     for job_id in job_ids:
         await api.ask("DELETE", f"/v1/job/{job_id}?purge=true")
     end = time.monotonic() + COLLECT_S
@@ -305,7 +305,7 @@ def _responds(url: str) -> bool:
 
 @contextlib.contextmanager
 def one_server(folder: Path, *, more: str = "") -> Iterator[Daemon]:
-    """A running server that speaks plain HTTP, with a leader. more: lines of its configuration."""
+    """Run a plain HTTP server and wait for it to become leader. more: extra configuration lines."""
     http, rpc = free_ports(2)
     daemon = Daemon("server-1", "server", folder / "server-1", http, rpc)
     daemon.folder.mkdir()
@@ -325,7 +325,7 @@ def one_server(folder: Path, *, more: str = "") -> Iterator[Daemon]:
 
 
 def wait_leader(daemon: Daemon) -> None:
-    """Wait until a server that has just been started leads."""
+    """Wait for a newly started server to become leader."""
     until(
         lambda: _responds(f"http://{daemon.http}/v1/status/leader"),
         seconds=START_S,

@@ -48,7 +48,7 @@ def registration(name: str, number: int, count: int, *, spread: bool) -> dict[st
 
 
 def node_flags(cluster: LocalCluster) -> list[str]:
-    """The certificates with which simulated nodes reach the cluster."""
+    """Return the TLS flags for simulated nodes."""
     files = cluster.certificates
     return [
         f"-ca={files / 'nomad-agent-ca.pem'}",
@@ -70,7 +70,7 @@ class Bench:
         self._declined_s = 0.0
 
     def measure(self, *, followers: bool, spread: bool) -> Figures:
-        """Queue the jobs, let them be placed, and remove them."""
+        """Queue the jobs, wait for placement, and remove them."""
         api, count = self._api, self._options.count
         for follower in self._followers:
             follower.put(WORKERS, {**follower.get(WORKERS), "num_schedulers": int(followers)})
@@ -108,7 +108,7 @@ class Bench:
         }
 
     def _counters(self) -> list[float]:
-        """All plans, those of followers, and conflicts."""
+        """Return the counts of all plans, follower plans and conflicts."""
         lines = self._api.get("/v1/metrics", format="prometheus").splitlines()
         return [
             sum(

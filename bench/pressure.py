@@ -27,7 +27,7 @@ from bench.placement import Api, Target, job, one_large, servers, simulated_node
 
 IN_ONE_JOB = 1000
 WAITING = 100
-"""Queries that wait for one list."""
+"""The number of blocking queries on one list."""
 CONNECT_S = 2.0
 """The time allowed for a burst of clients to connect."""
 
@@ -41,7 +41,7 @@ class Span(NamedTuple):
 
 
 async def wake_many(api: Api, target: Target) -> None:
-    """Let queries wait for the list of jobs, and change it."""
+    """Start blocking queries on the job list, then change it."""
     template = job("waking", 1, "batch", "raw_exec")
     # It has no evaluation, which would change the list once more.
     template["Job"]["ParameterizedJob"] = {}
@@ -55,7 +55,7 @@ async def wake_many(api: Api, target: Target) -> None:
 
 
 async def refused(api: Api, registration: dict[str, Any]) -> None:
-    """Send a job that is beyond a limit."""
+    """Submit a job that exceeds a limit."""
     try:
         await api.ask("PUT", "/v1/jobs", registration)
     except RuntimeError:
@@ -64,7 +64,7 @@ async def refused(api: Api, registration: dict[str, Any]) -> None:
 
 
 async def expensive(api: Api, target: Target, end: float) -> dict[str, list[Span]]:
-    """Send every expensive request in turn until `end`; how long each took, by name."""
+    """Cycle through the expensive requests until `end`, and return their durations by name."""
     wanted = job("pressure-0", IN_ONE_JOB + 1, "service", "raw_exec")
     nodes = await api.ask("GET", "/v1/nodes?per_page=1")
     pattern = quote('ID matches "^(a+)+$"')
@@ -105,7 +105,7 @@ def press(target: Target, end: float, pipe: Connection) -> None:
 
 
 async def reader(target: Target, path: str, end: float, delay: float) -> list[Span]:
-    """Read once a second until `end`; the latencies."""
+    """Read once per second until `end`, and return the latencies."""
     spans: list[Span] = []
     await asyncio.sleep(delay)
     async with aiohttp.ClientSession() as session:

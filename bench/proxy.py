@@ -118,7 +118,7 @@ asyncio.run(main())
 
 
 class Way(NamedTuple):
-    """How requests get to the backends. pids: whose CPU is counted."""
+    """A route to the backends. pids: the processes whose CPU time is counted."""
 
     name: str
     port: int
@@ -126,7 +126,7 @@ class Way(NamedTuple):
 
 
 class Figures(NamedTuple):
-    """Microseconds, and requests a second."""
+    """Times are in microseconds, and rates in requests per second."""
 
     median: float
     late: float
@@ -171,7 +171,7 @@ def receive(port: int) -> float:
     with socket.create_connection((HOST, port)) as connection:
         began = time.monotonic()
         while time.monotonic() < began + RECEIVE_S:
-            # Its bytes are dropped in the kernel, so that the reader is not what is measured.
+            # Discard the data in the kernel, so that the reader is not the bottleneck.
             count += connection.recv_into(buffer, 0, socket.MSG_TRUNC)
         return count / (time.monotonic() - began) / 1e9
 
@@ -188,7 +188,7 @@ def started(*line: str) -> Iterator[int]:
         process.wait()
 
 
-def _listens(port: int) -> bool:
+def _is_listening(port: int) -> bool:
     with socket.socket() as sock:
         return sock.connect_ex((HOST, port)) == 0
 
@@ -196,7 +196,7 @@ def _listens(port: int) -> bool:
 async def _start_proxy(
     folder: Path, small: int, large: int, backends: list[int], sender: int
 ) -> int:
-    """Start the node's proxy in front of the backends; its id."""
+    """Start the node's proxy in front of the backends, and return its PID."""
     client = ProxyClient(str(folder / "proxy"))
     status = await client.ensure()
 
@@ -213,7 +213,7 @@ async def _start_proxy(
 
 
 class Identities:
-    """Certificates of two tasks, as the nodes of a cluster give them out, for both kinds of proxies."""
+    """Node-issued certificates for two tasks, for both kinds of proxy."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
@@ -236,13 +236,15 @@ class Identities:
         return Resident(alloc_id=job, identity=identity, inside="", secrets=[str(home)])
 
 
-async def _start_mtls_proxies(folder: Path, port: int, far: int, backend: int) -> tuple[int, int]:
-    """Start the proxies of two nodes, with the caller on one and the instance on the other; their ids."""
+async def _start_mtls_proxies(
+    folder: Path, port: int, remote_port: int, backend: int
+) -> tuple[int, int]:
+    """Start the proxies of the caller's node and the instance's node, and return their PIDs."""
     people = Identities(folder)
     caller = msgspec.structs.replace(people.caller, addresses=[HOST])
     server = msgspec.structs.replace(people.server, ports={"small": backend})
     instance = ProxiedInstance(
-        id="i", address="", port=1, alloc_id=server.alloc_id, via=f"{HOST}:{far}"
+        id="i", address="", port=1, alloc_id=server.alloc_id, via=f"{HOST}:{remote_port}"
     )
     fields = {"namespace": "default", "name": "small", "meshed": True, "allow": [caller.identity]}
     near_table = Table(
@@ -255,7 +257,7 @@ async def _start_mtls_proxies(folder: Path, port: int, far: int, backend: int) -
         services=[ProxiedService(**fields)],
         addresses=(HOST,),
         residents=[server],
-        peers=Listener("tcp", HOST, far),
+        peers=Listener("tcp", HOST, remote_port),
     )
     pids = []
     for name, table in (("near", near_table), ("far", far_table)):
@@ -332,7 +334,7 @@ def main() -> None:
         ):
             own_pid = asyncio.run(_start_proxy(folder, own, own_large, backends, sender))
             for port in (first, second, sender, ha, own, plain, ha_near, own_near):
-                until(lambda port=port: _listens(port), seconds=20, what=f"port {port}")
+                until(lambda port=port: _is_listening(port), seconds=20, what=f"port {port}")
             ways = [
                 Way("direct", first),
                 Way("HAProxy", ha, (ha_pid,)),

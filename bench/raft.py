@@ -41,7 +41,7 @@ _LAG_SAMPLE_S = 0.005
 
 
 class Table:
-    """A state machine of the cheapest kind: the last value of each key (the first 8 bytes)."""
+    """A minimal state machine that stores the last value of each key (the first 8 bytes)."""
 
     def __init__(self) -> None:
         self.values: dict[bytes, bytes] = {}
@@ -103,7 +103,7 @@ async def serve(number: int, ports: list[int], folder: Path, *, fsync: bool) -> 
 
 
 async def _serve_commands(node: RaftNode) -> None:
-    """Read one JSON request a line, answer with one line."""
+    """Serve newline-delimited JSON requests."""
     loop = asyncio.get_running_loop()
     reader = asyncio.StreamReader()
     await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), sys.stdin)
@@ -137,7 +137,7 @@ async def _one_write(node: RaftNode) -> dict[str, Any]:
     return {"ok": True}
 
 
-async def _load(node: RaftNode, request: dict[str, Any], once: Any) -> dict[str, Any]:
+async def _load(node: RaftNode, request: dict[str, Any], operation: Any) -> dict[str, Any]:
     loop = asyncio.get_running_loop()
     latencies: list[float] = []
     lags: list[float] = []
@@ -152,7 +152,7 @@ async def _load(node: RaftNode, request: dict[str, Any], once: Any) -> dict[str,
             payload = b"%04d%04d" % (number, count % 100) + body
             count += 1
             try:
-                await once(node, payload)
+                await operation(node, payload)
             except NomadError:
                 errors += 1
                 await asyncio.sleep(0.01)
@@ -274,8 +274,8 @@ def measure(arguments: argparse.Namespace, folder: Path) -> None:
                 )
                 count = max(1, result["count"])
                 cpu = [
-                    1e6 * (now - then) / count
-                    for now, then in zip((leader.cpu_s(), follower.cpu_s()), before, strict=True)
+                    1e6 * (now - earlier) / count
+                    for now, earlier in zip((leader.cpu_s(), follower.cpu_s()), before, strict=True)
                 ]
                 print(
                     f"{operation:6} {proposers:10} {result['rate']:10.0f} {result['p50_ms']:8.2f} {result['p99_ms']:8.2f}"
@@ -285,8 +285,8 @@ def measure(arguments: argparse.Namespace, folder: Path) -> None:
         before = leader.cpu_s(), follower.cpu_s()
         time.sleep(5)
         idle = [
-            100 * (now - then) / 5
-            for now, then in zip((leader.cpu_s(), follower.cpu_s()), before, strict=True)
+            100 * (now - earlier) / 5
+            for now, earlier in zip((leader.cpu_s(), follower.cpu_s()), before, strict=True)
         ]
         print(f"idle: leader {idle[0]:.2f} % CPU, follower {idle[1]:.2f} %")
         began = time.monotonic()

@@ -33,10 +33,10 @@ IDLE_S = 5.0
 
 
 class Connection:
-    """One connection that is kept, and the bodies that come over it."""
+    """A keep-alive connection."""
 
     def __init__(self, base: str, headers: dict[str, str] | None = None) -> None:
-        """headers: of every request."""
+        """headers: sent with every request."""
         parts = urlsplit(base)
         self._headers = headers or {}
         self._http = http.client.HTTPConnection(parts.hostname or "", parts.port, timeout=120)
@@ -50,7 +50,7 @@ class Connection:
         return self._send("GET", path, None)
 
     def send(self, method: str, path: str, body: object) -> bytes:
-        """The reply to a write; bytes are sent as they are."""
+        """Send a write and return the response body. Bytes are sent without encoding."""
         data = body if isinstance(body, bytes) else json.dumps(body).encode()
         return self._send(method, path, data)[0]
 
@@ -64,7 +64,7 @@ class Connection:
 
 
 def paths_of(connection: Connection, job_id: str) -> list[str]:
-    """The paths to ask for, the ones of single objects with an id that exists."""
+    """Return the paths to request, using the IDs of existing objects."""
     alloc = json.loads(connection.get(f"/v1/job/{job_id}/allocations"))[0]["ID"]
     return [
         "/v1/status/leader",
@@ -110,14 +110,16 @@ def measure(targets: list[Target], options: argparse.Namespace) -> dict[str, dic
     paths = [paths_of(Connection(target.base, target.headers), job_id) for target in targets]
     idle = [idle_cores(target) for target in targets]
     rates: dict[str, dict[str, float]] = {target.name: {} for target in targets}
-    for same in zip(*paths, strict=True):
-        name = "/".join("ID" if len(p) == 36 or p == job_id else p for p in same[0].split("/"))
+    for equivalent_paths in zip(*paths, strict=True):
+        name = "/".join(
+            "ID" if len(p) == 36 or p == job_id else p for p in equivalent_paths[0].split("/")
+        )
         if options.only not in name:
             continue
         requests, used_s = dict.fromkeys(rates, 0), dict.fromkeys(rates, 0.0)
         # Alternate, so that background load affects all targets equally.
         for _ in range(options.turns):
-            for target, path, cores in zip(targets, same, idle, strict=True):
+            for target, path, cores in zip(targets, equivalent_paths, idle, strict=True):
                 count, cpu_s = ask_for(target, path, options.seconds / options.turns, cores)
                 requests[target.name] += count
                 used_s[target.name] += cpu_s
@@ -128,7 +130,7 @@ def measure(targets: list[Target], options: argparse.Namespace) -> dict[str, dic
 
 @contextlib.contextmanager
 def with_access_control(folder: Path, options: argparse.Namespace) -> Iterator[Target]:
-    """A filled server that is asked by a client token with a policy."""
+    """Run a populated server that is queried with a client token and a policy."""
     with one_server(folder, more="acl {\n  enabled = true\n}\n") as daemon:
         base = f"http://{daemon.http}"
         root = json.loads(Connection(base).send("PUT", "/v1/acl/bootstrap", {}))["SecretID"]

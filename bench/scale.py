@@ -47,7 +47,7 @@ server {
   eviction_pace { silent_share = 1 }
 }
 """
-"""By default the leader marks so many silent nodes down one by one, and there is no storm."""
+"""By default, the leader rate-limits marking nodes down, which would prevent the storm."""
 
 
 class Bench:
@@ -99,7 +99,7 @@ class Bench:
         print(f"| {name} | {' | '.join(cells)} |", flush=True)
 
     def open_files(self) -> int:
-        """Files and sockets of all servers."""
+        """Count the open files and sockets of all servers."""
         return sum(psutil.Process(pid).num_fds() for pid in self.target.pids)
 
     async def run_jobs(
@@ -109,24 +109,25 @@ class Bench:
 
         async def register(job_id: str) -> None:
             wanted = job(job_id, count, kind, self.target.driver)
-            # Twenty fill a node of the shape `big`, and so all nodes get work.
+            # Twenty fill a `big` node, so every node gets work.
             if kind == "service" and count > 1:
                 wanted["Job"]["TaskGroups"][0]["Tasks"][0]["Resources"]["CPU"] = 3000
             await self.api.ask("PUT", "/v1/jobs", wanted)
 
-        await _each(ids, register, clients)
+        await _for_each(ids, register, clients)
 
     async def wait_jobs(self, ids: list[str], count: int, status: str) -> None:
         """Return when each job's summary has `count` allocations with this status."""
         for job_id in ids:
             await self.until(
-                f"/v1/job/{job_id}/summary", lambda got: got["Summary"]["group"][status] == count
+                f"/v1/job/{job_id}/summary",
+                lambda summary: summary["Summary"]["group"][status] == count,
             )
 
     async def wait_calm(self) -> None:
-        """Return when no evaluation waits and no deployment runs."""
+        """Wait until no evaluations are pending and no deployments are running."""
         for path in ('deployments?filter=Status=="running"', "evaluations?status=pending"):
-            await self.until(f"/v1/{path}&per_page=1", lambda got: not got)
+            await self.until(f"/v1/{path}&per_page=1", lambda rows: not rows)
 
     async def until(self, path: str, done: Callable[[Any], bool]) -> None:
         """Poll until `done`, rarely enough not to skew the result."""
@@ -137,12 +138,14 @@ class Bench:
             await asyncio.sleep(min(2.0, 0.1 + 5 * (time.perf_counter() - polled_at)))
 
 
-async def _each(ids: Iterable[str], do: Callable[[str], Awaitable[object]], clients: int) -> None:
+async def _for_each(
+    ids: Iterable[str], action: Callable[[str], Awaitable[object]], clients: int
+) -> None:
     left = iter(ids)
 
     async def client() -> None:
         for item_id in left:
-            await do(item_id)
+            await action(item_id)
 
     async with asyncio.TaskGroup() as group:
         for _ in range(clients):
@@ -175,7 +178,7 @@ async def _run_services(bench: Bench, options: argparse.Namespace) -> list[str]:
 
 
 async def nodes(bench: Bench, options: argparse.Namespace) -> None:
-    """Many live nodes, busy and at rest."""
+    """Measure many live nodes, both busy and idle."""
     async with bench.phase(f"{options.nodes:,} nodes register"):
         bench.add_nodes(options.nodes)
     await _run_services(bench, options)
@@ -184,7 +187,7 @@ async def nodes(bench: Bench, options: argparse.Namespace) -> None:
 
 
 async def million(bench: Bench, options: argparse.Namespace) -> None:
-    """The cost of the same work while the state grows, and of deleting it all."""
+    """Measure the same workload as the state grows, and then its deletion."""
     async with bench.phase(f"{options.nodes:,} nodes register"):
         bench.add_nodes(options.nodes)
     ids = _ids("batch", options.jobs)
@@ -196,16 +199,16 @@ async def million(bench: Bench, options: argparse.Namespace) -> None:
             await bench.run_jobs(batch, options.count, "batch")
             await bench.wait_jobs(batch, options.count, status)
     async with bench.phase("all jobs stop"):
-        await _each(ids, lambda job_id: bench.api.ask("DELETE", f"/v1/job/{job_id}"), CLIENTS)
+        await _for_each(ids, lambda job_id: bench.api.ask("DELETE", f"/v1/job/{job_id}"), CLIENTS)
         await bench.wait_calm()
         await bench.wait_jobs(ids, 0, "Running")
     async with bench.phase("garbage collection"):
         await bench.api.ask("PUT", "/v1/system/gc", {})
-        await bench.until("/v1/allocations?per_page=1", lambda got: not got)
+        await bench.until("/v1/allocations?per_page=1", lambda rows: not rows)
 
 
 async def storms(bench: Bench, options: argparse.Namespace) -> None:
-    """Three kinds of sudden load, each until it is over."""
+    """Measure three kinds of load spike."""
     half = options.nodes // 2
     # These get all the work, and those that come later take it over.
     losing = bench.add_nodes(half)
@@ -216,13 +219,13 @@ async def storms(bench: Bench, options: argparse.Namespace) -> None:
     try:
         await bench.until(f"{down}&per_page=1", bool)
         async with bench.phase(f"{half:,} nodes are lost, their work runs elsewhere"):
-            await bench.until(down, lambda got: len(got) >= half)
+            await bench.until(down, lambda rows: len(rows) >= half)
             await bench.wait_calm()
             await bench.wait_jobs(ids, options.count, "Running")
     finally:
         losing.send_signal(signal.SIGCONT)
     async with bench.phase(f"{half:,} nodes return"):
-        await bench.until(f"{down}&per_page=1", lambda got: not got)
+        await bench.until(f"{down}&per_page=1", lambda rows: not rows)
         await bench.wait_calm()
     burst = _ids("burst", options.burst)
     async with bench.phase(f"{options.burst:,} jobs are registered concurrently, and run"):
@@ -245,7 +248,7 @@ async def _wake_watches(bench: Bench, number: int) -> None:
             await watcher.has(0)
             waiting.append(watcher)
 
-        await _each(_ids("watcher", number), connect, CLIENTS)
+        await _for_each(_ids("watcher", number), connect, CLIENTS)
         async with bench.phase(f"one write wakes {number:,} blocking queries"):
             await bench.api.ask("PUT", "/v1/jobs", watchers.job("watched", 1))
             for watcher in waiting:
@@ -285,11 +288,11 @@ def main() -> None:
     options = _options()
     most_files = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (most_files, most_files))
-    more = QUICK_LOSS if options.scenario is storms else ""
+    extra_config = QUICK_LOSS if options.scenario is storms else ""
     with (
         tempfile.TemporaryDirectory(prefix="nomadpy-scale-") as folder,
         holds(Path(folder)) as held,
-        servers(Path(folder), options.servers, more=more) as (target, addresses, flags),
+        servers(Path(folder), options.servers, more=extra_config) as (target, addresses, flags),
         heartbeats(addresses[0], flags) as beats,
         contextlib.ExitStack() as node_processes,
     ):

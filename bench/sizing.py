@@ -38,7 +38,7 @@ chance = SeededEntropy("sizing")
 
 
 def add_nodes(world: World, count: int) -> int:
-    """Register equal nodes; return the MHz of one."""
+    """Register identical nodes, and return the MHz per node."""
     model = replace(make_node("n0", "", "", SeededEntropy("node")), status="ready")
     with world.entry() as tx:
         for _ in range(count):
@@ -48,7 +48,7 @@ def add_nodes(world: World, count: int) -> int:
 
 
 def run_job(world: World, name: str, count: int, cpu: int) -> None:
-    """Register a job, and let what fits of it run."""
+    """Register a job, and run the allocations that fit."""
     task = {
         "Name": "task",
         "Driver": "mock_driver",
@@ -68,7 +68,7 @@ def run_job(world: World, name: str, count: int, cpu: int) -> None:
 
 
 def decision(label: str, world: World) -> None:
-    """Print what one decision takes, when every little used node is due."""
+    """Print the cost of one decision when every underutilized node is due for removal."""
     snapshot, rules = world.snapshot(), pool_rules("default", ScaledPool(max=100_000))
     unneeded = {node.id: 0 for node in snapshot.nodes()}
     began_s = time.process_time()
@@ -78,7 +78,7 @@ def decision(label: str, world: World) -> None:
 
 
 class Agents:
-    """Answers for all nodes, and counts the calls."""
+    """Stubs all nodes and counts the calls."""
 
     calls = 0
 

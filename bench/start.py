@@ -53,7 +53,7 @@ class Idle(msgspec.Struct):
 
 
 class DevAgent:
-    """One `nomadpy agent -dev` on ports of its own."""
+    """A `nomadpy agent -dev` process on free ports."""
 
     def __init__(self, folder: Path, environment: dict[str, str]) -> None:
         http_port, rpc_port = free_ports(2)
@@ -71,7 +71,7 @@ class DevAgent:
         self.tree = psutil.Process(self.process.pid)
 
     def get(self, path: str) -> Any:
-        """The JSON answer, or None while there is none."""
+        """Return the JSON response, or None if the agent is not responding yet."""
         connection = http.client.HTTPConnection(self.address, timeout=5)
         try:
             connection.request("GET", path)
@@ -83,7 +83,7 @@ class DevAgent:
             connection.close()
 
     def seconds_until(self, path: str, answered: Any) -> float:
-        """Seconds from the spawn to the first answer that `answered` accepts."""
+        """Return the seconds from the spawn until a response satisfies `answered`."""
         while time.monotonic() < self.spawned + GIVE_UP_S:
             if answered(self.get(path)):
                 return time.monotonic() - self.spawned
@@ -93,7 +93,7 @@ class DevAgent:
         raise SystemExit(f"the agent did not come up; its log: {self._log.name}")
 
     def processes(self) -> list[psutil.Process]:
-        """The agent and whatever it started."""
+        """Return the agent and its descendants."""
         return [self.tree, *self.tree.children(recursive=True)]
 
     def cpu_s(self) -> float:
@@ -116,7 +116,7 @@ class DevAgent:
 
 
 def nomadpy() -> str:
-    """The command line of the environment that runs this."""
+    """Return the `nomadpy` executable of the current environment."""
     return str(Path(sys.executable).with_name("nomadpy"))
 
 
@@ -130,7 +130,7 @@ def start(agent: DevAgent) -> Start:
 
 
 def idle(agent: DevAgent, seconds: float) -> Idle:
-    """Leave it alone for a while."""
+    """Measure the agent while it is idle."""
     time.sleep(SETTLE_S)
     cpu_before, began = agent.cpu_s(), time.monotonic()
     time.sleep(seconds)
@@ -159,7 +159,7 @@ def ask(agent: DevAgent, environment: dict[str, str]) -> float:
 
 
 def row(name: str, values: list[float], target: float | None, unit: str) -> str:
-    """Median and extremes, and whether the median keeps to the target."""
+    """Format the median, the range, and whether the median meets the target."""
     middle = statistics.median(values)
     verdict = "" if target is None else f"{target:g}  {'ok' if middle <= target else 'OVER'}"
     return f"{name:44} {middle:8.2f} {min(values):8.2f} {max(values):8.2f}  {unit:3} {verdict}"

@@ -1,4 +1,4 @@
-"""How fast the state is: `python bench/state.py`. Prints milliseconds, the best of several runs."""
+"""Benchmark the state store: `python bench/state.py`. Prints the best of several runs in milliseconds."""
 
 from __future__ import annotations
 
@@ -121,14 +121,14 @@ def plan(job_id: str, count: int) -> PlanResults:
 
 
 class Bench:
-    """A state machine and what is measured of it."""
+    """A state machine and its benchmarks."""
 
     def __init__(self) -> None:
         self.store = StateStore()
         self.machine = StateMachine(self.store)
 
     def apply(self, command: Command) -> None:
-        """Apply a command that must hold."""
+        """Apply a command that must succeed."""
         data = encode_entry(Entry(command=command, now_ns=1_795_393_293_000_000_000))
         result = self.machine.apply(self.store.index + 1, data)
         assert isinstance(result, Applied), result
@@ -154,7 +154,7 @@ class Bench:
         )
 
     def fill(self) -> None:
-        """Nodes, and allocations of many jobs."""
+        """Add nodes, and allocations for many jobs."""
         for node_id in node_ids:
             self.apply(
                 NodeRegister(
@@ -172,7 +172,6 @@ class Bench:
             self.apply(plan(f"job-{number}", 500))
 
     def run(self) -> None:
-        """Measure and print."""
         store = self.store
         start = time.perf_counter()
         self.fill()
@@ -220,14 +219,15 @@ class Bench:
             lambda: [snapshot.allocs_by_node(n) for n in node_ids[:1000]],
         )
         best("jobs by prefix", lambda: list(snapshot.jobs_by_prefix("default", "job-1")))
-        some = [a.id for a in snapshot.allocs_by_job("default", "new-0")][:64]
+        alloc_ids = [a.id for a in snapshot.allocs_by_job("default", "new-0")][:64]
         states = {"web": TaskState(state="running", events=[TaskEvent(type="Started", time=1)])}
 
         def report() -> None:
             self.apply(
                 AllocClientUpdate(
                     allocs=[
-                        Allocation(id=i, client_status="running", task_states=states) for i in some
+                        Allocation(id=i, client_status="running", task_states=states)
+                        for i in alloc_ids
                     ]
                 )
             )

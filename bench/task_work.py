@@ -42,18 +42,20 @@ def measure_tasks(product: Product, sizes: Sizes) -> Iterator[Measurement]:
         yield from _startup("Dev agent, until its node is ready", agent)
         yield from _idle("Idle dev agent", agent, sizes)
         for driver in sizes.drivers:
-            many = sizes.tasks if driver == "raw_exec" else max(2, sizes.tasks // 5)
+            burst_size = sizes.tasks if driver == "raw_exec" else max(2, sizes.tasks // 5)
             yield from _start_tasks(f"Start 1 {driver} task", agent, agent, driver, 1)
             _stop_tasks(agent, driver, 1)
             _settle(sizes)
             empty_mb = _memory_mb(agent)
-            yield from _start_tasks(f"Start {many} {driver} tasks", agent, agent, driver, many)
-            work = f"Dev agent with {many} {driver} tasks"
+            yield from _start_tasks(
+                f"Start {burst_size} {driver} tasks", agent, agent, driver, burst_size
+            )
+            work = f"Dev agent with {burst_size} {driver} tasks"
             yield from _idle(work, agent, sizes)
             yield Measurement(
-                work, "added PSS per task, MiB", (_memory_mb(agent) - empty_mb) / many
+                work, "added PSS per task, MiB", (_memory_mb(agent) - empty_mb) / burst_size
             )
-            _stop_tasks(agent, driver, many)
+            _stop_tasks(agent, driver, burst_size)
 
 
 def measure_idle(product: Product, sizes: Sizes) -> Iterator[Measurement]:

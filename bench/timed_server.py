@@ -70,13 +70,13 @@ class TimedServer:
         self.http = self._connect()
 
     def reconnect(self) -> Connection:
-        """Replace the connection: the server closes one that was idle for long."""
+        """Open a new connection, because the server closes idle ones."""
         self.http = self._connect()
         return self.http
 
     @property
     def state(self) -> Snapshot:
-        """The state at this moment."""
+        """The current state."""
         return self.server.core.snapshot()
 
     def wait(self, work: Coroutine[Any, Any, T]) -> T:
@@ -92,11 +92,11 @@ class TimedServer:
         return self.wait(called())
 
     def cost(self, step: Callable[[], object]) -> Cost:
-        """What the server spends while this thread takes a step."""
+        """Return the server's cost while this thread runs `step`."""
         self._selector.longest_s = 0.0
         before_s = time.process_time() - time.thread_time()
         step()
-        # The iteration that answered has to end.
+        # Wait for the loop iteration that sent the response to finish.
         self.wait(asyncio.sleep(0))
         used_s = time.process_time() - time.thread_time() - before_s
         return Cost(used_s * 1000, self._selector.longest_s * 1000)
@@ -104,7 +104,7 @@ class TimedServer:
 
 @contextlib.contextmanager
 def timed_server() -> Iterator[TimedServer]:
-    """Start the server, and tune the interpreter as a daemon does. Once in a process."""
+    """Start the server with a daemon's interpreter tuning. Call only once per process."""
     logs.configure("error")
     collect_what_is_new(SystemClock())
     sys.setswitchinterval(SWITCH_INTERVAL_S)

@@ -54,7 +54,7 @@ TRACED = ["devtools.timeline", "disabled-by-default-devtools.timeline"]
 
 
 def cluster(nodes: int, allocations: int) -> dict[str, list[Json]]:
-    """Rows as the API has them, the same each time."""
+    """Return deterministic rows in the API's format."""
     rng = random.Random(1)
     node_rows = [
         {
@@ -111,8 +111,8 @@ def answer(route: Route, rows: dict[str, list[Json]]) -> None:
         query = parse_qs(url.query)
         begin, size = int(query.get("next_token", ["0"])[0]), int(query["per_page"][0])
         items = rows[url.path]
-        more = {"X-Nomad-Nexttoken": str(begin + size)} if begin + size < len(items) else {}
-        route.fulfill(body=json.dumps(items[begin : begin + size]), headers=more)
+        page_headers = {"X-Nomad-Nexttoken": str(begin + size)} if begin + size < len(items) else {}
+        route.fulfill(body=json.dumps(items[begin : begin + size]), headers=page_headers)
     else:
         route.fulfill(body=json.dumps(rows.get(url.path, {} if "operator" in url.path else [])))
 
@@ -162,14 +162,14 @@ def frames_of(trace: bytes) -> list[float]:
             frames.append(spent_us / 1000)
             spent_us = 0
         elif entry["name"] in SCRIPT and entry["ts"] >= until_us:
-            # What it calls is within it.
+            # Its duration includes nested calls.
             until_us = entry["ts"] + entry.get("dur", 0)
             spent_us += entry.get("tdur", entry.get("dur", 0))
     return [*frames, spent_us / 1000]
 
 
 def show(what: str, frames: list[float]) -> None:
-    """One line for one kind of work."""
+    """Print the results for one kind of interaction."""
     ordered = sorted(frames)
     median, p99 = ordered[len(ordered) // 2], ordered[int(len(ordered) * 0.99)]
     print(

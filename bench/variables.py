@@ -78,10 +78,10 @@ async def measure(target: Target, clients: int, seconds: float) -> Result:
             count += 1
             body = {"Items": {"count": str(count), "text": "x" * 100}}
             async with session.put(path, params={"cas": index}, json=body) as response:
-                answer = await response.json(content_type=None)
+                reply = await response.json(content_type=None)
                 if response.status != 200:
                     errors += 1
-                index = answer["ModifyIndex"]
+                index = reply["ModifyIndex"]
             if now >= begin:
                 latencies.append(time.perf_counter() - now)
 
@@ -171,7 +171,6 @@ def _cpu_s(pids: list[int]) -> float:
 
 
 def main() -> None:
-    """Measure and print."""
     interrupt.orderly()
     parser = argparse.ArgumentParser(
         description="variables over HTTP, check-and-set on distinct keys"

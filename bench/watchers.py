@@ -31,11 +31,11 @@ _INDEX = re.compile(rb"\r\nX-Nomad-Index: (\d+)\r\n", re.IGNORECASE)
 
 
 class Watcher(asyncio.Protocol):
-    """Waits for changes of one job, over one connection."""
+    """Watches one job over one connection."""
 
     def __init__(self, job_id: str) -> None:
         self._job_id = job_id
-        self._got = b""
+        self._buffer = b""
         self._transport: asyncio.Transport | None = None
         self._fresh = asyncio.Event()
         self._body = b""
@@ -46,30 +46,30 @@ class Watcher(asyncio.Protocol):
         """How many answers said the same as the one before."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Ask for the job as it is."""
+        """Request the current job."""
         assert isinstance(transport, asyncio.Transport)
         self._transport = transport
-        self._ask(0)
+        self._send_query(0)
 
     def data_received(self, data: bytes) -> None:
-        """Take an answer, and wait for the next change."""
-        self._got += data
-        head, end, body = self._got.partition(b"\r\n\r\n")
+        """Handle a response, and wait for the next change."""
+        self._buffer += data
+        head, end, body = self._buffer.partition(b"\r\n\r\n")
         length = _LENGTH.search(head + b"\r\n")
         if not end or length is None or len(body) < int(length[1]):
             return
         index = _INDEX.search(head + b"\r\n")
         assert index is not None, head
-        self._got = b""
+        self._buffer = b""
         self.idle += body == self._body
         number = body.partition(b'"number":"')[2].partition(b'"')[0]
         if number != self.number:
             self.number, self.came = number, time.monotonic()
         self._body = body
         self._fresh.set()
-        self._ask(int(index[1]))
+        self._send_query(int(index[1]))
 
-    def _ask(self, index: int) -> None:
+    def _send_query(self, index: int) -> None:
         assert self._transport is not None
         query = f"?index={index}&wait=300s" if index else ""
         self._transport.write(
@@ -77,7 +77,7 @@ class Watcher(asyncio.Protocol):
         )
 
     async def has(self, number: int) -> None:
-        """Return when an answer has come with this metadata."""
+        """Wait for a response with this metadata."""
         while self.number != b"%d" % number:
             self._fresh.clear()
             await self._fresh.wait()
@@ -108,7 +108,7 @@ async def measure(target: Target, options: argparse.Namespace) -> None:
                 waiting.setdefault(job_id, []).append(watcher)
         print(f"{options.jobs * options.each} blocking queries on {options.jobs} jobs", flush=True)
         chosen = random.Random(1)
-        late: list[float] = []
+        delays: list[float] = []
         cpu_s, began = target.cpu_s(), time.monotonic()
         for number in range(1, options.changes + 1):
             await asyncio.sleep(began + number / options.rate - time.monotonic())
@@ -118,10 +118,10 @@ async def measure(target: Target, options: argparse.Namespace) -> None:
             async with asyncio.timeout(PATIENCE_S):
                 for watcher in waiting[job_id]:
                     await watcher.has(number)
-                    late.append(watcher.came - sent)
+                    delays.append(watcher.came - sent)
         used = (target.cpu_since(cpu_s) or 0.0) / (time.monotonic() - began)
         idle = sum(watcher.idle for watchers in waiting.values() for watcher in watchers)
-    ordered = sorted(late)
+    ordered = sorted(delays)
     print(
         f"  from a change to an answer: median {statistics.median(ordered) * 1e3:.1f} ms, "
         f"99 % {ordered[int(len(ordered) * 0.99)] * 1e3:.1f} ms, longest {ordered[-1] * 1e3:.1f} ms"

@@ -55,7 +55,7 @@ def _count(text: str) -> int:
     return number
 
 
-def _some(text: str) -> int:
+def _positive_count(text: str) -> int:
     """Parse a positive integer."""
     if _count(text) == 0:
         raise argparse.ArgumentTypeError("must be at least 1")
@@ -93,10 +93,16 @@ def run_parser() -> argparse.ArgumentParser:
         metavar="S",
         help="how long to keep it running after the faults (default: 10)",
     )
-    add("--concurrency", type=_some, default=9, metavar="N", help="number of workers (default: 9)")
+    add(
+        "--concurrency",
+        type=_positive_count,
+        default=9,
+        metavar="N",
+        help="number of workers (default: 9)",
+    )
     add("--rate", type=_rate, default=0.0, help="total requests per second (default: 0, unlimited)")
     add("--seed", type=int, default=1, help="random seed for requests and faults (default: 1)")
-    add("--nodes", type=_some, default=3, help="number of servers (default: 3)")
+    add("--nodes", type=_positive_count, default=3, help="number of servers (default: 3)")
     add(
         "--agents",
         type=_count,
@@ -128,16 +134,16 @@ def available() -> Iterator[str]:
     """Yield the lines of --list, marking what is unavailable on this machine."""
     yield "workloads"
     for name, workload in WORKLOADS.items():
-        yield f"  {name:22} {workload.about}{_off(workload.needs)}"
+        yield f"  {name:22} {workload.about}{_unavailable_note(workload.needs)}"
     yield "nemeses"
     yield f"  {COMBINED:22} overlap the other requested faults, or all compatible faults if used alone"
     for name, kind in NEMESES.items():
-        yield f"  {name:22} {kind.about}{_off(kind.needs)}"
+        yield f"  {name:22} {kind.about}{_unavailable_note(kind.needs)}"
     yield "mutations"
-    for name, about in MUTATIONS.items():
-        yield f"  {name:22} {about}"
+    for name, description in MUTATIONS.items():
+        yield f"  {name:22} {description}"
 
 
-def _off(needs: Iterable[str]) -> str:
+def _unavailable_note(needs: Iterable[str]) -> str:
     missing = all_missing(needs)
     return f"   (unavailable: {missing})" if missing else ""

@@ -110,7 +110,7 @@ def _command(words: list[str]) -> int:
         _check(chosen, workload, chosen.mutation)
         check_reads(chosen.reads, workload)
     codes = [run_one(chosen, workload, nemesis).code for workload in workloads]
-    return max(codes, key=_gravity)
+    return max(codes, key=_severity)
 
 
 def _check(chosen: argparse.Namespace, workload: str, mutation: str) -> None:
@@ -121,7 +121,7 @@ def _check(chosen: argparse.Namespace, workload: str, mutation: str) -> None:
 
 
 def _heal(words: list[str]) -> int:
-    _none(words, "heal")
+    _reject_arguments(words, "heal")
     healed = undo.heal(report=_say, remove_written=_remove_written)
     for entry in healed:
         _say(f"{entry.kind} {entry.name}")
@@ -134,7 +134,7 @@ def _remove_written(name: str) -> bool:
     workload, run_id, addresses = name.split(" ", 2)
     written = workload_of(workload, run_id)
     try:
-        remove_written(_given(addresses), written)
+        remove_written(_external_cluster(addresses), written)
     except (ValueError, OSError) as error:
         _say(
             f"variables and jobs named {written.prefix}... are still in the cluster at {addresses}: {error}"
@@ -188,12 +188,12 @@ def _simulate(words: list[str]) -> int:
     return VALID if process.returncode == 0 else FAILED
 
 
-def _none(words: list[str], command: str) -> None:
+def _reject_arguments(words: list[str], command: str) -> None:
     if words:
         raise ValueError(f"usage: run.py {command}")
 
 
-def _gravity(code: int) -> int:
+def _severity(code: int) -> int:
     return {VALID: 0, UNKNOWN: 1, INVALID: 2, FAILED: 3}[code]
 
 
@@ -225,7 +225,7 @@ def _test_all(words: list[str]) -> int:
             _say(line)
         if len(outcomes) < len(plans):
             _say(f"{len(plans) - len(outcomes)} of {len(plans)} runs did not finish")
-    return max((o.code for o in outcomes), key=_gravity)
+    return max((o.code for o in outcomes), key=_severity)
 
 
 class Done(NamedTuple):
@@ -243,16 +243,16 @@ def run_one(chosen: argparse.Namespace, workload: str, nemesis: str) -> Done:
     if missing:
         _say(f"unavailable ({missing}): {workload}")
         return Done(UNKNOWN)
-    named = [n for n in nemesis.split(",") if n != COMBINED]
+    requested = [n for n in nemesis.split(",") if n != COMBINED]
     combined = COMBINED in nemesis.split(",")
     agents = bool(chosen.agents) or AGENTS in WORKLOADS[workload].needs
-    if combined and not named:
-        named = [n for n in NEMESES if may_overlap(n) and (agents or not of_agents(n))]
-    every = expand(named, agents=agents)
-    off = _impossible(every, given=bool(chosen.address), combined=combined)
+    if combined and not requested:
+        requested = [n for n in NEMESES if may_overlap(n) and (agents or not of_agents(n))]
+    expanded = expand(requested, agents=agents)
+    off = _unavailable_faults(expanded, given=bool(chosen.address), combined=combined)
     for reason in sorted(set(off.values())):
         _say(f"unavailable ({reason}): {', '.join(n for n in off if off[n] == reason)}")
-    nemeses = [n for n in every if n not in off]
+    nemeses = [n for n in expanded if n not in off]
     managed = [n for n in nemeses if ManagedCa.need in NEMESES[n].needs]
     if chosen.mutation and managed:
         raise ValueError(
@@ -275,7 +275,7 @@ def run_one(chosen: argparse.Namespace, workload: str, nemesis: str) -> Done:
         mutation=chosen.mutation,
         command=_command_of(chosen, workload, nemesis),
     )
-    given = _given(chosen.address) if chosen.address else None
+    external = _external_cluster(chosen.address) if chosen.address else None
     now = datetime.fromtimestamp(SystemClock().now_ns() / 1e9, UTC)
     run_id = now.strftime("%Y%m%dT%H%M%S-%f")[:-3]
     folder: Path = chosen.out / workload / run_id
@@ -287,10 +287,10 @@ def run_one(chosen: argparse.Namespace, workload: str, nemesis: str) -> Done:
             f"use --time-limit {enough} or more"
         )
     try:
-        if given is not None:
+        if external is not None:
             notes = undo.UndoList(run_id=run_id)
             notes.note("written", f"{workload} {run_id} {chosen.address}")
-            _run_on(given, options, folder, run_id, notes)
+            _run_on(external, options, folder, run_id, notes)
         else:
             with own_cluster(options, _say, folder) as cluster:
                 _run_on(cluster, options, folder, run_id)
@@ -311,7 +311,7 @@ def run_one(chosen: argparse.Namespace, workload: str, nemesis: str) -> Done:
     return Done(_code(results), folder)
 
 
-def _impossible(nemeses: list[str], *, given: bool, combined: bool) -> dict[str, str]:
+def _unavailable_faults(nemeses: list[str], *, given: bool, combined: bool) -> dict[str, str]:
     """Return the faults that are unavailable in this run, with the reason."""
     reasons: dict[str, str] = {}
     for nemesis in nemeses:
@@ -341,18 +341,18 @@ def _command_of(chosen: argparse.Namespace, workload: str, nemesis: str) -> str:
     return shlex.join(words)
 
 
-def _given(text: str) -> GivenCluster:
+def _external_cluster(text: str) -> GivenCluster:
     """Parse --address. TLS settings come from the environment unless it starts with http://.
 
     Raises ValueError if an address is invalid or unreachable.
     """
-    plain = text.startswith("http://")
+    is_plaintext = text.startswith("http://")
     addresses = [a.removeprefix("http://").removeprefix("https://") for a in text.split(",")]
     for address in addresses:
         host, _, port = address.rpartition(":")
         if not host or not port.isdecimal():
             raise ValueError(f"--address: {address!r} is not host:port")
-    cluster = GivenCluster(addresses, None if plain else tls_from_environment())
+    cluster = GivenCluster(addresses, None if is_plaintext else tls_from_environment())
     cluster.check()
     return cluster
 
@@ -414,6 +414,6 @@ def _say(line: str) -> None:
         sys.stdout.flush()
     except BrokenPipeError:
         # The reader exited, as `head` does. The run continues and saves its results.
-        nowhere = os.open(os.devnull, os.O_WRONLY)
-        os.dup2(nowhere, sys.stdout.fileno())
-        os.close(nowhere)
+        devnull = os.open(os.devnull, os.O_WRONLY)
+        os.dup2(devnull, sys.stdout.fileno())
+        os.close(devnull)

@@ -31,11 +31,11 @@ class Cluster(Protocol):
 
     @property
     def names(self) -> list[str]:
-        """The nodes."""
+        """The node names."""
         ...
 
     def client(self, name: str, timeout_s: float = 5.0) -> NodeClient:
-        """A new client of a node."""
+        """Return a new API client for a node."""
         ...
 
     def leader_seen_by(self, name: str) -> str:
@@ -145,7 +145,7 @@ class OwnCluster(LocalCluster):
         self._extra.update(extra or {})
         self.spared = spared
         self.preferred_targets: list[str] = []
-        """The client nodes that faults should strike, such as a database's primary. Empty for any."""
+        """The client nodes that faults should target, such as a database's primary. Empty for any."""
         self._mutation = mutation
         self._node_ids: dict[str, str] = {}
         self.hosts: dict[str, HostDaemon] = {}
@@ -171,7 +171,7 @@ class OwnCluster(LocalCluster):
 
     def _prepare_hosts(self) -> None:
         docker = self.fixtures.get(PrivateDaemon.need)
-        # Without a daemon of the kit's own, the machine's must not be used either.
+        # Never use the host's daemon, even if the kit has no private one.
         self._docker_host = (
             docker.endpoint
             if isinstance(docker, PrivateDaemon)
@@ -217,7 +217,7 @@ class OwnCluster(LocalCluster):
 
     @property
     def agent_names(self) -> list[str]:
-        """The agents."""
+        """The names of the client nodes."""
         return [h.name for h in self.hosts.values() if h.role == "client"]
 
     @property
@@ -246,7 +246,7 @@ class OwnCluster(LocalCluster):
 
     @property
     def network(self) -> Network:
-        """The network between the nodes, where "hosts" or "wire" was asked for."""
+        """The network between the nodes. Requires the "hosts" or "wire" fixture."""
         fixture = self.fixtures["hosts"]
         assert isinstance(fixture, Network)
         return fixture
@@ -256,7 +256,7 @@ class OwnCluster(LocalCluster):
             self.start_node(name)
 
     def start_node(self, name: str) -> bool:
-        """Start a node's process on its data; False when it runs already."""
+        """Start a node with its existing data. Return False if it is already running."""
         host = self.hosts[name]
         with host.lock:
             if host.alive:
@@ -269,12 +269,12 @@ class OwnCluster(LocalCluster):
     def _before_start(self, name: str) -> tuple[list[str], dict[str, str]]:
         """Prepare the fixtures for a node's process, and return its command prefix and environment."""
         env: dict[str, str] = {}
-        inside: list[str] = []
+        prefix: list[str] = []
         for fixture in self._fixtures:
             fixture.before_start(name)
             env.update(fixture.environment(name))
-            inside += fixture.inside(name)
-        return inside, env
+            prefix += fixture.inside(name)
+        return prefix, env
 
     def kill(self, name: str) -> None:
         """Send SIGKILL if the node is running or paused."""
@@ -289,10 +289,10 @@ class OwnCluster(LocalCluster):
     def _end(self, name: str, how: Callable[[], object]) -> None:
         host = self.hosts[name]
         with host.lock:
-            ran = host.alive
+            was_alive = host.alive
             how()
             host.paused = False
-            if ran:
+            if was_alive:
                 for fixture in self._fixtures:
                     fixture.after_stop(name)
 
@@ -316,7 +316,7 @@ class OwnCluster(LocalCluster):
                 host.paused = paused
 
     def node_id(self, name: str) -> str:
-        """An agent's node id, from any server that knows it. Raises TimeoutError when none does."""
+        """Look up a client's node ID on any server. Raises TimeoutError if none has it."""
         if name not in self._node_ids:
             until(lambda: self._learn_node_ids(name), seconds=30, what=f"{name} to register")
         return self._node_ids[name]
@@ -330,13 +330,13 @@ class OwnCluster(LocalCluster):
         for server in self.names:
             client = self.client(server, timeout_s=2.0)
             try:
-                answer = client.send("GET", "/v1/nodes")
+                response = client.send("GET", "/v1/nodes")
             except (NotDoneError, OutcomeUnknownError):
                 continue
             finally:
                 client.close()
-            if answer.status == 200:
-                nodes: list[dict[str, Any]] = answer.body
+            if response.status == 200:
+                nodes: list[dict[str, Any]] = response.body
                 return nodes
         return []
 

@@ -33,7 +33,7 @@ class Phase(msgspec.Struct, frozen=True):
 
 
 def phases(time_limit_s: float, liveness_s: float = 5.0) -> list[Phase]:
-    """The phases of a run; the time limit is the safety phase's."""
+    """Return the phases of a run. The time limit applies to the safety phase."""
     return [
         Phase("safety", time_limit_s),
         Phase("heal", 0.0),

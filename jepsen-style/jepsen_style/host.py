@@ -16,7 +16,7 @@ from nomadpy.demo.cluster import HOST, Daemon
 class HostDaemon(Daemon):
     """A node's process, optionally in its own network namespace.
 
-    Equipment may change `address`, `data` and `extra` before the first start.
+    Fixtures may change `address`, `data` and `extra` before the first start.
     """
 
     def __init__(self, name: str, role: str, folder: Path, http: int, rpc: int) -> None:
@@ -33,7 +33,7 @@ class HostDaemon(Daemon):
 
     @property
     def rpc(self) -> str:
-        """host:port of its rpc."""
+        """The RPC address, as host:port."""
         return f"{self.address}:{self.rpc_port}"
 
     @property
@@ -42,7 +42,7 @@ class HostDaemon(Daemon):
         return self.process is not None and self.process.poll() is None
 
     def run(self, inside: Sequence[str], env: dict[str, str], mutation: str = "") -> None:
-        """Start the process behind a prefix; with a mutation, by the kit's own launcher."""
+        """Start the process with a command prefix. Mutated nodes use the kit's launcher."""
         command = [sys.executable, "-m", "nomadpy", "agent", "-config", str(self.config_file)]
         if mutation:
             command = launch.command(mutation, self.config_file)

@@ -52,7 +52,7 @@ def interfaces(pid: int) -> list[str]:
 
 
 def rules(pid: int, allocs: Iterable[str]) -> list[str]:
-    """The firewall's rules in the network of a process that belong to one allocation. Raises OSError, SubprocessError."""
+    """Return the per-allocation firewall rules in a process's network namespace. Raises OSError, SubprocessError."""
     command = ["nsenter", f"--net=/proc/{pid}/ns/net", "iptables-save"]
     done = subprocess.run(command, check=True, capture_output=True, text=True, timeout=_TIMEOUT_S)
     ids = tuple(allocs)
@@ -65,7 +65,7 @@ def rules(pid: int, allocs: Iterable[str]) -> list[str]:
 
 
 def _networks(pids: Iterable[int]) -> list[int]:
-    """One process of each network."""
+    """Return one PID per network namespace."""
     pid_by_namespace: dict[int, int] = {}
     for pid in pids:
         pid_by_namespace.setdefault(Path(f"/proc/{pid}/ns/net").stat().st_ino, pid)

@@ -26,7 +26,7 @@ def command(mutation: str, config_file: Path) -> list[str]:
 
 
 def environment(inherited: Mapping[str, str]) -> dict[str, str]:
-    """What the process needs to find the kit, which is not installed."""
+    """Return an environment in which the kit can be imported without being installed."""
     before = inherited.get("PYTHONPATH", "")
     return {"PYTHONPATH": f"{KIT}{os.pathsep}{before}" if before else str(KIT)}
 

@@ -93,7 +93,7 @@ def check(name: str, ca_pem: str) -> None:
     """Raise ConfigError if the mutation is unknown, or if `ca_pem` is anything but the kit's CA."""
     if name not in MUTATIONS:
         raise ConfigError(f"unknown mutation {name!r}; choose from: {', '.join(MUTATIONS)}")
-    if not _is_kits(ca_pem):
+    if not _is_kit_ca(ca_pem):
         raise ConfigError(
             f"the mutation {name} deliberately breaks a node, so it requires the fault-injection kit's CA, which this node does not use"
         )
@@ -105,15 +105,15 @@ def break_server(server: Server, name: str) -> None:
         return
     log.error("THIS SERVER IS BROKEN ON PURPOSE", mutation=name, effect=MUTATIONS[name])
     if name == "stale-reads":
-        _replace(server.queries, "consistent", _nothing)
+        _replace(server.queries, "consistent", _noop)
     elif name == "skip-fsync":
         # Startup data stays durable, but later writes are not synced.
         for part in ("journal", "snapshots"):
             _replace(getattr(server.raft, part), "_fsync", False)
     elif name == "lost-wake":
-        _lose_wakes(server)
+        _lose_wakeups(server)
     elif name == "index-goes-back":
-        _go_back(server)
+        _regress_reads(server)
     elif name == "reuse-subnet":
         _replace(node_subnets, "_free", _first_subnet)
     elif name == "csi-skip-detach":
@@ -151,20 +151,20 @@ def break_agent(drivers: Iterable[Driver], name: str) -> None:
         _replace(AllocNetworks, "add", _with_own_leases(AllocNetworks.add))
         return
     if name in _LEFT:
-        _replace(HostDirectories, "remove", _remove_and(HostDirectories.remove, _LEFT[name]))
+        _replace(HostDirectories, "remove", _remove_and_leak(HostDirectories.remove, _LEFT[name]))
         return
     for driver in drivers:
         if name == "forget-task":
             _replace(driver, "recover", _find_nothing)
         else:
             side_effect = {"leak-process": _leave_behind, "print-secret": _print}[name]
-            _replace(driver, "start", _start_and(driver.start, side_effect))
+            _replace(driver, "start", _start_with_side_effect(driver.start, side_effect))
 
 
 # -- reads ------------------------------------------------------------------------------------------------------
 
 
-def _lose_wakes(server: Server) -> None:
+def _lose_wakeups(server: Server) -> None:
     find, count = server.queries.find, itertools.count(1)
 
     async def broken(options: Any, watched: Any, read: Any) -> Found:
@@ -175,7 +175,7 @@ def _lose_wakes(server: Server) -> None:
     _replace(server.queries, "find", broken)
 
 
-def _go_back(server: Server) -> None:
+def _regress_reads(server: Server) -> None:
     find, count = server.queries.find, itertools.count(1)
 
     async def broken(options: Any, watched: Any, read: Any) -> Found:
@@ -377,7 +377,7 @@ def _with_own_leases(
     return broken
 
 
-def _remove_and(
+def _remove_and_leak(
     remove: Callable[[HostDirectories, str], Awaitable[None]], leave: Callable[[str, str], None]
 ) -> Callable[[HostDirectories, str], Awaitable[None]]:
     async def broken(self: HostDirectories, alloc_id: str) -> None:
@@ -389,14 +389,14 @@ def _remove_and(
     return broken
 
 
-def _leave_group(alloc_id: str, _root: str) -> None:
+def _leak_cgroup(alloc_id: str, _root: str) -> None:
     for folder in cgroups.task_folders(
         cgroups.detect(), cgroups.DEFAULT_PARENT, f"{alloc_id}.left.1.scope"
     ):
         os.makedirs(folder, exist_ok=True)
 
 
-def _leave_namespace(alloc_id: str, _root: str) -> None:
+def _leak_namespace(alloc_id: str, _root: str) -> None:
     run_dir = NetworkSettings().run_dir
     networks = AllocNetworks(run_dir, Plugins([]), Firewall(run_dir), SystemClock())
     record = Record(container=alloc_id)
@@ -404,18 +404,18 @@ def _leave_namespace(alloc_id: str, _root: str) -> None:
     networks.create(record)
 
 
-def _leave_interface(alloc_id: str, _root: str) -> None:
-    # As a pair of which the other end is gone from its namespace.
+def _leak_interface(alloc_id: str, _root: str) -> None:
+    # Simulate a veth pair whose peer has left its namespace.
     name = f"veth{alloc_id[:8]}"
     _run("ip", "link", "add", name, "type", "veth", "peer", "name", f"x{alloc_id[:8]}")
 
 
-def _leave_rule(alloc_id: str, _root: str) -> None:
+def _leak_rule(alloc_id: str, _root: str) -> None:
     comment = ("-m", "comment", "--comment", alloc_id)
     _run("iptables", "-w", "-A", "FORWARD", *comment, "-j", "ACCEPT")
 
 
-def _leave_mount(_alloc_id: str, root: str) -> None:
+def _leak_mount(_alloc_id: str, root: str) -> None:
     os.makedirs(f"{root}.left", exist_ok=True)
     _run("mount", "-t", "tmpfs", "tmpfs", f"{root}.left")
 
@@ -425,15 +425,15 @@ def _run(*words: str) -> None:
 
 
 _LEFT: dict[str, Callable[[str, str], None]] = {
-    "leak-group": _leave_group,
-    "leak-namespace": _leave_namespace,
-    "leak-interface": _leave_interface,
-    "leak-rule": _leave_rule,
-    "leak-mount": _leave_mount,
+    "leak-group": _leak_cgroup,
+    "leak-namespace": _leak_namespace,
+    "leak-interface": _leak_interface,
+    "leak-rule": _leak_rule,
+    "leak-mount": _leak_mount,
 }
 
 
-def _start_and(
+def _start_with_side_effect(
     start: Callable[[TaskConfig], Awaitable[Started]], side_effect: Callable[[TaskConfig], None]
 ) -> Callable[[TaskConfig], Awaitable[Started]]:
     async def broken(task: TaskConfig) -> Started:
@@ -466,11 +466,11 @@ def _replace(owner: object, method: str, by: object) -> None:
     setattr(owner, method, by)
 
 
-async def _nothing() -> None:
+async def _noop() -> None:
     return
 
 
-def _is_kits(ca_pem: str) -> bool:
+def _is_kit_ca(ca_pem: str) -> bool:
     try:
         ca_certs = x509.load_pem_x509_certificates(ca_pem.encode())
     except ValueError:

@@ -79,7 +79,7 @@ AGENTS_WHEN_NEEDED = 2
 
 
 def needs(workload: str, nemeses: Iterable[str]) -> set[str]:
-    """What a workload and its nemeses need together."""
+    """Return the combined requirements of a workload and its nemeses."""
     required = set(WORKLOADS[workload].needs)
     required |= {want for want in WORKLOADS[workload].wants if not missing(want)}
     for name in nemeses:
@@ -122,7 +122,7 @@ def steps_of(options: Options) -> list[Step]:
 
 def enough_s(options: Options) -> int:
     """Return the shortest time limit that covers every available requested fault, or 0 if there is none."""
-    # A fault and the calm after it take at most 17 s, and one of each request comes first.
+    # A fault and its quiet period take at most 17 s, and each requested fault runs before any repeats.
     scale = WORKLOADS[options.workload].fault_scale
     longest = msgspec.structs.replace(
         options, time_limit_s=(GRACE_S + 20.0 * len(options.nemeses)) * scale
@@ -137,9 +137,9 @@ def enough_s(options: Options) -> int:
 
 @contextlib.contextmanager
 def own_cluster(options: Options, say: Say, logs: Path) -> Iterator[OwnCluster]:
-    """A cluster of the kit's own that leaves nothing behind, also when the kit is killed (`run.py heal`).
+    """Run a temporary cluster. If the kit is killed, `run.py heal` cleans it up.
 
-    logs: the folder where its logs are kept.
+    logs: the directory in which to save its logs.
     """
     undo = UndoList()
     folder = Path(tempfile.mkdtemp(prefix="nomadpy-jepsen-"))
@@ -166,7 +166,7 @@ def own_cluster(options: Options, say: Say, logs: Path) -> Iterator[OwnCluster]:
                 cluster.await_agents(seconds=READY_S)
                 yield cluster
             finally:
-                # Also those of a cluster that did not start.
+                # Save the logs even if the cluster failed to start.
                 for name, text in cluster.logs().items():
                     (logs / f"{name}.log").write_text(text, encoding="utf-8")
     finally:
@@ -174,7 +174,7 @@ def own_cluster(options: Options, say: Say, logs: Path) -> Iterator[OwnCluster]:
 
 
 def workload_of(name: str, run_id: str, reads: Reads = "default") -> Workload:
-    """A run's workload: what it writes is named after the run."""
+    """Create a workload whose data is named after the run."""
     return WORKLOADS[name](f"jepsen/{run_id}", reads)
 
 
@@ -202,12 +202,12 @@ class Runner:
             self.workload, cluster, pace, lambda: self._time.ns(), self._recorder.write
         )
         self._phase = ""
-        self._phase_over = threading.Event()
+        self._phase_finished = threading.Event()
         self._over = threading.Event()
         self._failure: BaseException | None = None
 
     def run(self, say: Say) -> None:
-        """Everything but the verdict. Raises what went wrong in the kit itself; the history is closed in any case."""
+        """Run all phases without checking the history. Errors in the kit propagate, and the history is always closed."""
         names = self.cluster.names
         self._await_writes()
         if isinstance(self.workload, OnAgents):
@@ -222,7 +222,7 @@ class Runner:
             for name in names
         ]
         observers.append(
-            threading.Thread(target=self._guarded, args=(self._weigh, None), name="weigh")
+            threading.Thread(target=self._guarded, args=(self._sample_usage, None), name="weigh")
         )
         try:
             for thread in observers:
@@ -237,7 +237,7 @@ class Runner:
                 else:
                     self._work(phase, say)
         finally:
-            self._phase_over.set()
+            self._phase_finished.set()
             self._over.set()
             for thread in observers:
                 thread.join()
@@ -246,7 +246,7 @@ class Runner:
             raise RuntimeError("a thread of the kit failed") from self._failure
 
     def clean(self) -> None:
-        """Remove what this run wrote. Raises TimeoutError when something stays."""
+        """Remove this run's data. Raises TimeoutError if any remains."""
         remove_written(self.cluster, self.workload)
 
     def _await_writes(self) -> None:
@@ -262,7 +262,7 @@ class Runner:
     # -- phases -----------------------------------------------------------------------------------------------
 
     def _work(self, phase: generator.Phase, say: Say) -> None:
-        self._phase_over.clear()
+        self._phase_finished.clear()
         threads = [
             threading.Thread(
                 target=self._guarded, args=(self._serve, worker), name=f"client-{worker}"
@@ -278,7 +278,7 @@ class Runner:
             else:
                 self._wait_until(self._time.seconds() + phase.seconds)
         finally:
-            self._phase_over.set()
+            self._phase_finished.set()
             for thread in threads:
                 thread.join()
 
@@ -330,11 +330,11 @@ class Runner:
         except BaseException as error:  # noqa: BLE001 - the end of a thread's life; the run tells it
             self._failure = self._failure or error
             self._over.set()
-            self._phase_over.set()
+            self._phase_finished.set()
 
     def _serve(self, worker: object) -> None:
         assert isinstance(worker, int)
-        self._workers.serve(worker, self._phase, self._phase_over)
+        self._workers.serve(worker, self._phase, self._phase_finished)
 
     def _observe(self, name: object) -> None:
         """Record changes in the leader that a node reports."""
@@ -349,7 +349,7 @@ class Runner:
                     OBSERVER, "info", "leader", node=name, value=reported_leader, time=queried_ns
                 )
 
-    def _weigh(self, _: object) -> None:
+    def _sample_usage(self, _: object) -> None:
         """Sample each node's resource usage."""
         cluster = self.cluster
         if not isinstance(cluster, OwnCluster):
@@ -363,7 +363,7 @@ class Runner:
                 with contextlib.suppress(psutil.Error):
                     tracked = known.setdefault(process.pid, psutil.Process(process.pid))
                     weight = {
-                        # Since the sample before; the first is 0.
+                        # Measured since the previous sample, so the first is 0.
                         "cpu_percent": round(tracked.cpu_percent(), 1),
                         "rss_mb": round(tracked.memory_info().rss / 1e6, 1),
                         "fds": tracked.num_fds(),

@@ -35,7 +35,7 @@ class Plan(msgspec.Struct, frozen=True):
 
     @property
     def describe(self) -> str:
-        """The faults, and what is broken."""
+        """Describe the faults and any deliberate bug."""
         broken = (
             [self.mutation] if self.mutation else ["stale reads"] if self.reads == "stale" else []
         )
@@ -46,7 +46,7 @@ class Plan(msgspec.Struct, frozen=True):
         )
 
 
-# Whatever is promised about outages of writes, one fault at a time: 12 clients over the 8 keys.
+# Check the write outage targets, one fault at a time, with 12 clients on 8 keys.
 _QUORUM = (
     "kill-leader",
     "pause-leader",
@@ -122,7 +122,7 @@ SUITES: dict[str, tuple[Plan, ...]] = {
             )
         ),
     ),
-    # Every nemesis with a workload that it could hurt; tests hold that none is missing.
+    # Pair every nemesis with a workload that it could break. Tests check that none is missing.
     "long": (
         Plan("register", "kill", 120.0),
         Plan("register", "pause", 120.0),
@@ -189,7 +189,7 @@ def check_reads(reads: Reads, workload: str) -> None:
 
 
 def proof_of(mutation: str) -> Plan:
-    """The run that is known to show a mutation."""
+    """Return the plan that is known to detect a mutation."""
     return next(plan for plan in SUITES["proofs"] if plan.mutation == mutation)
 
 
@@ -210,7 +210,7 @@ class Outcome(msgspec.Struct, frozen=True):
 
     @property
     def code(self) -> int:
-        """The verdict on the plan: a deliberate fault that its checker found is valid."""
+        """The plan's exit code. A deliberate bug that its checker detected counts as valid."""
         if self.plan.found_by and self.verdict in (VALID, INVALID, UNKNOWN):
             return VALID if self._is_found else INVALID
         return self.verdict
@@ -228,7 +228,7 @@ class Outcome(msgspec.Struct, frozen=True):
 
 
 def table(outcomes: Sequence[Outcome]) -> Iterator[str]:
-    """The lines to print at the end: a verdict for each run, then for each fault the longest outage of writes."""
+    """Yield the final summary: each run's verdict, then each fault's longest write outage."""
     rows = [("verdict", "workload", "ok/s", "write outage", "faults")]
     outages: dict[str, list[Longest]] = {}
     for outcome in outcomes:
@@ -267,7 +267,7 @@ def _outage_row(name: str, durations: Sequence[Longest]) -> tuple[str, ...]:
 
 
 def results_of(outcome: Outcome) -> list[Result]:
-    """The verdicts of its run by checker; none when there was no run."""
+    """Return the checkers' verdicts, or an empty list if the plan did not run."""
     file = None if outcome.folder is None else outcome.folder / "results.json"
     if file is None or not file.exists():
         return []

@@ -54,7 +54,7 @@ FOLDER = "nomadpy-jepsen-"
 
 
 def started(pid: int) -> int:
-    """When a process began, in clock ticks since the machine's start; 0 when there is none."""
+    """Return a process's start time in clock ticks since boot, or 0 if it does not exist."""
     try:
         stat = Path(f"/proc/{pid}/stat").read_text(encoding="ascii", errors="replace")
     except OSError:
@@ -71,7 +71,7 @@ class UndoList:
     """Records and cleans up the resources of one run."""
 
     def __init__(self, folder: Path | None = None, run_id: str = "") -> None:
-        """run_id: for notes that may outlive their run, so that the next one of this process has another file."""
+        """run_id: gives a journal that may outlive its run a separate file from this process's next run."""
         home = folder or undo_folder()
         home.mkdir(mode=0o700, exist_ok=True)
         self._pid = os.getpid()
@@ -87,12 +87,12 @@ class UndoList:
         draft.replace(self._file)
 
     def undo_all(self) -> None:
-        """Undo everything, newest first, and forget it."""
+        """Clean up everything, newest first, and delete the journal."""
         undo(self._entries, self._started)
         self.forget()
 
     def forget(self) -> None:
-        """Remove the notes: everything is undone."""
+        """Delete the journal once everything is cleaned up."""
         self._entries = []
         self._file.unlink(missing_ok=True)
 
@@ -101,12 +101,12 @@ def undo(entries: list[Undo], since: int = 0) -> None:
     """Undo, newest first. since: the start of the run in clock ticks; older processes are left alone."""
     for entry in reversed(entries):
         if entry.kind == "folder":
-            _folder(entry.name, since)
+            _remove_directory(entry.name, since)
         else:
             _UNDO[entry.kind](entry.name)
 
 
-def _folder(name: str, since: int) -> None:
+def _remove_directory(name: str, since: int) -> None:
     folder = Path(name)
 
     def ended() -> bool:
@@ -117,13 +117,13 @@ def _folder(name: str, since: int) -> None:
         return not pids
 
     until(ended, seconds=END_S, what=f"the processes of {folder} to exit")
-    _end_containers(folder)
+    _kill_containers(folder)
     if folder.exists():
         remove_folder(folder)
 
 
-def _end_containers(folder: Path) -> None:
-    """End processes whose root lies in the folder: containers live on when their daemon and its shims are gone."""
+def _kill_containers(folder: Path) -> None:
+    """Kill processes whose root is in the directory, because containers outlive their daemon and its shims."""
     for entry in Path("/proc").iterdir():
         if not entry.name.isdigit():
             continue
@@ -197,7 +197,7 @@ def heal(
     report: Callable[[str], None] = lambda _: None,
     remove_written: Callable[[str], bool] = _nobody,
 ) -> list[Undo]:
-    """Clean up after dead runs, and return what was removed. told: receives a message for each skipped resource.
+    """Clean up after dead runs, and return what was removed. report: receives a message for each skipped resource.
 
     remove_written: removes the named data from a cluster and returns whether it succeeded. If not, the entry is kept.
     """
@@ -231,7 +231,7 @@ def heal(
 
 
 def _read(file: Path) -> Run:
-    """The notes of a run; earlier versions wrote the list alone, and named the file after the process."""
+    """Read a run's journal. Earlier versions wrote only the entries, and named the file after the process."""
     raw = file.read_bytes()
     if not raw.startswith(b"["):
         return msgspec.json.decode(raw, type=Run)
@@ -240,16 +240,18 @@ def _read(file: Path) -> Run:
     uptime_s = float(Path("/proc/uptime").read_text(encoding="ascii").split()[0])
     noted = int((uptime_s - age_s) * os.sysconf("SC_CLK_TCK"))
     # A process that started after the last entry has reused the PID.
-    began = started(pid)
-    return Run(pid, began if began <= noted else 0, msgspec.json.decode(raw, type=list[Undo]))
+    start_ticks = started(pid)
+    return Run(
+        pid, start_ticks if start_ticks <= noted else 0, msgspec.json.decode(raw, type=list[Undo])
+    )
 
 
 def _foreign(entry: Undo, pid: int) -> str:
     """Return why a journaled resource does not belong to the kit, or "" if it does or is gone."""
     path = Path(entry.name)
     if entry.kind in ("netns", "link"):
-        ours = re.fullmatch(rf"nj{pid % 100000}[a-z]\d*", entry.name)
-        return "" if ours else "the kit does not generate this name"
+        name_match = re.fullmatch(rf"nj{pid % 100000}[a-z]\d*", entry.name)
+        return "" if name_match else "the kit does not generate this name"
     if entry.kind == "mount":
         mounts = Path("/proc/self/mounts").read_text(encoding="utf-8").splitlines()
         sources = {line.split(" ")[0] for line in mounts if line.split(" ")[1] == entry.name}

@@ -4,17 +4,17 @@ from __future__ import annotations
 
 import re
 
-# What Python understands and Go's RE2 does not: look-around, conditionals, atomic groups, comments, back-references.
+# Syntax that Python supports and RE2 does not: lookaround, conditionals, atomic groups, comments, backreferences.
 _PYTHON_ONLY = re.compile(r"(?<!\\)(?:\\\\)*(\(\?(?:=|!|<=|<!|\(|>|#|P=|P>)|\\[1-9])")
-# What Go understands and Python does not.
+# Syntax that Go supports and Python does not.
 _GO_ONLY = ((re.compile(r"(?<!\\)((?:\\\\)*)\\z"), r"\1\\Z"),)
 _FLAGS_INSIDE = re.compile(r"\(\?([imsU]+)\)")
 
 
 def compile_regexp(text: str) -> re.Pattern[str]:
-    """Compile a regular expression of Go's dialect. Raises ValueError with Go's words.
+    r"""Compile a Go regular expression. Raises ValueError with Go's error message.
 
-    Differs from Go where Python's engine does: it backtracks, and named character classes such as \\pL are unknown.
+    Unlike Go's engine, Python's backtracks and lacks named character classes such as \pL.
     """
     foreign = _PYTHON_ONLY.search(text)
     if foreign:
@@ -29,19 +29,19 @@ def compile_regexp(text: str) -> re.Pattern[str]:
     for pattern, replacement in _GO_ONLY:
         ported = pattern.sub(replacement, ported)
     # Go allows flags anywhere; Python 3.11 at the start only, or scoped to a group.
-    inside = _FLAGS_INSIDE.search(ported)
-    if inside and inside.start() > 0:
-        ported = f"{ported[: inside.start()]}(?{inside.group(1)}:{ported[inside.end() :]})"
+    inline_flags = _FLAGS_INSIDE.search(ported)
+    if inline_flags and inline_flags.start() > 0:
+        ported = f"{ported[: inline_flags.start()]}(?{inline_flags.group(1)}:{ported[inline_flags.end() :]})"
     try:
         return re.compile(ported)
     except re.error as cause:
-        raise ValueError(_in_go_words(text, cause)) from cause
+        raise ValueError(_go_error_message(text, cause)) from cause
     except (RecursionError, OverflowError):
         raise ValueError("error parsing regexp: expression too large") from None
 
 
 def regexp_fault(text: str) -> str:
-    """Return why `text` is no regular expression of Go's dialect, or ""."""
+    """Return why `text` is not a valid Go regular expression, or ""."""
     try:
         compile_regexp(text)
     except ValueError as fault:
@@ -49,7 +49,7 @@ def regexp_fault(text: str) -> str:
     return ""
 
 
-def _in_go_words(text: str, cause: re.error) -> str:
+def _go_error_message(text: str, cause: re.error) -> str:
     position = cause.pos or 0
     message = cause.msg
     if message.startswith("unterminated character set"):

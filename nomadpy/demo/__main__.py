@@ -56,7 +56,7 @@ class Tour:
         )
         api = cluster.api(cluster.clients[0])
         before = self._first_job(api)
-        self._lose_the_leader(leader, before)
+        self._kill_leader(leader, before)
 
     def _first_job(self, api: ApiClient) -> dict[str, dict[str, Any]]:
         job = self.job()
@@ -75,7 +75,7 @@ class Tour:
             )
         return {a["ID"]: {"alloc": a, "identity": self._identity(a)} for a in allocs}
 
-    def _lose_the_leader(self, leader: Daemon, before: dict[str, dict[str, Any]]) -> None:
+    def _kill_leader(self, leader: Daemon, before: dict[str, dict[str, Any]]) -> None:
         cluster = self._cluster
         self.say(f"Killing the leader, {leader.name} (pid {leader.pid}), with SIGKILL")
         leader.kill()

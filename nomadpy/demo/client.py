@@ -84,17 +84,17 @@ class ApiClient:
 
     def get(self, path: str, /, **query: str) -> Any:
         """Send a GET and return the body. Raises ApiError for any status other than 2xx."""
-        return self._good("GET", path, None, query)
+        return self._send_checked("GET", path, None, query)
 
     def put(self, path: str, body: Any = None, /, **query: str) -> Any:
         """Send a PUT and return the body. Raises ApiError for any status other than 2xx."""
-        return self._good("PUT", path, body, query)
+        return self._send_checked("PUT", path, body, query)
 
     def delete(self, path: str, /, **query: str) -> Any:
         """Send a DELETE and return the body. Raises ApiError for any status other than 2xx."""
-        return self._good("DELETE", path, None, query)
+        return self._send_checked("DELETE", path, None, query)
 
-    def _good(self, method: str, path: str, body: Any, query: dict[str, str]) -> Any:
+    def _send_checked(self, method: str, path: str, body: Any, query: dict[str, str]) -> Any:
         reply = self.send(method, path, body, query=query)
         if not 200 <= reply.status < 300:
             raise ApiError(f"{method} {path} at {self.address}: {reply.status} {reply.body}")

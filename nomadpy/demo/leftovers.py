@@ -38,7 +38,7 @@ def processes_of(folder: Path) -> list[int]:
     """Return other processes whose command line, environment, working directory, or root refers to `folder`."""
     processes = []
     # Do not match a sibling with the same prefix, such as `cluster-10` for `cluster-1`.
-    named = re.compile(re.escape(os.fsencode(folder)) + rb"(?![\w.-])")
+    path_pattern = re.compile(re.escape(os.fsencode(folder)) + rb"(?![\w.-])")
     location = MountTable().locate(str(folder.resolve()))
     for entry in Path("/proc").iterdir():
         if not entry.name.isdigit() or int(entry.name) == os.getpid():
@@ -48,10 +48,10 @@ def processes_of(folder: Path) -> list[int]:
             identity += b"\0" + os.fsencode((entry / "cwd").readlink())
             # A container's root may be under the directory, in which case its processes see different paths.
             roots = MountTable(entry.name, only="/").mounts
-            inside = any(location.contains(root.source) for root in roots)
+            has_root_inside = any(location.contains(root.source) for root in roots)
         except OSError:
             continue
-        if (inside or named.search(identity)) and is_alive(int(entry.name)):
+        if (has_root_inside or path_pattern.search(identity)) and is_alive(int(entry.name)):
             processes.append(int(entry.name))
     return sorted(processes)
 
@@ -100,9 +100,9 @@ def control_groups(allocs: Collection[str]) -> list[Path]:
     """Return the cgroups of these allocations' tasks, across all hierarchies."""
     cgroups: list[Path] = []
     # Other cgroups appear and disappear during the scan. walk tolerates that, but glob does not.
-    for folder, below, _ in os.walk("/sys/fs/cgroup") if allocs else ():
+    for folder, children, _ in os.walk("/sys/fs/cgroup") if allocs else ():
         if os.path.basename(folder) == DEFAULT_PARENT:
-            cgroups += [Path(folder, name) for name in below if name.partition(".")[0] in allocs]
+            cgroups += [Path(folder, name) for name in children if name.partition(".")[0] in allocs]
     return sorted(cgroups)
 
 

@@ -28,7 +28,7 @@ class Group(ABC):
             folder.mkdir(parents=True, exist_ok=True)
 
     def members(self) -> list[int]:
-        """The processes in it."""
+        """Return the PIDs in the cgroup."""
         return [int(pid) for pid in _read(self.folders[0] / "cgroup.procs").split()]
 
     def remove(self) -> None:
@@ -160,7 +160,7 @@ class Trees:
     """The v1 and v2 hierarchies mounted on this machine."""
 
     def __init__(self, mounts: str) -> None:
-        """mounts: as /proc/self/mounts has them."""
+        """mounts: the contents of /proc/self/mounts."""
         self.old: dict[str, Path] = {}
         self.new: Path | None = None
         for line in mounts.splitlines():
@@ -186,7 +186,7 @@ class Trees:
         return f"needs the cgroup controllers {', '.join(lacking)}" if lacking else ""
 
     def tops(self, tag: str) -> list[Path]:
-        """The folders that hold all groups of a tag."""
+        """Return the parent directories of a tag's cgroups."""
         if self.is_old:
             return list(dict.fromkeys(self.old[c] / tag for c in CONTROLLERS))
         assert self.new is not None

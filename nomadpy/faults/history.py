@@ -77,15 +77,15 @@ class Call(msgspec.Struct, frozen=True, kw_only=True):
             request += f" = {short(i.value)}"
         if i.cas is not None:
             request += f" if version {i.cas}"
-        answer = str(d.type)
+        result = str(d.type)
         if d.value is not None and d.value != i.value:
-            answer += f" {short(d.value)}"
+            result += f" {short(d.value)}"
         if d.version is not None:
-            answer += f" (version {d.version})"
+            result += f" (version {d.version})"
         if d.error:
-            answer += f": {d.error[:120]}"
-        when = f"{i.time / 1e9:9.4f} .. {d.time / 1e9:9.4f} s"
-        return f"{when}  process {i.process} at {i.node or '?'}: {request} -> {answer}"
+            result += f": {d.error[:120]}"
+        interval = f"{i.time / 1e9:9.4f} .. {d.time / 1e9:9.4f} s"
+        return f"{interval}  process {i.process} at {i.node or '?'}: {request} -> {result}"
 
 
 def short(value: Any) -> str:
@@ -146,7 +146,7 @@ class Recorder:
             self._file.write(line)
 
     def close(self) -> None:
-        """Nothing may be written afterwards."""
+        """Close the file. No more records can be written."""
         with self._lock:
             self._file.close()
 
@@ -181,7 +181,7 @@ def read_history(path: Path) -> History:
 
 
 def by_key(calls: Iterable[Call]) -> Iterator[tuple[str, list[Call]]]:
-    """The calls of each key, keys in order."""
+    """Group calls by key, in key order."""
     groups: dict[str, list[Call]] = {}
     for call in calls:
         groups.setdefault(call.invoke.key, []).append(call)

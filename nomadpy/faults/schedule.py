@@ -37,7 +37,7 @@ def chance(seed: int, who: str) -> SeededEntropy:
 
 
 Requests = Sequence[Collection[str]]
-"""Return the nemeses that match each requested fault, such as every target of `kill`."""
+"""The nemeses that match each requested fault, such as every target of `kill`."""
 
 
 def schedule(
@@ -69,7 +69,7 @@ def schedule(
 
 
 def one_of_each(order: list[str], requests: Requests) -> list[str]:
-    """The same order, which is taken from its end, with one nemesis of each request before all others."""
+    """Reorder the list, which is consumed from its end, so that one nemesis per request runs first."""
     left = list(requests)
     first: list[str] = []
     for nemesis in reversed(order):
@@ -104,31 +104,31 @@ def parse_schedule(text: str, names: Collection[str]) -> list[Step]:
 
 
 def _step(entry: str, names: Collection[str], place: int) -> Step:
-    shown = entry[:80]
+    excerpt = entry[:80]
     name, at, times = entry.rpartition("@")
     if not at:
-        raise ValueError(f'"{shown}" has no start time: write it as NAME@10s+5s')
+        raise ValueError(f'"{excerpt}" has no start time: write it as NAME@10s+5s')
     name = name.strip()
     if name not in names:
         known = ", ".join(sorted(names)) or "none"
-        raise ValueError(f'"{shown}": unknown fault {name[:80]!r}; choose from: {known}')
+        raise ValueError(f'"{excerpt}": unknown fault {name[:80]!r}; choose from: {known}')
     start, plus, length = times.partition("+")
-    start_s = _seconds(start, shown)
-    length_s = _seconds(length, shown) if plus else LENGTH_S
+    start_s = _seconds(start, excerpt)
+    length_s = _seconds(length, excerpt) if plus else LENGTH_S
     if length_s <= 0:
-        raise ValueError(f'"{shown}": the duration must be greater than zero')
+        raise ValueError(f'"{excerpt}": the duration must be greater than zero')
     if start_s + length_s > MAX_S:
-        raise ValueError(f'"{shown}" ends more than 24 hours after the run starts')
+        raise ValueError(f'"{excerpt}" ends more than 24 hours after the run starts')
     return Step(name, start_s, start_s + length_s, str(place))
 
 
-def _seconds(text: str, shown: str) -> float:
+def _seconds(text: str, excerpt: str) -> float:
     try:
         ns = parse_duration(text.strip())
     except ValueError as cause:
         raise ValueError(
-            f'"{shown}": {text.strip()[:40]!r} is not a duration such as 10s'
+            f'"{excerpt}": {text.strip()[:40]!r} is not a duration such as 10s'
         ) from cause
     if ns < 0:
-        raise ValueError(f'"{shown}": a time cannot be negative')
+        raise ValueError(f'"{excerpt}": a time cannot be negative')
     return ns / SECOND

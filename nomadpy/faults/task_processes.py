@@ -48,8 +48,8 @@ def live_tasks(job_prefix: str) -> list[Live]:
         p.live
         for pid, p in processes.items()
         if not _same_task(processes.get(p.parent), p)
-        and (again := _process(Path(f"/proc/{pid}"), job_prefix.encode())) is not None
-        and again.live == p.live
+        and (reread := _process(Path(f"/proc/{pid}"), job_prefix.encode())) is not None
+        and reread.live == p.live
     ]
     return sorted(roots, key=lambda process: (process.alloc, process.task, process.pid))
 
@@ -83,7 +83,7 @@ def _process(entry: Path, job_prefix: bytes) -> _Process | None:
 
 
 def open_files(pid: int) -> int:
-    """How many descriptors a process has open; 0 when it has ended."""
+    """Return a process's number of open file descriptors, or 0 if it has exited."""
     try:
         return len(os.listdir(f"/proc/{pid}/fd"))
     except OSError:
@@ -91,7 +91,7 @@ def open_files(pid: int) -> int:
 
 
 def mounts_below(folder: Path) -> list[str]:
-    """Where something is mounted below a folder, as this process sees it."""
+    """Return the mount points under a directory, as seen by this process."""
     lines = Path("/proc/self/mounts").read_text(encoding="utf-8").splitlines()
     points = (line.split(" ")[1] for line in lines)
     return sorted(point for point in points if point.startswith(f"{folder}/"))
@@ -103,6 +103,6 @@ def control_groups(names: Iterable[str]) -> list[str]:
     if not wanted:
         return []
     cgroups = []
-    for folder, below, _ in os.walk("/sys/fs/cgroup"):
-        cgroups += [os.path.join(folder, name) for name in below if name.startswith(wanted)]
+    for folder, children, _ in os.walk("/sys/fs/cgroup"):
+        cgroups += [os.path.join(folder, name) for name in children if name.startswith(wanted)]
     return sorted(cgroups)

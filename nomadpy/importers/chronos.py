@@ -65,7 +65,7 @@ def read(inputs: Inputs) -> list[Workload]:
 
 
 def _in_order(documents: list[Field]) -> list[tuple[str, Field]]:
-    """Each job after its parents."""
+    """Sort the jobs so that parents come first."""
     specs: dict[str, Field] = {}
     for spec in documents:
         first = specs.setdefault(spec["name"].required(), spec)
@@ -139,7 +139,7 @@ def _schedule(spec: Field, now_ns: int) -> Schedule:
             f"the schedule has no start time, so it starts {START_DELAY_S} seconds after each import"
         )
     elif zone:
-        # The zone wins over the offset of the start.
+        # The time zone overrides the start time's offset.
         count, _, period = text.split("/")
         text = f"{count}/{start.replace(tzinfo=None).isoformat()}/{period}"
     if next_launch(text, now_ns, zone or "UTC") is None:

@@ -13,7 +13,7 @@ class TakenNames:
         self._originals: dict[tuple[str, str, object], str] = {}
 
     def take(self, kind: str, name: str, original: str, where: Field, scope: object = None) -> None:
-        """Raises InvalidRequestError when the name stands for something else in the scope."""
+        """Claim a name. Raises InvalidRequestError if another object in the scope has it."""
         first = self._originals.setdefault((kind, name, scope), original)
         if first != original:
             raise where.error(
@@ -22,7 +22,7 @@ class TakenNames:
 
 
 def check_names(workloads: list[Workload]) -> None:
-    """Check services, volumes and secrets. The validation of a job finds equal groups and tasks."""
+    """Check services, volumes and secrets. Job validation catches duplicate groups and tasks."""
     taken = TakenNames()
     for job in workloads:
         for group in job.groups:

@@ -14,7 +14,7 @@ MAX_KILL_TIMEOUT_S = 30
 
 
 def words(command: Field) -> list[str]:
-    """A list, or a text that is split as a shell would."""
+    """Return a command's arguments. A string is split with shell rules."""
     try:
         return shlex.split(command.text()) if command.is_text else command.texts()
     except ValueError as cause:
@@ -22,7 +22,7 @@ def words(command: Field) -> list[str]:
 
 
 def health_command(test: Field) -> list[str]:
-    """What a HEALTHCHECK runs; nothing for NONE."""
+    """Return a HEALTHCHECK's command, or an empty list for NONE."""
     kind, *rest = ["CMD-SHELL", test.text()] if test.is_text else test.texts() or ["NONE"]
     if kind == "NONE":
         return []
@@ -44,7 +44,7 @@ def privileged(field: Field) -> bool:
 
 
 def grace_period(field: Field, usual_s: float, *, with_unit: bool = False) -> float:
-    """The seconds that a task gets to stop, with a remark where nodes allow fewer."""
+    """Return a task's stop timeout in seconds, and report if it exceeds what nodes allow."""
     wait_s = field.seconds(usual_s) if with_unit else field.number(usual_s)
     if wait_s > MAX_KILL_TIMEOUT_S:
         field.differs(

@@ -56,8 +56,8 @@ class Need(NamedTuple):
 
 def extra_caps(names: list[str]) -> list[str]:
     """Return the capabilities that a node does not allow by default."""
-    plain = (name.lower().removeprefix("cap_") for name in names)
-    return [name for name in dict.fromkeys(plain) if name not in DEFAULT_CAPS]
+    normalized = (name.lower().removeprefix("cap_") for name in names)
+    return [name for name in dict.fromkeys(normalized) if name not in DEFAULT_CAPS]
 
 
 def needs_of(config: Mapping[str, Any]) -> Iterator[Need]:

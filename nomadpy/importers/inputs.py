@@ -63,7 +63,7 @@ class Inputs:
         return slug(self.name or stem or first_job)
 
     def content(self, path: str, named_by: Field | None = None) -> bytes:
-        """The bytes of a file. Raises InvalidRequestError."""
+        """Read a file. Raises InvalidRequestError."""
         self._opened += 1
         if self._opened > MAX_FILES:
             raise InvalidRequestError(f"{path}: cannot import more than {MAX_FILES} files")
@@ -97,7 +97,7 @@ class Inputs:
     def parse(
         self, path: str, named_by: Field | None = None, tags: Sequence[str] = ()
     ) -> list[Field]:
-        """The documents of a file in JSON or YAML; at least one. tags: the custom YAML tags to accept."""
+        """Parse a JSON or YAML file into one or more documents. tags: the custom YAML tags to accept."""
         text = self.text(path, named_by)
         name = "standard input" if path == "-" else path
         if _is_json(text) or (text.strip() and path.lower().endswith(".json")):
@@ -113,12 +113,9 @@ class Inputs:
         return [field_of(node, name) for node in nodes]
 
     def documents(self) -> list[Field]:
-        """The objects of all named files, where a list stands for its items. The report covers them."""
+        """Return the objects in all input files, flattening top-level lists, and include them in the report."""
         documents = [
-            document
-            for path in self.paths
-            for whole in self.parse(path)
-            for document in whole.each()
+            document for path in self.paths for root in self.parse(path) for document in root.each()
         ]
         self.reported += documents
         return documents

@@ -59,7 +59,7 @@ class _App(NamedTuple):
 
 
 def read(inputs: Inputs) -> list[Workload]:
-    """Files hold an app, a group, a list of them, or an answer of /v2/apps or /v2/groups."""
+    """Accepts an app, a group, a list of them, or a response from /v2/apps or /v2/groups."""
     apps = [
         app
         for document in inputs.documents()
@@ -111,8 +111,8 @@ def _workload(app: _App, paths: list[str]) -> Workload:
     extra = math.ceil(round(group.count * strategy["maximumOverCapacity"].number(1, most=1), 6))
     mesos.add_constraints(spec["constraints"], group)
     # There may be no node for new instances while the old ones are running.
-    apart = any("distinct" in rule.operator for rule in group.rules)
-    group.update = Update(group.count - kept, 0 if apart else extra)
+    has_distinct_rule = any("distinct" in rule.operator for rule in group.rules)
+    group.update = Update(group.count - kept, 0 if has_distinct_rule else extra)
     labels = _ports(app, group)
     container.checks = [_health(check, group, labels) for check in spec["healthChecks"]]
     container.checks += [_readiness(check, group) for check in spec["readinessChecks"]]
@@ -138,7 +138,7 @@ def _container(app: _App) -> Container:
     }
     container.env |= {
         "MARATHON_APP_ID": app.path,
-        **_described(spec, container),
+        **_app_variables(spec, container),
     }
     for key, variable in spec["env"].entries().items():
         container.env[key] = (
@@ -151,7 +151,7 @@ def _container(app: _App) -> Container:
     return container
 
 
-def _described(spec: Field, container: Container) -> dict[str, str]:
+def _app_variables(spec: Field, container: Container) -> dict[str, str]:
     """Return the variables in which Marathon describes the app to its tasks."""
     labels = {
         re.sub(r"[^A-Z0-9_]+", "_", key.upper()): value
@@ -203,7 +203,7 @@ def _volumes(app: _App, container: Container) -> None:
 
 
 def _ports(app: _App, group: Group) -> list[str]:
-    """Add the network; return the labels of the ports in their order."""
+    """Add the network, and return the port labels in order."""
     spec, docker = app.spec, app.spec["container"]["docker"]
     mode = next((network["mode"] for network in spec["networks"]), docker["network"])
     group.network = mode.choice(_NETWORKS, "bridge" if list(spec["networks"]) else "host")
@@ -228,16 +228,19 @@ def _ports(app: _App, group: Group) -> list[str]:
 
 def _port(app: _App, entry: Field, group: Group, index: int, *, fixed: bool) -> str:
     if group.network == "host":
-        inside, number = 0, entry["port"].port()
+        container_port, number = 0, entry["port"].port()
         static, published = (number, 0) if fixed else (0, number)
     else:
-        inside, static, published = (
+        container_port, static, published = (
             entry[key].port() for key in ("containerPort", "hostPort", "servicePort")
         )
     name = entry["name"].text()
-    label = group.port(inside, name)
+    label = group.port(container_port, name)
     group.ports[label].map_from(static, entry["hostPort"])
-    for key in (f"PORT{index}", *(f"PORT_{suffix}" for suffix in (name.upper(), inside) if suffix)):
+    for key in (
+        f"PORT{index}",
+        *(f"PORT_{suffix}" for suffix in (name.upper(), container_port) if suffix),
+    ):
         group.containers[0].env.setdefault(key, reference(f"NOMAD_HOST_PORT_{label}"))
     service = slug(app.path, name or index) if index else slug(app.path)
     udp = entry["protocol"].choice(
@@ -246,10 +249,12 @@ def _port(app: _App, entry: Field, group: Group, index: int, *, fixed: bool) -> 
     if "," in entry["protocol"].text() and published:
         entry["protocol"].differs("the service port supports only TCP")
     dns_name = "-".join(reversed(app.path.strip("/").split("/"))) + ".marathon.mesos"
-    hosts = [dns_name] if static or inside else []
+    hosts = [dns_name] if static or container_port else []
     web_names = group.meta.get(f"HAPROXY_{index}_VHOST", "").replace(",", " ").split()
     group.endpoints.append(
-        Endpoint(service, label, static or inside, hosts, udp, published, web_names=web_names)
+        Endpoint(
+            service, label, static or container_port, hosts, udp, published, web_names=web_names
+        )
     )
     for key, address in entry["labels"].entries().items():
         if key.startswith("VIP_"):

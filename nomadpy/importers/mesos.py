@@ -42,7 +42,7 @@ def attribute(name: str) -> str:
 
 
 def sandboxed(spec: Field, name: str, image: str, *, cores: float) -> Container:
-    """A task with the resources and downloads of an app or job. cores: without `cpus`."""
+    """Return a task with the resources and downloads of an app or job. cores: the default for `cpus`."""
     container = Container(
         name,
         image,
@@ -129,12 +129,11 @@ def add_host_volume(
 
 
 def is_read_only(volume: Field) -> bool:
-    """The mode of a volume."""
     return volume["mode"].choice({"RO": True, "RW": False}, False)
 
 
 def add_parameters(parameters: Field, container: Container) -> None:
-    """Options of `docker run`."""
+    """Import `docker run` options."""
     for parameter in parameters:
         key, value = (parameter["name"] or parameter["key"]).required(), parameter["value"].text()
         name, _, rest = value.partition("=")
@@ -153,7 +152,7 @@ def add_parameters(parameters: Field, container: Container) -> None:
 
 
 def add_constraints(constraints: Field, group: Group) -> None:
-    """Lists of attribute, operator and value."""
+    """Import constraints of the form [attribute, operator, value]."""
     for constraint in constraints:
         parts = [part.text() for part in constraint]
         if len(parts) not in (2, 3):
@@ -181,5 +180,5 @@ def _rules(name: str, operator: str, value: str) -> list[Rule]:
         return [Rule(name, "regexp", f"^(?:{value})$")]
     if operator == "UNLIKE" and not set(value) & set("\\.*+?()[]{}^$"):
         return [Rule(name, "!=", word) for word in value.split("|")]
-    ours = {"CLUSTER": "=", "IS": "=", "EQUALS": "=", "MAX_PER": "distinct_property"}
-    return [Rule(name, ours[operator], value)] if operator in ours else []
+    operators = {"CLUSTER": "=", "IS": "=", "EQUALS": "=", "MAX_PER": "distinct_property"}
+    return [Rule(name, operators[operator], value)] if operator in operators else []

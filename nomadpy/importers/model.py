@@ -18,7 +18,7 @@ from nomadpy.importers.source import Field
 from nomadpy.models.network._middleware import Middleware
 
 MARK = "\0"
-"""Encloses a reference. No input holds this character."""
+"""Delimits a reference. Inputs never contain this character."""
 MHZ_PER_CORE = 1000
 MIB = 1024 * 1024
 DRAIN_S = 2
@@ -30,12 +30,12 @@ JobType = Literal["service", "system", "batch", "sysbatch"]
 
 
 def reference(name: str) -> str:
-    """A piece of text that becomes `${name}` in the job."""
+    """Return a placeholder that becomes `${name}` in the job."""
     return f"{MARK}{name}{MARK}"
 
 
 def slug(*parts: object, longest: int = 50) -> str:
-    """A name that is valid for jobs, services, variables and files. A shortened one ends with a hash."""
+    """Return a name that is valid for jobs, services, variables and files. Truncated names end with a hash."""
     letters = unicodedata.normalize("NFKD", "-".join(map(str, parts)))
     unaccented = "".join(char for char in letters if not unicodedata.combining(char))
     name = re.sub(r"[^a-z0-9]+", "-", unaccented.lower()).strip("-")
@@ -45,9 +45,9 @@ def slug(*parts: object, longest: int = 50) -> str:
 
 
 def identifier(name: str) -> str:
-    """A name that is valid in references and in the environment; different names stay different."""
-    plain = re.sub(r"[^A-Za-z0-9_]", "_", name)
-    return name if plain == name else f"{plain}_{_digest(name)}"
+    """Return a name that is valid in references and environment variables. Distinct names stay distinct."""
+    sanitized = re.sub(r"[^A-Za-z0-9_]", "_", name)
+    return name if sanitized == name else f"{sanitized}_{_digest(name)}"
 
 
 def _digest(text: str) -> str:
@@ -192,7 +192,7 @@ class Container:
     stop_wait_s: float | None = None
 
     def reveal(self, secret: Secret) -> str:
-        """A piece of text that becomes the secret when the task starts."""
+        """Return a placeholder that resolves to the secret when the task starts."""
         self.secrets.append(secret)
         block = "supplied" if secret.content is None else "imported"
         return reference(f"secret.{block}.{identifier(secret.name)}")
@@ -200,7 +200,7 @@ class Container:
     def set_memory(
         self, reserved_mb: float, limit_mb: float, origin: Field, *, report: bool = True
     ) -> None:
-        """Take a reservation and a limit, each 0 where there is none."""
+        """Set the memory reservation and limit. 0 means unset."""
         if 0 < limit_mb < reserved_mb:
             raise origin.error("reserves more memory than its limit; raise the limit")
         self.memory_mb, self.memory_limit_mb = reserved_mb or limit_mb, limit_mb or -1
@@ -227,7 +227,7 @@ class Port:
 
     @former_keywords(said="source_field")
     def map_from(self, static: int, source_field: Field) -> None:
-        """Take this port of the node, and report at `said` when it replaces another. 0 changes nothing."""
+        """Set the static host port, and report at `source_field` if it replaces another. 0 is ignored."""
         if static and self.static not in (0, static):
             source_field.differs(
                 f"this mapping replaces port {self.static} because a port can be mapped only once"
@@ -303,7 +303,7 @@ DISTINCT_HOSTS = Rule("", "distinct_hosts", "true")
 
 
 def one_of(attribute: str, values: list[str]) -> Rule:
-    """The rule that an attribute has one of the values."""
+    """Return a rule that requires the attribute to have one of the values."""
     return Rule(attribute, "=" if len(values) == 1 else "set_contains_any", ",".join(values))
 
 
@@ -367,7 +367,7 @@ class Group:
     """The mounted volumes that are not host volumes, by name."""
 
     def port(self, inside: int, name: str = "") -> str:
-        """The label of the port at which tasks listen; it is added when it is new."""
+        """Return the label of a container port, adding the port if needed."""
         for label, port in self.ports.items():
             if inside and port.inside == inside:
                 return label

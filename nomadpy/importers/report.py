@@ -88,9 +88,9 @@ def _guess(key: str, known: set[str]) -> str:
     if key in known:
         return "this value has no equivalent, or another field overrides it"
     spelled = {name.lower(): name for name in sorted(known)}
-    near = get_close_matches(key.lower(), spelled, n=1, cutoff=0.85)
+    close_matches = get_close_matches(key.lower(), spelled, n=1, cutoff=0.85)
     return (
-        f'unknown field; did you mean "{spelled[near[0]]}"?'
-        if near
+        f'unknown field; did you mean "{spelled[close_matches[0]]}"?'
+        if close_matches
         else "the importer does not support this field"
     )

@@ -61,12 +61,11 @@ class Field:
 
     @property
     def is_text(self) -> bool:
-        """Whether it is a single value."""
+        """Whether the field is a scalar."""
         return isinstance(self.value, str)
 
     @property
     def is_list(self) -> bool:
-        """Whether it is a list."""
         return isinstance(self.value, list)
 
     def entries(self) -> dict[str, Field]:
@@ -80,11 +79,11 @@ class Field:
         return list(self) if self.is_list or not self else [self]
 
     def children(self) -> list[Field]:
-        """What a list or map holds."""
+        """Return the items of a list or the values of a map."""
         return [] if self.is_text else list(self if self.is_list else self.entries().values())
 
     def walk(self) -> Iterator[Field]:
-        """This field and all within it."""
+        """Yield this field and its descendants."""
         yield self
         for child in self.children():
             yield from child.walk()
@@ -92,7 +91,7 @@ class Field:
     # -- values -----------------------------------------------------------------------------------
 
     def text(self, default: str = "") -> str:
-        """The value as it was typed."""
+        """Return the value's original text."""
         if self.value is not None and not isinstance(self.value, str):
             raise self.error("must be a single value, not a list or map")
         self.read = True
@@ -113,7 +112,7 @@ class Field:
         return {key: item.text() for key, item in self.entries().items()}
 
     def number(self, default: float = 0, *, least: int = 0, most: int = MAX_NUMBER) -> float:
-        """A number, with or without quotes."""
+        """Return a number, which may be quoted."""
         if not self:
             return default
         text = self.text().strip()
@@ -133,20 +132,20 @@ class Field:
         return self.integer(default, most=65535)
 
     def seconds(self, default: float = 0) -> float:
-        """A duration as Go writes it."""
+        """Parse a Go duration."""
         try:
             return parse_duration(self.text().strip()) / SECOND if self else default
         except ValueError as cause:
             raise self.invalid("a duration such as 30s or 1m30s") from cause
 
     def file_mode(self, default: int) -> int:
-        """Permissions: octal with a leading 0 or 0o, else decimal, as JSON has them."""
+        """Parse file permissions: octal with a leading 0 or 0o, and otherwise decimal, as in JSON."""
         if match := re.fullmatch(r"0o?([0-7]{1,4})", self.text()):
             return int(match[1], 8)
         return self.integer(default, most=0o777)
 
     def flag(self, default: bool = False) -> bool:
-        """True or false, in any spelling of YAML."""
+        """Parse a boolean in any YAML spelling."""
         return self.choice(_FLAGS, default)
 
     def choice(self, meanings: Mapping[str, T], default: T) -> T:
@@ -194,16 +193,16 @@ class Field:
                 self[key].read = True
 
     def error(self, what: str) -> InvalidRequestError:
-        """An error with this place. what: the rest of a sentence that begins with the field's path."""
+        """Return an error at this position. what: the rest of a sentence that begins with the field's path."""
         return InvalidRequestError(f"{self.place}: {self.path or 'the document'} {what}")
 
     def invalid(self, expected: str) -> InvalidRequestError:
-        """An error that shows the value; not for fields that may hold a secret."""
+        """Return an error that quotes the value. Do not use it for fields that may hold a secret."""
         return self.error(f'must be {expected}, not "{self.text()[:80]}"')
 
     @property
     def place(self) -> str:
-        """FILE:LINE."""
+        """The position, as FILE:LINE."""
         return f"{self.file}:{self.line}" if self.line else self.file
 
 

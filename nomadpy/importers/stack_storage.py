@@ -59,7 +59,7 @@ class Uploader(Protocol):
 
 @dataclass
 class Deployed:
-    """A stack as the cluster has it. The defaults describe a new one."""
+    """A stack's current state in the cluster. The defaults describe a new stack."""
 
     volumes: frozenset[str] = frozenset()
     """The namespace's host volumes, without instance indexes."""

@@ -64,7 +64,7 @@ def with_current_counts(target: Job, current: Job) -> tuple[Job, list[str]]:
                 f'group "{group.name}" is scaled from {present.count} to {count} to fit the scaling limits'
                 f" of version {target.version}"
             )
-        # Variables have no history, so an earlier inputs_version would only restart tasks for nothing.
+        # Variables have no history, so an earlier inputs_version would restart tasks needlessly.
         groups.append(replace(group, count=count, inputs_version=present.inputs_version))
     return replace(target, task_groups=groups, stop=False), warnings
 

@@ -16,7 +16,7 @@ _IN_PLACE_OBJECTS = frozenset(("LogConfig", "Service", "Constraint", "Affinity",
 
 
 def annotate(diff: JobDiff, annotations: PlanAnnotations | None) -> JobDiff:
-    """Return the difference with annotations; `annotations` are the scheduler's counts, or None without a scheduler."""
+    """Return the annotated diff. `annotations` are the scheduler's counts, or None if it did not run."""
     desired = (annotations.desired_tg_updates if annotations else None) or {}
     groups = [_group(group, desired.get(group.name)) for group in diff.task_groups or []]
     return msgspec.structs.replace(diff, task_groups=groups or None)
@@ -32,7 +32,7 @@ def _group(group: TaskGroupDiff, desired: DesiredUpdates | None) -> TaskGroupDif
 
 
 def _updates(desired: DesiredUpdates) -> dict[str, int]:
-    named = {
+    counts = {
         "ignore": desired.ignore,
         "create": desired.place,
         "migrate": desired.migrate,
@@ -41,7 +41,7 @@ def _updates(desired: DesiredUpdates) -> dict[str, int]:
         "in-place update": desired.in_place_update,
         "create/destroy update": desired.destructive_update,
     }
-    return {name: count for name, count in sorted(named.items()) if count}
+    return {name: count for name, count in sorted(counts.items()) if count}
 
 
 def _count(field: FieldDiff) -> FieldDiff:
@@ -50,10 +50,10 @@ def _count(field: FieldDiff) -> FieldDiff:
     before, after = int(field.old or "0"), int(field.new or "0")
     if before == after:
         return field
-    return _with(field, CREATE if before < after else DESTROY)
+    return _with_annotation(field, CREATE if before < after else DESTROY)
 
 
-def _with(field: FieldDiff, note: str) -> FieldDiff:
+def _with_annotation(field: FieldDiff, note: str) -> FieldDiff:
     return msgspec.structs.replace(field, annotations=[*(field.annotations or []), note])
 
 

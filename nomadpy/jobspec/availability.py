@@ -14,7 +14,7 @@ AVAILABILITY_FORMAT = 7
 
 
 def least_up(group: TaskGroup) -> int:
-    """How many must stay up: the number, or the percentage of the group's count, rounded up; 0 without the block."""
+    """Return how many allocations must stay up, or 0 without the block. Percentages of the count round up."""
     if group.availability is None:
         return 0
     text = group.availability.min_up

@@ -19,13 +19,13 @@ DISPATCH = "/dispatch-"
 
 
 def launched(parent: Job, launch_ns: int, now_ns: int) -> Job:
-    """The job of one launch; its id has the time of the launch in seconds."""
+    """Return the child job for one launch. Its ID includes the launch time in seconds."""
     job_id = f"{parent.id}{PERIODIC}{launch_ns // SECOND_NS}"
     return msgspec.structs.replace(_child(parent, job_id, now_ns), periodic=None)
 
 
 def launch_of(child: Job) -> int | None:
-    """The time (unix ns) for which a job was launched; None for any other job."""
+    """Return a periodic child's launch time in Unix nanoseconds, or None for any other job."""
     prefix = f"{child.parent_id}{PERIODIC}"
     seconds = child.id.removeprefix(prefix)
     if not child.parent_id or not child.id.startswith(prefix) or not seconds.isdecimal():

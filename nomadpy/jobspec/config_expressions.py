@@ -24,7 +24,7 @@ _NAME = re.compile(r'"(?:[^"\\]|\\.)*"|\w+\(|(?<![\w.])([A-Za-z_][\w.-]*)')
 
 
 def is_expression(reference: str) -> bool:
-    """Whether the inside of a `${...}` is more than a name."""
+    """Whether the content of a `${...}` is an expression rather than a plain name."""
     return _EXPRESSION.match(reference) is not None
 
 

@@ -41,7 +41,7 @@ def all_dependencies(job: Job) -> Iterator[tuple[str, Dependency]]:
 
 
 def targets(job: Job) -> list[JobKey]:
-    """The other jobs that a job depends on, each once."""
+    """Return the distinct other jobs that a job depends on."""
     unique = dict.fromkeys(target_of(job, dependency) for _, dependency in all_dependencies(job))
     unique.pop((job.namespace, job.id), None)
     return list(unique)
@@ -68,7 +68,7 @@ def dependency_errors(job: Job) -> list[str]:
         target = target_of(job, dependency)
         key = (holder, target, dependency.group, dependency.service)
         if key in seen:
-            problems.append(f"{where}: {_named(job, dependency)} is listed twice")
+            problems.append(f"{where}: {_describe_target(job, dependency)} is listed twice")
         seen.add(key)
         problems += (f"{where}: {problem}" for problem in _problems(job, holder, dependency))
     return problems
@@ -95,7 +95,7 @@ def _problems(job: Job, holder: str, dependency: Dependency) -> Iterator[str]:
         yield f'groups in a {job.type} job never complete; use the condition "healthy" or "running"'
 
 
-def _named(job: Job, dependency: Dependency) -> str:
+def _describe_target(job: Job, dependency: Dependency) -> str:
     name = go_quote(dependency.job or job.id)
     return f"job {name}" + (f" group {go_quote(dependency.group)}" if dependency.group else "")
 
@@ -103,7 +103,7 @@ def _named(job: Job, dependency: Dependency) -> str:
 # -- cycles -----------------------------------------------------------------------------------------
 
 _Node = tuple[str, str, str, str]
-"""Namespace, job, group, and what of it: `all` (its groups), `group` (one of them), `job` (what the job as a whole needs)."""
+"""Namespace, job, group and scope: `all` (every group), `group` (one group) or `job` (the job-level dependencies)."""
 
 
 def find_cycle(job: Job, find: FindJob) -> str:
@@ -111,14 +111,14 @@ def find_cycle(job: Job, find: FindJob) -> str:
 
     find: looks up other registered jobs. The cost is proportional to the job's transitive dependencies.
     """
-    own = (job.namespace, job.id)
+    job_key = (job.namespace, job.id)
 
     def known(namespace: str, job_id: str) -> Job | None:
-        return job if (namespace, job_id) == own else find(namespace, job_id)
+        return job if (namespace, job_id) == job_key else find(namespace, job_id)
 
     done: set[_Node] = set()
-    # A chain may be longer than Python's stack is deep.
-    path: list[_Node] = [(*own, "", "all")]
+    # A chain may exceed Python's recursion limit.
+    path: list[_Node] = [(*job_key, "", "all")]
     ahead: list[Iterator[_Node]] = [_next(path[0], known)]
     on_path = {path[0]}
     while ahead:
@@ -128,7 +128,7 @@ def find_cycle(job: Job, find: FindJob) -> str:
             on_path.discard(path[-1])
             done.add(path.pop())
         elif node in on_path:
-            return _shown([*path[path.index(node) :], node], job)
+            return _format_cycle([*path[path.index(node) :], node], job)
         elif node not in done:
             path.append(node)
             on_path.add(node)
@@ -158,11 +158,11 @@ def _next(node: _Node, find: FindJob) -> Iterator[_Node]:
         )
 
 
-def _shown(circle: list[_Node], job: Job) -> str:
+def _format_cycle(cycle: list[_Node], job: Job) -> str:
     """Format the jobs in a cycle, including groups if the cycle is within one job."""
-    within = len({node[:2] for node in circle}) == 1
+    within = len({node[:2] for node in cycle}) == 1
     names: list[str] = []
-    for namespace, job_id, group, _ in circle:
+    for namespace, job_id, group, _ in cycle:
         if within and not group:
             continue
         name = job_id if namespace == job.namespace else f"{namespace}/{job_id}"

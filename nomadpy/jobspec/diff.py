@@ -46,30 +46,62 @@ def diff_jobs(old: Job | None, new: Job | None, *, contextual: bool = True) -> J
     """
     if old is not None and new is not None and old.id != new.id:
         raise InvalidRequestError(f"can not diff jobs with different IDs: {old.id} and {new.id}")
-    shown = new or old
+    present = new or old
     fields = _fields(_flat(old, _JOB_SILENT), _flat(new, _JOB_SILENT), contextual=False)
     objects = _all(
-        _strings(_of(old, "datacenters"), _of(new, "datacenters"), "Datacenters", contextual),
-        _set(_of(old, "constraints"), _of(new, "constraints"), "Constraint", contextual),
-        _set(_of(old, "affinities"), _of(new, "affinities"), "Affinity", contextual),
-        _set(_of(old, "spreads"), _of(new, "spreads"), "Spread", contextual),
-        _object(_of(old, "periodic"), _of(new, "periodic"), "Periodic", contextual),
+        _strings(
+            _attribute_of(old, "datacenters"),
+            _attribute_of(new, "datacenters"),
+            "Datacenters",
+            contextual,
+        ),
+        _set(
+            _attribute_of(old, "constraints"),
+            _attribute_of(new, "constraints"),
+            "Constraint",
+            contextual,
+        ),
+        _set(
+            _attribute_of(old, "affinities"),
+            _attribute_of(new, "affinities"),
+            "Affinity",
+            contextual,
+        ),
+        _set(_attribute_of(old, "spreads"), _attribute_of(new, "spreads"), "Spread", contextual),
         _object(
-            _of(old, "parameterized_job"),
-            _of(new, "parameterized_job"),
+            _attribute_of(old, "periodic"), _attribute_of(new, "periodic"), "Periodic", contextual
+        ),
+        _object(
+            _attribute_of(old, "parameterized_job"),
+            _attribute_of(new, "parameterized_job"),
             "ParameterizedJob",
             contextual,
         ),
-        _object(_of(old, "multiregion"), _of(new, "multiregion"), "Multiregion", contextual),
-        _object(_of(old, "ui"), _of(new, "ui"), "UI", contextual),
         _object(
-            _of(old, "network_policy"), _of(new, "network_policy"), "NetworkPolicy", contextual
+            _attribute_of(old, "multiregion"),
+            _attribute_of(new, "multiregion"),
+            "Multiregion",
+            contextual,
         ),
-        _set(_of(old, "depends_on"), _of(new, "depends_on"), "DependsOn", contextual),
+        _object(_attribute_of(old, "ui"), _attribute_of(new, "ui"), "UI", contextual),
+        _object(
+            _attribute_of(old, "network_policy"),
+            _attribute_of(new, "network_policy"),
+            "NetworkPolicy",
+            contextual,
+        ),
+        _set(
+            _attribute_of(old, "depends_on"),
+            _attribute_of(new, "depends_on"),
+            "DependsOn",
+            contextual,
+        ),
     )
     groups = [
         _group(before, after, contextual)
-        for before, after in _pairs(_of(old, "task_groups"), _of(new, "task_groups"))
+        for before, after in _pairs(
+            _attribute_of(old, "task_groups"), _attribute_of(new, "task_groups")
+        )
     ]
     kind = _kind(old, new)
     if kind == EDITED:
@@ -79,7 +111,7 @@ def diff_jobs(old: Job | None, new: Job | None, *, contextual: bool = True) -> J
         kind = EDITED if changed else NONE
     return JobDiff(
         type=kind,
-        id=shown.id if shown else "",
+        id=present.id if present else "",
         fields=fields or None,
         objects=objects or None,
         task_groups=groups or None,
@@ -88,39 +120,91 @@ def diff_jobs(old: Job | None, new: Job | None, *, contextual: bool = True) -> J
 
 def _group(old: TaskGroup | None, new: TaskGroup | None, contextual: bool) -> TaskGroupDiff:
     silent = {"Name"}
-    if not _of(old, "inputs_version") and not _of(new, "inputs_version"):
+    if not _attribute_of(old, "inputs_version") and not _attribute_of(new, "inputs_version"):
         silent.add("InputsVersion")
     fields = _fields(_flat(old, silent), _flat(new, silent), contextual=False)
     objects = _all(
-        _set(_of(old, "constraints"), _of(new, "constraints"), "Constraint", contextual),
-        _set(_of(old, "affinities"), _of(new, "affinities"), "Affinity", contextual),
-        _set(_of(old, "spreads"), _of(new, "spreads"), "Spread", contextual),
-        _object(
-            _of(old, "restart_policy"), _of(new, "restart_policy"), "RestartPolicy", contextual
+        _set(
+            _attribute_of(old, "constraints"),
+            _attribute_of(new, "constraints"),
+            "Constraint",
+            contextual,
         ),
-        _object(_of(old, "disconnect"), _of(new, "disconnect"), "Disconnect", contextual),
-        _object(_of(old, "migrate"), _of(new, "migrate"), "Migrate", contextual),
+        _set(
+            _attribute_of(old, "affinities"),
+            _attribute_of(new, "affinities"),
+            "Affinity",
+            contextual,
+        ),
+        _set(_attribute_of(old, "spreads"), _attribute_of(new, "spreads"), "Spread", contextual),
         _object(
-            _of(old, "reschedule_policy"),
-            _of(new, "reschedule_policy"),
+            _attribute_of(old, "restart_policy"),
+            _attribute_of(new, "restart_policy"),
+            "RestartPolicy",
+            contextual,
+        ),
+        _object(
+            _attribute_of(old, "disconnect"),
+            _attribute_of(new, "disconnect"),
+            "Disconnect",
+            contextual,
+        ),
+        _object(
+            _attribute_of(old, "migrate"), _attribute_of(new, "migrate"), "Migrate", contextual
+        ),
+        _object(
+            _attribute_of(old, "reschedule_policy"),
+            _attribute_of(new, "reschedule_policy"),
             "ReschedulePolicy",
             contextual,
         ),
         _object(
-            _of(old, "ephemeral_disk"), _of(new, "ephemeral_disk"), "EphemeralDisk", contextual
+            _attribute_of(old, "ephemeral_disk"),
+            _attribute_of(new, "ephemeral_disk"),
+            "EphemeralDisk",
+            contextual,
         ),
-        _object(_of(old, "scaling"), _of(new, "scaling"), "Scaling", contextual, _SCALING_SILENT),
-        _object(_of(old, "consul"), _of(new, "consul"), "Consul", contextual),
-        _object(_of(old, "update"), _of(new, "update"), "Update", contextual, {"Stagger"}),
-        _set(_of(old, "networks"), _of(new, "networks"), "Network", contextual),
-        _set(_values(_of(old, "volumes")), _values(_of(new, "volumes")), "Volume", contextual),
-        _named(_of(old, "services"), _of(new, "services"), "Service", contextual),
-        _set(_of(old, "depends_on"), _of(new, "depends_on"), "DependsOn", contextual),
-        _object(_of(old, "availability"), _of(new, "availability"), "Availability", contextual),
+        _object(
+            _attribute_of(old, "scaling"),
+            _attribute_of(new, "scaling"),
+            "Scaling",
+            contextual,
+            _SCALING_SILENT,
+        ),
+        _object(_attribute_of(old, "consul"), _attribute_of(new, "consul"), "Consul", contextual),
+        _object(
+            _attribute_of(old, "update"),
+            _attribute_of(new, "update"),
+            "Update",
+            contextual,
+            {"Stagger"},
+        ),
+        _set(_attribute_of(old, "networks"), _attribute_of(new, "networks"), "Network", contextual),
+        _set(
+            _values(_attribute_of(old, "volumes")),
+            _values(_attribute_of(new, "volumes")),
+            "Volume",
+            contextual,
+        ),
+        _diff_by_key(
+            _attribute_of(old, "services"), _attribute_of(new, "services"), "Service", contextual
+        ),
+        _set(
+            _attribute_of(old, "depends_on"),
+            _attribute_of(new, "depends_on"),
+            "DependsOn",
+            contextual,
+        ),
+        _object(
+            _attribute_of(old, "availability"),
+            _attribute_of(new, "availability"),
+            "Availability",
+            contextual,
+        ),
     )
     tasks = [
         _task(before, after, contextual)
-        for before, after in _pairs(_of(old, "tasks"), _of(new, "tasks"))
+        for before, after in _pairs(_attribute_of(old, "tasks"), _attribute_of(new, "tasks"))
     ]
     kind = _kind(old, new)
     if kind == EDITED and not fields and not objects and all(t.type == NONE for t in tasks):
@@ -138,51 +222,103 @@ def _task(old: Task | None, new: Task | None, contextual: bool) -> TaskDiff:
     silent = {"Name", "Config"}
     fields = _fields(_flat(old, silent), _flat(new, silent), contextual=False)
     objects = _all(
-        _set(_of(old, "constraints"), _of(new, "constraints"), "Constraint", contextual),
-        _set(_of(old, "affinities"), _of(new, "affinities"), "Affinity", contextual),
-        _config(_of(old, "config"), _of(new, "config"), "Config", contextual),
-        _object(_of(old, "resources"), _of(new, "resources"), "Resources", contextual),
-        _object(_of(old, "restart_policy"), _of(new, "restart_policy"), "RestartPolicy", contextual)
+        _set(
+            _attribute_of(old, "constraints"),
+            _attribute_of(new, "constraints"),
+            "Constraint",
+            contextual,
+        ),
+        _set(
+            _attribute_of(old, "affinities"),
+            _attribute_of(new, "affinities"),
+            "Affinity",
+            contextual,
+        ),
+        _config(_attribute_of(old, "config"), _attribute_of(new, "config"), "Config", contextual),
+        _object(
+            _attribute_of(old, "resources"),
+            _attribute_of(new, "resources"),
+            "Resources",
+            contextual,
+        ),
+        _object(
+            _attribute_of(old, "restart_policy"),
+            _attribute_of(new, "restart_policy"),
+            "RestartPolicy",
+            contextual,
+        )
         if old is not None and new is not None
         else [],
-        _object(_of(old, "lifecycle"), _of(new, "lifecycle"), "Lifecycle", contextual),
-        _object(_of(old, "log_config"), _of(new, "log_config"), "LogConfig", contextual),
         _object(
-            _of(old, "dispatch_payload"),
-            _of(new, "dispatch_payload"),
+            _attribute_of(old, "lifecycle"),
+            _attribute_of(new, "lifecycle"),
+            "Lifecycle",
+            contextual,
+        ),
+        _object(
+            _attribute_of(old, "log_config"),
+            _attribute_of(new, "log_config"),
+            "LogConfig",
+            contextual,
+        ),
+        _object(
+            _attribute_of(old, "dispatch_payload"),
+            _attribute_of(new, "dispatch_payload"),
             "DispatchPayload",
             contextual,
         ),
-        _set(_of(old, "artifacts"), _of(new, "artifacts"), "Artifact", contextual),
-        _named(_of(old, "services"), _of(new, "services"), "Service", contextual),
-        _object(_of(old, "vault"), _of(new, "vault"), "Vault", contextual),
-        _object(_of(old, "consul"), _of(new, "consul"), "Consul", contextual),
-        _named(
-            _of(old, "templates"),
-            _of(new, "templates"),
+        _set(
+            _attribute_of(old, "artifacts"), _attribute_of(new, "artifacts"), "Artifact", contextual
+        ),
+        _diff_by_key(
+            _attribute_of(old, "services"), _attribute_of(new, "services"), "Service", contextual
+        ),
+        _object(_attribute_of(old, "vault"), _attribute_of(new, "vault"), "Vault", contextual),
+        _object(_attribute_of(old, "consul"), _attribute_of(new, "consul"), "Consul", contextual),
+        _diff_by_key(
+            _attribute_of(old, "templates"),
+            _attribute_of(new, "templates"),
             "Template",
             contextual,
             attrgetter("dest_path"),
         ),
-        _object(_of(old, "identity"), _of(new, "identity"), "Identity", contextual),
-        _named(_of(old, "identities"), _of(new, "identities"), "Identity", contextual),
-        _set(_of(old, "volume_mounts"), _of(new, "volume_mounts"), "VolumeMount", contextual),
         _object(
-            _of(old, "csi_plugin_config"),
-            _of(new, "csi_plugin_config"),
+            _attribute_of(old, "identity"), _attribute_of(new, "identity"), "Identity", contextual
+        ),
+        _diff_by_key(
+            _attribute_of(old, "identities"),
+            _attribute_of(new, "identities"),
+            "Identity",
+            contextual,
+        ),
+        _set(
+            _attribute_of(old, "volume_mounts"),
+            _attribute_of(new, "volume_mounts"),
+            "VolumeMount",
+            contextual,
+        ),
+        _object(
+            _attribute_of(old, "csi_plugin_config"),
+            _attribute_of(new, "csi_plugin_config"),
             "TaskCSIPluginConfig",
             contextual,
         ),
         _set(
-            _of(old, "scaling_policies"),
-            _of(new, "scaling_policies"),
+            _attribute_of(old, "scaling_policies"),
+            _attribute_of(new, "scaling_policies"),
             "Scaling",
             contextual,
             _SCALING_SILENT,
         ),
-        _named(_of(old, "actions"), _of(new, "actions"), "Action", contextual),
-        _named(_of(old, "secrets"), _of(new, "secrets"), "Secret", contextual),
-        _object(_of(old, "schedule"), _of(new, "schedule"), "Schedule", contextual),
+        _diff_by_key(
+            _attribute_of(old, "actions"), _attribute_of(new, "actions"), "Action", contextual
+        ),
+        _diff_by_key(
+            _attribute_of(old, "secrets"), _attribute_of(new, "secrets"), "Secret", contextual
+        ),
+        _object(
+            _attribute_of(old, "schedule"), _attribute_of(new, "schedule"), "Schedule", contextual
+        ),
     )
     kind = _kind(old, new)
     if kind == EDITED and not fields and not objects:
@@ -210,7 +346,7 @@ _INNER_NAMES: dict[tuple[type, str], str] = {
 }
 
 
-def _of(value: object, attribute: str) -> Any:
+def _attribute_of(value: object, attribute: str) -> Any:
     return None if value is None else getattr(value, attribute)
 
 
@@ -237,7 +373,7 @@ def _kind(old: object, new: object) -> str:
 
 
 def _pairs(old: Sequence[Any] | None, new: Sequence[Any] | None) -> list[tuple[Any, Any]]:
-    """Both sides of each name, sorted by name."""
+    """Pair old and new items by name, in name order."""
     before = {_name(item): item for item in old or []}
     after = {_name(item): item for item in new or []}
     return [(before.get(name), after.get(name)) for name in sorted({*before, *after})]
@@ -249,11 +385,11 @@ def _wire_fields(value: msgspec.Struct) -> Iterable[tuple[str, Any]]:
         yield wire, getattr(value, attribute)
 
 
-def _flat(value: msgspec.Struct | None, silent: Iterable[str] = ()) -> Flat:
-    """The scalars of a struct, and the entries of its string maps, as text."""
+def _flat(value: msgspec.Struct | None, ignored: Iterable[str] = ()) -> Flat:
+    """Flatten a struct's scalars and string maps to strings."""
     if value is None:
         return {}
-    hidden = frozenset(silent)
+    hidden = frozenset(ignored)
     out: Flat = {}
     for wire, item in _wire_fields(value):
         if wire in hidden or item is None:
@@ -261,7 +397,7 @@ def _flat(value: msgspec.Struct | None, silent: Iterable[str] = ()) -> Flat:
         if not item and (wire in _SILENT_WHEN_UNSET or isinstance(value, Dependency)):
             continue
         if isinstance(item, dict):
-            # A map that holds more than scalars is an object of its own (_inner).
+            # A map with non-scalar values becomes a nested object (see _inner).
             if all(isinstance(entry, str | int | float) for entry in item.values()):
                 out.update({f"{wire}[{key}]": _text(entry) for key, entry in item.items()})
         elif isinstance(item, str | int | float):
@@ -299,7 +435,7 @@ def _object(
     contextual: bool,
     silent: Iterable[str] = (),
 ) -> list[ObjectDiff]:
-    """The difference of two structs of one kind; nothing when they are equal."""
+    """Compare two structs of the same type. The result is empty if they are equal."""
     if old == new:
         return []
     fields = _fields(_flat(old, silent), _flat(new, silent), contextual=contextual)
@@ -316,11 +452,11 @@ def _object(
 def _inner(
     old: msgspec.Struct | None, new: msgspec.Struct | None, contextual: bool, silent: frozenset[str]
 ) -> list[ObjectDiff]:
-    """The objects inside an object, by the kind of each field."""
-    shown = new if new is not None else old
-    if shown is None:
+    """Compare nested objects according to each field's type."""
+    present = new if new is not None else old
+    if present is None:
         return []
-    kind = type(shown)
+    kind = type(present)
     before = dict(_wire_fields(old)) if old is not None else {}
     after = dict(_wire_fields(new)) if new is not None else {}
     out: list[ObjectDiff] = []
@@ -339,7 +475,7 @@ def _differ_for(specimen: Any) -> Callable[[Any, Any, str, bool], list[ObjectDif
         return _object
     if isinstance(specimen, list) and specimen:
         if isinstance(specimen[0], Service | ServiceCheck):
-            return _named
+            return _diff_by_key
         if isinstance(specimen[0], msgspec.Struct):
             return _set
         if isinstance(specimen[0], str | int):
@@ -348,10 +484,10 @@ def _differ_for(specimen: Any) -> Callable[[Any, Any, str, bool], list[ObjectDif
         return lambda left, right, name, context: _set(_values(left), _values(right), name, context)
     if isinstance(specimen, dict) and any(isinstance(v, dict | list) for v in specimen.values()):
         return _config
-    return _nothing
+    return _no_diff
 
 
-def _nothing(_old: Any, _new: Any, _name: str, _contextual: bool) -> list[ObjectDiff]:
+def _no_diff(_old: Any, _new: Any, _name: str, _contextual: bool) -> list[ObjectDiff]:
     return []
 
 
@@ -372,8 +508,8 @@ def _strings(
         )
     ]
     fields.sort(key=lambda field: (field.old, field.new))
-    gone, come = before - after, after - before
-    kind = EDITED if gone and come else ADDED if come else DELETED
+    removed, added = before - after, after - before
+    kind = EDITED if removed and added else ADDED if added else DELETED
     return [ObjectDiff(type=kind, name=name, fields=fields)]
 
 
@@ -386,16 +522,16 @@ def _set(
 ) -> list[ObjectDiff]:
     """Compare two lists of unnamed structs, reporting only additions and deletions."""
     before, after = list(old or []), list(new or [])
-    gone = [item for item in before if item not in after]
+    removed = [item for item in before if item not in after]
     come = [item for item in after if item not in before]
-    if silent and len(gone) == 1 and len(come) == 1:
-        return _object(gone[0], come[0], name, contextual, silent)
-    parts = [_object(item, None, name, contextual, silent) for item in gone]
+    if silent and len(removed) == 1 and len(come) == 1:
+        return _object(removed[0], come[0], name, contextual, silent)
+    parts = [_object(item, None, name, contextual, silent) for item in removed]
     parts += [_object(None, item, name, contextual, silent) for item in come]
     return sorted(_all(*parts), key=_order)
 
 
-def _named(
+def _diff_by_key(
     old: Sequence[Any] | None,
     new: Sequence[Any] | None,
     name: str,
@@ -410,14 +546,14 @@ def _named(
     parts: list[list[ObjectDiff]] = []
     unmatched: list[Any] = []
     for item in old or []:
-        same = waiting.get(key(item), [])
-        if item in same:
-            same.remove(item)
+        candidates = waiting.get(key(item), [])
+        if item in candidates:
+            candidates.remove(item)
         else:
             unmatched.append(item)
     for item in unmatched:
-        same = waiting.get(key(item), [])
-        parts.append(_object(item, same.pop(0) if same else None, name, contextual))
+        candidates = waiting.get(key(item), [])
+        parts.append(_object(item, candidates.pop(0) if candidates else None, name, contextual))
     parts += [_object(None, item, name, contextual) for rest in waiting.values() for item in rest]
     return sorted(_all(*parts), key=_order)
 

@@ -12,7 +12,7 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
-# The first alternative is an escaped opening: it has no inside.
+# The first alternative matches an escaped `$${` and captures nothing.
 _REFERENCE = re.compile(r"\$\$\{|\$\{([^${}]*)\}")
 _SUBSCRIPT = re.compile(r"""\[\s*(["'])(.*?)\1\s*\]""")
 
@@ -32,7 +32,7 @@ def interpolate(text: str, env: Mapping[str, str]) -> str:
 
 
 def interpolate_value(value: Any, env: Mapping[str, str]) -> Any:
-    """Return a copy of `value` with the strings in its lists and maps interpolated; map keys too."""
+    """Return a copy of `value` with all nested strings interpolated, including map keys."""
     if isinstance(value, str):
         return interpolate(value, env)
     if isinstance(value, Mapping):
@@ -46,7 +46,7 @@ def interpolate_value(value: Any, env: Mapping[str, str]) -> Any:
 
 
 def lookup(reference: str, env: Mapping[str, str]) -> str | None:
-    """Return what stands for the inside of a `${...}`, or None when it is unknown."""
+    """Resolve the content of a `${...}`, or return None if it is unknown."""
     name = reference.strip()
     if name in env:
         return env[name]
@@ -61,5 +61,5 @@ def lookup(reference: str, env: Mapping[str, str]) -> str | None:
 
 
 def references(text: str) -> list[str]:
-    """Return the inside of every `${...}` of the text, in order; escaped ones are none."""
+    """Return the content of every unescaped `${...}`, in order."""
     return [match[1].strip() for match in _REFERENCE.finditer(text) if match[1] is not None]

@@ -19,7 +19,7 @@ Block = dict[str, Any]
 
 
 def multiregion_errors(block: Multiregion, job_type: str) -> list[str]:
-    """Return what is wrong with the block."""
+    """Return the block's validation errors."""
     names, problems = block.names, []
     if not 1 <= len(names) <= MAX_REGIONS:
         return [f"multiregion requires 1 to {MAX_REGIONS} region blocks; got {len(names)}"]
@@ -52,12 +52,12 @@ def multiregion_errors(block: Multiregion, job_type: str) -> list[str]:
 
 
 def file_counts(raw: Block) -> dict[str, int]:
-    """Return the count of each group as it was submitted; 0 stands for the count of the region."""
+    """Return each group's submitted count. 0 means the region's count."""
     return {str(group.get("Name", "")): _file_count(group) for group in raw.get("TaskGroups") or ()}
 
 
 def count_warnings(raw: Block) -> list[str]:
-    """Warn of regions whose count no group takes. Clients fill in 1 where a file has no count."""
+    """Warn about regions whose count no group uses. API clients default a missing count to 1."""
     if 0 in file_counts(raw).values():
         return []
     return [
@@ -103,10 +103,11 @@ def given_back(job: Job) -> Job:
     block = job.multiregion
     if block is None or block.taken_over is None:
         return job
-    own, added = block.taken_over.own, block.taken_over.added
+    base_counts, added = block.taken_over.own, block.taken_over.added
     groups = [
-        msgspec.structs.replace(group, count=own[group.name])
-        if group.name in own and group.count == own[group.name] + added.get(group.name, 0)
+        msgspec.structs.replace(group, count=base_counts[group.name])
+        if group.name in base_counts
+        and group.count == base_counts[group.name] + added.get(group.name, 0)
         else group
         for group in job.task_groups or ()
     ]
@@ -119,24 +120,24 @@ def taking_over(job: Job, lost: Sequence[str], takers: Sequence[str]) -> Job:
 
     takers: the regions that divide these counts, the job's own among them; the first ones get the remainder.
     """
-    taken = job.multiregion.taken_over if job.multiregion else None
-    if taken is not None and (taken.regions, taken.takers) == (list(lost), list(takers)):
+    takeover = job.multiregion.taken_over if job.multiregion else None
+    if takeover is not None and (takeover.regions, takeover.takers) == (list(lost), list(takers)):
         return job
     job = given_back(job)
     block = job.multiregion
     if not lost or block is None or block.rollout is None:
         return job
-    own, added, groups = {}, {}, []
+    base_counts, added, groups = {}, {}, []
     for group in job.task_groups or ():
         fixed = block.rollout.counts.get(group.name, 0)
         total = sum(
             fixed or region.count or 0 for region in block.regions or () if region.name in lost
         )
         share = len(range(takers.index(job.region), total, len(takers)))
-        own[group.name], added[group.name] = group.count, _allowed(group, share)
+        base_counts[group.name], added[group.name] = group.count, _allowed(group, share)
         groups.append(msgspec.structs.replace(group, count=group.count + added[group.name]))
-    taken = TakenOver(regions=list(lost), takers=list(takers), own=own, added=added)
-    block = msgspec.structs.replace(block, taken_over=taken)
+    takeover = TakenOver(regions=list(lost), takers=list(takers), own=base_counts, added=added)
+    block = msgspec.structs.replace(block, taken_over=takeover)
     return msgspec.structs.replace(job, task_groups=groups, multiregion=block)
 
 

@@ -70,7 +70,7 @@ class Coordinator:
         self._progress = ""
 
     def complete(self) -> None:
-        """Return when the schedule is done. Raises DefiniteError, CliError, OSError."""
+        """Run until the schedule is complete. Raises DefiniteError, CliError, OSError."""
         next_look_s = 0.0
         try:
             while not self._schedule.done:
@@ -141,7 +141,7 @@ class Coordinator:
         self._schedule.workers.pop(alloc_id, None)
         self._note(problem)
 
-    def _reported(self, attempt: Attempt, report: dict[str, Any]) -> None:
+    def _on_report(self, attempt: Attempt, report: dict[str, Any]) -> None:
         if "error" not in report:
             self._schedule.succeeded(attempt, report["counters"], self._clock.monotonic())
             return
@@ -154,7 +154,7 @@ class Coordinator:
             self._schedule.failed(attempt, reason)
         self._report("Attempt " + reason.partition("\n")[0])
 
-    def _interrupted(self, attempt: Attempt, reason: str) -> None:
+    def _on_interrupted(self, attempt: Attempt, reason: str) -> None:
         # Make the worker rejoin. Otherwise, a dead worker would keep receiving attempts and losing them.
         self._schedule.workers.pop(attempt.worker.alloc_id, None)
         self._schedule.interrupted(attempt, reason)
@@ -202,12 +202,12 @@ class Coordinator:
                 (self._folder / attempt.name).open("wb") as output,
                 self._session(alloc_id, "attempt", lambda: task.result is not None) as session,
             ):
-                session.send(_order(self._run, attempt), [split])
-                return partial(self._reported, attempt, session.report(output))
+                session.send(_instructions(self._run, attempt), [split])
+                return partial(self._on_report, attempt, session.report(output))
         except CancelledSessionError:
             return partial(self._schedule.ended, attempt)
         except BrokenSessionError as error:
-            return partial(self._interrupted, attempt, str(error))
+            return partial(self._on_interrupted, attempt, str(error))
 
     def _session(
         self, alloc_id: str, process: str, cancelled: Callable[[], bool]
@@ -218,7 +218,7 @@ class Coordinator:
         )
 
 
-def _order(run: Run, attempt: Attempt) -> dict[str, Any]:
+def _instructions(run: Run, attempt: Attempt) -> dict[str, Any]:
     """Build the instructions for an attempt. Environment variables use Hadoop's names."""
     task, job_id = attempt.task, run.workers.job_id
     variables = {

@@ -32,12 +32,12 @@ class Workers(NamedTuple):
     datacenters: list[str]
 
     def command(self, *arguments: str) -> list[str]:
-        """The line that runs worker/main.py in the task."""
+        """The command that runs worker/main.py in the task."""
         return [self.python, "-I", "-S", "-c", _START, *arguments]
 
 
 def job_of(workers: Workers) -> dict[str, Any]:
-    """The job as the API takes it. It holds nothing of the user's commands, files or variables."""
+    """Return the job in API form. It contains none of the user's commands, files or variables."""
     group = {
         "Name": "workers",
         "Count": workers.number,

@@ -16,7 +16,7 @@ from nomadpy.runtime.errors import DefiniteError
 
 MAP, REDUCE = "map", "reduce"
 MAX_LOSSES = 10
-"""How often one task may lose its worker or its output. Without a limit, a closed firewall would repeat maps for ever."""
+"""How many times a task may lose its worker or output. Without a limit, a firewall could make maps rerun forever."""
 SLOW_AFTER_S = 5.0
 SLOW_FACTOR = 2.0
 
@@ -83,18 +83,18 @@ class Schedule:
         return all(task.result for task in self.last_tasks)
 
     def counters(self) -> dict[str, int]:
-        """By "GROUP,NAME". Each task counts once, however often it ran."""
+        """Return the counters by "GROUP,NAME". Each task counts once, regardless of retries."""
         total = Counter({f"{BUILT_IN},{name}": count for name, count in self._counts.items()})
         for task in (*self.maps, *self.reduces):
             total.update(task.counters)
         return dict(sorted(total.items()))
 
     def assign(self, now_s: float) -> list[Attempt]:
-        """New attempts for idle workers."""
+        """Assign new attempts to idle workers."""
         phase = self.reduces if all(task.result for task in self.maps) else self.maps
         busy = Counter(attempt.task for attempt in self.running.values())
         waiting = [task for task in phase if not task.result and task not in busy]
-        slow = [attempt for attempt in self._slow(phase, now_s) if busy[attempt.task] == 1]
+        slow = [attempt for attempt in self._stragglers(phase, now_s) if busy[attempt.task] == 1]
         wanted = [(task, task.avoided) for task in waiting]
         wanted += [(attempt.task, [attempt.worker.node, *attempt.task.avoided]) for attempt in slow]
         idle = [worker for key, worker in self.workers.items() if key not in self.running]
@@ -113,13 +113,13 @@ class Schedule:
         return started
 
     def succeeded(self, attempt: Attempt, counters: dict[str, int], now_s: float) -> None:
-        """The first attempt that succeeds is the task's result."""
+        """Record a success. The first successful attempt becomes the task's result."""
         task = self.ended(attempt)
         if task.result is None:
             task.result, task.counters, task.took_s = attempt, counters, now_s - attempt.started_s
 
     def failed(self, attempt: Attempt, reason: str) -> None:
-        """The program failed. The next attempt goes to another node, if there is one."""
+        """Record a program failure. The retry runs on another node if possible."""
         task = self.ended(attempt)
         self._counts["Failed attempts"] += 1
         task.failures += 1
@@ -128,25 +128,25 @@ class Schedule:
             raise DefiniteError(f"{task.kind} {task.index} has no attempts left: {reason}")
 
     def interrupted(self, attempt: Attempt, reason: str) -> None:
-        """The connection to the worker broke, which does not count against the program."""
+        """Record a lost worker connection, which does not count as a program failure."""
         task = self.ended(attempt)
         self._counts["Interrupted attempts"] += 1
         if task.result is None:
             _count_loss(task, reason)
 
     def fetch_failed(self, attempt: Attempt, address: str, reason: str) -> None:
-        """A reducer could not get the output that the worker at `address` had when the reducer started."""
+        """Record that a reducer could not fetch the output that the worker at `address` had when the reducer started."""
         self.ended(attempt)
         self._lose(
             [source for source in attempt.sources if source.worker.address == address], reason
         )
 
     def keep_output_of(self, alloc_ids: set[str]) -> None:
-        """Only these allocations still run. Maps whose output was on others run again."""
+        """Reschedule the maps whose output is not on one of these running allocations."""
         if self.reduces and not self.done:
             results = [task.result for task in self.maps if task.result]
-            gone = [result for result in results if result.worker.alloc_id not in alloc_ids]
-            self._lose(gone, "its worker exited")
+            lost = [result for result in results if result.worker.alloc_id not in alloc_ids]
+            self._lose(lost, "its worker exited")
 
     def ended(self, attempt: Attempt) -> Task:
         """Free the attempt's worker. Call this directly only for a canceled attempt."""
@@ -161,7 +161,7 @@ class Schedule:
                 self._counts["Lost map outputs"] += 1
                 _count_loss(attempt.task, reason)
 
-    def _slow(self, phase: list[Task], now_s: float) -> list[Attempt]:
+    def _stragglers(self, phase: list[Task], now_s: float) -> list[Attempt]:
         times = [task.took_s for task in phase if task.result]
         if not (self._speculative and times):
             return []

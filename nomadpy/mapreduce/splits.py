@@ -56,7 +56,7 @@ def _files_below(path: Path, visited: set[Path]) -> Iterator[Path]:
     if path.is_file():
         yield path
     elif path.is_dir():
-        # A link may lead back to a folder above it.
+        # A symlink may point to an ancestor directory.
         if path.resolve() in visited:
             return
         visited.add(path.resolve())
@@ -99,7 +99,7 @@ def _cut_file(path: Path, split_bytes: int) -> Iterator[Split]:
 
 
 def read(split: Split) -> Iterator[bytes]:
-    """The split's text: unpacked, without a byte order mark, CRLF and CR as LF. Raises InvalidRequestError."""
+    """Yield the split's decompressed text, without a byte order mark and with LF line endings. Raises InvalidRequestError."""
     first, after_return = split.start == 0, False
     try:
         for chunk in _chunks(split):

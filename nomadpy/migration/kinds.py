@@ -91,8 +91,15 @@ class Kind:
 
     def content(self, found: Json) -> Json:
         """Return an object without its cluster-generated fields."""
-        own = ("CreateIndex", "ModifyIndex", "CreateTime", "ModifyTime", "Hash", *self.not_copied)
-        return {name: value for name, value in found.items() if name not in own}
+        generated = (
+            "CreateIndex",
+            "ModifyIndex",
+            "CreateTime",
+            "ModifyTime",
+            "Hash",
+            *self.not_copied,
+        )
+        return {name: value for name, value in found.items() if name not in generated}
 
     def find(self, item: Item) -> Json | None:
         """Return the destination object with the same name."""
@@ -100,11 +107,11 @@ class Kind:
 
     def differences(self, item: Item, present: Json) -> list[str]:
         """Return the names of the fields that differ. Values are omitted because they may be secrets."""
-        here = self.content(present)
+        current = self.content(present)
         return [
             name
             for name, value in item.wanted.items()
-            if (value or None) != (here.get(name) or None)
+            if (value or None) != (current.get(name) or None)
         ]
 
     def is_due(self, item: Item) -> bool:  # noqa: ARG002
@@ -112,7 +119,7 @@ class Kind:
         return False
 
     def write(self, item: Item) -> None:
-        """Create or replace it."""
+        """Create or replace the object in the destination."""
         self.setting.target.put(self.place(item), item.wanted, item.query)
 
 

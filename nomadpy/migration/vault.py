@@ -16,7 +16,7 @@ from nomadpy.migration.reading import Json, one_of
 from nomadpy.migration.vault_source import DeniedError
 
 MAX_PATHS = 100_000
-"""Secrets and folders in one run."""
+"""The maximum number of secrets and folders per run."""
 _AUTH_PATH = "jwt-nomad"
 
 

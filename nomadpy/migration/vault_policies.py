@@ -19,7 +19,7 @@ _LEGACY = {
     "deny": ["deny"],
 }
 _CAPABILITIES = {"data": {"read", "deny"}, "metadata": {"list"}, "": {"read", "list", "deny"}}
-"""What carries over from each KV endpoint. Version 1 has none."""
+"""The capabilities that carry over from each KV endpoint. Version 1 has no endpoints."""
 
 
 def translate(

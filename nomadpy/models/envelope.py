@@ -15,7 +15,7 @@ class Shown(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The base class of requests that carry the caller's credentials."""
 
     def __repr__(self) -> str:
-        """Return a representation that is safe to log: neither tokens nor secrets."""
+        """Omit tokens and secrets from logs."""
         fields = (name for name in self.__struct_fields__ if name not in _HIDDEN)
         values = ", ".join(f"{name}={getattr(self, name)!r}" for name in fields)
         return f"{type(self).__name__}({values})"

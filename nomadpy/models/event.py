@@ -7,7 +7,7 @@ from typing import Any
 from nomadpy.models.base import Wire
 
 ALL = "*"
-"""Every topic, or every key of one."""
+"""The wildcard for topics and keys."""
 
 TOPICS = (
     "ACLAuthMethod",

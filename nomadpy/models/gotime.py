@@ -24,7 +24,7 @@ def from_ns(moment_ns: int) -> str:
 
 
 def to_ns(text: str) -> int:
-    """Return nanoseconds since 1970; the zero time and "" are 0. Raises ValueError for what is not a time."""
+    """Parse a timestamp to Unix nanoseconds. The zero time and "" are 0. Raises ValueError if it is invalid."""
     if not text or text == ZERO_TIME:
         return 0
     head, _, rest = text.partition(".")
@@ -34,6 +34,6 @@ def to_ns(text: str) -> int:
         zone = rest[len(digits) :]
     else:
         head, zone = (head[:-1], "Z") if head.endswith("Z") else (head[:-6], head[-6:])
-    moment = datetime.fromisoformat(head + ("+00:00" if zone == "Z" else zone))
-    elapsed = moment - _EPOCH
+    parsed = datetime.fromisoformat(head + ("+00:00" if zone == "Z" else zone))
+    elapsed = parsed - _EPOCH
     return (elapsed.days * 86_400 + elapsed.seconds) * 1_000_000_000 + int((digits + "0" * 9)[:9])

@@ -21,14 +21,14 @@ DATA_DIRECTORY = "/data"
 """The directory of an image that `image_mount` mounts."""
 
 PREFIX = "nomadpy.internal/"
-"""Starts every reference. The `.internal` domain is reserved, so no public registry has this name."""
+"""The prefix of every reference. The `.internal` domain is reserved, so no public registry has this name."""
 
 CHUNK_BYTES = 1 << 20
-"""The most that one upload request carries, which keeps heartbeats on the same connection prompt."""
+"""The maximum upload chunk size, small enough not to delay heartbeats on the same connection."""
 MAX_CONFIG_BYTES = 4 << 20
 MAX_IMAGE_BYTES = 10 << 30
 MAX_LAYERS = 128
-"""Docker's storage drivers allow no more."""
+"""The limit of Docker's storage drivers."""
 MAX_NAME_LENGTH = 128
 MAX_IMAGES = 500
 """Per namespace."""
@@ -152,7 +152,7 @@ def images_of(job: Job) -> Iterator[str]:
 
 
 def images_of_group(group: TaskGroup) -> Iterator[str]:
-    """The same for one group."""
+    """Like `images_of`, for one group."""
     for task in group.tasks or ():
         image = (task.config or {}).get("image")
         if isinstance(image, str) and (bare := image.removeprefix("docker://")).startswith(PREFIX):

@@ -151,7 +151,7 @@ class NodeEligibilityUpdateResponse(Wire, frozen=True, kw_only=True):
 class FuzzyMatch(Wire, frozen=True, kw_only=True, omit_defaults=True):
     id: str = ""
     scope: list[str] | None = None
-    """Where it belongs: namespace, job, group, task; the last two where they apply."""
+    """The match's namespace and job, followed by its group and task if applicable."""
 
 
 class FuzzySearchResponse(Wire, frozen=True, kw_only=True):

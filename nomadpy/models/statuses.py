@@ -14,4 +14,4 @@ DEPLOYMENT_ACTIVE = frozenset(
     {"initializing", "pending", "blocked", "unblocking", "running", "paused"}
 )
 DEPLOYMENT_WAITING = frozenset({"pending", "blocked"})
-"""Deployments that wait for other regions: before their turn, and after it."""
+"""Deployments that are waiting for other regions, before or after their own rollout."""

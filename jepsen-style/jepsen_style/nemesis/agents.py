@@ -31,14 +31,14 @@ class _OneAgent(Nemesis):
 
     def begin(self, source: Entropy) -> str:
         self._affected = source.choice(_preferred(self.cluster, self._candidates()))
-        self._strike(self._affected)
+        self._inject(self._affected)
         return self._affected
 
     def _candidates(self) -> list[str]:
         return killable(self.cluster, self.cluster.agent_names)
 
     @abstractmethod
-    def _strike(self, name: str) -> None: ...
+    def _inject(self, name: str) -> None: ...
 
     def end(self) -> None:
         if self._affected:
@@ -53,14 +53,14 @@ class _OneAgent(Nemesis):
 class KillAgent(_OneAgent):
     """Sends SIGKILL, and restarts the agent when the fault ends."""
 
-    def _strike(self, name: str) -> None:
+    def _inject(self, name: str) -> None:
         self.cluster.kill(name)
 
 
 class StopAgent(_OneAgent):
     """Sends SIGTERM, and restarts the agent when the fault ends."""
 
-    def _strike(self, name: str) -> None:
+    def _inject(self, name: str) -> None:
         self.cluster.stop_node(name)
 
 
@@ -70,7 +70,7 @@ class PauseAgent(_OneAgent):
     def _candidates(self) -> list[str]:
         return self.cluster.agent_names
 
-    def _strike(self, name: str) -> None:
+    def _inject(self, name: str) -> None:
         self.cluster.pause(name)
 
     def _restore(self, name: str) -> None:
@@ -109,7 +109,7 @@ def _containers(cluster: OwnCluster, name: str) -> list[str]:
 class PowerOffAgent(_OneAgent):
     """Kills the agent, its helpers, its host-network tasks and its containers."""
 
-    def _strike(self, name: str) -> None:
+    def _inject(self, name: str) -> None:
         self.cluster.kill(name)
         # Freeze them first, so that none reacts to another's death.
         until(
@@ -122,8 +122,8 @@ class PowerOffAgent(_OneAgent):
 class FreezeHost(PauseAgent):
     """Suspends the agent with its tasks, like a paused virtual machine."""
 
-    def _strike(self, name: str) -> None:
-        super()._strike(name)
+    def _inject(self, name: str) -> None:
+        super()._inject(name)
         _signal_host(self.cluster, name, signal.SIGSTOP)
 
     def _restore(self, name: str) -> None:
@@ -134,7 +134,7 @@ class FreezeHost(PauseAgent):
 class IsolateHost(_OneAgent):
     """Drops all packets between a client node and every other node. The workload still reaches it."""
 
-    def _strike(self, name: str) -> None:
+    def _inject(self, name: str) -> None:
         pairs = [(name, other) for other in self.cluster.all_names if other != name]
         self.cluster.network.cut([*pairs, *((b, a) for a, b in pairs)])
 
@@ -145,7 +145,7 @@ class IsolateHost(_OneAgent):
 class DrainAgent(_OneAgent):
     """Drains the node, and makes it eligible again when the fault ends."""
 
-    def _strike(self, name: str) -> None:
+    def _inject(self, name: str) -> None:
         self._set_drain(name, {"DrainSpec": {"Deadline": 60 * 10**9}})
 
     def _restore(self, name: str) -> None:

@@ -37,7 +37,7 @@ class Nemesis(ABC):
 
     @abstractmethod
     def end(self) -> None:
-        """Undo it."""
+        """Revert the fault."""
 
 
 def targets(cluster: OwnCluster, target: Target, source: Entropy) -> list[str]:
@@ -51,7 +51,7 @@ def targets(cluster: OwnCluster, target: Target, source: Entropy) -> list[str]:
 
 
 def killable(cluster: OwnCluster, names: list[str]) -> list[str]:
-    """Those of the nodes that the workload does not spare. Raises NothingToStrikeError when it spares all."""
+    """Return the nodes that the workload allows to be killed. Raises NothingToStrikeError if there are none."""
     candidates = [name for name in names if name not in cluster.spared]
     if not candidates:
         raise NothingToStrikeError(f"the workload protects {', '.join(names)}")

@@ -21,7 +21,7 @@ class Strikes:
     def __init__(
         self, seed: int, make: Callable[[str], Nemesis], now_ns: Callable[[], int], record: Record
     ) -> None:
-        """make: a new nemesis by its name. now_ns: the run's clock."""
+        """make: creates a nemesis by name. now_ns: the run's clock."""
         self._seed = seed
         self._now_ns = now_ns
         self._make = make
@@ -35,11 +35,11 @@ class Strikes:
         reverted. Errors from reverting are raised after all have been attempted.
         """
         try:
-            for moment, step, begins in _moments(steps):
-                if not wait(moment):
+            for time_s, step, is_start in _timeline(steps):
+                if not wait(time_s):
                     return
                 try:
-                    if begins:
+                    if is_start:
                         self._begin(step)
                     else:
                         self._end(step)
@@ -89,9 +89,9 @@ class Strikes:
             raise ExceptionGroup("faults could not be undone", failures)
 
 
-def _moments(steps: Sequence[Step]) -> Iterator[tuple[float, Step, bool]]:
+def _timeline(steps: Sequence[Step]) -> Iterator[tuple[float, Step, bool]]:
     """Return (time, step, is_start) events. Ends sort before starts at the same time."""
     events = [(s.end_s, 0, n, s) for n, s in enumerate(steps)]
     events += [(s.start_s, 1, n, s) for n, s in enumerate(steps)]
-    for when, begins, _, step in sorted(events, key=lambda f: f[:3]):
-        yield when, step, bool(begins)
+    for time_s, is_start, _, step in sorted(events, key=lambda f: f[:3]):
+        yield time_s, step, bool(is_start)

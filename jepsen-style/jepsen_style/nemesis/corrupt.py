@@ -26,7 +26,7 @@ Damage = Callable[[Path, Entropy], str]
 def flip(file: Path, source: Entropy) -> str:
     """A single flipped bit."""
     data = bytearray(file.read_bytes())
-    place = _place(len(data), source)
+    place = _pick_offset(len(data), source)
     bit = source.choice(range(8))
     data[place] ^= 1 << bit
     file.write_bytes(data)
@@ -36,7 +36,7 @@ def flip(file: Path, source: Entropy) -> str:
 def truncate(file: Path, source: Entropy) -> str:
     """A truncated file."""
     size = file.stat().st_size
-    left = _place(size, source)
+    left = _pick_offset(size, source)
     with file.open("r+b") as opened:
         opened.truncate(left)
     return f"{file.name} truncated from {size} to {left} bytes"
@@ -45,14 +45,14 @@ def truncate(file: Path, source: Entropy) -> str:
 def zero(file: Path, source: Entropy) -> str:
     """Up to one page of zeros."""
     data = bytearray(file.read_bytes())
-    place = _place(len(data), source)
+    place = _pick_offset(len(data), source)
     end = min(len(data), place + PAGE)
     data[place:end] = bytes(end - place)
     file.write_bytes(data)
     return f"{end - place} bytes from byte {place} of {len(data)} zeroed in {file.name}"
 
 
-def _place(size: int, source: Entropy) -> int:
+def _pick_offset(size: int, source: Entropy) -> int:
     return min(size - 1, int(source.uniform(0, size)))
 
 
@@ -65,7 +65,7 @@ class CorruptServer(Nemesis):
     def __init__(
         self, cluster: OwnCluster, note: Note, files: str, damages: tuple[str, ...], target: Target
     ) -> None:
-        """files: a pattern below the raft directory."""
+        """files: a glob pattern relative to the Raft directory."""
         super().__init__(cluster, note)
         self._files = files
         self._damages = damages

@@ -18,7 +18,7 @@ Fault = Callable[[Mount, Entropy], str]
 
 
 def disks(cluster: OwnCluster) -> Disks:
-    """The disks of a cluster that has some."""
+    """Return the cluster's disk fixture, which must exist."""
     fixture = cluster.fixtures[Disks.need]
     assert isinstance(fixture, Disks)
     return fixture

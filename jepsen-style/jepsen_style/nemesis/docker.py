@@ -14,7 +14,7 @@ class _DockerFault(Nemesis):
         assert isinstance(daemon, PrivateDaemon)
         return daemon
 
-    def _some_containers(self, source: Entropy) -> list[str]:
+    def _pick_containers(self, source: Entropy) -> list[str]:
         """Pick one running container, or about half of them."""
         running = self._daemon.containers()
         if running and source.uniform(0, 1) < 0.5:
@@ -48,23 +48,23 @@ class KillContainers(_DockerFault):
     """Kills the main process of some containers."""
 
     def begin(self, source: Entropy) -> str:
-        struck = self._some_containers(source)
-        for container in struck:
+        victims = self._pick_containers(source)
+        for container in victims:
             self._daemon.kill_container(container)
-        return _names(struck)
+        return _names(victims)
 
     def end(self) -> None:
         """Do nothing, because the containers' owner restarts them."""
 
 
 class RemoveContainers(_DockerFault):
-    """Containers are killed and removed."""
+    """Kills and removes some containers."""
 
     def begin(self, source: Entropy) -> str:
-        struck = self._some_containers(source)
-        for container in struck:
+        victims = self._pick_containers(source)
+        for container in victims:
             self._daemon.remove_container(container)
-        return _names(struck)
+        return _names(victims)
 
     def end(self) -> None:
         """Do nothing, because the containers' owner recreates them."""
@@ -75,10 +75,10 @@ class RemoveImage(_DockerFault):
 
     def begin(self, source: Entropy) -> str:
         self._daemon.remove_image()
-        struck = self._some_containers(source)
-        for container in struck:
+        victims = self._pick_containers(source)
+        for container in victims:
             self._daemon.kill_container(container)
-        return f"the image; {_names(struck)}"
+        return f"the image; {_names(victims)}"
 
     def end(self) -> None:
         self._daemon.restore_image()

@@ -69,9 +69,9 @@ class Operation(Nemesis):
             contextlib.closing(self.cluster.client_of(host)) as client,
             contextlib.suppress(NotDoneError, OutcomeUnknownError),
         ):
-            answer = client.send("GET", path)
-            if answer.status == 200:
-                return answer.body
+            response = client.send("GET", path)
+            if response.status == 200:
+                return response.body
         return None
 
     def is_connected(self, host: HostDaemon) -> bool:

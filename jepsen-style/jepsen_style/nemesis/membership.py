@@ -159,26 +159,28 @@ class Transfer(_Membership):
 
     def __init__(self, cluster: OwnCluster, note: Note) -> None:
         super().__init__(cluster, note)
-        self._over = threading.Event()
+        self._stopping = threading.Event()
         self._thread: threading.Thread | None = None
 
     def _strike(self, source: Entropy) -> str:
         order = list(self.cluster.names)
         source.shuffle(order)
-        self._thread = threading.Thread(target=self._pass_on, args=(order,), name="hand-over")
+        self._thread = threading.Thread(
+            target=self._transfer_repeatedly, args=(order,), name="hand-over"
+        )
         self._thread.start()
         return " then ".join(order)
 
-    def _pass_on(self, order: list[str]) -> None:
+    def _transfer_repeatedly(self, order: list[str]) -> None:
         number = 0
-        while not self._over.wait(PAUSE_S):
+        while not self._stopping.wait(PAUSE_S):
             name = order[number % len(order)]
             number += 1
             if self.cluster.leader() != name:
                 self.note("handed over" if self.voters.hand_over(name) else "kept", name)
 
     def _restore(self) -> None:
-        self._over.set()
+        self._stopping.set()
         if self._thread is not None:
             self._thread.join()
 

@@ -83,7 +83,7 @@ class Packets(Nemesis):
             pairs = [pair for pair in pairs if leads in pair]
             words = f"links of {leads}"
         self._wire.lay(self._layer, dict.fromkeys(pairs, link), seed=source.uuid())
-        return f"{words}: {_words(link)}"
+        return f"{words}: {_describe(link)}"
 
     def end(self) -> None:
         self._wire.lift(self._layer)
@@ -99,7 +99,7 @@ class Packets(Nemesis):
         return wire
 
 
-def _words(link: Link) -> str:
-    plain = Link()
+def _describe(link: Link) -> str:
+    defaults = Link()
     changed = {f: getattr(link, f) for f in link.__struct_fields__}
-    return ", ".join(f"{f} {v:g}" for f, v in changed.items() if v != getattr(plain, f))
+    return ", ".join(f"{f} {v:g}" for f, v in changed.items() if v != getattr(defaults, f))

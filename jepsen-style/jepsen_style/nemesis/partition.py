@@ -12,7 +12,7 @@ Partitioning = Callable[[Sequence[int], int, Entropy], list[tuple[int, int]]]
 """Maps the hosts, the leader and a random source to the (sender, receiver) pairs to cut."""
 
 
-def _apart(side: Sequence[int], other: Sequence[int]) -> list[tuple[int, int]]:
+def _links_between(side: Sequence[int], other: Sequence[int]) -> list[tuple[int, int]]:
     return sorted([(a, b) for a in side for b in other] + [(b, a) for a in side for b in other])
 
 
@@ -24,40 +24,40 @@ def _shuffled(hosts: Sequence[int], source: Entropy) -> list[int]:
 
 def leader(hosts: Sequence[int], leads: int, source: Entropy) -> list[tuple[int, int]]:  # noqa: ARG001
     """Isolate the leader."""
-    return _apart([leads], [h for h in hosts if h != leads])
+    return _links_between([leads], [h for h in hosts if h != leads])
 
 
 def one(hosts: Sequence[int], leads: int, source: Entropy) -> list[tuple[int, int]]:  # noqa: ARG001
     """Isolate a random server."""
     first, *others = _shuffled(hosts, source)
-    return _apart([first], others)
+    return _links_between([first], others)
 
 
 def halves(hosts: Sequence[int], leads: int, source: Entropy) -> list[tuple[int, int]]:
     """Split the servers, with the leader in the minority."""
     others = _shuffled([h for h in hosts if h != leads], source)
     minority = (len(hosts) - 1) // 2
-    return _apart([leads, *others[: minority - 1]], others[minority - 1 :])
+    return _links_between([leads, *others[: minority - 1]], others[minority - 1 :])
 
 
 def bridge(hosts: Sequence[int], leads: int, source: Entropy) -> list[tuple[int, int]]:  # noqa: ARG001
     """Split the servers into halves that one server bridges."""
     order = _shuffled(hosts, source)
     middle = len(order) // 2
-    return _apart(order[:middle], order[middle + 1 :])
+    return _links_between(order[:middle], order[middle + 1 :])
 
 
 def ring(hosts: Sequence[int], leads: int, source: Entropy) -> list[tuple[int, int]]:
     """Give each server a different majority. It reaches its neighbors in a ring; with three servers, this is a bridge."""
     order = _shuffled(hosts, source)
     count = len(order)
-    near = (count + 2) // 4
-    if 2 * near + 1 >= count:
+    radius = (count + 2) // 4
+    if 2 * radius + 1 >= count:
         return bridge(hosts, leads, source)
     cut = []
     for place, receiver in enumerate(order):
         for other, sender in enumerate(order):
-            if min((place - other) % count, (other - place) % count) > near:
+            if min((place - other) % count, (other - place) % count) > radius:
                 cut.append((sender, receiver))
     return sorted(cut)
 
@@ -78,7 +78,7 @@ GRUDGES: dict[str, Partitioning] = {
 
 
 class Partition(Nemesis):
-    """Packets between some hosts are dropped."""
+    """Drops packets between some hosts."""
 
     def __init__(self, cluster: OwnCluster, note: Note, grudge: Partitioning) -> None:
         super().__init__(cluster, note)

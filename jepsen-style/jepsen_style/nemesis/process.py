@@ -90,9 +90,9 @@ class RollingRestart(Nemesis):
             self.cluster.stop_node(name)
             if self.cluster.start_node(name):
                 self.note(RESTARTS, name)
-            self._await_answer(name)
+            self._await_response(name)
 
-    def _await_answer(self, name: str) -> None:
+    def _await_response(self, name: str) -> None:
         """Wait for the server, but move on if another fault keeps it unresponsive or this fault ends."""
         clock = SystemClock()
         began = clock.monotonic()

@@ -108,9 +108,9 @@ NEMESES: dict[str, Kind] = {
     },
     **{
         f"clock-{fault}-{t}": Kind(
-            partial(clock, target=t), f"{about}: {t}", needs=frozenset({"skew"})
+            partial(clock, target=t), f"{description}: {t}", needs=frozenset({"skew"})
         )
-        for fault, clock, about in (
+        for fault, clock, description in (
             ("bump", Bump, "the wall clock jumps by seconds or hours"),
             ("strobe", Strobe, "the wall clock oscillates continuously"),
             ("drift", Drift, "the wall clock runs at half to double speed"),
@@ -120,11 +120,11 @@ NEMESES: dict[str, Kind] = {
     **{
         f"cgroup-{fault}-{t}": Kind(
             partial(starve, target=t),
-            f"{about}: {t}",
+            f"{description}: {t}",
             needs=frozenset({"cgroup"}),
             family=family,
         )
-        for fault, starve, about, family, where in (
+        for fault, starve, description, family, where in (
             ("cpu", LittleCpu, "limit to 10% of one CPU", "cgroup-cpu", EACH_OR_ALL),
             ("memory", OutOfMemory, "trigger the OOM killer", "processes", LEADER_OR_ONE),
             ("hang", NoMemoryYet, "block memory allocation", "processes", LEADER_OR_ONE),
@@ -160,14 +160,14 @@ NEMESES: dict[str, Kind] = {
         refuted=True,
     ),
     **{
-        f"corrupt-{what}": Kind(
+        f"corrupt-{file_kind}": Kind(
             partial(CorruptServer, files=files, damages=damages, target="one"),
-            about,
+            description,
             needs=frozenset({"snapshots"}),
             family="processes",
             alone=True,
         )
-        for what, files, damages, about in (
+        for file_kind, files, damages, description in (
             ("log", "log/segment-*.log", ("flip",), "flip one bit in a stopped server's log"),
             ("log-truncate", "log/segment-*.log", ("truncate",), "truncate a stopped server's log"),
             ("log-zero", "log/segment-*.log", ("zero",), "zero part of a stopped server's log"),
@@ -280,8 +280,8 @@ NEMESES: dict[str, Kind] = {
         needs=AGENTS | {"hosts"},
     ),
     **{
-        f"docker-{fault}": Kind(make, about, needs=AGENTS | {"docker"})
-        for fault, make, about in (
+        f"docker-{fault}": Kind(make, description, needs=AGENTS | {"docker"})
+        for fault, make, description in (
             ("kill-daemon", KillDaemon, "SIGKILL the Docker daemon, then restart it later"),
             ("stop-daemon", StopDaemon, "SIGSTOP the Docker daemon, then SIGCONT later"),
             ("kill-container", KillContainers, "kill the main process of some containers"),
@@ -293,7 +293,7 @@ NEMESES: dict[str, Kind] = {
 
 
 def family_of(name: str) -> str:
-    """A nemesis' family."""
+    """Return the family that a nemesis belongs to."""
     return NEMESES[name].family or name.partition("-")[0]
 
 
@@ -309,9 +309,9 @@ def conflict(name: str, others: Sequence[str]) -> str:
 
 
 def expand(names: list[str], *, agents: bool = False) -> list[str]:
-    """Names of nemeses; a fault without a target means all of its targets, those of agents only where there are any.
+    """Expand each fault without a target to all of its targets, including client nodes only if the run has any.
 
-    Raises ValueError for an unknown one.
+    Raises ValueError for an unknown name.
     """
     expanded: list[str] = []
     for name in names:
@@ -325,5 +325,5 @@ def expand(names: list[str], *, agents: bool = False) -> list[str]:
 
 
 def of_agents(name: str) -> bool:
-    """Whether a nemesis strikes agents, or what agents use."""
+    """Whether a nemesis targets client nodes or their dependencies."""
     return NEMESES[name].needs >= AGENTS

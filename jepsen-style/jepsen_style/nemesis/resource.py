@@ -39,7 +39,7 @@ class _Starvation(Nemesis):
         for name in self._affected:
             self._lift(self._group(name))
         for name in self._affected:
-            self._await_answer(name)
+            self._await_response(name)
             died = self.cluster.hosts[name].process
             if self.cluster.start_node(name):
                 code = None if died is None else died.returncode
@@ -47,7 +47,7 @@ class _Starvation(Nemesis):
                 self.note(RESTARTS, name)
         self._affected = []
 
-    def _await_answer(self, name: str) -> None:
+    def _await_response(self, name: str) -> None:
         """Wait until a node responds or exits. After a failed disk write, it exits only once the limit is lifted."""
 
         def settled() -> bool:
@@ -87,15 +87,15 @@ class _Memory(_Starvation):
         super().__init__(cluster, note, target)
         self._greedy: list[subprocess.Popen[bytes]] = []
 
-    def _want_memory(self, group: Group) -> None:
+    def _allocate_memory(self, group: Group) -> None:
         """Allocate from a second process, because the node may reuse freed memory for a long time."""
         for pid in group.members():
             # Make the OOM killer choose the node.
             Path(f"/proc/{pid}/oom_score_adj").write_text("1000", encoding="ascii")
-        ask = ["dd", "if=/dev/zero", "of=/dev/null", f"bs={WANTED_MB}M", "count=1"]
+        dd_command = ["dd", "if=/dev/zero", "of=/dev/null", f"bs={WANTED_MB}M", "count=1"]
         self._greedy.append(
             subprocess.Popen(
-                [*group.inside(), *ask],
+                [*group.inside(), *dd_command],
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.DEVNULL,
                 stderr=subprocess.DEVNULL,
@@ -119,7 +119,7 @@ class OutOfMemory(_Memory):
 
     def _strike(self, group: Group) -> None:
         group.choke_memory()
-        self._want_memory(group)
+        self._allocate_memory(group)
 
 
 class NoMemoryYet(_Memory):
@@ -127,7 +127,7 @@ class NoMemoryYet(_Memory):
 
     def _strike(self, group: Group) -> None:
         group.hold_memory()
-        self._want_memory(group)
+        self._allocate_memory(group)
 
 
 class NoThreads(_Starvation):

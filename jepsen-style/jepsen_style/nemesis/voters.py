@@ -35,27 +35,27 @@ class Voters:
                 continue
             client = self.cluster.client(name, CALL_S)
             try:
-                answer = client.send(method, path, body, query=query)
+                response = client.send(method, path, body, query=query)
             except (NotDoneError, OutcomeUnknownError):
                 continue
             finally:
                 client.close()
-            if answer.status == 200:
-                # Some answers are empty.
-                return answer.body or True
+            if response.status == 200:
+                # Some responses have no body.
+                return response.body or True
         return None
 
     def peers(self) -> dict[str, dict[str, Any]]:
-        """The configuration, by address."""
+        """Return the Raft peers by address."""
         configuration = self.ask("GET", "/v1/operator/raft/configuration")
         return {p["Address"]: p for p in configuration["Servers"]} if configuration else {}
 
     def peer(self, name: str) -> dict[str, Any] | None:
-        """A node's place in the configuration."""
+        """Return a node's entry in the Raft configuration."""
         return self.peers().get(self.cluster.hosts[name].rpc)
 
     def hurry(self) -> None:
-        """Let new servers vote after a second; the default is ten."""
+        """Promote new servers to voters after one second instead of the default ten."""
 
         def done() -> bool:
             settings = self.ask("GET", _AUTOPILOT)
@@ -69,21 +69,21 @@ class Voters:
         until(done, seconds=JOIN_S, what="the autopilot configuration to update")
 
     def remove(self, name: str) -> bool:
-        """Take a server out of the configuration; whether that was accepted."""
+        """Remove a server from the Raft configuration. Return whether the request was accepted."""
         peer = self.peer(name)
         return peer is not None and bool(
             self.ask("DELETE", "/v1/operator/raft/peer", id=peer["ID"])
         )
 
     def hand_over(self, name: str) -> bool:
-        """Make a server the leader; whether that was accepted."""
+        """Transfer leadership to a server. Return whether the request was accepted."""
         peer = self.peer(name)
         return peer is not None and bool(
             self.ask("PUT", "/v1/operator/raft/transfer-leadership", id=peer["ID"])
         )
 
     def empty(self, name: str) -> None:
-        """Remove a stopped server's raft directory: from then on it is a new server."""
+        """Delete a stopped server's Raft directory, so that it restarts as a new server."""
         folder = raft_folder(self.cluster, name)
         if folder.exists():
             shutil.rmtree(folder)
@@ -120,5 +120,4 @@ class Voters:
 
 
 def raft_folder(cluster: OwnCluster, name: str) -> Path:
-    """A server's raft directory."""
     return cluster.hosts[name].data / "server" / "raft"

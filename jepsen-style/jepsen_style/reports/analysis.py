@@ -59,7 +59,7 @@ def _too_short(run: Run) -> str:
 
 
 def _requested(run: Run) -> list[str]:
-    """The faults that were asked for; of earlier versions' runs it is only known that there were some."""
+    """Return the requested faults. Runs from earlier versions record only whether there were any."""
     options = run.options
     if options.requested is None:
         return ["any fault"] if options.nemeses else []

@@ -42,9 +42,9 @@ def leader_lanes(
     history: History, nodes: Sequence[str], logs: Mapping[str, str], began_ns: int, axis: Axis
 ) -> str:
     """Chart leadership by term from the logs, and as each node reported it."""
-    # A leader may be none of the nodes that were asked: it is shown by its address.
-    answers = [str(op.value) for op in history.events(OBSERVER) if op.f == "leader"]
-    leaders = dict.fromkeys([*nodes, *(a for a in answers if a not in AWAY)])
+    # A leader that is not one of the polled nodes is shown by its address.
+    reported_leaders = [str(op.value) for op in history.events(OBSERVER) if op.f == "leader"]
+    leaders = dict.fromkeys([*nodes, *(a for a in reported_leaders if a not in AWAY)])
     colors = {n: f"node{i % 7}" for i, n in enumerate(leaders)}
     shapes = [label(17, "term")]
     for start, end, node, term in _terms(logs, began_ns, axis.end_ns):
@@ -68,9 +68,9 @@ def leader_lanes(
         ]
         ends = [*(op.time for op in leader_events[1:]), axis.end_ns]
         for op, end in zip(leader_events, ends, strict=False):
-            who = str(op.value)
-            words = {"": "no leader", "?": "no response"}.get(who, f"{who} leads")
-            kind = colors.get(who, "silent" if who == "?" else "nobody")
+            leader = str(op.value)
+            words = {"": "no leader", "?": "no response"}.get(leader, f"{leader} leads")
+            kind = colors.get(leader, "silent" if leader == "?" else "nobody")
             shapes.append(axis.bar(op.time, end, y, 14, kind, f"{node}: {words}"))
     marks = [(kind, f"{node} leads") for node, kind in colors.items()]
     return key([*marks, ("nobody", "no leader"), ("silent", "no response")]) + axis.svg(
@@ -102,9 +102,9 @@ def _terms(logs: Mapping[str, str], began_ns: int, end_ns: int) -> list[tuple[in
 
 
 def _since(stamp: str, began_ns: int) -> int:
-    """Nanoseconds of the run at a log's time stamp, RFC 3339."""
-    moment = datetime.fromisoformat(stamp).astimezone(UTC)
-    return int(moment.timestamp() * 1e6) * 1000 - began_ns
+    """Convert an RFC 3339 log timestamp to nanoseconds since the run began."""
+    logged_at = datetime.fromisoformat(stamp).astimezone(UTC)
+    return int(logged_at.timestamp() * 1e6) * 1000 - began_ns
 
 
 def load_lanes(history: History, known: Sequence[str], axis: Axis) -> str:
@@ -118,23 +118,23 @@ def load_lanes(history: History, known: Sequence[str], axis: Axis) -> str:
     # Each node keeps the color that it has as leader.
     nodes = [*known, *sorted(samples.keys() - set(known))]
     parts = [lines_key((f"line node{i % 7}", "", node) for i, node in enumerate(nodes))]
-    for metric, unit, least in (("cpu_percent", "% CPU", 100.0), ("rss_mb", "MB", 100.0)):
-        top = max(least, *(v[metric] for series in samples.values() for _, v in series))
+    for metric, unit, min_scale in (("cpu_percent", "% CPU", 100.0), ("rss_mb", "MB", 100.0)):
+        top = max(min_scale, *(v[metric] for series in samples.values() for _, v in series))
         top = math.ceil(top / 50) * 50
         shapes = [label(12, f"{top:g} {unit}"), label(80, "0"), *rules((6, 78))]
         for place, node in enumerate(nodes):
             shapes += [
                 f"<polyline points='{points}' class='line node{place % 7}'><title>{escape(node)}</title></polyline>"
-                for points in _pieces(axis, samples.get(node, []), metric, top)
+                for points in _line_segments(axis, samples.get(node, []), metric, top)
             ]
         parts.append(axis.svg(80, shapes))
     return "".join(parts)
 
 
-def _pieces(
+def _line_segments(
     axis: Axis, samples: Sequence[tuple[int, dict[str, Any]]], metric: str, top: float
 ) -> list[str]:
-    """The points of a line, which is broken where the node was not there for some seconds."""
+    """Return a line's segments, with gaps where the node was down for several seconds."""
     pieces: list[list[str]] = [[]]
     before = None
     for time, value in samples:
@@ -149,13 +149,13 @@ def _pieces(
 
 
 def operations(calls: Sequence[Call], axis: Axis, results: Sequence[Result]) -> str:
-    """A row for each process, a bar for each operation."""
-    # Processes that never work at one time share a row: after an unknown outcome a client has a new number.
+    """Chart one row per process and one bar per operation."""
+    # Processes that never overlap share a row, because a client gets a new number after an unknown outcome.
     rows: list[int] = []
     row_of: dict[int, int] = {}
     shapes = []
-    decisive = {moment for r in results if r.valid is False for moment in r.moments}
-    every = max(1, math.ceil(sum(c.done.type == "ok" for c in calls) / MAX_SHAPES))
+    decisive = {time_ns for r in results if r.valid is False for time_ns in r.moments}
+    stride = max(1, math.ceil(sum(c.done.type == "ok" for c in calls) / MAX_SHAPES))
     for number, call in enumerate(calls):
         process = call.invoke.process
         row = row_of.get(process)
@@ -166,7 +166,7 @@ def operations(calls: Sequence[Call], axis: Axis, results: Sequence[Result]) -> 
                 rows.append(0)
             row_of[process] = row
         rows[row] = call.done.time
-        if call.done.type == "ok" and number % every and call.start_ns not in decisive:
+        if call.done.type == "ok" and number % stride and call.start_ns not in decisive:
             continue
         y = 4 + row * 11
         kind = f"{call.outcome} cause" if call.start_ns in decisive else call.outcome
@@ -174,15 +174,15 @@ def operations(calls: Sequence[Call], axis: Axis, results: Sequence[Result]) -> 
     # Unknown outcomes are few and matter most: they are drawn over the others.
     shapes.sort(key=lambda shape: "class='info'" in shape)
     height = 8 + 11 * max(1, len(rows))
-    shapes += _moments(axis, height, results)
+    shapes += _violation_markers(axis, height, results)
     shapes += [label(12 + row * 11, f"{row}") for row in range(len(rows))]
-    note = f" One in every {every} successful operations is shown." if every > 1 else ""
+    note = f" One in every {stride} successful operations is shown." if stride > 1 else ""
     text = f"<p>Each row is one worker.{note}</p>"
     marks = [*TYPES, ("fault", "fault"), ("offence", "violation")]
     return key(marks) + text + axis.svg(height, shapes)
 
 
-def _moments(axis: Axis, height: float, results: Sequence[Result]) -> list[str]:
+def _violation_markers(axis: Axis, height: float, results: Sequence[Result]) -> list[str]:
     return [
         f"<line x1={axis.x(m):.1f} x2={axis.x(m):.1f} y1=0 y2={height:.0f} class=offence>"
         f"<title>{escape(r.summary)}</title></line>"
@@ -201,13 +201,13 @@ def offence(history: History, calls: Sequence[Call], result: Result) -> str:
     margin = max(S // 20, (last - first) // 10)
     window = (max(0, first - margin), last + margin)
     axis = Axis(history, window)
-    near = [c for c in calls if c.done.time >= window[0] and c.start_ns <= window[1]]
-    keys = {c.invoke.key for c in near if c.start_ns in result.moments}
-    same_key = [c for c in near if c.invoke.key in keys] or near
-    # All that the verdict depends on, and of the others those that are nearest to it.
-    causes = [c for c in near if c.start_ns in result.moments]
+    nearby = [c for c in calls if c.done.time >= window[0] and c.start_ns <= window[1]]
+    keys = {c.invoke.key for c in nearby if c.start_ns in result.moments}
+    same_key = [c for c in nearby if c.invoke.key in keys] or nearby
+    # Keep every operation that the verdict depends on, plus the nearest others.
+    causes = [c for c in nearby if c.start_ns in result.moments]
     same_key = [c for c in same_key if c.start_ns not in result.moments]
-    same_key.sort(key=lambda c: min(abs(c.start_ns - moment) for moment in result.moments))
+    same_key.sort(key=lambda c: min(abs(c.start_ns - time_ns) for time_ns in result.moments))
     rows: dict[int, int] = {}
     shapes = []
     for call in [*causes, *same_key[:MAX_NEAR]]:
@@ -218,7 +218,7 @@ def offence(history: History, calls: Sequence[Call], result: Result) -> str:
     height = 8 + 14 * max(1, len(rows))
     key_suffix = f" on {escape(', '.join(sorted(keys - {''})))}" if keys - {""} else ""
     return f"<p>Operations{key_suffix} around the violation:</p>" + axis.svg(
-        height, [*shapes, *_moments(axis, height, [result])]
+        height, [*shapes, *_violation_markers(axis, height, [result])]
     )
 
 

@@ -38,9 +38,9 @@ CLASSES = {True: "valid", False: "invalid", None: "unknown"}
 
 
 def sentence(results: Sequence[Result], failures: Sequence[Failures]) -> str:
-    """The whole run in one or two sentences."""
-    broken = [_promise(r) for r in results if r.valid is False]
-    open_ones = [_promise(r) for r in results if r.valid is None]
+    """Summarize the run in one or two sentences."""
+    broken = [_guarantee(r) for r in results if r.valid is False]
+    open_ones = [_guarantee(r) for r in results if r.valid is None]
     parts = [f"{sum(r.valid is True for r in results)} of {len(results)} checks passed."]
     if broken:
         parts.append(f"Violated: {'; '.join(broken)}.")
@@ -64,7 +64,7 @@ def promises(results: Sequence[Result], picture: Callable[[Result], str]) -> str
     # List violations first, then unknown results.
     for result in sorted(results, key=lambda r: (r.valid is not False, r.valid is not None)):
         rows.append(
-            f"<tr><th class=wide>{escape(_promise(result))}<td class={CLASSES[result.valid]}>{WORDS[result.valid]}"
+            f"<tr><th class=wide>{escape(_guarantee(result))}<td class={CLASSES[result.valid]}>{WORDS[result.valid]}"
             f"<td><span class=soft>{escape(result.checker)}:</span> {escape(result.summary)}"
         )
         if result.offending:
@@ -76,7 +76,7 @@ def promises(results: Sequence[Result], picture: Callable[[Result], str]) -> str
 
 
 def failed_requests(failures: Sequence[Failures]) -> str:
-    """A table of the requests that each kind of fault met."""
+    """Return a table of request counts for each kind of fault."""
     rows = [
         "<h2>Failed requests, by fault</h2>",
         "<p>A failed request had no effect, and an unknown one may have taken effect. Expected conflicts, such as a "
@@ -91,5 +91,5 @@ def failed_requests(failures: Sequence[Failures]) -> str:
     return "".join([*rows, "</table>"])
 
 
-def _promise(result: Result) -> str:
+def _guarantee(result: Result) -> str:
     return PROMISES.get(result.checker, result.checker)

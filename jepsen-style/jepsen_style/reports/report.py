@@ -1,4 +1,4 @@
-"""Write a self-contained HTML report for each run, and an index of all runs. The charts are in pictures.py."""
+"""Write a self-contained HTML report for each run, and an index of all runs. The charts are in charts.py."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def write_report(
         overview.promises(results, lambda r: charts.offence(history, calls, r)),
         overview.failed_requests(failed),
         _about(run),
-        _figures(results),
+        _request_stats(results),
         _outages(by_nemesis(outages(history))),
         "<h2>Faults</h2>",
         fault_lanes(axis) or "<p>No faults were injected.</p>",
@@ -72,7 +72,7 @@ def write_report(
 
 
 def headline(run: Run, valid: bool | None) -> str:
-    """The run's faults, the deliberate one too, and the verdict."""
+    """Describe the run's faults, any deliberate bug, and the verdict."""
     return f"{_title(run)}: {VERDICTS[valid]}"
 
 
@@ -85,7 +85,7 @@ def _title(run: Run) -> str:
 
 
 def _broken(run: Run) -> str:
-    """What was broken on purpose, for a proof of the checkers."""
+    """Describe the deliberate bug that the checkers must detect."""
     if run.options.mutation:
         return f", mutation: {run.options.mutation}"
     return ", stale reads" if run.options.reads == "stale" else ""
@@ -98,7 +98,7 @@ def _began_ns(run: Run, history: History) -> int:
 
 
 def write_index(store: Path) -> Path:
-    """Write index.html over all runs below a folder."""
+    """Write an index.html of all runs under a directory."""
     rows = []
     for file in sorted(store.glob("*/*/results.json"), key=lambda f: f.parent.name, reverse=True):
         folder = file.parent
@@ -112,10 +112,10 @@ def write_index(store: Path) -> Path:
         if verdicts.valid is None:
             against = "; ".join(r.summary for r in verdicts.results if r.valid is None)
         link = f"{folder.parent.name}/{folder.name}/report.html"
-        named = _title(run).partition(", ")[2]
+        subtitle = _title(run).partition(", ")[2]
         rows.append(
             f"<tr><td><a href='{escape(link)}'>{_when(folder.name)}</a><td>{escape(run.options.workload)}"
-            f"<td title='{escape(', '.join(run.options.nemeses))}'>{escape(named)}<td class=n>{run.options.seed}<td class=n>{run.options.time_limit_s:g} s"
+            f"<td title='{escape(', '.join(run.options.nemeses))}'>{escape(subtitle)}<td class=n>{run.options.seed}<td class=n>{run.options.time_limit_s:g} s"
             f"<td><span class={word}>{word}</span> {escape(against)}"
             f"<td class=n>{facts.get('ok_per_s', '')}<td class=n>{facts.get('longest_write_outage_s', '')} s</tr>"
         )
@@ -144,11 +144,11 @@ def _when(name: str) -> str:
 
 def _about(run: Run) -> str:
     o = run.options
-    when = datetime.fromtimestamp(run.began_ns / 1e9, UTC).strftime("%Y-%m-%d %H:%M:%S UTC")
+    started_at = datetime.fromtimestamp(run.began_ns / 1e9, UTC).strftime("%Y-%m-%d %H:%M:%S UTC")
     rows = {
         "command": f"<code>{escape(o.command)}</code>",
         "seed": str(o.seed),
-        "started": when,
+        "started": started_at,
         "cluster": f"{len(run.nodes)} servers, {len(run.agents)} client nodes, {o.concurrency} workers",
         "faults": escape(", ".join(o.nemeses) or "none") + (", overlapping" if o.combined else ""),
         "time": f"{o.time_limit_s:g} s under faults, {o.liveness_s:g} s after healing; {o.reads} reads",
@@ -160,10 +160,10 @@ def _about(run: Run) -> str:
     return f"<h2>Run details</h2><table>{cells}</table>"
 
 
-def _figures(results: Sequence[Result]) -> str:
+def _request_stats(results: Sequence[Result]) -> str:
     """Summarize request counts and latencies."""
-    figures = next((r.facts for r in results if r.checker == "perf"), {})
-    rows = {f: v for f, v in figures.items() if isinstance(v, dict)}
+    stats = next((r.facts for r in results if r.checker == "perf"), {})
+    rows = {f: v for f, v in stats.items() if isinstance(v, dict)}
     if not rows:
         return ""
     columns = list(next(iter(rows.values())))
@@ -220,8 +220,8 @@ def _logs(began_ns: int, history: History, logs: dict[str, str]) -> str:
         cut = len(lines) - MAX_LINES
         if cut > 0:
             # Prefer warnings and errors. The full log is next to the report.
-            loud = [line for line in lines if "[INFO]" not in line and "[DEBUG]" not in line]
-            lines = loud[:MAX_LINES] or lines[-MAX_LINES:]
+            problems = [line for line in lines if "[INFO]" not in line and "[DEBUG]" not in line]
+            lines = problems[:MAX_LINES] or lines[-MAX_LINES:]
         note = f" ({cut} more lines in {escape(node)}.log)" if cut > 0 else ""
         body = escape("\n".join(lines))
         parts.append(f"<details><summary>{escape(node)}{note}</summary><pre>{body}</pre></details>")
@@ -231,11 +231,11 @@ def _logs(began_ns: int, history: History, logs: dict[str, str]) -> str:
 def _between(text: str, first: str, last: str) -> list[str]:
     """Return the log lines in a time range. Lines without a timestamp inherit the previous one."""
     selected = []
-    inside = False
+    in_range = False
     for line in text.splitlines():
         if line[:4].isdigit():
-            inside = first <= line[: len(first)] <= last
-        if inside:
+            in_range = first <= line[: len(first)] <= last
+        if in_range:
             selected.append(line)
     return selected
 

@@ -35,12 +35,12 @@ class _Handler(http.server.BaseHTTPRequestHandler):
     server: Store
 
     def do_GET(self) -> None:
-        self._answer(body=True)
+        self._respond(body=True)
 
     def do_HEAD(self) -> None:
-        self._answer(body=False)
+        self._respond(body=False)
 
-    def _answer(self, *, body: bool) -> None:
+    def _respond(self, *, body: bool) -> None:
         if not self.server.is_own(self.headers.get("Host", "")):
             # Prevent DNS rebinding.
             self.send_error(HTTPStatus.MISDIRECTED_REQUEST)
@@ -69,7 +69,7 @@ class Store(http.server.ThreadingHTTPServer):
     daemon_threads = True
 
     def __init__(self, folder: Path, port: int) -> None:
-        """port: 0 for any. Raises OSError when it is taken."""
+        """port: 0 picks a free one. Raises OSError if it is in use."""
         self._folder = folder.resolve()
         self._free = threading.BoundedSemaphore(MAX_AT_ONCE)
         super().__init__((HOST, port), _Handler)
@@ -84,19 +84,19 @@ class Store(http.server.ThreadingHTTPServer):
         return host.rpartition(":")[0] in ("", HOST, "localhost") or host in (HOST, "localhost")
 
     def find(self, target: str) -> Path | None:
-        """The file that a request's target names; None for whatever is not a kept file below the folder."""
+        """Return the requested file, or None unless it is a result file inside the directory."""
         path = unquote(urlsplit(target).path)
         if "\0" in path or not path.startswith("/"):
             return None
         try:
-            # Links are followed first, so that none leads out: `latest` is one that stays inside.
+            # Resolve symlinks first, so that none escapes the directory. `latest` stays inside it.
             file = (self._folder / path.lstrip("/")).resolve()
             if file.is_dir():
                 file = (file / "index.html").resolve()
-            inside = file.is_relative_to(self._folder) and file.is_file()
+            is_contained = file.is_relative_to(self._folder) and file.is_file()
         except (OSError, RuntimeError, ValueError):
             return None
-        return file if inside and file.suffix in KINDS else None
+        return file if is_contained and file.suffix in KINDS else None
 
     def process_request(self, request: object, client_address: object) -> None:
         if not self._free.acquire(blocking=False):

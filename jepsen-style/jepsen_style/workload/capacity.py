@@ -35,8 +35,8 @@ class Capacity(OnAgents):
 
     def __init__(self, prefix: str, reads: Reads = "default") -> None:
         super().__init__(prefix, reads)
-        self._made = 0
-        self._mine: dict[int, str] = {}
+        self._sequence = 0
+        self._job_by_worker: dict[int, str] = {}
         self._index = 0
         self._nodes: dict[str, Has] = {}
 
@@ -46,8 +46,8 @@ class Capacity(OnAgents):
     def request(self, worker: int, source: Entropy) -> Request:
         if worker == 0:
             return Request(f="look", value={"index": self._index})
-        self._made += 1
-        key = self._mine.setdefault(worker, f"{worker}-{self._made}")
+        self._sequence += 1
+        key = self._job_by_worker.setdefault(worker, f"{worker}-{self._sequence}")
         if source.uniform(0, 1) < 0.4:
             return Request(f="purge", key=key)
         value = {
@@ -67,7 +67,7 @@ class Capacity(OnAgents):
         return self.register(client, self._job(client, request))
 
     def _job(self, client: NodeClient, request: Request) -> dict[str, Any]:
-        least = self._smallest(client)
+        smallest = self._smallest(client)
         spec = request.value
         ports = [{"Label": "dynamic"}]
         network: dict[str, Any] = {"Mode": "host", "DynamicPorts": ports}
@@ -76,19 +76,19 @@ class Capacity(OnAgents):
         return self.job(
             request.key,
             count=spec["count"],
-            cpu=max(1, least.cpu * spec["cpu"] // 100),
-            memory_mb=max(10, least.memory_mb * spec["memory"] // 100),
+            cpu=max(1, smallest.cpu * spec["cpu"] // 100),
+            memory_mb=max(10, smallest.memory_mb * spec["memory"] // 100),
             Networks=[network],
         )
 
     def _smallest(self, client: NodeClient) -> Has:
-        return min(self._resources(client).values(), key=lambda has: has.cpu)
+        return min(self._resources(client).values(), key=lambda resources: resources.cpu)
 
     def _resources(self, client: NodeClient) -> dict[str, Has]:
-        # What nodes have does not change during a run.
+        # Node capacity does not change during a run.
         if len(self._nodes) < len(self.cluster.agent_names):
             rows = self.ask(client, "/v1/nodes", resources="true").body
-            self._nodes = {row["ID"]: _has(row) for row in rows}
+            self._nodes = {row["ID"]: _node_capacity(row) for row in rows}
         return self._nodes
 
     def _state(self, client: NodeClient, index: int) -> State:
@@ -96,15 +96,15 @@ class Capacity(OnAgents):
         query = {"resources": "true", "task_states": "false"}
         if index:
             query |= {"index": str(index), "wait": f"{WAIT_S:g}s"}
-        answer = self.ask(client, "/v1/allocations", **query)
-        live = [row for row in answer.body if not is_over(row)]
-        return State(index=answer.index, nodes=nodes, allocs=[_takes(row) for row in live])
+        response = self.ask(client, "/v1/allocations", **query)
+        live = [row for row in response.body if not is_over(row)]
+        return State(index=response.index, nodes=nodes, allocs=[_alloc_usage(row) for row in live])
 
     def learn(self, worker: int, request: Request, outcome: Outcome) -> None:
         if request.f == "look" and outcome.type == "ok":
             self._index = outcome.value["index"]
         if request.f == "purge" and outcome.type == "ok":
-            self._mine.pop(worker, None)
+            self._job_by_worker.pop(worker, None)
 
     def finals(self) -> list[Request]:
         return [Request(f="look")]
@@ -113,20 +113,20 @@ class Capacity(OnAgents):
         return [check_capacity(history)]
 
 
-def _has(row: dict[str, Any]) -> Has:
-    have, keep = row.get("NodeResources"), row.get("ReservedResources") or {}
-    if not have:
+def _node_capacity(row: dict[str, Any]) -> Has:
+    total, reserved = row.get("NodeResources"), row.get("ReservedResources") or {}
+    if not total:
         raise NotDoneError("a node does not report its resources")
     return Has(
-        cpu=have["Cpu"]["CpuShares"] - (keep.get("Cpu") or {}).get("CpuShares", 0),
-        memory_mb=have["Memory"]["MemoryMB"] - (keep.get("Memory") or {}).get("MemoryMB", 0),
+        cpu=total["Cpu"]["CpuShares"] - (reserved.get("Cpu") or {}).get("CpuShares", 0),
+        memory_mb=total["Memory"]["MemoryMB"] - (reserved.get("Memory") or {}).get("MemoryMB", 0),
     )
 
 
-def _takes(row: dict[str, Any]) -> Takes:
-    given = row["AllocatedResources"]
-    tasks = given["Tasks"].values()
-    ports = given["Shared"].get("Ports") or []
+def _alloc_usage(row: dict[str, Any]) -> Takes:
+    allocated = row["AllocatedResources"]
+    tasks = allocated["Tasks"].values()
+    ports = allocated["Shared"].get("Ports") or []
     return Takes(
         id=row["ID"],
         name=row["Name"],

@@ -119,7 +119,7 @@ class CSI(OnAgents):
         return job
 
     def _read_storage(self) -> dict[str, list[str]]:
-        """Return the nodes that the storage is attached to, and the writers in the order of their turns."""
+        """Return the nodes that the storage is attached to, and the sequence of writers."""
         try:
             volumes = json.loads((self._storage / "state.json").read_text())["volumes"]
             ((volume_id, volume),) = volumes.items()

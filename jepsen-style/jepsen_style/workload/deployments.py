@@ -54,7 +54,7 @@ class Deploy(OnAgents):
         return LOOK_S if worker == 0 else REST_S
 
     def request(self, worker: int, source: Entropy) -> Request:
-        # Otherwise each version would cut off the deployment of the one before.
+        # Otherwise, each version would cancel the previous deployment.
         if worker == 0 or source.uniform(0, 1) < 0.3:
             return Request(f="look")
         self._made += 1
@@ -107,13 +107,13 @@ class Deploy(OnAgents):
         began, limit_s = clock.monotonic(), self.patience(PROGRESS_S + SLACK_S)
         while True:
             waited = clock.monotonic() - began
-            over = waited > limit_s
+            timed_out = waited > limit_s
             try:
                 observation = msgspec.structs.replace(self._rows(client), seconds=waited)
-                if over or all(row.status in deployments.ENDED for row in observation.rows):
+                if timed_out or all(row.status in deployments.ENDED for row in observation.rows):
                     return observation
             except NotDoneError:
-                if over:
+                if timed_out:
                     raise
             pause.wait(LOOK_S)
 

@@ -27,7 +27,7 @@ REST_S = 1.5
 NETWORK_EVERY = 4
 """Every Nth worker uses jobs with networks."""
 NETWORK_REST_S = 5.0
-"""Making a network takes a second or two, and longer on a busy machine."""
+"""Creating a network takes a second or two, and longer on a busy machine."""
 BRIDGE = [{"Mode": "bridge", "DynamicPorts": [{"Label": "http", "To": 80}]}]
 SHORT = ["/bin/sh", "-c", "sleep 1 & echo one; wait"]
 
@@ -46,12 +46,12 @@ class Leaks(OnAgents):
     def __init__(self, prefix: str, reads: Reads = "default") -> None:
         super().__init__(prefix, reads)
         self._made = 0
-        self._mine: dict[int, str] = {}
+        self._job_by_worker: dict[int, str] = {}
         self._drained = False
         self._allocs: set[str] = set()
 
     def rest_s(self, worker: int) -> float:
-        # The first measure comes before the first job.
+        # Take the first measurement before the first job starts.
         if worker == 0:
             return 0.5
         return NETWORK_REST_S if worker % NETWORK_EVERY == 0 else REST_S
@@ -59,11 +59,11 @@ class Leaks(OnAgents):
     def request(self, worker: int, source: Entropy) -> Request:
         if worker == 0:
             return Request(f="measure")
-        key = self._mine.get(worker)
+        key = self._job_by_worker.get(worker)
         if key is not None:
             return Request(f="purge", key=key)
         self._made += 1
-        key = self._mine[worker] = f"{worker}-{self._made}"
+        key = self._job_by_worker[worker] = f"{worker}-{self._made}"
         value = {"short": source.uniform(0, 1) < 0.4, "network": worker % NETWORK_EVERY == 0}
         return Request(f="run", key=key, value=value)
 
@@ -89,14 +89,14 @@ class Leaks(OnAgents):
 
     def learn(self, worker: int, request: Request, outcome: Outcome) -> None:
         if request.f == "purge" and outcome.type == "ok":
-            self._mine.pop(worker, None)
+            self._job_by_worker.pop(worker, None)
 
     def finals(self) -> list[Request]:
         first, self._drained = not self._drained, True
         return [Request(f="drain")] if first else []
 
     def _drain(self, client: NodeClient) -> Remains:
-        """Purge and collect all, and wait until nothing is left, or for `drain_s`."""
+        """Purge and garbage collect all jobs, then wait up to `drain_s` for cleanup."""
         clock, pause = SystemClock(), threading.Event()
         began, limit_s = clock.monotonic(), self.patience(self.drain_s)
         while True:

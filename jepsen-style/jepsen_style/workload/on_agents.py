@@ -21,7 +21,7 @@ RESTART_SOON = {
     "Delay": 1_000_000_000,
     "Mode": "delay",
 }
-"""A container that was taken away is back within seconds, on the same agent."""
+"""Restarts a removed container on the same node within seconds."""
 ASK_S = 3.0
 PROXY_PORTS = 21_000
 """The first of the per-worker service ports."""
@@ -46,55 +46,57 @@ class OnAgents(Workload):
 
     @property
     def cluster(self) -> OwnCluster:
-        """The cluster under test; there is always one of the kit's own, for it has agents."""
+        """The cluster under test. The kit always owns it, because the workload needs client nodes."""
         assert self._cluster is not None
         return self._cluster
 
     def job_id(self, key: str) -> str:
-        """The id of the job that a history calls `key`."""
+        """Return the job ID for a history key."""
         return f"{self.prefix}-{key}"
 
     # -- requests -----------------------------------------------------------------------------------------------
 
     def register(self, client: NodeClient, job: dict[str, Any]) -> Outcome:
-        """Register a job; version: its JobModifyIndex."""
-        answer = client.send("PUT", "/v1/jobs", {"Job": job})
-        if answer.status == 200:
-            return Outcome(type="ok", version=int(answer.body["JobModifyIndex"]))
-        return Outcome(type="fail", error=f"{answer.status} {answer.body}")
+        """Register a job. The outcome's version is its JobModifyIndex."""
+        response = client.send("PUT", "/v1/jobs", {"Job": job})
+        if response.status == 200:
+            return Outcome(type="ok", version=int(response.body["JobModifyIndex"]))
+        return Outcome(type="fail", error=f"{response.status} {response.body}")
 
     def purge(self, client: NodeClient, key: str) -> Outcome:
-        """Stop a job and forget it."""
-        answer = client.send("DELETE", f"/v1/job/{self.job_id(key)}", query={"purge": "true"})
-        if answer.status == 200:
-            return Outcome(type="ok", version=answer.index)
-        return Outcome(type="fail", error=f"{answer.status} {answer.body}")
+        """Stop and purge a job."""
+        response = client.send("DELETE", f"/v1/job/{self.job_id(key)}", query={"purge": "true"})
+        if response.status == 200:
+            return Outcome(type="ok", version=response.index)
+        return Outcome(type="fail", error=f"{response.status} {response.body}")
 
     def ask(self, client: NodeClient, path: str, **query: str) -> Answer:
-        """Read at the client's node, or at any server when that does not answer. Raises NotDoneError when none does."""
+        """Read from the client's node, falling back to the other servers. Raises NotDoneError if none responds."""
         try:
-            answer = client.send("GET", path, query=query or None)
+            response = client.send("GET", path, query=query or None)
         except (NotDoneError, OutcomeUnknownError) as error:
-            return self._ask_others(client.name, path, query, str(error))
-        if answer.status not in (200, 404):
-            raise NotDoneError(f"{answer.status} {answer.body}")
-        return answer
+            return self._query_other_servers(client.name, path, query, str(error))
+        if response.status not in (200, 404):
+            raise NotDoneError(f"{response.status} {response.body}")
+        return response
 
-    def _ask_others(self, but: str, path: str, query: dict[str, str], reason: str) -> Answer:
+    def _query_other_servers(
+        self, excluded: str, path: str, query: dict[str, str], reason: str
+    ) -> Answer:
         for name in self.cluster.names:
-            if name == but:
+            if name == excluded:
                 continue
             other = self.cluster.client(name, ASK_S)
             try:
-                answer = other.send("GET", path, query=query or None)
+                response = other.send("GET", path, query=query or None)
             except (NotDoneError, OutcomeUnknownError) as error:
                 reason = str(error)
                 continue
             finally:
                 other.close()
-            if answer.status in (200, 404):
-                return answer
-            reason = f"{answer.status} {answer.body}"
+            if response.status in (200, 404):
+                return response
+            reason = f"{response.status} {response.body}"
         raise NotDoneError(f"not read: {reason}")
 
     def allocs(self, client: NodeClient, **query: str) -> list[dict[str, Any]]:
@@ -132,10 +134,10 @@ class OnAgents(Workload):
         proxy_port: int = 0,
         **group: Any,
     ) -> dict[str, Any]:
-        """A job of one group with one task, in a container where the run has Docker, else on raw_exec. Tasks have a secret.
+        """Build a single-task job with a secret. It uses Docker if the run has it, and raw_exec otherwise.
 
-        proxy_port: where the nodes' proxies answer for the job's service; 0 for a job without one. Containers of the kit have no network,
-        so they get none. group: further fields of the group.
+        proxy_port: the service's proxy port, or 0 for no service. The kit's containers have no network, so they get no
+        service. group: additional task group fields.
         """
         program, *arguments = command or SLEEP
         config: dict[str, Any] = {"command": program, "args": arguments}
@@ -171,7 +173,7 @@ def is_over(row: dict[str, Any]) -> bool:
 
 
 def row_of(row: dict[str, Any]) -> Row:
-    """What is kept of an allocation in a list."""
+    """Extract the recorded fields from an allocation list entry."""
     return Row(
         id=row["ID"],
         name=row["Name"],

@@ -31,7 +31,7 @@ class Placement(OnAgents):
 
     def __init__(self, prefix: str, reads: Reads = "default") -> None:
         super().__init__(prefix, reads)
-        self._mine: dict[int, str] = {}
+        self._job_by_worker: dict[int, str] = {}
         self._made = 0
         self._settled = False
 
@@ -43,9 +43,9 @@ class Placement(OnAgents):
             return Request(f="look")
         self._made += 1
         value = {"count": source.choice((1, 1, 2, 3)), "mark": self._made}
-        key = self._mine.get(worker)
+        key = self._job_by_worker.get(worker)
         if key is None:
-            key = self._mine[worker] = f"{worker}-{self._made}"
+            key = self._job_by_worker[worker] = f"{worker}-{self._made}"
             return Request(f="run", key=key, value=value)
         if source.uniform(0, 1) < 0.35:
             return Request(f="purge", key=key)
@@ -67,8 +67,8 @@ class Placement(OnAgents):
 
     def learn(self, worker: int, request: Request, outcome: Outcome) -> None:
         if request.f == "purge" and outcome.type == "ok":
-            # The next one has another name: its allocations' names are never the former's.
-            self._mine.pop(worker, None)
+            # The next job gets a new name, so that allocation names are never reused.
+            self._job_by_worker.pop(worker, None)
 
     def finals(self) -> list[Request]:
         first, self._settled = not self._settled, True

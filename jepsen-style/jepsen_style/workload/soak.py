@@ -125,7 +125,7 @@ class Soak(Leaks):
     def rest_s(self, worker: int) -> float:
         if worker == 0:
             return SAMPLE_S if self._measured else 0.1
-        # The clients begin one after another.
+        # Stagger the clients' starts.
         return REST_S if worker in self._owned else float(worker)
 
     def request(self, worker: int, source: Entropy) -> Request:
@@ -210,7 +210,7 @@ class Soak(Leaks):
     # -- jobs ---------------------------------------------------------------------------------------------------
 
     def job_of(self, key: str, *, kind: str, mark: int, count: int, owner: int) -> dict[str, Any]:
-        """A job of a kind of CHANGES. A new mark replaces its tasks."""
+        """Build a job of one of the kinds in CHANGES. A new mark replaces its tasks."""
         batch = {"kind": "batch", "command": SHORT}
         arguments: dict[str, dict[str, Any]] = {
             "rolling": {"Update": _UPDATE, "proxy_port": PROXY_PORTS + owner},
@@ -235,18 +235,18 @@ class Soak(Leaks):
     def _read_job(self, client: NodeClient, key: str) -> dict[str, Any] | None:
         job_id = self.job_id(key)
         children = [row["ID"] for row in self.ask(client, "/v1/jobs", prefix=f"{job_id}/").body]
-        # The search for leaks needs the ids, and servers collect them long before the end.
+        # The leak check needs the IDs, and servers garbage collect them long before the run ends.
         for target_id in (job_id, *children[-2:]):
             allocs = self.ask(client, f"/v1/job/{target_id}/allocations").body
             self._allocs.update([row["ID"] for row in allocs])
-        answer = self.ask(client, f"/v1/job/{job_id}")
-        if answer.status == 404:
+        response = self.ask(client, f"/v1/job/{job_id}")
+        if response.status == 404:
             return None
-        group = answer.body["TaskGroups"][0]
+        group = response.body["TaskGroups"][0]
         return {
             "mark": int(group["Tasks"][0]["Env"]["MARK"]),
             "count": group["Count"],
-            "stop": answer.body["Stop"],
+            "stop": response.body["Stop"],
             "children": children,
         }
 
@@ -260,16 +260,18 @@ class Soak(Leaks):
                     samples[host.name] = footprint(host.pid, host.data)
         return samples
 
-    def _poll(self, look: Callable[[], T], faults: Callable[[T], list[str]], limit_s: float) -> T:
+    def _poll(
+        self, observe: Callable[[], T], faults: Callable[[T], list[str]], limit_s: float
+    ) -> T:
         """Poll until a result has no problems or the timeout expires, and return the last one."""
         clock, pause = SystemClock(), threading.Event()
         deadline = clock.monotonic() + self.patience(limit_s)
         while clock.monotonic() < deadline:
             with contextlib.suppress(NotDoneError, OutcomeUnknownError):
-                if not faults(result := look()):
+                if not faults(result := observe()):
                     return result
             pause.wait(2.0)
-        return look()
+        return observe()
 
     def _state(self, client: NodeClient) -> ClusterState:
         rows = self.ask(client, "/v1/jobs").body
@@ -300,7 +302,7 @@ class Soak(Leaks):
         return {name: self.cluster.hosts[name].address for name in self.cluster.agent_names}
 
     def _rows(self, client: NodeClient) -> dict[str, int]:
-        """Collect, then count the rows of a snapshot: it has the tables that no route lists."""
+        """Garbage collect, then count the rows in a snapshot, which includes tables that the API does not list."""
         self.clean(client)
         client.send("PUT", "/v1/system/gc")
         contents = archive.read(io.BytesIO(client.send("GET", "/v1/operator/snapshot").raw))
@@ -308,22 +310,26 @@ class Soak(Leaks):
         return contents.counts
 
 
-def _outcome(answer: Answer) -> Outcome:
-    if answer.status == 200:
-        return Outcome(type="ok", value=answer.body.get("DispatchedJobID"), version=answer.index)
-    # A version marks the refusal as a conflict: a job cannot be scaled during a deployment.
-    version = 0 if "active deployment" in str(answer.body) else None
-    return Outcome(type="fail", version=version, error=f"{answer.status} {answer.body}")
+def _outcome(response: Answer) -> Outcome:
+    if response.status == 200:
+        return Outcome(
+            type="ok", value=response.body.get("DispatchedJobID"), version=response.index
+        )
+    # A version marks the rejection as a conflict: a job cannot be scaled during a deployment.
+    version = 0 if "active deployment" in str(response.body) else None
+    return Outcome(type="fail", version=version, error=f"{response.status} {response.body}")
 
 
 def _job_state(job: dict[str, Any], allocs: list[dict[str, Any]]) -> JobState:
-    own = [row for row in allocs if row["JobID"] == job["ID"]]
+    job_allocs = [row for row in allocs if row["JobID"] == job["ID"]]
     is_parent = (job["Periodic"] or job["ParameterizedJob"]) and not job["ParentID"]
     return JobState(
         id=job["ID"],
         kind="stopped" if job["Stop"] else "parent" if is_parent else job["Type"],
         count=job["TaskGroups"][0]["Count"],
         version=job["Version"],
-        running={row["ID"]: row["JobVersion"] for row in own if row["ClientStatus"] == "running"},
-        completed=sum(row["ClientStatus"] == "complete" for row in own),
+        running={
+            row["ID"]: row["JobVersion"] for row in job_allocs if row["ClientStatus"] == "running"
+        },
+        completed=sum(row["ClientStatus"] == "complete" for row in job_allocs),
     )

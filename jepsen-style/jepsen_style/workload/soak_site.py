@@ -1,4 +1,4 @@
-"""A website for the soak test that depends on every built-in service at once.
+"""A website for the soak test that depends on every built-in service.
 
 Its page is a template of a KV key, a built-in Vault secret and a Consul service query. It is served from the cluster
 network, under a network policy, and through every node's ingress.

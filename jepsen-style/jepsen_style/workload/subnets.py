@@ -40,7 +40,7 @@ class Subnets(OnAgents):
     def perform(self, client: NodeClient, request: Request) -> Outcome:
         if request.f == "renumber":
             changes = {"Enabled": True, "AllowUnencrypted": True, "CIDR": request.value}
-            answer = client.send(
+            response = client.send(
                 "PUT", _CONFIGURATION, self.ask(client, _CONFIGURATION).body | changes
             )
         else:
@@ -50,10 +50,10 @@ class Subnets(OnAgents):
                     type="ok", value=[[n["Subnet"], n["ID"]] for n in nodes if n["Subnet"]]
                 )
             node_id = next((n["ID"] for n in nodes if n["Name"] == request.key), "unknown")
-            answer = client.send("PUT", f"/v1/node/{node_id}/purge")
-        if answer.status == 200:
-            return Outcome(type="ok", version=answer.index)
-        return Outcome(type="fail", error=f"{answer.status} {answer.body}")
+            response = client.send("PUT", f"/v1/node/{node_id}/purge")
+        if response.status == 200:
+            return Outcome(type="ok", version=response.index)
+        return Outcome(type="fail", error=f"{response.status} {response.body}")
 
     def finals(self) -> list[Request]:
         return [Request(f="read")]

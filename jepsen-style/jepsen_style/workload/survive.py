@@ -56,7 +56,7 @@ class Survive(OnAgents):
         self._recorded: set[str] = set()
 
     def rest_s(self, worker: int) -> float:
-        # Those that last must run before the first fault.
+        # Long-lived jobs must be running before the first fault.
         return LOOK_S if worker == 0 or len(self._made) < LASTING else REST_S
 
     def request(self, worker: int, source: Entropy) -> Request:
@@ -96,30 +96,34 @@ class Survive(OnAgents):
 
     def finals(self) -> list[Request]:
         # Query each job once, on any node, after the final observation.
-        ends = [Request(f="end", key=key) for key in self._made if key not in self._recorded]
+        end_requests = [
+            Request(f="end", key=key) for key in self._made if key not in self._recorded
+        ]
         self._recorded.update(self._made)
-        return [Request(f="look"), *ends]
+        return [Request(f="look"), *end_requests]
 
     def _end(self, client: NodeClient, key: str) -> End:
         """Return a job's final state, waiting for finite tasks to exit and for their agent to return."""
         clock, pause = SystemClock(), threading.Event()
         deadline = clock.monotonic() + self.patience(END_S)
         while True:
-            late = clock.monotonic() > deadline
+            timed_out = clock.monotonic() > deadline
             try:
                 rows = self._rows(client, key)
-                over = rows[-1]["ClientStatus"] in TERMINAL or rows[-1]["JobType"] == "service"
-                if over or late:
+                is_settled = (
+                    rows[-1]["ClientStatus"] in TERMINAL or rows[-1]["JobType"] == "service"
+                )
+                if is_settled or timed_out:
                     return self._events_of(client, rows)
             except NeverRegisteredError:
                 raise
             except NotDoneError:
-                if late:
+                if timed_out:
                     raise
             pause.wait(0.3)
 
     def _rows(self, client: NodeClient, key: str) -> list[dict[str, Any]]:
-        """A job's allocations, the newest last. Raises NotDoneError when there is none."""
+        """Return a job's allocations, oldest first. Raises NotDoneError if there are none."""
         path = f"/v1/job/{self.job_id(key)}"
         rows: list[dict[str, Any]] = self.ask(client, f"{path}/allocations").body or []
         if not rows:
@@ -142,7 +146,7 @@ class Survive(OnAgents):
             client=row["ClientStatus"],
             exit_code=codes[-1] if codes else None,
             restarts=state.get("Restarts", 0),
-            # What never started has no log.
+            # A task that never started has no log.
             lines=[] if refused else self._lines(client, row["ID"]),
             refused=refused,
         )
@@ -151,14 +155,14 @@ class Survive(OnAgents):
         path = f"/v1/client/fs/logs/{alloc}"
         query = {"task": "task", "type": "stdout", "plain": "true", "origin": "start"}
         try:
-            answer = client.send("GET", path, query=query)
+            response = client.send("GET", path, query=query)
         except OutcomeUnknownError as error:
             raise NotDoneError(f"not read: {error}") from error
-        if answer.status != 200:
-            raise NotDoneError(f"{answer.status} {answer.body}")
+        if response.status != 200:
+            raise NotDoneError(f"{response.status} {response.body}")
         # The client parses a lone number as JSON. Text after the last newline is incomplete.
-        text = str(answer.body)
-        return text.split("\n")[:-1] if isinstance(answer.body, str) else [text]
+        text = str(response.body)
+        return text.split("\n")[:-1] if isinstance(response.body, str) else [text]
 
     def check(self, history: History) -> list[Result]:
         return [check_survive(history)]

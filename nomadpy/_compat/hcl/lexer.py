@@ -1,7 +1,4 @@
-"""Text to tokens: names, numbers, strings, heredocs, operators; comments are dropped.
-
-Serves both generations of the language: agent configuration and JSON today, HCL2 expressions as they come.
-"""
+"""Tokenize HCL and JSON into names, numbers, strings, heredocs and operators. Comments are dropped."""
 
 from __future__ import annotations
 
@@ -19,12 +16,12 @@ _BLANK = " \t\r\ufeff"
 
 
 def tokenize(source: Source) -> list[Token]:
-    """Return the tokens of the text, ended by an END token. Raises HclError."""
+    """Return the tokens, followed by an END token. Raises HclError."""
     return _Lexer(source).run()
 
 
 class _Lexer:
-    """One pass over a text."""
+    """A single-pass tokenizer."""
 
     def __init__(self, source: Source) -> None:
         self._source = source
@@ -37,12 +34,12 @@ class _Lexer:
     def run(self) -> list[Token]:
         while self._at < len(self._text):
             self._step()
-        self._add(Kind.END, self._here(), "")
+        self._add(Kind.END, self._current_position(), "")
         return self._tokens
 
     def _step(self) -> None:
         char = self._text[self._at]
-        start = self._here()
+        start = self._current_position()
         if char in _BLANK:
             self._at += 1
         elif char == "\n":
@@ -103,7 +100,7 @@ class _Lexer:
     def _string(self, start: Position) -> None:
         self._at += 1
         parts: list[Text | Interpolation] = []
-        plain: list[str] = []
+        literal_chars: list[str] = []
         while True:
             char = self._text[self._at : self._at + 1]
             if char in ("", "\n"):
@@ -117,22 +114,22 @@ class _Lexer:
                 self._at += 1
                 break
             if char == "\\":
-                plain.append(self._escape())
+                literal_chars.append(self._escape())
             elif self._text.startswith(("$${", "%%{"), self._at):
-                plain.append(char + "{")
+                literal_chars.append(char + "{")
                 self._at += 3
             elif self._text.startswith(("${", "%{"), self._at):
-                self._flush(plain, parts)
+                self._flush(literal_chars, parts)
                 parts.append(self._interpolation())
             else:
-                plain.append(char)
+                literal_chars.append(char)
                 self._at += 1
-        self._flush(plain, parts)
+        self._flush(literal_chars, parts)
         self._add_string(start, parts)
 
     def _interpolation(self) -> Interpolation:
-        """The whole `${...}`, with strings and braces inside it balanced; kept as written."""
-        start = self._here()
+        """Read an entire `${...}` verbatim, balancing nested strings and braces."""
+        start = self._current_position()
         depth = 0
         begin = self._at
         while True:
@@ -154,7 +151,7 @@ class _Lexer:
                 depth -= 1
                 if depth == 0:
                     break
-        return Interpolation(self._text[begin : self._at], Span(start, self._here()))
+        return Interpolation(self._text[begin : self._at], Span(start, self._current_position()))
 
     def _skip_inner_string(self, start: Position) -> None:
         self._at += 1
@@ -169,7 +166,7 @@ class _Lexer:
                 return
 
     def _escape(self) -> str:
-        start = self._here()
+        start = self._current_position()
         letter = self._text[self._at + 1 : self._at + 2]
         if letter in _ESCAPES:
             self._at += 2
@@ -196,7 +193,7 @@ class _Lexer:
         return chr(code)
 
     def _low_surrogate(self, high: int) -> int:
-        """Join the second half of a pair, as JSON writes characters above U+FFFF."""
+        """Complete a surrogate pair, which is how JSON encodes characters above U+FFFF."""
         match = re.compile(r"\\u([dD][c-fC-F][0-9a-fA-F]{2})").match(self._text, self._at)
         if not match:
             return high
@@ -235,12 +232,12 @@ class _Lexer:
         text = "".join(line + "\n" for line in lines)
         self._add_string(start, [Text(text)] if text else [])
 
-    def _flush(self, plain: list[str], parts: list[Text | Interpolation]) -> None:
-        if plain:
-            parts.append(Text("".join(plain)))
-            plain.clear()
+    def _flush(self, literal_chars: list[str], parts: list[Text | Interpolation]) -> None:
+        if literal_chars:
+            parts.append(Text("".join(literal_chars)))
+            literal_chars.clear()
 
-    def _here(self) -> Position:
+    def _current_position(self) -> Position:
         return Position(self._line, self._at - self._line_start + 1, self._at)
 
     def _span(self, start: Position, width: int) -> Span:
@@ -256,11 +253,13 @@ class _Lexer:
 
     def _add_string(self, start: Position, parts: list[Text | Interpolation]) -> None:
         written = self._text[start.offset : self._at]
-        self._tokens.append(Token(Kind.STRING, written, Span(start, self._here()), tuple(parts)))
+        self._tokens.append(
+            Token(Kind.STRING, written, Span(start, self._current_position()), tuple(parts))
+        )
 
 
 def _without_indent(lines: list[str]) -> list[str]:
     """Remove the indent that all lines share; blank lines do not count."""
     indents = [len(line) - len(line.lstrip(" \t")) for line in lines if line.strip()]
-    least = min(indents, default=0)
-    return [line[least:] if line.strip() else line.lstrip(" \t") for line in lines]
+    common_indent = min(indents, default=0)
+    return [line[common_indent:] if line.strip() else line.lstrip(" \t") for line in lines]

@@ -30,7 +30,7 @@ _WORDS: dict[str, bool | None] = {"true": True, "false": False, "null": None}
 
 
 def parse(text: str, *, name: str = "input.hcl") -> Document:
-    """Parse a configuration. name: what errors call it. Raises HclError."""
+    """Parse a configuration. name: the file name for error messages. Raises HclError."""
     source = Source(name, text)
     return Document(source, _Parser(source).document())
 
@@ -55,17 +55,17 @@ class _Parser:
         self._depth = 0
 
     def document(self) -> Body:
-        """The whole text as a body."""
+        """Parse the entire input as a body."""
         return self._body(closed_by=None)
 
     def value(self) -> Expression:
-        """The whole text as one value."""
+        """Parse the entire input as one value."""
         self._skip_newlines()
         value = self._expression()
         self._skip_newlines()
         token = self._peek()
         if token.kind is not Kind.END:
-            raise self._fault(token, f"expected the end of the file, found {token.describe()}")
+            raise self._error(token, f"expected the end of the file, found {token.describe()}")
         return value
 
     def _body(self, closed_by: Token | None) -> Body:
@@ -77,13 +77,13 @@ class _Parser:
             token = self._peek()
             if token.kind is Kind.END:
                 if closed_by is not None:
-                    raise self._fault(
+                    raise self._error(
                         closed_by, "this block has no closing brace", 'Close it with "}".'
                     )
                 break
             if self._is(token, "}"):
                 if closed_by is None:
-                    raise self._fault(
+                    raise self._error(
                         token, "this brace closes nothing", "Remove it, or open its block."
                     )
                 self._next()
@@ -94,7 +94,7 @@ class _Parser:
     def _item(self) -> Attribute | Block:
         name = self._next()
         if name.kind not in (Kind.IDENTIFIER, Kind.STRING):
-            raise self._fault(
+            raise self._error(
                 name, f"expected the name of a setting or block, found {name.describe()}"
             )
         text = self._name_text(name)
@@ -109,7 +109,7 @@ class _Parser:
             labels.append(Label(self._name_text(label), label.span))
         token = self._next()
         if not self._is(token, "{"):
-            raise self._fault(
+            raise self._error(
                 token,
                 f'expected "=" or "{{" after "{text}", found {token.describe()}',
                 f"A setting is written {text} = value, a block {text} {{ ... }}.",
@@ -136,7 +136,7 @@ class _Parser:
             if token.text in _WORDS and not self._is(self._peek(), "."):
                 return Literal(_WORDS[token.text], token.span)
             return self._reference(token)
-        raise self._fault(token, f"expected a value, found {token.describe()}")
+        raise self._error(token, f"expected a value, found {token.describe()}")
 
     def _reference(self, first: Token) -> Reference:
         names = [first.text]
@@ -144,7 +144,7 @@ class _Parser:
             self._next()
             part = self._next()
             if part.kind not in (Kind.IDENTIFIER, Kind.NUMBER):
-                raise self._fault(part, f"expected a name after the dot, found {part.describe()}")
+                raise self._error(part, f"expected a name after the dot, found {part.describe()}")
             names.append(part.text)
         return Reference(".".join(names), Span(first.span.start, self._previous_end()))
 
@@ -162,10 +162,10 @@ class _Parser:
             elif not self._is(self._peek(), "]"):
                 token = self._peek()
                 if token.kind is Kind.END:
-                    raise self._fault(
+                    raise self._error(
                         opening, "this list has no closing bracket", 'Close it with "]".'
                     )
-                raise self._fault(token, f'expected "," or "]" in a list, found {token.describe()}')
+                raise self._error(token, f'expected "," or "]" in a list, found {token.describe()}')
         self._depth -= 1
         return ListValue(tuple(items), Span(opening.span.start, self._previous_end()))
 
@@ -178,15 +178,15 @@ class _Parser:
                 break
             key = self._next()
             if key.kind not in (Kind.IDENTIFIER, Kind.STRING, Kind.NUMBER):
-                raise self._fault(key, f"expected a key, found {key.describe()}")
+                raise self._error(key, f"expected a key, found {key.describe()}")
             text = self._name_text(key)
             sign = self._next()
             if self._is(sign, "{"):
-                # An old spelling: a block inside an object.
+                # Legacy syntax: a block inside an object.
                 entries.append(Entry(text, key.span, self._object(sign)))
                 continue
             if not (self._is(sign, "=") or self._is(sign, ":")):
-                raise self._fault(
+                raise self._error(
                     sign, f'expected "=" or ":" after "{text}", found {sign.describe()}'
                 )
             self._skip_newlines()
@@ -200,7 +200,7 @@ class _Parser:
             message = (
                 "list has no closing bracket" if mark == "]" else "object has no closing brace"
             )
-            raise self._fault(opening, f"this {message}", f'Close it with "{mark}".')
+            raise self._error(opening, f"this {message}", f'Close it with "{mark}".')
         if self._is(token, mark):
             self._next()
             return True
@@ -214,14 +214,14 @@ class _Parser:
     def _expect_value_on_line(self, sign: Token) -> None:
         token = self._peek()
         if token.kind in (Kind.NEWLINE, Kind.END):
-            raise self._fault(
+            raise self._error(
                 sign, f"expected a value after {sign.describe()}, found {token.describe()}"
             )
 
     def _enter(self, token: Token) -> None:
         self._depth += 1
         if self._depth > MAX_DEPTH:
-            raise self._fault(token, f"nested deeper than {MAX_DEPTH} levels")
+            raise self._error(token, f"nested deeper than {MAX_DEPTH} levels")
 
     def _is(self, token: Token, mark: str) -> bool:
         return token.kind is Kind.PUNCTUATION and token.text == mark
@@ -246,7 +246,7 @@ class _Parser:
         while self._peek().kind is Kind.NEWLINE or self._is(self._peek(), ","):
             self._at += 1
 
-    def _fault(self, token: Token, message: str, suggestion: str = "") -> HclError:
+    def _error(self, token: Token, message: str, suggestion: str = "") -> HclError:
         return HclError.at(self._source, token.span, message, suggestion)
 
 

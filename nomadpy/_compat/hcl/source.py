@@ -11,7 +11,7 @@ from nomadpy.runtime.errors import DefiniteError
 
 @dataclass(frozen=True, slots=True)
 class Position:
-    """A place in a text: line and column count from 1, offset from 0."""
+    """A source position. The line and column are 1-based, and the offset is 0-based."""
 
     line: int
     column: int
@@ -20,7 +20,7 @@ class Position:
 
 @dataclass(frozen=True, slots=True)
 class Span:
-    """From the first character of something to just after its last."""
+    """A source range with an exclusive end."""
 
     start: Position
     end: Position
@@ -34,7 +34,7 @@ class Source:
     text: str
 
     def line(self, number: int) -> str:
-        """The line with that number, without its end."""
+        """Return a line without its terminator."""
         lines = self.text.split("\n")
         return lines[number - 1].rstrip("\r") if 0 < number <= len(lines) else ""
 
@@ -52,14 +52,14 @@ class HclError(DefiniteError):
         what: what is wrong, and what was expected. suggestion: what to write instead, or "".
         """
         start = span.start
-        shown = source.line(start.line)
+        source_line = source.line(start.line)
         number = str(start.line)
         width = max(1, span.end.column - start.column if span.end.line == start.line else 1)
         # Preserve tabs, so that the caret lines up.
-        lead = "".join("\t" if char == "\t" else " " for char in shown[: start.column - 1])
+        lead = "".join("\t" if char == "\t" else " " for char in source_line[: start.column - 1])
         text = (
             f"{source.name}:{start.line},{start.column}: {what}\n"
-            f"  {number} | {shown}\n"
+            f"  {number} | {source_line}\n"
             f"  {' ' * len(number)} | {lead}{'^' * width}"
         )
         if suggestion:

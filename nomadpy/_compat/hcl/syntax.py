@@ -1,4 +1,4 @@
-"""The syntax tree: bodies of attributes and blocks, and expressions, each with its place in the text."""
+"""The syntax tree: bodies, attributes, blocks and expressions, each with its source position."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ class Template:
 
 @dataclass(frozen=True, slots=True)
 class Reference:
-    """An unquoted name, with dots: `attr.kernel.name`. Its meaning is the evaluator's."""
+    """A dotted, unquoted name such as `attr.kernel.name`, which the evaluator resolves."""
 
     name: str
     span: Span
@@ -47,7 +47,7 @@ class ListValue:
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """One `key = value` of an object; a key is text, since every key is written out here."""
+    """One `key = value` of an object. Keys are always literal strings."""
 
     key: str
     key_span: Span
@@ -102,7 +102,7 @@ class Body:
 
 @dataclass(frozen=True, slots=True)
 class Document:
-    """A parsed text."""
+    """A parsed source file."""
 
     source: Source
     body: Body

@@ -9,7 +9,7 @@ from nomadpy._compat.hcl.source import Span
 
 
 class Kind(StrEnum):
-    """What a token is. PUNCTUATION holds operators, brackets and separators."""
+    """A token's type. PUNCTUATION covers operators, brackets and separators."""
 
     IDENTIFIER = "a name"
     NUMBER = "a number"
@@ -28,7 +28,7 @@ class Text:
 
 @dataclass(frozen=True, slots=True)
 class Interpolation:
-    """A `${...}` or `%{...}` of a string, kept as written; `source` includes the marks."""
+    """A verbatim `${...}` or `%{...}` in a string. `source` includes the delimiters."""
 
     source: str
     span: Span

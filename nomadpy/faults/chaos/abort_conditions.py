@@ -36,27 +36,27 @@ class Condition(msgspec.Struct, frozen=True, kw_only=True):
 def parse_condition(text: str) -> Condition:
     """Parse a condition. Raises ValueError with the expected syntax."""
     form = _FORM.fullmatch(text)
-    how = "write it as 'errors > 5 %', 'errors > 5 % over 30s' or 'p99 > 500ms'"
+    hint = "write it as 'errors > 5 %', 'errors > 5 % over 30s' or 'p99 > 500ms'"
     if form is None:
-        raise ValueError(f'"{text[:80]}" is not a valid condition: {how}')
-    metric, number, unit, over = form[1].lower(), form[2], form[3], form[4]
+        raise ValueError(f'"{text[:80]}" is not a valid condition: {hint}')
+    metric, number, unit, window = form[1].lower(), form[2], form[3], form[4]
     if (metric == "errors") != (unit == "%"):
         raise ValueError(
-            f'"{text[:80]}": errors take a percentage, and percentiles take a duration; {how}'
+            f'"{text[:80]}": errors take a percentage, and percentiles take a duration; {hint}'
         )
     try:
-        window_s = parse_duration(over) / SECOND if over else WINDOW_S
+        window_s = parse_duration(window) / SECOND if window else WINDOW_S
         if metric == "errors":
-            fraction, most = None, float(number) / 100
+            fraction, threshold = None, float(number) / 100
         else:
-            fraction, most = float(metric[1:]) / 100, parse_duration(number + unit) / 1e6
+            fraction, threshold = float(metric[1:]) / 100, parse_duration(number + unit) / 1e6
     except ValueError as cause:
-        raise ValueError(f'"{text[:80]}": {cause}; {how}') from cause
-    if metric == "errors" and most >= 1:
+        raise ValueError(f'"{text[:80]}": {cause}; {hint}') from cause
+    if metric == "errors" and threshold >= 1:
         raise ValueError(f'"{text[:80]}": the error rate cannot exceed 100 %')
     if not 1 <= window_s <= LONGEST_WINDOW_S:
         raise ValueError(f'"{text[:80]}": the window must be between 1s and 1h')
-    return Condition(text=text.strip(), quantile=fraction, most=most, window_s=window_s)
+    return Condition(text=text.strip(), quantile=fraction, most=threshold, window_s=window_s)
 
 
 class Watch:
@@ -81,6 +81,6 @@ class Watch:
         if self.condition.quantile is None:
             share = sum(not good for _, good, _ in self._ended) / len(self._ended)
             return f"{share:.1%} {count} failed" if share > self.condition.most else ""
-        # A failed request counts with the time that it took, so that timeouts are seen.
+        # Include the latency of failed requests, so that timeouts count.
         latency_ms = quantile(sorted(ms for _, _, ms in self._ended), self.condition.quantile)
         return f"{latency_ms:.0f} ms {count}" if latency_ms > self.condition.most else ""

@@ -14,7 +14,7 @@ from nomadpy.faults.workloads.workers import Nodes, Pace, Workers, ready_path
 from nomadpy.runtime.clock import Clock
 
 RATE = 50.0
-"""Requests a second: few enough not to delay the probe, which runs in the same process."""
+"""Requests per second, low enough not to delay the probe in the same process."""
 WORKERS = 9
 TIMEOUT_S = 5.0
 RECOVERY_S = 30.0
@@ -41,15 +41,15 @@ class Consistency:
         with contextlib.closing(self._nodes.client(self._nodes.names[0], TIMEOUT_S)) as client:
             try:
                 for method, body in steps:
-                    if (answer := client.send(method, path, body)).status >= 300:
-                        return f"{method} {path}: {answer.body}"
+                    if (response := client.send(method, path, body)).status >= 300:
+                        return f"{method} {path}: {response.body}"
                 self.workload.clean(client)
             except (NotDoneError, OutcomeUnknownError) as error:
                 return str(error)
         return ""
 
     def start(self, began: float) -> None:
-        """Start the workers. began: the run's zero, by the monotonic clock."""
+        """Start the workers. began: the run's monotonic start time."""
         self._began = began
         threads = ThreadPoolExecutor(WORKERS, thread_name_prefix="workload")
         self._serving = [
@@ -58,15 +58,15 @@ class Consistency:
         threads.shutdown(wait=False)
 
     def stop(self) -> None:
-        """Wait for the requests under way. Raises what a worker raised."""
+        """Wait for in-flight requests, and re-raise any worker's exception."""
         self._over.set()
         for serving in self._serving:
             serving.result()
 
     def check(self) -> list[Result]:
-        """Read everything once more at every server, and judge the history."""
+        """Perform the final reads on every server, and check the history."""
         deadline = self._clock.monotonic() + RECOVERY_S
-        silent = [name for name in self._nodes.names if not self._answers(name, deadline)]
+        silent = [name for name in self._nodes.names if not self._responds(name, deadline)]
         if not silent:
             self._workers.read_finals()
         results = self.workload.check(History(self._ops))
@@ -75,7 +75,7 @@ class Consistency:
             results.append(Result(checker="final reads", valid=None, summary=why))
         return results
 
-    def _answers(self, name: str, deadline: float) -> bool:
+    def _responds(self, name: str, deadline: float) -> bool:
         with contextlib.closing(self._nodes.client(name, TIMEOUT_S)) as client:
             while True:
                 with contextlib.suppress(NotDoneError, OutcomeUnknownError):

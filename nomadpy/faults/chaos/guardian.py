@@ -1,8 +1,8 @@
 """The helper process that injects faults and always undoes them, even if the CLI dies.
 
-It runs in its own session, so Ctrl-C and a closed terminal do not reach it. The CLI writes one JSON line per fault and keeps
-the pipe open. When the pipe closes, the keeper undoes all active faults and exits. Each fault also has its own timer, in case
-the CLI hangs. If the keeper is killed, the CLI undoes the faults instead (keeping.py).
+It runs in its own session, so Ctrl-C and a closed terminal do not reach it. The CLI writes one JSON line per fault and
+keeps the pipe open. When the pipe closes, the guardian undoes all active faults and exits. Each fault also has its own
+timer, in case the CLI hangs. If the guardian is killed, the CLI undoes the faults instead (guardian_client.py).
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from nomadpy.runtime.event_loop.timeouts import repair_timeouts
 END_S = 5.0
 """A start command's grace period between SIGTERM and SIGKILL."""
 UNDO_S = 60.0
-"""How long a stop command may take. It is left running after that, for half an undo may be worse than a slow one."""
+"""The stop command's timeout. It is left running afterward, because a partial undo may be worse than a slow one."""
 MAX_OUTPUT = 2000
 """How many trailing characters of a failed command's output to report."""
 MAX_LINE = 1 << 20
@@ -80,9 +80,9 @@ def shell() -> str:
 async def launch(
     command: str, output: IO[bytes], for_s: float = 0.0, *, piped: bool = False
 ) -> asyncio.subprocess.Process:
-    """Start a command in a session of its own. Its output goes to a file: what it leaves running would hold a pipe open.
+    """Start a command in a new session. Output goes to a file, because background children would hold a pipe open.
 
-    for_s: how long the fault lasts, which a start command finds in its environment. piped: stdout is a pipe.
+    for_s: the fault's duration, passed in the environment. piped: make stdout a pipe.
     """
     return await asyncio.create_subprocess_exec(
         shell(),
@@ -118,19 +118,19 @@ def end_group(group: int, number: int) -> None:
 
 
 def end_command(pid: int) -> None:
-    """Kill a start command that still runs, with all that it started; leave alone what it left behind."""
+    """Kill a start command and its children if it is still running. Processes that outlived it are left alone."""
     with contextlib.suppress(ProcessLookupError, PermissionError):
         if os.getsid(pid) == pid:
             os.killpg(pid, signal.SIGKILL)
 
 
 def _describe_exit(code: int, output: IO[bytes]) -> str:
-    """A command's exit code and the end of what it printed."""
+    """Format a command's exit code and the tail of its output."""
     size = output.seek(0, os.SEEK_END)
     output.seek(max(0, size - 4 * MAX_OUTPUT))
     text = output.read().decode("utf-8", "replace").strip()[-MAX_OUTPUT:]
-    how = f"exit code {code}" if code >= 0 else f"signal {-code}"
-    return f"{how}: {text}" if text else how
+    status = f"exit code {code}" if code >= 0 else f"signal {-code}"
+    return f"{status}: {text}" if text else status
 
 
 class Guardian:
@@ -148,21 +148,21 @@ class Guardian:
             loop.add_signal_handler(number, self._over.set)
         os.write(1, READY)
         async with asyncio.TaskGroup() as tasks:
-            over = tasks.create_task(self._over.wait(), name="over")
+            stopping = tasks.create_task(self._over.wait(), name="over")
             while not self._over.is_set():
                 line = tasks.create_task(lines.readline(), name="read")
-                await asyncio.wait((line, over), return_when=asyncio.FIRST_COMPLETED)
+                await asyncio.wait((line, stopping), return_when=asyncio.FIRST_COMPLETED)
                 if not line.done():
                     line.cancel()
                 elif (raw := line.result()).endswith(b"\n"):
                     request = msgspec.json.decode(raw, type=Begin)
-                    work = self._ask_node if request.fault.own_timer else self._carry_out
+                    work = self._inject_on_node if request.fault.own_timer else self._inject
                     tasks.create_task(work(request), name=request.fault.name)
                 else:
                     # End of input, possibly mid-line if the CLI was killed.
                     self._over.set()
 
-    async def _carry_out(self, request: Begin) -> None:
+    async def _inject(self, request: Begin) -> None:
         fault = request.fault
         try:
             with tempfile.TemporaryFile() as output:
@@ -172,7 +172,7 @@ class Guardian:
                 await self._last(process, request)
                 code = process.returncode
                 if code is None:
-                    await self._end(process)
+                    await self._terminate(process)
                 elif code != 0:
                     why = f"the start command failed with {_describe_exit(code, output)}"
                     self._report(fault, "missed", why)
@@ -181,9 +181,9 @@ class Guardian:
         why = await undo(fault)
         self._report(fault, "stuck" if why else "ended", why)
 
-    async def _ask_node(self, request: Begin) -> None:
+    async def _inject_on_node(self, request: Begin) -> None:
         fault = request.fault
-        # A node's fault ends a little after its time, when the schedule may have asked for the same one again.
+        # A node's fault ends slightly late, and by then the schedule may have requested it again.
         async with self._turns[fault.name]:
             try:
                 why = "" if self._over.is_set() else await self._follow_node(request)
@@ -199,19 +199,19 @@ class Guardian:
             process = await launch(request.fault.start, output, request.for_s, piped=True)
             assert process.stdout is not None
             async with asyncio.TaskGroup() as tasks:
-                stopping = tasks.create_task(self._stop_when_over(process), name="stop")
-                if began := await process.stdout.readline():
-                    requested = _ASKED_AT.search(began)
+                stopping = tasks.create_task(self._stop_on_shutdown(process), name="stop")
+                if start_line := await process.stdout.readline():
+                    requested = _ASKED_AT.search(start_line)
                     at = float(requested[1]) if requested else launched
                     self._report(request.fault, "began", group=process.pid, at=at)
                 code = await process.wait()
                 stopping.cancel()
             why = f"the request to the cluster failed with {_describe_exit(code, output)}"
-        if not began:
+        if not start_line:
             self._report(request.fault, "missed", why)
-        return why if began and code else ""
+        return why if start_line and code else ""
 
-    async def _stop_when_over(self, process: asyncio.subprocess.Process) -> None:
+    async def _stop_on_shutdown(self, process: asyncio.subprocess.Process) -> None:
         await self._over.wait()
         end_group(process.pid, signal.SIGTERM)
 
@@ -220,14 +220,14 @@ class Guardian:
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(request.for_s), asyncio.TaskGroup() as tasks:
                 started = tasks.create_task(process.wait(), name="start command")
-                over = tasks.create_task(self._over.wait(), name="over")
-                await asyncio.wait((started, over), return_when=asyncio.FIRST_COMPLETED)
+                stopping = tasks.create_task(self._over.wait(), name="over")
+                await asyncio.wait((started, stopping), return_when=asyncio.FIRST_COMPLETED)
                 if started.done() and started.result() != 0:
-                    over.cancel()
+                    stopping.cancel()
                 elif not started.done():
                     started.cancel()
 
-    async def _end(self, process: asyncio.subprocess.Process) -> None:
+    async def _terminate(self, process: asyncio.subprocess.Process) -> None:
         end_group(process.pid, signal.SIGTERM)
         try:
             await asyncio.wait_for(process.wait(), END_S)

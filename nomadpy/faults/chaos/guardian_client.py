@@ -25,9 +25,9 @@ from nomadpy.faults.chaos.guardian import (
 from nomadpy.runtime.clock import Clock
 
 READY_S = 60.0
-"""How long the keeper may take to start, and to end when all is undone."""
+"""The timeout for the guardian to start, and to exit after undoing all faults."""
 LONGEST_UNDO_S = 300.0 + 2 * UNDO_S
-"""A node that reaches no server ends its fault only when its time is up."""
+"""A node that cannot reach a server ends its fault only when the timer expires."""
 
 
 class GuardianClient:
@@ -36,11 +36,11 @@ class GuardianClient:
     def __init__(
         self, clock: Clock, on_event: Callable[[FaultEvent], None], lost: Callable[[], None]
     ) -> None:
-        """tell: receives status changes. lost: called if the keeper is killed, after which no fault can start."""
+        """on_event: receives status changes. lost: called if the guardian is killed, after which no fault can start."""
         self._clock = clock
         self._on_event = on_event
         self._lost = lost
-        self._is_over = False
+        self._is_stopping = False
         self._open: dict[str, tuple[Fault, int]] = {}
         self._process: asyncio.subprocess.Process | None = None
         self._hearing: asyncio.Task[None] | None = None
@@ -75,18 +75,18 @@ class GuardianClient:
         await self._tasks.__aexit__(None, None, None)
 
     def begin(self, fault: Fault, for_s: float) -> None:
-        """Ask for a fault."""
+        """Request a fault."""
         assert self._process is not None
         assert self._process.stdin is not None
         self._open[fault.name] = (fault, 0)
         self._process.stdin.write(msgspec.json.encode(Begin(fault, for_s)) + b"\n")
 
     async def undo_all(self) -> None:
-        """Undo every open fault; return when that is done. No fault can begin afterwards."""
+        """Undo every active fault and wait for completion. No fault can start afterward."""
         assert self._process is not None
         assert self._process.stdin is not None
         assert self._hearing is not None
-        self._is_over = True
+        self._is_stopping = True
         self._process.stdin.close()
         await asyncio.wait((self._hearing,), timeout=LONGEST_UNDO_S)
         with contextlib.suppress(TimeoutError):
@@ -101,9 +101,9 @@ class GuardianClient:
             elif event.event in ("ended", "stuck"):
                 self._open.pop(event.name, None)
             self._on_event(event)
-        if not self._is_over:
+        if not self._is_stopping:
             self._lost()
-        # Nothing is open now, unless the keeper was killed.
+        # No faults are active now, unless the guardian was killed.
         for name, (fault, group) in list(self._open.items()):
             if group and fault.own_timer:
                 end_group(group, signal.SIGTERM)

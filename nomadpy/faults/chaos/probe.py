@@ -40,7 +40,7 @@ class Target(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def name(self) -> str:
-        """The URL without what may be a secret: user, password, query."""
+        """The URL without its user, password and query, which may be secret."""
         return shown_url(self.url)
 
 
@@ -94,12 +94,12 @@ async def ask(client: aiohttp.ClientSession, target: Target) -> str:
             asyncio.timeout(target.timeout_s),
             client.get(
                 target.url, allow_redirects=False, timeout=aiohttp.ClientTimeout(total=None)
-            ) as answer,
+            ) as response,
         ):
-            async for _ in answer.content.iter_chunked(_CHUNK):
+            async for _ in response.content.iter_chunked(_CHUNK):
                 pass
-            good = answer.status in target.statuses if target.statuses else answer.status < 400
-            return "" if good else f"status {answer.status}"
+            good = response.status in target.statuses if target.statuses else response.status < 400
+            return "" if good else f"status {response.status}"
     except TimeoutError:
         return "timeout"
     except (aiohttp.ClientError, OSError, ValueError) as error:
@@ -132,7 +132,7 @@ class Prober:
     """Sends and records the requests of all probes."""
 
     def __init__(self, clock: Clock, began: float, record: Callable[[Call], None]) -> None:
-        """began: the run's beginning by the monotonic clock. record: is given each request when it has ended."""
+        """began: the run's monotonic start time. record: called with each completed request."""
         self._clock = clock
         self._began = began
         self._record = record
@@ -152,42 +152,42 @@ class Prober:
         await self._pace(WRITE, ledger.write, rate, 0.0, over)
 
     async def _pace(
-        self, name: str, send: _Send, rate: float, first: float, over: asyncio.Event
+        self, name: str, send: _Send, rate: float, first: float, stopping: asyncio.Event
     ) -> None:
         async with asyncio.TaskGroup() as tasks:
             number = 0
-            while not over.is_set():
+            while not stopping.is_set():
                 due = self._began + first + number / rate
                 wait = due - self._clock.monotonic()
                 if wait > 0:
-                    with_end = asyncio.wait_for(over.wait(), wait)
+                    with_end = asyncio.wait_for(stopping.wait(), wait)
                     try:
                         await with_end
                     except TimeoutError:
                         pass
                     else:
                         return
-                tasks.create_task(self._one(name, send, due), name="request")
+                tasks.create_task(self._send_and_record(name, send, due), name="request")
                 number += 1
                 if wait <= 0:
                     # Behind schedule: yield, so that due requests start and a stop is noticed.
                     await asyncio.sleep(0)
 
-    async def _one(self, name: str, send: _Send, due: float) -> None:
+    async def _send_and_record(self, name: str, send: _Send, due: float) -> None:
         self._count += 1
         process = self._count
-        value, why = await send()
+        value, failure = await send()
         f = "get" if value is None else WRITE
         invoke = Op(time=self._ns(due), type="invoke", process=process, f=f, key=name, value=value)
         done = Op(
             time=self._ns(self._clock.monotonic()),
-            type="fail" if why else "ok",
+            type="fail" if failure else "ok",
             process=process,
             f=f,
             key=name,
-            error=why,
+            error=failure,
         )
         self._record(Call(invoke=invoke, done=done))
 
-    def _ns(self, moment: float) -> int:
-        return int((moment - self._began) * 1e9)
+    def _ns(self, monotonic_s: float) -> int:
+        return int((monotonic_s - self._began) * 1e9)

@@ -27,8 +27,8 @@ COLUMNS = (
 
 
 def cells(row: Row) -> list[str]:
-    """A row's text, by COLUMNS."""
-    well = "not observed" if row.well_after_s is None else f"after {row.well_after_s:g} s"
+    """Return a row's cells in the order of COLUMNS."""
+    recovery = "not observed" if row.well_after_s is None else f"after {row.well_after_s:g} s"
     return [
         row.fault or "no fault",
         f"{row.begin_s:.1f} s" if row.fault else "",
@@ -40,7 +40,7 @@ def cells(row: Row) -> list[str]:
             f"{ms:.0f} ms" if row.slowest_ms else "-"
             for ms in (row.p50_ms, row.p95_ms, row.p99_ms, row.slowest_ms)
         ),
-        ("unaffected" if row.well_after_s == 0 else well) if row.fault and row.requests else "",
+        ("unaffected" if row.well_after_s == 0 else recovery) if row.fault and row.requests else "",
     ]
 
 
@@ -50,7 +50,7 @@ def reasons(row: Row) -> str:
 
 
 def html(outcome: Outcome, rows: Sequence[Row], verdict: str) -> str:
-    """The whole page. verdict: in a sentence."""
+    """Render the report. verdict: a one-sentence summary."""
     history = outcome.history()
     calls, axis = history.calls(), Axis(history)
     head = "".join(f"<th>{escape(name)}" for name in (*COLUMNS, "failure reasons"))

@@ -81,14 +81,14 @@ class ChaosRun:
         self._strikes: dict[str, Strike] = {}
         self._past: list[Strike] = []
         self._watches = [Watch(condition) for condition in settings.conditions]
-        self._given_up = ""
+        self._abort_reason = ""
         self._interrupted = False
         self._began = clock.monotonic()
         self._halt = asyncio.Event()
         """Set when no further fault may begin, and all are to be undone."""
 
     async def run(self) -> Outcome:
-        """Until the time limit, an interrupt, or a condition is met. Every fault is undone when this returns."""
+        """Run until the time limit, an interrupt or an abort condition. Every fault is undone before this returns."""
         self._catch_signals()
         outcome = await self._run_with_workload()
         if self._settings.ledger is None or self._interrupted:
@@ -105,13 +105,13 @@ class ChaosRun:
     async def _run_with_workload(self) -> Outcome:
         consistency = self._settings.consistency
         if consistency is None:
-            return await self._probe_and_strike()
+            return await self._probe_and_inject()
         fault_events: list[FaultEvent] = []
-        # A keeper of its own removes the workload's data, also when this process is killed.
+        # A separate guardian removes the workload's data, even if this process is killed.
         async with GuardianClient(self._clock, fault_events.append, self._lost) as guardian:
             guardian.begin(Fault("workload", "true", self._settings.cleaning), 2 * MAX_S)
             try:
-                outcome = await self._probe_and_strike()
+                outcome = await self._probe_and_inject()
             finally:
                 await asyncio.to_thread(consistency.stop)
             checks = [] if outcome.interrupted else await asyncio.to_thread(consistency.check)
@@ -120,8 +120,8 @@ class ChaosRun:
         )
         return msgspec.structs.replace(outcome, checks=checks, left_behind=left_behind)
 
-    async def _probe_and_strike(self) -> Outcome:
-        over = asyncio.Event()
+    async def _probe_and_inject(self) -> Outcome:
+        stopping = asyncio.Event()
         async with asyncio.TaskGroup() as tasks:
             try:
                 async with GuardianClient(
@@ -131,33 +131,33 @@ class ChaosRun:
                     if self._settings.consistency is not None:
                         self._settings.consistency.start(self._began)
                     prober = Prober(self._clock, self._began, self._record)
-                    asking = prober.run(self._settings.targets, self._settings.rate, over)
-                    tasks.create_task(asking, name="probes")
+                    probing = prober.run(self._settings.targets, self._settings.rate, stopping)
+                    tasks.create_task(probing, name="probes")
                     if ledger := self._settings.ledger:
-                        writing = prober.write(ledger, self._settings.rate, over)
+                        writing = prober.write(ledger, self._settings.rate, stopping)
                         tasks.create_task(writing, name="writes")
                     judging = tasks.create_task(self._judge(), name="conditions")
                     await self._strike(guardian)
                     judging.cancel()
-                if self._given_up and not self._interrupted:
+                if self._abort_reason and not self._interrupted:
                     await asyncio.sleep(AFTER_S)
             finally:
-                over.set()
+                stopping.set()
         return Outcome(
             calls=self._calls,
             strikes=sorted(self._past, key=lambda strike: strike.begin_ns),
-            given_up=self._given_up,
+            given_up=self._abort_reason,
             interrupted=self._interrupted,
         )
 
     async def _strike(self, guardian: GuardianClient) -> None:
         for step in self._settings.steps:
-            if not await self._until(step.start_s):
+            if not await self._wait_until(step.start_s):
                 return
             guardian.begin(self._settings.faults[step.nemesis], step.end_s - step.start_s)
-        await self._until(self._settings.time_limit_s)
+        await self._wait_until(self._settings.time_limit_s)
 
-    async def _until(self, moment_s: float) -> bool:
+    async def _wait_until(self, moment_s: float) -> bool:
         """Wait until a time in the run. Return False if the run ends first."""
         left = self._began + moment_s - self._clock.monotonic()
         with contextlib.suppress(TimeoutError):
@@ -169,9 +169,9 @@ class ChaosRun:
             await asyncio.sleep(JUDGED_EVERY_S)
             for watch in self._watches:
                 violation = watch.too_much()
-                if violation and not self._given_up:
-                    self._given_up = f"{watch.condition.text}: {violation}"
-                    self._say(f"{self._now()}  aborted, {self._given_up}")
+                if violation and not self._abort_reason:
+                    self._abort_reason = f"{watch.condition.text}: {violation}"
+                    self._say(f"{self._now()}  aborted, {self._abort_reason}")
                     self._halt.set()
 
     def _record(self, call: Call) -> None:

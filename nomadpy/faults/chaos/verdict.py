@@ -12,7 +12,7 @@ from nomadpy.faults.reports.statistics import quantile
 from nomadpy.runtime.units import SECOND
 
 STEADY = 10
-"""After this many good answers in a row, a fault that has ended is not blamed for further failures."""
+"""After this many consecutive successes, further failures are not attributed to a fault that has ended."""
 S = SECOND
 
 
@@ -71,15 +71,21 @@ def rows(calls: Sequence[Call], strikes: Sequence[Strike], probes: Sequence[str]
             ]
             until = min(following, default=last_ns + 1)
             # Requests sent during an earlier fault belong to that fault, even if they fail later.
-            own = [
+            attributable = [
                 c for c in probe_calls if c.start_ns >= strike.begin_ns or not _sent_in(c, spans)
             ]
-            well = well_ns(own, strike, until)
-            span = strike.begin_ns, max(strike.end_ns, until if well is None else well)
+            recovered_ns = well_ns(attributable, strike, until)
+            span = (
+                strike.begin_ns,
+                max(strike.end_ns, until if recovered_ns is None else recovered_ns),
+            )
             spans.append(span)
-            after = None if well is None else round((well - strike.begin_ns) / S, 2)
+            after = None if recovered_ns is None else round((recovered_ns - strike.begin_ns) / S, 2)
             row = _row(
-                [c for c in own if _meets(c, span)], strike.fault, probe, strike.confirmed_ns
+                [c for c in attributable if _overlaps(c, span)],
+                strike.fault,
+                probe,
+                strike.confirmed_ns,
             )
             fault_rows.append(
                 msgspec.structs.replace(
@@ -91,7 +97,7 @@ def rows(calls: Sequence[Call], strikes: Sequence[Strike], probes: Sequence[str]
                 )
             )
         baseline_rows.append(
-            _row([c for c in probe_calls if not any(_meets(c, s) for s in spans)], "", probe)
+            _row([c for c in probe_calls if not any(_overlaps(c, s) for s in spans)], "", probe)
         )
     fault_rows.sort(key=lambda row: row.begin_s)
     return [*fault_rows, *baseline_rows]
@@ -103,7 +109,7 @@ def well_ns(calls: Sequence[Call], strike: Strike, until_ns: int) -> int | None:
     calls: one probe's calls, by start time. until_ns: the next fault's start. Failures count while the fault is active,
     and afterward until STEADY consecutive successes. Returns the fault's start if there were no failures.
     """
-    well: int | None = strike.begin_ns
+    recovered_ns: int | None = strike.begin_ns
     row = 0
     for call in calls:
         if call.done.time < strike.begin_ns:
@@ -111,19 +117,19 @@ def well_ns(calls: Sequence[Call], strike: Strike, until_ns: int) -> int | None:
         if call.start_ns >= until_ns or (row >= STEADY and call.start_ns > strike.end_ns):
             break
         if call.done.type != "ok":
-            row, well = 0, None
+            row, recovered_ns = 0, None
         else:
             row += 1
-            if well is None:
-                well = max(call.start_ns, strike.begin_ns)
-    return well
+            if recovered_ns is None:
+                recovered_ns = max(call.start_ns, strike.begin_ns)
+    return recovered_ns
 
 
 def _sent_in(call: Call, spans: Sequence[tuple[int, int]]) -> bool:
     return any(begin <= call.start_ns < end for begin, end in spans)
 
 
-def _meets(call: Call, span: tuple[int, int]) -> bool:
+def _overlaps(call: Call, span: tuple[int, int]) -> bool:
     return call.start_ns < span[1] and call.done.time >= span[0]
 
 

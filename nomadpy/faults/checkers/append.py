@@ -15,7 +15,7 @@ def check_append(history: History) -> Result:
     """`append` of unique elements, `read` of the list, per key; versions are checked where they are known."""
     appended = perhaps = reads = 0
     for key, calls in by_key(history.calls("append", "read")):
-        fault = _fault(calls)
+        fault = _find_violation(calls)
         if fault is not None:
             return refuted("append", key, fault)
         for call in calls:
@@ -36,29 +36,29 @@ def check_append(history: History) -> Result:
     )
 
 
-def _fault(calls: list[Call]) -> Fault | None:
+def _find_violation(calls: list[Call]) -> Fault | None:
     reads = [c for c in calls if c.invoke.f == "read" and c.done.type == "ok"]
     appends = {str(c.invoke.value): c for c in calls if c.invoke.f == "append"}
     longest = max(reads, key=lambda c: len(c.done.value), default=None)
-    places: dict[str, int] = {}
+    positions: dict[str, int] = {}
     if longest is not None:
         fault = _same_order(reads, longest, appends)
         if fault is not None:
             return fault
-        places = {str(element): place for place, element in enumerate(longest.done.value, 1)}
-    every = {**places, **_unseen(appends, places)}
-    is_order = len(set(every.values())) == len(every)
-    return _times(reads, appends, every, len(places)) or _versions(
-        reads, appends, every if is_order else places
+        positions = {str(element): place for place, element in enumerate(longest.done.value, 1)}
+    all_positions = {**positions, **_unseen(appends, positions)}
+    is_order = len(set(all_positions.values())) == len(all_positions)
+    return _check_real_time(reads, appends, all_positions, len(positions)) or _check_versions(
+        reads, appends, all_positions if is_order else positions
     )
 
 
 def _same_order(reads: list[Call], longest: Call, appends: dict[str, Call]) -> Fault | None:
-    """Whether every element was appended once, and every read is the beginning of the longest."""
+    """Check that every element was appended once, and that every read is a prefix of the longest."""
     order = [str(e) for e in longest.done.value]
-    places = {element: place for place, element in enumerate(order, 1)}
-    if len(places) < len(order):
-        twice = next(e for place, e in enumerate(order, 1) if places[e] != place)
+    positions = {element: position for position, element in enumerate(order, 1)}
+    if len(positions) < len(order):
+        twice = next(e for place, e in enumerate(order, 1) if positions[e] != place)
         return f"{twice} appears twice", [*_known(appends, twice), longest]
     for element in order:
         call = appends.get(element)
@@ -75,21 +75,21 @@ def _known(appends: dict[str, Call], element: str) -> list[Call]:
     return [appends[element]] if element in appends else []
 
 
-def _unseen(appends: dict[str, Call], places: dict[str, int]) -> dict[str, int]:
+def _unseen(appends: dict[str, Call], positions: dict[str, int]) -> dict[str, int]:
     """Position acknowledged but unread elements after all others, in version order if known."""
-    left = [e for e, call in appends.items() if call.done.type == "ok" and e not in places]
+    left = [e for e, call in appends.items() if call.done.type == "ok" and e not in positions]
     if any(appends[element].done.version is None for element in left):
-        return dict.fromkeys(left, len(places) + 1)
+        return dict.fromkeys(left, len(positions) + 1)
     left.sort(key=lambda element: appends[element].done.version or 0)
-    return {element: place for place, element in enumerate(left, len(places) + 1)}
+    return {element: place for place, element in enumerate(left, len(positions) + 1)}
 
 
-def _times(
-    reads: list[Call], appends: dict[str, Call], places: dict[str, int], seen: int
+def _check_real_time(
+    reads: list[Call], appends: dict[str, Call], positions: dict[str, int], seen: int
 ) -> Fault | None:
     """seen: how many elements the longest list had."""
     placed = [timeline.state(len(read.done.value), read) for read in reads]
-    placed += [timeline.change(place, appends[element]) for element, place in places.items()]
+    placed += [timeline.change(place, appends[element]) for element, place in positions.items()]
     wrong = timeline.contradiction(placed)
     if wrong is None:
         return None
@@ -106,16 +106,20 @@ def _times(
             f"{later.invoke.value} precedes {element}, which was acknowledged before it was appended",
             involved,
         )
-    if places[str(element)] > seen:
+    if positions[str(element)] > seen:
         return f"{element} was acknowledged and is lost", involved
     return f"{element} was acknowledged before a read that lacks it", involved
 
 
-def _versions(reads: list[Call], appends: dict[str, Call], places: dict[str, int]) -> Fault | None:
-    """Whether every length of the list has one version, and a longer list a higher one."""
+def _check_versions(
+    reads: list[Call], appends: dict[str, Call], positions: dict[str, int]
+) -> Fault | None:
+    """Check that each list length has one version, and that longer lists have higher versions."""
     known: dict[int, Call] = {}
     lengths = [(len(c.done.value), c) for c in reads if c.done.value]
-    lengths += [(place, appends[e]) for e, place in places.items() if appends[e].done.type == "ok"]
+    lengths += [
+        (place, appends[e]) for e, place in positions.items() if appends[e].done.type == "ok"
+    ]
     for place, call in lengths:
         if call.done.version is not None:
             other = known.setdefault(place, call)

@@ -22,7 +22,7 @@ from nomadpy.runtime.units import SECOND
 
 S = SECOND
 LATE_S = 1.5
-"""A wake-up on a busy machine takes this long at most."""
+"""The maximum wakeup delay on a busy machine."""
 AFTERMATH_S = 6.0
 """The time that nodes need to reconnect after a fault."""
 
@@ -62,16 +62,16 @@ class _Writes:
 
 def check_blocking(history: History) -> Result:
     """`write` (version: as acknowledged, value: {"element": n}) and `wait` (value: as Wait), per key."""
-    quiet_periods = _Calm(history)
+    quiet_periods = _QuietPeriods(history)
     waits = woken = 0
     for key, calls in by_key(history.calls("write", "wait")):
         writes = [c for c in calls if c.invoke.f == "write"]
         answered = [c for c in calls if c.invoke.f == "wait" and c.done.type == "ok"]
         fault = (
-            _gone_back(answered)
+            _check_monotonic(answered)
             or _indexes(answered)
             or _bodies(writes, answered)
-            or _slept(answered, _Writes(writes), quiet_periods)
+            or _check_wakeups(answered, _Writes(writes), quiet_periods)
         )
         if fault is not None:
             return refuted("blocking", key, fault)
@@ -92,14 +92,14 @@ def _wait(call: Call) -> Wait:
     return msgspec.convert(call.done.value, Wait)
 
 
-def _gone_back(answered: list[Call]) -> Fault | None:
+def _check_monotonic(answered: list[Call]) -> Fault | None:
     newest: dict[tuple[int, str], Call] = {}
     for call in answered:
         session = (call.done.process, call.done.node)
         before = newest.get(session)
         if before is not None and _wait(call).found < _wait(before).found:
-            was, now = _wait(before).found, _wait(call).found
-            return f"the index went back from {was} to {now}", [before, call]
+            previous_index, current_index = _wait(before).found, _wait(call).found
+            return f"the index went back from {previous_index} to {current_index}", [before, call]
         newest[session] = call
     return None
 
@@ -120,9 +120,11 @@ def _bodies(writes: list[Call], answered: list[Call]) -> Fault | None:
     writers = {c.invoke.value["element"]: c for c in writes}
     versions: dict[int, tuple[int, Call]] = {}
     elements: dict[int, tuple[int, Call]] = {}
-    found = [(c.done.version or 0, c.invoke.value["element"], c) for c in writes if c.done.type == "ok"]  # fmt: skip
-    found += [(w.version, w.element, c) for w, c in ((_wait(c), c) for c in answered) if w.version]
-    for version, element, call in found:
+    observed = [(c.done.version or 0, c.invoke.value["element"], c) for c in writes if c.done.type == "ok"]  # fmt: skip
+    observed += [
+        (w.version, w.element, c) for w, c in ((_wait(c), c) for c in answered) if w.version
+    ]
+    for version, element, call in observed:
         known = versions.setdefault(version, (element, call))
         if known[0] != element:
             return "the body does not match what was written at its version", [known[1], call]
@@ -154,7 +156,9 @@ def _bodies(writes: list[Call], answered: list[Call]) -> Fault | None:
     return "a write has an older version than what was known before it", [earlier, later]
 
 
-def _slept(answered: list[Call], writes: _Writes, quiet_periods: _Calm) -> Fault | None:
+def _check_wakeups(
+    answered: list[Call], writes: _Writes, quiet_periods: _QuietPeriods
+) -> Fault | None:
     for call in answered:
         result = _wait(call)
         if not result.index or (call.end_ns - call.start_ns) / S < result.wait_s:
@@ -170,7 +174,7 @@ def _slept(answered: list[Call], writes: _Writes, quiet_periods: _Calm) -> Fault
     return None
 
 
-class _Calm:
+class _QuietPeriods:
     """The periods without a fault, a recovery or a leader change."""
 
     def __init__(self, history: History) -> None:

@@ -20,9 +20,9 @@ def check_counter(history: History) -> Result:
     adds = [c for c in history.calls("add") if c.done.type != "fail"]
     certain = [c for c in adds if c.done.type == "ok"]
     reads = [c for c in history.calls("read") if c.done.type == "ok"]
-    fault = _out_of_bounds(adds, reads) or _goes_back(reads) or _too_low(certain, reads)
+    fault = _out_of_bounds(adds, reads) or _check_monotonic(reads) or _too_low(certain, reads)
     if fault is None and all(c.done.version is not None for c in (*certain, *reads)):
-        fault = _times(certain, reads) or _sums(adds, reads)
+        fault = _check_real_time(certain, reads) or _sums(adds, reads)
     if fault is not None:
         return refuted("counter", "", fault)
     added = sum(int(c.invoke.value) for c in certain)
@@ -47,7 +47,7 @@ def check_counter(history: History) -> Result:
 
 
 def _out_of_bounds(adds: list[Call], reads: list[Call]) -> Fault | None:
-    """Each read holds all additions that ended before it began, and none that began after it ended."""
+    """Check that each read includes all additions that completed before it began, and none that began after it completed."""
     certain = sorted((c for c in adds if c.done.type == "ok"), key=lambda c: c.end_ns)
     ends = [c.end_ns for c in certain]
     low_sums = [0, *accumulate(int(c.invoke.value) for c in certain)]
@@ -57,14 +57,14 @@ def _out_of_bounds(adds: list[Call], reads: list[Call]) -> Fault | None:
         position = bisect.bisect_left(ends, read.start_ns)
         low, high = low_sums[position], high_sums[bisect.bisect_right(starts, read.end_ns)]
         if not low <= int(read.done.value) <= high:
-            # The last addition that the read had to hold.
+            # The last addition that the read had to include.
             last = certain[position - 1 : position] if position else []
             reason = f"{read.done.value} was read, but only {low} to {high} are possible"
             return reason, [*last, read]
     return None
 
 
-def _goes_back(reads: list[Call]) -> Fault | None:
+def _check_monotonic(reads: list[Call]) -> Fault | None:
     wrong = timeline.contradiction(timeline.state(int(read.done.value), read) for read in reads)
     if wrong is None:
         return None
@@ -73,22 +73,22 @@ def _goes_back(reads: list[Call]) -> Fault | None:
 
 
 def _too_low(certain: list[Call], reads: list[Call]) -> Fault | None:
-    """A read holds what an earlier one held, and all additions that began after that one and ended before this began."""
+    """Check that a read includes an earlier read's value plus all additions made entirely between the two."""
     ended = sorted(reads, key=lambda c: c.end_ns)
     ends = [c.end_ns for c in ended]
-    least = _Least(len(ended))
+    lower_bound = _LowerBound(len(ended))
     # Starts sort before ends at the same time, so touching operations are concurrent.
     events = [(c.start_ns, 0, -1, c) for c in reads]
     events += [(c.end_ns, 1, place, c) for place, c in enumerate(ended)]
     events += [(c.end_ns, 1, -1, c) for c in certain]
     for _, is_end, place, call in sorted(events, key=lambda e: e[:2]):
         if not is_end:
-            if int(call.done.value) < least.most:
+            if int(call.done.value) < lower_bound.most:
                 return _explained(ended, certain, call)
         elif place >= 0:
-            least.hold(place, int(call.done.value))
+            lower_bound.hold(place, int(call.done.value))
         else:
-            least.add(bisect.bisect_left(ends, call.start_ns) - 1, int(call.invoke.value))
+            lower_bound.add(bisect.bisect_left(ends, call.start_ns) - 1, int(call.invoke.value))
     return None
 
 
@@ -105,7 +105,7 @@ def _explained(ended: list[Call], certain: list[Call], read: Call) -> Fault:
     return reason, [before[place], *since(before[place]), read]
 
 
-class _Least:
+class _LowerBound:
     """The lower bound for a read: the maximum, over earlier reads, of their value plus all later acknowledged additions.
 
     This is a segment tree over the reads, ordered by completion time. Each node holds the sum of its additions and its highest
@@ -119,17 +119,17 @@ class _Least:
 
     @property
     def most(self) -> int:
-        """The highest of all."""
+        """Return the maximum over all reads."""
         return self._values[1]
 
     def hold(self, place: int, value: int) -> None:
-        """The read at `place` has ended with this value."""
+        """Record that the read at `place` returned this value."""
         leaf = self._size + place
         self._values[leaf] = value + self._sums[leaf]
         self._renew(leaf)
 
     def add(self, place: int, value: int) -> None:
-        """An addition has ended that began after the read at `place` and all before it; -1 for none."""
+        """Record a completed addition that began after all reads up to `place`, which is -1 if there are none."""
         if place >= 0:
             leaf = self._size + place
             self._sums[leaf] += value
@@ -148,7 +148,7 @@ def _version(call: Call) -> int:
     return call.done.version or 0
 
 
-def _times(certain: list[Call], reads: list[Call]) -> Fault | None:
+def _check_real_time(certain: list[Call], reads: list[Call]) -> Fault | None:
     wrong = timeline.contradiction(
         [
             *(timeline.change(_version(c), c) for c in certain),
@@ -192,6 +192,6 @@ def _sums(adds: list[Call], reads: list[Call]) -> Fault | None:
 
 
 def _known_by(ordered: list[Call]) -> list[int]:
-    """For each read, when the first read of its version or a later one ended."""
+    """For each read, return the earliest completion time of a read of the same or a later version."""
     ends = accumulate((c.end_ns for c in reversed(ordered)), min)
     return list(ends)[::-1]

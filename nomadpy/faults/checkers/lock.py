@@ -28,11 +28,11 @@ SLACK_S = 3.0
 """Slack for the leader's work after a deadline, and for late responses."""
 TOLERANCE_NS = 50_000_000
 STRAY_S = 15.0
-"""A request of unknown outcome is done by then, or never: servers give up proposals after ten seconds."""
+"""An indeterminate request takes effect within this time or never, because servers abandon proposals after ten seconds."""
 
 FUNCTIONS = ("acquire", "renew", "write", "release")
 CHANGES = ("acquire", "write", "release")
-"""What gives the variable a new version; a renewal does not."""
+"""The operations that change the variable's version. A renewal does not."""
 
 
 class Lease(msgspec.Struct):
@@ -66,19 +66,19 @@ def check_lock(history: History, *, ttl_s: float, delay_s: float) -> Result:
     disturbances = _disturbances(history)
     leases = writes = 0
     for key, calls in by_key(history.calls(*FUNCTIONS, "take")):
-        found = _leases(calls)
+        key_leases = _leases(calls)
         fault = (
-            _two_holders(found, _takes(calls), ttl, delay)
-            or _fence(found)
+            _two_holders(key_leases, _takes(calls), ttl, delay)
+            or _fence(key_leases)
             or _order(calls)
-            or _lost(found, ttl)
-            or _outlived(found)
-            or _stuck(calls, found, ttl, delay, disturbances)
+            or _lost(key_leases, ttl)
+            or _outlived(key_leases)
+            or _stuck(calls, key_leases, ttl, delay, disturbances)
         )
         if fault is not None:
             return refuted("lock", key, fault)
-        leases += sum(lease.token > 0 for lease in found)
-        writes += sum(c.done.type == "ok" for lease in found for c in lease.writes)
+        leases += sum(lease.token > 0 for lease in key_leases)
+        writes += sum(c.done.type == "ok" for lease in key_leases for c in lease.writes)
     facts = {"leases": leases, "writes": writes}
     if not leases:
         return Result(checker="lock", valid=None, summary="nobody got a lock", facts=facts)
@@ -95,7 +95,7 @@ def _over_ns(call: Call) -> int:
 
 
 def _leases(calls: list[Call]) -> list[Lease]:
-    """All acquisitions that succeeded or may have, in the order of their ends; those of unknown outcome have no id."""
+    """Return successful and indeterminate acquisitions by completion time. Indeterminate ones have no ID."""
     leases: dict[str, Lease] = {}
     for number, call in enumerate(c for c in calls if c.invoke.f == "acquire"):
         if call.done.type == "fail":
@@ -120,18 +120,18 @@ def _takes(calls: Iterable[Call]) -> list[Call]:
 
 
 def _two_holders(leases: list[Lease], takes: list[Call], ttl: int, delay: int) -> Fault | None:
-    """Go through the acquisitions from the newest token: the next holder must not come while a lease surely runs."""
+    """Check, from the newest token backward, that no one acquires the lock during a guaranteed lease."""
     known = [(lease.token, lease.acquired, lease) for lease in leases if lease.token]
     others = [(c.done.version or 0, c, None) for c in takes]
-    # Of all newer tokens the one that was given first.
+    # The earliest grant among the newer tokens.
     following: Call | None = None
     for _, acquired, lease in sorted([*known, *others], key=lambda k: k[0], reverse=True):
         # One that ended before this began contradicts the order of tokens, which is checked later.
         if lease is not None and following is not None and acquired.start_ns <= following.end_ns:
-            sure = lease.sure_until_ns(ttl)
+            guaranteed_until = lease.sure_until_ns(ttl)
             if all(c.done.type == "fail" for c in lease.releases):
-                sure += delay
-            if following.end_ns < sure - TOLERANCE_NS:
+                guaranteed_until += delay
+            if following.end_ns < guaranteed_until - TOLERANCE_NS:
                 confirmed = [acquired, *(c for c in lease.renewals if c.done.type == "ok")]
                 last = max(confirmed, key=lambda c: c.start_ns)
                 offending = [acquired] + ([last] if last is not acquired else [])
@@ -196,13 +196,13 @@ def _order(calls: list[Call]) -> Fault | None:
 
 def _lost(leases: list[Lease], ttl: int) -> Fault | None:
     for lease in leases:
-        sure = lease.sure_until_ns(ttl)
+        guaranteed_until = lease.sure_until_ns(ttl)
         for call in (*lease.renewals, *lease.writes, *lease.releases):
             if (
                 call.done.type == "fail"
                 and call.done.error.startswith("409")
                 and call.start_ns > lease.acquired.end_ns
-                and call.done.time < sure - TOLERANCE_NS
+                and call.done.time < guaranteed_until - TOLERANCE_NS
             ):
                 return "a holder's request was rejected during its lease", [lease.acquired, call]
     return None
@@ -227,8 +227,8 @@ def _outlived(leases: list[Lease]) -> Fault | None:
 def _stuck(
     calls: list[Call], leases: list[Lease], ttl: int, delay: int, disturbances: list[int]
 ) -> Fault | None:
-    taken = [c for c in calls if c.invoke.f == "take"]
-    for call in taken:
+    final_takes = [c for c in calls if c.invoke.f == "take"]
+    for call in final_takes:
         if call.done.type != "ok":
             return "nobody could take the lock at the end", [call]
     refusals = [
@@ -242,13 +242,13 @@ def _stuck(
     ends = list(
         itertools.accumulate((_prolonged(hold, ttl, delay, disturbances) for hold in ordered), max)
     )
-    first_take = min((c.start_ns for c in taken), default=FOREVER)
+    first_take = min((c.start_ns for c in final_takes), default=FOREVER)
     for refused in refusals:
         if refused.start_ns > first_take:
             continue
-        begun = bisect.bisect_left(starts, refused.done.time)
-        if not begun or ends[begun - 1] <= refused.start_ns:
-            before = [lease.acquired for lease in ordered[:begun][-1:]]
+        started_count = bisect.bisect_left(starts, refused.done.time)
+        if not started_count or ends[started_count - 1] <= refused.start_ns:
+            before = [lease.acquired for lease in ordered[:started_count][-1:]]
             return "an acquisition was rejected although every lease had expired", [
                 *before,
                 refused,

@@ -20,7 +20,7 @@ def check_monotonic(history: History) -> Result:
     for op in history.events(NEMESIS):
         if op.f == RESTARTS:
             restarts.setdefault(op.node, []).append(op.time)
-    lives: dict[tuple[str, int, str], list[Call]] = {}
+    reads_by_lifetime: dict[tuple[str, int, str], list[Call]] = {}
     total = 0
     for call in history.calls("read"):
         done = call.done
@@ -30,8 +30,8 @@ def check_monotonic(history: History) -> Result:
         times = restarts.get(done.node, [])
         life = bisect.bisect_right(times, call.start_ns)
         if life == bisect.bisect_right(times, call.end_ns):
-            lives.setdefault((done.node, life, done.key), []).append(call)
-    for (node, _, key), calls in lives.items():
+            reads_by_lifetime.setdefault((done.node, life, done.key), []).append(call)
+    for (node, _, key), calls in reads_by_lifetime.items():
         wrong = timeline.contradiction(timeline.state(c.done.version or 0, c) for c in calls)
         if wrong is not None:
             earlier, later = (item.call for item in wrong)

@@ -37,7 +37,7 @@ def check_register(history: History) -> Result:
         total += len(ops)
         written += sum(c.done.type == "ok" and c.invoke.f == "cas" for c in calls)
         unknown += sum(c.done.type == "info" and c.invoke.f == "cas" for c in calls)
-        fault = _refused_wrongly(calls) or _versions(ops) or _times(ops)
+        fault = _check_rejections(calls) or _check_versions(ops) or _check_real_time(ops)
         if fault is not None:
             return refuted("register", f"{key} is not linearizable", fault, {"key": key})
     facts = {"operations": total, "unknown_writes": unknown}
@@ -90,11 +90,11 @@ def _unseen(ops: list[Operation], calls: list[Call]) -> list[Operation]:
 
 
 def text(value: Any) -> str:
-    """A value as something that can be compared and hashed."""
+    """Encode a value so that it can be compared and hashed."""
     return msgspec.json.encode(value).decode()
 
 
-def _refused_wrongly(calls: list[Call]) -> Fault | None:
+def _check_rejections(calls: list[Call]) -> Fault | None:
     for call in calls:
         done = call.done
         if call.invoke.f == "cas" and done.type == "fail" and done.version is not None:
@@ -105,8 +105,8 @@ def _refused_wrongly(calls: list[Call]) -> Fault | None:
     return None
 
 
-def _versions(ops: list[Operation]) -> Fault | None:
-    """Whether each version has one value and one writer, and each write follows the version it demanded."""
+def _check_versions(ops: list[Operation]) -> Fault | None:
+    """Check that each version has one value and one writer, and that each write follows the version it required."""
     values: dict[int, Operation] = {}
     writers: dict[int, Operation] = {}
     for op in ops:
@@ -126,16 +126,16 @@ def _versions(ops: list[Operation]) -> Fault | None:
     for version in sorted(writers):
         op = writers[version]
         if op.expected != previous:
-            between = [writers[previous].call] if previous in writers else []
+            intervening = [writers[previous].call] if previous in writers else []
             return (
                 f"a write that required version {op.expected} was accepted at version {previous}",
-                [*between, op.call],
+                [*intervening, op.call],
             )
         previous = version
     return None
 
 
-def _times(ops: list[Operation]) -> Fault | None:
+def _check_real_time(ops: list[Operation]) -> Fault | None:
     placed = [
         timeline.state(op.version, op.call)
         if op.expected is None

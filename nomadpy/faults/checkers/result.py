@@ -11,7 +11,7 @@ from nomadpy.faults.history import Call
 VERDICTS = {True: "valid", False: "invalid", None: "unknown"}
 
 Fault = tuple[str, list[Call]]
-"""Why a history is wrong, and the fewest operations that show it."""
+"""A violation's description, and a minimal set of operations that demonstrates it."""
 
 
 class Result(msgspec.Struct, frozen=True, kw_only=True):
@@ -29,7 +29,7 @@ class Result(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def refuted(checker: str, where: str, fault: Fault, facts: dict[str, Any] | None = None) -> Result:
-    """The verdict on a wrong history. where: the key, "" when there is none."""
+    """Return the verdict for an invalid history. where: the key, or ""."""
     reason, offending = fault
     return Result(
         checker=checker,
@@ -42,7 +42,7 @@ def refuted(checker: str, where: str, fault: Fault, facts: dict[str, Any] | None
 
 
 def worst(results: list[Result]) -> bool | None:
-    """Invalid if any is; unknown if any is; else valid."""
+    """Combine verdicts. Invalid takes precedence over unknown, and unknown over valid."""
     if any(r.valid is False for r in results):
         return False
     return None if any(r.valid is None for r in results) else True

@@ -29,13 +29,13 @@ def check_set(history: History) -> Result:
     fault = _collect(reads, adds, having)
     starts = [read.start_ns for read in reads]
     never_seen = 0
-    for element, places in having.items():
+    for element, read_indexes in having.items():
         if fault is not None:
             break
         add = adds[element]
         if add.done.type != "fail":
-            fault = _life(element, add, removes.get(element), places, reads, starts)
-        never_seen += add.done.type == "info" and not places
+            fault = _life(element, add, removes.get(element), read_indexes, reads, starts)
+        never_seen += add.done.type == "info" and not read_indexes
     fault = fault or _order(reads, adds, removes) or _versions(reads, adds, removes, having)
     if fault is not None:
         return refuted("set", "", fault)
@@ -75,20 +75,20 @@ def _life(
     element: str,
     add: Call,
     remove: Call | None,
-    places: Sequence[int],
+    read_indexes: Sequence[int],
     reads: Sequence[Call],
     starts: Sequence[int],
 ) -> Fault | None:
-    """Check one element. places: of the reads that have it. starts: when the reads began."""
-    first = min((reads[p] for p in places), key=lambda c: c.end_ns, default=None)
+    """Check one element. read_indexes: the reads that contain it. starts: the start times of all reads."""
+    first = min((reads[p] for p in read_indexes), key=lambda c: c.end_ns, default=None)
     if first is not None and first.end_ns < add.start_ns:
         return f"{element} was read before it was added", [first, add]
-    last = reads[places[-1]] if places else None
+    last = reads[read_indexes[-1]] if read_indexes else None
     if remove is not None and last is not None and remove.end_ns < last.start_ns:
         return f"{element} came back after it was removed", [remove, last]
     since = min((c for c in (add, first) if c is not None), key=lambda c: c.end_ns)
     gone: Call | None = None
-    for read in _missing(places, bisect.bisect_right(starts, since.end_ns), reads):
+    for read in _missing(read_indexes, bisect.bisect_right(starts, since.end_ns), reads):
         if gone is not None and read.start_ns > gone.end_ns:
             break
         if remove is None or read.end_ns < remove.start_ns:
@@ -100,9 +100,9 @@ def _life(
     return None
 
 
-def _missing(places: Sequence[int], begin: int, reads: Sequence[Call]) -> Iterator[Call]:
-    """The reads from `begin` on whose places are not among `places`."""
-    borders = [begin - 1, *places[bisect.bisect_left(places, begin) :], len(reads)]
+def _missing(read_indexes: Sequence[int], begin: int, reads: Sequence[Call]) -> Iterator[Call]:
+    """Yield the reads from `begin` onward that are not in `read_indexes`."""
+    borders = [begin - 1, *read_indexes[bisect.bisect_left(read_indexes, begin) :], len(reads)]
     for border, following in itertools.pairwise(borders):
         for place in range(border + 1, following):
             yield reads[place]
@@ -137,7 +137,7 @@ def _versions(
     removes: dict[str, Call],
     having: dict[str, list[int]],
 ) -> Fault | None:
-    """A read with an index has what was added up to it, and nothing else."""
+    """Check that a read at an index contains exactly the elements added up to that index."""
     if not reads or any(read.done.version is None for read in reads):
         return None
     indexes = sorted(read.done.version or 0 for read in reads)
@@ -156,11 +156,11 @@ def _versions(
                 return f"{element} is in a read whose index excludes it", [*writes, read]
         due = bisect.bisect_left(indexes, removed) - bisect.bisect_left(indexes, added)
         if len(element_reads) < due:
-            places = set(having[element])
+            read_indexes = set(having[element])
             lacking = next(
                 read
                 for place, read in enumerate(reads)
-                if place not in places and added <= (read.done.version or 0) < removed
+                if place not in read_indexes and added <= (read.done.version or 0) < removed
             )
             return f"{element} is missing from a read whose index covers it", [add, lacking]
     return None

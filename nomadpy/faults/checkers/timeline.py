@@ -25,12 +25,12 @@ class Placed(msgspec.Struct, frozen=True):
 
 
 def change(version: int, call: Call) -> Placed:
-    """An operation that made a version."""
+    """Position an operation that created a version."""
     return Placed(2 * version, call)
 
 
 def state(version: int, call: Call) -> Placed:
-    """An operation that saw a version."""
+    """Position an operation that observed a version."""
     return Placed(2 * version + 1, call)
 
 

@@ -23,7 +23,7 @@ _SIZE = _CHOSEN.size + 2 * _SETTING.size
 
 
 def compiler() -> str:
-    """A C compiler of this machine, "" for none."""
+    """Return an installed C compiler, or ""."""
     return next((c for c in _COMPILERS if shutil.which(c)), "")
 
 
@@ -53,7 +53,7 @@ class FaultyClock:
         self.heal()
 
     def shown_ns(self) -> int:
-        """The time the node sees now, nanoseconds since 1970."""
+        """Return the node's current time in nanoseconds since the Unix epoch."""
         anchor_ns, base_ns, rate = self._setting
         passed_ns = self._clock.now_ns() - anchor_ns
         return base_ns + (passed_ns if rate == 1.0 else int(passed_ns * rate))

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 log = logs.get(__name__)
 
 SILENT_S = 5.0
-"""A fault without a report for this long leaves the list: its process was killed, or cannot reach this server."""
+"""Drop a fault that has not reported for this long. Its process was killed or cannot reach this server."""
 STOP_S = 10.0
 MAX_FAULTS = 1000
 MAX_REPORT_BYTES = 1024
@@ -47,7 +47,7 @@ class ActiveFaults:
         self._entries: dict[str, _Entry] = {}
 
     def hear(self, report: FaultReport) -> bool:
-        """Take a report; return whether the fault is to stop. Raises InvalidRequestError beyond the limits."""
+        """Record a report and return whether the fault should stop. Raises InvalidRequestError if a limit is exceeded."""
         if len(msgspec.json.encode(report)) > MAX_REPORT_BYTES:
             raise InvalidRequestError(f"a fault report is limited to {MAX_REPORT_BYTES} bytes")
         if report.fault.id not in self._entries:
@@ -61,7 +61,7 @@ class ActiveFaults:
         return entry.stop
 
     def running(self) -> list[NodeFault]:
-        """By node and fault."""
+        """Return the active faults, sorted by node and fault."""
         self._drop_silent()
         active = [entry.fault for entry in self._entries.values() if not entry.ended.is_set()]
         return sorted(active, key=lambda fault: (fault.node, fault.fault))

@@ -50,12 +50,12 @@ class Runner(Protocol):
         ...
 
     async def signal(self, signal: str, task: str = "") -> None:
-        """Send a signal to the tasks that run."""
+        """Send a signal to the running tasks."""
         ...
 
 
 def job_target(job: str, namespace: str) -> str:
-    """How `targets` names a job."""
+    """Return a job's name as it appears in `targets`."""
     return f"job/{job}" + ("" if namespace in ("", DEFAULT_NAMESPACE) else f"@{namespace}")
 
 
@@ -83,7 +83,7 @@ class SelfFaults:
         clock: SkewedClock,
         entropy: Entropy,
     ) -> None:
-        """runners: of the allocations here. servers: the RPC addresses of all servers."""
+        """runners: this node's allocation runners. servers: the RPC addresses of all servers."""
         self._config = config
         self._node = config.name
         self._data_dir = os.path.abspath(config.data_dir)
@@ -104,7 +104,7 @@ class SelfFaults:
         serve_board(server)
 
     def remove_leftovers(self) -> None:
-        """At the start: clean up after a fault whose process was killed together with the last agent."""
+        """At startup, clean up after a fault whose process was killed along with the previous agent."""
         if lock_path(self._data_dir, "network").exists():
             with contextlib.suppress(InvalidRequestError):
                 remove_abandoned_rules(self._data_dir, self._link())
@@ -154,7 +154,7 @@ class SelfFaults:
         raise NotFoundError(f"no allocation of {request.job} is running on {self._node}")
 
     def _order(self, fault: NodeFault) -> Order:
-        """Raises InvalidRequestError when this node cannot carry the fault out."""
+        """Raises InvalidRequestError if this node cannot inject the fault."""
         if not 1 <= fault.duration / 1e9 <= LONGEST_S:
             raise InvalidRequestError(
                 f"the fault duration must be between 1 and {LONGEST_S:g} seconds"

@@ -23,22 +23,22 @@ log = logs.get(__name__)
 
 
 def launch(order: Order, clock: SkewedClock) -> None:
-    """Block until the fault has begun. Raises InvalidRequestError with the reason why it has not."""
+    """Block until the fault has started. Raises InvalidRequestError if it fails to start."""
     refused = f"{order.fault.node} failed to start {order.fault.fault}"
     try:
-        process, answers = _start(order)
+        process, status_pipe = _start(order)
     except OSError as cause:
         raise InvalidRequestError(f"{refused}: {cause}") from cause
-    if (line := answers.readline()) != BEGUN:
-        answers.close()
+    if (line := status_pipe.readline()) != BEGUN:
+        status_pipe.close()
         code = _await_exit(order, process)
         why = line.decode().strip() or f"its process exited with code {code}; see the agent's log"
         raise InvalidRequestError(f"{refused}: {why}")
     if order.fault.fault == "clock-skew":
         clock.offset_ns = int(order.amount * 1e9)
-    # A daemon thread, because the agent must be able to end while the fault lasts.
+    # Use a daemon thread, so that the agent can exit while the fault is active.
     threading.Thread(
-        target=_follow, args=(order, process, answers, clock), name="fault", daemon=True
+        target=_follow, args=(order, process, status_pipe, clock), name="fault", daemon=True
     ).start()
 
 
@@ -51,31 +51,31 @@ def remove_abandoned_rules(data_dir: str, link: Link) -> None:
 
 
 def _start(order: Order) -> tuple[subprocess.Popen[bytes], IO[bytes]]:
-    """The process writes where this one does, because it may become the next agent."""
-    ours, theirs = os.pipe()
+    """The process inherits this one's output, because it may become the next agent."""
+    read_fd, write_fd = os.pipe()
     try:
         process = subprocess.Popen(
-            [sys.executable, "-P", "-m", "nomadpy.faults.injector.process", str(theirs)],
+            [sys.executable, "-P", "-m", "nomadpy.faults.injector.process", str(write_fd)],
             stdin=subprocess.PIPE,
-            pass_fds=(theirs,),
+            pass_fds=(write_fd,),
             start_new_session=True,
         )
         assert process.stdin is not None
         with process.stdin as orders:
             orders.write(msgspec.json.encode(order))
     except OSError:
-        os.close(ours)
+        os.close(read_fd)
         raise
     finally:
-        os.close(theirs)
-    return process, os.fdopen(ours, "rb")
+        os.close(write_fd)
+    return process, os.fdopen(read_fd, "rb")
 
 
 def _follow(
-    order: Order, process: subprocess.Popen[bytes], answers: IO[bytes], clock: SkewedClock
+    order: Order, process: subprocess.Popen[bytes], status_pipe: IO[bytes], clock: SkewedClock
 ) -> None:
-    with answers:
-        answers.read()
+    with status_pipe:
+        status_pipe.read()
     if order.fault.fault == "clock-skew":
         clock.offset_ns = 0
     code = _await_exit(order, process)

@@ -42,17 +42,17 @@ _SCALES = {
 
 
 def parse_amount(fault: str, text: str) -> float:
-    """Seconds, a share of 1, bytes or threads; 0 for a fault without an amount. Raises InvalidRequestError."""
-    scale, shown = _SCALES.get(fault), text[:MAX_CHARACTERS]
+    """Return seconds, a fraction, bytes or threads, or 0 if the fault takes no amount. Raises InvalidRequestError."""
+    scale, excerpt = _SCALES.get(fault), text[:MAX_CHARACTERS]
     if scale is None:
         if text:
-            raise InvalidRequestError(f"{fault} does not take an amount; remove {shown!r}")
+            raise InvalidRequestError(f"{fault} does not take an amount; remove {excerpt!r}")
         return 0.0
-    if text == shown and text.isprintable():
+    if text == excerpt and text.isprintable():
         with contextlib.suppress(ValueError, OverflowError):
             amount = scale.read(text.strip())
             if amount and scale.least <= amount <= scale.most:
                 return amount
     raise InvalidRequestError(
-        f"{fault} requires {scale.words}, such as {KINDS[fault].example}; got {shown!r}"
+        f"{fault} requires {scale.words}, such as {KINDS[fault].example}; got {excerpt!r}"
     )

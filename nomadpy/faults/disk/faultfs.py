@@ -65,7 +65,7 @@ class FaultFS(mfusepy.Operations):  # type: ignore[misc]
         for folder in (self.tree, spare):
             folder.mkdir(parents=True, exist_ok=True)
         self.rules = Rules(SeededEntropy(f"{seed}/rules"))
-        self._chance = SeededEntropy(f"{seed}/cut")
+        self._entropy = SeededEntropy(f"{seed}/cut")
         self._space = Space()
         self._unsynced = Unsynced(self.tree, spare)
         self._lock = threading.RLock()
@@ -97,7 +97,7 @@ class FaultFS(mfusepy.Operations):  # type: ignore[misc]
         elif command.do == "cut":
             with self._lock:
                 self._off = True
-                lost = self._unsynced.cut(self._chance, command.torn)
+                lost = self._unsynced.cut(self._entropy, command.torn)
             self.rules.clear()
             return {"files": lost.files, "sectors": lost.sectors, "names": lost.names}
         with self._lock:
@@ -108,13 +108,13 @@ class FaultFS(mfusepy.Operations):  # type: ignore[misc]
                 "free": self._space.free,
             }
 
-    def _meet(self, operation: str, path: str) -> bool:
-        self._powered()
+    def _apply_rules(self, operation: str, path: str) -> bool:
+        self._check_power()
         lie = self.rules.meet(operation, path)
-        self._powered()
+        self._check_power()
         return lie
 
-    def _powered(self) -> None:
+    def _check_power(self) -> None:
         if self._off:
             raise OSError(errno.EIO, "the power is off")
 
@@ -124,7 +124,7 @@ class FaultFS(mfusepy.Operations):  # type: ignore[misc]
     # -- reading ----------------------------------------------------------------------------------------------
 
     def getattr(self, path: str, fh: int | None = None) -> dict[str, Any]:
-        self._powered()
+        self._check_power()
         status = os.lstat(self._real(path)) if fh is None else os.fstat(fh)
         attributes = {name: getattr(status, name) for name in _STATUS}
         for name in ("atime", "mtime", "ctime"):
@@ -132,7 +132,7 @@ class FaultFS(mfusepy.Operations):  # type: ignore[misc]
         return attributes
 
     def readdir(self, path: str, fh: int) -> list[str]:  # noqa: ARG002
-        self._powered()
+        self._check_power()
         return [".", "..", *os.listdir(self._real(path))]
 
     def readlink(self, path: str) -> str:
@@ -148,11 +148,11 @@ class FaultFS(mfusepy.Operations):  # type: ignore[misc]
         return stats
 
     def read(self, path: str, size: int, offset: int, fh: int) -> bytes:
-        self._meet("read", path)
+        self._apply_rules("read", path)
         return os.pread(fh, size, offset)
 
     def open(self, path: str, flags: int) -> int:
-        self._meet("open", path)
+        self._apply_rules("open", path)
         access = flags & os.O_ACCMODE
         # The kernel supplies write offsets, and old data must be readable for rollback.
         if access != os.O_RDONLY:
@@ -171,7 +171,7 @@ class FaultFS(mfusepy.Operations):  # type: ignore[misc]
         return 0
 
     def opendir(self, path: str) -> int:  # noqa: ARG002
-        self._powered()
+        self._check_power()
         return 0
 
     def releasedir(self, path: str, fh: int) -> int:  # noqa: ARG002
@@ -180,19 +180,19 @@ class FaultFS(mfusepy.Operations):  # type: ignore[misc]
     # -- bytes ------------------------------------------------------------------------------------------------
 
     def write(self, path: str, data: bytes, offset: int, fh: int) -> int:
-        self._meet("write", path)
+        self._apply_rules("write", path)
         with self._lock:
-            self._powered()
+            self._check_power()
             grows = max(0, offset + len(data) - os.fstat(fh).st_size)
-            room = self._space.take(grows)
-            data = data[: len(data) - (grows - room)]
+            granted = self._space.take(grows)
+            data = data[: len(data) - (grows - granted)]
             self._unsynced.before_write(fh, offset, len(data))
             return os.pwrite(fh, data, offset)
 
     def truncate(self, path: str, length: int, fh: int | None = None) -> int:
-        self._meet("truncate", path)
+        self._apply_rules("truncate", path)
         with self._lock:
-            self._powered()
+            self._check_power()
             handle = os.open(self._real(path), os.O_RDWR | os.O_CLOEXEC) if fh is None else fh
             try:
                 self._resize(handle, length)
@@ -207,69 +207,69 @@ class FaultFS(mfusepy.Operations):  # type: ignore[misc]
         os.ftruncate(handle, length)
 
     def fsync(self, path: str, datasync: int, fh: int) -> int:  # noqa: ARG002
-        if not self._meet("fsync", path):
+        if not self._apply_rules("fsync", path):
             with self._lock:
-                self._powered()
+                self._check_power()
                 self._unsynced.file_synced(fh)
         return 0
 
     # -- names ------------------------------------------------------------------------------------------------
 
     def create(self, path: str, mode: int, fi: Any = None) -> int:
-        self._meet("create", path)
+        self._apply_rules("create", path)
         flags = fi if isinstance(fi, int) else 0
         with self._lock:
-            self._powered()
+            self._check_power()
             if self._space.free == 0:
                 raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), path)
             return self._unsynced.create(path, (flags & os.O_EXCL) | os.O_RDWR, mode)
 
     def rename(self, old: str, new: str) -> int:
-        self._meet("rename", new)
+        self._apply_rules("rename", new)
         with self._lock:
-            self._powered()
+            self._check_power()
             self._unsynced.rename(old, new)
         return 0
 
     def unlink(self, path: str) -> int:
-        self._meet("unlink", path)
+        self._apply_rules("unlink", path)
         with self._lock:
-            self._powered()
+            self._check_power()
             size = os.lstat(self._real(path)).st_size
             self._unsynced.unlink(path)
             self._space.give(size)
         return 0
 
     def mkdir(self, path: str, mode: int) -> int:
-        self._meet("mkdir", path)
+        self._apply_rules("mkdir", path)
         with self._lock:
-            self._powered()
+            self._check_power()
             self._unsynced.mkdir(path, mode)
         return 0
 
     def rmdir(self, path: str) -> int:
-        self._meet("rmdir", path)
+        self._apply_rules("rmdir", path)
         with self._lock:
-            self._powered()
+            self._check_power()
             self._unsynced.rmdir(path)
         return 0
 
     def symlink(self, target: str, source: str) -> int:
         with self._lock:
-            self._powered()
+            self._check_power()
             self._unsynced.symlink(target, source)
         return 0
 
     def link(self, target: str, source: str) -> int:
         with self._lock:
-            self._powered()
+            self._check_power()
             self._unsynced.link(target, source)
         return 0
 
     def fsyncdir(self, path: str, datasync: int, fh: int) -> int:  # noqa: ARG002
-        if not self._meet("fsyncdir", path):
+        if not self._apply_rules("fsyncdir", path):
             with self._lock:
-                self._powered()
+                self._check_power()
                 self._unsynced.directory_synced(path)
         return 0
 
@@ -297,10 +297,10 @@ def _control(files: FaultFS, listener: socket.socket) -> None:
         with connection, connection.makefile("rwb") as stream:
             for line in stream:
                 try:
-                    answer = files.obey(msgspec.json.decode(line, type=Command))
+                    response = files.obey(msgspec.json.decode(line, type=Command))
                 except (ValueError, OSError, msgspec.MsgspecError) as error:
-                    answer = {"error": f"{type(error).__name__}: {error}"}
-                stream.write(msgspec.json.encode(answer) + b"\n")
+                    response = {"error": f"{type(error).__name__}: {error}"}
+                stream.write(msgspec.json.encode(response) + b"\n")
                 stream.flush()
 
 
@@ -319,9 +319,9 @@ def main() -> None:
     listener.bind(str(chosen.socket))
     listener.listen(8)
     threading.Thread(target=_control, args=(files, listener), name="control", daemon=True).start()
-    # A process that outlives its mount must not find the old names in the kernel's memory.
+    # A process that outlives its mount must not see stale names in the kernel's cache.
     options: dict[str, Any] = {"attr_timeout": 0, "entry_timeout": 0, "negative_timeout": 0}
-    # Operations that wait keep their thread.
+    # A delayed operation occupies its thread.
     options["max_threads"] = 64
     if os.geteuid() == 0:
         options["allow_other"] = True

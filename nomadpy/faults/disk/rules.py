@@ -93,11 +93,11 @@ class Space:
             return wanted
         if self.free == 0:
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
-        given = min(wanted, self.free)
-        self.free -= given
-        return given
+        granted = min(wanted, self.free)
+        self.free -= granted
+        return granted
 
     def give(self, count: int) -> None:
-        """Bytes that are free again."""
+        """Release `count` bytes."""
         if self.free is not None:
             self.free += max(0, count)

@@ -77,7 +77,7 @@ class Unsynced:
 
     @property
     def files(self) -> int:
-        """How many files have bytes that are not durable."""
+        """The number of files with unsynced data."""
         return len(self._bytes)
 
     @property
@@ -88,7 +88,7 @@ class Unsynced:
     # -- bytes ------------------------------------------------------------------------------------------------
 
     def before_write(self, handle: int, offset: int, length: int) -> None:
-        """Bytes from `offset` are about to be written. handle: open for reading and writing."""
+        """Call before writing at `offset`. `handle` must be open for reading and writing."""
         if length <= 0:
             return
         dirty = self._dirty(handle)
@@ -97,12 +97,12 @@ class Unsynced:
         dirty.written.update(sectors)
         size = os.fstat(handle).st_size
         if offset > size:
-            # What lies between becomes zeros, which are no more durable than the rest.
+            # The gap is filled with zeros, which are also unsynced.
             dirty.written.update(range(size // SECTOR, offset // SECTOR))
             self._save(dirty, range(size // SECTOR, size // SECTOR + 1))
 
     def before_truncate(self, handle: int, size: int) -> None:
-        """The file is about to get another size."""
+        """Call before resizing a file."""
         dirty = self._dirty(handle)
         now = os.fstat(handle).st_size
         first, last = sorted((size, now))
@@ -111,15 +111,15 @@ class Unsynced:
             dirty.written.update(range(first // SECTOR, (last + SECTOR - 1) // SECTOR))
 
     def file_synced(self, handle: int) -> None:
-        """Its bytes are durable now."""
+        """Mark a file's data as durable."""
         self._forget(os.fstat(handle).st_ino)
 
     def _dirty(self, handle: int) -> _Bytes:
         status = os.fstat(handle)
         dirty = self._bytes.get(status.st_ino)
         if dirty is None:
-            own = os.open(f"/proc/self/fd/{handle}", os.O_RDWR | os.O_CLOEXEC)
-            dirty = self._bytes[status.st_ino] = _Bytes(own, status.st_size)
+            private_fd = os.open(f"/proc/self/fd/{handle}", os.O_RDWR | os.O_CLOEXEC)
+            dirty = self._bytes[status.st_ino] = _Bytes(private_fd, status.st_size)
         return dirty
 
     def _save(self, dirty: _Bytes, sectors: range) -> None:
@@ -130,7 +130,7 @@ class Unsynced:
             length = min(SECTOR, dirty.durable_size - start)
             if length <= 0:
                 break
-            # A sector that was written already was saved then; so what is here is what is durable.
+            # A sector is saved on its first write, so the current contents of an unsaved one are durable.
             dirty.old[sector] = os.pread(dirty.handle, length, start)
 
     def _forget(self, inode: int) -> None:
@@ -189,11 +189,11 @@ class Unsynced:
                 # The replacement must be atomic, as rename guarantees.
                 os.link(self._real(new), kept, follow_symlinks=False)
         os.rename(self._real(old), self._real(new))
-        source, source_name = self._place(old)
+        source, source_name = self._locate(old)
         self._note("rename", new, source=source, source_name=source_name, kept=kept)
 
     def directory_synced(self, path: str) -> None:
-        """The names in it are durable now, and those of every directory that shares a change with it."""
+        """Mark a directory's entries as durable, along with those of every directory that shares a change with it."""
         touched = {os.lstat(self._real(path)).st_ino}
         before = 0
         while len(touched) > before:
@@ -222,7 +222,7 @@ class Unsynced:
     def _note(
         self, kind: Kind, path: str, *, source: int = 0, source_name: str = "", kept: str = ""
     ) -> None:
-        directory, name = self._place(path)
+        directory, name = self._locate(path)
         directories = {directory, source} - {0}
         if kept and stat.S_ISDIR(os.lstat(kept).st_mode):
             directories.add(os.lstat(kept).st_ino)
@@ -259,7 +259,7 @@ class Unsynced:
         sectors = 0
         files = len(self._bytes)
         for inode in list(self._bytes):
-            sectors += _put_back(self._bytes[inode], source, torn)
+            sectors += _roll_back(self._bytes[inode], source, torn)
             self._forget(inode)
         survive = int(source.uniform(0, len(self._changes) + 0.999)) if torn else 0
         undone = self._changes[survive:]
@@ -274,20 +274,20 @@ class Unsynced:
         return Lost(files, sectors, len(undone))
 
     def _undo(self, change: _Change) -> None:
-        here = self._directories[change.directory]
+        directory_fd = self._directories[change.directory]
         if change.kind == "made":
-            os.unlink(change.name, dir_fd=here)
+            os.unlink(change.name, dir_fd=directory_fd)
         elif change.kind == "mkdir":
-            shutil.rmtree(change.name, dir_fd=here)
+            shutil.rmtree(change.name, dir_fd=directory_fd)
         elif change.kind == "rename":
             os.rename(
                 change.name,
                 change.source_name,
-                src_dir_fd=here,
+                src_dir_fd=directory_fd,
                 dst_dir_fd=self._directories[change.source],
             )
         if change.kept:
-            os.rename(change.kept, change.name, dst_dir_fd=here)
+            os.rename(change.kept, change.name, dst_dir_fd=directory_fd)
 
     # -- places -----------------------------------------------------------------------------------------------
 
@@ -300,8 +300,8 @@ class Unsynced:
         except FileNotFoundError:
             return None
 
-    def _place(self, path: str) -> tuple[int, str]:
-        """A path as (inode of its directory, name); the directory stays open as long as a change is noted in it."""
+    def _locate(self, path: str) -> tuple[int, str]:
+        """Return a path's (directory inode, name). The directory stays open while it has unsynced changes."""
         parent, name = os.path.split(self._real(path))
         handle = os.open(parent, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         inode = os.fstat(handle).st_ino
@@ -323,7 +323,7 @@ class Unsynced:
             os.close(self._directories.pop(inode))
 
 
-def _put_back(dirty: _Bytes, source: Entropy, torn: float) -> int:
+def _roll_back(dirty: _Bytes, source: Entropy, torn: float) -> int:
     now = os.fstat(dirty.handle).st_size
     size = dirty.durable_size
     if torn:
@@ -335,7 +335,7 @@ def _put_back(dirty: _Bytes, source: Entropy, torn: float) -> int:
     for sector in sorted(dirty.old.keys() | dirty.written):
         if torn and sector in dirty.written and source.uniform(0, 1) < torn:
             continue
-        # What a sector held beyond the end of the file is zeros, should the file now reach there.
+        # Bytes past the old end of the file read as zeros if the file has grown over them.
         os.pwrite(dirty.handle, dirty.old.get(sector, b"").ljust(SECTOR, b"\0"), sector * SECTOR)
         count += 1
     os.ftruncate(dirty.handle, size)

@@ -16,7 +16,7 @@ from collections.abc import AsyncIterator
 from nomadpy.faults.injector.instructions import Order
 
 END_S = 60.0
-"""How long an agent may take to end after SIGTERM, before SIGKILL; and a supervisor to start it again."""
+"""The agent's grace period between SIGTERM and SIGKILL, and the time allowed for a supervisor to restart it."""
 LOOK_EVERY_S = 0.1
 
 
@@ -43,12 +43,12 @@ async def ended(order: Order) -> AsyncIterator[None]:
 
 
 async def start_again(order: Order) -> None:
-    """Replace this process by the agent, unless one runs."""
+    """Exec the agent, unless one is already running."""
     agent = order.agent
     if not agent.command:
         return
     if agent.supervised:
-        # Should there be no supervisor after all, the agent is started here, but late.
+        # If no supervisor restarts the agent in time, start it here.
         await _await_lock(order, free=False)
     if _is_free(order):
         os.chdir(agent.folder)
@@ -56,7 +56,7 @@ async def start_again(order: Order) -> None:
 
 
 def is_alive(order: Order) -> bool:
-    """Whether the agent that started this process still runs. Its id alone may belong to another process by now."""
+    """Whether the agent that started this process is still running. Its PID may have been reused."""
     return os.getppid() == order.agent.pid
 
 

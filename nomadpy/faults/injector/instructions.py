@@ -11,11 +11,11 @@ import msgspec
 from nomadpy.models.faults import Family, NodeFault
 
 BEGIN_S = 12.0
-"""How long a fault may take to begin. It is below the time limit of a call between servers."""
+"""The timeout for a fault to start. It is shorter than the RPC timeout between servers."""
 ANSWERED_S = 0.5
 """Time for the agent to send its response before the fault affects its process, network or disk."""
 BEGUN = b"begun\n"
-"""The process's answer when the fault is in effect. Any other line says why it is not."""
+"""The status line for a fault that has started. Any other line is an error message."""
 
 
 class AgentProcess(msgspec.Struct, frozen=True, kw_only=True):
@@ -60,12 +60,12 @@ class Order(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def lock_path(data_dir: str, family: Family) -> Path:
-    """The file that a running fault of this family holds locked."""
+    """Return the file that an active fault of this family keeps locked."""
     return Path(data_dir) / f"fault-{family}.lock"
 
 
 def try_lock(data_dir: str, family: Family) -> IO[bytes] | None:
-    """Take the family's lock until the file is closed; None when a fault has it. It outlasts restarts of the agent."""
+    """Lock the family until the file is closed, or return None if a fault holds the lock. It survives agent restarts."""
     path = lock_path(data_dir, family)
     path.touch(mode=0o600)
     file = path.open("ab")

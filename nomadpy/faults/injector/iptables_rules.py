@@ -26,7 +26,7 @@ COMMAND_S = 10.0
 def link_of(
     addresses: Sequence[str], http_port: int, interfaces: Mapping[str, Sequence[str]]
 ) -> Link:
-    """The link of the first of a node's addresses that this machine has. Pure. Raises InvalidRequestError."""
+    """Return the link for the first of the node's addresses that is local. Pure. Raises InvalidRequestError."""
     for address in addresses:
         if address in ("127.0.0.1", "::1"):
             raise InvalidRequestError(
@@ -68,7 +68,7 @@ class Rules:
         self._link = link
 
     def add(self, *, partition: bool) -> None:
-        """Queue what the node sends; for a partition also what it receives, except for its HTTP API."""
+        """Queue the node's outgoing packets, and for a partition its incoming ones too, except for its HTTP API."""
         link = self._link
         sent, received = ["-o", link.interface], ["-i", link.interface]
         if not link.interface:
@@ -83,7 +83,7 @@ class Rules:
             self._divert("PREROUTING", received, f"--dports {ports}")
 
     def remove(self) -> None:
-        """Remove all of them, whichever process added them."""
+        """Remove all of the node's rules, regardless of which process added them."""
         for line in reversed(self._run("-S").splitlines()):
             if self._tag in line:
                 self._run("-D", *shlex.split(line)[1:])

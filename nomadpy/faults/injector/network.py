@@ -55,7 +55,7 @@ class Impairment:
 
 @contextlib.asynccontextmanager
 async def impaired(order: Order) -> AsyncIterator[None]:
-    """After ANSWERED_S the node's packets are delayed or dropped. Raises OSError."""
+    """Delay or drop the node's packets, starting after ANSWERED_S. Raises OSError."""
     loop, rules = asyncio.get_running_loop(), Rules(order.data_dir, order.link)
     await asyncio.to_thread(rules.remove)
     async with contextlib.AsyncExitStack() as undo:

@@ -30,7 +30,7 @@ class PacketQueue:
     """One numbered queue. Closing it drops the packets that it holds."""
 
     def __init__(self, number: int) -> None:
-        """Raises OSError without CAP_NET_ADMIN, when the queue is taken, and when the kernel has no queues."""
+        """Raises OSError without CAP_NET_ADMIN or kernel support, or if the queue is in use."""
         self._number = number
         self._socket = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, _NETLINK_NETFILTER)
         try:
@@ -44,7 +44,7 @@ class PacketQueue:
         return self._socket.fileno()
 
     def arrived(self) -> Iterator[int]:
-        """The numbers of up to BURST new packets."""
+        """Yield the IDs of up to BURST new packets."""
         for _ in range(BURST):
             try:
                 message = self._socket.recv(4096, socket.MSG_DONTWAIT)
@@ -63,7 +63,7 @@ class PacketQueue:
 
     def _bind(self) -> None:
         self._socket.setsockopt(_SOL_NETLINK, _NO_ENOBUFS, 1)
-        # The root of a user namespace keeps the usual buffer.
+        # Root in a user namespace keeps the default buffer size.
         with contextlib.suppress(PermissionError):
             self._socket.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, 32 << 20)
         flags = struct.pack("!I", _FAIL_OPEN | _UNSEGMENTED)
@@ -75,9 +75,9 @@ class PacketQueue:
             _FLAGS: flags,
         }
         self._send(_CONFIG, _ACKNOWLEDGE, settings)
-        answer = self._socket.recv(4096)
-        (code,) = struct.unpack_from("=i", answer, _MESSAGE.size)
-        if _MESSAGE.unpack_from(answer)[1] == _ERROR and code:
+        response = self._socket.recv(4096)
+        (code,) = struct.unpack_from("=i", response, _MESSAGE.size)
+        if _MESSAGE.unpack_from(response)[1] == _ERROR and code:
             raise OSError(f"cannot use netfilter queue {self._number}: {os.strerror(-code)}")
 
     def _send(self, kind: int, flags: int, attributes: dict[int, bytes]) -> None:
@@ -92,7 +92,7 @@ class PacketQueue:
 
 
 def packet_number(message: bytes) -> int | None:
-    """The number of the packet that a message announces; None for any other message."""
+    """Return the packet ID in a message, or None for other message types."""
     offset = _MESSAGE.size + _SUBJECT.size
     if len(message) < offset or _MESSAGE.unpack_from(message)[1] != _PACKET:
         return None

@@ -60,7 +60,7 @@ async def _fill(descriptor: int) -> None:
 
 
 def _grow(descriptor: int, size: int) -> bool:
-    """Whether there was room for that many more bytes."""
+    """Extend the file by `size` bytes, and return whether there was enough space."""
     try:
         os.posix_fallocate(descriptor, os.fstat(descriptor).st_size, size)
     except OSError as error:
@@ -76,8 +76,8 @@ async def taken_memory(order: Order) -> AsyncIterator[None]:
     await asyncio.to_thread(Path("/proc/self/oom_score_adj").write_text, "1000")
     size, flags = int(order.amount), mmap.MAP_PRIVATE | mmap.MAP_POPULATE
     with contextlib.ExitStack() as pieces:
-        for taken in range(0, size, MEMORY_PIECE):
-            pieces.enter_context(mmap.mmap(-1, min(MEMORY_PIECE, size - taken), flags))
+        for offset in range(0, size, MEMORY_PIECE):
+            pieces.enter_context(mmap.mmap(-1, min(MEMORY_PIECE, size - offset), flags))
             await asyncio.sleep(0)
         yield
 
@@ -85,11 +85,11 @@ async def taken_memory(order: Order) -> AsyncIterator[None]:
 @contextlib.asynccontextmanager
 async def busy_cores(order: Order) -> AsyncIterator[None]:
     """Keep the requested number of threads busy."""
-    over, block = threading.Event(), bytes(4 << 20)
+    stopping, block = threading.Event(), bytes(4 << 20)
 
     def compute() -> None:
-        while not over.is_set():
-            # Hashing releases the interpreter's lock, so each thread can use a core.
+        while not stopping.is_set():
+            # Hashing releases the GIL, so each thread can use a core.
             hashlib.sha512(block)
 
     try:
@@ -97,4 +97,4 @@ async def busy_cores(order: Order) -> AsyncIterator[None]:
             threading.Thread(target=compute, name="pressure", daemon=True).start()
         yield
     finally:
-        over.set()
+        stopping.set()

@@ -25,7 +25,7 @@ from nomadpy.runtime.errors import InvalidRequestError, NomadError
 from nomadpy.runtime.event_loop.timeouts import repair_timeouts
 
 PREDECESSOR_S = 2.0
-"""How long a fault waits for the end of another one of its family, so that one can follow the other directly."""
+"""How long to wait for the previous fault of the same family to end, so that faults can run back to back."""
 LOOK_EVERY_S = 0.1
 
 Effect = Callable[[Order], contextlib.AbstractAsyncContextManager[object]]
@@ -53,7 +53,7 @@ class FaultProcess:
         self._order = order
         self._kind = order.fault.fault
         self._family = KINDS[self._kind].family
-        self._answers = answers
+        self._status_pipe = answers
         self._over = asyncio.Event()
 
     async def run(self) -> None:
@@ -64,11 +64,11 @@ class FaultProcess:
             reporter = Reporter(self._order.fault, self._order.contact, self._over.set)
             lock = await self._lock()
         except (OSError, NomadError) as error:
-            self._refuse(error)
+            self._report_failure(error)
             return
         try:
             async with reporter.reporting():
-                with self._answers, lock:
+                with self._status_pipe, lock:
                     await self._hold(reporter)
         finally:
             if self._kind in END_THE_AGENT:
@@ -80,10 +80,10 @@ class FaultProcess:
             try:
                 await self._begin(undo)
             except OSError as error:
-                self._refuse(error)
+                self._report_failure(error)
                 return
             reporter.ends_at = loop.time() + self._order.fault.duration / 1e9
-            while loop.time() < reporter.ends_at and self._goes_on():
+            while loop.time() < reporter.ends_at and self._should_continue():
                 with contextlib.suppress(TimeoutError):
                     await asyncio.wait_for(self._over.wait(), LOOK_EVERY_S)
 
@@ -93,17 +93,17 @@ class FaultProcess:
             raise TimeoutError
         effect = EFFECTS[self._kind](self._order)
         if self._family == "process":
-            self._answer(BEGUN)
+            self._write_status(BEGUN)
             await asyncio.sleep(ANSWERED_S)
             await undo.enter_async_context(effect)
         else:
             async with asyncio.timeout(left_s):
                 await undo.enter_async_context(effect)
-            self._answer(BEGUN)
+            self._write_status(BEGUN)
             if self._family in ("network", "disk"):
                 await asyncio.sleep(ANSWERED_S)
 
-    def _goes_on(self) -> bool:
+    def _should_continue(self) -> bool:
         if self._over.is_set() or self._kind == "restart-agent":
             return False
         return self._family != "clock" or agent_process.is_alive(self._order)
@@ -117,17 +117,17 @@ class FaultProcess:
             f"another {self._family} fault is already active on it; stop that one, or try again later"
         )
 
-    def _refuse(self, error: Exception) -> None:
+    def _report_failure(self, error: Exception) -> None:
         why = (
             f"the fault did not start within {BEGIN_S:g} seconds"
             if isinstance(error, TimeoutError)
             else str(error)
         )
-        self._answer(" ".join(why.split()).encode(errors="replace") + b"\n")
+        self._write_status(" ".join(why.split()).encode(errors="replace") + b"\n")
 
-    def _answer(self, line: bytes) -> None:
+    def _write_status(self, line: bytes) -> None:
         with contextlib.suppress(BrokenPipeError):
-            self._answers.write(line)
+            self._status_pipe.write(line)
 
 
 def _main() -> None:

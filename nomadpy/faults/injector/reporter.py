@@ -47,7 +47,9 @@ class Reporter:
         await self._report_to_all(ended=False)
         try:
             async with asyncio.TaskGroup() as tasks:
-                loops = [tasks.create_task(self._keep_telling(s), name=s) for s in self._servers]
+                loops = [
+                    tasks.create_task(self._report_periodically(s), name=s) for s in self._servers
+                ]
                 yield
                 for loop in loops:
                     loop.cancel()
@@ -59,7 +61,7 @@ class Reporter:
         await self._report_to_all(ended=True)
         await self._pool.close()
 
-    async def _keep_telling(self, server: str) -> None:
+    async def _report_periodically(self, server: str) -> None:
         while True:
             await asyncio.sleep(EVERY_S)
             await self._report_to(server, ended=False)

@@ -15,7 +15,7 @@ def bind_source(own_host: str, connection: socket.socket, peer_host: str) -> Non
 
 
 def spare(connection: socket.socket, _peer_host: str) -> None:
-    """Exempt a connection from network faults. A node that may not set marks cannot carry out such faults either."""
+    """Exempt a connection from network faults. A node without permission to set marks cannot inject them either."""
     if hasattr(socket, "SO_MARK"):
         with contextlib.suppress(PermissionError):
             connection.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, SPARED_MARK)

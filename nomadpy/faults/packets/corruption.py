@@ -13,12 +13,12 @@ _HEADERS = {TCP: (20, 16), UDP: (8, 6)}
 
 
 def is_ipv4(packet: bytes) -> bool:
-    """Whether it can be forwarded at all."""
+    """Whether the packet is IPv4, which forwarding requires."""
     return len(packet) >= 20 and packet[0] >> 4 == 4
 
 
 def with_bit_flipped(packet: bytes, source: Entropy) -> bytes:
-    """The packet with one bit behind the IP header flipped and its checksum as it was: the receiver's kernel must drop it."""
+    """Flip one bit after the IP header without fixing the checksum, so that the receiver's kernel drops the packet."""
     begin = _header_length(packet)
     if begin >= len(packet):
         return packet
@@ -44,7 +44,7 @@ def with_payload_forged(packet: bytes, source: Entropy) -> bytes:
 
 
 def checksum(packet: bytes) -> int:
-    """The sum of a packet's TCP or UDP part and its pseudo header; 0 over a packet whose checksum fits.
+    """Return the TCP or UDP checksum, including the pseudo-header. It is 0 for a valid packet.
 
     Source: RFC 1071, RFC 9293 section 3.1.
     """
@@ -63,10 +63,10 @@ def _header_length(packet: bytes) -> int:
 
 
 def _payload(packet: bytes) -> int | None:
-    """Where the payload begins; None for other protocols and for fragments."""
+    """Return the payload's offset, or None for fragments and other protocols."""
     begin = _header_length(packet)
-    least, _ = _HEADERS.get(packet[9], (0, 0))
+    min_length, _ = _HEADERS.get(packet[9], (0, 0))
     fragment = int.from_bytes(packet[6:8], "big") & 0x3FFF
-    if not least or fragment or len(packet) < begin + least:
+    if not min_length or fragment or len(packet) < begin + min_length:
         return None
-    return begin + (packet[begin + 12] >> 4) * 4 if packet[9] == TCP else begin + least
+    return begin + (packet[begin + 12] >> 4) * 4 if packet[9] == TCP else begin + min_length

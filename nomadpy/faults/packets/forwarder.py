@@ -24,7 +24,7 @@ from nomadpy.runtime.entropy import SeededEntropy
 
 MTU = 1500
 BURST = 64
-"""Packets taken from one host before the others have their turn."""
+"""The maximum number of packets to read from one host before serving the others."""
 
 _TUNSETIFF = 0x400454CA
 _IFF_TUN, _IFF_NO_PI = 0x0001, 0x1000
@@ -84,12 +84,12 @@ class Forwarder:
             wait_s = self._deliver()
             for key, _ in self._selector.select(wait_s):
                 if key.fd == 0:
-                    if not self._obey():
+                    if not self._run_commands():
                         return
                 else:
-                    self._take(key.fd, key.data)
+                    self._read_packets(key.fd, key.data)
 
-    def _take(self, device: int, sender: int) -> None:
+    def _read_packets(self, device: int, sender: int) -> None:
         now = self._clock.monotonic() if self._lines else 0.0
         for _ in range(BURST):
             try:
@@ -103,14 +103,14 @@ class Forwarder:
                 continue
             line = self._lines.get((sender, receiver))
             if line is None:
-                self._give(target, packet)
+                self._write_packet(target, packet)
                 continue
-            for moment, arriving in line.arrivals(packet, now):
-                if moment <= now:
-                    self._give(target, arriving)
+            for arrival_time, arriving in line.arrivals(packet, now):
+                if arrival_time <= now:
+                    self._write_packet(target, arriving)
                 else:
                     self._order += 1
-                    heapq.heappush(self._waiting, (moment, self._order, target, arriving))
+                    heapq.heappush(self._waiting, (arrival_time, self._order, target, arriving))
 
     def _deliver(self) -> float | None:
         """Deliver due packets. Return the time until the next one, or None."""
@@ -119,10 +119,10 @@ class Forwarder:
             if self._waiting[0][0] > now:
                 return self._waiting[0][0] - now
             _, _, target, packet = heapq.heappop(self._waiting)
-            self._give(target, packet)
+            self._write_packet(target, packet)
         return None
 
-    def _give(self, device: int, packet: bytes) -> None:
+    def _write_packet(self, device: int, packet: bytes) -> None:
         try:
             os.write(device, packet)
         except OSError:
@@ -133,7 +133,7 @@ class Forwarder:
 
     # -- commands -----------------------------------------------------------------------------------------------
 
-    def _obey(self) -> bool:
+    def _run_commands(self) -> bool:
         """Execute commands from stdin. Return False at EOF."""
         try:
             piece = os.read(0, 65536)
@@ -164,7 +164,7 @@ class Forwarder:
         if table.flush:
             while self._waiting:
                 _, _, target, packet = heapq.heappop(self._waiting)
-                self._give(target, packet)
+                self._write_packet(target, packet)
 
 
 def open_tun(port: Port) -> int:
@@ -185,7 +185,7 @@ def open_tun(port: Port) -> int:
 
 
 def answer(value: msgspec.Struct) -> None:
-    """One line on stdout."""
+    """Write one line to stdout."""
     os.write(1, msgspec.json.encode(value) + b"\n")
 
 
@@ -195,7 +195,7 @@ def main() -> None:
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     first = bytearray()
     while not first.endswith(b"\n"):
-        # Byte by byte, so that nothing of the next line is taken.
+        # Read one byte at a time to avoid consuming the next line.
         piece = os.read(0, 1)
         if not piece:
             return

@@ -13,7 +13,7 @@ from nomadpy.faults.packets.corruption import with_bit_flipped, with_payload_for
 from nomadpy.runtime.entropy import Entropy
 
 Pair = tuple[int, int]
-"""(sender, receiver), numbers of hosts."""
+"""The host numbers of a sender and a receiver."""
 
 QUEUE_S = 0.5
 """How long a packet may wait for a slow link before it is dropped instead."""
@@ -58,7 +58,7 @@ def both(one: Link, other: Link) -> Link:
 
 
 def laid_over(layers: Iterable[dict[Pair, Link]]) -> dict[Pair, Link]:
-    """All layers as one."""
+    """Merge all layers."""
     merged: dict[Pair, Link] = {}
     for layer in layers:
         for pair, link in layer.items():
@@ -94,25 +94,25 @@ class Line:
         if link.cut or self._happens(link.loss):
             counters.dropped += 1
             return []
-        moment = now
+        arrival_time = now
         if link.rate_kbit:
-            moment = max(self._busy_until, now)
-            if moment - now > QUEUE_S:
+            arrival_time = max(self._busy_until, now)
+            if arrival_time - now > QUEUE_S:
                 counters.dropped += 1
                 return []
-            moment += len(packet) * 8 / (link.rate_kbit * 1000)
-            self._busy_until = moment
+            arrival_time += len(packet) * 8 / (link.rate_kbit * 1000)
+            self._busy_until = arrival_time
         if link.delay_ms or link.jitter_ms:
             counters.delayed += 1
             late_ms = link.delay_ms + self._source.uniform(-link.jitter_ms, link.jitter_ms)
-            moment += max(0.0, late_ms) / 1000
+            arrival_time += max(0.0, late_ms) / 1000
         # Jitter must not reorder packets, which is a separate fault.
-        moment = max(moment, self._last)
+        arrival_time = max(arrival_time, self._last)
         if self._happens(link.reorder):
             counters.reordered += 1
-            moment += link.hold_ms / 1000
+            arrival_time += link.hold_ms / 1000
         else:
-            self._last = moment
+            self._last = arrival_time
         if self._happens(link.corrupt):
             counters.corrupted += 1
             packet = with_bit_flipped(packet, self._source)
@@ -122,8 +122,8 @@ class Line:
             packet = forged
         if self._happens(link.duplicate):
             counters.duplicated += 1
-            return [(moment, packet), (moment, packet)]
-        return [(moment, packet)]
+            return [(arrival_time, packet), (arrival_time, packet)]
+        return [(arrival_time, packet)]
 
-    def _happens(self, share: float) -> bool:
-        return share > 0 and self._source.uniform(0, 1) < share
+    def _happens(self, probability: float) -> bool:
+        return probability > 0 and self._source.uniform(0, 1) < probability

@@ -20,7 +20,7 @@ RIGHT = 16
 MAX_SHAPES = 6000
 ROW = 18
 CHARACTER = 6.2
-"""About the width of a letter of a label."""
+"""The approximate width of a label character."""
 S = SECOND
 TYPES = (
     ("ok", "ok"),
@@ -28,14 +28,14 @@ TYPES = (
     ("fail", "failed"),
     ("info", "unknown outcome"),
 )
-"""The outcomes of operations, as a key names them."""
+"""Operation outcomes, as labeled in the legend."""
 
 
 class Axis:
-    """Operation outcomes, as labeled in the legend."""
+    """The time axis that a run's charts share."""
 
     def __init__(self, history: History, window: tuple[int, int] | None = None) -> None:
-        """window: (from, to) in nanoseconds; the whole run without one."""
+        """window: (start, end) in nanoseconds. Defaults to the entire run."""
         last = max(1, history.ops[-1].time if history.ops else 1)
         self.start_ns, self.end_ns = window or (0, last)
         self.faults = faults(history)
@@ -48,7 +48,7 @@ class Axis:
         return LEFT + (WIDTH - LEFT - RIGHT) * min(1.0, max(0.0, part))
 
     def bar(self, start: int, end: int, y: float, height: float, kind: str, tooltip: str) -> str:
-        """Draw a time span. told: its tooltip."""
+        """Draw a time span."""
         width = max(0.8, self.x(end) - self.x(start))
         return (
             f"<rect x={self.x(start):.1f} y={y:.1f} width={width:.1f} height={height:.1f} class='{kind}'>"
@@ -88,9 +88,9 @@ def _round_step(raw: float) -> float:
 
 
 def label(y: float, text: str) -> str:
-    most = int((LEFT - 8) / CHARACTER)
-    shown = text if len(text) <= most else f"{text[: most - 1]}…"
-    return f"<text x={LEFT - 6} y={y:.0f} text-anchor=end>{escape(shown)}<title>{escape(text)}</title></text>"
+    max_length = int((LEFT - 8) / CHARACTER)
+    truncated = text if len(text) <= max_length else f"{text[: max_length - 1]}…"
+    return f"<text x={LEFT - 6} y={y:.0f} text-anchor=end>{escape(truncated)}<title>{escape(text)}</title></text>"
 
 
 def key(marks: Iterable[tuple[str, str]]) -> str:
@@ -147,18 +147,18 @@ def _affected(words: str) -> str:
     for node, others in sorted(cut_from.items()):
         groups.setdefault(frozenset(others), []).append(node)
     smallest = min(len(group) for group in groups.values())
-    least = [group for group in groups.values() if len(group) == smallest]
-    return ", ".join(node for group in least for node in group)
+    smallest_groups = [group for group in groups.values() if len(group) == smallest]
+    return ", ".join(node for group in smallest_groups for node in group)
 
 
 def latency(
     calls: Sequence[Call], axis: Axis, is_write: Callable[[Call], bool] | None = None
 ) -> str:
-    """Every operation's time, on a logarithmic axis. is_write: tells writes, which are square, where there are any."""
-    every = max(1, math.ceil(len(calls) / MAX_SHAPES))
+    """Chart operation latencies on a logarithmic axis. is_write: optionally identifies writes, which are drawn as squares."""
+    stride = max(1, math.ceil(len(calls) / MAX_SHAPES))
     shapes = _decades()
     for number, call in enumerate(calls):
-        if call.done.type == "ok" and number % every:
+        if call.done.type == "ok" and number % stride:
             continue
         x, y = axis.x(call.start_ns), _log_y((call.done.time - call.start_ns) / 1e6)
         kind = f"{call.outcome} dot"
@@ -196,7 +196,7 @@ _QUANTILES = ((0.5, "q0"), (0.95, "q1"), (0.99, "q2"), (1.0, "q3"))
 
 
 def quantiles(calls: Sequence[Call], axis: Axis) -> str:
-    """Quantiles of the successful operations of each second, broken where there was none."""
+    """Chart per-second latency quantiles of successful operations, with gaps where there were none."""
     buckets: dict[int, list[float]] = {}
     for call in calls:
         if call.done.type == "ok":

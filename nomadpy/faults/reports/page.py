@@ -42,7 +42,7 @@ svg text.on{fill:var(--on);pointer-events:none}.key{display:flex;flex-wrap:wrap;
 
 
 def page(title: str, body: str) -> str:
-    """A whole page. title: text; body: HTML."""
+    """Render a page. `title` is plain text, and `body` is HTML."""
     return (
         f"<!doctype html><html lang=en><meta charset=utf-8>"
         f"<meta name=viewport content='width=device-width'><title>{escape(title)}</title>"

@@ -25,21 +25,21 @@ class Append(Workload):
 
     def __init__(self, prefix: str, reads: Reads = "default") -> None:
         super().__init__(prefix, reads)
-        self._asked = 0
+        self._sequence = 0
 
     def request(self, worker: int, source: Entropy) -> Request:  # noqa: ARG002
         if source.uniform(0, 1) < 0.4:
             return Request(f="read", key=self._key())
-        self._asked += 1
-        return Request(f="append", key=self._key(), value=self._asked)
+        self._sequence += 1
+        return Request(f="append", key=self._key(), value=self._sequence)
 
     def perform(self, client: NodeClient, request: Request) -> Outcome:
         value, version = self._read(client, request.key)
         if request.f == "read":
             return Outcome(type="ok", value=value or [], version=version)
         for _ in range(TRIES):
-            grown = [*(value or []), request.value]
-            outcome = self._write(client, request.key, grown, version)
+            appended = [*(value or []), request.value]
+            outcome = self._write(client, request.key, appended, version)
             if outcome.type == "ok":
                 return outcome
             if outcome.version is None:
@@ -48,10 +48,10 @@ class Append(Workload):
         return Outcome(type="fail", error=outcome.error)
 
     def _key(self, request: int | None = None) -> str:
-        return f"list-{(self._asked if request is None else request) // PER_KEY}"
+        return f"list-{(self._sequence if request is None else request) // PER_KEY}"
 
     def finals(self) -> list[Request]:
-        lists = range(self._asked // PER_KEY + 1)
+        lists = range(self._sequence // PER_KEY + 1)
         return [Request(f="read", key=self._key(n * PER_KEY)) for n in lists]
 
     def check(self, history: History) -> list[Result]:

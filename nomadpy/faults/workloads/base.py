@@ -48,11 +48,11 @@ class Workload(ABC):
     wants: ClassVar[frozenset[str]] = frozenset()
     """Optional fixtures, used if available."""
     configuration: ClassVar[Mapping[str, str]] = {}
-    """Lines that the configuration of each role needs for it, "server" and "client"."""
+    """Extra configuration lines for each role, "server" and "client"."""
     pace_s: ClassVar[float] = 0.0
     """An extra delay before each request, in addition to the rate limit."""
     spared: ClassVar[tuple[str, ...]] = ()
-    """The nodes that the kit's kills, restarts and power cuts leave out."""
+    """The nodes that are exempt from kills, restarts and power cuts."""
     observe_s: ClassVar[float] = 0.2
     """How often the kit polls each server for the leader."""
     fault_scale: ClassVar[float] = 1.0
@@ -65,7 +65,7 @@ class Workload(ABC):
         self._hasty = False
 
     def hurry(self) -> None:
-        """Wait only briefly at the end: the cluster is broken on purpose, and may never recover."""
+        """Shorten the final waits, because a deliberately broken cluster may never recover."""
         self._hasty = True
 
     def patience(self, usual_s: float) -> float:
@@ -78,7 +78,7 @@ class Workload(ABC):
 
     @abstractmethod
     def request(self, worker: int, source: Entropy) -> Request:
-        """What this worker does next."""
+        """Return this worker's next request."""
 
     @abstractmethod
     def perform(self, client: NodeClient, request: Request) -> Outcome:

@@ -72,7 +72,7 @@ class Blocking(Workload):
             raise NotDoneError(f"not read: {error}") from error
         if answer.status not in (200, 404):
             raise NotDoneError(f"{answer.status} {answer.body}")
-        result = _found(answer, requested, is_variable=is_variable)
+        result = _parse_wait(answer, requested, is_variable=is_variable)
         return Outcome(type="ok", value=msgspec.to_builtins(result))
 
     def learn(self, worker: int, request: Request, outcome: Outcome) -> None:
@@ -90,7 +90,7 @@ class Blocking(Workload):
         return self._remove_variables(client) + remove_jobs(client, f"{self._jobs}-")
 
 
-def _found(answer: Answer, query: Wait, *, is_variable: bool) -> Wait:
+def _parse_wait(answer: Answer, query: Wait, *, is_variable: bool) -> Wait:
     if answer.status == 404:
         return msgspec.structs.replace(query, found=answer.index)
     body = answer.body

@@ -36,7 +36,7 @@ class NodeClient:
     """One client's connection to one node. Not thread-safe."""
 
     def __init__(self, name: str, address: str, tls: ssl.SSLContext | None, timeout_s: float = 5.0):
-        """address: host:port; tls None is plain HTTP."""
+        """address: host:port. tls: None for plain HTTP."""
         self.name = name
         self.address = address
         self._tls = tls
@@ -53,7 +53,7 @@ class NodeClient:
         query: dict[str, str] | None = None,
         timeout_s: float | None = None,
     ) -> Answer:
-        """One request. Raises NotDoneError when nothing was sent, OutcomeUnknownError when no answer came or it was 5xx."""
+        """Send a request. Raises NotDoneError if nothing was sent, or OutcomeUnknownError for a 5xx or no response."""
         connection = self._connect(timeout_s or self.timeout_s)
         try:
             payload = None if body is None else json.dumps(body).encode()
@@ -94,7 +94,7 @@ class NodeClient:
         return self._connection
 
     def _open(self, timeout_s: float) -> http.client.HTTPConnection:
-        """A new connection. Raises NotDoneError."""
+        """Open a connection. Raises NotDoneError."""
         host, _, port = self.address.rpartition(":")
         connection: http.client.HTTPConnection
         if self._tls is None:
@@ -104,7 +104,7 @@ class NodeClient:
                 host, int(port), timeout=timeout_s, context=self._tls
             )
         try:
-            # TCP and TLS only: whatever goes wrong here, no request has left.
+            # No request has been sent yet, so any TCP or TLS failure is definite.
             connection.connect()
         except (OSError, http.client.HTTPException) as error:
             connection.close()
@@ -112,7 +112,7 @@ class NodeClient:
         return connection
 
     def close(self) -> None:
-        """Drop the connection; the next request makes a new one."""
+        """Close the connection. The next request opens a new one."""
         if self._connection is not None:
             self._connection.close()
             self._connection = None
@@ -127,9 +127,9 @@ def tls_context(ca: str, cert: str, key: str) -> ssl.SSLContext:
 
 
 def tls_from_environment() -> ssl.SSLContext:
-    """The context that NOMAD_CACERT, NOMAD_CLIENT_CERT and NOMAD_CLIENT_KEY describe.
+    """Build a context from NOMAD_CACERT, NOMAD_CLIENT_CERT and NOMAD_CLIENT_KEY.
 
-    Raises ValueError with the variable that names no usable file.
+    Raises ValueError, naming the variable, if a file is unusable.
     """
     names = ("NOMAD_CACERT", "NOMAD_CLIENT_CERT", "NOMAD_CLIENT_KEY")
     ca, cert, key = (os.environ.get(name, "") for name in names)

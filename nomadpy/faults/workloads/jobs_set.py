@@ -22,19 +22,19 @@ class JobsSet(Workload):
 
     def __init__(self, prefix: str, reads: Reads = "default") -> None:
         super().__init__(prefix.replace("/", "-"), reads)
-        self._asked = 0
-        self._there: dict[int, list[int]] = {}
+        self._sequence = 0
+        self._jobs_by_worker: dict[int, list[int]] = {}
 
     def request(self, worker: int, source: Entropy) -> Request:
-        worker_jobs = self._there.setdefault(worker, [])
+        worker_jobs = self._jobs_by_worker.setdefault(worker, [])
         roll = source.uniform(0, 1)
-        many = sum(map(len, self._there.values())) > MOST
-        if worker_jobs and roll < (0.6 if many else 0.2):
+        is_full = sum(map(len, self._jobs_by_worker.values())) > MOST
+        if worker_jobs and roll < (0.6 if is_full else 0.2):
             return Request(f="remove", value=worker_jobs.pop(0))
         if roll < 0.6:
             return Request(f="read")
-        self._asked += 1
-        return Request(f="add", value=self._asked)
+        self._sequence += 1
+        return Request(f="add", value=self._sequence)
 
     def perform(self, client: NodeClient, request: Request) -> Outcome:
         if request.f == "read":
@@ -63,7 +63,7 @@ class JobsSet(Workload):
 
     def learn(self, worker: int, request: Request, outcome: Outcome) -> None:
         if request.f == "add" and outcome.type == "ok":
-            self._there[worker].append(request.value)
+            self._jobs_by_worker[worker].append(request.value)
 
     def finals(self) -> list[Request]:
         return [Request(f="read")]

@@ -92,7 +92,7 @@ class Lock(Workload):
                     value={"lock": answer.body["Lock"]["ID"]},
                     version=int(answer.body["ModifyIndex"]),
                 )
-            return _refused(answer)
+            return _rejection(answer)
         lock = {"ID": request.value["lock"]}
         if request.f == "write":
             items = {"value": str(request.value["element"]), "secret": CANARY}
@@ -101,7 +101,7 @@ class Lock(Workload):
             answer = client.send("PUT", path, {"Lock": lock}, query={f"lock-{request.f}": ""})
         if answer.status == 200:
             return Outcome(type="ok", version=int(answer.body["ModifyIndex"]))
-        return _refused(answer)
+        return _rejection(answer)
 
     def _take(self, client: NodeClient, key: str) -> Outcome:
         """Wait for a lock that must become free, then acquire and release it."""
@@ -109,20 +109,20 @@ class Lock(Workload):
         deadline = clock.monotonic() + self.patience(PATIENCE_S)
         while True:
             try:
-                taken = self._once(client, Request(f="acquire", key=key))
+                acquisition = self._once(client, Request(f="acquire", key=key))
             except (NotDoneError, OutcomeUnknownError) as error:
-                taken = Outcome(type="fail", error=str(error))
-            if taken.type == "ok":
-                self._once(client, Request(f="release", key=key, value=taken.value))
-                return taken
+                acquisition = Outcome(type="fail", error=str(error))
+            if acquisition.type == "ok":
+                self._once(client, Request(f="release", key=key, value=acquisition.value))
+                return acquisition
             if clock.monotonic() > deadline:
-                return taken
+                return acquisition
             pause.wait(RETRY_S)
 
     def learn(self, worker: int, request: Request, outcome: Outcome) -> None:
         if request.f == "acquire":
             if outcome.type == "ok":
-                manner, left = self._manner(worker + self._written)
+                manner, left = self._holder_behavior(worker + self._written)
                 self._held[worker] = _Held(request.key, outcome.value["lock"], manner, left)
             return
         held = self._held.get(worker)
@@ -134,7 +134,7 @@ class Lock(Workload):
         elif refused:
             del self._held[worker]
 
-    def _manner(self, number: int) -> tuple[str, int]:
+    def _holder_behavior(self, number: int) -> tuple[str, int]:
         if number % 8 == 0:
             return "forgetful", 0
         return ("lasting", self.lasting_requests) if number % 4 == 1 else ("brief", 5)
@@ -152,6 +152,6 @@ class Lock(Workload):
         return self._remove_variables(client)
 
 
-def _refused(answer: Answer) -> Outcome:
-    # The bodies of conflicts name the variable only; what was asked for is known.
+def _rejection(answer: Answer) -> Outcome:
+    # A conflict's body names only the variable, and the request is already recorded.
     return Outcome(type="fail", error=f"{answer.status} {answer.body}"[:200])

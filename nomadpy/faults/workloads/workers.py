@@ -17,7 +17,7 @@ from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.entropy import Entropy
 
 CLEAN_S = 40.0
-"""Longer than a lock lives, because a locked variable cannot be removed."""
+"""Longer than a lock's lifetime, because a locked variable cannot be deleted."""
 FINAL_TIMEOUT_S = 30.0
 
 
@@ -26,11 +26,11 @@ class Nodes(Protocol):
 
     @property
     def names(self) -> Sequence[str]:
-        """Their names."""
+        """The node names."""
         ...
 
     def client(self, name: str, timeout_s: float) -> NodeClient:
-        """A new client of one of them."""
+        """Return a new API client for a node."""
         ...
 
 
@@ -58,7 +58,7 @@ class Workers:
         now_ns: Callable[[], int],
         record: Callable[[Op], None],
     ) -> None:
-        """now_ns: the time since the run began. record: is called from all threads."""
+        """now_ns: the time since the run began. record: called from all threads."""
         self._workload = workload
         self._nodes = nodes
         self._pace = pace
@@ -67,7 +67,7 @@ class Workers:
         self._lock = threading.Lock()
 
     def serve(self, worker: int, phase: str, over: threading.Event) -> None:
-        """Send requests to one node until `over`. After an unknown outcome the worker is a new process of the history."""
+        """Send requests to one node until `over` is set. After an unknown outcome, the worker gets a new process number."""
         pace, names = self._pace, self._nodes.names
         source = chance(pace.seed, f"{phase}/client-{worker}")
         process = worker if phase == "safety" else worker + 500_000
@@ -86,7 +86,7 @@ class Workers:
                     over.wait(0.05)
 
     def read_finals(self) -> None:
-        """Read everything once at every node, after the faults."""
+        """Perform the final reads on every node, after the faults."""
         for number, name in enumerate(self._nodes.names):
             with contextlib.closing(self._nodes.client(name, FINAL_TIMEOUT_S)) as client:
                 for request in self._workload.finals():
@@ -129,7 +129,7 @@ class Workers:
 
 
 def ready_path(workload: Workload) -> str:
-    """The variable with which a run finds out whether it can write."""
+    """Return the path of the variable that a run uses to test write access."""
     return f"/v1/var/{workload.prefix}/ready"
 
 
@@ -140,7 +140,7 @@ def remove_written(nodes: Nodes, workload: Workload) -> None:
     was_clean = False
     while clock.monotonic() < deadline:
         is_clean = _clean_once(nodes, workload)
-        # A request that was cut off may take effect after the first look.
+        # An interrupted request may take effect after the first pass.
         if is_clean and was_clean:
             return
         was_clean = is_clean
@@ -149,7 +149,7 @@ def remove_written(nodes: Nodes, workload: Workload) -> None:
 
 
 def _clean_once(nodes: Nodes, workload: Workload) -> bool:
-    """Clean through the first node that answers; return whether nothing was left to remove."""
+    """Clean up through the first responding node. Return True if nothing was left to remove."""
     for name in nodes.names:
         with (
             contextlib.closing(nodes.client(name, 10.0)) as client,

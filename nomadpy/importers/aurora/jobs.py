@@ -44,7 +44,7 @@ TIERS = {"preferred": 70, "preemptible": 40, "revocable": 20}
 
 
 def read(inputs: Inputs) -> list[Workload]:
-    """Each file is read on its own, with those that it includes."""
+    """Evaluate each file independently, along with its includes."""
     workloads = []
     for path in inputs.paths:
         budget = Budget()
@@ -80,9 +80,9 @@ def _workload(spec: Field, ports: list[str]) -> Workload:
     workload = Workload(job_id, spec, [group], priority=_priority(spec))
     if spec["service"].flag():
         group.update = _update(spec["update_config"])
-        _guard(spec["sla_policy"], group)
+        _add_sla_policy(spec["sla_policy"], group)
     else:
-        _runs_to_its_end(spec, workload)
+        _configure_batch(spec, workload)
     _constraints(spec["constraints"], group)
     _announce(spec["announce"], workload.id, group)
     _health(spec["health_check_config"], group)
@@ -99,7 +99,7 @@ def _priority(spec: Field) -> int:
     return spec["tier"].choice(TIERS, usual) + min(within, 9)
 
 
-def _runs_to_its_end(spec: Field, workload: Workload) -> None:
+def _configure_batch(spec: Field, workload: Workload) -> None:
     workload.type, group = "batch", workload.groups[0]
     failures = spec["max_task_failures"].integer(1, least=-1)
     if failures > 0:
@@ -121,7 +121,7 @@ def _update(config: Field) -> Update:
     )
 
 
-def _guard(policy: Field, group: Group) -> None:
+def _add_sla_policy(policy: Field, group: Group) -> None:
     if percent := policy["percentage"].number(most=100):
         group.min_up = f"{math.ceil(percent)}%"
     elif count := policy["count"].integer():

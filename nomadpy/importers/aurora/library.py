@@ -20,7 +20,7 @@ BatchUpdateStrategy QueueUpdateStrategy VariableBatchUpdateStrategy SequentialTa
 def library(
     budget: Budget, environment: Mapping[str, str] = MappingProxyType({})
 ) -> dict[str, Any]:
-    """Aurora's objects and units, the types of its schemas, and a few functions of Python."""
+    """Return Aurora's objects, units and schema types, plus a few Python built-ins."""
 
     def numbers(*bounds: int) -> list[int]:
         budget.spend(len(range(*bounds)))
@@ -48,7 +48,7 @@ def library(
         "str": budget.text,
         "int": lambda value: int(value),
         "float": lambda value: float(value),
-        "dict": lambda *given, **named: dict(*given, **named),
+        "dict": lambda *args, **kwargs: dict(*args, **kwargs),
         "list": lambda items: list(items),
         "enumerate": lambda items: list(enumerate(items)),
         "len": len,

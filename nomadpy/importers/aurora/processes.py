@@ -25,7 +25,7 @@ ALL_DONE = "all_done"
 
 
 def read_processes(spec: Field) -> list[Container]:
-    """The tasks of a job, each after those that it waits for."""
+    """Return a job's tasks in dependency order."""
     task = spec["task"]
     processes = {proc["name"].required(): proc for proc in task["processes"]}
     if not processes or len(processes) < len(list(task["processes"])):
@@ -41,7 +41,7 @@ def read_processes(spec: Field) -> list[Container]:
     main_process(ordered).gpus = resources["gpu"].integer()
     memory_mb = resources["ram"].number(most=MAX_BYTES) / MIB
     for proc in ordered:
-        sharing = _sharing(proc, ordered)
+        sharing = _resource_divisor(proc, ordered)
         proc.cores = resources["cpu"].number() / sharing
         proc.memory_mb, proc.memory_limit_mb = memory_mb / sharing, memory_mb
         if sharing > 1 and not proc.image:
@@ -59,7 +59,7 @@ def read_processes(spec: Field) -> list[Container]:
 
 
 def main_process(processes: list[Container]) -> Container:
-    """The one that gets the GPUs and the health check: the first that no other follows."""
+    """Return the process that gets the GPUs and the health check: the first one without a successor."""
     main = next(proc for proc in processes if not proc.stage)
     if main.name != ALL_DONE:
         return main
@@ -71,17 +71,17 @@ def main_process(processes: list[Container]) -> Container:
     )
 
 
-def _sharing(process: Container, processes: list[Container]) -> float:
+def _resource_divisor(process: Container, processes: list[Container]) -> float:
     """Return the divisor for a process's share of the task's resources.
 
     Stages do not overlap, so each stage gets everything that the first stage's sidecars leave.
     """
-    together = sum(proc.sidecar or not proc.stage for proc in processes)
+    concurrent = sum(proc.sidecar or not proc.stage for proc in processes)
     if process.sidecar or not process.stage:
-        return together
+        return concurrent
     early = sum(proc.sidecar and proc.stage == "prestart" for proc in processes)
     peers = sum(proc.stage == process.stage and not proc.sidecar for proc in processes)
-    return peers * together / (together - early)
+    return peers * concurrent / (concurrent - early)
 
 
 def _container(process: Field, spec: Field) -> Container:
@@ -121,7 +121,7 @@ def _container(process: Field, spec: Field) -> Container:
 
 
 def _in_order(task: Field, containers: dict[str, Container], *, service: bool) -> list[Container]:
-    """A process that another one follows becomes a prestart task."""
+    """Turn each process that has a successor into a prestart task."""
     orders = [constraint["order"].texts() for constraint in task["constraints"]]
     if task["sequential"].flag():
         orders.append([name for name, container in containers.items() if not container.stage])
@@ -144,9 +144,9 @@ def _in_order(task: Field, containers: dict[str, Container], *, service: bool) -
         ordered = [containers[name] for name in TopologicalSorter(needs).static_order()]
     except CycleError as cause:
         raise task["constraints"].error(f"form a cycle: {' -> '.join(cause.args[1])}") from cause
-    late = held_back(containers, needs)
-    if service or all(containers[name].sidecar for name in late):
-        _start_early(task, containers, late)
+    delayed = held_back(containers, needs)
+    if service or all(containers[name].sidecar for name in delayed):
+        _start_early(task, containers, delayed)
     else:
         ordered = _all_as_prestart(ordered)
     for name, container in containers.items():
@@ -155,10 +155,12 @@ def _in_order(task: Field, containers: dict[str, Container], *, service: bool) -
     return ordered
 
 
-def _start_early(task: Field, containers: dict[str, Container], late: dict[str, set[str]]) -> None:
+def _start_early(
+    task: Field, containers: dict[str, Container], delayed: dict[str, set[str]]
+) -> None:
     """Turn delayed long-running processes into prestart sidecars. The last main task is kept as is and reported."""
     processes = {proc["name"].text(): proc for proc in task["processes"]}
-    for name, others in late.items():
+    for name, others in delayed.items():
         container = containers[name]
         if container.sidecar or any(
             not other.stage and other is not container for other in containers.values()

@@ -75,7 +75,7 @@ class _File:
     def _error(self, message: str) -> InvalidRequestError:
         return InvalidRequestError(f"{self._path}:{self._line}: {message}")
 
-    def _refuse(self, node: ast.AST) -> InvalidRequestError:
+    def _unsupported(self, node: ast.AST) -> InvalidRequestError:
         return self._error(
             f"this Python construct ({type(node).__name__}) is not supported "
             "because the file is not executed; replace it with its result"
@@ -109,16 +109,16 @@ class _File:
                 for target in targets:
                     self._assign(target, result, scope)
             case ast.AugAssign(target, kind, value):
-                both = self._value(target, scope), self._value(value, scope)
-                self._assign(target, calculate(kind, *both, self._budget), scope)
+                operands = self._value(target, scope), self._value(value, scope)
+                self._assign(target, calculate(kind, *operands, self._budget), scope)
             case ast.Expr(ast.Call(ast.Name("include"), [name])):
                 if self._depth == MAX_INCLUDE_DEPTH:
                     raise self._error(
                         f"includes are nested more than {MAX_INCLUDE_DEPTH} levels deep"
                     )
                 path = os.path.join(os.path.dirname(self._path), self._value(name, scope))
-                here = Field(path, self._path, node.lineno, "include")
-                _File(self._inputs, path, self._budget, self._depth + 1).read(scope, here)
+                origin = Field(path, self._path, node.lineno, "include")
+                _File(self._inputs, path, self._budget, self._depth + 1).read(scope, origin)
             case ast.Expr(value):
                 self._value(value, scope)
             case ast.FunctionDef(decorator_list=[]):
@@ -128,9 +128,9 @@ class _File:
                 next(self._statements(node.body, inner), None)
                 scope[node.name] = Struct(node.name, dict(inner.maps[0]))
             case ast.Import() | ast.ImportFrom() | ast.Pass():
-                pass  # The first use of an imported name is refused.
+                pass  # An imported name is rejected on first use.
             case _:
-                raise self._refuse(node)
+                raise self._unsupported(node)
 
     def _assign(self, target: ast.expr, value: Any, scope: Scope) -> None:
         match target:
@@ -142,12 +142,12 @@ class _File:
             case ast.Subscript(owner, key):
                 self._value(owner, scope)[self._value(key, scope)] = value
             case _:
-                raise self._refuse(target)
+                raise self._unsupported(target)
 
     def _function(self, node: ast.FunctionDef, scope: Scope) -> Callable[..., Any]:
         head = node.args
         if head.kwonlyargs or head.posonlyargs:
-            raise self._refuse(head)
+            raise self._unsupported(head)
         names = [arg.arg for arg in head.args]
         defaults = dict(
             zip(reversed(names), reversed(self._items(head.defaults, scope)), strict=False)
@@ -155,11 +155,13 @@ class _File:
 
         def call(*given: Any, **named: Any) -> Any:
             self._budget.spend(len(names))
-            more = {key: named.pop(key) for key in list(named) if head.kwarg and key not in names}
+            extra_kwargs = {
+                key: named.pop(key) for key in list(named) if head.kwarg and key not in names
+            }
             known = defaults | dict(zip(names, given, strict=False)) | named
             if (len(given) > len(names) and not head.vararg) or set(known) != set(names):
                 raise TypeError(f"{node.name} takes the arguments {', '.join(names)}")
-            for rest, value in ((head.vararg, given[len(names) :]), (head.kwarg, more)):
+            for rest, value in ((head.vararg, given[len(names) :]), (head.kwarg, extra_kwargs)):
                 known |= {rest.arg: value} if rest else {}
             return next(self._statements(node.body, scope.new_child(known)), None)
 
@@ -222,7 +224,7 @@ class _File:
                     if bool(result) == isinstance(junction, ast.Or):
                         break
                 return result
-        raise self._refuse(node)
+        raise self._unsupported(node)
 
     def _items(self, nodes: list[ast.expr], scope: Scope) -> list[Any]:
         items: list[Any] = []
@@ -244,19 +246,19 @@ class _File:
                 yield from self._loops(loops[1:], scope)
 
     def _call(self, node: ast.Call, scope: Scope) -> Any:
-        called, given = self._value(node.func, scope), self._items(node.args, scope)
-        named: dict[str, Any] = {}
+        callee, args = self._value(node.func, scope), self._items(node.args, scope)
+        kwargs: dict[str, Any] = {}
         for keyword in node.keywords:
             value = self._value(keyword.value, scope)
-            if keyword.arg in named:
+            if keyword.arg in kwargs:
                 raise self._error(f"{keyword.arg} is specified twice; remove one")
-            named |= {keyword.arg: value} if keyword.arg else value
+            kwargs |= {keyword.arg: value} if keyword.arg else value
         self._line = node.lineno
-        if not isinstance(called, Struct):
-            return called(*given, **named)
-        if given:
-            raise self._error(f"{called.kind} accepts only keyword arguments")
-        self._budget.spend(len(called.fields))
-        places = {keyword.arg or "": (self._path, keyword.lineno) for keyword in node.keywords}
-        places[""] = self._path, node.lineno
-        return replace(called, fields=called.fields | named, places=called.places | places)
+        if not isinstance(callee, Struct):
+            return callee(*args, **kwargs)
+        if args:
+            raise self._error(f"{callee.kind} accepts only keyword arguments")
+        self._budget.spend(len(callee.fields))
+        positions = {keyword.arg or "": (self._path, keyword.lineno) for keyword in node.keywords}
+        positions[""] = self._path, node.lineno
+        return replace(callee, fields=callee.fields | kwargs, places=callee.places | positions)

@@ -29,25 +29,25 @@ class Filler:
         self.ports: list[str] = []
 
     def fill(self, field: Field, value: Any, scopes: Scopes = (), depth: int = 0) -> Field:
-        """Give a field a value, and return it. Raises InvalidRequestError, and ValueError as the budget does."""
+        """Set a field's value and return the field. Raises InvalidRequestError, or ValueError if the budget runs out."""
         self._budget.spend(20 + len(scopes))
         if depth > MAX_DEPTH:
             raise field.error("is nested too deeply")
-        places: dict[str, tuple[str, int]] = {}
+        positions: dict[str, tuple[str, int]] = {}
         if isinstance(value, Struct):
-            places, fields = value.places, _with_defaults(value)
+            positions, fields = value.places, _with_defaults(value)
             scopes, value = (fields, *value.scopes, *scopes), fields
-            field.file, field.line = places.get("", (field.file, field.line))
-        here = field.file, field.line
+            field.file, field.line = positions.get("", (field.file, field.line))
+        position = field.file, field.line
         if isinstance(value, dict):
             field.value = {}
             for key, item in value.items():
                 name = self._text(key, scopes, field, 0)
-                inner = Field(None, *places.get(key, here), below(field.path, name))
+                inner = Field(None, *positions.get(key, position), below(field.path, name))
                 field.value[name] = self.fill(inner, item, scopes, depth + 1)
         elif isinstance(value, list | tuple):
             field.value = [
-                self.fill(Field(None, *here, f"{field.path}[{at}]"), item, scopes, depth + 1)
+                self.fill(Field(None, *position, f"{field.path}[{at}]"), item, scopes, depth + 1)
                 for at, item in enumerate(value)
             ]
         elif value is not None:
@@ -96,7 +96,7 @@ def _find(value: Any, name: str) -> Any:
 
 
 def _with_defaults(struct: Struct) -> dict[str, Any]:
-    """The fields, with those that the kind implies."""
+    """Return the fields, including the defaults for the object's kind."""
     fields = dict(struct.fields)
     processes = fields.get("processes")
     if isinstance(processes, list) and processes and isinstance(processes[0], Struct):

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 MAX_STEPS = 2_000_000
-"""Expressions, items and characters that one file may compute."""
+"""The total number of expressions, items and characters that one file may evaluate."""
 MAX_NUMBER = 2**63
 _PERCENT = re.compile(r"%(?:\((\w+)\))?(0?\d{0,2}(?:\.\d)?[sdif]|%)?")
 _BRACES = re.compile(r"\{\{|\}\}|\{([^{}]*)\}")
@@ -38,9 +38,9 @@ class Struct:
     scopes: tuple[dict[str, Any], ...] = ()
 
     def bind(self, *scopes: Any, **names: Any) -> Struct:
-        """A copy whose `{{...}}` may use further names."""
-        given = [scope.fields if isinstance(scope, Struct) else dict(scope) for scope in scopes]
-        return replace(self, scopes=(names, *reversed(given), *self.scopes))
+        """Return a copy with additional bindings for `{{...}}` references."""
+        bindings = [scope.fields if isinstance(scope, Struct) else dict(scope) for scope in scopes]
+        return replace(self, scopes=(names, *reversed(bindings), *self.scopes))
 
 
 class Functions:
@@ -57,7 +57,7 @@ class Budget:
         self._left = MAX_STEPS
 
     def spend(self, steps: int) -> None:
-        """Raises ValueError when nothing is left."""
+        """Raises ValueError if the budget is exhausted."""
         self._left -= max(1, steps)
         if self._left < 0:
             raise ValueError(f"evaluating the file exceeded the limit of {MAX_STEPS} steps")
@@ -75,7 +75,7 @@ class Budget:
         return value
 
     def text(self, value: Any) -> str:
-        """A text or number as text."""
+        """Convert a string or number to a string."""
         if not isinstance(value, str | int | float):
             raise TypeError("only strings and numbers can be interpolated into a string")
         self.pay(value)
@@ -83,7 +83,7 @@ class Budget:
 
 
 def calculate(kind: ast.operator, left: Any, right: Any, budget: Budget) -> Any:
-    """A binary operation as in Python 2, which Aurora's client runs."""
+    """Evaluate a binary operation as in Python 2, which Aurora's client uses."""
     if isinstance(kind, ast.Mod) and isinstance(left, str):
         return _percent(left, right, budget)
     if type(kind) not in _ARITHMETIC:
@@ -96,15 +96,15 @@ def calculate(kind: ast.operator, left: Any, right: Any, budget: Budget) -> Any:
     return _ARITHMETIC[type(kind)](left, right)
 
 
-def _percent(template: str, given: Any, budget: Budget) -> str:
-    waiting = list(given) if isinstance(given, tuple) else [given]
+def _percent(template: str, operand: Any, budget: Budget) -> str:
+    waiting = list(operand) if isinstance(operand, tuple) else [operand]
 
     def one(found: re.Match[str]) -> str:
         if found[2] is None:
             raise ValueError("only the %s, %d, and %f format specifiers are supported")
         if found[2] == "%":
             return "%"
-        value = given[found[1]] if found[1] else waiting.pop(0)
+        value = operand[found[1]] if found[1] else waiting.pop(0)
         budget.text(value)
         return budget.text(f"%{found[2]}" % value)
 
@@ -112,7 +112,7 @@ def _percent(template: str, given: Any, budget: Budget) -> str:
 
 
 def method(owner: Any, name: str, budget: Budget) -> Callable[..., Any]:
-    """A method of a value, from a fixed list. No other attribute of any object can be reached."""
+    """Return an allowlisted method of a value. No other attributes are accessible."""
     if isinstance(owner, Struct):
         if name == "bind":
             budget.spend(len(owner.scopes))
@@ -123,13 +123,13 @@ def method(owner: Any, name: str, budget: Budget) -> Callable[..., Any]:
         return owner.by_name[name]
     elif isinstance(owner, str):
         if name == "format":
-            return lambda *given, **named: _format(owner, given, named, budget)
+            return lambda *args, **kwargs: _format(owner, args, kwargs, budget)
         if name == "join":
             return lambda parts: _join(owner, list(parts), budget)
         if name == "replace":
             return lambda old, new: _join(new, owner.split(old), budget)
         if name in ("lower", "upper", "strip", "split", "startswith", "endswith"):
-            return lambda *given: getattr(owner, name)(*given)
+            return lambda *args: getattr(owner, name)(*args)
     elif isinstance(owner, dict) and name in ("items", "keys", "values"):
         return lambda: list(getattr(owner, name)())
     elif (type(owner), name) in (
@@ -138,17 +138,17 @@ def method(owner: Any, name: str, budget: Budget) -> Callable[..., Any]:
         (list, "append"),
         (list, "extend"),
     ):
-        return lambda *given: getattr(owner, name)(*given)
+        return lambda *args: getattr(owner, name)(*args)
     raise ValueError(f".{name} is not supported; replace it with its result")
 
 
-def _join(between: str, parts: list[str], budget: Budget) -> str:
-    budget.spend(len(between) * len(parts))
-    return str.join(between, parts)
+def _join(separator: str, parts: list[str], budget: Budget) -> str:
+    budget.spend(len(separator) * len(parts))
+    return str.join(separator, parts)
 
 
-def _format(template: str, given: tuple[Any, ...], named: dict[str, Any], budget: Budget) -> str:
-    waiting = list(given)
+def _format(template: str, args: tuple[Any, ...], kwargs: dict[str, Any], budget: Budget) -> str:
+    waiting = list(args)
 
     def one(found: re.Match[str]) -> str:
         key = found[1]
@@ -156,6 +156,6 @@ def _format(template: str, given: tuple[Any, ...], named: dict[str, Any], budget
             return found[0][0]
         if not key:
             return budget.text(waiting.pop(0))
-        return budget.text(given[int(key)] if key.isdecimal() else named[key])
+        return budget.text(args[int(key)] if key.isdecimal() else kwargs[key])
 
     return _BRACES.sub(one, template)

@@ -60,7 +60,7 @@ class Bind:
         self._is_written = not mount.read_only or not all(use.read_only for use in self._uses)
         deployed = (self._deployed(use.task, use.target) for use in self._uses)
         self._running = list(filter(None, deployed))
-        self._room_bytes = _VARIABLE_BUDGET_BYTES - used_bytes
+        self._remaining_bytes = _VARIABLE_BUDGET_BYTES - used_bytes
         relative = os.path.relpath(self._path, project.folder)
         # An absolute path into the project, such as ${PWD}/data, is mapped like ./data.
         is_mapped = self._storage.map_host_dirs or relative in self._storage.deployed.paths
@@ -116,14 +116,14 @@ class Bind:
 
     def _file(self, size: int) -> list[Mount] | list[File]:
         converted: list[Mount] | list[File] = []
-        if size > min(MAX_CARRIED_BYTES, self._room_bytes) and (
+        if size > min(MAX_CARRIED_BYTES, self._remaining_bytes) and (
             # A large, writable binary file is probably a database.
             self._mount.read_only or b"\0" not in self._inputs.load(self._path)
         ):
             converted = self._as_image(file=os.path.basename(self._path))
         if not converted and size <= MAX_CARRIED_BYTES:
             content = self._inputs.content(self._path, self._entry)
-            converted = [_carried(self._mount.target, content)]
+            converted = [_embedded_file(self._mount.target, content)]
         if converted and not self._mount.read_only:
             self._entry.differs("the container gets a read-only copy of the file")
         return converted
@@ -151,7 +151,7 @@ class Bind:
             self._entry.differs("the directory is missing or empty")
             return [self._mount._replace(kind="sandbox", source=f"local/{self._volume}")]
         files = self._small_copy()
-        if files and stored_bytes(files) <= self._room_bytes:
+        if files and stored_bytes(files) <= self._remaining_bytes:
             return files
         return self._as_image() or files
 
@@ -247,7 +247,7 @@ class Bind:
                 return running.source
         if recorded is not None:
             return recorded.source if recorded.kind == "host" else ""
-        # Of a stack that has neither jobs nor a record, only the volume that pinned it to a node is left.
+        # If a stack has no jobs and no record, only the volume that pinned it to a node remains.
         was_pinned = self._project.scoped("host-paths") in deployed.volumes
         if not was_pinned or deployed.has_record or deployed.mounts or not self._in_project:
             return ""
@@ -280,7 +280,7 @@ class Bind:
             if b"\0" in content and not self._mount.read_only:
                 # Probably a database, whose changes must not be lost.
                 return []
-            file = _carried(posixpath.join(self._mount.target, name), content)
+            file = _embedded_file(posixpath.join(self._mount.target, name), content)
             files.append(file._replace(copied_with=self._mount._replace(source=self._path)))
         return files
 
@@ -323,7 +323,7 @@ def stored_bytes(files: list[File]) -> int:
     return sum(len(secret.name) + len(secret.content or b"") for secret in secrets)
 
 
-def _carried(target: str, content: bytes) -> File:
+def _embedded_file(target: str, content: bytes) -> File:
     # It may be a key or a script, so it is kept as a secret and may be executed.
     return File(
         target, Secret(f"file{target}", content), 0o755 if content.startswith(b"#!") else 0o644

@@ -38,13 +38,15 @@ def add_deployment(
     """awaited: whether another service waits for this one to end. swarm: use Swarm's defaults, not Compose's."""
     deploy, group = service["deploy"], workload.groups[0]
     workload.type = deploy["mode"].choice(MODES, "service")
-    once = not swarm and workload.type == "service" and not _always(service)
-    ends, group.restart = _restart(service, is_job=awaited or once or "batch" in workload.type)
-    if swarm and not ends and not (service["restart"] or deploy):
+    runs_once = not swarm and workload.type == "service" and not _always_restarts(service)
+    is_batch, group.restart = _restart(
+        service, is_job=awaited or runs_once or "batch" in workload.type
+    )
+    if swarm and not is_batch and not (service["restart"] or deploy):
         service.differs(
             'it restarts whenever it exits, as in Swarm; to run it once, set restart: "no" or use `nomadpy up`'
         )
-    if ends and workload.type == "service":
+    if is_batch and workload.type == "service":
         workload.type = "batch"
     if workload.type in ("service", "batch"):
         group.count = (deploy["replicas"] or service["scale"]).integer(1)
@@ -57,7 +59,7 @@ def add_deployment(
 
 
 def _restart(service: Field, *, is_job: bool) -> tuple[bool, Restart]:
-    """Whether the service runs once, and its restarts."""
+    """Return whether the service runs once, and its restart policy."""
     policy = service["deploy"]["restart_policy"]
     source_field = policy["condition"] or service["restart"]
     match = re.fullmatch(
@@ -76,7 +78,7 @@ def _restart(service: Field, *, is_job: bool) -> tuple[bool, Restart]:
     return is_job, Restart(attempts or None, policy["delay"].seconds(5))
 
 
-def _always(service: Field) -> bool:
+def _always_restarts(service: Field) -> bool:
     """Whether it restarts after exit code 0."""
     policy = service["deploy"]["restart_policy"]
     word = (policy["condition"] or service["restart"]).text("any" if policy else "no").lower()
@@ -99,11 +101,11 @@ def _update(config: Field) -> Update:
 
 def _resources(service: Field, container: Container, *, swarm: bool) -> None:
     limits, reserved = (service["deploy"]["resources"][key] for key in ("limits", "reservations"))
-    most = limits["cpus"] or service["cpus"]
+    cpu_limit = limits["cpus"] or service["cpus"]
     container.cores = (
-        reserved["cpus"].number(most.number()) or service["cpu_shares"].number() / 1024
+        reserved["cpus"].number(cpu_limit.number()) or service["cpu_shares"].number() / 1024
     )
-    most.differs("CPU is shared by weight, without a hard limit")
+    cpu_limit.differs("CPU is shared by weight, without a hard limit")
     container.set_memory(
         size_bytes(reserved["memory"] or service["mem_reservation"]) / MIB,
         size_bytes(limits["memory"] or service["mem_limit"]) / MIB,
@@ -138,8 +140,8 @@ def _placement(placement: Field, group: Group) -> None:
     for entry in placement["preferences"]:
         if attribute := _attribute(entry["spread"].required(), entry):
             group.spreads.append(attribute)
-    if most := placement["max_replicas_per_node"].integer():
-        group.rules.append(Rule("node.unique.id", "distinct_property", str(most)))
+    if max_per_node := placement["max_replicas_per_node"].integer():
+        group.rules.append(Rule("node.unique.id", "distinct_property", str(max_per_node)))
 
 
 def _attribute(name: str, entry: Field) -> str:

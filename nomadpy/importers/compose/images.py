@@ -22,19 +22,21 @@ def image_of(project: Project, name: str, service: Field) -> str:
                 "has no image; run `nomadpy up` to build it, or push one to a registry and set `image`"
             )
         return service["image"].required()
-    ours = project.scoped(name)
+    cluster_name = project.scoped(name)
     if not build:
         tag, policy = service["image"].required(), service["pull_policy"].value
         service.accept(pull_policy="never")
         if policy == "always":
             return tag
-        return provide(ImageSource(ours, tag, local_only=policy == "never"))
+        return provide(ImageSource(cluster_name, tag, local_only=policy == "never"))
     service.accept(pull_policy="build")
     service.accept(pull_policy="never")
     inline = "" if build.is_text else build["dockerfile_inline"].text()
     platform = service["platform"].text()
     words = [*([f"--platform={platform}"] if platform else []), *_arguments(project, build)]
-    return provide(ImageSource(ours, service["image"].text(ours), tuple(words), inline))
+    return provide(
+        ImageSource(cluster_name, service["image"].text(cluster_name), tuple(words), inline)
+    )
 
 
 def _arguments(project: Project, build: Field) -> list[str]:

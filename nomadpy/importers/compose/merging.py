@@ -9,11 +9,11 @@ from nomadpy.importers.source import Field, below
 PLAIN_NAME = re.compile(r"[\w./-]+")
 TAGS = ("!override", "!reset")
 _REPLACED = ("command", "entrypoint", "healthcheck.test")
-"""Lists that a later file replaces; it adds to all others."""
+"""Lists that a later file replaces. All others are appended to."""
 _ONE_OR_MANY = ("env_file", "dns", "dns_search", "tmpfs")
 """Lists that can be written as a single item."""
 _MAPS = ("environment", "labels", "sysctls", "depends_on", "networks")
-"""What may be written as a map or as a list."""
+"""Fields that can be written as a map or a list."""
 
 
 def normalize(service: Field) -> None:
@@ -32,7 +32,7 @@ def _make_map(field: Field) -> None:
         entries = {}
         for item in field:
             name, equals, value = item.text().partition("=")
-            # A mistyped `NAME: VALUE` must not bring its value into the report.
+            # Keep the value of a mistyped `NAME: VALUE` out of the report.
             path = below(field.path, name) if PLAIN_NAME.fullmatch(name) else item.path
             entries[name] = Field(value if equals else None, item.file, item.line, path)
             entries[name].remarks = item.remarks
@@ -51,12 +51,12 @@ def _make_host_list(hosts: Field) -> None:
 
 
 def merge(base: Field, later: Field, keys: tuple[str, ...] = ()) -> Field:
-    """The result may be `base`, modified. keys: those that lead from the document to both fields."""
+    """Merge two fields, possibly modifying `base`. keys: their path from the document root."""
     if later.tag or base.tag == "!reset":
         return later
     setting = ".".join(keys[2:]) if keys[:1] == ("services",) else ""
     if setting == "logging" and _changes_driver(base, later):
-        # Docker refuses the options of another driver.
+        # Docker rejects another driver's options.
         return later
     if isinstance(base.value, dict) and (not later or isinstance(later.value, dict)):
         for name, child in later.entries().items():
@@ -88,7 +88,7 @@ def _joined(earlier: list[Field], later: list[Field], setting: str) -> list[Fiel
         replaced = {_host(item) for item in later}
         return [item for item in earlier if _host(item) not in replaced] + later
     if setting in ("env_file", "volumes", "configs", "secrets", "tmpfs"):
-        # The last item counts, so a repeated one has an effect.
+        # The last item wins, so duplicates matter.
         return earlier + later
     known = {content_of(item) for item in earlier}
     return earlier + [item for item in later if content_of(item) not in known]

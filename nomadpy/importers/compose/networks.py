@@ -85,9 +85,13 @@ def _use_virtual_addresses(stack: str, workload: Workload, *, fallback: bool) ->
 def _add_policies(project: Project, namespace: str, workloads: dict[str, Workload]) -> None:
     joined = {workload.id: _networks(project, workload.origin) for workload in workloads.values()}
     for workload in workloads.values():
-        own = joined[workload.id]
-        peers = [job for job, other in joined.items() if job != workload.id and own.keys() & other]
-        if external := [network for network in own.values() if _is_external(network)]:
+        service_networks = joined[workload.id]
+        peers = [
+            job
+            for job, other in joined.items()
+            if job != workload.id and service_networks.keys() & other
+        ]
+        if external := [network for network in service_networks.values() if _is_external(network)]:
             peers = ["*"]
             for network in external:
                 network.differs(
@@ -99,7 +103,7 @@ def _add_policies(project: Project, namespace: str, workloads: dict[str, Workloa
             workload.origin.differs(
                 f"it has more than {MAX_ENTRIES} peers, so every job in the namespace can connect"
             )
-        internal = [network["internal"].flag() for network in own.values()]
+        internal = [network["internal"].flag() for network in service_networks.values()]
         workload.policy = NetworkPolicy(
             tuple(f"{namespace}/{job}" for job in peers),
             isolate=True,

@@ -17,7 +17,7 @@ USUAL_PORTS = {
     "nats": 4222, "nginx": 80, "postgis": 5432, "postgres": 5432, "rabbitmq": 5672, "redis": 6379, "valkey": 6379,
     "zookeeper": 2181,
 }  # fmt: skip
-"""By the name of an image. Compose files seldom list the ports that only other services use."""
+"""Default ports by image name. Compose files rarely list ports that only other services use."""
 _SHORT = re.compile(r"(?:(?:(.*):)?([\d-]*):)?([\d-]+)(?:/(tcp|udp))?", re.IGNORECASE)
 _MENTION = re.compile(r"(?<![\w.-])(?:(https?)://)?([\w.-]++)(?::(\d{2,5})\b)?", re.ASCII)
 
@@ -31,7 +31,7 @@ class _Mapping(NamedTuple):
 
 
 def connect(project: Project, workloads: dict[str, Workload]) -> None:
-    """Give the workloads, by the names of their services, ports and endpoints."""
+    """Add ports and endpoints to the workloads, which are keyed by service name."""
     mentioned = {
         mention for workload in workloads.values() for mention in _mentions(workload.groups[0])
     }
@@ -134,11 +134,11 @@ def _mappings(entry: Field, *, routed: bool) -> list[_Mapping]:
         target = entry["target"].required()
         udp = entry["protocol"].choice({"tcp": False, "udp": True}, False)
         on_host = entry["mode"].choice({"ingress": False, "host": True}, False)
-    inside = _numbers(target, entry)
-    outside = [0] * len(inside) if published in ("", "0") else _numbers(published, entry)
-    if len(inside) not in (1, len(outside)):
+    container_ports = _numbers(target, entry)
+    outside = [0] * len(container_ports) if published in ("", "0") else _numbers(published, entry)
+    if len(container_ports) not in (1, len(outside)):
         raise entry.error("has port ranges of different lengths")
-    if len(inside) < len(outside):
+    if len(container_ports) < len(outside):
         entry.differs("only the first port in the range is published")
     if address in ("0.0.0.0", "::", "[::]"):  # noqa: S104 - compared, not bound
         address = ""
@@ -157,7 +157,10 @@ def _mappings(entry: Field, *, routed: bool) -> list[_Mapping]:
         entry.differs(
             "other services must use the published UDP port; they cannot reach it by name"
         )
-    return [_Mapping(*pair, udp, address, on_host) for pair in zip(inside, outside, strict=False)]
+    return [
+        _Mapping(*pair, udp, address, on_host)
+        for pair in zip(container_ports, outside, strict=False)
+    ]
 
 
 def _numbers(text: str, entry: Field) -> list[int]:
@@ -176,22 +179,24 @@ def _add(mapping: _Mapping, entry: Field, workload: Workload, hosts: list[str]) 
     published = 0 if mapping.on_host or group.network == "host" else mapping.outside
     if mapping.on_host:
         group.ports[label].map_from(mapping.outside, entry)
-    same = [
+    matching = [
         endpoint
         for endpoint in group.endpoints
         if (endpoint.label, endpoint.udp) == (label, mapping.udp)
     ]
-    if same and (not published or any(endpoint.published == published for endpoint in same)):
+    if matching and (
+        not published or any(endpoint.published == published for endpoint in matching)
+    ):
         return
     # A service has one published port, so a second one needs a second service.
-    suffix = [mapping.inside, "udp" * mapping.udp, published if same else ""]
+    suffix = [mapping.inside, "udp" * mapping.udp, published if matching else ""]
     name = slug(workload.id, *suffix, longest=63) if group.endpoints else workload.id
     group.endpoints.append(
         Endpoint(
             name,
             label,
             mapping.inside,
-            [] if same else hosts,
+            [] if matching else hosts,
             mapping.udp,
             published,
             local=bool(mapping.address),

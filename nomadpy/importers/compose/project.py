@@ -38,8 +38,8 @@ class Project:
         drop_reset(self.root)
         inputs.reported.append(self.root)
         self.root.ignore("version", "name")
-        named = self.variables.get("COMPOSE_PROJECT_NAME") or self.root["name"].text()
-        inputs.name = inputs.name or named or os.path.basename(os.path.abspath(self.folder))
+        explicit_name = self.variables.get("COMPOSE_PROJECT_NAME") or self.root["name"].text()
+        inputs.name = inputs.name or explicit_name or os.path.basename(os.path.abspath(self.folder))
         services = self.root["services"].entries()
         wanted = _with_dependencies(services, inputs.services)
         self.services = {
@@ -121,22 +121,22 @@ class Project:
         if not names:
             raise entry["path"].error("is missing")
         paths = [self.path(name, entry) for name in names]
-        named = options["project_directory"].text()
-        folder = self.path(named, entry) if named else os.path.dirname(paths[0])
+        explicit_dir = options["project_directory"].text()
+        folder = self.path(explicit_dir, entry) if explicit_dir else os.path.dirname(paths[0])
         self._included |= dict.fromkeys(paths, folder)
         env_files = [self.path(name, entry) for name in options["env_file"].texts()]
         if not env_files and self.inputs.size(dotenv := os.path.join(folder, ".env")):
             env_files = [dotenv]
         outer = self.variables
-        own: dict[str, str] = {}
+        included_env: dict[str, str] = {}
         for path in env_files:
-            own |= self.env_file(path, entry)
-        self.variables = own | outer
+            included_env |= self.env_file(path, entry)
+        self.variables = included_env | outer
         try:
             root = self._assemble(self._load(paths, entry), depth)
             for service in root["services"].entries().values():
                 for name, value in service["environment"].entries().items():
-                    if not value and name in own:
+                    if not value and name in included_env:
                         value.value = self.variables[name]
             return root
         finally:

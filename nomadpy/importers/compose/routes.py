@@ -169,8 +169,8 @@ def _add(
     tags = [f"{key}={value}" for key, value in labels.items() if key not in _DOCKER_ONLY]
     # The parser must still see the service, because routers can name it.
     defaults = [f"{key.removesuffix('server.port')}passhostheader=true" for key in ports]
-    own = tuple(match[0] for match in map(_MIDDLEWARE.match, labels) if match)
-    borrowed = [tag for tag in shared if not tag.startswith(own)]
+    middleware_labels = tuple(match[0] for match in map(_MIDDLEWARE.match, labels) if match)
+    borrowed = [tag for tag in shared if not tag.startswith(middleware_labels)]
     routes = traefik_routes([*defaults, *borrowed, *tags], context)
     if unknown or not routes:
         raise TagError(unknown or "add the label traefik.enable=true")

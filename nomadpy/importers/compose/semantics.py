@@ -29,16 +29,16 @@ _STARTUP_S = 5
 
 def share_networks(project: Project, workloads: dict[str, Workload]) -> None:
     """Move each service with `network_mode: service:NAME` into the group of that service."""
-    named = {
+    by_reference = {
         f"container:{service['container_name'].text()}": n
         for n, service in project.services.items()
     }
-    named |= {f"service:{name}": name for name in project.services}
+    by_reference |= {f"service:{name}": name for name in project.services}
     for name, guest in list(workloads.items()):
         mode = guest.origin["network_mode"]
         if not mode.text().startswith(("service:", "container:")):
             continue
-        owner = named.get(mode.text())
+        owner = by_reference.get(mode.text())
         # A network of its own would bypass the VPN or firewall that such a container usually provides.
         if owner is None or ":" in project.services[owner]["network_mode"].text():
             raise mode.error("must name a service of this project that has a network of its own")
@@ -132,13 +132,13 @@ def limit_memory(project: Project, workloads: dict[str, Workload]) -> None:
         else:
             container.memory_mb = container.memory_limit_mb = max(RESERVED_MB, container.memory_mb)
     if unlimited:
-        how = (
+        remark = (
             f"can use up to {borrow_mb} MiB, and is killed first if its node runs out of memory"
             if borrow_mb
             else f"reserves {RESERVED_MB} MiB and is limited to that"
         )
         names = ", ".join(container.name for container in unlimited)
-        project.root["services"].differs(f"a service without mem_limit {how}: {names}")
+        project.root["services"].differs(f"a service without mem_limit {remark}: {names}")
 
 
 def add_placement(project: Project, workload: Workload) -> None:

@@ -52,7 +52,7 @@ LISTS = {
     "security_opt": "security_opt",
 }
 FLAGS = {"init": "init", "read_only": "readonly_rootfs", "stdin_open": "interactive", "tty": "tty"}
-"""Compose's keys, and those of the `docker` driver."""
+"""Maps Compose keys to `docker` driver options."""
 CONDITIONS = {
     "service_started": "running",
     "service_healthy": "healthy",
@@ -192,8 +192,8 @@ def _placeholder(match: re.Match[str]) -> str:
 def _options(service: Field) -> dict[str, Any]:
     pairs = service["extra_hosts"].texts()
     options: dict[str, Any] = {
-        **{ours: service[key].texts() for key, ours in LISTS.items()},
-        **{ours: service[key].flag() for key, ours in FLAGS.items()},
+        **{option: service[key].texts() for key, option in LISTS.items()},
+        **{option: service[key].flag() for key, option in FLAGS.items()},
         "privileged": privileged(service["privileged"]),
         "extra_hosts": [re.sub(r"[\[\]]", "", pair.replace("=", ":")) for pair in pairs],
         "labels": service["labels"].mapping(),
@@ -228,8 +228,8 @@ def _device(entry: Field) -> dict[str, str]:
         entry.skip("only HOST_PATH[:CONTAINER_PATH][:PERMISSIONS] is supported, not CDI names")
         return {}
     entry.differs(NEEDS_PRIVILEGED)
-    ours = ("host_path", "container_path", "cgroup_permissions")
-    return {key: value for key, value in zip(ours, parts, strict=False) if value}
+    driver_keys = ("host_path", "container_path", "cgroup_permissions")
+    return {key: value for key, value in zip(driver_keys, parts, strict=False) if value}
 
 
 def _ulimit(limit: Field) -> str:
@@ -242,7 +242,7 @@ def _health(health: Field, container: Container, *, restarts: bool) -> None:
     if disabled or health["test"]:
         container.options["healthchecks"] = {"disable": True}
     if not disabled and (command := health_command(health["test"])):
-        # Docker takes 0 for the default.
+        # Docker treats 0 as the default.
         interval_s = health["interval"].seconds() or 30
         check = Check(
             "script",

@@ -31,7 +31,7 @@ _SIZE = re.compile(r"(\d{1,15}(?:\.\d+)?) ?([kmgt]?)(?:i?b)?", re.IGNORECASE | r
 
 
 def size_bytes(field: Field) -> int:
-    """A size as Docker writes it, in units of 1024; 0 without one."""
+    """Parse a Docker size, whose units are powers of 1024. Return 0 if it is unset."""
     match = _SIZE.fullmatch(field.text("0").strip())
     if match is None:
         raise field.invalid("a size such as 512M or 1.5gb")
@@ -39,7 +39,7 @@ def size_bytes(field: Field) -> int:
 
 
 def add_storage(project: Project, service: Field, container: Container) -> None:
-    """Add what the service mounts. Of two mounts at one path the later one counts."""
+    """Add the service's mounts. If two share a path, the later one wins."""
     in_memory = {entry.partition(":")[0]: entry for entry in service["tmpfs"].texts()}
     container.options["tmpfs"] = list(in_memory.values())
     files = {
@@ -161,8 +161,12 @@ def _named(project: Project, entry: Field, mount: Mount) -> Mount:
         if not volume["external"].is_text:
             name = volume["external"]["name"].text(name)
         return Mount("external", name or mount.source, mount.target, mount.read_only)
-    ours = project.storage.docker_volume(_cluster_name(project, mount.source, volume), mount.source)
-    return mount._replace(source=ours, original=name or f"{project.inputs.name}_{mount.source}")
+    volume_name = project.storage.docker_volume(
+        _cluster_name(project, mount.source, volume), mount.source
+    )
+    return mount._replace(
+        source=volume_name, original=name or f"{project.inputs.name}_{mount.source}"
+    )
 
 
 def _cluster_name(project: Project, key: str, volume: Field) -> str:

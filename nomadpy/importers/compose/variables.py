@@ -25,7 +25,7 @@ _LETTERS = {"n": "\n", "r": "\r", "t": "\t", "\\": "\\", '"': '"', "$": "$$"}
 
 
 def substitute(text: str, known: Mapping[str, str], where: Field, depth: int = 0) -> str:
-    """The text with its variables replaced. One that is not set is empty, and reported at `where`."""
+    """Substitute the variables in a string. An unset variable becomes empty and is reported at `where`."""
     result, at = "", 0
     while match := _TOKEN.search(text, at):
         result += text[at : match.start()]
@@ -50,8 +50,8 @@ def _closing(text: str, start: int, where: Field) -> int:
     raise where.error("has a ${ with no closing }; use $$ for a literal dollar sign")
 
 
-def _value(inside: str, known: Mapping[str, str], where: Field, depth: int) -> str:
-    match = _INSIDE.fullmatch(inside)
+def _value(expression: str, known: Mapping[str, str], where: Field, depth: int) -> str:
+    match = _INSIDE.fullmatch(expression)
     if match is None:
         raise where.error("has a ${...} with no variable name; use $$ for a literal dollar sign")
     if depth > MAX_NESTING:
@@ -66,9 +66,9 @@ def _value(inside: str, known: Mapping[str, str], where: Field, depth: int) -> s
         raise where.error(f"requires the variable {name}: {other or 'set it or add it to .env'}")
     if not operator:
         # The text after a $ may be part of a password.
-        shown = f"the variable {name}" if name.isupper() else "a variable in this value"
+        subject = f"the variable {name}" if name.isupper() else "a variable in this value"
         where.differs(
-            f"{shown} is not set and expands to an empty string; use $$ for a literal dollar sign"
+            f"{subject} is not set and expands to an empty string; use $$ for a literal dollar sign"
         )
     return substitute(other, known, where, depth + 1)
 
@@ -76,7 +76,7 @@ def _value(inside: str, known: Mapping[str, str], where: Field, depth: int) -> s
 def read_env(
     text: str, path: str, known: Mapping[str, str], reported: list[Field]
 ) -> dict[str, str]:
-    """The variables of a file. Values may use `known` and earlier lines. Its lines are added to `reported`."""
+    """Parse an env file and add its lines to `reported`. Values may reference `known` and earlier lines."""
     env: dict[str, str] = {}
     visible = ChainMap(dict(known), env)
     at, line = 0, 1
@@ -101,8 +101,10 @@ def _entry_value(entry: re.Match[str], known: Mapping[str, str], where: Field) -
     if entry["single"] is not None:
         return entry["single"].replace("\\'", "'")
     if entry["double"] is not None:
-        plain = re.sub(r"\\(.)", lambda match: _LETTERS.get(match[1], match[0]), entry["double"])
-        return substitute(plain, known, where)
+        unescaped = re.sub(
+            r"\\(.)", lambda match: _LETTERS.get(match[1], match[0]), entry["double"]
+        )
+        return substitute(unescaped, known, where)
     if entry["bare"] is not None:
         return substitute(entry["bare"].partition(" #")[0].strip(), known, where)
     return known.get(entry["name"])

@@ -50,7 +50,7 @@ _CLAUSE = re.compile(
 
 
 def read(inputs: Inputs) -> list[Workload]:
-    """Files hold what the AWS command line takes, or what its describe commands print."""
+    """Accepts AWS CLI input files and the output of its `describe` commands."""
     tasks: dict[str, Field] = {}
     services: list[Field] = []
     for document in inputs.documents():
@@ -68,7 +68,7 @@ def read(inputs: Inputs) -> list[Workload]:
 
 
 def _lower_keys(document: Field) -> None:
-    """CloudFormation writes the same keys with a capital."""
+    """CloudFormation uses the same keys, but capitalized."""
     for field in document.walk():
         if isinstance(field.value, dict) and not field.path.lower().endswith("labels"):
             lowered = {key[:1].lower() + key[1:]: value for key, value in field.value.items()}
@@ -86,7 +86,7 @@ def _revision(name: Field) -> str:
 
 
 def _check_revision(wanted: Field, task: Field) -> None:
-    """A definition that was never registered has no revision, and stands for any."""
+    """An unregistered definition has no revision, so it matches any."""
     held = task["revision"].text() or _revision(task["taskDefinitionArn"])
     if held and _revision(wanted) not in ("", held):
         wanted.skip(
@@ -152,9 +152,9 @@ def _service(service: Field, tasks: dict[str, Field]) -> Workload:
 
 def _update(config: Field, group: Group) -> Update:
     kept = math.ceil(group.count * config["minimumHealthyPercent"].integer(100) / 100)
-    most = group.count * config["maximumPercent"].integer(200, least=100) // 100
+    max_count = group.count * config["maximumPercent"].integer(200, least=100) // 100
     breaker = config["deploymentCircuitBreaker"]
-    extra = 0 if DISTINCT_HOSTS in group.rules else most - group.count
+    extra = 0 if DISTINCT_HOSTS in group.rules else max_count - group.count
     return Update(
         group.count - kept, extra, revert=breaker["enable"].flag() & breaker["rollback"].flag()
     )

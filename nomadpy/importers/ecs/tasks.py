@@ -158,7 +158,7 @@ def _options(spec: Field) -> dict[str, Any]:
             f"{mount['containerPath'].required()}:size={mount['size'].integer()}m"
             for mount in linux["tmpfs"]
         ],
-        # ECS does not look at the HEALTHCHECK of an image.
+        # ECS ignores the image's HEALTHCHECK.
         "healthchecks": {"disable": True},
     }
 
@@ -188,21 +188,21 @@ def _ports(spec: Field, group: Group, *, own_address: bool) -> None:
     """own_address: whether hostPort is a port of the task's own interface, and not of the node."""
     others = {port.inside for port in group.ports.values()}
     for mapping in spec["portMappings"]:
-        inside = mapping["containerPort"].port()
-        if inside in others:
+        container_port = mapping["containerPort"].port()
+        if container_port in others:
             raise mapping.error(
-                f"uses port {inside}, which conflicts with another container "
+                f"uses port {container_port}, which conflicts with another container "
                 "because the task's containers share a network"
             )
-        if inside:
+        if container_port:
             mapping.ignore("appProtocol", "hostPort")
-            port = group.ports[group.port(inside, mapping["name"].text())]
+            port = group.ports[group.port(container_port, mapping["name"].text())]
             port.protocols.add(mapping["protocol"].choice({"tcp": "tcp", "udp": "udp"}, "tcp"))
             port.map_from(0 if own_address else mapping["hostPort"].port(), mapping["hostPort"])
 
 
 def _amount(field: Field, unit: str) -> float:
-    """CPU units or MiB, which may be written as `1 vCPU` and `2 GB`."""
+    """Parse CPU units or MiB, which may be written as `1 vCPU` or `2 GB`."""
     match = re.fullmatch(rf"(\d{{0,6}}\.?\d{{1,6}}) ?{unit}", field.text().strip(), re.IGNORECASE)
     return float(match[1]) * 1024 if match else field.number()
 
@@ -211,23 +211,23 @@ def _resources(task: Field, specs: dict[str, Field], containers: dict[str, Conta
     """Split the task's remaining resources among containers that specify none."""
     total_mb = _amount(task["memory"], "GB")
     units = _shares(_amount(task["cpu"], "vCPU"), [spec["cpu"].number() for spec in specs.values()])
-    named = [
+    explicit = [
         spec["memoryReservation"].number() or spec["memory"].number() for spec in specs.values()
     ]
     for (name, spec), cpu, memory_mb in zip(
-        specs.items(), units, _shares(total_mb, named), strict=True
+        specs.items(), units, _shares(total_mb, explicit), strict=True
     ):
         containers[name].cores = cpu / _UNITS_PER_CORE
         containers[name].set_memory(memory_mb, spec["memory"].number() or total_mb, spec)
 
 
-def _shares(total: float, named: list[float]) -> list[float]:
-    left = max(1, total - sum(named)) if total else 0
-    return [share or left / named.count(0) for share in named]
+def _shares(total: float, explicit: list[float]) -> list[float]:
+    left = max(1, total - sum(explicit)) if total else 0
+    return [share or left / explicit.count(0) for share in explicit]
 
 
 def _in_order(specs: dict[str, Field], containers: dict[str, Container]) -> list[Container]:
-    """Containers that others depend on become prestart tasks; others that are not essential, poststart tasks."""
+    """Turn dependencies into prestart tasks, and other nonessential containers into poststart tasks."""
     needs: dict[str, list[str]] = {name: [] for name in specs}
     for name, spec in specs.items():
         for dependency in spec["dependsOn"]:

@@ -24,12 +24,12 @@ class Address(NamedTuple):
 
 
 def carry_addresses(units: list[Unit], keep: Callable[[Address], bool]) -> None:
-    """Offer each address of an upstream to `keep`, which returns whether it works in the target. Report all others."""
+    """Pass each upstream address to `keep`, and report those that it cannot preserve in the target format."""
     served: dict[tuple[str, str], list[tuple[Unit, int]]] = defaultdict(list)
     for unit in units:
         for service in unit.services:
-            if inside := unit.port(service["PortLabel"]):
-                served[unit.namespace, service["Name"].text()].append((unit, inside))
+            if container_port := unit.port(service["PortLabel"]):
+                served[unit.namespace, service["Name"].text()].append((unit, container_port))
     for unit in units:
         hosts = _hosts(unit)
         for upstream in _upstreams(unit):
@@ -52,9 +52,11 @@ def carry_addresses(units: list[Unit], keep: Callable[[Address], bool]) -> None:
 
 
 def own_names(unit: Unit) -> list[str]:
-    """The fixed names that an import has pointed at the instance itself."""
-    own = (names for address, names in _hosts(unit).items() if "${NOMAD_ALLOC_IP_" in address)
-    return [name for names in own for name in names if "${" not in name]
+    """Return the static hostnames that an import mapped to the instance itself."""
+    self_names = (
+        names for address, names in _hosts(unit).items() if "${NOMAD_ALLOC_IP_" in address
+    )
+    return [name for names in self_names for name in names if "${" not in name]
 
 
 def _hosts(unit: Unit) -> dict[str, list[str]]:

@@ -40,7 +40,7 @@ def documents(units: list[Unit]) -> list[Block]:
 
 
 def _names(units: list[Unit]) -> dict[Unit, str]:
-    """Services of a stack get their names back, unless two would be the same."""
+    """Restore the original names of a stack's services, unless they would collide."""
     short = {
         unit: unit.name.removeprefix(f"{unit.job['Meta'][STACK_KEY].text()}-") for unit in units
     }
@@ -48,7 +48,7 @@ def _names(units: list[Unit]) -> dict[Unit, str]:
 
 
 def _host_names(names: dict[Unit, str]) -> dict[Unit, set[str]]:
-    """The names by which each group is called. A project has no namespaces, and its network maps no ports."""
+    """Return each group's hostnames. A Compose project has no namespaces, and its network does not map ports."""
     host_names = {unit: set(own_names(unit)) for unit in names}
     namespaces: dict[str, str] = {}
 
@@ -86,8 +86,8 @@ def _service(unit: Unit, task: Field, project: Block) -> Block:
         privileged=config["privileged"].flag(),
         extra_hosts=extra_hosts(task),
         tmpfs=config["tmpfs"].texts(),
-        **{key: config[ours].texts() for key, ours in LISTS.items()},
-        **{key: config[ours].flag() for key, ours in FLAGS.items()},
+        **{key: config[option].texts() for key, option in LISTS.items()},
+        **{key: config[option].flag() for key, option in FLAGS.items()},
         stop_signal=task["KillSignal"].text(),
         stop_grace_period=f"{seconds(task['KillTimeout'])}s",
         healthcheck=_health(unit, task),
@@ -175,7 +175,7 @@ def _network(unit: Unit, name: str, hosts: set[str]) -> Block:
 
 
 def _dependencies(unit: Unit, names: dict[Unit, str]) -> Block:
-    conditions = {ours: key for key, ours in CONDITIONS.items()}
+    conditions = {condition: key for key, condition in CONDITIONS.items()}
     dependencies = {}
     for wait in (*unit.job["DependsOn"], *unit.group["DependsOn"]):
         job, group = wait["Job"].text() or unit.job["ID"].text(), wait["Group"].text()
@@ -206,7 +206,7 @@ def _deploy(unit: Unit, task: Field) -> Block:
         "failure_action": "rollback" if update["AutoRevert"].flag() else "pause",
     }
     return given(
-        mode=unit.job["Type"].choice({ours: key for key, ours in MODES.items()}, ""),
+        mode=unit.job["Type"].choice({job_type: key for key, job_type in MODES.items()}, ""),
         replicas=unit.group["Count"].integer() if kind in ("service", "batch") else None,
         labels=unit.group["Meta"].mapping(),
         resources=given(
@@ -229,7 +229,9 @@ def _restart(policy: Field, *, ends: bool) -> Block:
 
 
 def _placement(unit: Unit) -> Block:
-    names = {ours: key for key, ours in ATTRIBUTES.items() if ours != "attr.cpu.arch"}
+    names = {
+        attribute: key for key, attribute in ATTRIBUTES.items() if attribute != "attr.cpu.arch"
+    }
     placement: Block = {}
     for field, attribute, operator, value in unit.constraints():
         name = (

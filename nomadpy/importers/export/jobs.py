@@ -29,12 +29,12 @@ _FOLDERS = {
     "NOMAD_SECRETS_DIR": "/secrets",
 }
 _IMPLIED = ("attr.nomad.", "attr.nomadpy.features", "attr.plugins.cni.", "attr.os.signals")
-"""Servers and imports add constraints on these, which ask for features of the agent."""
+"""Attributes of the implicit constraints that servers and imports add to require agent features."""
 _OF_NODES = ("NOMAD_", "attr.", "meta.", "node.", "secret.")
 
 
 def job_fields(raw: dict[str, Any]) -> Field:
-    """The fields of a job in wire case. Those that have their default count as read."""
+    """Wrap a job in wire case. Fields with default values are marked as read."""
     job = _fields(raw)
     service = {"Name": "-", "Checks": [{"Name": "-"}]}
     task = {
@@ -64,8 +64,8 @@ def _fields(raw: dict[str, Any]) -> Field:
     return root
 
 
-def _accept_defaults(field: Field, usual: Field | None) -> None:
-    known = usual.value if usual is not None else None
+def _accept_defaults(field: Field, defaults: Field | None) -> None:
+    known = defaults.value if defaults is not None else None
     if isinstance(field.value, dict):
         for key, child in field.value.items():
             _accept_defaults(child, known.get(key) if isinstance(known, dict) else None)
@@ -77,7 +77,7 @@ def _accept_defaults(field: Field, usual: Field | None) -> None:
 
 
 def seconds(field: Field) -> int:
-    """A duration of a job in whole seconds."""
+    """Return a duration field in whole seconds."""
     return round(field.number(most=2**63) / SECOND)
 
 
@@ -115,10 +115,10 @@ class Unit:
             for mode in ("bridge", "host"):
                 network.accept(Mode=mode)
             for port in (*network["ReservedPorts"], *network["DynamicPorts"]):
-                label, inside = port["Label"].text(), max(0, port["To"].integer(least=-1))
+                label, container_port = port["Label"].text(), max(0, port["To"].integer(least=-1))
                 self.static[label] = port["Value"].port()
                 self.ports[label] = (
-                    inside or self.static[label] or FIRST_CHOSEN_PORT + len(self.ports)
+                    container_port or self.static[label] or FIRST_CHOSEN_PORT + len(self.ports)
                 )
         self.services = [
             service for holder in (group, *self.tasks) for service in holder["Services"]
@@ -127,7 +127,7 @@ class Unit:
             service.ignore("Name", "Namespace", "Provider", "TaskName")
 
     def port(self, label: Field) -> int:
-        """The port inside that a label or number stands for; 0 for none."""
+        """Resolve a label or number to a container port, or 0."""
         return label.port() if label.text().isdecimal() else self.ports.get(label.text(), 0)
 
     def text(self, field: Field) -> str:
@@ -154,7 +154,7 @@ class Unit:
         }
 
     def checks(self, task: Field) -> Iterator[tuple[Field, int]]:
-        """The checks of a task with their ports. Those that name no task belong to the first main one."""
+        """Yield a task's checks and their ports. Checks without a task belong to the first main task."""
         first = next((candidate for candidate in self.tasks if not candidate["Lifecycle"]), task)
         for service in self.services:
             for check in service["Checks"]:
@@ -167,7 +167,7 @@ class Unit:
                     yield check, self.port(check["PortLabel"]) or self.port(service["PortLabel"])
 
     def storage(self, task: Field) -> tuple[dict[str, str], list[Bind]]:
-        """Templates that are plain text by their paths in the container, and all other binds."""
+        """Return plain-text templates by container path, and all other bind mounts."""
         files = {}
         for template in task["Templates"]:
             data = template["EmbeddedTmpl"].text()
@@ -215,10 +215,10 @@ class Unit:
 def memory_mb(task: Field) -> tuple[int, int]:
     """The reservation, and the limit or 0."""
     reserved = task["Resources"]["MemoryMB"].integer()
-    most = task["Config"]["memory_hard_limit"].integer() or task["Resources"][
+    limit_mb = task["Config"]["memory_hard_limit"].integer() or task["Resources"][
         "MemoryMaxMB"
     ].integer(least=-1)
-    return reserved, 0 if most < 0 else max(most, reserved)
+    return reserved, 0 if limit_mb < 0 else max(limit_mb, reserved)
 
 
 def extra_hosts(task: Field) -> list[str]:

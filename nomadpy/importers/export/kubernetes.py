@@ -163,7 +163,7 @@ class _Manifests:
         )
 
     def _node_selector(self) -> Block:
-        labels = {ours: key for key, ours in ATTRIBUTES.items()}
+        labels = {attribute: key for key, attribute in ATTRIBUTES.items()}
         selector = {}
         for field, attribute, operator, value in self._unit.constraints():
             label = attribute[5:] if attribute.startswith("meta.") else labels.get(attribute)

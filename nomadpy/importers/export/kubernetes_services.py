@@ -13,7 +13,7 @@ from nomadpy.importers.source import Field
 _HOST = re.compile(
     r"([a-z](?:[a-z0-9-]{0,61}[a-z0-9])?)(?:\.([a-z0-9-]+)(?:\.svc(?:\.cluster\.local)?)?)?"
 )
-"""The names that a cluster resolves: a Service, maybe with its namespace."""
+"""The names that cluster DNS resolves: a Service with an optional namespace."""
 
 
 class Services:
@@ -32,12 +32,15 @@ class Services:
 
     def _register(self, unit: Unit, service: Field) -> None:
         name, proxy = slug(service["Name"].text()), service["Proxy"]
-        inside = unit.port(service["PortLabel"])
+        container_port = unit.port(service["PortLabel"])
         if "${" in service["Name"].text():
             service.skip("a Service requires a static name")
-        elif inside:
-            port, udp = proxy["Port"].port() or inside, proxy["Protocol"].text().lower() == "udp"
-            if not self._add(unit, name, port, inside, udp=udp):
+        elif container_port:
+            port, udp = (
+                proxy["Port"].port() or container_port,
+                proxy["Protocol"].text().lower() == "udp",
+            )
+            if not self._add(unit, name, port, container_port, udp=udp):
                 service.skip(f'Service "{name}" already points to another group or port')
             elif proxy["Publish"].flag():
                 self.specs[unit][name]["type"] = "LoadBalancer"
@@ -48,13 +51,18 @@ class Services:
             return False
         return self._add(address.target, host[1], address.port, address.inside)
 
-    def _add(self, unit: Unit, name: str, port: int, inside: int, *, udp: bool = False) -> bool:
-        """Give a Service a port; False when the name or the port leads elsewhere."""
+    def _add(
+        self, unit: Unit, name: str, port: int, container_port: int, *, udp: bool = False
+    ) -> bool:
+        """Add a port to a Service. Return False if the name or port already routes elsewhere."""
         if self._owners.setdefault((slug(unit.namespace), name), unit) is not unit:
             return False
         ports = self.specs[unit].setdefault(name, {"ports": []})["ports"]
         new = given(
-            name=f"p{port}{'-udp' * udp}", port=port, targetPort=inside, protocol=udp and "UDP"
+            name=f"p{port}{'-udp' * udp}",
+            port=port,
+            targetPort=container_port,
+            protocol=udp and "UDP",
         )
         if all(existing["name"] != new["name"] for existing in ports):
             ports.append(new)

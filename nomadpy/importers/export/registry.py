@@ -28,7 +28,7 @@ _Dumper.add_implicit_resolver(
 
 
 def export(name: str, jobs: list[dict[str, Any]]) -> tuple[str, list[Finding]]:
-    """The YAML for jobs in wire case, and the report. Raises InvalidRequestError."""
+    """Convert jobs in wire case to YAML, and return it with the report. Raises InvalidRequestError."""
     write = TARGETS.get(ALIASES.get(name.lower(), name.lower()))
     if write is None:
         raise InvalidRequestError(f'unknown format "{name}"; use one of {", ".join(TARGETS)}')

@@ -29,7 +29,7 @@ class NeededVolume(NamedTuple):
         return slug(identifier(f"{self.namespace}/{self.id}"), longest=63)
 
     def request(self) -> dict[str, Any]:
-        """The volume as the API takes it."""
+        """Return the volume in API form."""
         volume = self.volume
         return {
             "ID": self.id,
@@ -46,7 +46,7 @@ class NeededVolume(NamedTuple):
         }
 
     def specification(self) -> str:
-        """The volume as its command takes it."""
+        """Return the specification file for the `volume` command."""
         volume = self.volume
         body = Block("", type="csi", id=self.id, name=self._name, namespace=self.namespace)
         body.attributes.update(plugin_id=volume.plugin)

@@ -39,7 +39,7 @@ _LOGS_MB = 100
 
 
 def group_block(group: Group, workload: Workload, names: Names, variables: Variables) -> Block:
-    """The whole group, with its tasks."""
+    """Return the `group` block, including its tasks."""
     block = Block(
         "group",
         group.name,
@@ -104,10 +104,10 @@ def _agent_features(group: Group, workload: Workload, names: Names) -> list[Rule
 def _policies(group: Group, workload: Workload) -> Iterator[Block]:
     yield restart_block(group.restart)
     if workload.type in ("service", "batch") and group.restart.attempts is not None:
-        again = Block("reschedule", attempts=group.reschedules, unlimited=False)
+        reschedule = Block("reschedule", attempts=group.reschedules, unlimited=False)
         if group.reschedules:
-            again.attributes.update(interval="8760h", delay="10s", delay_function="constant")
-        yield again
+            reschedule.attributes.update(interval="8760h", delay="10s", delay_function="constant")
+        yield reschedule
     if workload.type in ("service", "system"):
         yield _update(group.update or Update(), group, everywhere=workload.type == "system")
     if group.scaling is not None:
@@ -178,14 +178,17 @@ def _storage(group: Group) -> Iterator[Block]:
 
 
 def _network(group: Group) -> Block:
-    own = group.network != "host"
+    is_isolated = group.network != "host"
     block = Block("network", mode=group.network, hostname=group.hostname)
     if group.dns_searches or group.dns_options:
         block.add("dns", searches=group.dns_searches, options=group.dns_options)
     for label, port in group.ports.items():
-        static = port.static if own else port.static or port.inside
+        static = port.static if is_isolated else port.static or port.inside
         block.add(
-            "port", label, static=static or None, to=port.inside if own and port.inside else None
+            "port",
+            label,
+            static=static or None,
+            to=port.inside if is_isolated and port.inside else None,
         )
     return block
 
@@ -207,7 +210,7 @@ def _services(group: Group, workload: Workload, names: Names) -> Iterator[Block]
             )
         elif endpoint.allow:
             service.add("proxy", allow=endpoint.allow)
-        # Each port gets no traffic while a check fails, and one restart is enough.
+        # A failing check removes every port from service, but should restart the task only once.
         for number, (task, check) in enumerate(checks, 1):
             service.blocks.append(_check(check, task, number, restarts=check.restarts and at == 0))
         yield service
@@ -292,7 +295,7 @@ def _check(check: Check, task: str, number: int, *, restarts: bool) -> Block:
         strict=True,
         start_period=duration(check.start_period_s) if check.start_period_s else None,
         initial_delay=duration(check.delay_s) if check.delay_s else None,
-        # The copy that restarts the task is the one that knows the grace period.
+        # Only the copy that restarts the task has the grace period.
         fail_deployment=(check.fails_update and restarts == check.restarts) or None,
     )
     if check.headers:

@@ -41,17 +41,17 @@ class Block:
         return self.blocks[-1]
 
     def text(self) -> str:
-        """The block as a file; one without a kind is its body alone."""
-        return format_text((self._whole() if self._head else self._body()) + "\n")
+        """Render the block as a file. A block without a kind renders only its body."""
+        return format_text((self._render_block() if self._head else self._body()) + "\n")
 
-    def _whole(self) -> str:
+    def _render_block(self) -> str:
         body = self._body()
         return f"{self._head} {{\n{body}\n}}" if body else f"{self._head} {{}}"
 
     def _body(self) -> str:
-        given = {k: v for k, v in self.attributes.items() if v not in (None, "", [], {})}
-        lines = "\n".join(f"{_key(key)} = {_value(value)}" for key, value in given.items())
-        return "\n\n".join(filter(None, [lines, *(block._whole() for block in self.blocks)]))
+        present = {k: v for k, v in self.attributes.items() if v not in (None, "", [], {})}
+        lines = "\n".join(f"{_key(key)} = {_value(value)}" for key, value in present.items())
+        return "\n\n".join(filter(None, [lines, *(block._render_block() for block in self.blocks)]))
 
 
 def duration(seconds: float) -> str:

@@ -37,12 +37,12 @@ class Names(NamedTuple):
 
 
 def member_service(service: str, index: object) -> str:
-    """The service that only the instance with an index registers."""
+    """Return the name of the service that only the instance at `index` registers."""
     return f"{service}-i{index}"
 
 
 def routes_of(workloads: list[Workload]) -> list[Route]:
-    """All routes, sorted, so that the order in the files changes no job."""
+    """Return all routes, sorted so that their order in the files does not affect the jobs."""
     routes: set[Route] = set()
     services: set[str] = set()
     for workload in workloads:
@@ -72,19 +72,19 @@ def _routes(workload: Workload) -> Iterator[Route]:
 
 
 def names_for(group: Group, namespace: str, routes: list[Route]) -> Names:
-    """The names that a group resolves. A name without a dot counts in its own namespace only."""
+    """Return the names that a group resolves. An unqualified name resolves only in its own namespace."""
     if group.network != "bridge" or not any(container.image for container in group.containers):
         return Names([], {})
     by_host: dict[str, dict[int, Route]] = {}
     for route in sorted(routes, key=lambda candidate: candidate.namespace != namespace):
-        near = route.namespace == namespace or "." in route.host
-        if near and route.host not in group.own_names:
+        is_visible = route.namespace == namespace or "." in route.host
+        if is_visible and route.host not in group.own_names:
             by_host.setdefault(route.host, {}).setdefault(route.port, route)
     result = Names([], {})
     addresses: dict[frozenset[object], str] = {}
     for host, ports in by_host.items():
         high, low = divmod(len(addresses), 250)
-        # Names that lead to the same services share an address.
+        # Names that route to the same services share an address.
         leads_to = frozenset(target._replace(host="") for target in ports.values())
         address = addresses.setdefault(leads_to, f"{REDIRECTED_PREFIX}{high}.{low + 1}")
         result.hosts.append(f"{host}:{address}")

@@ -35,7 +35,7 @@ __all__ = [
 ]
 
 NETWORK_KEY = "nomadpy_network"
-"""In the meta of a job: its Kubernetes or Swarm stack uses the cluster network."""
+"""The job meta key that marks a Kubernetes or Swarm stack as using the cluster network."""
 MAX_JOBS = 500
 MAX_VARIABLE_BYTES = 64 * 1024
 

@@ -45,7 +45,7 @@ class Variables:
     imported: dict[str, str] = field(default_factory=dict, repr=False)
     supplied: set[str] = field(default_factory=set)
     suffix: str = ""
-    """Ends `imported_path` if each release has a variable of its own."""
+    """Appended to `imported_path` if each release has its own variable."""
 
     @property
     def supplied_path(self) -> str:
@@ -58,7 +58,7 @@ class Variables:
         return f"{self.supplied_path}/{self.group}{self.suffix}"
 
     def keep(self, secret: Secret) -> str:
-        """Add a secret, and return the path of its variable. What is not text is kept in base64."""
+        """Add a secret, and return its variable's path. Binary content is stored as base64."""
         key = identifier(secret.name)
         if secret.content is None:
             self.supplied.add(key)
@@ -77,7 +77,7 @@ def task_block(
     *,
     has_deployments: bool = False,
 ) -> Block:
-    """hosts: further lines of its /etc/hosts. has_deployments: whether a changed secret can roll out as one."""
+    """hosts: extra /etc/hosts entries. has_deployments: whether a changed secret can roll out as a deployment."""
     supplied_mode = "deploy" if has_deployments else ""
     wait_s = container.stop_wait_s
     task = Block(
@@ -122,7 +122,7 @@ def task_block(
 
 
 def restart_block(restart: Restart) -> Block:
-    """The policy of a group or task. Limited attempts count over a year, which stands for the task's life."""
+    """Return a `restart` block. Limited attempts use a one-year interval to approximate the task's lifetime."""
     attempts, delay_s = restart
     if attempts is None:
         attempts, interval_s, mode = 10, max(60, 12 * delay_s), "delay"
@@ -148,7 +148,7 @@ def _docker(container: Container, group: Group, hosts: list[str]) -> Block:
     options = {key: value for key, value in container.options.items() if value}
     options["extra_hosts"] = [*options.get("extra_hosts", ()), *hosts]
     if container.memory_limit_mb > _memory_mb(container):
-        # Unlike memory_max, it holds without oversubscription.
+        # Unlike memory_max, this applies without oversubscription.
         options["memory_hard_limit"] = math.ceil(container.memory_limit_mb)
     config = Block(
         "config",

@@ -10,7 +10,7 @@ from nomadpy.importers.jobs.groups import rule_block
 from nomadpy.importers.jobs.hcl_text import Block
 from nomadpy.importers.model import Group, Rule, Workload
 
-# The user of an image is not known here, so every user has to be able to write.
+# The image's user is unknown, so the volume must be world-writable.
 _PARAMETERS = {"mode": "0777"}
 _ACCESS = "single-node-writer"
 
@@ -54,7 +54,7 @@ class VolumeSet(NamedTuple):
 
 
 def volume_sets(workloads: list[Workload]) -> list[VolumeSet]:
-    """Sets that share no volume."""
+    """Group the required volumes into disjoint sets."""
     sets: list[VolumeSet] = []
     for new in (
         volume for job in workloads for group in job.groups for volume in _needed(job, group)
@@ -79,15 +79,15 @@ def _needed(workload: Workload, group: Group) -> Iterator[VolumeSet]:
         mount for task in group.containers for mount in task.mounts if mount.source not in group.csi
     ]
     shared = frozenset(mount.source for mount in mounts if mount.kind == "volume")
-    own = {mount.source for mount in mounts if mount.kind == "member"}
+    per_instance = {mount.source for mount in mounts if mount.kind == "member"}
     rules = {rule for rule in group.rules if not rule.weight and "distinct" not in rule.operator}
     drivers = {"docker" if container.image else "exec" for container in group.containers}
     rules |= {Rule(f"attr.driver.{driver}", "is_set") for driver in drivers}
-    members = (group.scaling.most if group.scaling else group.count) if own else 1
+    members = (group.scaling.most if group.scaling else group.count) if per_instance else 1
     if members > MAX_MEMBERS:
         raise workload.origin.error(f"has more than {MAX_MEMBERS} instances with their own volumes")
     for index in range(members):
-        if names := shared | {f"{name}[{index}]" for name in own}:
+        if names := shared | {f"{name}[{index}]" for name in per_instance}:
             yield VolumeSet(
                 workload.namespace, names, frozenset(rules), workload.type in ("system", "sysbatch")
             )

@@ -22,7 +22,7 @@ def fact(pod: Pod, origin: Field, container: Field) -> str | None:
     if path in ("status.podIP", "status.podIPs") and group.network != "host":
         if pod.in_cluster_network:
             return reference("NOMAD_ALLOC_IP")
-        # Tasks are told their address along with a port.
+        # Tasks get their address only through a port's variables.
         return reference(f"NOMAD_ALLOC_IP_{next(iter(group.ports), '') or group.port(0)}")
     for name in ("labels", "annotations"):
         prefix = f"metadata.{name}"
@@ -41,7 +41,7 @@ def fact(pod: Pod, origin: Field, container: Field) -> str | None:
 
 
 def _resource(pod: Pod, source: Field, container: Field) -> str | None:
-    """An unset limit stands for the node's capacity, which is not known here."""
+    """An unset limit means the node's capacity, which is unknown at import time."""
     if name := source["containerName"].text():
         known = (*pod.spec["containers"], *pod.spec["initContainers"])
         container = next(

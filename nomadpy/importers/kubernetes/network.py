@@ -134,13 +134,13 @@ def _registrations(service: Field, pod: Pod, *, is_proxied: bool) -> list[Endpoi
     if is_proxied:
         return ports
     dns_name = slug(name, longest=63)
-    named = next((endpoint for endpoint in ports if endpoint.service == dns_name), None)
-    named = named or Endpoint(dns_name, "", original=name)
-    named.tags += _dns_tags(service, pod)
-    named.fallback = NOT_READY_TAG in named.tags
+    primary = next((endpoint for endpoint in ports if endpoint.service == dns_name), None)
+    primary = primary or Endpoint(dns_name, "", original=name)
+    primary.tags += _dns_tags(service, pod)
+    primary.fallback = NOT_READY_TAG in primary.tags
     return [
-        named,
-        *(port for port in ports if port is not named and (port.published or port.routes)),
+        primary,
+        *(port for port in ports if port is not primary and (port.published or port.routes)),
     ]
 
 

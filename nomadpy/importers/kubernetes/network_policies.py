@@ -28,15 +28,15 @@ def add_network_policies(objects: Objects, targets: Targets, *, has_network: boo
     }
     unused = set(policies)
     for workload, pod in targets:
-        own = [
+        applicable = [
             policy
             for policy in policies
             if objects.namespace(policy) == pod.namespace
             and _matches(policy["spec"]["podSelector"], pod.labels)
         ]
-        if own and pod.group.network != "host":
-            unused.difference_update(own)
-            _apply(own, workload, pod, _Peers(pod.namespace, targets, labels))
+        if applicable and pod.group.network != "host":
+            unused.difference_update(applicable)
+            _apply(applicable, workload, pod, _Peers(pod.namespace, targets, labels))
             workload.policy = workload.policy if has_network else None
     for policy in policies:
         if policy in unused:
@@ -68,7 +68,9 @@ class _Peers:
                 yield from entries
                 continue
             matching = [
-                f"{job.namespace}/{job.id}" for job, pod in self._targets if self._is(peer, pod)
+                f"{job.namespace}/{job.id}"
+                for job, pod in self._targets
+                if self._peer_selects(peer, pod)
             ]
             if not matching:
                 peer.skip("it selects no pod in the imported files")
@@ -95,7 +97,7 @@ class _Peers:
             return [EVERYONE]
         return [f"{labels[_NAME_LABEL]}/*"] if set(labels) == {_NAME_LABEL} else []
 
-    def _is(self, peer: Field, pod: Pod) -> bool:
+    def _peer_selects(self, peer: Field, pod: Pod) -> bool:
         spaces = peer["namespaceSelector"]
         labels = {
             **self._labels.get(pod.namespace, {}),

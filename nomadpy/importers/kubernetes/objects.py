@@ -69,28 +69,28 @@ class Objects:
         return document["metadata"]["namespace"].text() or self._namespace
 
     def of_kind(self, *kinds: str) -> list[Field]:
-        """The objects of these kinds, which count as used."""
+        """Return the objects of these kinds, and mark them as used."""
         manifests = [manifest for key, manifest in self._all.items() if key[0] in kinds]
         self._used.update(manifests)
         return manifests
 
     def peek(self, kind: str) -> list[Field]:
-        """The objects of a kind, which count as used only after `use`."""
+        """Return the objects of a kind without marking them as used."""
         return [manifest for key, manifest in self._all.items() if key[0] == kind]
 
     def use(self, document: Field) -> None:
-        """Count an object as used."""
+        """Mark an object as used."""
         self._used.add(document)
 
     def find(self, kind: str, namespace: str, name: str) -> Field | None:
-        """One object, which counts as used."""
+        """Look up an object, and mark it as used."""
         manifest = self._all.get((kind, namespace, name))
         if manifest is not None:
             self._used.add(manifest)
         return manifest
 
     def used(self) -> list[Field]:
-        """Return the objects that count as used."""
+        """Return the objects that are marked as used."""
         return [document for document in self._all.values() if document in self._used]
 
     def report_unused(self) -> None:
@@ -127,7 +127,7 @@ def data_of(document: Field) -> dict[str, bytes]:
 
 
 def quantity(field: Field) -> float:
-    """Cores or bytes; 0 without a value."""
+    """Parse a quantity as cores or bytes, or return 0 if it is unset."""
     match = _QUANTITY.fullmatch(field.text("0").strip())
     if match is None:
         raise field.invalid("a quantity such as 250m, 2 or 128Mi")

@@ -25,18 +25,18 @@ _PREFERRED = "preferredDuringSchedulingIgnoredDuringExecution"
 
 
 def add_placement(spec: Field, group: Group, labels: dict[str, str]) -> None:
-    """labels: the pod's own."""
+    """Add the pod's placement rules to its group. labels: the pod's labels."""
     for key, value in spec["nodeSelector"].mapping().items():
         group.rules.append(Rule(_attribute(key), "=" if value else "is_set", value))
     if name := spec["nodeName"].text():
         group.rules.append(Rule("node.unique.name", "=", name))
     _node_affinity(spec["affinity"]["nodeAffinity"], group)
-    apart = spec["affinity"]["podAntiAffinity"]
-    for term in apart[_REQUIRED]:
+    anti_affinity = spec["affinity"]["podAntiAffinity"]
+    for term in anti_affinity[_REQUIRED]:
         if key := _topology(term, labels):
             by_host = key == "node.unique.name"
             group.rules.append(DISTINCT_HOSTS if by_host else Rule(key, "distinct_property", "1"))
-    for entry in apart[_PREFERRED]:
+    for entry in anti_affinity[_PREFERRED]:
         entry.ignore("weight")
         group.spreads += filter(None, [_topology(entry["podAffinityTerm"], labels)])
     for entry in spec["topologySpreadConstraints"]:

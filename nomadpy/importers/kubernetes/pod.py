@@ -33,7 +33,7 @@ class Pod:
     """The Service that governs its StatefulSet."""
 
     def port(self, port: Field) -> str:
-        """The label of a port that is given by its number or name."""
+        """Return the label for a port number or name."""
         if port.required().isdecimal():
             return self.group.port(port.integer(least=1, most=65535))
         if port.text() not in self.ports:
@@ -41,7 +41,10 @@ class Pod:
         return self.ports[port.text()]
 
     def items(self, kind: str, source: Field, keys: list[str]) -> dict[str, bytes | Secret]:
-        """Items of the ConfigMap or Secret that `source` names; all without `keys`. The user supplies what the files lack."""
+        """Return the items of the ConfigMap or Secret that `source` names, optionally only `keys`.
+
+        The user must supply any that are missing from the files.
+        """
         name = (source["secretName"] or source["name"]).required()
         optional = source["optional"].flag()
         document = self.objects.find(kind, self.namespace, name)

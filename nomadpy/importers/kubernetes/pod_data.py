@@ -19,7 +19,7 @@ _VARIABLE = re.compile(r"\$\$|\$\(([^()]*)\)")
 
 
 def expand(text: Field, env: dict[str, str]) -> str:
-    """Replace `$(NAME)` where it is known, and `$$` by `$`."""
+    """Expand known `$(NAME)` references, and unescape `$$`."""
     if sum(len(env.get(name, "")) for name in _VARIABLE.findall(text.text())) > MAX_VALUE:
         raise text.error("exceeds 1 MiB after variable expansion")
     return _VARIABLE.sub(
@@ -28,7 +28,7 @@ def expand(text: Field, env: dict[str, str]) -> str:
 
 
 def add_environment(pod: Pod, spec: Field, container: Container) -> None:
-    """`envFrom`, then `env` in its order."""
+    """Import `envFrom`, then `env` in order."""
     env = container.env
     for entry in spec["envFrom"]:
         kind, key = ("Secret", "secretRef") if entry["secretRef"] else ("ConfigMap", "configMapRef")
@@ -57,7 +57,7 @@ def _as_text(item: bytes | Secret, container: Container, entry: Field) -> str:
 
 
 def add_mounts(pod: Pod, spec: Field, container: Container) -> None:
-    """`volumeMounts`."""
+    """Import `volumeMounts`."""
     volumes = {volume["name"].required(): volume for volume in pod.spec["volumes"]}
     for entry in spec["volumeMounts"]:
         name, target = entry["name"].required(), entry["mountPath"].required()

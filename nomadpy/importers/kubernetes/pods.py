@@ -106,11 +106,11 @@ def _pre_stop(pod: Pod, hook: Field) -> None:
     pod.group.shutdown_delay_s = max(pod.group.shutdown_delay_s, delay_s)
 
 
-def _security(own: Field, shared: Field, container: Container) -> None:
-    if user := own["runAsUser"] or shared["runAsUser"]:
-        group = own["runAsGroup"] or shared["runAsGroup"]
+def _security(container_context: Field, pod_context: Field, container: Container) -> None:
+    if user := container_context["runAsUser"] or pod_context["runAsUser"]:
+        group = container_context["runAsGroup"] or pod_context["runAsGroup"]
         container.user = ":".join(str(field.integer()) for field in (user, group) if field)
-    for context in (own, shared):
+    for context in (container_context, pod_context):
         context["seccompProfile"].accept(type="RuntimeDefault")
         context.accept(runAsNonRoot="false", procMount="Default")
         if user.integer():
@@ -119,24 +119,29 @@ def _security(own: Field, shared: Field, container: Container) -> None:
             context["runAsNonRoot"].approximate(
                 "the container runs as its image's user, even if that is root; set runAsUser"
             )
-    shared.ignore("fsGroupChangePolicy", *(key for key in ("runAsUser", "runAsGroup") if own[key]))
+    pod_context.ignore(
+        "fsGroupChangePolicy",
+        *(key for key in ("runAsUser", "runAsGroup") if container_context[key]),
+    )
     container.options |= {
-        "privileged": privileged(own["privileged"]),
-        "readonly_rootfs": own["readOnlyRootFilesystem"].flag(),
-        "cap_add": own["capabilities"]["add"].texts(),
-        "cap_drop": own["capabilities"]["drop"].texts(),
-        "group_add": [*shared["supplementalGroups"].texts(), *shared["fsGroup"].texts()],
-        "security_opt": [] if own["allowPrivilegeEscalation"].flag(True) else ["no-new-privileges"],
+        "privileged": privileged(container_context["privileged"]),
+        "readonly_rootfs": container_context["readOnlyRootFilesystem"].flag(),
+        "cap_add": container_context["capabilities"]["add"].texts(),
+        "cap_drop": container_context["capabilities"]["drop"].texts(),
+        "group_add": [*pod_context["supplementalGroups"].texts(), *pod_context["fsGroup"].texts()],
+        "security_opt": []
+        if container_context["allowPrivilegeEscalation"].flag(True)
+        else ["no-new-privileges"],
     }
-    shared["fsGroup"].differs(
+    pod_context["fsGroup"].differs(
         "the group is added to the user's groups, but file ownership is not changed"
     )
 
 
 def _resources(spec: Field, container: Container) -> None:
     requests, limits = spec["resources"]["requests"], spec["resources"]["limits"]
-    most = quantity(limits["cpu"])
-    container.cores = quantity(requests["cpu"]) or most
+    cpu_limit = quantity(limits["cpu"])
+    container.cores = quantity(requests["cpu"]) or cpu_limit
     limits["cpu"].differs("CPU is shared by weight, without a hard limit")
     for memory in (requests["memory"], limits["memory"]):
         if 0 < quantity(memory) < MIB:

@@ -17,7 +17,7 @@ _TYPES = {name: name for name in ("ClusterIP", "NodePort", "LoadBalancer", "Exte
 
 
 def add_service(service: Field, targets: Targets) -> None:
-    """Give each pod that it selects an endpoint for each of its ports."""
+    """Add an endpoint for each Service port to every selected pod."""
     spec, name = service["spec"], name_of(service)
     selector = spec["selector"].mapping()
     chosen = [
@@ -56,7 +56,7 @@ def add_service(service: Field, targets: Targets) -> None:
             for endpoint in endpoints
         }
         if is_headless:
-            # A headless service leads to the pods themselves, with all their ports.
+            # A headless Service resolves directly to the pods, exposing all their ports.
             udp = {endpoint.label for endpoint in endpoints if endpoint.udp} - {
                 endpoint.label for endpoint in endpoints if not endpoint.udp
             }
@@ -160,7 +160,7 @@ def _with_links(word: str, links: dict[str, str]) -> str:
 
 
 def add_autoscaler(autoscaler: Field, targets: Targets) -> None:
-    """Give its target a scaling policy."""
+    """Add a scaling policy to the autoscaler's target."""
     spec = autoscaler["spec"]
     wanted = spec["scaleTargetRef"]
     wanted.ignore("apiVersion")
@@ -172,10 +172,10 @@ def add_autoscaler(autoscaler: Field, targets: Targets) -> None:
         autoscaler.skip("its target is not in the imported files")
     for group in groups:
         spec["maxReplicas"].required()
-        least, most = spec["minReplicas"].integer(1), spec["maxReplicas"].integer()
+        min_replicas, max_replicas = spec["minReplicas"].integer(1), spec["maxReplicas"].integer()
         cooldown_s = spec["behavior"]["scaleDown"]["stabilizationWindowSeconds"].integer(300)
-        group.scaling = Scaling(least, most, _metrics(spec), cooldown_s)
-        group.count = min(max(group.count, least), most)
+        group.scaling = Scaling(min_replicas, max_replicas, _metrics(spec), cooldown_s)
+        group.count = min(max(group.count, min_replicas), max_replicas)
 
 
 def _metrics(spec: Field) -> dict[str, float]:
@@ -213,8 +213,8 @@ def add_budget(budget: Field, targets: Targets) -> None:
     elif len(groups) > 1:
         budget.differs("the budget applies to each job separately")
     for group in groups:
-        least = spec["minAvailable"].text()
-        least = least or str(
+        min_available = spec["minAvailable"].text()
+        min_available = min_available or str(
             max(0, group.count - share(spec["maxUnavailable"], group.count, "1", up=True))
         )
-        group.min_up = "" if least in ("0", "0%") else least
+        group.min_up = "" if min_available in ("0", "0%") else min_available

@@ -79,7 +79,7 @@ def _workload(objects: Objects, document: Field, *, routed: bool) -> tuple[Workl
     kind, name, spec = document["kind"].text(), slug(name_of(document)), document["spec"]
     owner = spec["jobTemplate"]["spec"] if kind == "CronJob" else spec
     template = document if kind == "Pod" else owner["template"]
-    # It repeats labels of the template, by which a controller finds its pods.
+    # The selector only repeats the template's labels.
     owner.ignore("selector")
     labels = template["metadata"]["labels"].mapping()
     group = Group(name, meta=document["metadata"]["labels"].mapping() | labels)
@@ -141,8 +141,8 @@ def _rolling(spec: Field, group: Group) -> None:
     spec["updateStrategy"].accept(type="RollingUpdate")
     rolling = spec["updateStrategy"]["rollingUpdate"]
     rolling.accept(partition="0", maxSurge="0")
-    most = rolling["maxUnavailable"]
-    parallel = 1 if str(most.value).endswith("%") else most.integer(1)
+    max_unavailable = rolling["maxUnavailable"]
+    parallel = 1 if str(max_unavailable.value).endswith("%") else max_unavailable.integer(1)
     group.update = Update(parallel, healthy_s=spec["minReadySeconds"].integer())
 
 

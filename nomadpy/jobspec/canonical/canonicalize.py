@@ -74,12 +74,12 @@ def canonicalize(
     ] or None
     # Only these two apply to the whole job; the rest is stored on each group.
     job["Update"] = {key: update[key] for key in ("Stagger", "MaxParallel")} if update else {}
-    _name_policies(job, previous, new_policy_id)
+    _assign_policy_ids(job, previous, new_policy_id)
     known = {
         group.name: group.inputs_version for group in (previous and previous.task_groups) or ()
     }
     for group in job["TaskGroups"] or ():
-        # Only the leader changes it; a job file that is run again must not replace anything.
+        # Only the leader changes this, so that resubmitting a job file replaces nothing.
         group["InputsVersion"] = known.get(group["Name"], 0)
     try:
         complete = msgspec.convert(job, Job, strict=True)
@@ -89,15 +89,15 @@ def canonicalize(
 
 
 def weigh(holder: Block) -> None:
-    """Give the affinities and spreads of a job, group, task or device their weight."""
+    """Set the default weight on the affinities and spreads of a job, group, task or device."""
     for key in ("Affinities", "Spreads"):
         if holder.get(key):
             holder[key] = [{"Weight": 50, **without_empty(item)} for item in holder[key]]
 
 
-def _region(requested: str, here: str) -> str:
+def _region(requested: str, local_region: str) -> str:
     # "global" is every SDK's default, so it means wherever the request arrived.
-    return here if requested in ("", defaults.REGION) else requested
+    return local_region if requested in ("", defaults.REGION) else requested
 
 
 def _job_update(job: Block) -> Block | None:
@@ -178,7 +178,7 @@ def _gateway_tasks(group: Block) -> list[Block]:
 
 
 def _disconnect(group: Block) -> Block:
-    """The disconnect block; the old PreventRescheduleOnLost takes the place of a default for Replace."""
+    """Canonicalize the disconnect block. The legacy PreventRescheduleOnLost sets the default for Replace."""
     strategy = filled(defaults.DISCONNECT, group["Disconnect"])
     strategy["Reconcile"] = strategy["Reconcile"] or defaults.DISCONNECT["Reconcile"]
     if group.get("PreventRescheduleOnLost") and "Replace" not in group["Disconnect"]:
@@ -208,7 +208,7 @@ def _inherit_migrate(group: Block, from_job: Block | None, job_type: str) -> Non
 
 
 def scaling_policy(raw: Block, count: int, kind: str, target: dict[str, str]) -> Block:
-    """A complete scaling policy; a maximum that was not given is -1, which validation refuses."""
+    """Canonicalize a scaling policy. A missing maximum becomes -1, which validation rejects."""
     policy = {"Enabled": True, "Min": count, "Max": -1, "ID": "", **raw}
     policy["Type"] = raw.get("Type") or kind
     policy["Target"] = {**target, **(raw.get("Target") or {})}
@@ -228,8 +228,8 @@ def _task_scaling(task_block: Block, job: Block, group: Block) -> None:
         ]
 
 
-def _name_policies(job: Block, previous: Job | None, new_id: Callable[[], str] | None) -> None:
-    """Give each scaling policy the id its target had before, or a new one."""
+def _assign_policy_ids(job: Block, previous: Job | None, new_id: Callable[[], str] | None) -> None:
+    """Reuse each target's previous scaling policy ID, or generate a new one."""
     known: dict[tuple[str, str, str], str] = {}
     for old_group in (previous.task_groups if previous else None) or []:
         if old_group.scaling:

@@ -38,7 +38,7 @@ def filled(base: Block, over: Block | None) -> Block:
 
 
 def task(raw: Block, job: Block, group: Block) -> Block:
-    """One complete task of `group`, whose own restart policy is complete already."""
+    """Canonicalize a task. The group's restart policy must already be canonical."""
     task_block = without_empty(raw)
     task_block["Name"] = task_block.get("Name", "")
     task_block["Resources"] = resources(task_block.get("Resources", {}))
@@ -63,10 +63,10 @@ def task(raw: Block, job: Block, group: Block) -> Block:
             filled(defaults.VOLUME_MOUNT, mount) for mount in task_block["VolumeMounts"]
         ]
     if "CSIPluginConfig" in task_block:
-        # Go clients send "" and 0 for what is not set.
-        given = {key: value for key, value in task_block["CSIPluginConfig"].items() if value}
-        given.pop("Ignored", None)
-        task_block["CSIPluginConfig"] = filled(defaults.CSI_PLUGIN, given)
+        # Go clients send "" and 0 for unset fields.
+        explicit = {key: value for key, value in task_block["CSIPluginConfig"].items() if value}
+        explicit.pop("Ignored", None)
+        task_block["CSIPluginConfig"] = filled(defaults.CSI_PLUGIN, explicit)
     if "Services" in task_block:
         task_block["Services"] = services(task_block["Services"], job, group, task_block)
     _identities(task_block)
@@ -76,7 +76,7 @@ def task(raw: Block, job: Block, group: Block) -> Block:
 def resources(raw: Block) -> Block:
     """Canonicalize requested resources. Tasks with reserved cores get no default CPU."""
     requested = without_empty(raw)
-    # Old clients send a disk size with each task. It has no effect: the group's ephemeral disk counts.
+    # Old clients send a disk size with each task. Only the group's ephemeral disk has an effect.
     requested.pop("DiskMB", None)
     if not requested.get("Cores"):
         requested.setdefault("CPU", 100)
@@ -99,7 +99,7 @@ def resources(raw: Block) -> Block:
 
 
 def log_config(raw: Block) -> Block:
-    """Log rotation; `Enabled` is the old spelling of not disabled."""
+    """Canonicalize log rotation. `Enabled` is the legacy inverse of `Disabled`."""
     explicit = dict(raw)
     enabled = explicit.pop("Enabled", None)
     if enabled is not None and "Disabled" not in explicit:
@@ -108,7 +108,7 @@ def log_config(raw: Block) -> Block:
 
 
 def ports_and_networks(raw: list[Block]) -> list[Block]:
-    """Networks whose ports name the host network they are on."""
+    """Canonicalize networks, setting each port's host network."""
     networks = []
     for entry in raw:
         network = without_empty(entry)

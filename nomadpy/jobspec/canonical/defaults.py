@@ -123,7 +123,7 @@ _RESCHEDULE: dict[str, Block] = {
 
 
 def restart_policy(job_type: str) -> Block:
-    """The restart policy of a group that names none."""
+    """Return the default restart policy for a job type."""
     return _RESTART_LONG_LIVED if job_type in ("service", "system") else _RESTART_BATCH
 
 
@@ -133,7 +133,7 @@ def reschedule_policy(job_type: str) -> Block:
 
 
 def service_provider(service: Block) -> str:
-    """The provider of a service that names none. There is no Consul to register with, but `connect` requires that provider."""
+    """Return a service's default provider. There is no Consul to register with, but `connect` requires that provider."""
     return "consul" if service.get("Connect") else "nomad"
 
 
@@ -148,7 +148,7 @@ def consul(block: Block) -> Block:
 
 
 def check_restart(of_service: Block | None, of_check: Block | None) -> Block:
-    """The `check_restart` block of a check over that of its service. A limit of 0 is what a block without one has."""
+    """Merge a check's `check_restart` block over its service's. A limit of 0 means unset."""
     merged: Block = {"Limit": 0, "Grace": SECOND, "IgnoreWarnings": False}
     for block in (of_service or {}, of_check or {}):
         merged["Limit"] = block.get("Limit") or merged["Limit"]

@@ -40,7 +40,7 @@ CNI_PLUGINS = ("bridge", "firewall", "host-local", "loopback", "portmap")
 
 
 def implied_constraints(job: Job) -> Job:
-    """Return the job with the implied constraints of each group added where they are missing."""
+    """Return the job with any missing implicit constraints added to each group."""
     groups = job.task_groups
     if not groups:
         return job
@@ -48,7 +48,7 @@ def implied_constraints(job: Job) -> Job:
 
 
 def required_signals(group: TaskGroup) -> list[str]:
-    """The signals that the group's tasks may be sent on purpose, sorted."""
+    """Return the signals that the group's tasks are configured to receive, sorted."""
     signals: set[str] = set()
     for task in group.tasks or []:
         signals.update(_task_signals(task))

@@ -10,7 +10,7 @@ from nomadpy.jobspec.parsing.durations import go_quote
 Fields = Mapping[str, Any]
 
 MAX_QUOTED = 200
-"""Characters of a name or value that a finding repeats."""
+"""The maximum length of a name or value quoted in a finding."""
 
 CHILDREN: dict[str, dict[str, tuple[str, str]]] = {
     "job": {"TaskGroups": ("group", "Name")},
@@ -43,7 +43,7 @@ class Block(NamedTuple):
     task: str = ""
 
     def finding(self, message: str, line: int = 0) -> str:
-        """line: within a template's text, 0 for none."""
+        """Format a finding. line: the line within a template, or 0."""
         return f"{self.place}line {line}: {message}" if line else f"{self.place}{message}"
 
     def text(self, name: str) -> str:
@@ -51,9 +51,9 @@ class Block(NamedTuple):
         return str(self.fields.get(name) or "")
 
     def lines(self) -> list[tuple[int, str]]:
-        """The strings of this block without those of its children, each with its line in a template or 0.
+        """Return this block's strings, excluding its children's, each with its template line or 0.
 
-        Comment lines of templates are skipped.
+        Comment lines in templates are skipped.
         """
         children = CHILDREN.get(self.kind, {})
         rows: list[tuple[int, str]] = []
@@ -77,7 +77,7 @@ class Block(NamedTuple):
 
 
 def quoted(text: str) -> str:
-    """A user's text on one line, and no longer than MAX_QUOTED."""
+    """Quote user input on one line, truncated to MAX_QUOTED."""
     return go_quote(text[:MAX_QUOTED])
 
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable
 from nomadpy.jobspec.findings.blocks import Block
 
 BlockCheck = Callable[[Block], Iterable[str]]
-"""Returns messages about one block, without its place."""
+"""Returns messages about one block, without its location."""
 
 
 class Cluster:

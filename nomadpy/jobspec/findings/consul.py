@@ -42,7 +42,7 @@ _ENABLE_API = "set consul { builtin = true } on the clients, or external = true 
 
 
 def in_text(text: str, cluster: Cluster) -> Iterator[str]:
-    """What one string of a job needs. Only the matching name is repeated, because the rest may be a secret."""
+    """Check a string for uses of Consul. Only the matching name is quoted, because the rest may be secret."""
     if not _HINT.search(text.lower()):
         return
     if envoy := _ENVOY.search(text):
@@ -71,7 +71,7 @@ def in_text(text: str, cluster: Cluster) -> Iterator[str]:
 
 
 def in_service(service: Block, cluster: Cluster) -> Iterator[str]:
-    """What a service block expects from Consul."""
+    """Check a service block for uses of Consul."""
     fields = service.fields
     tags = [str(tag) for name in ("Tags", "CanaryTags") for tag in fields.get(name) or ()]
     if (tag := _first(tags, "urlprefix-")) and _lacks_api(cluster):
@@ -97,7 +97,7 @@ def in_service(service: Block, cluster: Cluster) -> Iterator[str]:
 
 
 def in_consul_block(holder: Block) -> Iterator[str]:
-    """The `consul` block of a group or a task. Its settings select within Consul Enterprise."""
+    """Check a group's or task's `consul` block, whose settings are for Consul Enterprise."""
     block = holder.fields.get("Consul") or {}
     for name in ("Namespace", "Partition", "Cluster"):
         if block.get(name) not in (None, "", "default"):

@@ -23,7 +23,7 @@ _IN_TEMPLATE = re.compile(r'\b(?:env|mustEnv)\s+["`](attr|meta|node)\.([\w./-]+)
 
 
 def in_task(task: Block, cluster: Cluster) -> Iterator[str]:
-    """A driver from a package counts as missing until a node is known to have it."""
+    """A plugin driver is considered missing until a node reports it."""
     driver = task.text("Driver")
     available = cluster.has("driver", driver) if driver else True
     if driver in BUILT_IN_DRIVERS:
@@ -58,7 +58,7 @@ def in_volume(volume: Block, cluster: Cluster) -> Iterator[str]:
 
 
 def in_group(group: Block, cluster: Cluster) -> Iterator[str]:
-    """Network modes, and the host networks of ports."""
+    """Check network modes and the ports' host networks."""
     for network in maps(group.fields.get("Networks")):
         mode = network.get("Mode") or "host"
         if mode not in ("host", "none") and cluster.has("network", mode) is False:
@@ -80,21 +80,21 @@ def in_group(group: Block, cluster: Cluster) -> Iterator[str]:
 
 
 def in_text(text: str, cluster: Cluster, *, is_template: bool) -> Iterator[str]:
-    """References to attributes and metadata of nodes."""
+    """Check references to node attributes and metadata."""
     for scope, name in (_IN_TEMPLATE if is_template else _REFERENCE).findall(text):
-        shown = quoted(f"{scope}.{name}")
+        quoted_name = quoted(f"{scope}.{name}")
         if scope == "node":
             if name not in NODE_NAMES:
                 known = ", ".join(f"node.{name}" for name in NODE_NAMES)
-                yield f"{shown} is not a node property; use one of {known}"
+                yield f"{quoted_name} is not a node property; use one of {known}"
             continue
         present = cluster.has(scope, name)
         if not present and scope == "attr" and _NOT_FINGERPRINTED.match(name):
             yield (
-                f"{shown} is never set, because nodes fingerprint cloud metadata only on AWS; "
+                f"{quoted_name} is never set, because nodes fingerprint cloud metadata only on AWS; "
                 "set the value in the client's meta block and refer to meta.NAME"
             )
         elif present is False and scope == "attr":
-            yield f"no node has the attribute {shown}; list them with `nomadpy node status -verbose NODE`"
+            yield f"no node has the attribute {quoted_name}; list them with `nomadpy node status -verbose NODE`"
         elif present is False:
-            yield f"no node has {shown}; set it in a client's meta block or with `nomadpy node meta apply`"
+            yield f"no node has {quoted_name}; set it in a client's meta block or with `nomadpy node meta apply`"

@@ -15,22 +15,22 @@ MAX_FINDINGS = 100
 _WITHOUT_SUPPORT = {
     "Schedule": "schedule has no effect, so the task runs all the time; use a periodic job",
 }
-"""Blocks of groups and tasks that are stored and never acted on."""
+"""Group and task blocks that are stored but ignored."""
 
 
 def findings(job: Fields, cluster: Cluster, more: Sequence[BlockCheck] = ()) -> list[str]:
     """Return what will not work in a decoded job. more: checks that need code of a higher layer, such as drivers."""
     blocks = blocks_of(job)
     vault = VaultFindings(blocks, cluster)
-    every = itertools.chain(
-        (finding for block in blocks for finding in _of_block(block, cluster, more)),
+    all_findings = itertools.chain(
+        (finding for block in blocks for finding in _check_block(block, cluster, more)),
         (finding for block in blocks for finding in vault.in_block(block)),
         variables.in_templates(
             [block for block in blocks if block.text("EmbeddedTmpl")], cluster, vault.in_template
         ),
     )
     messages: dict[str, None] = {}
-    for finding in every:
+    for finding in all_findings:
         if len(messages) == MAX_FINDINGS:
             return [*messages, f"only the first {MAX_FINDINGS} findings are shown"]
         messages[finding] = None
@@ -43,9 +43,11 @@ def has_templates(job: Fields) -> bool:
     return any(task.get("Templates") for group in groups for task in maps(group.get("Tasks")))
 
 
-def _of_block(block: Block, cluster: Cluster, more: Sequence[BlockCheck]) -> Iterator[str]:
-    yield from map(block.finding, _of_fields(block, cluster))
-    for check in more:
+def _check_block(
+    block: Block, cluster: Cluster, extra_checks: Sequence[BlockCheck]
+) -> Iterator[str]:
+    yield from map(block.finding, _check_fields(block, cluster))
+    for check in extra_checks:
         yield from map(block.finding, check(block))
     reported: set[str] = set()
     for line, text in block.lines():
@@ -57,7 +59,7 @@ def _of_block(block: Block, cluster: Cluster, more: Sequence[BlockCheck]) -> Ite
                 yield block.finding(message, line)
 
 
-def _of_fields(block: Block, cluster: Cluster) -> Iterator[str]:
+def _check_fields(block: Block, cluster: Cluster) -> Iterator[str]:
     match block.kind:
         case "group":
             yield from nodes.in_group(block, cluster)

@@ -20,7 +20,7 @@ MAX_ACTIONS = 10_000
 def in_templates(
     templates: list[Block], cluster: Cluster, more: Callable[[Block, TemplateCheck], Iterator[str]]
 ) -> Iterator[str]:
-    """Findings, with their places. Each function is reported once per template. more: checks a parsed template."""
+    """Yield findings with their locations, once per function and template. more: an extra check for parsed templates."""
     if not templates:
         return
     from nomadpy.jobspec.template.check import check_template
@@ -61,7 +61,7 @@ def in_templates(
 
 
 def in_secret(secret: Block, cluster: Cluster) -> Iterator[str]:
-    """Messages about a `secret` block."""
+    """Check a `secret` block."""
     provider, path = secret.text("Provider"), secret.text("Path")
     namespace = str((secret.fields.get("Config") or {}).get("namespace") or "")
     if provider == "vault":
@@ -79,13 +79,13 @@ def unreadable(
     block: Block, namespace: str, path: str, cluster: Cluster, *, required: bool = True
 ) -> str:
     """Return why the block's task cannot read a variable, or "". required: a missing variable counts."""
-    shown = quoted(path) + (f" in namespace {quoted(namespace)}" if namespace else "")
+    subject = quoted(path) + (f" in namespace {quoted(namespace)}" if namespace else "")
     if cluster.task_may_read(block, namespace, path) is False:
         move = "" if path.startswith(VARIABLE_PREFIX) else "move it to nomad/jobs/JOB, or "
         return (
-            f"the task is not permitted to read variable {shown}; {move}"
+            f"the task is not permitted to read variable {subject}; {move}"
             "grant access with `nomadpy acl policy apply -namespace NAMESPACE -job JOB`"
         )
     if required and cluster.variable_exists(namespace, path) is False:
-        return f"variable {shown} does not exist, and the task needs it; create it with `nomadpy var set`"
+        return f"variable {subject} does not exist, and the task needs it; create it with `nomadpy var set`"
     return ""

@@ -55,16 +55,16 @@ def scalar(kind: str, value: Any, node: ast.Node) -> Any:
         raise unsuitable(node, detail) from cause
     if number != number.to_integral_value():
         raise unsuitable(node, "value must be a whole number")
-    least, most = _BOUNDS.get(kind, _INT)
-    if not least <= number <= most:
+    minimum, maximum = _BOUNDS.get(kind, _INT)
+    if not minimum <= number <= maximum:
         raise unsuitable(
-            node, f"value must be a whole number, between {least} and {most} inclusive"
+            node, f"value must be a whole number, between {minimum} and {maximum} inclusive"
         )
     return int(number)
 
 
 def _null(kind: str) -> Any:
-    """What null stands for in a list or map."""
+    """Return the value that replaces null in a list or map."""
     return "" if kind == "string" else False if kind == "bool" else 0
 
 
@@ -86,7 +86,7 @@ def duration(value: Any, node: ast.Node) -> int:
 
 
 def text_map(value: Any, node: ast.Node) -> dict[str, str] | None:
-    """A map whose values are all text, or None for null. Raises DiagnosticError."""
+    """Convert to a map of strings, or None for null. Raises DiagnosticError."""
     if value is None:
         return None
     if not isinstance(value, dict):
@@ -95,12 +95,12 @@ def text_map(value: Any, node: ast.Node) -> dict[str, str] | None:
 
 
 def map_attribute(attribute: ast.Attribute, evaluator: Evaluator) -> dict[str, str] | None:
-    """The map of an attribute whose values are text."""
+    """Evaluate an attribute as a map of strings."""
     return text_map(evaluator.value(attribute.value), attribute.value)
 
 
 def free_value(node: ast.Node, evaluator: Evaluator) -> Any:
-    """A value without a schema."""
+    """Evaluate a value that has no schema."""
     value = evaluator.value(node)
     try:
         return plain_value(value)

@@ -54,7 +54,7 @@ class BlockReader:
             return otherwise
 
     def struct(self, name: str, block: ast.Block, evaluator: Evaluator) -> dict[str, Any]:
-        """The JSON of a block with the schema of that name."""
+        """Decode a block using the named schema."""
         its = schema(name)
         body = self._by_schema(block.body, its)
         blocks = list(self.expanded(body, evaluator))
@@ -93,32 +93,32 @@ class BlockReader:
 
     def _dynamic(self, block: ast.Block, evaluator: Evaluator) -> list[tuple[ast.Block, Evaluator]]:
         kind, body = block.labels[0].text, self._dynamic_body(block.body)
-        given = body.attributes
+        attributes = body.attributes
         contents = [inner for inner in body.blocks if inner.type == "content"]
-        if "for_each" not in given or not contents:
-            missing = '"for_each"' if "for_each" not in given else 'block "content"'
+        if "for_each" not in attributes or not contents:
+            missing = '"for_each"' if "for_each" not in attributes else 'block "content"'
             raise DiagnosticError(
                 block.opened,
                 block.opened,
                 "Missing required argument",
                 f"A dynamic block needs {missing}.",
             )
-        for attribute in given.values():
+        for attribute in attributes.values():
             if attribute.name not in ("for_each", "iterator", "labels"):
                 raise unsupported_argument(attribute, ("for_each", "iterator", "labels"))
-        each = given["for_each"].value
-        collection = evaluator.value(each)
+        for_each = attributes["for_each"].value
+        collection = evaluator.value(for_each)
         if not isinstance(collection, (tuple, dict)) or len(collection) > MAX_BLOCKS:
             raise DiagnosticError(
-                each.start,
-                each.end,
+                for_each.start,
+                for_each.end,
                 "Invalid dynamic for_each value",
                 f"Cannot use a {kind_of(collection)} value in for_each. "
                 f"An iterable collection of at most {MAX_BLOCKS} elements is required.",
             )
         name = kind
-        if "iterator" in given:
-            iterator = given["iterator"].value
+        if "iterator" in attributes:
+            iterator = attributes["iterator"].value
             if not isinstance(iterator, ast.Traversal) or iterator.steps:
                 raise DiagnosticError(
                     iterator.start,
@@ -130,8 +130,8 @@ class BlockReader:
         generated: list[tuple[ast.Block, Evaluator]] = []
         for key, value in pairs(collection):
             inner = evaluator.scoped({name: {"key": key, "value": value}})
-            inner.budget.spend(1, each)
-            labels = self._dynamic_labels(given.get("labels"), inner)
+            inner.budget.spend(1, for_each)
+            labels = self._dynamic_labels(attributes.get("labels"), inner)
             expanded = ast.Block(
                 kind, block.start, block.end, labels, block.opened, contents[0].body
             )
@@ -165,13 +165,13 @@ class BlockReader:
             )
         return [ast.Label(text, node.start, node.end) for text in texts]
 
-    def _by_schema(self, body: ast.Body, its: Schema) -> ast.Body:
-        """A body of the JSON form with its blocks made out of attributes."""
+    def _by_schema(self, body: ast.Body, block_schema: Schema) -> ast.Body:
+        """Convert the attributes of a JSON-syntax body to blocks where the schema requires it."""
         if not self._is_json:
             return body
         result = ast.Body(closed=body.closed)
         for attribute in body.attributes.values():
-            field = its.blocks.get(attribute.name)
+            field = block_schema.blocks.get(attribute.name)
             if field is None and attribute.name != "dynamic":
                 result.attributes[attribute.name] = attribute
                 continue
@@ -182,7 +182,7 @@ class BlockReader:
     def _check(
         self, name: str, its: Schema, body: ast.Body, blocks: list[tuple[ast.Block, Evaluator]]
     ) -> None:
-        """Report names that the schema does not have, and labels that are missing or too many."""
+        """Report unknown names, and missing or extra labels."""
         for attribute in body.attributes.values():
             if attribute.name in its.attributes or (name, attribute.name) in _ALSO_ATTRIBUTES:
                 continue
@@ -202,11 +202,14 @@ class BlockReader:
                 )
 
     def _blocks(
-        self, its: Schema, blocks: list[tuple[ast.Block, Evaluator]], found: dict[str, Any]
+        self,
+        block_schema: Schema,
+        blocks: list[tuple[ast.Block, Evaluator]],
+        decoded: dict[str, Any],
     ) -> None:
         seen: dict[str, ast.Block] = {}
         for block, evaluator in blocks:
-            field = its.blocks.get(block.type)
+            field = block_schema.blocks.get(block.type)
             if field is None or (field.is_block and label_errors(block, label_of(field))):
                 continue
             first = seen.setdefault(block.type, block)
@@ -225,16 +228,19 @@ class BlockReader:
             else:
                 value = self.struct(field.type, block, evaluator)
             if field.shape == "list":
-                found[field.wire] = [*(found.get(field.wire) or []), value]
+                decoded[field.wire] = [*(decoded.get(field.wire) or []), value]
             elif field.shape == "by_label":
-                found[field.wire] = {**(found.get(field.wire) or {}), block.labels[0].text: value}
+                decoded[field.wire] = {
+                    **(decoded.get(field.wire) or {}),
+                    block.labels[0].text: value,
+                }
             else:
-                found[field.wire] = value
+                decoded[field.wire] = value
 
     # -- values
 
     def attribute(self, field: Field, attribute: ast.Attribute, evaluator: Evaluator) -> Any:
-        """The value of an attribute as the JSON has it; None for null."""
+        """Decode an attribute to its JSON value, or None for null."""
         node = attribute.value
         value = evaluator.value(node)
         if field.type == "duration":
@@ -270,7 +276,7 @@ class BlockReader:
         return entries
 
     def free(self, body: ast.Body, evaluator: Evaluator) -> dict[str, Any]:
-        """A body without a schema: nested blocks and maps become lists of maps."""
+        """Decode a body without a schema. Nested blocks and maps become lists of maps."""
         fields: dict[str, Any] = {}
         for attribute in body.attributes.values():
             value = self.guarded(None, free_value, attribute.value, evaluator)
@@ -286,7 +292,7 @@ class BlockReader:
 
 
 def label_of(field: Field) -> str:
-    """What the label of a block is called; "" for a block without one."""
+    """Return the name of a block's label, or "" if it has none."""
     if not field.is_block:
         return ""
     label = schema(field.type).label

@@ -38,7 +38,7 @@ _ARTIFACT: _Block = {"GetterMode": "any", "GetterInsecure": False, "GetterSource
 
 
 def canonical(parsed: _Block) -> _Block:
-    """Return a job of parse_job() with its defaults. `parsed` is not changed."""
+    """Apply defaults to the result of parse_job(), without modifying it."""
     job = copy.deepcopy(parsed)
     _fill(job, _JOB)
     kind = job["Type"]
@@ -50,7 +50,7 @@ def canonical(parsed: _Block) -> _Block:
         job["Update"] = dict(defaults.UPDATE)
     if job["Multiregion"]:
         _multiregion(job["Multiregion"])
-    _weigh(job)
+    _default_weights(job)
     for group in job["TaskGroups"] or []:
         _group(group, job, kind)
     return job
@@ -64,11 +64,11 @@ def _fill(block: _Block | None, values: _Block) -> None:
                 block[name] = copy.copy(value)
 
 
-def _each(block: _Block, name: str) -> Iterable[_Block]:
+def _children(block: _Block, name: str) -> Iterable[_Block]:
     return block[name] or ()
 
 
-def _weigh(holder: _Block) -> None:
+def _default_weights(holder: _Block) -> None:
     for name in ("Affinities", "Spreads"):
         for item in holder.get(name) or []:
             _fill(item, {"Weight": 50})
@@ -102,15 +102,15 @@ def _group(group: _Block, job: _Block, kind: str) -> None:
     if kind == "service" or group["Migrate"] or job["Migrate"]:
         _merge(group, "Migrate", job["Migrate"], defaults.MIGRATE)
     _merge(group, "RestartPolicy", None, defaults.restart_policy(kind))
-    _weigh(group)
-    for task in _each(group, "Tasks"):
+    _default_weights(group)
+    for task in _children(group, "Tasks"):
         _task(task, group, job)
-    for service in _each(group, "Services"):
+    for service in _children(group, "Services"):
         _service(service, f"{job['Name']}-{group['Name']}")
 
 
 def _merge(group: _Block, name: str, from_job: _Block | None, base: _Block) -> None:
-    """The group's own block over the job's over the defaults."""
+    """Merge the group's block, the job's block and the defaults, in that order of precedence."""
     if group[name] is None:
         group[name] = dict.fromkeys(base)
     _fill(group[name], from_job or {})
@@ -128,19 +128,19 @@ def _task(task: _Block, group: _Block, job: _Block) -> None:
     task["Consul"] = task["Consul"] and defaults.consul(task["Consul"])
     if plugin := task.get("CSIPluginConfig"):
         plugin |= {name: plugin[name] or value for name, value in defaults.CSI_PLUGIN.items()}
-    _weigh(task)
-    for artifact in _each(task, "Artifacts"):
+    _default_weights(task)
+    for artifact in _children(task, "Artifacts"):
         _fill(artifact, _ARTIFACT)
         _fill(artifact, {"RelativeDest": "local/"})
-    for template in _each(task, "Templates"):
+    for template in _children(task, "Templates"):
         if template["ChangeMode"] == "signal":
             _fill(template, {"ChangeSignal": "SIGHUP"})
         _fill(template, defaults.TEMPLATE)
         template["ChangeSignal"] = template["ChangeSignal"].upper()
         _fill(template["ChangeScript"], defaults.CHANGE_SCRIPT)
-    for mount in _each(task, "VolumeMounts"):
+    for mount in _children(task, "VolumeMounts"):
         _fill(mount, defaults.VOLUME_MOUNT)
-    for service in _each(task, "Services"):
+    for service in _children(task, "Services"):
         _service(service, f"{job['Name']}-{group['Name']}-{task['Name']}")
 
 
@@ -148,9 +148,9 @@ def _resources(resources: _Block) -> None:
     _fill(resources, dict.fromkeys(_RESOURCES))
     _fill(resources, {"Cores": 0, "MemoryMB": 300})
     _fill(resources, {"CPU": 0 if resources["Cores"] else 100})
-    for device in _each(resources, "Devices"):
+    for device in _children(resources, "Devices"):
         _fill(device, {"Count": 1})
-        _weigh(device)
+        _default_weights(device)
     if resources["NUMA"]:
         resources["NUMA"]["Affinity"] = resources["NUMA"]["Affinity"] or "none"
 
@@ -184,7 +184,7 @@ def _service(service: _Block, name: str) -> None:
     ):
         service[field] = service[field] or value
     service["Weights"] = service["Weights"] and defaults.service_weights(service["Weights"])
-    for check in _each(service, "Checks"):
+    for check in _children(service, "Checks"):
         check["OnUpdate"] = check["OnUpdate"] or service["OnUpdate"]
         if check["CheckRestart"] or service["CheckRestart"]:
             check["CheckRestart"] = defaults.check_restart(
@@ -205,7 +205,7 @@ def _connect(connect: _Block) -> None:
         _log_config(sidecar["LogConfig"])
     service = connect["SidecarService"]
     if service and service["Proxy"] and (transparent := service["Proxy"]["TransparentProxy"]):
-        # Lists without elements count as not given.
+        # Empty lists are treated as unset.
         transparent |= dict.fromkeys(name for name, value in transparent.items() if value == [])
     gateway = connect["Gateway"]
     if not gateway:

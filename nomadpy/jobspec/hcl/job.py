@@ -42,7 +42,7 @@ def parse_job(
     Variables take their values from `environment` (by name), then `files` in order, then `flags`. strict: reject values
     for undefined variables. Raises HclError with all errors.
     """
-    source, files = _cleaned(source), [_cleaned(file) for file in files]
+    source, files = _strip_bom(source), [_strip_bom(file) for file in files]
     diagnostics: list[tuple[NamedText, Diagnostic]] = []
     try:
         if len(source.text) > MAX_LENGTH:
@@ -57,16 +57,16 @@ def parse_job(
         raise HclError([(source, error.problem)]) from error
     except RecursionError as error:
         raise HclError([(source, _TOO_DEEP)]) from error
-    given = _given(environment or {}, files, flags or {}, diagnostics)
+    assignments = _given(environment or {}, files, flags or {}, diagnostics)
     reader = BlockReader(is_json=is_json)
     scope = Scope(
-        source, functions, given, lambda text, problem: diagnostics.append((text, problem))
+        source, functions, assignments, lambda text, problem: diagnostics.append((text, problem))
     )
     job: dict[str, Any] = {}
     try:
         block = _top_level(body, scope, reader)
         if strict:
-            diagnostics += _undefined(scope, given)
+            diagnostics += _undefined(scope, assignments)
         if block is not None and not (diagnostics or reader.problems):
             job = _complete(reader.struct("Job", block, scope.evaluator), block.labels[0].text)
     except DiagnosticError as error:
@@ -79,8 +79,8 @@ def parse_job(
     return job
 
 
-def _cleaned(file: NamedText) -> NamedText:
-    """The text without a byte-order mark, which arrives here when a client sends a file's contents unchanged."""
+def _strip_bom(file: NamedText) -> NamedText:
+    """Remove the byte-order mark, which is present if a client sends a file unchanged."""
     return NamedText(file.name, file.text[1:]) if file.text.startswith("\ufeff") else file
 
 
@@ -105,25 +105,27 @@ def _given(
     environment: Mapping[str, str],
     files: Sequence[NamedText],
     flags: Mapping[str, str],
-    found: list[tuple[NamedText, Diagnostic]],
+    diagnostics: list[tuple[NamedText, Diagnostic]],
 ) -> dict[str, Assignment]:
-    given = {
+    assignments = {
         name: Assignment(NamedText(f"NOMAD_VAR_{name}", text), None, text)
         for name, text in environment.items()
     }
     for file in files:
         try:
-            given |= given_in_file(file)
+            assignments |= given_in_file(file)
         except DiagnosticError as error:
-            found.append((file, error.problem))
+            diagnostics.append((file, error.problem))
         except RecursionError:
-            found.append((file, _TOO_DEEP))
+            diagnostics.append((file, _TOO_DEEP))
     for name, text in flags.items():
-        given[name] = Assignment(NamedText(f"-var {name}", text), None, text)
-    return given
+        assignments[name] = Assignment(NamedText(f"-var {name}", text), None, text)
+    return assignments
 
 
-def _undefined(scope: Scope, given: Mapping[str, Assignment]) -> list[tuple[NamedText, Diagnostic]]:
+def _undefined(
+    scope: Scope, assignments: Mapping[str, Assignment]
+) -> list[tuple[NamedText, Diagnostic]]:
     return [
         (
             value.source,
@@ -135,13 +137,13 @@ def _undefined(scope: Scope, given: Mapping[str, Assignment]) -> list[tuple[Name
                 "Define it, or use -hcl2-strict=false to ignore undefined variables.",
             ),
         )
-        for name, value in given.items()
+        for name, value in assignments.items()
         if name not in scope.variables and not value.source.name.startswith("NOMAD_VAR_")
     ]
 
 
 def _top_level(body: ast.Body, scope: Scope, reader: BlockReader) -> ast.Block | None:
-    """Take variables and locals into the scope, and return the job's block."""
+    """Add variables and locals to the scope, and return the job block."""
     for attribute in body.attributes.values():
         reader.problems.append(unsupported_argument(attribute, (), _TOP).problem)
     jobs: list[ast.Block] = []
@@ -158,11 +160,11 @@ def _top_level(body: ast.Body, scope: Scope, reader: BlockReader) -> ast.Block |
             scope.add_variables(block.body)
         else:
             scope.add_locals(block.body)
-    for again in jobs[1:]:
+    for duplicate in jobs[1:]:
         reader.problems.append(
             Diagnostic(
-                again.start,
-                again.end,
+                duplicate.start,
+                duplicate.end,
                 "Duplicate job block",
                 'Only one block of type "job" is allowed. Another was defined before it.',
             )
@@ -179,11 +181,11 @@ def _complete(job: dict[str, Any], name: str) -> dict[str, Any]:
     """Name the job, wrap each top-level task in a group, and copy shared settings to every task."""
     job["ID"] = job["ID"] if job["ID"] is not None else name
     job["Name"] = job["Name"] if job["Name"] is not None else name
-    alone = [
+    implicit_groups = [
         {**schema("TaskGroup").empty, "Name": task["Name"], "Tasks": [task]}
         for task in job.pop("+tasks", None) or []
     ]
-    job["TaskGroups"] = [*alone, *(job["TaskGroups"] or [])] or None
+    job["TaskGroups"] = [*implicit_groups, *(job["TaskGroups"] or [])] or None
     vault, secrets = job.pop("+vault", None), job.pop("+secrets", None) or []
     env = job.pop("+env", None) or {}
     for group in job["TaskGroups"] or []:

@@ -13,13 +13,13 @@ from nomadpy.runtime.units import SECOND
 _Block = dict[str, Any]
 
 CONSTRAINTS = ("version", "semver", "regexp", "set_contains", "distinct_hosts", "distinct_property")
-"""Operators that may be written as an attribute of their own: `version = ">= 1.2"`."""
+"""Operators with a shorthand attribute, such as `version = ">= 1.2"`."""
 
 
 def missing_fields(name: str, its: Schema, body: ast.Body, block: ast.Block) -> list[Diagnostic]:
-    """The required arguments that a block does not have."""
+    """Return an error for each missing required argument."""
     wanted = [field.name for field in its.attributes.values() if field.required]
-    # The labeled ones are those of tasks.
+    # Labeled blocks belong to tasks.
     if name == "ScalingPolicy" and not block.labels:
         wanted.append("max")
     return [
@@ -91,9 +91,13 @@ def _task(fields: _Block, _block: ast.Block) -> None:
     identities = fields["Identities"]
     if identities is None:
         return
-    own = [identity for identity in identities if identity["Name"] in ("", "default")]
-    fields["Identity"] = own[0] if own else None
-    fields["Identities"] = [identity for identity in identities if identity not in own] or None
+    default_identities = [
+        identity for identity in identities if identity["Name"] in ("", "default")
+    ]
+    fields["Identity"] = default_identities[0] if default_identities else None
+    fields["Identities"] = [
+        identity for identity in identities if identity not in default_identities
+    ] or None
 
 
 def _fill(fields: _Block, **defaults: Any) -> None:

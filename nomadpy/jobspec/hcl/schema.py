@@ -45,7 +45,6 @@ class Schema(NamedTuple):
 
 @cache
 def schema(name: str) -> Schema:
-    """The schema of a block."""
     lines = BLOCKS[name].strip().splitlines()
     attributes: dict[str, Field] = {}
     blocks: dict[str, Field] = {}

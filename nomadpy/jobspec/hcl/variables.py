@@ -46,7 +46,7 @@ class Variable:
 
 
 def given_in_file(source: NamedText) -> dict[str, Assignment]:
-    """The assignments of a variable file, in HCL or JSON. Raises DiagnosticError."""
+    """Parse a variable file in HCL or JSON. Raises DiagnosticError."""
     if source.text.lstrip().startswith("{"):
         node = parse_expression(source.text, is_json=True)
         body = json_body(node) if isinstance(node, ast.Fields) else ast.Body()
@@ -83,10 +83,10 @@ class Scope:
         self.evaluator = Evaluator(source.text, functions, {}, self.budget, self._look_up)
 
     def add_variable(self, block: ast.Block) -> None:
-        """`variable "name" { }`."""
+        """Read `variable "name" { }`."""
         variable = Variable(block.labels[0].text, block.start, block.end)
-        given = block.body.attributes
-        for attribute in given.values():
+        attributes = block.body.attributes
+        for attribute in attributes.values():
             if attribute.name not in _KNOWN:
                 self._note(unsupported_argument(attribute, _KNOWN).problem)
         for inner in block.body.blocks:
@@ -95,20 +95,20 @@ class Scope:
             else:
                 self._note(unsupported_block(inner, ("validation",), _KNOWN).problem)
         try:
-            if "type" in given:
+            if "type" in attributes:
                 variable.type, variable.is_typed = (
-                    type_of_expression(_type_node(given["type"].value)),
+                    type_of_expression(_type_node(attributes["type"].value)),
                     True,
                 )
-            if "default" in given:
-                self._default(variable, given["default"].value)
+            if "default" in attributes:
+                self._default(variable, attributes["default"].value)
         except DiagnosticError as error:
             self._note(error.problem)
             variable.value = None
         self._define(variable)
 
     def add_variables(self, body: ast.Body) -> None:
-        """`variables { name = default }`."""
+        """Read `variables { name = default }`."""
         for attribute in body.attributes.values():
             variable = Variable(attribute.name, attribute.start, attribute.end)
             try:
@@ -123,7 +123,7 @@ class Scope:
         self._locals |= body.attributes
 
     def settle(self) -> None:
-        """Set the variables that were given, check them, and evaluate every local value."""
+        """Assign and validate the variables, and evaluate all locals."""
         for variable in self.variables.values():
             if variable.name in self._given:
                 self._set(variable, self._given[variable.name])
@@ -164,25 +164,25 @@ class Scope:
                 f"This default value is not compatible with the variable's type constraint: {cause}.",
             ) from cause
 
-    def _set(self, variable: Variable, given: Assignment) -> None:
+    def _set(self, variable: Variable, assignment: Assignment) -> None:
         variable.value = None
         try:
-            variable.value = self._given_value(variable, given)
+            variable.value = self._assigned_value(variable, assignment)
         except DiagnosticError as error:
             problem = error.problem
-            if given.node is None:
+            if assignment.node is None:
                 # The text is the value itself and may be secret, so do not show any of it.
                 problem = problem._replace(start=-1, end=-1)
-            self._report(given.source, problem)
+            self._report(assignment.source, problem)
 
-    def _given_value(self, variable: Variable, given: Assignment) -> Any:
-        node = given.node
+    def _assigned_value(self, variable: Variable, assignment: Assignment) -> Any:
+        node = assignment.node
         if node is None and variable.type.kind in ("string", "number", "any"):
-            value: Any = given.text
-            node = ast.Node(0, len(given.text))
+            value: Any = assignment.text
+            node = ast.Node(0, len(assignment.text))
         else:
-            node = node or parse_expression(given.text)
-            value = self._constant(given.source, node)
+            node = node or parse_expression(assignment.text)
+            value = self._constant(assignment.source, node)
         try:
             return convert(value, variable.type)
         except ConversionError as cause:
@@ -194,16 +194,16 @@ class Scope:
             ) from cause
 
     def _constant(self, source: NamedText, node: ast.Node) -> Any:
-        """A value without references and calls."""
+        """Evaluate an expression that must not contain references or calls."""
         return _Constants(source.text, {}, {}, self.budget).value(node)
 
     def _validate(self, variable: Variable, block: ast.Block) -> None:
-        given = block.body.attributes
-        for attribute in given.values():
+        attributes = block.body.attributes
+        for attribute in attributes.values():
             if attribute.name not in ("condition", "error_message"):
                 self._note(unsupported_argument(attribute, ("condition", "error_message")).problem)
         for name in ("condition", "error_message"):
-            if name not in given:
+            if name not in attributes:
                 detail = f'The argument "{name}" is required, but no definition was found.'
                 self._note(
                     Diagnostic(block.opened, block.opened, "Missing required argument", detail)
@@ -213,11 +213,11 @@ class Scope:
         evaluator = Evaluator(self._source.text, self._functions, names, self.budget)
         try:
             holds = evaluator.flag(
-                given["condition"].value,
+                attributes["condition"].value,
                 "Invalid variable validation result",
                 "The condition must be true or false.",
             )
-            message = convert(evaluator.value(given["error_message"].value), STRING)
+            message = convert(evaluator.value(attributes["error_message"].value), STRING)
         except (DiagnosticError, ConversionError) as error:
             if isinstance(error, DiagnosticError):
                 self._note(error.problem)
@@ -232,12 +232,12 @@ class Scope:
     def _look_up(self, root: str, name: str, place: ast.Node) -> Any:
         if root == "local":
             if not name:
-                return {each: self._local(each, place) for each in self._locals}
+                return {key: self._local(key, place) for key in self._locals}
             return self._local(name, place)
         if not name:
             return {
-                each: variable.value
-                for each, variable in self.variables.items()
+                key: variable.value
+                for key, variable in self.variables.items()
                 if variable.value is not _UNSET
             }
         variable = self.variables.get(name)
@@ -306,7 +306,7 @@ class _Constants(Evaluator):
 
 
 def _type_node(node: ast.Node) -> ast.Node:
-    """The JSON form writes a type as text."""
+    """In JSON syntax, a type is written as a string."""
     if isinstance(node, ast.Literal) and isinstance(node.value, str):
         return parse_expression(node.value)
     return node

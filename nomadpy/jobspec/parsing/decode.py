@@ -41,21 +41,21 @@ _UNSIGNED = frozenset({("RequestedDevice", "Count"), ("Job", "Version")})
 REQUEST_ONLY: dict[type, dict[str, Any]] = {LogConfig: {"Enabled": bool}}
 
 _Decoder = Callable[[Any, str, str], Any]
-"""(value, name of the Go struct that holds it, path from the root) to the decoded value."""
+"""Decodes a value, given the name of its enclosing Go struct and its path from the root."""
 
 
 def decode_body(body: bytes, kind: type[msgspec.Struct]) -> dict[str, Any]:
     """Parse a JSON request body and decode it as `kind`.
 
-    Raises InvalidRequestError (400) for an empty body, broken JSON, nesting too deep, or values of the wrong kind.
+    Raises InvalidRequestError (400) for an empty body, invalid JSON, excessive nesting, or values of the wrong type.
     """
     return decode(load_json(body), kind)
 
 
 def load_json(body: bytes) -> Any:
-    """Parse JSON text, also with a byte-order mark or in UTF-16, as Windows saves it.
+    """Parse JSON, accepting the byte-order marks and UTF-16 that Windows produces.
 
-    Raises InvalidRequestError (400) and never RecursionError.
+    Raises InvalidRequestError (400), never RecursionError.
     """
     if not body:
         raise InvalidRequestError("Request body is empty")
@@ -70,16 +70,16 @@ def load_json(body: bytes) -> Any:
         text = body.decode("utf-8", "replace")
         with contextlib.suppress(ValueError):
             text = read_text(body)
-            if (plain := text.encode()) != body:
-                return load_json(plain)
+            if (utf8 := text.encode()) != body:
+                return load_json(utf8)
         raise InvalidRequestError(syntax_error(text)) from None
 
 
 def decode(raw: object, kind: type[msgspec.Struct], *, path: str = "") -> dict[str, Any]:
-    """Return `raw` (parsed JSON) as a dict whose keys are the wire names of `kind`, nested likewise.
+    """Recursively convert parsed JSON to a dict whose keys are the wire names of `kind`.
 
-    path: where `raw` stands in the request, for error texts: decode(body["Job"], Job, path="Job").
-    Raises InvalidRequestError (400) that names the field, as Go's encoding/json does.
+    path: the location of `raw` in the request, for error messages: decode(body["Job"], Job, path="Job"). Raises
+    InvalidRequestError (400) naming the field, as Go's encoding/json does.
     """
     if raw is None:
         return {}
@@ -114,7 +114,7 @@ def _struct_decoder(kind: type[msgspec.Struct]) -> _Decoder:
                 continue
             wire, decoder = entry
             if item == "" and decoder is _duration:
-                # Go's client writes a duration that is not set as empty text.
+                # Go's client sends an unset duration as an empty string.
                 continue
             out[wire] = decoder(item, name, f"{path}.{wire}" if path else wire)
         return out
@@ -123,7 +123,7 @@ def _struct_decoder(kind: type[msgspec.Struct]) -> _Decoder:
 
 
 def is_duration(hint: Any) -> bool:
-    """Whether an annotation of the models is Duration, or Duration or None."""
+    """Whether a type annotation is `Duration` or `Duration | None`."""
     if get_origin(hint) in (Union, types.UnionType):
         return any(is_duration(arg) for arg in get_args(hint))
     metas = getattr(hint, "__metadata__", ())
@@ -133,7 +133,7 @@ def is_duration(hint: Any) -> bool:
 
 
 def _decoder(hint: Any) -> _Decoder:
-    """Return the decoder of an annotation of the models."""
+    """Return the decoder for a model's type annotation."""
     origin = get_origin(hint)
     if origin is typing.Annotated:
         return _duration if is_duration(hint) else _decoder(get_args(hint)[0])

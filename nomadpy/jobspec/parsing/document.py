@@ -16,9 +16,9 @@ import yaml
 from nomadpy.runtime.errors import InvalidRequestError
 
 MAX_DEPTH = 200
-"""Deepest nesting of a whole document."""
+"""The maximum nesting depth of a document."""
 MAX_ALIASED_NODES = 100_000
-"""YAML aliases may repeat a part; this bounds what they can grow to."""
+"""The maximum number of nodes that YAML aliases can expand to."""
 
 
 class Place(NamedTuple):
@@ -63,7 +63,7 @@ Node = Scalar | Items | Fields
 
 
 def plain(node: Node) -> Any:
-    """The value as the language reads it."""
+    """Convert a node to plain Python values."""
     if isinstance(node, Scalar):
         return node.value
     if isinstance(node, Items):
@@ -193,10 +193,10 @@ _Loader.yaml_implicit_resolvers = {
 
 
 def read_yaml(text: str, name: str) -> Node:
-    """Return the tree of a YAML text. Raises InvalidRequestError that says what is wrong and where."""
-    first, *more = read_yaml_documents(text, name) or [Scalar("", None, Place(1, 1))]
-    if more:
-        line = more[0].place.line
+    """Parse a YAML document. Raises InvalidRequestError with the error's position."""
+    first, *extra_documents = read_yaml_documents(text, name) or [Scalar("", None, Place(1, 1))]
+    if extra_documents:
+        line = extra_documents[0].place.line
         raise InvalidRequestError(
             f"{name}:{line},1: found a second job; a file can contain only one"
         )
@@ -204,9 +204,9 @@ def read_yaml(text: str, name: str) -> Node:
 
 
 def read_yaml_documents(text: str, name: str, tags: Sequence[str] = ()) -> list[Node]:
-    """Return the tree of each document of a YAML text. Raises InvalidRequestError as `read_yaml` does.
+    """Parse each document in a YAML stream. Raises InvalidRequestError as `read_yaml` does.
 
-    tags: the custom tags that the values of a map may have.
+    tags: the custom tags allowed on map values.
     """
     try:
         loader = _Loader(text)
@@ -224,7 +224,7 @@ def read_yaml_documents(text: str, name: str, tags: Sequence[str] = ()) -> list[
 
 
 def _documents(loader: _Loader) -> Iterator[yaml.Node]:
-    """The documents of a text; those that hold nothing, as before a first or after a last `---`, do not count."""
+    """Yield the nonempty documents, skipping any before a leading or after a trailing `---`."""
     while loader.check_node():
         node = loader.get_node()
         empty = isinstance(node, yaml.ScalarNode) and not node.value and not node.style
@@ -306,12 +306,14 @@ class _Yaml:
 
 
 def _untagged(raw: yaml.Node) -> yaml.Node:
-    plain = copy.copy(raw)
+    untagged = copy.copy(raw)
     if isinstance(raw, yaml.ScalarNode):
-        plain.tag = _TAG + ("null" if not raw.style and raw.value in ("", "~", "null") else "str")
+        untagged.tag = _TAG + (
+            "null" if not raw.style and raw.value in ("", "~", "null") else "str"
+        )
     else:
-        plain.tag = _TAG + ("seq" if isinstance(raw, yaml.SequenceNode) else "map")
-    return plain
+        untagged.tag = _TAG + ("seq" if isinstance(raw, yaml.SequenceNode) else "map")
+    return untagged
 
 
 def _unique(entries: Iterator[Entry] | list[Entry], name: str) -> tuple[Entry, ...]:

@@ -38,9 +38,9 @@ _WANTED = {str: "text", int: "a whole number", float: "a number", bool: "true or
 
 
 def job_fields(node: Fields, kind: type[msgspec.Struct], name: str, schemas: Schemas) -> Any:
-    """Return the file's fields as values for decode.py. name: the file's, for errors.
+    """Return the file's fields as values for decode.py. name: the file name for errors.
 
-    Raises InvalidRequestError that lists every unknown key and every value of the wrong kind, with line and column.
+    Raises InvalidRequestError listing every unknown key and mistyped value, with line and column.
     """
     walk = _Walk(name, schemas)
     fields = walk.struct(node, kind, "the job")
@@ -58,7 +58,7 @@ class _Walk:
         self.problems: list[str] = []
 
     def struct(self, node: Fields, kind: type[msgspec.Struct], owner: str) -> dict[str, Any]:
-        """The fields of a struct of the model, whose keys match in any case."""
+        """Decode a model struct, matching keys case-insensitively."""
         hints, names = _hints(kind)
         out: dict[str, Any] = {}
         seen_entries: dict[str, Entry] = {}
@@ -79,7 +79,7 @@ class _Walk:
         return out
 
     def value(self, node: Node, hint: Any, key: str) -> Any:
-        """A value by the kind of its field."""
+        """Decode a value according to its field's type."""
         if isinstance(node, Scalar) and node.value is None:
             return None
         if is_duration(hint):
@@ -87,18 +87,20 @@ class _Walk:
         hint = _without_none(hint)
         origin = get_origin(hint)
         if hint is str:
-            return node.text if isinstance(node, Scalar) else self._wrong(node, hint, key)
+            return (
+                node.text if isinstance(node, Scalar) else self._report_wrong_type(node, hint, key)
+            )
         if hint is bytes or hint is Any:
             return plain(node)
         if hint in _WANTED:
             converted = _converted(node.value, hint) if isinstance(node, Scalar) else None
-            return self._wrong(node, hint, key) if converted is None else converted
+            return self._report_wrong_type(node, hint, key) if converted is None else converted
         if origin is list:
             if not isinstance(node, Items):
-                return self._wrong(node, "a list", key)
+                return self._report_wrong_type(node, "a list", key)
             return [self._item(item, get_args(hint)[0], key) for item in node.items]
         if not isinstance(node, Fields):
-            return self._wrong(node, "a map", key)
+            return self._report_wrong_type(node, "a map", key)
         if origin is dict:
             inner = get_args(hint)[1]
             return {
@@ -122,14 +124,16 @@ class _Walk:
             except ValueError as cause:
                 self._problem(node.place, f'{key} must be a duration such as "30s": {cause}')
             return node.text
-        return self._wrong(node, 'a duration such as "30s"', key)
+        return self._report_wrong_type(node, 'a duration such as "30s"', key)
 
     # -- the driver's own fields
 
     def _config(self, node: Node, task: Fields) -> Any:
-        """A task's Config by the schema of its driver."""
-        named = next((entry.node for entry in task.entries if entry.key.lower() == "driver"), None)
-        schema = self._schemas(named.text) if isinstance(named, Scalar) else None
+        """Decode a task's Config using its driver's schema."""
+        driver_node = next(
+            (entry.node for entry in task.entries if entry.key.lower() == "driver"), None
+        )
+        schema = self._schemas(driver_node.text) if isinstance(driver_node, Scalar) else None
         if schema is None or not isinstance(node, Fields):
             return _lossless(node)
         return self._driver(node, schema, "Config")
@@ -178,13 +182,17 @@ class _Walk:
     def _unknown(self, entry: Entry, known: dict[str, Any], owner: str) -> None:
         if entry.key.startswith(_NOTES):
             return
-        near = likely_key(entry.key, known)
-        hint = f'Did you mean "{near}"?' if near else f"Valid keys: {', '.join(sorted(known))}."
+        suggestion = likely_key(entry.key, known)
+        hint = (
+            f'Did you mean "{suggestion}"?'
+            if suggestion
+            else f"Valid keys: {', '.join(sorted(known))}."
+        )
         self._problem(entry.place, f'{owner} has no key "{entry.key}". {hint}')
 
-    def _wrong(self, node: Node, wanted: Any, key: str) -> None:
-        shown = f'"{node.text[:40]}"' if isinstance(node, Scalar) else _kind(node)
-        self._problem(node.place, f"{key} must be {_WANTED.get(wanted, wanted)}, not {shown}")
+    def _report_wrong_type(self, node: Node, wanted: Any, key: str) -> None:
+        actual = f'"{node.text[:40]}"' if isinstance(node, Scalar) else _kind(node)
+        self._problem(node.place, f"{key} must be {_WANTED.get(wanted, wanted)}, not {actual}")
 
     def _problem(self, place: Place, message: str) -> None:
         self.problems.append(f"{self._name}:{place.line},{place.column}: {message}")
@@ -225,7 +233,7 @@ def _kind(node: Node) -> str:
 
 @cache
 def _hints(kind: type[msgspec.Struct]) -> tuple[dict[str, Any], dict[str, str]]:
-    """The annotations by wire name, and the wire names by their lower case."""
+    """Return the annotations by wire name, and the wire names by lowercase name."""
     by_python = typing.get_type_hints(kind, include_extras=True)
     names = zip(kind.__struct_fields__, kind.__struct_encode_fields__, strict=True)
     hints = {wire: by_python[python_name] for python_name, wire in names}

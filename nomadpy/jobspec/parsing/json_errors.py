@@ -18,7 +18,7 @@ def syntax_error(text: str) -> str:
 
     Truncated input is `unexpected EOF`. Valid JSON gets a generic error, since the real parser rejected it.
     """
-    # What closes each open array or object, innermost last; and what may come next.
+    # Track the closing bracket of each open array or object, innermost last, and the expected next token.
     open_ends: list[str] = []
     expect = "value"
     position = 0
@@ -71,7 +71,7 @@ def syntax_error(text: str) -> str:
 
 
 def _scalar(text: str, position: int) -> tuple[int, str]:
-    """Return (where the value ends, "") or (position, what is wrong with it)."""
+    """Return (end position, "") for a valid value, or (position, error)."""
     char = text[position]
     if char == '"':
         return _string(text, position)
@@ -79,12 +79,12 @@ def _scalar(text: str, position: int) -> tuple[int, str]:
         number = _NUMBER.match(text, position)
         if number:
             return number.end(), ""
-        return position, _wrong(text, position + 1, "in numeric literal")
+        return position, _invalid_character(text, position + 1, "in numeric literal")
     for word in _WORDS:
         if char == word[0]:
             for offset, expected in enumerate(word):
                 if text[position + offset : position + offset + 1] != expected:
-                    return position, _wrong(
+                    return position, _invalid_character(
                         text,
                         position + offset,
                         f"in literal {word} (expecting {_quoted(expected)})",
@@ -94,7 +94,7 @@ def _scalar(text: str, position: int) -> tuple[int, str]:
 
 
 def _string(text: str, position: int) -> tuple[int, str]:
-    """Return (where the string ends, "") or (position, what is wrong with it)."""
+    """Return (end position, "") for a valid string, or (position, error)."""
     match = _STRING.match(text, position)
     if match:
         return match.end(), ""
@@ -107,18 +107,18 @@ def _string(text: str, position: int) -> tuple[int, str]:
             at += 1
             escaped = text[at : at + 1]
             if escaped and escaped not in '"\\/bfnrtu':
-                return position, _wrong(text, at, "in string escape code")
+                return position, _invalid_character(text, at, "in string escape code")
             if escaped == "u":
                 for offset in range(1, 5):
                     if text[at + offset : at + offset + 1] not in tuple("0123456789abcdefABCDEF"):
-                        return position, _wrong(
+                        return position, _invalid_character(
                             text, at + offset, "in \\u hexadecimal character escape"
                         )
         at += 1
     return position, "unexpected EOF"
 
 
-def _wrong(text: str, position: int, where: str) -> str:
+def _invalid_character(text: str, position: int, where: str) -> str:
     if position >= len(text):
         return "unexpected EOF"
     return f"invalid character {_quoted(text[position])} {where}"

@@ -5,7 +5,7 @@ from __future__ import annotations
 from nomadpy.runtime.errors import InvalidRequestError
 
 MAX_VALUES = 1_000_000
-"""A job at the limits of groups and tasks, with every field written out, has about a third of these."""
+"""A fully specified job with the maximum number of groups and tasks has about a third as many."""
 _PIECE_BYTES = 128 * 1024
 
 

@@ -32,16 +32,16 @@ def parse(
 
 
 def checked_json(text: str, name: str) -> Node:
-    """Return the tree of a JSON text. Raises InvalidRequestError that says what is wrong and where."""
+    """Parse JSON into a tree. Raises InvalidRequestError with the error's position."""
     try:
         load_json(text.encode("utf-8", "replace"))
     except InvalidRequestError as error:
-        raise InvalidRequestError(f"{name}{_json_place(text)}: {error.message}") from error
+        raise InvalidRequestError(f"{name}{_json_error_position(text)}: {error.message}") from error
     return read_json(text, name)
 
 
 def unwrap(document: Node, name: str = "job") -> Fields:
-    """Return the job inside a document of either shape. Raises InvalidRequestError."""
+    """Return the job, with or without a `Job` wrapper. Raises InvalidRequestError."""
     if not isinstance(document, Fields):
         raise InvalidRequestError(f"{name}: a job must be a map of fields, not {_kind(document)}")
     wrapped = [entry.node for entry in document.entries if entry.key.lower() == "job"]
@@ -51,7 +51,7 @@ def unwrap(document: Node, name: str = "job") -> Fields:
     return inner
 
 
-def _json_place(text: str) -> str:
+def _json_error_position(text: str) -> str:
     """Return a JSON syntax error's position as ":LINE,COLUMN", or "" if unknown."""
     try:
         json.loads(text)

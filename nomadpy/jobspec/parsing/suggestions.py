@@ -30,8 +30,8 @@ _OTHER_NAMES: dict[str, tuple[str, ...]] = {
 
 def likely_key(word: str, known: Collection[str]) -> str:
     """Return the known key that `word` most likely means, or ""."""
-    by_plain = {_plain(key): key for key in known}
-    typed = _plain(word)
+    by_plain = {_normalize(key): key for key in known}
+    typed = _normalize(word)
     if typed in by_plain:
         return by_plain[typed]
     for other in _OTHER_NAMES.get(typed, ()):
@@ -50,5 +50,5 @@ def likely_key(word: str, known: Collection[str]) -> str:
     return by_plain[close[0]] if close else ""
 
 
-def _plain(key: str) -> str:
+def _normalize(key: str) -> str:
     return key.lower().replace("_", "").replace("-", "")

@@ -82,9 +82,9 @@ class Schedule:
         length = calendar.monthrange(year, month)[1]
         # Cron's weekday (Sunday is 0) of each day of the month.
         first = date(year, month, 1).isoweekday() % 7
-        every = range(1, length + 1)
+        all_days = range(1, length + 1)
         if not self.month_days.restricted and not self.week_days.restricted:
-            return list(every)
+            return list(all_days)
         matching: set[int] = set()
         if self.month_days.restricted:
             matching |= _by_month_day(self.month_days, length, first)
@@ -173,7 +173,7 @@ def _values(
 
 
 def _part(part: str, field: str, low: int, high: int, names: dict[str, int]) -> set[int]:
-    """`*`, `5`, `1-5`, and each with `/step`."""
+    """Parse `*`, `5` or `1-5`, with an optional `/step`."""
     problem = CronError(f"syntax error in {field} field: '{part}'")
     span, slash, step_text = part.partition("/")
     step = 1
@@ -198,8 +198,8 @@ def _number(text: str, names: dict[str, int]) -> int | None:
 
 
 def _month_days(text: str) -> _Days:
-    plain: set[int] = set()
-    near: set[int] = set()
+    exact_days: set[int] = set()
+    nearest_weekdays: set[int] = set()
     last = last_workday = False
     for part in text.split(","):
         upper = part.upper()
@@ -208,20 +208,20 @@ def _month_days(text: str) -> _Days:
         elif upper in ("LW", "WL"):
             last_workday = True
         elif upper.endswith("W"):
-            near |= _part(part[:-1], "day-of-month", 1, 31, {})
+            nearest_weekdays |= _part(part[:-1], "day-of-month", 1, 31, {})
         else:
-            plain |= _part(part, "day-of-month", 1, 31, {})
+            exact_days |= _part(part, "day-of-month", 1, 31, {})
     return _Days(
         restricted=not _is_any(text),
-        plain=frozenset(plain),
+        plain=frozenset(exact_days),
         last=last,
         last_workday=last_workday,
-        near_workday=frozenset(near),
+        near_workday=frozenset(nearest_weekdays),
     )
 
 
 def _week_days(text: str) -> _Days:
-    plain: set[int] = set()
+    exact_days: set[int] = set()
     last: set[int] = set()
     nth: set[tuple[int, int]] = set()
     for part in text.split(","):
@@ -232,14 +232,14 @@ def _week_days(text: str) -> _Days:
             for weekday in _part(day, "day-of-week", 0, 7, _WEEKDAYS):
                 nth.add((weekday % 7, int(number)))
         elif part.upper() == "L":
-            plain.add(6)
+            exact_days.add(6)
         elif part.upper().endswith("L") and part.lower() not in _WEEKDAYS:
             last |= {weekday % 7 for weekday in _part(part[:-1], "day-of-week", 0, 7, _WEEKDAYS)}
         else:
-            plain |= {weekday % 7 for weekday in _part(part, "day-of-week", 0, 7, _WEEKDAYS)}
+            exact_days |= {weekday % 7 for weekday in _part(part, "day-of-week", 0, 7, _WEEKDAYS)}
     return _Days(
         restricted=not _is_any(text),
-        plain=frozenset(plain),
+        plain=frozenset(exact_days),
         last_weekday=frozenset(last),
         nth_weekday=frozenset(nth),
     )
@@ -262,7 +262,7 @@ def _by_month_day(rule: _Days, length: int, first: int) -> set[int]:
 
 
 def _nearest_workday(day: int, length: int, first: int) -> int:
-    """Monday to Friday nearest to the day, within its month."""
+    """Return the nearest weekday (Monday to Friday) within the same month."""
     weekday = (first + day - 1) % 7
     if weekday == 6:
         return day - 1 if day > 1 else day + 2
@@ -326,7 +326,7 @@ def _dates(schedule: Schedule, start: date) -> Iterator[date]:
 
 
 def _times(schedule: Schedule, day: date, start: datetime) -> Iterator[datetime]:
-    """The wall times of that day, from `start` on."""
+    """Yield the day's matching wall-clock times, starting at `start`."""
     first = start.time() if day == start.date() else time()
     for hour in schedule.hours:
         if hour < first.hour:
@@ -341,14 +341,15 @@ def _times(schedule: Schedule, day: date, start: datetime) -> Iterator[datetime]
 
 
 def _instant(local: datetime, tz: ZoneInfo, fold: int, *, follows_clock: bool) -> datetime | None:
-    """Return when a wall time happens, in UTC; None when it does not, or not for this fold."""
+    """Convert a wall-clock time to UTC, or return None if it does not occur for this fold."""
     aware = local.replace(tzinfo=tz, fold=fold)
     instant = aware.astimezone(UTC)
     if instant.astimezone(tz).replace(tzinfo=None) == local:
         return instant
     if follows_clock:
         return None
-    # Skipped: before the change this wall time would be `instant`, after it `later`; the change lies between.
+    # This time is skipped. It maps to `instant` before the transition and `later` after it, so the transition is
+    # between them.
     low = local.replace(tzinfo=tz, fold=1).astimezone(UTC)
     high = instant
     offset = high.astimezone(tz).utcoffset()

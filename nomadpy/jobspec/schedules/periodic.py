@@ -11,13 +11,13 @@ REPEATS_FORMAT = 9
 
 
 def uses_repeats(job: Job) -> bool:
-    """Whether a schedule of the job is an ISO 8601 repeat."""
+    """Whether any of the job's schedules is an ISO 8601 repeating interval."""
     periodic = job.periodic
     return periodic is not None and any(map(is_repeat, periodic.specs or [periodic.spec]))
 
 
 def launch_after(job: Job, after_ns: int) -> int | None:
-    """Return the first launch strictly after `after_ns` (unix ns); None for a job without, or with none left."""
+    """Return the first launch strictly after `after_ns` (Unix ns), or None if there is none."""
     periodic = job.periodic
     if periodic is None or not periodic.enabled:
         return None
@@ -27,7 +27,7 @@ def launch_after(job: Job, after_ns: int) -> int | None:
 
 
 def is_launched(job: Job) -> bool:
-    """Whether a job is launched by the clock: periodic, and neither stopped nor a template for dispatches."""
+    """Whether a job launches on a schedule: it is periodic, and neither stopped nor parameterized."""
     template = job.parameterized_job is not None and not job.dispatched
     return job.periodic is not None and job.periodic.enabled and not job.stop and not template
 

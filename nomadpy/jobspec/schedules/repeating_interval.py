@@ -18,7 +18,7 @@ _PERIOD = re.compile(
     r"(?:T(?:(\d{1,8})H)?(?:(\d{1,9})M)?(?:(\d{1,10})S)?)?"
 )
 _NEVER_S = 1 << 40
-"""Later than the last year of the calendar; also more launches than there are seconds until then."""
+"""A time beyond the last supported year, which also exceeds any possible launch count."""
 
 
 class Period(NamedTuple):
@@ -30,7 +30,7 @@ class Period(NamedTuple):
 
     @property
     def about_s(self) -> int:
-        """Its length with months of 30 days."""
+        """The approximate length in seconds, assuming 30-day months."""
         return (self.months * 30 + self.days) * 86400 + self.seconds
 
 
@@ -45,7 +45,7 @@ class Repeats(NamedTuple):
     period: Period
 
     def next_s(self, after_s: int, zone: tzinfo) -> int | None:
-        """The first launch strictly after a unix time; None when none is left."""
+        """Return the first launch strictly after a Unix time, or None if there is none."""
         numbers = range(_NEVER_S if self.launches is None else self.launches)
         number = bisect.bisect_right(
             numbers, after_s, key=lambda index: self._launch_s(index, zone)
@@ -75,7 +75,7 @@ def is_repeat(spec: str) -> bool:
 
 
 def parse_repeats(spec: str) -> Repeats:
-    """Parse `Rn/START/PERIOD`. Raises ValueError that says which part is wrong."""
+    """Parse `Rn/START/PERIOD`. Raises ValueError naming the invalid part."""
     parts = spec.strip().upper().split("/")
     if len(parts) != 3 or not is_repeat(spec):
         raise ValueError(

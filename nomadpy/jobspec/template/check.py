@@ -182,7 +182,7 @@ def _secret(function: str, arguments: list[str | None], line: int) -> SecretRead
 
 
 def _calls(tree: nodes.ParsedTemplate) -> Iterator[tuple[nodes.IdentifierNode, list[str | None]]]:
-    """Every use of a function, with its arguments, given directly or piped in. One that is not a string literal is None."""
+    """Yield every function call with its direct and piped arguments. Arguments other than string literals are None."""
     pending: list[object] = [tree]
     while pending:
         node = pending.pop()
@@ -191,10 +191,13 @@ def _calls(tree: nodes.ParsedTemplate) -> Iterator[tuple[nodes.IdentifierNode, l
             for command in node.commands:
                 first, *rest = command.arguments
                 if isinstance(first, nodes.IdentifierNode):
-                    given = (*rest, *piped)
+                    all_arguments = (*rest, *piped)
                     yield (
                         first,
-                        [n.value if isinstance(n, nodes.StringNode) else None for n in given],
+                        [
+                            n.value if isinstance(n, nodes.StringNode) else None
+                            for n in all_arguments
+                        ],
                     )
                     pending += rest
                 else:

@@ -81,7 +81,7 @@ def variable(
 
 
 def service(text: str, namespace: str, choose: str = "") -> tuple[Input, str, str]:
-    """Read `tag.name?ns=namespace@place`: the service, a tag or "", a datacenter or region or "". Raises TemplateError."""
+    """Parse `tag.name?ns=namespace@place` into the input, a tag or "", and a datacenter, region or "". Raises TemplateError."""
     match = _SERVICE.fullmatch(text)
     if match is None:
         raise TemplateError(f"invalid service {text!r}; use name, tag.name, or name?ns=namespace")
@@ -94,7 +94,7 @@ def service(text: str, namespace: str, choose: str = "") -> tuple[Input, str, st
 
 
 def services(text: str, namespace: str) -> Input:
-    """Read `?ns=namespace`, or nothing. Raises TemplateError."""
+    """Parse an optional `?ns=namespace`. Raises TemplateError."""
     match = _SERVICES.fullmatch(text)
     if match is None:
         raise TemplateError(

@@ -12,7 +12,7 @@ MAX_DEPTH = 200
 """The maximum template nesting depth."""
 MAX_SECONDS = 10.0
 MAX_MEMORY = 256 << 20
-"""Bytes beyond what the renderer needs itself."""
+"""The memory limit in bytes, on top of the renderer's baseline usage."""
 MAX_FILE = 1 << 20
 """The maximum size of a template's source or input file, in bytes."""
 MAX_INPUTS = 1000

@@ -49,11 +49,11 @@ _ATOM = rf"(?:[^\\\[(){{}}|^$*+?]|\\[^A-Za-z0-9]|\\[dswDSW]|{_CLASS})"
 _REGEX_PIECE = re.compile(
     rf"{_ATOM}(?:(?:[*+?]|\{{\d{{1,3}}(?:,\d{{0,3}})?\}})\??)?|\(\?i\)|\((?:\?:)?|\)\??|[|^$]"
 )
-"""What Go and PCRE read the same way, without repeated groups, which can take PCRE exponential time."""
+"""The syntax that Go and PCRE interpret identically, except repeated groups, which can take exponential time in PCRE."""
 
 
 def middleware_errors(blocks: Sequence[Middleware]) -> Iterator[str]:
-    """Yield what is wrong with a route's or a definition's middleware."""
+    """Yield the validation errors in a route's or a definition's middleware."""
     if len(blocks) > MAX_BLOCKS or len(msgspec.json.encode(blocks)) > MAX_BYTES:
         yield f"middleware is limited to {MAX_BLOCKS} blocks and {MAX_BYTES} bytes"
         return

@@ -46,7 +46,7 @@ ATTACHMENTS = ("file-system", "block-device")
 
 
 def group_errors(group: TaskGroup, job: Job) -> list[str]:
-    """Return what is wrong with a group of `job`."""
+    """Return a task group's validation errors."""
     problems = _shape(group)
     problems += _disconnect_errors(group, job.type)
     for number, constraint in enumerate(group.constraints or [], 1):
@@ -193,7 +193,7 @@ def _weights(group: TaskGroup, job_type: str) -> list[str]:
 
 
 def _deployed_templates(group: TaskGroup, job_type: str) -> list[str]:
-    """Templates whose changes are deployed need deployments."""
+    """A template that rolls out changes as a deployment requires a group with deployments."""
     update = group.update
     if job_type in ("service", "system") and update is not None and update.max_parallel > 0:
         return []
@@ -240,7 +240,7 @@ def _policies(group: TaskGroup, job_type: str) -> list[str]:
 
 
 def restart_errors(policy: RestartPolicy) -> list[str]:
-    """Return what is wrong with a restart policy, of a group or of a task."""
+    """Validate a group's or task's restart policy."""
     problems: list[str] = []
     if policy.mode not in ("delay", "fail"):
         problems.append(f"Unsupported restart mode: {go_quote(policy.mode)}")
@@ -272,40 +272,42 @@ def _reschedule_errors(policy: ReschedulePolicy) -> list[str]:
                 f"Reschedule Policy with Attempts = {policy.attempts}, Interval = {format_duration(policy.interval)}, "
                 "and Unlimited = true is ambiguous"
             )
-    sound = True
-    least = format_duration(MIN_RESCHEDULE_DELAY)
+    is_valid = True
+    min_delay = format_duration(MIN_RESCHEDULE_DELAY)
     if policy.delay < MIN_RESCHEDULE_DELAY:
-        problems.append(f"Delay cannot be less than {least} (got {format_duration(policy.delay)})")
-        sound = False
+        problems.append(
+            f"Delay cannot be less than {min_delay} (got {format_duration(policy.delay)})"
+        )
+        is_valid = False
     if policy.delay_function not in DELAY_FUNCTIONS:
         known = " ".join(go_quote(name) for name in DELAY_FUNCTIONS)
         problems.append(
             f"Invalid delay function {go_quote(policy.delay_function)}, must be one of [{known}]"
         )
-        sound = False
+        is_valid = False
     if policy.delay_function != "constant":
         if policy.max_delay < MIN_RESCHEDULE_DELAY:
             problems.append(
-                f"Max Delay cannot be less than {least} (got {format_duration(policy.max_delay)})"
+                f"Max Delay cannot be less than {min_delay} (got {format_duration(policy.max_delay)})"
             )
-            sound = False
+            is_valid = False
         if policy.max_delay < policy.delay:
             problems.append(
                 f"Max Delay cannot be less than Delay {format_duration(policy.delay)} (got {format_duration(policy.max_delay)})"
             )
-            sound = False
+            is_valid = False
     if not policy.unlimited:
         if policy.interval < MIN_RESCHEDULE_INTERVAL:
             problems.append(
                 f"Interval cannot be less than {format_duration(MIN_RESCHEDULE_INTERVAL)} (got {format_duration(policy.interval)})"
             )
-        if sound:
+        if is_valid:
             problems += _attempts_fit(policy)
     return problems
 
 
 def _attempts_fit(policy: ReschedulePolicy) -> list[str]:
-    """Whether all attempts, each after its delay, fit into the interval."""
+    """Check that all attempts and their delays fit in the interval."""
     needed, allowed = 0, 0
     delay, following = policy.delay, policy.delay
     for attempt in range(policy.attempts):
@@ -317,7 +319,7 @@ def _attempts_fit(policy: ReschedulePolicy) -> list[str]:
             delay *= 2
         elif policy.delay_function == "fibonacci":
             delay, following = following, delay + following
-        # Past its ceiling the delay stays, so the rest need not be counted one by one.
+        # The delay is constant once it reaches the ceiling, so the remaining attempts need no iteration.
         if policy.delay_function == "constant" or delay >= policy.max_delay:
             rest = policy.attempts - attempt - 1
             step = policy.delay if policy.delay_function == "constant" else policy.max_delay

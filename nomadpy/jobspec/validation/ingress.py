@@ -17,7 +17,7 @@ _CERTIFICATE = re.compile(r"([a-zA-Z0-9][a-zA-Z0-9._-]{0,127})?")
 
 
 def ingress_errors(service: Service) -> list[str]:
-    """Return what is wrong with a service's `ingress` block."""
+    """Validate a service's `ingress` block."""
     block = service.ingress
     if block is None:
         return []

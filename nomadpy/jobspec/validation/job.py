@@ -24,13 +24,13 @@ from nomadpy.runtime.errors import ValidationError
 TYPES = ("service", "batch", "system", "sysbatch")
 PAYLOAD_MODES = ("optional", "required", "forbidden")
 MAX_ID_IN_URL = 7168
-"""Longest job id once it is escaped: many proxies take a request line of 8190 bytes, the rest of the route and its query included."""
+"""The maximum URL-escaped job ID length. Many proxies limit the request line, including path and query, to 8190 bytes."""
 
 
 def validate(job: Job, *, max_priority: int = 100, max_count: int = 0) -> list[str]:
-    """Return what is wrong with the job, top level of the nested errors; empty when it may be stored.
+    """Return the job's top-level validation errors, or an empty list if it is valid.
 
-    max_priority: server setting job_max_priority. max_count: job_max_count, 0 for no limit.
+    max_priority: the server's job_max_priority. max_count: its job_max_count, or 0 for no limit.
     """
     problems = _identity(job)
     problems += _placement(job)
@@ -51,7 +51,7 @@ def validate(job: Job, *, max_priority: int = 100, max_count: int = 0) -> list[s
 
 
 def count_errors(job: Job, max_count: int) -> list[str]:
-    """Return whether the job asks for more than `max_count` allocations; 0 is no limit."""
+    """Return an error if the job requests more than `max_count` allocations. 0 means no limit."""
     total = sum(group.count for group in job.task_groups or [])
     if not max_count or total <= max_count:
         return []
@@ -243,10 +243,10 @@ def _parameterized(config: ParameterizedJobConfig, job_type: str) -> list[str]:
     inner: list[str] = []
     if config.payload not in PAYLOAD_MODES:
         inner.append(f"Unknown payload requirement: {go_quote(config.payload)}")
-    both = sorted(set(config.meta_optional or []) & set(config.meta_required or []))
-    if both:
+    overlap = sorted(set(config.meta_optional or []) & set(config.meta_required or []))
+    if overlap:
         inner.append(
-            f"Required and optional meta keys should be disjoint. Following keys exist in both: [{' '.join(both)}]"
+            f"Required and optional meta keys should be disjoint. Following keys exist in both: [{' '.join(overlap)}]"
         )
     if inner:
         problems.append(format_errors(inner))

@@ -12,13 +12,13 @@ from nomadpy.jobspec.parsing.durations import go_quote
 from nomadpy.runtime.regexp import total_error
 
 MAX_COUNT = 50_000
-"""Allocations of a job when `server { job_max_count }` is not set, as in Nomad."""
+"""The default for `server { job_max_count }`, the allocation limit per job. It matches Nomad's."""
 MAX_GROUPS = 1_000
 MAX_TASKS = 2_000
 MAX_RULES = 1_000
-"""Constraints, affinities and spreads of a job, those of its groups and tasks included."""
+"""The limit on constraints, affinities and spreads per job, including its groups and tasks."""
 MAX_SERVICES = 1_000
-"""Services and checks of a group, those of its tasks included."""
+"""The limit on services and checks per group, including its tasks."""
 MAX_META_BYTES = 131_072
 """The longest string that Linux passes to a process: metadata becomes environment variables."""
 LARGE_FROM = 50
@@ -29,7 +29,7 @@ _Block = Mapping[str, Any]
 
 
 def size_errors(job: _Block) -> list[str]:
-    """Return which limits a job in wire case exceeds. Values of a wrong type count as absent."""
+    """Return the limits that a job in wire case exceeds. Values of the wrong type are ignored."""
     groups = _blocks(job, "TaskGroups")
     if len(groups) > MAX_GROUPS:
         return [f"job has {len(groups)} task groups, more than the limit of {MAX_GROUPS}"]
@@ -57,7 +57,7 @@ def size_errors(job: _Block) -> list[str]:
 
 
 def is_large(job: _Block) -> bool:
-    """Whether a job in wire case takes long to check."""
+    """Whether a job in wire case is slow to validate."""
     groups = _blocks(job, "TaskGroups")[:LARGE_FROM]
     blocks = [*groups, *(task for group in groups for task in _blocks(group, "Tasks"))]
     return sum(1 + len(_blocks(block, "Services")) for block in blocks) >= LARGE_FROM
@@ -69,7 +69,7 @@ def _blocks(holder: _Block, name: str) -> list[_Block]:
 
 
 def _patterns(blocks: Iterable[_Block]) -> Iterator[str]:
-    """The regular expressions of constraints and affinities, those of devices included."""
+    """Yield the regular expressions in constraints and affinities, including those on devices."""
     for block in blocks:
         resources = block.get("Resources")
         devices = _blocks(resources, "Devices") if isinstance(resources, Mapping) else []

@@ -13,17 +13,17 @@ MAX_PORT = 65535
 
 
 def network_errors(group: TaskGroup) -> list[str]:
-    """Return what is wrong with the ports of the group and of its tasks. Tasks may use the same labels as each other."""
+    """Validate the ports of a group and its tasks. Different tasks may use the same label."""
     problems: list[str] = []
     labels: dict[str, str] = {}
     # The owner of each static port, by host network.
-    taken: dict[str, dict[int, str]] = {}
+    port_owners: dict[str, dict[int, str]] = {}
     if len(group.networks or []) > 1:
         problems.append(f"only one network block is allowed; found {len(group.networks or [])}")
     for network in group.networks or []:
         for port in _ports(network):
             problems += _label_error(port, labels, "taskgroup network")
-            problems += _static_errors(port, taken, f"taskgroup network:{port.label}")
+            problems += _static_errors(port, port_owners, f"taskgroup network:{port.label}")
             problems += _target_errors(port)
             if port.ignore_collision and network.mode not in ("", "host"):
                 problems.append(
@@ -35,7 +35,7 @@ def network_errors(group: TaskGroup) -> list[str]:
         for network in (task.resources.networks if task.resources else None) or []:
             for port in _ports(network):
                 problems += _label_error(port, visible, f"task {go_quote(task.name)}")
-                problems += _static_errors(port, taken, f"{task.name}:{port.label}")
+                problems += _static_errors(port, port_owners, f"{task.name}:{port.label}")
     return problems
 
 
@@ -53,17 +53,17 @@ def _label_error(port: Port, labels: dict[str, str], owner: str) -> list[str]:
     return []
 
 
-def _static_errors(port: Port, taken: dict[str, dict[int, str]], owner: str) -> list[str]:
+def _static_errors(port: Port, port_owners: dict[str, dict[int, str]], owner: str) -> list[str]:
     if port.value == 0:
         return []
     if port.value < 0:
         return [f"Port {port.label} ({port.value}) cannot be negative"]
     if port.value > MAX_PORT:
         return [f"Port {port.label} ({port.value}) cannot be greater than {MAX_PORT}"]
-    here = taken.setdefault(port.host_network or "default", {})
-    if port.value in here and not port.ignore_collision:
-        return [f"Static port {port.value} already reserved by {here[port.value]}"]
-    here[port.value] = owner
+    owners = port_owners.setdefault(port.host_network or "default", {})
+    if port.value in owners and not port.ignore_collision:
+        return [f"Static port {port.value} already reserved by {owners[port.value]}"]
+    owners[port.value] = owner
     return []
 
 

@@ -14,7 +14,7 @@ _SOURCE = re.compile(r"\*|[A-Za-z0-9-]{1,128}/(\*|[^\s\0*]{1,256})")
 
 
 def network_policy_errors(job: Job) -> list[str]:
-    """Return what is wrong with the block."""
+    """Return the block's validation errors."""
     policy = job.network_policy
     if policy is None:
         return []

@@ -21,7 +21,7 @@ def version_constraint_error(text: str) -> str:
 
 
 def valid_label(text: str) -> bool:
-    """Whether `text` is a DNS label (RFC 1123) once its `${...}` are put aside."""
+    """Whether `text` is a DNS label (RFC 1123), ignoring `${...}` references."""
     return bool(_LABEL.fullmatch(_VARIABLE.sub("ENV-VAR", text)))
 
 

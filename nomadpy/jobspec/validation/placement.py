@@ -12,7 +12,7 @@ SETS = frozenset(("set_contains", "set_contains_all", "set_contains_any"))
 
 
 def constraint_errors(constraint: Constraint) -> list[str]:
-    """Return what is wrong with one constraint."""
+    """Return a constraint's validation errors."""
     if not constraint.operand:
         return ["Missing constraint operand"]
     operand, right = constraint.operand, constraint.r_target
@@ -35,7 +35,7 @@ def constraint_errors(constraint: Constraint) -> list[str]:
 
 
 def affinity_errors(affinity: Affinity) -> list[str]:
-    """Return what is wrong with one affinity."""
+    """Return an affinity's validation errors."""
     if not affinity.operand:
         return ["Missing affinity operand"]
     unknown = f"Unknown affinity operator {go_quote(affinity.operand)}"
@@ -50,7 +50,7 @@ def affinity_errors(affinity: Affinity) -> list[str]:
 
 
 def spread_errors(spread: Spread) -> list[str]:
-    """Return what is wrong with one spread."""
+    """Return a spread's validation errors."""
     problems: list[str] = []
     if not spread.attribute:
         problems.append("Missing spread attribute")
@@ -75,7 +75,7 @@ def spread_errors(spread: Spread) -> list[str]:
 
 
 def _matching(operand: str, right: str, unknown: str) -> list[str]:
-    """The operators that constraints and affinities share."""
+    """Validate the operators that constraints and affinities share."""
     if operand in SETS:
         if not right:
             return ["Set contains constraint requires an RTarget"]

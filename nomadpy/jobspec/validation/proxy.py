@@ -19,7 +19,7 @@ _RULE = re.compile(r"([A-Za-z0-9-]{1,128}/)?[^\s/\0][^\s\0]*")
 
 
 def proxy_errors(service: Service) -> list[str]:
-    """Return what is wrong with a service's `proxy` block."""
+    """Validate a service's `proxy` block."""
     proxy = service.proxy
     if proxy is None:
         return []
@@ -44,7 +44,7 @@ def proxy_errors(service: Service) -> list[str]:
 
 
 def group_proxy_errors(group: TaskGroup) -> list[str]:
-    """Return which services need a network that only the group's tasks are in."""
+    """Return errors for services that require an isolated group network."""
     modes = [network.mode for network in group.networks or ()]
     if any(mode == "bridge" or mode.startswith("cni/") for mode in modes):
         return []
@@ -67,7 +67,7 @@ def group_proxy_errors(group: TaskGroup) -> list[str]:
 
 
 def proxied_job_errors(job: Job) -> list[str]:
-    """Return why a job as a whole cannot have `proxy` blocks."""
+    """Return the job-level errors for `proxy` blocks."""
     launches = job.periodic is not None or (
         job.parameterized_job is not None and not job.dispatched
     )

@@ -24,14 +24,14 @@ from nomadpy.models.jobs.task_blocks import (
 MIN_CPU_MHZ = 1
 MIN_MEMORY_MB = 10
 MAX_NAME_BYTES = 240
-"""A task's name begins the names of its log files, which the file system limits to 255 bytes."""
+"""Log file names start with the task name, and the file system limits them to 255 bytes."""
 HOOKS = ("prestart", "poststart", "poststop")
 PROPAGATION = ("private", "host-to-task", "bidirectional")
 IDENTITY_CHANGE_MODES = ("", "noop", "restart", "signal")
 
 
 def task_errors(task: Task, group: TaskGroup, job_type: str) -> list[str]:
-    """Return what is wrong with a task of `group`."""
+    """Return a task's validation errors."""
     problems = _shape(task)
     if task.resources is None:
         problems.append("Missing task resources")
@@ -105,9 +105,9 @@ def _resource_errors(resources: Resources) -> list[str]:
     problems: list[str] = []
     if resources.cores > 0 and resources.cpu > 0:
         problems.append("Task can only ask for 'cpu' or 'cores' resource, not both.")
-    least = _least_errors(resources)
-    if least:
-        problems.append(format_errors(least))
+    minimum_errors = _minimum_errors(resources)
+    if minimum_errors:
+        problems.append(format_errors(minimum_errors))
     if resources.disk_mb > 0:
         problems.append(
             "Task can't ask for disk resources, they have to be specified at the task group level."
@@ -152,7 +152,7 @@ def _numa_errors(resources: Resources) -> list[str]:
     return problems
 
 
-def _least_errors(resources: Resources) -> list[str]:
+def _minimum_errors(resources: Resources) -> list[str]:
     problems: list[str] = []
     if resources.cores < 0:
         problems.append(f"minimum Cores value is 0; got {resources.cores}")
@@ -160,7 +160,7 @@ def _least_errors(resources: Resources) -> list[str]:
         problems.append(f"minimum CPU value is {MIN_CPU_MHZ}; got {resources.cpu}")
     if resources.memory_mb < MIN_MEMORY_MB:
         problems.append(f"minimum MemoryMB value is {MIN_MEMORY_MB}; got {resources.memory_mb}")
-    # -1 is "as much as the node has".
+    # -1 allows all of the node's memory.
     if resources.memory_max_mb not in (0, -1) and resources.memory_max_mb < resources.memory_mb:
         problems.append(
             f"MemoryMaxMB value ({resources.memory_max_mb}) should be larger than MemoryMB value ({resources.memory_mb})"
@@ -386,10 +386,10 @@ def _identity_change_errors(identity: WorkloadIdentity) -> list[str]:
 
 
 def escapes(path: str) -> bool:
-    """Whether a path below a task's directory would leave the allocation's directory, one level up.
+    """Whether a path relative to the task directory escapes its parent, the allocation directory.
 
-    What is interpolated is known on the node only and checked again there.
+    Interpolated values are known only on the client, which checks them again.
     """
-    # The task directory lies directly in the allocation directory.
+    # The task directory is a direct child of the allocation directory.
     joined = posixpath.normpath(posixpath.join("task", path.lstrip("/")))
     return joined == ".." or joined.startswith("../")

@@ -62,7 +62,7 @@ def _join(home: Path, order: dict[str, Any]) -> None:
         incoming.chmod(0o755)
         incoming.replace(home / "files" / name)
     _report({"address": os.environ["NOMAD_ADDR_shuffle"]})  # noqa: SIM112
-    _beat(home)
+    _send_heartbeats(home)
 
 
 def _attempt(home: Path, order: dict[str, Any]) -> None:
@@ -73,7 +73,7 @@ def _attempt(home: Path, order: dict[str, Any]) -> None:
     try:
         (folder / "work").mkdir(parents=True)
         _receive(home, folder / "split")
-        threading.Thread(target=_beat, args=(home,), daemon=True).start()
+        threading.Thread(target=_send_heartbeats, args=(home,), daemon=True).start()
         report = _work(home, folder, order)
     except shuffle.FetchError as error:
         report = {"error": str(error), "unreachable": error.address}
@@ -81,7 +81,7 @@ def _attempt(home: Path, order: dict[str, Any]) -> None:
         report = {"error": str(error)}
     shutil.rmtree(folder, ignore_errors=True)
     _report(report)
-    _beat(home)
+    _send_heartbeats(home)
 
 
 def _work(home: Path, folder: Path, order: dict[str, Any]) -> dict[str, Any]:
@@ -117,7 +117,7 @@ def _report(message: dict[str, Any]) -> None:
         sys.stderr.flush()
 
 
-def _beat(home: Path) -> None:
+def _send_heartbeats(home: Path) -> None:
     """Send heartbeats until the session ends, then terminate this process and its children."""
     with contextlib.suppress(OSError):
         while not select.select([sys.stdin], [], [], HEARTBEAT_S)[0]:

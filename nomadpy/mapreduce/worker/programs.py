@@ -33,7 +33,7 @@ class Programs:
         self.counters: Counter[str] = Counter()
 
     def run(self, role: str, command: str, source: Path) -> Path:
-        """Return the file with the output; `source` is removed. Raises AttemptError, and may leave processes then."""
+        """Run a program, delete `source`, and return the output file. Raises AttemptError, possibly leaving processes running."""
         if not command:
             return source
         target = source.with_name(f"{role}-output")
@@ -67,7 +67,7 @@ class Programs:
         return ""
 
     def _wait(self, process: subprocess.Popen[bytes], position: Callable[[], object]) -> bool:
-        """Whether the program ended; False when it stopped making progress."""
+        """Return True if the program exits, or False if it stops making progress."""
 
         def follow() -> None:
             assert process.stderr is not None

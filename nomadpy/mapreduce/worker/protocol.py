@@ -13,7 +13,7 @@ from typing import IO, NamedTuple
 CHUNK_BYTES = 128 * 1024
 HEARTBEAT_S = 1.0
 BUILT_IN = "MapReduce"
-"""The group of the counters that no program reports."""
+"""The group name of the built-in counters."""
 
 
 class AttemptError(Exception):
@@ -41,7 +41,7 @@ class Recipe(NamedTuple):
 
 
 def chunks_of(file: IO[bytes], length: int) -> Iterator[bytes]:
-    """The next `length` bytes. Raises EOFError if there are fewer."""
+    """Yield the next `length` bytes. Raises EOFError if there are fewer."""
     while length:
         chunk = file.read(min(length, CHUNK_BYTES))
         if not chunk:
@@ -51,13 +51,13 @@ def chunks_of(file: IO[bytes], length: int) -> Iterator[bytes]:
 
 
 def framed(chunks: Iterable[bytes]) -> Iterator[bytes]:
-    """One file on the wire. A chunk of length 0 ends it, so a broken connection cannot pass for its end."""
+    """Frame a file for transmission. A zero-length chunk ends it, so a broken connection is not mistaken for EOF."""
     for chunk in filter(None, chunks):
         yield len(chunk).to_bytes(4, "big") + chunk
     yield bytes(4)
 
 
 def unframed(wire: IO[bytes]) -> Iterator[bytes]:
-    """The content of the next file. Raises EOFError if it is incomplete."""
+    """Yield the next file's content. Raises EOFError if it is incomplete."""
     while length := int.from_bytes(b"".join(chunks_of(wire, 4)), "big"):
         yield from chunks_of(wire, length)

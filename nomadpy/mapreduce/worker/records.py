@@ -19,7 +19,7 @@ MAX_LINE_BYTES = 16 * 1024 * 1024
 MERGE_FILES = 64
 SORT_FIELD = re.compile(r"([1-9][0-9]{0,2})(nr|rn|n|r|)")
 _NUMBER = re.compile(rb"\s*([-+]?(?:\d+\.?\d*|\.\d+)(?:[eE][-+]?\d{1,4})?)")
-_OBJECT_BYTES = 250  # what Python needs for a line and its sort key, besides their bytes
+_OBJECT_BYTES = 250  # Python's overhead for a line and its sort key
 _INVERTED = str.maketrans("0123456789abcdef", "fedcba9876543210")
 
 
@@ -29,10 +29,10 @@ class Keys:
     def __init__(self, recipe: Recipe) -> None:
         self._recipe = recipe
         self._separator = os.fsencode(recipe.separator)
-        self._sort_by = [(int(n) - 1, how) for n, how in SORT_FIELD.findall(recipe.sort_by)]
+        self._sort_by = [(int(n) - 1, flags) for n, flags in SORT_FIELD.findall(recipe.sort_by)]
 
     def records(self, path: Path) -> Iterator[bytes]:
-        """What a program wrote. As in Hadoop, a line that is all key gets a separator and an empty value."""
+        """Yield a program's output records. As in Hadoop, a key-only line gets a separator and an empty value."""
         with path.open("rb") as file:
             while line := file.readline(MAX_LINE_BYTES + 1):
                 if len(line) > MAX_LINE_BYTES:
@@ -43,13 +43,13 @@ class Keys:
                 yield line + b"\n"
 
     def partition(self, record: bytes) -> int:
-        """The number of the record's reducer; the same in every process."""
+        """Return the record's reducer number, which is the same in every process."""
         return self._partition(self._fields(record))
 
     def order(self, record: bytes) -> tuple[Any, ...]:
         """The sort key: the partition, the fields of `sort_by`, then the key's fields as bytes."""
         fields = self._fields(record)
-        chosen = [_comparable(b"".join(fields[n : n + 1]), how) for n, how in self._sort_by]
+        chosen = [_comparable(b"".join(fields[n : n + 1]), flags) for n, flags in self._sort_by]
         return (self._partition(fields), *chosen, *fields)
 
     def _fields(self, record: bytes) -> list[bytes]:
@@ -60,13 +60,13 @@ class Keys:
         return zlib.crc32(self._separator.join(chosen)) % self._recipe.reducers
 
 
-def _comparable(field: bytes, how: str) -> bytes | str | Decimal:
-    if "n" in how:
+def _comparable(field: bytes, flags: str) -> bytes | str | Decimal:
+    if "n" in flags:
         match = _NUMBER.match(field)
         number = Decimal(match[1].decode() if match else 0)
-        return number.copy_negate() if "r" in how else number
-    # "z" is above every digit, so a field comes after the longer ones that begin with it.
-    return field.hex().translate(_INVERTED) + "z" if how else field
+        return number.copy_negate() if "r" in flags else number
+    # "z" sorts after every digit, so a prefix sorts after the longer fields that start with it.
+    return field.hex().translate(_INVERTED) + "z" if flags else field
 
 
 class Sorter:
@@ -79,7 +79,7 @@ class Sorter:
         self.spilled = 0
 
     def sort(self, records: Iterable[bytes]) -> Iterator[bytes]:
-        """The records in order."""
+        """Yield the records in sorted order."""
         runs: list[Path] = []
         held: list[bytes] = []
         held_bytes = 0
@@ -93,7 +93,7 @@ class Sorter:
         return heapq.merge(self.merge(runs), held, key=self._order)
 
     def merge(self, runs: list[Path]) -> Iterator[bytes]:
-        """The records of sorted files in order, with at most MERGE_FILES open. The files are removed."""
+        """Merge sorted files and delete them, keeping at most MERGE_FILES open."""
         while len(runs) > MERGE_FILES:
             groups = [runs[at : at + MERGE_FILES] for at in range(0, len(runs), MERGE_FILES)]
             runs = [self._spill(self.merge(group)) for group in groups]

@@ -52,14 +52,14 @@ def fetch(address: str, attempts: list[str], partition: int, folder: Path) -> No
     host, _, port = address.rpartition(":")
     try:
         with (
-            socket.create_connection((host.strip("[]"), int(port)), SILENCE_S) as plain,
-            _secured(plain, server_side=False) as connection,
-            connection.makefile("rb") as answers,
+            socket.create_connection((host.strip("[]"), int(port)), SILENCE_S) as tcp_socket,
+            _wrap_tls(tcp_socket, server_side=False) as connection,
+            connection.makefile("rb") as responses,
         ):
             for attempt in attempts:
                 connection.sendall(f"{attempt} {partition}\n".encode())
                 with (folder / attempt).open("wb") as file:
-                    file.writelines(unframed(answers))
+                    file.writelines(unframed(responses))
     except (OSError, EOFError) as cause:
         if isinstance(cause, OSError) and cause.errno in _DISK_FULL:
             raise
@@ -79,14 +79,14 @@ class Server(socketserver.ThreadingTCPServer):
         super().__init__((host, port), socketserver.BaseRequestHandler)
 
     def verify_request(self, _request: Any, _client_address: Any) -> bool:
-        """Each connection takes a thread."""
+        """Limit concurrent connections, because each one uses a thread."""
         return threading.active_count() < MAX_CONNECTIONS
 
     def finish_request(self, request: Any, client_address: Any) -> None:
-        """Answer the requests of one connection."""
+        """Serve one connection's requests."""
         try:
             with (
-                _secured(request, server_side=True) as connection,
+                _wrap_tls(request, server_side=True) as connection,
                 connection.makefile("rb") as requests,
             ):
                 while match := _REQUEST.fullmatch(requests.readline(64)):
@@ -102,7 +102,7 @@ class Server(socketserver.ThreadingTCPServer):
                 connection.sendall(frame)
 
 
-def _secured(plain: socket.socket, *, server_side: bool) -> ssl.SSLSocket:
+def _wrap_tls(tcp_socket: socket.socket, *, server_side: bool) -> ssl.SSLSocket:
     """Perform the TLS handshake. The certificate is reloaded each time, because the agent renews it."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if server_side else ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
@@ -110,9 +110,9 @@ def _secured(plain: socket.socket, *, server_side: bool) -> ssl.SSLSocket:
     context.verify_mode = ssl.CERT_REQUIRED
     context.load_verify_locations(os.environ["NOMAD_TASK_CA_FILE"])
     context.load_cert_chain(os.environ["NOMAD_TASK_CERT_FILE"], os.environ["NOMAD_TASK_KEY_FILE"])
-    plain.settimeout(SILENCE_S)
-    plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    connection = context.wrap_socket(plain, server_side=server_side)
+    tcp_socket.settimeout(SILENCE_S)
+    tcp_socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    connection = context.wrap_socket(tcp_socket, server_side=server_side)
     peer: Mapping[str, Any] = connection.getpeercert() or {}
     if ("URI", os.environ["NOMAD_SPIFFE_ID"]) not in peer.get("subjectAltName", ()):
         connection.close()

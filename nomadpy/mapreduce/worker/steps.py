@@ -25,8 +25,11 @@ class Steps:
 
     def counters(self) -> dict[str, int]:
         """The built-in counters and those of the programs, by "GROUP,NAME"."""
-        own = {**self._counts, "Spilled records": self._sorter.spilled}
-        return {**self._programs.counters, **{f"{BUILT_IN},{name}": n for name, n in own.items()}}
+        built_in = {**self._counts, "Spilled records": self._sorter.spilled}
+        return {
+            **self._programs.counters,
+            **{f"{BUILT_IN},{name}": n for name, n in built_in.items()},
+        }
 
     def map(self, split: Path) -> Path:
         """Return the mapper's output."""
@@ -37,7 +40,7 @@ class Steps:
         records = self._sorter.sort(self._keys.records(output))
         if self._recipe.combiner and output.stat().st_size:
             combined = self._run("Combine", "combiner", self._recipe.combiner, self._file(records))
-            # A combiner that sums in a hash table writes in any order.
+            # A combiner that uses a hash table may emit records in any order.
             records = self._sorter.sort(self._keys.records(combined))
         shuffle.store(target, records, self._keys.partition)
 
@@ -47,7 +50,7 @@ class Steps:
         first = partition % max(len(addresses), 1)  # so that reducers begin at different workers
         for address in addresses[first:] + addresses[:first]:
             shuffle.fetch(address, sources[address], partition, self._folder)
-        # Values of one key keep the order of the input, whichever workers have mapped it.
+        # A key's values stay in input order, regardless of which workers mapped them.
         runs = sorted(self._folder / name for names in sources.values() for name in names)
         self._counts["Shuffled bytes"] = sum(run.stat().st_size for run in runs)
         merged = self._file(self._sorter.merge(runs))
@@ -67,7 +70,7 @@ class Steps:
 
 
 def _count_lines(path: Path) -> int:
-    """Count the lines, and end the last one if it has no newline: parts must be safe to concatenate."""
+    """Count the lines, and add any missing final newline so that parts can be concatenated."""
     count, last = 0, b"\n"
     with path.open("r+b") as file:
         while chunk := file.read(CHUNK_BYTES):

@@ -14,7 +14,7 @@ from nomadpy.models.base import Wire
 MANAGEMENT = "management"
 CLIENT = "client"
 ANONYMOUS = "anonymous"
-"""The policy of callers without a token, and the accessor of the token that the API shows them."""
+"""The policy name for callers without a token, and the accessor ID of their placeholder token."""
 
 
 class JobACL(Wire, frozen=True, kw_only=True):

@@ -138,7 +138,7 @@ class BindingRuleStub(Wire, frozen=True, kw_only=True):
 
 
 def sanitized(method: AuthMethod) -> AuthMethod:
-    """The auth method without its secrets."""
+    """Return the auth method with its secrets redacted."""
     config = method.config
     if config is None:
         return method
@@ -146,8 +146,8 @@ def sanitized(method: AuthMethod) -> AuthMethod:
     assertion = config.oidc_client_assertion
     if assertion is not None and assertion.private_key is not None:
         key = assertion.private_key
-        shown = msgspec.structs.replace(key, pem_key=REDACTED if key.pem_key else "")
-        assertion = msgspec.structs.replace(assertion, private_key=shown)
+        redacted_key = msgspec.structs.replace(key, pem_key=REDACTED if key.pem_key else "")
+        assertion = msgspec.structs.replace(assertion, private_key=redacted_key)
     config = msgspec.structs.replace(
         config, oidc_client_secret=secret, oidc_client_assertion=assertion
     )

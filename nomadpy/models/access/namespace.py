@@ -31,9 +31,10 @@ class Places(Wire, frozen=True, kw_only=True):
 
 
 class ClaimRules(Wire, frozen=True, kw_only=True):
-    """Which ports or host names jobs may claim; an extension of Nomad's namespace.
+    """The ports or host names that jobs may claim. This is an extension to Nomad.
 
-    allowed: None allows all, [] none. denied wins over allowed. Ports are written `443` or `8000-8999`; host names may contain `*`.
+    An `allowed` of None allows everything, and [] allows nothing. `denied` takes precedence. Ports are written as `443`
+    or `8000-8999`, and host names may contain `*`.
     """
 
     allowed: list[str] | None = None

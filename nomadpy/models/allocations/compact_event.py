@@ -51,7 +51,7 @@ class _CompactEvent(_WireFields):  # type: ignore[misc]
 
 
 def _add_attributes() -> None:
-    """Make each field readable by its name in Python and by its name on the wire."""
+    """Expose each field under both its Python name and its wire name."""
     for name, wire_name in _NAMES.items():
         read = vars(_CompactEvent).get(name) or property(attrgetter(f"_shared.{name}"))
         for attribute in {name, wire_name} - vars(_CompactEvent).keys():
@@ -62,16 +62,16 @@ _add_attributes()
 
 
 def compact(shared: TaskEvent, time_ns: int) -> TaskEvent:
-    """Return `shared` at another time. The result is read, compared and encoded as a `TaskEvent`.
+    """Return `shared` with a different timestamp. The result reads, compares and encodes like a `TaskEvent`.
 
-    The functions of `msgspec.structs` refuse it: give them `whole(event)`.
+    The `msgspec.structs` functions reject it, so pass them `whole(event)`.
     """
     return cast(TaskEvent, _CompactEvent(shared, time_ns))
 
 
 def whole(event: TaskEvent) -> TaskEvent:
     """Return an equal event that is a real struct."""
-    given: object = event
-    if type(given) is _CompactEvent:
-        return msgspec.structs.replace(given._shared, time=given.time)
+    untyped: object = event
+    if type(untyped) is _CompactEvent:
+        return msgspec.structs.replace(untyped._shared, time=untyped.time)
     return event

@@ -28,26 +28,26 @@ def fetch_began(states: Mapping[str, TaskState] | None) -> tuple[int, str]:
     Only downloads before a task's first start count, so restarts do not extend deadlines.
     """
     downloads = [
-        (began, subject)
+        (started_ns, subject)
         for state in (states or {}).values()
         if state.state == "pending" and not state.restarts
-        for began, subject in [_of_task(state.events or [])]
+        for started_ns, subject in [_task_download(state.events or [])]
         if subject
     ]
     return min(downloads, default=(0, ""))
 
 
-def _of_task(events: list[TaskEvent]) -> tuple[int, str]:
+def _task_download(events: list[TaskEvent]) -> tuple[int, str]:
     """Find the start of the trailing run of download events."""
     subject = fetched(events[-1]) if events else ""
     if not subject:
         return 0, ""
-    began = events[-1].time
+    started_ns = events[-1].time
     for event in reversed(events):
         if not fetched(event):
             break
-        began = event.time
-    return began, subject
+        started_ns = event.time
+    return started_ns, subject
 
 
 def fetch_of(alloc: Allocation) -> tuple[int, str]:

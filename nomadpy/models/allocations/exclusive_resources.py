@@ -64,7 +64,7 @@ def ports_of(alloc: Allocation) -> list[tuple[str, int, str, bool]]:
 
 
 def clash(one: Allocation, other: Allocation) -> str:
-    """Return what keeps two allocations from running on one node at the same time, or ""."""
+    """Return why two allocations cannot run on the same node concurrently, or ""."""
     if holds_alone(one) and holds_alone(other):
         exclusive = {(address, port) for address, port, _, shared in ports_of(one) if not shared}
         for address, port, _, shared in ports_of(other):
@@ -77,7 +77,7 @@ def clash(one: Allocation, other: Allocation) -> str:
         for name, share in _devices(other).items():
             if share + devices.get(name, 0) > max(share, WHOLE_DEVICE):
                 return f"device {'/'.join(name)}"
-    written = _written(one) & _written(other)
+    written = _exclusive_volumes(one) & _exclusive_volumes(other)
     return f"volume {min(written)[1]}" if written else ""
 
 
@@ -97,7 +97,7 @@ def _devices(alloc: Allocation) -> dict[tuple[str, ...], int]:
     return usage
 
 
-def _written(alloc: Allocation) -> set[tuple[str, str]]:
+def _exclusive_volumes(alloc: Allocation) -> set[tuple[str, str]]:
     """Return the volumes that need exclusive write access."""
     index = index_of(alloc.name)
     return {

@@ -5,4 +5,4 @@ STATE_DIR = ".nomadpy"
 ARTIFACTS_DIR = ".artifacts"
 """Downloads in progress, their keys, and the names of completed downloads."""
 AGENT_FOLDERS = (STATE_DIR, ARTIFACTS_DIR)
-"""No task has one of these names or mounts one, and the API does not show them."""
+"""Tasks cannot use these names or mount these directories, and the API hides them."""

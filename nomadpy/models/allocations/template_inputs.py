@@ -8,10 +8,10 @@ from nomadpy.models.jobs.task import Task
 
 KIND = "Template Inputs Changed"
 VERSION = "job_version"
-"""The detail with the version of the job at that moment."""
+"""The event detail that holds the job version at the time of the change."""
 MODE = "deploy"
 SINCE_FORMAT = 7
-"""The format of the log whose jobs have `inputs_version`."""
+"""The first log format that supports `inputs_version`."""
 
 
 def deploys_inputs(job: Job) -> bool:
@@ -27,9 +27,9 @@ def is_deployed(task: Task) -> bool:
 
 
 def outdated_since(alloc: Allocation) -> int | None:
-    """Return the version of the job with which a task of the allocation last had changed inputs; None when none has.
+    """Return the job version at which a task's inputs last changed, or None if no task is outdated.
 
-    A task that has started since then has read them.
+    A task that has started since the change is up to date.
     """
     times: list[int] = []
     for state in (alloc.task_states or {}).values():

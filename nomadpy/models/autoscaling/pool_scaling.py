@@ -1,6 +1,6 @@
-"""The progress of adding and removing the nodes of a pool. It is replicated, so a new leader continues it.
+"""The progress of scaling a node pool. It is replicated so that a new leader can resume it.
 
-Times are nanoseconds since 1970.
+Times are Unix nanoseconds.
 """
 
 from __future__ import annotations

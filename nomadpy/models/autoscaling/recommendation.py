@@ -15,7 +15,7 @@ from nomadpy.models.jobs.task import Task
 CPU = "CPU"
 MEMORY = "MemoryMB"
 FIELDS = {CPU: "cpu", MEMORY: "memory_mb"}
-"""The field of a task's resources, by the resource of a recommendation."""
+"""Maps a recommendation's resource to the field in a task's resources."""
 MEASURED = "nomadpy.measured"
 """The key in Meta that marks the servers' own recommendations."""
 _RESOURCES = {"vertical_cpu": CPU, "vertical_mem": MEMORY}
@@ -113,7 +113,7 @@ class Usage(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 def task_at(job: Job | None, target: Target) -> Task | None:
-    """The task of a target in this version of its job."""
+    """Return the target's task in this job version, or None."""
     group = find_group(job, target[2])
     tasks = (group.tasks if group else None) or ()
     return next((task for task in tasks if task.name == target[3]), None)

@@ -10,11 +10,11 @@ from nomadpy.models.calls.base import Call
 from nomadpy.models.envelope import QueryOptions
 
 KEEPALIVE_S = 5.0
-"""The longest time that a client lets pass between two batches."""
+"""The maximum interval between a client's batches."""
 
 
 class LogPosition(NamedTuple):
-    """A place in one output stream: the number of a rotated file, and a byte offset in it."""
+    """A position in an output stream: a rotated file's number and a byte offset."""
 
     file: int
     offset: int

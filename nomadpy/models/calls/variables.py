@@ -23,7 +23,7 @@ class VariableApply(Call, frozen=True, kw_only=True, omit_defaults=True):
     delay: int | None = None
 
     def __repr__(self) -> str:
-        """Return a representation that is safe to log: neither items nor the lock's id."""
+        """Omit the items and the lock ID from logs."""
         return f"VariableApply({self.op!r}, {self.path!r})"
 
 

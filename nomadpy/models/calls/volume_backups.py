@@ -47,7 +47,7 @@ class VolumeBackupsRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class VolumeBackupsReply(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """Oldest first."""
+    """The backups, oldest first."""
 
     backups: list[VolumeBackup] = []
 

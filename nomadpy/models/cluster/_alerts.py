@@ -181,7 +181,7 @@ class HostFinding(Call, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class HostReport(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """What only an agent can measure. time: when the request arrived. unreachable: the subnets that did not respond."""
+    """An agent's local measurements. time: when the request arrived. unreachable: the subnets that did not respond."""
 
     time: int
     disks: tuple[HostFinding, ...] = ()

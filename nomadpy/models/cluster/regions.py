@@ -53,7 +53,7 @@ class Forwarded(msgspec.Struct, frozen=True, kw_only=True):
     authoritative: bool = False
 
     def __repr__(self) -> str:
-        """Return a representation that is safe to log: the body holds a token."""
+        """Omit the body from logs, because it contains a token."""
         return f"Forwarded({self.region!r}, {self.method!r})"
 
 
@@ -99,7 +99,7 @@ class CheckedCopy(msgspec.Struct, frozen=True, kw_only=True):
 
 
 CopyKey = tuple[str, str, str]
-"""The namespace and id of a job, and the id of a rollout."""
+"""A job's namespace and ID, and a rollout ID."""
 
 
 class CopyState(msgspec.Struct, frozen=True, kw_only=True):
@@ -111,7 +111,7 @@ class CopyState(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class CopiesRead(msgspec.Struct, frozen=True, kw_only=True):
-    """Request of Region.Copies."""
+    """The request for Region.Copies."""
 
     keys: list[CopyKey]
 

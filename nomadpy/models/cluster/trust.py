@@ -129,7 +129,7 @@ class TrustSyncRequest(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=
     not_after_ns: int = 0
 
     def __repr__(self) -> str:
-        """Leave out the secret."""
+        """Omit the secret from logs."""
         return f"TrustSyncRequest(version={self.version}, node_id={self.node_id!r})"
 
 

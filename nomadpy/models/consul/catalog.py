@@ -29,7 +29,7 @@ CheckStatus = Literal["passing", "warning", "critical"]
 
 
 class _Stored(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
-    """The base class of these rows. They are never sent to API clients as they are."""
+    """The base class for catalog rows, which are never sent directly to API clients."""
 
 
 class Probe(_Stored, frozen=True, kw_only=True, omit_defaults=True):

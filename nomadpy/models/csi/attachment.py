@@ -60,7 +60,7 @@ class Attachment(Wire, frozen=True, kw_only=True):
 
     @property
     def key(self) -> AttachmentKey:
-        """Its key in the table."""
+        """The table key."""
         return self.namespace, self.volume_id, self.node_id
 
     @property

@@ -110,7 +110,7 @@ def plugin_blocks(job: Job | None) -> Iterator[tuple[TaskGroup, TaskCSIPluginCon
 
 
 def plugin_health(node: Node | None) -> list[tuple[str, str, bool]]:
-    """Return what the scheduler uses of a node's plugins, for detecting changes."""
+    """Return the plugin fields that affect scheduling, for change detection."""
     reported = (node.csi_node_plugins, node.csi_controller_plugins) if node else ()
     return [
         (name, info.alloc_id, info.healthy and node is not None and node.status == "ready")

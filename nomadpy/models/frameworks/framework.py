@@ -32,7 +32,7 @@ class Size(Wire, frozen=True):
         )
 
     def less(self, other: Size) -> Size:
-        """The difference; no part falls below zero."""
+        """Subtract another amount, clamping each resource at zero."""
         return Size(
             max(0, self.cpu - other.cpu),
             max(0, self.memory_mb - other.memory_mb),
@@ -40,7 +40,7 @@ class Size(Wire, frozen=True):
         )
 
     def covers(self, other: Size) -> bool:
-        """Whether it has at least as much of everything."""
+        """Whether this amount is at least `other` in every resource."""
         return (
             self.cpu >= other.cpu
             and self.memory_mb >= other.memory_mb
@@ -55,7 +55,7 @@ ZERO = Size()
 
 
 class Reservation(Wire, frozen=True, kw_only=True):
-    """A part of one node that only one role may use."""
+    """Resources on one node that are reserved for a role."""
 
     node_id: str = ""
     resources: Size = ZERO

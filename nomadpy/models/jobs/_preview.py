@@ -1,6 +1,6 @@
-"""How previews are named. A preview is a copy of a stack that the servers delete when it expires.
+"""Preview naming. A preview is a copy of a stack that the servers delete when it expires.
 
-The names of its jobs, volumes and variables all start with its own, which ends in a digest so that no other stack's can.
+Its name prefixes those of its jobs, volumes and variables, and ends in a digest to avoid collisions with other stacks.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """The job metadata that marks the members of a stack."""
 
 STACK_KEY = "nomadpy_stack"
-"""In the meta of a job: the name of its stack."""
+"""The job meta key that holds the stack name."""
 JOB_FILE_KEY = "nomadpy_job_file"
-"""In the meta of a job that was not imported, whose variables therefore belong to the user."""
+"""The job meta key that marks a job as not imported, so its variables belong to the user."""

@@ -33,5 +33,5 @@ def sentence(waits: Sequence[Wait]) -> str:
     parts = [
         f'{wait.text} (group "{wait.group}")' if wait.group else wait.text for wait in waits[:SHOWN]
     ]
-    more = len(waits) - len(parts)
-    return "waits for " + ", ".join(parts) + (f", and {more} more" if more else "")
+    omitted = len(waits) - len(parts)
+    return "waits for " + ", ".join(parts) + (f", and {omitted} more" if omitted else "")

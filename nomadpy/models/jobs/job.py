@@ -179,7 +179,7 @@ class Multiregion(Wire, frozen=True, kw_only=True, omit_defaults=True):
 
     @property
     def names(self) -> list[str]:
-        """The regions, in the order of their deployments."""
+        """The region names, in deployment order."""
         return [region.name for region in self.regions or ()]
 
 
@@ -329,13 +329,13 @@ class TaskGroupScaleStatus(Wire, frozen=True, kw_only=True):
 
 
 def find_group(job: Job | None, name: str) -> TaskGroup | None:
-    """Return the group of a job by its name."""
+    """Return the task group with this name, or None."""
     groups = (job.task_groups if job is not None else None) or ()
     return next((group for group in groups if group.name == name), None)
 
 
 def scaling_policies_of(job: Job) -> list[ScalingPolicy]:
-    """The policies of its groups and tasks."""
+    """Return the scaling policies of a job's groups and tasks."""
     policies = []
     for group in job.task_groups or []:
         policies.extend([group.scaling] if group.scaling is not None else [])

@@ -274,7 +274,7 @@ class Service(Wire, frozen=True, kw_only=True, omit_defaults=True):
 
     @property
     def upstreams(self) -> list[ConsulUpstream]:
-        """The services that the proxy serves at addresses in the group's network. An ingress listener is one on all addresses."""
+        """The services that the proxy exposes in the group's network. An ingress listener is an upstream on all addresses."""
         upstreams = list(self._sidecar_proxy.upstreams or ())
         gateway = self.ingress_gateway
         for listener in (gateway.listeners or ()) if gateway is not None else ():
@@ -290,7 +290,7 @@ class Service(Wire, frozen=True, kw_only=True, omit_defaults=True):
 
     @property
     def ingress_gateway(self) -> ConsulIngressConfigEntry | None:
-        """Return the configuration of the ingress gateway that the service is."""
+        """Return the ingress gateway configuration, if the service is a gateway."""
         gateway = self.connect.gateway if self.connect is not None else None
         return gateway.ingress if gateway is not None else None
 
@@ -311,7 +311,7 @@ class Service(Wire, frozen=True, kw_only=True, omit_defaults=True):
 
     @property
     def meshed(self) -> bool:
-        """Whether other nodes reach it through the proxy of its own node alone."""
+        """Whether other nodes can reach the service only through its node's proxy."""
         return self.sidecar is not None or (self.proxy is not None and self.proxy.allow is not None)
 
 

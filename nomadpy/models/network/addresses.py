@@ -8,7 +8,7 @@ _EC2_METADATA = IPv6Address("fd00:ec2::254")
 
 
 def destination_of(text: str) -> IPv4Address | IPv6Address | None:
-    """Return where a connection to an IP address goes: `::ffff:10.0.0.1` leads to 10.0.0.1. None for any other text."""
+    """Parse an IP address, unwrapping IPv4-mapped ones such as `::ffff:10.0.0.1`. Return None if it is invalid."""
     try:
         address = ip_address(text)
     except ValueError:
@@ -17,13 +17,13 @@ def destination_of(text: str) -> IPv4Address | IPv6Address | None:
 
 
 def is_within(cidr: str, text: str) -> bool:
-    """Whether text is an IP address that leads into a CIDR block. An empty block contains nothing."""
+    """Whether `text` is an IP address in a CIDR block. An empty block contains nothing."""
     address = destination_of(text) if cidr else None
     return address is not None and address in ip_network(cidr)
 
 
 def is_host_local(text: str) -> bool:
-    """Whether an IP address leads to the connecting host itself, or to its link-local or cloud metadata services."""
+    """Whether an IP address refers to the local host, or to its link-local or cloud metadata services."""
     address = destination_of(text)
     if address is None:
         return False

@@ -23,9 +23,9 @@ DEFAULT_TIMEOUT_S = 60.0
 DEFAULT_IDLE_TIMEOUT_S = 3600.0
 LONGEST_TIMEOUT_S = 86_400.0
 EXACT = "/?"
-"""Ends a prefix that matches only one path. No path contains a question mark."""
+"""The suffix that makes a prefix match exactly one path. Paths never contain a question mark."""
 MAX_PREFIXES = 500
-"""The combinations of host name and path per service."""
+"""The maximum number of host name and path combinations per service."""
 
 _LABEL = r"[a-z0-9_](?:[a-z0-9_-]{0,61}[a-z0-9_])?"
 _HOST = re.compile(rf"(?:\*\.{_LABEL}\.)?(?:{_LABEL}\.)*{_LABEL}", re.IGNORECASE | re.ASCII)
@@ -61,7 +61,7 @@ class Ingress(Wire, frozen=True, kw_only=True, omit_defaults=True):
 
     @property
     def hosts(self) -> list[str]:
-        """The host names in lowercase, each once."""
+        """The distinct host names, in lowercase."""
         return list(dict.fromkeys(name.lower() for name in self.host_names or ()))
 
     @property
@@ -110,7 +110,7 @@ class Route(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     @property
     def hosts(self) -> list[str]:
-        """The hosts of its prefixes, each once."""
+        """The distinct hosts in the route's prefixes."""
         return list(dict.fromkeys(prefix.partition("/")[0] for prefix in self.prefixes))
 
 
@@ -142,8 +142,8 @@ def reachable_route(route: Route, node_id: str, in_cluster_network: bool) -> Rou
     """Return a route with only the instances that a node can reach, each at an address that is valid there."""
     instances = reachable_instances(list(route.instances), node_id, in_cluster_network)
     auth = tuple(
-        (service, tuple(reachable_instances(list(own), node_id, in_cluster_network)))
-        for service, own in route.auth_instances
+        (service, tuple(reachable_instances(list(service_instances), node_id, in_cluster_network)))
+        for service, service_instances in route.auth_instances
     )
     return msgspec.structs.replace(route, instances=tuple(instances), auth_instances=auth)
 

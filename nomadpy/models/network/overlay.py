@@ -88,7 +88,7 @@ def gateway_of(subnet: str) -> str:
 
 
 def settings_problem(config: ClusterNetwork) -> str:
-    """Return what is wrong with the settings, or ""."""
+    """Return why the settings are invalid, or ""."""
     networks = []
     for name, text in (("cidr", config.cidr), ("service_cidr", config.service_cidr)):
         try:

@@ -24,7 +24,7 @@ ON_DEMAND = (INGRESS, INGRESS_HTTP)
 """The uses whose ports are reserved only while some job needs them."""
 ANY_ADDRESS = "0.0.0.0"  # noqa: S104 - describes a listener, binds nothing
 BRIDGES = "bridge"
-"""Stands for the gateway addresses of the node's bridges."""
+"""A placeholder for the gateway addresses of the node's bridges."""
 
 _DESCRIPTIONS = {
     HTTP: "the agent's HTTP API",
@@ -46,7 +46,7 @@ class AgentPort(NamedTuple):
 
     @property
     def description(self) -> str:
-        """What it is used for, as error messages name it."""
+        """The port's purpose, for error messages."""
         return _DESCRIPTIONS.get(self.use, "the agent")
 
     def covers(self, address: str) -> bool:
@@ -96,7 +96,7 @@ def _port_number(text: str) -> int:
 
 
 def static_ports(job: Job) -> list[int]:
-    """Return the static ports of a job's groups and tasks, each once."""
+    """Return the distinct static ports of a job's groups and tasks."""
     networks = [
         network
         for group in job.task_groups or ()
@@ -112,13 +112,13 @@ def static_ports(job: Job) -> list[int]:
 
 
 def proxy_ports(job: Job) -> list[tuple[str, int]]:
-    """Return the protocol and number of a job's proxy ports, each once; none if the job is stopped."""
+    """Return a job's distinct (protocol, port) proxy listeners. A stopped job has none."""
     proxies = (service.proxy for service in proxied_services_of(job))
     return list(dict.fromkeys((p.protocol or "tcp", p.port) for p in proxies if p and p.port))
 
 
 def host_names(job: Job) -> list[str]:
-    """Return a job's host names in lowercase, each once; none if the job is stopped."""
+    """Return a job's distinct host names in lowercase. A stopped job has none."""
     blocks = (
         block for service in proxied_services_of(job) for block in (service.proxy, service.ingress)
     )
@@ -126,7 +126,7 @@ def host_names(job: Job) -> list[str]:
 
 
 def ingress_uses(job: Job) -> frozenset[str]:
-    """Return the uses in ON_DEMAND that a job makes every node listen for."""
+    """Return the ON_DEMAND listeners that a job requires on every node."""
     if any(service.ingress is not None for service in proxied_services_of(job)):
         return frozenset(ON_DEMAND)
     return frozenset([INGRESS] if host_names(job) else [])

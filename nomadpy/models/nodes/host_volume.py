@@ -142,12 +142,12 @@ def source_of(request: VolumeRequest, index: int) -> str:
 
 
 def access_of(request: VolumeRequest) -> str:
-    """The access mode, with its default."""
+    """Return the requested access mode, or the default."""
     return request.access_mode or (READER_ONLY if request.read_only else WRITER)
 
 
 def attachment_of(request: VolumeRequest) -> str:
-    """The attachment mode, with its default."""
+    """Return the requested attachment mode, or the default."""
     return request.attachment_mode or FILE_SYSTEM
 
 

@@ -8,7 +8,7 @@ from nomadpy.models.base import ZERO_TIME, Duration, Time, Wire, always
 from nomadpy.models.jobs.resources import Attribute, NetworkResource
 
 ALL_POOL = "all"
-"""The pool that has every node."""
+"""The built-in pool that contains every node."""
 DEFAULT_POOL = "default"
 
 
@@ -17,7 +17,7 @@ VERSION_ATTRIBUTE = "nomadpy.version"
 
 
 FEATURES_ATTRIBUTE = "nomadpy.features"
-"""The attribute in which an agent lists what earlier releases would silently ignore, so that a constraint can ask for it."""
+"""The node attribute that lists features that earlier releases silently ignore, so that constraints can require them."""
 ORDERED_PRESTART = "ordered-prestart"
 REDIRECTED_UPSTREAMS = "redirected-upstreams"
 CONNECT_LISTENERS = "connect-listeners"

@@ -48,7 +48,7 @@ def limits(quota: QuotaSpec) -> Iterator[Limit]:
     """Yield everything that a quota limits."""
     allowed = resources(quota)
     storage = allowed.storage or QuotaStorage()
-    for name, most, unit in (
+    for name, maximum, unit in (
         (quota_use.CPU, allowed.cpu, 1),
         (quota_use.CORES, allowed.cores, 1),
         (quota_use.MEMORY, allowed.memory_mb, 1),
@@ -60,8 +60,8 @@ def limits(quota: QuotaSpec) -> Iterator[Limit]:
         (quota_use.EXTERNAL_SERVICES, allowed.external_services, 1),
         (quota_use.HOST_NAMES, allowed.host_names, 1),
     ):
-        if most:
-            yield Limit(name, max(0, most), unit)
+        if maximum:
+            yield Limit(name, max(0, maximum), unit)
     for device in allowed.devices or ():
         if device.count:
             name = f"{quota_use.DEVICE}{device.name}"
@@ -73,24 +73,26 @@ def excesses(all_limits: Iterable[Limit], used: Use, more: Use) -> list[Excess]:
     exceeded: list[Excess] = []
     unlimited = more.get(quota_use.UNLIMITED, 0) > 0
     for limit in all_limits:
-        name, most, unit, device = limit
+        name, maximum, unit, device = limit
         coming = quota_use.devices(more, device) if device else more.get(name, 0)
         unbounded = unlimited and name == quota_use.MEMORY_MAX
         if coming <= 0 and not unbounded:
             continue
         present = quota_use.devices(used, device) if device else used.get(name, 0)
-        if unbounded or present + coming > most * unit:
-            needed = "no limit" if unbounded else _shown(present + coming, limit.unit, up=True)
-            exceeded.append(Excess(limit, _shown(present, limit.unit, up=False), needed))
+        if unbounded or present + coming > maximum * unit:
+            needed = (
+                "no limit" if unbounded else _format_amount(present + coming, limit.unit, up=True)
+            )
+            exceeded.append(Excess(limit, _format_amount(present, limit.unit, up=False), needed))
     return exceeded
 
 
 def for_region(quota: QuotaSpec, region: str) -> QuotaSpec:
-    """Return the quota as a region stores it: its own limit comes first, and limits nothing when none was given."""
+    """Return the quota as a region stores it, with the local limit first. A missing local limit is unlimited."""
     by_region = {limit.region: limit for limit in quota.limits or ()}
-    own = by_region.pop(region, QuotaLimit(region=region, hash=""))
+    local_limit = by_region.pop(region, QuotaLimit(region=region, hash=""))
     return msgspec.structs.replace(
-        quota, limits=[own, *map(by_region.__getitem__, sorted(by_region))]
+        quota, limits=[local_limit, *map(by_region.__getitem__, sorted(by_region))]
     )
 
 
@@ -104,7 +106,7 @@ def usage(quota: QuotaSpec, used: Use) -> QuotaUsage:
     """Return the usage in the limits' units, rounded up."""
     limit = quota.limits[0] if quota.limits else QuotaLimit()
     variables = _whole(used.get(quota_use.VARIABLES, 0), MEBIBYTE)
-    taken = QuotaResources(
+    consumed = QuotaResources(
         cpu=used.get(quota_use.CPU, 0),
         cores=used.get(quota_use.CORES, 0),
         memory_mb=used.get(quota_use.MEMORY, 0),
@@ -127,12 +129,12 @@ def usage(quota: QuotaSpec, used: Use) -> QuotaUsage:
         host_names=used.get(quota_use.HOST_NAMES, 0),
     )
     key = limit.hash or ""
-    shown = QuotaLimit(
-        region=limit.region, region_limit=taken, variables_limit=variables, hash=limit.hash
+    region_usage = QuotaLimit(
+        region=limit.region, region_limit=consumed, variables_limit=variables, hash=limit.hash
     )
     return QuotaUsage(
         name=quota.name,
-        used={key: shown},
+        used={key: region_usage},
         create_index=quota.create_index,
         modify_index=quota.modify_index,
     )
@@ -142,7 +144,7 @@ def _whole(amount: int, unit: int) -> int:
     return -(-amount // unit)
 
 
-def _shown(amount: int, unit: int, *, up: bool) -> str:
+def _format_amount(amount: int, unit: int, *, up: bool) -> str:
     """Format an amount to two decimals. up: round up, so that needed amounts appear above the limit and used ones do not."""
     if amount % unit == 0:
         return str(amount // unit)

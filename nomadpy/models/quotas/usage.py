@@ -61,16 +61,16 @@ def allocated(resources: AllocatedResources | None) -> dict[str, int]:
 
 
 def asked(group: TaskGroup, *, oversubscribe: bool) -> dict[str, int]:
-    """Return what one more allocation of a group takes. oversubscribe: whether memory_max counts at all."""
+    """Return the usage of one new allocation of a group. oversubscribe: whether memory_max counts."""
     tasks: list[_Task] = []
     total = {ALLOCATIONS: 1}
     for task in group.tasks or ():
         wanted = task.resources or Resources()
-        most = wanted.memory_max_mb if oversubscribe else 0
+        memory_max_mb = wanted.memory_max_mb if oversubscribe else 0
         cpu = 0 if wanted.cores else wanted.cpu
-        tasks.append((task.lifecycle, _memory(wanted.memory_mb, most, cpu)))
+        tasks.append((task.lifecycle, _memory(wanted.memory_mb, memory_max_mb, cpu)))
         _add(total, CORES, wanted.cores)
-        _add(total, UNLIMITED, most < 0)
+        _add(total, UNLIMITED, memory_max_mb < 0)
         for device in wanted.devices or ():
             count = 1 if device.count is None else device.count
             _add(total, f"{DEVICE}{device.name}", count * (device.share or WHOLE_DEVICE))
@@ -88,14 +88,14 @@ def devices(use: Use, name: str) -> int:
         for key, amount in use.items()
         if key.startswith(DEVICE)
         and all(
-            not wanted_part or not theirs or wanted_part == theirs
-            for wanted_part, theirs in zip(wanted, _parts(key.removeprefix(DEVICE)), strict=True)
+            not wanted_part or not used_part or wanted_part == used_part
+            for wanted_part, used_part in zip(wanted, _parts(key.removeprefix(DEVICE)), strict=True)
         )
     )
 
 
 def merged(uses: Iterable[Use]) -> dict[str, int]:
-    """Return the sum of several."""
+    """Sum several usages."""
     total: dict[str, int] = {}
     for use in uses:
         for name, amount in use.items():
@@ -104,7 +104,7 @@ def merged(uses: Iterable[Use]) -> dict[str, int]:
 
 
 def _parts(name: str) -> tuple[str, str, str]:
-    """Vendor, type and model; "" is any."""
+    """Split a device name into vendor, type and model. "" matches anything."""
     parts = name.split("/", 2)
     if len(parts) == 1:
         return "", parts[0], ""
@@ -133,8 +133,8 @@ def _peak(tasks: list[_Task]) -> dict[str, int]:
             phase = sidecars if lifecycle.sidecar else phases["before"]
         for name, amount in amounts.items():
             _add(phase, name, amount)
-    most = {
+    peak = {
         name: max(phase.get(name, 0) for phase in phases.values()) + sidecars.get(name, 0)
         for name in (CPU, MEMORY, MEMORY_MAX)
     }
-    return {name: amount for name, amount in most.items() if amount}
+    return {name: amount for name, amount in peak.items() if amount}

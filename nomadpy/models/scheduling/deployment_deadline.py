@@ -36,7 +36,7 @@ def deadline_of(state: DeploymentState, allocs: Iterable[Allocation], now_ns: in
     if not deadline_ns:
         return 0
     for alloc in allocs:
-        began, _ = fetch_of(alloc)
-        if began:
-            deadline_ns = max(deadline_ns, after_fetch(state, began, now_ns))
+        fetch_start_ns, _ = fetch_of(alloc)
+        if fetch_start_ns:
+            deadline_ns = max(deadline_ns, after_fetch(state, fetch_start_ns, now_ns))
     return deadline_ns

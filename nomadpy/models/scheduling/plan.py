@@ -34,7 +34,7 @@ class AllocStop(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class DeploymentStatusUpdate(msgspec.Struct, frozen=True, kw_only=True):
-    """A new status for a deployment that exists."""
+    """A status update for an existing deployment."""
 
     deployment_id: str
     status: str

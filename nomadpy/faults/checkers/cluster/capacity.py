@@ -55,7 +55,7 @@ def check_capacity(history: History) -> Result:
             fault = f"index {state.index} had two different states", [other, call]
             return refuted("capacity", "", fault)
         placed.update(alloc.id for alloc in state.allocs)
-        crowded, full = _judge(state)
+        crowded, full = _check_state(state)
         fullest = max(fullest, full)
         if crowded is not None:
             reason, allocs = crowded
@@ -90,22 +90,25 @@ def _indexed(seen: list[Call]) -> Iterator[tuple[int, Call]]:
         yield call.done.value["index"], call
 
 
-def _judge(state: State) -> tuple[tuple[str, list[Takes]] | None, float]:
+def _check_state(state: State) -> tuple[tuple[str, list[Takes]] | None, float]:
     by_node: dict[str, list[Takes]] = collections.defaultdict(list)
     for alloc in state.allocs:
         by_node[alloc.node].append(alloc)
     fullest = 0.0
     for node, allocs in by_node.items():
-        has = state.nodes.get(node)
-        if has is None:
+        capacity = state.nodes.get(node)
+        if capacity is None:
             return (f"node {node[:8]} does not exist but has allocations", allocs), fullest
         cpu = sum(a.cpu for a in allocs)
         memory = sum(a.memory_mb for a in allocs)
-        if cpu > has.cpu:
-            return (f"node {node[:8]} allocated {cpu} of {has.cpu} MHz", allocs), fullest
-        if memory > has.memory_mb:
-            return (f"node {node[:8]} allocated {memory} of {has.memory_mb} MiB", allocs), fullest
-        fullest = max(fullest, cpu / has.cpu, memory / has.memory_mb)
+        if cpu > capacity.cpu:
+            return (f"node {node[:8]} allocated {cpu} of {capacity.cpu} MHz", allocs), fullest
+        if memory > capacity.memory_mb:
+            return (
+                f"node {node[:8]} allocated {memory} of {capacity.memory_mb} MiB",
+                allocs,
+            ), fullest
+        fullest = max(fullest, cpu / capacity.cpu, memory / capacity.memory_mb)
         owners: dict[str, Takes] = {}
         for alloc in allocs:
             for port in alloc.ports:
@@ -117,6 +120,8 @@ def _judge(state: State) -> tuple[tuple[str, list[Takes]] | None, float]:
 
 
 def _describe(call: Call, alloc: Takes) -> str:
-    when = f"{call.start_ns / 1e9:9.4f} .. {call.done.time / 1e9:9.4f} s"
+    interval = f"{call.start_ns / 1e9:9.4f} .. {call.done.time / 1e9:9.4f} s"
     ports = f", ports {' '.join(alloc.ports)}" if alloc.ports else ""
-    return f"{when}  {alloc.name} ({alloc.id[:8]}): {alloc.cpu} MHz, {alloc.memory_mb} MiB{ports}"
+    return (
+        f"{interval}  {alloc.name} ({alloc.id[:8]}): {alloc.cpu} MHz, {alloc.memory_mb} MiB{ports}"
+    )

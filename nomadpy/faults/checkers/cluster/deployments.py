@@ -37,15 +37,15 @@ def check_deployments(history: History) -> Result:
         if c.done.type == "ok" and c.done.version is not None
     }
     seen = [c for c in history.calls("look", "settle") if c.done.type == "ok"]
-    ends: dict[str, tuple[Row, Call]] = {}
+    final_states: dict[str, tuple[Row, Call]] = {}
     fault: Fault | None = None
     for call in seen:
         for row in msgspec.convert(call.done.value, Deployments).rows:
-            fault = fault or _end(row, call, ends, runs)
+            fault = fault or _check_final_state(row, call, final_states, runs)
     settled = [c for c in seen if c.invoke.f == "settle"]
     if settled and fault is None:
         fault = _open(settled[0], runs)
-    statuses = [row.status for row, _ in ends.values()]
+    statuses = [row.status for row, _ in final_states.values()]
     facts = {status: statuses.count(status) for status in ENDED}
     if fault is not None:
         reason, offending, moments = fault
@@ -66,11 +66,11 @@ def check_deployments(history: History) -> Result:
 
 
 def _describe(row: Row, call: Call) -> str:
-    when = f"{call.start_ns / 1e9:9.4f} .. {call.done.time / 1e9:9.4f} s"
-    return f"{when}  deployment {row.id[:8]} of {row.job} at {row.version}: {row.status} ({row.description})"
+    interval = f"{call.start_ns / 1e9:9.4f} .. {call.done.time / 1e9:9.4f} s"
+    return f"{interval}  deployment {row.id[:8]} of {row.job} at {row.version}: {row.status} ({row.description})"
 
 
-def _end(
+def _check_final_state(
     row: Row, call: Call, ends: dict[str, tuple[Row, Call]], runs: dict[int, Call]
 ) -> Fault | None:
     known = ends.get(row.id)

@@ -9,7 +9,7 @@ from nomadpy.faults.checkers.result import Result
 from nomadpy.faults.history import NEMESIS, History
 
 ANY = ("any fault", "combined")
-"""Requests that every fault meets."""
+"""Requests that match every fault."""
 
 UNVERIFIED = "unverified"
 """The event for an operation that failed or had no effect. Its value is the reason."""
@@ -27,12 +27,12 @@ def check_fault_effects(
 ) -> Result:
     """Return invalid if an operation failed verification, and unknown if a requested fault was never injected.
 
-    off: faults that were switched off, with the reason. too_short: what is said of those that had no time.
+    off: disabled faults, with the reason. too_short: the message for faults that did not fit in the time limit.
     """
     events = history.events(NEMESIS)
-    struck = collections.Counter(op.key for op in events if op.f == "start")
+    injected = collections.Counter(op.key for op in events if op.f == "start")
     missed = {op.key: str(op.value) for op in events if op.f == "missed"}
-    facts = {"struck": dict(sorted(struck.items())), "off": dict(off)}
+    facts = {"struck": dict(sorted(injected.items())), "off": dict(off)}
     if failed := [op for op in events if op.f == UNVERIFIED]:
         return Result(
             checker="faults",
@@ -42,14 +42,14 @@ def check_fault_effects(
             moments=[op.time for op in failed],
             facts=facts,
         )
-    absent = [r for r in requested if not any(meets(r, nemesis) for nemesis in struck)]
+    absent = [r for r in requested if not any(meets(r, nemesis) for nemesis in injected)]
     if absent:
         reasons = [
             f"{request} was never injected ({_reason(request, off, missed) or too_short})"
             for request in absent
         ]
         return Result(checker="faults", valid=None, summary="; ".join(reasons), facts=facts)
-    details = ", ".join(f"{nemesis} {count}x" for nemesis, count in sorted(struck.items()))
+    details = ", ".join(f"{nemesis} {count}x" for nemesis, count in sorted(injected.items()))
     without = f"; unavailable: {', '.join(sorted(off))}" if off else ""
     return Result(
         checker="faults",

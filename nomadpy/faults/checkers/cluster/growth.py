@@ -20,7 +20,7 @@ ALLOWED = {
     # The log is deleted in whole segments of 64 MiB.
     "raft_log_mb": 68,
 }
-"""The growth from the second third to the last that is not called a leak."""
+"""The tolerated growth between the second and last thirds of a run."""
 FEWEST_SAMPLES = 12
 LASTING_TABLES = frozenset(
     {
@@ -48,16 +48,19 @@ def check_trend(history: History, daemons: Sequence[str]) -> Result:
     samples = [call.done.value for call in history.calls("sample") if call.done.type == "ok"]
     lines, grown = [], []
     for daemon in daemons:
-        own = [sample[daemon] for sample in samples if daemon in sample]
-        if len(own) < FEWEST_SAMPLES or len({sample["pid"] for sample in own}) > 1:
+        agent_samples = [sample[daemon] for sample in samples if daemon in sample]
+        if (
+            len(agent_samples) < FEWEST_SAMPLES
+            or len({sample["pid"] for sample in agent_samples}) > 1
+        ):
             summary = f"{daemon} was restarted, or has fewer than {FEWEST_SAMPLES} samples"
             return Result(checker="trend", valid=None, summary=summary)
-        for figure, allowed in ALLOWED.items():
-            first, second, last = _floors([sample[figure] for sample in own])
+        for metric, allowed in ALLOWED.items():
+            first, second, last = _floors([sample[metric] for sample in agent_samples])
             if last:
-                lines.append(f"{daemon} {figure}: {first:g}, {second:g}, {last:g}")
+                lines.append(f"{daemon} {metric}: {first:g}, {second:g}, {last:g}")
             if last - second > allowed:
-                grown.append(f"{figure} of {daemon} grew by {last - second:g}, more than {allowed}")
+                grown.append(f"{metric} of {daemon} grew by {last - second:g}, more than {allowed}")
     return Result(
         checker="trend",
         valid=not grown,

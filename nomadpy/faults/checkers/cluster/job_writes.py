@@ -27,7 +27,7 @@ def check_job_writes(history: History) -> Result:
         for call in of_job:
             if call.invoke.f != "read":
                 writes.append(call)
-            elif call.done.type == "ok" and (fault := _fault(writes, call)):
+            elif call.done.type == "ok" and (fault := _find_violation(writes, call)):
                 return refuted("job-writes", key, fault, facts)
     details = ", ".join(f"{f} {facts[f]}x" for f in WRITES)
     return Result(
@@ -38,7 +38,7 @@ def check_job_writes(history: History) -> Result:
     )
 
 
-def _fault(writes: Sequence[Call], read: Call) -> Fault | None:
+def _find_violation(writes: Sequence[Call], read: Call) -> Fault | None:
     observed = read.done.value
     if observed is None:
         return _lost_job(writes, read)

@@ -29,7 +29,7 @@ class Remains(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def kinds(self) -> dict[str, list[str]]:
-        """All that should be gone, by kind."""
+        """Return the leftover resources by kind."""
         return {
             "processes": self.processes,
             "allocation directories": self.directories,

@@ -38,7 +38,7 @@ def check_logs(texts: Mapping[str, str], *, starved: bool = False) -> Result:
                 and _is_accept_race(lines[number + 1 :])
             ):
                 continue
-            if starved and TRACEBACK in line and _is_refusal(lines[number + 1 :]):
+            if starved and TRACEBACK in line and _is_resource_exhaustion(lines[number + 1 :]):
                 continue
             if any(sign in line for sign in SIGNS):
                 return Result(
@@ -70,7 +70,7 @@ def _is_accept_race(after: Sequence[str]) -> bool:
     return any(line.endswith("in _sock_accept") for line in frames)
 
 
-def _is_refusal(after: Sequence[str]) -> bool:
+def _is_resource_exhaustion(after: Sequence[str]) -> bool:
     """Whether an indented traceback ends with a resource exhaustion error."""
     end = next((line for line in after if line and not line.startswith(" ")), "")
     return any(refused in end for refused in REFUSED)

@@ -29,16 +29,16 @@ def faults_until_answers(history: History) -> list[tuple[int, int, str]]:
     last = history.ops[-1].time if history.ops else 0
     intervals = []
     for begin, end, description in faults(history):
-        back = end
+        recovered_ns = end
         for observed in seen.values():
             # Servers are polled, so the last missed response may be recorded after the fault ends.
             before = [op for op in observed if op.time <= end + NOTICED_NS]
             if before and before[-1].value in AWAY and before[-1].time >= begin:
-                back = max(
-                    back,
+                recovered_ns = max(
+                    recovered_ns,
                     next((o.time for o in observed[len(before) :] if o.value not in AWAY), last),
                 )
-        intervals.append((begin, back, description))
+        intervals.append((begin, recovered_ns, description))
     return intervals
 
 
@@ -69,9 +69,9 @@ def check_perf(history: History) -> Result:
         latencies = sorted(
             (c.done.time - c.start_ns) / 1e6 for c in matching if c.done.type == "ok"
         )
-        figures: dict[str, float] = {o: sum(c.outcome == o for c in matching) for o in OUTCOMES}
-        figures |= {f"p{q * 100:g}_ms": round(quantile(latencies, q), 1) for q in QUANTILES}
-        facts[f] = figures
+        stats: dict[str, float] = {o: sum(c.outcome == o for c in matching) for o in OUTCOMES}
+        stats |= {f"p{q * 100:g}_ms": round(quantile(latencies, q), 1) for q in QUANTILES}
+        facts[f] = stats
     start, end = longest_outage(worked)
     seconds = max((c.done.time for c in worked), default=0) / 1e9
     answered = sum(c.done.type == "ok" for c in worked)
@@ -100,22 +100,22 @@ def failures(history: History) -> list[Failures]:
 
     A fault lasts until the affected servers respond again. A request that overlaps several faults counts for each.
     """
-    struck = faults_until_answers(history)
+    fault_spans = faults_until_answers(history)
     counts: dict[str, list[int]] = {
-        description.split(" ")[0]: [0, 0, 0] for _, _, description in struck
+        description.split(" ")[0]: [0, 0, 0] for _, _, description in fault_spans
     }
     baseline = [0, 0, 0]
     active: list[tuple[int, int, str]] = []
     following = 0
     for call in sorted(history.calls(), key=lambda c: c.start_ns):
-        while following < len(struck) and struck[following][0] <= call.done.time:
-            active.append(struck[following])
+        while following < len(fault_spans) and fault_spans[following][0] <= call.done.time:
+            active.append(fault_spans[following])
             following += 1
         active = [fault for fault in active if fault[1] >= call.start_ns]
-        met = {
+        fault_kinds = {
             description.split(" ")[0] for begin, _, description in active if begin <= call.done.time
         }
-        for count in [counts[name] for name in met] or [baseline]:
+        for count in [counts[name] for name in fault_kinds] or [baseline]:
             count[0] += 1
             count[1] += call.outcome == "fail"
             count[2] += call.outcome == "info"
@@ -129,7 +129,7 @@ def _reached(call: Call) -> bool:
 
 
 def check_liveness(history: History, nodes: Sequence[str]) -> Result:
-    """After all faults are undone every node must answer a write."""
+    """Check that every node responds to a write after all faults are undone."""
     calls = [c for c in history.calls() if c.invoke.phase == "liveness" and is_write(c)]
     if not calls:
         return Result(

@@ -41,7 +41,7 @@ class Row(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def is_wanted(self) -> bool:
-        """Whether it is to run, and has not ended."""
+        """Whether it is desired and not terminal."""
         return self.desired == "run" and self.client in ("pending", "running")
 
 
@@ -72,8 +72,10 @@ def looks(history: History) -> list[Seen]:
     observations = []
     for call in history.calls("look", "settle"):
         if call.done.type == "ok":
-            look = msgspec.convert(call.done.value, Look)
-            observations.append(Seen(call, look, {row.id: row for row in look.allocs}))
+            observation = msgspec.convert(call.done.value, Look)
+            observations.append(
+                Seen(call, observation, {row.id: row for row in observation.allocs})
+            )
     return observations
 
 
@@ -82,12 +84,16 @@ def check_placement(history: History) -> Result:
     seen = looks(history)
     fault = None
     for observation in seen:
-        fault = fault or _named_twice(observation)
+        fault = fault or _check_duplicate_names(observation)
     for observation, later in itertools.pairwise(seen):
-        fault = fault or _runs_twice(observation, later) or _twins(observation, later)
+        fault = (
+            fault
+            or _runs_twice(observation, later)
+            or _check_duplicate_processes(observation, later)
+        )
     fault = fault or _wanted_again(seen) or _goes_on(seen) or _unsettled(history, seen)
-    most = max((len(observation.look.live) for observation in seen), default=0)
-    facts: dict[str, Any] = {"looks": len(seen), "most_tasks": most}
+    peak_tasks = max((len(observation.look.live) for observation in seen), default=0)
+    facts: dict[str, Any] = {"looks": len(seen), "most_tasks": peak_tasks}
     if fault is not None:
         reason, offending, moments = fault
         return Result(
@@ -99,7 +105,7 @@ def check_placement(history: History) -> Result:
             facts=facts,
         )
     settled = [observation for observation in seen if observation.call.invoke.f == "settle"]
-    if not settled or not most:
+    if not settled or not peak_tasks:
         return Result(
             checker="placement",
             valid=None,
@@ -109,7 +115,7 @@ def check_placement(history: History) -> Result:
     return Result(
         checker="placement",
         valid=True,
-        summary=f"{len(seen)} observations of up to {most} tasks: none ran twice or outlived its stop; all acknowledged jobs were running "
+        summary=f"{len(seen)} observations of up to {peak_tasks} tasks: none ran twice or outlived its stop; all acknowledged jobs were running "
         f"{settled[0].look.seconds:.1f} s after the run",
         facts=facts,
     )
@@ -132,7 +138,7 @@ def _ready(seen: Seen, node: str) -> bool:
     return seen.look.nodes.get(node) == "ready"
 
 
-def _named_twice(seen: Seen) -> Fault | None:
+def _check_duplicate_names(seen: Seen) -> Fault | None:
     """Detect two desired allocations with the same name."""
     names = collections.defaultdict(list)
     for row in seen.look.allocs:
@@ -154,25 +160,25 @@ def _runs_twice(seen: Seen, later: Seen) -> Fault | None:
         row = later.rows.get(live.alloc)
         if row is not None and row.is_wanted and _ready(seen, row.node) and _ready(later, row.node):
             names[f"{live.name}/{live.task}"].append(live)
-    for name, lives in names.items():
-        if len({process.alloc for process in lives}) > 1:
-            details = [at(seen, f"process {process.pid} runs {name};", _describe(later.rows[process.alloc])) for process in lives]  # fmt: skip
+    for name, processes in names.items():
+        if len({process.alloc for process in processes}) > 1:
+            details = [at(seen, f"process {process.pid} runs {name};", _describe(later.rows[process.alloc])) for process in processes]  # fmt: skip
             return f"{name} ran twice", details, [seen.call.start_ns]
     return None
 
 
-def _twins(seen: Seen, later: Seen) -> Fault | None:
+def _check_duplicate_processes(seen: Seen, later: Seen) -> Fault | None:
     """Detect a task that runs in two processes for longer than a restart."""
     still = {(process.alloc, process.task, process.identity) for process in later.look.live}
     tasks = collections.defaultdict(list)
     for live in seen.look.live:
         if (live.alloc, live.task, live.identity) in still:
             tasks[live.alloc, live.task].append(live)
-    for (alloc, task), lives in tasks.items():
-        if len(lives) > 1:
+    for (alloc, task), processes in tasks.items():
+        if len(processes) > 1:
             details = [
                 at(seen, f"process {process.pid} is task {task} of {alloc[:8]}")
-                for process in lives
+                for process in processes
             ]
             return f"task {task} of {alloc[:8]} ran in two processes", details, [seen.call.start_ns]
     return None

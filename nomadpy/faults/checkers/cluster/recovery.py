@@ -17,7 +17,7 @@ from nomadpy.faults.reports.statistics import faults
 from nomadpy.runtime.units import SECOND
 
 UNHEALED = "unhealed"
-"""The event of a cluster that did not come back; its error says what was missing."""
+"""The event for a cluster that did not recover. Its error describes what was missing."""
 
 SILENT = "?"
 S = SECOND
@@ -64,31 +64,33 @@ def outages(history: History) -> list[Outage]:
     acknowledged = sorted(c.done.time for c in calls)
     if not acknowledged:
         return []
-    struck = faults(history)
+    fault_spans = faults(history)
     healed = [op.time for op in history.events(NEMESIS) if op.f == "heal"]
-    over = healed[0] if healed else max(history.ops[-1].time, struck[-1][1] if struck else 0)
-    usual = _usual_pause(acknowledged, struck[0][0] if struck else over)
-    rest = _rest(history.calls())
+    faults_end_ns = (
+        healed[0] if healed else max(history.ops[-1].time, fault_spans[-1][1] if fault_spans else 0)
+    )
+    usual = _usual_pause(acknowledged, fault_spans[0][0] if fault_spans else faults_end_ns)
+    rest = _idle_time_ns(history.calls())
     results = []
-    for number, (begin, end, what) in enumerate(struck):
-        if any(b < end and begin < e for n, (b, e, _) in enumerate(struck) if n != number):
+    for number, (begin, end, description) in enumerate(fault_spans):
+        if any(b < end and begin < e for n, (b, e, _) in enumerate(fault_spans) if n != number):
             continue
         before = bisect.bisect_right(acknowledged, begin)
         if number and begin - (acknowledged[before - 1] if before else 0) > usual:
             continue
-        following = struck[number + 1][0] if number + 1 < len(struck) else None
-        until = over if following is None else following
-        silence = _silence(acknowledged, begin, until, is_last=following is None)
+        following = fault_spans[number + 1][0] if number + 1 < len(fault_spans) else None
+        until = faults_end_ns if following is None else following
+        silence = _longest_gap(acknowledged, begin, until, is_last=following is None)
         up = _all_up(history, begin, max(until, end))
         if following is not None and up >= until:
-            # They were down again before all had answered.
+            # Nodes went down again before all of them had responded.
             up = 0
         after = acknowledged[bisect.bisect_right(acknowledged, up) :][:1]
         # If the next fault starts first, this is a lower bound.
         after_up = min([*after, *([] if following is None else [following])], default=up) - up
         results.append(
             Outage(
-                nemesis=what.split(" ")[0],
+                nemesis=description.split(" ")[0],
                 begin_ns=begin,
                 end_ns=end,
                 silence_ns=silence,
@@ -106,7 +108,7 @@ def _usual_pause(acknowledged: list[int], first_fault: int) -> int:
     return max(MIN_PAUSE_NS, 2 * max((b - a for a, b in itertools.pairwise(early)), default=0))
 
 
-def _rest(calls: Iterable[Call]) -> int:
+def _idle_time_ns(calls: Iterable[Call]) -> int:
     """Return a worker's typical total idle time between two writes, or 0 if it never pauses."""
     answered: dict[int, int] = {}
     rested: Counter[int] = Counter()
@@ -122,13 +124,13 @@ def _rest(calls: Iterable[Call]) -> int:
     return rest if rest > MIN_PAUSE_NS else 0
 
 
-def _silence(acknowledged: list[int], begin: int, until: int, *, is_last: bool) -> int:
+def _longest_gap(acknowledged: list[int], begin: int, until: int, *, is_last: bool) -> int:
     """The longest time between acknowledgements from `begin` to `until`."""
     first = bisect.bisect_right(acknowledged, begin)
     last = bisect.bisect_right(acknowledged, until)
     moments = [begin, *acknowledged[first:last], until]
     if is_last and first == last:
-        # An outage that outlasts all faults is seen whole. Otherwise clients pause when the faults are over.
+        # Measure an outage that outlasts all faults in full. Otherwise, clients pause when the faults end.
         moments = [begin, *(acknowledged[last : last + 1] or [until])]
     return max(0, *(b - a for a, b in itertools.pairwise(moments)))
 
@@ -159,7 +161,7 @@ class Longest(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def by_nemesis(found: Iterable[Outage]) -> list[Longest]:
-    """The longest of each kind, by name."""
+    """Return the worst outage for each kind of fault, sorted by name."""
     groups: dict[str, list[Outage]] = {}
     for outage in found:
         groups.setdefault(outage.nemesis, []).append(outage)
@@ -173,28 +175,32 @@ def by_nemesis(found: Iterable[Outage]) -> list[Longest]:
                 count=len(group),
                 silence_s=round(silence, 2),
                 after_up_s=None if after is None else round(after, 2),
-                promised=_promise(nemesis, silence, after, max(o.rest_ns for o in group) / S),
+                promised=_describe_target(
+                    nemesis, silence, after, max(o.rest_ns for o in group) / S
+                ),
             )
         )
     return rows
 
 
-def _promise(nemesis: str, silence: float, after: float | None, rest: float) -> str:
+def _describe_target(nemesis: str, silence: float, after: float | None, rest: float) -> str:
     """Describe whether the target was met, or return "" if there is none."""
     if nemesis in PROMISED_S:
         limit = PROMISED_S[nemesis]
-        return f"at most {limit:g} s: {_kept(silence, limit, rest)}"
+        return f"at most {limit:g} s: {_compare_to_target(silence, limit, rest)}"
     if nemesis in PROMISED_UP_S and after is not None:
         limit = PROMISED_UP_S[nemesis]
-        return f"at most {limit:g} s after restart: {_kept(after, limit, rest)}"
+        return f"at most {limit:g} s after restart: {_compare_to_target(after, limit, rest)}"
     return ""
 
 
-def _kept(took: float, limit: float, rest: float) -> str:
-    if took <= limit:
+def _compare_to_target(duration: float, limit: float, rest: float) -> str:
+    if duration <= limit:
         return "met"
     return (
-        "NOT met" if took > limit + rest else f"inconclusive, because workers idle for {rest:.0f} s"
+        "NOT met"
+        if duration > limit + rest
+        else f"inconclusive, because workers idle for {rest:.0f} s"
     )
 
 

@@ -34,9 +34,9 @@ class Stall(NamedTuple):
 def check_stalls(logs: Mapping[str, str]) -> Result:
     """logs: each node's log by its name."""
     stalls = [
-        Stall(int(cpu), int(stalled), node, " < ".join(work.split(" < ")[:FRAMES]), int(more))
+        Stall(int(cpu), int(stalled), node, " < ".join(work.split(" < ")[:FRAMES]), int(suppressed))
         for node, text in logs.items()
-        for stalled, cpu, work, more in _LINE.findall(text)
+        for stalled, cpu, work, suppressed in _LINE.findall(text)
     ]
     working = [stall for stall in stalls if stall.cpu_ms > STALL_S * 1000]
     waiting = [stall for stall in stalls if stall.cpu_ms <= STALL_S * 1000]
@@ -49,8 +49,8 @@ def check_stalls(logs: Mapping[str, str]) -> Result:
         summary=f"{len(working)} while working, with at most {most_ms} ms of CPU time; {len(waiting)} while "
         f"paused or waiting; {sum(stall.not_logged for stall in stalls)} more were not logged",
         offending=[
-            *(f"working: {_describe(same)}" for same in worked[:SHOWN]),
-            *(f"waiting: {_describe(same)}" for same in waited[: SHOWN // 3]),
+            *(f"working: {_describe(group)}" for group in worked[:SHOWN]),
+            *(f"waiting: {_describe(group)}" for group in waited[: SHOWN // 3]),
         ],
     )
 
@@ -62,6 +62,6 @@ def _by_cause(stalls: list[Stall]) -> list[list[Stall]]:
     return list(groups.values())
 
 
-def _describe(same: list[Stall]) -> str:
-    worst = max(same)
-    return f"{len(same)}x, {worst.cpu_ms} ms of CPU time in {worst.stalled_ms} ms on {worst.node}: {worst.cause}"
+def _describe(group: list[Stall]) -> str:
+    worst = max(group)
+    return f"{len(group)}x, {worst.cpu_ms} ms of CPU time in {worst.stalled_ms} ms on {worst.node}: {worst.cause}"

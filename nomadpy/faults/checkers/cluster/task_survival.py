@@ -52,13 +52,13 @@ def check_survive(history: History) -> Result:
     fault = _changed(seen)
     ended = lasting = 0
     for _, calls in by_key(history.calls("run", "end")):
-        began = [c for c in calls if c.invoke.f == "run" and c.done.type == "ok"]
+        registrations = [c for c in calls if c.invoke.f == "run" and c.done.type == "ok"]
         known = [c for c in calls if c.invoke.f == "end"]
-        if not began or not known:
+        if not registrations or not known:
             continue
         end_call = known[0]
-        fault = fault or _judge(began[0], end_call, seen, lost_by, without_daemon)
-        if began[0].invoke.value["ticks"]:
+        fault = fault or _check_job(registrations[0], end_call, seen, lost_by, without_daemon)
+        if registrations[0].invoke.value["ticks"]:
             ended += 1
         else:
             lasting += 1
@@ -89,7 +89,7 @@ def check_survive(history: History) -> Result:
 
 
 def _changed(seen: list[Seen]) -> Fault | None:
-    """A task's first process was replaced."""
+    """Detect a task whose original process was replaced."""
     first: dict[tuple[str, str], tuple[Seen, int, tuple[int, int]]] = {}
     for observation in seen:
         for live in observation.look.live:
@@ -109,7 +109,9 @@ def _changed(seen: list[Seen]) -> Fault | None:
     return None
 
 
-def _ended_without(alloc: str, began: Call, seen: list[Seen], spans: list[tuple[int, int]]) -> bool:
+def _may_have_exited_during(
+    alloc: str, registration: Call, seen: list[Seen], spans: list[tuple[int, int]]
+) -> bool:
     """Whether a task may have exited during one of these spans, judging by when it was last observed.
 
     Docker loses output written while its daemon is down if the container exits before the daemon returns.
@@ -119,24 +121,28 @@ def _ended_without(alloc: str, began: Call, seen: list[Seen], spans: list[tuple[
         for observation in seen
         if any(live.alloc == alloc for live in observation.look.live)
     ]
-    first = with_it[-1].call.start_ns if with_it else began.start_ns
+    first = with_it[-1].call.start_ns if with_it else registration.start_ns
     after = [observation.call.end_ns for observation in seen if observation.call.start_ns > first]
     last = after[0] if after else None
     return any(start <= (last or end) and first <= end for start, end in spans)
 
 
-def _judge(
-    began: Call,
+def _check_job(
+    registration: Call,
     call: Call,
     seen: list[Seen],
     lost_by: set[str],
     without_daemon: list[tuple[int, int]],
 ) -> Fault | None:
-    spec = began.invoke.value
-    moments = [began.start_ns, call.start_ns]
+    spec = registration.invoke.value
+    moments = [registration.start_ns, call.start_ns]
 
     def fault(reason: str, *lines: str) -> Fault:
-        return f"{call.invoke.key}: {reason}", [began.describe(), call.describe(), *lines], moments
+        return (
+            f"{call.invoke.key}: {reason}",
+            [registration.describe(), call.describe(), *lines],
+            moments,
+        )
 
     if call.done.type != "ok":
         return fault("its final state could not be read")
@@ -160,9 +166,9 @@ def _judge(
         if end.exit_code != spec["code"]:
             return fault(f"exited with {spec['code']}, but the servers report {end.exit_code}")
         wanted = [*(str(n) for n in range(1, spec["ticks"] + 1)), LAST]
-        if _ended_without(end.alloc, began, seen, without_daemon):
+        if _may_have_exited_during(end.alloc, registration, seen, without_daemon):
             wanted = wanted[: len(end.lines)]
-        return _compared(fault, wanted, end.lines)
+        return _compare_lines(fault, wanted, end.lines)
     if end.client != "running" or end.exit_code is not None:
         return fault(f"is {end.client}, but should be running")
     last = seen[-1] if seen else None
@@ -170,10 +176,10 @@ def _judge(
         return fault("is not running", at(last, "no process found"))
     if not end.lines:
         return fault("its log is empty")
-    return _compared(fault, [str(n) for n in range(1, len(end.lines) + 1)], end.lines)
+    return _compare_lines(fault, [str(n) for n in range(1, len(end.lines) + 1)], end.lines)
 
 
-def _compared(fault: Any, wanted: list[str], lines: list[str]) -> Fault | None:
+def _compare_lines(fault: Any, wanted: list[str], lines: list[str]) -> Fault | None:
     for number, (want, line) in enumerate(zip(wanted, lines, strict=False), 1):
         if want != line:
             mismatch: Fault = fault(f"line {number} of its log is {line!r}, expected {want!r}")

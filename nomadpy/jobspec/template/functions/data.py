@@ -27,13 +27,13 @@ _LINES = str.maketrans({"\u2028": "\\u2028", "\u2029": "\\u2029"})
 
 
 def parse_json(text: str) -> Any:
-    """Numbers are floats, as Go reads them."""
+    """Parse JSON. As in Go, all numbers become floats."""
     if not text:
         return {}
     try:
         return json.loads(text, parse_int=float, parse_constant=_reject_constant)
     except (ValueError, RecursionError) as cause:
-        raise TemplateError(f"parseJSON: {_place(cause)}") from cause
+        raise TemplateError(f"parseJSON: {_error_position(cause)}") from cause
 
 
 def _reject_constant(name: str) -> NoReturn:
@@ -44,7 +44,7 @@ def parse_yaml(text: str) -> Any:
     return yaml_text.load(text) if text else {}
 
 
-def _place(cause: Exception) -> str:
+def _error_position(cause: Exception) -> str:
     if isinstance(cause, json.JSONDecodeError):
         return f"invalid JSON at line {cause.lineno}, column {cause.colno}"
     return "the input is not valid JSON"
@@ -86,7 +86,7 @@ def to_toml(value: Any) -> str:
 
 
 def plain(value: Any, depth: int = 0, as_key: Callable[[Any], Any] = str) -> Any:
-    """The value in Python's own types, with whole floats as integers, as Go writes them."""
+    """Convert to built-in Python types. Whole floats become integers, to match Go's output."""
     if depth > MAX_DEPTH:
         raise TemplateError(f"a value is nested more than {MAX_DEPTH} levels deep")
     if isinstance(value, Mapping):
@@ -221,13 +221,13 @@ def merge_map(first: Any, second: Any) -> dict[str, Any]:
 
 
 def merge_map_with_override(first: Any, second: Any) -> dict[str, Any]:
-    """The first map, with every value of the second, zero values included."""
+    """Return the first map, overridden by every value in the second, including zero values."""
     name = "mergeMapWithOverride"
     return _merged(_map(name, first), _map(name, second), overrides=True)
 
 
 def explode_map(value: Any) -> dict[str, Any]:
-    """`{"a/b": 1}` as `{"a": {"b": 1}}`."""
+    """Convert `{"a/b": 1}` to `{"a": {"b": 1}}`."""
     return nest("explodeMap", sorted(_map("explodeMap", value).items()))
 
 
@@ -281,7 +281,7 @@ def _map(name: str, value: Any) -> Mapping[str, Any]:
 
 
 def dumped(*values: Any) -> str:
-    """Values with their types and sizes, one a line."""
+    """Format values with their types and sizes, one per line."""
     return "".join(f"{_dump(value, '')}\n" for value in values)
 
 

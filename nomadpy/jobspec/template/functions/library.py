@@ -67,8 +67,8 @@ def functions(
             raise TemplateError("timestamp: expected at most one layout argument")
         if layout == ("unix",):
             return str(now_ns // 1_000_000_000)
-        moment = Time.from_unix(now_ns // 1_000_000_000, now_ns % 1_000_000_000)
-        return moment.utc().format(layout[0] if layout else "2006-01-02T15:04:05Z07:00")
+        now = Time.from_unix(now_ns // 1_000_000_000, now_ns % 1_000_000_000)
+        return now.utc().format(layout[0] if layout else "2006-01-02T15:04:05Z07:00")
 
     def hashed(password: str) -> str:
         salt = base64.b64encode(randomness.bytes(16)).rstrip(b"=")
@@ -101,12 +101,12 @@ def functions(
         "executeTemplate": ContextFunction(
             sync=_execute_template, capabilities=frozenset({"templates"})
         ),
-        **{name: _refusal(name, reason) for name, reason in unsupported.REASONS.items()},
+        **{name: _failing_function(name, reason) for name, reason in unsupported.REASONS.items()},
     }
     patterns = tuple(denied)
     for name in table:
         if name not in unsupported.REASONS and is_denied(name, patterns):
-            table[name] = _refusal(name, "it is disabled by this node's function_denylist")
+            table[name] = _failing_function(name, "it is disabled by this node's function_denylist")
     return table
 
 
@@ -125,7 +125,7 @@ def loop(first: Any, *end: Any) -> Sequence[int]:
     if len(bounds) > 2 or any(type(bound) is not int for bound in bounds):
         raise TemplateError("loop: expected one or two integers")
     sequence = range(*bounds)
-    # A longer one can only be left with `break`, so it is never built.
+    # A longer loop can only end with `break`, so it is never materialized.
     return sequence if sequence[limits.MAX_ITERATIONS :] else list(sequence)
 
 
@@ -135,7 +135,7 @@ def _execute_template(context: RenderContext, name: str, *values: Any) -> str:
     return context.render_template(name, *values)
 
 
-def _refusal(name: str, reason: str) -> Callable[..., Any]:
+def _failing_function(name: str, reason: str) -> Callable[..., Any]:
     def refuse(*_: Any) -> Any:
         raise TemplateError(f"{name}: {reason}")
 

@@ -31,7 +31,7 @@ class Metadata(str):
     _fields: dict[str, Any]
 
     def __new__(cls, raw: Mapping[str, Any]) -> Metadata:
-        """raw: as on the wire."""
+        """raw: the variable in API form."""
         instance = super().__new__(cls, raw.get("Path", ""))
         instance._fields = {
             **{name: raw.get(name) for name in _META},
@@ -51,7 +51,7 @@ class Item(str):
     _key: str
 
     def __new__(cls, key: str, value: str, items: Items) -> Item:
-        """items: all of the variable."""
+        """items: all of the variable's items."""
         instance = super().__new__(cls, value)
         instance._key, instance._items = key, items
         return instance
@@ -68,14 +68,14 @@ class Items(StringMap):
     """A variable's items by key, plus the extra accessors that consul-template provides."""
 
     def __init__(self, raw: Mapping[str, Any], *, strict: bool = False) -> None:
-        """raw: the variable as on the wire; empty for none. strict: a key that is not there is an error, else empty."""
+        """raw: the variable in API form, or empty. strict: a missing key is an error instead of an empty value."""
         super().__init__({k: Item(k, v, self) for k, v in (raw.get("Items") or {}).items()})
         self._raw = raw
         self.strict = strict
         self.zero = Item("", "", self)
 
     def of_variable(self, name: str) -> Any:
-        """Metadata, or Parent. Raises KeyError for other names."""
+        """Return the `Metadata` or `Parent` accessor's value. Raises KeyError for other names."""
         meta = Metadata(self._raw)
         if name == "Metadata":
             return meta
@@ -112,7 +112,7 @@ class Lookups:
         *,
         strict: bool = False,
     ) -> None:
-        """known: what has been read. namespace: the job's. strict: see Items."""
+        """known: the inputs fetched so far. namespace: the job's namespace. strict: see Items."""
         self._known = known
         self._environment = environment
         self.namespace = namespace
@@ -141,7 +141,7 @@ class Lookups:
         }
 
     def split_to_map(self, pairs: str, keys: str, text: str) -> StringMap:
-        """Here because the map's missing keys depend on `strict`."""
+        """Defined here because the handling of missing keys depends on `strict`."""
         mapping = StringMap(split_to_map(pairs, keys, text))
         mapping.strict = self._strict
         return mapping
@@ -270,7 +270,7 @@ def service_rows(name: str, rows: Any) -> list[dict[str, Any]]:
 
 
 def _instance(raw: Mapping[str, Any]) -> dict[str, Any]:
-    """A registration with the names that consul-template gives its fields."""
+    """Convert a service registration to consul-template's field names."""
     status = {"": "passing", "failure": "critical"}.get(raw.get("Status", ""), "pending")
     fields = {
         "ID": raw["ID"],

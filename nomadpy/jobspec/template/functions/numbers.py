@@ -101,14 +101,14 @@ def _computed(
     return result
 
 
-def _integer(name: str, text: str, least: int, most: int) -> int:
+def _integer(name: str, text: str, minimum: int, maximum: int) -> int:
     if not text:
         return 0
     # Python would be slow to parse a million digits.
     if not _INTEGER.fullmatch(text) or len(text) > 30:
         raise TemplateError(f"{name}: invalid syntax in {text!r}")
     value = int(text)
-    if not least <= value <= most:
+    if not minimum <= value <= maximum:
         raise TemplateError(f"{name}: value out of range")
     return value
 

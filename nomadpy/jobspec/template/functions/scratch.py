@@ -53,7 +53,7 @@ class Scratch:
 
 
 def in_parentheses(source: str, left: str, right: str) -> str:
-    """Write `scratch.Set` as `(scratch).Set`, which means the same in Go and which the template language here needs."""
+    """Rewrite `scratch.Set` as `(scratch).Set`. They are equivalent in Go, but the engine supports only the latter."""
     if "scratch." not in source:
         return source
     action = re.compile(rf"{re.escape(left)}(?:{_TEXT}|(?!{re.escape(right)})[^\"`])*", re.DOTALL)

@@ -51,9 +51,9 @@ class Address(NamedTuple):
 
     def is_in(self, networks: Iterable[Network]) -> bool:
         """Whether one of the networks contains this address's whole subnet."""
-        own = self.interface.network
+        subnet = self.interface.network
         return any(
-            own.network_address in network and own.broadcast_address in network
+            subnet.network_address in network and subnet.broadcast_address in network
             for network in networks
         )
 
@@ -116,22 +116,22 @@ def sockaddr(lookups: Lookups, *words: str) -> str:
         raise TemplateError(str(reason)) from None
 
 
-def _functions(everything: Addresses) -> dict[str, Callable[..., Any]]:
-    forwardable = _include("flags", "forwardable", everything)
+def _functions(all_addresses: Addresses) -> dict[str, Callable[..., Any]]:
+    forwardable = _include("flags", "forwardable", all_addresses)
     usable = _sort("default,type,size", _include("flags", "up", forwardable))
     by_size = _sort("type,size", forwardable)
     private, public = _include("rfc", "6890", usable), _exclude("rfc", "6890", usable)
 
     def of_interface(pattern: str) -> Addresses:
-        return _sort("type,size", _include("name", pattern, everything))
+        return _sort("type,size", _include("name", pattern, all_addresses))
 
     def interface_ip(pattern: str) -> str:
         return _first_address(_include("flags", "forwardable", of_interface(pattern)))
 
     return {
-        "GetAllInterfaces": lambda: everything,
+        "GetAllInterfaces": lambda: all_addresses,
         "GetDefaultInterfaces": lambda: [
-            address for address in everything if "default" in address.flags
+            address for address in all_addresses if "default" in address.flags
         ],
         "GetPrivateInterfaces": lambda: private,
         "GetPublicInterfaces": lambda: public,
@@ -190,7 +190,9 @@ def _selector(name: str, value: str) -> Callable[[Address], bool]:
 def _include(name: str, value: str, addresses: Addresses) -> Addresses:
     # Several networks are in order of preference.
     values = value.split("|") if name.lower() == "network" else [value]
-    return [address for each in values for address in filter(_selector(name, each), addresses)]
+    return [
+        address for criterion in values for address in filter(_selector(name, criterion), addresses)
+    ]
 
 
 def _exclude(name: str, value: str, addresses: Addresses) -> Addresses:

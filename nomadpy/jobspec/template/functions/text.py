@@ -22,22 +22,22 @@ MAX_INDENT = 1000
 
 
 def to_bytes(text: str) -> bytes:
-    """The bytes that a text stands for."""
+    """Encode as UTF-8, restoring surrogate-escaped bytes."""
     return text.encode("utf-8", "surrogateescape")
 
 
 def to_text(data: bytes) -> str:
-    """The opposite of `to_bytes`."""
+    """The inverse of `to_bytes`."""
     return data.decode("utf-8", "surrogateescape")
 
 
 def to_lower(text: str) -> str:
-    """One character at a time, as in Go."""
+    """Convert one character at a time, as Go does."""
     return text.lower() if text.isascii() else "".join(char.lower()[0] for char in text)
 
 
 def to_upper(text: str) -> str:
-    """One character at a time, as in Go: `ß` has no single capital and stays."""
+    """Convert one character at a time, as Go does. `ß` is unchanged, because it has no single-character uppercase."""
     if text.isascii():
         return text.upper()
     return "".join(upper if len(upper := char.upper()) == 1 else char for char in text)
@@ -71,7 +71,7 @@ def split(separator: str, text: str) -> list[str]:
 
 
 def split_to_map(pairs: str, keys: str, text: str) -> dict[str, str]:
-    """`a:1,b:2` with "," and ":" as a map. Parts without the key separator are skipped."""
+    """Parse a string such as `a:1,b:2` into a map. Parts without the key separator are skipped."""
     mapping: dict[str, str] = {}
     for part in split(pairs, text):
         key, separator, value = part.partition(keys) if keys else (part, "", "")
@@ -137,9 +137,9 @@ def hmac_sha256_hex(message: str, key: str) -> str:
 
 
 def _decoded(name: str, text: str, others: bytes) -> str:
-    plain = text.replace("\n", "").replace("\r", "")
+    stripped = text.replace("\n", "").replace("\r", "")
     try:
-        return to_text(base64.b64decode(to_bytes(plain), others, validate=True))
+        return to_text(base64.b64decode(to_bytes(stripped), others, validate=True))
     except binascii.Error as cause:
         raise TemplateError(f"{name}: the input is not valid base64") from cause
 

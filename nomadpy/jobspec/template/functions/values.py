@@ -50,7 +50,7 @@ class Moment(str):
     _time: Time
 
     def __new__(cls, nanoseconds: int) -> Moment:
-        """nanoseconds: since 1970."""
+        """nanoseconds: the time since the Unix epoch."""
         time = Time.from_unix(*divmod(nanoseconds, SECOND)).utc()
         moment = super().__new__(cls, time.format("2006-01-02 15:04:05.999999999 -0700 MST"))
         moment._time = time

@@ -14,7 +14,7 @@ from nomadpy.jobspec.template.functions.values import Fields, JsonNumber
 from nomadpy.jobspec.template.inputs import Input, TemplateError, VaultKind, vault_path
 
 MAX_PARAMETERS = 64 << 10
-"""Characters in all `key=value` arguments of one call."""
+"""The maximum total length of a call's `key=value` arguments, in characters."""
 
 
 class VaultLookups:

@@ -61,9 +61,9 @@ _Loader.add_constructor(_PLAIN, lambda _, node: scalar(node.value))
 
 
 def load(text: str) -> Any:
-    """The first document. Raises TemplateError, also for an alias: a few of them can expand to gigabytes."""
+    """Parse the first document. Raises TemplateError. Aliases are rejected, because a few can expand to gigabytes."""
     try:
-        # The C loader has no hook for aliases, so they are looked for in a pass of their own.
+        # The C loader has no hook for aliases, so scan for them in a separate pass.
         depth = 0
         for event in yaml.parse(text, Loader=_Loader):
             depth += isinstance(event, yaml.CollectionStartEvent)
@@ -90,7 +90,7 @@ class _Dumper(yaml.SafeDumper):
 
 
 def dump(value: Any) -> str:
-    """value: made of Python's own types."""
+    """Serialize a value that contains only built-in Python types."""
     text: str = yaml.serialize(_node(value), Dumper=_Dumper, allow_unicode=True)
     return text.removesuffix("...\n").rstrip("\n")
 
@@ -111,14 +111,14 @@ def _node(value: Any) -> yaml.Node:
 
 
 def _key_order(key: Any) -> tuple[int, Any]:
-    """Booleans and numbers by value, then null, then strings."""
+    """Sort booleans and numbers by value, then null, then strings."""
     if isinstance(key, str):
         return 2, _natural(key)
     return (1, 0) if key is None else (0, key)
 
 
 def _natural(key: str) -> list[tuple[int, int, str]]:
-    """Punctuation, then numbers by value, then letters."""
+    """Sort punctuation first, then numbers by value, then letters."""
     return [
         (1, len(number.lstrip("0")), number.lstrip("0"))
         if number
