@@ -54,7 +54,7 @@ class Timed(NamedTuple):
 
 def by_lists(nodes: list[Sizes], count: int) -> Timed:
     """Score the nodes one at a time."""
-    began = time.thread_time()
+    started_at = time.thread_time()
     heap = [
         (-pack_score(ASK.cpu, ASK.memory_mb, capacity.cpu, capacity.memory_mb), index)
         for index, capacity in enumerate(nodes)
@@ -64,19 +64,19 @@ def by_lists(nodes: list[Sizes], count: int) -> Timed:
     ]
     scored = time.thread_time()
     chosen = fill(heap, nodes, count)
-    return Timed(scored - began, time.thread_time() - scored, chosen)
+    return Timed(scored - started_at, time.thread_time() - scored, chosen)
 
 
 def by_columns(np: Any, columns: Any, count: int) -> Timed:
     """Score all nodes in one pass. columns: float64 arrays of total CPU, memory and disk."""
-    began = time.thread_time()
+    started_at = time.thread_time()
     scores = score_columns(np, columns)
     able = np.flatnonzero(scores > -np.inf)
     heap = list(zip((-scores[able]).tolist(), able.tolist(), strict=True))
     nodes = [Sizes(*sizes) for sizes in zip(*(column.tolist() for column in columns), strict=True)]
     scored = time.thread_time()
     chosen = fill(heap, nodes, count)
-    return Timed(scored - began, time.thread_time() - scored, chosen)
+    return Timed(scored - started_at, time.thread_time() - scored, chosen)
 
 
 def score_columns(np: Any, columns: Any) -> Any:
@@ -122,11 +122,11 @@ def decided_s(cluster: Cluster, job: Job) -> float:
     """Return the CPU seconds needed to schedule a job, without applying the plan."""
     cluster.register(job)
     evaluation, snapshot = cluster.evaluation(job), cluster.store.snapshot()
-    began = time.thread_time()
+    started_at = time.thread_time()
     decision = schedule(
         evaluation, snapshot, now_ns=START_NS, entropy=cluster.entropy, table=cluster.table
     )
-    elapsed_s = time.thread_time() - began
+    elapsed_s = time.thread_time() - started_at
     assert decision.plan is not None
     return elapsed_s
 
@@ -176,10 +176,10 @@ def main() -> None:
             / SMALL_JOBS
             for kinds, warmed in ((1, warm(members)), (KINDS, warm(members)))
         )
-        began = time.thread_time()
+        started_at = time.thread_time()
         for _ in range(KINDS):
             score_columns(np, columns).argmax()
-        a_pass = (time.thread_time() - began) / KINDS
+        a_pass = (time.thread_time() - started_at) / KINDS
         small.append(f"| {number:,} | {_ms(identical)} | {_ms(distinct)} | {_ms(a_pass)} |")
     print(f"{options.count:,} tasks that ask for the same, ms of CPU; NumPy {np.__version__}\n")
     print("| nodes | scores + heap, columns | scores + heap, lists | whole decision |")

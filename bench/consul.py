@@ -1,6 +1,6 @@
 """Compare the built-in Consul API with a real Consul, each as one server with a durable log.
 
-./run bench consul [--consul PATH] [--seconds 3] [--rounds 3] [--watchers 5000]
+    ./run bench consul [--consul PATH] [--seconds 3] [--rounds 3] [--watchers 5000]
 
 Each scenario alternates between the servers --rounds times, and the medians are reported. Then --watchers clients each
 block on a separate key, and later on a separate service. A response for an unchanged object is a spurious wakeup.
@@ -128,10 +128,10 @@ async def rate(
     server: Server, clients: int, request: Callable[[], bytes], seconds: float
 ) -> tuple[float, float]:
     """Return requests per second, and per second of the server's CPU time."""
-    began, cpu_s = time.monotonic(), server.cpu_s()
-    requests = iter(lambda: request() if time.monotonic() < began + seconds else b"", b"")
+    started_at, cpu_s = time.monotonic(), server.cpu_s()
+    requests = iter(lambda: request() if time.monotonic() < started_at + seconds else b"", b"")
     count = await send_all(server, requests, clients)
-    return count / (time.monotonic() - began), count / (server.cpu_s() - cpu_s)
+    return count / (time.monotonic() - started_at), count / (server.cpu_s() - cpu_s)
 
 
 async def throughput(servers: list[Server], options: argparse.Namespace) -> None:
@@ -267,9 +267,9 @@ def main() -> None:
     _, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
     with (
-        tempfile.TemporaryDirectory(prefix="nomadpy-consul-") as folder,
-        nomadpy(Path(folder)) as ours,
-        consul(Path(folder), options.consul) as theirs,
+        tempfile.TemporaryDirectory(prefix="nomadpy-consul-") as directory,
+        nomadpy(Path(directory)) as ours,
+        consul(Path(directory), options.consul) as theirs,
     ):
         asyncio.run(measure([ours, theirs], options))
 

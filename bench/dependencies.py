@@ -68,7 +68,7 @@ def plan_graph(jobs: int, seed: int) -> list[Step]:
 
 def run_graph(api: ApiClient, journal: Journal, steps: list[Step]) -> float:
     """Register the jobs in reverse order, and return the seconds until all finish. Raises AssertionError."""
-    began = time.monotonic()
+    started_at = time.monotonic()
     for step in reversed(steps):
         api.put("/v1/jobs", {"Job": _step_job(step, journal.path)})
     names = {step.job_id for step in steps}
@@ -78,7 +78,7 @@ def run_graph(api: ApiClient, journal: Journal, steps: list[Step]) -> float:
         return len(stubs) == len(names) and all(stub["Status"] == "dead" for stub in stubs)
 
     until(over, seconds=WAIT_S, what="the end of the graph", every_s=0.5)
-    elapsed_s = time.monotonic() - began
+    elapsed_s = time.monotonic() - started_at
     check_graph(journal, steps)
     return elapsed_s
 
@@ -113,7 +113,7 @@ def run_dispatches(api: ApiClient, journal: Journal, count: int, at_once: int) -
     job = _job("queue", script.format(shlex.quote(str(journal.path))))
     job["ParameterizedJob"] = {"MetaRequired": ["number"], "MaxRunning": at_once}
     api.put("/v1/jobs", {"Job": job})
-    began = time.monotonic()
+    started_at = time.monotonic()
     for number in range(count):
         api.put("/v1/job/queue/dispatch", {"Meta": {"number": str(number)}})
 
@@ -122,7 +122,7 @@ def run_dispatches(api: ApiClient, journal: Journal, count: int, at_once: int) -
         return bool(children["Dead"] == count)
 
     until(over, seconds=WAIT_S, what="the end of the dispatches", every_s=0.5)
-    elapsed_s = time.monotonic() - began
+    elapsed_s = time.monotonic() - started_at
     check_queue(journal, count, at_once)
     return elapsed_s
 
@@ -193,22 +193,22 @@ def main() -> None:
     parser.add_argument("--seed", type=int, default=1)
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as name:
-        folder = Path(name)
-        agent = DevAgent(folder, dict(os.environ))
+        directory = Path(name)
+        agent = DevAgent(directory, dict(os.environ))
         try:
             agent.seconds_until(
                 "/v1/nodes", lambda nodes: any(node["Status"] == "ready" for node in nodes or ())
             )
             api = ApiClient(agent.address)
             steps = plan_graph(options.jobs, options.seed)
-            elapsed_s = run_graph(api, Journal(folder / "graph"), steps)
+            elapsed_s = run_graph(api, Journal(directory / "graph"), steps)
             retried = sum(0 < step.failures <= step.attempts for step in steps)
             failed = sum(step.gives_up for step in steps)
             print(
                 f"graph of {len(steps)} jobs, {retried} with retries and {failed} that fail permanently: exact, {elapsed_s:.1f} s"
             )
             elapsed_s = run_dispatches(
-                api, Journal(folder / "queue"), options.dispatches, options.at_once
+                api, Journal(directory / "queue"), options.dispatches, options.at_once
             )
             print(
                 f"{options.dispatches} dispatches, {options.at_once} at once: exact, {elapsed_s:.1f} s"

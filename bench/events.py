@@ -63,9 +63,9 @@ async def write(
 ) -> tuple[list[float], list[float]]:
     """Update a node pool repeatedly. Return each write's latency and completion time."""
     latencies, done = [], []
-    began = time.monotonic()
+    started_at = time.monotonic()
     for number in range(int(options.rate * options.seconds)):
-        await asyncio.sleep(began + number / options.rate - time.monotonic())
+        await asyncio.sleep(started_at + number / options.rate - time.monotonic())
         sent = time.monotonic()
         text = f"{number:06}".ljust(options.size, "x")
         await api.ask("PUT", "/v1/node/pools", {"Name": name, "Meta": {"text": text}})
@@ -99,9 +99,9 @@ async def measure(target: Target, options: argparse.Namespace) -> None:
         api = Api(session, target)
 
         async def round_(name: str) -> list[float]:
-            cpu_s, began = target.cpu_s(), time.monotonic()
+            cpu_s, started_at = target.cpu_s(), time.monotonic()
             latencies, done = await write(api, options, name)
-            used = (target.cpu_since(cpu_s) or 0.0) / (time.monotonic() - began)
+            used = (target.cpu_since(cpu_s) or 0.0) / (time.monotonic() - started_at)
             print(_milliseconds("  a write", latencies))
             print(f"  server: {used:.2f} cores, {target.rss_mb() or 0:.0f} MiB", flush=True)
             return done
@@ -145,8 +145,8 @@ def main() -> None:
     parser.add_argument("--size", type=int, default=1000, help="characters of each change")
     options = parser.parse_args()
     with (
-        tempfile.TemporaryDirectory(prefix="nomadpy-events-") as folder,
-        servers(Path(folder), 1) as (target, _, _),
+        tempfile.TemporaryDirectory(prefix="nomadpy-events-") as directory,
+        servers(Path(directory), 1) as (target, _, _),
     ):
         asyncio.run(measure(target, options))
 

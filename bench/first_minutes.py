@@ -32,21 +32,21 @@ def installed(folder: Path) -> tuple[Path, float, float]:
     uv = Path(sys.executable).with_name("uv")
     subprocess.run([uv, "build", "--wheel", "-q", "-o", folder, ROOT], check=True)
     (wheel,) = folder.glob("*.whl")
-    began = time.monotonic()
+    started_at = time.monotonic()
     environment = folder / "environment"
     subprocess.run([uv, "venv", "-q", environment], check=True)
     line = [uv, "pip", "install", "-q", "--python", environment / "bin/python", wheel]
     subprocess.run(line, check=True)
     return (
         environment / "bin/nomadpy",
-        time.monotonic() - began,
+        time.monotonic() - started_at,
         wheel.stat().st_size / MB,
     )
 
 
 def demo(command: Path) -> float:
     """Return the seconds until the service and the web UI respond."""
-    began = time.monotonic()
+    started_at = time.monotonic()
     process = subprocess.Popen([command, "demo"], stdout=subprocess.PIPE, text=True)
     assert process.stdout is not None
     try:
@@ -54,7 +54,7 @@ def demo(command: Path) -> float:
             if match := re.search(r"Web UI +(http://\S+/ui/)", line):
                 with urllib.request.urlopen(match[1]) as response:
                     assert b"<script" in response.read()
-                return time.monotonic() - began
+                return time.monotonic() - started_at
         raise SystemExit("the demo exited unexpectedly")
     finally:
         process.send_signal(signal.SIGTERM)
@@ -74,7 +74,7 @@ def first_job(command: Path, folder: Path) -> float:
             check=True,
             stdout=subprocess.DEVNULL,
         )
-        began = time.monotonic()
+        started_at = time.monotonic()
         subprocess.run(
             [command, "job", "run", "example.nomad.hcl"],
             cwd=folder,
@@ -82,22 +82,22 @@ def first_job(command: Path, folder: Path) -> float:
             check=True,
             stdout=subprocess.DEVNULL,
         )
-        return time.monotonic() - began
+        return time.monotonic() - started_at
     finally:
         agent.stop()
 
 
 def main() -> None:
     interrupt.orderly()
-    folder = Path(tempfile.mkdtemp(prefix="nomadpy-bench-"))
+    directory = Path(tempfile.mkdtemp(prefix="nomadpy-bench-"))
     try:
-        command, install_s, wheel_mb = installed(folder)
+        command, install_s, wheel_mb = installed(directory)
         first_s = demo(command)
         # Measure the second start, because the first one compiles the package.
         again_s = demo(command)
-        job_s = first_job(command, folder)
+        job_s = first_job(command, directory)
     finally:
-        shutil.rmtree(folder, ignore_errors=True)
+        shutil.rmtree(directory, ignore_errors=True)
     print(f"load average {os.getloadavg()[0]:.1f}, {os.cpu_count()} cores")
     print("| | measured | target |\n|---|---|---|")
     print(f"| wheel with the web UI | {wheel_mb:.1f} MB | 2 |")

@@ -1,10 +1,10 @@
-"""How many GPUs of a cluster find work, when jobs of a trace arrive in random order until more has come than there is.
+"""Measure GPU utilization as jobs from a trace arrive in random order until demand exceeds capacity.
 
-The trace is openb (Alibaba, 2023): 1,213 nodes with 6,212 GPUs of several models, and 8,152 jobs that want nothing, a share
-of a GPU, or up to eight. It is not part of this repository: https://github.com/alibaba/clusterdata, folder
-`cluster-trace-gpu-v2023/csv`; `--trace` is that folder. The results to compare with are those of "Beware of
-Fragmentation" (USENIX ATC 2023), figure 9(a): GPUs allocated when 100 % (130 %) of them have been asked for, mean of ten
-orders. In-process, on the real scheduler; a job that does not fit is not retried.
+The trace is openb (Alibaba, 2023): 1,213 nodes with 6,212 GPUs of several models, and 8,152 jobs that request no GPU, a
+share of one, or up to eight. Download it from https://github.com/alibaba/clusterdata and pass its
+`cluster-trace-gpu-v2023/csv` directory as `--trace`. Compare the results with Figure 9(a) of "Beware of Fragmentation"
+(USENIX ATC 2023): GPUs allocated when demand reaches 100% (130%) of capacity, averaged over ten orderings. The real
+scheduler runs in-process, and a job that does not fit is not retried.
 
     ./run bench fragmentation --trace PATH
     ./run bench fragmentation --trace PATH --jobs openb_pod_list_multigpu50.csv --seeds 1-3
@@ -107,7 +107,7 @@ def fill(algorithm: str, trace: Path, jobs: str, seed: int) -> Run:
         for group in node.node_resources.devices or []
     )
     cluster = Cluster(members, algorithm)
-    began = time.perf_counter()
+    started_at = time.perf_counter()
     marks, allocated = list(MARKS), {}
     requested = used = placed = 0
     for number, ask in enumerate(arrivals(read_jobs(trace / jobs), seed)):
@@ -124,7 +124,7 @@ def fill(algorithm: str, trace: Path, jobs: str, seed: int) -> Run:
         if not marks:
             break
     cluster.check()
-    return Run(allocated, number + 1, placed, time.perf_counter() - began)
+    return Run(allocated, number + 1, placed, time.perf_counter() - started_at)
 
 
 def parse_seeds(text: str) -> list[int]:

@@ -60,9 +60,9 @@ def _poll_leader(base: str, pipe: Pipe) -> None:
                 return
             pipe.send(longest)
             longest = 0.0
-        began = time.perf_counter()
+        started_at = time.perf_counter()
         connection.get("/v1/status/leader")
-        longest = max(longest, time.perf_counter() - began)
+        longest = max(longest, time.perf_counter() - started_at)
         time.sleep(0.01)
 
 
@@ -135,9 +135,9 @@ class Bench:
         connection.get("/v1/status/leader")
         other = OtherReader(self.base)
         other.longest_ms()
-        began = time.perf_counter()
+        started_at = time.perf_counter()
         step(connection)
-        elapsed = time.perf_counter() - began
+        elapsed = time.perf_counter() - started_at
         time.sleep(0.05)
         waited = other.longest_ms()
         other.end()
@@ -189,12 +189,12 @@ class Bench:
 
     def _restart(self) -> Measured:
         self.daemon.stop()
-        began = time.perf_counter()
+        started_at = time.perf_counter()
         self.daemon.start()
         wait_leader(self.daemon)
         while not self._readable():
             time.sleep(0.1)
-        return Measured((time.perf_counter() - began) * 1000, "ms")
+        return Measured((time.perf_counter() - started_at) * 1000, "ms")
 
     def _readable(self) -> bool:
         try:
@@ -208,8 +208,8 @@ class Bench:
 def measure(options: argparse.Namespace, size: int) -> dict[str, Measured]:
     """Measure all steps at one state size."""
     with (
-        tempfile.TemporaryDirectory(prefix="nomadpy-growth-") as folder,
-        one_server(Path(folder)) as daemon,
+        tempfile.TemporaryDirectory(prefix="nomadpy-growth-") as directory,
+        one_server(Path(directory)) as daemon,
         simulated_nodes(options, [f"{HOST}:{daemon.rpc_port}"], []),
     ):
         bench = Bench(daemon, size)

@@ -39,12 +39,12 @@ async def _beat(address: str, flags: list[str], pipe: Connection) -> None:
     latencies: list[float] = []
     failed = 0
     while True:
-        began = time.perf_counter()
+        started_at = time.perf_counter()
         try:
             await pool.call(address, nodes.HEARTBEAT, beat, timeout_s=TIMEOUT_S)
         except NomadError:
             failed += 1
-        latencies.append(time.perf_counter() - began)
+        latencies.append(time.perf_counter() - started_at)
         if pipe.poll():
             pipe.recv()
             pipe.send((sorted(latencies), failed))

@@ -89,7 +89,7 @@ def _add_volume(server: TimedServer, number: int) -> None:
 def copy_row(
     key: str, *unique: str, by_ten: tuple[str, ...] = (), namespaced: bool = False
 ) -> Copy:
-    """key, unique: the fields that get new ids. by_ten: those that ten copies share."""
+    """key, unique: the fields that get new IDs. by_ten: those that ten copies share."""
 
     def copy(row: Any, number: int) -> tuple[Any, Any]:
         fields = {name: _chance.uuid() for name in (key, *unique)}

@@ -43,17 +43,17 @@ def seconds_to_run(agent: DevAgent, wanted: dict[str, Any]) -> float:
 
     Uses blocking queries, because 50 polling clients would compete with the tasks for CPU.
     """
-    began = time.monotonic()
+    started_at = time.monotonic()
     body = json.dumps({"Job": wanted}).encode()
     url, path = f"http://{agent.address}/v1/jobs", f"/v1/job/{wanted['ID']}/allocations"
     urllib.request.urlopen(urllib.request.Request(url, body, method="PUT")).read()
     index = "0"
-    while time.monotonic() < began + PATIENCE_S:
+    while time.monotonic() < started_at + PATIENCE_S:
         query = f"http://{agent.address}{path}?index={index}&wait=10s"
         with urllib.request.urlopen(query) as response:
             allocs, index = json.load(response), response.headers["X-Nomad-Index"]
         if allocs and allocs[0]["ClientStatus"] == "running":
-            return time.monotonic() - began
+            return time.monotonic() - started_at
         if allocs and allocs[0]["ClientStatus"] == "failed":
             break
     raise SystemExit(f"{wanted['ID']} does not run: {agent.get(path)}")
@@ -63,10 +63,10 @@ def docker_alone(docker: Docker, image: str, runs: int) -> list[float]:
     """Time a plain `docker run` of the same container, which returns once it is running."""
     durations = []
     for _ in range(runs):
-        began = time.monotonic()
+        started_at = time.monotonic()
         line = ["docker", "-H", docker.endpoint, "run", "-d", image, "sleep", "600"]
         container = subprocess.run(line, capture_output=True, check=True, text=True).stdout.strip()
-        durations.append(time.monotonic() - began)
+        durations.append(time.monotonic() - started_at)
         remove = ["docker", "-H", docker.endpoint, "rm", "-f", container]
         subprocess.run(remove, capture_output=True, check=True)
     return durations
@@ -101,13 +101,13 @@ def main() -> None:
     parser.add_argument("--burst", type=int, default=50)
     options = parser.parse_args()
     drivers = options.drivers.split(",")
-    with tempfile.TemporaryDirectory(prefix="nomadpy-latency-") as folder:
+    with tempfile.TemporaryDirectory(prefix="nomadpy-latency-") as directory:
         docker, image, environment = None, "", dict(os.environ)
         if "docker" in drivers:
-            docker = find_or_start(Path(folder))
+            docker = find_or_start(Path(directory))
             image = make_image(docker)
             environment["DOCKER_HOST"] = docker.endpoint
-        agent = DevAgent(Path(folder), environment)
+        agent = DevAgent(Path(directory), environment)
         try:
             print("| until it runs | median, ms | longest, ms |\n|---|---|---|")
             if docker is not None:

@@ -179,9 +179,11 @@ def quiet(cluster: Cluster, options: argparse.Namespace) -> None:
             cluster.run(f"quiet-{name}", name, command, count=options.tasks)
         time.sleep(20)
         processes = {name: cluster.processes(name) for name in names}
-        began = {name: _cpu_s(processes[name]) for name in names}
+        started_at = {name: _cpu_s(processes[name]) for name in names}
         time.sleep(options.seconds)
-        cpu = {name: (_cpu_s(processes[name]) - began[name]) / options.seconds for name in names}
+        cpu = {
+            name: (_cpu_s(processes[name]) - started_at[name]) / options.seconds for name in names
+        }
         memory = {name: sum(p.memory_full_info().pss for p in processes[name]) for name in names}
     for name in names:
         print(
@@ -203,9 +205,9 @@ def search(cluster: Cluster, options: argparse.Namespace) -> None:
 
         def measure(case: str, work: Callable[[], str]) -> None:
             server(), client()
-            began = time.perf_counter()
+            started_at = time.perf_counter()
             result = work()
-            took_s = time.perf_counter() - began
+            took_s = time.perf_counter() - started_at
             print(
                 f"search, {case}: {took_s:.1f}s{result}\n  server: {server()}\n  client: {client()}"
             )
@@ -225,12 +227,12 @@ def search(cluster: Cluster, options: argparse.Namespace) -> None:
 def _read(cluster: Cluster, pattern: str) -> str:
     query = urlencode({"job": "big", "node": "after", "grep": pattern})
     url = f"http://{cluster.http['server']}/v1/jobs/logs?{query}"
-    began = time.perf_counter()
+    started_at = time.perf_counter()
     with subprocess.Popen(["curl", "-sN", url], stdout=subprocess.PIPE) as curl:
         assert curl.stdout is not None
         while "Message" not in json.loads(curl.stdout.readline()):
             continue
-        first_s = time.perf_counter() - began
+        first_s = time.perf_counter() - started_at
         # The summary at the end makes up for the line that was already read.
         lines = sum(chunk.count(b"\n") for chunk in iter(lambda: curl.stdout.read(1 << 20), b""))
     return f", {lines:,} lines, the first after {first_s:.2f}s"
@@ -243,9 +245,9 @@ def _probe(address: str) -> Iterator[Callable[[], str]]:
     def poll(pipe: Connection) -> None:
         api, latencies = ApiClient(address), []
         while True:
-            began = time.perf_counter()
+            started_at = time.perf_counter()
             api.get("/v1/client/metadata")
-            latencies.append(1000 * (time.perf_counter() - began))
+            latencies.append(1000 * (time.perf_counter() - started_at))
             if pipe.poll(PAUSE_S):
                 pipe.recv()
                 latencies.sort()
@@ -281,22 +283,22 @@ def main() -> None:
     parser.add_argument("--search-mb", type=int, default=1000)
     options = parser.parse_args()
     for name in [options.only] if options.only else parts:
-        folder = Path(tempfile.mkdtemp(prefix="nomadpy-bench-logs-"))
-        with contextlib.closing(Cluster(folder)) as cluster:
+        directory = Path(tempfile.mkdtemp(prefix="nomadpy-bench-logs-"))
+        with contextlib.closing(Cluster(directory)) as cluster:
             if name != "search":
-                cluster.add_client("before", _checkout(options.baseline, folder / "baseline"))
+                cluster.add_client("before", _checkout(options.baseline, directory / "baseline"))
             cluster.add_client("after", ROOT, 'task_logs {\nretention {\nmax_size = "8GiB"\n}\n}')
             parts[name](cluster, options)
 
 
-def _checkout(commit: str, folder: Path) -> Path:
-    subprocess.run(["git", "clone", "-q", "--shared", "-n", ROOT, folder], check=True)
-    subprocess.run(["git", "-C", folder, "checkout", "-q", commit], check=True)
+def _checkout(commit: str, directory: Path) -> Path:
+    subprocess.run(["git", "clone", "-q", "--shared", "-n", ROOT, directory], check=True)
+    subprocess.run(["git", "-C", directory, "checkout", "-q", commit], check=True)
     # A process that compiles its modules at startup holds more memory afterward.
-    for tree in (folder, ROOT):
+    for tree in (directory, ROOT):
         sources = [tree / "nomadpy", tree / "agent"]
         subprocess.run([sys.executable, "-m", "compileall", "-q", *sources], check=True)
-    return folder
+    return directory
 
 
 if __name__ == "__main__":

@@ -74,10 +74,10 @@ def _apply(machine: StateMachine, entries: list[bytes]) -> None:
 
 
 def _snapshot(machine: StateMachine, label: str, allocs: int) -> None:
-    began = time.process_time()
+    started_at = time.process_time()
     size = sum(map(len, machine.snapshot()()))
     print(
-        f"{label}: {(time.process_time() - began) * 1000:,.0f} ms of CPU, {size // allocs:,} bytes an allocation"
+        f"{label}: {(time.process_time() - started_at) * 1000:,.0f} ms of CPU, {size // allocs:,} bytes an allocation"
     )
 
 

@@ -71,7 +71,7 @@ async def rate(
         while True:
             answered.append(await answer(api, path, offers))
 
-    began = time.monotonic()
+    started_at = time.monotonic()
     async with asyncio.TaskGroup() as group:
         tasks = []
         for path in paths:
@@ -82,7 +82,7 @@ async def rate(
         await asyncio.sleep(seconds)
         for task in tasks:
             task.cancel()
-    return sum(answered) / (time.monotonic() - began)
+    return sum(answered) / (time.monotonic() - started_at)
 
 
 async def measure(target: Target, options: argparse.Namespace) -> None:
@@ -116,8 +116,8 @@ def main() -> None:
     parser.set_defaults(shape="big", mode="static")
     options = parser.parse_args()
     with (
-        tempfile.TemporaryDirectory(prefix="nomadpy-offers-") as folder,
-        servers(Path(folder), options.servers) as (target, addresses, flags),
+        tempfile.TemporaryDirectory(prefix="nomadpy-offers-") as directory,
+        servers(Path(directory), options.servers) as (target, addresses, flags),
         simulated_nodes(options, addresses, flags),
     ):
         asyncio.run(measure(target, options))

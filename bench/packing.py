@@ -77,7 +77,7 @@ def fill(
     capacity: Used, seed: int, place: Callable[[str, int, int, int], bool], used: Callable[[], Used]
 ) -> Figures:
     """place: registers a job and returns whether it was fully placed. used: returns the nodes' current usage."""
-    began = time.perf_counter()
+    started_at = time.perf_counter()
     total = [sum(sizes) for sizes in zip(*capacity.values(), strict=True)]
     wanted = [0, 0]
     marks, reached = list(MARKS), {}
@@ -90,7 +90,7 @@ def fill(
             reached[marks.pop(0)] = (len(used()), lower_bound(capacity, wanted))
     allocated = [sum(sizes) for sizes in zip(*used().values(), strict=True)]
     return Figures(
-        allocated[0] / total[0], allocated[1] / total[1], reached, time.perf_counter() - began
+        allocated[0] / total[0], allocated[1] / total[1], reached, time.perf_counter() - started_at
     )
 
 

@@ -1,15 +1,15 @@
-"""Placement: real servers, simulated nodes, jobs over the HTTP API; how fast allocations come to exist.
+"""Measure placement throughput with real servers, simulated nodes and jobs submitted over the HTTP API.
 
     python -m bench.placement [--nodes 1000] [--shape big] [--servers 1|3] [--jobs 1000] [--count 10] [--clients 16]
                               [--big 10000] [--runs 1] [--idle SECONDS]
                               [--against http://HOST:PORT [--against-pid PID] [--against-driver NAME]]
 
-Three workloads: one batch job of --big allocations, one such service job, and --jobs jobs of --count allocations each
-registered by --clients concurrent clients. A placement counts when the job's summary shows it. One server speaks plain
-HTTP; three speak TLS, and the leader is asked. --idle first measures what the nodes alone cost: with `--mode live`, their
-heartbeats and blocking queries. --against then does the same work on another server of the same API over plain HTTP, and
-prints both; only fields that Nomad knows are sent. Everything started here is stopped and removed at the end; jobs put
-on the other server are purged.
+There are three workloads: a batch job with --big allocations, a service job of the same size, and --jobs jobs with
+--count allocations each from --clients concurrent clients. A placement counts once the job summary shows it. One server
+uses plain HTTP; three use TLS, and requests go to the leader. --idle first measures the cost of idle nodes: with
+`--mode live`, their heartbeats and blocking queries. --against repeats the workloads on another server over plain HTTP,
+using only fields that Nomad supports, and prints both results. Everything is cleaned up at the end, including the other
+server's jobs.
 """
 
 from __future__ import annotations
@@ -184,14 +184,14 @@ async def idle(target: Target, seconds: float) -> Figures:
 
 async def one_large(api: Api, target: Target, job_id: str, count: int, kind: str) -> Figures:
     """Time one job from registration until all its allocations exist."""
-    cpu_s, began = target.cpu_s(), time.perf_counter()
+    cpu_s, started_at = target.cpu_s(), time.perf_counter()
     await api.ask("PUT", "/v1/jobs", job(job_id, count, kind, target.driver))
-    submitted = time.perf_counter() - began
+    submitted = time.perf_counter() - started_at
     while await api.placed(job_id) < count:
-        if time.perf_counter() - began > PLACE_S:
+        if time.perf_counter() - started_at > PLACE_S:
             raise RuntimeError(f"{job_id}: not all of {count} placed in {PLACE_S:.0f} s")
         await asyncio.sleep(0.02)
-    elapsed = time.perf_counter() - began
+    elapsed = time.perf_counter() - started_at
     return _summarize(target, count, elapsed, cpu_s, [submitted])
 
 
@@ -201,7 +201,7 @@ async def many_small(
     """Time many jobs from concurrent clients until all their allocations exist."""
     numbers = iter(range(jobs))
     latencies: list[float] = []
-    cpu_s, began = target.cpu_s(), time.perf_counter()
+    cpu_s, started_at = target.cpu_s(), time.perf_counter()
 
     async def client() -> None:
         for number in numbers:
@@ -218,11 +218,11 @@ async def many_small(
         stubs = await api.ask("GET", f"/v1/jobs?prefix={prefix}")
         if sum(placed_count(stub["JobSummary"]["Summary"]) for stub in stubs) >= jobs * count:
             break
-        if time.perf_counter() - began > PLACE_S:
+        if time.perf_counter() - started_at > PLACE_S:
             raise RuntimeError(f"not all of {jobs} jobs placed in {PLACE_S:.0f} s")
         # Poll long lists less often, so that polling does not skew the result.
         await asyncio.sleep(max(0.05, 5 * (time.perf_counter() - polled_at)))
-    elapsed = time.perf_counter() - began
+    elapsed = time.perf_counter() - started_at
     return _summarize(target, jobs * count, elapsed, cpu_s, latencies)
 
 
@@ -426,8 +426,8 @@ def main() -> None:
 
     columns: dict[str, dict[str, list[Figures]]] = {}
     with (
-        tempfile.TemporaryDirectory(prefix="nomadpy-placement-") as folder,
-        servers(Path(folder), options.servers) as (target, addresses, flags),
+        tempfile.TemporaryDirectory(prefix="nomadpy-placement-") as directory,
+        servers(Path(directory), options.servers) as (target, addresses, flags),
         simulated_nodes(options, addresses, flags),
     ):
         columns[target.name] = asyncio.run(measure(target, options))

@@ -1,10 +1,10 @@
-"""Planners: a queue of evaluations on three real servers, planned by the leader alone and with its followers.
+"""Compare scheduling on the leader alone with scheduling on all three servers.
 
     python -m bench.planners [--nodes 300] [--jobs 192] [--count 10] [--runs 1]
 
-Jobs are registered while the broker is paused; the time runs from its start until no evaluation is pending. Jobs with a
-`spread` block cost the scheduler more than plain ones. Both sides use the same cluster in turn, emptied each time: the
-followers' schedulers are turned off and on over the API. A conflict is a plan that was not applied in full.
+Jobs are registered while the broker is paused, and timed from when it resumes until no evaluation is pending. Jobs with
+a `spread` block are more expensive to schedule. Both modes use the same cluster, which is emptied between runs, and the
+followers' schedulers are toggled through the API. A conflict is a plan that was not fully applied.
 """
 
 from __future__ import annotations
@@ -143,8 +143,8 @@ def main() -> None:
     options = parser.parse_args()
     columns: dict[str, dict[str, list[Figures]]] = {"leader alone": {}, "with followers": {}}
     with (
-        tempfile.TemporaryDirectory(prefix="nomadpy-planners-") as folder,
-        LocalCluster(Path(folder), servers=3, clients=0, server_extra=SETTINGS) as cluster,
+        tempfile.TemporaryDirectory(prefix="nomadpy-planners-") as directory,
+        LocalCluster(Path(directory), servers=3, clients=0, server_extra=SETTINGS) as cluster,
     ):
         cluster.prepare()
         cluster.start()

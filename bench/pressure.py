@@ -86,9 +86,9 @@ async def expensive(api: Api, target: Target, end: float) -> dict[str, list[Span
     }
     while time.monotonic() < end:
         for name, step in steps.items():
-            began = time.monotonic()
+            started_at = time.monotonic()
             await step()
-            spans.setdefault(name, []).append(Span(began, time.monotonic() - began))
+            spans.setdefault(name, []).append(Span(started_at, time.monotonic() - started_at))
     return spans
 
 
@@ -111,9 +111,9 @@ async def reader(target: Target, path: str, end: float, delay: float) -> list[Sp
     async with aiohttp.ClientSession() as session:
         api = Api(session, target)
         while time.monotonic() < end:
-            began = time.monotonic()
+            started_at = time.monotonic()
             await api.size(path)
-            spans.append(Span(began, time.monotonic() - began))
+            spans.append(Span(started_at, time.monotonic() - started_at))
             await asyncio.sleep(max(0.0, 1 - spans[-1].took_s))
     return spans
 
@@ -185,8 +185,8 @@ def main() -> None:
     parser.add_argument("--seconds", type=float, default=300.0)
     options = parser.parse_args()
     with (
-        tempfile.TemporaryDirectory(prefix="nomadpy-pressure-") as folder,
-        servers(Path(folder), options.servers) as (target, addresses, flags),
+        tempfile.TemporaryDirectory(prefix="nomadpy-pressure-") as directory,
+        servers(Path(directory), options.servers) as (target, addresses, flags),
         simulated_nodes(options, addresses, flags),
     ):
         asyncio.run(measure(target, options))

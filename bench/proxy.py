@@ -169,11 +169,11 @@ def receive(port: int) -> float:
     """Return one connection's throughput in GB/s."""
     count, buffer = 0, bytearray(1 << 20)
     with socket.create_connection((HOST, port)) as connection:
-        began = time.monotonic()
-        while time.monotonic() < began + RECEIVE_S:
+        started_at = time.monotonic()
+        while time.monotonic() < started_at + RECEIVE_S:
             # Discard the data in the kernel, so that the reader is not the bottleneck.
             count += connection.recv_into(buffer, 0, socket.MSG_TRUNC)
-        return count / (time.monotonic() - began) / 1e9
+        return count / (time.monotonic() - started_at) / 1e9
 
 
 @contextlib.contextmanager
@@ -194,10 +194,10 @@ def _is_listening(port: int) -> bool:
 
 
 async def _start_proxy(
-    folder: Path, small: int, large: int, backends: list[int], sender: int
+    directory: Path, small: int, large: int, backends: list[int], sender: int
 ) -> int:
     """Start the node's proxy in front of the backends, and return its PID."""
-    client = ProxyClient(str(folder / "proxy"))
+    client = ProxyClient(str(directory / "proxy"))
     status = await client.ensure()
 
     def service(name: str, port: int, ports: list[int]) -> ProxiedService:
@@ -237,10 +237,10 @@ class Identities:
 
 
 async def _start_mtls_proxies(
-    folder: Path, port: int, remote_port: int, backend: int
+    directory: Path, port: int, remote_port: int, backend: int
 ) -> tuple[int, int]:
     """Start the proxies of the caller's node and the instance's node, and return their PIDs."""
-    people = Identities(folder)
+    people = Identities(directory)
     caller = msgspec.structs.replace(people.caller, addresses=[HOST])
     server = msgspec.structs.replace(people.server, ports={"small": backend})
     instance = ProxiedInstance(
@@ -261,7 +261,7 @@ async def _start_mtls_proxies(
     )
     pids = []
     for name, table in (("near", near_table), ("far", far_table)):
-        client = ProxyClient(str(folder / name))
+        client = ProxyClient(str(directory / name))
         pids.append((await client.ensure()).pid)
         await client.ask(Request(op="table", table=table))
     return pids[0], pids[1]
@@ -299,14 +299,14 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--connections", default="1,64")
     options = parser.parse_args()
-    folder = Path(tempfile.mkdtemp(prefix="nomadpy-bench-proxy-"))
+    directory = Path(tempfile.mkdtemp(prefix="nomadpy-bench-proxy-"))
     first, second, sender, ha, ha_large, own, own_large, plain = free_ports(8)
     ha_near, ha_far, own_near, own_far = free_ports(4)
     backends = [first, second]
     frontends = "".join(_FRONTEND.format(host=HOST, port=port) for port in backends)
     servers = "".join(f"  server s{port} {HOST}:{port}\n" for port in backends)
-    (folder / "backends.cfg").write_text(_BACKENDS.format(frontends=frontends), "ascii")
-    (folder / "haproxy.cfg").write_text(
+    (directory / "backends.cfg").write_text(_BACKENDS.format(frontends=frontends), "ascii")
+    (directory / "haproxy.cfg").write_text(
         _HAPROXY.format(
             tcp=_TCP, host=HOST, small=ha, large=ha_large, servers=servers, sender=sender
         ),
@@ -317,22 +317,22 @@ def main() -> None:
         "host": HOST,
         "near": ha_near,
         "far": ha_far,
-        "folder": folder,
+        "folder": directory,
         "servers": servers,
     }
-    (folder / "near.cfg").write_text(_MUTUAL.format(**mutual), "ascii")
-    (folder / "far.cfg").write_text(_MUTUAL_FAR.format(**mutual), "ascii")
+    (directory / "near.cfg").write_text(_MUTUAL.format(**mutual), "ascii")
+    (directory / "far.cfg").write_text(_MUTUAL_FAR.format(**mutual), "ascii")
     try:
-        own_pids = asyncio.run(_start_mtls_proxies(folder, own_near, own_far, first))
+        own_pids = asyncio.run(_start_mtls_proxies(directory, own_near, own_far, first))
         with (
-            started("haproxy", "-db", "-f", str(folder / "backends.cfg")),
-            started("haproxy", "-db", "-f", str(folder / "far.cfg")) as far_pid,
-            started("haproxy", "-db", "-f", str(folder / "near.cfg")) as near_pid,
-            started("haproxy", "-db", "-f", str(folder / "haproxy.cfg")) as ha_pid,
+            started("haproxy", "-db", "-f", str(directory / "backends.cfg")),
+            started("haproxy", "-db", "-f", str(directory / "far.cfg")) as far_pid,
+            started("haproxy", "-db", "-f", str(directory / "near.cfg")) as near_pid,
+            started("haproxy", "-db", "-f", str(directory / "haproxy.cfg")) as ha_pid,
             started(sys.executable, "-c", _SENDER, str(sender)),
             started(sys.executable, "-c", _ASYNCIO, str(plain), str(first)) as plain_pid,
         ):
-            own_pid = asyncio.run(_start_proxy(folder, own, own_large, backends, sender))
+            own_pid = asyncio.run(_start_proxy(directory, own, own_large, backends, sender))
             for port in (first, second, sender, ha, own, plain, ha_near, own_near):
                 until(lambda port=port: _is_listening(port), seconds=20, what=f"port {port}")
             ways = [
@@ -346,7 +346,7 @@ def main() -> None:
             measure(options, ways, {"direct": sender, "HAProxy": ha_large, "nomadpy": own_large})
     finally:
         # The node's proxy exits when its directory is removed.
-        shutil.rmtree(folder)
+        shutil.rmtree(directory)
 
 
 if __name__ == "__main__":

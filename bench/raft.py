@@ -1,9 +1,10 @@
-"""Raft alone: three server processes on one machine, real disks, mutual TLS, commands proposed in the leader's process.
+"""Benchmark Raft in isolation, with three local processes, real disks and mutual TLS.
 
     python -m bench.raft [--seconds 5] [--proposers 1,64,256] [--size 200] [--no-fsync] [--data DIR]
 
-Prints for each number of proposers: commands a second, latency, CPU time a command on leader and on one follower;
-then linearizable reads, the CPU share of the idle cluster, and the time from killing the leader to the next write.
+Commands are proposed in the leader's process. For each number of proposers, it prints throughput, latency, and CPU time
+per command on the leader and one follower. It then measures linearizable reads, idle CPU usage, and the time from
+killing the leader to the next write.
 """
 
 from __future__ import annotations
@@ -148,7 +149,7 @@ async def _load(node: RaftNode, request: dict[str, Any], operation: Any) -> dict
         nonlocal errors
         count = 0
         body = os.urandom(request["size"] - 8)
-        while (began := loop.time()) < end:
+        while (started_at := loop.time()) < end:
             payload = b"%04d%04d" % (number, count % 100) + body
             count += 1
             try:
@@ -157,19 +158,19 @@ async def _load(node: RaftNode, request: dict[str, Any], operation: Any) -> dict
                 errors += 1
                 await asyncio.sleep(0.01)
             else:
-                latencies.append(loop.time() - began)
+                latencies.append(loop.time() - started_at)
 
     async def lag() -> None:
         while (due := loop.time() + _LAG_SAMPLE_S) < end:
             await asyncio.sleep(_LAG_SAMPLE_S)
             lags.append(loop.time() - due)
 
-    began, syncs, rounds = loop.time(), node.journal.syncs, int(node.stats()["rounds"])
+    started_at, syncs, rounds = loop.time(), node.journal.syncs, int(node.stats()["rounds"])
     async with asyncio.TaskGroup() as tasks:
         tasks.create_task(lag())
         for number in range(request["proposers"]):
             tasks.create_task(proposer(number))
-    elapsed = loop.time() - began
+    elapsed = loop.time() - started_at
     return {
         "count": len(latencies),
         "rate": len(latencies) / elapsed,
@@ -289,13 +290,13 @@ def measure(arguments: argparse.Namespace, folder: Path) -> None:
             for now, earlier in zip((leader.cpu_s(), follower.cpu_s()), before, strict=True)
         ]
         print(f"idle: leader {idle[0]:.2f} % CPU, follower {idle[1]:.2f} %")
-        began = time.monotonic()
+        started_at = time.monotonic()
         leader.stop()
         servers.remove(leader)
         while not leader_of(servers).ask(do="one")["ok"]:
             time.sleep(0.01)
         print(
-            f"kill -9 of the leader to the next committed write: {time.monotonic() - began:.2f} s"
+            f"kill -9 of the leader to the next committed write: {time.monotonic() - started_at:.2f} s"
         )
     finally:
         for server in servers:
@@ -317,8 +318,8 @@ def main() -> None:
         ports = [int(port) for port in arguments.ports.split(",")]
         asyncio.run(serve(arguments.serve, ports, arguments.data, fsync=arguments.fsync))
         return
-    with tempfile.TemporaryDirectory(dir=arguments.data) as folder:
-        measure(arguments, Path(folder))
+    with tempfile.TemporaryDirectory(dir=arguments.data) as directory:
+        measure(arguments, Path(directory))
 
 
 if __name__ == "__main__":

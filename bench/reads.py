@@ -1,13 +1,13 @@
-"""Reads: how many requests a server answers in one second of its CPU time.
+"""Measure read requests per second of server CPU time.
 
     ./run bench reads [--nodes 1000] [--jobs 1000] [--count 10] [--seconds 2] [--only PATH]
                       [--against http://HOST:PORT --against-pid PID] [--access-control] [--turns 1]
 
-One server over plain HTTP with simulated nodes, filled with --jobs jobs of --count allocations. One connection asks for
-each path for --seconds; what the idle server uses is subtracted. CPU time does not depend on what else the
-machine does, as long as it is the same machine. --against asks another server of this machine the same, after the same
-jobs were placed there. --access-control asks a second server the same by a client token with a policy. With --turns the
-servers alternate on each path, so that a busy machine slows all of them alike.
+One plain HTTP server with simulated nodes is filled with --jobs jobs of --count allocations. One connection requests
+each path for --seconds, and the server's idle usage is subtracted. CPU time is independent of other load, but
+comparable only on the same machine. --against runs the same jobs and requests on another local server. --access-control
+adds a second server that is queried with a client token and a policy. With --turns, the servers alternate on each path,
+so that background load affects them equally.
 """
 
 from __future__ import annotations
@@ -82,11 +82,11 @@ def ask_for(target: Target, path: str, seconds: float, idle_cores: float) -> tup
     """Return the number of requests served and the server's CPU seconds."""
     connection = Connection(target.base, target.headers)
     connection.get(path)
-    requests, cpu_s, began = 0, target.cpu_s(), time.perf_counter()
-    while time.perf_counter() - began < seconds or requests < 3:
+    requests, cpu_s, started_at = 0, target.cpu_s(), time.perf_counter()
+    while time.perf_counter() - started_at < seconds or requests < 3:
         connection.get(path)
         requests += 1
-    elapsed = time.perf_counter() - began
+    elapsed = time.perf_counter() - started_at
     used_s = target.cpu_since(cpu_s)
     return requests, elapsed if used_s is None else max(0.01, used_s - idle_cores * elapsed)
 
@@ -105,7 +105,7 @@ async def place(target: Target, options: argparse.Namespace) -> None:
 
 
 def measure(targets: list[Target], options: argparse.Namespace) -> dict[str, dict[str, float]]:
-    """Requests per CPU second by target and path; the ids in a path are replaced by ID."""
+    """Requests per CPU second by target and path; the IDs in a path are replaced by ID."""
     job_id = f"reads-{0:05}"
     paths = [paths_of(Connection(target.base, target.headers), job_id) for target in targets]
     idle = [idle_cores(target) for target in targets]
@@ -163,9 +163,9 @@ def main() -> None:
     parser.add_argument("--turns", type=int, default=1, help="parts of --seconds")
     options = parser.parse_args()
     with (
-        tempfile.TemporaryDirectory(prefix="nomadpy-reads-") as folder,
+        tempfile.TemporaryDirectory(prefix="nomadpy-reads-") as directory,
         contextlib.ExitStack() as others,
-        servers(Path(folder), 1) as (target, addresses, flags),
+        servers(Path(directory), 1) as (target, addresses, flags),
         simulated_nodes(options, addresses, flags),
     ):
         asyncio.run(place(target, options))
@@ -176,7 +176,7 @@ def main() -> None:
             asyncio.run(place(other, options))
             targets.append(other)
         if options.access_control:
-            second = Path(folder) / "second"
+            second = Path(directory) / "second"
             second.mkdir()
             targets.append(others.enter_context(with_access_control(second, options)))
         columns = measure(targets, options)

@@ -68,7 +68,7 @@ class Bench:
         self.api = api
         self.target = target
         self.add_nodes = add_nodes
-        self._folder = folder
+        self._directory = folder
         self._delays = delays
         self._has_heads = False
 
@@ -77,15 +77,15 @@ class Bench:
         """Measure the block, and print its row."""
         self._delays()
         sent_mb = _loopback_mb()
-        term, cpu_s, began = await self.api.term(), self.target.cpu_s(), time.perf_counter()
+        term, cpu_s, started_at = await self.api.term(), self.target.cpu_s(), time.perf_counter()
         async with asyncio.timeout(PATIENCE_S):
             yield
         number = len(self.target.pids)
         figures: Figures = {
-            "s": time.perf_counter() - began,
+            "s": time.perf_counter() - started_at,
             "CPU s": self.target.cpu_since(cpu_s),
             "memory MB": (self.target.rss_mb() or 0.0) / number,
-            "disk MB": _size_mb(self._folder) / number,
+            "disk MB": _size_mb(self._directory) / number,
             "network MB": _loopback_mb() - sent_mb,
             **self._delays(),
             "elections": await self.api.term() - term,
@@ -156,9 +156,9 @@ def _loopback_mb() -> float:
     return psutil.net_io_counters(pernic=True)["lo"].bytes_sent / 2**20
 
 
-def _size_mb(folder: Path) -> float:
+def _size_mb(directory: Path) -> float:
     size = 0
-    for path in folder.glob("*/data/**/*"):
+    for path in directory.glob("*/data/**/*"):
         with contextlib.suppress(FileNotFoundError):
             size += path.stat().st_size
     return size / 2**20
@@ -290,9 +290,9 @@ def main() -> None:
     resource.setrlimit(resource.RLIMIT_NOFILE, (most_files, most_files))
     extra_config = QUICK_LOSS if options.scenario is storms else ""
     with (
-        tempfile.TemporaryDirectory(prefix="nomadpy-scale-") as folder,
-        holds(Path(folder)) as held,
-        servers(Path(folder), options.servers, more=extra_config) as (target, addresses, flags),
+        tempfile.TemporaryDirectory(prefix="nomadpy-scale-") as directory,
+        holds(Path(directory)) as held,
+        servers(Path(directory), options.servers, more=extra_config) as (target, addresses, flags),
         heartbeats(addresses[0], flags) as beats,
         contextlib.ExitStack() as node_processes,
     ):
@@ -307,7 +307,7 @@ def main() -> None:
                 connector=aiohttp.TCPConnector(limit=0),
             ) as session:
                 api = Api(session, target)
-                bench = Bench(api, target, Path(folder), lambda: beats() | held(), add_nodes)
+                bench = Bench(api, target, Path(directory), lambda: beats() | held(), add_nodes)
                 await options.scenario(bench, options)
 
         asyncio.run(run())

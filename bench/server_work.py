@@ -41,10 +41,10 @@ class Meter:
         self._processes = [process for server in servers for process in server.processes()]
         self._server_cpu_s = process_usage.cpu_s(self._processes)
         self._own_cpu_s = time.process_time()
-        self._began = time.perf_counter()
+        self._started_at = time.perf_counter()
 
     def elapsed_s(self) -> float:
-        return time.perf_counter() - self._began
+        return time.perf_counter() - self._started_at
 
     def server_cpu_s(self) -> float:
         return process_usage.cpu_s(self._processes) - self._server_cpu_s
@@ -147,14 +147,14 @@ async def _small_jobs(servers: list[Agent], jobs: int) -> list[Measurement]:
         # This CPU time includes the placements that were made in the meantime.
         registrations = meter.rates(f"{work}, until registered", "registration", jobs)
         while True:
-            began = time.perf_counter()
+            started_at = time.perf_counter()
             stubs = await api.ask("GET", "/v1/jobs?prefix=many-")
             placed = sum(placement.placed_count(stub["JobSummary"]["Summary"]) for stub in stubs)
             if placed >= jobs * ALLOCATIONS_PER_JOB:
                 return registrations + meter.rates(f"{work}, until placed", "placement", placed)
             _check_timeout(meter, placed)
             # Polling takes less than a tenth of the time.
-            await asyncio.sleep(min(1, max(0.05, 10 * (time.perf_counter() - began))))
+            await asyncio.sleep(min(1, max(0.05, 10 * (time.perf_counter() - started_at))))
 
 
 async def _large_job(servers: list[Agent], run: int, count: int) -> list[Measurement]:

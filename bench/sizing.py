@@ -91,7 +91,7 @@ class Agents:
 
 
 async def sampling(world: World) -> None:
-    """Print the recommender's share of a core. It proposes nothing in this time, so it needs no raft."""
+    """Print the recommender's share of a core. It proposes nothing in this time, so it needs no Raft."""
     store, agents = StateStore(), Agents()
     store.replace(world.snapshot())
     core = Core(

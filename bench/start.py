@@ -132,9 +132,9 @@ def start(agent: DevAgent) -> Start:
 def idle(agent: DevAgent, seconds: float) -> Idle:
     """Measure the agent while it is idle."""
     time.sleep(SETTLE_S)
-    cpu_before, began = agent.cpu_s(), time.monotonic()
+    cpu_before, started_at = agent.cpu_s(), time.monotonic()
     time.sleep(seconds)
-    cpu_s, elapsed_s = agent.cpu_s() - cpu_before, time.monotonic() - began
+    cpu_s, elapsed_s = agent.cpu_s() - cpu_before, time.monotonic() - started_at
     memory = [process.memory_full_info() for process in agent.processes()]
     return Idle(
         rss=sum(m.rss for m in memory),
@@ -206,11 +206,11 @@ def main() -> None:
     parser.add_argument("--runs", type=int, default=5)
     parser.add_argument("--idle", type=float, default=20)
     arguments = parser.parse_args()
-    folder = Path(tempfile.mkdtemp(prefix="nomadpy-bench-"))
+    directory = Path(tempfile.mkdtemp(prefix="nomadpy-bench-"))
     try:
-        measure(folder, arguments.runs, arguments.idle)
+        measure(directory, arguments.runs, arguments.idle)
     finally:
-        shutil.rmtree(folder, ignore_errors=True)
+        shutil.rmtree(directory, ignore_errors=True)
 
 
 if __name__ == "__main__":

@@ -128,10 +128,10 @@ def _start_tasks(
     work: str, server: Agent, client: Agent, driver: str, count: int
 ) -> Iterator[Measurement]:
     job_id = _job_id(driver, count)
-    cpu_s, began = client.cpu_s(), time.monotonic()
+    cpu_s, started_at = client.cpu_s(), time.monotonic()
     server.api.put("/v1/jobs", _job(job_id, driver, count))
     _wait_until_running(server, job_id, count)
-    yield Measurement(work, "s", time.monotonic() - began)
+    yield Measurement(work, "s", time.monotonic() - started_at)
     used_s = client.cpu_s() - cpu_s
     yield Measurement(work, "CPU ms per task", used_s / count * 1000)
 

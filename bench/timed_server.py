@@ -109,10 +109,10 @@ def timed_server() -> Iterator[TimedServer]:
     collect_what_is_new(SystemClock())
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     http, rpc = free_ports(2)
-    with tempfile.TemporaryDirectory(prefix="nomadpy-timed-") as folder:
-        config_file = Path(folder, "server.hcl")
+    with tempfile.TemporaryDirectory(prefix="nomadpy-timed-") as directory:
+        config_file = Path(directory, "server.hcl")
         config_file.write_text(
-            f'data_dir = "{folder}/data"\nbind_addr = "{HOST}"\nacl {{\n  enabled = true\n}}\n'
+            f'data_dir = "{directory}/data"\nbind_addr = "{HOST}"\nacl {{\n  enabled = true\n}}\n'
             f"ports {{\n  http = {http}\n  rpc = {rpc}\n}}\n"
             'server {\n  enabled = true\n  bootstrap_expect = 1\n  min_heartbeat_ttl = "5m"\n}\n',
             encoding="utf-8",

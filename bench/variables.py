@@ -182,7 +182,10 @@ def main() -> None:
     options = parser.parse_args()
     results: list[Result] = []
     for where in options.where.split(","):
-        with tempfile.TemporaryDirectory() as folder, WHERE[where](Path(folder) / "") as target:
+        with (
+            tempfile.TemporaryDirectory() as directory,
+            WHERE[where](Path(directory) / "") as target,
+        ):
             for clients in map(int, options.clients.split(",")):
                 result = asyncio.run(measure(target, clients, options.seconds))
                 results.append(result)

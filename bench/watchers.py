@@ -1,11 +1,11 @@
-"""Blocking queries: thousands wait for changes of single jobs, and each change wakes those that wait for it.
+"""Measure the wakeup latency of thousands of blocking queries on individual jobs.
 
     ./run bench watchers [--jobs 1000] [--each 5] [--changes 500] [--rate 20]
 
-One server over plain HTTP. --each clients wait for each of --jobs jobs; then --rate times a second one of the jobs is changed,
-and its clients ask again as soon as they have their answer. Printed are how long after the write was sent the answers came, how
-many said nothing new (the right number is 0), and what the server used. A write changes its job twice: when it is stored, and
-when the scheduler has decided about it.
+On one plain HTTP server, --each clients watch each of --jobs jobs. One job changes --rate times per second, and its
+clients query again after each response. Prints the latency from sending a write to the responses, the number of
+spurious wakeups, which must be 0, and the server's resource usage. A write changes its job twice: when it is stored,
+and when it is scheduled.
 """
 
 from __future__ import annotations
@@ -109,9 +109,9 @@ async def measure(target: Target, options: argparse.Namespace) -> None:
         print(f"{options.jobs * options.each} blocking queries on {options.jobs} jobs", flush=True)
         chosen = random.Random(1)
         delays: list[float] = []
-        cpu_s, began = target.cpu_s(), time.monotonic()
+        cpu_s, started_at = target.cpu_s(), time.monotonic()
         for number in range(1, options.changes + 1):
-            await asyncio.sleep(began + number / options.rate - time.monotonic())
+            await asyncio.sleep(started_at + number / options.rate - time.monotonic())
             job_id = chosen.choice(ids)
             sent = time.monotonic()
             await api.ask("PUT", "/v1/jobs", job(job_id, number))
@@ -119,7 +119,7 @@ async def measure(target: Target, options: argparse.Namespace) -> None:
                 for watcher in waiting[job_id]:
                     await watcher.has(number)
                     delays.append(watcher.came - sent)
-        used = (target.cpu_since(cpu_s) or 0.0) / (time.monotonic() - began)
+        used = (target.cpu_since(cpu_s) or 0.0) / (time.monotonic() - started_at)
         idle = sum(watcher.idle for watchers in waiting.values() for watcher in watchers)
     ordered = sorted(delays)
     print(
@@ -139,8 +139,8 @@ def main() -> None:
     parser.add_argument("--rate", type=float, default=20.0, help="changes a second")
     options = parser.parse_args()
     with (
-        tempfile.TemporaryDirectory(prefix="nomadpy-watchers-") as folder,
-        servers(Path(folder), 1) as (target, _, _),
+        tempfile.TemporaryDirectory(prefix="nomadpy-watchers-") as directory,
+        servers(Path(directory), 1) as (target, _, _),
     ):
         asyncio.run(measure(target, options))
 

@@ -216,8 +216,8 @@ def _test_all(words: list[str]) -> int:
             chosen.liveness = max(liveness, plan.liveness_s)
             chosen.reads = plan.reads if plan.reads != "default" else reads
             chosen.mutation = plan.mutation or mutation
-            code, folder = run_one(chosen, plan.workload, plan.nemeses)
-            outcomes.append(Outcome(plan, code, folder))
+            code, directory = run_one(chosen, plan.workload, plan.nemeses)
+            outcomes.append(Outcome(plan, code, directory))
     finally:
         # Print the table even if the suite was interrupted.
         _say("")
@@ -278,9 +278,9 @@ def run_one(chosen: argparse.Namespace, workload: str, nemesis: str) -> Done:
     external = _external_cluster(chosen.address) if chosen.address else None
     now = datetime.fromtimestamp(SystemClock().now_ns() / 1e9, UTC)
     run_id = now.strftime("%Y%m%dT%H%M%S-%f")[:-3]
-    folder: Path = chosen.out / workload / run_id
-    folder.mkdir(parents=True)
-    _say(f"{workload} with {nemesis if nemeses else 'no faults'}, seed {options.seed}: {folder}")
+    directory: Path = chosen.out / workload / run_id
+    directory.mkdir(parents=True)
+    _say(f"{workload} with {nemesis if nemeses else 'no faults'}, seed {options.seed}: {directory}")
     if (enough := enough_s(options)) > options.time_limit_s:
         _say(
             f"--time-limit {options.time_limit_s:g} is too short for all requested faults, so the run cannot be valid; "
@@ -290,25 +290,25 @@ def run_one(chosen: argparse.Namespace, workload: str, nemesis: str) -> Done:
         if external is not None:
             notes = undo.UndoList(run_id=run_id)
             notes.note("written", f"{workload} {run_id} {chosen.address}")
-            _run_on(external, options, folder, run_id, notes)
+            _run_on(external, options, directory, run_id, notes)
         else:
-            with own_cluster(options, _say, folder) as cluster:
-                _run_on(cluster, options, folder, run_id)
+            with own_cluster(options, _say, directory) as cluster:
+                _run_on(cluster, options, directory, run_id)
     except KeyboardInterrupt:
-        if (folder / "history.jsonl").exists():
+        if (directory / "history.jsonl").exists():
             _say(
-                f"the history was saved; to check it, run: ./run jepsen analyze {shlex.quote(str(folder))}"
+                f"the history was saved; to check it, run: ./run jepsen analyze {shlex.quote(str(directory))}"
             )
         raise
     except (OSError, RuntimeError, ExceptionGroup):
         traceback.print_exc()
-        return Done(FAILED, folder)
-    results = analyze(folder, _say)
+        return Done(FAILED, directory)
+    results = analyze(directory, _say)
     report.write_index(chosen.out)
     latest = chosen.out / "latest"
     latest.unlink(missing_ok=True)
     latest.symlink_to(Path(workload) / run_id)
-    return Done(_code(results), folder)
+    return Done(_code(results), directory)
 
 
 def _unavailable_faults(nemeses: list[str], *, given: bool, combined: bool) -> dict[str, str]:
@@ -360,7 +360,7 @@ def _external_cluster(text: str) -> GivenCluster:
 def _run_on(
     cluster: Cluster,
     options: Options,
-    folder: Path,
+    directory: Path,
     run_id: str,
     notes: undo.UndoList | None = None,
 ) -> None:
@@ -372,8 +372,8 @@ def _run_on(
         began_ns=SystemClock().now_ns(),
         version=f"{__version__} {_commit()}".strip(),
     )
-    (folder / "run.json").write_bytes(msgspec.json.format(msgspec.json.encode(run)))
-    runner = Runner(options, cluster, folder, run_id)
+    (directory / "run.json").write_bytes(msgspec.json.format(msgspec.json.encode(run)))
+    runner = Runner(options, cluster, directory, run_id)
     try:
         runner.run(_say)
     finally:

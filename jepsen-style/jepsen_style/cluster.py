@@ -229,11 +229,11 @@ class OwnCluster(LocalCluster):
         return NodeClient(name, self.hosts[name].http, self._tls(), timeout_s)
 
     def _tls(self) -> ssl.SSLContext:
-        folder = self.certificates
+        directory = self.certificates
         return tls_context(
-            str(folder / "nomad-agent-ca.pem"),
-            str(folder / "global-cli-nomad.pem"),
-            str(folder / "global-cli-nomad-key.pem"),
+            str(directory / "nomad-agent-ca.pem"),
+            str(directory / "global-cli-nomad.pem"),
+            str(directory / "global-cli-nomad-key.pem"),
         )
 
     def leader_seen_by(self, name: str) -> str:

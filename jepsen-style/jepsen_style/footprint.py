@@ -10,7 +10,7 @@ import psutil
 
 
 def footprint(pid: int, data_dir: Path) -> dict[str, float]:
-    """Return the metrics for checker/growth.py. Raises psutil.Error if the process has exited."""
+    """Return the metrics for the growth checker. Raises psutil.Error if the process has exited."""
     process = psutil.Process(pid)
     sizes = _sizes(data_dir)
     log = sum(size for path, size in sizes.items() if path.match("log/segment-*.log"))
@@ -24,10 +24,10 @@ def footprint(pid: int, data_dir: Path) -> dict[str, float]:
     }
 
 
-def _sizes(folder: Path) -> dict[Path, int]:
+def _sizes(directory: Path) -> dict[Path, int]:
     sizes = {}
-    for parent, folders, files in os.walk(folder):
-        for name in (*folders, *files):
+    for parent, directories, files in os.walk(directory):
+        for name in (*directories, *files):
             path = Path(parent, name)
             # The agent may delete files during the scan.
             with contextlib.suppress(OSError):

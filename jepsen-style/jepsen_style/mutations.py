@@ -390,10 +390,10 @@ def _remove_and_leak(
 
 
 def _leak_cgroup(alloc_id: str, _root: str) -> None:
-    for folder in cgroups.task_folders(
+    for directory in cgroups.task_folders(
         cgroups.detect(), cgroups.DEFAULT_PARENT, f"{alloc_id}.left.1.scope"
     ):
-        os.makedirs(folder, exist_ok=True)
+        os.makedirs(directory, exist_ok=True)
 
 
 def _leak_namespace(alloc_id: str, _root: str) -> None:

@@ -142,14 +142,14 @@ def own_cluster(options: Options, say: Say, logs: Path) -> Iterator[OwnCluster]:
     logs: the directory in which to save its logs.
     """
     undo = UndoList()
-    folder = Path(tempfile.mkdtemp(prefix="nomadpy-jepsen-"))
-    undo.note("folder", str(folder))
+    directory = Path(tempfile.mkdtemp(prefix="nomadpy-jepsen-"))
+    undo.note("folder", str(directory))
     try:
         workload = WORKLOADS[options.workload]
         needed = needs(options.workload, options.nemeses)
-        fixtures = [kind(folder / kind.need, undo) for kind in fixtures_for(needed)]
+        fixtures = [kind(directory / kind.need, undo) for kind in fixtures_for(needed)]
         cluster = (ManagedCluster if ManagedCa.need in needed else OwnCluster)(
-            folder / "nodes",
+            directory / "nodes",
             options.nodes,
             agents=options.agents,
             mutation=options.mutation,

@@ -107,22 +107,22 @@ def undo(entries: list[Undo], since: int = 0) -> None:
 
 
 def _remove_directory(name: str, since: int) -> None:
-    folder = Path(name)
+    directory = Path(name)
 
     def ended() -> bool:
-        pids = [pid for pid in processes_of(folder) if started(pid) >= since]
+        pids = [pid for pid in processes_of(directory) if started(pid) >= since]
         for pid in pids:
             with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
         return not pids
 
-    until(ended, seconds=END_S, what=f"the processes of {folder} to exit")
-    _kill_containers(folder)
-    if folder.exists():
-        remove_folder(folder)
+    until(ended, seconds=END_S, what=f"the processes of {directory} to exit")
+    _kill_containers(directory)
+    if directory.exists():
+        remove_folder(directory)
 
 
-def _kill_containers(folder: Path) -> None:
+def _kill_containers(directory: Path) -> None:
     """Kill processes whose root is in the directory, because containers outlive their daemon and its shims."""
     for entry in Path("/proc").iterdir():
         if not entry.name.isdigit():
@@ -133,7 +133,7 @@ def _kill_containers(folder: Path) -> None:
             continue
         # Fields: ID, parent, device, root and mount point. Overlay layers are listed last.
         roots = [line for line in mounts.splitlines() if line.split(" ")[4:5] == ["/"]]
-        if any(f"{folder}/" in line for line in roots):
+        if any(f"{directory}/" in line for line in roots):
             with contextlib.suppress(ProcessLookupError):
                 os.kill(int(entry.name), signal.SIGKILL)
 

@@ -31,11 +31,11 @@ class Tour:
         self._cluster = cluster
         self._docker = docker
         self._clock = SystemClock()
-        self._began = self._clock.monotonic()
+        self._started_at = self._clock.monotonic()
 
     def say(self, text: str = "") -> None:
         """Print a line with the elapsed time."""
-        stamp = f"[{self._clock.monotonic() - self._began:5.1f} s] " if text else ""
+        stamp = f"[{self._clock.monotonic() - self._started_at:5.1f} s] " if text else ""
         print(stamp + text, flush=True)
 
     def run(self) -> None:
@@ -199,9 +199,9 @@ def _group(name: str, driver: str, config: dict[str, Any]) -> dict[str, Any]:
 
 
 @contextlib.contextmanager
-def _docker(folder: Path) -> Iterator[Docker | None]:
+def _docker(directory: Path) -> Iterator[Docker | None]:
     try:
-        docker = find_or_start(folder)
+        docker = find_or_start(directory)
     except DockerUnavailableError as reason:
         print(f"Using processes only: {reason}", flush=True)
         yield None
@@ -217,9 +217,9 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="./run demo", description=__doc__)
     parser.add_argument("--once", action="store_true", help="clean up and exit after the tour")
     options = parser.parse_args()
-    with folder_of_demo() as (folder, outcome), _docker(folder / "docker") as docker:
+    with folder_of_demo() as (directory, outcome), _docker(directory / "docker") as docker:
         endpoint = docker.endpoint if docker is not None else ""
-        cluster = LocalCluster(folder, docker_host=endpoint)
+        cluster = LocalCluster(directory, docker_host=endpoint)
         with until_interrupted(cluster):
             tour = Tour(cluster, docker)
             tour.run()

@@ -228,12 +228,12 @@ class LocalCluster:
         """Return a client for one node's API, using the CLI certificate if the API has TLS."""
         if self._plain_http:
             return ApiClient(daemon.http, token=self.token)
-        folder = self.certificates
+        directory = self.certificates
         return ApiClient.with_certificates(
             daemon.http,
-            folder / "nomad-agent-ca.pem",
-            folder / "global-cli-nomad.pem",
-            folder / "global-cli-nomad-key.pem",
+            directory / "nomad-agent-ca.pem",
+            directory / "global-cli-nomad.pem",
+            directory / "global-cli-nomad-key.pem",
             token=self.token,
         )
 
@@ -242,12 +242,12 @@ class LocalCluster:
         token = {"NOMAD_TOKEN": self.token} if self.token else {}
         if self._plain_http:
             return {"NOMAD_ADDR": f"http://{daemon.http}", **token}
-        folder = self.certificates
+        directory = self.certificates
         return {
             "NOMAD_ADDR": f"https://{daemon.http}",
-            "NOMAD_CACERT": str(folder / "nomad-agent-ca.pem"),
-            "NOMAD_CLIENT_CERT": str(folder / "global-cli-nomad.pem"),
-            "NOMAD_CLIENT_KEY": str(folder / "global-cli-nomad-key.pem"),
+            "NOMAD_CACERT": str(directory / "nomad-agent-ca.pem"),
+            "NOMAD_CLIENT_CERT": str(directory / "global-cli-nomad.pem"),
+            "NOMAD_CLIENT_KEY": str(directory / "global-cli-nomad-key.pem"),
             **token,
         }
 

@@ -100,9 +100,11 @@ def control_groups(allocs: Collection[str]) -> list[Path]:
     """Return the cgroups of these allocations' tasks, across all hierarchies."""
     cgroups: list[Path] = []
     # Other cgroups appear and disappear during the scan. walk tolerates that, but glob does not.
-    for folder, children, _ in os.walk("/sys/fs/cgroup") if allocs else ():
-        if os.path.basename(folder) == DEFAULT_PARENT:
-            cgroups += [Path(folder, name) for name in children if name.partition(".")[0] in allocs]
+    for directory, children, _ in os.walk("/sys/fs/cgroup") if allocs else ():
+        if os.path.basename(directory) == DEFAULT_PARENT:
+            cgroups += [
+                Path(directory, name) for name in children if name.partition(".")[0] in allocs
+            ]
     return sorted(cgroups)
 
 

@@ -44,10 +44,10 @@ def running_demo(*, forked: bool = False) -> Iterator[Demo]:
     and TimeoutError if the demo does not start.
     """
     with contextlib.ExitStack() as cleanup:
-        folder = Path(tempfile.mkdtemp(prefix="nomadpy-demo-"))
-        cleanup.callback(remove_folder, folder)
-        cleanup.callback(end_processes_of, folder)
-        cluster = cleanup.enter_context(_new_cluster(folder, forked=forked))
+        directory = Path(tempfile.mkdtemp(prefix="nomadpy-demo-"))
+        cleanup.callback(remove_folder, directory)
+        cleanup.callback(end_processes_of, directory)
+        cluster = cleanup.enter_context(_new_cluster(directory, forked=forked))
         cleanup.callback(stop_jobs, cluster)
         _start_cluster(cluster)
         api, ports = cluster.api(cluster.clients[0]), _proxy_ports()
@@ -67,14 +67,14 @@ def show(*, once: bool = False) -> int:
     """Run the cluster, print next steps, and return the exit code. With `once`, exit right after printing them."""
     os.umask(0o077)
     clock = SystemClock()
-    began = clock.monotonic()
+    started_at = clock.monotonic()
 
     def say(text: str) -> None:
-        print(f"[{clock.monotonic() - began:4.1f} s] {text}", flush=True)
+        print(f"[{clock.monotonic() - started_at:4.1f} s] {text}", flush=True)
 
-    with folder_of_demo() as (folder, outcome):
+    with folder_of_demo() as (directory, outcome):
         say("Starting 3 servers and 3 clients with TLS certificates")
-        cluster = _new_cluster(folder, forked=True)
+        cluster = _new_cluster(directory, forked=True)
         with until_interrupted(cluster):
             leader = _start_cluster(cluster)
             say(f"The cluster is up. Starting a web service with {INSTANCES} instances")
@@ -90,11 +90,11 @@ def show(*, once: bool = False) -> int:
     return 1 if outcome.failed else 0
 
 
-def _new_cluster(folder: Path, *, forked: bool) -> LocalCluster:
+def _new_cluster(directory: Path, *, forked: bool) -> LocalCluster:
     if forked:
         import_daemon()
     return LocalCluster(
-        folder,
+        directory,
         plain_http=USUAL_HTTP if is_free(USUAL_HTTP) else free_ports(1)[0],
         forked=forked,
         server_extra=_ACCESS_CONTROL,

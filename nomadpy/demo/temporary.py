@@ -25,21 +25,21 @@ class Outcome:
 def folder_of_demo() -> Iterator[tuple[Path, Outcome]]:
     """Provide a directory for the nodes. Errors in the block are printed instead of raised."""
     signal.signal(signal.SIGTERM, _interrupt)
-    folder = Path(tempfile.mkdtemp(prefix="nomadpy-demo-"))
+    directory = Path(tempfile.mkdtemp(prefix="nomadpy-demo-"))
     outcome = Outcome()
     try:
-        yield folder, outcome
+        yield directory, outcome
     except KeyboardInterrupt:
         # Interrupted before the cluster started.
         print("Stopping.", flush=True)
     except (ApiError, RuntimeError, TimeoutError) as error:
         outcome.failed = True
-        print(f"The demo failed: {error}\nThe logs are kept in {folder}", file=sys.stderr)
+        print(f"The demo failed: {error}\nThe logs are kept in {directory}", file=sys.stderr)
     finally:
         # The supervisors of stopped tasks would exit on their own, but only after several seconds.
-        end_processes_of(folder)
+        end_processes_of(directory)
         if not outcome.failed:
-            remove_folder(folder)
+            remove_folder(directory)
 
 
 @contextlib.contextmanager

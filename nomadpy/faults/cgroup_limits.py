@@ -24,8 +24,8 @@ class Group(ABC):
 
     def make(self) -> None:
         """Create the directories. Raises OSError."""
-        for folder in self.folders:
-            folder.mkdir(parents=True, exist_ok=True)
+        for directory in self.folders:
+            directory.mkdir(parents=True, exist_ok=True)
 
     def members(self) -> list[int]:
         """Return the PIDs in the cgroup."""
@@ -33,13 +33,13 @@ class Group(ABC):
 
     def remove(self) -> None:
         """Remove the directories, which must have no processes. Raises OSError."""
-        for folder in self.folders:
-            if folder.is_dir():
-                folder.rmdir()
+        for directory in self.folders:
+            if directory.is_dir():
+                directory.rmdir()
 
     def inside(self) -> list[str]:
         """Return the prefix that runs a command in this cgroup."""
-        files = " ".join(f"'{folder / 'cgroup.procs'}'" for folder in self.folders)
+        files = " ".join(f"'{directory / 'cgroup.procs'}'" for directory in self.folders)
         join = f'for file in {files}; do echo $$ >"$file" || exit 1; done; exec "$@"'
         return ["sh", "-c", join, "sh"]
 
@@ -121,37 +121,37 @@ class NewGroup(Group):
 
     def __init__(self, tree: Path, name: str) -> None:
         """tree: the mount point. Ancestor cgroups must delegate the controllers; see `hand_down`."""
-        self._folder = tree / name
-        self.folders = [self._folder]
+        self._directory = tree / name
+        self.folders = [self._directory]
 
     def limit_cpu(self, share: float | None) -> None:
         quota = "max" if share is None else int(share * PERIOD_US)
-        _write(self._folder / "cpu.max", f"{quota} {PERIOD_US}")
+        _write(self._directory / "cpu.max", f"{quota} {PERIOD_US}")
 
     def choke_memory(self) -> None:
         self._forbid_swap()
-        _write(self._folder / "memory.max", self._needed())
+        _write(self._directory / "memory.max", self._needed())
 
     def hold_memory(self) -> None:
         # Above this limit, the kernel throttles allocations increasingly.
         self._forbid_swap()
-        _write(self._folder / "memory.high", self._needed())
+        _write(self._directory / "memory.high", self._needed())
 
     def free_memory(self) -> None:
-        _write(self._folder / "memory.max", "max")
-        _write(self._folder / "memory.high", "max")
+        _write(self._directory / "memory.max", "max")
+        _write(self._directory / "memory.high", "max")
 
     def killed_for_memory(self) -> int:
-        return _stat(self._folder / "memory.events", "oom_kill")
+        return _stat(self._directory / "memory.events", "oom_kill")
 
     def limit_tasks(self, *, more: int | None) -> None:
-        _limit_tasks(self._folder, more)
+        _limit_tasks(self._directory, more)
 
     def _needed(self) -> int:
-        return _stat(self._folder / "memory.stat", "anon")
+        return _stat(self._directory / "memory.stat", "anon")
 
     def _forbid_swap(self) -> None:
-        swap = self._folder / "memory.swap.max"
+        swap = self._directory / "memory.swap.max"
         if swap.exists():
             _write(swap, 0)
 
@@ -215,13 +215,13 @@ def machine_trees() -> Trees:
 
 def hand_down(folders: Iterable[Path]) -> None:
     """Delegate the controllers to child cgroups. Raises OSError, with EBUSY if a v2 cgroup has its own processes."""
-    for folder in folders:
-        _write(folder / "cgroup.subtree_control", " ".join(f"+{c}" for c in CONTROLLERS))
+    for directory in folders:
+        _write(directory / "cgroup.subtree_control", " ".join(f"+{c}" for c in CONTROLLERS))
 
 
-def _limit_tasks(folder: Path, more: int | None) -> None:
-    now = int(_read(folder / "pids.current"))
-    _write(folder / "pids.max", "max" if more is None else now + more)
+def _limit_tasks(directory: Path, more: int | None) -> None:
+    now = int(_read(directory / "pids.current"))
+    _write(directory / "pids.max", "max" if more is None else now + more)
 
 
 def _stat(file: Path, key: str) -> int:

@@ -103,6 +103,6 @@ def control_groups(names: Iterable[str]) -> list[str]:
     if not wanted:
         return []
     cgroups = []
-    for folder, children, _ in os.walk("/sys/fs/cgroup"):
-        cgroups += [os.path.join(folder, name) for name in children if name.startswith(wanted)]
+    for directory, children, _ in os.walk("/sys/fs/cgroup"):
+        cgroups += [os.path.join(directory, name) for name in children if name.startswith(wanted)]
     return sorted(cgroups)

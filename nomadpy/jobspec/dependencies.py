@@ -22,7 +22,7 @@ DEPENDENCIES_FORMAT = 7
 """The first log format that supports job dependencies and child job queues."""
 
 JobKey = tuple[str, str]
-"""Namespace and job id."""
+"""Namespace and job ID."""
 FindJob = Callable[[str, str], Job | None]
 
 

@@ -50,7 +50,7 @@ def lookup(reference: str, env: Mapping[str, str]) -> str | None:
     name = reference.strip()
     if name in env:
         return env[name]
-    name = _SUBSCRIPT.sub(lambda found: "." + found[2], name)
+    name = _SUBSCRIPT.sub(lambda match: "." + match[2], name)
     if name in env:
         return env[name]
     if name.startswith("env."):

@@ -70,7 +70,7 @@ def is_other_engine(path: str) -> bool:
 def escape(path: str) -> str:
     """Replace each byte that variable paths do not allow, and `~` itself, with `~` and two hexadecimal digits."""
     return _UNSAFE.sub(
-        lambda found: "".join(f"~{byte:02X}" for byte in found[0].encode(errors="replace")), path
+        lambda match: "".join(f"~{byte:02X}" for byte in match[0].encode(errors="replace")), path
     )
 
 

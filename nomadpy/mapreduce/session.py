@@ -72,8 +72,10 @@ class Session:
                 except (ValueError, TypeError):
                     last_line = line
             if message.get("exited"):
-                why = last_line.decode("utf-8", "replace") or "stopped, or out of memory (-memory)"
-                raise BrokenSessionError(f"the worker process exited: {why}")
+                reason = (
+                    last_line.decode("utf-8", "replace") or "stopped, or out of memory (-memory)"
+                )
+                raise BrokenSessionError(f"the worker process exited: {reason}")
         return report
 
     def _write(self, data: bytes) -> None:

@@ -27,25 +27,27 @@ class Source(NamedTuple):
 def read_source(consul: Client, token: str) -> Source:
     """Read every key. Raises CliError."""
     address = consul.settings.address
-    answer = consul.raw(
+    response = consul.raw(
         "GET",
         "/v1/kv/",
         query={"recurse": "", "consistent": ""},
         headers={"X-Consul-Token": token} if token else None,
     )
-    if answer.status == 403:
+    if response.status == 403:
         raise CliError(f"Consul denied the request: {_ACL_ADVICE}.")
-    if answer.status == 404 and "x-consul-index" in answer.headers:
+    if response.status == 404 and "x-consul-index" in response.headers:
         raise CliError(f"No keys are visible in {address}. If it has ACLs enabled, {_ACL_ADVICE}.")
-    if answer.status not in (200, 404):
-        raise ApiError(answer.status, answer.body.decode("utf-8", "replace"), f"reading {address}")
+    if response.status not in (200, 404):
+        raise ApiError(
+            response.status, response.body.decode("utf-8", "replace"), f"reading {address}"
+        )
     try:
-        entries = json.loads(answer.body)
+        entries = json.loads(response.body)
     except (ValueError, RecursionError):
         entries = None
     if not isinstance(entries, list) or not all(map(_is_entry, entries)):
         raise CliError(f"{address} did not return a Consul API response. Check the address.")
-    return Source(entries, answer.headers.get("x-consul-results-filtered-by-acls") == "true")
+    return Source(entries, response.headers.get("x-consul-results-filtered-by-acls") == "true")
 
 
 def _is_entry(value: object) -> bool:

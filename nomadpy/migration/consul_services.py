@@ -47,12 +47,15 @@ def report_external(consul: Client, token: str) -> Iterator[Outcome]:
 
 def _read(consul: Client, token: str, path: str, shape: type[T]) -> T:
     headers = {"X-Consul-Token": token} if token else None
-    answer = consul.raw("GET", f"/v1/catalog/{path}", headers=headers)
-    if answer.status == 403 or answer.headers.get("x-consul-results-filtered-by-acls") == "true":
+    response = consul.raw("GET", f"/v1/catalog/{path}", headers=headers)
+    if (
+        response.status == 403
+        or response.headers.get("x-consul-results-filtered-by-acls") == "true"
+    ):
         raise _UnreadableError("set CONSUL_HTTP_TOKEN to a token that can read the whole catalog")
-    if answer.status != 200:
-        raise _UnreadableError(f"Consul returned status {answer.status}")
+    if response.status != 200:
+        raise _UnreadableError(f"Consul returned status {response.status}")
     try:
-        return msgspec.json.decode(answer.body, type=shape)
+        return msgspec.json.decode(response.body, type=shape)
     except (msgspec.DecodeError, RecursionError) as error:
         raise _UnreadableError("Consul returned an invalid response") from error

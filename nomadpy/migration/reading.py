@@ -22,13 +22,13 @@ def rows_of(client: Client, path: str, query: Query | None = None) -> list[Json]
     page = {**(query or {}), "per_page": PAGE_ROWS}
     where = f"{client.settings.address}{path}"
     while True:
-        answer = client.raw("GET", path, query=page)
-        if answer.status != 200:
+        response = client.raw("GET", path, query=page)
+        if response.status != 200:
             raise ApiError(
-                answer.status, answer.body.decode("utf-8", "replace"), f"reading {where}"
+                response.status, response.body.decode("utf-8", "replace"), f"reading {where}"
             )
-        rows += _decoded(answer.body, where)
-        token = answer.headers.get("x-nomad-nexttoken")
+        rows += _decoded(response.body, where)
+        token = response.headers.get("x-nomad-nexttoken")
         if not token:
             return rows
         if token in tokens or max(len(rows), len(tokens) * PAGE_ROWS) >= MAX_ROWS:

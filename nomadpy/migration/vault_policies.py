@@ -37,7 +37,7 @@ def translate(
     rules: dict[str, set[str]] = {}
     for policy in policies:
         for pattern, capabilities in _rules(policy):
-            path = _CLAIM.sub(lambda found: claims.get(found[1], found[0]), pattern).lstrip("/")
+            path = _CLAIM.sub(lambda match: claims.get(match[1], match[0]), pattern).lstrip("/")
             if "{{" in path:
                 continue
             for variable, endpoint in _variables(path, versions):

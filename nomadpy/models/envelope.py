@@ -1,4 +1,4 @@
-"""Options that every rpc request carries, and the common reply of reads and writes."""
+"""Options that every RPC request carries, and the common reply of reads and writes."""
 
 from __future__ import annotations
 

@@ -10,7 +10,7 @@ _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 def from_ns(moment_ns: int) -> str:
-    """Return the text of nanoseconds since 1970; 0 is Go's zero time.
+    """Format Unix nanoseconds as a timestamp. 0 is Go's zero time.
 
     >>> from_ns(1_795_393_293_848_282_077)
     '2026-11-23T00:21:33.848282077Z'

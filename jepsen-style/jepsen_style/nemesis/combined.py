@@ -54,7 +54,7 @@ class Strikes:
         nemesis = self._make(step.nemesis)
         # Record the fault first, so that a partial injection is also reverted.
         self._active[step.seed] = (step, nemesis)
-        began = self._now_ns()
+        started_at = self._now_ns()
         try:
             words = nemesis.begin(chance(self._seed, step.seed))
         except (NothingToStrikeError, RuntimeError, TimeoutError) as error:
@@ -63,9 +63,9 @@ class Strikes:
             # There was no target, or another active fault prevented this one.
             del self._active[step.seed]
             nemesis.end()
-            self._record("missed", step, str(error), began)
+            self._record("missed", step, str(error), started_at)
             return
-        self._record("start", step, words, began)
+        self._record("start", step, words, started_at)
 
     def _end(self, step: Step) -> None:
         if step.seed not in self._active:

@@ -97,9 +97,9 @@ class GrowShrink(_Membership):
         for number in range(1, SPARES + 1):
             http, rpc = free_ports(2)
             name = f"spare-{number}"
-            folder = self.cluster.folder / f"{name}-{rpc}"
-            folder.mkdir()
-            self._spares[name] = HostDaemon(name, "server", folder, http, rpc)
+            directory = self.cluster.folder / f"{name}-{rpc}"
+            directory.mkdir()
+            self._spares[name] = HostDaemon(name, "server", directory, http, rpc)
         for name, spare in self._spares.items():
             spare.config_file.write_text(self._configuration(name, spare), encoding="utf-8")
             spare.run([], {})

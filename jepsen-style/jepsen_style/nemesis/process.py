@@ -95,10 +95,10 @@ class RollingRestart(Nemesis):
     def _await_response(self, name: str) -> None:
         """Wait for the server, but move on if another fault keeps it unresponsive or this fault ends."""
         clock = SystemClock()
-        began = clock.monotonic()
+        started_at = clock.monotonic()
         while self.cluster.leader_seen_by(name) in ("", "?"):
             limit = HURRY_S if self._over.is_set() else ANSWER_S
-            if clock.monotonic() - began > limit:
+            if clock.monotonic() - started_at > limit:
                 return
             self._never.wait(0.1)
 

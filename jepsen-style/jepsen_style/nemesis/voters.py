@@ -84,9 +84,9 @@ class Voters:
 
     def empty(self, name: str) -> None:
         """Delete a stopped server's Raft directory, so that it restarts as a new server."""
-        folder = raft_folder(self.cluster, name)
-        if folder.exists():
-            shutil.rmtree(folder)
+        directory = raft_folder(self.cluster, name)
+        if directory.exists():
+            shutil.rmtree(directory)
 
     def await_all(self) -> None:
         """Wait until exactly the current servers are voters. Raises TimeoutError.

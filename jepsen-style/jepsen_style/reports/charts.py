@@ -66,8 +66,8 @@ def leader_lanes(
         leader_events = [
             op for op in history.events(OBSERVER) if op.f == "leader" and op.node == node
         ]
-        ends = [*(op.time for op in leader_events[1:]), axis.end_ns]
-        for op, end in zip(leader_events, ends, strict=False):
+        end_times = [*(op.time for op in leader_events[1:]), axis.end_ns]
+        for op, end in zip(leader_events, end_times, strict=False):
             leader = str(op.value)
             words = {"": "no leader", "?": "no response"}.get(leader, f"{leader} leads")
             kind = colors.get(leader, "silent" if leader == "?" else "nobody")

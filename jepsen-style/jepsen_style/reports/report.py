@@ -34,7 +34,7 @@ class Verdicts(msgspec.Struct, frozen=True):
 def write_report(
     folder: Path, run: Run, history: History, results: Sequence[Result], logs: dict[str, str]
 ) -> Path:
-    """Write report.html into the run's folder."""
+    """Write report.html into the run's directory."""
     valid = worst(list(results))
     calls = history.calls()
     axis = Axis(history)
@@ -101,20 +101,20 @@ def write_index(store: Path) -> Path:
     """Write an index.html of all runs under a directory."""
     rows = []
     for file in sorted(store.glob("*/*/results.json"), key=lambda f: f.parent.name, reverse=True):
-        folder = file.parent
-        if folder.is_symlink() or not (folder / "run.json").exists():
+        directory = file.parent
+        if directory.is_symlink() or not (directory / "run.json").exists():
             continue
-        run = msgspec.json.decode((folder / "run.json").read_bytes(), type=Run)
+        run = msgspec.json.decode((directory / "run.json").read_bytes(), type=Run)
         verdicts = msgspec.json.decode(file.read_bytes(), type=Verdicts)
         word = VERDICTS[verdicts.valid]
         facts = next((r.facts for r in verdicts.results if r.checker == "perf"), {})
         against = ", ".join(r.checker for r in verdicts.results if r.valid is False)
         if verdicts.valid is None:
             against = "; ".join(r.summary for r in verdicts.results if r.valid is None)
-        link = f"{folder.parent.name}/{folder.name}/report.html"
+        link = f"{directory.parent.name}/{directory.name}/report.html"
         subtitle = _title(run).partition(", ")[2]
         rows.append(
-            f"<tr><td><a href='{escape(link)}'>{_when(folder.name)}</a><td>{escape(run.options.workload)}"
+            f"<tr><td><a href='{escape(link)}'>{_when(directory.name)}</a><td>{escape(run.options.workload)}"
             f"<td title='{escape(', '.join(run.options.nemeses))}'>{escape(subtitle)}<td class=n>{run.options.seed}<td class=n>{run.options.time_limit_s:g} s"
             f"<td><span class={word}>{word}</span> {escape(against)}"
             f"<td class=n>{facts.get('ok_per_s', '')}<td class=n>{facts.get('longest_write_outage_s', '')} s</tr>"

@@ -70,7 +70,7 @@ class Store(http.server.ThreadingHTTPServer):
 
     def __init__(self, folder: Path, port: int) -> None:
         """port: 0 picks a free one. Raises OSError if it is in use."""
-        self._folder = folder.resolve()
+        self._directory = folder.resolve()
         self._free = threading.BoundedSemaphore(MAX_AT_ONCE)
         super().__init__((HOST, port), _Handler)
 
@@ -90,10 +90,10 @@ class Store(http.server.ThreadingHTTPServer):
             return None
         try:
             # Resolve symlinks first, so that none escapes the directory. `latest` stays inside it.
-            file = (self._folder / path.lstrip("/")).resolve()
+            file = (self._directory / path.lstrip("/")).resolve()
             if file.is_dir():
                 file = (file / "index.html").resolve()
-            is_contained = file.is_relative_to(self._folder) and file.is_file()
+            is_contained = file.is_relative_to(self._directory) and file.is_file()
         except (OSError, RuntimeError, ValueError):
             return None
         return file if is_contained and file.suffix in KINDS else None

@@ -104,9 +104,9 @@ class Deploy(OnAgents):
     def _settle(self, client: NodeClient) -> deployments.Deployments:
         """Poll until all deployments finish or the timeout expires."""
         clock, pause = SystemClock(), threading.Event()
-        began, limit_s = clock.monotonic(), self.patience(PROGRESS_S + SLACK_S)
+        started_at, limit_s = clock.monotonic(), self.patience(PROGRESS_S + SLACK_S)
         while True:
-            waited = clock.monotonic() - began
+            waited = clock.monotonic() - started_at
             timed_out = waited > limit_s
             try:
                 observation = msgspec.structs.replace(self._rows(client), seconds=waited)

@@ -98,9 +98,9 @@ class Leaks(OnAgents):
     def _drain(self, client: NodeClient) -> Remains:
         """Purge and garbage collect all jobs, then wait up to `drain_s` for cleanup."""
         clock, pause = SystemClock(), threading.Event()
-        began, limit_s = clock.monotonic(), self.patience(self.drain_s)
+        started_at, limit_s = clock.monotonic(), self.patience(self.drain_s)
         while True:
-            waited = clock.monotonic() - began
+            waited = clock.monotonic() - started_at
             try:
                 self.clean(client)
                 client.send("PUT", "/v1/system/gc")
@@ -116,8 +116,8 @@ class Leaks(OnAgents):
         allocs = [row["ID"] for row in self.allocs(client, task_states="false")]
         self._allocs.update(allocs)
         agents = [self.cluster.hosts[name] for name in self.cluster.agent_names]
-        folders = [agent.data for agent in agents]
-        host_objects = objects_of(self._allocs, folders, [a.pid for a in agents if a.alive])
+        directories = [agent.data for agent in agents]
+        host_objects = objects_of(self._allocs, directories, [a.pid for a in agents if a.alive])
         return Remains(
             processes=[
                 f"{pid}: {_command(pid)}" for agent in agents for pid in processes_of(agent.data)

@@ -77,9 +77,9 @@ class Placement(OnAgents):
     def _settle(self, client: NodeClient) -> Look:
         """Poll until the running tasks match the servers' state or SETTLE_S passes. Return the last observation."""
         clock, pause = SystemClock(), threading.Event()
-        began, limit_s = clock.monotonic(), self.patience(SETTLE_S)
+        started_at, limit_s = clock.monotonic(), self.patience(SETTLE_S)
         while True:
-            waited = clock.monotonic() - began
+            waited = clock.monotonic() - started_at
             try:
                 observation = msgspec.structs.replace(self._count(client), seconds=waited)
                 if is_settled(observation) or waited > limit_s:

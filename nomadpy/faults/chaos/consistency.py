@@ -71,8 +71,8 @@ class Consistency:
             self._workers.read_finals()
         results = self.workload.check(History(self._ops))
         if silent:
-            why = f"{', '.join(silent)} did not respond within {RECOVERY_S:g} s after the run"
-            results.append(Result(checker="final reads", valid=None, summary=why))
+            reason = f"{', '.join(silent)} did not respond within {RECOVERY_S:g} s after the run"
+            results.append(Result(checker="final reads", valid=None, summary=reason))
         return results
 
     def _responds(self, name: str, deadline: float) -> bool:

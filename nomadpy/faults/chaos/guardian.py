@@ -32,7 +32,7 @@ MAX_LINE = 1 << 20
 LENGTH = "NOMADPY_FAULT_S"
 """The variable that tells a start command how many seconds its fault lasts."""
 READY = b"ready\n"
-"""The first line that the keeper writes."""
+"""The first line that the guardian writes."""
 _ASKED_AT = re.compile(rb"asked at (\d+\.\d+)$")
 
 
@@ -174,23 +174,23 @@ class Guardian:
                 if code is None:
                     await self._terminate(process)
                 elif code != 0:
-                    why = f"the start command failed with {_describe_exit(code, output)}"
-                    self._report(fault, "missed", why)
+                    reason = f"the start command failed with {_describe_exit(code, output)}"
+                    self._report(fault, "missed", reason)
         except OSError as cause:
             self._report(fault, "missed", f"cannot run {shell()}: {cause.strerror}")
-        why = await undo(fault)
-        self._report(fault, "stuck" if why else "ended", why)
+        reason = await undo(fault)
+        self._report(fault, "stuck" if reason else "ended", reason)
 
     async def _inject_on_node(self, request: Begin) -> None:
         fault = request.fault
         # A node's fault ends slightly late, and by then the schedule may have requested it again.
         async with self._turns[fault.name]:
             try:
-                why = "" if self._over.is_set() else await self._follow_node(request)
+                reason = "" if self._over.is_set() else await self._follow_node(request)
             except OSError as cause:
-                why = ""
+                reason = ""
                 self._report(fault, "missed", f"cannot run {shell()}: {cause.strerror}")
-            self._report(fault, "stuck" if why else "ended", why)
+            self._report(fault, "stuck" if reason else "ended", reason)
 
     async def _follow_node(self, request: Begin) -> str:
         """Run a node fault's command. Return why the fault may still be active, or ""."""
@@ -206,10 +206,10 @@ class Guardian:
                     self._report(request.fault, "began", group=process.pid, at=at)
                 code = await process.wait()
                 stopping.cancel()
-            why = f"the request to the cluster failed with {_describe_exit(code, output)}"
+            reason = f"the request to the cluster failed with {_describe_exit(code, output)}"
         if not start_line:
-            self._report(request.fault, "missed", why)
-        return why if start_line and code else ""
+            self._report(request.fault, "missed", reason)
+        return reason if start_line and code else ""
 
     async def _stop_on_shutdown(self, process: asyncio.subprocess.Process) -> None:
         await self._over.wait()

@@ -1,4 +1,4 @@
-"""The CLI's side of the keeper: request faults, track their status, and undo them if the keeper is killed."""
+"""The CLI's side of the guardian: request faults, track their status, and undo them if the guardian is killed."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ LONGEST_UNDO_S = 300.0 + 2 * UNDO_S
 
 
 class GuardianClient:
-    """A keeper process. Exiting the context undoes all active faults and waits for the process."""
+    """A guardian process. Exiting the context undoes all active faults and waits for the process."""
 
     def __init__(
         self, clock: Clock, on_event: Callable[[FaultEvent], None], lost: Callable[[], None]
@@ -109,13 +109,13 @@ class GuardianClient:
                 end_group(group, signal.SIGTERM)
             elif group:
                 end_command(group)
-            why = await undo(fault)
+            reason = await undo(fault)
             del self._open[name]
             self._on_event(
                 FaultEvent(
                     name=name,
-                    event="stuck" if why else "ended",
+                    event="stuck" if reason else "ended",
                     at=self._clock.monotonic(),
-                    text=why,
+                    text=reason,
                 )
             )

@@ -46,7 +46,7 @@ def cells(row: Row) -> list[str]:
 
 def reasons(row: Row) -> str:
     """Why requests failed, the most frequent reason first."""
-    return ", ".join(f"{count} {why}" for why, count in row.reasons.items())
+    return ", ".join(f"{count} {reason}" for reason, count in row.reasons.items())
 
 
 def html(outcome: Outcome, rows: Sequence[Row], verdict: str) -> str:

@@ -65,8 +65,8 @@ async def not_answering(targets: Sequence[Target]) -> str:
     """Probe each target once. Return the first failing target and the reason, or ""."""
     async with session() as client:
         for target in targets:
-            if why := await ask(client, target):
-                return f"{target.name}: {why}"
+            if reason := await ask(client, target):
+                return f"{target.name}: {reason}"
     return ""
 
 
@@ -214,7 +214,7 @@ class ChaosRun:
         def interrupted(number: int) -> None:
             self._interrupted = True
             self._halt.set()
-            # A second signal exits immediately, and the keeper undoes the active faults.
+            # A second signal exits immediately, and the guardian undoes the active faults.
             loop.remove_signal_handler(number)
             signal.signal(number, signal.SIG_DFL)
             self._say(f"{self._now()}  interrupted: undoing all faults")

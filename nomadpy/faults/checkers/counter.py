@@ -49,12 +49,12 @@ def check_counter(history: History) -> Result:
 def _out_of_bounds(adds: list[Call], reads: list[Call]) -> Fault | None:
     """Check that each read includes all additions that completed before it began, and none that began after it completed."""
     certain = sorted((c for c in adds if c.done.type == "ok"), key=lambda c: c.end_ns)
-    ends = [c.end_ns for c in certain]
+    end_times = [c.end_ns for c in certain]
     low_sums = [0, *accumulate(int(c.invoke.value) for c in certain)]
     starts = [c.start_ns for c in adds]
     high_sums = [0, *accumulate(int(c.invoke.value) for c in adds)]
     for read in reads:
-        position = bisect.bisect_left(ends, read.start_ns)
+        position = bisect.bisect_left(end_times, read.start_ns)
         low, high = low_sums[position], high_sums[bisect.bisect_right(starts, read.end_ns)]
         if not low <= int(read.done.value) <= high:
             # The last addition that the read had to include.
@@ -75,7 +75,7 @@ def _check_monotonic(reads: list[Call]) -> Fault | None:
 def _too_low(certain: list[Call], reads: list[Call]) -> Fault | None:
     """Check that a read includes an earlier read's value plus all additions made entirely between the two."""
     ended = sorted(reads, key=lambda c: c.end_ns)
-    ends = [c.end_ns for c in ended]
+    end_times = [c.end_ns for c in ended]
     lower_bound = _LowerBound(len(ended))
     # Starts sort before ends at the same time, so touching operations are concurrent.
     events = [(c.start_ns, 0, -1, c) for c in reads]
@@ -88,7 +88,9 @@ def _too_low(certain: list[Call], reads: list[Call]) -> Fault | None:
         elif place >= 0:
             lower_bound.hold(place, int(call.done.value))
         else:
-            lower_bound.add(bisect.bisect_left(ends, call.start_ns) - 1, int(call.invoke.value))
+            lower_bound.add(
+                bisect.bisect_left(end_times, call.start_ns) - 1, int(call.invoke.value)
+            )
     return None
 
 
@@ -193,5 +195,5 @@ def _sums(adds: list[Call], reads: list[Call]) -> Fault | None:
 
 def _known_by(ordered: list[Call]) -> list[int]:
     """For each read, return the earliest completion time of a read of the same or a later version."""
-    ends = accumulate((c.end_ns for c in reversed(ordered)), min)
-    return list(ends)[::-1]
+    end_times = accumulate((c.end_ns for c in reversed(ordered)), min)
+    return list(end_times)[::-1]

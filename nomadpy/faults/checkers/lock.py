@@ -239,7 +239,7 @@ def _stuck(
     # Sort by start time, and track the latest end so far.
     ordered = sorted(leases, key=lambda lease: lease.acquired.start_ns)
     starts = [lease.acquired.start_ns for lease in ordered]
-    ends = list(
+    end_times = list(
         itertools.accumulate((_prolonged(hold, ttl, delay, disturbances) for hold in ordered), max)
     )
     first_take = min((c.start_ns for c in final_takes), default=FOREVER)
@@ -247,7 +247,7 @@ def _stuck(
         if refused.start_ns > first_take:
             continue
         started_count = bisect.bisect_left(starts, refused.done.time)
-        if not started_count or ends[started_count - 1] <= refused.start_ns:
+        if not started_count or end_times[started_count - 1] <= refused.start_ns:
             before = [lease.acquired for lease in ordered[:started_count][-1:]]
             return "an acquisition was rejected although every lease had expired", [
                 *before,

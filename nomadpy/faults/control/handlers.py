@@ -138,8 +138,8 @@ class SelfFaults:
             raise InvalidRequestError(
                 f'unknown fault "{request.fault[:80]}": use one of {", ".join(KINDS)}'
             )
-        if why := refusal(self._config, self._node, request):
-            raise PermissionDeniedError(f"Permission denied: {why}")
+        if reason := refusal(self._config, self._node, request):
+            raise PermissionDeniedError(f"Permission denied: {reason}")
         parse_amount(request.fault, request.amount)
         return NodeFault(
             node=self._node, fault=request.fault, amount=request.amount, duration=request.duration
@@ -170,8 +170,8 @@ class SelfFaults:
             contact=Contact(servers=self._servers(), region=config.region, tls_files=files),
             link=self._link() if KINDS[fault.fault].family == "network" else Link(),
         )
-        if why := obstacle(config, order):
-            raise InvalidRequestError(why)
+        if reason := obstacle(config, order):
+            raise InvalidRequestError(reason)
         return order
 
     def _link(self) -> Link:

@@ -32,8 +32,10 @@ def launch(order: Order, clock: SkewedClock) -> None:
     if (line := status_pipe.readline()) != BEGUN:
         status_pipe.close()
         code = _await_exit(order, process)
-        why = line.decode().strip() or f"its process exited with code {code}; see the agent's log"
-        raise InvalidRequestError(f"{refused}: {why}")
+        reason = (
+            line.decode().strip() or f"its process exited with code {code}; see the agent's log"
+        )
+        raise InvalidRequestError(f"{refused}: {reason}")
     if order.fault.fault == "clock-skew":
         clock.offset_ns = int(order.amount * 1e9)
     # Use a daemon thread, so that the agent can exit while the fault is active.

@@ -33,8 +33,8 @@ def obstacle(config: Config, order: Order) -> str:
     """Return why the fault cannot be injected, or ""."""
     kind, node = order.fault.fault, order.fault.node
     family = KINDS[kind].family
-    if why := _why_left_stopped(config, order):
-        return f"{kind} would leave {node} stopped: {why}"
+    if reason := _why_left_stopped(config, order):
+        return f"{kind} would leave {node} stopped: {reason}"
     if family in ("network", "disk", "memory") and not psutil.LINUX:
         return f"{kind} requires Linux on {node}"
     if family == "network" and not _may_change_network():

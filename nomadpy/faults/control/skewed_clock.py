@@ -13,5 +13,5 @@ class SkewedClock(SystemClock):
     offset_ns = 0
 
     def now_ns(self) -> int:
-        """Wall clock, nanoseconds since 1970 UTC."""
+        """Wall clock, Unix nanoseconds UTC."""
         return super().now_ns() + self.offset_ns

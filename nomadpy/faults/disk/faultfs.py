@@ -62,8 +62,8 @@ class FaultFS(mfusepy.Operations):  # type: ignore[misc]
     def __init__(self, backing: Path, seed: str) -> None:
         self.tree = backing / TREE
         spare = backing / SPARE
-        for folder in (self.tree, spare):
-            folder.mkdir(parents=True, exist_ok=True)
+        for directory in (self.tree, spare):
+            directory.mkdir(parents=True, exist_ok=True)
         self.rules = Rules(SeededEntropy(f"{seed}/rules"))
         self._entropy = SeededEntropy(f"{seed}/cut")
         self._space = Space()

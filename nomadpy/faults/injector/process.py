@@ -118,12 +118,12 @@ class FaultProcess:
         )
 
     def _report_failure(self, error: Exception) -> None:
-        why = (
+        reason = (
             f"the fault did not start within {BEGIN_S:g} seconds"
             if isinstance(error, TimeoutError)
             else str(error)
         )
-        self._write_status(" ".join(why.split()).encode(errors="replace") + b"\n")
+        self._write_status(" ".join(reason.split()).encode(errors="replace") + b"\n")
 
     def _write_status(self, line: bytes) -> None:
         with contextlib.suppress(BrokenPipeError):

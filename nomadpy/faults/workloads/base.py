@@ -110,30 +110,30 @@ class Workload(ABC):
     def _read(self, client: NodeClient, key: str, *, stale: bool = True) -> tuple[Any, int]:
         """Return the variable's value (or None) and version (or 0). Failures have no side effects."""
         try:
-            answer = client.send("GET", self._path(key), query=self._query() if stale else None)
+            response = client.send("GET", self._path(key), query=self._query() if stale else None)
         except OutcomeUnknownError as error:
             raise NotDoneError(f"not read: {error}") from error
-        if answer.status == 404:
+        if response.status == 404:
             return None, 0
-        if answer.status != 200:
-            raise NotDoneError(f"{answer.status} {answer.body}")
-        return _held(answer)
+        if response.status != 200:
+            raise NotDoneError(f"{response.status} {response.body}")
+        return _held(response)
 
     def _write(self, client: NodeClient, key: str, value: Any, cas: int) -> Outcome:
         """Perform a check-and-set. A conflict returns the current value and version."""
         text = msgspec.json.encode(value).decode()
-        answer = client.send(
+        response = client.send(
             "PUT",
             self._path(key),
             {"Items": {"value": text, "secret": CANARY}},
             query={"cas": str(cas)},
         )
-        if answer.status == 200:
-            return Outcome(type="ok", version=int(answer.body["ModifyIndex"]))
-        if answer.status == 409:
-            current, version = _held(answer)
+        if response.status == 200:
+            return Outcome(type="ok", version=int(response.body["ModifyIndex"]))
+        if response.status == 409:
+            current, version = _held(response)
             return Outcome(type="fail", value=current, version=version, error="409")
-        return Outcome(type="fail", error=f"{answer.status} {answer.body}")
+        return Outcome(type="fail", error=f"{response.status} {response.body}")
 
     def _path(self, key: str) -> str:
         return f"/v1/var/{self.prefix}/{key}"
@@ -145,8 +145,8 @@ class Workload(ABC):
         return len(rows)
 
 
-def _held(answer: Answer) -> tuple[Any, int]:
-    body = answer.body
+def _held(response: Answer) -> tuple[Any, int]:
+    body = response.body
     text = (body.get("Items") or {}).get("value")
     value = None if text is None else msgspec.json.decode(text)
     return value, int(body.get("ModifyIndex") or 0)

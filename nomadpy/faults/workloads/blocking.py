@@ -50,15 +50,15 @@ class Blocking(Workload):
     def _change(self, client: NodeClient, key: str, element: int) -> Outcome:
         if key.startswith("var"):
             body: dict[str, object] = {"Items": {"value": str(element), "secret": CANARY}}
-            answer = client.send("PUT", self._path(key), body)
+            response = client.send("PUT", self._path(key), body)
             field = "ModifyIndex"
         else:
             job = {**empty_job(f"{self._jobs}-{key}"), "Meta": {"value": str(element)}}
-            answer = client.send("PUT", "/v1/jobs", {"Job": job})
+            response = client.send("PUT", "/v1/jobs", {"Job": job})
             field = "JobModifyIndex"
-        if answer.status == 200:
-            return Outcome(type="ok", version=int(answer.body[field]))
-        return Outcome(type="fail", error=f"{answer.status} {answer.body}")
+        if response.status == 200:
+            return Outcome(type="ok", version=int(response.body[field]))
+        return Outcome(type="fail", error=f"{response.status} {response.body}")
 
     def _wait(self, client: NodeClient, key: str, requested: Wait) -> Outcome:
         is_variable = key.startswith("var")
@@ -67,12 +67,12 @@ class Blocking(Workload):
         if requested.index:
             query |= {"index": str(requested.index), "wait": f"{requested.wait_s:g}s"}
         try:
-            answer = client.send("GET", path, query=query, timeout_s=requested.wait_s + ANSWER_S)
+            response = client.send("GET", path, query=query, timeout_s=requested.wait_s + ANSWER_S)
         except OutcomeUnknownError as error:
             raise NotDoneError(f"not read: {error}") from error
-        if answer.status not in (200, 404):
-            raise NotDoneError(f"{answer.status} {answer.body}")
-        result = _parse_wait(answer, requested, is_variable=is_variable)
+        if response.status not in (200, 404):
+            raise NotDoneError(f"{response.status} {response.body}")
+        result = _parse_wait(response, requested, is_variable=is_variable)
         return Outcome(type="ok", value=msgspec.to_builtins(result))
 
     def learn(self, worker: int, request: Request, outcome: Outcome) -> None:
@@ -90,14 +90,14 @@ class Blocking(Workload):
         return self._remove_variables(client) + remove_jobs(client, f"{self._jobs}-")
 
 
-def _parse_wait(answer: Answer, query: Wait, *, is_variable: bool) -> Wait:
-    if answer.status == 404:
-        return msgspec.structs.replace(query, found=answer.index)
-    body = answer.body
+def _parse_wait(response: Answer, query: Wait, *, is_variable: bool) -> Wait:
+    if response.status == 404:
+        return msgspec.structs.replace(query, found=response.index)
+    body = response.body
     held = body["Items"] if is_variable else body["Meta"]
     return msgspec.structs.replace(
         query,
-        found=answer.index,
+        found=response.index,
         version=int(body["ModifyIndex" if is_variable else "JobModifyIndex"]),
         element=int(held["value"]),
     )

@@ -77,10 +77,10 @@ class NodeClient:
 
     def rows(self, path: str, prefix: str) -> list[Any]:
         """List the objects under a prefix. Raises as `send` does, or NotDoneError if rejected."""
-        answer = self.send("GET", path, query={"prefix": prefix})
-        if answer.status != 200:
-            raise NotDoneError(f"GET {path}: {answer.body}")
-        return list(answer.body or [])
+        response = self.send("GET", path, query={"prefix": prefix})
+        if response.status != 200:
+            raise NotDoneError(f"GET {path}: {response.body}")
+        return list(response.body or [])
 
     def _target(self, path: str, query: dict[str, str] | None) -> str:
         return urllib.parse.quote(path) + (f"?{urllib.parse.urlencode(query)}" if query else "")

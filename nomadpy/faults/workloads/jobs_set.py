@@ -41,25 +41,25 @@ class JobsSet(Workload):
             return self._list(client)
         job_id = f"{self.prefix}-{request.value}"
         if request.f == "remove":
-            answer = client.send("DELETE", f"/v1/job/{job_id}", query={"purge": "true"})
+            response = client.send("DELETE", f"/v1/job/{job_id}", query={"purge": "true"})
         else:
             body = {"Job": empty_job(job_id), "EnforceIndex": True, "JobModifyIndex": 0}
-            answer = client.send("PUT", "/v1/jobs", body)
-        if answer.status == 200:
+            response = client.send("PUT", "/v1/jobs", body)
+        if response.status == 200:
             # 0 if an earlier attempt removed the job at an unknown index.
-            return Outcome(type="ok", version=int(answer.body["JobModifyIndex"]) or None)
-        return Outcome(type="fail", error=f"{answer.status} {answer.body}")
+            return Outcome(type="ok", version=int(response.body["JobModifyIndex"]) or None)
+        return Outcome(type="fail", error=f"{response.status} {response.body}")
 
     def _list(self, client: NodeClient) -> Outcome:
         try:
             query = {"prefix": f"{self.prefix}-", **self._query()}
-            answer = client.send("GET", "/v1/jobs", query=query)
+            response = client.send("GET", "/v1/jobs", query=query)
         except OutcomeUnknownError as error:
             raise NotDoneError(f"not read: {error}") from error
-        if answer.status != 200:
-            raise NotDoneError(f"{answer.status} {answer.body}")
-        elements = sorted(int(row["ID"].rpartition("-")[2]) for row in answer.body)
-        return Outcome(type="ok", value=elements, version=answer.index)
+        if response.status != 200:
+            raise NotDoneError(f"{response.status} {response.body}")
+        elements = sorted(int(row["ID"].rpartition("-")[2]) for row in response.body)
+        return Outcome(type="ok", value=elements, version=response.index)
 
     def learn(self, worker: int, request: Request, outcome: Outcome) -> None:
         if request.f == "add" and outcome.type == "ok":

@@ -27,15 +27,15 @@ class KVRegister(Register):
     def _read(self, client: NodeClient, key: str, *, stale: bool = True) -> tuple[Any, int]:
         query = {"key": f"{self.prefix}/{key}", **(self._query() if stale else {})}
         try:
-            answer = client.send("GET", "/v1/kv/entry", query=query)
+            response = client.send("GET", "/v1/kv/entry", query=query)
         except OutcomeUnknownError as error:
             raise NotDoneError(f"not read: {error}") from error
-        if answer.status == 404:
+        if response.status == 404:
             return None, 0
-        if answer.status != 200:
-            raise NotDoneError(f"{answer.status} {answer.body}")
-        value, _ = json.loads(base64.b64decode(answer.body["Value"]))
-        return value, answer.body["ModifyIndex"]
+        if response.status != 200:
+            raise NotDoneError(f"{response.status} {response.body}")
+        value, _ = json.loads(base64.b64decode(response.body["Value"]))
+        return value, response.body["ModifyIndex"]
 
     def _write(self, client: NodeClient, key: str, value: Any, cas: int) -> Outcome:
         return _transact(client, _operation("cas", f"{self.prefix}/{key}", value, Index=cas))
@@ -64,11 +64,11 @@ class KVLock(Lock):
             check = _operation("check-session", key, Session=session)
             return _transact(client, check, _operation("set", key, request.value["element"]))
         if request.f == "renew":
-            answer = client.send("PUT", f"/v1/kv/session/{session}")
-            if answer.status == 200:
+            response = client.send("PUT", f"/v1/kv/session/{session}")
+            if response.status == 200:
                 return Outcome(type="ok")
-            status = 409 if answer.status == 404 else answer.status
-            return Outcome(type="fail", error=f"{status} {answer.body}")
+            status = 409 if response.status == 404 else response.status
+            return Outcome(type="fail", error=f"{status} {response.body}")
         outcome = _transact(client, _operation("unlock", key, Session=session))
         if outcome.type == "ok":
             _destroy(client, session)
@@ -80,12 +80,12 @@ class KVLock(Lock):
 
 def _acquire(client: NodeClient, key: str) -> Outcome:
     try:
-        answer = client.send("PUT", "/v1/kv/sessions", _SESSION)
+        response = client.send("PUT", "/v1/kv/sessions", _SESSION)
     except OutcomeUnknownError as error:
         raise NotDoneError(f"no session: {error}") from error
-    if answer.status != 200:
-        raise NotDoneError(f"{answer.status} {answer.body}")
-    session = answer.body["ID"]
+    if response.status != 200:
+        raise NotDoneError(f"{response.status} {response.body}")
+    session = response.body["ID"]
     outcome = _transact(client, _operation("lock", key, Session=session))
     if outcome.type != "ok":
         _destroy(client, session)
@@ -105,10 +105,10 @@ def _operation(verb: str, key: str, value: Any = None, **fields: Any) -> dict[st
 
 
 def _transact(client: NodeClient, *operations: dict[str, Any]) -> Outcome:
-    answer = client.send("PUT", "/v1/kv/txn", operations)
-    if answer.status == 200:
-        return Outcome(type="ok", version=answer.body["Results"][-1]["KV"]["ModifyIndex"])
-    return Outcome(type="fail", error=f"{answer.status} {answer.body}"[:200])
+    response = client.send("PUT", "/v1/kv/txn", operations)
+    if response.status == 200:
+        return Outcome(type="ok", version=response.body["Results"][-1]["KV"]["ModifyIndex"])
+    return Outcome(type="fail", error=f"{response.status} {response.body}"[:200])
 
 
 def _remove_keys(client: NodeClient, prefix: str) -> int:

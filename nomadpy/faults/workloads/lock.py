@@ -85,23 +85,23 @@ class Lock(Workload):
                 "Items": {"value": "0", "secret": CANARY},
                 "Lock": {"TTL": f"{TTL_S}s", "LockDelay": f"{DELAY_S}s"},
             }
-            answer = client.send("PUT", path, body, query={"lock-acquire": ""})
-            if answer.status == 200:
+            response = client.send("PUT", path, body, query={"lock-acquire": ""})
+            if response.status == 200:
                 return Outcome(
                     type="ok",
-                    value={"lock": answer.body["Lock"]["ID"]},
-                    version=int(answer.body["ModifyIndex"]),
+                    value={"lock": response.body["Lock"]["ID"]},
+                    version=int(response.body["ModifyIndex"]),
                 )
-            return _rejection(answer)
+            return _rejection(response)
         lock = {"ID": request.value["lock"]}
         if request.f == "write":
             items = {"value": str(request.value["element"]), "secret": CANARY}
-            answer = client.send("PUT", path, {"Items": items, "Lock": lock})
+            response = client.send("PUT", path, {"Items": items, "Lock": lock})
         else:
-            answer = client.send("PUT", path, {"Lock": lock}, query={f"lock-{request.f}": ""})
-        if answer.status == 200:
-            return Outcome(type="ok", version=int(answer.body["ModifyIndex"]))
-        return _rejection(answer)
+            response = client.send("PUT", path, {"Lock": lock}, query={f"lock-{request.f}": ""})
+        if response.status == 200:
+            return Outcome(type="ok", version=int(response.body["ModifyIndex"]))
+        return _rejection(response)
 
     def _take(self, client: NodeClient, key: str) -> Outcome:
         """Wait for a lock that must become free, then acquire and release it."""
@@ -152,6 +152,6 @@ class Lock(Workload):
         return self._remove_variables(client)
 
 
-def _rejection(answer: Answer) -> Outcome:
+def _rejection(response: Answer) -> Outcome:
     # A conflict's body names only the variable, and the request is already recorded.
-    return Outcome(type="fail", error=f"{answer.status} {answer.body}"[:200])
+    return Outcome(type="fail", error=f"{response.status} {response.body}"[:200])

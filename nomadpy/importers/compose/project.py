@@ -64,12 +64,12 @@ class Project:
 
     def path(self, name: str, where: Field) -> str:
         """Resolve a path relative to the first file or, within an extended file, relative to that file."""
-        folder = self._included.get(where.file, self.folder)
+        directory = self._included.get(where.file, self.folder)
         if where.file in self._extended:
-            folder = os.path.dirname(where.file)
+            directory = os.path.dirname(where.file)
         if name.startswith("~/"):
             name = self.variables.get("HOME", "~") + name[1:]
-        return os.path.normpath(os.path.join(folder, name))
+        return os.path.normpath(os.path.join(directory, name))
 
     def env_file(self, path: str, named_by: Field | None = None) -> dict[str, str]:
         """The variables in a file."""
@@ -122,10 +122,10 @@ class Project:
             raise entry["path"].error("is missing")
         paths = [self.path(name, entry) for name in names]
         explicit_dir = options["project_directory"].text()
-        folder = self.path(explicit_dir, entry) if explicit_dir else os.path.dirname(paths[0])
-        self._included |= dict.fromkeys(paths, folder)
+        directory = self.path(explicit_dir, entry) if explicit_dir else os.path.dirname(paths[0])
+        self._included |= dict.fromkeys(paths, directory)
         env_files = [self.path(name, entry) for name in options["env_file"].texts()]
-        if not env_files and self.inputs.size(dotenv := os.path.join(folder, ".env")):
+        if not env_files and self.inputs.size(dotenv := os.path.join(directory, ".env")):
             env_files = [dotenv]
         outer = self.variables
         included_env: dict[str, str] = {}

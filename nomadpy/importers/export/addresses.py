@@ -47,8 +47,8 @@ def carry_addresses(units: list[Unit], keep: Callable[[Address], bool]) -> None:
                 if not sum(keep(Address(unit, host, port, *target)) for target in targets)
             ]
             if lost:
-                why = "" if targets else " because the service is not exported"
-                upstream.differs(f"the exported task cannot reach {', '.join(lost)}{why}")
+                reason = "" if targets else " because the service is not exported"
+                upstream.differs(f"the exported task cannot reach {', '.join(lost)}{reason}")
 
 
 def own_names(unit: Unit) -> list[str]:

@@ -110,8 +110,8 @@ def task_block(
                 read_only=mount.read_only or None,
             )
     for download in container.downloads:
-        folder, name = posixpath.split(download.name)
-        destination = folder and f"local/{folder}"
+        directory, name = posixpath.split(download.name)
+        destination = directory and f"local/{directory}"
         artifact = task.add("artifact", source=download.url, destination=destination, chown=True)
         if name or not download.unpack:
             artifact.add("options", archive="" if download.unpack else "false", filename=name)
@@ -168,20 +168,20 @@ def _docker(container: Container, group: Group, hosts: list[str]) -> Block:
 
 
 def scratch_names(group: Group) -> list[str]:
-    """The folders that the tasks of a group share."""
+    """The directories that the tasks of a group share."""
     mounts = (mount for container in group.containers for mount in container.mounts)
     return list(dict.fromkeys(mount.source for mount in mounts if mount.kind == "scratch"))
 
 
 def _binds(container: Container, group: Group) -> list[str]:
-    folders = dict(zip(scratch_names(group), OPEN_FOLDERS, strict=False))
+    directories = dict(zip(scratch_names(group), OPEN_FOLDERS, strict=False))
     binds = list(dict.fromkeys(_file_bind(file, at) for at, file in enumerate(container.files)))
     for mount in container.mounts:
         if mount.kind in ("host", "sandbox"):
             binds.append((mount.source, mount.target, mount.read_only))
         elif mount.kind == "scratch":
-            folder = folders.get(mount.source) or slug("scratch", identifier(mount.source))
-            binds.append((f"../alloc/{folder}", mount.target, mount.read_only))
+            directory = directories.get(mount.source) or slug("scratch", identifier(mount.source))
+            binds.append((f"../alloc/{directory}", mount.target, mount.read_only))
     for source, target, _ in binds:
         if ":" in source + target:
             raise InvalidRequestError(f"invalid mount {target}: mount paths cannot contain a colon")
@@ -202,8 +202,8 @@ def _copy_folder(mount: Mount) -> str:
 def _destination(file: File, number: int) -> str:
     if mount := file.copied_with:
         return f"{_copy_folder(mount)}/{posixpath.relpath(file.target, mount.target)}"
-    folder = "secrets" if isinstance(file.content, Secret) else "local"
-    return f"{folder}/{slug(number, posixpath.basename(file.target))}"
+    directory = "secrets" if isinstance(file.content, Secret) else "local"
+    return f"{directory}/{slug(number, posixpath.basename(file.target))}"
 
 
 def _template(file: File, number: int, variables: Variables, supplied_mode: str) -> Block:

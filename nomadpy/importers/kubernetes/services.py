@@ -156,7 +156,7 @@ def add_service_links(targets: Targets) -> None:
 
 
 def _with_links(word: str, links: dict[str, str]) -> str:
-    return re.sub(r"\$\((\w+)\)", lambda found: links.get(found[1], found[0]), word)
+    return re.sub(r"\$\((\w+)\)", lambda match: links.get(match[1], match[0]), word)
 
 
 def add_autoscaler(autoscaler: Field, targets: Targets) -> None:

@@ -1,7 +1,7 @@
 """Fill in a job's defaults the way a Nomad server does, so that stored jobs are complete.
 
 Takes a job in wire case (decode.py), where a missing key means "unset", and returns a models.job.Job. Validation is
-in validate.py.
+in validation/job.py.
 """
 
 from __future__ import annotations

@@ -134,7 +134,7 @@ def _service(raw: Block, job: Block, group: Block, task_block: Block | None) -> 
     parts["TASK"] = "group" if task_block is None else str(task_block["Name"])
     parts["BASE"] = f"{of_group}-{parts['TASK']}"
     name = service.get("Name") or (of_group if task_block is None else parts["BASE"])
-    service["Name"] = _INTERPOLATED.sub(lambda found: parts[found[1]], str(name))
+    service["Name"] = _INTERPOLATED.sub(lambda match: parts[match[1]], str(name))
     service["AddressMode"] = service.get("AddressMode") or "auto"
     service["OnUpdate"] = service.get("OnUpdate") or "require_healthy"
     service["Provider"] = service.get("Provider") or defaults.service_provider(service)

@@ -2,7 +2,7 @@
 
 Keys are case-insensitive, unknown keys are dropped, null means absent, durations are nanoseconds or Go duration
 strings, and []byte is base64. Key presence is preserved because a missing count differs from a count of 0. See
-canonicalize.py for defaults and validate.py for validation.
+canonicalize.py for defaults and validation/job.py for validation.
 """
 
 from __future__ import annotations

@@ -8,7 +8,7 @@ whole expressions. Day fields support `L` (last), `LW`, `15W` (nearest weekday),
 Daylight saving time: a fixed time that is skipped runs immediately after the gap, and one that repeats runs only
 the first time. Expressions whose minute or hour starts with `*` follow the wall clock.
 
-An ISO 8601 repeating interval can be used instead of an expression; see repeats.py.
+An ISO 8601 repeating interval can be used instead of an expression; see repeating_interval.py.
 """
 
 from __future__ import annotations
@@ -94,7 +94,7 @@ class Schedule:
 
 
 def next_launch(spec: str, after_ns: int, zone: str = "UTC") -> int | None:
-    """Return the first launch strictly after `after_ns` (unix ns), or None when there is none left.
+    """Return the first launch strictly after `after_ns` (Unix ns), or None when there is none left.
 
     zone: IANA name. Raises CronError for a bad expression or an unknown zone.
     """

@@ -68,33 +68,33 @@ def _join(home: Path, order: dict[str, Any]) -> None:
 def _attempt(home: Path, order: dict[str, Any]) -> None:
     # A worker runs one attempt at a time, so existing files belong to canceled attempts.
     shutil.rmtree(home / "attempts", ignore_errors=True)
-    folder = home / "attempts" / order["attempt"]
+    directory = home / "attempts" / order["attempt"]
     report: dict[str, Any]
     try:
-        (folder / "work").mkdir(parents=True)
-        _receive(home, folder / "split")
+        (directory / "work").mkdir(parents=True)
+        _receive(home, directory / "split")
         threading.Thread(target=_send_heartbeats, args=(home,), daemon=True).start()
-        report = _work(home, folder, order)
+        report = _work(home, directory, order)
     except shuffle.FetchError as error:
         report = {"error": str(error), "unreachable": error.address}
     except (AttemptError, OSError) as error:
         report = {"error": str(error)}
-    shutil.rmtree(folder, ignore_errors=True)
+    shutil.rmtree(directory, ignore_errors=True)
     _report(report)
     _send_heartbeats(home)
 
 
-def _work(home: Path, folder: Path, order: dict[str, Any]) -> dict[str, Any]:
+def _work(home: Path, directory: Path, order: dict[str, Any]) -> dict[str, Any]:
     recipe = Recipe(**order["recipe"])
     for file in (home / "files").iterdir():
-        (folder / "work" / file.name).symlink_to(file)
+        (directory / "work" / file.name).symlink_to(file)
     environment = {**os.environ, **order["environment"]}
     environment["PATH"] = f"{home / 'files'}:{environment.get('PATH', os.defpath)}"
-    steps = Steps(recipe, folder, Programs(recipe, folder / "work", environment))
+    steps = Steps(recipe, directory, Programs(recipe, directory / "work", environment))
     if "sources" in order:
         output = steps.reduce(order["partition"], order["sources"])
     else:
-        output = steps.map(folder / "split")
+        output = steps.map(directory / "split")
         if recipe.reducers:
             steps.keep(output, home / "maps" / order["attempt"])
             return {"counters": steps.counters()}

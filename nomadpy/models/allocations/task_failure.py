@@ -105,8 +105,8 @@ def _cause(events: Sequence[TaskEvent]) -> Failure | None:
         if event.type in _START_ERRORS and exited is None:
             error = event.display_message.removeprefix("failed to start task: ")
             return Failure(f"failed to start: {error}", event.time, ran=False)
-        if event.type == "Killing" and (why := (event.details or {}).get("kill_reason")):
-            return Failure(f"was killed: {why}", event.time, ran=True)
+        if event.type == "Killing" and (reason := (event.details or {}).get("kill_reason")):
+            return Failure(f"was killed: {reason}", event.time, ran=True)
         if event.type == "Restart Signaled" and (
             check := _CHECK_RESTART.fullmatch(event.display_message)
         ):

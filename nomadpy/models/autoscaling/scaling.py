@@ -50,7 +50,7 @@ class ScalingEvaluation(Wire, frozen=True, kw_only=True):
 
 
 class ShownScalingPolicy(ScalingPolicy, frozen=True, kw_only=True, omit_defaults=True):
-    """A policy as the API shows it."""
+    """A policy in API responses."""
 
     last_evaluation: ScalingEvaluation | None = None
 

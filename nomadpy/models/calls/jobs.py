@@ -12,7 +12,7 @@ from nomadpy.models.jobs.job import JobSubmission
 class JobWrite(Call, frozen=True, kw_only=True, omit_defaults=True):
     """Job.Register, Job.Plan and Job.Validate.
 
-    `job` has been normalized by jobspec.decode, and the server canonicalizes and validates it. An `enforce_index` of None skips
+    `job` has been normalized by the decoder, and the server canonicalizes and validates it. An `enforce_index` of None skips
     the check. If `preserve_counts` is None, the groups' scaling policies decide.
     """
 

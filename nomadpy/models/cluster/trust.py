@@ -38,9 +38,9 @@ class TlsReport(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 class AgentCertificate(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The keys that a client or a server has authenticated with. An agent that is both has two rows.
 
-    id: the node ID or server ID. While `joining`, the agent has not connected yet, and the ID is its key.
-    key: the one that it uses now. keys: all that may still be valid, with their expiry in nanoseconds since 1970.
-    report: None for an agent of a release that sends none.
+    id: the node ID or server ID. While `joining`, the agent has not connected yet, and the ID is its key. key: the one
+    that it uses now. keys: all that may still be valid, with their expiry in Unix nanoseconds. report: None for an
+    agent of a release that sends none.
     """
 
     id: str

@@ -6,7 +6,7 @@ from nomadpy.models.base import Duration, Wire, always
 from nomadpy.models.jobs.job import Job
 
 FrameworkKey = tuple[str, str]
-"""Namespace and framework id."""
+"""Namespace and framework ID."""
 
 TASK_TERMINAL = frozenset({"finished", "failed", "killed", "lost"})
 """The other states of a task are staging, running, killing and unreachable."""

@@ -65,7 +65,9 @@ class StoredCertificate(msgspec.Struct, frozen=True, kw_only=True, omit_defaults
 
 
 class IngressCertificate(Wire, frozen=True, kw_only=True):
-    """A certificate as the API shows it. `status` is valid, pending, renewing, failing, expired or unused. Times are Unix nanoseconds, or 0."""
+    """A certificate in API responses. `status` is valid, pending, renewing, failing, expired or unused. Times are Unix
+    nanoseconds, or 0.
+    """
 
     namespace: str
     name: str

@@ -115,7 +115,7 @@ class Route(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class RouteInstance(Wire, frozen=True, kw_only=True):
-    """A healthy instance of a route, as the API shows it."""
+    """A healthy instance of a route, in API responses."""
 
     alloc_id: str
     node_id: str
@@ -125,7 +125,7 @@ class RouteInstance(Wire, frozen=True, kw_only=True):
 
 
 class IngressRoute(Wire, frozen=True, kw_only=True):
-    """A route as the API shows it. `status` is ready, blocked, "no instances" or "auth down". middleware: the names that it uses."""
+    """A route in API responses. `status` is ready, blocked, "no instances" or "auth down". middleware: the names that it uses."""
 
     namespace: str
     service: str

@@ -21,7 +21,7 @@ from nomadpy.models.quotas.usage import MEBIBYTE, Use
 
 
 class Limit(NamedTuple):
-    """One limit. `most` is never negative, and `unit` converts it to the units of quota_use.py.
+    """One limit. `most` is never negative, and `unit` converts it to the units of usage.py.
 
     `device` is the device type, vendor/type or vendor/type/model that it limits, if any.
     """

@@ -54,8 +54,8 @@ def longest_outage(calls: Sequence[Call]) -> tuple[int, int]:
     """Return the start and end of the longest gap between successful writes, within the span of all calls."""
     if not calls:
         return 0, 0
-    ends = sorted(c.done.time for c in calls if is_write(c) and c.done.type == "ok")
-    borders = [min(c.start_ns for c in calls), *ends, max(c.done.time for c in calls)]
+    end_times = sorted(c.done.time for c in calls if is_write(c) and c.done.type == "ok")
+    borders = [min(c.start_ns for c in calls), *end_times, max(c.done.time for c in calls)]
     return max(itertools.pairwise(borders), key=lambda gap: gap[1] - gap[0])
 
 
@@ -142,11 +142,11 @@ def check_liveness(history: History, nodes: Sequence[str]) -> Result:
     if not silent:
         first = min(c.done.time for c in calls if _reached(c))
         healed = [op.time for op in history.events(NEMESIS) if op.f == "heal"]
-        began = healed[0] if healed else min(c.start_ns for c in calls)
+        started_at = healed[0] if healed else min(c.start_ns for c in calls)
         return Result(
             checker="liveness",
             valid=True,
-            summary=f"every node accepts writes again, starting {(first - began) / 1e9:.2f} s after healing",
+            summary=f"every node accepts writes again, starting {(first - started_at) / 1e9:.2f} s after healing",
         )
     if not queried_nodes.issuperset(silent):
         return Result(

@@ -37,7 +37,7 @@ class End(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def check_survive(history: History) -> Result:
-    """`run` (value: {"ticks": n or 0 for ever, "code": exit code}), `look` (value: Look), `end` (value: End) by job."""
+    """`run` (value: {"ticks": n or 0 forever, "code": exit code}), `look` (value: Look), `end` (value: End) by job."""
     seen = looks(history)
     given_up = {
         node

@@ -61,4 +61,4 @@ def in_parentheses(source: str, left: str, right: str) -> str:
     def replaced(found: re.Match[str]) -> str:
         return "(scratch)" if found[0] == "scratch" else found[0]
 
-    return action.sub(lambda found: _USE.sub(replaced, found[0]), source)
+    return action.sub(lambda match: _USE.sub(replaced, match[0]), source)

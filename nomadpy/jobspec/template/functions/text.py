@@ -44,7 +44,7 @@ def to_upper(text: str) -> str:
 
 
 def to_title(text: str) -> str:
-    return _WORD.sub(lambda found: found[1].title() + found[2], text)
+    return _WORD.sub(lambda match: match[1].title() + match[2], text)
 
 
 def trim(cutset: str, text: str) -> str:
