@@ -58,9 +58,9 @@ def plan_graph(jobs: int, seed: int) -> list[Step]:
     for number in range(jobs):
         earlier = [step.job_id for step in steps[-10:]]
         needs = rng.sample(earlier, min(len(earlier), rng.choice((0, 1, 1, 2, 3))))
-        lot = rng.random()
-        failures, attempts = (9, 1) if lot < 1 / 16 else (rng.choice((1, 2)), 2)
-        if lot > 1 / 16 + 1 / 4:
+        roll = rng.random()
+        failures, attempts = (9, 1) if roll < 1 / 16 else (rng.choice((1, 2)), 2)
+        if roll > 1 / 16 + 1 / 4:
             failures = 0
         steps.append(Step(f"step-{number:03}", tuple(sorted(needs)), failures, attempts))
     return steps

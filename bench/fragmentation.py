@@ -110,10 +110,15 @@ def fill(algorithm: str, trace: Path, jobs: str, seed: int) -> Run:
     started_at = time.perf_counter()
     marks, allocated = list(MARKS), {}
     requested = used = placed = 0
-    for number, ask in enumerate(arrivals(read_jobs(trace / jobs), seed)):
-        wanted = ask.gpus * ask.milli
+    for number, request in enumerate(arrivals(read_jobs(trace / jobs), seed)):
+        wanted = request.gpus * request.milli
         job = one_group(
-            f"job-{number:05}", 1, ask.cpu, ask.memory_mb, kind="batch", devices=ask.devices()
+            f"job-{number:05}",
+            1,
+            request.cpu,
+            request.memory_mb,
+            kind="batch",
+            devices=request.devices(),
         )
         requested += wanted
         if not cluster.run(job).failed_tg_allocs:

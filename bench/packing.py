@@ -126,9 +126,9 @@ def in_process(algorithm: str, seed: int, number: int, kind: str) -> Figures:
         rows = {node_id: cluster.table.row(node_id) for node_id in capacity}
         return {name: (row.cpu, row.memory_mb) for name, row in rows.items() if row and row.count}
 
-    figures = fill(capacity, seed, place, used)
+    results = fill(capacity, seed, place, used)
     cluster.check()
-    return figures
+    return results
 
 
 def ask(base: str, method: str, path: str, body: object = None) -> Any:

@@ -81,12 +81,12 @@ class Bench:
             list(clients.map(lambda body: api.put("/v1/jobs", body), wanted))
             if followers:
                 time.sleep(max(0.0, self._declined_s + PAUSE_S - time.monotonic()))
-            figures = self._place(len(names) * count)
+            results = self._place(len(names) * count)
             if not followers:
                 self._declined_s = time.monotonic()
             list(clients.map(lambda name: api.delete(f"/v1/job/{name}", purge="true"), names))
         self._wait_evaluated()
-        return figures
+        return results
 
     def _place(self, wanted: int) -> Figures:
         leader = Target("leader", "", [self.leader.pid], None)
@@ -95,14 +95,16 @@ class Bench:
         self._pause(paused=False)
         self._wait_evaluated()
         took_s, used_s = time.perf_counter() - began_s, leader.cpu_since(cpu_s) or 0.0
-        plans, helped, conflicts = (b - a for a, b in zip(before, self._counters(), strict=True))
+        plans, follower_plans, conflicts = (
+            b - a for a, b in zip(before, self._counters(), strict=True)
+        )
         allocs = self._api.get("/v1/allocations", filter='DesiredStatus == "run"')
         if len(allocs) != wanted:
             raise RuntimeError(f"{len(allocs)} allocations instead of {wanted}: too few nodes?")
         return {
             "placements/s": wanted / took_s,
             "leader CPU µs a placement": used_s / wanted * 1e6,
-            "plans by followers %": 100 * helped / plans,
+            "plans by followers %": 100 * follower_plans / plans,
             "conflicts %": 100 * conflicts / plans,
             "nodes used": len({alloc["NodeID"] for alloc in allocs}),
         }

@@ -134,10 +134,10 @@ async def measure(target: Target, options: argparse.Namespace) -> None:
         end = time.monotonic() + CONNECT_S + options.seconds
         # Use a separate process, so that handling large responses does not delay the readers.
         pipe, child_pipe = multiprocessing.Pipe()
-        pressing = multiprocessing.get_context("fork").Process(
+        load_process = multiprocessing.get_context("fork").Process(
             target=press, args=(target, end, child_pipe), daemon=True
         )
-        pressing.start()
+        load_process.start()
         async with asyncio.TaskGroup() as group:
             reading = [
                 group.create_task(
@@ -147,13 +147,13 @@ async def measure(target: Target, options: argparse.Namespace) -> None:
             ]
         nodes = await api.ask("GET", "/v1/nodes")
         elections = await api.term() - term
-    pressed: dict[str, list[Span]] = pipe.recv()
-    pressing.join()
+    load_spans: dict[str, list[Span]] = pipe.recv()
+    load_process.join()
     reads = [span for task in reading for span in task.result()]
     print(
         "\n| expensive request | times | longest, s | slowest concurrent read, ms |\n|---|---|---|---|"
     )
-    for name, spans in pressed.items():
+    for name, spans in load_spans.items():
         overlapping = (read.took_s for read in reads if any(map(read.overlaps, spans)))
         longest_s = max(span.took_s for span in spans)
         print(

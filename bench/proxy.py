@@ -240,9 +240,9 @@ async def _start_mtls_proxies(
     directory: Path, port: int, remote_port: int, backend: int
 ) -> tuple[int, int]:
     """Start the proxies of the caller's node and the instance's node, and return their PIDs."""
-    people = Identities(directory)
-    caller = msgspec.structs.replace(people.caller, addresses=[HOST])
-    server = msgspec.structs.replace(people.server, ports={"small": backend})
+    identities = Identities(directory)
+    caller = msgspec.structs.replace(identities.caller, addresses=[HOST])
+    server = msgspec.structs.replace(identities.server, ports={"small": backend})
     instance = ProxiedInstance(
         id="i", address="", port=1, alloc_id=server.alloc_id, via=f"{HOST}:{remote_port}"
     )
@@ -274,8 +274,8 @@ def measure(options: argparse.Namespace, ways: list[Way], large: dict[str, int])
     for connections in map(int, options.connections.split(",")):
         results: dict[str, list[Figures]] = {way.name: [] for way in ways}
         for _ in range(options.rounds):
-            for way in ways:
-                results[way.name].append(ask(way, connections, options.seconds))
+            for route in ways:
+                results[route.name].append(ask(route, connections, options.seconds))
         middle = {
             name: Figures(*map(statistics.median, zip(*rows, strict=True)))
             for name, rows in results.items()
@@ -300,7 +300,7 @@ def main() -> None:
     parser.add_argument("--connections", default="1,64")
     options = parser.parse_args()
     directory = Path(tempfile.mkdtemp(prefix="nomadpy-bench-proxy-"))
-    first, second, sender, ha, ha_large, own, own_large, plain = free_ports(8)
+    first, second, sender, ha, ha_large, node_proxy, node_proxy_large, relay_port = free_ports(8)
     ha_near, ha_far, own_near, own_far = free_ports(4)
     backends = [first, second]
     frontends = "".join(_FRONTEND.format(host=HOST, port=port) for port in backends)
@@ -330,20 +330,26 @@ def main() -> None:
             started("haproxy", "-db", "-f", str(directory / "near.cfg")) as near_pid,
             started("haproxy", "-db", "-f", str(directory / "haproxy.cfg")) as ha_pid,
             started(sys.executable, "-c", _SENDER, str(sender)),
-            started(sys.executable, "-c", _ASYNCIO, str(plain), str(first)) as plain_pid,
+            started(sys.executable, "-c", _ASYNCIO, str(relay_port), str(first)) as plain_pid,
         ):
-            own_pid = asyncio.run(_start_proxy(directory, own, own_large, backends, sender))
-            for port in (first, second, sender, ha, own, plain, ha_near, own_near):
+            own_pid = asyncio.run(
+                _start_proxy(directory, node_proxy, node_proxy_large, backends, sender)
+            )
+            for port in (first, second, sender, ha, node_proxy, relay_port, ha_near, own_near):
                 until(lambda port=port: _is_listening(port), seconds=20, what=f"port {port}")
-            ways = [
+            routes = [
                 Way("direct", first),
                 Way("HAProxy", ha, (ha_pid,)),
-                Way("nomadpy", own, (own_pid,)),
-                Way("asyncio protocols", plain, (plain_pid,)),
+                Way("nomadpy", node_proxy, (own_pid,)),
+                Way("asyncio protocols", relay_port, (plain_pid,)),
                 Way("two HAProxies, mutual TLS", ha_near, (near_pid, far_pid)),
                 Way("two of nomadpy, mutual TLS", own_near, own_pids),
             ]
-            measure(options, ways, {"direct": sender, "HAProxy": ha_large, "nomadpy": own_large})
+            measure(
+                options,
+                routes,
+                {"direct": sender, "HAProxy": ha_large, "nomadpy": node_proxy_large},
+            )
     finally:
         # The node's proxy exits when its directory is removed.
         shutil.rmtree(directory)

@@ -81,7 +81,7 @@ class Bench:
         async with asyncio.timeout(PATIENCE_S):
             yield
         number = len(self.target.pids)
-        figures: Figures = {
+        results: Figures = {
             "s": time.perf_counter() - started_at,
             "CPU s": self.target.cpu_since(cpu_s),
             "memory MB": (self.target.rss_mb() or 0.0) / number,
@@ -91,10 +91,10 @@ class Bench:
             "elections": await self.api.term() - term,
         }
         if not self._has_heads:
-            print(f"| phase | {' | '.join(figures)} |\n|---|{'---|' * len(figures)}")
+            print(f"| phase | {' | '.join(results)} |\n|---|{'---|' * len(results)}")
             self._has_heads = True
         cells = (
-            f"{round(value or 0, 1 if (value or 0) < 10 else 0):,g}" for value in figures.values()
+            f"{round(value or 0, 1 if (value or 0) < 10 else 0):,g}" for value in results.values()
         )
         print(f"| {name} | {' | '.join(cells)} |", flush=True)
 

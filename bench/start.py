@@ -171,7 +171,7 @@ def measure(folder: Path, runs: int, idle_s: float) -> None:
     environment["PYTHONPYCACHEPREFIX"] = str(folder / "bytecode")
     starts: list[Start] = []
     idles: list[Idle] = []
-    asks: list[float] = []
+    query_times: list[float] = []
     for number in range(runs + 1):
         agent = DevAgent(folder, environment)
         try:
@@ -180,10 +180,10 @@ def measure(folder: Path, runs: int, idle_s: float) -> None:
             if number == 0:
                 continue
             starts.append(measured)
-            asks.append(query_cpu_s)
+            query_times.append(query_cpu_s)
             if number == runs:
                 idles.append(idle(agent, idle_s))
-                asks += [ask(agent, environment) for _ in range(runs)]
+                query_times += [ask(agent, environment) for _ in range(runs)]
         finally:
             agent.stop()
     quiet = idles[-1]
@@ -197,7 +197,7 @@ def measure(folder: Path, runs: int, idle_s: float) -> None:
     print(row("memory, idle (RSS, process tree)", [quiet.rss / MB], 120, "MB"))
     print(row("memory, idle (PSS, process tree)", [quiet.pss / MB], None, "MB"))
     print(row("CPU, idle, of one core", [quiet.cpu_percent], 2, "%"))
-    print(row("CPU time of `nomadpy job status`", asks, 0.25, "s"))
+    print(row("CPU time of `nomadpy job status`", query_times, 0.25, "s"))
 
 
 def main() -> None:

@@ -108,11 +108,14 @@ def _settle(sizes: Sizes) -> None:
 def _idle(work: str, agent: Agent, sizes: Sizes) -> Iterator[Measurement]:
     _settle(sizes)
     processes = agent.processes()
-    slept, cpu_s = process_usage.wakeups_by_thread(processes), process_usage.cpu_s(processes)
+    wakeups_before, cpu_s = (
+        process_usage.wakeups_by_thread(processes),
+        process_usage.cpu_s(processes),
+    )
     time.sleep(sizes.idle_s)
     used_s = process_usage.cpu_s(processes) - cpu_s
     wakeups = sum(
-        count - slept.get(thread, 0)
+        count - wakeups_before.get(thread, 0)
         for thread, count in process_usage.wakeups_by_thread(processes).items()
     )
     yield Measurement(work, "PSS, MiB", _memory_mb(agent))

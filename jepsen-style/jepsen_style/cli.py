@@ -281,10 +281,10 @@ def run_one(chosen: argparse.Namespace, workload: str, nemesis: str) -> Done:
     directory: Path = chosen.out / workload / run_id
     directory.mkdir(parents=True)
     _say(f"{workload} with {nemesis if nemeses else 'no faults'}, seed {options.seed}: {directory}")
-    if (enough := enough_s(options)) > options.time_limit_s:
+    if (required_s := enough_s(options)) > options.time_limit_s:
         _say(
             f"--time-limit {options.time_limit_s:g} is too short for all requested faults, so the run cannot be valid; "
-            f"use --time-limit {enough} or more"
+            f"use --time-limit {required_s} or more"
         )
     try:
         if external is not None:

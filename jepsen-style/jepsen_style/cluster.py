@@ -199,10 +199,10 @@ class OwnCluster(LocalCluster):
         for host in self.hosts.values():
             for port in (host.http_port, host.rpc_port):
                 text = text.replace(f'"{HOST}:{port}"', f'"{host.address}:{port}"')
-        own = self.hosts[daemon.name]
-        text = text.replace(f'bind_addr = "{HOST}"', f'bind_addr = "{own.address}"')
-        text = text.replace(f'"{own.folder / "data"}"', f'"{own.data}"')
-        return text + own.extra
+        host_daemon = self.hosts[daemon.name]
+        text = text.replace(f'bind_addr = "{HOST}"', f'bind_addr = "{host_daemon.address}"')
+        text = text.replace(f'"{host_daemon.folder / "data"}"', f'"{host_daemon.data}"')
+        return text + host_daemon.extra
 
     # -- what clients need ------------------------------------------------------------------------------------
 

@@ -89,8 +89,8 @@ def needs(workload: str, nemeses: Iterable[str]) -> set[str]:
 
 def agents_for(asked: int, workload: str, nemeses: Iterable[str]) -> int:
     """Return the number of client nodes: as requested, or a default if the run needs any."""
-    usual = getattr(WORKLOADS[workload], "default_agents", AGENTS_WHEN_NEEDED)
-    return asked or (usual if AGENTS in needs(workload, nemeses) else 0)
+    default = getattr(WORKLOADS[workload], "default_agents", AGENTS_WHEN_NEEDED)
+    return asked or (default if AGENTS in needs(workload, nemeses) else 0)
 
 
 class _Time:
@@ -128,11 +128,13 @@ def enough_s(options: Options) -> int:
         options, time_limit_s=(GRACE_S + 20.0 * len(options.nemeses)) * scale
     )
     steps = steps_of(longest)
-    firsts = [
+    first_starts = [
         min((step.start_s for step in steps if meets(request, step.nemesis)), default=None)
         for request in options.requested or []
     ]
-    return math.ceil(max((first + scale for first in firsts if first is not None), default=0.0))
+    return math.ceil(
+        max((first + scale for first in first_starts if first is not None), default=0.0)
+    )
 
 
 @contextlib.contextmanager

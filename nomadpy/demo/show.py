@@ -117,7 +117,7 @@ def _start_cluster(cluster: LocalCluster) -> Daemon:
 def _proxy_ports() -> Ports:
     """Return the default ports, replacing any that are in use."""
     choices = zip(Ports(), free_ports(len(Ports())), strict=True)
-    return Ports(*(usual if is_free(usual) else spare for usual, spare in choices))
+    return Ports(*(default if is_free(default) else spare for default, spare in choices))
 
 
 def _next_steps(cluster: LocalCluster, api: ApiClient, port: int, leader: int) -> str:

@@ -159,7 +159,7 @@ def read_history(path: Path) -> History:
     """
     decode = msgspec.json.Decoder(Op).decode
     ops = []
-    begun: set[int] = set()
+    in_flight: set[int] = set()
     lines = path.read_bytes().split(b"\n")
     for number, line in enumerate(lines):
         if not line:
@@ -171,11 +171,11 @@ def read_history(path: Path) -> History:
                 raise ValueError(f"{path}, line {number + 1}: not a record: {cause}") from cause
             continue
         if op.process >= 0:
-            if op.type != "invoke" and op.process not in begun:
+            if op.type != "invoke" and op.process not in in_flight:
                 raise ValueError(
                     f"{path}, line {number + 1}: process {op.process} completes an operation that it did not begin"
                 )
-            (begun.add if op.type == "invoke" else begun.discard)(op.process)
+            (in_flight.add if op.type == "invoke" else in_flight.discard)(op.process)
         ops.append(op)
     return History(ops)
 

@@ -80,8 +80,8 @@ def _in_order(documents: list[Field]) -> list[tuple[str, Field]]:
     try:
         return [(name, specs[name]) for name in order.static_order()]
     except CycleError as cause:
-        circle = cause.args[1]
-        raise specs[circle[0]]["parents"].error(f"form a cycle: {' -> '.join(circle)}") from cause
+        cycle = cause.args[1]
+        raise specs[cycle[0]]["parents"].error(f"form a cycle: {' -> '.join(cycle)}") from cause
 
 
 def _join(spec: Field, parents: list[str], homes: dict[str, Workload]) -> Workload:
@@ -126,8 +126,8 @@ def _schedule(spec: Field, now_ns: int) -> Schedule:
     zone = _JAVA_ZONES.get(zone, zone)
     if zone and not known_zone(zone):
         raise spec["scheduleTimeZone"].invalid("a time zone such as Europe/Berlin")
-    soon = datetime.fromtimestamp(now_ns // SECOND_NS + START_DELAY_S, UTC)
-    text = schedule_field.required().strip().replace("//", f"/{soon:%Y-%m-%dT%H:%M:%SZ}/")
+    default_start = datetime.fromtimestamp(now_ns // SECOND_NS + START_DELAY_S, UTC)
+    text = schedule_field.required().strip().replace("//", f"/{default_start:%Y-%m-%dT%H:%M:%SZ}/")
     try:
         start = parse_repeats(text).start
     except ValueError as cause:

@@ -178,8 +178,8 @@ def cycle_error(job: Job, find: FindJob) -> list[str]:
     """Return a list with the cycle's error message, if there is one."""
     if next(all_dependencies(job), None) is None:
         return []
-    circle = find_cycle(job, find)
-    return [f"depends_on runs in a circle: {circle}; take one of these out"] if circle else []
+    cycle = find_cycle(job, find)
+    return [f"depends_on runs in a circle: {cycle}; take one of these out"] if cycle else []
 
 
 keep_former_attributes(__name__)

@@ -523,11 +523,11 @@ def _set(
     """Compare two lists of unnamed structs, reporting only additions and deletions."""
     before, after = list(old or []), list(new or [])
     removed = [item for item in before if item not in after]
-    come = [item for item in after if item not in before]
-    if silent and len(removed) == 1 and len(come) == 1:
-        return _object(removed[0], come[0], name, contextual, silent)
+    added = [item for item in after if item not in before]
+    if silent and len(removed) == 1 and len(added) == 1:
+        return _object(removed[0], added[0], name, contextual, silent)
     parts = [_object(item, None, name, contextual, silent) for item in removed]
-    parts += [_object(None, item, name, contextual, silent) for item in come]
+    parts += [_object(None, item, name, contextual, silent) for item in added]
     return sorted(_all(*parts), key=_order)
 
 

@@ -104,12 +104,12 @@ class Jobs(Kind):
             raise NotTakenError("; ".join(problems))
         lines = map(str.strip, response["Warnings"].splitlines())
         planned = self.setting.planned
-        coming = [
+        planned_objects = [
             *(f'host volume "{name.rpartition(" on ")[0]}"' for name in planned["volume"]),
             *(f'variable "{name}" does not exist' for name in planned["variable"]),
         ]
         notes = [line[2:] for line in lines if line.startswith("* ")]
-        item.notes += [note for note in notes if not any(text in note for text in coming)]
+        item.notes += [note for note in notes if not any(text in note for text in planned_objects)]
 
     def _without_consul(self, group: Json) -> list[str]:
         """Remove what Nomad added for a group's Consul services, and return notes for the report."""

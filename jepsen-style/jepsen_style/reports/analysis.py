@@ -54,8 +54,12 @@ def _not_found(mutation: str) -> Result:
 
 
 def _too_short(run: Run) -> str:
-    enough = enough_s(run.options)
-    return f"{TOO_SHORT}; it needs {enough} s" if enough > run.options.time_limit_s else TOO_SHORT
+    required_s = enough_s(run.options)
+    return (
+        f"{TOO_SHORT}; it needs {required_s} s"
+        if required_s > run.options.time_limit_s
+        else TOO_SHORT
+    )
 
 
 def _requested(run: Run) -> list[str]:

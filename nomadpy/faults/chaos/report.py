@@ -58,14 +58,14 @@ def html(outcome: Outcome, rows: Sequence[Row], verdict: str) -> str:
         "<tr>" + "".join(f"<td>{escape(cell)}" for cell in (*cells(row), reasons(row))) + "</tr>"
         for row in rows
     )
-    troubles = "".join(
+    errors_html = "".join(
         f"<p class=invalid>{escape(strike.fault)}: {escape(strike.trouble)}</p>"
         for strike in outcome.strikes
         if strike.trouble
     )
     parts = [
         "<h1>Fault injection results</h1>",
-        f"<p class=first>{escape(verdict)}</p>{troubles}",
+        f"<p class=first>{escape(verdict)}</p>{errors_html}",
         f"<table><tr>{head}</tr>{body}</table>",
         _checks(outcome.checks),
         "<h2>Faults</h2>",

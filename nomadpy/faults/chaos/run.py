@@ -136,9 +136,11 @@ class ChaosRun:
                     if ledger := self._settings.ledger:
                         writing = prober.write(ledger, self._settings.rate, stopping)
                         tasks.create_task(writing, name="writes")
-                    judging = tasks.create_task(self._judge(), name="conditions")
+                    abort_watcher = tasks.create_task(
+                        self._watch_abort_conditions(), name="conditions"
+                    )
                     await self._strike(guardian)
-                    judging.cancel()
+                    abort_watcher.cancel()
                 if self._abort_reason and not self._interrupted:
                     await asyncio.sleep(AFTER_S)
             finally:
@@ -164,7 +166,7 @@ class ChaosRun:
             await asyncio.wait_for(self._halt.wait(), max(0.0, left))
         return not self._halt.is_set()
 
-    async def _judge(self) -> None:
+    async def _watch_abort_conditions(self) -> None:
         while self._watches and not self._halt.is_set():
             await asyncio.sleep(JUDGED_EVERY_S)
             for watch in self._watches:

@@ -13,7 +13,7 @@ from nomadpy.faults.history import Call, History, by_key
 
 def check_append(history: History) -> Result:
     """`append` of unique elements, `read` of the list, per key; versions are checked where they are known."""
-    appended = perhaps = reads = 0
+    appended = indeterminate = reads = 0
     for key, calls in by_key(history.calls("append", "read")):
         fault = _find_violation(calls)
         if fault is not None:
@@ -22,8 +22,8 @@ def check_append(history: History) -> Result:
             ok = call.done.type == "ok"
             reads += call.invoke.f == "read" and ok
             appended += call.invoke.f == "append" and ok
-            perhaps += call.invoke.f == "append" and call.done.type == "info"
-    facts = {"appended": appended, "perhaps": perhaps, "reads": reads}
+            indeterminate += call.invoke.f == "append" and call.done.type == "info"
+    facts = {"appended": appended, "perhaps": indeterminate, "reads": reads}
     if not (appended and reads):
         return Result(
             checker="append", valid=None, summary="nothing was appended and read", facts=facts
@@ -58,8 +58,8 @@ def _same_order(reads: list[Call], longest: Call, appends: dict[str, Call]) -> F
     order = [str(e) for e in longest.done.value]
     positions = {element: position for position, element in enumerate(order, 1)}
     if len(positions) < len(order):
-        twice = next(e for place, e in enumerate(order, 1) if positions[e] != place)
-        return f"{twice} appears twice", [*_known(appends, twice), longest]
+        duplicate = next(e for place, e in enumerate(order, 1) if positions[e] != place)
+        return f"{duplicate} appears twice", [*_known(appends, duplicate), longest]
     for element in order:
         call = appends.get(element)
         if call is None or call.done.type == "fail":

@@ -63,7 +63,7 @@ class _Writes:
 def check_blocking(history: History) -> Result:
     """`write` (version: as acknowledged, value: {"element": n}) and `wait` (value: as Wait), per key."""
     quiet_periods = _QuietPeriods(history)
-    waits = woken = 0
+    waits = wakeups = 0
     for key, calls in by_key(history.calls("write", "wait")):
         writes = [c for c in calls if c.invoke.f == "write"]
         answered = [c for c in calls if c.invoke.f == "wait" and c.done.type == "ok"]
@@ -76,14 +76,14 @@ def check_blocking(history: History) -> Result:
         if fault is not None:
             return refuted("blocking", key, fault)
         waits += len(answered)
-        woken += sum(0 < _wait(c).index < _wait(c).found for c in answered)
-    facts = {"waits": waits, "woken": woken}
-    if not woken:
+        wakeups += sum(0 < _wait(c).index < _wait(c).found for c in answered)
+    facts = {"waits": waits, "woken": wakeups}
+    if not wakeups:
         return Result(checker="blocking", valid=None, summary="no query was woken", facts=facts)
     return Result(
         checker="blocking",
         valid=True,
-        summary=f"{woken} of {waits} queries were woken, and none missed a change or saw stale data",
+        summary=f"{wakeups} of {waits} queries were woken, and none missed a change or saw stale data",
         facts=facts,
     )
 

@@ -174,7 +174,7 @@ def _sums(adds: list[Call], reads: list[Call]) -> Fault | None:
     sums = [0, *accumulate(int(c.invoke.value) for c in certain)]
     unknown = [c for c in adds if c.done.type == "info"]
     # Bit n is set if a subset of the indeterminate additions started so far sums to n.
-    possible, begun, before = 1, 0, 0
+    possible, started_count, before = 1, 0, 0
     last: Call | None = None
     ordered = sorted(reads, key=_version)
     for read, over_ns in zip(ordered, _known_by(ordered), strict=True):
@@ -182,9 +182,9 @@ def _sums(adds: list[Call], reads: list[Call]) -> Fault | None:
             if last.done.value != read.done.value:
                 return f"version {_version(read)} had two values", [last, read]
             continue
-        while begun < len(unknown) and unknown[begun].start_ns <= over_ns:
-            possible |= possible << int(unknown[begun].invoke.value)
-            begun += 1
+        while started_count < len(unknown) and unknown[started_count].start_ns <= over_ns:
+            possible |= possible << int(unknown[started_count].invoke.value)
+            started_count += 1
         rest = int(read.done.value) - sums[bisect.bisect_right(versions, _version(read))]
         if rest < before or not possible >> rest & 1 or not possible >> (rest - before) & 1:
             reason = f"{read.done.value} was read at version {_version(read)}, but no combination of additions has this sum"

@@ -231,7 +231,7 @@ def _stuck(
     for call in final_takes:
         if call.done.type != "ok":
             return "nobody could take the lock at the end", [call]
-    refusals = [
+    rejections = [
         c
         for c in calls
         if c.invoke.f == "acquire" and c.done.type == "fail" and c.done.error.startswith("409")
@@ -243,7 +243,7 @@ def _stuck(
         itertools.accumulate((_prolonged(hold, ttl, delay, disturbances) for hold in ordered), max)
     )
     first_take = min((c.start_ns for c in final_takes), default=FOREVER)
-    for refused in refusals:
+    for refused in rejections:
         if refused.start_ns > first_take:
             continue
         started_count = bisect.bisect_left(starts, refused.done.time)

@@ -116,9 +116,9 @@ def _check_versions(ops: list[Operation]) -> Fault | None:
         if op.version == 0 and op.value != NOTHING:
             return "an object without a version had a value", [op.call]
         if op.expected is not None:
-            twin = writers.setdefault(op.version, op)
-            if twin is not op:
-                return f"version {op.version} was written twice", [twin.call, op.call]
+            first_writer = writers.setdefault(op.version, op)
+            if first_writer is not op:
+                return f"version {op.version} was written twice", [first_writer.call, op.call]
     for version, op in values.items():
         if version and version not in writers:
             return f"nobody wrote what was read at version {version}", [op.call]

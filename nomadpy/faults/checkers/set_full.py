@@ -25,18 +25,20 @@ def check_set(history: History) -> Result:
             removes.setdefault(str(call.invoke.value), call)
     reads = [c for c in history.calls("read") if c.done.type == "ok"]
     # For each element, the indexes of the reads that contain it, by start time.
-    having: dict[str, list[int]] = {element: [] for element in adds}
-    fault = _collect(reads, adds, having)
+    reads_by_element: dict[str, list[int]] = {element: [] for element in adds}
+    fault = _collect(reads, adds, reads_by_element)
     starts = [read.start_ns for read in reads]
     never_seen = 0
-    for element, read_indexes in having.items():
+    for element, read_indexes in reads_by_element.items():
         if fault is not None:
             break
         add = adds[element]
         if add.done.type != "fail":
             fault = _life(element, add, removes.get(element), read_indexes, reads, starts)
         never_seen += add.done.type == "info" and not read_indexes
-    fault = fault or _order(reads, adds, removes) or _versions(reads, adds, removes, having)
+    fault = (
+        fault or _order(reads, adds, removes) or _versions(reads, adds, removes, reads_by_element)
+    )
     if fault is not None:
         return refuted("set", "", fault)
     added = sum(call.done.type != "fail" for call in adds.values())
@@ -57,7 +59,7 @@ def check_set(history: History) -> Result:
 
 
 def _collect(
-    reads: Sequence[Call], adds: dict[str, Call], having: dict[str, list[int]]
+    reads: Sequence[Call], adds: dict[str, Call], reads_by_element: dict[str, list[int]]
 ) -> Fault | None:
     for place, read in enumerate(reads):
         for element in map(str, read.done.value):
@@ -65,9 +67,9 @@ def _collect(
             if add is None or add.done.type == "fail":
                 problem = "was never added" if add is None else "was rejected"
                 return f"{element} {problem} but is present", [*([add] if add else []), read]
-            if having[element][-1:] == [place]:
+            if reads_by_element[element][-1:] == [place]:
                 return f"{element} appears twice", [add, read]
-            having[element].append(place)
+            reads_by_element[element].append(place)
     return None
 
 
@@ -87,16 +89,16 @@ def _life(
     if remove is not None and last is not None and remove.end_ns < last.start_ns:
         return f"{element} came back after it was removed", [remove, last]
     since = min((c for c in (add, first) if c is not None), key=lambda c: c.end_ns)
-    gone: Call | None = None
+    known_absent: Call | None = None
     for read in _missing(read_indexes, bisect.bisect_right(starts, since.end_ns), reads):
-        if gone is not None and read.start_ns > gone.end_ns:
+        if known_absent is not None and read.start_ns > known_absent.end_ns:
             break
         if remove is None or read.end_ns < remove.start_ns:
             return f"{element} was present and is lost", [since, read]
-        if gone is None or read.end_ns < gone.end_ns:
-            gone = read
-    if gone is not None and last is not None and gone.end_ns < last.start_ns:
-        return f"{element} came back after it was gone", [gone, last]
+        if known_absent is None or read.end_ns < known_absent.end_ns:
+            known_absent = read
+    if known_absent is not None and last is not None and known_absent.end_ns < last.start_ns:
+        return f"{element} came back after it was gone", [known_absent, last]
     return None
 
 
@@ -135,7 +137,7 @@ def _versions(
     reads: Sequence[Call],
     adds: dict[str, Call],
     removes: dict[str, Call],
-    having: dict[str, list[int]],
+    reads_by_element: dict[str, list[int]],
 ) -> Fault | None:
     """Check that a read at an index contains exactly the elements added up to that index."""
     if not reads or any(read.done.version is None for read in reads):
@@ -149,14 +151,14 @@ def _versions(
             continue
         added = add.done.version
         removed = indexes[-1] + 1 if remove is None else remove.done.version or 0
-        element_reads = [reads[place] for place in having[element]]
+        element_reads = [reads[place] for place in reads_by_element[element]]
         for read in element_reads:
             if not added <= (read.done.version or 0) < removed:
                 writes = [add] if remove is None else [add, remove]
                 return f"{element} is in a read whose index excludes it", [*writes, read]
         due = bisect.bisect_left(indexes, removed) - bisect.bisect_left(indexes, added)
         if len(element_reads) < due:
-            read_indexes = set(having[element])
+            read_indexes = set(reads_by_element[element])
             lacking = next(
                 read
                 for place, read in enumerate(reads)

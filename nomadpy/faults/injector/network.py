@@ -24,7 +24,7 @@ class Impairment:
         self._queue = queue
         self._order = order
         self._delay_s = self._loss = 0.0
-        self._chance = SeededEntropy(order.fault.id)
+        self._loss_entropy = SeededEntropy(order.fault.id)
         self._held: collections.deque[int] = collections.deque()
 
     def begin(self) -> None:
@@ -40,7 +40,7 @@ class Impairment:
                 self._held.append(packet)
                 asyncio.get_running_loop().call_later(self._delay_s, self._release_oldest)
             else:
-                self._queue.decide(packet, accept=self._chance.uniform(0, 1) >= self._loss)
+                self._queue.decide(packet, accept=self._loss_entropy.uniform(0, 1) >= self._loss)
 
     def end(self) -> None:
         """Release the held packets, and let all further ones pass."""

@@ -120,17 +120,17 @@ def fault_lanes(axis: Axis) -> str:
         y = 4 + row * ROW
         shapes.append(label(y + 11, name))
         for start, end, description in axis.faults:
-            nemesis, _, whom = description.partition(" ")
+            nemesis, _, targets = description.partition(" ")
             if nemesis != name:
                 continue
             shapes.append(axis.bar(start, end, y, 14, "struck", description))
-            whom = _affected(whom)
-            if not whom:
+            targets = _affected(targets)
+            if not targets:
                 continue
             fits = int((axis.x(end) - axis.x(start)) / CHARACTER) - 1
             # A label that does not fit goes after its bar, because the same fault never repeats immediately.
-            x, kind = (axis.x(start), "on") if len(whom) <= fits else (axis.x(end), "after")
-            shapes.append(f"<text x={x + 4:.1f} y={y + 11} class={kind}>{escape(whom)}</text>")
+            x, kind = (axis.x(start), "on") if len(targets) <= fits else (axis.x(end), "after")
+            shapes.append(f"<text x={x + 4:.1f} y={y + 11} class={kind}>{escape(targets)}</text>")
     return axis.svg(6 + ROW * len(names), shapes)
 
 

@@ -122,8 +122,8 @@ class Lock(Workload):
     def learn(self, worker: int, request: Request, outcome: Outcome) -> None:
         if request.f == "acquire":
             if outcome.type == "ok":
-                manner, left = self._holder_behavior(worker + self._written)
-                self._held[worker] = _Held(request.key, outcome.value["lock"], manner, left)
+                behavior, left = self._holder_behavior(worker + self._written)
+                self._held[worker] = _Held(request.key, outcome.value["lock"], behavior, left)
             return
         held = self._held.get(worker)
         if held is None:
@@ -140,9 +140,9 @@ class Lock(Workload):
         return ("lasting", self.lasting_requests) if number % 4 == 1 else ("brief", 5)
 
     def finals(self) -> list[Request]:
-        still = [h for h in self._held.values() if not h.released and h.manner != "forgetful"]
+        still_held = [h for h in self._held.values() if not h.released and h.manner != "forgetful"]
         self._held.clear()
-        given_back = [Request(f="release", key=h.key, value={"lock": h.id}) for h in still]
+        given_back = [Request(f="release", key=h.key, value={"lock": h.id}) for h in still_held]
         return [*given_back, *(Request(f="take", key=f"lock-{k}") for k in range(KEYS))]
 
     def check(self, history: History) -> list[Result]:

@@ -90,13 +90,13 @@ def _workload(spec: Field, ports: list[str]) -> Workload:
 
 
 def _priority(spec: Field) -> int:
-    usual = TIERS["preferred" if spec["production"].flag() else "preemptible"]
+    default = TIERS["preferred" if spec["production"].flag() else "preemptible"]
     within = spec["priority"].integer()
     if within:
         spec["priority"].differs(
             "it ranks jobs within their tier (capped at 9) but does not cause preemption within the tier"
         )
-    return spec["tier"].choice(TIERS, usual) + min(within, 9)
+    return spec["tier"].choice(TIERS, default) + min(within, 9)
 
 
 def _configure_batch(spec: Field, workload: Workload) -> None:

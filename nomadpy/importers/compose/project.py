@@ -146,9 +146,12 @@ class Project:
         """Each file resolves its own `extends`; only then does it override the earlier files."""
         files = [document["services"].entries() for document in documents]
         # Compose refuses to extend a service that is defined only in another listed file; this importer allows it.
-        anywhere = {name: service for services in files for name, service in services.items()}
+        all_services = {name: service for services in files for name, service in services.items()}
         resolved = [
-            {name: self._extend(service, anywhere | services) for name, service in services.items()}
+            {
+                name: self._extend(service, all_services | services)
+                for name, service in services.items()
+            }
             for services in files
         ]
         for services, extended in zip(files, resolved, strict=True):

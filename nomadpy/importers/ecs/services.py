@@ -188,14 +188,14 @@ def _endpoints(service: Field, name: str, group: Group) -> None:
         label = connect_service["portName"].required().replace("-", "_")
         if label not in group.ports:
             raise connect_service["portName"].invalid("the name of a port mapping")
-        usual = f"{connect_service['discoveryName'].text(connect_service['portName'].text())}.{domain}".rstrip(
+        default_name = f"{connect_service['discoveryName'].text(connect_service['portName'].text())}.{domain}".rstrip(
             "."
         )
         aliases = [
-            (alias["dnsName"].text(usual), alias["port"].port())
+            (alias["dnsName"].text(default_name), alias["port"].port())
             for alias in connect_service["clientAliases"]
         ]
-        for host, number in aliases or [(usual, group.ports[label].inside)]:
+        for host, number in aliases or [(default_name, group.ports[label].inside)]:
             if ":" in host:
                 raise connect_service.error(
                     "requires a dnsName in clientAliases because the namespace is an ARN"
@@ -224,12 +224,12 @@ def _constraints(constraints: Field, group: Group) -> None:
 
 
 def _rule(clause: re.Match[str]) -> Rule:
-    name, operator, value, among, exists = clause.groups("")
+    name, operator, value, value_list, exists = clause.groups("")
     attribute = _attribute(name)
     if exists:
         return Rule(attribute, "is_set" if exists == "exists" else "is_not_set")
-    if among:
-        return one_of(attribute, [item.strip() for item in among.split(",")])
+    if value_list:
+        return one_of(attribute, [item.strip() for item in value_list.split(",")])
     if operator == "=~":
         return Rule(attribute, "regexp", f"^(?:{value})$")
     return Rule(attribute, operator.replace("==", "="), value)

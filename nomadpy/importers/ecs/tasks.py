@@ -253,10 +253,8 @@ def _in_order(specs: dict[str, Field], containers: dict[str, Container]) -> list
             specs[name].differs(f"{late_start(others)} without dependsOn")
         return [containers[name] for name in TopologicalSorter(needs).static_order()]
     except CycleError as cause:
-        circle = cause.args[1]
-        raise specs[circle[0]]["dependsOn"].error(
-            f"forms a cycle: {' -> '.join(circle)}"
-        ) from cause
+        cycle = cause.args[1]
+        raise specs[cycle[0]]["dependsOn"].error(f"forms a cycle: {' -> '.join(cycle)}") from cause
 
 
 def _keep_a_main_task(specs: dict[str, Field], containers: dict[str, Container]) -> None:

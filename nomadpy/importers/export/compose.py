@@ -187,9 +187,9 @@ def _dependencies(unit: Unit, names: dict[Unit, str]) -> Block:
         if not others:
             wait.skip("the other job is not part of this export")
         for other in others:
-            usual = "complete" if "batch" in other.job["Type"].text() else "running"
+            default = "complete" if "batch" in other.job["Type"].text() else "running"
             dependencies[names[other]] = {
-                "condition": wait["Condition"].choice(conditions, conditions[usual])
+                "condition": wait["Condition"].choice(conditions, conditions[default])
             }
     return dependencies
 

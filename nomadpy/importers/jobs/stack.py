@@ -108,9 +108,9 @@ def _ordered(workloads: list[Workload]) -> list[Workload]:
     try:
         return [known[key] for key in order.static_order() if key in known]
     except CycleError as cause:
-        circle = cause.args[1]
-        path = " -> ".join(job for _, job in reversed(circle))
-        raise known[circle[0]].origin.error(f"depends on itself: {path}") from cause
+        cycle = cause.args[1]
+        path = " -> ".join(job for _, job in reversed(cycle))
+        raise known[cycle[0]].origin.error(f"depends on itself: {path}") from cause
 
 
 def _check_published(workloads: list[Workload]) -> None:
@@ -139,9 +139,9 @@ def _adapt(workload: Workload) -> None:
             workload.origin.differs(
                 "the job runs on every node, so placement preferences are omitted"
             )
-        if further := scratch_names(group)[len(OPEN_FOLDERS) :]:
+        if extra_dirs := scratch_names(group)[len(OPEN_FOLDERS) :]:
             workload.origin.differs(
-                f"only root can write to these directories: {', '.join(further)}"
+                f"only root can write to these directories: {', '.join(extra_dirs)}"
             )
 
 

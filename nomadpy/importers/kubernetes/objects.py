@@ -148,10 +148,10 @@ def selects(selector: Field, labels: dict[str, str]) -> bool:
     results = [selector["matchLabels"].mapping().items() <= labels.items()]
     for expression in selector["matchExpressions"]:
         key = expression["key"].required()
-        among = labels.get(key) in expression["values"].texts()
+        is_listed = labels.get(key) in expression["values"].texts()
         meanings = {
-            "In": among,
-            "NotIn": not among,
+            "In": is_listed,
+            "NotIn": not is_listed,
             "Exists": key in labels,
             "DoesNotExist": key not in labels,
         }

@@ -134,25 +134,27 @@ def add_service_links(targets: Targets) -> None:
     for _, pod in targets:
         for endpoint in pod.group.endpoints:
             if endpoint.original and not endpoint.is_headless:
-                name, own = (
+                name, namespace_links = (
                     endpoint.original.upper().replace("-", "_"),
                     links.setdefault(pod.namespace, {}),
                 )
-                own[f"{name}_SERVICE_HOST"] = endpoint.original
-                own.setdefault(f"{name}_SERVICE_PORT", str(endpoint.port))
+                namespace_links[f"{name}_SERVICE_HOST"] = endpoint.original
+                namespace_links.setdefault(f"{name}_SERVICE_PORT", str(endpoint.port))
     for _, pod in targets:
-        own = dict(sorted(links.get(pod.namespace, {}).items()))
+        namespace_links = dict(sorted(links.get(pod.namespace, {}).items()))
         if not pod.spec["enableServiceLinks"].flag(True) or pod.group.network == "host":
             continue
-        if len(own) > 2 * MAX_LINKS:
+        if len(namespace_links) > 2 * MAX_LINKS:
             pod.spec.differs(
                 f"with over {MAX_LINKS} services, NAME_SERVICE_HOST variables are not set"
             )
             continue
         for container in pod.group.containers:
-            container.env = own | container.env
-            container.entrypoint = [_with_links(word, own) for word in container.entrypoint]
-            container.args = [_with_links(word, own) for word in container.args]
+            container.env = namespace_links | container.env
+            container.entrypoint = [
+                _with_links(word, namespace_links) for word in container.entrypoint
+            ]
+            container.args = [_with_links(word, namespace_links) for word in container.args]
 
 
 def _with_links(word: str, links: dict[str, str]) -> str:

@@ -55,24 +55,24 @@ class BlockReader:
 
     def struct(self, name: str, block: ast.Block, evaluator: Evaluator) -> dict[str, Any]:
         """Decode a block using the named schema."""
-        its = schema(name)
-        body = self._by_schema(block.body, its)
+        block_schema = schema(name)
+        body = self._by_schema(block.body, block_schema)
         blocks = list(self.expanded(body, evaluator))
-        self._check(name, its, body, blocks)
-        fields = dict(its.empty)
-        if its.label and block.labels:
-            fields[its.label.wire] = block.labels[0].text
+        self._check(name, block_schema, body, blocks)
+        fields = dict(block_schema.empty)
+        if block_schema.label and block.labels:
+            fields[block_schema.label.wire] = block.labels[0].text
         for attribute in body.attributes.values():
-            if attribute.name in its.attributes:
-                field = its.attributes[attribute.name]
+            if attribute.name in block_schema.attributes:
+                field = block_schema.attributes[attribute.name]
                 value = self.guarded(None, self.attribute, field, attribute, evaluator)
                 if value is not None:
                     fields[field.wire] = value
             elif (name, attribute.name) in _ALSO_ATTRIBUTES:
-                wire = its.blocks[attribute.name].wire
+                wire = block_schema.blocks[attribute.name].wire
                 fields[wire] = self.guarded(None, map_attribute, attribute, evaluator)
-        self._blocks(its, blocks, fields)
-        self.problems += missing_fields(name, its, body, block)
+        self._blocks(block_schema, blocks, fields)
+        self.problems += missing_fields(name, block_schema, body, block)
         normalize = NORMALIZE.get(name)
         if normalize is not None:
             self.guarded(None, normalize, fields, block)
@@ -180,19 +180,30 @@ class BlockReader:
         return result
 
     def _check(
-        self, name: str, its: Schema, body: ast.Body, blocks: list[tuple[ast.Block, Evaluator]]
+        self,
+        name: str,
+        block_schema: Schema,
+        body: ast.Body,
+        blocks: list[tuple[ast.Block, Evaluator]],
     ) -> None:
         """Report unknown names, and missing or extra labels."""
         for attribute in body.attributes.values():
-            if attribute.name in its.attributes or (name, attribute.name) in _ALSO_ATTRIBUTES:
+            if (
+                attribute.name in block_schema.attributes
+                or (name, attribute.name) in _ALSO_ATTRIBUTES
+            ):
                 continue
             self.problems.append(
-                unsupported_argument(attribute, its.attributes, its.blocks).problem
+                unsupported_argument(
+                    attribute, block_schema.attributes, block_schema.blocks
+                ).problem
             )
         for block, _ in blocks:
-            field = its.blocks.get(block.type)
+            field = block_schema.blocks.get(block.type)
             if field is None:
-                self.problems.append(unsupported_block(block, its.blocks, its.attributes).problem)
+                self.problems.append(
+                    unsupported_block(block, block_schema.blocks, block_schema.attributes).problem
+                )
             elif field.is_block:
                 self.problems += label_errors(block, label_of(field))
             elif (name, block.type) in _ALSO_ATTRIBUTES and block.type in body.attributes:

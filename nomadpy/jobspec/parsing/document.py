@@ -271,7 +271,7 @@ class _Yaml:
         )
 
     def _entries(self, raw: yaml.MappingNode, depth: int) -> tuple[Entry, ...]:
-        own: list[Entry] = []
+        direct_entries: list[Entry] = []
         merged: list[Entry] = []
         for key, value in raw.value:
             if key.tag == f"{_TAG}merge":
@@ -291,18 +291,18 @@ class _Yaml:
                     f"{self._name}:{where.line},{where.column}: keys must be strings"
                 )
             tag = value.tag if value.tag in self._tags else ""
-            own.append(
+            direct_entries.append(
                 Entry(
                     key.value, where, self.node(_untagged(value) if tag else value, depth - 1), tag
                 )
             )
-        explicit = {entry.key for entry in _unique(own, self._name)}
+        explicit = {entry.key for entry in _unique(direct_entries, self._name)}
         # The map's own keys override merged ones, and earlier merge sources override later ones.
         for entry in merged:
             if entry.key not in explicit:
                 explicit.add(entry.key)
-                own.append(entry)
-        return tuple(own)
+                direct_entries.append(entry)
+        return tuple(direct_entries)
 
 
 def _untagged(raw: yaml.Node) -> yaml.Node:

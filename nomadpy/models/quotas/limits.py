@@ -74,14 +74,16 @@ def excesses(all_limits: Iterable[Limit], used: Use, more: Use) -> list[Excess]:
     unlimited = more.get(quota_use.UNLIMITED, 0) > 0
     for limit in all_limits:
         name, maximum, unit, device = limit
-        coming = quota_use.devices(more, device) if device else more.get(name, 0)
+        requested = quota_use.devices(more, device) if device else more.get(name, 0)
         unbounded = unlimited and name == quota_use.MEMORY_MAX
-        if coming <= 0 and not unbounded:
+        if requested <= 0 and not unbounded:
             continue
         present = quota_use.devices(used, device) if device else used.get(name, 0)
-        if unbounded or present + coming > maximum * unit:
+        if unbounded or present + requested > maximum * unit:
             needed = (
-                "no limit" if unbounded else _format_amount(present + coming, limit.unit, up=True)
+                "no limit"
+                if unbounded
+                else _format_amount(present + requested, limit.unit, up=True)
             )
             exceeded.append(Excess(limit, _format_amount(present, limit.unit, up=False), needed))
     return exceeded

@@ -169,10 +169,10 @@ def _runs_twice(seen: Seen, later: Seen) -> Fault | None:
 
 def _check_duplicate_processes(seen: Seen, later: Seen) -> Fault | None:
     """Detect a task that runs in two processes for longer than a restart."""
-    still = {(process.alloc, process.task, process.identity) for process in later.look.live}
+    still_running = {(process.alloc, process.task, process.identity) for process in later.look.live}
     tasks = collections.defaultdict(list)
     for live in seen.look.live:
-        if (live.alloc, live.task, live.identity) in still:
+        if (live.alloc, live.task, live.identity) in still_running:
             tasks[live.alloc, live.task].append(live)
     for (alloc, task), processes in tasks.items():
         if len(processes) > 1:

@@ -69,14 +69,14 @@ def outages(history: History) -> list[Outage]:
     faults_end_ns = (
         healed[0] if healed else max(history.ops[-1].time, fault_spans[-1][1] if fault_spans else 0)
     )
-    usual = _usual_pause(acknowledged, fault_spans[0][0] if fault_spans else faults_end_ns)
+    baseline_gap = _usual_pause(acknowledged, fault_spans[0][0] if fault_spans else faults_end_ns)
     rest = _idle_time_ns(history.calls())
     results = []
     for number, (begin, end, description) in enumerate(fault_spans):
         if any(b < end and begin < e for n, (b, e, _) in enumerate(fault_spans) if n != number):
             continue
         before = bisect.bisect_right(acknowledged, begin)
-        if number and begin - (acknowledged[before - 1] if before else 0) > usual:
+        if number and begin - (acknowledged[before - 1] if before else 0) > baseline_gap:
             continue
         following = fault_spans[number + 1][0] if number + 1 < len(fault_spans) else None
         until = faults_end_ns if following is None else following
@@ -111,14 +111,14 @@ def _usual_pause(acknowledged: list[int], first_fault: int) -> int:
 def _idle_time_ns(calls: Iterable[Call]) -> int:
     """Return a worker's typical total idle time between two writes, or 0 if it never pauses."""
     answered: dict[int, int] = {}
-    rested: Counter[int] = Counter()
+    idle_ns: Counter[int] = Counter()
     rests = []
     for call in calls:
         client = call.invoke.process
         if client in answered:
-            rested[client] += call.start_ns - answered[client]
+            idle_ns[client] += call.start_ns - answered[client]
             if is_write(call):
-                rests.append(rested.pop(client))
+                rests.append(idle_ns.pop(client))
         answered[client] = call.done.time
     rest = statistics.median_low(rests) if rests else 0
     return rest if rest > MIN_PAUSE_NS else 0

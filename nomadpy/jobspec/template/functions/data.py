@@ -145,13 +145,13 @@ def _in_go_notation(match: re.Match[str]) -> str:
 
 
 def _toml_table(table: dict[str, Any], path: tuple[str, ...], margin: str) -> list[str]:
-    lines, deeper = [], []
+    lines, subtables = [], []
     for key, value in sorted(table.items()):
         if isinstance(value, dict) or _is_tables(value):
-            deeper.append((key, value))
+            subtables.append((key, value))
         elif value is not None:
             lines.append(f"{margin}{_toml_key(key)} = {_toml_value(value)}")
-    for key, value in deeper:
+    for key, value in subtables:
         below = (*path, _toml_key(key))
         name, inner = ".".join(below), margin + "  "
         for item in value if isinstance(value, list) else [value]:
