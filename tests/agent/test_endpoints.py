@@ -67,6 +67,7 @@ async def test_every_method_of_a_node_is_served() -> None:
     async with world.running() as agent:
         # The daemon serves these itself (nomadpy/daemon/diagnostics/debug_endpoints.py, nomadpy/daemon/faults/).
         served = set(Node(agent).dispatcher.methods) | {
+            "Client.CheckHost",
             "Client.Doctor",
             "Client.Fault",
             "Client.FaultCheck",

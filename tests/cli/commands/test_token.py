@@ -53,6 +53,7 @@ NO_OPERAND = {
     "operator api",
     "operator fault",
     "operator snapshot save",
+    "postgres scale",
     "top",
     "var set",
 }
