@@ -102,7 +102,12 @@ def update(call: Call) -> int:
         raise CliError(f"{error}\nTo undo a change to its job, run: {undo}") from error
     except control.BackupError as error:
         # WAL that cannot be archived would fill the disk.
-        control.deploy(call, replace(previous, index=database.index, state=database.state))
+        restored = replace(previous, index=database.index, state=database.state)
+        control.deploy(call, restored)
+        try:
+            control.wait_until_ready(call, restored, backups=True)
+        except CliError as second:
+            raise CliError(f"{error}\nAfter restoring the previous settings: {second}") from error
         raise CliError(f"{error}\nThe previous settings were restored.") from error
     show(call, database)
     return 0
