@@ -60,11 +60,11 @@ def consul(agent):
 
 
 def wait_for(what, condition):
-    def look():
+    def poll():
         with contextlib.suppress(OSError):
             return condition()
 
-    return until(look, seconds=60, what=what)
+    return until(poll, seconds=60, what=what)
 
 
 def web_job(name, version, *tags, count=1):

@@ -66,12 +66,12 @@ def web(dev_agent: ApiClient) -> Json:
     wanted = job("web", group(shell("echo up; exec sleep 600"), Networks=[network]))
     dev_agent.put("/v1/jobs", {"Job": wanted})
 
-    def look() -> Json | None:
+    def poll() -> Json | None:
         rows = dev_agent.get("/v1/job/web/allocations")
         running = [a for a in rows if a["ClientStatus"] == "running"]
         return running[0] if running else None
 
-    alloc: Json = until(look, seconds=30, what="web")
+    alloc: Json = until(poll, seconds=30, what="web")
     return dev_agent.get(f"/v1/allocation/{alloc['ID']}")
 
 

@@ -45,11 +45,11 @@ def api(request: pytest.FixtureRequest) -> nomad.Nomad:
 def running(api: nomad.Nomad, job_id: str, count: int = 1) -> list[Json]:
     """The job's running allocations, when there are `count`."""
 
-    def look() -> list[Json] | None:
+    def poll() -> list[Json] | None:
         matches = [a for a in api.job.get_allocations(job_id) if a["ClientStatus"] == "running"]
         return matches if len(matches) == count else None
 
-    allocs: list[Json] = until(look, seconds=30, what=f"{count} running allocations of {job_id}")
+    allocs: list[Json] = until(poll, seconds=30, what=f"{count} running allocations of {job_id}")
     return allocs
 
 

@@ -151,11 +151,11 @@ def test_postgres_keeps_every_committed_row_through_a_drain_and_a_power_cut(clus
         return done.stdout.decode().split() if done.returncode == 0 else None
 
     def serving(not_on=""):
-        def look():
+        def poll():
             running = [a for a in cluster.allocs("pg", status="running") if a["NodeName"] != not_on]
             return next((a for a in running if sql(a, "select 1")), None)
 
-        return until(look, seconds=180, what="PostgreSQL to accept queries")
+        return until(poll, seconds=180, what="PostgreSQL to accept queries")
 
     committed = []
 

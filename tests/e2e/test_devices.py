@@ -106,7 +106,7 @@ def ids_of(cluster: RealCluster, alloc: Json) -> list[str]:
 def waits_for(cluster: RealCluster, job_id: str) -> Json:
     """Wait for the job's evaluation to report a placement failure, and return it."""
 
-    def look() -> Json | None:
+    def poll() -> Json | None:
         for evaluation in cluster.any_api.get(f"/v1/job/{job_id}/evaluations"):
             failed = evaluation.get("FailedTGAllocs")
             if failed:
@@ -114,7 +114,7 @@ def waits_for(cluster: RealCluster, job_id: str) -> Json:
                 return metric
         return None
 
-    failure: Json = until(look, seconds=WAIT_S, what=f"{job_id} to wait")
+    failure: Json = until(poll, seconds=WAIT_S, what=f"{job_id} to wait")
     return failure
 
 

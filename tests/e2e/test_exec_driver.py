@@ -82,13 +82,13 @@ def cluster(folder: Path) -> Iterator[RealCluster]:
 def main_process(alloc: Json) -> int:
     """The pid, on this machine, of the first process in the allocation's container."""
 
-    def look() -> int:
+    def poll() -> int:
         for pid in processes_in({alloc["ID"]}):
             if status_of(pid).get("NSpid", "").split()[-1:] == ["1"]:
                 return pid
         return 0
 
-    return int(until(look, seconds=10, what="the container's first process"))
+    return int(until(poll, seconds=10, what="the container's first process"))
 
 
 def status_of(pid: int) -> dict[str, str]:
@@ -118,11 +118,11 @@ def events(cluster: RealCluster, alloc: Json, task: str = "main") -> str:
 def wait_event(cluster: RealCluster, alloc: Json, text: str, *, seconds: float = 20) -> str:
     """Wait until the task's events contain `text`, and return them."""
 
-    def look() -> str:
+    def poll() -> str:
         messages = events(cluster, alloc)
         return messages if text in messages else ""
 
-    return str(until(look, seconds=seconds, what=f"{text!r} among the events"))
+    return str(until(poll, seconds=seconds, what=f"{text!r} among the events"))
 
 
 def assert_nothing_left(cluster: RealCluster, alloc: Json) -> None:

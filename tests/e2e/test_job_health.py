@@ -350,13 +350,13 @@ def settled(
 ) -> Json:
     seen = {}
 
-    def look() -> bool:
+    def poll() -> bool:
         seen.update(health_of(cluster, job_id))
         text = f"{seen['State']} {seen['Running']}/{seen['Desired']} {seen['Reason']}"
         return bool(re.fullmatch(f"{state} {counts} {reason}", text, re.DOTALL))
 
     try:
-        until(look, seconds=WAIT_S, what=f"{job_id} to be {state}: {reason}", every_s=0.2)
+        until(poll, seconds=WAIT_S, what=f"{job_id} to be {state}: {reason}", every_s=0.2)
     except TimeoutError as error:
         raise AssertionError(f"{error}\n{seen}\n{cluster.explain(job_id)}") from error
     return seen

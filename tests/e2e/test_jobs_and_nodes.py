@@ -56,14 +56,14 @@ def event_types(cluster: RealCluster, alloc: Json, task: str = "main") -> list[s
 
 
 def wait_deployment(cluster: RealCluster, job_id: str, version: int, status: str) -> Json:
-    def look() -> Json | None:
+    def poll() -> Json | None:
         deployment: Json | None = cluster.any_api.get(f"/v1/job/{job_id}/deployment")
         right = (
             deployment and deployment["JobVersion"] == version and deployment["Status"] == status
         )
         return deployment if right else None
 
-    result: Json = until(look, seconds=40, what=f"{status} deployment of version {version}")
+    result: Json = until(poll, seconds=40, what=f"{status} deployment of version {version}")
     return result
 
 
@@ -150,7 +150,7 @@ def test_an_update_rolls_by_max_parallel_and_its_deployment_succeeds(cluster: Re
     cluster.any_api.put("/v1/jobs", {"Job": job("rolling", group(task, count=3, Update=update))})
     most_new_and_unhealthy, least_running = 0, 3
 
-    def look() -> bool:
+    def poll() -> bool:
         nonlocal most_new_and_unhealthy, least_running
         allocs = cluster.allocs("rolling")
         new = [a for a in allocs if a["JobVersion"] == 1]
@@ -161,7 +161,7 @@ def test_an_update_rolls_by_max_parallel_and_its_deployment_succeeds(cluster: Re
         latest = cluster.any_api.get("/v1/job/rolling/deployment")
         return latest["JobVersion"] == 1 and latest["Status"] == "successful"
 
-    until(look, seconds=40, what="the update")
+    until(poll, seconds=40, what="the update")
     assert most_new_and_unhealthy == 1
     assert least_running == 3
     state = wait_deployment(cluster, "rolling", 1, "successful")["TaskGroups"]["group"]
@@ -384,12 +384,12 @@ def test_a_drain_with_a_deadline_moves_everything_off_the_node(cluster: RealClus
     assert all(a["Description"] and a["StopsWithin"] > 0 for a in progress["Allocations"])
     least = 4
 
-    def look() -> bool:
+    def poll() -> bool:
         nonlocal least
         least = min(least, len([a for a in cluster.allocs("moved") if a["DesiredStatus"] == "run"]))
         return not node(cluster, name)["Drain"]
 
-    until(look, seconds=60, what="the end of the drain")
+    until(poll, seconds=60, what="the end of the drain")
     running = cluster.wait_allocs("moved", "running", 4)
     assert name not in {a["NodeName"] for a in running}
     assert least >= 3

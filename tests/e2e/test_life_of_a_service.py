@@ -129,12 +129,12 @@ def web(port: int, version: str, *, script: str = SERVE, canary: int = 0) -> Jso
 def deployed(cluster: RealCluster, version: int = 0) -> Json:
     """Wait for a finished deployment of this job version or a later one."""
 
-    def look() -> Json | None:
+    def poll() -> Json | None:
         deployment: Json = cluster.any_api.get("/v1/job/web/deployment")
         is_finished = deployment["Status"] in ("successful", "failed")
         return deployment if is_finished and deployment["JobVersion"] >= version else None
 
-    result: Json = until(look, seconds=120, what=f"the deployment of version {version} to end")
+    result: Json = until(poll, seconds=120, what=f"the deployment of version {version} to end")
     return result
 
 

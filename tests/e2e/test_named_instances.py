@@ -95,13 +95,13 @@ def assert_all_there(server: int, event: str) -> None:
     wanted = [f"member {index} of the first day" for index in range(MEMBERS)]
     seen: list[str] = []
 
-    def look() -> bool:
+    def poll() -> bool:
         with contextlib.suppress(OSError, dns.exception.DNSException):
             seen[:] = [read_by_name(server, index) for index in range(MEMBERS)]
         return seen == wanted
 
     with contextlib.suppress(TimeoutError):
-        until(look, seconds=60, what="the members")
+        until(poll, seconds=60, what="the members")
     assert seen == wanted, event
 
 

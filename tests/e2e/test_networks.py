@@ -132,10 +132,10 @@ def fetch(
 ) -> str:
     """Wait for the neighbor to get a response from a port on the node."""
 
-    def look() -> str:
+    def poll() -> str:
         return ask(neighbour, port, path, host=host)
 
-    return str(until(look, seconds=seconds, what=f"an answer from {host}:{port}"))
+    return str(until(poll, seconds=seconds, what=f"an answer from {host}:{port}"))
 
 
 def ask(neighbour: Neighbour, port: int, path: str = "", *, host: str = HOST) -> str:
@@ -156,11 +156,11 @@ def ports(cluster: RealCluster, alloc: Json) -> dict[str, Json]:
 def address(cluster: RealCluster, alloc: Json) -> str:
     """Return the allocation's address, as reported by the API."""
 
-    def look() -> str:
+    def poll() -> str:
         status = cluster.alloc(alloc["ID"])["NetworkStatus"]
         return str(status["Address"]) if status else ""
 
-    return str(until(look, seconds=10, what="the allocation's address"))
+    return str(until(poll, seconds=10, what="the allocation's address"))
 
 
 def traces(alloc_id: str, address: str) -> list[str]:
@@ -178,13 +178,13 @@ def stop_without_traces(cluster: RealCluster, wanted: Json, *allocs: Json) -> No
     assert all(traces(*network) for network in known)
     cluster.stop_job(wanted["ID"])
 
-    def look() -> list[str]:
+    def poll() -> list[str]:
         return [line for network in known for line in traces(*network)]
 
     try:
-        until(lambda: not look(), seconds=15, what="the network to go")
+        until(lambda: not poll(), seconds=15, what="the network to go")
     except TimeoutError:
-        assert look() == []
+        assert poll() == []
 
 
 def web(image: str, *, name: str = "web", **config: Any) -> Json:

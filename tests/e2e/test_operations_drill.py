@@ -46,12 +46,12 @@ class Growing(RealCluster):
     def wait_voters(self, count: int) -> list[Json]:
         """Wait until all `count` servers are voters with the same log, and return them."""
 
-        def look() -> list[Json] | None:
+        def poll() -> list[Json] | None:
             peers = self.peers()
             ready = len(peers) == count and all(p["Voter"] for p in peers)
             return peers if ready else None
 
-        voters: list[Json] = until(look, seconds=60, what=f"{count} voters")
+        voters: list[Json] = until(poll, seconds=60, what=f"{count} voters")
         return voters
 
 
@@ -211,11 +211,11 @@ def test_a_quorum_is_expanded_repaired_saved_lost_and_recovered(
 
 
 def _wait_equal(cluster: Growing) -> None:
-    def look() -> bool:
+    def poll() -> bool:
         health: Any = cluster.any_api.get("/v1/operator/autopilot/health")
         return len({s["LastIndex"] for s in health["Servers"]}) == 1
 
-    until(look, seconds=30, what="equal logs")
+    until(poll, seconds=30, what="equal logs")
 
 
 def _empty(folder: Path) -> None:
@@ -287,7 +287,7 @@ def older_version(folder: Path) -> dict[str, str]:
 def versions(cluster: Growing) -> dict[str, tuple[str, str]]:
     """Return each server's version and log format, once all of them respond."""
 
-    def look() -> dict[str, tuple[str, str]] | None:
+    def poll() -> dict[str, tuple[str, str]] | None:
         by_server = {}
         try:
             for daemon in cluster.servers:
@@ -300,7 +300,7 @@ def versions(cluster: Growing) -> dict[str, tuple[str, str]]:
             return None
         return by_server
 
-    answered: dict[str, tuple[str, str]] = until(look, seconds=40, what="all servers' answers")
+    answered: dict[str, tuple[str, str]] = until(poll, seconds=40, what="all servers' answers")
     return answered
 
 

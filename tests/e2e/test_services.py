@@ -57,10 +57,10 @@ def registered(cluster: RealCluster, name: str) -> list[Json]:
 def wait_registered(
     cluster: RealCluster, name: str, count: int, *, seconds: float = 30
 ) -> list[Json]:
-    def look() -> bool:
+    def poll() -> bool:
         return len(registered(cluster, name)) == count
 
-    until(look, seconds=seconds, what=f"{count} registrations of {name}")
+    until(poll, seconds=seconds, what=f"{count} registrations of {name}")
     return registered(cluster, name)
 
 

@@ -32,11 +32,11 @@ def test_partitioned_nodes_services_are_removed_and_restored() -> None:
                 return leader.process.store.snapshot()
 
             def missing(count: int) -> Any:
-                def look() -> str:
+                def poll() -> str:
                     actual = len(list(state().services()))
                     return "" if actual == count else f"{actual} services"
 
-                return look
+                return poll
 
             def not_ready() -> str:
                 if cluster.leader() is None:

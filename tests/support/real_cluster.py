@@ -122,11 +122,11 @@ class RealCluster(LocalCluster):
     def any_api(self) -> ApiClient:
         """Return a client for any responsive server. One that just started may not respond yet."""
 
-        def look() -> ApiClient | None:
+        def poll() -> ApiClient | None:
             servers = [d for d in self.running() if d.role == "server"]
             return next((self.api(d) for d in servers if _listens(d)), None)
 
-        client: ApiClient = until(look, seconds=30, what="a server that answers")
+        client: ApiClient = until(poll, seconds=30, what="a server that answers")
         return client
 
     def command(self, daemon: Daemon, *words: str) -> str:
@@ -165,12 +165,12 @@ class RealCluster(LocalCluster):
     ) -> list[Json]:
         """Wait for exactly `count` allocations with this client status, and return them."""
 
-        def look() -> list[Json] | None:
+        def poll() -> list[Json] | None:
             allocs = self.allocs(job_id, status=status)
             return allocs if len(allocs) == count else None
 
         try:
-            result: list[Json] = until(look, seconds=seconds, what=f"{count} {status} of {job_id}")
+            result: list[Json] = until(poll, seconds=seconds, what=f"{count} {status} of {job_id}")
         except TimeoutError as error:
             raise AssertionError(f"{error}\n{self.explain(job_id)}") from error
         return result
@@ -204,11 +204,11 @@ class RealCluster(LocalCluster):
     def wait_log(self, alloc: Json, text: str, *, seconds: float = 20, **which: str) -> str:
         """Wait until a task's log contains `text`, and return the log."""
 
-        def look() -> str:
+        def poll() -> str:
             log = self.logs(alloc, **which)
             return log if text in log else ""
 
-        return str(until(look, seconds=seconds, what=f"{text!r} in the log of {alloc['Name']}"))
+        return str(until(poll, seconds=seconds, what=f"{text!r} in the log of {alloc['Name']}"))
 
     def shared(self, alloc: Json) -> Path:
         """The allocation's shared directory on this machine."""

@@ -230,7 +230,7 @@ class Survival:
         """Wait until exactly the desired tasks run, and return their main PIDs."""
         seen = ""
 
-        def look() -> list[Pids]:
+        def poll() -> list[Pids]:
             nonlocal seen
             rows = self.host.cluster.any_api.get("/v1/allocations")
             self.host.seen.update(row["ID"] for row in rows)
@@ -254,7 +254,7 @@ class Survival:
             return [pids] if converged and set(pids) == tasks and len(live) == len(pids) else []
 
         try:
-            return dict(until(look, seconds=SETTLED_S, what="every wanted task once")[0])
+            return dict(until(poll, seconds=SETTLED_S, what="every wanted task once")[0])
         except TimeoutError as error:
             explained = [self.host.cluster.explain(name) for name in self._jobs]
             raise AssertionError(
@@ -290,22 +290,22 @@ def collect(here: Host) -> None:
     """Run garbage collection on the servers and the agent, and wait until the agent is empty."""
     api = here.cluster.any_api
 
-    def look() -> bool:
+    def poll() -> bool:
         api.put("/v1/system/gc", {})
         return not allocations_below(here.cluster.clients[0].folder)
 
     # The agent scans for orphaned directories once a minute.
-    until(look, seconds=100, what="the agent to remove all allocations", every_s=0.5)
+    until(poll, seconds=100, what="the agent to remove all allocations", every_s=0.5)
 
 
 def quiet(here: Host) -> Census:
     """Return the census of an idle host. Supervisors exit a few seconds after their last task."""
 
-    def look() -> Census | None:
+    def poll() -> Census | None:
         current = census(here)
         return None if current.processes else current
 
-    result: Census = until(look, seconds=40, what="supervisors to leave", every_s=0.5)
+    result: Census = until(poll, seconds=40, what="supervisors to leave", every_s=0.5)
     return result
 
 
@@ -313,13 +313,13 @@ def assert_back_to(before: Census, here: Host, *, seconds: float = 60) -> None:
     """Wait until the host matches `before`. The service proxy exits 30 seconds after the last service."""
     after = before
 
-    def look() -> bool:
+    def poll() -> bool:
         nonlocal after
         after = census(here)
         return after == before
 
     with contextlib.suppress(TimeoutError):
-        until(look, seconds=seconds, what="the host to be as before", every_s=0.5)
+        until(poll, seconds=seconds, what="the host to be as before", every_s=0.5)
     assert after == before, f"left on the host: {differences(before, after)}"
 
 

@@ -63,11 +63,11 @@ def write(api: ApiClient) -> None:
         api.put("/v1/jobs", {"Job": job})
 
     def allocations(job_id: str, status: str, count: int) -> None:
-        def look() -> bool:
+        def poll() -> bool:
             allocs = api.get(f"/v1/job/{job_id}/allocations")
             return sum(a["ClientStatus"] == status for a in allocs) == count
 
-        until(look, seconds=30, what=f"{count} {status} of {job_id}")
+        until(poll, seconds=30, what=f"{count} {status} of {job_id}")
 
     volume = {"Name": "kept", "PluginID": "mkdir", "RequestedCapacityMinBytes": 1 << 20}
     volume["RequestedCapabilities"] = [

@@ -23,10 +23,10 @@ def service(name, *instances, **fields):
 
 
 async def reported(node, text):
-    async def look():
+    async def poll():
         return text in node.attributes.get(PROBLEMS, "")
 
-    await until(look)
+    await until(poll)
 
 
 async def test_haproxy_outlives_the_agent_and_restarts_without_the_servers(tmp_path):

@@ -107,14 +107,14 @@ def submit_db(cluster, **fields):
 
 
 def running(cluster, name, namespace="default", count=1):
-    def look():
+    def poll():
         stubs = cluster.api.get(f"/v1/job/{name}/allocations", namespace=namespace)
         live = [s for s in stubs if (s["ClientStatus"], s["DesiredStatus"]) == ("running", "run")]
         return len(live) == count and sorted(live, key=lambda stub: stub["TaskGroup"])
 
     allocs = [
         cluster.api.get(f"/v1/allocation/{stub['ID']}", namespace=namespace)
-        for stub in wait(look, f"{name} to run")
+        for stub in wait(poll, f"{name} to run")
     ]
     return [
         SimpleNamespace(

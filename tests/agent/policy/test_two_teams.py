@@ -88,11 +88,11 @@ def live_jobs(api):
 
 
 def allocation(cluster, team, name, *statuses):
-    def look():
+    def poll():
         stubs = cluster.api.get(f"/v1/job/{name}/allocations", namespace=team)
         return next((stub for stub in stubs if stub["ClientStatus"] in (*statuses, "failed")), None)
 
-    stub = wait(look, f"{name} to be {statuses}")
+    stub = wait(poll, f"{name} to be {statuses}")
     assert stub["ClientStatus"] in statuses, events(stub)
     return cluster.api.get(f"/v1/allocation/{stub['ID']}", namespace=team)
 

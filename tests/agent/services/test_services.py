@@ -196,11 +196,11 @@ async def test_services_of_running_tasks_outlive_their_agent(away_s: float) -> N
     async with world.running():
         seen: set[frozenset[str]] = set()
 
-        def look() -> bool:
+        def poll() -> bool:
             seen.add(frozenset(rows(world)))
             return "old" not in rows(world)
 
-        await world.servers.until(look)
+        await world.servers.until(poll)
     assert rows(world) == before
     assert all(names >= set(before) for names in seen)
 

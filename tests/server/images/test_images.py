@@ -121,11 +121,11 @@ class Cluster:
         return next((row for row in namespace if row.reference == image.reference), None)
 
     async def copies(self, image: Built, *, without: str = "") -> tuple[str, ...]:
-        def look():
+        def poll():
             nodes = self.row(image).nodes
             return len(nodes) == 2 and without not in nodes and nodes
 
-        return await self.world.until(look, "two copies", seconds=VERIFY_S + 60)
+        return await self.world.until(poll, "two copies", seconds=VERIFY_S + 60)
 
     def files(self, node_id: str = "*") -> set[bytes]:
         return {path.read_bytes() for path in self.root.glob(f"{node_id}/*/*")}

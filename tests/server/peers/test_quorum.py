@@ -48,14 +48,14 @@ async def test_a_new_leader_is_healthy_before_autopilot_takes_its_first_step(mon
 
 
 async def everyone_knows(world: World, names: set[str]) -> None:
-    def look() -> bool:
+    def poll() -> bool:
         return all(
             {p.name for p, votes in s.process.raft.peers() if votes} == names
             for s in world.cluster.live()
             if s.process is not None
         )
 
-    await world.until(look, f"{names} to vote", seconds=120)
+    await world.until(poll, f"{names} to vote", seconds=120)
 
 
 async def test_new_server_joins_as_a_learner_and_is_then_promoted() -> None:

@@ -68,12 +68,12 @@ class CSIWorld:
         return [c for c in self.clients for volume, _ in c.writers() if volume == f"ext-{name}"]
 
     async def writer(self, name: str = "db", *, not_: CSIClient | None = None) -> CSIClient:
-        def look() -> CSIClient | None:
+        def poll() -> CSIClient | None:
             writers = self.writers(name)
             assert len(writers) <= 1, "two writers"
             return writers[0] if writers and writers[0] is not not_ else None
 
-        return await self.until(look, f"a writer of {name}", seconds=90)
+        return await self.until(poll, f"a writer of {name}", seconds=90)
 
     def waiting(self, name: str = "db") -> str:
         """Return everything that `volume status` lists as waiting."""
@@ -89,12 +89,12 @@ class CSIWorld:
         await self.until(lambda: not self.world.state.csi_attachments("default", name), seconds=90)
 
     async def placement_failure(self, job_id: str) -> str:
-        def look() -> str:
+        def poll() -> str:
             evals = self.world.state.evals_by_job("default", job_id)
             failed = [e.failed_tg_allocs for e in evals if e.failed_tg_allocs]
             return msgspec.json.encode(failed).decode() if failed else ""
 
-        return await self.until(look, f"{job_id} to fail placement")
+        return await self.until(poll, f"{job_id} to fail placement")
 
     def live(self, job_id: str = "db") -> list[Any]:
         return [a for a in self.world.state.allocs_by_job("default", job_id) if not terminal(a)]
