@@ -113,7 +113,7 @@ def test_a_job_gets_a_certificate_renews_it_and_is_served_without_agents():
         assert client.log_text().count("HAProxy started") == 1
 
 
-def test_tags_route_a_job_unless_they_name_a_middleware():
+def test_tags_route_a_job_unless_their_protection_is_missing():
     http, https = free_ports(2)
     options = f'"ingress.http_port" = "{http}"\n"proxy.web_port" = "{https}"'
     with real_cluster(
@@ -141,9 +141,13 @@ def test_tags_route_a_job_unless_they_name_a_middleware():
         assert responds("any.test", "/", 404)
 
         run(*tags, "traefik.http.routers.shop.middlewares=auth@file")
+        until(lambda: responds(HOST, "/", 503), seconds=30, what="the route to fail closed")
+        assert "auth" in cluster.command(cluster.servers[0], "ingress", "routes")
+
+        run(*tags, "traefik.http.routers.shop.entrypoints=internal")
         until(lambda: is_free(http), seconds=30, what="the last route to be removed")
         routes = cluster.command(cluster.servers[0], "ingress", "routes")
-        assert 'shop: the middleware "auth@file" is not supported' in routes
+        assert 'shop: the entry point "internal" is not' in routes
 
 
 @pytest.mark.long
