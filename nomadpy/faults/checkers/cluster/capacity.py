@@ -55,10 +55,10 @@ def check_capacity(history: History) -> Result:
             fault = f"index {state.index} had two different states", [other, call]
             return refuted("capacity", "", fault)
         placed.update(alloc.id for alloc in state.allocs)
-        overcommit, utilization = _check_state(state)
+        excess, utilization = _check_state(state)
         fullest = max(fullest, utilization)
-        if overcommit is not None:
-            reason, allocs = overcommit
+        if excess is not None:
+            reason, allocs = excess
             return Result(
                 checker="capacity",
                 valid=False,
