@@ -41,7 +41,7 @@ class Sizes(NamedTuple):
     disk_mb: int
 
 
-ASK = Sizes(100, 256, 10)
+REQUEST = Sizes(100, 256, 10)
 
 
 class Timed(NamedTuple):
@@ -56,11 +56,11 @@ def by_lists(nodes: list[Sizes], count: int) -> Timed:
     """Score the nodes one at a time."""
     started_at = time.thread_time()
     heap = [
-        (-pack_score(ASK.cpu, ASK.memory_mb, capacity.cpu, capacity.memory_mb), index)
+        (-pack_score(REQUEST.cpu, REQUEST.memory_mb, capacity.cpu, capacity.memory_mb), index)
         for index, capacity in enumerate(nodes)
-        if ASK.cpu <= capacity.cpu
-        and ASK.memory_mb <= capacity.memory_mb
-        and ASK.disk_mb <= capacity.disk_mb
+        if REQUEST.cpu <= capacity.cpu
+        and REQUEST.memory_mb <= capacity.memory_mb
+        and REQUEST.disk_mb <= capacity.disk_mb
     ]
     scored = time.thread_time()
     chosen = fill(heap, nodes, count)
@@ -82,11 +82,11 @@ def by_columns(np: Any, columns: Any, count: int) -> Timed:
 def score_columns(np: Any, columns: Any) -> Any:
     """Return each node's `pack_score`, or negative infinity if the task does not fit."""
     cpu, memory, disk = columns
-    free_cpu, free_memory = 1 - ASK.cpu / cpu, 1 - ASK.memory_mb / memory
+    free_cpu, free_memory = 1 - REQUEST.cpu / cpu, 1 - REQUEST.memory_mb / memory
     scores = 20.0 - np.exp(free_cpu * math.log(10)) - np.exp(free_memory * math.log(10))
     np.clip(scores, 0.0, 18.0, out=scores)
     scores /= 18.0
-    scores[(free_cpu < 0) | (free_memory < 0) | (disk < ASK.disk_mb)] = -np.inf
+    scores[(free_cpu < 0) | (free_memory < 0) | (disk < REQUEST.disk_mb)] = -np.inf
     return scores
 
 
@@ -100,11 +100,11 @@ def fill(heap: list[tuple[float, int]], nodes: list[Sizes], count: int) -> list[
         chosen.append(place)
         capacity = nodes[place]
         number = task_counts[place] = task_counts.get(place, 0) + 1
-        cpu, memory = ASK.cpu * (number + 1), ASK.memory_mb * (number + 1)
+        cpu, memory = REQUEST.cpu * (number + 1), REQUEST.memory_mb * (number + 1)
         if (
             cpu > capacity.cpu
             or memory > capacity.memory_mb
-            or ASK.disk_mb * (number + 1) > capacity.disk_mb
+            or REQUEST.disk_mb * (number + 1) > capacity.disk_mb
         ):
             heapq.heappop(heap)
             continue
@@ -135,7 +135,7 @@ def warm(members: list[Node]) -> Cluster:
     """A cluster that has run a job."""
     cluster = Cluster(members, "binpack")
     cluster.entropy = SystemEntropy()
-    cluster.run(one_group("first", 1, ASK.cpu, ASK.memory_mb))
+    cluster.run(one_group("first", 1, REQUEST.cpu, REQUEST.memory_mb))
     return cluster
 
 
@@ -161,7 +161,9 @@ def main() -> None:
             print(f"{number} nodes: the two ways do not choose the same")
         cluster = warm(members)
         scheduler_s = min(
-            decided_s(cluster, one_group(f"large-{n}", options.count, ASK.cpu, ASK.memory_mb))
+            decided_s(
+                cluster, one_group(f"large-{n}", options.count, REQUEST.cpu, REQUEST.memory_mb)
+            )
             for n in range(3)
         )
         large.append(
@@ -170,7 +172,7 @@ def main() -> None:
         )
         identical, distinct = (
             sum(
-                decided_s(warmed, one_group(f"small-{n}", 10, 10 + n % kinds, ASK.memory_mb))
+                decided_s(warmed, one_group(f"small-{n}", 10, 10 + n % kinds, REQUEST.memory_mb))
                 for n in range(SMALL_JOBS)
             )
             / SMALL_JOBS

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 
 
-class Better(enum.Enum):
+class Direction(enum.Enum):
     """Which direction is an improvement. NEITHER marks values that only help to interpret others."""
 
     HIGHER = enum.auto()
@@ -21,7 +21,7 @@ class Measurement:
     work: str
     unit: str
     value: float
-    better: Better = Better.LOWER
+    better: Direction = Direction.LOWER
 
 
 def table(other_name: str, other: Iterable[Measurement], ours: Iterable[Measurement]) -> str:
@@ -35,8 +35,8 @@ def table(other_name: str, other: Iterable[Measurement], ours: Iterable[Measurem
     return "\n".join(lines)
 
 
-def _by_row(measurements: Iterable[Measurement]) -> dict[tuple[str, str, Better], list[float]]:
-    rows: dict[tuple[str, str, Better], list[float]] = {}
+def _by_row(measurements: Iterable[Measurement]) -> dict[tuple[str, str, Direction], list[float]]:
+    rows: dict[tuple[str, str, Direction], list[float]] = {}
     for measurement in measurements:
         rows.setdefault((measurement.work, measurement.unit, measurement.better), []).append(
             measurement.value
@@ -44,10 +44,10 @@ def _by_row(measurements: Iterable[Measurement]) -> dict[tuple[str, str, Better]
     return rows
 
 
-def _ratio(ours: float, theirs: float, better: Better) -> str:
-    if better is Better.NEITHER or min(ours, theirs) <= 0:
+def _ratio(ours: float, theirs: float, better: Direction) -> str:
+    if better is Direction.NEITHER or min(ours, theirs) <= 0:
         return "-"
-    return f"{ours / theirs if better is Better.HIGHER else theirs / ours:.2f}"
+    return f"{ours / theirs if better is Direction.HIGHER else theirs / ours:.2f}"
 
 
 def _cell(values: list[float]) -> str:

@@ -254,7 +254,7 @@ def _when_writable(server: Server) -> Server:
 
 
 def main() -> None:
-    interrupt.orderly()
+    interrupt.install_handlers()
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
     parser.add_argument("--consul", default=shutil.which("consul"), help="the consul binary")
     parser.add_argument("--seconds", type=float, default=3.0, help="of each measurement")

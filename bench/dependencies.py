@@ -34,7 +34,7 @@ class Step(msgspec.Struct, frozen=True):
     attempts: int
 
     @property
-    def gives_up(self) -> bool:
+    def fails_permanently(self) -> bool:
         """Whether the job fails permanently."""
         return self.failures > self.attempts
 
@@ -73,11 +73,11 @@ def run_graph(api: ApiClient, journal: Journal, steps: list[Step]) -> float:
         api.put("/v1/jobs", {"Job": _step_job(step, journal.path)})
     names = {step.job_id for step in steps}
 
-    def over() -> bool:
+    def is_finished() -> bool:
         stubs = [stub for stub in api.get("/v1/jobs") if stub["ID"] in names]
         return len(stubs) == len(names) and all(stub["Status"] == "dead" for stub in stubs)
 
-    until(over, seconds=WAIT_S, what="the end of the graph", every_s=0.5)
+    until(is_finished, seconds=WAIT_S, what="the end of the graph", every_s=0.5)
     elapsed_s = time.monotonic() - started_at
     check_graph(journal, steps)
     return elapsed_s
@@ -98,7 +98,7 @@ def check_graph(journal: Journal, steps: list[Step]) -> None:
     good: set[str] = set()
     for step in steps:
         reachable = good.issuperset(step.needs)
-        if reachable and not step.gives_up:
+        if reachable and not step.fails_permanently:
             good.add(step.job_id)
         expected = min(step.failures, step.attempts) + 1 if reachable else 0
         assert runs.get(step.job_id, 0) == expected, (step, runs.get(step.job_id, 0))
@@ -117,11 +117,11 @@ def run_dispatches(api: ApiClient, journal: Journal, count: int, at_once: int) -
     for number in range(count):
         api.put("/v1/job/queue/dispatch", {"Meta": {"number": str(number)}})
 
-    def over() -> bool:
+    def is_finished() -> bool:
         children = api.get("/v1/job/queue/summary")["Children"]
         return bool(children["Dead"] == count)
 
-    until(over, seconds=WAIT_S, what="the end of the dispatches", every_s=0.5)
+    until(is_finished, seconds=WAIT_S, what="the end of the dispatches", every_s=0.5)
     elapsed_s = time.monotonic() - started_at
     check_queue(journal, count, at_once)
     return elapsed_s
@@ -203,7 +203,7 @@ def main() -> None:
             steps = plan_graph(options.jobs, options.seed)
             elapsed_s = run_graph(api, Journal(directory / "graph"), steps)
             retried = sum(0 < step.failures <= step.attempts for step in steps)
-            failed = sum(step.gives_up for step in steps)
+            failed = sum(step.fails_permanently for step in steps)
             print(
                 f"graph of {len(steps)} jobs, {retried} with retries and {failed} that fail permanently: exact, {elapsed_s:.1f} s"
             )

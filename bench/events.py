@@ -25,7 +25,7 @@ from bench import interrupt
 from bench.placement import Api, Target, servers
 
 FRAME_END = b"]}\n"
-PATIENCE_S = 60.0
+TIMEOUT_S = 60.0
 SMALL_BUFFER = 4096
 """A stalled reader's receive buffer, small so that events back up on the server."""
 
@@ -68,7 +68,7 @@ async def write(
         await asyncio.sleep(started_at + number / options.rate - time.monotonic())
         sent = time.monotonic()
         text = f"{number:06}".ljust(options.size, "x")
-        await api.ask("PUT", "/v1/node/pools", {"Name": name, "Meta": {"text": text}})
+        await api.request("PUT", "/v1/node/pools", {"Name": name, "Meta": {"text": text}})
         done.append(time.monotonic())
         latencies.append(done[-1] - sent)
     return latencies, done
@@ -120,7 +120,7 @@ async def measure(target: Target, options: argparse.Namespace) -> None:
         print(f"With {len(readers)} readers, and {len(stalled)} that do not read")
         done = await round_("shared")
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(PATIENCE_S):
+            async with asyncio.timeout(TIMEOUT_S):
                 for reader in readers:
                     await reader.has(len(done))
         delays = [
@@ -136,7 +136,7 @@ async def measure(target: Target, options: argparse.Namespace) -> None:
 
 
 def main() -> None:
-    interrupt.orderly()
+    interrupt.install_handlers()
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
     parser.add_argument("--readers", type=int, default=1000)
     parser.add_argument("--stalled", type=int, default=100, help="of them, that do not read")

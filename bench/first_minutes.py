@@ -88,7 +88,7 @@ def first_job(command: Path, folder: Path) -> float:
 
 
 def main() -> None:
-    interrupt.orderly()
+    interrupt.install_handlers()
     directory = Path(tempfile.mkdtemp(prefix="nomadpy-bench-"))
     try:
         command, install_s, wheel_mb = installed(directory)

@@ -35,7 +35,7 @@ SEEDS = "1-10"
 """The seeds used in docs/reference/benchmarks.md. Tuning used seeds from 101 up."""
 
 
-class Ask(NamedTuple):
+class TraceJob(NamedTuple):
     """A job from the trace. milli: thousandths of each of its `gpus`. models: `A|B`, or "" for any."""
 
     cpu: int
@@ -74,10 +74,10 @@ class Run(NamedTuple):
     seconds: float
 
 
-def read_jobs(path: Path) -> list[Ask]:
+def read_jobs(path: Path) -> list[TraceJob]:
     """Return a trace file's jobs in order."""
     return [
-        Ask(
+        TraceJob(
             max(1, row.number("cpu_milli")),
             row.number("memory_mib"),
             row.number("num_gpu"),
@@ -88,7 +88,7 @@ def read_jobs(path: Path) -> list[Ask]:
     ]
 
 
-def arrivals(asks: list[Ask], seed: int) -> Iterator[Ask]:
+def arrivals(asks: list[TraceJob], seed: int) -> Iterator[TraceJob]:
     """The jobs in random order, over and over."""
     rng = random.Random(seed)
     while True:

@@ -44,7 +44,7 @@ COUNT = 10
 PER_PAGE = 100
 
 
-class Measured(msgspec.Struct, frozen=True):
+class StepResult(msgspec.Struct, frozen=True):
     """A step's result. waited_ms: the maximum latency of concurrent requests, or 0 if none can be served."""
 
     value: float
@@ -100,7 +100,7 @@ class Bench:
         """The server as a target for the placement benchmark."""
         return Target("nomadpy", self.base, [self.daemon.pid], None)
 
-    def run(self, only: str) -> Iterator[tuple[str, Measured]]:
+    def run(self, only: str) -> Iterator[tuple[str, StepResult]]:
         """Run the steps in order."""
         steps: dict[str, Callable[[Connection], float]] = {
             "first 100 allocations": lambda c: self._page(c, "allocations"),
@@ -124,13 +124,13 @@ class Bench:
         if only in "memory after a restore":
             if not self.snapshot.exists():
                 self._save(Connection(self.base))
-            yield "memory before a restore", Measured(self.target().rss_mb() or 0.0, "MB")
+            yield "memory before a restore", StepResult(self.target().rss_mb() or 0.0, "MB")
             yield "restore a snapshot", self._measured(self._restore)
             # Readers keep the old state alive for a while.
             time.sleep(sum(free_memory.PAUSES_S) + 5)
-            yield "memory after a restore", Measured(self.target().rss_mb() or 0.0, "MB")
+            yield "memory after a restore", StepResult(self.target().rss_mb() or 0.0, "MB")
 
-    def _measured(self, step: Callable[[Connection], float]) -> Measured:
+    def _measured(self, step: Callable[[Connection], float]) -> StepResult:
         connection = Connection(self.base)
         connection.get("/v1/status/leader")
         other = OtherReader(self.base)
@@ -141,7 +141,7 @@ class Bench:
         time.sleep(0.05)
         waited = other.longest_ms()
         other.end()
-        return Measured(elapsed * 1000, "ms", waited)
+        return StepResult(elapsed * 1000, "ms", waited)
 
     def _page(self, connection: Connection, kind: str) -> float:
         for _ in range(5):
@@ -187,14 +187,14 @@ class Bench:
             time.sleep(0.02)
         return 1
 
-    def _restart(self) -> Measured:
+    def _restart(self) -> StepResult:
         self.daemon.stop()
         started_at = time.perf_counter()
         self.daemon.start()
         wait_leader(self.daemon)
         while not self._readable():
             time.sleep(0.1)
-        return Measured((time.perf_counter() - started_at) * 1000, "ms")
+        return StepResult((time.perf_counter() - started_at) * 1000, "ms")
 
     def _readable(self) -> bool:
         try:
@@ -205,7 +205,7 @@ class Bench:
             return False
 
 
-def measure(options: argparse.Namespace, size: int) -> dict[str, Measured]:
+def measure(options: argparse.Namespace, size: int) -> dict[str, StepResult]:
     """Measure all steps at one state size."""
     with (
         tempfile.TemporaryDirectory(prefix="nomadpy-growth-") as directory,
@@ -222,7 +222,7 @@ def measure(options: argparse.Namespace, size: int) -> dict[str, Measured]:
                 await many_small(Api(session, target), target, "growth-", jobs, COUNT, 16)
 
         asyncio.run(fill())
-        results: dict[str, Measured] = {}
+        results: dict[str, StepResult] = {}
         for name, measured in bench.run(options.only):
             results[name] = measured
             waited = f", others waited {measured.waited_ms:,.0f} ms" if measured.waited_ms else ""
@@ -230,7 +230,7 @@ def measure(options: argparse.Namespace, size: int) -> dict[str, Measured]:
         return results
 
 
-def table(columns: dict[int, dict[str, Measured]]) -> str:
+def table(columns: dict[int, dict[str, StepResult]]) -> str:
     """Format one row per step."""
     sizes = list(columns)
     heads = [f"{size:,} allocations | others waited, ms" for size in sizes]
@@ -247,7 +247,7 @@ def table(columns: dict[int, dict[str, Measured]]) -> str:
 
 
 def main() -> None:
-    interrupt.orderly()
+    interrupt.install_handlers()
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
     parser.add_argument("--sizes", default="10000,100000")
     parser.add_argument("--nodes", type=int, default=1000)
@@ -255,7 +255,7 @@ def main() -> None:
     parser.add_argument("--mode", default="static", choices=("static", "live"))
     parser.add_argument("--only", default="", help="steps that contain this text")
     options = parser.parse_args()
-    columns: dict[int, dict[str, Measured]] = {}
+    columns: dict[int, dict[str, StepResult]] = {}
     with contextlib.suppress(KeyboardInterrupt):
         for size in (int(text) for text in options.sizes.split(",")):
             columns[size] = measure(options, size)

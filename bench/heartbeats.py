@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator
 from multiprocessing.connection import Connection
 from pathlib import Path
 
-from bench.placement import Figures
+from bench.placement import Results
 from nomadpy.models.calls import NodeHeartbeat, NodeRegister
 from nomadpy.pki.tls import load_material
 from nomadpy.rpc.methods import nodes
@@ -53,7 +53,7 @@ async def _beat(address: str, flags: list[str], pipe: Connection) -> None:
 
 
 @contextlib.contextmanager
-def heartbeats(address: str, flags: list[str]) -> Iterator[Callable[[], Figures]]:
+def heartbeats(address: str, flags: list[str]) -> Iterator[Callable[[], Results]]:
     """Yield a function that returns the results since its last call. `address` and `flags` come from `placement.servers`."""
     pipe, child_pipe = multiprocessing.Pipe()
     process = multiprocessing.get_context("fork").Process(
@@ -62,7 +62,7 @@ def heartbeats(address: str, flags: list[str]) -> Iterator[Callable[[], Figures]
     process.start()
     child_pipe.close()
 
-    def figures() -> Figures:
+    def results() -> Results:
         pipe.send(None)
         latencies, failed = pipe.recv()
         return {
@@ -72,7 +72,7 @@ def heartbeats(address: str, flags: list[str]) -> Iterator[Callable[[], Figures]
         }
 
     try:
-        yield figures
+        yield results
     finally:
         process.kill()
         process.join()

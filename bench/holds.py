@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from unittest import mock
 
-NOTED_MS = 5.0
+THRESHOLD_MS = 5.0
 STALL_MS = 50.0
 
 
@@ -32,7 +32,7 @@ def record(path: str) -> None:
         selector: FairSelector, timeout: float | None = None
     ) -> list[tuple[selectors.SelectorKey, int]]:
         now_s = time.thread_time()
-        if (hold_ms := (now_s - returned_s.get(selector, now_s)) * 1000) > NOTED_MS:
+        if (hold_ms := (now_s - returned_s.get(selector, now_s)) * 1000) > THRESHOLD_MS:
             os.write(file, b"%.1f\n" % hold_ms)
         ready = select(selector, timeout)
         returned_s[selector] = time.thread_time()
@@ -51,11 +51,11 @@ def holds(folder: Path) -> Iterator[Callable[[], dict[str, float]]]:
     )
     with path.open("rb") as noted, mock.patch.dict(os.environ, PYTHONPATH=str(folder)):
 
-        def figures() -> dict[str, float]:
+        def results() -> dict[str, float]:
             holds_ms = [float(line) for line in noted]
             return {
                 "longest hold ms": max(holds_ms, default=0.0),
                 f"holds over {STALL_MS:g} ms": sum(hold_ms > STALL_MS for hold_ms in holds_ms),
             }
 
-        yield figures
+        yield results

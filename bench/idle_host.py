@@ -56,7 +56,7 @@ def _imports(verbose_output: str) -> list[str]:
     return sorted(name for name in names if name.partition(".")[0] not in standard)
 
 
-def _lasting_processes() -> list[str]:
+def _long_running_processes() -> list[str]:
     """Leave out short-lived processes, such as the agent's fingerprint commands."""
     time.sleep(_IDLE_S)
     earlier = set(psutil.pids()) - {1, os.getpid()}
@@ -70,7 +70,7 @@ def _measure_inside() -> dict[str, list[str]]:
     # The cluster network then runs whether or not the kernel has WireGuard.
     _nomadpy("network enable -allow-unencrypted")
     cli = _imports(_nomadpy("job status").stderr)
-    processes = _lasting_processes()
+    processes = _long_running_processes()
     agent = _imports((_DATA / "agent.log").read_text())
     return {
         "modules.agent": [name for name in agent if name.startswith("nomadpy")],

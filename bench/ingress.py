@@ -51,7 +51,7 @@ _BACKENDS = """global
   bind {host}:{second}
   http-request return status 200 content-type text/plain string "hello world"
 """
-_BY_HAND = """global
+_MANUAL_CONFIG = """global
   log stdout format raw local0
 {defaults}frontend web
   bind {host}:{http}
@@ -173,7 +173,7 @@ def compare(options: argparse.Namespace, folder: Path, program: Program) -> None
     (folder / "site.pem").write_text(pem)
     ports = dict(zip(("first", "second", "http", "https"), free_ports(4), strict=True))
     values = {"defaults": _DEFAULTS, "host": HOST, "name": NAME, "pem": folder / "site.pem"}
-    for name, text in (("backends", _BACKENDS), ("by-hand", _BY_HAND)):
+    for name, text in (("backends", _BACKENDS), ("by-hand", _MANUAL_CONFIG)):
         (folder / f"{name}.cfg").write_text(text.format(**values, **ports))
     by_hand = shlex.join([program.path, "-db", "-f", f"{folder}/by-hand.cfg"])
     with (

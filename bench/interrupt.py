@@ -5,7 +5,7 @@ from __future__ import annotations
 import signal
 
 
-def orderly() -> None:
+def install_handlers() -> None:
     """Make SIGTERM and SIGINT raise KeyboardInterrupt, so that `with` blocks unwind. Call it first in `main`.
 
     Shells start background programs with SIGINT ignored, and SIGTERM skips cleanup by default.

@@ -13,7 +13,7 @@ from collections.abc import Callable
 
 from playwright.sync_api import sync_playwright
 
-from bench.topology import ADDRESS, TRACED, Json, answer, frames_of, show
+from bench.topology import ADDRESS, TRACED, Json, frames_of, serve_route, show
 
 STATES = ("healthy", "healthy", "healthy", "deploying", "failing", "stopped")
 NO_USAGE = json.dumps({"Timestamps": [], "Series": [], "Unreachable": []})
@@ -35,7 +35,7 @@ def main() -> None:
     with sync_playwright() as driver:
         browser = driver.chromium.launch(executable_path="/usr/bin/chromium", args=["--no-sandbox"])
         page = browser.new_page(viewport={"width": 1400, "height": 900})
-        page.route("**/*", lambda route: answer(route, rows))
+        page.route("**/*", lambda route: serve_route(route, rows))
         page.route("**/v1/usage?*", lambda route: route.fulfill(body=NO_USAGE))
 
         def measure(what: str, action: Callable[[], object], times: int = 1) -> None:

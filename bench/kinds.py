@@ -42,7 +42,7 @@ IN_ONE_ENTRY = 200
 LARGE_JOBS = "large jobs"
 
 
-def filled(state: Snapshot, kind: Kind, copy: Copy, model: Any, size: int) -> Snapshot:
+def padded_state(state: Snapshot, kind: Kind, copy: Copy, model: Any, size: int) -> Snapshot:
     """Return the state with the table padded to `size` rows by copying one."""
     store = StateStore()
     store.replace(state)
@@ -82,7 +82,7 @@ def costs_at(
     while kind.copy is None and len(server.state.rows(kind.table)) < size:
         kind.write(server, next(numbers))
     _await_scheduler(server)
-    state = filled(server.state, kind, kind.copy, model, size) if kind.copy else server.state
+    state = padded_state(server.state, kind, kind.copy, model, size) if kind.copy else server.state
     http, node = server.reconnect(), NodeSync(server, kinds_table.NODE)
     gc.collect()
     costs = {"duties": server.cost(lambda: _take_over(server, state))}
@@ -115,10 +115,12 @@ def print_kind(name: str) -> None:
         kind.write(server, next(numbers))
         rows = (row for _, row in server.state.tables[kind.table.name].items())
         model = max(rows, key=lambda row: getattr(row, "create_index", 0))
-        small, large = (costs_at(server, kind, model, kind.usual * n, numbers) for n in (1, 10))
+        small, large = (
+            costs_at(server, kind, model, kind.default_size * n, numbers) for n in (1, 10)
+        )
     cells = " | ".join(f"{_ms(small[step].cpu_ms)} / {_ms(large[step].cpu_ms)}" for step in STEPS)
     hold_ms, step = max((cost.hold_ms, step) for step, cost in large.items())
-    print(f"| {name} | {kind.usual:,} | {cells} | {hold_ms:.0f} ({step}) |", flush=True)
+    print(f"| {name} | {kind.default_size:,} | {cells} | {hold_ms:.0f} ({step}) |", flush=True)
 
 
 def _ms(value: float) -> str:

@@ -35,7 +35,7 @@ class Kind(NamedTuple):
     tables. one: the API path of row {0}. many: the path of the list.
     """
 
-    usual: int
+    default_size: int
     table: TableSpec[Any, Any]
     write: Write
     copy: Copy | None
@@ -112,7 +112,7 @@ def _copy_version(row: Job, number: int) -> tuple[Any, Any]:
     return (row.namespace, row.id, version), tagged
 
 
-def _copy_ended(status: str) -> Copy:
+def _copy_terminal(status: str) -> Copy:
     """The copies belong to a job that exists, since the leader deletes those of a purged one."""
     copy = copy_row("id")
     return lambda row, number: copy(replace(row, status=status, job_id="parent"), number)
@@ -252,7 +252,7 @@ KINDS = {
         5000,
         schema.DEPLOYMENTS,
         _new_version,
-        _copy_ended("successful"),
+        _copy_terminal("successful"),
         "/v1/deployment/{0.id}",
         "/v1/deployments",
     ),
@@ -260,7 +260,7 @@ KINDS = {
         10_000,
         schema.EVALS,
         put_body("/v1/job/web/evaluate", lambda _: {"JobID": "web"}),
-        _copy_ended("complete"),
+        _copy_terminal("complete"),
         "/v1/evaluation/{0.id}",
         "/v1/evaluations",
     ),

@@ -24,7 +24,7 @@ from bench import interrupt
 from bench.start import DevAgent
 from nomadpy.demo.dockerd import Docker, find_or_start, make_image
 
-PATIENCE_S = 300.0
+TIMEOUT_S = 300.0
 
 
 def job(job_id: str, driver: str, image: str) -> dict[str, Any]:
@@ -48,7 +48,7 @@ def seconds_to_run(agent: DevAgent, wanted: dict[str, Any]) -> float:
     url, path = f"http://{agent.address}/v1/jobs", f"/v1/job/{wanted['ID']}/allocations"
     urllib.request.urlopen(urllib.request.Request(url, body, method="PUT")).read()
     index = "0"
-    while time.monotonic() < started_at + PATIENCE_S:
+    while time.monotonic() < started_at + TIMEOUT_S:
         query = f"http://{agent.address}{path}?index={index}&wait=10s"
         with urllib.request.urlopen(query) as response:
             allocs, index = json.load(response), response.headers["X-Nomad-Index"]
@@ -59,7 +59,7 @@ def seconds_to_run(agent: DevAgent, wanted: dict[str, Any]) -> float:
     raise SystemExit(f"{wanted['ID']} does not run: {agent.get(path)}")
 
 
-def docker_alone(docker: Docker, image: str, runs: int) -> list[float]:
+def time_docker_run(docker: Docker, image: str, runs: int) -> list[float]:
     """Time a plain `docker run` of the same container, which returns once it is running."""
     durations = []
     for _ in range(runs):
@@ -94,7 +94,7 @@ def measure(agent: DevAgent, driver: str, options: argparse.Namespace, image: st
 
 
 def main() -> None:
-    interrupt.orderly()
+    interrupt.install_handlers()
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
     parser.add_argument("--drivers", default="raw_exec,exec,docker")
     parser.add_argument("--runs", type=int, default=20)
@@ -111,7 +111,7 @@ def main() -> None:
         try:
             print("| until it runs | median, ms | longest, ms |\n|---|---|---|")
             if docker is not None:
-                print(row("`docker run` alone", docker_alone(docker, image, options.runs)))
+                print(row("`docker run` alone", time_docker_run(docker, image, options.runs)))
             for driver in drivers:
                 agent.seconds_until(
                     "/v1/nodes?resources=true",

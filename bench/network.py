@@ -23,18 +23,18 @@ from nomadpy.runtime.entropy import SystemEntropy
 from tests.support.lan_hosts import Host, lan, wait
 from tests.support.real_cluster import group, job, on_node, shell
 
-End = tuple[str, str]
+Endpoint = tuple[str, str]
 """A container's network namespace and its address."""
 
-OURS = "cluster network"
+CLUSTER_NETWORK = "cluster network"
 
 
-def inside(namespace: object, *command: str) -> list[str]:
+def in_netns(namespace: object, *command: str) -> list[str]:
     """Return the command that runs another one in a network namespace."""
     return ["nsenter", f"--net={namespace}", *command]
 
 
-def allocations(hosts: list[Host]) -> list[End]:
+def allocations(hosts: list[Host]) -> list[Endpoint]:
     """Start a cluster with one allocation on each host."""
     server = hosts[0]
     server.init("-raw-exec")
@@ -56,7 +56,7 @@ def allocations(hosts: list[Host]) -> list[End]:
     return endpoints
 
 
-def by_hand(hosts: list[Host], *, masquerade: bool) -> list[End]:
+def connect_manually(hosts: list[Host], *, masquerade: bool) -> list[Endpoint]:
     """Connect one container on each host through a tunnel."""
     keys = [generate(SystemEntropy(), 0) for _ in hosts]
     endpoints = []
@@ -88,21 +88,21 @@ def by_hand(hosts: list[Host], *, masquerade: bool) -> list[End]:
             """
         if masquerade:
             script += "iptables -t nat -A POSTROUTING -s 10.9.0.0/16 ! -d 10.9.0.0/16 -j MASQUERADE"
-        subprocess.run(inside(host.namespace, "sh", "-ec", script), check=True)
+        subprocess.run(in_netns(host.namespace, "sh", "-ec", script), check=True)
         endpoints.append((str(container), f"10.9.{local}.2"))
     return endpoints
 
 
-def measure(ends: list[End], seconds: int) -> tuple[float, float]:
+def measure(ends: list[Endpoint], seconds: int) -> tuple[float, float]:
     """Return one TCP stream's Gbit/s, and its Gbit per CPU second, which other work disturbs less."""
     (sender, _), (receiver, address) = ends
     pinned = ("taskset", "-c", str(min(os.sched_getaffinity(0))), "iperf3")
-    listen = inside(receiver, *pinned, "--server", "--one-off", "--forceflush")
+    listen = in_netns(receiver, *pinned, "--server", "--one-off", "--forceflush")
     with subprocess.Popen(listen, stdout=subprocess.PIPE) as server:
         try:
             assert server.stdout is not None
             server.stdout.readline()
-            send = inside(sender, *pinned, "--client", address, "--time", str(seconds), "--json")
+            send = in_netns(sender, *pinned, "--client", address, "--time", str(seconds), "--json")
             end = json.loads(subprocess.check_output(send, timeout=seconds + 60))["end"]
         finally:
             server.kill()
@@ -119,9 +119,9 @@ def main() -> None:
     with lan() as add_host:
         hosts = [add_host(f"h{number}", 10 + number) for number in range(1, 7)]
         pairs = {
-            OURS: allocations(hosts[:2]),
-            "by hand": by_hand(hosts[2:4], masquerade=True),
-            "by hand, no firewall": by_hand(hosts[4:], masquerade=False),
+            CLUSTER_NETWORK: allocations(hosts[:2]),
+            "by hand": connect_manually(hosts[2:4], masquerade=True),
+            "by hand, no firewall": connect_manually(hosts[4:], masquerade=False),
         }
         results: dict[str, list[tuple[float, float]]] = {name: [] for name in pairs}
         for number in range(options.rounds):
@@ -137,7 +137,9 @@ def main() -> None:
     for name, rounds in results.items():
         line = f"{name:22}"
         for column, width in ((0, 8), (1, 12)):
-            shares = [a[column] / b[column] for a, b in zip(results[OURS], rounds, strict=True)]
+            shares = [
+                a[column] / b[column] for a, b in zip(results[CLUSTER_NETWORK], rounds, strict=True)
+            ]
             median = statistics.median(sample[column] for sample in rounds)
             line += f"{median:{width}.2f}{statistics.median(shares):7.0%}"
         print(line)

@@ -21,17 +21,17 @@ import aiohttp
 from bench import interrupt
 from bench.placement import Api, Target, servers, simulated_nodes
 
-REQUESTS_AT_ONCE = 8
+CONCURRENT_REQUESTS = 8
 """Per framework."""
 SIZE = {"CPU": 50, "MemoryMB": 32, "DiskMB": 110}
 
 Offers = asyncio.Queue[str]
-Answer = Callable[[Api, str, Offers], Awaitable[int]]
+OfferHandler = Callable[[Api, str, Offers], Awaitable[int]]
 """Responds to a framework's next offers, and returns how many it handled."""
 
 
 async def _decline(api: Api, path: str, offer_ids: list[str]) -> int:
-    await api.ask(
+    await api.request(
         "PUT", f"{path}/decline", {"OfferIDs": offer_ids, "Filters": {"RefuseSeconds": 0}}
     )
     return len(offer_ids)
@@ -49,12 +49,16 @@ async def decline_all(api: Api, path: str, offers: Offers) -> int:
 async def accept_one(api: Api, path: str, offers: Offers) -> int:
     offer_id = await offers.get()
     task = {"ID": offer_id, "Task": {"Driver": "mock_driver"}}
-    await api.ask("PUT", f"{path}/accept", {"OfferIDs": [offer_id], "Tasks": [task]})
+    await api.request("PUT", f"{path}/accept", {"OfferIDs": [offer_id], "Tasks": [task]})
     return 1
 
 
 async def rate(
-    session: aiohttp.ClientSession, target: Target, paths: list[str], answer: Answer, seconds: float
+    session: aiohttp.ClientSession,
+    target: Target,
+    paths: list[str],
+    answer: OfferHandler,
+    seconds: float,
 ) -> float:
     """Subscribe, respond to offers, and return the offers handled per second."""
     api, answered = Api(session, target), []
@@ -77,7 +81,8 @@ async def rate(
         for path in paths:
             offers = Offers()
             tasks += [
-                group.create_task(run(path, offers)) for run in [read, *[work] * REQUESTS_AT_ONCE]
+                group.create_task(run(path, offers))
+                for run in [read, *[work] * CONCURRENT_REQUESTS]
             ]
         await asyncio.sleep(seconds)
         for task in tasks:
@@ -90,7 +95,9 @@ async def measure(target: Target, options: argparse.Namespace) -> None:
     names = [f"bench-{number}" for number in range(options.frameworks)]
     async with aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=0)) as session:
         for name in names:
-            await Api(session, target).ask("PUT", "/v1/frameworks", {"ID": name, "TaskSize": SIZE})
+            await Api(session, target).request(
+                "PUT", "/v1/frameworks", {"ID": name, "TaskSize": SIZE}
+            )
         paths = [f"/v1/framework/{name}" for name in names]
         for title, respond in (
             ("declined one by one", decline_one),
@@ -107,7 +114,7 @@ async def measure(target: Target, options: argparse.Namespace) -> None:
 
 
 def main() -> None:
-    interrupt.orderly()
+    interrupt.install_handlers()
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
     parser.add_argument("--nodes", type=int, default=200)
     parser.add_argument("--frameworks", type=int, default=4)

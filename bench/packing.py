@@ -23,7 +23,7 @@ from bench.in_process import Cluster, one_group
 from nomadpy.runtime.entropy import SeededEntropy
 from nomadpy.simulator.nodes import simulated
 
-AGAINST = """\
+AGAINST_HELP = """\
 The other server must have empty nodes of its own, as many and of the same shape for figures that compare: nothing is
 started for it. It packs as it is configured to. For a server of ours:
 
@@ -51,11 +51,11 @@ MARKS = (0.3, 0.5, 0.7, 0.8)
 SEEDS = (11, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30)
 """The seeds used in docs/reference/benchmarks.md. Tuning used seeds from 101 up."""
 
-Used = dict[str, tuple[int, int]]
+Usage = dict[str, tuple[int, int]]
 """Allocated MHz and MiB by node."""
 
 
-class Figures(NamedTuple):
+class Results(NamedTuple):
     """Utilization at the first failure, and (nodes used, lower bound) at each mark reached."""
 
     cpu: float
@@ -64,7 +64,7 @@ class Figures(NamedTuple):
     seconds: float
 
 
-def asks(seed: int) -> Iterator[tuple[int, int, int]]:
+def job_sizes(seed: int) -> Iterator[tuple[int, int, int]]:
     """Yield the MHz, MiB and task count of an endless series of jobs."""
     rng = random.Random(seed)
     shapes, weights = [(cpu, memory) for cpu, memory, _ in MIX], [weight for *_, weight in MIX]
@@ -74,14 +74,17 @@ def asks(seed: int) -> Iterator[tuple[int, int, int]]:
 
 
 def fill(
-    capacity: Used, seed: int, place: Callable[[str, int, int, int], bool], used: Callable[[], Used]
-) -> Figures:
+    capacity: Usage,
+    seed: int,
+    place: Callable[[str, int, int, int], bool],
+    used: Callable[[], Usage],
+) -> Results:
     """place: registers a job and returns whether it was fully placed. used: returns the nodes' current usage."""
     started_at = time.perf_counter()
     total = [sum(sizes) for sizes in zip(*capacity.values(), strict=True)]
     wanted = [0, 0]
     marks, reached = list(MARKS), {}
-    for number, (cpu, memory, count) in enumerate(asks(seed)):
+    for number, (cpu, memory, count) in enumerate(job_sizes(seed)):
         if not place(f"pack-{seed}-{number:05}", count, cpu, memory):
             break
         wanted[0] += cpu * count
@@ -89,12 +92,12 @@ def fill(
         if marks and max(wanted[0] / total[0], wanted[1] / total[1]) >= marks[0]:
             reached[marks.pop(0)] = (len(used()), lower_bound(capacity, wanted))
     allocated = [sum(sizes) for sizes in zip(*used().values(), strict=True)]
-    return Figures(
+    return Results(
         allocated[0] / total[0], allocated[1] / total[1], reached, time.perf_counter() - started_at
     )
 
 
-def lower_bound(capacity: Used, wanted: list[int]) -> int:
+def lower_bound(capacity: Usage, wanted: list[int]) -> int:
     """Return the fewest nodes with enough total capacity in the limiting dimension."""
     bound = 0
     for dimension, need in enumerate(wanted):
@@ -108,7 +111,7 @@ def lower_bound(capacity: Used, wanted: list[int]) -> int:
     return bound
 
 
-def in_process(algorithm: str, seed: int, number: int, kind: str) -> Figures:
+def in_process(algorithm: str, seed: int, number: int, kind: str) -> Results:
     """Run the benchmark once on a new cluster."""
     members = simulated("hetero", number, datacenter="dc1", entropy=SeededEntropy(1))
     capacity = {
@@ -122,7 +125,7 @@ def in_process(algorithm: str, seed: int, number: int, kind: str) -> Figures:
         decision = cluster.run(one_group(job_id, count, cpu, memory, kind=kind))
         return not decision.failed_tg_allocs
 
-    def used() -> Used:
+    def used() -> Usage:
         rows = {node_id: cluster.table.row(node_id) for node_id in capacity}
         return {name: (row.cpu, row.memory_mb) for name, row in rows.items() if row and row.count}
 
@@ -131,7 +134,7 @@ def in_process(algorithm: str, seed: int, number: int, kind: str) -> Figures:
     return results
 
 
-def ask(base: str, method: str, path: str, body: object = None) -> Any:
+def send_request(base: str, method: str, path: str, body: object = None) -> Any:
     """Send an HTTP request."""
     data = None if body is None else json.dumps(body).encode()
     request = urllib.request.Request(f"{base}{path}", data, method=method)
@@ -141,10 +144,10 @@ def ask(base: str, method: str, path: str, body: object = None) -> Any:
     return json.loads(text) if text else None
 
 
-def over_http(base: str, seed: int, kind: str, driver: str) -> Figures:
+def over_http(base: str, seed: int, kind: str, driver: str) -> Results:
     """Run the benchmark once on a server with empty nodes, and purge the jobs afterward."""
     capacity = {}
-    for node in ask(base, "GET", "/v1/nodes?resources=true"):
+    for node in send_request(base, "GET", "/v1/nodes?resources=true"):
         if node["Status"] != "ready":
             continue
         resources = node["NodeResources"]
@@ -161,17 +164,17 @@ def over_http(base: str, seed: int, kind: str, driver: str) -> Figures:
         }
         group = {"Name": "group", "Count": count, "EphemeralDisk": {"SizeMB": 10}, "Tasks": [task]}
         job = {"ID": job_id, "Type": kind, "Datacenters": ["*"], "TaskGroups": [group]}
-        evaluation = ask(base, "PUT", "/v1/jobs", {"Job": job})["EvalID"]
+        evaluation = send_request(base, "PUT", "/v1/jobs", {"Job": job})["EvalID"]
         registered.append(job_id)
         while True:
-            result = ask(base, "GET", f"/v1/evaluation/{evaluation}")
+            result = send_request(base, "GET", f"/v1/evaluation/{evaluation}")
             if result["Status"] in ("complete", "failed", "canceled", "blocked"):
                 return not result.get("FailedTGAllocs")
             time.sleep(0.002)
 
-    def used() -> Used:
-        allocated: Used = {}
-        for alloc in ask(base, "GET", "/v1/allocations?resources=true"):
+    def used() -> Usage:
+        allocated: Usage = {}
+        for alloc in send_request(base, "GET", "/v1/allocations?resources=true"):
             if alloc["DesiredStatus"] != "run":
                 continue
             cpu, memory = allocated.get(alloc["NodeID"], (0, 0))
@@ -185,16 +188,18 @@ def over_http(base: str, seed: int, kind: str, driver: str) -> Figures:
         return fill(capacity, seed, place, used)
     finally:
         for job_id in registered:
-            ask(base, "DELETE", f"/v1/job/{job_id}?purge=true")
+            send_request(base, "DELETE", f"/v1/job/{job_id}?purge=true")
         end = time.monotonic() + COLLECT_S
-        while any(alloc["JobID"] in registered for alloc in ask(base, "GET", "/v1/allocations")):
+        while any(
+            alloc["JobID"] in registered for alloc in send_request(base, "GET", "/v1/allocations")
+        ):
             if time.monotonic() > end:
                 raise RuntimeError(f"{base} still has allocations of jobs that were purged")
-            ask(base, "PUT", "/v1/system/gc", {})
+            send_request(base, "PUT", "/v1/system/gc", {})
             time.sleep(0.5)
 
 
-def row(name: str, runs: dict[int, Figures]) -> str:
+def row(name: str, runs: dict[int, Results]) -> str:
     """Format a table row: the first seed's result, then the mean of the others."""
     first, *others = runs.values()
     cells = [f"{first.cpu:.1%} / {first.memory:.1%}"]
@@ -217,10 +222,10 @@ def row(name: str, runs: dict[int, Figures]) -> str:
 
 
 def main() -> None:
-    interrupt.orderly()
+    interrupt.install_handlers()
     parser = argparse.ArgumentParser(
         description=(__doc__ or "").splitlines()[0],
-        epilog=AGAINST,
+        epilog=AGAINST_HELP,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("--nodes", type=int, default=300)

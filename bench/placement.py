@@ -36,7 +36,7 @@ from bench import interrupt
 from nomadpy.demo.client import until
 from nomadpy.demo.cluster import HOST, Daemon, LocalCluster, free_ports
 
-AGAINST = """\
+AGAINST_HELP = """\
 The other server must have its nodes already, as many and as large: nothing is started for it. Whatever keeps them
 registered will do; for a server of ours:
 
@@ -52,7 +52,7 @@ SETTLE_S = 5.0
 COLLECT_S = 120.0
 """The timeout for the other server to garbage collect a purged job."""
 
-Figures = dict[str, float | None]
+Results = dict[str, float | None]
 """Results by name. None means unavailable."""
 
 
@@ -116,7 +116,7 @@ class Api:
         self._session = session
         self._target = target
 
-    async def ask(self, method: str, path: str, body: object = None) -> Any:
+    async def request(self, method: str, path: str, body: object = None) -> Any:
         """Send a request. Raises RuntimeError if it is rejected."""
         options: dict[str, Any] = {"ssl": self._target.tls} if self._target.tls else {}
         url = f"{self._target.base}{path}"
@@ -139,11 +139,11 @@ class Api:
 
     async def term(self) -> int:
         """Return the Raft term, which increases with each election."""
-        return int((await self.ask("GET", "/v1/agent/self"))["stats"]["raft"]["term"])
+        return int((await self.request("GET", "/v1/agent/self"))["stats"]["raft"]["term"])
 
     async def placed(self, job_id: str) -> int:
         """How many allocations of the job exist."""
-        summary = await self.ask("GET", f"/v1/job/{job_id}/summary")
+        summary = await self.request("GET", f"/v1/job/{job_id}/summary")
         return placed_count(summary["Summary"])
 
 
@@ -170,7 +170,7 @@ def job(job_id: str, count: int, kind: str, driver: str) -> dict[str, Any]:
     return {"Job": {"ID": job_id, "Type": kind, "Datacenters": ["*"], "TaskGroups": [group]}}
 
 
-async def idle(target: Target, seconds: float) -> Figures:
+async def idle(target: Target, seconds: float) -> Results:
     """Measure the cost of idle nodes after they have registered."""
     await asyncio.sleep(SETTLE_S)
     cpu_s = target.cpu_s()
@@ -182,10 +182,10 @@ async def idle(target: Target, seconds: float) -> Figures:
     }
 
 
-async def one_large(api: Api, target: Target, job_id: str, count: int, kind: str) -> Figures:
+async def one_large(api: Api, target: Target, job_id: str, count: int, kind: str) -> Results:
     """Time one job from registration until all its allocations exist."""
     cpu_s, started_at = target.cpu_s(), time.perf_counter()
-    await api.ask("PUT", "/v1/jobs", job(job_id, count, kind, target.driver))
+    await api.request("PUT", "/v1/jobs", job(job_id, count, kind, target.driver))
     submitted = time.perf_counter() - started_at
     while await api.placed(job_id) < count:
         if time.perf_counter() - started_at > PLACE_S:
@@ -197,7 +197,7 @@ async def one_large(api: Api, target: Target, job_id: str, count: int, kind: str
 
 async def many_small(
     api: Api, target: Target, prefix: str, jobs: int, count: int, clients: int
-) -> Figures:
+) -> Results:
     """Time many jobs from concurrent clients until all their allocations exist."""
     numbers = iter(range(jobs))
     latencies: list[float] = []
@@ -207,7 +207,7 @@ async def many_small(
         for number in numbers:
             sent_at = time.perf_counter()
             wanted = job(f"{prefix}{number:05}", count, "service", target.driver)
-            await api.ask("PUT", "/v1/jobs", wanted)
+            await api.request("PUT", "/v1/jobs", wanted)
             latencies.append(time.perf_counter() - sent_at)
 
     async with asyncio.TaskGroup() as group:
@@ -215,7 +215,7 @@ async def many_small(
             group.create_task(client())
     while True:
         polled_at = time.perf_counter()
-        stubs = await api.ask("GET", f"/v1/jobs?prefix={prefix}")
+        stubs = await api.request("GET", f"/v1/jobs?prefix={prefix}")
         if sum(placed_count(stub["JobSummary"]["Summary"]) for stub in stubs) >= jobs * count:
             break
         if time.perf_counter() - started_at > PLACE_S:
@@ -228,7 +228,7 @@ async def many_small(
 
 def _summarize(
     target: Target, placed: int, elapsed: float, cpu_s: float | None, latencies: list[float]
-) -> Figures:
+) -> Results:
     ordered = sorted(latencies)
     return {
         "placements/s": placed / elapsed,
@@ -239,9 +239,9 @@ def _summarize(
     }
 
 
-async def measure(target: Target, options: argparse.Namespace) -> dict[str, list[Figures]]:
+async def measure(target: Target, options: argparse.Namespace) -> dict[str, list[Results]]:
     """Run all workloads on one server, and return the results of each run."""
-    results: dict[str, list[Figures]] = {}
+    results: dict[str, list[Results]] = {}
     connector = aiohttp.TCPConnector(limit=options.clients + 2)
     timeout = aiohttp.ClientTimeout(total=PLACE_S)
     async with aiohttp.ClientSession(connector=connector, timeout=timeout) as session:
@@ -270,7 +270,7 @@ async def _wait_nodes(api: Api, wanted: int) -> None:
     end = time.monotonic() + START_S
     while time.monotonic() < end:
         with contextlib.suppress(RuntimeError, aiohttp.ClientError):
-            nodes = await api.ask("GET", "/v1/nodes")
+            nodes = await api.request("GET", "/v1/nodes")
             if sum(node["Status"] == "ready" for node in nodes) >= wanted:
                 return
         await asyncio.sleep(0.3)
@@ -280,18 +280,18 @@ async def _wait_nodes(api: Api, wanted: int) -> None:
 async def _purge(api: Api, target: Target, job_ids: list[str]) -> None:
     """Purge jobs and wait for garbage collection, so that it does not affect the next measurement."""
     for job_id in job_ids:
-        await api.ask("DELETE", f"/v1/job/{job_id}?purge=true")
+        await api.request("DELETE", f"/v1/job/{job_id}?purge=true")
     end = time.monotonic() + COLLECT_S
     left = True
     while left:
         await asyncio.sleep(0.5)
         if not target.ours:
-            await api.ask("PUT", "/v1/system/gc", {})
+            await api.request("PUT", "/v1/system/gc", {})
             if time.monotonic() > end:
                 print(f"{target.name} still has allocations of {job_ids[0]}", flush=True)
                 return
-        left = bool(await api.ask("GET", "/v1/evaluations?status=pending&per_page=1")) or any(
-            [await api.ask("GET", f"/v1/job/{job_id}/allocations") for job_id in job_ids[:1]]
+        left = bool(await api.request("GET", "/v1/evaluations?status=pending&per_page=1")) or any(
+            [await api.request("GET", f"/v1/job/{job_id}/allocations") for job_id in job_ids[:1]]
         )
 
 
@@ -379,7 +379,7 @@ def simulated_nodes(
         process.wait()
 
 
-def table(columns: dict[str, dict[str, list[Figures]]]) -> str:
+def table(columns: dict[str, dict[str, list[Results]]]) -> str:
     """Format the median of each workload and metric, with `-` for unavailable values."""
     names = list(columns)
     lines = ["| workload | figure | " + " | ".join(names) + " |", "|---|---|" + "---|" * len(names)]
@@ -401,10 +401,10 @@ def table(columns: dict[str, dict[str, list[Figures]]]) -> str:
 
 
 def main() -> None:
-    interrupt.orderly()
+    interrupt.install_handlers()
     parser = argparse.ArgumentParser(
         description=(__doc__ or "").splitlines()[0],
-        epilog=AGAINST,
+        epilog=AGAINST_HELP,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("--nodes", type=int, default=1000)
@@ -424,7 +424,7 @@ def main() -> None:
     if options.against and not options.against.startswith("http://"):
         parser.error("--against takes http://HOST:PORT")
 
-    columns: dict[str, dict[str, list[Figures]]] = {}
+    columns: dict[str, dict[str, list[Results]]] = {}
     with (
         tempfile.TemporaryDirectory(prefix="nomadpy-placement-") as directory,
         servers(Path(directory), options.servers) as (target, addresses, flags),

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any
 
 from bench import interrupt
-from bench.placement import PLACE_S, Figures, Target, job, simulated_nodes, table
+from bench.placement import PLACE_S, Results, Target, job, simulated_nodes, table
 from nomadpy.demo.client import until
 from nomadpy.demo.cluster import HOST, LocalCluster
 from nomadpy.server.scheduling.follower_worker import PAUSE_S
@@ -69,7 +69,7 @@ class Bench:
         self._options = options
         self._declined_s = 0.0
 
-    def measure(self, *, followers: bool, spread: bool) -> Figures:
+    def measure(self, *, followers: bool, spread: bool) -> Results:
         """Queue the jobs, wait for placement, and remove them."""
         api, count = self._api, self._options.count
         for follower in self._followers:
@@ -88,7 +88,7 @@ class Bench:
         self._wait_evaluated()
         return results
 
-    def _place(self, wanted: int) -> Figures:
+    def _place(self, wanted: int) -> Results:
         leader = Target("leader", "", [self.leader.pid], None)
         before = self._counters()
         cpu_s, began_s = leader.cpu_s(), time.perf_counter()
@@ -135,7 +135,7 @@ class Bench:
 
 
 def main() -> None:
-    interrupt.orderly()
+    interrupt.install_handlers()
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
     parser.add_argument("--nodes", type=int, default=300)
     parser.add_argument("--jobs", type=int, default=192)
@@ -143,7 +143,7 @@ def main() -> None:
     parser.add_argument("--runs", type=int, default=1)
     parser.set_defaults(shape="uniform", mode="static")
     options = parser.parse_args()
-    columns: dict[str, dict[str, list[Figures]]] = {"leader alone": {}, "with followers": {}}
+    columns: dict[str, dict[str, list[Results]]] = {"leader alone": {}, "with followers": {}}
     with (
         tempfile.TemporaryDirectory(prefix="nomadpy-planners-") as directory,
         LocalCluster(Path(directory), servers=3, clients=0, server_extra=SETTINGS) as cluster,

@@ -33,11 +33,11 @@ CONNECT_S = 2.0
 
 
 class Span(NamedTuple):
-    began_s: float
+    started_s: float
     took_s: float
 
     def overlaps(self, other: Span) -> bool:
-        return -other.took_s < other.began_s - self.began_s < self.took_s
+        return -other.took_s < other.started_s - self.started_s < self.took_s
 
 
 async def wake_many(api: Api, target: Target) -> None:
@@ -45,19 +45,19 @@ async def wake_many(api: Api, target: Target) -> None:
     template = job("waking", 1, "batch", "raw_exec")
     # It has no evaluation, which would change the list once more.
     template["Job"]["ParameterizedJob"] = {}
-    written = await api.ask("PUT", "/v1/jobs", template)
+    written = await api.request("PUT", "/v1/jobs", template)
     path = f"/v1/jobs?index={written['JobModifyIndex']}"
     async with aiohttp.ClientSession() as session, asyncio.TaskGroup() as group:
         for _ in range(WAITING):
             group.create_task(Api(session, target).size(path))
         await asyncio.sleep(CONNECT_S)
-        await api.ask("DELETE", "/v1/job/waking?purge=true")
+        await api.request("DELETE", "/v1/job/waking?purge=true")
 
 
-async def refused(api: Api, registration: dict[str, Any]) -> None:
+async def submit_over_limit(api: Api, registration: dict[str, Any]) -> None:
     """Submit a job that exceeds a limit."""
     try:
-        await api.ask("PUT", "/v1/jobs", registration)
+        await api.request("PUT", "/v1/jobs", registration)
     except RuntimeError:
         return
     raise SystemExit(f"the job {registration['Job']['ID']} was accepted")
@@ -66,22 +66,24 @@ async def refused(api: Api, registration: dict[str, Any]) -> None:
 async def expensive(api: Api, target: Target, end: float) -> dict[str, list[Span]]:
     """Cycle through the expensive requests until `end`, and return their durations by name."""
     wanted = job("pressure-0", IN_ONE_JOB + 1, "service", "raw_exec")
-    nodes = await api.ask("GET", "/v1/nodes?per_page=1")
+    nodes = await api.request("GET", "/v1/nodes?per_page=1")
     pattern = quote('ID matches "^(a+)+$"')
     spans: dict[str, list[Span]] = {}
     wide = job("wide", 1, "batch", "raw_exec")
     (group,) = wide["Job"]["TaskGroups"]
     wide["Job"]["TaskGroups"] = [{**group, "Name": f"g{number}"} for number in range(100_000)]
     steps: dict[str, Any] = {
-        "plan": lambda: api.ask("PUT", "/v1/job/pressure-0/plan", {**wanted, "Diff": True}),
-        "explain": lambda: api.ask("GET", "/v1/job/pressure-0/explain"),
-        "simulate": lambda: api.ask("PUT", "/v1/simulate", {"NodesDown": [nodes[0]["ID"]]}),
+        "plan": lambda: api.request("PUT", "/v1/job/pressure-0/plan", {**wanted, "Diff": True}),
+        "explain": lambda: api.request("GET", "/v1/job/pressure-0/explain"),
+        "simulate": lambda: api.request("PUT", "/v1/simulate", {"NodesDown": [nodes[0]["ID"]]}),
         "all allocations": lambda: api.size("/v1/allocations"),
         "all jobs": lambda: api.size("/v1/jobs"),
         "statuses of all jobs": lambda: api.size("/v1/jobs/statuses"),
         "filter allocations": lambda: api.size(f"/v1/allocations?filter={pattern}"),
-        "a count of ten million": lambda: refused(api, job("many", 10**7, "batch", "raw_exec")),
-        "100,000 groups": lambda: refused(api, wide),
+        "a count of ten million": lambda: submit_over_limit(
+            api, job("many", 10**7, "batch", "raw_exec")
+        ),
+        "100,000 groups": lambda: submit_over_limit(api, wide),
         "a write that wakes many": lambda: wake_many(api, target),
     }
     while time.monotonic() < end:
@@ -126,7 +128,7 @@ async def measure(target: Target, options: argparse.Namespace) -> None:
         api = Api(session, target)
         for number in range(options.size // IN_ONE_JOB):
             await one_large(api, target, f"pressure-{number}", IN_ONE_JOB, "service")
-        nodes = await api.ask("GET", "/v1/nodes")
+        nodes = await api.request("GET", "/v1/nodes")
         paths = ["/v1/status/leader", "/v1/job/pressure-1", f"/v1/node/{nodes[0]['ID']}"]
         print(f"{options.size:,} allocations on {len(nodes):,} nodes", flush=True)
         term = await api.term()
@@ -145,7 +147,7 @@ async def measure(target: Target, options: argparse.Namespace) -> None:
                 )
                 for number in range(options.readers)
             ]
-        nodes = await api.ask("GET", "/v1/nodes")
+        nodes = await api.request("GET", "/v1/nodes")
         elections = await api.term() - term
     load_spans: dict[str, list[Span]] = pipe.recv()
     load_process.join()
@@ -174,7 +176,7 @@ async def measure(target: Target, options: argparse.Namespace) -> None:
 
 
 def main() -> None:
-    interrupt.orderly()
+    interrupt.install_handlers()
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
     parser.add_argument("--servers", type=int, default=3, choices=(1, 3, 5))
     parser.add_argument("--size", type=int, default=100_000)

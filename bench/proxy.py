@@ -117,7 +117,7 @@ asyncio.run(main())
 """
 
 
-class Way(NamedTuple):
+class Route(NamedTuple):
     """A route to the backends. pids: the processes whose CPU time is counted."""
 
     name: str
@@ -125,7 +125,7 @@ class Way(NamedTuple):
     pids: tuple[int, ...] = ()
 
 
-class Figures(NamedTuple):
+class Results(NamedTuple):
     """Times are in microseconds, and rates in requests per second."""
 
     median: float
@@ -140,7 +140,7 @@ def cpu_s(pids: Iterable[int]) -> float:
     return sum(int(text.split()[0]) for text in texts) / 1e9
 
 
-def ask(way: Way, connections: int, seconds: int) -> Figures:
+def run_wrk(way: Route, connections: int, seconds: int) -> Results:
     """Run wrk once."""
     before = cpu_s(way.pids)
     line = ["wrk", "-t1", f"-c{connections}", f"-d{seconds}", "--latency"]
@@ -152,7 +152,7 @@ def ask(way: Way, connections: int, seconds: int) -> Figures:
         words[0]: words[1] for line in done.stdout.splitlines() if len(words := line.split()) > 1
     }
     count = int(re.findall(r"(\d+) requests in", done.stdout)[0])
-    return Figures(
+    return Results(
         _microseconds(fields["50%"]),
         _microseconds(fields["99%"]),
         float(fields["Requests/sec:"]),
@@ -267,17 +267,17 @@ async def _start_mtls_proxies(
     return pids[0], pids[1]
 
 
-def measure(options: argparse.Namespace, ways: list[Way], large: dict[str, int]) -> None:
+def measure(options: argparse.Namespace, ways: list[Route], large: dict[str, int]) -> None:
     """Print all tables."""
     print("| connections | way | added p50, µs | added p99, µs | requests/s | CPU µs a request |")
     print("|---|---|---|---|---|---|")
     for connections in map(int, options.connections.split(",")):
-        results: dict[str, list[Figures]] = {way.name: [] for way in ways}
+        results: dict[str, list[Results]] = {way.name: [] for way in ways}
         for _ in range(options.rounds):
             for route in ways:
-                results[route.name].append(ask(route, connections, options.seconds))
+                results[route.name].append(run_wrk(route, connections, options.seconds))
         middle = {
-            name: Figures(*map(statistics.median, zip(*rows, strict=True)))
+            name: Results(*map(statistics.median, zip(*rows, strict=True)))
             for name, rows in results.items()
         }
         direct = middle["direct"]
@@ -338,12 +338,12 @@ def main() -> None:
             for port in (first, second, sender, ha, node_proxy, relay_port, ha_near, own_near):
                 until(lambda port=port: _is_listening(port), seconds=20, what=f"port {port}")
             routes = [
-                Way("direct", first),
-                Way("HAProxy", ha, (ha_pid,)),
-                Way("nomadpy", node_proxy, (own_pid,)),
-                Way("asyncio protocols", relay_port, (plain_pid,)),
-                Way("two HAProxies, mutual TLS", ha_near, (near_pid, far_pid)),
-                Way("two of nomadpy, mutual TLS", own_near, own_pids),
+                Route("direct", first),
+                Route("HAProxy", ha, (ha_pid,)),
+                Route("nomadpy", node_proxy, (own_pid,)),
+                Route("asyncio protocols", relay_port, (plain_pid,)),
+                Route("two HAProxies, mutual TLS", ha_near, (near_pid, far_pid)),
+                Route("two of nomadpy, mutual TLS", own_near, own_pids),
             ]
             measure(
                 options,

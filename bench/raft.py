@@ -214,7 +214,7 @@ class Server:
         )
         self.usage = psutil.Process(self.process.pid)
 
-    def ask(self, **request: Any) -> dict[str, Any]:
+    def request(self, **request: Any) -> dict[str, Any]:
         assert self.process.stdin is not None
         assert self.process.stdout is not None
         self.process.stdin.write(json.dumps(request) + "\n")
@@ -246,7 +246,7 @@ def leader_of(servers: list[Server]) -> Server:
     end = time.monotonic() + 20
     while time.monotonic() < end:
         for server in servers:
-            if server.process.poll() is None and server.ask(do="status")["leader"]:
+            if server.process.poll() is None and server.request(do="status")["leader"]:
                 return server
         time.sleep(0.02)
     raise SystemExit("no leader within 20 s")
@@ -267,7 +267,7 @@ def measure(arguments: argparse.Namespace, folder: Path) -> None:
         for operation in ("write", "read"):
             for proposers in map(int, arguments.proposers.split(",")):
                 before = leader.cpu_s(), follower.cpu_s()
-                result = leader.ask(
+                result = leader.request(
                     do=operation,
                     proposers=proposers,
                     seconds=arguments.seconds,
@@ -293,7 +293,7 @@ def measure(arguments: argparse.Namespace, folder: Path) -> None:
         started_at = time.monotonic()
         leader.stop()
         servers.remove(leader)
-        while not leader_of(servers).ask(do="one")["ok"]:
+        while not leader_of(servers).request(do="one")["ok"]:
             time.sleep(0.01)
         print(
             f"kill -9 of the leader to the next committed write: {time.monotonic() - started_at:.2f} s"

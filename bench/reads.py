@@ -78,7 +78,7 @@ def paths_of(connection: Connection, job_id: str) -> list[str]:
     ]
 
 
-def ask_for(target: Target, path: str, seconds: float, idle_cores: float) -> tuple[int, float]:
+def run_requests(target: Target, path: str, seconds: float, idle_cores: float) -> tuple[int, float]:
     """Return the number of requests served and the server's CPU seconds."""
     connection = Connection(target.base, target.headers)
     connection.get(path)
@@ -120,7 +120,7 @@ def measure(targets: list[Target], options: argparse.Namespace) -> dict[str, dic
         # Alternate, so that background load affects all targets equally.
         for _ in range(options.turns):
             for target, path, cores in zip(targets, equivalent_paths, idle, strict=True):
-                count, cpu_s = ask_for(target, path, options.seconds / options.turns, cores)
+                count, cpu_s = run_requests(target, path, options.seconds / options.turns, cores)
                 requests[target.name] += count
                 used_s[target.name] += cpu_s
         for target in targets:
@@ -146,7 +146,7 @@ def with_access_control(folder: Path, options: argparse.Namespace) -> Iterator[T
 
 
 def main() -> None:
-    interrupt.orderly()
+    interrupt.install_handlers()
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
     parser.add_argument("--nodes", type=int, default=1000)
     parser.add_argument("--shape", default="big")

@@ -34,13 +34,13 @@ import psutil
 from bench import interrupt, watchers
 from bench.heartbeats import heartbeats
 from bench.holds import holds
-from bench.placement import Api, Figures, Target, job, servers, simulated_nodes
+from bench.placement import Api, Results, Target, job, servers, simulated_nodes
 from nomadpy.runtime.event_loop.tls_buffers import use_growing_buffers
 
-PATIENCE_S = 1800.0
+TIMEOUT_S = 1800.0
 CLIENTS = 8
 STEPS = 10
-QUICK_LOSS = """
+SHORT_HEARTBEAT_CONFIG = """
 server {
   min_heartbeat_ttl         = "5s"
   max_heartbeats_per_second = 200
@@ -58,7 +58,7 @@ class Bench:
         api: Api,
         target: Target,
         folder: Path,
-        delays: Callable[[], Figures],
+        delays: Callable[[], Results],
         add_nodes: Callable[[int], subprocess.Popen[str]],
     ) -> None:
         """delays: returns heartbeat latencies and holds since its last call.
@@ -70,7 +70,7 @@ class Bench:
         self.add_nodes = add_nodes
         self._directory = folder
         self._delays = delays
-        self._has_heads = False
+        self._printed_header = False
 
     @contextlib.asynccontextmanager
     async def phase(self, name: str) -> AsyncIterator[None]:
@@ -78,10 +78,10 @@ class Bench:
         self._delays()
         sent_mb = _loopback_mb()
         term, cpu_s, started_at = await self.api.term(), self.target.cpu_s(), time.perf_counter()
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(TIMEOUT_S):
             yield
         number = len(self.target.pids)
-        results: Figures = {
+        results: Results = {
             "s": time.perf_counter() - started_at,
             "CPU s": self.target.cpu_since(cpu_s),
             "memory MB": (self.target.rss_mb() or 0.0) / number,
@@ -90,9 +90,9 @@ class Bench:
             **self._delays(),
             "elections": await self.api.term() - term,
         }
-        if not self._has_heads:
+        if not self._printed_header:
             print(f"| phase | {' | '.join(results)} |\n|---|{'---|' * len(results)}")
-            self._has_heads = True
+            self._printed_header = True
         cells = (
             f"{round(value or 0, 1 if (value or 0) < 10 else 0):,g}" for value in results.values()
         )
@@ -112,7 +112,7 @@ class Bench:
             # Twenty fill a `big` node, so every node gets work.
             if kind == "service" and count > 1:
                 wanted["Job"]["TaskGroups"][0]["Tasks"][0]["Resources"]["CPU"] = 3000
-            await self.api.ask("PUT", "/v1/jobs", wanted)
+            await self.api.request("PUT", "/v1/jobs", wanted)
 
         await _for_each(ids, register, clients)
 
@@ -124,7 +124,7 @@ class Bench:
                 lambda summary: summary["Summary"]["group"][status] == count,
             )
 
-    async def wait_calm(self) -> None:
+    async def wait_idle(self) -> None:
         """Wait until no evaluations are pending and no deployments are running."""
         for path in ('deployments?filter=Status=="running"', "evaluations?status=pending"):
             await self.until(f"/v1/{path}&per_page=1", lambda rows: not rows)
@@ -133,7 +133,7 @@ class Bench:
         """Poll until `done`, rarely enough not to skew the result."""
         while True:
             polled_at = time.perf_counter()
-            if done(await self.api.ask("GET", path)):
+            if done(await self.api.request("GET", path)):
                 return
             await asyncio.sleep(min(2.0, 0.1 + 5 * (time.perf_counter() - polled_at)))
 
@@ -173,7 +173,7 @@ async def _run_services(bench: Bench, options: argparse.Namespace) -> list[str]:
     async with bench.phase(f"{options.jobs * options.count:,} allocations become healthy"):
         await bench.run_jobs(ids, options.count, "service")
         await bench.wait_jobs(ids, options.count, "Running")
-        await bench.wait_calm()
+        await bench.wait_idle()
     return ids
 
 
@@ -199,15 +199,17 @@ async def million(bench: Bench, options: argparse.Namespace) -> None:
             await bench.run_jobs(batch, options.count, "batch")
             await bench.wait_jobs(batch, options.count, status)
     async with bench.phase("all jobs stop"):
-        await _for_each(ids, lambda job_id: bench.api.ask("DELETE", f"/v1/job/{job_id}"), CLIENTS)
-        await bench.wait_calm()
+        await _for_each(
+            ids, lambda job_id: bench.api.request("DELETE", f"/v1/job/{job_id}"), CLIENTS
+        )
+        await bench.wait_idle()
         await bench.wait_jobs(ids, 0, "Running")
     async with bench.phase("garbage collection"):
-        await bench.api.ask("PUT", "/v1/system/gc", {})
+        await bench.api.request("PUT", "/v1/system/gc", {})
         await bench.until("/v1/allocations?per_page=1", lambda rows: not rows)
 
 
-async def storms(bench: Bench, options: argparse.Namespace) -> None:
+async def measure_spikes(bench: Bench, options: argparse.Namespace) -> None:
     """Measure three kinds of load spike."""
     half = options.nodes // 2
     # These get all the work, and those that come later take it over.
@@ -220,13 +222,13 @@ async def storms(bench: Bench, options: argparse.Namespace) -> None:
         await bench.until(f"{down}&per_page=1", bool)
         async with bench.phase(f"{half:,} nodes are lost, their work runs elsewhere"):
             await bench.until(down, lambda rows: len(rows) >= half)
-            await bench.wait_calm()
+            await bench.wait_idle()
             await bench.wait_jobs(ids, options.count, "Running")
     finally:
         losing.send_signal(signal.SIGCONT)
     async with bench.phase(f"{half:,} nodes return"):
         await bench.until(f"{down}&per_page=1", lambda rows: not rows)
-        await bench.wait_calm()
+        await bench.wait_idle()
     burst = _ids("burst", options.burst)
     async with bench.phase(f"{options.burst:,} jobs are registered concurrently, and run"):
         await bench.run_jobs(burst, 1, "batch", clients=options.clients)
@@ -235,8 +237,8 @@ async def storms(bench: Bench, options: argparse.Namespace) -> None:
 
 
 async def _wake_watches(bench: Bench, number: int) -> None:
-    await bench.api.ask("PUT", "/v1/jobs", watchers.job("watched", 0))
-    await bench.wait_calm()
+    await bench.api.request("PUT", "/v1/jobs", watchers.job("watched", 0))
+    await bench.wait_idle()
     url, waiting = urlsplit(bench.target.base), []
     with contextlib.ExitStack() as connections:
 
@@ -250,7 +252,7 @@ async def _wake_watches(bench: Bench, number: int) -> None:
 
         await _for_each(_ids("watcher", number), connect, CLIENTS)
         async with bench.phase(f"one write wakes {number:,} blocking queries"):
-            await bench.api.ask("PUT", "/v1/jobs", watchers.job("watched", 1))
+            await bench.api.request("PUT", "/v1/jobs", watchers.job("watched", 1))
             for watcher in waiting:
                 await watcher.has(1)
         async with bench.phase(f"their {number:,} clients disconnect"):
@@ -269,7 +271,11 @@ def _options() -> argparse.Namespace:
     for scenario, mode, sizes in (
         (nodes, "live", {"servers": 1, "nodes": 10_000, "jobs": 1000, "count": 200, "seconds": 60}),
         (million, "static", {"servers": 3, "nodes": 5000, "jobs": 1000, "count": 1000}),
-        (storms, "live", {"servers": 3, "nodes": 2000, "jobs": 200, "count": 100, **bursts}),
+        (
+            measure_spikes,
+            "live",
+            {"servers": 3, "nodes": 2000, "jobs": 200, "count": 100, **bursts},
+        ),
     ):
         subparser = scenarios.add_parser(scenario.__name__)
         subparser.set_defaults(scenario=scenario, mode=mode)
@@ -283,12 +289,12 @@ def _options() -> argparse.Namespace:
 
 
 def main() -> None:
-    interrupt.orderly()
+    interrupt.install_handlers()
     use_growing_buffers()
     options = _options()
     most_files = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (most_files, most_files))
-    extra_config = QUICK_LOSS if options.scenario is storms else ""
+    extra_config = SHORT_HEARTBEAT_CONFIG if options.scenario is measure_spikes else ""
     with (
         tempfile.TemporaryDirectory(prefix="nomadpy-scale-") as directory,
         holds(Path(directory)) as held,
@@ -303,7 +309,7 @@ def main() -> None:
 
         async def run() -> None:
             async with aiohttp.ClientSession(
-                timeout=aiohttp.ClientTimeout(total=PATIENCE_S),
+                timeout=aiohttp.ClientTimeout(total=TIMEOUT_S),
                 connector=aiohttp.TCPConnector(limit=0),
             ) as session:
                 api = Api(session, target)

@@ -12,7 +12,7 @@ from typing import Any
 import aiohttp
 
 from bench import placement, process_usage, products
-from bench.comparison import Better, Measurement
+from bench.comparison import Direction, Measurement
 from bench.products import Agent, Product
 
 PARTS = ("writes", "small-jobs", "reads", "large-job")
@@ -54,9 +54,9 @@ class Meter:
         elapsed_s = self.elapsed_s()
         own_percent = (time.process_time() - self._own_cpu_s) / elapsed_s * 100
         return [
-            Measurement(work, f"{noun}s/s", count / elapsed_s, Better.HIGHER),
+            Measurement(work, f"{noun}s/s", count / elapsed_s, Direction.HIGHER),
             Measurement(work, f"server CPU µs per {noun}", self.server_cpu_s() / count * 1e6),
-            Measurement(work, "load generator, % of a core", own_percent, Better.NEITHER),
+            Measurement(work, "load generator, % of a core", own_percent, Direction.NEITHER),
         ]
 
 
@@ -94,8 +94,8 @@ async def _variable_writes(servers: list[Agent], clients: int, seconds: float) -
 
 async def _reads(servers: list[Agent], seconds: float) -> list[Measurement]:
     async with _api(servers[0]) as api:
-        (job,) = await api.ask("GET", "/v1/jobs?per_page=1")
-        (allocation,) = await api.ask("GET", "/v1/allocations?per_page=1")
+        (job,) = await api.request("GET", "/v1/jobs?per_page=1")
+        (allocation,) = await api.request("GET", "/v1/allocations?per_page=1")
     paths = {
         "a job": f"/v1/job/{job['ID']}",
         "an allocation": f"/v1/allocation/{allocation['ID']}",
@@ -107,7 +107,7 @@ async def _reads(servers: list[Agent], seconds: float) -> list[Measurement]:
         meter = Meter(servers)
         count = await _repeat(servers[0], "GET", [path] * READ_CLIENTS, seconds)
         rate = count / meter.server_cpu_s()
-        results.append(Measurement(f"Read {name}", "reads per CPU second", rate, Better.HIGHER))
+        results.append(Measurement(f"Read {name}", "reads per CPU second", rate, Direction.HIGHER))
     return results
 
 
@@ -139,7 +139,7 @@ async def _small_jobs(servers: list[Agent], jobs: int) -> list[Measurement]:
 
     async def client(api: placement.Api) -> None:
         for number in numbers:
-            await api.ask("PUT", "/v1/jobs", _job(f"many-{number:05}", ALLOCATIONS_PER_JOB))
+            await api.request("PUT", "/v1/jobs", _job(f"many-{number:05}", ALLOCATIONS_PER_JOB))
 
     async with _api(servers[0]) as api:
         meter = Meter(servers)
@@ -148,7 +148,7 @@ async def _small_jobs(servers: list[Agent], jobs: int) -> list[Measurement]:
         registrations = meter.rates(f"{work}, until registered", "registration", jobs)
         while True:
             started_at = time.perf_counter()
-            stubs = await api.ask("GET", "/v1/jobs?prefix=many-")
+            stubs = await api.request("GET", "/v1/jobs?prefix=many-")
             placed = sum(placement.placed_count(stub["JobSummary"]["Summary"]) for stub in stubs)
             if placed >= jobs * ALLOCATIONS_PER_JOB:
                 return registrations + meter.rates(f"{work}, until placed", "placement", placed)
@@ -161,12 +161,12 @@ async def _large_job(servers: list[Agent], run: int, count: int) -> list[Measure
     job_id = f"one-{run}"
     async with _api(servers[0]) as api:
         meter = Meter(servers)
-        await api.ask("PUT", "/v1/jobs", _job(job_id, count))
+        await api.request("PUT", "/v1/jobs", _job(job_id, count))
         while (placed := await api.placed(job_id)) < count:
             _check_timeout(meter, placed)
             await asyncio.sleep(0.02 if meter.elapsed_s() < 2 else 0.1)
         results = meter.rates("One large job", "placement", placed)
-        await api.ask("DELETE", f"/v1/job/{job_id}?purge=true")
+        await api.request("DELETE", f"/v1/job/{job_id}?purge=true")
     pending = "/v1/evaluations?status=pending&per_page=1"
     servers[0].wait_for("pending evaluations", lambda: not servers[0].api.get(pending))
     await asyncio.sleep(1)

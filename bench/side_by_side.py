@@ -126,7 +126,7 @@ def _parse_options() -> argparse.Namespace:
 
 
 def main() -> None:
-    interrupt.orderly()
+    interrupt.install_handlers()
     options = _parse_options()
     ours = Product("nomadpy", nomadpy())
     try:

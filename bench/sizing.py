@@ -34,7 +34,7 @@ from nomadpy.state.tables import allocs, jobs, nodes
 
 NOW_NS = 1_800_000_000_000_000_000
 SAMPLED_S = 15
-chance = SeededEntropy("sizing")
+rng = SeededEntropy("sizing")
 
 
 def add_nodes(world: World, count: int) -> int:
@@ -42,7 +42,7 @@ def add_nodes(world: World, count: int) -> int:
     model = replace(make_node("n0", "", "", SeededEntropy("node")), status="ready")
     with world.entry() as tx:
         for _ in range(count):
-            nodes.register(tx, replace(model, id=chance.uuid()))
+            nodes.register(tx, replace(model, id=rng.uuid()))
     assert model.node_resources is not None
     return model.node_resources.cpu.cpu_shares
 
@@ -72,7 +72,7 @@ def decision(label: str, world: World) -> None:
     snapshot, rules = world.snapshot(), pool_rules("default", ScaledPool(max=100_000))
     unneeded = {node.id: 0 for node in snapshot.nodes()}
     began_s = time.process_time()
-    step, _ = decide(Pool(snapshot, rules, NOW_NS), unneeded, servers=(), entropy=chance)
+    step, _ = decide(Pool(snapshot, rules, NOW_NS), unneeded, servers=(), entropy=rng)
     message = step.scaling.events[0].message if step else "no step"
     print(f"{label:<28} {time.process_time() - began_s:6.2f} s  {message}")
 
@@ -99,7 +99,7 @@ async def sampling(world: World) -> None:
         store,
         cast("Replication", None),
         clock=SystemClock(),
-        entropy=chance,
+        entropy=rng,
     )
     began_s = time.process_time()
     with contextlib.suppress(TimeoutError):
@@ -111,7 +111,7 @@ async def sampling(world: World) -> None:
 
 def main(count: int) -> None:
     """Fill a cluster and measure."""
-    world = World(StateStore().snapshot(), NOW_NS, chance)
+    world = World(StateStore().snapshot(), NOW_NS, rng)
     cpu = add_nodes(world, count) // 20
     for number in range(count // 5):
         run_job(world, f"job-{number}", 100, cpu)

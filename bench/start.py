@@ -29,7 +29,7 @@ import psutil
 from bench import interrupt
 from bench.raft import free_ports
 
-GIVE_UP_S = 60.0
+TIMEOUT_S = 60.0
 POLL_S = 0.01
 SETTLE_S = 3.0
 MB = 1 << 20
@@ -84,7 +84,7 @@ class DevAgent:
 
     def seconds_until(self, path: str, answered: Any) -> float:
         """Return the seconds from the spawn until a response satisfies `answered`."""
-        while time.monotonic() < self.spawned + GIVE_UP_S:
+        while time.monotonic() < self.spawned + TIMEOUT_S:
             if answered(self.get(path)):
                 return time.monotonic() - self.spawned
             if self.process.poll() is not None:
@@ -144,7 +144,7 @@ def idle(agent: DevAgent, seconds: float) -> Idle:
     )
 
 
-def ask(agent: DevAgent, environment: dict[str, str]) -> float:
+def measure_job_status(agent: DevAgent, environment: dict[str, str]) -> float:
     """Return the CPU seconds of one `nomadpy job status`."""
     child = subprocess.Popen(
         [nomadpy(), "job", "status"],
@@ -176,14 +176,14 @@ def measure(folder: Path, runs: int, idle_s: float) -> None:
         agent = DevAgent(folder, environment)
         try:
             measured = start(agent)
-            query_cpu_s = ask(agent, environment)
+            query_cpu_s = measure_job_status(agent, environment)
             if number == 0:
                 continue
             starts.append(measured)
             query_times.append(query_cpu_s)
             if number == runs:
                 idles.append(idle(agent, idle_s))
-                query_times += [ask(agent, environment) for _ in range(runs)]
+                query_times += [measure_job_status(agent, environment) for _ in range(runs)]
         finally:
             agent.stop()
     quiet = idles[-1]
@@ -201,7 +201,7 @@ def measure(folder: Path, runs: int, idle_s: float) -> None:
 
 
 def main() -> None:
-    interrupt.orderly()
+    interrupt.install_handlers()
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--runs", type=int, default=5)
     parser.add_argument("--idle", type=float, default=20)

@@ -47,8 +47,8 @@ NODES = 5_000
 ALLOCS_HELD = 50_000
 PLACED = 1_000
 
-chance = SeededEntropy("bench")
-node_ids = [chance.uuid() for _ in range(NODES)]
+rng = SeededEntropy("bench")
+node_ids = [rng.uuid() for _ in range(NODES)]
 
 
 def best(
@@ -67,9 +67,9 @@ def best(
 
 def placement(number: int, job_id: str) -> Allocation:
     """A new allocation as the scheduler plans it."""
-    node_id = chance.choice(node_ids)
+    node_id = rng.choice(node_ids)
     return Allocation(
-        id=chance.uuid(),
+        id=rng.uuid(),
         namespace="default",
         eval_id=f"eval of {job_id}",
         name=f"{job_id}.web[{number}]",
@@ -186,7 +186,7 @@ class Bench:
                 Entry(
                     command=plan(f"new-{number}", PLACED),
                     now_ns=1_795_393_294_000_000_000,
-                    request_id=chance.uuid(),
+                    request_id=rng.uuid(),
                 )
             )
             for number in range(6)

@@ -18,7 +18,7 @@ from urllib.parse import parse_qs, urlsplit
 
 from playwright.sync_api import Route, sync_playwright
 
-BUILT = Path(__file__).parents[1] / "nomadpy/ui/dist"
+UI_DIST = Path(__file__).parents[1] / "nomadpy/ui/dist"
 ADDRESS = "http://topology.invalid"
 TYPES = {
     ".css": "text/css",
@@ -98,12 +98,12 @@ def cluster(nodes: int, allocations: int) -> dict[str, list[Json]]:
     return {"/v1/nodes": node_rows, "/v1/allocations": alloc_rows}
 
 
-def answer(route: Route, rows: dict[str, list[Json]]) -> None:
+def serve_route(route: Route, rows: dict[str, list[Json]]) -> None:
     """Serve a UI file or a mock API response."""
     url = urlsplit(route.request.url)
     if url.path.startswith("/ui"):
-        file = BUILT / url.path.removeprefix("/ui/")
-        file = file if file.is_file() else BUILT / "index.html"
+        file = UI_DIST / url.path.removeprefix("/ui/")
+        file = file if file.is_file() else UI_DIST / "index.html"
         route.fulfill(body=file.read_bytes(), content_type=TYPES[file.suffix])
     elif url.path == "/v1/event/stream":
         route.fulfill(status=403, body="Permission denied")
@@ -124,14 +124,14 @@ def main() -> int:
     options.add_argument("--allocations", type=int, default=5000)
     options.add_argument("--seconds", type=float, default=5)
     arguments = options.parse_args()
-    if not (BUILT / "index.html").is_file():
+    if not (UI_DIST / "index.html").is_file():
         print("There is no built interface. Build it first: ./run ui", file=sys.stderr)
         return 1
     rows = cluster(arguments.nodes, arguments.allocations)
     with sync_playwright() as driver:
         browser = driver.chromium.launch(executable_path="/usr/bin/chromium", args=["--no-sandbox"])
         page = browser.new_page(viewport={"width": 1400, "height": 900})
-        page.route("**/*", lambda route: answer(route, rows))
+        page.route("**/*", lambda route: serve_route(route, rows))
         page.goto(f"{ADDRESS}/ui/topology")
         summary = page.get_by_text(f"{arguments.allocations:,} allocations on")
         summary.wait_for(timeout=60_000)

@@ -48,9 +48,9 @@ class Target(msgspec.Struct):
 class Result(msgspec.Struct):
     """Times in milliseconds. cpu_us: total server CPU time per response. client_share: a fraction of one core."""
 
-    where: str
+    setup: str
     clients: int
-    answers_s: float
+    response_s: float
     p50_ms: float
     p99_ms: float
     max_ms: float
@@ -99,9 +99,9 @@ async def measure(target: Target, clients: int, seconds: float) -> Result:
             client_share = (time.process_time() - client_cpu_s) / seconds
     latencies.sort()
     return Result(
-        where=target.name,
+        setup=target.name,
         clients=clients,
-        answers_s=len(latencies) / seconds,
+        response_s=len(latencies) / seconds,
         p50_ms=latencies[len(latencies) // 2] * 1000,
         p99_ms=latencies[int(len(latencies) * 0.99)] * 1000,
         max_ms=latencies[-1] * 1000,
@@ -152,17 +152,17 @@ def cluster(folder: Path) -> Iterator[Target]:
         )
 
 
-WHERE = {"dev": dev_agent, "cluster": cluster}
+SETUPS = {"dev": dev_agent, "cluster": cluster}
 
 
 def _await_writes(api: ApiClient) -> None:
-    def look() -> bool:
+    def poll() -> bool:
         try:
             return api.send("PUT", "/v1/var/bench/ready", {"Items": {"a": "b"}}).status == 200
         except ApiError:
             return False
 
-    until(look, seconds=30, what="the first write")
+    until(poll, seconds=30, what="the first write")
 
 
 def _cpu_s(pids: list[int]) -> float:
@@ -171,7 +171,7 @@ def _cpu_s(pids: list[int]) -> float:
 
 
 def main() -> None:
-    interrupt.orderly()
+    interrupt.install_handlers()
     parser = argparse.ArgumentParser(
         description="variables over HTTP, check-and-set on distinct keys"
     )
@@ -181,10 +181,10 @@ def main() -> None:
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args()
     results: list[Result] = []
-    for where in options.where.split(","):
+    for where in options.setup.split(","):
         with (
             tempfile.TemporaryDirectory() as directory,
-            WHERE[where](Path(directory) / "") as target,
+            SETUPS[where](Path(directory) / "") as target,
         ):
             for clients in map(int, options.clients.split(",")):
                 result = asyncio.run(measure(target, clients, options.seconds))
@@ -198,7 +198,7 @@ def main() -> None:
 
 def _show(r: Result) -> None:
     print(
-        f"{r.where:8} {r.clients:3} clients: {r.answers_s:6.0f} answers/s  p50 {r.p50_ms:6.2f} ms  "
+        f"{r.setup:8} {r.clients:3} clients: {r.response_s:6.0f} answers/s  p50 {r.p50_ms:6.2f} ms  "
         f"p99 {r.p99_ms:6.2f} ms  max {r.max_ms:6.1f} ms  {r.cpu_us:5.0f} us of server CPU per response  "
         f"client {r.client_share:.0%}  errors {r.errors}",
         flush=True,

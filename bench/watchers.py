@@ -25,7 +25,7 @@ import aiohttp
 from bench import interrupt
 from bench.placement import Api, Target, servers
 
-PATIENCE_S = 20.0
+TIMEOUT_S = 20.0
 _LENGTH = re.compile(rb"\r\nContent-Length: (\d+)\r\n", re.IGNORECASE)
 _INDEX = re.compile(rb"\r\nX-Nomad-Index: (\d+)\r\n", re.IGNORECASE)
 
@@ -41,7 +41,7 @@ class Watcher(asyncio.Protocol):
         self._body = b""
         self.number = b""
         """The job's metadata, as the last answer had it."""
-        self.came = 0.0
+        self.received_at = 0.0
         self.idle = 0
         """How many answers said the same as the one before."""
 
@@ -64,7 +64,7 @@ class Watcher(asyncio.Protocol):
         self.idle += body == self._body
         number = body.partition(b'"number":"')[2].partition(b'"')[0]
         if number != self.number:
-            self.number, self.came = number, time.monotonic()
+            self.number, self.received_at = number, time.monotonic()
         self._body = body
         self._fresh.set()
         self._send_query(int(index[1]))
@@ -96,7 +96,7 @@ async def measure(target: Target, options: argparse.Namespace) -> None:
     async with aiohttp.ClientSession() as session:
         api = Api(session, target)
         for job_id in ids:
-            await api.ask("PUT", "/v1/jobs", job(job_id, 0))
+            await api.request("PUT", "/v1/jobs", job(job_id, 0))
         loop = asyncio.get_running_loop()
         waiting: dict[str, list[Watcher]] = {}
         for job_id in ids:
@@ -114,11 +114,11 @@ async def measure(target: Target, options: argparse.Namespace) -> None:
             await asyncio.sleep(started_at + number / options.rate - time.monotonic())
             job_id = chosen.choice(ids)
             sent = time.monotonic()
-            await api.ask("PUT", "/v1/jobs", job(job_id, number))
-            async with asyncio.timeout(PATIENCE_S):
+            await api.request("PUT", "/v1/jobs", job(job_id, number))
+            async with asyncio.timeout(TIMEOUT_S):
                 for watcher in waiting[job_id]:
                     await watcher.has(number)
-                    delays.append(watcher.came - sent)
+                    delays.append(watcher.received_at - sent)
         used = (target.cpu_since(cpu_s) or 0.0) / (time.monotonic() - started_at)
         idle = sum(watcher.idle for watchers in waiting.values() for watcher in watchers)
     ordered = sorted(delays)
@@ -131,7 +131,7 @@ async def measure(target: Target, options: argparse.Namespace) -> None:
 
 
 def main() -> None:
-    interrupt.orderly()
+    interrupt.install_handlers()
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
     parser.add_argument("--jobs", type=int, default=1000)
     parser.add_argument("--each", type=int, default=5, help="clients that wait for each job")

@@ -96,7 +96,7 @@ def test_an_unknown_name_inside_a_rule_has_no_effect_and_is_reported() -> None:
     assert rules.extra_keys_hcl == ["capabilites"]
 
 
-def mistakes(text: str, name: str = "dev.hcl") -> str:
+def parse_errors(text: str, name: str = "dev.hcl") -> str:
     with pytest.raises(HclError) as caught:
         check_rules(text, name=name)
     return caught.value.message
@@ -124,7 +124,7 @@ def mistakes(text: str, name: str = "dev.hcl") -> str:
     ],
 )
 def test_new_policies_reject_unknown_names(text: str, words: str) -> None:
-    assert words in mistakes(text)
+    assert words in parse_errors(text)
 
 
 def test_each_error_has_its_own_position() -> None:
@@ -135,7 +135,7 @@ def test_each_error_has_its_own_position() -> None:
 nodes { policy = "read" }
 quota { policy = "reed" }
 """
-    assert re.findall(r"^dev.hcl:(\d+,\d+): .*: (.*)$", mistakes(text), re.MULTILINE) == [
+    assert re.findall(r"^dev.hcl:(\d+,\d+): .*: (.*)$", parse_errors(text), re.MULTILINE) == [
         ("2,18", 'Did you mean "read"?'),
         ("3,31", 'Did you mean "submit-job"?'),
         ("5,1", 'Did you mean "node"?'),
@@ -164,8 +164,8 @@ def test_arbitrary_text_never_crashes_the_parser(text: str) -> None:
     ],
 )
 def test_many_errors_produce_a_short_message(text: str) -> None:
-    assert mistakes(text).count("Did you mean") == MAX_SHOWN
-    assert len(mistakes(text)) < 50_000
+    assert parse_errors(text).count("Did you mean") == MAX_SHOWN
+    assert len(parse_errors(text)) < 50_000
 
 
 @given(glob=st.text("ab*", max_size=9), name=st.text("ab", max_size=9))
@@ -198,13 +198,13 @@ def test_random_policies_match_a_reference_implementation(
     ]
     permissions = CompiledRights([parse_rules(text) for text in texts])
     for name in ("a", "ab", "b", "a-b", "c"):
-        granted = slowly([rule for rules in policies for rule in rules], name)
+        granted = reference_capabilities([rule for rules in policies for rule in rules], name)
         assert permissions.sees_namespace(name) is bool(granted)
         for capability in CAPABILITIES[1:]:
             assert permissions.allows(f"namespace:{capability}", name) is (capability in granted)
 
 
-def slowly(rules: list[tuple[str, str, list[str]]], name: str) -> set[str]:
+def reference_capabilities(rules: list[tuple[str, str, list[str]]], name: str) -> set[str]:
     """An exact match wins, then the glob with the most literal characters, then the first glob."""
     matching = sorted({rule[0] for rule in rules if glob_matches(rule[0], name)})
     best = max(matching, key=lambda n: (n == name, len(n.replace("*", ""))), default=None)

@@ -24,10 +24,10 @@ class Servers:
         self.tokens = tokens
         self.down = False
         self.timeouts = 0
-        self.asked = 0
+        self.call_count = 0
 
     async def call(self, _method: Any, request: AccessRequest, *, timeout_s: float) -> AccessReply:
-        self.asked += 1
+        self.call_count += 1
         if self.timeouts:
             self.timeouts -= 1
             raise DeadlineError("no response")
@@ -59,7 +59,7 @@ async def test_a_revoked_token_stops_working_within_seconds() -> None:
     assert not await reads(tokens, "garbage")
     servers.tokens.clear()
     assert await reads(tokens, "reader")
-    assert servers.asked == 2
+    assert servers.call_count == 2
     await asyncio.sleep(FRESH_S)
     assert not await reads(tokens, "reader")
 
@@ -91,12 +91,12 @@ async def test_one_unresponsive_server_does_not_deny_a_token() -> None:
     tokens = check(servers)
     servers.timeouts = 1
     assert await reads(tokens, "reader")
-    assert servers.asked == 2
+    assert servers.call_count == 2
     # A cached token does not wait for a second server.
     await asyncio.sleep(FRESH_S)
     servers.timeouts = 3
     assert await reads(tokens, "reader")
-    assert servers.asked == 3
+    assert servers.call_count == 3
     with pytest.raises(PermissionDeniedError, match="no server is reachable"):
         await reads(tokens, "other")
 

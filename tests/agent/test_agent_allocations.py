@@ -168,7 +168,7 @@ async def test_an_allocation_that_servers_forgot_is_killed_and_removed() -> None
 async def test_an_unknown_node_registers_again() -> None:
     world = World()
     async with world.running():
-        await world.servers.until(lambda: len(world.servers.beats) > 1)
+        await world.servers.until(lambda: len(world.servers.heartbeats) > 1)
         world.servers.node = None
         await world.servers.until(lambda: world.servers.node is not None)
     assert len(world.servers.registrations) == 2
@@ -179,8 +179,10 @@ async def test_an_unknown_node_registers_again() -> None:
 async def test_heartbeats_come_well_within_the_ttl() -> None:
     world = World()
     async with world.running():
-        await world.servers.until(lambda: len(world.servers.beats) > 20, within_s=600)
-    gaps = [b - a for a, b in zip(world.servers.beats, world.servers.beats[1:], strict=False)]
+        await world.servers.until(lambda: len(world.servers.heartbeats) > 20, within_s=600)
+    gaps = [
+        b - a for a, b in zip(world.servers.heartbeats, world.servers.heartbeats[1:], strict=False)
+    ]
     assert max(gaps) < 8.0
     assert min(gaps) > 4.0
 
@@ -188,7 +190,7 @@ async def test_heartbeats_come_well_within_the_ttl() -> None:
 async def test_the_node_keeps_its_identity_over_restarts() -> None:
     world = World()
     async with world.running():
-        await world.servers.until(lambda: world.servers.beats)
+        await world.servers.until(lambda: world.servers.heartbeats)
     async with world.running():
         await world.servers.until(lambda: len(world.servers.registrations) == 2)
     first, second = world.servers.registrations
@@ -198,7 +200,7 @@ async def test_the_node_keeps_its_identity_over_restarts() -> None:
 async def test_dynamic_metadata_reregisters_the_node_and_survives_a_restart() -> None:
     world = World()
     async with world.running(meta={"rack": "r1", "tier": "gold"}) as agent:
-        await world.servers.until(lambda: world.servers.beats)
+        await world.servers.until(lambda: world.servers.heartbeats)
         await agent.metadata.apply({"colour": "green", "rack": None})
         await world.servers.until(lambda: len(world.servers.registrations) == 2)
     assert world.servers.registrations[1].meta == {"tier": "gold", "colour": "green"}
@@ -262,7 +264,7 @@ async def test_a_disconnected_agent_follows_the_disconnect_policy() -> None:
         world.servers.want(fenced)
         world.servers.want(free)
         await world.servers.until(lambda: world.driver.live() == ["alone", "free"])
-        await world.servers.until(lambda: len(world.servers.beats) > 10, within_s=300)
+        await world.servers.until(lambda: len(world.servers.heartbeats) > 10, within_s=300)
         assert world.driver.live() == ["alone", "free"]
         world.servers.stop(up=False)
         await world.servers.until(lambda: world.driver.live() == ["free"])
@@ -394,9 +396,9 @@ async def test_a_node_that_servers_consider_disconnected_sends_a_heartbeat_immed
     async with world.running():
         world.servers.want(alloc)
         await world.servers.until(lambda: world.servers.status(alloc.id) == "running")
-        count = len(world.servers.beats)
+        count = len(world.servers.heartbeats)
         world.servers.change(alloc.id, client_status="unknown")
-        await world.servers.until(lambda: len(world.servers.beats) > count, within_s=1)
+        await world.servers.until(lambda: len(world.servers.heartbeats) > count, within_s=1)
 
 
 async def test_no_shutdown_delay_skips_a_delay_that_has_begun() -> None:
@@ -425,13 +427,13 @@ async def test_excess_terminal_allocations_are_garbage_collected() -> None:
     # Servers still list all of them; an agent that comes back does not run any again.
     async with world.running() as agent:
         await world.servers.until(lambda: agent.sync.restored.is_set())
-        await world.servers.until(lambda: len(world.servers.beats) > 3)
+        await world.servers.until(lambda: len(world.servers.heartbeats) > 3)
         assert sorted(agent.sync.runners) == kept
     assert len(world.driver.started) == 8
 
 
 async def test_the_same_world_replays_to_the_same_reports() -> None:
-    async def life() -> list[tuple[str, str, list[str]]]:
+    async def run_lifecycle() -> list[tuple[str, str, list[str]]]:
         world = World()
         world.driver.script("task", Script(runs_s=3.0, exit_code=1))
         async with world.running():
@@ -442,7 +444,7 @@ async def test_the_same_world_replays_to_the_same_reports() -> None:
             )
         return [(a.id, a.client_status, kinds(a)) for a in world.servers.reports]
 
-    assert await life() == await life()
+    assert await run_lifecycle() == await run_lifecycle()
 
 
 async def test_the_mock_driver_serves_an_agent_on_virtual_time() -> None:

@@ -118,9 +118,9 @@ async def test_failed_hook_cleanup_is_retried() -> None:
         await world.servers.until(lambda: world.servers.status(alloc.id) == "running")
         world.servers.change(alloc.id, desired_status="stop")
         await world.servers.until(lambda: trail.count("stop net") == 3)
-        assert hook.made
+        assert hook.created
         hook.fails = set()
-        await world.servers.until(lambda: not hook.made)
+        await world.servers.until(lambda: not hook.created)
 
 
 async def test_a_purged_allocation_is_kept_until_hook_cleanup_succeeds() -> None:
@@ -133,11 +133,11 @@ async def test_a_purged_allocation_is_kept_until_hook_cleanup_succeeds() -> None
         await world.servers.until(lambda: world.servers.status(alloc.id) == "running")
         world.servers.forget(alloc.id)
         await world.servers.until(lambda: trail.count("stop net") == 3)
-        assert hook.made
+        assert hook.created
         assert agent.sync.runners
         hook.fails = set()
         await world.servers.until(lambda: not agent.sync.runners)
-        assert not hook.made
+        assert not hook.created
 
 
 async def test_allocations_stop_and_are_removed_on_a_full_disk() -> None:

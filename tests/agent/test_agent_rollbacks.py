@@ -18,7 +18,7 @@ async def start(servers, number=1):
 
 
 def snapshot(servers):
-    return dict(servers.wanted), dict(servers.reported)
+    return dict(servers.desired), dict(servers.reported)
 
 
 async def test_a_status_that_changed_since_the_snapshot_is_resent() -> None:
@@ -109,6 +109,6 @@ async def test_the_status_of_a_collected_allocation_is_resent_after_a_loss_of_qu
         assert await agent.sync.remove(alloc.id)
         await start(servers, number=2)
 
-        servers.index, servers.wanted, servers.reported = saved
+        servers.index, servers.desired, servers.reported = saved
         assert servers.status(alloc.id) == "running"
         await servers.until(lambda: servers.status(alloc.id) == "complete", within_s=600)

@@ -23,7 +23,7 @@ import asyncio, json, sys
 from pathlib import Path
 from tests.support.agent.agent_world import SECOND, FakeServers, LoopClock, NoLogs, allocation, task
 import msgspec
-from tests.support.agent.hook_world import Deadly
+from tests.support.agent.hook_world import CrashingHook
 from nomadpy.agent.agent import Agent
 from nomadpy.agent.settings import AgentConfig
 from nomadpy.agent.hooks.order import HookOrder
@@ -60,7 +60,7 @@ async def main():
         caller=servers, drivers={"raw_exec": RawExecDriver(clock, RawExecPolicy(enabled=True))},
         fingerprint=fingerprint, host_stats=host_stats, task_logs=NoLogs(),
         clock=clock, entropy=SystemEntropy(), credentials=NoCredentials(),
-        more_hooks=HookOrder(tasks=(Deadly(BASE, PLAN["dies"]),)),
+        more_hooks=HookOrder(tasks=(CrashingHook(BASE, PLAN["dies"]),)),
     )
     async def tell():
         while True:

@@ -19,7 +19,7 @@ from nomadpy.runtime.errors import NomadError
 from nomadpy.simulator.real_agents.scripted_tasks import Script
 from tests.support.agent.agent_world import World, allocation, task
 
-ME = CallContext(peer=Identity(role="server", region="global"))
+SERVER_CONTEXT = CallContext(peer=Identity(role="server", region="global"))
 ALLOC = allocation()
 
 
@@ -31,23 +31,23 @@ class Node:
         self.dispatcher = Dispatcher()
         agent.register_endpoints(self.dispatcher)
 
-    async def ask(self, method: Method[Any, Any], request: msgspec.Struct) -> Any:
-        answer = await self.dispatcher.dispatch_local(method, request, ME)
+    async def call(self, method: Method[Any, Any], request: msgspec.Struct) -> Any:
+        answer = await self.dispatcher.dispatch_local(method, request, SERVER_CONTEXT)
         return msgspec.json.decode(answer.body) if answer.body else ""
 
-    async def refused(self, method: AnyMethod[Any], request: msgspec.Struct) -> tuple[int, str]:
+    async def rejection(self, method: AnyMethod[Any], request: msgspec.Struct) -> tuple[int, str]:
         with pytest.raises(NomadError) as caught:
             if isinstance(method, StreamMethod):
                 await self.stream(method, request)
             else:
-                await self.ask(method, request)
+                await self.call(method, request)
         return caught.value.status, caught.value.message
 
     async def stream(
         self, method: StreamMethod[Any], request: msgspec.Struct, *sent: bytes, finish: bool = True
     ) -> list[bytes]:
         received = []
-        async with self.dispatcher.open_local(method, request, ME) as stream:
+        async with self.dispatcher.open_local(method, request, SERVER_CONTEXT) as stream:
             for chunk in sent:
                 await stream.send(chunk)
             if finish:
@@ -80,30 +80,30 @@ async def test_every_method_of_a_node_is_served() -> None:
         # Only with a volume_backups block.
         served |= {"ClientHostVolume.Run", "ClientHostVolume.Backups"}
         assert served == {name for name, row in METHODS.items() if row.where == "node"}
-        await world.servers.until(lambda: world.servers.beats)
+        await world.servers.until(lambda: world.servers.heartbeats)
 
 
 async def test_metadata_matches_the_recording() -> None:
     world = World()
     async with world.running(meta={"rack": "r1", "tier": "gold"}) as agent:
-        await world.servers.until(lambda: world.servers.beats)
+        await world.servers.until(lambda: world.servers.heartbeats)
         node = Node(agent)
         static = {"rack": "r1", "tier": "gold"}
-        assert await node.ask(client.META, calls.NodeRead()) == {
+        assert await node.call(client.META, calls.NodeRead()) == {
             "Dynamic": {},
             "Meta": static,
             "Static": static,
         }
         change = calls.ClientMetaApply(meta={"colour": "green", "rack": None})
-        assert await node.ask(client.META_APPLY, change) == {
+        assert await node.call(client.META_APPLY, change) == {
             "Dynamic": {"colour": "green", "rack": None},
             "Meta": {"colour": "green", "tier": "gold"},
             "Static": static,
         }
         revert = calls.ClientMetaApply(meta={"colour": None, "rack": "r2"})
-        assert (await node.ask(client.META_APPLY, revert))["Dynamic"] == {"rack": "r2"}
+        assert (await node.call(client.META_APPLY, revert))["Dynamic"] == {"rack": "r2"}
         for bad in ({}, {"": "x"}, {"a..b": "x"}):
-            status, _ = await node.refused(client.META_APPLY, calls.ClientMetaApply(meta=bad))
+            status, _ = await node.rejection(client.META_APPLY, calls.ClientMetaApply(meta=bad))
             assert status == 400
 
 
@@ -113,11 +113,11 @@ async def test_signal_and_restart_match_the_recording() -> None:
         node = Node(agent)
         await until_running(world)
         signal = calls.AllocSignal(alloc_id=ALLOC.id, signal="SIGUSR1", task="task")
-        assert await node.ask(client.ALLOC_SIGNAL, signal) == {"Index": 0}
+        assert await node.call(client.ALLOC_SIGNAL, signal) == {"Index": 0}
         restart = calls.AllocRestart(alloc_id=ALLOC.id, task="task")
-        assert await node.ask(client.ALLOC_RESTART, restart) == {"Index": 0}
+        assert await node.call(client.ALLOC_RESTART, restart) == {"Index": 0}
         unknown = calls.AllocRestart(alloc_id=ALLOC.id, task="nope")
-        assert await node.refused(client.ALLOC_RESTART, unknown) == (
+        assert await node.rejection(client.ALLOC_RESTART, unknown) == (
             500,
             "Could not find task runner for task: nope",
         )
@@ -129,24 +129,24 @@ async def test_stats_cover_all_tasks_or_one() -> None:
     async with world.running() as agent:
         node = Node(agent)
         await until_running(world)
-        stats = await node.ask(client.ALLOC_STATS, calls.NodeRead(alloc_id=ALLOC.id))
+        stats = await node.call(client.ALLOC_STATS, calls.NodeRead(alloc_id=ALLOC.id))
         assert stats["ResourceUsage"]["MemoryStats"]["RSS"] == 1000
         assert list(stats["Tasks"]) == ["task"]
         unknown_task = calls.NodeRead(alloc_id=ALLOC.id, flags={"task": "nope"})
-        assert (await node.refused(client.ALLOC_STATS, unknown_task))[0] == 500
-        host = await node.ask(client.STATS, calls.NodeRead())
+        assert (await node.rejection(client.ALLOC_STATS, unknown_task))[0] == 500
+        host = await node.call(client.STATS, calls.NodeRead())
         assert (host["Uptime"], "Allocations" in host) == (5, False)
-        host = await node.ask(client.STATS, calls.NodeRead(flags={"allocations": "true"}))
+        host = await node.call(client.STATS, calls.NodeRead(flags={"allocations": "true"}))
         assert host["Uptime"] == 5
         assert host["Allocations"][ALLOC.id]["MemoryBytes"] == 1000
-        assert await node.ask(client.ALLOC_CHECKS, calls.NodeRead(alloc_id=ALLOC.id)) is None
+        assert await node.call(client.ALLOC_CHECKS, calls.NodeRead(alloc_id=ALLOC.id)) is None
 
 
 async def test_an_unknown_allocation_is_not_found() -> None:
     world = World()
     async with world.running() as agent:
         node = Node(agent)
-        await world.servers.until(lambda: world.servers.beats)
+        await world.servers.until(lambda: world.servers.heartbeats)
         for method, request in {
             client.ALLOC_STATS: calls.NodeRead(alloc_id="x"),
             client.ALLOC_CHECKS: calls.NodeRead(alloc_id="x"),
@@ -155,7 +155,7 @@ async def test_an_unknown_allocation_is_not_found() -> None:
             client.LOGS: calls.LogsRead(alloc_id="x", task="t", type="stdout"),
             client.ALLOC_EXEC: calls.ExecStart(alloc_id="x", task="t", command=["sh"]),
         }.items():
-            assert await node.refused(method, request) == (404, 'Unknown allocation "x"')
+            assert await node.rejection(method, request) == (404, 'Unknown allocation "x"')
 
 
 async def test_logs_are_framed_or_plain_and_unknown_tasks_are_reported() -> None:
@@ -171,12 +171,12 @@ async def test_logs_are_framed_or_plain_and_unknown_tasks_are_reported() -> None
         plain = msgspec.structs.replace(logs, plain=True)
         assert await node.stream(client.LOGS, plain) == [b"hello\n"]
         unknown = msgspec.structs.replace(logs, task="nope")
-        assert await node.refused(client.LOGS, unknown) == (400, 'unknown task name "nope"')
+        assert await node.rejection(client.LOGS, unknown) == (400, 'unknown task name "nope"')
         other = allocation(task("later"), number=5)
         world.servers.want(other)
         await world.servers.until(lambda: other.id in world.servers.reported)
         early = calls.LogsRead(alloc_id=other.id, task="later", type="stdout")
-        status, text = await node.refused(client.LOGS, early)
+        status, text = await node.rejection(client.LOGS, early)
         assert (status, text) == (404, 'task "later" not started yet. No logs available')
 
 
@@ -186,7 +186,7 @@ async def test_the_operator_can_disable_exec() -> None:
         node = Node(agent)
         await until_running(world)
         start = calls.ExecStart(alloc_id=ALLOC.id, task="task", command=["echo", "hi"])
-        assert await node.refused(client.ALLOC_EXEC, start) == (403, "Permission denied")
+        assert await node.rejection(client.ALLOC_EXEC, start) == (403, "Permission denied")
 
 
 async def test_an_exec_session_uses_the_wire_format() -> None:
@@ -212,7 +212,7 @@ async def test_an_exec_session_uses_the_wire_format() -> None:
         assert len(await node.stream(client.ALLOC_EXEC, start)) == 2
         for task_, status in (("nope", 404), ("", 400)):
             bad = calls.ExecStart(alloc_id=ALLOC.id, task=task_, command=[] if not task_ else ["x"])
-            assert (await node.refused(client.ALLOC_EXEC, bad))[0] == status
+            assert (await node.rejection(client.ALLOC_EXEC, bad))[0] == status
         with pytest.raises(NomadError, match="invalid exec message"):
             await node.stream(client.ALLOC_EXEC, start, b"garbage", finish=False)
 
@@ -226,12 +226,12 @@ async def test_only_terminal_allocations_are_collected_on_request() -> None:
         await until_running(world)
         world.servers.want(quick)
         await world.servers.until(lambda: world.servers.status(quick.id) == "complete")
-        status, _ = await node.refused(
+        status, _ = await node.rejection(
             client.ALLOC_GARBAGE_COLLECT, calls.NodeRead(alloc_id=ALLOC.id)
         )
         assert status == 500
         await asyncio.sleep(1)
-        assert await node.ask(client.GARBAGE_COLLECT, calls.NodeRead()) == ""
+        assert await node.call(client.GARBAGE_COLLECT, calls.NodeRead()) == ""
         assert list(agent.sync.runners) == [ALLOC.id]
 
 

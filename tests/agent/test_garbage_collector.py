@@ -12,35 +12,37 @@ SECOND = 1_000_000_000
 NOW = 1_000_000 * SECOND
 
 
-def ended(*ages_s: int) -> list[Ended]:
+def finished_allocs(*ages_s: int) -> list[Ended]:
     return [Ended(alloc_id=str(n), finished_ns=NOW - age * SECOND) for n, age in enumerate(ages_s)]
 
 
-def ask(found: list[Ended], limits: GarbageLimits, *, total: int, disk: float = 10.0) -> list[str]:
+def select_garbage(
+    found: list[Ended], limits: GarbageLimits, *, total: int, disk: float = 10.0
+) -> list[str]:
     return choose(found, limits, total=total, disk_percent=disk, now_ns=NOW)
 
 
 def test_the_oldest_are_collected_above_the_limit() -> None:
     limits = GarbageLimits(max_allocs=3)
-    assert ask(ended(10, 30, 20), limits, total=5) == ["1", "2"]
-    assert ask(ended(10, 30, 20), limits, total=3) == []
+    assert select_garbage(finished_allocs(10, 30, 20), limits, total=5) == ["1", "2"]
+    assert select_garbage(finished_allocs(10, 30, 20), limits, total=3) == []
 
 
 def test_expired_allocations_are_collected() -> None:
     limits = GarbageLimits(max_age_s=15.0)
-    assert ask(ended(10, 30, 20), limits, total=3) == ["1", "2"]
+    assert select_garbage(finished_allocs(10, 30, 20), limits, total=3) == ["1", "2"]
 
 
 def test_a_full_disk_collects_the_oldest_one_at_a_time() -> None:
-    assert ask(ended(10, 30, 20), GarbageLimits(), total=3, disk=95.0) == ["1"]
-    assert ask([], GarbageLimits(), total=3, disk=95.0) == []
+    assert select_garbage(finished_allocs(10, 30, 20), GarbageLimits(), total=3, disk=95.0) == ["1"]
+    assert select_garbage([], GarbageLimits(), total=3, disk=95.0) == []
 
 
 def test_failed_allocations_are_collected_last() -> None:
-    oldest, middle, newest = ended(30, 20, 10)
+    oldest, middle, newest = finished_allocs(30, 20, 10)
     allocs = [msgspec.structs.replace(oldest, failed=True), middle, newest]
-    assert ask(allocs, GarbageLimits(max_allocs=1), total=3) == ["1", "2"]
-    assert ask(allocs, GarbageLimits(), total=3, disk=95.0) == ["1"]
+    assert select_garbage(allocs, GarbageLimits(max_allocs=1), total=3) == ["1", "2"]
+    assert select_garbage(allocs, GarbageLimits(), total=3, disk=95.0) == ["1"]
 
 
 @given(
@@ -49,8 +51,8 @@ def test_failed_allocations_are_collected_last() -> None:
     most=st.integers(0, 20),
 )
 def test_only_the_excess_is_collected_oldest_first(ages: list[int], live: int, most: int) -> None:
-    allocs = ended(*ages)
-    collected = ask(allocs, GarbageLimits(max_allocs=most), total=len(allocs) + live)
+    allocs = finished_allocs(*ages)
+    collected = select_garbage(allocs, GarbageLimits(max_allocs=most), total=len(allocs) + live)
     assert len(collected) == min(max(len(allocs) + live - most, 0), len(allocs))
     times = {e.alloc_id: e.finished_ns for e in allocs}
     kept = [t for i, t in times.items() if i not in collected]

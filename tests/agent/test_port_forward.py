@@ -38,7 +38,7 @@ def test_in_a_private_network_every_port_resolves_inside_it():
 async def test_a_response_arrives_after_the_caller_has_finished_sending():
     incoming, received = asyncio.Queue(), []
 
-    async def shout(reader, writer):
+    async def echo_uppercase(reader, writer):
         writer.write((await reader.read()).upper())
         writer.close()
 
@@ -49,7 +49,10 @@ async def test_a_response_arrives_after_the_caller_has_finished_sending():
 
     for message in (b"{}", b'{"data": "%s"}' % base64.b64encode(b"a"), b'{"close": true}'):
         incoming.put_nowait(message)
-    async with await asyncio.start_server(shout, "127.0.0.1", 0) as server, asyncio.timeout(60):
+    async with (
+        await asyncio.start_server(echo_uppercase, "127.0.0.1", 0) as server,
+        asyncio.timeout(60),
+    ):
         target = Target(*server.sockets[0].getsockname())
         await serve(SimpleNamespace(receive=incoming.get, send=send), lambda: target)
     assert received == [{}, {"data": "QQ=="}, {"close": True}, {"done": True}]

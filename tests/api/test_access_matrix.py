@@ -24,16 +24,16 @@ from nomadpy.daemon.process import Node
 from nomadpy.rpc.acl_guard import LOOK_AGAIN_S
 from tests.support.api.access_table import (
     ANY,
-    NOT_ASKED,
     OPEN,
     READ_CAPABILITIES,
     ROWS,
+    UNTESTED_ROUTES,
     WRITE_CAPABILITIES,
     Row,
 )
 
 MISSING_ID = "12345678-1234-4234-8234-123456789012"
-TOGETHER = 16
+CONCURRENCY = 16
 
 POLICIES = {
     "reader": """
@@ -102,12 +102,12 @@ class Cluster(NamedTuple):
     session: aiohttp.ClientSession
 
 
-class Answer(NamedTuple):
+class Response(NamedTuple):
     status: int
     body: str
 
 
-def may(caller: str, needs: str) -> bool:
+def is_allowed(caller: str, needs: str) -> bool:
     """Whether the table expects access to be granted."""
     if needs == OPEN or caller == "management":
         return True
@@ -145,7 +145,7 @@ def configuration(folder: Path, number: int, ports: list[int], rpc: list[int]) -
     )
 
 
-async def ask(
+async def send_request(
     session: aiohttp.ClientSession,
     method: str,
     url: str,
@@ -153,14 +153,14 @@ async def ask(
     body: Any = None,
     *,
     endless: bool = False,
-) -> Answer:
+) -> Response:
     headers = {"X-Nomad-Token": token} if token else {}
     data = body if body is None or isinstance(body, str) else json.dumps(body)
     async with session.request(
         method, url, data=data, headers=headers, allow_redirects=False
     ) as response:
         read = response.content.readline if endless and response.status == 200 else response.read
-        return Answer(response.status, (await read()).decode("utf-8", "replace"))
+        return Response(response.status, (await read()).decode("utf-8", "replace"))
 
 
 @asynccontextmanager
@@ -180,7 +180,7 @@ async def cluster(folder: Path) -> AsyncIterator[Cluster]:
             async with asyncio.timeout(60):
                 while True:
                     try:
-                        answer = await ask(session, method, apis[2] + path, token)
+                        answer = await send_request(session, method, apis[2] + path, token)
                         value = look(json.loads(answer.body)) if answer.status == 200 else None
                     except (aiohttp.ClientError, ValueError):
                         value = None
@@ -191,7 +191,7 @@ async def cluster(folder: Path) -> AsyncIterator[Cluster]:
         root = await until("/v1/acl/bootstrap", lambda body: body["SecretID"], method="PUT")
 
         async def put(path: str, body: Any) -> Any:
-            answer = await ask(session, "PUT", apis[0] + path, root, body)
+            answer = await send_request(session, "PUT", apis[0] + path, root, body)
             assert answer.status == 200, answer
             return json.loads(answer.body or "null")
 
@@ -227,7 +227,7 @@ async def cluster(folder: Path) -> AsyncIterator[Cluster]:
         tokens["expired"] = expired["SecretID"]
         async with asyncio.timeout(10):
             while (
-                await ask(session, "GET", f"{apis[0]}/v1/nodes", tokens["expired"])
+                await send_request(session, "GET", f"{apis[0]}/v1/nodes", tokens["expired"])
             ).status == 200:
                 await asyncio.sleep(0.1)
         names = {
@@ -244,23 +244,23 @@ async def cluster(folder: Path) -> AsyncIterator[Cluster]:
             yield Cluster(nodes, tokens, names, session)
         finally:
             # Tasks outlive their agent, and their directories contain mounts.
-            await ask(session, "DELETE", f"{apis[0]}/v1/job/web?namespace=red", root)
+            await send_request(session, "DELETE", f"{apis[0]}/v1/job/web?namespace=red", root)
             await until(
                 "/v1/job/web/allocations?namespace=red",
                 lambda rows: all(row["ClientStatus"] == "complete" for row in rows),
                 root,
             )
-            await ask(session, "PUT", f"{apis[2]}/v1/client/gc", root)
+            await send_request(session, "PUT", f"{apis[2]}/v1/client/gc", root)
             await until("/v1/agent/self", lambda _: not list(folder.glob("2/alloc/*/t")), root)
 
 
 # -- the matrix -----------------------------------------------------------------------------------------------
 
 
-def filled(value: Any, names: dict[str, str]) -> Any:
+def substitute(value: Any, names: dict[str, str]) -> Any:
     """Fill in the placeholders of a path or body."""
     if isinstance(value, dict):
-        return {key: filled(item, names) for key, item in value.items()}
+        return {key: substitute(item, names) for key, item in value.items()}
     if isinstance(value, str):
         for name, real in names.items():
             value = value.replace("{" + name + "}", real)
@@ -276,23 +276,25 @@ class Cell(NamedTuple):
 
     def expected(self) -> int:
         row = self.row
-        if not may(self.caller, row.needs):
+        if not is_allowed(self.caller, row.needs):
             return 403
         if not self.exists:
             assert row.missing is not None
             return row.missing
         return row.on_client if self.node == "client" and row.on_client is not None else row.allowed
 
-    async def ask(self, cluster: Cluster, namespace: str = "red") -> Answer:
+    async def send(self, cluster: Cluster, namespace: str = "red") -> Response:
         row = self.row
         # File requests always target an existing node, even if the other objects are missing.
         names = dict(cluster.names)
         if not self.exists:
             names = dict.fromkeys(names, MISSING_ID)
-        url = f"{cluster.nodes[self.node]}{filled(row.path, names)}?namespace={namespace}&{filled(row.query, names)}"
-        body = filled(row.body, names)
+        url = f"{cluster.nodes[self.node]}{substitute(row.path, names)}?namespace={namespace}&{substitute(row.query, names)}"
+        body = substitute(row.body, names)
         token = cluster.tokens[self.caller]
-        return await ask(cluster.session, self.method, url, token, body, endless=row.endless)
+        return await send_request(
+            cluster.session, self.method, url, token, body, endless=row.endless
+        )
 
 
 def cells() -> list[Cell]:
@@ -302,15 +304,15 @@ def cells() -> list[Cell]:
             for node in ("leader", "follower", "client"):
                 for caller in CALLERS:
                     for exists in (True, False) if row.missing is not None else (True,):
-                        if exists and row.writes and may(caller, row.needs):
+                        if exists and row.writes and is_allowed(caller, row.needs):
                             continue
                         matrix.append(Cell(row, method, node, caller, exists))
     return matrix
 
 
-async def wrong(cluster: Cluster, cell: Cell, limit: asyncio.Semaphore) -> str:
+async def find_mismatch(cluster: Cluster, cell: Cell, limit: asyncio.Semaphore) -> str:
     async with limit:
-        answer = await cell.ask(cluster)
+        answer = await cell.send(cluster)
     expected = cell.expected()
     if answer.status == expected and (expected != 403 or answer.body == "Permission denied"):
         return ""
@@ -326,7 +328,7 @@ async def differs(cluster: Cluster, row: Row, node: str) -> str:
     """Describe any difference that reveals to an outsider whether an object exists in another namespace."""
     answers = []
     for exists in (True, False):
-        answer = await Cell(row, row.methods.split()[0], node, "outsider", exists).ask(
+        answer = await Cell(row, row.methods.split()[0], node, "outsider", exists).send(
             cluster, "blue"
         )
         body = answer.body
@@ -358,19 +360,19 @@ async def refused_exec(cluster: Cluster, node: str, caller: str) -> bool:
         return message.data == WSCloseCode.POLICY_VIOLATION and message.extra == "Permission denied"
 
 
-async def ends_in_s(cluster: Cluster, node: str, path: str) -> float:
+async def seconds_until_closed(cluster: Cluster, node: str, path: str) -> float:
     """Return how long a stream stays open after its token is revoked."""
     root, api = cluster.tokens["management"], cluster.nodes["leader"]
     wanted = {"Type": "client", "Policies": ["writer"]}
     created = json.loads(
-        (await ask(cluster.session, "PUT", f"{api}/v1/acl/token", root, wanted)).body
+        (await send_request(cluster.session, "PUT", f"{api}/v1/acl/token", root, wanted)).body
     )
     headers = {"X-Nomad-Token": created["SecretID"]}
-    url = f"{cluster.nodes[node]}{filled(path, cluster.names)}"
+    url = f"{cluster.nodes[node]}{substitute(path, cluster.names)}"
     async with cluster.session.get(url, headers=headers) as response:
         assert response.status == 200
         token = f"{api}/v1/acl/token/{created['AccessorID']}"
-        assert (await ask(cluster.session, "DELETE", token, root)).status == 200
+        assert (await send_request(cluster.session, "DELETE", token, root)).status == 200
         loop = asyncio.get_running_loop()
         revoked_s = loop.time()
         with contextlib.suppress(aiohttp.ClientError):
@@ -384,8 +386,8 @@ async def ends_in_s(cluster: Cluster, node: str, path: str) -> float:
 @pytest.mark.real_time
 async def test_every_route_matches_the_access_table(tmp_path: Path) -> None:
     async with cluster(tmp_path) as running:
-        limit = asyncio.Semaphore(TOGETHER)
-        results = await asyncio.gather(*(wrong(running, cell, limit) for cell in cells()))
+        limit = asyncio.Semaphore(CONCURRENCY)
+        results = await asyncio.gather(*(find_mismatch(running, cell, limit) for cell in cells()))
         assert [text for text in results if text] == []
         object_rows = [row for row in ROWS if row.missing is not None and "{pool}" not in row.path]
         hidden = [
@@ -398,12 +400,16 @@ async def test_every_route_matches_the_access_table(tmp_path: Path) -> None:
         for node in running.nodes:
             refused = [caller for caller in CALLERS if await refused_exec(running, node, caller)]
             assert refused == [
-                caller for caller in CALLERS if not may(caller, "namespace:alloc-exec")
+                caller for caller in CALLERS if not is_allowed(caller, "namespace:alloc-exec")
             ]
             for line in ("GET /v1/node/pools", "PUT /v1/system/gc", "GET /v1/agent/self"):
                 assert await status_for(running.nodes[node], line, b"\xff\xfe") == 403
         lasted = await asyncio.gather(
-            *(ends_in_s(running, node, path) for path in FOLLOWED for node in running.nodes)
+            *(
+                seconds_until_closed(running, node, path)
+                for path in FOLLOWED
+                for node in running.nodes
+            )
         )
         assert max(lasted) < 3 * LOOK_AGAIN_S + 2
 
@@ -419,7 +425,9 @@ def test_every_route_has_a_row() -> None:
             route = match.by_method.get(method) or match.by_method["*"]
             covered.add((method if "*" not in route.methods else "*", route.path))
     all_routes = {(method, route.path) for route in routes for method in route.methods.split()}
-    assert {endpoint for endpoint in all_routes - covered if endpoint[1] not in NOT_ASKED} == set()
+    assert {
+        endpoint for endpoint in all_routes - covered if endpoint[1] not in UNTESTED_ROUTES
+    } == set()
 
 
 def test_every_view_of_a_job_has_a_row() -> None:

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from nomadpy.runtime.errors import NoLeaderError, NotFoundError, ValidationError
-from tests.support.api.serving import FakeCaller, FakeLocal, answer, serving
+from tests.support.api.serving import FakeCaller, FakeLocal, json_answer, serving
 
 pytestmark = pytest.mark.real_time
 
@@ -17,14 +17,14 @@ REGISTERED = {"EvalID": "e", "EvalCreateIndex": 11, "JobModifyIndex": 11, "Index
 
 
 async def test_a_plain_read_carries_default_options() -> None:
-    async with serving(FakeCaller(Job__List=answer([], last_contact_ms=0))) as api:
+    async with serving(FakeCaller(Job__List=json_answer([], last_contact_ms=0))) as api:
         assert (await api.get("/v1/jobs"))[0] == 200
         options = api.caller.last.options
         assert (options.namespace, options.min_index, options.allow_stale) == ("default", 0, False)
 
 
 async def test_every_query_option_reaches_the_call() -> None:
-    async with serving(FakeCaller(Job__List=answer([]))) as api:
+    async with serving(FakeCaller(Job__List=json_answer([]))) as api:
         await api.get(
             "/v1/jobs?namespace=*&index=7&wait=1m30s&stale&prefix=we&filter=Type%3D%3Dx&per_page=5"
             "&next_token=default.a&reverse=true&meta=1&region=global",
@@ -41,7 +41,7 @@ async def test_every_query_option_reaches_the_call() -> None:
 
 
 async def test_the_bearer_token_is_used_without_a_token_header() -> None:
-    async with serving(FakeCaller(Job__List=answer([]))) as api:
+    async with serving(FakeCaller(Job__List=json_answer([]))) as api:
         await api.get("/v1/jobs", headers={"Authorization": "Bearer abc"})
         assert api.caller.last.options.token == "abc"
         await api.get("/v1/jobs", headers={"Authorization": "Bearer abc", "X-Nomad-Token": "x"})
@@ -74,7 +74,7 @@ async def test_a_bad_option_is_answered_with_nomads_text(
 
 
 async def test_register_passes_the_raw_job_and_the_rest_of_the_body() -> None:
-    async with serving(FakeCaller(Job__Register=answer(REGISTERED, index=11))) as api:
+    async with serving(FakeCaller(Job__Register=json_answer(REGISTERED, index=11))) as api:
         body = {
             "job": {**JOB, "priority": 70, "Unknown": 1, "Meta": None},
             "EnforceIndex": True,
@@ -83,7 +83,7 @@ async def test_register_passes_the_raw_job_and_the_rest_of_the_body() -> None:
             "EvalPriority": 60,
             "Submission": {"Source": "job {}", "Format": "hcl2", "VariableFlags": {"a": "b"}},
         }
-        status, headers, _ = await api.ask("PUT", "/v1/jobs", json=body)
+        status, headers, _ = await api.request("PUT", "/v1/jobs", json=body)
         call = api.caller.last
         assert (status, headers["X-Nomad-Index"]) == (200, "11")
         assert "X-Nomad-Knownleader" not in headers
@@ -106,9 +106,9 @@ async def test_register_passes_the_raw_job_and_the_rest_of_the_body() -> None:
 async def test_namespace_precedence_is_query_body_job_default(
     query: str, body: str, field: str, found: str
 ) -> None:
-    async with serving(FakeCaller(Job__Register=answer(REGISTERED))) as api:
+    async with serving(FakeCaller(Job__Register=json_answer(REGISTERED))) as api:
         request: dict[str, Any] = {"Job": {**JOB, "Namespace": field}, "Namespace": body}
-        await api.ask("PUT", f"/v1/jobs?namespace={query}", json=request)
+        await api.request("PUT", f"/v1/jobs?namespace={query}", json=request)
         assert api.caller.last.options.namespace == found
         assert api.caller.last.job["Namespace"] == found
 
@@ -116,8 +116,10 @@ async def test_namespace_precedence_is_query_body_job_default(
 async def test_the_global_region_means_the_agents_region() -> None:
     local = FakeLocal()
     local.region = "mars"
-    async with serving(FakeCaller(Job__Register=answer(REGISTERED)), local) as api:
-        status, _, _ = await api.ask("PUT", "/v1/jobs", json={"Job": {**JOB, "Region": "global"}})
+    async with serving(FakeCaller(Job__Register=json_answer(REGISTERED)), local) as api:
+        status, _, _ = await api.request(
+            "PUT", "/v1/jobs", json={"Job": {**JOB, "Region": "global"}}
+        )
         assert status == 200
         assert api.caller.last.job["Region"] == "mars"
 
@@ -153,7 +155,7 @@ async def test_a_bad_body_is_400_and_never_reaches_the_caller(
     path: str, data: bytes, text: str
 ) -> None:
     async with serving() as api:
-        status, _, body = await api.ask("PUT", path, data=data)
+        status, _, body = await api.request("PUT", path, data=data)
         assert status == 400
         assert text in body.decode()
         assert api.caller.calls == []
@@ -165,23 +167,23 @@ async def test_an_oversized_body_is_413_with_or_without_content_length() -> None
             yield b" " * 1024
 
     async with serving(max_body_bytes=1024) as api:
-        status, _, body = await api.ask("PUT", "/v1/jobs", data=b" " * 2000)
+        status, _, body = await api.request("PUT", "/v1/jobs", data=b" " * 2000)
         assert status == 413
         assert b"exceeds the limit of 1024 bytes" in body
-        status, _, _ = await api.ask("PUT", "/v1/jobs", data=endless())
+        status, _, _ = await api.request("PUT", "/v1/jobs", data=endless())
         assert status == 413
 
 
 @pytest.mark.parametrize("path", ["/v1/job/a%2Fb/allocations", "/v1/job/a/b/allocations"])
 async def test_a_job_id_may_contain_a_slash(path: str) -> None:
-    async with serving(FakeCaller(Job__Allocations=answer([]))) as api:
+    async with serving(FakeCaller(Job__Allocations=json_answer([]))) as api:
         assert (await api.get(path + "?all=true"))[0] == 200
         assert api.caller.last.id == "a/b"
         assert api.caller.last.flags == {"all": "true"}
 
 
 async def test_a_job_called_like_a_subresource_is_still_a_job() -> None:
-    async with serving(FakeCaller(Job__Get=answer({}))) as api:
+    async with serving(FakeCaller(Job__Get=json_answer({}))) as api:
         await api.get("/v1/job/summary")
         assert api.caller.last.id == "summary"
 
@@ -297,10 +299,10 @@ async def test_a_write_becomes_its_call(
     method: str, path: str, body: Any, called: str, check: dict[str, Any]
 ) -> None:
     caller = FakeCaller()
-    caller.replies[called] = answer({})
+    caller.replies[called] = json_answer({})
     async with serving(caller) as api:
         options = {} if body is None else {"json": body}
-        status, _, text = await api.ask(method, path, **options)
+        status, _, text = await api.request(method, path, **options)
         assert (status, text) == (200, b"{}")
         name, call = api.caller.calls[-1]
         assert name == called
@@ -308,12 +310,14 @@ async def test_a_write_becomes_its_call(
 
 
 async def test_statuses_with_a_body_queries_all_namespaces() -> None:
-    async with serving(FakeCaller(Job__Statuses=answer([]))) as api:
+    async with serving(FakeCaller(Job__Statuses=json_answer([]))) as api:
         jobs = [{"Namespace": "default", "ID": "web"}]
-        await api.ask("POST", "/v1/jobs/statuses?namespace=other&per_page=1", json={"Jobs": jobs})
+        await api.request(
+            "POST", "/v1/jobs/statuses?namespace=other&per_page=1", json={"Jobs": jobs}
+        )
         assert (api.caller.last.options.namespace, api.caller.last.options.per_page) == ("*", 0)
         assert json.loads(api.caller.last.flags["jobs"]) == jobs
-        status, _, body = await api.ask("POST", "/v1/jobs/statuses", json={"Jobs": []})
+        status, _, body = await api.request("POST", "/v1/jobs/statuses", json={"Jobs": []})
         assert (status, body) == (400, b"no jobs in request")
 
 
@@ -355,7 +359,7 @@ async def test_a_route_answers_as_nomads_does(
     method: str, path: str, status: int, text: bytes
 ) -> None:
     async with serving() as api:
-        actual_status, headers, body = await api.ask(method, path)
+        actual_status, headers, body = await api.request(method, path)
         assert (actual_status, body) == (status, text)
         assert ("Content-Type" in headers) == bool(text)
 
@@ -378,7 +382,7 @@ async def test_an_error_has_its_status_its_bare_text_and_the_index_of_its_detail
         status, headers, body = await api.get("/v1/job/none")
         assert (status, body) == (404, b"job not found")
         assert (headers["X-Nomad-Index"], headers["X-Nomad-Knownleader"]) == ("61", "true")
-        status, headers, body = await api.ask("PUT", "/v1/jobs", json={"Job": JOB})
+        status, headers, body = await api.request("PUT", "/v1/jobs", json={"Job": JOB})
         assert (status, body) == (500, b"1 error occurred:\n\t* Missing job task groups\n\n")
         assert "X-Nomad-Index" not in headers
         assert (await api.get("/v1/nodes"))[2] == b"No cluster leader"
@@ -413,22 +417,22 @@ async def test_a_number_of_any_length_or_script_is_refused_as_a_bad_request(path
 
 
 async def test_empty_and_zero_values_from_nomads_cli_mean_unset() -> None:
-    caller = FakeCaller(Job__Deregister=answer({}), NodePool__Upsert=answer({}))
+    caller = FakeCaller(Job__Deregister=json_answer({}), NodePool__Upsert=json_answer({}))
     async with serving(caller) as api:
-        assert (await api.ask("DELETE", "/v1/job/web?eval_priority=0&purge=true"))[0] == 200
+        assert (await api.request("DELETE", "/v1/job/web?eval_priority=0&purge=true"))[0] == 200
         assert (api.caller.last.eval_priority, api.caller.last.purge) == (0, True)
-        assert (await api.ask("DELETE", "/v1/job/web?eval_priority=-1"))[0] == 400
+        assert (await api.request("DELETE", "/v1/job/web?eval_priority=-1"))[0] == 400
         pool = {"Name": "gpu", "NodeIdentityTTL": ""}
-        assert (await api.ask("PUT", "/v1/node/pools", json=pool))[0] == 200
+        assert (await api.request("PUT", "/v1/node/pools", json=pool))[0] == 200
         assert api.caller.last.pool.node_identity_ttl == 0
 
 
 async def test_only_a_retry_of_the_same_write_has_the_same_request_id() -> None:
-    replies = {"Job__Register": answer(REGISTERED), "Namespace__Upsert": answer(None)}
+    replies = {"Job__Register": json_answer(REGISTERED), "Namespace__Upsert": json_answer(None)}
     async with serving(FakeCaller(**replies)) as api:
 
         async def sent(path: str, body: Any, token: str = "idempotency_token=t") -> str:
-            await api.ask("PUT", f"{path}?{token}", json=body)
+            await api.request("PUT", f"{path}?{token}", json=body)
             return str(api.caller.last.options.request_id)
 
         first = await sent("/v1/jobs", {"Job": JOB})
@@ -446,10 +450,10 @@ async def test_only_a_retry_of_the_same_write_has_the_same_request_id() -> None:
 
 
 async def test_a_write_with_different_parameters_is_not_a_retry() -> None:
-    async with serving(FakeCaller(Job__Deregister=answer(REGISTERED))) as api:
+    async with serving(FakeCaller(Job__Deregister=json_answer(REGISTERED))) as api:
 
         async def sent(query: str) -> str:
-            await api.ask("DELETE", f"/v1/job/web?idempotency_token=t&{query}")
+            await api.request("DELETE", f"/v1/job/web?idempotency_token=t&{query}")
             return str(api.caller.last.options.request_id)
 
         stop, purge = await sent(""), await sent("purge=true&global=true")
@@ -463,20 +467,20 @@ async def test_a_write_with_different_parameters_is_not_a_retry() -> None:
     [("full", "true"), ("full=true", "true"), ("full=false", "false"), ("", None)],
 )
 async def test_full_without_a_value_is_a_full_rotation(query: str, full: str | None) -> None:
-    async with serving(FakeCaller(Keyring__Rotate=answer({}))) as api:
-        assert (await api.ask("PUT", f"/v1/operator/keyring/rotate?{query}"))[0] == 200
+    async with serving(FakeCaller(Keyring__Rotate=json_answer({}))) as api:
+        assert (await api.request("PUT", f"/v1/operator/keyring/rotate?{query}"))[0] == 200
         assert api.caller.last.flags.get("full") == full
 
 
 async def test_a_scaling_target_with_an_empty_job_means_the_job_in_the_path() -> None:
-    async with serving(FakeCaller(Job__Scale=answer(REGISTERED))) as api:
+    async with serving(FakeCaller(Job__Scale=json_answer(REGISTERED))) as api:
         body = {"Count": 2, "Target": {"Job": "", "Group": "g"}}
-        assert (await api.ask("POST", "/v1/job/web/scale", json=body))[0] == 200
+        assert (await api.request("POST", "/v1/job/web/scale", json=body))[0] == 200
         assert (api.caller.last.job_id, api.caller.last.group) == ("web", "g")
 
 
 async def test_the_evaluation_count_is_not_paginated() -> None:
-    async with serving(FakeCaller(Eval__Count=answer({"Count": 3}))) as api:
+    async with serving(FakeCaller(Eval__Count=json_answer({"Count": 3}))) as api:
         await api.get("/v1/evaluations/count?per_page=1&next_token=5.a&prefix=ab")
         options = api.caller.last.options
         assert (options.per_page, options.next_token, options.prefix) == (0, "", "ab")

@@ -21,13 +21,20 @@ from nomadpy.rpc.methods import events, inspection, operator
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import InvalidRequestError, NotFoundError, UnreachableError
 from nomadpy.server.forward import ATTACH_WAIT_S
-from tests.support.api.serving import FakeCaller, FakeLocal, FakeStream, answer, recorded, serving
+from tests.support.api.serving import (
+    FakeCaller,
+    FakeLocal,
+    FakeStream,
+    json_answer,
+    recorded,
+    serving,
+)
 
 pytestmark = pytest.mark.real_time
 
 
 async def test_a_read_has_the_three_index_headers_also_at_index_0() -> None:
-    caller = FakeCaller(Job__List=answer([], last_contact_ms=0, next_token="default.p1"))
+    caller = FakeCaller(Job__List=json_answer([], last_contact_ms=0, next_token="default.p1"))
     async with serving(caller) as api:
         status, headers, body = await api.get("/v1/jobs")
         assert (status, body) == (200, b"[]")
@@ -50,14 +57,14 @@ async def test_a_denial_has_its_reason_in_a_header_and_an_unchanged_body() -> No
 
 async def test_an_empty_answer_has_no_content_type() -> None:
     async with serving(FakeCaller(NodePool__Upsert=Answer(index=20))) as api:
-        status, headers, body = await api.ask("PUT", "/v1/node/pools", json={"Name": "gpu"})
+        status, headers, body = await api.request("PUT", "/v1/node/pools", json={"Name": "gpu"})
         assert (status, body, headers["X-Nomad-Index"]) == (200, b"", "20")
         assert "Content-Type" not in headers
 
 
 async def test_revert_alone_among_writes_has_read_headers() -> None:
-    async with serving(FakeCaller(Job__Revert=answer({}, index=49))) as api:
-        _, headers, _ = await api.ask("PUT", "/v1/job/web/revert", json={"JobID": "web"})
+    async with serving(FakeCaller(Job__Revert=json_answer({}, index=49))) as api:
+        _, headers, _ = await api.request("PUT", "/v1/job/web/revert", json={"JobID": "web"})
         assert headers["X-Nomad-Index"] == "49"
         assert headers["X-Nomad-Knownleader"] == "false"
 
@@ -67,7 +74,7 @@ async def test_revert_alone_among_writes_has_read_headers() -> None:
 )
 async def test_pretty_indents_unless_it_is_0(query: str, pretty: bool) -> None:
     body = recorded("jobs", "read")
-    async with serving(FakeCaller(Job__Get=answer(body))) as api:
+    async with serving(FakeCaller(Job__Get=json_answer(body))) as api:
         _, _, response = await api.get(f"/v1/job/web?{query}")
         assert json.loads(response) == body
         assert response.endswith(b"\n") == pretty
@@ -77,7 +84,7 @@ async def test_pretty_indents_unless_it_is_0(query: str, pretty: bool) -> None:
 @pytest.mark.parametrize("size", [10, 300_000])
 async def test_gzip_only_when_asked_for(size: int) -> None:
     value = "x" * size
-    async with serving(FakeCaller(Status__Leader=answer(value))) as api:
+    async with serving(FakeCaller(Status__Leader=json_answer(value))) as api:
         _, headers, body = await api.get("/v1/status/leader", headers={"Accept-Encoding": "gzip"})
         assert headers["Content-Encoding"] == "gzip"
         assert json.loads(gzip.decompress(body)) == value
@@ -189,22 +196,22 @@ async def test_a_tasks_markup_is_never_shown_as_markup() -> None:
 
 async def test_self_members_and_servers() -> None:
     body = recorded("agent", "members")
-    async with serving(FakeCaller(Status__Members=answer(body))) as api:
+    async with serving(FakeCaller(Status__Members=json_answer(body))) as api:
         agent_self = json.loads((await api.get("/v1/agent/self"))[2])
         assert set(agent_self) == {"config", "member", "stats"}
         assert agent_self["member"]["Name"] == "vm.global"
         assert agent_self["stats"]["raft"]["applied_index"] == "7"
         assert json.loads((await api.get("/v1/agent/members"))[2]) == body
         assert json.loads((await api.get("/v1/agent/servers"))[2]) == ["127.0.0.1:4647"]
-        status, _, joined = await api.ask("PUT", "/v1/agent/join?address=a:1&address=b:2")
+        status, _, joined = await api.request("PUT", "/v1/agent/join?address=a:1&address=b:2")
         assert (status, json.loads(joined)["num_joined"]) == (200, 2)
-        await api.ask("PUT", "/v1/agent/force-leave?node=x.global&prune")
+        await api.request("PUT", "/v1/agent/force-leave?node=x.global&prune")
         assert api.local.left == [("x.global", True)]
 
 
 async def test_scaling_without_a_group_is_a_bad_request() -> None:
     async with serving() as api:
-        status, _, body = await api.ask("PUT", "/v1/job/unknown/scale", json={"Count": 1})
+        status, _, body = await api.request("PUT", "/v1/job/unknown/scale", json={"Count": 1})
         assert (status, body[:23]) == (400, b"missing task group name")
 
 
@@ -219,12 +226,12 @@ async def test_a_monitor_sees_requests_without_their_query(caplog, monkeypatch) 
 
 
 async def test_a_join_that_reaches_nobody_returns_200_with_the_error() -> None:
-    class Alone(FakeLocal):
+    class IsolatedNode(FakeLocal):
         async def join(self, addresses: list[str]) -> int:
             raise UnreachableError(f"{addresses[0]}: connection refused")
 
-    async with serving(local=Alone()) as api:
-        status, _, body = await api.ask("PUT", "/v1/agent/join?address=a:1")
+    async with serving(local=IsolatedNode()) as api:
+        status, _, body = await api.request("PUT", "/v1/agent/join?address=a:1")
         assert status == 200
         assert json.loads(body) == {"num_joined": 0, "error": "a:1: connection refused"}
 
@@ -234,7 +241,7 @@ async def test_endpoints_of_a_disabled_role_are_rejected() -> None:
     local.is_server = False
     async with serving(local=local) as api:
         assert (await api.get("/v1/agent/servers"))[0] == 501
-        assert (await api.ask("PUT", "/v1/agent/join?address=a"))[0] == 501
+        assert (await api.request("PUT", "/v1/agent/join?address=a"))[0] == 501
         status, _, body = await api.get("/v1/client/stats")
         assert status == 400
         assert b"?node_id=" in body
@@ -245,7 +252,7 @@ async def test_health_is_500_when_a_requested_role_is_unhealthy() -> None:
         status, headers, body = await api.get("/v1/agent/health?type=server")
         assert (status, json.loads(body)) == (200, recorded("agent", "health-server"))
         assert headers["Content-Type"] == "application/json"
-        api.local.well = False
+        api.local.healthy = False
         status, headers, body = await api.get("/v1/agent/health")
         assert status == 500
         assert headers["Content-Type"] == "text/plain; charset=utf-8"
@@ -268,10 +275,10 @@ async def test_metrics_have_nomads_shape_and_prometheus_text_when_enabled() -> N
 
 async def test_autopilot_health_is_429_when_unhealthy() -> None:
     health = recorded("agent", "autopilot-health")
-    caller = FakeCaller(Operator__AutopilotHealth=answer(health))
+    caller = FakeCaller(Operator__AutopilotHealth=json_answer(health))
     async with serving(caller) as api:
         assert (await api.get("/v1/operator/autopilot/health"))[0] == 200
-        caller.replies["Operator.AutopilotHealth"] = answer({**health, "Healthy": False})
+        caller.replies["Operator.AutopilotHealth"] = json_answer({**health, "Healthy": False})
         status, _, body = await api.get("/v1/operator/autopilot/health")
         assert (status, json.loads(body)["Healthy"]) == (429, False)
 
@@ -362,7 +369,7 @@ async def test_monitor_requests_for_other_agents_are_forwarded() -> None:
 )
 async def test_gzip_with_the_weight_0_is_not_used(accepted: str, packed: bool) -> None:
     caller = FakeCaller(
-        Status__Leader=answer("x"), Job__List=answer([]), Job__Get=NotFoundError("no")
+        Status__Leader=json_answer("x"), Job__List=json_answer([]), Job__Get=NotFoundError("no")
     )
     async with serving(caller) as api:
         for path in ("/v1/status/leader", "/v1/jobs", "/v1/job/x"):
@@ -370,7 +377,7 @@ async def test_gzip_with_the_weight_0_is_not_used(accepted: str, packed: bool) -
             assert ("Content-Encoding" in headers) == packed, path
 
 
-class Debugged(FakeLocal):
+class DebugNode(FakeLocal):
     """A node with enable_debug."""
 
     debug = True
@@ -388,7 +395,7 @@ def profiling() -> FakeCaller:
 
 @pytest.mark.parametrize("path", PROFILES)
 async def test_content_encoding_does_not_leak_between_profiles(path: str) -> None:
-    async with serving(profiling(), Debugged()) as api:
+    async with serving(profiling(), DebugNode()) as api:
         _, _, body = await api.get(path, headers={"Accept-Encoding": "gzip"})
         assert gzip.decompress(body) == b"process 7"
         _, headers, body = await api.get(path)
@@ -397,7 +404,7 @@ async def test_content_encoding_does_not_leak_between_profiles(path: str) -> Non
 
 @pytest.mark.parametrize("path", PROFILES)
 async def test_pretty_leaves_a_profile_as_it_is(path: str) -> None:
-    async with serving(profiling(), Debugged()) as api:
+    async with serving(profiling(), DebugNode()) as api:
         status, _, body = await api.get(f"{path}?pretty")
         assert (status, body) == (200, b"process 7")
 
@@ -450,5 +457,5 @@ async def test_an_internal_error_in_a_stream_closes_the_connection() -> None:
 
 async def test_an_error_after_100_continue_is_answered() -> None:
     async with serving() as api:
-        status, _, body = await api.ask("PUT", "/v1/jobs", json={}, expect100=True)
+        status, _, body = await api.request("PUT", "/v1/jobs", json={}, expect100=True)
         assert (status, body) == (400, b"Job must be specified")

@@ -12,9 +12,9 @@ from yarl import URL
 
 from nomadpy.api.context import Api, Route
 from nomadpy.api.routing import Router
-from tests.support.api.serving import FakeCaller, answer, serving
+from tests.support.api.serving import FakeCaller, json_answer, serving
 
-AWKWARD = [
+TRICKY_NAMES = [
     "shop/plan",
     "shop/allocations",
     "shop/versions/1/tag",
@@ -60,10 +60,10 @@ def test_any_path_is_answered(path: str) -> None:
 
 
 @pytest.mark.real_time
-@pytest.mark.parametrize("job_id", AWKWARD)
+@pytest.mark.parametrize("job_id", TRICKY_NAMES)
 async def test_a_job_is_read_planned_and_stopped_by_its_escaped_id(job_id: str) -> None:
     replies = ("Job__Get", "Job__Health", "Job__Summary", "Job__Plan", "Job__Deregister")
-    caller = FakeCaller(**{name: answer({}) for name in replies})
+    caller = FakeCaller(**{name: json_answer({}) for name in replies})
     # Browsers and curl resolve dot segments, so these are escaped too.
     path = "/v1/job/" + quote(job_id, safe="").replace(".", "%2E")
     async with serving(caller) as api:
@@ -84,7 +84,7 @@ async def test_a_job_is_read_planned_and_stopped_by_its_escaped_id(job_id: str) 
 
 @pytest.mark.real_time
 async def test_a_tag_and_its_job_may_hold_slashes() -> None:
-    async with serving(FakeCaller(Job__Tag=answer({}))) as api:
+    async with serving(FakeCaller(Job__Tag=json_answer({}))) as api:
         address = f"http://{api.server.addresses[0]}"
         url = URL(f"{address}/v1/job/a%2Fversions%2Fb/versions/v1%2Fold/tag", encoded=True)
         async with api.session.put(url, json={}) as response:

@@ -20,7 +20,7 @@ from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.errors import ConfigError, UnreachableError
 from nomadpy.runtime.rotating_file import RotatingFile
-from tests.support.api.serving import FakeCaller, answer, serving
+from tests.support.api.serving import FakeCaller, json_answer, serving
 
 ALICE = Principal(
     kind="token",
@@ -47,7 +47,7 @@ class Lines:
         self.events.append(json.loads(line))
 
 
-async def who(token: str) -> Principal | None:
+async def authenticate(token: str) -> Principal | None:
     if token == "unreachable":
         raise UnreachableError("no server")
     return ALICE if token == "very-secret" else NOBODY
@@ -57,7 +57,7 @@ def log_to(sink: Any, *filters: Filter, enforced: bool = True) -> AuditLog:
     return AuditLog(
         sink,
         filters,
-        who,
+        authenticate,
         address="127.0.0.1:4646",
         enforced=enforced,
         clock=SystemClock(),
@@ -67,7 +67,9 @@ def log_to(sink: Any, *filters: Filter, enforced: bool = True) -> AuditLog:
 
 def jobs() -> FakeCaller:
     return FakeCaller(
-        Job__List=answer([]), Job__Deregister=answer({"EvalID": ""}), Node__Allocations=answer([])
+        Job__List=json_answer([]),
+        Job__Deregister=json_answer({"EvalID": ""}),
+        Node__Allocations=json_answer([]),
     )
 
 
@@ -104,7 +106,7 @@ async def test_filters_drop_events_that_match_all_three_fields() -> None:
     async with serving(jobs(), audit=log_to(sink, *filters).around) as api:
         await api.get("/v1/jobs")
         await api.get("/v1/node/x/allocations")
-        await api.ask("DELETE", "/v1/job/web")
+        await api.request("DELETE", "/v1/job/web")
     assert [event["payload"]["stage"] for event in sink.events] == ["OperationComplete"]
 
 
@@ -115,7 +117,7 @@ async def test_a_request_that_cannot_be_logged_fails_only_where_the_log_is_enfor
     sink, caller = Lines(), jobs()
     sink.full = True
     async with serving(caller, audit=log_to(sink, enforced=enforced).around) as api:
-        status, _, body = await api.ask("DELETE", "/v1/job/web")
+        status, _, body = await api.request("DELETE", "/v1/job/web")
     assert (status == 500) is enforced
     assert (b"was not processed" in body) is enforced
     assert bool(caller.calls) is not enforced
@@ -177,7 +179,9 @@ def test_the_configuration_opens_the_log(tmp_path: pathlib.Path) -> None:
     # As the systemd unit of a server sets it.
     before = os.umask(0o077)
     try:
-        log = audit_log(config, who, address="a", clock=SystemClock(), entropy=SystemEntropy())
+        log = audit_log(
+            config, authenticate, address="a", clock=SystemClock(), entropy=SystemEntropy()
+        )
     finally:
         os.umask(before)
     assert log is not None
@@ -185,7 +189,10 @@ def test_the_configuration_opens_the_log(tmp_path: pathlib.Path) -> None:
     off = msgspec.structs.replace(
         config, audit=msgspec.structs.replace(config.audit, enabled=False)
     )
-    assert audit_log(off, who, address="a", clock=SystemClock(), entropy=SystemEntropy()) is None
+    assert (
+        audit_log(off, authenticate, address="a", clock=SystemClock(), entropy=SystemEntropy())
+        is None
+    )
 
 
 @pytest.mark.parametrize(

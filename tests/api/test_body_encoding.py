@@ -32,11 +32,11 @@ async def test_chunked_indentation_matches_single_pass_indentation(seed, monkeyp
 async def test_no_single_call_indents_a_whole_long_list(monkeypatch):
     sizes, indent = [], msgspec.json.format
 
-    def counted(data, **options):
+    def counting_indent(data, **options):
         sizes.append(len(data))
         return indent(data, **options)
 
-    monkeypatch.setattr(msgspec.json, "format", counted)
+    monkeypatch.setattr(msgspec.json, "format", counting_indent)
     await in_form(msgspec.json.encode([ROWS[0]] * 100_000), pretty=True, gzip=False)
     assert max(sizes) < 2 * body_encoding.INDENTED_AT_ONCE < sum(sizes)
 

@@ -55,7 +55,7 @@ async def test_hashed_assets_are_immutable_and_compressed() -> None:
         assert (status, gzip.decompress(body)) == (200, b"let a")
         assert headers["Content-Type"] == "text/javascript; charset=utf-8"
         assert "immutable" in headers["Cache-Control"]
-        status, headers, body = await api.ask("HEAD", "/ui/assets/index-1a.js")
+        status, headers, body = await api.request("HEAD", "/ui/assets/index-1a.js")
         assert (status, headers["Content-Length"], body) == (200, "5", b"")
 
 

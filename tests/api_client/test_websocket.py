@@ -15,7 +15,7 @@ from aiohttp import web
 from nomadpy.api.routes import exec as exec_route
 from nomadpy.api_client.websocket import MAX_MESSAGE_BYTES
 from nomadpy.pki.issuing import write_ca, write_certificate
-from tests.support.api.serving import FakeCaller, FakeStream, answer, serving
+from tests.support.api.serving import FakeCaller, FakeStream, json_answer, serving
 from tests.support.cli.faking import recorded
 
 pytestmark = pytest.mark.real_time
@@ -31,8 +31,8 @@ def output(data):
 @contextlib.asynccontextmanager
 async def session(stream, *flags, scheme="http://", **config):
     caller = FakeCaller(
-        Alloc__List=answer(recorded("allocations", "list")),
-        Alloc__Get=answer(ALLOC),
+        Alloc__List=json_answer(recorded("allocations", "list")),
+        Alloc__Get=json_answer(ALLOC),
         ClientAlloc__Exec=stream,
     )
     async with serving(caller, **config) as api, asyncio.timeout(120):
@@ -77,11 +77,11 @@ async def test_large_and_small_messages_arrive_in_order(connect, tmp_path_factor
 async def test_input_is_forwarded_after_a_ping(monkeypatch):
     pings, ping = asyncio.Queue(), web.WebSocketResponse.ping
 
-    async def counted(socket):
+    async def record_ping(socket):
         await ping(socket)
         pings.put_nowait(None)
 
-    monkeypatch.setattr(web.WebSocketResponse, "ping", counted)
+    monkeypatch.setattr(web.WebSocketResponse, "ping", record_ping)
     monkeypatch.setattr(exec_route, "PING_S", 0.01)
     monkeypatch.setattr(exec_route, "_SILENT_PINGS", 100_000)
     stream = FakeStream([output(b"$ ")], echo=True)

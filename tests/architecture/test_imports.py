@@ -9,7 +9,7 @@ import grimp
 
 ROOT = Path(__file__).parents[2]
 MAX_MODULES = 22
-LISTS_OF_PEERS = {
+FLAT_PACKAGES = {
     "nomadpy.api.routes",
     "nomadpy.cli.commands",
     "nomadpy.rpc.methods",
@@ -48,4 +48,4 @@ def test_large_packages_are_grouped_by_subject(import_graph):
     modules = [name for name in import_graph.modules if name.startswith("nomadpy.")]
     packages = {name.rpartition(".")[0] for name in modules}
     sizes = Counter(name.rpartition(".")[0] for name in modules if name not in packages)
-    assert {name for name, size in sizes.items() if size > MAX_MODULES} == LISTS_OF_PEERS
+    assert {name for name, size in sizes.items() if size > MAX_MODULES} == FLAT_PACKAGES

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from bench.comparison import Better, Measurement
+from bench.comparison import Direction, Measurement
 from bench.products import Product
 from bench.side_by_side import compare
 from bench.start import nomadpy
@@ -22,7 +22,7 @@ def test_products_alternate_and_the_ratio_compares_medians_in_the_better_directi
     def work(product):
         order.append(product.name)
         value = next(values[product.name])
-        return [Measurement("work", better.name, value, better) for better in Better]
+        return [Measurement("work", better.name, value, better) for better in Direction]
 
     table = compare(work, Product("other", ""), Product("ours", ""), rounds=3)
     assert order == ["ours", "other", "other", "ours", "ours", "other"]

@@ -12,7 +12,7 @@ import pytest
 
 from nomadpy.cli.core.command import Command
 from nomadpy.cli.registry import COMMANDS
-from tests.support.cli.faking import answering, run
+from tests.support.cli.faking import fake_agent, run
 
 ROUTES = pathlib.Path(__file__).parent.parent / "wire" / "routes.tsv"
 # These run until interrupted, or would set up a cluster on this machine.
@@ -56,7 +56,7 @@ def _isolated_directory(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch)
     monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"\xff\x00")))
 
 
-def well_said(capsys: pytest.CaptureFixture[str], *line: str) -> str:
+def check_error_output(capsys: pytest.CaptureFixture[str], *line: str) -> str:
     """Run a command and return any problem with its error reporting, or ""."""
     before = signal.signal(signal.SIGALRM, signal.default_int_handler)
     signal.alarm(60)
@@ -78,7 +78,7 @@ def well_said(capsys: pytest.CaptureFixture[str], *line: str) -> str:
 
 def errors_of(capsys: pytest.CaptureFixture[str], lines: list[tuple[str, ...]]) -> str:
     """Return one line per problem."""
-    faults = [fault for line in lines if (fault := well_said(capsys, *line))]
+    faults = [fault for line in lines if (fault := check_error_output(capsys, *line))]
     return "\n".join(fault.replace("x" * 5000, "xxx...") for fault in faults)
 
 
@@ -135,6 +135,6 @@ def test_nonexistent_names_and_files(
     monkeypatch.setattr("nomadpy.cli.commands.top.commands._BETWEEN_S", 0)
     monkeypatch.setattr("builtins.input", lambda _="": "")
     routes = empty_cluster() if reply[0] == 404 else {}
-    with answering(routes, monkeypatch) as agent:
+    with fake_agent(routes, monkeypatch) as agent:
         agent.default = reply
         assert errors_of(capsys, lines_with_words(all_of_them=bool(routes))) == ""

@@ -16,8 +16,8 @@ from nomadpy.cli.progress.live_view import LiveView
 from nomadpy.cli.progress.rollout import Rollout, clock_text, fetch_text
 from nomadpy.cli.progress.task_failure import health_notes, task_failures
 from tests.cli.commands.job.test_jobs import follow_routes, job_file  # noqa: F401
-from tests.support.cli.faking import answering, recorded, run, sequence
-from tests.support.cli.screen import OnTerminal, Screen
+from tests.support.cli.faking import fake_agent, recorded, run, sequence
+from tests.support.cli.screen import Screen, TerminalProcess
 
 NOMADPY = (sys.executable, "-m", "nomadpy")
 
@@ -34,7 +34,7 @@ def deployment(healthy: int, status: str = "running", **group: Any) -> dict[str,
     return {"Status": status, "TaskGroups": groups, "WaitsFor": wait_reasons}
 
 
-def shown(rollout: Rollout, now_s: float) -> str:
+def render_text(rollout: Rollout, now_s: float) -> str:
     lines = rollout.lines(now_s, 100)
     return "\n".join("".join(span.text for span in line).rstrip() for line in lines)
 
@@ -42,11 +42,11 @@ def shown(rollout: Rollout, now_s: float) -> str:
 def test_each_phase_has_its_own_timer() -> None:
     rollout = Rollout(0.0, "Job")
     rollout.evaluation({"Status": "pending"}, 0.0)
-    assert "waiting for a scheduler" in shown(rollout, 0.5)
+    assert "waiting for a scheduler" in render_text(rollout, 0.5)
     pull = {"Type": "Driver", "DriverMessage": "Downloading image redis:7: 1 MiB of 4 MiB"}
     rollout.allocations([alloc("pending", pull), alloc("running"), alloc("running")], 1.0, 3)
     rollout.deployment(deployment(0), 1.0)
-    text = shown(rollout, 3.0)
+    text = render_text(rollout, 3.0)
     assert "✓ placed    3 of 3" in text
     assert "• fetched   redis:7: 1 MiB of 4 MiB" in text
     assert "• started   2 of 3" in text
@@ -56,23 +56,23 @@ def test_each_phase_has_its_own_timer() -> None:
     rollout.checks(1, 2, 4.0)
     rollout.deployment(deployment(3, "successful"), 9.0)
     rollout.end(9.0)
-    rows = shown(rollout, 99.0).splitlines()
+    rows = render_text(rollout, 99.0).splitlines()
     assert [row.split()[-1] for row in rows[1:]] == ["1.0s", "3.0s", "3.0s", "5.0s", "8.0s"]
-    assert "not healthy yet" not in shown(rollout, 99.0)
+    assert "not healthy yet" not in render_text(rollout, 99.0)
 
 
 def test_a_canary_deployment_counts_canaries_first() -> None:
     rollout = Rollout(0.0, "Job")
     rollout.deployment(deployment(1, DesiredCanaries=1), 0.0)
-    assert "healthy   1 of 1" in shown(rollout, 1.0)
+    assert "healthy   1 of 1" in render_text(rollout, 1.0)
 
 
 def test_unfinished_phases_are_not_marked_done() -> None:
     rollout = Rollout(0.0, "Job")
     rollout.allocations([alloc("pending")], 0.0)
     rollout.end(1.0)
-    assert "✓ placed    1 of 1" in shown(rollout, 2.0)
-    assert "• started   0 of 1" in shown(rollout, 2.0)
+    assert "✓ placed    1 of 1" in render_text(rollout, 2.0)
+    assert "• started   0 of 1" in render_text(rollout, 2.0)
 
 
 def test_placement_failures_stay_marked() -> None:
@@ -80,7 +80,7 @@ def test_placement_failures_stay_marked() -> None:
     failed = {"Status": "complete", "FailedTGAllocs": {"web": {"CoalescedFailures": 2}}}
     rollout.evaluation(failed, 0.0)
     rollout.allocations([], 0.0)
-    assert "✗ placed    no node available for 3 allocations" in shown(rollout, 1.0)
+    assert "✗ placed    no node available for 3 allocations" in render_text(rollout, 1.0)
     assert "x placed" in "".join(s.text for s in rollout.lines(1.0, 80, symbols=False)[1])
 
 
@@ -91,8 +91,8 @@ def test_a_task_that_failed_during_setup_has_neither_fetched_nor_started() -> No
     rollout = Rollout(0.0, "Job")
     rollout.allocations([alloc("pending", pull)] * 2, 0.0)
     rollout.allocations([broken] * 2, 1.0)
-    assert "✗ started   0 of 2, 2 failed to start" in shown(rollout, 2.0)
-    assert "✓ fetched" not in shown(rollout, 2.0)
+    assert "✗ started   0 of 2, 2 failed to start" in render_text(rollout, 2.0)
+    assert "✓ fetched" not in render_text(rollout, 2.0)
 
 
 def test_a_running_prestart_task_does_not_count_as_started() -> None:
@@ -101,7 +101,7 @@ def test_a_running_prestart_task_does_not_count_as_started() -> None:
     rollout = Rollout(0.0, "Job")
     rollout.main_tasks = {"web": ["main"]}
     rollout.allocations([row], 0.0)
-    assert "• started   0 of 1" in shown(rollout, 1.0)
+    assert "• started   0 of 1" in render_text(rollout, 1.0)
 
 
 @pytest.mark.parametrize(
@@ -136,7 +136,7 @@ def test_checks_are_marked_as_passing_only_with_evidence(
     view.deployment(current, [row])
     verdict = {"Healthy": status == "running"}
     view.deployment(current, [row | {"ClientStatus": status, "DeploymentStatus": verdict}])
-    assert line in shown(view._rollout, 1.0)
+    assert line in render_text(view._rollout, 1.0)
 
 
 def test_a_check_that_fails_during_startup_is_not_a_task_failure() -> None:
@@ -213,18 +213,18 @@ def test_a_run_on_a_terminal_is_a_block_and_a_summary(
     routes[path] = sequence({**done, "Status": "running"}, done)
     routes[f"GET /v1/deployment/allocations/{done['ID']}"] = recorded("jobs", "eval-allocations")
     routes["GET /v1/job/web"] = recorded("jobs", "read")
-    with answering(routes, monkeypatch):
-        terminal = OnTerminal(*NOMADPY, "job", "run", job_file, columns=60)
+    with fake_agent(routes, monkeypatch):
+        terminal = TerminalProcess(*NOMADPY, "job", "run", job_file, columns=60)
         text = terminal.until("")
         assert terminal.close() == 0
         lines = text.splitlines()
         assert lines[0].startswith('Job "web", version')
         assert [line.split()[1] for line in lines[1:-1]] == ["placed", "started", "healthy"]
         assert "deployed: 2 of 2 healthy after" in lines[-1]
-        assert terminal.screen.colours
-        plain = OnTerminal(*NOMADPY, "job", "run", "-verbose", "-no-color", job_file)
+        assert terminal.screen.has_color
+        plain = TerminalProcess(*NOMADPY, "job", "run", "-verbose", "-no-color", job_file)
         assert "Monitoring evaluation" in plain.until("")
-        assert (plain.close(), plain.screen.colours) == (0, False)
+        assert (plain.close(), plain.screen.has_color) == (0, False)
 
 
 def test_an_interrupt_reports_what_keeps_running(
@@ -234,8 +234,8 @@ def test_an_interrupt_reports_what_keeps_running(
     routes = follow_routes()
     path = next(p for p in routes if "/deployment/" in p)
     routes[path] = {**recorded("jobs", "deployment"), "Status": "running"}
-    with answering(routes, monkeypatch):
-        terminal = OnTerminal(*NOMADPY, "job", "run", job_file, columns=100)
+    with fake_agent(routes, monkeypatch):
+        terminal = TerminalProcess(*NOMADPY, "job", "run", job_file, columns=100)
         terminal.until("healthy")
         terminal.process.send_signal(signal.SIGINT)
         text = terminal.until("")
@@ -260,8 +260,8 @@ def test_a_drain_shows_what_is_left(
         f"GET {path}": sequence({**node, "DrainStrategy": {"Deadline": 1}}, node),
         f"GET {path}/allocations": sequence(rows, rows, ended),
     }
-    with answering(routes, monkeypatch):
-        terminal = OnTerminal(*NOMADPY, "node", "drain", "-enable", "-yes", node["ID"])
+    with fake_agent(routes, monkeypatch):
+        terminal = TerminalProcess(*NOMADPY, "node", "drain", "-enable", "-yes", node["ID"])
         text = terminal.until("")
         assert terminal.close() == 0
         assert "2 of 2 allocations moved or stopped" in text
@@ -281,7 +281,7 @@ def test_following_survives_a_brief_outage(
     no_leader = (500, "No cluster leader")
     done = recorded("jobs", "deployment")
     routes[path] = sequence({**done, "Status": "running"}, no_leader, no_leader, (503, "x"), done)
-    with answering(routes, monkeypatch):
+    with fake_agent(routes, monkeypatch):
         status, out, _ = run(capsys, "job", "run", job_file)
         assert (status, out.count("Retrying for up to"), out.count("Reconnected to the agent")) == (
             0,

@@ -15,7 +15,7 @@ import pytest
 from nomadpy.cli.core.command import Command
 from nomadpy.cli.core.unsupported import reason
 from nomadpy.cli.registry import ALIASES, COMMANDS, find
-from tests.support.cli.faking import answering, recorded, run
+from tests.support.cli.faking import fake_agent, recorded, run
 
 HEAVY = (
     "aiohttp",
@@ -103,7 +103,7 @@ def test_errors_omit_the_rpc_prefix(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     rejection = (400, "RPC Error:: 400,only paths at nomad/jobs are allowed")
-    with answering({"GET /v1/jobs": rejection}, monkeypatch):
+    with fake_agent({"GET /v1/jobs": rejection}, monkeypatch):
         err = run(capsys, "job", "status")[2]
     assert err == "Error querying jobs: only paths at nomad/jobs are allowed\n"
 
@@ -172,7 +172,7 @@ def test_an_unexpected_response_prints_an_error_and_exits_1(
     capsys: pytest.CaptureFixture[str],
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    with answering({"GET /v1/jobs": reply}, monkeypatch):
+    with fake_agent({"GET /v1/jobs": reply}, monkeypatch):
         status, _, err = run(capsys, "job", "status")
     assert status == 1
     assert words in err
@@ -181,15 +181,15 @@ def test_an_unexpected_response_prints_an_error_and_exits_1(
 def test_settings_come_from_flags_before_the_environment(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with answering({"GET /v1/jobs": []}, monkeypatch) as agent:
+    with fake_agent({"GET /v1/jobs": []}, monkeypatch) as agent:
         monkeypatch.setenv("NOMAD_TOKEN", "from-environment")
         monkeypatch.setenv("NOMAD_NAMESPACE", "prod")
         monkeypatch.setenv("NOMAD_REGION", "eu")
         assert run(capsys, "job", "status") == (0, "No running jobs\n", "")
-        assert agent.asked[-1][1] == {"namespace": "prod", "region": "eu"}
+        assert agent.requests[-1][1] == {"namespace": "prod", "region": "eu"}
         assert agent.tokens[-1] == "from-environment"
         run(capsys, "job", "status", "-namespace=*", "-token", "from-flag")
-        assert agent.asked[-1][1]["namespace"] == "*"
+        assert agent.requests[-1][1]["namespace"] == "*"
         assert agent.tokens[-1] == "from-flag"
         monkeypatch.setenv("NOMAD_ADDR", "http://127.0.0.1:9")
         assert run(capsys, "job", "status", "-address", agent.address)[0] == 0
@@ -215,7 +215,7 @@ def test_status_is_cheap_and_imports_nothing_heavy(monkeypatch: pytest.MonkeyPat
         f"heavy = [m for m in {HEAVY!r} if m in sys.modules]\n"
         "print(json.dumps([status, used.ru_utime + used.ru_stime, heavy]), file=sys.stderr)\n"
     )
-    with answering({"GET /v1/jobs": recorded("jobs", "list")}, monkeypatch):
+    with fake_agent({"GET /v1/jobs": recorded("jobs", "list")}, monkeypatch):
         best = min(_measured(script) for _ in range(3))
     assert best < CPU_S
 
@@ -232,7 +232,7 @@ def _measured(script: str) -> float:
 
 def test_a_closed_pipe_is_not_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
     rows = [{**recorded("jobs", "list")[0], "ID": f"job-{i}"} for i in range(5000)]
-    with answering({"GET /v1/jobs": rows}, monkeypatch):
+    with fake_agent({"GET /v1/jobs": rows}, monkeypatch):
         done = subprocess.run(
             f"{sys.executable} -m nomadpy job status | head -1",
             shell=True,
@@ -251,7 +251,7 @@ def test_an_interrupt_exits_quietly_with_130(monkeypatch: pytest.MonkeyPatch) ->
         time.sleep(3)
         return []
 
-    with answering({"GET /v1/jobs": slow}, monkeypatch) as agent:
+    with fake_agent({"GET /v1/jobs": slow}, monkeypatch) as agent:
         process = subprocess.Popen(
             [sys.executable, "-m", "nomadpy", "job", "status"],
             stdout=subprocess.PIPE,
@@ -260,7 +260,7 @@ def test_an_interrupt_exits_quietly_with_130(monkeypatch: pytest.MonkeyPatch) ->
             # A shell that runs the tests in the background has its children ignore interrupts.
             preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL),
         )
-        while not agent.asked:
+        while not agent.requests:
             time.sleep(0.02)
         process.send_signal(signal.SIGINT)
         _, err = process.communicate(timeout=10)
@@ -305,7 +305,7 @@ def test_a_certificate_that_is_not_trusted_says_what_to_set(
     run(capsys, "tls", "ca", "create")
     run(capsys, "tls", "cert", "create", "-server")
     run(capsys, "tls", "cert", "create", "-cli")
-    with answering({"GET /v1/jobs": []}, monkeypatch) as agent:
+    with fake_agent({"GET /v1/jobs": []}, monkeypatch) as agent:
         context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile="nomad-agent-ca.pem")
         context.load_cert_chain("global-server-nomad.pem", "global-server-nomad-key.pem")
         context.verify_mode = ssl.CERT_REQUIRED
@@ -358,7 +358,7 @@ def test_a_job_template_of_the_cluster_is_written(
         "GET /v1/var/nomad/job-templates/web": {"Items": {"template": "job {}\n"}},
         "GET /v1/var/nomad/job-templates/bad": {"Items": {}},
     }
-    with answering(routes, monkeypatch):
+    with fake_agent(routes, monkeypatch):
         assert run(capsys, "job", "init", "-list-templates")[1] == "web\n"
         assert run(capsys, "job", "init", "-template=web", "w.hcl")[0] == 0
         assert 'has no item "template"' in run(capsys, "job", "init", "-template=bad")[2]
@@ -369,11 +369,11 @@ def test_a_job_template_of_the_cluster_is_written(
 def test_connection_flags_can_precede_the_command(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with answering({"GET /v1/jobs": []}, monkeypatch) as agent:
+    with fake_agent({"GET /v1/jobs": []}, monkeypatch) as agent:
         monkeypatch.setenv("NOMAD_ADDR", "http://127.0.0.1:9")
         line = ("-address", agent.address, "-no-color", "-namespace=x", "job", "status")
         assert run(capsys, *line)[0] == 0
-        assert agent.asked[0][1] == {"namespace": "x"}
+        assert agent.requests[0][1] == {"namespace": "x"}
     assert (
         "must come after the command: nomadpy job status -short"
         in run(capsys, "-short", "job", "status")[2]
@@ -391,7 +391,7 @@ def test_an_unknown_id_lists_existing_objects(
 
     nodes = [{"ID": "ffee0011-2", "Name": "worker-1"}]
     routes = {"GET /v1/allocations": allocs, "GET /v1/nodes": nodes}
-    with answering(routes, monkeypatch):
+    with fake_agent(routes, monkeypatch):
         assert (
             'Running allocations of job "web": 0a1b2c3d (web.g[0])' in run(capsys, "logs", "web")[2]
         )

@@ -10,10 +10,10 @@ from typing import Any
 import pytest
 
 from nomadpy.cli.progress.task_failure import reason
-from tests.support.cli.faking import answering, recorded, run
+from tests.support.cli.faking import fake_agent, recorded, run
 
 EVAL = "3cd0e4da-fb23-4a8a-530e-3a0629b66d6a"
-WHY = "failed to launch command: executable file '/no/such' not found"
+FAILURE_REASON = "failed to launch command: executable file '/no/such' not found"
 
 
 def event(kind: str, at: int, text: str = "", **more: Any) -> dict[str, Any]:
@@ -26,7 +26,7 @@ FAILED = {
     "Events": [
         event("Received", 1, "Task received by client"),
         event("Task Setup", 2, "Building Task Directory"),
-        event("Driver Failure", 3, WHY),
+        event("Driver Failure", 3, FAILURE_REASON),
         event("Not Restarting", 4, "Policy allows no restarts"),
     ],
 }
@@ -35,9 +35,17 @@ FAILED = {
 @pytest.mark.parametrize(
     ("state", "why"),
     [
-        (FAILED, WHY),
-        ({"Events": [event("Driver Failure", 1, WHY), event("Restarting", 2, "in 15s")]}, WHY),
-        ({"Events": [event("Driver Failure", 1, WHY), event("Started", 2)]}, ""),
+        (FAILED, FAILURE_REASON),
+        (
+            {
+                "Events": [
+                    event("Driver Failure", 1, FAILURE_REASON),
+                    event("Restarting", 2, "in 15s"),
+                ]
+            },
+            FAILURE_REASON,
+        ),
+        ({"Events": [event("Driver Failure", 1, FAILURE_REASON), event("Started", 2)]}, ""),
         ({"Events": [event("Started", 1), event("Terminated", 2, "Exit Code: 0", ExitCode=0)]}, ""),
         (
             {
@@ -84,7 +92,7 @@ def job_file(tmp_path: pathlib.Path) -> str:
     return str(path)
 
 
-def following() -> dict[str, Any]:
+def follow_routes() -> dict[str, Any]:
     done = recorded("jobs", "eval-read")
     failed = recorded("jobs", "deployment") | {"Status": "failed", "StatusDescription": "no"}
     stub = {**recorded("jobs", "allocations")[0], "TaskStates": {"task": FAILED}}
@@ -109,13 +117,13 @@ def following() -> dict[str, Any]:
 def test_run_explain_and_logs_say_why_a_task_does_not_start(
     job_file: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with answering(following(), monkeypatch):
+    with fake_agent(follow_routes(), monkeypatch):
         status, out, _ = run(capsys, "job", "run", job_file)
-        assert (status, out.count(WHY)) == (1, 1)
-        assert WHY in run(capsys, "job", "explain", "web")[1]
-        assert WHY not in run(capsys, "job", "explain", "-json", "web")[1]
+        assert (status, out.count(FAILURE_REASON)) == (1, 1)
+        assert FAILURE_REASON in run(capsys, "job", "explain", "web")[1]
+        assert FAILURE_REASON not in run(capsys, "job", "explain", "-json", "web")[1]
         status, _, err = run(capsys, "logs", "-job", "web")
-        assert (status, WHY in err) == (1, True)
+        assert (status, FAILURE_REASON in err) == (1, True)
 
 
 def test_an_interrupted_run_reports_that_the_job_continues(
@@ -125,7 +133,7 @@ def test_an_interrupted_run_reports_that_the_job_continues(
         raise KeyboardInterrupt
 
     monkeypatch.setattr("nomadpy.cli.progress.follow.Follower._follow_deployment", interrupted)
-    with answering(following(), monkeypatch):
+    with fake_agent(follow_routes(), monkeypatch):
         status, _, err = run(capsys, "job", "run", job_file)
     assert status == 130
     assert "The job is not affected" in err
@@ -159,17 +167,17 @@ def test_draining_a_node_by_prefix_prompts_on_a_terminal(
     node = nodes[0]["ID"]
     routes = {"GET /v1/nodes": nodes, f"PUT /v1/node/{node}/drain": recorded("nodes", "drain")}
     monkeypatch.setattr("sys.stdin", Terminal(reply))
-    with answering(routes, monkeypatch) as agent:
+    with fake_agent(routes, monkeypatch) as agent:
         status, out, _ = run(capsys, "node", "drain", "-enable", "-detach", *flags, node[:typed])
         assert status == 0
-        assert bool(agent.of(f"PUT /v1/node/{node}/drain")) == sent
+        assert bool(agent.requests_to(f"PUT /v1/node/{node}/drain")) == sent
         assert ("Are you sure" in out) == (typed < 36 and not flags)
 
 
 def test_the_plan_of_a_new_job_is_a_few_lines(
     job_file: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with answering({"PUT /v1/job/web/plan": recorded("jobs", "plan-new")}, monkeypatch):
+    with fake_agent({"PUT /v1/job/web/plan": recorded("jobs", "plan-new")}, monkeypatch):
         out = run(capsys, "plan", job_file)[1]
         assert out.split("\n\n")[0].splitlines() == [
             '+ Job: "web"',
@@ -184,14 +192,14 @@ def test_a_missing_job_does_not_prevent_stopping_the_others(
 ) -> None:
     stub = recorded("jobs", "list")[0]
 
-    def found(query: dict[str, str], _: Any) -> Any:
+    def search(query: dict[str, str], _: Any) -> Any:
         return [] if query["prefix"] == "none" else [stub | {"ID": query["prefix"]}]
 
     stopped = {f"DELETE /v1/job/{name}": {"EvalID": ""} for name in ("a", "b")}
-    with answering({"GET /v1/jobs": found} | stopped, monkeypatch) as agent:
+    with fake_agent({"GET /v1/jobs": search} | stopped, monkeypatch) as agent:
         status, _, err = run(capsys, "job", "stop", "a", "none", "b")
         assert (status, '"none" found' in err) == (1, True)
-        assert [name for name, _, _ in agent.asked if name.startswith("DELETE")] == list(stopped)
+        assert [name for name, _, _ in agent.requests if name.startswith("DELETE")] == list(stopped)
 
 
 def test_help_works_as_a_subcommand(capsys: pytest.CaptureFixture[str]) -> None:

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.cli.faking import answering, run
+from tests.support.cli.faking import fake_agent, run
 
 Capture = pytest.CaptureFixture[str]
 
@@ -16,12 +16,12 @@ Capture = pytest.CaptureFixture[str]
 def test_variables_from_windows_files_work(
     encoding: str, capsys: Capture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with answering({"GET /v1/jobs": []}, monkeypatch) as agent:
+    with fake_agent({"GET /v1/jobs": []}, monkeypatch) as agent:
         # A shell drops the zero bytes.
         monkeypatch.setenv("NOMAD_TOKEN", os.fsdecode("abc\r".encode(encoding).replace(b"\0", b"")))
         monkeypatch.setenv("NOMAD_NAMESPACE", "shop\r")
         assert run(capsys, "job", "status")[0] == 0
-    assert (agent.tokens[0], agent.asked[0][1]["namespace"]) == ("abc", "shop")
+    assert (agent.tokens[0], agent.requests[0][1]["namespace"]) == ("abc", "shop")
 
 
 def test_a_misspelled_limit_in_json_gets_a_warning(
@@ -31,7 +31,7 @@ def test_a_misspelled_limit_in_json_gets_a_warning(
     file.write_text(
         '{"name": "q", "ModifyIndex": 7, "Limits": [{"RegionLimit": {"cpu": 5, "Memory": 9, "NUMA": null}}]}'
     )
-    with answering({"PUT /v1/quota": None}, monkeypatch):
+    with fake_agent({"PUT /v1/quota": None}, monkeypatch):
         status, out, err = run(capsys, "quota", "apply", str(file))
     assert (status, err.count("ignoring unknown key")) == (0, 1)
     assert 'ignoring unknown key "Memory". Valid keys: CPU, Cores, MemoryMB' in err
@@ -43,9 +43,9 @@ def test_the_keys_of_a_node_pool_match_in_any_case(
 ) -> None:
     file = tmp_path / "pool.json"
     file.write_text('{"name": "gpu", "meta": {"name": "x"}}')
-    with answering({"PUT /v1/node/pools": None}, monkeypatch) as agent:
+    with fake_agent({"PUT /v1/node/pools": None}, monkeypatch) as agent:
         assert run(capsys, "node", "pool", "apply", str(file))[2] == ""
-    assert agent.asked[0][2] == {"Name": "gpu", "Meta": {"name": "x"}}
+    assert agent.requests[0][2] == {"Name": "gpu", "Meta": {"name": "x"}}
 
 
 def test_json_with_a_trailing_comma_is_not_taken_for_configuration(

@@ -115,7 +115,7 @@ def series_of(text: str) -> dict[str, list[set[str]]]:
     return series
 
 
-def wanted_by(query: str) -> list[tuple[str, set[str]]]:
+def required_metrics(query: str) -> list[tuple[str, set[str]]]:
     """The metrics of a query, each with the labels that it must have."""
     grouped = {
         label.strip() for names in re.findall(r"by \((.*?)\)", query) for label in names.split(",")
@@ -132,7 +132,7 @@ def without_data(text: str) -> list[str]:
     return [
         query
         for query in queries
-        for name, labels in wanted_by(query)
+        for name, labels in required_metrics(query)
         if not any(labels <= stored for stored in series.get(name, []))
     ]
 

@@ -55,7 +55,7 @@ class Controller(ThreadingHTTPServer):
             .replace("= 1024", "= 64")
         )
 
-    def ask(self, method: str, path: str, body: str | None = None, **query: str) -> Any:
+    def request(self, method: str, path: str, body: str | None = None, **query: str) -> Any:
         url = f"http://{self.address}{path}"
         response = requests.request(
             method, url, data=body, params=query, headers=self.headers, timeout=30
@@ -67,35 +67,38 @@ class Controller(ThreadingHTTPServer):
         """HCL is parsed with the placeholders in it, and Gson drops the nulls of the answer."""
         text = self.template
         if not text.startswith("{"):
-            parsed = self.ask("POST", "/v1/jobs/parse", json.dumps({"JobHCL": text}))
+            parsed = self.request("POST", "/v1/jobs/parse", json.dumps({"JobHCL": text}))
             text = json.dumps({"Job": json.loads(json.dumps(parsed), object_hook=without_nulls)})
         return text.replace("%WORKER_NAME%", name).replace("%WORKER_SECRET%", secret)
 
-    def has_room(self) -> bool:
+    def has_capacity(self) -> bool:
         name = str(uuid.uuid4())
         return (
-            self.ask("POST", f"/v1/job/{name}/plan", self.job(name, ""))["FailedTGAllocs"] is None
+            self.request("POST", f"/v1/job/{name}/plan", self.job(name, ""))["FailedTGAllocs"]
+            is None
         )
 
     def provision(self, build: str) -> str:
-        assert self.has_room()
+        assert self.has_capacity()
         self.builds.put(build)
         name = f"jenkins-{uuid.uuid4().hex[:14]}"
         self.secrets[name] = uuid.uuid4().hex
-        self.ask("PUT", "/v1/jobs", self.job(name, self.secrets[name]))
+        self.request("PUT", "/v1/jobs", self.job(name, self.secrets[name]))
         return name
 
     def stop(self, name: str, namespace: str = "builds", region: str = "") -> None:
         """A template without a region gives an empty parameter."""
         place = {} if region == "global" else {"region": region}
-        self.ask("DELETE", f"/v1/job/{name}", namespace=namespace, **place)
+        self.request("DELETE", f"/v1/job/{name}", namespace=namespace, **place)
 
     def prune(self, older_than_s: int) -> list[str]:
         pruned = []
-        for row in self.ask("GET", "/v1/jobs", namespace="*", prefix="jenkins"):
+        for row in self.request("GET", "/v1/jobs", namespace="*", prefix="jenkins"):
             if row["Status"] == "running" and row["Name"] not in self.secrets:
                 namespace = row["JobSummary"]["Namespace"]
-                job = self.ask("GET", f"/v1/job/{row['JobSummary']['JobID']}", namespace=namespace)
+                job = self.request(
+                    "GET", f"/v1/job/{row['JobSummary']['JobID']}", namespace=namespace
+                )
                 if job["SubmitTime"] + older_than_s * SECOND < time.time_ns():
                     self.stop(row["ID"], namespace, job["Region"])
                     pruned.append(row["ID"])
@@ -153,7 +156,7 @@ def wait_until_all_are_collected(api: ApiClient) -> None:
 def test_each_queued_build_gets_an_agent_that_is_then_removed(
     jenkins: Controller, guarded_agent: ApiClient
 ) -> None:
-    assert jenkins.ask("GET", "/v1/agent/self")
+    assert jenkins.request("GET", "/v1/agent/self")
     names = [jenkins.provision(f"expr {number} + 10") for number in range(3)]
     results = dict(jenkins.results.get(timeout=60) for _ in names)
     assert sorted(results[name] for name in names) == ["10\n", "11\n", "12\n"]
@@ -181,7 +184,7 @@ def test_a_plan_reports_a_full_cluster_and_an_invalid_template(
     jenkins: Controller,
 ) -> None:
     jenkins.template = jenkins.template.replace("= 64", "= 64000000")
-    assert not jenkins.has_room()
+    assert not jenkins.has_capacity()
     jenkins.template = jenkins.template.replace('"fail"', '"flail"')
     with pytest.raises(AssertionError, match="flail"):
-        jenkins.has_room()
+        jenkins.has_capacity()

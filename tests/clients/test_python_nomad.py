@@ -16,7 +16,7 @@ from tests.support.real_cluster import SECOND, Json, RealCluster, group, job, sh
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 
-TALK = "echo one; echo two; echo oops >&2; exec sleep 600"
+LOGGING_SCRIPT = "echo one; echo two; echo oops >&2; exec sleep 600"
 
 
 def with_token(agent: ApiClient, token: str) -> nomad.Nomad:
@@ -53,14 +53,14 @@ def running(api: nomad.Nomad, job_id: str, count: int = 1) -> list[Json]:
     return allocs
 
 
-def run(api: nomad.Nomad, job_id: str, script: str = TALK, **fields: Any) -> Json:
+def run(api: nomad.Nomad, job_id: str, script: str = LOGGING_SCRIPT, **fields: Any) -> Json:
     """Register a job of one task and return its running allocation."""
     api.job.register_job(job_id, {"Job": job(job_id, group(shell(script)), **fields)})
     return running(api, job_id)[0]
 
 
 def test_jobs_are_registered_read_planned_updated_and_purged(api: nomad.Nomad) -> None:
-    wanted = {"Job": job("life", group(shell(TALK)))}
+    wanted = {"Job": job("life", group(shell(LOGGING_SCRIPT)))}
     assert api.validate.validate_job(wanted).json()["ValidationErrors"] is None
     plan = api.job.plan_job("life", wanted, diff=True)
     assert plan["Diff"]["Type"] == "Added"
@@ -140,7 +140,7 @@ def test_evaluations_allocations_and_deployments_are_found_from_a_job(api: nomad
 
 def test_a_running_deployment_is_paused_and_failed(api: nomad.Nomad) -> None:
     slow = group(
-        shell(TALK),
+        shell(LOGGING_SCRIPT),
         Update={
             "MinHealthyTime": 60 * SECOND,
             "HealthCheck": "task_states",

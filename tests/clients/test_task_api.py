@@ -11,7 +11,7 @@ from tests.support.real_cluster import group, job, shell
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 
-ASK = """
+CLIENT_SCRIPT = """
 import http.client, os, socket
 def ask(path, token):
     connection = http.client.HTTPConnection("task")
@@ -37,17 +37,17 @@ def test_a_task_reads_its_variable_through_its_socket_and_needs_its_token(
 ) -> None:
     api = guarded_agent
     api.put("/v1/var/nomad/jobs/asker", {"Items": {"pin": "1234"}})
-    task = shell(f"exec {sys.executable} -c '{ASK}'", Identity={"Env": True})
+    task = shell(f"exec {sys.executable} -c '{CLIENT_SCRIPT}'", Identity={"Env": True})
     api.put("/v1/jobs", {"Job": job("asker", group(task), kind="batch")})
 
-    def shown() -> list[str] | None:
+    def read_output() -> list[str] | None:
         for alloc in api.get("/v1/job/asker/allocations"):
             path = f"/v1/client/fs/logs/{alloc['ID']}"
             lines = api.get(path, task="main", type="stdout", plain="true").splitlines()
             return lines if len(lines) == 4 else None
         return None
 
-    assert until(shown, seconds=30, what="the task's output") == [
+    assert until(read_output, seconds=30, what="the task's output") == [
         'own variable: 200 {"Namespace"',
         "other variable: 403 Permission d",
         "without token: 401 Unauthorized",

@@ -145,7 +145,7 @@ class Agent:
         self._working = probes
         self._waiting = 0
         self._restarts = 0
-        self._turn = threading.Condition()
+        self._condition = threading.Condition()
         for name in ("bin", "cni", "volume"):
             (folder / name).mkdir(parents=True)
         shutil.copy(shutil.which("busybox") or "busybox", folder / "bin" / "busybox")
@@ -194,17 +194,19 @@ class Agent:
 
     def restart(self) -> None:
         """Restart the agent once every other probe has finished or is waiting here too. Tasks keep running."""
-        with self._turn:
+        with self._condition:
             restarts = self._restarts
             self._waiting += 1
-            self._turn.wait_for(lambda: self._restarts > restarts or self._waiting == self._working)
+            self._condition.wait_for(
+                lambda: self._restarts > restarts or self._waiting == self._working
+            )
             if self._restarts == restarts:
                 try:
                     self._stop()
                     self.start()
                 finally:
                     self._restarts, self._waiting = restarts + 1, 0
-                    self._turn.notify_all()
+                    self._condition.notify_all()
 
     # -- for the sandbox --------------------------------------------------------------------------
 
@@ -224,9 +226,9 @@ class Agent:
             raise RuntimeError(f"the agent exited:\n{(self.folder / 'agent.log').read_text()}")
 
     def probe_finished(self) -> None:
-        with self._turn:
+        with self._condition:
             self._working -= 1
-            self._turn.notify_all()
+            self._condition.notify_all()
 
     def close(self) -> None:
         """Stop all jobs, so that their networks and cgroups are removed, then the agent."""

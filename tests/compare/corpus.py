@@ -77,7 +77,7 @@ def compare(
     counts.update(dict.fromkeys(("no blocker", "blocked and named", *_FAILURES), 0))
     for name, entry in accepted.items():
         seen = (theirs[name], ours[name]) if name in probed else ({}, {})
-        for verdict, detail in judge(
+        for verdict, detail in compare_file(
             entry["job"], *seen, *validate(files[name], entry["variables"])
         ).items():
             counts[verdict] += 1
@@ -130,7 +130,9 @@ def validate(path: str, variables: str) -> tuple[bool, str]:
     return status == 0, output.getvalue()
 
 
-def judge(job: dict, theirs: dict, ours: dict, is_valid: bool, output: str) -> dict[str, str]:
+def compare_file(
+    job: dict, theirs: dict, ours: dict, is_valid: bool, output: str
+) -> dict[str, str]:
     """The verdicts on one file, with their details. theirs, ours: the probe's results by group."""
     unrunnable = {group: seen["failure"] for group, seen in theirs.items() if "failure" in seen}
     # A failure that also occurs on Nomad comes from the file or the generated inputs, not from a missing feature.

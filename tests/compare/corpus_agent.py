@@ -19,7 +19,7 @@ BLOCKED_S = 20
 """How long a template may wait for an input before the probe counts as waiting forever."""
 _UUID = re.compile(r"[\da-f]{8}(-[\da-f]{4}){3}-[\da-f]{12}")
 # These errors are about the agent's configuration, not about the file.
-_OF_THE_AGENT = re.compile(r"not enabled but used|nonexistent (namespace|node pool)")
+_AGENT_SPECIFIC_ERROR = re.compile(r"not enabled but used|nonexistent (namespace|node pool)")
 _PLACEHOLDERS = {"list": '["x"]', "set": '["x"]', "map": "{}", "number": "1", "bool": "true"}
 
 
@@ -39,7 +39,9 @@ def parse(agent: Agent, path: str) -> dict:
     except (ValueError, ApiError) as error:
         return {"error": str(error)}
     errors = [
-        message for message in result["ValidationErrors"] or () if not _OF_THE_AGENT.search(message)
+        message
+        for message in result["ValidationErrors"] or ()
+        if not _AGENT_SPECIFIC_ERROR.search(message)
     ]
     return {"error": errors[0]} if errors else {"job": job, "variables": variables}
 

@@ -109,7 +109,7 @@ class Allocation:
     def state(self, name: str = "t") -> dict:
         return (self.get().get("TaskStates") or {}).get(name) or {"State": "", "Restarts": 0}
 
-    def until_ended(self) -> str:
+    def wait_finished(self) -> str:
         """Wait for the end, and return the client status."""
         ended = ("complete", "failed")
         return until(

@@ -40,14 +40,14 @@ def test_a_probe_has_only_the_allowed_fields():
 
 def test_a_blocker_counts_as_named_only_when_the_output_names_that_feature():
     blocked = job(Driver="lxc", Env={"DB": "db.query.consul"})
-    assert "blocked and silent" in corpus.judge(blocked, RUNS, RUNS, True, 'driver "lxc"')
+    assert "blocked and silent" in corpus.compare_file(blocked, RUNS, RUNS, True, 'driver "lxc"')
     output = 'driver "lxc", Consul DNS name for'
-    assert list(corpus.judge(blocked, RUNS, RUNS, True, output)) == ["blocked and named"]
+    assert list(corpus.compare_file(blocked, RUNS, RUNS, True, output)) == ["blocked and named"]
 
 
 def test_the_probe_decides_about_a_file_without_known_blockers():
     def verdicts(theirs, ours, is_valid=True):
-        return list(corpus.judge(job(), theirs, ours, is_valid, ""))
+        return list(corpus.compare_file(job(), theirs, ours, is_valid, ""))
 
     failed = {"g": {"failure": "cannot be rendered"}}
     assert verdicts(RUNS, RUNS) == ["no blocker"]

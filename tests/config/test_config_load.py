@@ -16,7 +16,7 @@ SAMPLES = pathlib.Path(__file__).parents[2] / "config"
 SERVER = 'data_dir = "/srv/nomadpy"\nbind_addr = "127.0.0.1"\nserver { enabled = true }\n'
 
 
-def refused(text: str, name: str = "a.hcl", **flags: Any) -> str:
+def load_error(text: str, name: str = "a.hcl", **flags: Any) -> str:
     with pytest.raises(ConfigError) as fault:
         load_text(text, name=name, flags=flags)
     return fault.value.message
@@ -153,34 +153,34 @@ def test_omitted_settings_have_nomads_defaults() -> None:
     ],
 )  # fmt: skip
 def test_an_invalid_setting_reports_its_position_and_a_fix(text: str, parts: list[str]) -> None:
-    message = refused(text)
+    message = load_error(text)
     for part in parts:
         assert part in message
 
 
 def test_all_errors_are_reported_together() -> None:
-    message = refused('log_level = "LOUD"\nserver { raft_multiplier = 0 }')
+    message = load_error('log_level = "LOUD"\nserver { raft_multiplier = 0 }')
     assert message.count("\n  - ") == 4
 
 
 def test_json_errors_have_a_position() -> None:
-    message = refused('{\n  "server": {"enabled": true,\n   "nope": 1}}', name="a.json")
+    message = load_error('{\n  "server": {"enabled": true,\n   "nope": 1}}', name="a.json")
     assert message.startswith("a.json:3,4: unknown setting 'nope' in server")
 
 
 def test_flags_are_checked_like_files() -> None:
-    assert refused(SERVER, bootstrap_expect="three").startswith(
+    assert load_error(SERVER, bootstrap_expect="three").startswith(
         "-bootstrap-expect must be an integer"
     )
-    assert refused(SERVER, meta=["rack"]).startswith("-meta must be key=value")
-    assert 'Did you mean "region"?' in refused(SERVER, regionn="x")
+    assert load_error(SERVER, meta=["rack"]).startswith("-meta must be key=value")
+    assert 'Did you mean "region"?' in load_error(SERVER, regionn="x")
     config = load_text(
         SERVER, flags={"meta": ("a=1", "b=c=d"), "servers": "x,y", "server.event_buffer_size": 7}
     )
     assert config.client.meta == {"a": "1", "b": "c=d"}
     assert config.client.servers == ["x", "y"]
     assert config.server.event_buffer_size == 7
-    assert "-server.nope: unknown setting" in refused(SERVER, **{"server.nope": 1})
+    assert "-server.nope: unknown setting" in load_error(SERVER, **{"server.nope": 1})
 
 
 def test_files_that_cannot_be_read_are_named(tmp_path: pathlib.Path) -> None:
@@ -319,7 +319,7 @@ def test_a_snapshot_agent_that_could_not_work_is_refused_at_the_start(
     lines: list[str], fault: str
 ) -> None:
     block = "\n".join(["snapshot_agent {", *lines, "}"])
-    assert fault in refused(f"{SERVER}{block}\n")
+    assert fault in load_error(f"{SERVER}{block}\n")
 
 
 def test_false_in_a_file_does_not_override_dev_mode() -> None:

@@ -55,7 +55,7 @@ def on_port_8600(name: str, kind: str = "A", at: str = "127.0.0.1") -> list[str]
     return [str(record) for records in by_udp.answer for record in records if by_tcp.answer]
 
 
-def inside(alloc: Json, *words: str) -> str:
+def run_in_alloc(alloc: Json, *words: str) -> str:
     """Run a program in an allocation's network."""
     command = ["nsenter", f"--net=/run/nomadpy/network/{alloc['ID']}/netns", *words]
     return subprocess.run(command, capture_output=True, text=True, check=False, timeout=20).stdout
@@ -109,11 +109,11 @@ def test_a_task_resolves_names_in_its_own_namespace_even_without_the_agent(
         "print(q.tcp(m.make_query('db.service.consul', 'A'), '127.0.0.1', 3, 8600).answer[0])"
     )
     try:
-        assert "192.0.2.2" in inside(team, sys.executable, "-c", script)
+        assert "192.0.2.2" in run_in_alloc(team, sys.executable, "-c", script)
     finally:
         cluster.clients[0].start()
     until(
-        lambda: "192.0.2.2" in inside(team, sys.executable, "-c", script),
+        lambda: "192.0.2.2" in run_in_alloc(team, sys.executable, "-c", script),
         seconds=20,
         what="names again",
     )

@@ -26,7 +26,7 @@ from nomadpy.models.calls import AccessReply
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.errors import NoLeaderError
-from tests.support.api.serving import FakeCaller, FakeLocal, Served, answer
+from tests.support.api.serving import FakeCaller, FakeLocal, ServedApi, json_answer
 
 pytestmark = pytest.mark.real_time
 
@@ -39,10 +39,10 @@ ALICE = Principal(kind="token", rights=EVERYTHING, accessor_id="alice")
 
 
 def guard_of(principals):
-    async def who(token):
+    async def authenticate(token):
         return principals.get(token)
 
-    return SimpleNamespace(required=True, who=who)
+    return SimpleNamespace(required=True, who=authenticate)
 
 
 async def group_token():
@@ -55,8 +55,8 @@ CART = Workload(namespace="shop", token=group_token)
 @contextlib.asynccontextmanager
 async def serving(*, anonymous=("catalog:read",), **context):
     caller = FakeCaller(
-        Catalog__Nodes=answer([], index=0, last_contact_ms=0),
-        Catalog__Register=answer(True),
+        Catalog__Nodes=json_answer([], index=0, last_contact_ms=0),
+        Catalog__Register=json_answer(True),
         ACL__Identify=AccessReply(found=False),
     )
     settings = dataclasses.replace(SETTINGS, anonymous=frozenset(anonymous))
@@ -66,7 +66,7 @@ async def serving(*, anonymous=("catalog:read",), **context):
     await server.start()
     try:
         async with aiohttp.ClientSession(f"http://{server.addresses[0]}") as session:
-            yield Served(caller, api.local, server, session)
+            yield ServedApi(caller, api.local, server, session)
     finally:
         await server.stop()
 
@@ -81,7 +81,7 @@ async def serving(*, anonymous=("catalog:read",), **context):
 )
 async def test_a_token_is_taken_from_the_query_or_either_header(query, headers):
     async with serving(guard=guard_of({"secret": ALICE})) as api:
-        assert (await api.ask("PUT", REGISTER + query, headers=headers))[0] == 200
+        assert (await api.request("PUT", REGISTER + query, headers=headers))[0] == 200
         assert api.caller.last.options.token == "secret"
 
 
@@ -94,7 +94,7 @@ async def test_an_unknown_token_is_rejected_even_on_a_tasks_listener():
 @pytest.mark.parametrize("token", ["", "x", "a.b.c"])
 async def test_without_acls_a_made_up_token_does_not_permit_writes(guard, token):
     async with serving(guard=guard) as api:
-        status, _, body = await api.ask("PUT", f"{REGISTER}?token={token}")
+        status, _, body = await api.request("PUT", f"{REGISTER}?token={token}")
         assert status == 403
         assert b"consul.anonymous_access" in body
         assert "Catalog.Register" not in dict(api.caller.calls)
@@ -103,24 +103,24 @@ async def test_without_acls_a_made_up_token_does_not_permit_writes(guard, token)
 async def test_the_operator_chooses_what_anonymous_callers_may_do():
     async with serving(anonymous=["catalog:write"]) as api:
         assert (await api.get(NODES))[0] == 403
-        assert (await api.ask("PUT", REGISTER))[0] == 200
+        assert (await api.request("PUT", REGISTER))[0] == 200
 
 
 async def test_a_tasks_listener_supplies_its_identity_and_namespace():
     async with serving(anonymous=(), workload=CART) as api:
-        assert (await api.ask("PUT", REGISTER))[0] == 200
+        assert (await api.request("PUT", REGISTER))[0] == 200
         options = api.caller.last.options
         assert (options.token, options.namespace) == ("of-group", "shop")
         assert (await api.get(NODES, headers={"X-Consul-Namespace": "bank"}))[0] == 403
-        assert (await api.ask("PUT", "/v1/agent/maintenance?enable=true"))[0] == 403
+        assert (await api.request("PUT", "/v1/agent/maintenance?enable=true"))[0] == 403
 
 
 async def test_listing_keys_without_the_trailing_slash_is_redirected():
     """https://github.com/vdloo/consul-kv/pull/19; the response is that of Consul 1.7.3."""
     async with serving() as api:
-        status, headers, _ = await api.ask("GET", "/v1/kv?keys")
+        status, headers, _ = await api.request("GET", "/v1/kv?keys")
         assert (status, headers["Location"]) == (301, "/v1/kv/?keys")
-        assert (await api.ask("DELETE", "/v1/kv?recurse"))[0] == 405
+        assert (await api.request("DELETE", "/v1/kv?recurse"))[0] == 405
 
 
 async def test_query_options_reach_the_servers_and_the_index_is_never_zero():
@@ -191,9 +191,9 @@ async def test_clients_recognize_a_missing_leader():
 async def test_bodies_and_write_rates_are_limited():
     limit = ClientLimit(burst=2, per_s=0.001, what="writes")
     async with serving(workload=CART, writes=limit) as api:
-        assert (await api.ask("PUT", REGISTER))[0] == 200
-        assert (await api.ask("PUT", REGISTER, data=bytes(MAX_BODY_BYTES + 1)))[0] == 413
-        assert (await api.ask("PUT", REGISTER))[0] == 429
+        assert (await api.request("PUT", REGISTER))[0] == 200
+        assert (await api.request("PUT", REGISTER, data=bytes(MAX_BODY_BYTES + 1)))[0] == 413
+        assert (await api.request("PUT", REGISTER))[0] == 429
         assert (await api.get(NODES))[0] == 200
 
 

@@ -11,7 +11,7 @@ import pytest
 
 from nomadpy.demo.client import until
 from tests.support.consul.agents import ConsulClient
-from tests.support.network_namespaces import Neighbour, ip, own_network
+from tests.support.network_namespaces import Neighbor, ip, own_network
 from tests.support.real_cluster import group, job, real_cluster, shell
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
@@ -40,7 +40,7 @@ def acl(request):
 @pytest.fixture(scope="module")
 def neighbor():
     with own_network(), tempfile.TemporaryDirectory(prefix="nomadpy-net-") as folder:
-        other = Neighbour(Path(folder) / "neighbor", "outside", f"{NODE}/24", "10.99.0.2/24")
+        other = Neighbor(Path(folder) / "neighbor", "outside", f"{NODE}/24", "10.99.0.2/24")
         with contextlib.closing(other):
             ip("address", "add", f"{PUBLIC}/24", "dev", "outside")
             other.run("ip", "route", "add", "default", "via", NODE)
@@ -120,7 +120,7 @@ def test_only_the_node_reaches_its_own_addresses_and_cannot_write(neighbor, in_t
 
 
 def test_a_container_on_dockers_bridge_is_an_anonymous_caller(cluster, tmp_path):
-    container = Neighbour(tmp_path / "container", "docker0", "172.17.0.1/16", "172.17.0.2/16")
+    container = Neighbor(tmp_path / "container", "docker0", "172.17.0.1/16", "172.17.0.2/16")
 
     def status(*words):
         with contextlib.suppress(subprocess.CalledProcessError):

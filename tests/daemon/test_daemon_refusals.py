@@ -13,7 +13,7 @@ from nomadpy.runtime.errors import ConfigError
 SERVER = 'server {\n  enabled = true\n  bootstrap_expect = 1\n}\nbind_addr = "127.0.0.1"\n'
 
 
-def refusal(text: str) -> str:
+def startup_error(text: str) -> str:
     with pytest.raises(ConfigError) as caught:
         Node(load_text(text))
     return caught.value.message
@@ -26,7 +26,7 @@ async def test_an_open_address_without_tls_names_the_two_commands(
 ) -> None:
     home = tmp_path / "home"
     server = SERVER if "bind_addr" not in setting else SERVER.rpartition("bind_addr")[0]
-    text = refusal(f'{server}data_dir = "{home}"\n{setting}\n')
+    text = startup_error(f'{server}data_dir = "{home}"\n{setting}\n')
     assert "nomadpy tls ca create" in text
     assert "nomadpy tls cert create -server -region global" in text
     assert "tls {" in text
@@ -36,7 +36,7 @@ async def test_an_open_address_without_tls_names_the_two_commands(
 @pytest.mark.real_time
 async def test_a_data_dir_below_a_file_is_refused(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
-    text = refusal(f'{SERVER}data_dir = "{tmp_path}/file/home"\n')
+    text = startup_error(f'{SERVER}data_dir = "{tmp_path}/file/home"\n')
     assert f"{tmp_path}/file/home" in text
     assert "Not a directory" in text
 
@@ -51,7 +51,7 @@ def test_a_data_dir_that_is_missing_or_relative_is_refused(data_dir: str, reason
 
 @pytest.mark.real_time
 async def test_a_client_without_servers_is_refused(tmp_path: Path) -> None:
-    text = refusal(
+    text = startup_error(
         f'bind_addr = "127.0.0.1"\ndata_dir = "{tmp_path}"\nclient {{\n  enabled = true\n}}\n'
     )
     assert "client { servers = [...] }" in text
@@ -59,7 +59,7 @@ async def test_a_client_without_servers_is_refused(tmp_path: Path) -> None:
 
 @pytest.mark.real_time
 async def test_tls_without_its_files_is_refused(tmp_path: Path) -> None:
-    text = refusal(
+    text = startup_error(
         f'{SERVER}data_dir = "{tmp_path}"\ntls {{\n  rpc = true\n  ca_file = "/nowhere/ca.pem"\n}}\n'
     )
     assert "tls.cert_file is required" in text

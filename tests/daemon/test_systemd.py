@@ -11,7 +11,7 @@ import pytest
 from nomadpy.daemon import systemd
 from tests.support.agent_process import AgentProcess
 
-LONELY_SERVER = """
+SERVER_WITHOUT_QUORUM = """
 data_dir  = "{}"
 bind_addr = "127.0.0.1"
 server {{
@@ -38,7 +38,7 @@ def until_message(manager, wanted):
 
 
 def test_a_server_without_a_leader_is_ready_and_pings_the_watchdog(tmp_path, manager):
-    with AgentProcess(tmp_path, LONELY_SERVER.format(tmp_path / "data")) as agent:
+    with AgentProcess(tmp_path, SERVER_WITHOUT_QUORUM.format(tmp_path / "data")) as agent:
         until_message(manager, b"READY=1")
         socket.create_connection(("127.0.0.1", agent.http)).close()
         agent.signal(signal.SIGHUP)

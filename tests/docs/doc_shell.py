@@ -25,7 +25,7 @@ from tests.support.docs.doc_blocks import ROOT
 from tests.support.docs.doc_steps import Step, steps_of
 
 COMMAND_TIMEOUT_S = 300.0
-PATIENCE_S = 120.0
+TIMEOUT_S = 120.0
 """How long a reader repeats a read-only command until it shows what the page promises."""
 
 _NAMESPACES = ("unshare", "--net", "--pid", "--fork", "--kill-child", "--mount-proc")
@@ -74,11 +74,11 @@ class Shell:
     def take(self, step: Step) -> None:
         command = doc_output.with_real_values(step.command, self._values)
         repeatable = "\n" not in command.replace("\\\n", "") and _READ_ONLY.match(command)
-        deadline = time.monotonic() + (PATIENCE_S if repeatable else 0)
+        deadline = time.monotonic() + (TIMEOUT_S if repeatable else 0)
         follow_s = 3
         while True:
             status, output = self.execute(_as_run(command, step.keeps_running, follow_s))
-            missing, values = doc_output.match(step.shown, output)
+            missing, values = doc_output.match(step.expected_output, output)
             if status == step.exit_code and not missing:
                 break
             if _FOLLOWS.fullmatch(command) and follow_s < 30:

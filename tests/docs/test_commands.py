@@ -37,7 +37,7 @@ NOT_RUN = {
     "docs/how-to/upgrade.md": 2,
 }
 
-AT_ONCE = 3
+CONCURRENCY = 3
 
 
 Runs = dict[Path, Future[tuple[str, str]]]
@@ -58,7 +58,7 @@ def runs(
         partner("vault")
     if any(document.name in WITH_POSTGRES for document in selected):
         base_image_archive()
-    with ThreadPoolExecutor(AT_ONCE if namespaces() else 1) as pool:
+    with ThreadPoolExecutor(CONCURRENCY if namespaces() else 1) as pool:
         yield {
             document: pool.submit(run, steps_of(document), tmp_path_factory.mktemp("document"))
             for document in selected

@@ -23,7 +23,7 @@ END = "everything was pasted"
 
 TUTORIAL = ROOT / "docs/tutorial/getting-started.md"
 # Symlinks that packages create on installation, and curl, which the tutorial requires.
-ALSO = ("awk", "which", "curl")
+EXTRA_TOOLS = ("awk", "which", "curl")
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 
@@ -39,7 +39,7 @@ def checkout(folder: Path) -> None:
             shutil.copy2(ROOT / name, folder / name, follow_symlinks=False)
 
 
-def tools_of_a_fresh_debian(folder: Path) -> str:
+def minimal_debian_path(folder: Path) -> str:
     """A folder with links to the programs that every Debian has, to curl, and to the Python that ./run would install."""
     rows = subprocess.run(
         ["dpkg-query", "-W", "-f", "${Package} ${Essential} ${Priority}\n"],
@@ -58,7 +58,7 @@ def tools_of_a_fresh_debian(folder: Path) -> str:
     programs = {Path(file).name for file in files if Path(file).parent.name in ("bin", "sbin")}
     folder.mkdir()
     (folder / "python3").symlink_to(Path(sys.base_prefix, "bin", "python3"))
-    for name in sorted({*programs, *ALSO} - {"python3"}):
+    for name in sorted({*programs, *EXTRA_TOOLS} - {"python3"}):
         if executable := shutil.which(name, path="/usr/local/bin:/usr/bin:/bin:/usr/sbin:/sbin"):
             (folder / name).symlink_to(executable)
     return str(folder)
@@ -89,7 +89,7 @@ def test_the_readme_leads_to_a_running_agent_with_a_web_ui(tmp_path: Path) -> No
     }
     environment = kept | {
         "HOME": str(home),
-        "PATH": tools_of_a_fresh_debian(tmp_path / "bin"),
+        "PATH": minimal_debian_path(tmp_path / "bin"),
         "TERM": "dumb",
         "PS1": "$ ",
         "PROMPT_COMMAND": 'code=$?; [ $code = 0 ] || echo "[exit code $code]"',

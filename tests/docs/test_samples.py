@@ -40,7 +40,7 @@ def is_job_file(text: str) -> bool:
     return bool(re.search(r'^job "', text, re.MULTILINE) or _FRAGMENT.match(text))
 
 
-def whole_job(text: str) -> str:
+def complete_job(text: str) -> str:
     """Complete a block that starts with a comment such as `# In a group`."""
     fragment = _FRAGMENT.match(text)
     if not fragment:
@@ -57,7 +57,7 @@ def whole_job(text: str) -> str:
     return format_text(_JOB % body)
 
 
-def whole_configuration(text: str) -> str:
+def complete_config(text: str) -> str:
     """Add the settings that every agent needs, which pages leave out."""
     if "data_dir" in text:
         return text
@@ -86,7 +86,7 @@ def test_every_block_declares_its_language() -> None:
     ids=lambda b: b.place,
 )
 def test_every_configuration_loads_without_ignored_settings(block: Block) -> None:
-    assert unused_settings(load_text(whole_configuration(block.text))) == []
+    assert unused_settings(load_text(complete_config(block.text))) == []
 
 
 @pytest.mark.parametrize(
@@ -100,7 +100,7 @@ def test_every_configuration_loads_without_ignored_settings(block: Block) -> Non
     ids=lambda b: b.place,
 )
 def test_every_job_in_a_document_is_valid(block: Block) -> None:
-    check_job(whole_job(block.text), f"job.{block.language}")
+    check_job(complete_job(block.text), f"job.{block.language}")
 
 
 @pytest.mark.parametrize("path", EXAMPLES, ids=lambda p: p.name)

@@ -16,9 +16,9 @@ from tests.support.real_cluster import Json, RealCluster, contained, group, job,
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 
-AWAY_S = 2.5
+DOWNTIME_S = 2.5
 # On a busy machine three starts in a row take longer than a server usually waits for a heartbeat.
-PATIENT = 'server {\n  heartbeat_grace = "3m"\n}\n'
+LONG_GRACE_CONFIG = 'server {\n  heartbeat_grace = "3m"\n}\n'
 COUNT = 'echo "pid $$"; i=0; while true; do i=$((i+1)); echo "line $i"; sleep 0.03; done'
 RUNS = itertools.count(1)
 # Waits for a command in a file, so that the test can send it while the agent is down.
@@ -41,7 +41,7 @@ NO_RESCHEDULE = {"Attempts": 0, "Unlimited": False}
 @pytest.fixture(scope="module")
 def cluster(docker: Docker) -> Iterator[RealCluster]:
     """One server and one client over mutual TLS."""
-    with real_cluster(docker, servers=1, clients=1, server_extra=PATIENT) as running:
+    with real_cluster(docker, servers=1, clients=1, server_extra=LONG_GRACE_CONFIG) as running:
         yield running
 
 
@@ -50,13 +50,13 @@ def numbers(text: str) -> list[int]:
     return [int(line.split()[1]) for line in text.splitlines() if line.startswith("line ")]
 
 
-def away(cluster: RealCluster, orders: list[Json]) -> None:
+def restart_with_downtime(cluster: RealCluster, orders: list[Json]) -> None:
     """Kill the agent, send commands to the tasks, and restart it a few seconds later."""
     agent = cluster.clients[0]
     agent.kill()
     for alloc in orders:
         (cluster.shared(alloc) / "data" / "go").write_text("")
-    time.sleep(AWAY_S)
+    time.sleep(DOWNTIME_S)
     agent.start()
 
 
@@ -77,7 +77,7 @@ def test_tasks_and_logs_survive_sigkill_of_the_agent(cluster: RealCluster, image
     cluster.wait_log(container_alloc, "line 1\n")
     agent = cluster.clients[0]
     # The third kill happens while the agent is still recovering its tasks.
-    for away_s, up_s in ((AWAY_S, 3.0), (0.4, 0.8), (AWAY_S, 0.0)):
+    for away_s, up_s in ((DOWNTIME_S, 3.0), (0.4, 0.8), (DOWNTIME_S, 0.0)):
         agent.kill()
         assert is_alive(pid)
         time.sleep(away_s)
@@ -90,13 +90,13 @@ def test_tasks_and_logs_survive_sigkill_of_the_agent(cluster: RealCluster, image
             until(lambda a=alloc: numbers(cluster.logs(a)), seconds=20, what="log")
         )
 
-    def goes_on() -> bool:
+    def tasks_progress() -> bool:
         return all(
             max(numbers(cluster.logs(a))) > seen[a["ID"]] + 20
             for a in (process_alloc, container_alloc)
         )
 
-    until(goes_on, seconds=20, what="the logs to go on")
+    until(tasks_progress, seconds=20, what="the logs to go on")
     for alloc in (process_alloc, container_alloc):
         logged = numbers(cluster.logs(alloc))
         assert logged == list(range(1, len(logged) + 1)), alloc["Name"]
@@ -138,7 +138,7 @@ def test_an_exit_while_the_agent_is_down_is_reported_and_follows_the_restart_pol
     by_group = {a["TaskGroup"]: a for a in allocs}
     for group_name in ("plain-again", "boxed-again"):
         cluster.wait_log(by_group[group_name], "first run")
-    away(cluster, allocs)
+    restart_with_downtime(cluster, allocs)
     cluster.wait_allocs(name, "failed", 3)
     for group_name in ("plain-again", "boxed-again"):
         assert cluster.wait_log(by_group[group_name], "second run") == "first run\nsecond run\n"
@@ -204,12 +204,12 @@ def test_a_missing_container_is_replaced_and_reported(cluster: RealCluster, imag
         client.containers.get(first).remove(force=True)
     cluster.clients[0].start()
 
-    def told() -> list[str]:
+    def event_types() -> list[str]:
         state = cluster.alloc(alloc["ID"])["TaskStates"]["main"]
         return [e["Type"] for e in state["Events"]]
 
-    until(lambda: told().count("Started") == 2, seconds=30, what="a second container")
-    assert "Driver" in told()
+    until(lambda: event_types().count("Started") == 2, seconds=30, what="a second container")
+    assert "Driver" in event_types()
     assert cluster.container(alloc)["Id"] != first
     (present,) = cluster.wait_allocs("gone", "running", 1)
     assert present["ID"] == alloc["ID"]

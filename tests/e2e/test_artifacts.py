@@ -26,7 +26,7 @@ def web() -> Iterator[WebFiles]:
         yield running
 
 
-def fetching(script: str, *artifacts: Json) -> Json:
+def task_with_artifacts(script: str, *artifacts: Json) -> Json:
     return {**shell(script), "Artifacts": list(artifacts)}
 
 
@@ -38,13 +38,13 @@ def test_a_task_starts_with_its_files_and_a_restart_leaves_them_alone(
         "GetterSource": f"{web.base}/${{NOMAD_META_what}}",
         "GetterOptions": {"checksum": "sha256:" + hashlib.sha256(web.files["/tool"]).hexdigest()},
     }
-    task = {**fetching("exec local/tool", source), "Meta": {"what": "tool"}}
+    task = {**task_with_artifacts("exec local/tool", source), "Meta": {"what": "tool"}}
     (alloc,) = cluster.run(job("fetches", group(task)))
     log = cluster.shared(alloc).parent / "main/local/tool.log"
     until(lambda: log.exists() and log.read_text() == "started\n", seconds=10, what="its start")
     cluster.any_api.put(f"/v1/client/allocation/{alloc['ID']}/restart", {})
     until(lambda: log.read_text() == "started\n" * 2, seconds=20, what="its second start")
-    assert [path for path, _ in web.asked] == ["/tool"]
+    assert [path for path, _ in web.requests] == ["/tool"]
     kinds = [e["Type"] for e in cluster.alloc(alloc["ID"])["TaskStates"]["main"]["Events"]]
     assert kinds.count("Downloading Artifacts") == 1
 
@@ -54,7 +54,7 @@ def test_a_task_without_its_file_fails_and_says_why(cluster: RealCluster, web: W
         "ReschedulePolicy": {"Attempts": 0, "Unlimited": False},
         "RestartPolicy": {"Attempts": 0, "Interval": 600_000_000_000, "Mode": "fail"},
     }
-    task = fetching("sleep 600", {"GetterSource": f"{web.base}/missing?token=secret"})
+    task = task_with_artifacts("sleep 600", {"GetterSource": f"{web.base}/missing?token=secret"})
     wanted = job("misses", group(task, **no_retries))
     cluster.any_api.put("/v1/jobs", {"Job": wanted})
     (alloc,) = cluster.wait_allocs("misses", "failed", 1)

@@ -43,7 +43,7 @@ class ComposeApp(App):
         ).strip()
 
 
-class Twins:
+class ProjectPair:
     """One project in two directories, so that neither side sees the other's writes."""
 
     def __init__(self, site, directory, seed):
@@ -110,7 +110,7 @@ class Twins:
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_no_edit_loses_data_that_compose_keeps(site, tmp_path, seed):
-    twins = Twins(site, tmp_path, seed)
+    twins = ProjectPair(site, tmp_path, seed)
     edits = twins.random.sample(EDITS, len(EDITS))
     try:
         assert not twins.lost_rows()
@@ -123,7 +123,7 @@ def test_no_edit_loses_data_that_compose_keeps(site, tmp_path, seed):
 
 
 def test_the_comparison_notices_a_lost_volume(site, tmp_path):
-    twins = Twins(site, tmp_path, 0)
+    twins = ProjectPair(site, tmp_path, 0)
     assert not twins.lost_rows()
     twins.apps[1].cli("down", "-v")
     assert {row.split("/")[2] for row in twins.lost_rows()} == {"named", "anonymous", "image"}

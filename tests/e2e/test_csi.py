@@ -15,7 +15,7 @@ from nomadpy.demo.client import ApiError, until
 from nomadpy.demo.leftovers import end_processes_of
 from tests.support.csi_cluster import (
     PLUGIN,
-    QUICK_NODES,
+    SHORT_HEARTBEAT_CONFIG,
     WRITER,
     await_plugin,
     start_plugin,
@@ -53,7 +53,7 @@ secrets {{
 
 @pytest.fixture(scope="module")
 def cluster():
-    with real_cluster(servers=1, clients=2, server_extra=QUICK_NODES) as running:
+    with real_cluster(servers=1, clients=2, server_extra=SHORT_HEARTBEAT_CONFIG) as running:
         start_plugin(running)
         yield running
 

@@ -139,12 +139,12 @@ def test_the_demo_command_offers_a_service_and_login_and_survives_a_leader_loss(
     os.kill(int(shown["leader"]), signal.SIGKILL)
     answers = set()
 
-    def every_instance_answered() -> bool:
+    def every_instance_responded() -> bool:
         with urllib.request.urlopen(shown["service"], timeout=20) as response:
             answers.add(response.read().decode())
         return len(answers) == 3
 
-    until(every_instance_answered, seconds=LIMIT_S, what="three different responses")
+    until(every_instance_responded, seconds=LIMIT_S, what="three different responses")
     assert answers == {f"Hello from instance {i} of web\n" for i in range(3)}
     # The leader was killed while the other jobs were being submitted.
     application.wait_for_all_jobs(ApiClient(shown["api"], token=shown["token"]))

@@ -20,7 +20,7 @@ SAMPLE = Path(__file__).parents[2] / "docs/plugins/device_plugin.py"
 WAIT_S = 30
 SHOW = "env | grep -e DEVICE -e ACME -e EXAMPLE | sort; echo shown; exec sleep 600"
 RESOURCES = {"CPU": 20, "MemoryMB": 32}
-FOLDER = "example/file/plain"
+DIRECTORY = "example/file/plain"
 
 CONFIGURATION = """
 client {{
@@ -75,7 +75,7 @@ def cluster(docker: Docker, folder: Path) -> Iterator[RealCluster]:
         yield running
 
 
-def asking(name: str, *, share: int = 0, **more: object) -> Json:
+def device_resources(name: str, *, share: int = 0, **more: object) -> Json:
     """Resources with one device."""
     device: Json = {"Name": name, **more}
     if share:
@@ -142,13 +142,13 @@ def test_the_node_reports_devices_and_a_task_gets_its_device_variables(
         "acme/gpu/T4/g1": True,
         "acme/gpu/T4/g2": True,
         "acme/half/one/h1": True,
-        f"{FOLDER}/f1": True,
-        f"{FOLDER}/f2": False,
+        f"{DIRECTORY}/f1": True,
+        f"{DIRECTORY}/f2": False,
     }
-    assert devices[f"{FOLDER}/f2"]["HealthDescription"] == "the file says so"
+    assert devices[f"{DIRECTORY}/f2"]["HealthDescription"] == "the file says so"
     large = {"LTarget": "${device.attr.memory}", "Operand": ">=", "RTarget": "8 GiB"}
     (alloc,) = cluster.run(
-        job("env", group(shell(SHOW, Resources=asking("gpu", Constraints=[large]))))
+        job("env", group(shell(SHOW, Resources=device_resources("gpu", Constraints=[large]))))
     )
     (device,) = ids_of(cluster, alloc)
     assert cluster.wait_log(alloc, "shown\n").splitlines() == [
@@ -161,7 +161,7 @@ def test_the_node_reports_devices_and_a_task_gets_its_device_variables(
 
 def test_a_job_that_no_device_satisfies_is_not_placed(cluster: RealCluster) -> None:
     huge = {"LTarget": "${device.attr.memory}", "Operand": ">=", "RTarget": "32 GiB"}
-    wanted = job("huge", group(shell(SHOW, Resources=asking("gpu", Constraints=[huge]))))
+    wanted = job("huge", group(shell(SHOW, Resources=device_resources("gpu", Constraints=[huge]))))
     cluster.any_api.put("/v1/jobs", {"Job": wanted})
     assert waits_for(cluster, "huge")["ConstraintFiltered"] == {"missing devices": 1}
     cluster.stop_job("huge")
@@ -174,7 +174,9 @@ def test_a_container_has_the_device_nodes_and_mounts_of_its_device_and_no_others
         "ls -1 /dev/acme*; head -c 3 /dev/acme-$ACME_VISIBLE | od -An -tx1; cat /etc/acme; "
         "echo x > /dev/acmectl && echo writes; echo x > /etc/acme || echo read-only; sleep 600"
     )
-    (alloc,) = cluster.run(job("boxed", group(contained(image, script, Resources=asking("gpu")))))
+    (alloc,) = cluster.run(
+        job("boxed", group(contained(image, script, Resources=device_resources("gpu"))))
+    )
     (device,) = ids_of(cluster, alloc)
     lines = cluster.wait_log(alloc, "read-only\n").splitlines()
     assert lines[:3] == [f"/dev/acme-{device}", "/dev/acmectl", " 00 00 00"]
@@ -191,7 +193,7 @@ def test_a_container_has_the_device_nodes_and_mounts_of_its_device_and_no_others
 
 def test_two_half_shares_run_and_a_third_waits(cluster: RealCluster) -> None:
     halves = [
-        job(name, group(shell(SHOW, Resources=asking("acme/half", share=500))))
+        job(name, group(shell(SHOW, Resources=device_resources("acme/half", share=500))))
         for name in ("half-1", "half-2", "half-3")
     ]
     for half in halves[:2]:
@@ -211,13 +213,17 @@ def test_two_half_shares_run_and_a_third_waits(cluster: RealCluster) -> None:
 def test_a_killed_plugin_has_unhealthy_devices_and_restarts_without_stopping_tasks(
     cluster: RealCluster, folder: Path
 ) -> None:
-    (alloc,) = cluster.run(job("kept", group(shell(SHOW, Resources=asking("example/file")))))
+    (alloc,) = cluster.run(
+        job("kept", group(shell(SHOW, Resources=device_resources("example/file"))))
+    )
     assert "EXAMPLE_FILES=f1" in cluster.wait_log(alloc, "shown\n")
     (pid,) = plugin_pids(folder)
     # A stopped plugin does not respond, so the agent marks it unhealthy, kills it and restarts it.
     os.kill(pid, signal.SIGSTOP)
     unhealthy = until(
-        lambda: device if not (device := devices_of(cluster)[f"{FOLDER}/f1"])["Healthy"] else None,
+        lambda: (
+            device if not (device := devices_of(cluster)[f"{DIRECTORY}/f1"])["Healthy"] else None
+        ),
         seconds=WAIT_S,
         what="a sick device",
     )
@@ -226,7 +232,7 @@ def test_a_killed_plugin_has_unhealthy_devices_and_restarts_without_stopping_tas
         "device plugin folder is not running",
     )
     until(
-        lambda: devices_of(cluster)[f"{FOLDER}/f1"]["Healthy"],
+        lambda: devices_of(cluster)[f"{DIRECTORY}/f1"]["Healthy"],
         seconds=WAIT_S,
         what="a healthy device",
     )
@@ -240,7 +246,7 @@ def test_a_killed_plugin_has_unhealthy_devices_and_restarts_without_stopping_tas
 def test_a_job_waits_for_a_device_to_be_healthy_and_is_measured_on_it(
     cluster: RealCluster, folder: Path
 ) -> None:
-    wanted = job("patient", group(shell(SHOW, Resources=asking("example/file", Count=2))))
+    wanted = job("patient", group(shell(SHOW, Resources=device_resources("example/file", Count=2))))
     cluster.any_api.put("/v1/jobs", {"Job": wanted})
     waits_for(cluster, "patient")
     (folder / "f2").write_text("well")
@@ -262,16 +268,18 @@ def test_a_job_waits_for_a_device_to_be_healthy_and_is_measured_on_it(
 def test_a_device_removed_before_the_start_fails_it_with_the_plugins_error(
     cluster: RealCluster, folder: Path
 ) -> None:
-    (alloc,) = cluster.run(job("again", group(shell(SHOW, Resources=asking("example/file")))))
+    (alloc,) = cluster.run(
+        job("again", group(shell(SHOW, Resources=device_resources("example/file"))))
+    )
     (device,) = ids_of(cluster, alloc)
     (folder / device).unlink()
     cluster.any_api.put(f"/v1/client/allocation/{alloc['ID']}/restart", {"TaskName": "main"})
 
-    def refused() -> bool:
+    def reservation_failed() -> bool:
         events = cluster.alloc(alloc["ID"])["TaskStates"]["main"]["Events"]
         return any(e["DisplayMessage"].startswith("failed to reserve devices: ") for e in events)
 
-    until(refused, seconds=WAIT_S, what="a refusal")
+    until(reservation_failed, seconds=WAIT_S, what="a refusal")
     (folder / device).write_text("x" * 10)
     cluster.stop_job("again")
 
@@ -279,7 +287,9 @@ def test_a_device_removed_before_the_start_fails_it_with_the_plugins_error(
 def test_a_task_keeps_its_device_after_sigkill_of_the_agent(
     cluster: RealCluster, folder: Path
 ) -> None:
-    (alloc,) = cluster.run(job("outlives", group(shell(SHOW, Resources=asking("example/file")))))
+    (alloc,) = cluster.run(
+        job("outlives", group(shell(SHOW, Resources=device_resources("example/file"))))
+    )
     before = ids_of(cluster, alloc)
     (old,) = plugin_pids(folder)
     agent = cluster.clients[0]
@@ -289,7 +299,7 @@ def test_a_task_keeps_its_device_after_sigkill_of_the_agent(
     agent.start()
     until(lambda: plugin_pids(folder), seconds=WAIT_S, what="a new plugin")
     until(
-        lambda: devices_of(cluster).get(f"{FOLDER}/f1", {}).get("Healthy"),
+        lambda: devices_of(cluster).get(f"{DIRECTORY}/f1", {}).get("Healthy"),
         seconds=WAIT_S,
         what="a healthy device",
     )

@@ -30,13 +30,13 @@ from tests.support.real_cluster import (
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.rotating(2)]
 
-ONCE = {
+NO_RETRIES = {
     "RestartPolicy": {"Attempts": 0, "Interval": 600_000_000_000, "Delay": 0, "Mode": "fail"},
     "ReschedulePolicy": {"Attempts": 0, "Unlimited": False},
 }
 COUNT = 'i=0; while true; do i=$((i+1)); echo "line $i"; sleep 0.05; done'
 # The bitmask of the 13 default capabilities.
-USUAL_CAPS = 0xA80405FB
+DEFAULT_CAPS = 0xA80405FB
 CONFIGURATION = """
 client {{
   host_volume "data" {{
@@ -198,7 +198,7 @@ def test_a_task_runs_as_nobody_without_privileges_and_with_seccomp(cluster: Real
     facts = status_of(main_process(alloc))
     assert facts["Uid"].split() == ["65534"] * 4
     assert (facts["NoNewPrivs"], facts["Seccomp"]) == ("1", "2")
-    assert int(facts["CapBnd"], 16) == USUAL_CAPS
+    assert int(facts["CapBnd"], 16) == DEFAULT_CAPS
     assert int(facts["CapEff"], 16) == 0
     cluster.stop_job("rights")
 
@@ -212,7 +212,7 @@ def test_root_in_a_task_lacks_host_privileges(cluster: RealCluster) -> None:
     """
     (alloc,) = cluster.run(job("root", group(isolated(script, User="root"))))
     assert cluster.wait_log(alloc, "done") == "0\ndone\n"
-    assert int(status_of(main_process(alloc))["CapEff"], 16) == USUAL_CAPS
+    assert int(status_of(main_process(alloc))["CapEff"], 16) == DEFAULT_CAPS
     cluster.stop_job("root")
 
 
@@ -224,7 +224,7 @@ def test_capabilities_are_dropped_and_added_as_far_as_the_operator_allows(
     facts = status_of(main_process(alloc))
     assert int(facts["CapBnd"], 16) == int(facts["CapEff"], 16) == 1 << 10
     cluster.stop_job("caps")
-    refused = group(isolated("true", Config={"cap_add": ["sys_admin"]}), **ONCE)
+    refused = group(isolated("true", Config={"cap_add": ["sys_admin"]}), **NO_RETRIES)
     cluster.any_api.put("/v1/jobs", {"Job": job("more", refused, kind="batch")})
     (alloc,) = cluster.wait_allocs("more", "failed", 1)
     assert "cap_add: sys_admin not allowed on this node" in events(cluster, alloc)
@@ -244,7 +244,7 @@ def test_an_oom_kill_reports_the_limit_and_the_peak(cluster: RealCluster) -> Non
     pid, agent = main_process(neighbor), cluster.clients[0].pid
     eat = "x=0123456789abcdef; while true; do x=$x$x; done"
     task = isolated(eat, Resources={"CPU": 20, "MemoryMB": 24})
-    cluster.any_api.put("/v1/jobs", {"Job": job("eater", group(task, **ONCE), kind="batch")})
+    cluster.any_api.put("/v1/jobs", {"Job": job("eater", group(task, **NO_RETRIES), kind="batch")})
     (alloc,) = cluster.wait_allocs("eater", "failed", 1)
     messages = events(cluster, alloc)
     assert "OOM Killed" in messages
@@ -277,7 +277,7 @@ def test_exceeding_the_disk_limit_fails_the_allocation(cluster: RealCluster, tas
     assert callable(task)
     fill = "head -c 50M /dev/zero > $NOMAD_ALLOC_DIR/data/big; exec sleep 600"
     name = f"disk-{task.__name__}"
-    wanted = group(task(fill), EphemeralDisk={"SizeMB": 40}, **ONCE)
+    wanted = group(task(fill), EphemeralDisk={"SizeMB": 40}, **NO_RETRIES)
     cluster.any_api.put("/v1/jobs", {"Job": job(name, wanted, kind="batch")})
     # If other processes free as much space at the same time, only the per-minute scan detects it.
     (alloc,) = cluster.wait_allocs(name, "failed", 1, seconds=100)
@@ -318,7 +318,7 @@ def test_a_task_outlives_a_killed_agent_with_every_line_and_its_exit_code(
     name = f"survivor-{time.time_ns()}"
     script = f"({COUNT}) & while [ ! -e /alloc/data/go ]; do sleep 0.05; done; exit 7"
     cluster.any_api.put(
-        "/v1/jobs", {"Job": job(name, group(isolated(script), **ONCE), kind="batch")}
+        "/v1/jobs", {"Job": job(name, group(isolated(script), **NO_RETRIES), kind="batch")}
     )
     (alloc,) = cluster.wait_allocs(name, "running", 1)
     cluster.wait_log(alloc, "line 1\n")
@@ -338,7 +338,7 @@ def test_a_task_outlives_a_killed_agent_with_every_line_and_its_exit_code(
 
 
 def test_a_container_whose_supervisor_dies_ends_with_a_reason(cluster: RealCluster) -> None:
-    wanted = group(isolated("exec sleep 600"), **ONCE)
+    wanted = group(isolated("exec sleep 600"), **NO_RETRIES)
     cluster.any_api.put("/v1/jobs", {"Job": job("orphan", wanted, kind="batch")})
     (alloc,) = cluster.wait_allocs("orphan", "running", 1)
     pid = main_process(alloc)
@@ -387,7 +387,7 @@ def test_a_program_without_signal_handlers_stops_immediately(cluster: RealCluste
 
 def test_a_start_that_fails_names_the_program_and_leaves_nothing(cluster: RealCluster) -> None:
     task = isolated("", Config={"command": "no-such-program", "args": []})
-    cluster.any_api.put("/v1/jobs", {"Job": job("absent", group(task, **ONCE), kind="batch")})
+    cluster.any_api.put("/v1/jobs", {"Job": job("absent", group(task, **NO_RETRIES), kind="batch")})
     (alloc,) = cluster.wait_allocs("absent", "failed", 1)
     assert "no-such-program" in events(cluster, alloc)
     assert_nothing_left(cluster, alloc)
@@ -395,7 +395,7 @@ def test_a_start_that_fails_names_the_program_and_leaves_nothing(cluster: RealCl
 
 # -- rejected by default -----------------------------------------------------------------------------------
 
-AS_IT_COMES = """
+DEFAULT_CONFIG = """
 plugin "raw_exec" {
   config {
     enabled = false
@@ -409,7 +409,7 @@ plugin "docker" {
   }
 }
 """
-REACHING_OUT = {
+ESCAPE_ATTEMPTS = {
     "privileged": {"privileged": True},
     "pids": {"pid_mode": "host"},
     "ipc": {"ipc_mode": "host"},
@@ -423,20 +423,20 @@ REACHING_OUT = {
 @pytest.fixture(scope="module")
 def default_cluster(docker: Docker) -> Iterator[RealCluster]:
     """A client on which the operator has allowed nothing."""
-    with real_cluster(docker, servers=1, clients=1, client_extra=AS_IT_COMES) as running:
+    with real_cluster(docker, servers=1, clients=1, client_extra=DEFAULT_CONFIG) as running:
         yield running
 
 
 def test_host_access_options_are_rejected_by_name(default_cluster: RealCluster, image: str) -> None:
     groups = [
-        group(contained(image, "echo OUT", Config=config), name=name, **ONCE)
-        for name, config in REACHING_OUT.items()
+        group(contained(image, "echo OUT", Config=config), name=name, **NO_RETRIES)
+        for name, config in ESCAPE_ATTEMPTS.items()
     ]
     # A link within the task's own directory that leads out of it.
     first = contained(image, "ln -s /etc /alloc/data/out", name="link")
     follower = contained(image, "ls /x", Config={"volumes": ["../alloc/data/out:/x"]})
     first["Lifecycle"] = {"Hook": "prestart"}
-    groups.append(group(first, follower, name="symlink", **ONCE))
+    groups.append(group(first, follower, name="symlink", **NO_RETRIES))
     default_cluster.any_api.put("/v1/jobs", {"Job": job("out", *groups, kind="batch")})
     failed = default_cluster.wait_allocs("out", "failed", len(groups))
     reasons = {alloc["TaskGroup"]: events(default_cluster, alloc) for alloc in failed}
@@ -457,11 +457,11 @@ def test_host_access_options_are_rejected_by_name(default_cluster: RealCluster, 
 def test_exec_is_available_by_default_and_raw_exec_is_not(default_cluster: RealCluster) -> None:
     default_cluster.any_api.put("/v1/jobs", {"Job": job("plain", group(shell("sleep 600")))})
 
-    def refusal() -> str:
+    def placement_failure() -> str:
         evaluations = default_cluster.any_api.get("/v1/job/plain/evaluations")
         return next((str(e["FailedTGAllocs"]) for e in evaluations if e.get("FailedTGAllocs")), "")
 
-    assert "missing drivers" in until(refusal, seconds=10, what="a failed placement")
+    assert "missing drivers" in until(placement_failure, seconds=10, what="a failed placement")
     assert default_cluster.allocs("plain") == []
     default_cluster.run(job("boxed", group(isolated("exec sleep 600"))))
     default_cluster.stop_job("boxed")

@@ -70,7 +70,9 @@ def create(
     return volume
 
 
-def wants(source: str, script: str, *, count: int = 1, job_id: str = "db", **more: object) -> Json:
+def job_with_volume(
+    source: str, script: str, *, count: int = 1, job_id: str = "db", **more: object
+) -> Json:
     """A job that has a volume at `data` in the task's directory."""
     request = {"Name": "v", "Type": "host", "Source": source, **more}
     mount = {"Volume": "v", "Destination": "data"}
@@ -83,7 +85,7 @@ def test_volume_data_persists_across_jobs(cluster: RealCluster, tmp_path: Path) 
     volume = create(cluster, tmp_path, "shared", second.name)
     assert "shared" in command(cluster, "volume", "status")
     assert "No allocations placed" in command(cluster, "volume", "status", "shared")
-    (alloc,) = cluster.run(wants("shared", "echo one > kept; cat kept"))
+    (alloc,) = cluster.run(job_with_volume("shared", "echo one > kept; cat kept"))
     assert alloc["NodeName"] == second.name
     assert cluster.wait_log(alloc, "one")
     assert (Path(volume["HostPath"]) / "kept").read_text() == "one\n"
@@ -91,7 +93,7 @@ def test_volume_data_persists_across_jobs(cluster: RealCluster, tmp_path: Path) 
     refused = command(cluster, "volume", "delete", "shared", fails=True)
     assert f"is in use by allocations: {alloc['ID']}" in refused
     cluster.stop_job("db")
-    (later_alloc,) = cluster.run(wants("shared", "echo found $(cat kept)"), count=1)
+    (later_alloc,) = cluster.run(job_with_volume("shared", "echo found $(cat kept)"), count=1)
     assert later_alloc["ID"] != alloc["ID"]
     assert "found one" in cluster.wait_log(later_alloc, "found")
     cluster.stop_job("db")
@@ -108,7 +110,7 @@ def test_a_replacement_follows_its_sticky_volume(cluster: RealCluster, tmp_path:
         client.name: create(cluster, tmp_path, "mine", client.name) for client in cluster.clients
     }
     script = "echo $NOMAD_ALLOC_ID >> owners; cat owners; echo read"
-    (alloc,) = cluster.run(wants("mine", script, job_id="sticky", Sticky=True))
+    (alloc,) = cluster.run(job_with_volume("mine", script, job_id="sticky", Sticky=True))
     home = volumes[alloc["NodeName"]]
     (claim,) = cluster.any_api.get("/v1/volumes/claims", job_id="sticky")
     assert (claim["AllocID"], claim["VolumeID"]) == (alloc["ID"], home["ID"])
@@ -131,7 +133,9 @@ def test_a_replacement_follows_its_sticky_volume(cluster: RealCluster, tmp_path:
     assert owners[-1][:8] in command(cluster, "volume", "claim", "list", "-job=sticky")
     cluster.stop_job("sticky")
     # A stopped job keeps its claim, and gets the same volume when it runs again.
-    (restarted,) = cluster.run(wants("mine", script, job_id="sticky", Sticky=True), count=1)
+    (restarted,) = cluster.run(
+        job_with_volume("mine", script, job_id="sticky", Sticky=True), count=1
+    )
     assert restarted["NodeName"] == alloc["NodeName"]
     cluster.stop_job("sticky")
     cluster.any_api.delete("/v1/job/sticky", purge="true")
@@ -142,7 +146,7 @@ def test_each_allocation_has_a_volume_of_its_own(cluster: RealCluster, tmp_path:
     first, second = cluster.clients
     create(cluster, tmp_path, "part[0]", second.name, "single-node-single-writer")
     create(cluster, tmp_path, "part[1]", first.name, "single-node-single-writer")
-    wanted = wants(
+    wanted = job_with_volume(
         "part",
         "echo $NOMAD_ALLOC_INDEX > index; cat index",
         job_id="parts",
@@ -176,7 +180,7 @@ def test_a_volume_is_unavailable_while_its_node_is_down_and_comes_back_with_it(
     until(lambda: state() == "unavailable", seconds=30, what="the volume to be unavailable")
     second.start()
     until(lambda: state() == "ready", seconds=40, what="the volume to be ready again")
-    wanted = wants("tough", "cat kept", job_id="after")
+    wanted = job_with_volume("tough", "cat kept", job_id="after")
     (alloc,) = cluster.run({**wanted, "Constraints": [on_node(second.name)]})
     assert "yes" in cluster.wait_log(alloc, "yes")
     cluster.stop_job("after")

@@ -20,7 +20,7 @@ from nomadpy.cli.main import main
 from nomadpy.demo.client import until
 from nomadpy.demo.dockerd import IMAGE, Docker, make_image
 from tests.support.docker_daemon import PrivateDocker
-from tests.support.import_samples import FOLDER, SAMPLES
+from tests.support.import_samples import DIRECTORY, SAMPLES
 from tests.support.network_namespaces import ip, own_network
 from tests.support.real_cluster import Json, RealCluster, group, job, real_cluster, shell
 
@@ -40,7 +40,15 @@ def cluster() -> Iterator[RealCluster]:
         ip("link", "set", "beyond", "up")
         ip("link", "set", "outside", "up")
         cleanup.callback(shutil.rmtree, Path("/var/lib/cni/networks") / BRIDGE, ignore_errors=True)
-        serve = ["busybox", "httpd", "-f", "-p", "127.0.0.1:18765", "-h", str(FOLDER / "compose")]
+        serve = [
+            "busybox",
+            "httpd",
+            "-f",
+            "-p",
+            "127.0.0.1:18765",
+            "-h",
+            str(DIRECTORY / "compose"),
+        ]
         cleanup.callback(cleanup.enter_context(subprocess.Popen(serve)).kill)
         daemon = PrivateDocker()
         cleanup.callback(daemon.remove)
@@ -111,7 +119,14 @@ def wait_for_lines(cluster: RealCluster, cli: Cli, stack: str, lines: list[str])
 )
 def test_a_sample_runs(cluster: RealCluster, cli: Cli, name: str) -> None:
     wanted = SAMPLES[name]
-    words = ["import", "-apply", "-detach", "-name=sample", name.partition("/")[0], FOLDER / name]
+    words = [
+        "import",
+        "-apply",
+        "-detach",
+        "-name=sample",
+        name.partition("/")[0],
+        DIRECTORY / name,
+    ]
     if "t0ken" in wanted.prints[0]:
         advice = cli(*words, status=1).splitlines()[-1]
         assert cli("stack", "ls") == "No stacks\n"
@@ -212,7 +227,7 @@ def test_the_printed_commands_run_the_generated_files(
     cluster: RealCluster, cli: Cli, tmp_path: Path
 ) -> None:
     name = "kubernetes/secrets.yaml"
-    text = (FOLDER / name).read_text().replace("dumps", "written")
+    text = (DIRECTORY / name).read_text().replace("dumps", "written")
     (tmp_path / "secrets.yaml").write_text(text)
     output = cli(
         "import", "-namespace=own", "-out", tmp_path / "my jobs", "k8s", tmp_path / "secrets.yaml"

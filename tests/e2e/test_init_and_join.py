@@ -33,8 +33,8 @@ from tests.support.real_cluster import group, job, shell
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 
-PATIENCE_S = 90
-LIFE_S = 60
+TIMEOUT_S = 90
+LIFETIME_S = 60
 """The certificate lifetime. Each agent renews once during these tests."""
 
 
@@ -85,14 +85,14 @@ def machines() -> Iterator[Machines]:
     try:
         config = machines.home("one") / "config"
         config.mkdir(parents=True)
-        life = f'server {{\n  node_certificate_ttl = "{LIFE_S}s"\n}}\n'
+        life = f'server {{\n  node_certificate_ttl = "{LIFETIME_S}s"\n}}\n'
         (config / "mine.hcl").write_text(life)
         interrupted = subprocess.Popen(
             machines.words("one", "init", "-server"), stdout=subprocess.PIPE
         )
         until(
             (machines.home("one") / "agent.lock").exists,
-            seconds=PATIENCE_S,
+            seconds=TIMEOUT_S,
             what="the agent's start",
         )
         interrupted.kill()
@@ -118,7 +118,7 @@ def machines() -> Iterator[Machines]:
         joining = {"two": servers, "three": servers, "four": agents, "five": agents}
         with ThreadPoolExecutor(2) as pool:
             list(pool.map(lambda name: machines.run(name, "join", joining[name]), joining))
-        until(lambda: len(voters(machines, "one")) == 3, seconds=PATIENCE_S, what="three voters")
+        until(lambda: len(voters(machines, "one")) == 3, seconds=TIMEOUT_S, what="three voters")
         yield machines
     finally:
         end_processes_of(machines.folder)
@@ -141,7 +141,7 @@ def voters(machines: Machines, at: str) -> list[str]:
     return sorted(peer["Node"].partition(".")[0] for peer in peers if peer["Voter"])
 
 
-def refused(machines: Machines, token: str, *more: str) -> str:
+def join_error(machines: Machines, token: str, *more: str) -> str:
     """Return the error of a rejected join, and check that the machine is unchanged."""
     output = machines.run("seven", "join", token, *more, status=1)
     assert not (machines.home("seven") / "config" / "nomadpy.hcl").exists()
@@ -156,7 +156,7 @@ def test_jobs_run_on_machines_that_joined(machines: Machines) -> None:
         allocs = api.get("/v1/job/web/allocations")
         return [a["ClientStatus"] for a in allocs] == ["running"] * 2
 
-    until(running, seconds=PATIENCE_S, what="the job to run")
+    until(running, seconds=TIMEOUT_S, what="the job to run")
 
 
 def test_hosts_that_join_inherit_the_safe_defaults(machines: Machines) -> None:
@@ -193,14 +193,14 @@ def test_a_machine_that_has_joined_is_left_alone(machines: Machines) -> None:
 def test_an_invalid_token_is_rejected_with_the_reason(machines: Machines) -> None:
     good = decode(machines.new_token())
     wrong = type(good)(good.id, b"x" * 16, good.role, good.region, good.authority, good.servers)
-    assert "unknown join token" in refused(machines, encode(wrong))
-    assert "copy the entire token" in refused(machines, encode(good)[:-3])
-    assert "for clients, not for servers" in refused(machines, encode(good), "-server")
+    assert "unknown join token" in join_error(machines, encode(wrong))
+    assert "copy the entire token" in join_error(machines, encode(good)[:-3])
+    assert "for clients, not for servers" in join_error(machines, encode(good), "-server")
     short = machines.new_token(TTL="1s")
     single_use = machines.new_token(Uses=1)
     machines.run("six", "join", single_use)
-    assert "reached its limit of 1 host" in refused(machines, single_use)
-    assert "has expired" in refused(machines, short)
+    assert "reached its limit of 1 host" in join_error(machines, single_use)
+    assert "has expired" in join_error(machines, short)
 
 
 def test_clock_skew_is_reported_before_anything_is_sent(machines: Machines) -> None:
@@ -224,7 +224,7 @@ def test_a_man_in_the_middle_gets_neither_secret_nor_request(
     served_ca = machines.api("one").get("/v1/cluster/authority")["Certificate"]
     received: list[str] = []
 
-    class Between(BaseHTTPRequestHandler):
+    class InterceptingHandler(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
             received.append(f"{self.requestline} {self.headers.get('Content-Length')}")
             self.send_response(200)
@@ -243,7 +243,7 @@ def test_a_man_in_the_middle_gets_neither_secret_nor_request(
 
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(tmp_path / "pair.pem")
-    with Server(("127.0.0.1", 0), Between) as server:
+    with Server(("127.0.0.1", 0), InterceptingHandler) as server:
         server.socket = context.wrap_socket(server.socket, server_side=True)
         threading.Thread(target=server.serve_forever, daemon=True).start()
         try:
@@ -257,7 +257,7 @@ def test_a_man_in_the_middle_gets_neither_secret_nor_request(
                 decoded.authority,
                 [address],
             )
-            output = refused(machines, encode(diverted))
+            output = join_error(machines, encode(diverted))
         finally:
             server.shutdown()
     assert ("is not a server of this cluster" if copies else "has a different CA") in output
@@ -276,15 +276,15 @@ def test_the_cluster_survives_and_grows_without_its_first_machine(machines: Mach
         except ApiError:
             return ""
 
-    token = until(another, seconds=PATIENCE_S, what="another leader")
+    token = until(another, seconds=TIMEOUT_S, what="another leader")
     assert "joined the cluster as a server" in machines.run("seven", "join", token)
     until(
-        lambda: "seven" in voters(machines, "two"), seconds=PATIENCE_S, what="the new server's vote"
+        lambda: "seven" in voters(machines, "two"), seconds=TIMEOUT_S, what="the new server's vote"
     )
     # A client learns newer servers from heartbeats, and can use them even if all its configured servers are gone.
     until(
         lambda: "127.0.0.67:4647" in machines.log("four"),
-        seconds=PATIENCE_S,
+        seconds=TIMEOUT_S,
         what="the agent's news",
     )
     os.kill(machines.pid("four"), signal.SIGKILL)
@@ -298,7 +298,7 @@ def test_the_cluster_survives_and_grows_without_its_first_machine(machines: Mach
     assert "was started" in machines.run("four", "join", token)
     until(
         lambda: machines.api("four").get("/v1/nodes"),
-        seconds=PATIENCE_S,
+        seconds=TIMEOUT_S,
         what="the agent's servers",
     )
 
@@ -307,7 +307,7 @@ def test_certificates_renew_themselves(machines: Machines) -> None:
     for name in ("two", "five"):
         until(
             lambda name=name: "certificate renewed" in machines.log(name),  # type: ignore[misc]
-            seconds=PATIENCE_S,
+            seconds=TIMEOUT_S,
             what=f"the next certificate of {name}",
         )
         assert machines.api(name).get("/v1/status/leader")

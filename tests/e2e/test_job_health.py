@@ -63,7 +63,9 @@ def mock(name: str = "main", **config: object) -> Json:
     return {**shell("", name=name), "Driver": "mock_driver", "Config": config}
 
 
-def one(name: str, *tasks: Json, kind: str = "service", node: str = "client-1", **fields) -> Json:
+def make_job(
+    name: str, *tasks: Json, kind: str = "service", node: str = "client-1", **fields
+) -> Json:
     """A job with one group. Fields that start with `job_` go to the job."""
     of_job = {key[4:]: fields.pop(key) for key in list(fields) if key.startswith("job_")}
     return job(name, group(*tasks, **fields), kind=kind, Constraints=[on_node(node)], **of_job)
@@ -94,69 +96,80 @@ def sized(task: Json, **resources: int) -> Json:
 EXITED = 'task "main" exited with code 3'
 START = 'task "main" failed to start: '
 STDERR = "cannot open config.yml"
-FAILS = mock(run_for="10ms", exit_code=3)
+FAILING_TASK = mock(run_for="10ms", exit_code=3)
 RESTART_ON_FAILURE = {"Type": "tcp", "CheckRestart": {"Limit": 1, "Grace": SECOND}}
 ONLY_SECOND = "[ $NOMAD_ALLOC_INDEX = 0 ] && exec sleep 600; " + CRASH
 PRESTART = {**mock("migrate", run_for="10ms", exit_code=2), "Lifecycle": {"Hook": "prestart"}}
 
 CASES = [
     Case(
-        one("crash-loop", shell(CRASH), **LOOP, **SLOW_HEALTH), "failing", EXITED, "[01]/1", STDERR
+        make_job("crash-loop", shell(CRASH), **LOOP, **SLOW_HEALTH),
+        "failing",
+        EXITED,
+        "[01]/1",
+        STDERR,
     ),
-    Case(one("backoff", shell(CRASH), **BACKOFF), "failing", EXITED, stderr=STDERR),
-    Case(one("rescheduling", FAILS, **NO_RESTART, **SLOW_HEALTH), "failing", EXITED, "[01]/1"),
+    Case(make_job("backoff", shell(CRASH), **BACKOFF), "failing", EXITED, stderr=STDERR),
     Case(
-        one("gave-up", FAILS, **NO_RETRY, Update={"MaxParallel": 0}),
+        make_job("rescheduling", FAILING_TASK, **NO_RESTART, **SLOW_HEALTH),
+        "failing",
+        EXITED,
+        "[01]/1",
+    ),
+    Case(
+        make_job("gave-up", FAILING_TASK, **NO_RETRY, Update={"MaxParallel": 0}),
         "failed",
         EXITED,
     ),
     Case(
-        one("exits-cleanly", mock(run_for="10ms"), **BACKOFF),
+        make_job("exits-cleanly", mock(run_for="10ms"), **BACKOFF),
         "failing",
         'task "main" exited with code 0, but it must keep running',
     ),
     Case(
-        one("segfault", shell("kill -SEGV $$"), **BACKOFF),
+        make_job("segfault", shell("kill -SEGV $$"), **BACKOFF),
         "failing",
         r'task "main" was killed by signal 11 \(SIGSEGV\)',
     ),
     Case(
-        one("oom", mock(run_for="10ms", exit_code=137, oom_killed=True), **BACKOFF),
+        make_job("oom", mock(run_for="10ms", exit_code=137, oom_killed=True), **BACKOFF),
         "failing",
         r'task "main" ran out of memory \(OOM killed\)',
     ),
     Case(
-        one("bad-image", contained("RECEIVER/missing:1", SLEEP), kind="batch", **NO_RETRY),
+        make_job("bad-image", contained("RECEIVER/missing:1", SLEEP), kind="batch", **NO_RETRY),
         "failed",
         START + ".*missing:1.*",
     ),
     Case(
-        one("bad-command", shell("", Config={"command": "/no/such"}), **NO_RESTART),
+        make_job("bad-command", shell("", Config={"command": "/no/such"}), **NO_RESTART),
         "failing",
         START + ".*/no/such.*",
     ),
     Case(
-        one("denied-root", isolated(SLEEP, User="root"), **NO_RESTART),
+        make_job("denied-root", isolated(SLEEP, User="root"), **NO_RESTART),
         "failing",
         START + ".*denied_host_uids.*",
     ),
     Case(
-        one("unknown-user", shell(SLEEP, User="no-such"), **NO_RESTART),
+        make_job("unknown-user", shell(SLEEP, User="no-such"), **NO_RESTART),
         "failing",
         START + ".*no-such.*",
     ),
     Case(
-        one("bad-artifact", shell(SLEEP, Artifacts=[{"GetterSource": MISSING_FILE}]), **NO_RESTART),
+        make_job(
+            "bad-artifact", shell(SLEEP, Artifacts=[{"GetterSource": MISSING_FILE}]), **NO_RESTART
+        ),
         "failing",
         START + ".*failed to download artifact.*404.*",
     ),
     Case(
-        one("bad-template", {**mock(), **template('{{ "x" | parseInt }}')}, **NO_RESTART),
+        make_job("bad-template", {**mock(), **template('{{ "x" | parseInt }}')}, **NO_RESTART),
         "failing",
         START + ".*parseInt.*",
     ),
     Case(
-        one(
+        make_job(
             "missing-variable",
             {**mock(), **template('{{ with nomadVar "nomad/jobs/missing-variable" }}{{ end }}')},
         ),
@@ -164,13 +177,15 @@ CASES = [
         'task "main" is waiting for template input .*nomad/jobs/missing-variable.*',
     ),
     Case(
-        one("failing-check", mock(), **checked("a", {"Type": "http", "Path": "/"}, deadline_s=3)),
+        make_job(
+            "failing-check", mock(), **checked("a", {"Type": "http", "Path": "/"}, deadline_s=3)
+        ),
         "failing",
         r'health check "alive" is failing( \(.*\))?',
         "1/1",
     ),
     Case(
-        one(
+        make_job(
             "script-check",
             mock(exec_command={"stdout_string": STDERR, "exit_code": 2}),
             **checked(
@@ -182,23 +197,25 @@ CASES = [
         "1/1",
     ),
     Case(
-        one("check-restart", mock(), **checked("b", RESTART_ON_FAILURE), **BACKOFF),
+        make_job("check-restart", mock(), **checked("b", RESTART_ON_FAILURE), **BACKOFF),
         "failing",
         'task "main" failed health check "alive"',
     ),
     Case(
-        one("prestart", PRESTART, mock(), **NO_RESTART),
+        make_job("prestart", PRESTART, mock(), **NO_RESTART),
         "failing",
         'task "migrate" exited with code 2',
     ),
     Case(
-        one("sibling", mock("app"), mock(run_for="1s", exit_code=3), **NO_RESTART, **SLOW_HEALTH),
+        make_job(
+            "sibling", mock("app"), mock(run_for="1s", exit_code=3), **NO_RESTART, **SLOW_HEALTH
+        ),
         "failing",
         EXITED,
         "[01]/1",
     ),
     Case(
-        one("one-of-two", shell(ONLY_SECOND), count=2, **BACKOFF, Update={"MaxParallel": 0}),
+        make_job("one-of-two", shell(ONLY_SECOND), count=2, **BACKOFF, Update={"MaxParallel": 0}),
         "degraded",
         EXITED,
         "1/2",
@@ -208,7 +225,7 @@ CASES = [
         job(
             "one-group-of-two",
             group(mock(), name="web"),
-            group(FAILS, name="db", **BACKOFF),
+            group(FAILING_TASK, name="db", **BACKOFF),
             Constraints=[on_node("client-1")],
         ),
         "failing",
@@ -216,20 +233,22 @@ CASES = [
         "1/2",
     ),
     Case(
-        one("no-capacity", sized(mock(), MemoryMB=9_000_000)),
+        make_job("no-capacity", sized(mock(), MemoryMB=9_000_000)),
         "blocked",
         "no node fits: 1 without enough memory.*",
     ),
     Case(
-        one("no-match", mock(), node="nowhere"), "blocked", "no node fits: . excluded by .*nowhere"
+        make_job("no-match", mock(), node="nowhere"),
+        "blocked",
+        "no node fits: . excluded by .*nowhere",
     ),
     Case(
-        one("no-datacenter", mock(), job_Datacenters=["mars"]),
+        make_job("no-datacenter", mock(), job_Datacenters=["mars"]),
         "blocked",
         "no node fits: no nodes are ready in the job's datacenters and node pool",
     ),
     Case(
-        one(
+        make_job(
             "port-taken",
             mock(),
             count=2,
@@ -240,19 +259,19 @@ CASES = [
         "1/2",
     ),
     Case(
-        one("system-nowhere", mock(), kind="system", node="nowhere"),
+        make_job("system-nowhere", mock(), kind="system", node="nowhere"),
         "blocked",
         "no node fits: .*nowhere",
         "0/[01]",
     ),
-    Case(one("system-crash", FAILS, kind="system", **BACKOFF), "failing", EXITED),
+    Case(make_job("system-crash", FAILING_TASK, kind="system", **BACKOFF), "failing", EXITED),
     Case(
-        one("lost-node", mock(), node="client-2"),
+        make_job("lost-node", mock(), node="client-2"),
         "blocked",
         'node "client-2" was lost; no node fits: .*',
     ),
     Case(
-        one(
+        make_job(
             "disconnected",
             mock(),
             node="client-2",
@@ -261,39 +280,41 @@ CASES = [
         "failing",
         'node "client-2" is disconnected',
     ),
-    Case(one("batch", shell(CRASH), kind="batch", **NO_RETRY), "failed", EXITED, stderr=STDERR),
     Case(
-        one("timed-out", mock(), kind="batch", MaxRunDuration=SECOND),
+        make_job("batch", shell(CRASH), kind="batch", **NO_RETRY), "failed", EXITED, stderr=STDERR
+    ),
+    Case(
+        make_job("timed-out", mock(), kind="batch", MaxRunDuration=SECOND),
         "failed",
         "allocation exceeded max_run_duration",
     ),
     Case(
-        one("after-batch", mock(), kind="batch", job_DependsOn=[{"Job": "batch"}]),
+        make_job("after-batch", mock(), kind="batch", job_DependsOn=[{"Job": "batch"}]),
         "failed",
         '.*job "batch" failed.*',
     ),
     Case(
-        one("after-nothing", mock(), job_DependsOn=[{"Job": "absent"}]),
+        make_job("after-nothing", mock(), job_DependsOn=[{"Job": "absent"}]),
         "blocked",
         'waiting for job "absent" to be registered',
     ),
     Case(
-        {**one("nightly", shell(CRASH), kind="batch", **NO_RETRY), **NIGHTLY},
+        {**make_job("nightly", shell(CRASH), kind="batch", **NO_RETRY), **NIGHTLY},
         "failed",
         "last run: " + EXITED,
         "0/0",
         STDERR,
     ),
     Case(
-        one("dispatched", FAILS, kind="batch", **NO_RETRY, job_ParameterizedJob={}),
+        make_job("dispatched", FAILING_TASK, kind="batch", **NO_RETRY, job_ParameterizedJob={}),
         "failed",
         "last run: " + EXITED,
         "0/0",
     ),
     # For contrast, jobs that have not failed.
-    Case(one("web", mock(), count=2), "healthy", "", "2/2"),
-    Case(one("report", mock(run_for="10ms"), kind="batch"), "succeeded", "", "0/0"),
-    Case(one("idle", mock(), count=0), "stopped", "scaled to zero", "0/0"),
+    Case(make_job("web", mock(), count=2), "healthy", "", "2/2"),
+    Case(make_job("report", mock(run_for="10ms"), kind="batch"), "succeeded", "", "0/0"),
+    Case(make_job("idle", mock(), count=0), "stopped", "scaled to zero", "0/0"),
 ]
 
 
@@ -410,8 +431,8 @@ def test_job_run_shows_the_cause_and_output_cannot_control_the_terminal(cli, tmp
     hostile = r"printf '\033]0;title\007\033[2J\033[31mboom\033[0m\n' >&2; exit 3"
     deadline = {"Update": {"MinHealthyTime": 200 * SECOND, "ProgressDeadline": 0}}
     for spec, flags in (
-        (one("run-service", shell(hostile), **NO_RETRY, **deadline), ()),
-        (one("run-batch", shell(hostile), kind="batch", **NO_RETRY), ("-wait",)),
+        (make_job("run-service", shell(hostile), **NO_RETRY, **deadline), ()),
+        (make_job("run-batch", shell(hostile), kind="batch", **NO_RETRY), ("-wait",)),
     ):
         path = tmp_path / f"{spec['ID']}.json"
         path.write_text(json.dumps({"Job": spec}))

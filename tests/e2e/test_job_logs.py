@@ -13,20 +13,22 @@ from tests.support.real_cluster import contained, group, isolated, job, on_node,
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 
-PATIENT = 'server {\n  heartbeat_grace = "3m"\n}\n'
+LONG_GRACE_CONFIG = 'server {\n  heartbeat_grace = "3m"\n}\n'
 RETAIN = "client {\n task_logs {\n retention {\n min_free_percent = 0\n }\n }\n}\n"
-ONCE = {
+NO_RETRIES = {
     "RestartPolicy": {"Attempts": 0, "Interval": 600_000_000_000, "Delay": 0, "Mode": "fail"},
     "ReschedulePolicy": {"Attempts": 0, "Unlimited": False},
 }
 WAIT = "while [ ! -e $NOMAD_ALLOC_DIR/data/go ]; do sleep 0.05; done"
-DIES = f'echo started; {WAIT}; printf "last words" >&2; touch $NOMAD_ALLOC_DIR/data/done; exit 7'
+CRASH_SCRIPT = (
+    f'echo started; {WAIT}; printf "last words" >&2; touch $NOMAD_ALLOC_DIR/data/done; exit 7'
+)
 
 
 @pytest.fixture(scope="module")
 def cluster(docker):
     with real_cluster(
-        docker, servers=1, clients=2, acl=True, server_extra=PATIENT, client_extra=RETAIN
+        docker, servers=1, clients=2, acl=True, server_extra=LONG_GRACE_CONFIG, client_extra=RETAIN
     ) as running:
         yield running
 
@@ -58,8 +60,12 @@ def purge(cluster, job_id, allocs, **query):
 
 
 def test_logs_of_tasks_that_died_before_an_agent_restart_and_a_system_gc_are_found(cluster, image):
-    tasks = {"raw": shell(DIES), "exec": isolated(DIES), "docker": contained(image, DIES)}
-    groups = [group(task, name=name, **ONCE) for name, task in tasks.items()]
+    tasks = {
+        "raw": shell(CRASH_SCRIPT),
+        "exec": isolated(CRASH_SCRIPT),
+        "docker": contained(image, CRASH_SCRIPT),
+    }
+    groups = [group(task, name=name, **NO_RETRIES) for name, task in tasks.items()]
     allocs = cluster.run(job("doomed", *groups, kind="batch", Constraints=[on_node("client-1")]))
     for alloc in allocs:
         cluster.wait_log(alloc, "started")
@@ -102,7 +108,7 @@ def test_logs_of_tasks_that_died_before_an_agent_restart_and_a_system_gc_are_fou
 
 def test_following_picks_up_new_children_and_survives_a_client_restart(cluster):
     script = f"echo hello; {WAIT}; echo goodbye"
-    parent = job("report", group(shell(script), **ONCE), kind="batch", ParameterizedJob={})
+    parent = job("report", group(shell(script), **NO_RETRIES), kind="batch", ParameterizedJob={})
     cluster.any_api.put("/v1/jobs", {"Job": parent})
     follower = start_logs(cluster, "-f", "-json", "report")
     try:
@@ -130,7 +136,9 @@ def test_access_to_a_purged_jobs_logs_follows_its_namespace(cluster):
         api.put(f"/v1/acl/policy/{name}", {"Name": name, "Rules": rules})
         token = api.put("/v1/acl/token", {"Type": "client", "Policies": [name]})
         tokens[name] = token["SecretID"]
-    wanted = job("payroll", group(shell("echo salaries"), **ONCE), kind="batch", Namespace="red")
+    wanted = job(
+        "payroll", group(shell("echo salaries"), **NO_RETRIES), kind="batch", Namespace="red"
+    )
     api.put("/v1/jobs", {"Job": wanted})
 
     def completed():

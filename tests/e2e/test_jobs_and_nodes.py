@@ -73,23 +73,23 @@ class Visitor(threading.Thread):
     def __init__(self, cluster: RealCluster, service: str, tag: str) -> None:
         super().__init__(daemon=True)
         self._cluster, self._service, self._tag = cluster, service, tag
-        self._enough = threading.Event()
-        self.answers: list[str] = []
+        self._stop_event = threading.Event()
+        self.responses: list[str] = []
         self.failures: list[str] = []
 
     def run(self) -> None:
-        while not self._enough.wait(0.02):
+        while not self._stop_event.wait(0.02):
             registrations = self._cluster.any_api.get(f"/v1/service/{self._service}")
             for instance in [row for row in registrations or [] if self._tag in row["Tags"]]:
                 url = f"http://{instance['Address']}:{instance['Port']}/version"
                 try:
                     with urllib.request.urlopen(url, timeout=2) as response:
-                        self.answers.append(response.read().decode().strip())
+                        self.responses.append(response.read().decode().strip())
                 except OSError as error:
                     self.failures.append(f"{url}: {error}")
 
     def stop(self) -> None:
-        self._enough.set()
+        self._stop_event.set()
         self.join(10)
 
 
@@ -125,11 +125,11 @@ def test_a_bad_canary_is_rolled_back_without_failed_requests(cluster: RealCluste
         bad = version("echo bad >other", HealthyDeadline=3 * SECOND, ProgressDeadline=5 * SECOND)
         cluster.any_api.put("/v1/jobs", bad)
         rollback = wait_deployment(cluster, "careful", 2, "successful")
-        until(lambda: len(visitor.answers) > 20, seconds=20, what="some answers")
+        until(lambda: len(visitor.responses) > 20, seconds=20, what="some answers")
     finally:
         visitor.stop()
     assert visitor.failures == []
-    assert set(visitor.answers) == {"good"}
+    assert set(visitor.responses) == {"good"}
     assert rollback["TaskGroups"]["group"]["PlacedAllocs"] == 2
     failed = next(
         d for d in cluster.any_api.get("/v1/job/careful/deployments") if d["JobVersion"] == 1

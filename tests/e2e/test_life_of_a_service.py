@@ -47,11 +47,11 @@ class Traffic:
 
     def __init__(self, port: int) -> None:
         self.step = "start"
-        self.asked: Counter[str] = Counter()
+        self.request_counts: Counter[str] = Counter()
         self.failed: dict[str, list[str]] = {}
-        self.answers: list[str] = []
+        self.responses: list[str] = []
         self._port = port
-        self._ended = threading.Event()
+        self._stop_event = threading.Event()
         self._thread = threading.Thread(target=lambda: asyncio.run(self._run()))
 
     def __enter__(self) -> Traffic:
@@ -59,7 +59,7 @@ class Traffic:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._ended.set()
+        self._stop_event.set()
         self._thread.join()
 
     async def _run(self) -> None:
@@ -70,7 +70,7 @@ class Traffic:
             asyncio.TaskGroup() as requests,
         ):
             began_s, number = time.monotonic(), 0
-            while not self._ended.is_set():
+            while not self._stop_event.is_set():
                 await asyncio.sleep(max(0.0, began_s + number / RATE - time.monotonic()))
                 address = f"127.0.0.{number % 3 + 1}"
                 requests.create_task(self._send_request(session, f"http://{address}:{self._port}/"))
@@ -78,10 +78,10 @@ class Traffic:
 
     async def _send_request(self, session: aiohttp.ClientSession, url: str) -> None:
         step = self.step
-        self.asked[step] += 1
+        self.request_counts[step] += 1
         try:
             async with session.get(url) as response:
-                self.answers.append((await response.text()).strip())
+                self.responses.append((await response.text()).strip())
                 assert response.status == 200
         except (aiohttp.ClientError, TimeoutError, AssertionError) as error:
             self.failed.setdefault(step, []).append(f"{url}: {error!r}")
@@ -92,11 +92,11 @@ class Traffic:
         self.step = step
         began_s = time.monotonic()
         yield
-        before = len(self.answers)
-        until(lambda: len(self.answers) > before + RATE, seconds=60, what="more answers")
+        before = len(self.responses)
+        until(lambda: len(self.responses) > before + RATE, seconds=60, what="more answers")
         failed = self.failed.get(step, [])
         print(
-            f"{step}: {len(failed)} of {self.asked[step]} requests failed, {time.monotonic() - began_s:.0f} s"
+            f"{step}: {len(failed)} of {self.request_counts[step]} requests failed, {time.monotonic() - began_s:.0f} s"
         )
 
 
@@ -156,7 +156,7 @@ def test_only_requests_to_killed_processes_fail(cluster: RealCluster) -> None:
         with traffic.during("rolling update"):
             cluster.any_api.put("/v1/jobs", {"Job": web(port, "two")})
             assert deployed(cluster, 1)["Status"] == "successful"
-        assert traffic.answers[-1] == "two"
+        assert traffic.responses[-1] == "two"
         with traffic.during("canary of a bad version"):
             bad = web(port, "bad", script="exec sleep 600", canary=1)
             cluster.any_api.put("/v1/jobs", {"Job": bad})
@@ -193,4 +193,4 @@ def test_only_requests_to_killed_processes_fail(cluster: RealCluster) -> None:
     assert gentle == {}
     # Allow a quarter second's worth of failures, because a request takes less time than that.
     assert len(traffic.failed.get("death of all tasks of a node", [])) <= RATE / 4
-    assert "bad" not in traffic.answers
+    assert "bad" not in traffic.responses

@@ -82,7 +82,7 @@ class Site:
         url: str = self.client(daemon).put(AUTH_URL, body, doing="beginning")["AuthURL"]
         return url
 
-    def answer(self, back: str) -> dict[str, str]:
+    def callback_request(self, back: str) -> dict[str, str]:
         """Return the request that a client sends after the browser's callback."""
         params = dict(urllib.parse.parse_qsl(urllib.parse.urlsplit(back).query))
         return {
@@ -97,7 +97,7 @@ class Site:
         token: dict[str, Any] = self.client(daemon).put(COMPLETE, answer, doing="completing")
         return token
 
-    def refused(self, answer: dict[str, str]) -> str:
+    def login_error(self, answer: dict[str, str]) -> str:
         """Return the error that prevents a login from completing."""
         with pytest.raises(ApiError) as caught:
             self.complete(answer)
@@ -160,7 +160,7 @@ def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
 @pytest.fixture
 def site(running: Site) -> Iterator[Site]:
     yield running
-    running.provider.life_s = 300
+    running.provider.lifetime_s = 300
     running.configure()
 
 
@@ -170,14 +170,14 @@ def test_a_login_started_on_one_agent_completes_on_any_other(site: Site) -> None
         for ended in nodes:
             url = site.begin(origin)
             assert "code_challenge=" in url
-            token = site.complete(site.answer(browse(url, "alice")), ended)
+            token = site.complete(site.callback_request(browse(url, "alice")), ended)
             assert (token["Policies"], token["ExpirationTTL"]) == (["deploy"], "1h0m0s")
     jobs = site.client(token=token["SecretID"]).get("/v1/jobs", doing="listing jobs")
     assert jobs == []
 
 
 def test_a_login_survives_a_leader_change(site: Site) -> None:
-    answer = site.answer(browse(site.begin(), "alice"))
+    answer = site.callback_request(browse(site.begin(), "alice"))
     leader = site.cluster.wait_leader()
     leader.kill()
     other = next(daemon for daemon in site.cluster.running())
@@ -193,53 +193,57 @@ def test_a_login_survives_a_leader_change(site: Site) -> None:
 
 
 def test_each_login_error_has_its_own_message(site: Site) -> None:
-    assert "no role or policy bindings matched" in site.refused(
-        site.answer(browse(site.begin(), "bob"))
+    assert "no role or policy bindings matched" in site.login_error(
+        site.callback_request(browse(site.begin(), "bob"))
     )
-    answer = site.answer(browse(site.begin(), "alice"))
-    assert site.refused({**answer, "State": "invented"}).startswith(
+    answer = site.callback_request(browse(site.begin(), "alice"))
+    assert site.login_error({**answer, "State": "invented"}).startswith(
         "400 the login state was not issued by this cluster"
     )
-    assert "client nonce does not match" in site.refused({**answer, "ClientNonce": "other"})
-    assert "redirect URI does not match" in site.refused(
+    assert "client nonce does not match" in site.login_error({**answer, "ClientNonce": "other"})
+    assert "redirect URI does not match" in site.login_error(
         {**answer, "RedirectURI": "http://localhost:1/oidc/callback"}
     )
-    assert "missing code" in site.refused({**answer, "Code": ""})
-    assert "a different identity provider" in site.refused(
+    assert "missing code" in site.login_error({**answer, "Code": ""})
+    assert "a different identity provider" in site.login_error(
         {**answer, "Iss": "https://evil.example"}
     )
-    assert "already been completed" in site.refused(answer)
+    assert "already been completed" in site.login_error(answer)
 
-    answer = site.answer(browse(site.begin(), "alice"))
+    answer = site.callback_request(browse(site.begin(), "alice"))
     site.complete(answer)
-    assert "already been completed" in site.refused(answer)
-    retry = site.answer(browse(site.begin(), "alice"))
-    assert site.refused({**retry, "Code": answer["Code"]}).startswith(
+    assert "already been completed" in site.login_error(answer)
+    retry = site.callback_request(browse(site.begin(), "alice"))
+    assert site.login_error({**retry, "Code": answer["Code"]}).startswith(
         "401 failed to exchange token with provider"
     )
 
     stolen = browse(site.begin(), "alice", nonce="of-somebody-else")
-    assert "invalid nonce claim" in site.refused(site.answer(stolen))
+    assert "invalid nonce claim" in site.login_error(site.callback_request(stolen))
     with pytest.raises(ApiError, match="is not in AllowedRedirectURIs of sso"):
         site.begin(RedirectURI="https://evil.example/oidc/callback")
 
 
 def test_an_id_token_must_be_current_and_for_this_cluster(site: Site) -> None:
     site.configure(BoundAudiences=["another"])
-    assert "invalid audience" in site.refused(site.answer(browse(site.begin(), "alice")))
+    assert "invalid audience" in site.login_error(
+        site.callback_request(browse(site.begin(), "alice"))
+    )
     site.configure()
-    site.provider.life_s = -600
-    assert "token is expired" in site.refused(site.answer(browse(site.begin(), "alice")))
+    site.provider.lifetime_s = -600
+    assert "token is expired" in site.login_error(
+        site.callback_request(browse(site.begin(), "alice"))
+    )
 
 
 def test_keys_that_the_provider_has_rotated_are_fetched_again(site: Site) -> None:
-    site.complete(site.answer(browse(site.begin(), "alice")))
+    site.complete(site.callback_request(browse(site.begin(), "alice")))
     site.provider.rotate()
 
     def log_in() -> bool:
         # Key fetches are rate-limited to one every few seconds.
         try:
-            return bool(site.complete(site.answer(browse(site.begin(), "alice"))))
+            return bool(site.complete(site.callback_request(browse(site.begin(), "alice"))))
         except ApiError:
             return False
 
@@ -256,11 +260,11 @@ def test_the_cluster_can_authenticate_with_a_signed_assertion(site: Site) -> Non
     try:
         site.provider.client_keys = key
         site.configure(OIDCClientSecret="", OIDCClientAssertion=assertion)
-        site.complete(site.answer(browse(site.begin(), "alice")))
+        site.complete(site.callback_request(browse(site.begin(), "alice")))
         jwks = site.client().get("/.well-known/jwks.json", doing="reading keys")
         site.provider.client_keys = KeySet.import_key_set(jwks)
         site.configure(OIDCClientSecret="", OIDCClientAssertion={"KeySource": "nomad"})
-        site.complete(site.answer(browse(site.begin(), "alice")))
+        site.complete(site.callback_request(browse(site.begin(), "alice")))
     finally:
         site.provider.auth = "client_secret_basic"
 

@@ -181,7 +181,7 @@ class Recorded(HTTPServer):
         self.tokens: set[str | None] = set()
         pool = recording("nodes", "pool-read") | {"Name": "recorded"}
         namespaces = [*recording("namespaces", "list"), recording("namespaces", "read")]
-        self.answers: Json = {
+        self.responses: Json = {
             "/v1/namespaces": namespaces,
             **{f"/v1/namespace/{namespace['Name']}": namespace for namespace in namespaces},
             "/v1/node/pools": [*recording("nodes", "pools"), pool],
@@ -195,8 +195,8 @@ class Recorded(HTTPServer):
         }
 
     def add(self, one: Json) -> None:
-        self.answers["/v1/jobs"].append(one)
-        self.answers[f"/v1/job/{one['ID']}"] = one
+        self.responses["/v1/jobs"].append(one)
+        self.responses[f"/v1/job/{one['ID']}"] = one
 
 
 class Replay(BaseHTTPRequestHandler):
@@ -206,10 +206,10 @@ class Replay(BaseHTTPRequestHandler):
         url = urlsplit(self.path)
         self.server.tokens.add(self.headers["X-Nomad-Token"])
         is_other_namespace = parse_qs(url.query).get("namespace", ["default"]) != ["default"]
-        self.send_response_only(200 if url.path in self.server.answers else 404)
+        self.send_response_only(200 if url.path in self.server.responses else 404)
         self.send_header("X-Nomad-NextToken", self.server.next_token)
         self.end_headers()
-        body = [] if is_other_namespace else self.server.answers.get(url.path)
+        body = [] if is_other_namespace else self.server.responses.get(url.path)
         self.wfile.write(b"" if body is None else json.dumps(body).encode())
 
 
@@ -266,7 +266,7 @@ def test_invalid_jobs_are_named_and_consul_jobs_are_copied(
 def test_a_misbehaving_source_aborts_with_a_partial_report(
     nomad: Recorded, migrate: Migrate
 ) -> None:
-    nomad.answers["/v1/vars"] = "<html>"
+    nomad.responses["/v1/vars"] = "<html>"
     report = migrate(nomad.url, "-dry-run")
     assert (report.status, report.results["namespace default"]) == (1, "unchanged")
     assert "/v1/vars did not return a Nomad API response" in report.error

@@ -91,7 +91,7 @@ def read_by_name(server: int, index: int) -> str:
         return str(page.read().decode().strip())
 
 
-def assert_all_there(server: int, event: str) -> None:
+def assert_all_present(server: int, event: str) -> None:
     wanted = [f"member {index} of the first day" for index in range(MEMBERS)]
     seen: list[str] = []
 
@@ -109,7 +109,7 @@ def test_members_keep_names_and_data_through_updates_drains_and_reboots(
     cluster: RealCluster, name_server: int
 ) -> None:
     cluster.run(database("the first day"))
-    assert_all_there(name_server, "start")
+    assert_all_present(name_server, "start")
     cluster.any_api.put("/v1/jobs", {"Job": database("another day")})
     until(
         lambda: cluster.any_api.get("/v1/job/db/deployment")["JobVersion"] == 1,
@@ -121,11 +121,11 @@ def test_members_keep_names_and_data_through_updates_drains_and_reboots(
         seconds=60,
         what="the update to end",
     )
-    assert_all_there(name_server, "update")
+    assert_all_present(name_server, "update")
     drained = cluster.clients[1]
     cluster.command(drained, "node", "drain", "-enable", "-self", "-yes")
     cluster.command(drained, "node", "drain", "-disable", "-self", "-yes")
-    assert_all_there(name_server, "drain")
+    assert_all_present(name_server, "drain")
     rebooted = cluster.clients[2]
     on_node_ids = {
         a["ID"] for a in cluster.allocs("db", status="running") if a["NodeName"] == rebooted.name
@@ -136,4 +136,4 @@ def test_members_keep_names_and_data_through_updates_drains_and_reboots(
             os.kill(process, signal.SIGKILL)
     time.sleep(1)
     rebooted.start()
-    assert_all_there(name_server, "reboot")
+    assert_all_present(name_server, "reboot")

@@ -24,10 +24,10 @@ from tests.support.real_cluster import Json, RealCluster, group, isolated, job, 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 
 BRIDGE = f"npd{os.getpid()}"
-HERE = "127.0.0.1"
+LOCALHOST = "127.0.0.1"
 RESOLVER_PORT, NODE_PORT = 5390, 5391
-ELSEWHERE = "192.0.2.7"
-LOOK = (
+REMOTE_ADDRESS = "192.0.2.7"
+LOOKUP_SCRIPT = (
     "while sleep 0.3; do for name in db.service.nomad 1.db.service.nomad example.org; do "
     'echo "$name: $(getent ahostsv4 $name | grep STREAM | cut -d" " -f1 | sort | xargs)"; done; done'
 )
@@ -36,7 +36,7 @@ LOOK = (
 def serve_elsewhere() -> None:
     """Run the fake host's DNS server, which resolves every name to one address."""
     sock = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
-    sock.bind((HERE, RESOLVER_PORT))
+    sock.bind((LOCALHOST, RESOLVER_PORT))
 
     def serve() -> None:
         while True:
@@ -44,27 +44,27 @@ def serve_elsewhere() -> None:
             query = dns.message.from_wire(data)
             response = dns.message.make_response(query)
             name = query.question[0].name
-            response.answer = [dns.rrset.from_text(name, 60, "IN", "A", ELSEWHERE)]
+            response.answer = [dns.rrset.from_text(name, 60, "IN", "A", REMOTE_ADDRESS)]
             sock.sendto(response.to_wire(), client)
 
     threading.Thread(target=serve, daemon=True).start()
 
 
 @contextlib.contextmanager
-def asked_all_the_time(name: str) -> Iterator[None]:
+def continuous_queries(name: str) -> Iterator[None]:
     """Check that every query for the name is answered during the block."""
     query = dns.message.make_query(name, "A")
     stop = threading.Event()
 
-    def ask() -> int:
+    def query_loop() -> int:
         count = 0
         while not stop.wait(0.005):
-            assert dns.query.udp(query, HERE, timeout=3, port=NODE_PORT).answer
+            assert dns.query.udp(query, LOCALHOST, timeout=3, port=NODE_PORT).answer
             count += 1
         return count
 
     with ThreadPoolExecutor(1) as pool:
-        queries = pool.submit(ask)
+        queries = pool.submit(query_loop)
         try:
             yield
         finally:
@@ -79,8 +79,8 @@ client {{
   network_interface   = "outside"
   bridge_network_name = "{BRIDGE}"
   options {{
-    "dns.forward"   = "{HERE}:{RESOLVER_PORT}"
-    "dns.addresses" = "{HERE}:{NODE_PORT}"
+    "dns.forward"   = "{LOCALHOST}:{RESOLVER_PORT}"
+    "dns.addresses" = "{LOCALHOST}:{NODE_PORT}"
   }}
 }}
 """
@@ -115,12 +115,14 @@ def database(count: int) -> Json:
 def test_tasks_find_services_by_name(cluster: RealCluster) -> None:
     members = sorted(cluster.run(database(2)), key=lambda alloc: str(alloc["Name"]))
     addresses = [cluster.alloc(alloc["ID"])["NetworkStatus"]["Address"] for alloc in members]
-    (client,) = cluster.run(job("client", group(isolated(LOOK), Networks=[{"Mode": "bridge"}])))
+    (client,) = cluster.run(
+        job("client", group(isolated(LOOKUP_SCRIPT), Networks=[{"Mode": "bridge"}]))
+    )
     all_addresses = " ".join(sorted(addresses))
     for line in (
         f"db.service.nomad: {all_addresses}\n",
         f"1.db.service.nomad: {addresses[1]}\n",
-        f"example.org: {ELSEWHERE}\n",
+        f"example.org: {REMOTE_ADDRESS}\n",
     ):
         cluster.wait_log(client, line)
     # A task's DNS server on the node's port 53 does not get other tasks' queries.
@@ -131,7 +133,7 @@ def test_tasks_find_services_by_name(cluster: RealCluster) -> None:
     agent = cluster.clients[0]
     path = Path(f"/run/nomadpy/network/{client['ID']}/resolv.conf")
     server = path.read_text().split("nameserver ")[1].split()[0]
-    with asked_all_the_time("0.db.service.nomad"):
+    with continuous_queries("0.db.service.nomad"):
         agent.kill()
         output = network(client, "busybox", "nslookup", "0.db.service.nomad", server)
         assert f"Address: {addresses[0]}" in output
@@ -150,5 +152,5 @@ def test_tasks_find_services_by_name(cluster: RealCluster) -> None:
     address = until(replaced, seconds=30, what="a new instance")
     cluster.wait_log(client, f"\ndb.service.nomad: {address}\n")
     query = dns.message.make_query("0.db.service.nomad", "A")
-    answer = dns.query.udp(query, HERE, timeout=5, port=NODE_PORT)
+    answer = dns.query.udp(query, LOCALHOST, timeout=5, port=NODE_PORT)
     assert [str(record) for record in answer.answer[0]] == [address]

@@ -21,7 +21,7 @@ import pytest
 from nomadpy.demo.client import until
 from nomadpy.demo.dockerd import Docker, _answers, make_image, start_private
 from nomadpy.demo.leftovers import end_processes_of, remove_folder
-from tests.support.network_namespaces import Neighbour, own_network
+from tests.support.network_namespaces import Neighbor, own_network
 from tests.support.real_cluster import (
     SECOND,
     Json,
@@ -50,17 +50,17 @@ def command(*words: str) -> str:
 
 
 @pytest.fixture(scope="module")
-def neighbour() -> Iterator[Neighbour]:
+def neighbor() -> Iterator[Neighbor]:
     """A private network with two addresses, and a neighboring machine."""
     with own_network(), tempfile.TemporaryDirectory(prefix="nomadpy-net-") as folder:
-        machine = Neighbour(Path(folder) / "neighbour", "outside", f"{HOST}/24", "10.99.0.2/24")
+        machine = Neighbor(Path(folder) / "neighbour", "outside", f"{HOST}/24", "10.99.0.2/24")
         command("ip", "address", "add", f"{SECOND_HOST}/24", "dev", "outside")
         yield machine
         machine.close()
 
 
 @pytest.fixture(scope="module")
-def docker(neighbour: Neighbour) -> Iterator[Docker]:
+def docker(neighbor: Neighbor) -> Iterator[Docker]:
     """A daemon that guards the network with its usual firewall rules."""
     folder = Path(tempfile.mkdtemp(prefix="nomadpy-net-docker-"))
     daemon = start_private(folder)
@@ -81,7 +81,7 @@ class Cni:
 
     def __init__(self, folder: Path) -> None:
         self.networks, self.plugins = folder / "config", folder / "bin"
-        self.slow, self.began = folder / "slow", folder / "began"
+        self.slow, self.started = folder / "slow", folder / "began"
         for path in (self.networks, self.plugins):
             path.mkdir()
         ipam = {"type": "host-local", "subnet": "172.30.99.0/24", "dataDir": str(folder / "leases")}
@@ -94,7 +94,7 @@ class Cni:
         plugin = self.plugins / "firewall"
         plugin.write_text(
             f'#!/bin/sh\nif [ "$CNI_COMMAND" = ADD ] && [ -e {self.slow} ]; then\n'
-            f"  touch {self.began}; sleep 2\nfi\nexec /usr/lib/cni/firewall\n"
+            f"  touch {self.started}; sleep 2\nfi\nexec /usr/lib/cni/firewall\n"
         )
         plugin.chmod(0o755)
 
@@ -128,17 +128,17 @@ client {{
 
 
 def fetch(
-    neighbour: Neighbour, port: int, path: str = "", *, host: str = HOST, seconds: float = 30
+    neighbour: Neighbor, port: int, path: str = "", *, host: str = HOST, seconds: float = 30
 ) -> str:
     """Wait for the neighbor to get a response from a port on the node."""
 
     def poll() -> str:
-        return ask(neighbour, port, path, host=host)
+        return try_fetch(neighbour, port, path, host=host)
 
     return str(until(poll, seconds=seconds, what=f"an answer from {host}:{port}"))
 
 
-def ask(neighbour: Neighbour, port: int, path: str = "", *, host: str = HOST) -> str:
+def try_fetch(neighbour: Neighbor, port: int, path: str = "", *, host: str = HOST) -> str:
     """Like `fetch`, but tries once and returns "" if there is no response."""
     url = f"http://{host}:{port}/{path}"
     try:
@@ -204,7 +204,7 @@ def bridge(*dynamic: str, **fields: Any) -> list[Json]:
 
 
 def test_tasks_of_every_driver_share_a_network_with_a_mapped_port(
-    cluster: RealCluster, image: str, neighbour: Neighbour
+    cluster: RealCluster, image: str, neighbor: Neighbor
 ) -> None:
     client_script = (
         "until busybox wget -q -O- http://127.0.0.1:80/ready; do sleep 0.1; done; sleep 300"
@@ -215,7 +215,7 @@ def test_tasks_of_every_driver_share_a_network_with_a_mapped_port(
     # Processes reach the container by the loopback interface that they share.
     for task in ("plain", "apart"):
         cluster.wait_log(alloc, "ready", task=task)
-    assert fetch(neighbour, ports(cluster, alloc)["http"]["Value"], "ready") == "ready\n"
+    assert fetch(neighbor, ports(cluster, alloc)["http"]["Value"], "ready") == "ready\n"
     status = cluster.alloc(alloc["ID"])["NetworkStatus"]
     assert (status["InterfaceName"], status["Address"][:7]) == ("eth0", "172.26.")
     stop_without_traces(cluster, wanted, alloc)
@@ -223,7 +223,7 @@ def test_tasks_of_every_driver_share_a_network_with_a_mapped_port(
 
 
 def test_ports_are_mapped_on_their_host_networks_address(
-    cluster: RealCluster, image: str, neighbour: Neighbour
+    cluster: RealCluster, image: str, neighbor: Neighbor
 ) -> None:
     network = bridge(
         "http", ReservedPorts=[{"Label": "fixed", "Value": 8123, "To": 80, "HostNetwork": "second"}]
@@ -232,8 +232,8 @@ def test_ports_are_mapped_on_their_host_networks_address(
     (alloc,) = cluster.run(wanted)
     allocated = ports(cluster, alloc)
     assert (allocated["fixed"]["HostIP"], allocated["http"]["HostIP"]) == (SECOND_HOST, HOST)
-    env = fetch(neighbour, 8123, "env", host=SECOND_HOST).splitlines()
-    assert ask(neighbour, 8123, "env") == ""
+    env = fetch(neighbor, 8123, "env", host=SECOND_HOST).splitlines()
+    assert try_fetch(neighbor, 8123, "env") == ""
     alloc_ip, dynamic = address(cluster, alloc), allocated["http"]["Value"]
     assert {
         "NOMAD_PORT_fixed=80",
@@ -249,7 +249,7 @@ def test_ports_are_mapped_on_their_host_networks_address(
 
 
 def test_name_resolution_follows_the_jobs_settings(
-    cluster: RealCluster, image: str, neighbour: Neighbour
+    cluster: RealCluster, image: str, neighbor: Neighbor
 ) -> None:
     dns = {"Servers": ["10.99.0.53"], "Searches": ["lab.example"], "Options": ["ndots:2"]}
     network = bridge("http", DNS=dns, Hostname="web-${NOMAD_ALLOC_INDEX}")
@@ -259,9 +259,9 @@ def test_name_resolution_follows_the_jobs_settings(
     (alloc,) = cluster.run(wanted)
     port, entry = ports(cluster, alloc)["http"]["Value"], f"{address(cluster, alloc)} web-0\n"
     resolv = "search lab.example\nnameserver 10.99.0.53\noptions ndots:2\n"
-    assert fetch(neighbour, port, "hostname") == "web-0\n"
-    assert fetch(neighbour, port, "hosts").endswith(entry)
-    assert fetch(neighbour, port, "resolv") == resolv
+    assert fetch(neighbor, port, "hostname") == "web-0\n"
+    assert fetch(neighbor, port, "hosts").endswith(entry)
+    assert fetch(neighbor, port, "resolv") == resolv
     for task in ("plain", "apart"):
         log = cluster.wait_log(alloc, "end", task=task)
         assert log.startswith("web-0\n127.0.0.1 localhost\n")
@@ -284,7 +284,7 @@ def test_host_network_containers_use_the_jobs_dns_settings(
 
 
 def test_a_group_can_use_no_network_or_a_custom_cni_network(
-    cluster: RealCluster, image: str, neighbour: Neighbour
+    cluster: RealCluster, image: str, neighbor: Neighbor
 ) -> None:
     script = "ls /sys/class/net > /dev/null; cat /proc/net/dev | tail -n +3 | cut -d: -f1; echo end; sleep 300"
     no_network = job("alone", group(shell(script), Networks=[{"Mode": "none"}]))
@@ -317,7 +317,7 @@ def test_nodes_offer_only_working_networks_and_other_jobs_wait(cluster: RealClus
 
 
 def test_two_agents_share_the_bridge_and_leave_each_other_alone(
-    cluster: RealCluster, image: str, neighbour: Neighbour
+    cluster: RealCluster, image: str, neighbor: Neighbor
 ) -> None:
     jobs = [
         job(
@@ -330,34 +330,34 @@ def test_two_agents_share_the_bridge_and_leave_each_other_alone(
     first, second = (cluster.run(wanted)[0] for wanted in jobs)
     assert address(cluster, first) != address(cluster, second)
     port = ports(cluster, second)["http"]["Value"]
-    assert fetch(neighbour, port, "ready")
+    assert fetch(neighbor, port, "ready")
     stop_without_traces(cluster, jobs[0], first)
-    assert fetch(neighbour, port, "ready")
+    assert fetch(neighbor, port, "ready")
     stop_without_traces(cluster, jobs[1], second)
 
 
 def test_a_network_outlives_its_agent_and_lost_rules_are_added_again(
-    cluster: RealCluster, image: str, neighbour: Neighbour
+    cluster: RealCluster, image: str, neighbor: Neighbor
 ) -> None:
     wanted = job("outlives", group(web(image), Networks=bridge("http")))
     (alloc,) = cluster.run(wanted)
     before, port = address(cluster, alloc), ports(cluster, alloc)["http"]["Value"]
     agent = cluster.daemon(alloc["NodeName"])
     agent.kill()
-    assert fetch(neighbour, port, "ready")
+    assert fetch(neighbor, port, "ready")
     command("iptables", "-F", "FORWARD")
     command("iptables", "-F", "CNI-FORWARD")
     command("iptables", "-t", "nat", "-F")
-    assert ask(neighbour, port, "ready") == ""
+    assert try_fetch(neighbor, port, "ready") == ""
     agent.start()
-    assert fetch(neighbour, port, "ready")
+    assert fetch(neighbor, port, "ready")
     assert address(cluster, alloc) == before
     assert len(cluster.allocs("outlives")) == 1
     stop_without_traces(cluster, wanted, alloc)
 
 
 def test_an_agent_killed_in_the_middle_of_a_setup_leaves_nothing(
-    cluster: RealCluster, image: str, cni: Cni, neighbour: Neighbour
+    cluster: RealCluster, image: str, cni: Cni, neighbor: Neighbor
 ) -> None:
     agent = cluster.clients[0]
     wanted = job(
@@ -367,13 +367,13 @@ def test_an_agent_killed_in_the_middle_of_a_setup_leaves_nothing(
     )
     cni.slow.touch()
     cluster.any_api.put("/v1/jobs", {"Job": wanted})
-    until(cni.began.exists, seconds=20, what="the plugin to begin")
+    until(cni.started.exists, seconds=20, what="the plugin to begin")
     agent.kill()
     cni.slow.unlink()
     assert len(leases()) == 1
     agent.start()
     (alloc,) = cluster.wait_allocs("halfway", "running", 1)
-    assert fetch(neighbour, ports(cluster, alloc)["http"]["Value"], "ready")
+    assert fetch(neighbor, ports(cluster, alloc)["http"]["Value"], "ready")
     assert leases() == [address(cluster, alloc)]
     stop_without_traces(cluster, wanted, alloc)
 
@@ -384,7 +384,7 @@ def leases() -> list[str]:
 
 
 def test_tasks_get_a_new_network_after_a_reboot(
-    cluster: RealCluster, image: str, neighbour: Neighbour
+    cluster: RealCluster, image: str, neighbor: Neighbor
 ) -> None:
     plain = shell("echo begins; sleep 300", name="plain")
     wanted = job(
@@ -392,7 +392,7 @@ def test_tasks_get_a_new_network_after_a_reboot(
     )
     (alloc,) = cluster.run(wanted)
     port, agent = ports(cluster, alloc)["http"]["Value"], cluster.daemon(alloc["NodeName"])
-    assert fetch(neighbour, port, "ready")
+    assert fetch(neighbor, port, "ready")
     agent.kill()
     # A reboot removes processes, namespaces, interfaces, rules and the files in /run.
     with contextlib.closing(cluster.docker.client()) as client:  # type: ignore[union-attr]
@@ -405,7 +405,7 @@ def test_tasks_get_a_new_network_after_a_reboot(
     for table in ("filter", "nat"):
         command("iptables", "-t", table, "-F")
     agent.start()
-    assert fetch(neighbour, port, "ready")
+    assert fetch(neighbor, port, "ready")
     until(
         lambda: cluster.logs(alloc, task="plain").count("begins") == 2, seconds=20, what="a restart"
     )
@@ -414,16 +414,16 @@ def test_tasks_get_a_new_network_after_a_reboot(
 
 
 def test_tasks_rejoin_their_network_after_a_docker_restart(
-    cluster: RealCluster, docker: Docker, image: str, neighbour: Neighbour, tmp_path: Path
+    cluster: RealCluster, docker: Docker, image: str, neighbor: Neighbor, tmp_path: Path
 ) -> None:
     wanted = job("daemon", group(web(image), Networks=bridge("http"), RestartPolicy=RESTARTS))
     (alloc,) = cluster.run(wanted)
     before, port = address(cluster, alloc), ports(cluster, alloc)["http"]["Value"]
-    assert fetch(neighbour, port, "ready")
+    assert fetch(neighbor, port, "ready")
     log = tmp_path / "dockerd.log"
     restart(docker, log)
     try:
-        assert fetch(neighbour, port, "ready", seconds=90)
+        assert fetch(neighbor, port, "ready", seconds=90)
     except TimeoutError as error:
         (state,) = cluster.alloc(alloc["ID"])["TaskStates"].values()
         events = [event["DisplayMessage"] for event in state["Events"]]

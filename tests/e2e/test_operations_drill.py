@@ -28,7 +28,7 @@ pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 FIRST = 3
 
 
-class Growing(RealCluster):
+class ExpandableCluster(RealCluster):
     """A cluster that bootstraps from its first three servers. The others are configured but not started."""
 
     def configuration(self, daemon: Daemon) -> str:
@@ -58,7 +58,7 @@ class Growing(RealCluster):
 class Writers:
     """Threads that register empty jobs through any server, and remember what was acknowledged."""
 
-    def __init__(self, cluster: Growing, count: int = 4) -> None:
+    def __init__(self, cluster: ExpandableCluster, count: int = 4) -> None:
         self._cluster = cluster
         self._stop = threading.Event()
         self._threads = [threading.Thread(target=self._write, args=(n,)) for n in range(count)]
@@ -90,14 +90,16 @@ class Writers:
             self.acknowledged.append(name)
 
 
-def jobs_of(cluster: Growing, daemon: Daemon) -> set[str]:
+def jobs_of(cluster: ExpandableCluster, daemon: Daemon) -> set[str]:
     return {j["ID"] for j in cluster.api(daemon).get("/v1/jobs")}
 
 
 @pytest.fixture
-def cluster() -> Iterator[Growing]:
+def cluster() -> Iterator[ExpandableCluster]:
     """Seven servers prepared, three started."""
-    running = Growing(Path(tempfile.mkdtemp(prefix="nomadpy-drill-")), None, servers=7, clients=0)
+    running = ExpandableCluster(
+        Path(tempfile.mkdtemp(prefix="nomadpy-drill-")), None, servers=7, clients=0
+    )
     try:
         running.prepare()
         for server in running.servers[:FIRST]:
@@ -110,7 +112,7 @@ def cluster() -> Iterator[Growing]:
 
 @pytest.mark.long
 def test_a_quorum_is_expanded_repaired_saved_lost_and_recovered(
-    cluster: Growing, tmp_path: Path
+    cluster: ExpandableCluster, tmp_path: Path
 ) -> None:
     servers = cluster.servers
     with Writers(cluster) as writers:
@@ -210,7 +212,7 @@ def test_a_quorum_is_expanded_repaired_saved_lost_and_recovered(
         assert acknowledged <= jobs_of(cluster, server), server.name
 
 
-def _wait_equal(cluster: Growing) -> None:
+def _wait_equal(cluster: ExpandableCluster) -> None:
     def poll() -> bool:
         health: Any = cluster.any_api.get("/v1/operator/autopilot/health")
         return len({s["LastIndex"] for s in health["Servers"]}) == 1
@@ -224,7 +226,9 @@ def _empty(folder: Path) -> None:
 
 
 def _restored_elsewhere(saved: Path, expected: list[str]) -> None:
-    other = Growing(Path(tempfile.mkdtemp(prefix="nomadpy-drill-")), None, servers=1, clients=0)
+    other = ExpandableCluster(
+        Path(tempfile.mkdtemp(prefix="nomadpy-drill-")), None, servers=1, clients=0
+    )
     try:
         other.prepare()
         other.start()
@@ -243,7 +247,9 @@ def _restored_elsewhere(saved: Path, expected: list[str]) -> None:
 def test_an_allocation_that_finished_since_the_snapshot_is_complete_after_a_restore(
     tmp_path: Path,
 ) -> None:
-    cluster = Growing(Path(tempfile.mkdtemp(prefix="nomadpy-drill-")), None, servers=3, clients=1)
+    cluster = ExpandableCluster(
+        Path(tempfile.mkdtemp(prefix="nomadpy-drill-")), None, servers=3, clients=1
+    )
     gate = tmp_path / "gate"
     try:
         cluster.prepare()
@@ -284,7 +290,7 @@ def older_version(folder: Path) -> dict[str, str]:
     return {"PYTHONPATH": str(folder)}
 
 
-def versions(cluster: Growing) -> dict[str, tuple[str, str]]:
+def versions(cluster: ExpandableCluster) -> dict[str, tuple[str, str]]:
     """Return each server's version and log format, once all of them respond."""
 
     def poll() -> dict[str, tuple[str, str]] | None:
@@ -304,7 +310,7 @@ def versions(cluster: Growing) -> dict[str, tuple[str, str]]:
     return answered
 
 
-def wait_caught_up(cluster: Growing, daemon: Daemon) -> None:
+def wait_caught_up(cluster: ExpandableCluster, daemon: Daemon) -> None:
     """Wait until the server has everything that the others had committed when this was called."""
 
     def raft(one: Daemon) -> dict[str, str]:
@@ -326,7 +332,9 @@ def wait_caught_up(cluster: Growing, daemon: Daemon) -> None:
 @pytest.mark.long
 def test_servers_upgrade_one_by_one_and_cannot_downgrade(tmp_path: Path) -> None:
     old = older_version(tmp_path / "older")
-    cluster = Growing(Path(tempfile.mkdtemp(prefix="nomadpy-drill-")), None, servers=3, clients=0)
+    cluster = ExpandableCluster(
+        Path(tempfile.mkdtemp(prefix="nomadpy-drill-")), None, servers=3, clients=0
+    )
     try:
         cluster.prepare()
         for server in cluster.servers:

@@ -46,7 +46,7 @@ def web(port: int, version: str, count: int = 2, name: str = "web") -> Json:
     )
 
 
-def answers(url: str) -> bool:
+def responds(url: str) -> bool:
     try:
         with urllib.request.urlopen(url, timeout=20) as response:
             return bool(response.read())
@@ -58,7 +58,7 @@ class Requests:
     """Sends continuous requests to both nodes' proxies, each on a new connection."""
 
     def __init__(self, port: int) -> None:
-        self.answers: list[str] = []
+        self.responses: list[str] = []
         self.failures: list[str] = []
         self._stop = threading.Event()
         self._threads = [
@@ -80,15 +80,15 @@ class Requests:
         while not self._stop.is_set():
             try:
                 with urllib.request.urlopen(url, timeout=20) as response:
-                    self.answers.append(response.read().decode().strip())
+                    self.responses.append(response.read().decode().strip())
             except OSError as error:
                 self.failures.append(f"{url}: {error!r}")
             time.sleep(0.01)
 
-    def go_on(self) -> None:
+    def wait_for_more(self) -> None:
         """Wait until more requests have completed."""
-        before = len(self.answers)
-        until(lambda: len(self.answers) > before + 20, seconds=30, what="more answers")
+        before = len(self.responses)
+        until(lambda: len(self.responses) > before + 20, seconds=30, what="more answers")
 
 
 def test_no_request_fails_while_agents_and_instances_come_and_go(cluster: RealCluster) -> None:
@@ -96,11 +96,11 @@ def test_no_request_fails_while_agents_and_instances_come_and_go(cluster: RealCl
     first, _ = cluster.run(web(port, "one"))
     for address in ("127.0.0.1", "127.0.0.2"):
         url = f"http://{address}:{port}/"
-        until(functools.partial(answers, url), seconds=20, what=f"an answer at {url}")
+        until(functools.partial(responds, url), seconds=20, what=f"an answer at {url}")
     with Requests(port) as requests:
         agent = cluster.daemon("client-1")
         agent.kill()
-        requests.go_on()
+        requests.wait_for_more()
         # The proxy keeps its table, and gets this change when its agent returns.
         agent.start()
         cluster.wait_nodes(2)
@@ -111,10 +111,12 @@ def test_no_request_fails_while_agents_and_instances_come_and_go(cluster: RealCl
             what="the end of the instance",
         )
         cluster.wait_allocs("web", "running", 2)
-        requests.go_on()
+        requests.wait_for_more()
         cluster.any_api.put("/v1/jobs", {"Job": web(port, "two")})
         until(
-            lambda: set(requests.answers[-20:]) == {"two"}, seconds=60, what="answers of version 2"
+            lambda: set(requests.responses[-20:]) == {"two"},
+            seconds=60,
+            what="answers of version 2",
         )
         # Until then, an instance may be stopping or not yet listening.
         done = {"JobVersion": cluster.any_api.get("/v1/job/web")["Version"], "Status": "successful"}
@@ -128,10 +130,10 @@ def test_no_request_fails_while_agents_and_instances_come_and_go(cluster: RealCl
         alloc = max(cluster.allocs("web", status="running"), key=lambda stub: stub["CreateIndex"])
         (port_there,) = cluster.alloc(alloc["ID"])["AllocatedResources"]["Shared"]["Ports"]
         os.kill(_listener(port_there["Value"]), signal.SIGKILL)
-        requests.go_on()
+        requests.wait_for_more()
         cluster.wait_allocs("web", "running", 2)
     assert len(requests.failures) <= 2
-    assert set(requests.answers) == {"one", "two"}
+    assert set(requests.responses) == {"one", "two"}
 
 
 def test_a_request_waits_for_a_services_first_instance(
@@ -144,9 +146,9 @@ def test_a_request_waits_for_a_services_first_instance(
         until(lambda: _waiting(cluster) == 2, seconds=30, what="connections that wait")
         refused = len(requests.failures)
         cluster.any_api.put("/v1/jobs", {"Job": web(port, "late", 1, "late")})
-        requests.go_on()
+        requests.wait_for_more()
         assert len(requests.failures) == refused
-    assert set(requests.answers) == {"late"}
+    assert set(requests.responses) == {"late"}
 
 
 def _waiting(cluster: RealCluster) -> int:

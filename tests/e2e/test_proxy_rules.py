@@ -32,7 +32,7 @@ pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 
 BRIDGE = f"npp{os.getpid()}"
 SERVE = "mkdir -p /tmp/www; echo treasure > /tmp/www/index.html; exec busybox httpd -f -p 8000 -h /tmp/www"
-ASK = "timeout 3 busybox wget -q -O- http://{}/ 2>&1 | head -n 1"
+FETCH_COMMAND = "timeout 3 busybox wget -q -O- http://{}/ 2>&1 | head -n 1"
 CHECK = {"Type": "http", "Path": "/", "Interval": SECOND, "Timeout": SECOND}
 
 
@@ -65,7 +65,7 @@ def secret(port: int) -> Json:
     )
 
 
-def asking(name: str, direct: str) -> Json:
+def client_job(name: str, direct: str) -> Json:
     """A job with a task on each node that connects both through its upstream and directly."""
     upstream = {"DestinationName": "secret", "LocalBindPort": 9000}
     service = {
@@ -74,8 +74,8 @@ def asking(name: str, direct: str) -> Json:
         "Connect": {"SidecarService": {"Proxy": {"Upstreams": [upstream]}}},
     }
     script = (
-        f'while sleep 0.5; do echo "upstream: $({ASK.format("$NOMAD_UPSTREAM_ADDR_secret")})"; '
-        f'echo "direct: $({ASK.format(direct)})"; done'
+        f'while sleep 0.5; do echo "upstream: $({FETCH_COMMAND.format("$NOMAD_UPSTREAM_ADDR_secret")})"; '
+        f'echo "direct: $({FETCH_COMMAND.format(direct)})"; done'
     )
     return job(
         name,
@@ -84,13 +84,13 @@ def asking(name: str, direct: str) -> Json:
     )
 
 
-def ask(url: str, *inside: str) -> str:
+def try_fetch(url: str, *inside: str) -> str:
     """Fetch a URL from the host or from an allocation's network. Return "" if there is no response."""
     words = [*inside, "timeout", "3", "busybox", "wget", "-q", "-O-", url]
     return subprocess.run(words, capture_output=True, text=True, check=False).stdout
 
 
-def said(cluster: RealCluster, alloc: Json) -> str:
+def task_log(cluster: RealCluster, alloc: Json) -> str:
     """Return a task's log, or "" while its agent is down."""
     try:
         return cluster.logs(alloc)
@@ -109,11 +109,11 @@ def test_only_tasks_of_the_named_jobs_reach_a_service(cluster: RealCluster) -> N
     )
     address = cluster.alloc(served["ID"])["NetworkStatus"]["Address"]
     netns_flag = f"--net=/run/nomadpy/network/{served['ID']}/netns"
-    assert ask(f"http://{address}:8000/", "nsenter", netns_flag) == "treasure\n"
-    assert ask(f"http://{address}:8000/") == ""
-    assert ask(f"http://127.0.0.1:{port}/") == ""
-    friends = cluster.run(asking("friend", f"{address}:8000"))
-    strangers = cluster.run(asking("stranger", f"{address}:8000"))
+    assert try_fetch(f"http://{address}:8000/", "nsenter", netns_flag) == "treasure\n"
+    assert try_fetch(f"http://{address}:8000/") == ""
+    assert try_fetch(f"http://127.0.0.1:{port}/") == ""
+    friends = cluster.run(client_job("friend", f"{address}:8000"))
+    strangers = cluster.run(client_job("stranger", f"{address}:8000"))
     assert {alloc["NodeName"] for alloc in friends} == {"client-1", "client-2"}
     for friend in friends:
         cluster.wait_log(friend, "upstream: treasure")
@@ -131,13 +131,13 @@ def test_only_tasks_of_the_named_jobs_reach_a_service(cluster: RealCluster) -> N
         agent.kill()
         agent.start()
     for friend in friends:
-        before = until(functools.partial(said, cluster, friend), seconds=30, what="its agent")
+        before = until(functools.partial(task_log, cluster, friend), seconds=30, what="its agent")
         until(
-            lambda friend=friend, before=before: len(said(cluster, friend)) > len(before) + 200,
+            lambda friend=friend, before=before: len(task_log(cluster, friend)) > len(before) + 200,
             seconds=30,
             what="more answers",
         )
         answers = [
-            line for line in said(cluster, friend).splitlines() if line.startswith("upstream")
+            line for line in task_log(cluster, friend).splitlines() if line.startswith("upstream")
         ]
         assert set(answers[answers.index("upstream: treasure") :]) == {"upstream: treasure"}

@@ -39,14 +39,14 @@ def cluster() -> Iterator[RealCluster]:
 def bootstrap(cluster: RealCluster) -> str:
     """The secret of the first management token."""
 
-    def ask() -> str | None:
+    def poll() -> str | None:
         try:
             return str(cluster.any_api.put("/v1/acl/bootstrap", None)["SecretID"])
         except ApiError:
             return None
 
     cluster.token = ""
-    secret: str = until(ask, seconds=30, what="a cluster that is bootstrapped")
+    secret: str = until(poll, seconds=30, what="a cluster that is bootstrapped")
     return secret
 
 

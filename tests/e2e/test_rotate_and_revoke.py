@@ -25,7 +25,7 @@ from tests.support.real_cluster import group, job, shell
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 
-PATIENCE_S = 120
+TIMEOUT_S = 120
 ADDRESSES = {name: f"127.0.0.{81 + n}" for n, name in enumerate(["s1", "s2", "s3", "c1", "c2"])}
 
 
@@ -72,7 +72,7 @@ class Cluster:
     def stop(self, name):
         pid = self.pid(name)
         os.kill(pid, signal.SIGKILL)
-        until(lambda: not is_alive(pid), seconds=PATIENCE_S, what=f"{name} to exit")
+        until(lambda: not is_alive(pid), seconds=TIMEOUT_S, what=f"{name} to exit")
 
     def start(self, name):
         home = self.root / name
@@ -100,7 +100,7 @@ class Cluster:
             with contextlib.suppress(ApiError):
                 return look()
 
-        return until(attempt, seconds=PATIENCE_S, what=what, every_s=0.2)
+        return until(attempt, seconds=TIMEOUT_S, what=what, every_s=0.2)
 
     def voters(self):
         servers = self.api().get("/v1/operator/raft/configuration")["Servers"]
@@ -217,7 +217,7 @@ def test_a_rotation_fails_no_request_and_restarts_no_task(cluster, tmp_path):
 def test_a_revoked_user_is_cut_off_from_a_client_even_after_it_restarts_alone(cluster):
     bob = cluster.user("bob")
     stream = http.client.HTTPSConnection(
-        ADDRESSES["c2"], 4646, context=cluster.context(bob), timeout=PATIENCE_S
+        ADDRESSES["c2"], 4646, context=cluster.context(bob), timeout=TIMEOUT_S
     )
     with contextlib.closing(stream):
         stream.request("GET", "/v1/event/stream", headers={"X-Nomad-Token": cluster.token})

@@ -119,7 +119,7 @@ def test_a_service_scales_from_zero_on_a_request_and_back(
         group_status: Json = cluster.any_api.get("/v1/job/zero/scale")["TaskGroups"]["group"]
         return group_status
 
-    def answers() -> bool:
+    def responds() -> bool:
         try:
             with urllib.request.urlopen(f"http://127.0.0.1:{port}/", timeout=30) as response:
                 return bool(response.status == 200)
@@ -129,10 +129,10 @@ def test_a_service_scales_from_zero_on_a_request_and_back(
                 raise
             return False
 
-    until(answers, seconds=30, what="an answer")
+    until(responds, seconds=30, what="an answer")
     (event,) = status()["Events"]
     assert (
         event["Message"] == "autoscaler: 0 -> 1 because 1 connection is waiting for an allocation"
     )
     until(lambda: status()["Running"] == 0, seconds=40, what="the service to sleep")
-    assert answers()
+    assert responds()

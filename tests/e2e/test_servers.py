@@ -176,7 +176,7 @@ class Writers:
         self._lock = threading.Lock()
         self.acknowledged: dict[str, int] = {}
         self.times: list[float] = []
-        self.refused: list[str] = []
+        self.rejected: list[str] = []
 
     def start(self) -> None:
         for thread in self._threads:
@@ -200,14 +200,14 @@ class Writers:
             except ApiError as error:
                 # The agent was killed during the request, so the outcome is unknown.
                 with self._lock:
-                    self.refused.append(str(error))
+                    self.rejected.append(str(error))
                 continue
             with self._lock:
                 if reply.status == 200:
                     self.acknowledged[job_id] = reply.body["JobModifyIndex"]
                     self.times.append(time.monotonic())
                 else:
-                    self.refused.append(f"{reply.status} {reply.body}")
+                    self.rejected.append(f"{reply.status} {reply.body}")
 
 
 def test_writes_resume_after_a_leader_kill_without_loss_or_duplicates(
@@ -227,7 +227,7 @@ def test_writes_resume_after_a_leader_kill_without_loss_or_duplicates(
     after = [t for t in writers.times if t > killed]
     gap_s = max(b - a for a, b in itertools.pairwise([killed, *after]))
     print(
-        f"\n{len(writers.acknowledged)} writes acknowledged, {len(writers.refused)} not; longest time without one "
+        f"\n{len(writers.acknowledged)} writes acknowledged, {len(writers.rejected)} not; longest time without one "
         f"after the kill of the leader: {gap_s:.2f} s"
     )
     assert gap_s < ACCEPT_LIMIT_S
@@ -263,7 +263,7 @@ def _index(cluster: RealCluster, server: Daemon) -> int:
 # -- all servers die ---------------------------------------------------------------------------------------------
 
 
-def picture(cluster: RealCluster, server: Daemon) -> dict[str, object]:
+def durable_state(cluster: RealCluster, server: Daemon) -> dict[str, object]:
     """Return the state that must survive a cold start of the servers."""
     api = cluster.api(server)
     state: dict[str, object] = {}
@@ -298,7 +298,7 @@ def test_a_cold_start_restores_all_state_and_tasks_keep_running(
     process_alloc, container_alloc = tickers["plain"], tickers["boxed"]
     pid = int(cluster.logs(process_alloc).split()[1])
     container = cluster.container(container_alloc)["State"]
-    before = picture(cluster, cluster.wait_leader())
+    before = durable_state(cluster, cluster.wait_leader())
     for server in cluster.servers:
         server.kill()
     ticks = {a["ID"]: _last_tick(cluster, a) for a in (process_alloc, container_alloc)}
@@ -310,7 +310,7 @@ def test_a_cold_start_restores_all_state_and_tasks_keep_running(
     started_at = time.monotonic()
     leader = cluster.wait_leader(seconds=40)
     for server in cluster.servers:
-        after = picture(cluster, server)
+        after = durable_state(cluster, server)
         for name, value in before.items():
             if name == "index of /v1/jobs":
                 assert after[name] >= value, "only recording health may move it, and only forward"

@@ -17,7 +17,7 @@ from tests.support.word_counts import LOOPBACK, counts_in, kill_node, write_text
 
 FILES = Path(__file__).parents[2] / "docs" / "spark"
 SECRET = "a-secret-that-no-log-may-show"
-PATIENCE_S = 900
+TIMEOUT_S = 900
 # Eight JVMs start on one machine; without the optimizing compiler they take much less CPU.
 QUICK_JAVA = 'env {\nJAVA_TOOL_OPTIONS = "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC"'
 # The first partitions wait until each executor has one, and the second half waits for the kill.
@@ -96,7 +96,7 @@ def dispatch(cluster: RealCluster, *words: str) -> Json:
         cluster.servers[0], "job", "dispatch", "-detach", "spark-submit", *words
     )
     child = re.findall(r"spark-submit/dispatch-[\w-]+", printed)[0]
-    return cluster.wait_allocs(child, "running", 1, seconds=PATIENCE_S)[0]
+    return cluster.wait_allocs(child, "running", 1, seconds=TIMEOUT_S)[0]
 
 
 def running_in(cluster: RealCluster, group: str) -> list[Json]:
@@ -121,18 +121,18 @@ def test_word_count_is_exact_with_a_node_killed_halfway(
         return cluster.logs(driver, task="driver", kind="stderr")
 
     until(
-        lambda: log().count("Starting task") >= 3, seconds=PATIENCE_S, what="3 executors", every_s=1
+        lambda: log().count("Starting task") >= 3, seconds=TIMEOUT_S, what="3 executors", every_s=1
     )
     (gates / "joined").touch()
-    until(lambda: "(6/12)" in log(), seconds=PATIENCE_S, what="half of the maps", every_s=1)
+    until(lambda: "(6/12)" in log(), seconds=TIMEOUT_S, what="half of the maps", every_s=1)
     kill_node(cluster, min({alloc["NodeName"] for alloc in running_in(cluster, "worker")} - spared))
     (gates / "killed").touch()
-    cluster.wait_allocs(driver["JobID"], "complete", 1, seconds=PATIENCE_S)
+    cluster.wait_allocs(driver["JobID"], "complete", 1, seconds=TIMEOUT_S)
     assert counts_in(cluster.logs(driver, task="driver")) == expected
     assert "Lost executor" in log()
     assert len(re.findall(r"Finished task \S+ in stage 0", log())) > 12
     until(
-        lambda: not running_in(cluster, "worker"), seconds=PATIENCE_S, what="no workers", every_s=1
+        lambda: not running_in(cluster, "worker"), seconds=TIMEOUT_S, what="no workers", every_s=1
     )
     events = cluster.any_api.get("/v1/job/spark/scale")["TaskGroups"]["worker"]["Events"]
     counts = [event["Count"] for event in reversed(events)]
@@ -150,10 +150,10 @@ def test_an_application_starts_again_when_the_master_moves(
     expected = write_text(tmp_path / "text", 100)
     meta = ("app=/data/wordcount.py", "args=/data/te* 2", "options=--total-executor-cores 1")
     driver = dispatch(cluster, *(f"-meta={entry}" for entry in meta))
-    until(lambda: running_in(cluster, "worker"), seconds=PATIENCE_S, what="a worker", every_s=0.3)
+    until(lambda: running_in(cluster, "worker"), seconds=TIMEOUT_S, what="a worker", every_s=0.3)
     (master,) = running_in(cluster, "master")
     cluster.any_api.put(f"/v1/allocation/{master['ID']}/stop")
-    (last,) = cluster.wait_allocs(driver["JobID"], "complete", 1, seconds=PATIENCE_S)
+    (last,) = cluster.wait_allocs(driver["JobID"], "complete", 1, seconds=TIMEOUT_S)
     # A first run that was stopped in the middle has left its traceback in the same log.
     rows = re.findall(r"^\S+\t\d+$", cluster.logs(last, task="driver"), re.MULTILINE)
     assert counts_in("\n".join(rows)) == expected

@@ -96,7 +96,7 @@ echo
 echo "the server's names:"
 openssl x509 -in $NOMAD_TASK_DIR/said -noout -ext subjectAltName
 """
-OWN = "-cert $NOMAD_TASK_CERT_FILE -key $NOMAD_TASK_KEY_FILE -CAfile $NOMAD_TASK_CA_FILE"
+TASK_TLS_FLAGS = "-cert $NOMAD_TASK_CERT_FILE -key $NOMAD_TASK_KEY_FILE -CAfile $NOMAD_TASK_CA_FILE"
 
 
 @pytest.fixture(scope="module")
@@ -163,7 +163,7 @@ def address(shop: Json) -> str:
     return f"{HOST}:{port['Value']}"
 
 
-def inside(cluster: RealCluster, alloc: Json, script: str) -> str:
+def run_in_alloc(cluster: RealCluster, alloc: Json, script: str) -> str:
     """Run a script in the allocation's container and return its output."""
     assert cluster.docker is not None
     with contextlib.closing(cluster.docker.client()) as client:
@@ -180,7 +180,9 @@ def test_a_process_and_a_container_on_two_nodes_authenticate_each_other(
     cluster: RealCluster, shop: Json, buyer: Json
 ) -> None:
     assert {shop["NodeName"], buyer["NodeName"]} == {"client-1", "client-2"}
-    output = inside(cluster, buyer, CLIENT.format(address=address(shop), options=OWN))
+    output = run_in_alloc(
+        cluster, buyer, CLIENT.format(address=address(shop), options=TASK_TLS_FLAGS)
+    )
     assert output.startswith("exit 0\n"), output
     assert "welcome" in output
     assert "Verify return code: 0 (ok)" in output
@@ -256,7 +258,9 @@ def test_a_task_rejects_a_server_from_another_ca(
         thread = threading.Thread(target=serve)
         thread.start()
         port = listener.getsockname()[1]
-        output = inside(cluster, buyer, CLIENT.format(address=f"{HOST}:{port}", options=OWN))
+        output = run_in_alloc(
+            cluster, buyer, CLIENT.format(address=f"{HOST}:{port}", options=TASK_TLS_FLAGS)
+        )
         thread.join()
     assert output.startswith("exit 1\n"), output
     assert "verify error" in output
@@ -285,7 +289,9 @@ def test_certificates_are_renewed_while_tasks_run_and_remain_valid(
         assert now.serial_number != first[name].serial_number
         assert now.public_key() != first[name].public_key()
         assert (folder / KEY).stat().st_mode & 0o777 == 0o600
-    output = inside(cluster, buyer, CLIENT.format(address=address(shop), options=OWN))
+    output = run_in_alloc(
+        cluster, buyer, CLIENT.format(address=address(shop), options=TASK_TLS_FLAGS)
+    )
     assert output.startswith("exit 0\n"), output
     assert f"URI:{SHOP}" in output
     assert cluster.container(buyer)["State"] == container
@@ -355,7 +361,7 @@ def test_a_stopped_allocation_gets_no_certificate_and_its_secrets_are_gone_with_
         node_id=home.id, secret_id=home.secret, alloc_id=alloc["ID"], task="main", csr_pem=csr
     )
 
-    async def ask() -> None:
+    async def send_requests() -> None:
         pool = Pool(network_of(cluster, "client"), None, SystemEntropy())
         try:
             await pool.call(
@@ -365,7 +371,7 @@ def test_a_stopped_allocation_gets_no_certificate_and_its_secrets_are_gone_with_
             await pool.close()
 
     with pytest.raises(PermissionDeniedError):
-        asyncio.run(ask())
+        asyncio.run(send_requests())
     cluster.api(cluster.clients[0]).get(f"/v1/client/allocation/{alloc['ID']}/gc")
     until(lambda: not folder.exists(), seconds=10, what="the directory's removal")
     assert str(folder) not in Path("/proc/self/mounts").read_text()

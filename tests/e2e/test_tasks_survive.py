@@ -35,14 +35,14 @@ pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 
 
 @pytest.fixture(scope="module")
-def here() -> Iterator[Host]:
+def local_host() -> Iterator[Host]:
     """A host whose agent has a small disk of its own."""
     with host(disk_mb=64) as machine:
         yield machine
 
 
 @pytest.fixture(scope="module")
-def web(here: Host) -> Iterator[WebFiles]:
+def web(local_host: Host) -> Iterator[WebFiles]:
     """A web server in the network of `here`."""
     with serving() as server:
         server.files["/file"] = b"of the web\n"
@@ -60,36 +60,36 @@ def prepared(here: Host, web: WebFiles, seed: int = 1) -> Survival:
     ("seed", "moments"), [(1, 3), pytest.param(2, 200, marks=pytest.mark.long)]
 )
 def test_killing_the_agent_at_any_point_loses_duplicates_and_leaks_nothing(
-    here: Host, web: WebFiles, seed: int, moments: int
+    local_host: Host, web: WebFiles, seed: int, moments: int
 ) -> None:
     # The first allocation creates the shared bridge and firewall chains.
-    prepared(here, web).end()
-    before = quiet(here)
-    survival = Survival(here, seed, f"{web.base}/file")
+    prepared(local_host, web).end()
+    before = quiet(local_host)
+    survival = Survival(local_host, seed, f"{web.base}/file")
     for number in range(moments):
-        print(f"{number}: {survival.moment()}")
+        print(f"{number}: {survival.crash_and_verify()}")
     survival.end()
-    assert_back_to(before, here)
+    assert_back_to(before, local_host)
 
 
 @pytest.mark.long
-def test_a_docker_crash_restarts_only_docker_tasks(here: Host, web: WebFiles) -> None:
-    survival = prepared(here, web)
+def test_a_docker_crash_restarts_only_docker_tasks(local_host: Host, web: WebFiles) -> None:
+    survival = prepared(local_host, web)
     before = survival.pids
-    kill_and_restart(here.docker)
+    kill_and_restart(local_host.docker)
     survival.expect_new_processes("boxed")
     survival.check("the death of Docker")
     assert {key[0] for key in survival.pids} == {key[0] for key in before}
     survival.end()
-    assert_back_to(EMPTY, here)
+    assert_back_to(EMPTY, local_host)
 
 
 @pytest.mark.long
-def test_every_task_runs_once_after_a_reboot(here: Host, web: WebFiles) -> None:
-    survival = prepared(here, web)
-    agent = here.cluster.clients[0]
+def test_every_task_runs_once_after_a_reboot(local_host: Host, web: WebFiles) -> None:
+    survival = prepared(local_host, web)
+    agent = local_host.cluster.clients[0]
     agent.kill()
-    with contextlib.closing(here.docker.client()) as client:
+    with contextlib.closing(local_host.docker.client()) as client:
         for container in client.containers.list():
             container.kill()
     end_processes_of(agent.folder)
@@ -104,16 +104,16 @@ def test_every_task_runs_once_after_a_reboot(here: Host, web: WebFiles) -> None:
     agent.start()
     survival.check("a restart of the host")
     survival.end()
-    assert_back_to(EMPTY, here)
+    assert_back_to(EMPTY, local_host)
 
 
 @pytest.mark.long
 def test_a_full_agent_disk_neither_stops_nor_permanently_blocks_tasks(
-    here: Host, web: WebFiles
+    local_host: Host, web: WebFiles
 ) -> None:
-    survival = prepared(here, web)
+    survival = prepared(local_host, web)
     before = survival.pids
-    agent = here.cluster.clients[0]
+    agent = local_host.cluster.clients[0]
     filler = agent.folder / "data/filler"
     fill(filler)
     survival.add()
@@ -130,15 +130,15 @@ def test_a_full_agent_disk_neither_stops_nor_permanently_blocks_tasks(
     agent.start()
     survival.check("a full disk")
     survival.end()
-    assert_back_to(EMPTY, here)
+    assert_back_to(EMPTY, local_host)
 
 
 @pytest.mark.long
 def test_a_truncated_state_file_creates_a_new_node_and_every_task_runs_once(
-    here: Host, web: WebFiles
+    local_host: Host, web: WebFiles
 ) -> None:
-    survival = prepared(here, web)
-    agent, api = here.cluster.clients[0], here.cluster.any_api
+    survival = prepared(local_host, web)
+    agent, api = local_host.cluster.clients[0], local_host.cluster.any_api
     (old,) = [node["ID"] for node in api.get("/v1/nodes") if node["Status"] == "ready"]
     agent.kill()
     (file,) = agent.folder.glob("data/**/client.db")
@@ -157,7 +157,7 @@ def test_a_truncated_state_file_creates_a_new_node_and_every_task_runs_once(
     api.put(f"/v1/node/{old}/purge", {})
     survival.check("a damaged state")
     survival.end()
-    assert_back_to(EMPTY, here)
+    assert_back_to(EMPTY, local_host)
 
 
 def kill_and_restart(docker: Docker) -> None:
@@ -171,7 +171,7 @@ def kill_and_restart(docker: Docker) -> None:
     with contextlib.suppress(ProcessLookupError):
         os.kill(containerd, signal.SIGKILL)
 
-    def answers() -> bool:
+    def responds() -> bool:
         if docker._process is None or docker._process.poll() is not None:
             docker._process = subprocess.Popen(
                 daemon.args,
@@ -183,7 +183,7 @@ def kill_and_restart(docker: Docker) -> None:
             return True
         return False
 
-    until(answers, seconds=120, what="Docker to answer", every_s=0.5)
+    until(responds, seconds=120, what="Docker to answer", every_s=0.5)
 
 
 def fill(file: Path) -> None:

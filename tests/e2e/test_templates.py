@@ -31,7 +31,9 @@ from tests.support.real_cluster import (
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 
-AT_ONCE = 'client {\n  template {\n    wait {\n      min = "0s"\n      max = "0s"\n    }\n  }\n}\n'
+NO_WAIT_CONFIG = (
+    'client {\n  template {\n    wait {\n      min = "0s"\n      max = "0s"\n    }\n  }\n}\n'
+)
 CANARY = "canary-9f3a"
 RUN = "echo pid $$; cat local/out; echo; exec sleep 600"
 ON_HUP = """
@@ -44,7 +46,7 @@ RESTARTS = {"Attempts": 5, "Interval": 600 * SECOND, "Delay": SECOND // 10, "Mod
 @pytest.fixture(scope="module")
 def cluster(docker: Docker) -> Iterator[RealCluster]:
     """One server and one client over mutual TLS."""
-    with real_cluster(docker, servers=1, clients=1, client_extra=AT_ONCE) as running:
+    with real_cluster(docker, servers=1, clients=1, client_extra=NO_WAIT_CONFIG) as running:
         yield running
 
 
@@ -68,7 +70,7 @@ def templated(name: str, *templates: Json, script: str = RUN, **more: Any) -> Js
     )
 
 
-def task_folder(cluster: RealCluster, alloc: Json) -> Path:
+def task_directory(cluster: RealCluster, alloc: Json) -> Path:
     return cluster.shared(alloc).parent / "main"
 
 
@@ -100,7 +102,7 @@ def test_two_files_that_change_together_restart_their_task_once(cluster: RealClu
     time.sleep(2)
     first, second = pids(cluster, alloc)
     assert (is_alive(first), is_alive(second)) == (False, True)
-    assert (task_folder(cluster, alloc) / "local/b").read_text() == "red"
+    assert (task_directory(cluster, alloc) / "local/b").read_text() == "red"
     cluster.stop_job("restarts")
 
 
@@ -122,7 +124,7 @@ def test_a_change_script_runs_in_the_task(cluster: RealCluster) -> None:
         templated("scripts", template(item("scripts"), ChangeMode="script", ChangeScript=script))
     )
     put(cluster, "scripts", value="red")
-    copy = task_folder(cluster, alloc) / "local/copy"
+    copy = task_directory(cluster, alloc) / "local/copy"
     wait(lambda: copy.exists() and copy.read_text() == "red", "the script to run")
     assert len(pids(cluster, alloc)) == 1
     cluster.stop_job("scripts")
@@ -166,7 +168,7 @@ def test_an_isolated_task_sees_its_files_and_secrets_stay_in_memory(cluster: Rea
     (alloc,) = cluster.run(job("isolates", group(task)))
     size = str(len(CANARY))
     assert cluster.wait_log(alloc, f"size {size}").split() == [size, "size", size]
-    secrets = task_folder(cluster, alloc) / "secrets"
+    secrets = task_directory(cluster, alloc) / "secrets"
     if os.geteuid() == 0:
         assert secrets.is_mount()
         assert secrets.stat().st_dev != secrets.parent.stat().st_dev
@@ -265,7 +267,7 @@ def test_a_token_for_another_system_is_renewed_in_its_file(cluster: RealCluster)
     identity = {"Name": "vault", "Audience": ["vault.example"], "File": True, "TTL": 5 * SECOND}
     task = shell("echo pid $$; exec sleep 600", Identities=[identity])
     (alloc,) = cluster.run(job("tokens", group(task)))
-    path = task_folder(cluster, alloc) / "secrets/nomad_vault.jwt"
+    path = task_directory(cluster, alloc) / "secrets/nomad_vault.jwt"
     first = path.read_text()
     assert jwt.decode(first, options={"verify_signature": False})["aud"] == "vault.example"
     wait(lambda: path.read_text() != first, "the token to be renewed")

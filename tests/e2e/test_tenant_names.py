@@ -35,7 +35,7 @@ client {{
 }}
 """
 SERVER = "acl { restrict_service_lookups = true }\n"
-LOOK = (
+LOOKUP_SCRIPT = (
     "while sleep 0.3; do echo found: $(for space in default team; do "
     "getent ahostsv4 db.$space.service.nomad > /dev/null && echo $space; done); done"
 )
@@ -65,7 +65,7 @@ def test_a_task_resolves_another_namespace_only_while_a_policy_grants_it(cluster
     api.put("/v1/namespace", {"Name": "team"})
     api.put("/v1/jobs", {"Job": {**bridged("db", "exec sleep 600"), "Namespace": "team"}})
     until(lambda: api.get("/v1/service/db", namespace="team"), seconds=30, what="team's service")
-    (alloc,) = cluster.run(bridged("db", LOOK))
+    (alloc,) = cluster.run(bridged("db", LOOKUP_SCRIPT))
 
     def until_found(line):
         until(lambda: cluster.logs(alloc).endswith(line), seconds=30, what=repr(line))

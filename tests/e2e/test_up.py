@@ -24,7 +24,7 @@ from tests.support.partners import partner
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 
 APPLICATIONS = Path(__file__).parents[1] / "importers" / "applications"
-ANSWERS = {
+RESPONSES = {
     "shop": (18001, "hello 1000\nversion 1\n"),
     "names": (18002, "key_store stored\nmain_store stored\nstore.internal.example stored\n"),
     "storage": (
@@ -119,9 +119,9 @@ def expect(answer, *request, **headers):
     assert get(*request, **headers) == answer
 
 
-@pytest.mark.parametrize("name", ANSWERS)
+@pytest.mark.parametrize("name", RESPONSES)
 def test_an_application_behaves_as_it_does_under_docker_compose(site, name):
-    port, answer = ANSWERS[name]
+    port, answer = RESPONSES[name]
     for folder in (f"compose/{name}", name):
         shutil.copytree(APPLICATIONS / name, site.folder / folder)
     run(site, f"compose/{name}", site.compose, "up", "--detach")
@@ -148,7 +148,7 @@ def test_a_source_change_sends_one_layer_and_loses_no_request(site):
     }
     seen, stop = {path: [] for path in asks}, threading.Event()
 
-    def keep_asking(path):
+    def request_loop(path):
         while not stop.is_set():
             seen[path].append(asks[path]())
             time.sleep(0.03)
@@ -157,7 +157,7 @@ def test_a_source_change_sends_one_layer_and_loses_no_request(site):
         allocs = site.api.get("/v1/job/shop-web/allocations")
         return sum(alloc["ClientStatus"] == "running" for alloc in allocs) == 1
 
-    threads = [threading.Thread(target=keep_asking, args=[path]) for path in asks]
+    threads = [threading.Thread(target=request_loop, args=[path]) for path in asks]
     for thread in threads:
         thread.start()
     try:
@@ -176,7 +176,7 @@ def test_a_source_change_sends_one_layer_and_loses_no_request(site):
 
 
 def test_volumes_outlive_down_and_a_finished_service_runs_on_each_up(site):
-    port, answer = ANSWERS["storage"]
+    port, answer = RESPONSES["storage"]
     for runs in (1, 2):
         nomadpy(site, "storage", "up")
         expect("migrated\n" * runs + answer, site.hosts[0].address, port)
@@ -239,5 +239,5 @@ def test_without_the_cluster_network_up_uses_upstreams_and_says_so(site):
     nomadpy(site, "fallback", "down", "-name=shop")
     nomadpy(site, "fallback", "network", "disable")
     assert "services connect through upstreams" in nomadpy(site, "fallback", "up")
-    port, answer = ANSWERS["shop"]
+    port, answer = RESPONSES["shop"]
     expect(answer, site.hosts[0].address, port)

@@ -31,11 +31,11 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
     with LocalCluster(folder / "nodes", servers=3, clients=0, server_extra=extra) as cluster:
         cluster.prepare()
         cluster.start()
-        until(lambda: written(cluster, "ready", "yes"), seconds=30, what="the first write")
+        until(lambda: try_write(cluster, "ready", "yes"), seconds=30, what="the first write")
         yield cluster
 
 
-def written(cluster: LocalCluster, path: str, value: str) -> bool:
+def try_write(cluster: LocalCluster, path: str, value: str) -> bool:
     """Whether the leader accepted a write."""
     try:
         api = cluster.api(cluster.wait_leader())
@@ -59,7 +59,7 @@ def command(cluster: LocalCluster, server: Daemon, *line: str) -> subprocess.Pop
 def test_a_lock_and_all_variables_outlive_the_leader(cluster: LocalCluster, tmp_path: Path) -> None:
     leader = cluster.wait_leader()
     (other, *_) = [s for s in cluster.servers if s is not leader]
-    assert written(cluster, "app/config", SECRET)
+    assert try_write(cluster, "app/config", SECRET)
     # The test stops the command well after a new leader is elected.
     script = (
         f"echo held > {tmp_path}/held; until [ -e {tmp_path}/end ]; do sleep 0.1; done; echo over"
@@ -85,7 +85,7 @@ def test_a_lock_and_all_variables_outlive_the_leader(cluster: LocalCluster, tmp_
 
 
 def test_no_disk_holds_a_secret_or_a_key(cluster: LocalCluster) -> None:
-    assert written(cluster, "app/config", SECRET)
+    assert try_write(cluster, "app/config", SECRET)
     for server in cluster.servers:
         files = [f for f in (server.folder / "data").rglob("*") if f.is_file()]
         held = b"".join(f.read_bytes() for f in files) + server.log_text().encode()

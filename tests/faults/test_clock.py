@@ -28,7 +28,7 @@ pytestmark = [
 ]
 
 
-class Shown:
+class ClockProcess:
     """A process that reports the time on its faulty clock."""
 
     def __init__(self, folder: Path) -> None:
@@ -58,56 +58,56 @@ class Shown:
 
 
 @pytest.fixture
-def shown(tmp_path: Path) -> Iterator[Shown]:
-    process = Shown(tmp_path)
+def clock_process(tmp_path: Path) -> Iterator[ClockProcess]:
+    process = ClockProcess(tmp_path)
     yield process
     process.close()
 
 
-NEAR = pytest.approx(0.0, abs=5.0)
+NEAR_ZERO = pytest.approx(0.0, abs=5.0)
 
 
 def test_jump_affects_every_wall_clock_api_but_not_the_monotonic_clock(
-    shown: Shown,
+    clock_process: ClockProcess,
 ) -> None:
-    assert shown.skews() == [NEAR] * 5
+    assert clock_process.skews() == [NEAR_ZERO] * 5
     for by_s in (3600.0, -7200.0):
-        before = shown.skews()
-        shown.clock.bump(by_s)
-        after = shown.skews()
+        before = clock_process.skews()
+        clock_process.clock.bump(by_s)
+        after = clock_process.skews()
         assert [a - b for a, b in zip(after, before, strict=True)][:4] == [
             pytest.approx(by_s, abs=5.0)
         ] * 4
-        assert after[4] == NEAR
-    shown.clock.heal()
-    assert shown.skews() == [NEAR] * 5
+        assert after[4] == NEAR_ZERO
+    clock_process.clock.heal()
+    assert clock_process.skews() == [NEAR_ZERO] * 5
 
 
-def test_drift_accumulates(shown: Shown) -> None:
-    shown.clock.run_at(1000.0)
-    while shown.skews()[0] < 100.0:
+def test_drift_accumulates(clock_process: ClockProcess) -> None:
+    clock_process.clock.run_at(1000.0)
+    while clock_process.skews()[0] < 100.0:
         pass
-    assert shown.clock.shown_ns() / 1e9 - SystemClock().now_ns() / 1e9 > 100.0
-    shown.clock.run_at(0.001)
-    fast = shown.skews()[0]
-    while shown.skews()[0] > fast - 0.5:
+    assert clock_process.clock.shown_ns() / 1e9 - SystemClock().now_ns() / 1e9 > 100.0
+    clock_process.clock.run_at(0.001)
+    fast = clock_process.skews()[0]
+    while clock_process.skews()[0] > fast - 0.5:
         pass
     with pytest.raises(ValueError, match="invalid clock rate 0"):
-        shown.clock.run_at(0)
+        clock_process.clock.run_at(0)
 
 
-def test_later_process_shares_the_same_clock(shown: Shown, tmp_path: Path) -> None:
-    shown.clock.bump(600)
+def test_later_process_shares_the_same_clock(clock_process: ClockProcess, tmp_path: Path) -> None:
+    clock_process.clock.bump(600)
     result = subprocess.run(
         [sys.executable, "-c", "import time; print(time.time())"],
         capture_output=True,
         text=True,
-        env={**os.environ, **environment(tmp_path / "skew.so", shown.clock.file)},
+        env={**os.environ, **environment(tmp_path / "skew.so", clock_process.clock.file)},
     )
     assert float(result.stdout) - SystemClock().now_ns() / 1e9 == pytest.approx(600, abs=10)
 
 
-class StillClock:
+class FrozenClock:
     """A frozen system clock."""
 
     def __init__(self) -> None:
@@ -121,7 +121,7 @@ class StillClock:
 
 
 def test_bumps_and_rates_add_up_and_healing_is_exact(tmp_path: Path) -> None:
-    real = StillClock()
+    real = FrozenClock()
     clock = FaultyClock(tmp_path / "clock", real)
     clock.bump(10)
     clock.bump(-4)

@@ -24,8 +24,8 @@ from nomadpy.runtime.errors import InvalidRequestError
 
 pytestmark = [pytest.mark.real_time, pytest.mark.usefixtures("own_network")]
 
-STRUCK, OTHER, THIRD = "127.0.1.1", "127.0.1.2", "127.0.1.3"
-LINK = Link(address=STRUCK, http_port=4646)
+TARGET, OTHER, THIRD = "127.0.1.1", "127.0.1.2", "127.0.1.3"
+LINK = Link(address=TARGET, http_port=4646)
 CLOCK = SkewedClock()
 SO_SNDBUFFORCE, SO_RCVBUFFORCE = 32, 33
 
@@ -84,7 +84,7 @@ def received(receiver: socket.socket, quiet_s: float = 0.3) -> list[int]:
 
 
 def await_effect() -> None:
-    until(lambda: len(received(sent(STRUCK, OTHER, 50))) < 50, seconds=30, what="missing packets")
+    until(lambda: len(received(sent(TARGET, OTHER, 50))) < 50, seconds=30, what="missing packets")
 
 
 def shell(line: str) -> str:
@@ -100,7 +100,7 @@ def test_only_the_nodes_packets_are_delayed_and_none_is_lost_at_the_end(tmp_path
     before = rules()
     with fault(tmp_path, "packet-slow", 10):
         await_effect()
-        held = sent(STRUCK, OTHER, 3000)
+        held = sent(TARGET, OTHER, 3000)
         assert received(sent(OTHER, THIRD)) == [0]
         with pytest.raises(BlockingIOError):
             held.recv(16, socket.MSG_DONTWAIT)
@@ -112,12 +112,12 @@ def test_a_partition_cuts_both_ways_and_ends_with_its_killed_process(tmp_path: P
     before = rules()
     with fault(tmp_path, "partition") as process:
         await_effect()
-        assert received(sent(OTHER, STRUCK)) == []
+        assert received(sent(OTHER, TARGET)) == []
         for spared in (22, LINK.http_port):
-            with socket.create_server((STRUCK, spared)):
-                socket.create_connection((STRUCK, spared), 10).close()
+            with socket.create_server((TARGET, spared)):
+                socket.create_connection((TARGET, spared), 10).close()
         process.kill()
-    assert received(sent(OTHER, STRUCK)) == [0]
+    assert received(sent(OTHER, TARGET)) == [0]
     until(lambda: rules() == before, seconds=30, what="the removal of the rules")
 
 
@@ -129,7 +129,7 @@ def test_a_share_of_packets_is_lost_and_a_second_fault_does_not_cancel_it(tmp_pa
             fault(tmp_path, "partition"),
         ):
             pass
-        assert 620 < len(received(sent(STRUCK, OTHER, 1000), 2)) < 780
+        assert 620 < len(received(sent(TARGET, OTHER, 1000), 2)) < 780
 
 
 @pytest.mark.long
@@ -152,7 +152,7 @@ def test_delay_on_an_interface_affects_its_neighbor(tmp_path: Path, prefix: str,
         until(lambda: not is_slow(), seconds=30, what="the link")
         with fault(tmp_path, "packet-slow", 0.5, link=Link(address=f"{prefix}1", interface=name)):
             until(is_slow, seconds=5, what="the delay")
-            assert received(sent(STRUCK, OTHER)) == [0]
+            assert received(sent(TARGET, OTHER)) == [0]
         assert not is_slow()
     assert "nomadpy" not in rules()
 

@@ -39,24 +39,24 @@ class Directory:
     def __init__(self) -> None:
         self.names: dict[str, File | Directory] = {}
         self.durable: dict[str, File | Directory] = {}
-        self.with_: set[Directory] = set()
+        self.linked: set[Directory] = set()
 
 
-def made_durable(directory: Directory) -> None:
+def make_durable(directory: Directory) -> None:
     group = {directory}
     while True:
-        more = set().union(*(d.with_ for d in group)) - group
+        more = set().union(*(d.linked for d in group)) - group
         if not more:
             break
         group |= more
     for member in group:
         member.durable = dict(member.names)
-        member.with_ = set()
+        member.linked = set()
 
 
-def together(*directories: Directory) -> None:
+def link_directories(*directories: Directory) -> None:
     for directory in directories:
-        directory.with_ |= set(directories)
+        directory.linked |= set(directories)
 
 
 def tree_of(directory: Directory, *, durable: bool) -> dict[str, object]:
@@ -90,7 +90,7 @@ class World:
     def __init__(self, folder: Path, seed: int, disk: Unsynced | None = None) -> None:
         self.folder = folder
         self.root = Directory()
-        self.chance = random.Random(seed)
+        self.rng = random.Random(seed)
         self.disk = disk
 
     def everything(self) -> list[tuple[str, str, Directory, File | Directory]]:
@@ -109,7 +109,7 @@ class World:
         return [("", self.root), *((p, n) for p, _, _, n in rows if isinstance(n, Directory))]
 
     def step(self) -> None:
-        rng = self.chance
+        rng = self.rng
         rows = self.everything()
         files = [row for row in rows if isinstance(row[3], File)]
         operation = rng.choice(OPERATIONS)
@@ -123,14 +123,14 @@ class World:
             directory.names[name] = Directory()
             self.mkdir(target)
         elif operation == "fsyncdir":
-            made_durable(directory)
+            make_durable(directory)
             self.fsyncdir(where)
         elif operation == "rmdir":
             empty = [r for r in rows if isinstance(r[3], Directory) and not r[3].names]
             if empty:
                 path, name, parent, node = rng.choice(empty)
                 del parent.names[name]
-                together(parent, node)
+                link_directories(parent, node)
                 self.rmdir(path)
         elif operation == "rename" and rows:
             self.rename_one(rows, where, directory, name)
@@ -138,7 +138,7 @@ class World:
             self.change(operation, rng.choice(files), directory, name, target)
 
     def rename_one(self, rows, where: str, directory: Directory, name: str) -> None:
-        path, old_name, parent, node = self.chance.choice(rows)
+        path, old_name, parent, node = self.rng.choice(rows)
         existing = directory.names.get(name)
         target = f"{where}/{name}"
         if target == path or target.startswith(f"{path}/") or existing is node:
@@ -153,12 +153,12 @@ class World:
                 involved.append(existing)
         directory.names[name] = node
         del parent.names[old_name]
-        together(*involved)
+        link_directories(*involved)
         self.rename(path, target)
 
     def change(self, what: str, row, directory: Directory, name: str, target: str) -> None:
         path, own_name, parent, file = row
-        rng = self.chance
+        rng = self.rng
         if what in ("write", "append", "rewrite"):
             data = rng.randbytes(rng.choice([1, 10, 511, 512, 513, 1500]))
             offset = len(file.data)
@@ -209,7 +209,7 @@ class World:
         os.link(self.at(existing), self.at(path))
 
     def write(self, path: str, offset: int, data: bytes) -> None:
-        append = offset == os.stat(self.at(path)).st_size and self.chance.random() < 0.5
+        append = offset == os.stat(self.at(path)).st_size and self.rng.random() < 0.5
         handle = os.open(self.at(path), os.O_WRONLY | (os.O_APPEND if append else 0))
         try:
             done = os.write(handle, data) if append else os.pwrite(handle, data, offset)

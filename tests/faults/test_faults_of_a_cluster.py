@@ -15,7 +15,7 @@ from tests.support.real_cluster import SECOND, RealCluster, group, job, shell
 pytestmark = pytest.mark.real_time
 
 
-def allowing(targets: str) -> str:
+def config_allowing(targets: str) -> str:
     return (
         f"acl {{\n  enabled = true\n}}\nchaos {{\n  enabled = true\n  targets = [{targets}]\n}}\n"
     )
@@ -36,8 +36,8 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealCluster]:
         None,
         servers=1,
         clients=1,
-        server_extra=allowing('"server-1"'),
-        client_extra=allowing('"client-1", "job/web"'),
+        server_extra=config_allowing('"server-1"'),
+        client_extra=config_allowing('"client-1", "job/web"'),
     )
     try:
         running.prepare()

@@ -34,12 +34,12 @@ def token(number: int, **more: object) -> Token:
 def test_a_cluster_is_bootstrapped_once_unless_an_operator_resets_it(m: Machine) -> None:
     m.run(ACLBootstrap(token=token(1, type="management")))
     first = m.index
-    refused = m.refused(ACLBootstrap(token=token(2, type="management")))
+    refused = m.apply_rejected(ACLBootstrap(token=token(2, type="management")))
     assert refused.message == f"ACL bootstrap already done (reset index: {first})"
-    m.refused(ACLBootstrap(token=token(2, type="management"), reset=first - 1))
+    m.apply_rejected(ACLBootstrap(token=token(2, type="management"), reset=first - 1))
     m.run(ACLBootstrap(token=token(2, type="management"), reset=first))
     assert [t.accessor_id for t in m.state.acl_tokens()] == ["t1", "t2"]
-    m.refused(ACLBootstrap(token=token(3, type="management"), reset=first))
+    m.apply_rejected(ACLBootstrap(token=token(3, type="management"), reset=first))
 
 
 def test_a_changed_token_keeps_its_secret_and_times(m: Machine) -> None:
@@ -63,9 +63,9 @@ def test_a_changed_token_keeps_its_secret_and_times(m: Machine) -> None:
 
 def test_a_secret_belongs_to_one_token(m: Machine) -> None:
     m.run(ACLTokenUpsert(tokens=[token(1)]))
-    m.refused(ACLTokenUpsert(tokens=[Token(accessor_id="t2", secret_id="s1")]))
-    m.refused(ACLTokenUpsert(tokens=[Token(accessor_id="t1", secret_id="s2")]))
-    m.refused(ACLTokenUpsert(tokens=[token(3), token(4, roles=["none"])]))
+    m.apply_rejected(ACLTokenUpsert(tokens=[Token(accessor_id="t2", secret_id="s1")]))
+    m.apply_rejected(ACLTokenUpsert(tokens=[Token(accessor_id="t1", secret_id="s2")]))
+    m.apply_rejected(ACLTokenUpsert(tokens=[token(3), token(4, roles=["none"])]))
 
 
 def test_deleted_and_expired_tokens_are_gone_with_their_one_time_tokens(m: Machine) -> None:
@@ -78,7 +78,7 @@ def test_deleted_and_expired_tokens_are_gone_with_their_one_time_tokens(m: Machi
     )
     m.run(ACLTokenDelete(accessor_ids=["t1", "t2", "t3", "t9"], only_expired=True))
     assert [t.accessor_id for t in m.state.acl_tokens()] == ["t2", "t3"]
-    m.refused(ACLTokenDelete(accessor_ids=["t2", "t9"]))
+    m.apply_rejected(ACLTokenDelete(accessor_ids=["t2", "t9"]))
     m.run(ACLTokenDelete(accessor_ids=["t3"]))
     assert not list(m.state.one_time_tokens())
 
@@ -88,29 +88,29 @@ def test_a_one_time_token_is_exchanged_once_and_in_time(m: Machine) -> None:
         ends = m.now_ns + seconds * SECOND
         return OneTimeToken(one_time_secret_id=secret, accessor_id="t1", expires_ns=ends)
 
-    m.refused(OneTimeTokenUpsert(token=one_time("o1", 100)))
+    m.apply_rejected(OneTimeTokenUpsert(token=one_time("o1", 100)))
     m.run(ACLTokenUpsert(tokens=[token(1)]))
     m.run(OneTimeTokenUpsert(token=one_time("o1", 100)))
     m.run(OneTimeTokenUpsert(token=one_time("o2", 100)))
-    m.refused(OneTimeTokenDelete(secret_id="o1"))
+    m.apply_rejected(OneTimeTokenDelete(secret_id="o1"))
     assert m.run(OneTimeTokenDelete(secret_id="o2")) == "t1"
-    m.refused(OneTimeTokenDelete(secret_id="o2"))
+    m.apply_rejected(OneTimeTokenDelete(secret_id="o2"))
     m.run(OneTimeTokenUpsert(token=one_time("o3", 1)))
-    m.refused(OneTimeTokenDelete(secret_id="o3"))
+    m.apply_rejected(OneTimeTokenDelete(secret_id="o3"))
     m.run(OneTimeTokenDelete())
     assert not list(m.state.one_time_tokens())
 
 
 def test_role_needs_existing_policies_and_a_unique_name(m: Machine) -> None:
     reader = Role(id="r1", name="readers", policies=[RolePolicy(name="read")])
-    m.refused(ACLRoleUpsert(roles=[reader]))
+    m.apply_rejected(ACLRoleUpsert(roles=[reader]))
     m.run(ACLPolicyUpsert(policies=[Policy(name="read", rules="{}")]))
     m.run(ACLRoleUpsert(roles=[reader]))
-    m.refused(ACLRoleUpsert(roles=[Role(id="r2", name="readers")]))
-    m.refused(ACLRoleUpsert(roles=[Role(id="r3", name="others", create_index=4)]))
+    m.apply_rejected(ACLRoleUpsert(roles=[Role(id="r2", name="readers")]))
+    m.apply_rejected(ACLRoleUpsert(roles=[Role(id="r3", name="others", create_index=4)]))
     assert m.state.acl_role_by_name("readers") == m.state.acl_role("r1")
     m.run(ACLRoleDelete(ids=["r1"]))
-    m.refused(ACLRoleDelete(ids=["r1"]))
+    m.apply_rejected(ACLRoleDelete(ids=["r1"]))
 
 
 def test_workload_policies_are_found_by_job(m: Machine) -> None:

@@ -133,7 +133,7 @@ def test_a_bug_in_a_handler_is_an_error_value_and_leaves_nothing_half_done(
     monkeypatch.setitem(apply._HANDLERS, Noop, broken)
     m = Machine()
     with caplog.at_level(logging.ERROR):
-        error = m.refused(Noop())
+        error = m.apply_rejected(Noop())
     assert type(error) is NomadError
     assert error.message == "Noop: ZeroDivisionError: a bug"
     assert "command failed" in caplog.text

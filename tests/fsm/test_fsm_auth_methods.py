@@ -36,7 +36,7 @@ def test_only_one_method_is_the_default() -> None:
     m.run(ACLAuthMethodUpsert(methods=[AuthMethod(name="a", default=True)]))
     m.run(ACLAuthMethodUpsert(methods=[AuthMethod(name="a", default=True)]))
     assert (
-        m.refused(ACLAuthMethodUpsert(methods=[AuthMethod(name="b", default=True)])).message
+        m.apply_rejected(ACLAuthMethodUpsert(methods=[AuthMethod(name="b", default=True)])).message
         == "default method already exists: a"
     )
 
@@ -44,7 +44,10 @@ def test_only_one_method_is_the_default() -> None:
 def test_a_rule_needs_its_method_and_outlives_it() -> None:
     m = Machine()
     rule = BindingRule(id="b1", auth_method="ci")
-    assert m.refused(ACLBindingRuleUpsert(rules=[rule])).message == "ACL auth method ci not found"
+    assert (
+        m.apply_rejected(ACLBindingRuleUpsert(rules=[rule])).message
+        == "ACL auth method ci not found"
+    )
     m.run(ACLAuthMethodUpsert(methods=[AuthMethod(name="ci")]))
     m.run(ACLBindingRuleUpsert(rules=[rule]))
     m.run(ACLAuthMethodDelete(names=["ci"]))
@@ -55,8 +58,12 @@ def test_a_rule_needs_its_method_and_outlives_it() -> None:
 
 def test_deleting_a_missing_object_fails() -> None:
     m = Machine()
-    assert m.refused(ACLAuthMethodDelete(names=["ci"])).message == "ACL auth method not found"
-    assert m.refused(ACLBindingRuleDelete(ids=["b1"])).message == "ACL binding rule not found"
+    assert (
+        m.apply_rejected(ACLAuthMethodDelete(names=["ci"])).message == "ACL auth method not found"
+    )
+    assert (
+        m.apply_rejected(ACLBindingRuleDelete(ids=["b1"])).message == "ACL binding rule not found"
+    )
 
 
 def test_no_secret_of_a_method_is_in_its_repr() -> None:

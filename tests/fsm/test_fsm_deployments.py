@@ -38,7 +38,7 @@ def group(m: Machine) -> DeploymentState:
     return groups["group"]
 
 
-def deploying(**state: object) -> Machine:
+def machine_with_deployment(**state: object) -> Machine:
     m = Machine()
     m.run(JobRegister(job=job()))
     more = {"desired_total": 2, "progress_deadline": 40 * SECOND, **state}
@@ -58,7 +58,7 @@ def deploying(**state: object) -> Machine:
 
 
 def test_success_marks_the_version_of_the_job_stable() -> None:
-    m = deploying()
+    m = machine_with_deployment()
     m.run(
         DeploymentUpdate(
             deployment_id="d1", status="successful", description="done", evaluation=evaluation("e2")
@@ -77,14 +77,14 @@ def test_success_marks_the_version_of_the_job_stable() -> None:
 
 
 def test_success_of_a_deployment_whose_job_was_purged_is_still_success() -> None:
-    m = deploying()
+    m = machine_with_deployment()
     m.run(JobDeregister(namespace="default", job_id="web", purge=True))
     m.run(DeploymentUpdate(deployment_id="d1", status="successful"))
     assert stored(m).status == "successful"
 
 
 def test_failure_can_include_a_rollback_job() -> None:
-    m = deploying()
+    m = machine_with_deployment()
     m.run(
         DeploymentUpdate(
             deployment_id="d1", status="failed", job=job(count=9), evaluation=evaluation("e2")
@@ -107,7 +107,7 @@ def test_rollback_yields_to_a_concurrent_job_update() -> None:
     m.run(PlanResults(plans=[plan(deployment=new_deployment)]))
     rollback = DeploymentUpdate(deployment_id="d1", status="failed", job=stable)
     m.run(JobRegister(job=job(count=5)))
-    error = m.refused(rollback)
+    error = m.apply_rejected(rollback)
     assert isinstance(error, ConflictError)
     assert "was changed since version 1" in error.message
     assert stored(m).status == "running", "nothing of the command happened"
@@ -120,9 +120,9 @@ def test_rollback_yields_to_a_concurrent_job_update() -> None:
 
 
 def test_an_ended_or_unknown_deployment_cannot_be_changed() -> None:
-    m = deploying()
+    m = machine_with_deployment()
     assert isinstance(
-        m.refused(DeploymentUpdate(deployment_id="d9", status="paused")), NotFoundError
+        m.apply_rejected(DeploymentUpdate(deployment_id="d9", status="paused")), NotFoundError
     )
     m.run(DeploymentUpdate(deployment_id="d1", status="failed"))
     for command in (
@@ -130,7 +130,7 @@ def test_an_ended_or_unknown_deployment_cannot_be_changed() -> None:
         DeploymentAllocHealth(deployment_id="d1", healthy=["a1"]),
         DeploymentPromote(deployment_id="d1"),
     ):
-        error = m.refused(command)
+        error = m.apply_rejected(command)
         assert isinstance(error, InvalidRequestError)
         assert (error.message, error.status) == (
             'deployment "d1" has terminal status "failed"',
@@ -139,7 +139,7 @@ def test_an_ended_or_unknown_deployment_cannot_be_changed() -> None:
 
 
 def test_pausing_and_resuming_restart_the_progress_deadline() -> None:
-    m = deploying()
+    m = machine_with_deployment()
     m.run(DeploymentUpdate(deployment_id="d1", status="paused", description="Deployment is paused"))
     assert group(m).require_progress_by == gotime.from_ns(m.now_ns + 40 * SECOND)
     m.run(DeploymentUpdate(deployment_id="d1", status="running"))
@@ -150,7 +150,7 @@ def test_pausing_and_resuming_restart_the_progress_deadline() -> None:
 
 
 def test_servers_can_set_allocation_health() -> None:
-    m = deploying()
+    m = machine_with_deployment()
     m.run(
         DeploymentAllocHealth(
             deployment_id="d1",
@@ -172,22 +172,24 @@ def test_servers_can_set_allocation_health() -> None:
 
 
 def test_health_of_an_unrelated_allocation_is_rejected_atomically() -> None:
-    m = deploying()
+    m = machine_with_deployment()
     m.run(PlanResults(plans=[plan(alloc("a3"))]))
     for alloc_id, text in (
         ("a9", 'unknown alloc "a9"'),
         ("a3", 'alloc "a3" is not part of deployment "d1"'),
     ):
-        error = m.refused(DeploymentAllocHealth(deployment_id="d1", healthy=["a1", alloc_id]))
+        error = m.apply_rejected(
+            DeploymentAllocHealth(deployment_id="d1", healthy=["a1", alloc_id])
+        )
         assert error.message == text
     assert group(m).healthy_allocs == 0
 
 
 def test_canaries_are_promoted_when_all_of_them_are_healthy() -> None:
-    m = deploying(desired_canaries=2)
+    m = machine_with_deployment(desired_canaries=2)
     assert group(m).placed_canaries == ["a1", "a2"]
     m.run(DeploymentAllocHealth(deployment_id="d1", healthy=["a1"]))
-    error = m.refused(DeploymentPromote(deployment_id="d1"))
+    error = m.apply_rejected(DeploymentPromote(deployment_id="d1"))
     assert error.message == 'Task group "group" has 1/2 healthy allocations'
     m.run(DeploymentAllocHealth(deployment_id="d1", healthy=["a2"]))
     m.run(DeploymentPromote(deployment_id="d1", groups=["group"], evaluation=evaluation("e2")))
@@ -202,22 +204,22 @@ def test_canaries_are_promoted_when_all_of_them_are_healthy() -> None:
 
 
 def test_a_canary_that_failed_after_it_was_healthy_does_not_count() -> None:
-    m = deploying(desired_canaries=2)
+    m = machine_with_deployment(desired_canaries=2)
     m.run(DeploymentAllocHealth(deployment_id="d1", healthy=["a1", "a2"]))
     m.run(AllocClientUpdate(allocs=[alloc("a2", client_status="failed")]))
-    assert "has 1/2 healthy" in m.refused(DeploymentPromote(deployment_id="d1")).message
+    assert "has 1/2 healthy" in m.apply_rejected(DeploymentPromote(deployment_id="d1")).message
 
 
 @pytest.mark.parametrize("groups", [None, ["group"], ["other"]])
 def test_without_canaries_there_is_nothing_to_promote(groups: list[str] | None) -> None:
-    m = deploying()
+    m = machine_with_deployment()
     assert isinstance(
-        m.refused(DeploymentPromote(deployment_id="d1", groups=groups)), InvalidRequestError
+        m.apply_rejected(DeploymentPromote(deployment_id="d1", groups=groups)), InvalidRequestError
     )
 
 
 def test_collected_deployments_are_gone() -> None:
-    m = deploying()
+    m = machine_with_deployment()
     m.run(DeploymentDelete(ids=["d1", "unknown"]))
     assert list(m.state.deployments()) == []
     assert m.state.deployments_by_job("default", "web") == []

@@ -11,8 +11,8 @@ TESTS = Path(__file__).parent.parent
 
 PROGRAM = """
 from tests.support.fsm.command_samples import COMMANDS
-from tests.fsm.test_fsm_properties import begun
-m = begun()
+from tests.fsm.test_fsm_properties import initial_machine
+m = initial_machine()
 for turn in range(3):
     for command in COMMANDS[turn:] + COMMANDS[:turn]:
         m.try_run(command)

@@ -137,10 +137,10 @@ def test_one_root_key_is_active_and_the_others_still_verify() -> None:
     assert old is not None
     assert (old.state, old.create_index, old.modify_index) == ("inactive", 1, 2)
     assert old.signing_key_pem == b"secret"
-    assert isinstance(m.refused(RootKeyDelete(key_id="k2")), InvalidRequestError)
+    assert isinstance(m.apply_rejected(RootKeyDelete(key_id="k2")), InvalidRequestError)
     m.run(RootKeyDelete(key_id="k1"))
     assert [k.key_id for k in m.state.root_keys()] == ["k2"]
-    assert isinstance(m.refused(RootKeyDelete(key_id="k1")), NotFoundError)
+    assert isinstance(m.apply_rejected(RootKeyDelete(key_id="k1")), NotFoundError)
 
 
 def test_the_cluster_gets_its_id_once() -> None:

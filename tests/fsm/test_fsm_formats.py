@@ -45,13 +45,13 @@ def test_command_belongs_to_the_format_that_introduced_its_tag() -> None:
 
 def test_log_format_never_decreases() -> None:
     m = Machine()
-    assert isinstance(m.refused(LogFormatSet(version=2)), ConflictError)
+    assert isinstance(m.apply_rejected(LogFormatSet(version=2)), ConflictError)
     m.run(ClusterMetadataSet(cluster_id="c1"))
     assert m.state.log_format() == 1
     m.run(LogFormatSet(version=2))
     assert m.state.log_format() == 2
     for version in (1, 2):
-        assert isinstance(m.refused(LogFormatSet(version=version)), ConflictError)
+        assert isinstance(m.apply_rejected(LogFormatSet(version=version)), ConflictError)
     assert m.state.log_format() == 2
 
 
@@ -124,7 +124,7 @@ def test_checkpoint_checksums_the_state_without_changing_it() -> None:
     def sums(m: Machine) -> Sums:
         results: list[Sums] = []
 
-        def take(index: int, walk: object) -> None:
+        def capture(index: int, walk: object) -> None:
             assert index == m.index
 
             def finish() -> Sums:
@@ -137,7 +137,7 @@ def test_checkpoint_checksums_the_state_without_changing_it() -> None:
             except StopIteration as end:
                 results.append(end.value)
 
-        m.machine.on_checkpoint = take
+        m.machine.on_checkpoint = capture
         before = m.state
         m.run(Checkpoint())
         assert m.state.tables == before.tables

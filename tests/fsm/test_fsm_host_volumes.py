@@ -89,7 +89,7 @@ def test_volume_update_keeps_its_create_index_and_time() -> None:
 def test_volume_name_is_unique_per_node_and_namespace() -> None:
     m = Machine()
     m.run(c.HostVolumeUpsert(volumes=[volume(), volume("v2", "logs"), volume("v3", node_id="n2")]))
-    error = m.refused(c.HostVolumeUpsert(volumes=[volume("v4", "more"), volume("v5")]))
+    error = m.apply_rejected(c.HostVolumeUpsert(volumes=[volume("v4", "more"), volume("v5")]))
     assert isinstance(error, ConflictError)
     assert error.status == 400
     assert 'node n1 has a volume "data" in namespace "default" already: v1' in error.message
@@ -98,10 +98,10 @@ def test_volume_name_is_unique_per_node_and_namespace() -> None:
 
 def test_deleted_volume_or_missing_namespace_is_rejected() -> None:
     m = Machine()
-    error = m.refused(c.HostVolumeUpsert(volumes=[volume(namespace="prod")]))
+    error = m.apply_rejected(c.HostVolumeUpsert(volumes=[volume(namespace="prod")]))
     assert isinstance(error, InvalidRequestError)
     assert isinstance(
-        m.refused(c.HostVolumeUpsert(volumes=[volume(create_index=7)])), NotFoundError
+        m.apply_rejected(c.HostVolumeUpsert(volumes=[volume(create_index=7)])), NotFoundError
     )
 
 
@@ -144,24 +144,26 @@ def test_node_report_does_not_revive_a_volume_being_deleted() -> None:
 def test_a_volume_that_is_used_is_not_deleted_until_its_allocations_have_ended() -> None:
     m = with_volume()
     place(m, "a1")
-    error = m.refused(c.HostVolumeDelete(namespace="default", ids=["v1"]))
+    error = m.apply_rejected(c.HostVolumeDelete(namespace="default", ids=["v1"]))
     assert isinstance(error, ConflictError)
     assert error.message.startswith("volume v1 is in use by allocations: a1.")
     # The allocation was told to stop but is still running.
     stop = AllocStop(alloc_id="a1", node_id="n1", description="stopped")
     m.run(c.PlanResults(plans=[plan(job_id="db", stops=[stop])]))
-    m.refused(c.HostVolumeDelete(namespace="default", ids=["v1"]))
+    m.apply_rejected(c.HostVolumeDelete(namespace="default", ids=["v1"]))
     m.run(c.AllocClientUpdate(allocs=[alloc("a1", "db", client_status="complete")]))
     m.run(c.HostVolumeDelete(namespace="default", ids=["v1"]))
     assert m.state.host_volume("default", "v1") is None
-    assert isinstance(m.refused(c.HostVolumeDelete(namespace="default", ids=["v1"])), NotFoundError)
+    assert isinstance(
+        m.apply_rejected(c.HostVolumeDelete(namespace="default", ids=["v1"])), NotFoundError
+    )
 
 
 def test_with_per_alloc_an_allocation_uses_the_volume_of_its_index_only() -> None:
     m = with_volume(per_alloc=True)
     m.run(c.HostVolumeUpsert(volumes=[volume("w0", "data[0]"), volume("w1", "data[1]")]))
     place(m, "a1")
-    m.refused(c.HostVolumeDelete(namespace="default", ids=["w0"]))
+    m.apply_rejected(c.HostVolumeDelete(namespace="default", ids=["w0"]))
     m.run(c.HostVolumeDelete(namespace="default", ids=["v1", "w1"]))
 
 
@@ -239,7 +241,7 @@ def test_claims_are_deleted_with_their_volume_or_individually() -> None:
     (claim,) = claims(m)
     m.run(c.VolumeClaimDelete(claim_id=claim.id))
     assert claims(m) == []
-    assert isinstance(m.refused(c.VolumeClaimDelete(claim_id=claim.id)), NotFoundError)
+    assert isinstance(m.apply_rejected(c.VolumeClaimDelete(claim_id=claim.id)), NotFoundError)
     place(m, "a2")
     assert len(claims(m)) == 1
     for alloc_id in ("a1", "a2"):

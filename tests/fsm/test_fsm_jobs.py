@@ -135,7 +135,7 @@ def test_changed_job_is_a_new_version() -> None:
 def test_mismatched_enforce_index_is_rejected(index: int, text: str) -> None:
     m = Machine()
     m.run(JobRegister(job=job()))
-    error = m.refused(
+    error = m.apply_rejected(
         JobRegister(job=job(count=3), evaluation=evaluation("e1"), enforce_index=index)
     )
     assert isinstance(error, ConflictError)
@@ -144,7 +144,7 @@ def test_mismatched_enforce_index_is_rejected(index: int, text: str) -> None:
 
 def test_an_enforced_index_of_an_absent_job_must_be_0() -> None:
     m = Machine()
-    error = m.refused(JobRegister(job=job(), enforce_index=4))
+    error = m.apply_rejected(JobRegister(job=job(), enforce_index=4))
     assert error.message == "Enforcing job modify index 4: job does not exist"
     m.run(JobRegister(job=job(), enforce_index=0))
     m.run(JobRegister(job=job(count=5), enforce_index=stored(m).job_modify_index))
@@ -159,7 +159,7 @@ def test_an_enforced_index_of_an_absent_job_must_be_0() -> None:
     ],
 )
 def test_job_in_a_missing_namespace_or_pool_is_rejected(where: dict[str, str], text: str) -> None:
-    error = Machine().refused(JobRegister(job=job(**where)))
+    error = Machine().apply_rejected(JobRegister(job=job(**where)))
     assert isinstance(error, ValidationError)
     assert error.message == text
 
@@ -215,7 +215,7 @@ def test_a_job_that_does_not_exist_cannot_be_stopped_scaled_tagged_or_made_stabl
         JobTag(namespace="default", job_id="web", name="x"),
         JobStability(namespace="default", job_id="web", version=0, stable=True),
     ):
-        assert isinstance(m.refused(command), NotFoundError)
+        assert isinstance(m.apply_rejected(command), NotFoundError)
 
 
 def test_collected_jobs_are_removed_and_unknown_ones_skipped() -> None:
@@ -256,7 +256,9 @@ def test_only_the_current_version_sets_the_jobs_stable_flag() -> None:
     assert (old.stable, old.modify_index) == (True, 3)
     m.run(JobStability(namespace="default", job_id="web", version=1, stable=True))
     assert (stored(m).stable, stored(m).modify_index, stored(m).job_modify_index) == (True, 4, 2)
-    error = m.refused(JobStability(namespace="default", job_id="web", version=9, stable=True))
+    error = m.apply_rejected(
+        JobStability(namespace="default", job_id="web", version=9, stable=True)
+    )
     assert error.message == 'job "web" in namespace "default" at version 9 not found'
 
 
@@ -268,7 +270,7 @@ def test_tag_names_one_version_and_is_returned() -> None:
         JobTag(namespace="default", job_id="web", version=0, name="golden", description="good")
     )
     assert value == {"name": "golden", "description": "good", "tagged_time": m.now_ns}
-    error = m.refused(JobTag(namespace="default", job_id="web", name="golden"))
+    error = m.apply_rejected(JobTag(namespace="default", job_id="web", name="golden"))
     assert isinstance(error, InvalidRequestError)
     assert error.message == 'tag "golden" already exists on a different version of job "web"'
     m.run(JobTag(namespace="default", job_id="web", name="latest"))
@@ -276,10 +278,12 @@ def test_tag_names_one_version_and_is_returned() -> None:
     m.run(JobRegister(job=job(count=3)))
     assert stored(m).version_tag is None
     assert isinstance(
-        m.refused(JobTag(namespace="default", job_id="web", name="x", unset=True)), NotFoundError
+        m.apply_rejected(JobTag(namespace="default", job_id="web", name="x", unset=True)),
+        NotFoundError,
     )
     assert isinstance(
-        m.refused(JobTag(namespace="default", job_id="web", name="x", version=8)), NotFoundError
+        m.apply_rejected(JobTag(namespace="default", job_id="web", name="x", version=8)),
+        NotFoundError,
     )
 
 
@@ -348,7 +352,7 @@ def test_a_scaling_event_alone_changes_no_job() -> None:
     )
     assert stored(m) is before
     assert m.state.scaling_events("default", "web")["group"][0].time == 7
-    error = m.refused(
+    error = m.apply_rejected(
         JobScale(namespace="default", job_id="web", group="nope", event=ScalingEvent())
     )
     assert error.message == 'task group "nope" specified for scaling does not exist in job'

@@ -26,7 +26,7 @@ def token(**more: object) -> JoinToken:
     return JoinToken(**{**fields, **more})  # type: ignore[arg-type]
 
 
-def authority(certificate: bytes = b"one", **more: bytes) -> RootKey:
+def ca_root_key(certificate: bytes = b"one", **more: bytes) -> RootKey:
     return RootKey(key_id="a1", ca_certificate_pem=certificate, **more)
 
 
@@ -69,7 +69,7 @@ def test_deleted_token_is_rejected() -> None:
     m.run(c.JoinTokenUpsert(token=token()))
     m.run(c.JoinTokenDelete(id="j1"))
     assert "deleted" in joined(m)
-    assert isinstance(m.refused(c.JoinTokenDelete(id="j1")), NotFoundError)
+    assert isinstance(m.apply_rejected(c.JoinTokenDelete(id="j1")), NotFoundError)
 
 
 def test_only_expired_tokens_are_collected() -> None:
@@ -84,16 +84,20 @@ def test_token_ids_are_unique_and_the_count_is_limited(monkeypatch: pytest.Monke
     monkeypatch.setattr(joining, "MAX_TOKENS", 2)
     m = Machine()
     m.run(c.JoinTokenUpsert(token=token()))
-    assert isinstance(m.refused(c.JoinTokenUpsert(token=token(role="server"))), ConflictError)
+    assert isinstance(
+        m.apply_rejected(c.JoinTokenUpsert(token=token(role="server"))), ConflictError
+    )
     m.run(c.JoinTokenUpsert(token=token(id="j2")))
-    assert "Delete some" in m.refused(c.JoinTokenUpsert(token=token(id="j3"))).message
+    assert "Delete some" in m.apply_rejected(c.JoinTokenUpsert(token=token(id="j3"))).message
 
 
 def test_ca_can_be_rewrapped_but_not_replaced() -> None:
     m = Machine()
-    m.run(c.NodeAuthoritySet(authority=authority()))
-    m.run(c.NodeAuthoritySet(authority=authority(ca_key_pem=b"wrapped")))
-    assert isinstance(m.refused(c.NodeAuthoritySet(authority=authority(b"other"))), ConflictError)
+    m.run(c.NodeAuthoritySet(authority=ca_root_key()))
+    m.run(c.NodeAuthoritySet(authority=ca_root_key(ca_key_pem=b"wrapped")))
+    assert isinstance(
+        m.apply_rejected(c.NodeAuthoritySet(authority=ca_root_key(b"other"))), ConflictError
+    )
     ca = m.state.node_authority()
     assert ca is not None
     assert (ca.ca_key_pem, ca.create_index, ca.modify_index) == (b"wrapped", 1, 2)
@@ -101,11 +105,11 @@ def test_ca_can_be_rewrapped_but_not_replaced() -> None:
 
 def test_a_restore_keeps_the_ca_and_the_tokens_of_the_running_cluster() -> None:
     other = Machine()
-    other.run(c.NodeAuthoritySet(authority=authority(b"other")))
+    other.run(c.NodeAuthoritySet(authority=ca_root_key(b"other")))
     other.run(c.JoinTokenUpsert(token=token(id="deleted since")))
     data = b"".join(persist.write(other.state))
     m = Machine()
-    m.run(c.NodeAuthoritySet(authority=authority()))
+    m.run(c.NodeAuthoritySet(authority=ca_root_key()))
     m.run(c.JoinTokenUpsert(token=token()))
     m.run(c.RestorePart(restore_id="r1", number=0, data=data))
     m.run(c.Restore(restore_id="r1", parts=1, sha256=hashlib.sha256(data).hexdigest()))

@@ -29,7 +29,7 @@ from tests.support.fsm.fsm_samples import Machine, alloc, evaluation, job, node,
 TASK = AllocatedTaskResources(
     cpu=AllocatedCpuResources(cpu_shares=500), memory=AllocatedMemoryResources(memory_mb=200)
 )
-TAKEN = AllocatedResources(tasks={"task": TASK})
+RESOURCES = AllocatedResources(tasks={"task": TASK})
 USE = {"allocations": 1, "cpu": 500, "memory": 200, "memory_max": 200, "present": 1}
 
 
@@ -44,7 +44,9 @@ def m() -> Machine:
 def placed(m: Machine, *ids: str) -> None:
     """A job in team-a with these allocations."""
     m.run(JobRegister(job=job(namespace="team-a"), evaluation=evaluation("e1", namespace="team-a")))
-    allocs = [alloc(alloc_id, namespace="team-a", allocated_resources=TAKEN) for alloc_id in ids]
+    allocs = [
+        alloc(alloc_id, namespace="team-a", allocated_resources=RESOURCES) for alloc_id in ids
+    ]
     reference = JobRef(namespace="team-a", job_id="web", version=0)
     assert m.run(PlanResults(plans=[plan(*allocs, job=reference)])) == [""]
 
@@ -67,7 +69,7 @@ def test_deleting_a_nonempty_namespace_fails_and_lists_its_contents(
     placed(m, "a1")
     volume = HostVolume(namespace="team-a", id="v1", name="data", node_id="n1")
     m.run(HostVolumeUpsert(volumes=[volume]))
-    assert m.refused(NamespaceDelete(names=["team-a"], region="eu")).message == (
+    assert m.apply_rejected(NamespaceDelete(names=["team-a"], region="eu")).message == (
         "3 errors occurred:\n"
         '\t* namespace "team-a" has non-terminal jobs in regions: [eu]\n'
         '\t* namespace "team-a" has non-terminal allocations in regions: [eu]\n'
@@ -81,16 +83,16 @@ def test_a_namespace_stays_until_the_last_allocation_of_a_purged_job_has_exited(
     stop = PlanResults(plans=[plan(job=None, stops=[AllocStop(alloc_id="a1", node_id="n1")])])
     m.run(stop)
     assert m.state.use_of("team-a") == {"present": 1}
-    assert "non-terminal allocations" in m.refused(NamespaceDelete(names=["team-a"])).message
+    assert "non-terminal allocations" in m.apply_rejected(NamespaceDelete(names=["team-a"])).message
     m.run(AllocClientUpdate(allocs=[alloc("a1", client_status="complete")]))
     m.run(NamespaceDelete(names=["team-a"]))
     assert m.state.namespace("team-a") is None
 
 
 def test_the_default_namespace_and_unknown_ones_are_not_deleted(m: Machine) -> None:
-    refused = m.refused(NamespaceDelete(names=["default"]))
+    refused = m.apply_rejected(NamespaceDelete(names=["default"]))
     assert (refused.message, refused.status) == ("can not delete default namespace", 500)
-    assert m.refused(NamespaceDelete(names=["team-a", "none"])).status == 404
+    assert m.apply_rejected(NamespaceDelete(names=["team-a", "none"])).status == 404
 
 
 def test_namespace_usage_tracks_allocations_and_survives_a_snapshot(m: Machine) -> None:

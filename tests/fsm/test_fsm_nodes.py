@@ -104,7 +104,7 @@ def test_a_node_that_was_down_registers_with_an_event_and_its_new_status() -> No
 def test_another_secret_for_a_known_node_is_rejected() -> None:
     m = Machine()
     m.run(NodeRegister(node=node()))
-    error = m.refused(NodeRegister(node=node(secret_id="stolen")))
+    error = m.apply_rejected(NodeRegister(node=node(secret_id="stolen")))
     assert isinstance(error, ConflictError)
     assert error.message == "node secret ID does not match. Not registering node."
 
@@ -211,7 +211,7 @@ def test_a_draining_node_cannot_be_made_eligible() -> None:
     m = Machine()
     m.run(NodeRegister(node=node()))
     m.run(NodeDrain(node_id="n1", drain=DrainStrategy()))
-    error = m.refused(
+    error = m.apply_rejected(
         NodeEligibility(node_id="n1", eligibility="eligible", evaluations=[evaluation("e1")])
     )
     assert (
@@ -227,9 +227,11 @@ def test_eligibility_has_two_values() -> None:
     m.run(NodeRegister(node=node()))
     m.run(NodeEligibility(node_id="n1", eligibility="ineligible", event=EVENT))
     assert (stored(m).scheduling_eligibility, stored(m).modify_index) == ("ineligible", 2)
-    error = m.refused(NodeEligibility(node_id="n1", eligibility="maybe"))
+    error = m.apply_rejected(NodeEligibility(node_id="n1", eligibility="maybe"))
     assert (error.message, error.status) == ('invalid scheduling eligibility "maybe"', 500)
-    assert isinstance(m.refused(NodeStatus(node_id="n1", status="asleep")), InvalidRequestError)
+    assert isinstance(
+        m.apply_rejected(NodeStatus(node_id="n1", status="asleep")), InvalidRequestError
+    )
 
 
 def test_unknown_nodes_cannot_be_changed() -> None:
@@ -240,7 +242,7 @@ def test_unknown_nodes_cannot_be_changed() -> None:
         NodeEligibility(node_id="n1", eligibility="eligible"),
         NodeDeregister(node_ids=["n1"]),
     ):
-        error = m.refused(command)
+        error = m.apply_rejected(command)
         assert isinstance(error, NotFoundError)
         assert error.message == "node not found"
 
@@ -330,13 +332,13 @@ def test_a_pool_is_created_changed_and_removed() -> None:
 
 def test_built_in_pools_can_be_neither_changed_nor_removed() -> None:
     m = Machine()
-    assert m.refused(NodePoolUpsert(pools=[NodePool(name="all")])).status == 400
+    assert m.apply_rejected(NodePoolUpsert(pools=[NodePool(name="all")])).status == 400
     assert (
-        m.refused(NodePoolDelete(names=["default"])).message
+        m.apply_rejected(NodePoolDelete(names=["default"])).message
         == 'deleting node pool "default" is not allowed'
     )
     m.run(NodeRegister(node=node()))
-    error = m.refused(NodePoolDelete(names=["default"]))
+    error = m.apply_rejected(NodePoolDelete(names=["default"]))
     assert (
         error.message
         == '1 error occurred:\n\t* node pool "default" has nodes in regions: [global]\n\n'
@@ -348,8 +350,8 @@ def test_pool_in_use_fails_the_entire_delete_request() -> None:
     m = Machine()
     m.run(NodePoolUpsert(pools=[NodePool(name="gpu"), NodePool(name="idle")]))
     m.run(JobRegister(job=job(node_pool="gpu"), evaluation=evaluation("e1")))
-    error = m.refused(NodePoolDelete(names=["idle", "gpu"], region="eu"))
+    error = m.apply_rejected(NodePoolDelete(names=["idle", "gpu"], region="eu"))
     assert 'node pool "gpu" has non-terminal jobs in regions: [eu]' in error.message
     m.run(EvalUpsert(evals=[evaluation("e1", status="complete")]))
     m.run(NodePoolDelete(names=["idle", "gpu"]))
-    assert isinstance(m.refused(NodePoolDelete(names=["gpu"])), NotFoundError)
+    assert isinstance(m.apply_rejected(NodePoolDelete(names=["gpu"])), NotFoundError)

@@ -45,7 +45,7 @@ _ALLOCS = st.builds(
 )
 
 
-def written(packed: PackedPlan) -> PackedPlan:
+def round_trip(packed: PackedPlan) -> PackedPlan:
     """Return the plan as another server decodes it."""
     return msgspec.msgpack.decode(msgspec.msgpack.encode(packed), type=PackedPlan)
 
@@ -53,7 +53,7 @@ def written(packed: PackedPlan) -> PackedPlan:
 @given(st.lists(_ALLOCS, max_size=6))
 def test_packing_round_trips_exactly(allocs: list[Allocation]) -> None:
     new_plan = plan(*allocs, evaluations=[evaluation("e1")])
-    unpacked = unpack(written(pack(new_plan)))
+    unpacked = unpack(round_trip(pack(new_plan)))
     assert unpacked == new_plan
     # Compare bytes, because equality ignores key order and treats 0.0 and -0.0 alike.
     assert msgspec.msgpack.encode(unpacked) == msgspec.msgpack.encode(new_plan)
@@ -84,7 +84,7 @@ def test_a_plan_of_one_group_is_one_run_whose_scores_are_written_once() -> None:
     original = many(50)
     (placed,) = pack(original).placed
     assert (len(placed.ids), len(placed.scores.at), len(placed.metrics)) == (50, 54, 1)
-    first, second, *_ = unpack(written(pack(original))).placements
+    first, second, *_ = unpack(round_trip(pack(original))).placements
     assert first.metrics is not None
     assert second.metrics is not None
     assert first.metrics.score_meta_data is not None
@@ -128,7 +128,7 @@ def test_inconsistent_columns_change_nothing(damage: dict[str, Any]) -> None:
     packed = pack(many(2))
     damaged = PackedPlan(packed.plan, [msgspec.structs.replace(packed.placed[0], **damage)])
     before = m.state.tables
-    error = m.refused(PackedPlans(plans=[damaged]))
+    error = m.apply_rejected(PackedPlans(plans=[damaged]))
     assert isinstance(error, InvalidRequestError)
     assert m.state.tables == before
 
@@ -139,7 +139,7 @@ def test_missing_score_component_changes_nothing() -> None:
     (placed,) = packed.placed
     scores = msgspec.structs.replace(placed.scores, parts=placed.scores.parts[1:])
     damaged = PackedPlan(packed.plan, [msgspec.structs.replace(placed, scores=scores)])
-    assert isinstance(m.refused(PackedPlans(plans=[damaged])), InvalidRequestError)
+    assert isinstance(m.apply_rejected(PackedPlans(plans=[damaged])), InvalidRequestError)
 
 
 def test_packed_and_unpacked_entries_give_the_same_state() -> None:

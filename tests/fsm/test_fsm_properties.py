@@ -52,25 +52,25 @@ BINS = {
     **{s: s for s in ("running", "complete", "failed", "lost", "unknown")},
 }
 
-some = st.sampled_from
-job_ids = some(["web", "db", "etl", "etl/dispatch-1", "etl/dispatch-2"])
-alloc_ids = some(["a1", "a2", "a3", "a4", "a5"])
-eval_ids = some(["e1", "e2", "e3", "e4"])
-node_ids = some(["n1", "n2"])
-deployment_ids = some(["d1", "d2"])
-statuses = some(["pending", "running", "complete", "failed", "lost", "unknown", "bogus"])
-healths = some([None, True, False])
+sampled_from = st.sampled_from
+job_ids = sampled_from(["web", "db", "etl", "etl/dispatch-1", "etl/dispatch-2"])
+alloc_ids = sampled_from(["a1", "a2", "a3", "a4", "a5"])
+eval_ids = sampled_from(["e1", "e2", "e3", "e4"])
+node_ids = sampled_from(["n1", "n2"])
+deployment_ids = sampled_from(["d1", "d2"])
+statuses = sampled_from(["pending", "running", "complete", "failed", "lost", "unknown", "bogus"])
+healths = sampled_from([None, True, False])
 
 
 @st.composite
 def jobs(draw: Any) -> Job:
     job_id = draw(job_ids)
-    more: dict[str, Any] = {"type": draw(some(["service", "batch", "system"]))}
+    more: dict[str, Any] = {"type": draw(sampled_from(["service", "batch", "system"]))}
     if job_id == "etl":
         more = {"type": "batch", "parameterized_job": ParameterizedJobConfig()}
     elif job_id.startswith("etl/"):
         more = {"type": "batch", "parent_id": "etl", "dispatched": True}
-    groups = draw(some([("group",), ("group", "other")]))
+    groups = draw(sampled_from([("group",), ("group", "other")]))
     return job(job_id, count=draw(st.integers(1, 3)), groups=groups, **more)
 
 
@@ -81,8 +81,10 @@ def evaluations(draw: Any) -> Any:
     return evaluation(
         f"{draw(eval_ids)}-{job_id}",
         job_id,
-        status=draw(some(["pending", "blocked", "complete", "failed", "canceled"])),
-        queued_allocations=draw(some([None, {"group": 2}, {"group": 0, "other": 1, "gone": 1}])),
+        status=draw(sampled_from(["pending", "blocked", "complete", "failed", "canceled"])),
+        queued_allocations=draw(
+            sampled_from([None, {"group": 2}, {"group": 0, "other": 1, "gone": 1}])
+        ),
     )
 
 
@@ -91,15 +93,15 @@ maybe_evals = st.lists(evaluations(), max_size=2)
 
 @st.composite
 def allocs(draw: Any, job_id: str | None = None) -> Allocation:
-    health = draw(some([None, AllocDeploymentStatus(), AllocDeploymentStatus(canary=True)]))
+    health = draw(sampled_from([None, AllocDeploymentStatus(), AllocDeploymentStatus(canary=True)]))
     return alloc(
         draw(alloc_ids),
         job_id or draw(job_ids),
         node_id=draw(node_ids),
-        client_status=draw(some(["pending", "pending", "lost", "unknown"])),
-        deployment_id=draw(some(["", "d1", "d2"])),
+        client_status=draw(sampled_from(["pending", "pending", "lost", "unknown"])),
+        deployment_id=draw(sampled_from(["", "d1", "d2"])),
         deployment_status=health,
-        previous_allocation=draw(some(["", "a1", "a2"])),
+        previous_allocation=draw(sampled_from(["", "a1", "a2"])),
     )
 
 
@@ -126,8 +128,8 @@ def plans(draw: Any) -> Plan:
         AllocStop(
             alloc_id=f"{draw(alloc_ids)}-{job_id}",
             node_id="n1",
-            desired_status=draw(some(["stop", "evict", "run"])),
-            client_status=draw(some(["", "lost", "unknown"])),
+            desired_status=draw(sampled_from(["stop", "evict", "run"])),
+            client_status=draw(sampled_from(["", "lost", "unknown"])),
         )
         for _ in range(draw(st.integers(0, 2)))
     ]
@@ -157,7 +159,7 @@ def plans(draw: Any) -> Plan:
 full_eval_ids = st.builds(lambda e, j: f"{e}-{j}", eval_ids, job_ids)
 full_ids = st.builds(lambda a, j: f"{a}-{j}", alloc_ids, job_ids)
 named_reports = st.builds(lambda a, i: msgspec.structs.replace(a, id=i), reports(), full_ids)
-maybe_index = some([None, None, 0, 1])
+maybe_index = sampled_from([None, None, 0, 1])
 
 COMMANDS: st.SearchStrategy[Command] = st.one_of(
     st.builds(
@@ -183,32 +185,36 @@ COMMANDS: st.SearchStrategy[Command] = st.one_of(
         namespace=st.just("default"),
         job_id=job_ids,
         version=st.none() | st.integers(0, 2),
-        name=some(["x", "y"]),
+        name=sampled_from(["x", "y"]),
         unset=st.booleans(),
     ),
     st.builds(
         c.JobScale,
         namespace=st.just("default"),
-        job_id=some(["web"]),
-        group=some(["group", "no"]),
+        job_id=sampled_from(["web"]),
+        group=sampled_from(["group", "no"]),
         event=st.just(ScalingEvent()),
         job=st.none() | st.builds(job, count=st.integers(1, 4)),
     ),
-    st.builds(c.NodeRegister, node=st.builds(node, node_ids, secret_id=some(["s", "s", "t"]))),
+    st.builds(
+        c.NodeRegister, node=st.builds(node, node_ids, secret_id=sampled_from(["s", "s", "t"]))
+    ),
     st.builds(
         c.NodeStatus,
         node_id=node_ids,
-        status=some(["ready", "down", "disconnected", "no"]),
+        status=sampled_from(["ready", "down", "disconnected", "no"]),
         event=st.just(NodeEvent(message="m")),
         evaluations=maybe_evals,
     ),
     st.builds(
         c.NodeDrain,
         node_id=node_ids,
-        drain=some([None, DrainStrategy()]),
+        drain=sampled_from([None, DrainStrategy()]),
         mark_eligible=st.booleans(),
     ),
-    st.builds(c.NodeEligibility, node_id=node_ids, eligibility=some(["eligible", "ineligible"])),
+    st.builds(
+        c.NodeEligibility, node_id=node_ids, eligibility=sampled_from(["eligible", "ineligible"])
+    ),
     st.builds(c.NodeDeregister, node_ids=st.lists(node_ids, max_size=2)),
     st.builds(c.EvalUpsert, evals=st.lists(evaluations(), max_size=3)),
     st.builds(
@@ -229,7 +235,7 @@ COMMANDS: st.SearchStrategy[Command] = st.one_of(
     st.builds(
         c.DeploymentUpdate,
         deployment_id=deployment_ids,
-        status=some(["running", "paused", "failed", "successful"]),
+        status=sampled_from(["running", "paused", "failed", "successful"]),
         job=st.none() | jobs(),
     ),
     st.builds(
@@ -238,15 +244,17 @@ COMMANDS: st.SearchStrategy[Command] = st.one_of(
         healthy=st.lists(full_ids, max_size=2),
         unhealthy=st.lists(full_ids, max_size=1),
     ),
-    st.builds(c.DeploymentPromote, deployment_id=deployment_ids, groups=some([None, ["group"]])),
+    st.builds(
+        c.DeploymentPromote, deployment_id=deployment_ids, groups=sampled_from([None, ["group"]])
+    ),
     st.builds(c.DeploymentDelete, ids=st.lists(deployment_ids, max_size=1)),
     st.builds(c.JobBatchPurge, jobs=st.lists(st.tuples(st.just("default"), job_ids), max_size=2)),
     st.builds(c.NodePoolUpsert, pools=st.just([NodePool(name="gpu")])),
-    st.builds(c.NodePoolDelete, names=some([["gpu"], ["default"], ["all"]])),
+    st.builds(c.NodePoolDelete, names=sampled_from([["gpu"], ["default"], ["all"]])),
     st.builds(c.SchedulerConfigSet, config=st.just(SchedulerConfiguration()), cas=maybe_index),
-    st.builds(c.RootKeyUpsert, key=st.builds(RootKey, key_id=some(["k1", "k2"]))),
-    st.builds(c.RootKeyDelete, key_id=some(["k1", "k2"])),
-    st.builds(c.ClusterMetadataSet, cluster_id=some(["x", "y"])),
+    st.builds(c.RootKeyUpsert, key=st.builds(RootKey, key_id=sampled_from(["k1", "k2"]))),
+    st.builds(c.RootKeyDelete, key_id=sampled_from(["k1", "k2"])),
+    st.builds(c.ClusterMetadataSet, cluster_id=sampled_from(["x", "y"])),
     st.just(c.Noop()),
 )
 
@@ -285,7 +293,7 @@ def _setup_commands() -> list[Command]:
     return begin
 
 
-def aimed(m: Machine, command: Command) -> Command:
+def retarget(m: Machine, command: Command) -> Command:
     """Point most plans at the current job version, because other plans are rejected."""
     if not isinstance(command, c.PlanResults):
         return command
@@ -300,28 +308,28 @@ def aimed(m: Machine, command: Command) -> Command:
     return c.PlanResults(plans=result)
 
 
-def begun() -> Machine:
+def initial_machine() -> Machine:
     m = Machine()
     for command in _setup_commands():
         m.run(command)
     return m
 
 
-class Forgotten:
+class CollectedRows:
     """Garbage-collected rows that still count: terminal allocations and child jobs."""
 
     def __init__(self) -> None:
-        self.ended: Counter[tuple[Any, ...]] = Counter()
+        self.terminal: Counter[tuple[Any, ...]] = Counter()
         self.children: Counter[tuple[str, int]] = Counter()
         self._state: Snapshot | None = None
 
-    def hear(self, changes: ChangeSet, before: Snapshot) -> None:
+    def on_changes(self, changes: ChangeSet, before: Snapshot) -> None:
         for change in changes.changes:
             if change.after is not None:
                 continue
             row = change.before
             if change.table == "allocs" and row.client_status in CLIENT_TERMINAL:
-                self.ended[
+                self.terminal[
                     (row.job_id, row.job.create_index, row.task_group, row.client_status)
                 ] += 1
             if change.table == "jobs" and row.parent_id:
@@ -330,19 +338,19 @@ class Forgotten:
                     self.children[(parent.id, parent.create_index)] += 1
 
 
-def recounted(state: Snapshot, owner: Job, forgotten: Forgotten) -> dict[str, Counter[str]]:
+def recounted(state: Snapshot, owner: Job, forgotten: CollectedRows) -> dict[str, Counter[str]]:
     counts: dict[str, Counter[str]] = {}
     for row in state.allocs_by_job("default", owner.id):
         assert row.job is not None
         if row.job.create_index == owner.create_index:
             counts.setdefault(row.task_group, Counter())[BINS[row.client_status]] += 1
-    for (job_id, created, group, status), number in forgotten.ended.items():
+    for (job_id, created, group, status), number in forgotten.terminal.items():
         if (job_id, created) == (owner.id, owner.create_index):
             counts.setdefault(group, Counter())[BINS[status]] += number
     return counts
 
 
-def check_job(m: Machine, owner: Job, forgotten: Forgotten) -> None:
+def check_job(m: Machine, owner: Job, forgotten: CollectedRows) -> None:
     state = m.state
     summary = state.job_summary("default", owner.id)
     assert summary is not None
@@ -368,7 +376,7 @@ def check_job(m: Machine, owner: Job, forgotten: Forgotten) -> None:
     assert job_status(tx, owner) == owner.status
 
 
-def check(m: Machine, before: Snapshot, forgotten: Forgotten) -> None:
+def check(m: Machine, before: Snapshot, forgotten: CollectedRows) -> None:
     state = m.state
     for name, index in before.table_indexes.items():
         assert state.table_indexes[name] in (index, state.index)
@@ -400,14 +408,14 @@ def check(m: Machine, before: Snapshot, forgotten: Forgotten) -> None:
 def test_derived_state_always_matches_the_rows(
     sequence: list[Command],
 ) -> None:
-    m = begun()
-    forgotten = Forgotten()
+    m = initial_machine()
+    forgotten = CollectedRows()
     before = m.state
-    m.store.subscribe(lambda changes: forgotten.hear(changes, before))
+    m.store.subscribe(lambda changes: forgotten.on_changes(changes, before))
     check(m, before, forgotten)
     for command in sequence:
         before = m.state
-        m.try_run(aimed(m, command))
+        m.try_run(retarget(m, command))
         check(m, before, forgotten)
 
 
@@ -450,9 +458,9 @@ def test_same_log_gives_the_same_state_despite_retries_and_restores(
 def test_serialization_preserves_job_sharing(
     sequence: list[Command],
 ) -> None:
-    m = begun()
+    m = initial_machine()
     for command in sequence:
-        m.try_run(aimed(m, command))
+        m.try_run(retarget(m, command))
     state = m.state
     restored = persist.read(persist.write(state)).snapshot
     assert restored.table_indexes == state.table_indexes

@@ -38,7 +38,7 @@ from tests.fsm.test_fsm_namespaces import TASK
 from tests.support.fsm.fsm_samples import Machine, alloc, job, node, plan
 
 MIB = 1 << 20
-PLACES = ("default", "other")
+NAMESPACES = ("default", "other")
 
 
 def quota(**allowed: object) -> QuotaUpsert:
@@ -51,13 +51,13 @@ def m() -> Machine:
     machine = Machine()
     machine.run(NodeRegister(node=node()))
     machine.run(quota())
-    machine.run(NamespaceUpsert(namespaces=[Namespace(name=n, quota="small") for n in PLACES]))
-    for place in PLACES:
+    machine.run(NamespaceUpsert(namespaces=[Namespace(name=n, quota="small") for n in NAMESPACES]))
+    for place in NAMESPACES:
         machine.run(JobRegister(job=job(namespace=place)))
     return machine
 
 
-def taking(cpu: int, memory: int = 0) -> AllocatedResources:
+def make_resources(cpu: int, memory: int = 0) -> AllocatedResources:
     task = msgspec.structs.replace(
         TASK,
         cpu=AllocatedCpuResources(cpu_shares=cpu),
@@ -66,18 +66,21 @@ def taking(cpu: int, memory: int = 0) -> AllocatedResources:
     return AllocatedResources(tasks={"task": task})
 
 
-def placing(*allocs: Allocation, place: str = "default", **more: object) -> Plan:
+def placement_plan(*allocs: Allocation, place: str = "default", **more: object) -> Plan:
     reference = JobRef(namespace=place, job_id="web", version=0)
     return plan(*allocs, **{"job": reference, **more})
 
 
-def one(alloc_id: str, cpu: int, place: str = "default") -> Allocation:
-    return alloc(alloc_id, namespace=place, allocated_resources=taking(cpu))
+def make_alloc(alloc_id: str, cpu: int, place: str = "default") -> Allocation:
+    return alloc(alloc_id, namespace=place, allocated_resources=make_resources(cpu))
 
 
 def test_of_two_plans_in_one_entry_that_share_a_quota_the_second_is_omitted(m: Machine) -> None:
     m.run(quota(cpu=1000))
-    first, second = placing(one("a1", 600)), placing(one("a2", 600, "other"), place="other")
+    first, second = (
+        placement_plan(make_alloc("a1", 600)),
+        placement_plan(make_alloc("a2", 600, "other"), place="other"),
+    )
     assert m.run(PlanResults(plans=[first, second])) == [
         "",
         'quota "small": cpu exhausted (1200 needed > 1000 limit, 600 used)',
@@ -88,21 +91,21 @@ def test_of_two_plans_in_one_entry_that_share_a_quota_the_second_is_omitted(m: M
 
 def test_a_plan_that_replaces_counts_what_it_stops(m: Machine) -> None:
     m.run(quota(cpu=1000))
-    m.run(PlanResults(plans=[placing(one("a1", 1000))]))
+    m.run(PlanResults(plans=[placement_plan(make_alloc("a1", 1000))]))
     stop = AllocStop(alloc_id="a1", node_id="n1")
-    assert m.run(PlanResults(plans=[placing(one("a2", 1000), stops=[stop])])) == [""]
-    assert m.run(PlanResults(plans=[placing(one("a2", 1001))])) != [""]
-    assert m.run(PlanResults(plans=[placing(one("a2", 900))])) == [""]
+    assert m.run(PlanResults(plans=[placement_plan(make_alloc("a2", 1000), stops=[stop])])) == [""]
+    assert m.run(PlanResults(plans=[placement_plan(make_alloc("a2", 1001))])) != [""]
+    assert m.run(PlanResults(plans=[placement_plan(make_alloc("a2", 900))])) == [""]
 
 
 def test_lowered_quota_stops_nothing_and_blocks_new_placements(m: Machine) -> None:
-    m.run(PlanResults(plans=[placing(one("a1", 1000))]))
+    m.run(PlanResults(plans=[placement_plan(make_alloc("a1", 1000))]))
     m.run(quota(cpu=500))
-    assert m.run(PlanResults(plans=[placing(one("a2", 1))])) != [""]
+    assert m.run(PlanResults(plans=[placement_plan(make_alloc("a2", 1))])) != [""]
     # An in-place update that uses no extra resources is allowed.
-    assert m.run(PlanResults(plans=[placing(one("a1", 1000))])) == [""]
+    assert m.run(PlanResults(plans=[placement_plan(make_alloc("a1", 1000))])) == [""]
     m.run(AllocClientUpdate(allocs=[alloc("a1", client_status="complete")]))
-    assert m.run(PlanResults(plans=[placing(one("a2", 500))])) == [""]
+    assert m.run(PlanResults(plans=[placement_plan(make_alloc("a2", 500))])) == [""]
 
 
 def test_variables_count_with_their_size_in_the_log(m: Machine) -> None:
@@ -113,7 +116,7 @@ def test_variables_count_with_their_size_in_the_log(m: Machine) -> None:
         return VariableSet(namespace=place, path=path, sealed=Sealed("k", b"n" * 12, b"x" * size))
 
     m.run(write("a", MIB - 10))
-    refused = m.refused(write("b", 11, "other"))
+    refused = m.apply_rejected(write("b", 11, "other"))
     assert refused.message == (
         'variable "b" does not fit into quota "small" of namespace "other": '
         "variables exhausted (1.01 needed > 1 limit, 0.99 used)"
@@ -131,20 +134,21 @@ def test_a_host_volume_needs_a_size_where_a_quota_limits_them(m: Machine) -> Non
         volume = HostVolume(namespace="default", id=name, name=name, node_id="n1", **more)
         return HostVolumeUpsert(volumes=[volume])
 
-    assert "has no size" in m.refused(volume("a")).message
+    assert "has no size" in m.apply_rejected(volume("a")).message
     m.run(volume("a", requested_capacity_max_bytes=8 * MIB))
-    assert "host volumes exhausted" in m.refused(volume("b", capacity_bytes=3 * MIB)).message
+    assert "host volumes exhausted" in m.apply_rejected(volume("b", capacity_bytes=3 * MIB)).message
     # A volume that a node has already created is stored, whatever its reported size.
     m.run(volume("a", capacity_bytes=12 * MIB, create_index=m.index))
 
 
 def test_quota_in_use_cannot_be_deleted_and_references_must_exist(m: Machine) -> None:
     assert (
-        "is in use by namespaces: default, other" in m.refused(QuotaDelete(names=["small"])).message
+        "is in use by namespaces: default, other"
+        in m.apply_rejected(QuotaDelete(names=["small"])).message
     )
     unknown = NamespaceUpsert(namespaces=[Namespace(name="a", quota="large")])
-    assert 'names quota "large", which does not exist' in m.refused(unknown).message
-    m.run(NamespaceUpsert(namespaces=[Namespace(name=name) for name in PLACES]))
+    assert 'names quota "large", which does not exist' in m.apply_rejected(unknown).message
+    m.run(NamespaceUpsert(namespaces=[Namespace(name=name) for name in NAMESPACES]))
     m.run(QuotaDelete(names=["small"]))
 
 
@@ -158,18 +162,18 @@ def test_no_entry_takes_a_quota_further_beyond_a_limit(m: Machine, seed: int) ->
         before = m.state.use_of_quota("small")
         roll = rng.random()
         if roll < 0.6:
-            place = rng.choice(PLACES)
+            place = rng.choice(NAMESPACES)
             new = [
                 alloc(
                     f"a{number}-{k}",
                     namespace=place,
-                    allocated_resources=taking(rng.randrange(400), rng.randrange(300)),
+                    allocated_resources=make_resources(rng.randrange(400), rng.randrange(300)),
                 )
                 for k in range(rng.randrange(1, 4))
             ]
             again = [
                 msgspec.structs.replace(
-                    existing, job=None, allocated_resources=taking(rng.randrange(600))
+                    existing, job=None, allocated_resources=make_resources(rng.randrange(600))
                 )
                 for existing in map(m.state.alloc, rng.sample(known, min(2, len(known))))
                 if existing is not None and existing.namespace == place
@@ -178,7 +182,9 @@ def test_no_entry_takes_a_quota_further_beyond_a_limit(m: Machine, seed: int) ->
                 AllocStop(alloc_id=name, node_id="n1", desired_status=rng.choice(["stop", "evict"]))
                 for name in rng.sample(known, min(2, len(known)))
             ]
-            (reason,) = m.run(PlanResults(plans=[placing(*new, *again, place=place, stops=stops)]))
+            (reason,) = m.run(
+                PlanResults(plans=[placement_plan(*new, *again, place=place, stops=stops)])
+            )
             refused += bool(reason)
             known += [] if reason else [placed.id for placed in new]
         elif roll < 0.8 and known:

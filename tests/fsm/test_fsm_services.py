@@ -119,7 +119,9 @@ def test_a_registration_is_deleted_once(m: Machine) -> None:
     m.run(report(a1=[service("web")]))
     m.run(ServiceDelete(namespace="default", id="_web"))
     assert names(m) == []
-    assert isinstance(m.refused(ServiceDelete(namespace="default", id="_web")), NotFoundError)
+    assert isinstance(
+        m.apply_rejected(ServiceDelete(namespace="default", id="_web")), NotFoundError
+    )
 
 
 def test_there_is_nothing_to_compare_before_the_log_can_hold_registrations() -> None:

@@ -203,7 +203,7 @@ def test_a_variable_needs_its_namespace(locked: bool) -> None:
         command = VariableLock(
             namespace="none", path="p", sealed=sealed(), lock_id="l1", ttl=1, delay=1
         )
-    error = v.m.refused(command)
+    error = v.m.apply_rejected(command)
     assert isinstance(error, InvalidRequestError)
     assert error.message == 'variable "p" is in nonexistent namespace "none"'
 
@@ -211,11 +211,11 @@ def test_a_variable_needs_its_namespace(locked: bool) -> None:
 def test_writes_under_a_missing_or_retiring_key_are_rejected() -> None:
     v = Vars()
     unknown_key = VariableSet(namespace="default", path="p", sealed=sealed(key_id="none"))
-    assert isinstance(v.m.refused(unknown_key), RetiredKeyError)
+    assert isinstance(v.m.apply_rejected(unknown_key), RetiredKeyError)
     v.set()
     v.m.run(RootKeyUpsert(key=RootKey(key_id="k2"), full=True))
     late = VariableSet(namespace="default", path="p", sealed=sealed("late"))
-    assert isinstance(v.m.refused(late), RetiredKeyError)
+    assert isinstance(v.m.apply_rejected(late), RetiredKeyError)
     # Without `full`, an older key may still come through: what it encrypts stays readable.
     w = Vars()
     w.m.run(RootKeyUpsert(key=RootKey(key_id="k2")))
@@ -234,7 +234,9 @@ def test_resealing_changes_only_ciphertext_and_retires_the_old_key() -> None:
     v.m.run(VariableReseal(variables=[Resealed("default", "p", before.sealed.nonce, new)]))
     assert v.row == msgspec.structs.replace(before, sealed=new)
     assert _state_of(v, "k1") == "rekeying"
-    assert v.m.refused(RootKeyDelete(key_id="k1")).message == "root key in use, cannot delete"
+    assert (
+        v.m.apply_rejected(RootKeyDelete(key_id="k1")).message == "root key in use, cannot delete"
+    )
     v.m.run(VariableReseal(variables=[Resealed("default", "q", sealed("q").nonce, new)]))
     assert _state_of(v, "k1") == "inactive"
     v.m.run(RootKeyDelete(key_id="k1"))
@@ -260,7 +262,9 @@ def test_a_key_in_use_is_removed_by_force_only() -> None:
     retired = v.m.state.root_key("k1")
     assert retired is not None
     assert retired.retired_time == v.m.now_ns
-    assert v.m.refused(RootKeyDelete(key_id="k1")).message == "root key in use, cannot delete"
+    assert (
+        v.m.apply_rejected(RootKeyDelete(key_id="k1")).message == "root key in use, cannot delete"
+    )
     v.m.run(RootKeyDelete(key_id="k1", force=True))
     assert v.m.state.root_key("k1") is None
 

@@ -9,10 +9,10 @@ from nomadpy.hcl.diagnostics import DiagnosticError
 from nomadpy.hcl.expression_parser import parse_expression
 from nomadpy.hcl.format import format_text
 
-FOLDER = Path(__file__).parents[1] / "jobspec/hcl"
+DIRECTORY = Path(__file__).parents[1] / "jobspec/hcl"
 
 
-@pytest.mark.parametrize("line", (FOLDER / "fmt.jsonl").read_text().splitlines())
+@pytest.mark.parametrize("line", (DIRECTORY / "fmt.jsonl").read_text().splitlines())
 def test_a_file_has_the_recorded_layout(line: str) -> None:
     case = json.loads(line)
     if "error" in case:
@@ -23,7 +23,7 @@ def test_a_file_has_the_recorded_layout(line: str) -> None:
 
 
 def test_formatting_is_idempotent_and_preserves_meaning() -> None:
-    for line in (FOLDER / "expressions.jsonl").read_text().splitlines():
+    for line in (DIRECTORY / "expressions.jsonl").read_text().splitlines():
         text = json.loads(line)["expression"].replace("\\n", "\n").strip()
         try:
             formatted = format_text(f"x = {text}\n")
@@ -31,7 +31,7 @@ def test_formatting_is_idempotent_and_preserves_meaning() -> None:
             continue
         assert format_text(formatted) == formatted
         parse_expression(formatted.removeprefix("x = "))
-    for line in (FOLDER / "jobs.jsonl").read_text().splitlines():
+    for line in (DIRECTORY / "jobs.jsonl").read_text().splitlines():
         text = json.loads(line)["hcl"]
         try:
             formatted = format_text(text)

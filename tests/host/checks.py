@@ -64,7 +64,7 @@ def data(alloc):
     return f"{ALLOCS}/{alloc['ID']}/alloc/data"
 
 
-def lives(guest, found):
+def task_logs(guest, found):
     """What each group's task has logged."""
     lines = guest.run("; ".join(f"echo : $(cat {data(a)}/life)" for a in found.values()))
     return {name: line.split()[1:] for name, line in zip(found, lines.splitlines(), strict=True)}
@@ -73,16 +73,16 @@ def lives(guest, found):
 def start_work(guest, name, drivers=DRIVERS):
     submit(guest, jobs.work(name, drivers))
     running = until_status(guest, name, "running", len(drivers))
-    until_lives(guest, running, dict.fromkeys(drivers, "start"))
+    wait_for_logs(guest, running, dict.fromkeys(drivers, "start"))
     return running
 
 
-def until_lives(guest, found, expected):
+def wait_for_logs(guest, found, expected):
     """Wait until the tasks have logged exactly this; anything else fails immediately."""
     wanted = {name: text.split() for name, text in expected.items()}
 
     def check():
-        now = lives(guest, found)
+        now = task_logs(guest, found)
         assert now == {name: wanted[name][: len(life)] for name, life in now.items()}
         return now == wanted
 
@@ -97,7 +97,7 @@ def release(guest, found):
 def finish_without_agent(guest, found):
     guest.run("systemctl stop nomadpy")
     release(guest, found)
-    until_lives(guest, found, dict.fromkeys(found, "start finished"))
+    wait_for_logs(guest, found, dict.fromkeys(found, "start finished"))
     ids = "|".join(alloc["ID"] for alloc in found.values())
     guest.until(
         lambda: guest.run(f"! docker ps | grep -E '{ids}' && echo exited"), "its container exits"
@@ -173,7 +173,7 @@ def test_an_exec_task_cannot_read_the_hosts_secrets(guest):
     guest.run("chmod o+r /etc/nomadpy/admin.env /etc/shadow")
     guest.run(f"runuser -u nobody -- cat {' '.join(paths)} > /dev/null")
     submit(guest, jobs.snoop(paths))
-    readable = lives(guest, until_status(guest, "snoop", "complete", 1))
+    readable = task_logs(guest, until_status(guest, "snoop", "complete", 1))
     guest.run("chmod o-r /etc/nomadpy/admin.env /etc/shadow")
     assert readable == {"exec": ["/etc/passwd"]}
 
@@ -261,15 +261,15 @@ def test_the_unit_of_an_older_release_still_works(guest):
 def test_a_docker_restart_reruns_interrupted_work_and_no_finished_work(guest):
     work = start_work(guest, "interrupted", ["docker"])
     guest.run("systemctl restart docker")
-    until_lives(guest, work, {"docker": "start term-hush start"})
+    wait_for_logs(guest, work, {"docker": "start term-hush start"})
     until_served(guest)
 
     done = start_work(guest, "finished", ["docker"])
     finish_without_agent(guest, done)
     guest.run("sleep 1; systemctl restart docker; systemctl start nomadpy")
-    until_lives(guest, work, {"docker": "start term-hush start term-hush start"})
+    wait_for_logs(guest, work, {"docker": "start term-hush start term-hush start"})
     until_status(guest, "finished", "complete", 1)
-    assert lives(guest, done) == {"docker": ["start", "finished"]}
+    assert task_logs(guest, done) == {"docker": ["start", "finished"]}
     release(guest, work)
     until_status(guest, "interrupted", "complete", 1)
     until_served(guest)
@@ -279,9 +279,9 @@ def test_a_reboot_stops_tasks_with_their_secrets_and_reruns_only_interrupted_wor
     work, done = start_work(guest, "work"), start_work(guest, "done")
     finish_without_agent(guest, done)
     guest.reboot()
-    until_lives(guest, work, dict.fromkeys(DRIVERS, "start term-hush start"))
+    wait_for_logs(guest, work, dict.fromkeys(DRIVERS, "start term-hush start"))
     until_status(guest, "done", "complete", 3)
-    assert lives(guest, done) == {driver: ["start", "finished"] for driver in DRIVERS}
+    assert task_logs(guest, done) == {driver: ["start", "finished"] for driver in DRIVERS}
     until_served(guest)
 
 
@@ -290,7 +290,7 @@ def test_work_and_services_resume_after_a_power_cut(guest):
     guest.run(f"sync {' '.join(f'{data(alloc)}/life' for alloc in work.values())}")
     guest.cut_power()
     guest.power_on()
-    until_lives(guest, work, dict.fromkeys(DRIVERS, "start term-hush start start"))
+    wait_for_logs(guest, work, dict.fromkeys(DRIVERS, "start term-hush start start"))
     until_served(guest)
     release(guest, work)
     until_status(guest, "work", "complete", 3)
@@ -331,7 +331,7 @@ def test_wireguard_connects_a_node_behind_nat_and_survives_key_rotation(guest):
 
     def both_directions_keep_their_source():
         for source, target in (("guest", "remote"), ("remote", "guest")):
-            command = overlay.ask(running[source]["ID"], addresses[target])
+            command = overlay.connect_command(running[source]["ID"], addresses[target])
             seen = guest.until(lambda: guest.run(command), f"{source} reaches {target}")  # noqa: B023
             assert seen == addresses[source]
 

@@ -11,7 +11,7 @@ import subprocess
 import time
 from pathlib import Path
 
-PATIENCE_S = 420.0
+TIMEOUT_S = 420.0
 # Under software emulation, systemd's default timeouts can expire during boot.
 KERNEL_OPTIONS = (
     "root=/dev/vda rw console=ttyS0 quiet mitigations=off"
@@ -125,7 +125,7 @@ class Guest:
 
     def until(self, check, what):
         """The first true result of `check`."""
-        deadline, last = time.monotonic() + PATIENCE_S, None
+        deadline, last = time.monotonic() + TIMEOUT_S, None
         while time.monotonic() < deadline:
             assert self._qemu.poll() is None, f"QEMU exited; see {self.cache}/console.log"
             try:
@@ -157,6 +157,6 @@ class Guest:
             input=stdin,
             capture_output=True,
             text=True,
-            timeout=2 * PATIENCE_S,
+            timeout=2 * TIMEOUT_S,
             check=False,
         )

@@ -52,7 +52,7 @@ JOB = f'job "echo" {{{_GROUP.replace("NODE", "guest")}{_GROUP.replace("NODE", "r
 """Each task answers with the caller's address."""
 
 
-def ask(alloc_id, address):
+def connect_command(alloc_id, address):
     """The command that connects from an allocation's network to the task at an address."""
     inside = f"nsenter --net=/run/nomadpy/network/{alloc_id}/netns"
     return f"{inside} curl -s -m 5 telnet://{address}:7000"

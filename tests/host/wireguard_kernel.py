@@ -142,14 +142,14 @@ def check(folder):
         host.start_task()
         host.enforce([public.endpoint("shop"), private.endpoint("shop", (VIRTUAL,))])
 
-    def connect_both_ways():
+    def connect_both_directions():
         assert source_seen(public, private, VIRTUAL) == public.task
         assert source_seen(private, public) == private.task
         with entered("public"):
             key, endpoint = run("wg", "show", WIREGUARD, "endpoints").split()
         assert (key, endpoint.partition(":")[0]) == (private.key.public, "192.0.2.2")
 
-    connect_both_ways()
+    connect_both_directions()
     print("connected", flush=True)
 
     before, private.key = private.row, keys.generate(SystemEntropy(), 0)
@@ -157,7 +157,7 @@ def check(folder):
     with entered("public"):
         public.kernel.update(public.member, [(before, private.row)], keepalive=True)
     private.configure(hosts)
-    connect_both_ways()
+    connect_both_directions()
     print("rotated", flush=True)
 
     public.enforce([public.endpoint("shop"), private.endpoint("other")])

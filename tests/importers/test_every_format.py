@@ -21,11 +21,11 @@ from nomadpy.hcl.format import format_text
 from nomadpy.importers.export.registry import export
 from nomadpy.importers.registry import FORMATS
 from nomadpy.runtime.errors import InvalidRequestError
-from tests.support.import_samples import FOLDER, SAMPLES, imported, sample, text_of
+from tests.support.import_samples import DIRECTORY, SAMPLES, imported, sample, text_of
 
 DATA = [sample for sample in SAMPLES if not sample.startswith("aurora")]
 ROUNDS = int(os.environ.get("NOMADPY_FUZZ_ROUNDS", "8"))
-ODD: list[Any] = [
+INVALID_VALUES: list[Any] = [
     None,
     "",
     [],
@@ -147,12 +147,12 @@ def damaged(name: str, chance: random.Random) -> str:
     if name in DATA and chance.random() < 0.7:
         documents = data_of(name)
         holder, key = chance.choice(list(places(documents)))
-        holder[key] = chance.choice(ODD)
+        holder[key] = chance.choice(INVALID_VALUES)
         return as_text(documents)
     words = re.findall(r"'[^'\n]*'|\w+|\W", text_of(name))
     for _ in range(chance.randint(1, 2)):
         at = chance.choice([at for at, word in enumerate(words) if len(word) > 1 or word in "$:/"])
-        words[at] = chance.choice([chance.choice(words), repr(chance.choice(ODD))])
+        words[at] = chance.choice([chance.choice(words), repr(chance.choice(INVALID_VALUES))])
     return "".join(words)
 
 
@@ -190,7 +190,7 @@ def test_any_string_survives_import_and_export(text: str) -> None:
 def test_files_are_written_once_and_secrets_for_their_owner_only(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    words = ["import", "-out", str(tmp_path), "k8s", str(FOLDER / "kubernetes/secrets.yaml")]
+    words = ["import", "-out", str(tmp_path), "k8s", str(DIRECTORY / "kubernetes/secrets.yaml")]
     assert main([*words, "-strict"]) == 1
     assert list(tmp_path.iterdir()) == []
     assert main(words) == 0

@@ -20,7 +20,7 @@ def command_of(config: dict[str, Any]) -> tuple[list[str] | None, int]:
     return (args, 0) if entrypoint == [""] else (entrypoint, len(args))
 
 
-def essence(found: Imported) -> list[str]:
+def summarize(found: Imported) -> list[str]:
     """Summarize the commands, counts and resources."""
     jobs = [found.job(at) for at in range(len(found.stack.jobs))]
     return sorted(
@@ -41,7 +41,7 @@ def essence(found: Imported) -> list[str]:
 def test_sample_round_trips(name: str, target: str) -> None:
     before = sample(name)
     text, _ = export(target, [job.job for job in before.stack.jobs])
-    assert essence(imported(target, text)) == essence(before)
+    assert summarize(imported(target, text)) == summarize(before)
 
 
 @pytest.mark.parametrize("target", ["compose", "kubernetes"])

@@ -137,7 +137,7 @@ async def target(
         await under_attack.listener.close()
 
 
-async def speak_plain(port: int, data: bytes) -> bytes:
+async def send_plaintext(port: int, data: bytes) -> bytes:
     """Send bytes without TLS; return all that came back until the server closed."""
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
     with contextlib.suppress(ConnectionError):
@@ -150,7 +150,7 @@ async def speak_plain(port: int, data: bytes) -> bytes:
     return got
 
 
-async def speak_tls(port: int, context: ssl.SSLContext, data: bytes) -> bytes:
+async def send_tls(port: int, context: ssl.SSLContext, data: bytes) -> bytes:
     """Send bytes over TLS. Return all data received until the server closes, or b"" if it rejects the connection."""
     writer = None
     try:
@@ -176,25 +176,27 @@ Attack = Callable[[Certificates, int], Awaitable[bytes]]
 CALL = b"C" + frames.Multiplexer(dialer=True).request("Job.Get", b"\x80")[1]
 
 ATTACKS: dict[str, Attack] = {
-    "no certificate": lambda c, port: speak_tls(port, c.context(None), CALL),
-    "foreign CA": lambda c, port: speak_tls(port, c.context(c.make("server", ca="foreign")), CALL),
-    "expired": lambda c, port: speak_tls(port, c.context(c.make("server", days=-1)), CALL),
-    "other region": lambda c, port: speak_tls(
+    "no certificate": lambda c, port: send_tls(port, c.context(None), CALL),
+    "foreign CA": lambda c, port: send_tls(port, c.context(c.make("server", ca="foreign")), CALL),
+    "expired": lambda c, port: send_tls(port, c.context(c.make("server", days=-1)), CALL),
+    "other region": lambda c, port: send_tls(
         port, c.context(c.make("server", region="mars")), CALL
     ),
-    "TLS 1.1": lambda c, port: speak_tls(
+    "TLS 1.1": lambda c, port: send_tls(
         port, c.context(c.make("server"), version=ssl.TLSVersion.TLSv1_1), CALL
     ),
-    "TLS 1.2": lambda c, port: speak_tls(
+    "TLS 1.2": lambda c, port: send_tls(
         port, c.context(c.make("server"), version=ssl.TLSVersion.TLSv1_2), CALL
     ),
-    "plain call": lambda c, port: speak_plain(port, CALL),
-    "HTTP": lambda c, port: speak_plain(port, b"GET /v1/jobs HTTP/1.1\r\nHost: x\r\n\r\n"),
-    "garbage": lambda c, port: speak_plain(port, bytes(range(256)) * 40),
-    "pickle": lambda c, port: speak_plain(port, pickle.dumps(Canary())),
-    "2 GiB frame": lambda c, port: speak_plain(port, (2**31).to_bytes(4, "big") + b"x" * 100_000),
-    "plain raft": lambda c, port: speak_plain(port, b"R" + pickle.dumps(Canary())),
-    "TLS record of 2 GiB": lambda c, port: speak_plain(
+    "plain call": lambda c, port: send_plaintext(port, CALL),
+    "HTTP": lambda c, port: send_plaintext(port, b"GET /v1/jobs HTTP/1.1\r\nHost: x\r\n\r\n"),
+    "garbage": lambda c, port: send_plaintext(port, bytes(range(256)) * 40),
+    "pickle": lambda c, port: send_plaintext(port, pickle.dumps(Canary())),
+    "2 GiB frame": lambda c, port: send_plaintext(
+        port, (2**31).to_bytes(4, "big") + b"x" * 100_000
+    ),
+    "plain raft": lambda c, port: send_plaintext(port, b"R" + pickle.dumps(Canary())),
+    "TLS record of 2 GiB": lambda c, port: send_plaintext(
         port, b"\x16\x03\x01\xff\xff" + b"\x00" * 70_000
     ),
 }
@@ -241,7 +243,7 @@ async def test_tls_1_2_is_accepted_if_configured_but_1_1_is_not(
             context = certificates.context(certificates.make("client"), version=version)
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(1):
-                    await speak_tls(server.port, context, CALL)
+                    await send_tls(server.port, context, CALL)
             assert server.reached == ["Job.Get"] * reached
 
 
@@ -249,8 +251,8 @@ async def test_silent_peer_is_rejected_after_the_handshake_timeout(
     certificates: Certificates, caplog: pytest.LogCaptureFixture
 ) -> None:
     async with target(certificates, handshake_timeout_s=0.3) as server, asyncio.timeout(5):
-        assert await speak_plain(server.port, b"") == b""
-        assert await speak_plain(server.port, b"\x16\x03\x01") == b""
+        assert await send_plaintext(server.port, b"") == b""
+        assert await send_plaintext(server.port, b"\x16\x03\x01") == b""
         await _until(lambda: server.network.refused == 2)
     reasons = [record.fields["reason"] for record in caplog.records]  # type: ignore[attr-defined]
     assert len(reasons) == 2
@@ -332,7 +334,7 @@ async def test_protocol_violation_disconnects_the_peer_and_logs_once(
 ) -> None:
     async with target(certificates) as server, asyncio.timeout(5):
         context = certificates.context(certificates.make("client"))
-        assert await speak_tls(server.port, context, payload) == b""
+        assert await send_tls(server.port, context, payload) == b""
         await _until(lambda: bool(caplog.records))
         assert server.reached == []
         assert len(caplog.records) == 1

@@ -55,11 +55,11 @@ def test_invalid_option_prints_an_error_and_no_verdict(
 def test_mutation_defaults_to_the_run_that_detects_it(monkeypatch: pytest.MonkeyPatch) -> None:
     runs: list[tuple[str, str]] = []
 
-    def one(_: object, workload: str, nemesis: str) -> cli.Done:
+    def fake_run(_: object, workload: str, nemesis: str) -> cli.Done:
         runs.append((workload, nemesis))
         return cli.Done(1)
 
-    monkeypatch.setattr(cli, "run_one", one)
+    monkeypatch.setattr(cli, "run_one", fake_run)
     for mutation in ("double-lock", "skip-fsync"):
         assert main(["--mutation", mutation]) == 1
     assert main(["--nemesis", "power", "--mutation", "skip-fsync"]) == 1
@@ -150,13 +150,13 @@ def test_an_interrupted_suite_ends_with_its_table(
 ) -> None:
     runs = iter([cli.Done(0), KeyboardInterrupt()])
 
-    def one(*_: object) -> cli.Done:
+    def fake_run(*_: object) -> cli.Done:
         result = next(runs)
         if isinstance(result, KeyboardInterrupt):
             raise result
         return result
 
-    monkeypatch.setattr(cli, "run_one", one)
+    monkeypatch.setattr(cli, "run_one", fake_run)
     assert main(["test-all", "--suite", "smoke"]) == FAILED
     out = capsys.readouterr().out
     assert "valid    register" in out

@@ -49,7 +49,7 @@ def started(folder: Path, servers: int) -> OwnCluster:
     return cluster
 
 
-def written(cluster: OwnCluster, name: str, value: str) -> bool:
+def try_write(cluster: OwnCluster, name: str, value: str) -> bool:
     return bool(Voters(cluster).ask("PUT", f"/v1/var/{name}", {"Items": {"value": value}}))
 
 
@@ -78,10 +78,10 @@ def test_disk_failure_stops_the_server_without_losing_acknowledged_writes(
     with started(folder, 1) as cluster:
         (name,) = cluster.names
         host = cluster.hosts[name]
-        until(lambda: written(cluster, "kept", "yes"), seconds=LIMIT_S, what="a first write")
+        until(lambda: try_write(cluster, "kept", "yes"), seconds=LIMIT_S, what="a first write")
         arguments = {k: v for k, v in fault.items() if k != "do"}
         mount_of(cluster, name).ask(str(fault["do"]), **arguments)
-        assert not written(cluster, "refused", "no")
+        assert not try_write(cluster, "refused", "no")
         until(lambda: not host.alive, seconds=LIMIT_S, what="the server to stop")
         assert host.process is not None
         assert host.process.returncode == EXIT_CODE
@@ -109,7 +109,7 @@ def test_disk_failure_stops_the_server_without_losing_acknowledged_writes(
 def test_a_power_cut_of_a_new_cluster_leaves_its_identity_and_its_writes(folder: Path) -> None:
     with started(folder, 1) as cluster:
         (name,) = cluster.names
-        until(lambda: written(cluster, "kept", "yes"), seconds=LIMIT_S, what="a first write")
+        until(lambda: try_write(cluster, "kept", "yes"), seconds=LIMIT_S, what="a first write")
         identity = (raft_folder(cluster, name) / "server-id").read_text(encoding="ascii")
         for torn in (0.0, 0.5):
             cut_power(cluster, [name], torn)
@@ -123,7 +123,7 @@ def test_a_power_cut_of_a_new_cluster_leaves_its_identity_and_its_writes(folder:
 def test_server_with_a_truncated_log_fails_to_start_and_rejoins_as_new(folder: Path) -> None:
     notes: list[tuple[str, str]] = []
     with started(folder, 3) as cluster:
-        until(lambda: written(cluster, "kept", "yes"), seconds=LIMIT_S, what="a first write")
+        until(lambda: try_write(cluster, "kept", "yes"), seconds=LIMIT_S, what="a first write")
         nemesis = CorruptServer(
             cluster,
             lambda what, node: notes.append((what, node)),

@@ -138,7 +138,7 @@ def test_overlapping_faults_leave_quiet_periods() -> None:
         assert any(b.start_s > a.end_s + 3 for a, b in itertools.pairwise(steps))
 
 
-class Fragile(Nemesis):
+class RecordingNemesis(Nemesis):
     """A fault that records its calls and can fail."""
 
     done: ClassVar[list[str]] = []
@@ -162,16 +162,16 @@ class Fragile(Nemesis):
             raise VerificationError("the CA did not change")
 
 
-def _strike(*steps: Step) -> list[str]:
-    Fragile.done.clear()
-    strikes = Strikes(1, Fragile, lambda: 0, lambda *_: None)
+def _run_steps(*steps: Step) -> list[str]:
+    RecordingNemesis.done.clear()
+    strikes = Strikes(1, RecordingNemesis, lambda: 0, lambda *_: None)
     strikes.run(steps, lambda _: True)
-    return Fragile.done
+    return RecordingNemesis.done
 
 
 def test_every_fault_is_undone_whatever_happens_to_the_others() -> None:
     first = Step("one", 1.0, 9.0, "1/a")
-    assert _strike(first, Step("two", 2.0, 5.0, "1/b")) == [
+    assert _run_steps(first, Step("two", 2.0, 5.0, "1/b")) == [
         "one begins",
         "two begins",
         "two ends",
@@ -179,32 +179,34 @@ def test_every_fault_is_undone_whatever_happens_to_the_others() -> None:
     ]
     # A fault blocked by another is undone and marked as missed. If it fails alone, the kit has failed.
     missed = Step("fails-to-begin", 2.0, 5.0, "1/b")
-    assert _strike(first, missed)[1:] == [
+    assert _run_steps(first, missed)[1:] == [
         "fails-to-begin begins",
         "fails-to-begin ends",
         "one ends",
     ]
     with pytest.raises(RuntimeError, match="no such thing"):
-        _strike(missed)
-    assert Fragile.done == ["fails-to-begin begins", "fails-to-begin ends"]
+        _run_steps(missed)
+    assert RecordingNemesis.done == ["fails-to-begin begins", "fails-to-begin ends"]
     with pytest.raises(RuntimeError, match="it stays"):
-        _strike(first, Step("fails-to-end", 2.0, 5.0, "1/b"))
-    assert Fragile.done[2:] == ["fails-to-end ends", "one ends"]
+        _run_steps(first, Step("fails-to-end", 2.0, 5.0, "1/b"))
+    assert RecordingNemesis.done[2:] == ["fails-to-end ends", "one ends"]
 
 
 @pytest.mark.parametrize("name", ["begins-without-effect", "ends-without-effect"])
 def test_an_operation_without_effect_stops_the_schedule_and_invalidates_the_run(name) -> None:
-    Fragile.done.clear()
+    RecordingNemesis.done.clear()
     events = []
 
-    def tell(what, step, words, at):
+    def record_event(what, step, words, at):
         events.append(
             [Op(time=at, type="info", process=NEMESIS, f=what, key=step.nemesis, value=words)]
         )
 
     steps = [Step(name, 1.0, 2.0, "1/a"), Step("later", 3.0, 4.0, "1/b")]
-    Strikes(1, Fragile, itertools.count().__next__, tell).run(steps, lambda _: True)
-    assert Fragile.done == [f"{name} begins", f"{name} ends"]
+    Strikes(1, RecordingNemesis, itertools.count().__next__, record_event).run(
+        steps, lambda _: True
+    )
+    assert RecordingNemesis.done == [f"{name} begins", f"{name} ends"]
     assert UNVERIFIED in [op.f for (op,) in events]
     result = check_fault_effects(history(*events), [name], {})
     assert (result.valid, result.summary) == (False, f"{name} failed verification")
@@ -260,12 +262,12 @@ def test_the_previous_release_is_unavailable_without_git_history(monkeypatch, tm
 
 
 def test_finished_run_undoes_active_faults() -> None:
-    Fragile.done.clear()
+    RecordingNemesis.done.clear()
     moments = iter([True, False])
-    Strikes(1, Fragile, lambda: 0, lambda *_: None).run(
+    Strikes(1, RecordingNemesis, lambda: 0, lambda *_: None).run(
         [Step("one", 1.0, 9.0, "1/a")], lambda _: next(moments)
     )
-    assert Fragile.done == ["one begins", "one ends"]
+    assert RecordingNemesis.done == ["one begins", "one ends"]
 
 
 def test_every_requested_fault_runs_before_its_kind_repeats() -> None:
@@ -304,7 +306,7 @@ def test_run_is_unknown_if_requested_faults_were_not_injected(
     assert told in result.summary
 
 
-class Stand(Fixture):
+class StubFixture(Fixture):
     """A fixture for tests."""
 
     need = "stand"
@@ -317,7 +319,7 @@ class Stand(Fixture):
     def up(self, cluster: OwnCluster) -> None: ...
 
 
-class Better(Stand):
+class CombinedFixture(StubFixture):
     """Satisfies two requirements."""
 
     need = "better"
@@ -327,10 +329,10 @@ class Better(Stand):
 def test_more_capable_fixture_replaces_a_lesser_one(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setitem(FIXTURES, "stand", Stand)
-    monkeypatch.setitem(FIXTURES, "better", Better)
-    assert fixtures_for({"stand"}) == [Stand]
-    assert fixtures_for({"stand", "better"}) == [Better]
+    monkeypatch.setitem(FIXTURES, "stand", StubFixture)
+    monkeypatch.setitem(FIXTURES, "better", CombinedFixture)
+    assert fixtures_for({"stand"}) == [StubFixture]
+    assert fixtures_for({"stand", "better"}) == [CombinedFixture]
     assert fixtures_for({"agents", "root"}) == []
     assert all_missing({"nothing-like-it"}) == "unknown fixture 'nothing-like-it'"
     assert all_missing({"stand", "agents"}) == ""

@@ -102,21 +102,21 @@ def test_report_starts_with_guarantees_and_failures_per_fault(
     assert "mutation: stale-reads" in write_index(tmp_path).read_text()
 
 
-def _led(at: int, node: str, leader: str) -> list[Op]:
+def leader_report(at: int, node: str, leader: str) -> list[Op]:
     return [Op(time=at * MS, type="info", process=OBSERVER, f="leader", node=node, value=leader)]
 
 
 def test_failures_count_against_a_fault_until_its_server_responds() -> None:
     ops = history(
-        _led(1, "n1", "n1"),
-        _led(1, "n2", "n1"),
+        leader_report(1, "n1", "n1"),
+        leader_report(1, "n2", "n1"),
         event(1000, "start", "kill-leader"),
-        _led(1010, "n1", "?"),
+        leader_report(1010, "n1", "?"),
         event(5000, "stop", "kill-leader"),
         call(1, 6000, 6001, "read", "fail", key="x"),
-        _led(6500, "n1", ""),
+        leader_report(6500, "n1", ""),
         call(1, 6600, 6601, "read", "info", key="x"),
-        _led(7000, "n1", "n2"),
+        leader_report(7000, "n1", "n2"),
         call(1, 8000, 8001, "read", "fail", key="x"),
     )
     during, baseline = failures(ops)
@@ -153,7 +153,7 @@ def test_index_explains_unknown_verdicts(tmp_path: Path) -> None:
 
 
 def test_a_leader_that_is_none_of_the_nodes_is_shown_by_its_address() -> None:
-    ops = history(_led(1, "node-1", "127.0.0.11:4647"), read(1, 5000, 5001, 0, None))
+    ops = history(leader_report(1, "node-1", "127.0.0.11:4647"), read(1, 5000, 5001, 0, None))
     lanes = charts.leader_lanes(ops, ["node-1"], {}, 0, Axis(ops))
     assert "class='node1'><title>node-1: 127.0.0.11:4647 leads" in lanes
 

@@ -82,7 +82,7 @@ class Kit:
         decoded = msgspec.json.decode((self.store / "latest" / "results.json").read_bytes())
         return {r["checker"]: r["valid"] for r in decoded["results"]}
 
-    def left(self) -> list[str]:
+    def leftovers(self) -> list[str]:
         """Return leftover cluster directories, undo notes and processes."""
         notes = self.folder / f"nomadpy-jepsen-{os.getuid()}"
         leftovers = [p.name for p in self.folder.glob("nomadpy-jepsen-*") if p != notes]
@@ -106,7 +106,7 @@ def test_registers_are_linearizable_while_leaders_are_killed(kit: Kit) -> None:
     assert "kill-leader server-" in page
     assert "leads" in page
     assert "term 2" in page
-    assert kit.left() == []
+    assert kit.leftovers() == []
 
 
 @pytest.mark.rotating(12)
@@ -120,7 +120,7 @@ def test_a_server_that_answers_reads_without_asking_the_leader_is_detected(kit: 
     assert "around the violation" in (kit.store / "latest" / "report.html").read_text()
 
 
-def _until_a_fault(output: IO[str]) -> None:
+def _wait_for_fault(output: IO[str]) -> None:
     for line in output:
         if ": server-" in line or "-/->" in line:
             return
@@ -145,7 +145,7 @@ def test_heal_cleans_up_after_a_killed_kit(kit: Kit) -> None:
         "--nemesis", _FAULTS, "--time-limit", "120", "--out", str(kit.store)
     ) as process:
         assert process.stdout is not None
-        _until_a_fault(process.stdout)
+        _wait_for_fault(process.stdout)
         process.kill()
         process.wait()
         directory, pids, namespaces = _cluster(kit)
@@ -156,7 +156,7 @@ def test_heal_cleans_up_after_a_killed_kit(kit: Kit) -> None:
         assert not directory.exists()
         assert [pid for pid in pids if is_alive(pid)] == []
         assert not any(Path(f"/run/netns/{name}").exists() for name in namespaces)
-        assert kit.left() == []
+        assert kit.leftovers() == []
         assert kit.heal() == "cleaned up 0 resources\n"
 
 
@@ -167,7 +167,7 @@ def test_an_interrupted_kit_leaves_nothing(kit: Kit, number: signal.Signals) -> 
         "--nemesis", "pause-majority", "--time-limit", "120", "--out", str(kit.store)
     ) as process:
         assert process.stdout is not None
-        _until_a_fault(process.stdout)
+        _wait_for_fault(process.stdout)
         _, pids, _ = _cluster(kit)
         process.send_signal(number)
         # A second signal does not interrupt the cleanup.
@@ -176,7 +176,7 @@ def test_an_interrupted_kit_leaves_nothing(kit: Kit, number: signal.Signals) -> 
         assert process.returncode == 3, out
         assert "interrupted" in out
         until(lambda: not any(map(is_alive, pids)), seconds=5, what="the end of all nodes")
-        assert kit.left() == []
+        assert kit.leftovers() == []
 
 
 def test_closed_output_pipe_is_not_a_failure(kit: Kit) -> None:
@@ -208,7 +208,7 @@ def test_cluster_survives_each_run_of_the_ci_suite(kit: Kit, plan: suites.Plan) 
     faults = ("--workload", plan.workload, "--nemesis", plan.nemeses)
     done = kit.run(*faults, "--time-limit", str(plan.seconds), timeout_s=300)
     assert done.returncode in ((0,) if os.geteuid() == 0 else (0, 2)), done.stdout
-    assert kit.left() == []
+    assert kit.leftovers() == []
 
 
 @pytest.mark.long
@@ -233,7 +233,7 @@ def test_lifecycle_operations_keep_histories_linearizable_and_tasks_running(kit,
     assert set(facts["faults"]["struck"]) == set(nemeses.split(","))
     if workload == "survive":
         assert facts["survive"]["on_down_nodes"] == 0
-    assert kit.left() == []
+    assert kit.leftovers() == []
 
 
 @pytest.mark.long
@@ -252,4 +252,4 @@ def test_a_suite_ends_with_a_table_of_verdicts(kit: Kit) -> None:
     for line, plan in zip(table, suites.SUITES["smoke"], strict=False):
         assert line.startswith("valid "), done.stdout
         assert plan.workload in line
-    assert kit.left() == []
+    assert kit.leftovers() == []

@@ -174,7 +174,7 @@ while True:
     s.sendto(data, sender)
 """
 
-ASK = """
+CLIENT_SCRIPT = """
 import socket, sys, time
 s = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
 s.settimeout(0.5)
@@ -219,10 +219,10 @@ def wire(folder: Path, *names: str) -> Iterator[Wire]:
         notes.undo_all()
 
 
-def ask(made: Wire, sender: str, receiver: str, count: int = 5) -> tuple[int, float]:
+def send_datagrams(made: Wire, sender: str, receiver: str, count: int = 5) -> tuple[int, float]:
     """Send datagrams between hosts (KIT is this one). Return the reply count and the longest round trip in seconds."""
     inside = [] if sender == KIT else made.inside(sender)
-    command = [*inside, sys.executable, "-c", ASK, made.address(receiver), str(count)]
+    command = [*inside, sys.executable, "-c", CLIENT_SCRIPT, made.address(receiver), str(count)]
     replies, late = subprocess.run(
         command, capture_output=True, text=True, check=True
     ).stdout.split()
@@ -235,25 +235,27 @@ def test_link_faults_are_one_way_and_last_until_healed(
     tmp_path: Path,
 ) -> None:
     with wire(tmp_path, "a", "b", "c") as network:
-        assert ask(network, "a", "b")[0] == 5
-        assert ask(network, KIT, "c")[0] == 5
+        assert send_datagrams(network, "a", "b")[0] == 5
+        assert send_datagrams(network, KIT, "c")[0] == 5
         network.cut([("b", "a")])
-        assert ask(network, "a", "b", 2)[0] == 0
-        assert ask(network, "a", "c")[0] == 5
+        assert send_datagrams(network, "a", "b", 2)[0] == 0
+        assert send_datagrams(network, "a", "c")[0] == 5
         network.lay("slow", {("c", "a"): Link(delay_ms=80)})
-        replies, late = ask(network, "a", "c")
+        replies, late = send_datagrams(network, "a", "c")
         assert replies == 5
         assert late >= 0.08
         network.mend()
-        assert ask(network, "a", "b")[0] == 5
-        assert ask(network, "a", "c")[1] >= 0.08
+        assert send_datagrams(network, "a", "b")[0] == 5
+        assert send_datagrams(network, "a", "c")[1] >= 0.08
         network.lay("lossy", {("a", "b"): Link(loss=1.0), ("a", "c"): Link(corrupt=1.0)}, seed="7")
-        assert ask(network, "a", "b", 1)[0] == 0
-        assert ask(network, "a", "c", 1)[0] == 0  # the receiver's kernel saw the checksum
+        assert send_datagrams(network, "a", "b", 1)[0] == 0
+        assert (
+            send_datagrams(network, "a", "c", 1)[0] == 0
+        )  # the receiver's kernel saw the checksum
         network.lay("lossy", {("a", "b"): Link(duplicate=1.0)})
-        assert ask(network, "a", "b")[0] == 5
+        assert send_datagrams(network, "a", "b")[0] == 5
         network.heal()
-        assert ask(network, "a", "c")[0] == 5
+        assert send_datagrams(network, "a", "c")[0] == 5
         counted = network.counters()
         assert counted.dropped >= 3
         assert counted.delayed >= 10

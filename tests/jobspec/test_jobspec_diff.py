@@ -13,20 +13,20 @@ from nomadpy.models.jobs.diff import JobDiff, ObjectDiff
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.scheduling.plan_annotations import DesiredUpdates, PlanAnnotations
 from nomadpy.runtime.errors import InvalidRequestError
-from tests.support.job_recordings import answered, complete, sent, small_job, wire
+from tests.support.job_recordings import complete, response_body, sent, small_job, wire
 
 
 @pytest.mark.parametrize(("name", "old"), [("plan-new", None), ("plan-change", "register")])
 def test_plan_diff_matches_nomad(name: str, old: str | None) -> None:
     before = complete(sent("jobs", old)["Job"]) if old else None
-    response = answered("jobs", name)
+    response = response_body("jobs", name)
     annotations = msgspec.convert(response["Annotations"], PlanAnnotations)
     diff = annotate(diff_jobs(before, complete(sent("jobs", name)["Job"])), annotations)
     assert wire(diff) == response["Diff"]
 
 
 def test_version_diff_matches_nomad() -> None:
-    response = answered("jobs", "versions-after")
+    response = response_body("jobs", "versions-after")
     new, old = msgspec.convert(response["Versions"], list[Job])
     assert wire([diff_jobs(old, new)]) == response["Diffs"]
 

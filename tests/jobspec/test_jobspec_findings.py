@@ -17,7 +17,7 @@ class Nodes(Cluster):
         return name in self._attributes if name.startswith("consul.") else None
 
 
-def found(cluster=None, **task):
+def job_findings(cluster=None, **task):
     task = {"Name": "t", "Driver": "exec", "Config": {"command": "true"}, **task}
     job = {
         "ID": "j",
@@ -76,7 +76,7 @@ def service(**fields):
     ],
 )
 def test_each_missing_feature_gets_one_finding(task, words):
-    (finding,) = found(**task)
+    (finding,) = job_findings(**task)
     assert words in finding
 
 
@@ -94,28 +94,29 @@ def test_each_missing_feature_gets_one_finding(task, words):
     ],
 )
 def test_supported_features_get_no_findings(task):
-    assert found(**task) == []
+    assert job_findings(**task) == []
 
 
 @pytest.mark.parametrize("cluster", [Nodes("builtin", "resolve_dns"), Nodes("external"), Cluster()])
 def test_consul_is_not_mentioned_unless_the_nodes_are_known_to_lack_it(cluster):
     assert (
-        found(cluster, **env("consul.service.consul:8500"), **service(Tags=["urlprefix-/"])) == []
+        job_findings(cluster, **env("consul.service.consul:8500"), **service(Tags=["urlprefix-/"]))
+        == []
     )
 
 
 def test_a_service_that_would_miss_the_external_consul_is_named():
     cluster = Nodes("external")
     cluster.defaults_to_consul = lambda: False
-    (finding,) = found(cluster, **service())
+    (finding,) = job_findings(cluster, **service())
     assert "will not be registered in your Consul" in finding
-    assert found(cluster, **service(Provider="nomad")) == []
+    assert job_findings(cluster, **service(Provider="nomad")) == []
 
 
 def test_the_work_and_the_output_are_bounded():
-    many = found(**env(" ".join(f"db{n}.service.consul" for n in range(500))))
+    many = job_findings(**env(" ".join(f"db{n}.service.consul" for n in range(500))))
     assert len(many) == report.MAX_FINDINGS + 1
-    (finding,) = found(**template("{{ 1 }}" * (variables.MAX_ACTIONS + 1)))
+    (finding,) = job_findings(**template("{{ 1 }}" * (variables.MAX_ACTIONS + 1)))
     assert "were not checked" in finding
 
 

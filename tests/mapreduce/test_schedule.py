@@ -64,27 +64,27 @@ class World:
     """Workers on virtual time. A dead worker is replaced immediately, and its lost output is reported later."""
 
     def __init__(self, seed: int) -> None:
-        self.chance = rng = random.Random(seed)
+        self.rng = rng = random.Random(seed)
         nodes = "abcab"[: rng.randint(1, 5)]
         self.schedule = schedule_of(rng.randint(0, 20), rng.randint(0, 5), nodes)
         self.deaths = rng.sample(range(80), 4)
         self.names = map(str, itertools.count(10))
-        self.ends: dict[Attempt, int] = {}
+        self.end_times: dict[Attempt, int] = {}
 
     def step(self, now: int) -> None:
-        schedule, rng = self.schedule, self.chance
+        schedule, rng = self.schedule, self.rng
         for attempt in schedule.assign(now):
-            assert attempt.worker not in {other.worker for other in self.ends}
-            assert sum(other.task is attempt.task for other in self.ends) < 2
-            self.ends[attempt] = now + rng.choice([1, 1, 2, 2, 3, 40])
+            assert attempt.worker not in {other.worker for other in self.end_times}
+            assert sum(other.task is attempt.task for other in self.end_times) < 2
+            self.end_times[attempt] = now + rng.choice([1, 1, 2, 2, 3, 40])
         if now in self.deaths:
             del schedule.workers[rng.choice(sorted(schedule.workers))]
             name = next(self.names)
             schedule.workers[name] = Worker(name, rng.choice("abc"), name)
         if now % 15 == 0:
             schedule.keep_output_of(set(schedule.workers))
-        for attempt in [running for running, end in self.ends.items() if end <= now]:
-            del self.ends[attempt]
+        for attempt in [running for running, end in self.end_times.items() if end <= now]:
+            del self.end_times[attempt]
             self.end(attempt, now)
 
     def end(self, attempt: Attempt, now: int) -> None:
@@ -98,7 +98,7 @@ class World:
             schedule.interrupted(attempt, "gone")
         elif gone:
             schedule.fetch_failed(attempt, gone[0].worker.address, "refused")
-        elif attempt.task.failures < 3 and self.chance.random() < 0.2:
+        elif attempt.task.failures < 3 and self.rng.random() < 0.2:
             schedule.failed(attempt, "exit code 1")
         else:
             schedule.succeeded(attempt, {"own,tasks": 1}, now)

@@ -65,7 +65,7 @@ def files(folder: Path, ca_pem: bytes, certificate: bytes, key: bytes) -> TLSMat
     )
 
 
-def shake_hands(client: ssl.SSLContext, server: ssl.SSLContext, name: str = NAME) -> ssl.SSLObject:
+def handshake(client: ssl.SSLContext, server: ssl.SSLContext, name: str = NAME) -> ssl.SSLObject:
     """Handshake in memory and return the client side. The server sends a byte, so that TLS 1.3 completes."""
     to_client, to_server, sent_c, sent_s = (ssl.MemoryBIO() for _ in range(4))
     c = client.wrap_bio(to_client, sent_c, server_hostname=name)
@@ -88,7 +88,7 @@ def shake_hands(client: ssl.SSLContext, server: ssl.SSLContext, name: str = NAME
     return c
 
 
-AS_SAVED: dict[str, Callable[[bytes], bytes]] = {
+FILE_ENCODINGS: dict[str, Callable[[bytes], bytes]] = {
     "with a comment in UTF-8": lambda pem: "# Zertifizierungsstelle Köln\n".encode() + pem,
     "with a comment in Latin-1": lambda pem: "# Köln\n".encode("latin-1") + pem,
     "with a byte order mark": lambda pem: b"\xef\xbb\xbf" + pem,
@@ -98,12 +98,14 @@ AS_SAVED: dict[str, Callable[[bytes], bytes]] = {
 }
 
 
-@pytest.mark.parametrize("how", AS_SAVED)
+@pytest.mark.parametrize("how", FILE_ENCODINGS)
 def test_a_ca_file_is_read_however_it_was_saved(how: str, ca: Pair, tmp_path: Path) -> None:
     material = files(
-        tmp_path, AS_SAVED[how](ca[0]), *issue_certificate(*ca, "server", "global", now_ns=NOW)
+        tmp_path,
+        FILE_ENCODINGS[how](ca[0]),
+        *issue_certificate(*ca, "server", "global", now_ns=NOW),
     )
-    shake_hands(rpc_client_context(material), rpc_server_context(material))
+    handshake(rpc_client_context(material), rpc_server_context(material))
 
 
 @pytest.mark.parametrize(
@@ -141,7 +143,7 @@ def test_an_intermediate_ca_is_enough_on_either_side(
         (both, both),
         (alone, sent_along),
     ):
-        shake_hands(rpc_client_context(first), rpc_server_context(other))
+        handshake(rpc_client_context(first), rpc_server_context(other))
     # Peers that trust only the root would reject this certificate, so report it early.
     with pytest.raises(ConfigError, match=r"CN=nomad intermediate.*intermediate CA, append it to"):
         files(tmp_path, ca[0], certificate, key)
@@ -182,7 +184,7 @@ def test_a_renewed_https_certificate_is_served_whatever_its_key(ca: Pair, tmp_pa
     again = issue_certificate(*ca, "server", "global", now_ns=NOW)
     for certificate, key in (with_rsa(ca), again, with_rsa(ca), elliptic):
         renew_https(served, files(tmp_path, ca[0], certificate, key))
-        presented = shake_hands(client, served).getpeercert(binary_form=True)
+        presented = handshake(client, served).getpeercert(binary_form=True)
         assert presented == ssl.PEM_cert_to_DER_cert(certificate.decode())
 
 
@@ -194,13 +196,13 @@ def test_removed_ca_is_no_longer_trusted(ca: Pair, tmp_path: Path) -> None:
     directory.mkdir()
     issued = issue_certificate(*ca, "cli", "global", now_ns=NOW)
     old_client = rpc_client_context(files(directory, ca[0] + new[0], *issued))
-    shake_hands(old_client, served)
+    handshake(old_client, served)
     own = issue_certificate(*new, "server", "global", now_ns=NOW)
     # While both CAs are listed, old clients are accepted.
     renew_https(served, files(tmp_path, new[0] + ca[0], *own))
-    shake_hands(old_client, served)
+    handshake(old_client, served)
     after = files(tmp_path, new[0], *own)
     renew_https(served, after)
-    shake_hands(rpc_client_context(after), served)
+    handshake(rpc_client_context(after), served)
     with pytest.raises(ssl.SSLError):
-        shake_hands(old_client, served)
+        handshake(old_client, served)

@@ -15,7 +15,7 @@ from nomadpy._provisioning.ssh import Session, parse_destination
 from nomadpy.api_client.client import Client, Settings
 from nomadpy.api_client.errors import CliError
 from nomadpy.cli.commands.cluster._remote import remove
-from tests.support.cli.faking import answering, run
+from tests.support.cli.faking import fake_agent, run
 
 
 @pytest.fixture(autouse=True)
@@ -72,7 +72,7 @@ def test_a_destination_is_never_an_option_or_shell_syntax(text):
     ],
 )
 def test_invalid_arguments_are_rejected(capsys, monkeypatch, line, error):
-    with answering({}, monkeypatch):
+    with fake_agent({}, monkeypatch):
         status, _, stderr = run(capsys, "cluster", *line.split())
     assert status == 1
     assert error in stderr
@@ -91,7 +91,7 @@ from nomadpy.cli.commands.cluster._remote import remove, setup, upgrade
 
 def test_removal_stops_if_the_remaining_servers_lack_a_quorum(monkeypatch):
     servers = [{"ID": name, "Voter": True, "Healthy": name != "c"} for name in "abc"]
-    with answering({"GET /v1/operator/autopilot/health": {"Servers": servers}}, monkeypatch):
+    with fake_agent({"GET /v1/operator/autopilot/health": {"Servers": servers}}, monkeypatch):
         client = Client(Settings(os.environ["NOMAD_ADDR"]))
         assert remove._server_plan(client, SimpleNamespace(ids=["c"]))
         with pytest.raises(CliError, match="only 1 of the other 2 voters"):
@@ -108,7 +108,7 @@ def test_removal_stops_if_the_remaining_servers_lack_a_quorum(monkeypatch):
 )
 def test_removal_strands_a_volume_only_on_request(monkeypatch, static, dynamic):
     nodes = [{"ID": "a", "Status": "ready", "HostVolumes": static}]
-    with answering({"GET /v1/nodes": nodes, "GET /v1/volumes": dynamic}, monkeypatch):
+    with fake_agent({"GET /v1/nodes": nodes, "GET /v1/volumes": dynamic}, monkeypatch):
         client = Client(Settings(os.environ["NOMAD_ADDR"]))
         with pytest.raises(CliError, match=r"strand these volumes: .*db"):
             remove._node_plan(client, "a", leave_volumes=False)

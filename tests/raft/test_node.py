@@ -551,13 +551,13 @@ async def test_other_work_runs_between_entries_that_are_slow_to_apply(monkeypatc
     loop, seen = asyncio.get_running_loop(), []
     apply = Values.apply
 
-    def slowly(machine, index, data):
+    def slow_apply(machine, index, data):
         loop._jump.now += 0.02
         seen.append("entry")
         loop.call_soon(seen.append, "other")
         return apply(machine, index, data)
 
-    monkeypatch.setattr(Values, "apply", slowly)
+    monkeypatch.setattr(Values, "apply", slow_apply)
     async with cluster() as c:
         await c.started(1)
         leader = await c.leader()

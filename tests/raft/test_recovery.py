@@ -23,7 +23,7 @@ from tests.support.raft_members import Cluster, Member, cluster, until
 PATH = "/raft/peers.json"
 
 
-def give(member: Member, *servers: Member, text: bytes = b"") -> None:
+def write_peers_json(member: Member, *servers: Member, text: bytes = b"") -> None:
     """Put a peers.json into a stopped member's raft directory."""
     listed = [{"id": s.peer.id, "address": s.peer.address, "non_voter": False} for s in servers]
     write_atomically(member.files, PATH, text or json.dumps(listed).encode(), fsync=True)
@@ -108,7 +108,7 @@ async def test_survivors_recover_quorum_from_peers_json() -> None:
     async with cluster() as c:
         left, lost = await lost_majority(c)
         for member in left:
-            give(member, *left)
+            write_peers_json(member, *left)
             member.start()
         leader = await c.leader()
         assert leader.machine.values == [b"kept"]
@@ -139,7 +139,7 @@ async def test_returning_lost_servers_cannot_interfere() -> None:
     async with cluster() as c:
         left, lost = await lost_majority(c)
         for member in left:
-            give(member, *left)
+            write_peers_json(member, *left)
             member.start()
         leader = await c.leader()
         await leader.node.propose(b"new world")
@@ -169,7 +169,7 @@ async def test_returning_lost_servers_cannot_interfere() -> None:
 async def test_invalid_peers_json_prevents_startup(text: bytes, told: str) -> None:
     async with cluster() as c:
         left, _ = await lost_majority(c, 3)
-        give(left[0], text=text)
+        write_peers_json(left[0], text=text)
         with pytest.raises(ConfigError, match=told):
             left[0].start()
         left[0].files.remove(PATH)
@@ -181,7 +181,7 @@ async def test_a_server_without_a_log_has_nothing_to_recover() -> None:
     async with cluster() as c:
         member = c.member("s0")
         member.files.make_directory("/raft")
-        give(member, member)
+        write_peers_json(member, member)
         with pytest.raises(NomadError, match="no log to recover"):
             member.start()
 

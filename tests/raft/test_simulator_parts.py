@@ -58,7 +58,7 @@ def test_the_order_of_tasks_in_a_group_is_the_order_of_their_start() -> None:
     async def main() -> list[int]:
         ended: list[int] = []
 
-        async def one(number: int) -> None:
+        async def run_one(number: int) -> None:
             try:
                 await asyncio.sleep(100)
             finally:
@@ -67,7 +67,7 @@ def test_the_order_of_tasks_in_a_group_is_the_order_of_their_start() -> None:
         with pytest.raises(ExceptionGroup):
             async with asyncio.TaskGroup() as tasks:
                 for number in range(30):
-                    tasks.create_task(one(number))
+                    tasks.create_task(run_one(number))
                 await asyncio.sleep(1)
                 raise ValueError
         return ended
@@ -203,7 +203,7 @@ async def test_closing_a_listener_ends_its_tasks_and_frees_the_port() -> None:
     await (await host.listen(listening.address, echo)).close()
 
 
-def written(files: MemoryFiles, path: str, data: bytes) -> None:
+def write_file(files: MemoryFiles, path: str, data: bytes) -> None:
     file = files.append(path)
     file.write(data)
 
@@ -218,7 +218,7 @@ def test_a_power_cut_keeps_what_was_synced_and_a_prefix_of_the_rest() -> None:
         file.sync()
         files.sync_directory("/d")
         file.write(b"-maybe")
-        written(files, "/d/new", b"x")
+        write_file(files, "/d/new", b"x")
         after = files.power_cut(SeededEntropy(seed))
         data = after.read("/d/f")
         assert data.startswith(b"synced")
@@ -265,8 +265,8 @@ def test_a_planned_failure_happens_once_and_where_it_was_planned() -> None:
     files = MemoryFiles()
     files.make_directory("/d")
     files.fail("write", errno.ENOSPC, where=lambda path: path == "/d/b")
-    written(files, "/d/a", b"fine")
+    write_file(files, "/d/a", b"fine")
     with pytest.raises(OSError, match="No space"):
-        written(files, "/d/b", b"1234")
+        write_file(files, "/d/b", b"1234")
     assert files.read("/d/b") == b"12"
-    written(files, "/d/b", b"fine")
+    write_file(files, "/d/b", b"fine")

@@ -32,7 +32,7 @@ OTHER = "5a3b1e8c-0000-4000-8000-000000000002"
 READER = 'namespace "dev" { policy = "read" }'
 
 
-class Held(NoObjects):
+class ChangingObjects(NoObjects):
     """One allocation, in the namespace dev. It changes all the time."""
 
     changes = itertools.count(1)
@@ -50,15 +50,17 @@ class Held(NoObjects):
         return stored if alloc_id == ALLOC else None
 
 
-class People:
-    """Tokens and their rules. `heard` holds tokens that another node has acknowledged but this one has not seen yet."""
+class FakeAuthenticator:
+    """Tokens and their rules. `acknowledged` holds committed tokens that this node has not seen yet."""
 
     required = True
 
     def __init__(self, **rules: str) -> None:
-        self.rights = {token: compile_rights([parse_rules(text)]) for token, text in rules.items()}
-        self.heard: dict[str, Any] = {}
-        self.asked = 0
+        self.permissions = {
+            token: compile_rights([parse_rules(text)]) for token, text in rules.items()
+        }
+        self.acknowledged: dict[str, Any] = {}
+        self.call_count = 0
 
     def trusts(self, peer: object) -> bool:
         return peer is SERVER
@@ -67,12 +69,12 @@ class People:
         return None
 
     async def identify(self, token: str, *, newest: bool, live: bool) -> Identified:
-        self.asked += 1
+        self.call_count += 1
         if newest:
-            self.rights.update(self.heard)
+            self.permissions.update(self.acknowledged)
         if not token:
             return Identified(NOBODY, newest)
-        permissions = EVERYTHING if token == "root" else self.rights.get(token)
+        permissions = EVERYTHING if token == "root" else self.permissions.get(token)
         principal = Principal(kind="token", rights=permissions, name=token) if permissions else None
         return Identified(principal, newest)
 
@@ -80,7 +82,7 @@ class People:
 def decide(method: AnyMethod[Any], rules: str, request: Any) -> Any:
     """Return the request as the handler would receive it."""
     rule = method.authorize or rule_for(method.needs)
-    return rule(method.needs, compile_rights([parse_rules(rules)]), request, Held())
+    return rule(method.needs, compile_rights([parse_rules(rules)]), request, ChangingObjects())
 
 
 def denied(method: AnyMethod[Any], rules: str, request: Any) -> bool:
@@ -91,21 +93,21 @@ def denied(method: AnyMethod[Any], rules: str, request: Any) -> bool:
     return False
 
 
-def in_(namespace: str, identity: str = "") -> calls.Read:
+def read_in(namespace: str, identity: str = "") -> calls.Read:
     return calls.Read(id=identity, options=QueryOptions(namespace=namespace))
 
 
 def test_allocation_namespace_overrides_the_request_namespace() -> None:
-    assert decide(allocs.GET, READER, in_("default", ALLOC)).id == ALLOC
-    assert denied(allocs.GET, 'namespace "default" { policy = "deny" }', in_("dev", ALLOC))
+    assert decide(allocs.GET, READER, read_in("default", ALLOC)).id == ALLOC
+    assert denied(allocs.GET, 'namespace "default" { policy = "deny" }', read_in("dev", ALLOC))
 
 
 def test_hidden_allocation_looks_nonexistent() -> None:
     elsewhere = 'namespace "default" { policy = "write" }'
-    assert decide(allocs.GET, elsewhere, in_("default", ALLOC)).id == NO_SUCH_ID
-    assert decide(allocs.GET, elsewhere, in_("default", OTHER)).id == OTHER
-    assert denied(allocs.GET, elsewhere, in_("dev", ALLOC))
-    assert denied(allocs.GET, elsewhere, in_("dev", OTHER))
+    assert decide(allocs.GET, elsewhere, read_in("default", ALLOC)).id == NO_SUCH_ID
+    assert decide(allocs.GET, elsewhere, read_in("default", OTHER)).id == OTHER
+    assert denied(allocs.GET, elsewhere, read_in("dev", ALLOC))
+    assert denied(allocs.GET, elsewhere, read_in("dev", OTHER))
 
 
 def reason(method: AnyMethod[Any], rules: str, request: Any) -> str:
@@ -119,8 +121,8 @@ def test_denial_names_the_missing_capability() -> None:
     rules = 'namespace "shop" { policy = "read" }'
     dispatch = calls.JobDispatch(job_id="j", options=WriteOptions(namespace="shop"))
     assert reason(jobs.DISPATCH, rules, dispatch) == "lacks dispatch-job in namespace shop"
-    assert reason(quotas.LIST, rules, in_("shop")) == 'lacks quota { policy = "read" }'
-    assert reason(variables.GET, rules, in_("shop", "app/db")) == (
+    assert reason(quotas.LIST, rules, read_in("shop")) == 'lacks quota { policy = "read" }'
+    assert reason(variables.GET, rules, read_in("shop", "app/db")) == (
         "lacks read for variable app/db in namespace shop"
     )
     run = calls.ExecStart(alloc_id=ALLOC, task="t", command=["ls"], namespace="dev")
@@ -146,15 +148,16 @@ def test_denial_does_not_reveal_whether_an_object_exists() -> None:
     elsewhere = 'namespace "default" { policy = "write" }'
     for namespace in ("dev", "other"):
         hidden, absent = (
-            reason(allocs.GET, elsewhere, in_(namespace, alloc_id)) for alloc_id in (ALLOC, OTHER)
+            reason(allocs.GET, elsewhere, read_in(namespace, alloc_id))
+            for alloc_id in (ALLOC, OTHER)
         )
         assert hidden == absent == f"lacks read-job in namespace {namespace}"
 
 
 def test_wildcard_list_is_open_but_a_single_namespace_is_checked() -> None:
-    assert not denied(jobs.LIST, READER, in_("*"))
-    assert not denied(jobs.LIST, READER, in_("dev"))
-    assert denied(jobs.LIST, READER, in_("default"))
+    assert not denied(jobs.LIST, READER, read_in("*"))
+    assert not denied(jobs.LIST, READER, read_in("dev"))
+    assert denied(jobs.LIST, READER, read_in("default"))
 
 
 @pytest.mark.parametrize("place", ["options", "body"])
@@ -209,9 +212,9 @@ def test_variables_are_authorized_by_path_and_operation() -> None:
 # -- the guard ----------------------------------------------------------------------------------------------
 
 
-def guarded(people: People) -> Dispatcher:
+def guarded(people: FakeAuthenticator) -> Dispatcher:
     dispatcher = Dispatcher()
-    dispatcher.guard = Guard(people, Held)
+    dispatcher.guard = Guard(people, ChangingObjects)
     return dispatcher
 
 
@@ -228,7 +231,7 @@ async def name(context: CallContext, request: calls.Read) -> Answer:
 
 
 async def test_handler_receives_the_caller() -> None:
-    dispatcher = guarded(People(reader=READER))
+    dispatcher = guarded(FakeAuthenticator(reader=READER))
     dispatcher.register(jobs.GET, name)
     dispatcher.register(status.LEADER, name)
     assert (await read(dispatcher, jobs.GET, "reader")).body == b"reader"
@@ -242,18 +245,18 @@ async def test_handler_receives_the_caller() -> None:
 
 
 async def test_without_access_control_no_token_is_looked_up() -> None:
-    people = People()
+    people = FakeAuthenticator()
     people.required = False
     dispatcher = guarded(people)
     dispatcher.register(jobs.GET, name)
     assert (await read(dispatcher, jobs.GET, "garbage")).body == b"open"
-    assert people.asked == 0
+    assert people.call_count == 0
 
 
 async def test_denial_accounts_for_writes_acknowledged_elsewhere() -> None:
     for token in ("new", "changed"):
-        people = People(changed='node { policy = "read" }')
-        people.heard = People(new=READER, changed=READER).rights
+        people = FakeAuthenticator(changed='node { policy = "read" }')
+        people.acknowledged = FakeAuthenticator(new=READER, changed=READER).permissions
         dispatcher = guarded(people)
         dispatcher.register(jobs.GET, name)
         assert (await read(dispatcher, jobs.GET, token)).body == token.encode()
@@ -263,7 +266,7 @@ async def test_error_names_the_requested_id() -> None:
     async def missing(_: CallContext, request: calls.Read) -> Answer:
         raise NotFoundError(f"unknown allocation {request.id}")
 
-    dispatcher = guarded(People(reader='namespace "default" { policy = "read" }'))
+    dispatcher = guarded(FakeAuthenticator(reader='namespace "default" { policy = "read" }'))
     dispatcher.register(allocs.GET, missing)
     for identity in (ALLOC, OTHER):
         with pytest.raises(NotFoundError, match=f"^unknown allocation {identity}$"):
@@ -271,7 +274,7 @@ async def test_error_names_the_requested_id() -> None:
 
 
 async def test_blocking_query_is_authorized_when_it_returns() -> None:
-    people = People(reader=READER)
+    people = FakeAuthenticator(reader=READER)
     waiting = asyncio.Event()
 
     async def slow(_: CallContext, request: calls.Read) -> Answer:
@@ -282,19 +285,19 @@ async def test_blocking_query_is_authorized_when_it_returns() -> None:
     dispatcher.register(jobs.GET, slow)
     pending = asyncio.create_task(read(dispatcher, jobs.GET, "reader"))
     await asyncio.sleep(1)
-    people.rights.clear()
+    people.permissions.clear()
     waiting.set()
     with pytest.raises(PermissionDeniedError):
         await pending
 
 
 async def test_token_just_created_on_another_server_is_accepted() -> None:
-    people = People()
-    people.heard["fresh"] = compile_rights([parse_rules(READER)])
-    principal = await Guard(people, Held).who("fresh")
+    people = FakeAuthenticator()
+    people.acknowledged["fresh"] = compile_rights([parse_rules(READER)])
+    principal = await Guard(people, ChangingObjects).who("fresh")
     assert principal is not None
     assert principal.name == "fresh"
-    assert await Guard(people, Held).who("never made") is None
+    assert await Guard(people, ChangingObjects).who("never made") is None
 
 
 async def test_stream_ends_when_its_caller_loses_permission() -> None:
@@ -303,7 +306,7 @@ async def test_stream_ends_when_its_caller_loses_permission() -> None:
             await stream.send(b"line")
             await asyncio.sleep(0.5)
 
-    people = People(reader='namespace "dev" { capabilities = ["read-logs"] }')
+    people = FakeAuthenticator(reader='namespace "dev" { capabilities = ["read-logs"] }')
     dispatcher = guarded(people)
     dispatcher.register_stream(client.LOGS, follow)
     loop = asyncio.get_running_loop()
@@ -312,7 +315,7 @@ async def test_stream_ends_when_its_caller_loses_permission() -> None:
         started = loop.time()
         while loop.time() < started + 3 * LOOK_AGAIN_S:
             assert await stream.receive() == b"line"
-        people.rights.clear()
+        people.permissions.clear()
         revoked = loop.time()
         with pytest.raises(PermissionDeniedError):
             while True:
@@ -324,7 +327,7 @@ async def test_agent_trusts_calls_from_a_server() -> None:
     async def stats(context: CallContext, request: calls.NodeRead) -> Answer:
         return Answer(body=context.principal.kind.encode())
 
-    dispatcher = guarded(People())
+    dispatcher = guarded(FakeAuthenticator())
     dispatcher.register(client.STATS, stats)
     response = await dispatcher.dispatch_local(
         client.STATS, calls.NodeRead(), CallContext(peer=SERVER)
@@ -335,17 +338,17 @@ async def test_agent_trusts_calls_from_a_server() -> None:
 
 
 async def test_forwarded_call_is_authorized_at_its_destination() -> None:
-    def elsewhere(_: Handler[calls.Read, Answer]) -> Handler[calls.Read, Answer]:
+    def forwarding_handler(_: Handler[calls.Read, Answer]) -> Handler[calls.Read, Answer]:
         async def forward(context: CallContext, request: calls.Read) -> Answer:
             return Answer(body=b"forwarded")
 
         return forward
 
-    people = People()
+    people = FakeAuthenticator()
     dispatcher = guarded(people)
-    dispatcher.register(jobs.GET, name, route=elsewhere)
+    dispatcher.register(jobs.GET, name, route=forwarding_handler)
     assert (await read(dispatcher, jobs.GET, "garbage")).body == b"forwarded"
-    assert people.asked == 0
+    assert people.call_count == 0
 
 
 def test_every_method_that_users_may_call_names_a_capability_unless_it_is_open_to_all() -> None:

@@ -102,12 +102,12 @@ async def test_both_ends_call_each_other_over_the_same_connection() -> None:
         assert context.peer == SERVER
         return Answer(body=b"stats")
 
-    async def ask_back(context: CallContext, request: calls.Read) -> Answer:
+    async def call_back(context: CallContext, request: calls.Read) -> Answer:
         assert context.peer == CLIENT
         assert context.connection is not None
         return await context.connection.call(client.STATS, calls.NodeRead())
 
-    server, agent = serving(Job_Get=ask_back), serving(Client_Stats=stats)
+    server, agent = serving(Job_Get=call_back), serving(Client_Stats=stats)
     async with connected(server, dialing=agent) as (dialer, *_):
         assert (await dialer.call(jobs.GET, READ)).body == b"stats"
 
@@ -133,11 +133,11 @@ async def test_burst_of_reports_does_not_delay_a_heartbeat(monkeypatch):
     async def report(context, request):
         return calls.IndexReply(index=1)
 
-    async def beat(context, request):
+    async def heartbeat(context, request):
         return calls.NodeReply(index=1, ttl_ns=1, servers=[])
 
     node = {"node_id": "n", "secret_id": "s"}
-    dispatcher = serving(Node_UpdateAllocs=report, Node_Heartbeat=beat)
+    dispatcher = serving(Node_UpdateAllocs=report, Node_Heartbeat=heartbeat)
     async with connected(dispatcher) as (dialer, *_):
         update = calls.UpdateAllocsRequest(**node, allocs=[])
         await asyncio.gather(
@@ -620,11 +620,11 @@ async def test_a_slow_reader_bounds_what_is_sent_and_other_calls_continue() -> N
 
 
 async def test_a_sender_learns_that_the_other_side_has_ended_the_stream() -> None:
-    async def brief(context: CallContext, request: calls.LogsRead, stream: Stream) -> None:
+    async def short_handler(context: CallContext, request: calls.LogsRead, stream: Stream) -> None:
         await asyncio.sleep(1)
 
     async with (
-        connected(serving(FS_Logs=brief)) as (dialer, *_),
+        connected(serving(FS_Logs=short_handler)) as (dialer, *_),
         dialer.open(client.LOGS, LOGS) as stream,
     ):
         with pytest.raises(DefiniteError, match="closed the stream"):
@@ -690,11 +690,11 @@ async def test_stream_and_unary_methods_are_not_interchangeable() -> None:
 
 
 async def test_a_chunk_beyond_the_window_cuts_the_peer_off() -> None:
-    async def asleep(context: CallContext, request: object, stream: Stream) -> None:
+    async def hanging_handler(context: CallContext, request: object, stream: Stream) -> None:
         await asyncio.sleep(1000)
 
     near, far = memory_pair()
-    acceptor = Connection(far, serving(FS_Logs=asleep), dialer=False)
+    acceptor = Connection(far, serving(FS_Logs=hanging_handler), dialer=False)
     async with asyncio.TaskGroup() as group:
         group.create_task(acceptor.run())
         near.write(encode(Open(1, "FS.Logs", msgspec.Raw(msgspec.msgpack.encode(LOGS)))))

@@ -31,7 +31,7 @@ LOGS = calls.LogsRead(alloc_id="a", task="t", type="stdout")
 AS_SERVER = CallContext(peer=SERVER)
 
 
-def one(method: AnyMethod[Any], handler: Any) -> Dispatcher:
+def dispatcher_with(method: AnyMethod[Any], handler: Any) -> Dispatcher:
     dispatcher = Dispatcher()
     if isinstance(method, StreamMethod):
         dispatcher.register_stream(method, handler)
@@ -45,7 +45,7 @@ async def echo(context: CallContext, request: calls.Read) -> Answer:
 
 
 def test_only_declared_methods_can_be_registered_and_only_once() -> None:
-    dispatcher = one(jobs.GET, echo)
+    dispatcher = dispatcher_with(jobs.GET, echo)
     with pytest.raises(ValueError):
         dispatcher.register(jobs.GET, echo)
     with pytest.raises(ValueError):
@@ -62,7 +62,7 @@ async def test_method_serves_exactly_its_declared_roles(name: str, peer: object)
     context = CallContext(peer=peer)  # type: ignore[arg-type]
     method = METHODS[name]
     allowed = context.peer.role in method.roles
-    dispatcher = one(method, handler)
+    dispatcher = dispatcher_with(method, handler)
     expected = (NotFoundError, InvalidRequestError) if allowed else PermissionDeniedError
     with pytest.raises(expected):
         if isinstance(method, StreamMethod):
@@ -89,20 +89,20 @@ async def test_a_malformed_body_is_an_invalid_request_and_the_handler_is_not_run
     body: bytes,
 ) -> None:
     with pytest.raises(InvalidRequestError, match=r"malformed request for Job\.Get"):
-        await one(jobs.GET, echo).dispatch("Job.Get", body, AS_SERVER)
+        await dispatcher_with(jobs.GET, echo).dispatch("Job.Get", body, AS_SERVER)
 
 
 async def test_unknown_fields_are_ignored() -> None:
     body = msgspec.msgpack.encode({"id": "web", "of_a_newer_version": 1})
-    reply = await one(jobs.GET, echo).dispatch("Job.Get", body, AS_SERVER)
+    reply = await dispatcher_with(jobs.GET, echo).dispatch("Job.Get", body, AS_SERVER)
     assert msgspec.msgpack.decode(reply, type=Answer).body == b"web"
 
 
 async def test_reply_of_the_wrong_type_is_an_internal_error() -> None:
-    async def wrong(context: CallContext, request: calls.Read) -> int:
+    async def invalid_handler(context: CallContext, request: calls.Read) -> int:
         return 7
 
-    dispatcher = one(jobs.GET, wrong)
+    dispatcher = dispatcher_with(jobs.GET, invalid_handler)
     with pytest.raises(NomadError, match="internal error: TypeError"):
         await dispatcher.dispatch("Job.Get", b"\x80", AS_SERVER)
     with pytest.raises(NomadError, match="internal error: TypeError"):
@@ -110,11 +110,11 @@ async def test_reply_of_the_wrong_type_is_an_internal_error() -> None:
 
 
 async def test_unencodable_reply_is_an_internal_error() -> None:
-    async def wrong(context: CallContext, request: calls.Read) -> Answer:
+    async def invalid_handler(context: CallContext, request: calls.Read) -> Answer:
         return Answer(body=b"", index=2**80)
 
     with pytest.raises(NomadError, match="internal error: OverflowError"):
-        await one(jobs.GET, wrong).dispatch("Job.Get", b"\x80", AS_SERVER)
+        await dispatcher_with(jobs.GET, invalid_handler).dispatch("Job.Get", b"\x80", AS_SERVER)
 
 
 async def test_local_call_passes_structs_without_copying() -> None:
@@ -125,18 +125,23 @@ async def test_local_call_passes_structs_without_copying() -> None:
         seen.append(request)
         return response
 
-    assert await one(jobs.GET, handler).dispatch_local(jobs.GET, READ, AS_SERVER) is response
+    assert (
+        await dispatcher_with(jobs.GET, handler).dispatch_local(jobs.GET, READ, AS_SERVER)
+        is response
+    )
     assert seen[0] is READ
 
 
 async def test_a_local_call_is_checked_like_any_other() -> None:
-    dispatcher = one(jobs.GET, echo)
+    dispatcher = dispatcher_with(jobs.GET, echo)
     with pytest.raises(InvalidRequestError):
         await dispatcher.dispatch_local(jobs.GET, LOGS, AS_SERVER)
     with pytest.raises(UnsupportedError):
         await dispatcher.dispatch_local(jobs.LIST, READ, AS_SERVER)
     with pytest.raises(PermissionDeniedError):
-        await one(servers.HELLO, echo).dispatch_local(servers.HELLO, READ, CallContext(peer=CLIENT))
+        await dispatcher_with(servers.HELLO, echo).dispatch_local(
+            servers.HELLO, READ, CallContext(peer=CLIENT)
+        )
 
 
 async def chunks(stream: Stream) -> AsyncIterator[bytes]:
@@ -149,7 +154,9 @@ async def test_a_local_stream_carries_chunks_both_ways() -> None:
         async for chunk in chunks(stream):
             await stream.send(chunk.upper())
 
-    async with one(client.LOGS, upper).open_local(client.LOGS, LOGS, AS_SERVER) as stream:
+    async with dispatcher_with(client.LOGS, upper).open_local(
+        client.LOGS, LOGS, AS_SERVER
+    ) as stream:
         for word in (b"a", b"bc"):
             await stream.send(word)
             assert await stream.receive() == word.upper()
@@ -170,7 +177,9 @@ async def test_a_slow_local_reader_bounds_what_is_sent() -> None:
             await stream.send(b"x" * 10_000)
             sent += 10_000
 
-    async with one(client.LOGS, flood).open_local(client.LOGS, LOGS, AS_SERVER) as stream:
+    async with dispatcher_with(client.LOGS, flood).open_local(
+        client.LOGS, LOGS, AS_SERVER
+    ) as stream:
         await asyncio.sleep(10)
         assert sent <= WINDOW + 10_000
         assert sum([len(chunk) async for chunk in chunks(stream)]) == 10_000_000
@@ -182,7 +191,9 @@ async def test_a_local_streams_error_comes_after_its_chunks(error: Exception) ->
         await stream.send(b"one")
         raise error
 
-    async with one(client.LOGS, fails).open_local(client.LOGS, LOGS, AS_SERVER) as stream:
+    async with dispatcher_with(client.LOGS, fails).open_local(
+        client.LOGS, LOGS, AS_SERVER
+    ) as stream:
         assert await stream.receive() == b"one"
         with pytest.raises(NomadError) as caught:
             await stream.receive()
@@ -200,7 +211,7 @@ async def test_error_in_the_block_propagates_and_cancels_the_handler() -> None:
             ended.set()
 
     with pytest.raises(ZeroDivisionError):
-        async with one(client.LOGS, follow).open_local(client.LOGS, LOGS, AS_SERVER):
+        async with dispatcher_with(client.LOGS, follow).open_local(client.LOGS, LOGS, AS_SERVER):
             await asyncio.sleep(1)
             raise ZeroDivisionError
     assert ended.is_set()

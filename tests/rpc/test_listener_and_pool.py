@@ -170,10 +170,10 @@ async def test_canceled_caller_does_not_cancel_a_shared_dial() -> None:
 async def test_call_timeout_includes_the_dial() -> None:
     async with cluster() as (network, _listener, pool):
 
-        async def slowly() -> None:
+        async def slow_step() -> None:
             await asyncio.sleep(4)
 
-        network.before_dial = slowly
+        network.before_dial = slow_step
         loop = asyncio.get_running_loop()
         started = loop.time()
         # Nothing was sent, so the error is definite.

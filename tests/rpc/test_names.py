@@ -19,7 +19,7 @@ from nomadpy.runtime.event_loop.first_success import first_success
 Row = tuple[int, int, int, str, tuple[str, int]]
 
 
-def answers(monkeypatch: pytest.MonkeyPatch, look_up: Callable[[str], list[str]]) -> None:
+def mock_resolver(monkeypatch: pytest.MonkeyPatch, look_up: Callable[[str], list[str]]) -> None:
     """Resolve every name under `example` with `look_up`."""
     real = socket.getaddrinfo
 
@@ -32,7 +32,7 @@ def answers(monkeypatch: pytest.MonkeyPatch, look_up: Callable[[str], list[str]]
 
 
 @contextlib.contextmanager
-def host_that_is_off(address: str, port: int) -> Iterator[None]:
+def unresponsive_host(address: str, port: int) -> Iterator[None]:
     """Simulate an unresponsive host with a socket whose accept backlog is full."""
     with contextlib.ExitStack() as sockets:
         off = sockets.enter_context(socket.socket())
@@ -74,9 +74,9 @@ async def test_down_host_does_not_hide_the_other_addresses(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     network = TLSNetwork(None)
-    answers(monkeypatch, lambda _host: ["127.0.0.2", "127.0.0.3"])
+    mock_resolver(monkeypatch, lambda _host: ["127.0.0.2", "127.0.0.3"])
     async with listening("127.0.0.3:0") as port:
-        with host_that_is_off("127.0.0.2", port):
+        with unresponsive_host("127.0.0.2", port):
             stream = await network.dial(f"servers.example:{port}", role="server")
             assert stream.raw.get_extra_info("peername") == ("127.0.0.3", port)
             stream.close()
@@ -95,7 +95,7 @@ async def test_unresponsive_dns_server_does_not_exhaust_threads(
         release.wait(60)
         return ["127.0.0.1"]
 
-    answers(monkeypatch, silent)
+    mock_resolver(monkeypatch, silent)
     network = TLSNetwork(None, handshake_timeout_s=0.2)
     async with listening("127.0.0.1:0") as port:
         try:

@@ -48,7 +48,7 @@ async def listening(
 ) -> AsyncIterator[str]:
     accepted = []
 
-    async def counted(stream: ByteStream) -> None:
+    async def counting_handler(stream: ByteStream) -> None:
         accepted.append(stream)
         try:
             await accept(stream)
@@ -56,7 +56,7 @@ async def listening(
             stream.abort()
             accepted.remove(stream)
 
-    port = await network.listen("127.0.0.1:0", counted)
+    port = await network.listen("127.0.0.1:0", counting_handler)
     try:
         yield port.address
     finally:
@@ -248,14 +248,14 @@ async def test_other_regions_connect_only_with_listed_servers_from_our_ca(
     ours = TLSNetwork(material, federated=["west"])
     theirs = TLSNetwork(load_material(ca[0], *files), federated=["global"])
 
-    async def tell_role(stream: ByteStream) -> None:
+    async def send_role(stream: ByteStream) -> None:
         stream.write(stream.peer.role.encode())
         with contextlib.suppress(OSError):
             await stream.read(1)
 
     for dialer, listener in ((ours, theirs), (theirs, ours)):
         received = b""
-        async with listening(listener, tell_role) as address:
+        async with listening(listener, send_role) as address:
             with contextlib.suppress(PermissionDeniedError, UnreachableError, OSError):
                 stream = await dialer.dial(address, role=FEDERATED)
                 with contextlib.closing(stream):
@@ -354,11 +354,11 @@ async def test_neither_side_holds_back_small_writes(network: TLSNetwork) -> None
             socket.IPPROTO_TCP, socket.TCP_NODELAY
         )
 
-    async def tell(stream: ByteStream) -> None:
+    async def handle(stream: ByteStream) -> None:
         stream.write(bytes([no_delay(stream)]))
         await echo(stream)
 
-    async with listening(network, tell) as address:
+    async with listening(network, handle) as address:
         stream = await network.dial(address, role="server")
         actual = no_delay(stream), await stream.read(1)
         stream.close()

@@ -20,7 +20,7 @@ from nomadpy.runtime.gc_tuning import (
 )
 
 
-class Hands:
+class ManualClock:
     """A manual clock."""
 
     def __init__(self) -> None:
@@ -33,16 +33,16 @@ class Hands:
         return int(self.now_s * 1e9)
 
 
-class Knot:
+class ReferenceCycle:
     def __init__(self) -> None:
-        self.itself = self
+        self.self_reference = self
 
 
 @pytest.fixture
-def clock(monkeypatch) -> Iterator[Hands]:
+def clock(monkeypatch) -> Iterator[ManualClock]:
     """Tuning under which every collection counts as slow."""
     monkeypatch.setattr(gc_tuning, "SLOW_S", 0)
-    hands = Hands()
+    hands = ManualClock()
     end = collect_what_is_new(hands)
     yield hands
     end()
@@ -51,7 +51,7 @@ def clock(monkeypatch) -> Iterator[Hands]:
 
 def test_cycle_that_survives_a_quick_collection_is_freed_by_the_next(clock, monkeypatch) -> None:
     monkeypatch.setattr(gc_tuning, "SLOW_S", 60)
-    knot = Knot()
+    knot = ReferenceCycle()
     gone = weakref.ref(knot)
     gc.collect()
     del knot
@@ -59,18 +59,18 @@ def test_cycle_that_survives_a_quick_collection_is_freed_by_the_next(clock, monk
     assert gone() is None
 
 
-def test_survivors_are_frozen_and_new_cycles_are_collected(clock: Hands) -> None:
-    kept = [Knot() for _ in range(1000)]
+def test_survivors_are_frozen_and_new_cycles_are_collected(clock: ManualClock) -> None:
+    kept = [ReferenceCycle() for _ in range(1000)]
     before = gc.get_freeze_count()
     gc.collect()
     assert gc.get_freeze_count() >= before + len(kept)
-    gone = weakref.ref(Knot())
+    gone = weakref.ref(ReferenceCycle())
     gc.collect()
     assert gone() is None
 
 
-def test_long_lived_cycle_is_freed_after_an_hour_of_heap_growth(clock: Hands) -> None:
-    knot = Knot()
+def test_long_lived_cycle_is_freed_after_an_hour_of_heap_growth(clock: ManualClock) -> None:
+    knot = ReferenceCycle()
     gone = weakref.ref(knot)
     gc.collect()
     del knot
@@ -85,17 +85,17 @@ def test_long_lived_cycle_is_freed_after_an_hour_of_heap_growth(clock: Hands) ->
     assert gone() is None
 
 
-async def test_timer_collects_cycles_without_new_allocations(clock: Hands) -> None:
-    gone = weakref.ref(Knot())
+async def test_timer_collects_cycles_without_new_allocations(clock: ManualClock) -> None:
+    gone = weakref.ref(ReferenceCycle())
     with pytest.raises(TimeoutError):
         await asyncio.wait_for(collect_steadily(clock), 1)
     assert gone() is None
 
 
-def test_large_change_is_not_scanned_but_older_cycles_are(clock: Hands) -> None:
-    older = weakref.ref(Knot())
+def test_large_change_is_not_scanned_but_older_cycles_are(clock: ManualClock) -> None:
+    older = weakref.ref(ReferenceCycle())
     with without_cycles():
-        ref = weakref.ref(Knot())
+        ref = weakref.ref(ReferenceCycle())
     gc.collect()
     assert gc.isenabled()
     assert older() is None
@@ -103,8 +103,8 @@ def test_large_change_is_not_scanned_but_older_cycles_are(clock: Hands) -> None:
 
 
 def test_a_heap_that_grew_with_the_state_is_not_scanned() -> None:
-    clock, rows = Hands(), []
-    knot = Knot()
+    clock, rows = ManualClock(), []
+    knot = ReferenceCycle()
     gone = weakref.ref(knot)
     end = collect_what_is_new(clock, rows.__len__)
     try:
@@ -120,9 +120,9 @@ def test_a_heap_that_grew_with_the_state_is_not_scanned() -> None:
 @pytest.mark.parametrize(("has_state", "frozen"), [(True, True), (False, False)])
 def test_only_a_server_freezes_after_a_collection_of_20_ms(monkeypatch, has_state, frozen) -> None:
     monkeypatch.setattr(gc_tuning.time, "thread_time", itertools.count(step=0.02).__next__)
-    end = collect_what_is_new(Hands(), has_state=has_state)
+    end = collect_what_is_new(ManualClock(), has_state=has_state)
     try:
-        knot = Knot()
+        knot = ReferenceCycle()
         gone = weakref.ref(knot)
         gc.collect()
         del knot

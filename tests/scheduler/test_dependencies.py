@@ -22,7 +22,7 @@ from tests.support.scheduler.scheduling_world import (
     rolling,
 )
 
-ONCE = ReschedulePolicy(attempts=0)
+NO_RESCHEDULE = ReschedulePolicy(attempts=0)
 
 
 def cluster() -> World:
@@ -32,7 +32,7 @@ def cluster() -> World:
 
 
 def batch(name: str, *needs: Dependency, count: int = 1, **fields: Any) -> Job:
-    group = make_group(count=count, reschedule_policy=ONCE)
+    group = make_group(count=count, reschedule_policy=NO_RESCHEDULE)
     return make_job(name, group, type="batch", depends_on=list(needs) or None, **fields)
 
 
@@ -247,7 +247,7 @@ def test_old_version_keeps_running_while_the_new_one_waits() -> None:
 def test_groups_of_one_job_run_in_sequence() -> None:
     world = cluster()
     groups = [
-        make_group("fetch", count=2, reschedule_policy=ONCE),
+        make_group("fetch", count=2, reschedule_policy=NO_RESCHEDULE),
         make_group("sort", depends_on=[Dependency(group="fetch")]),
         make_group("send", depends_on=[Dependency(group="sort")]),
     ]
@@ -265,7 +265,7 @@ def test_groups_of_one_job_run_in_sequence() -> None:
 def test_failed_group_fails_its_dependents() -> None:
     world = cluster()
     groups = [
-        make_group("fetch", reschedule_policy=ONCE),
+        make_group("fetch", reschedule_policy=NO_RESCHEDULE),
         make_group("send", depends_on=[Dependency(group="sort")]),
         make_group("sort", depends_on=[Dependency(group="fetch")]),
     ]
@@ -363,19 +363,19 @@ def test_waiting_for_a_long_batch_job_is_cheap() -> None:
     report = batch("report", Dependency(job="load"))
     world.deploy(report)
 
-    class Counting:
-        asked = 0
+    class CountingSnapshot:
+        call_count = 0
 
         def __getattr__(self, name: str) -> Any:
             if name == "allocs_by_job":
-                Counting.asked += 1
+                CountingSnapshot.call_count += 1
             return getattr(world.snapshot, name)
 
     stored = world.snapshot.job(NAMESPACE, "report")
     assert stored is not None
-    known = Dependencies(Counting())  # type: ignore[arg-type]
+    known = Dependencies(CountingSnapshot())  # type: ignore[arg-type]
     assert known.standing(stored, Dependency(job="load")).state == "waits"
-    assert Counting.asked == 0
+    assert CountingSnapshot.call_count == 0
 
 
 def test_a_service_that_is_scaled_to_zero_is_waited_for() -> None:

@@ -7,7 +7,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from nomadpy.models.jobs.job import Job
-from tests.support.scheduler.preemption_world import a_world, evicted, sized
+from tests.support.scheduler.preemption_world import evicted, make_world, sized
 from tests.support.scheduler.scheduling_world import (
     World,
     make_group,
@@ -26,14 +26,14 @@ def group(name: str, cpu: int, count: int = 1, **fields):
     return make_group(name, count, tasks=[make_task(cpu=cpu)], **fields)
 
 
-def a_cluster(*nodes: str) -> World:
+def make_cluster(*nodes: str) -> World:
     world = World()
     world.add_nodes(*(make_node(name) for name in nodes))
     return world
 
 
 def test_gang_that_fits_is_fully_placed() -> None:
-    world = a_cluster("n1", "n2")
+    world = make_cluster("n1", "n2")
     job = gang(group("a", 3000), group("b", 3000))
     decision = world.deploy(job)
     assert len(world.live(job)) == 2
@@ -42,7 +42,7 @@ def test_gang_that_fits_is_fully_placed() -> None:
 
 
 def test_a_gang_that_lacks_capacity_for_one_group_places_none_and_waits() -> None:
-    world = a_cluster("n1", "n2")
+    world = make_cluster("n1", "n2")
     job = gang(group("a", 3000, 1), group("b", 3000, 2), group("c", 100, 1))
     decision = world.deploy(job)
     assert world.live(job) == []
@@ -58,7 +58,7 @@ def test_a_gang_that_lacks_capacity_for_one_group_places_none_and_waits() -> Non
 
 
 def test_a_gang_is_placed_once_there_is_capacity_for_all() -> None:
-    world = a_cluster("n1")
+    world = make_cluster("n1")
     job = gang(group("a", 3000), group("b", 3000))
     world.deploy(job)
     world.add_nodes(make_node("n2"))
@@ -67,14 +67,14 @@ def test_a_gang_is_placed_once_there_is_capacity_for_all() -> None:
 
 
 def test_non_gang_job_is_partially_placed() -> None:
-    world = a_cluster("n1")
+    world = make_cluster("n1")
     job = make_job("parts", group("a", 3000), group("b", 3000))
     world.deploy(job)
     assert len(world.live(job)) == 1
 
 
 def test_gang_preempts_only_if_all_of_it_fits() -> None:
-    world = a_world("n1")
+    world = make_world("n1")
     world.deploy(sized("low", 10, 3000))
     world.deploy(sized("peer", 90, 900))
     job = gang(group("a", 3000), group("b", 3000), priority=90)
@@ -84,7 +84,7 @@ def test_gang_preempts_only_if_all_of_it_fits() -> None:
 
 
 def test_an_update_of_a_gang_replaces_nothing_when_not_all_replacements_fit() -> None:
-    world = a_cluster("n1", "n2")
+    world = make_cluster("n1", "n2")
     job = gang(group("a", 2000), group("b", 2000))
     world.deploy(job)
     changed = gang(group("a", 2100), group("b", 9000))
@@ -95,7 +95,7 @@ def test_an_update_of_a_gang_replaces_nothing_when_not_all_replacements_fit() ->
 
 
 def test_in_place_updates_do_not_wait_for_the_gang() -> None:
-    world = a_cluster("n1")
+    world = make_cluster("n1")
     job = gang(group("a", 1000))
     world.deploy(job)
     changed = msgspec.structs.replace(
@@ -114,7 +114,7 @@ def test_in_place_updates_do_not_wait_for_the_gang() -> None:
 )
 @settings(max_examples=80, deadline=None)
 def test_gang_placement_is_atomic(sizes: list[tuple[int, int]], nodes: int, update: bool) -> None:
-    world = a_cluster(*(f"n{number}" for number in range(nodes)))
+    world = make_cluster(*(f"n{number}" for number in range(nodes)))
     job = gang(
         *(
             group(f"g{number}", cpu * 100, count, update=rolling() if update else None)

@@ -455,7 +455,7 @@ def test_volume_placements_match_the_reference(
     slow = reference_for(world, registered[0])
     for node in nodes:
         for spec in (node.host_volumes or {}).values():
-            modes = slow.written(node, spec.name) if spec.id else []
+            modes = slow.write_modes(node, spec.name) if spec.id else []
             if modes:
                 event("a dynamic volume is written")
             assert len(modes) < 2 or "single-node-single-writer" not in modes

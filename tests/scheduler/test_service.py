@@ -374,7 +374,7 @@ def test_batch_updates_replace_everything_without_a_deployment() -> None:
     assert decision.plan.deployment is None
 
 
-def disconnecting(**fields: Any) -> Job:
+def job_with_disconnect(**fields: Any) -> Job:
     return make_job(
         "web", make_group(disconnect=DisconnectStrategy(lost_after=60 * SECOND, **fields))
     )
@@ -390,7 +390,7 @@ def disconnected(job: Job) -> tuple[World, Any]:
 
 
 def test_a_disconnected_allocation_is_unknown_and_replaced() -> None:
-    job = disconnecting()
+    job = job_with_disconnect()
     world, original = disconnected(job)
     decision = world.run(job, "node-update")
     assert updates(decision) == DesiredUpdates(place=1, disconnect=1)
@@ -421,7 +421,7 @@ def test_a_disconnected_allocation_is_unknown_and_replaced() -> None:
 def test_reconnect_keeps_either_the_original_or_its_replacement(
     strategy: str, keeps_original: bool
 ) -> None:
-    job = disconnecting(reconcile=strategy)
+    job = job_with_disconnect(reconcile=strategy)
     world, original = disconnected(job)
     world.run(job, "node-update")
     replacement = next(a for a in world.live(job) if a.id != original.id)
@@ -440,7 +440,7 @@ def test_reconnect_keeps_either_the_original_or_its_replacement(
 
 
 def test_without_replace_a_disconnected_allocation_keeps_its_place() -> None:
-    job = disconnecting(replace=False)
+    job = job_with_disconnect(replace=False)
     world, original = disconnected(job)
     decision = world.run(job, "node-update")
     assert updates(decision).place == 0

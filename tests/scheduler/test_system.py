@@ -26,7 +26,7 @@ def everywhere(*groups: Any, **fields: Any) -> Job:
     return make_job("everywhere", *groups, **{"type": "system", **fields})
 
 
-def where(world: World, job: Job) -> list[str]:
+def node_ids(world: World, job: Job) -> list[str]:
     return sorted(alloc.node_id for alloc in world.live(job))
 
 
@@ -34,20 +34,20 @@ def test_a_system_job_runs_once_on_every_node() -> None:
     world = cluster()
     job = everywhere()
     decision = world.deploy(job)
-    assert where(world, job) == ["a", "b", "c"]
+    assert node_ids(world, job) == ["a", "b", "c"]
     assert set(world.names(job)) == {"everywhere.group[0]"}
     assert decision.annotations.desired_tg_updates == {"group": DesiredUpdates(place=3)}
     assert world.run(job).plan is None
     world.add_nodes(make_node("d"))
     world.run(job, "node-update")
-    assert where(world, job) == ["a", "b", "c", "d"]
+    assert node_ids(world, job) == ["a", "b", "c", "d"]
 
 
 def test_infeasible_nodes_are_not_failures() -> None:
     world = cluster()
     job = everywhere(constraints=[constraint("${node.unique.id}", "!=", "b")])
     decision = world.deploy(job)
-    assert where(world, job) == ["a", "c"]
+    assert node_ids(world, job) == ["a", "c"]
     assert decision.failed_tg_allocs == {}
 
 
@@ -69,7 +69,7 @@ def test_a_full_node_waits_for_capacity() -> None:
     world.add_nodes(make_node("small", cpu=100), make_node("tiny", cpu=50))
     job = everywhere()
     decision = world.deploy(job)
-    assert where(world, job) == ["a"]
+    assert node_ids(world, job) == ["a"]
     metric = decision.failed_tg_allocs["group"]
     assert (metric.nodes_exhausted, metric.dimension_exhausted) == (2, {"cpu": 2})
     ended, blocked = decision.evaluations
@@ -85,11 +85,11 @@ def test_allocation_is_lost_on_a_down_node_and_kept_on_an_ineligible_one() -> No
     world.change_node("a", status="down")
     world.change_node("b", scheduling_eligibility="ineligible")
     world.run(job, "node-update")
-    assert where(world, job) == ["b", "c"]
+    assert node_ids(world, job) == ["b", "c"]
     assert next(a for a in world.allocs(job) if a.node_id == "a").client_status == "lost"
     world.change_node("a", status="ready")
     world.run(job, "node-update")
-    assert where(world, job) == ["a", "b", "c"]
+    assert node_ids(world, job) == ["a", "b", "c"]
 
 
 def test_allocation_stops_when_its_node_becomes_infeasible() -> None:
@@ -100,7 +100,7 @@ def test_allocation_stops_when_its_node_becomes_infeasible() -> None:
     world.change_node("b", node_pool="other")
     world.register(everywhere(datacenters=["dc1"]))
     world.run(job)
-    assert where(world, job) == ["c"]
+    assert node_ids(world, job) == ["c"]
 
 
 def test_an_unhealthy_driver_does_not_stop_a_running_allocation() -> None:
@@ -109,7 +109,7 @@ def test_an_unhealthy_driver_does_not_stop_a_running_allocation() -> None:
     world.deploy(job)
     world.change_node("a", drivers={job.task_groups[0].tasks[0].driver: DriverInfo()})
     world.run(job, "node-update")
-    assert where(world, job) == ["a", "b", "c"]
+    assert node_ids(world, job) == ["a", "b", "c"]
 
 
 def test_drain_stops_the_allocation_only_when_marked() -> None:
@@ -120,7 +120,7 @@ def test_drain_stops_the_allocation_only_when_marked() -> None:
     assert world.run(job, "node-drain").plan is None
     world.transition([a for a in world.live(job) if a.node_id == "a"], migrate=True)
     decision = world.run(job, "node-drain")
-    assert where(world, job) == ["b", "c"]
+    assert node_ids(world, job) == ["b", "c"]
     assert decision.annotations.desired_tg_updates == {"group": DesiredUpdates(migrate=1, ignore=2)}
     stopped = next(a for a in world.allocs(job) if a.node_id == "a")
     assert stopped.desired_description == "alloc not needed as node is tainted"
@@ -139,7 +139,7 @@ def test_an_update_rolls_in_steps_of_max_parallel() -> None:
     world.now += 30 * SECOND
     world.apply(world.decide(rest))
     assert {a.job.version for a in world.live(job) if a.job} == {1}
-    assert where(world, job) == ["a", "b", "c"]
+    assert node_ids(world, job) == ["a", "b", "c"]
     assert world.run(job).plan is None
 
 
@@ -157,10 +157,10 @@ def test_a_replacement_that_does_not_fit_leaves_the_old_one() -> None:
     world = cluster("a")
     job = everywhere()
     world.deploy(job)
-    before = where(world, job)
+    before = node_ids(world, job)
     bigger = everywhere(make_group(tasks=[make_task(resources=Resources(cpu=9999, memory_mb=1))]))
     decision = world.deploy(bigger)
-    assert where(world, job) == before
+    assert node_ids(world, job) == before
     assert decision.queued == {"group": 1}
 
 
@@ -215,9 +215,9 @@ def test_sysbatch_runs_once_per_node_and_version() -> None:
     assert world.run(job, "node-update").plan is None
     world.add_nodes(make_node("c"))
     world.run(job, "node-update")
-    assert where(world, job) == ["c"]
+    assert node_ids(world, job) == ["c"]
     world.deploy(make_job("sweep", type="sysbatch", meta={"v": "2"}))
-    assert where(world, job) == ["a", "b", "c"]
+    assert node_ids(world, job) == ["a", "b", "c"]
 
 
 def test_stopping_a_system_job_stops_it_everywhere() -> None:
@@ -238,4 +238,4 @@ def test_a_stopped_allocation_is_replaced_on_its_node_in_the_same_plan() -> None
     world.transition([stopped], migrate=True)
     (placed,) = world.run(job, "alloc-stop").plan.placements
     assert (placed.node_id, placed.previous_allocation) == ("a", stopped.id)
-    assert where(world, job) == ["a", "b", "c"]
+    assert node_ids(world, job) == ["a", "b", "c"]

@@ -59,7 +59,7 @@ async def test_leaders_error_reaches_the_caller_unchanged() -> None:
 
 
 @asynccontextmanager
-async def answer_lost(world: World, *, power: bool) -> AsyncIterator[Any]:
+async def lost_response(world: World, *, power: bool) -> AsyncIterator[Any]:
     """Within the block, the leader applies a write sent to `follower`, then dies before its response arrives."""
     old, follower = world.leading, world.followers[0]
     name = follower.server.settings.name
@@ -85,7 +85,7 @@ async def test_write_with_a_lost_response_applies_once_and_succeeds(
     async with running(3) as world:
         await world.register(job("web", Meta={"n": "1"}))
         await world.settled()
-        async with answer_lost(world, power=power) as follower:
+        async with lost_response(world, power=power) as follower:
             response = await world.register(job("web", Meta={"n": "2"}), at=follower)
         stored = world.state.job("default", "web")
         assert stored is not None
@@ -102,7 +102,7 @@ async def test_retried_write_returns_the_original_result() -> None:
         response = await world.register(job("web", count=2))
         await world.evaluated(response["EvalID"])
         alloc = node.allocs()[0]
-        async with answer_lost(world, power=False) as follower:
+        async with lost_response(world, power=False) as follower:
             stopped = body(await world.call(allocs.STOP, Write(id=alloc.id), at=follower))
         evaluation = world.state.eval(stopped["EvalID"])
         assert evaluation is not None, "the answer names an evaluation that does not exist"
@@ -112,7 +112,7 @@ async def test_retried_write_returns_the_original_result() -> None:
 
 async def test_retried_rotation_returns_the_stored_key() -> None:
     async with running(3) as world:
-        async with answer_lost(world, power=False) as follower:
+        async with lost_response(world, power=False) as follower:
             response = body(await world.call(keyring.ROTATE, Write(), at=follower))
         keys = {key.key_id: key.state for key in world.state.root_keys()}
         assert len(keys) == 2
@@ -126,7 +126,7 @@ async def test_retry_of_an_applied_write_is_not_reported_as_a_no_op() -> None:
         await world.evaluated(response["EvalID"])
         deployment = world.state.latest_deployment("default", "web")
         assert deployment is not None
-        async with answer_lost(world, power=False) as follower:
+        async with lost_response(world, power=False) as follower:
             with pytest.raises(NomadError) as caught:
                 await world.call(deployments.FAIL, Write(id=deployment.id), at=follower)
         assert world.state.deployment(deployment.id).status == "failed"  # type: ignore[union-attr]
@@ -349,12 +349,12 @@ async def test_a_call_waits_a_moment_for_a_node_that_is_ready_and_not_connected_
         assert server is not None
         await node.heartbeat("ready")
 
-        async def asked() -> bytes | None:
+        async def read_file() -> bytes | None:
             async with server.server.open(client.CAT_FILE, FileRead(alloc_id=alloc_id)) as stream:
                 return await stream.receive()
 
         async with asyncio.TaskGroup() as group:
-            task = group.create_task(asked())
+            task = group.create_task(read_file())
             await asyncio.sleep(0.5)
             async with node.attached(_serving(client.CAT_FILE, cat), world.servers[0].address):
                 assert await task == b"found"
@@ -362,7 +362,7 @@ async def test_a_call_waits_a_moment_for_a_node_that_is_ready_and_not_connected_
         # The wait is short if the node never connects.
         started = asyncio.get_running_loop().time()
         with pytest.raises(NotFoundError, match=f"No path to node {node.id}"):
-            await asked()
+            await read_file()
         assert asyncio.get_running_loop().time() - started < 5
 
 

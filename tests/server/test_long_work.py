@@ -16,15 +16,15 @@ class Machine:
     """A fake thread pool that runs work on demand."""
 
     def __init__(self) -> None:
-        self.go_on = asyncio.Event()
+        self.resume = asyncio.Event()
         self.running = 0
-        self.most = 0
+        self.peak = 0
 
     async def run_blocking(self, work: Callable[[], Any]) -> Any:
         self.running += 1
-        self.most = max(self.most, self.running)
+        self.peak = max(self.peak, self.running)
         try:
-            await self.go_on.wait()
+            await self.resume.wait()
             return work()
         finally:
             self.running -= 1
@@ -46,9 +46,9 @@ async def test_concurrency_is_limited_and_excess_work_is_rejected() -> None:
         with pytest.raises(DefiniteError) as refused:
             await long_work.do(lambda: None)
         assert refused.value.status == 429
-        machine.go_on.set()
+        machine.resume.set()
         assert await asyncio.gather(*pending) == list(range(AT_ONCE + MAX_WAITING))
-        assert machine.most == AT_ONCE
+        assert machine.peak == AT_ONCE
         serving.cancel()
 
 
@@ -70,7 +70,7 @@ async def test_canceled_caller_leaves_the_queue_and_running_work_keeps_its_slot(
             task.cancel()
         await asyncio.sleep(0)
         assert machine.running == AT_ONCE
-        machine.go_on.set()
+        machine.resume.set()
         await long_work.do(lambda: done.append("later"))
         assert sorted(done) == ["later", *["running"] * AT_ONCE]
         serving.cancel()
@@ -78,7 +78,7 @@ async def test_canceled_caller_leaves_the_queue_and_running_work_keeps_its_slot(
 
 async def test_an_error_reaches_the_caller_and_the_next_work_is_done() -> None:
     machine = Machine()
-    machine.go_on.set()
+    machine.resume.set()
     long_work = LongWork(machine.run_blocking)
     async with asyncio.TaskGroup() as tasks:
         serving = tasks.create_task(long_work.run())

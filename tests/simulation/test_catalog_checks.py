@@ -15,7 +15,7 @@ from nomadpy.runtime.errors import NomadError
 from nomadpy.state import schema
 from nomadpy.state.catalog.external import find_check
 from nomadpy.state.engine.table import values
-from tests.simulation.test_variable_locks import disturb
+from tests.simulation.test_variable_locks import inject_faults
 from tests.support.server.catalog_world import client
 from tests.support.server.server_world import World, running
 
@@ -82,7 +82,7 @@ async def test_a_ttl_check_never_expires_early_and_always_expires(seed: int) -> 
         applications = [Application(world, number, seed) for number in range(6)]
         async with asyncio.TaskGroup() as group:
             tasks = [group.create_task(application.run()) for application in applications]
-            tasks.append(group.create_task(disturb(world, seed)))
+            tasks.append(group.create_task(inject_faults(world, seed)))
             await asyncio.sleep(RUN_S)
             for task in tasks:
                 task.cancel()

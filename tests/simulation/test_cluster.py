@@ -16,14 +16,14 @@ from nomadpy.simulator.scenario import run_seed
 from tests.support import selection
 
 FAILED: tuple[int, ...] = ()
-CHOSEN = selection.seeds(300 if selection.LONG else 2, failed=FAILED)
+SEEDS = selection.seeds(300 if selection.LONG else 2, failed=FAILED)
 
 
 @pytest.mark.slow
 @pytest.mark.seeded
 def test_acknowledged_jobs_reach_their_count_and_no_node_is_overfilled() -> None:
     with concurrent.futures.ProcessPoolExecutor(os.cpu_count()) as pool:
-        verdicts = list(pool.map(run_seed, CHOSEN))
+        verdicts = list(pool.map(run_seed, SEEDS))
     bad = [f"seed {v.seed}: {v.violation} (faults: {v.faults})" for v in verdicts if v.violation]
     assert not bad, "\n".join(bad)
     assert all(v.acknowledged for v in verdicts)

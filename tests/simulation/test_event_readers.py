@@ -89,7 +89,7 @@ async def write(world: World) -> None:
             continue
 
 
-async def disturb(world: World, seed: int) -> None:
+async def inject_faults(world: World, seed: int) -> None:
     """Crash, cut off or restart the leader or another, one at a time."""
     chosen = random.Random(seed)
     loop = asyncio.get_running_loop()
@@ -115,7 +115,7 @@ def follow(server: SimServer, applied: Applied, led: set[int]) -> None:
     process = server.process
     assert process is not None
 
-    def note(changes: ChangeSet) -> None:
+    def record_changes(changes: ChangeSet) -> None:
         eval_changes = [
             change
             for change in changes.changes
@@ -125,7 +125,7 @@ def follow(server: SimServer, applied: Applied, led: set[int]) -> None:
         if keys:
             assert applied.setdefault(changes.index, keys) == keys
 
-    process.store.subscribe(note)
+    process.store.subscribe(record_changes)
     process.raft.on_leadership(lambda leads, term: led.add(term) if leads else None)
 
 
@@ -141,7 +141,7 @@ async def test_readers_see_every_change_once_and_in_order(seed: int) -> None:
         async with asyncio.TaskGroup() as group:
             reading = [group.create_task(reader.run()) for reader in readers]
             writing = group.create_task(write(world))
-            await disturb(world, seed)
+            await inject_faults(world, seed)
             writing.cancel()
             await world.has_leader()
             await world.caught_up()

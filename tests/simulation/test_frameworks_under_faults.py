@@ -14,12 +14,12 @@ from nomadpy.simulator.scenario import run_seed
 from tests.support import selection
 
 FAILED: tuple[int, ...] = ()
-CHOSEN = selection.seeds(20 if selection.LONG else 1, failed=FAILED)
+SEEDS = selection.seeds(20 if selection.LONG else 1, failed=FAILED)
 
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.parametrize("seed", CHOSEN)
+@pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.seeded
 def test_no_node_is_overcommitted_and_every_framework_learns_the_end_of_every_task(
     seed: int,

@@ -17,7 +17,7 @@ from tests.support import selection
 
 # A dispatch token returned a job that a snapshot restore had removed.
 FAILED: tuple[int, ...] = (4,)
-CHOSEN = selection.seeds(150 if selection.LONG else 1, failed=FAILED)
+SEEDS = selection.seeds(150 if selection.LONG else 1, failed=FAILED)
 
 
 def _graphs(seed: int) -> Verdict:
@@ -28,7 +28,7 @@ def _graphs(seed: int) -> Verdict:
 @pytest.mark.seeded
 def test_jobs_respect_dependencies_and_queue_limits_and_eventually_run() -> None:
     with concurrent.futures.ProcessPoolExecutor(os.cpu_count()) as pool:
-        verdicts = list(pool.map(_graphs, CHOSEN))
+        verdicts = list(pool.map(_graphs, SEEDS))
     bad = [f"seed {v.seed}: {v.violation} (faults: {v.faults})" for v in verdicts if v.violation]
     assert not bad, "\n".join(bad)
 
@@ -39,12 +39,12 @@ def test_control_a_scheduler_that_does_not_wait_is_caught(
 ) -> None:
     """condition: the kind of wait that it ignores."""
 
-    def hasty(*arguments: Any) -> waiting_groups.Holds:
+    def ignore_holds(*arguments: Any) -> waiting_groups.Holds:
         result = waiting_groups.holds(*arguments)
         ignored = any(wait.condition == condition for wait in result.waits)
         return waiting_groups.NOTHING if ignored else result
 
-    monkeypatch.setattr(service_scheduler, "holds", hasty)
+    monkeypatch.setattr(service_scheduler, "holds", ignore_holds)
     violation = run_seed(1, graphs=True, trouble_s=12.0).violation
     expected = "run at once" if condition == waiting_groups.PLACE else "was placed before"
     assert expected in violation

@@ -21,17 +21,17 @@ from tests.support import selection
 FAILED: tuple[int, ...] = (862913,)
 # This one has enough evictions, whichever other seeds are chosen.
 MANY_EVICTIONS = 5
-CHOSEN = [MANY_EVICTIONS, *selection.seeds(60 if selection.LONG else 1, failed=FAILED)]
+SEEDS = [MANY_EVICTIONS, *selection.seeds(60 if selection.LONG else 1, failed=FAILED)]
 
 
 @pytest.mark.slow
 @pytest.mark.seeded
 def test_no_placeable_job_waits_and_no_node_is_overcommitted() -> None:
     with concurrent.futures.ProcessPoolExecutor(os.cpu_count()) as pool:
-        verdicts = list(pool.map(functools.partial(run_seed, crowded=True), CHOSEN))
+        verdicts = list(pool.map(functools.partial(run_seed, crowded=True), SEEDS))
     bad = [f"seed {v.seed}: {v.violation} (faults: {v.faults})" for v in verdicts if v.violation]
     assert not bad, "\n".join(bad)
-    assert sum(v.evicted for v in verdicts) > 5 * len(CHOSEN)
+    assert sum(v.evicted for v in verdicts) > 5 * len(SEEDS)
 
 
 @pytest.mark.rotating(3)

@@ -26,24 +26,24 @@ from tests.support.simulation.raft_world import (
     WatchedCore,
     WatchedNode,
     World,
-    play,
+    simulate,
 )
 
 FAILED: tuple[int, ...] = ()
-CHOSEN = selection.seeds(40 if selection.LONG else 16, failed=FAILED)
-SEEDS = len(CHOSEN)
+SELECTED_SEEDS = selection.seeds(40 if selection.LONG else 16, failed=FAILED)
+SEEDS = len(SELECTED_SEEDS)
 
 
-def play_many(**options: object) -> Counter[str]:
+def simulate_many(**options: object) -> Counter[str]:
     total: Counter[str] = Counter()
-    for seed in CHOSEN:
-        total += play(seed, **options).stats
+    for seed in SELECTED_SEEDS:
+        total += simulate(seed, **options).stats
     return total
 
 
 @pytest.mark.seeded
 def test_three_servers_are_safe_under_faults() -> None:
-    total = play_many()
+    total = simulate_many()
     if SEEDS >= 16:
         # A quiet run proves nothing: the faults must have happened, and work must have been done in spite of them. The limits are
         # far below what seeds do on average, since any of them may be chosen.
@@ -57,7 +57,7 @@ def test_three_servers_are_safe_under_faults() -> None:
 
 @pytest.mark.seeded
 def test_five_servers_are_safe_during_membership_changes() -> None:
-    total = play_many(spare=2)
+    total = simulate_many(spare=2)
     if SEEDS >= 16:
         assert total["added"] > 0
     if SEEDS >= 40:
@@ -66,12 +66,12 @@ def test_five_servers_are_safe_during_membership_changes() -> None:
 
 @pytest.mark.seeded
 def test_single_server_is_safe() -> None:
-    for seed in CHOSEN[: max(1, SEEDS // 4)]:
-        play(seed, servers=1, seconds=15)
+    for seed in SELECTED_SEEDS[: max(1, SEEDS // 4)]:
+        simulate(seed, servers=1, seconds=15)
 
 
 def fingerprint(seed: int) -> str:
-    world = play(seed, spare=2, seconds=8)
+    world = simulate(seed, spare=2, seconds=8)
     facts = (world.trace, sorted(world.applied.items()), sorted(world.stats.items()))
     return hashlib.sha256(repr((facts, world.net.bytes_sent)).encode()).hexdigest()
 
@@ -95,15 +95,15 @@ def test_run_is_deterministic_across_hash_seeds() -> None:
 # ---- controls: each breaks one rule, and the checks above must notice
 
 
-class CutsAlways(WatchedCore):
+class AlwaysTruncates(WatchedCore):
     """PySyncObj's behavior (rule M2 off): truncate after the previous entry, even without a conflict."""
 
     def _first_difference(self, prev_index: int, entries: list[tuple[int, bytes]]) -> int | None:
         return prev_index + 1 if entries or self.journal.last_index > prev_index else None
 
 
-class CutsAlwaysNode(WatchedNode):
-    core_class = CutsAlways
+class AlwaysTruncatesNode(WatchedNode):
+    core_class = AlwaysTruncates
 
 
 class PromisesBeforeSync(WatchedNode):
@@ -114,7 +114,7 @@ class PromisesBeforeSync(WatchedNode):
         await super().persist_and_promise(installed)
 
 
-class ReadsWithoutAsking(WatchedCore):
+class ReadsWithoutQuorum(WatchedCore):
     """Serves linearizable reads without confirming leadership."""
 
     def read_index(self, waiter: Waiter) -> None:
@@ -124,8 +124,8 @@ class ReadsWithoutAsking(WatchedCore):
             waiter.refuse()
 
 
-class ReadsWithoutAskingNode(WatchedNode):
-    core_class = ReadsWithoutAsking
+class ReadsWithoutQuorumNode(WatchedNode):
+    core_class = ReadsWithoutQuorum
 
 
 class ForgetsItsVote(WatchedCore):
@@ -144,7 +144,7 @@ def caught(limit: int, *, first: int = 0, **options: object) -> str:
     """Return the first violation in `limit` seeds starting at `first`, or ""."""
     for seed in (*range(first, limit), *range(first)):
         try:
-            play(seed, **options)
+            simulate(seed, **options)
         except BrokenPromiseError as violation:
             return str(violation)
     return ""
@@ -155,7 +155,7 @@ def test_control_a_disk_that_lies_about_sync_is_caught() -> None:
 
 
 def test_control_truncation_without_a_conflict_is_caught() -> None:
-    assert "cut off" in caught(60, first=6, node_class=CutsAlwaysNode)
+    assert "cut off" in caught(60, first=6, node_class=AlwaysTruncatesNode)
 
 
 def test_control_acks_before_sync_are_caught_by_the_order_check() -> None:
@@ -166,7 +166,7 @@ def test_control_acks_before_sync_are_caught_by_their_effects() -> None:
     assert caught(60, node_class=PromisesBeforeSync, check_order=False, sync_crashes=0.1)
 
 
-async def ask_twice_for_a_vote_in_one_term(world: World) -> None:
+async def request_two_votes_in_one_term(world: World) -> None:
     """s0 votes for s1, immediately loses power, then gets a vote request from s2 in the same term."""
     voter = world.servers["s0"]
     world.start(voter)
@@ -197,11 +197,11 @@ async def ask_twice_for_a_vote_in_one_term(world: World) -> None:
             world.start(voter)
 
 
-def ask_twice(node_class: type[WatchedNode]) -> None:
+def run_double_vote(node_class: type[WatchedNode]) -> None:
     async def main() -> None:
         world = World(1, faults=False, node_class=node_class)
         try:
-            await ask_twice_for_a_vote_in_one_term(world)
+            await request_two_votes_in_one_term(world)
             if world.violations:
                 raise BrokenPromiseError(world.violations[0])
         finally:
@@ -211,20 +211,20 @@ def ask_twice(node_class: type[WatchedNode]) -> None:
 
 
 def test_control_unconfirmed_reads_are_caught() -> None:
-    assert "misses write" in caught(150, first=74, node_class=ReadsWithoutAskingNode)
+    assert "misses write" in caught(150, first=74, node_class=ReadsWithoutQuorumNode)
 
 
 def test_a_vote_outlives_a_power_cut() -> None:
-    ask_twice(WatchedNode)
+    run_double_vote(WatchedNode)
 
 
 def test_control_a_forgotten_vote_is_caught() -> None:
     with pytest.raises((BrokenPromiseError, AssertionError)):
-        ask_twice(ForgetsItsVoteNode)
+        run_double_vote(ForgetsItsVoteNode)
 
 
 @pytest.mark.parametrize("seed", range(3))
 def test_fault_free_run_has_one_leader_and_loses_nothing(seed: int) -> None:
-    stats = play(seed, faults=False, seconds=10).stats
+    stats = simulate(seed, faults=False, seconds=10).stats
     assert stats["not-leader"] <= 40  # transfers only
     assert stats["acked"] > 150

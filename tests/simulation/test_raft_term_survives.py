@@ -28,7 +28,7 @@ async def until(condition: Callable[[], bool], *, timeout_s: float = 30) -> None
 
 async def write(world: World, count: int) -> None:
     for _ in range(count):
-        leading = [n for _, n in world.leading() if n.is_leader]
+        leading = [n for _, n in world.current_leaders() if n.is_leader]
         if leading:
             await world.write(leading[-1])
 
@@ -39,7 +39,7 @@ async def sequence(world: World) -> None:
     hosts = {s.peer.id: s.peer.address.split(":")[0] for s in servers}
 
     def ready() -> list[Server]:
-        return [s for s, n in world.leading() if n.is_leader]
+        return [s for s, n in world.current_leaders() if n.is_leader]
 
     for server in servers:
         world.start(server)
@@ -50,7 +50,7 @@ async def sequence(world: World) -> None:
         world.net.partition([hosts[old.peer.id]], [h for i, h in hosts.items() if i != old.peer.id])
         await until(lambda old=old: any(s is not old for s in ready()))  # type: ignore[misc]
         world.net.heal()
-        await until(lambda: len(world.leading()) == 1 and bool(ready()))
+        await until(lambda: len(world.current_leaders()) == 1 and bool(ready()))
     high = max(n.term for _, n in world.running())
     for server in servers:
         world.stop(server, power=True)
@@ -78,7 +78,7 @@ async def sequence(world: World) -> None:
     assert min(n.term for _, n in world.running()) > high
 
 
-def play_sequence(
+def run_sequence(
     seed: int, node_class: type[WatchedNode] = WatchedNode, *, check_votes: bool = True
 ) -> None:
     async def main() -> None:
@@ -93,7 +93,7 @@ def play_sequence(
 
 def test_term_and_vote_survive_a_power_cut_of_all_servers() -> None:
     for seed in range(5):
-        play_sequence(seed)
+        run_sequence(seed)
 
 
 class StartsFromTermZero(WatchedCore):
@@ -121,7 +121,7 @@ def test_control_the_sequence_catches_servers_that_forget_term_and_vote() -> Non
     violations = []
     for seed in range(20):
         try:
-            play_sequence(seed, StartsFromTermZeroNode, check_votes=False)
+            run_sequence(seed, StartsFromTermZeroNode, check_votes=False)
         except (BrokenPromiseError, AssertionError, TimeoutError) as caught:
             violations.append(str(caught))
     assert any("is acknowledged" in text or "writes are lost" in text for text in violations), (

@@ -24,7 +24,7 @@ from nomadpy.simulator.scenario import run_seed
 from tests.support import selection
 
 FAILED: tuple[int, ...] = (4, 5, 8, 17, 48, 72, 86, 177, 560)
-CHOSEN = selection.seeds(200 if selection.LONG else 1, failed=FAILED)
+SEEDS = selection.seeds(200 if selection.LONG else 1, failed=FAILED)
 run_real = functools.partial(run_seed, real_agents=True)
 
 
@@ -32,10 +32,10 @@ run_real = functools.partial(run_seed, real_agents=True)
 @pytest.mark.seeded
 def test_tasks_run_once_where_servers_want_them_and_leave_nothing_behind() -> None:
     with concurrent.futures.ProcessPoolExecutor(os.cpu_count()) as pool:
-        verdicts = list(pool.map(run_real, CHOSEN))
+        verdicts = list(pool.map(run_real, SEEDS))
     bad = [f"seed {v.seed}: {v.violation} (faults: {v.faults})" for v in verdicts if v.violation]
     assert not bad, "\n".join(bad)
-    assert sum(v.acknowledged for v in verdicts) > 15 * len(CHOSEN)
+    assert sum(v.acknowledged for v in verdicts) > 15 * len(SEEDS)
 
 
 def test_same_seed_with_real_agents_gives_the_same_run() -> None:
@@ -66,7 +66,7 @@ async def _async_noop(*_: Any, **__: Any) -> None:
     return
 
 
-def _forgets_what_runs(monkeypatch: pytest.MonkeyPatch) -> None:
+def _forgets_running_tasks(monkeypatch: pytest.MonkeyPatch) -> None:
     begin = TaskMachine.begin
 
     def broken(machine: TaskMachine) -> Any:
@@ -82,7 +82,7 @@ def _never_undoes_hooks(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(HookWalk, "stop_rest", _async_noop)
 
 
-def _keeps_ended_tasks(monkeypatch: pytest.MonkeyPatch) -> None:
+def _keeps_exited_tasks(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(TaskRunner, "_destroy", _async_noop)
 
 
@@ -104,9 +104,9 @@ def _reports_wrong_exit_codes(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.parametrize(
     ("break_it", "found", "seed"),
     [
-        (_forgets_what_runs, "while it runs", 1),
+        (_forgets_running_tasks, "while it runs", 1),
         (_never_undoes_hooks, "side effects of hooks", 1),
-        (_keeps_ended_tasks, "has tasks of", 1),
+        (_keeps_exited_tasks, "has tasks of", 1),
         (_does_not_stop, "runs on a connected node", 2),
         (_reports_wrong_exit_codes, "servers show", 1),
     ],

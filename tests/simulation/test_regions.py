@@ -66,7 +66,7 @@ async def bootstrap(region: Region) -> None:
     await region.call(acl.BOOTSTRAP, request=BootstrapRequest(bootstrap_secret=ROOT))
 
 
-def trouble(region: Region, name: str) -> str:
+def federation_error(region: Region, name: str) -> str:
     return region.server.federation.stats().get(name, "")
 
 
@@ -237,10 +237,12 @@ async def test_joining_keeps_what_a_region_had_and_reports_conflicts() -> None:
             await put(region, region.region)
             await put(region, "both", region.region)
         await west.restart(replicates_from="east")
-        await until(lambda: trouble(west, "conflicts") == "namespaces/both")
+        await until(lambda: federation_error(west, "conflicts") == "namespaces/both")
         assert spaces(west) == {"east": "", "west": "", "both": "west"}
         await west.call(namespaces.DELETE, id="both")
-        await until(lambda: spaces(west).get("both") == "east" and not trouble(west, "conflicts"))
+        await until(
+            lambda: spaces(west).get("both") == "east" and not federation_error(west, "conflicts")
+        )
 
 
 async def test_a_deleted_namespace_stays_in_a_region_until_its_jobs_are_gone() -> None:
@@ -250,7 +252,7 @@ async def test_a_deleted_namespace_stays_in_a_region_until_its_jobs_are_gone() -
         options = WriteOptions(namespace="used")
         await west.call(jobs.REGISTER, job=job, options=options)
         await east.call(namespaces.DELETE, id="used")
-        await until(lambda: trouble(west, "deleted_but_in_use") == "namespaces/used")
+        await until(lambda: federation_error(west, "deleted_but_in_use") == "namespaces/used")
         await west.call(jobs.DEREGISTER, job_id="j", options=options)
         await until(lambda: not spaces(west))
 
@@ -260,7 +262,7 @@ async def test_missing_token_or_emptied_authoritative_region_deletes_no_replicas
         await bootstrap(west)
         await put(west, "old")
         await west.restart(replication_token="")
-        await until(lambda: "replication_token" in trouble(west, "replication_error"))
+        await until(lambda: "replication_token" in federation_error(west, "replication_error"))
         await east.servers[0].lose_disk()
         await east.restart()
         await bootstrap(east)

@@ -66,7 +66,7 @@ async def saved_while_running_restored_when_complete(cluster: SimCluster) -> Non
     assert statuses(cluster) == ["running"] * 2
 
 
-def play(story: Callable[[SimCluster], object]) -> None:
+def run_scenario(story: Callable[[SimCluster], object]) -> None:
     async def main() -> None:
         cluster = SimCluster(21, servers=3, clients=2)
         try:
@@ -79,10 +79,10 @@ def play(story: Callable[[SimCluster], object]) -> None:
 
 
 def test_exits_since_the_snapshot_are_reported_within_seconds() -> None:
-    async def story(cluster: SimCluster) -> None:
+    async def scenario(cluster: SimCluster) -> None:
         await until(lambda: statuses(cluster) == ["complete"] * 2, timeout_s=5)
 
-    play(story)
+    run_scenario(scenario)
 
 
 def test_control_agents_that_report_only_changes_leave_it_running_forever(
@@ -90,14 +90,14 @@ def test_control_agents_that_report_only_changes_leave_it_running_forever(
 ) -> None:
     original_init = agents.SimAgent.__init__
 
-    def deaf(self: agents.SimAgent, *parts: object, **named: object) -> None:
+    def ignore_restores(self: agents.SimAgent, *parts: object, **named: object) -> None:
         original_init(self, *parts, **named)  # type: ignore[arg-type]
         self._restored = 1 << 60
 
-    monkeypatch.setattr(agents.SimAgent, "__init__", deaf)
+    monkeypatch.setattr(agents.SimAgent, "__init__", ignore_restores)
 
-    async def story(cluster: SimCluster) -> None:
+    async def scenario(cluster: SimCluster) -> None:
         await asyncio.sleep(120)
         assert statuses(cluster) == ["running"] * 2
 
-    play(story)
+    run_scenario(scenario)

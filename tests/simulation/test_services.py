@@ -11,7 +11,7 @@ from nomadpy.simulator.cluster import SimCluster
 from nomadpy.simulator.invariants import until
 from nomadpy.simulator.real_agents.host import RealClient
 from nomadpy.state.engine.snapshot import Snapshot
-from tests.support.server.server_world import job as made
+from tests.support.server.server_world import job as make_job
 
 SECOND = 1_000_000_000
 
@@ -51,7 +51,9 @@ def test_partitioned_nodes_services_are_removed_and_restored() -> None:
             leader = cluster.leader()
             assert leader is not None
             assert leader.process is not None
-            await leader.process.server.call(jobs.REGISTER, JobWrite(job=made("web", group=group)))
+            await leader.process.server.call(
+                jobs.REGISTER, JobWrite(job=make_job("web", group=group))
+            )
             await until(missing(1), 30.0, "the service")
             tasks = host.running
             cluster.network.partition([host.name], [leader.name])

@@ -129,7 +129,7 @@ async def test_static_nodes_stay_on_schedule_despite_slow_responses(monkeypatch)
     nodes = simulated("big", 50, datacenter="dc1", entropy=entropy)
     deadlines, margins = {node.id: clock.monotonic() + 10 for node in nodes}, []
 
-    async def answer(_pool, _method, beat):
+    async def respond(_pool, _method, beat):
         await asyncio.sleep(0.08)
         ttl_s = 19 if beat.node_id == nodes[-1].id else 10
         margins.append(deadlines[beat.node_id] - clock.monotonic())
@@ -137,7 +137,7 @@ async def test_static_nodes_stay_on_schedule_despite_slow_responses(monkeypatch)
         return NodeReply(ttl_ns=ttl_s * 10**9)
 
     fleet = SimulatedNodes(nodes, [], live=False, network=None, clock=clock, entropy=entropy)
-    monkeypatch.setattr(fleet, "_call", answer)
+    monkeypatch.setattr(fleet, "_call", respond)
     with pytest.raises(TimeoutError):
         await asyncio.wait_for(fleet._keep_alive(None, nodes, 10), 60)
     assert min(margins) > 0

@@ -55,9 +55,9 @@ class User:
     def __init__(self, world: World, number: int) -> None:
         self.world = world
         self.number = number
-        self.wrong: list[str] = []
-        self.answered = 0
-        self.made = 0
+        self.violations: list[str] = []
+        self.responses = 0
+        self.created = 0
 
     async def write(self, command: commands.Command, request_id: str) -> None:
         """Repeat a write until it is acknowledged."""
@@ -90,15 +90,17 @@ class User:
                     # It was killed during another request.
                     break
                 allowed = await self.may_read(server.process, secret, stale=stale)
-                self.answered += allowed is not None
+                self.responses += allowed is not None
                 if allowed is not None and allowed is not good:
                     state = "acknowledged" if good else "revoked"
-                    self.wrong.append(f"{state} token on {server.name} (stale: {stale}): {allowed}")
+                    self.violations.append(
+                        f"{state} token on {server.name} (stale: {stale}): {allowed}"
+                    )
 
     async def run(self, done: asyncio.Event) -> None:
         while not done.is_set():
-            self.made += 1
-            name = f"{self.number}-{self.made}"
+            self.created += 1
+            name = f"{self.number}-{self.created}"
             token = Token(accessor_id=name, secret_id=f"secret-{name}", policies=["reader"])
             await self.write(commands.ACLTokenUpsert(tokens=[token]), f"make {name}")
             await self.check(token.secret_id, good=True)
@@ -118,11 +120,11 @@ async def test_acknowledged_token_changes_apply_on_every_server(seed: int) -> No
             group.create_task(faults.run(done), name="faults")
             for user in users:
                 group.create_task(user.run(done), name=f"user {user.number}")
-        assert [text for user in users for text in user.wrong] == []
+        assert [text for user in users for text in user.violations] == []
         assert len(set(faults.leaders)) > 1
-        created = sum(user.made for user in users)
+        created = sum(user.created for user in users)
         assert created > 10 * USERS
-        assert sum(user.answered for user in users) > 4 * created
+        assert sum(user.responses for user in users) > 4 * created
 
 
 async def test_partitioned_server_does_not_authorize_node_calls_from_stale_state() -> None:

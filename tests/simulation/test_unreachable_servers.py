@@ -13,7 +13,7 @@ from nomadpy.simulator import loop as virtual
 from nomadpy.simulator.cluster import SimCluster
 from nomadpy.simulator.invariants import until
 from nomadpy.simulator.real_agents.host import RealClient
-from tests.support.server.server_world import job as made
+from tests.support.server.server_world import job as make_job
 
 SECOND = 1_000_000_000
 HOUR_S = 3600.0
@@ -39,7 +39,7 @@ def test_after_an_hour_without_servers_every_task_runs_once(keeps: bool) -> None
                 rows = leader.process.store.snapshot().allocs()
                 return sorted((a.desired_status, a.client_status) for a in rows)
 
-            def not_yet(*wanted: tuple[str, str]) -> Any:
+            def status_mismatch(*wanted: tuple[str, str]) -> Any:
                 return lambda: "" if statuses() == sorted(wanted) else f"{statuses()}"
 
             def not_ready() -> str:
@@ -54,18 +54,18 @@ def test_after_an_hour_without_servers_every_task_runs_once(keeps: bool) -> None
             leader = cluster.leader()
             assert leader is not None
             assert leader.process is not None
-            wanted = made("web", group=group if keeps else {})
+            wanted = make_job("web", group=group if keeps else {})
             await leader.process.server.call(jobs.REGISTER, JobWrite(job=wanted))
-            await until(not_yet(("run", "running")), 30.0, "the task")
+            await until(status_mismatch(("run", "running")), 30.0, "the task")
             tasks = host.running
             cluster.network.partition([host.name], [leader.name])
             away = ("run", "unknown") if keeps else ("stop", "lost")
-            await until(not_yet(away), HOUR_S, "servers to miss the node")
+            await until(status_mismatch(away), HOUR_S, "servers to miss the node")
             await asyncio.sleep(HOUR_S)
             assert host.running == tasks
             cluster.network.heal()
             after = [("run", "running")] if keeps else [("run", "running"), ("stop", "lost")]
-            await until(not_yet(*after), 300.0, "the task after its node is back")
+            await until(status_mismatch(*after), 300.0, "the task after its node is back")
             assert len(host.running) == 1
             assert (host.running == tasks) is keeps
         finally:

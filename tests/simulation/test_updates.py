@@ -17,14 +17,14 @@ from nomadpy.simulator.scenario import run_seed
 from tests.support import selection
 
 FAILED: tuple[int, ...] = (12, 32, 162685, 674652)
-CHOSEN = selection.seeds(60 if selection.LONG else 1, failed=FAILED)
+SEEDS = selection.seeds(60 if selection.LONG else 1, failed=FAILED)
 
 
 @pytest.mark.slow
 @pytest.mark.seeded
 def test_every_deployment_ends_and_a_rollback_lands_on_the_last_stable_version() -> None:
     with concurrent.futures.ProcessPoolExecutor(os.cpu_count()) as pool:
-        verdicts = list(pool.map(functools.partial(run_seed, updates=True), CHOSEN))
+        verdicts = list(pool.map(functools.partial(run_seed, updates=True), SEEDS))
     bad = [f"seed {v.seed}: {v.violation} (faults: {v.faults})" for v in verdicts if v.violation]
     assert not bad, "\n".join(bad)
 

@@ -33,7 +33,7 @@ def established(cluster: SimCluster) -> bool:
     return len(metadata) == len(cluster.servers) and all(metadata)
 
 
-def play(story: Callable[[SimCluster], Awaitable[None]], *, old: bool = False) -> None:
+def run_scenario(story: Callable[[SimCluster], Awaitable[None]], *, old: bool = False) -> None:
     async def main() -> None:
         cluster = SimCluster(11, servers=3, clients=1, formats=OLD if old else OWN)
         try:
@@ -46,17 +46,17 @@ def play(story: Callable[[SimCluster], Awaitable[None]], *, old: bool = False) -
     virtual.run(main)
 
 
-def said(caplog: pytest.LogCaptureFixture, text: str) -> list[str]:
+def matching_logs(caplog: pytest.LogCaptureFixture, text: str) -> list[str]:
     """Return the log records with `text` in their message or fields."""
     lines = [f"{r.getMessage()} {getattr(r, 'fields', {})}" for r in caplog.records]
     return [line for line in lines if text in line]
 
 
 def test_a_new_cluster_has_the_newest_format_immediately() -> None:
-    async def story(cluster: SimCluster) -> None:
+    async def scenario(cluster: SimCluster) -> None:
         assert {log_format(s) for s in cluster.servers} == {HIGHEST}
 
-    play(story)
+    run_scenario(scenario)
 
 
 async def install(cluster: SimCluster, formats: Formats) -> None:
@@ -80,7 +80,7 @@ def log_formats(cluster: SimCluster) -> set[int]:
 
 
 def test_the_format_is_held_for_a_downgrade_until_the_operator_finalizes() -> None:
-    async def story(cluster: SimCluster) -> None:
+    async def scenario(cluster: SimCluster) -> None:
         await install(cluster, OWN)
         await asyncio.sleep(20)
         assert (await upgrade_status(cluster))["State"] == "pending"
@@ -96,11 +96,11 @@ def test_the_format_is_held_for_a_downgrade_until_the_operator_finalizes() -> No
         assert (await upgrade_status(cluster))["State"] == "finalized"
         assert not cluster.broken
 
-    play(story, old=True)
+    run_scenario(scenario, old=True)
 
 
 def test_finalization_names_the_servers_that_are_old_or_down() -> None:
-    async def story(cluster: SimCluster) -> None:
+    async def scenario(cluster: SimCluster) -> None:
         for server in cluster.servers[:2]:
             await server.upgrade()
             await asyncio.sleep(5)
@@ -117,11 +117,11 @@ def test_finalization_names_the_servers_that_are_old_or_down() -> None:
         await until(lambda: log_formats(cluster) == {1})
         assert not cluster.broken
 
-    play(story, old=True)
+    run_scenario(scenario, old=True)
 
 
 def test_a_removed_server_does_not_block_finalization() -> None:
-    async def story(cluster: SimCluster) -> None:
+    async def scenario(cluster: SimCluster) -> None:
         for server in cluster.servers[:2]:
             await server.upgrade()
             await asyncio.sleep(5)
@@ -131,11 +131,11 @@ def test_a_removed_server_does_not_block_finalization() -> None:
         await cluster.ask(cluster.entropy, operator.REMOVE_PEER, Write(id=old.id), within_s=30)
         assert (await finalize(cluster))["LogFormat"] == HIGHEST
 
-    play(story, old=True)
+    run_scenario(scenario, old=True)
 
 
 def test_the_waiting_period_survives_leader_changes_and_restarts_of_all_servers() -> None:
-    async def story(cluster: SimCluster) -> None:
+    async def scenario(cluster: SimCluster) -> None:
         cluster.settings["auto_finalize_after_s"] = 90.0
         await install(cluster, OWN)
         deadline = (await upgrade_status(cluster))["AutoFinalizeAt"]
@@ -154,12 +154,12 @@ def test_the_waiting_period_survives_leader_changes_and_restarts_of_all_servers(
         await asyncio.sleep(4)
         assert log_formats(cluster) == {HIGHEST}
 
-    play(story, old=True)
+    run_scenario(scenario, old=True)
 
 
 @pytest.mark.parametrize("downgraded", [1, 3])
 def test_a_downgrade_restarts_the_waiting_period(downgraded: int) -> None:
-    async def story(cluster: SimCluster) -> None:
+    async def scenario(cluster: SimCluster) -> None:
         cluster.settings["auto_finalize_after_s"] = 40.0
         await install(cluster, OWN)
         servers = sorted(cluster.servers, key=lambda s: s is cluster.leader())[:downgraded]
@@ -172,18 +172,18 @@ def test_a_downgrade_restarts_the_waiting_period(downgraded: int) -> None:
             assert log_formats(cluster) == {1}
         await until(lambda: log_formats(cluster) == {HIGHEST})
 
-    play(story, old=True)
+    run_scenario(scenario, old=True)
 
 
 def test_a_waiting_period_of_zero_never_finalizes() -> None:
-    async def story(cluster: SimCluster) -> None:
+    async def scenario(cluster: SimCluster) -> None:
         cluster.settings["auto_finalize_after_s"] = 0.0
         await install(cluster, OWN)
         await asyncio.sleep(20)
         status = await upgrade_status(cluster)
         assert (status["State"], status["AutoFinalizeAt"]) == ("pending", ZERO_TIME)
 
-    play(story, old=True)
+    run_scenario(scenario, old=True)
 
 
 def test_the_upgrade_fault_downgrades_and_finalizes() -> None:
@@ -201,7 +201,7 @@ def test_control_unrequested_finalization_is_caught(monkeypatch: pytest.MonkeyPa
 def test_downgraded_server_does_not_participate_and_logs_why(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    async def story(cluster: SimCluster) -> None:
+    async def scenario(cluster: SimCluster) -> None:
         leader = cluster.leader()
         downgraded = next(s for s in cluster.servers if s is not leader)
         await downgraded.upgrade(OLD)
@@ -215,17 +215,17 @@ def test_downgraded_server_does_not_participate_and_logs_why(
         await until(lambda: downgraded.process is not None and downgraded.process.store.index >= at)
 
     with caplog.at_level(logging.INFO):
-        play(story)
-    assert said(
+        run_scenario(scenario)
+    assert matching_logs(
         caplog, "this server reads 1 to 1; it cannot participate until it runs the same version"
     )
-    assert said(caplog, "reads formats only up to 1")
+    assert matching_logs(caplog, "reads formats only up to 1")
 
 
 def test_fully_downgraded_cluster_stops_with_a_clear_error(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    async def story(cluster: SimCluster) -> None:
+    async def scenario(cluster: SimCluster) -> None:
         for server in cluster.servers:
             await server.crash(power=False)
             server.formats = OLD
@@ -234,13 +234,13 @@ def test_fully_downgraded_cluster_stops_with_a_clear_error(
         await until(lambda: bool(cluster.broken))
         assert "supports formats 1 to 1. Install the version" in cluster.broken[0]
 
-    play(story)
+    run_scenario(scenario)
 
 
 def test_outdated_server_cannot_join_and_both_sides_log_it(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    async def story(cluster: SimCluster) -> None:
+    async def scenario(cluster: SimCluster) -> None:
         leader = cluster.leader()
         assert leader is not None
         lost = next(s for s in cluster.servers if s is not leader)
@@ -259,9 +259,9 @@ def test_outdated_server_cannot_join_and_both_sides_log_it(
         await until(lambda: log_format(lost) == HIGHEST)
 
     with caplog.at_level(logging.INFO):
-        play(story)
-    assert said(caplog, "this server is not participating in the cluster")
-    assert said(caplog, "failed to change server membership")
+        run_scenario(scenario)
+    assert matching_logs(caplog, "this server is not participating in the cluster")
+    assert matching_logs(caplog, "failed to change server membership")
 
 
 def test_control_a_leader_that_writes_what_others_cannot_read_is_caught(

@@ -28,8 +28,8 @@ class Lease(msgspec.Struct):
     """A lease as its client sees it, from the acquire response to expiry."""
 
     client: int
-    begins: float
-    ends: float
+    start: float
+    end: float
 
 
 class Holder:
@@ -57,23 +57,23 @@ class Holder:
             await self._hold(lease, response["Lock"]["ID"])
 
     async def _hold(self, lease: Lease, lock_id: str) -> None:
-        while self._now() < lease.ends:
+        while self._now() < lease.end:
             await asyncio.sleep(self._random.uniform(0.5, 9.0))
             started = self._now()
-            if started >= lease.ends:
+            if started >= lease.end:
                 return
             choice = self._random.random()
             if choice < 0.15:
                 return  # no release, so the lease lasts until it expires
             if choice < 0.25:
-                lease.ends = started
+                lease.end = started
                 await self._request("lock-release", lock_id=lock_id)
                 return
             reply = await self._request("lock-renew", lock_id=lock_id)
             if reply is not None and not reply.conflict:
-                lease.ends = max(lease.ends, started + TTL_S)
+                lease.end = max(lease.end, started + TTL_S)
             elif reply is not None:
-                lease.ends = min(lease.ends, self._now())
+                lease.end = min(lease.end, self._now())
                 return
 
     async def _request(self, op: str, **more: Any) -> VariableReply | None:
@@ -93,7 +93,7 @@ class Holder:
         return asyncio.get_running_loop().time()
 
 
-async def disturb(world: World, seed: int) -> None:
+async def inject_faults(world: World, seed: int) -> None:
     """Crash or cut off leaders, mostly, until cancelled."""
     rng = random.Random(f"{seed}-faults")
     while True:
@@ -121,16 +121,16 @@ async def test_leases_never_overlap(seed: int) -> None:
         holders = [Holder(world, number, seed, leases) for number in range(4)]
         async with asyncio.TaskGroup() as group:
             tasks = [group.create_task(holder.run()) for holder in holders]
-            tasks.append(group.create_task(disturb(world, seed)))
+            tasks.append(group.create_task(inject_faults(world, seed)))
             await asyncio.sleep(RUN_S)
             for task in tasks:
                 task.cancel()
-        leases.sort(key=lambda lease: lease.begins)
+        leases.sort(key=lambda lease: lease.start)
         overlaps = [
             (lease, other)
             for place, lease in enumerate(leases)
             for other in leases[place + 1 :]
-            if other.begins < lease.ends
+            if other.start < lease.end
         ]
         assert overlaps == [], f"seed {seed}"
         assert len({lease.client for lease in leases}) >= 3, "the lock went round"

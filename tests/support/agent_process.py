@@ -15,7 +15,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-PATIENCE_S = 30.0
+TIMEOUT_S = 30.0
 
 
 def free_port() -> int:
@@ -79,14 +79,14 @@ class AgentProcess:
 
     def until(self, happened: Callable[[], Any], what: str) -> Any:
         """Return the first true result of `happened`. Fail if the agent exits or the wait times out."""
-        deadline = time.monotonic() + PATIENCE_S
+        deadline = time.monotonic() + TIMEOUT_S
         while time.monotonic() < deadline:
             result = happened()
             if result:
                 return result
             assert self.process.poll() is None, f"the agent ended before {what}:\n{self.output}"
             time.sleep(0.05)
-        raise AssertionError(f"not in {PATIENCE_S:g} s: {what}\n{self.output}")
+        raise AssertionError(f"not in {TIMEOUT_S:g} s: {what}\n{self.output}")
 
     def until_ready(self) -> None:
         """Wait for a leader and a ready node."""
@@ -99,4 +99,4 @@ class AgentProcess:
 
     def exit_code(self) -> int:
         """Wait for the agent to exit."""
-        return self.process.wait(PATIENCE_S)
+        return self.process.wait(TIMEOUT_S)

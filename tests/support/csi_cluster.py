@@ -8,7 +8,7 @@ from tests.support.real_cluster import group, job
 
 PLUGIN = Path(__file__).resolve().parents[2] / "docs/plugins/directory_csi.py"
 WRITER = {"AccessMode": "single-node-writer", "AttachmentMode": "file-system"}
-QUICK_NODES = 'server {\n  min_heartbeat_ttl = "2s"\n  heartbeat_grace = "6s"\n}\n'
+SHORT_HEARTBEAT_CONFIG = 'server {\n  min_heartbeat_ttl = "2s"\n  heartbeat_grace = "6s"\n}\n'
 
 
 def start_plugin(cluster):

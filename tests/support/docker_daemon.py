@@ -47,7 +47,7 @@ class UnixHTTP(http.client.HTTPConnection):
         self.sock.connect(self._path)
 
 
-def answers(path: str) -> bool:
+def responds(path: str) -> bool:
     """Whether a daemon at the Unix socket `path` is ready."""
     try:
         connection = UnixHTTP(path, timeout=2.0)
@@ -138,7 +138,7 @@ class PrivateDocker:
             subprocess.run(["ip", "link", "delete", self._bridge], check=False, capture_output=True)
 
     def _containers(self) -> list[str]:
-        if not answers(self.socket):
+        if not responds(self.socket):
             return []
         body = self._request("GET", "/containers/json?all=1")
         return [entry["Id"] for entry in json.loads(body)]
@@ -184,7 +184,7 @@ class PrivateDocker:
             )
         deadline = time.monotonic() + _START_S
         while time.monotonic() < deadline:
-            if answers(self.socket):
+            if responds(self.socket):
                 return True
             if self._daemon.poll() is not None:
                 break
@@ -269,7 +269,7 @@ def private_docker() -> Iterator[PrivateDocker]:
 def docker_host(request: pytest.FixtureRequest) -> str:
     """The endpoint of a daemon with `busybox:local`: the host's if it responds, otherwise a private one."""
     endpoint = os.environ.get("DOCKER_HOST", "unix:///var/run/docker.sock")
-    if endpoint.startswith("unix://") and answers(endpoint.removeprefix("unix://")):
+    if endpoint.startswith("unix://") and responds(endpoint.removeprefix("unix://")):
         import_image(endpoint.removeprefix("unix://"))
         return endpoint
     docker: PrivateDocker = request.getfixturevalue("private_docker")

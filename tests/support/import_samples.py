@@ -16,7 +16,7 @@ from nomadpy.jobspec.interpolate import interpolate_value
 from nomadpy.jobspec.parsing.decode import decode
 from nomadpy.models.jobs.job import Job
 
-FOLDER = Path(__file__).parents[1] / "importers/samples"
+DIRECTORY = Path(__file__).parents[1] / "importers/samples"
 NOW_NS = 1_767_225_600 * 10**9
 """2026-01-01T00:00:00Z."""
 
@@ -101,7 +101,7 @@ def imported(
     options: additional fields of Inputs.
     """
     named = {f"file{at}": text for at, text in enumerate(texts)}
-    siblings = {file.name: file.read_bytes() for file in (FOLDER / format_).iterdir()}
+    siblings = {file.name: file.read_bytes() for file in (DIRECTORY / format_).iterdir()}
 
     def load(path: str) -> bytes:
         content = {**siblings, **named, **(files or {})}.get(os.path.normpath(path))
@@ -115,7 +115,7 @@ def imported(
 
 def text_of(name: str) -> str:
     """A sample's file."""
-    return (FOLDER / name).read_text("utf-8")
+    return (DIRECTORY / name).read_text("utf-8")
 
 
 def sample(name: str, instead: str | bytes = "") -> Imported:

@@ -17,7 +17,7 @@ from nomadpy.demo.client import until
 from nomadpy.demo.leftovers import end_processes_of, remove_folder
 
 CHECKOUT = Path(__file__).parents[2]
-PATIENCE_S = 60
+TIMEOUT_S = 60
 
 
 @contextlib.contextmanager
@@ -94,7 +94,7 @@ def check_package(package: str, home: Path, folder: Path, release: str) -> None:
         run(program, "job", "init", "-short", "example.hcl", cwd=folder)
         until(
             lambda: "ready" in run(program, "node", "status", cwd=folder, **known),
-            seconds=PATIENCE_S,
+            seconds=TIMEOUT_S,
             what="a ready node",
         )
         trusted = ssl.create_default_context(cafile=known["NOMAD_CACERT"])
@@ -103,7 +103,7 @@ def check_package(package: str, home: Path, folder: Path, release: str) -> None:
         run(program, "job", "run", "-detach", "example.hcl", cwd=folder, **known)
         until(
             lambda: "running" in run(program, "job", "allocs", "example", cwd=folder, **known),
-            seconds=PATIENCE_S,
+            seconds=TIMEOUT_S,
             what="the job to run",
         )
         run(program, "job", "stop", "-purge", "example", cwd=folder, **known)
@@ -111,4 +111,4 @@ def check_package(package: str, home: Path, folder: Path, release: str) -> None:
         pid = int((data / "agent.lock").read_text())
         with contextlib.suppress(ProcessLookupError):
             os.kill(pid, 15)
-            until(lambda: not Path(f"/proc/{pid}").exists(), seconds=PATIENCE_S, what="its end")
+            until(lambda: not Path(f"/proc/{pid}").exists(), seconds=TIMEOUT_S, what="its end")

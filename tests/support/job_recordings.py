@@ -26,7 +26,7 @@ def sent(scenario: str, name: str) -> Any:
     return exchanges(scenario)[name]["request"]["body"]
 
 
-def answered(scenario: str, name: str) -> Any:
+def response_body(scenario: str, name: str) -> Any:
     return exchanges(scenario)[name]["response"]["body"]
 
 

@@ -16,11 +16,11 @@ from nomadpy.runtime.data_dir_lock import is_locked
 from tests.support.network_namespaces import ip, own_network
 from tests.support.real_cluster import group, job, on_node, shell
 
-PATIENCE_S = 180
+TIMEOUT_S = 180
 
 
 def wait(condition, what):
-    return until(condition, seconds=PATIENCE_S, what=what, every_s=0.25)
+    return until(condition, seconds=TIMEOUT_S, what=what, every_s=0.25)
 
 
 class Host:

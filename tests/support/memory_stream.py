@@ -99,10 +99,10 @@ class MemoryStream:
     def abort(self) -> None:
         self._closing = True
         self._unsent.clear()
-        self._other.break_off(ConnectionResetError("reset by peer"))
-        self.break_off(ConnectionResetError("aborted"))
+        self._other.fail(ConnectionResetError("reset by peer"))
+        self.fail(ConnectionResetError("aborted"))
 
-    def break_off(self, error: OSError) -> None:
+    def fail(self, error: OSError) -> None:
         """Fail the connection at this end."""
         if self._broken is None:
             self._broken = error

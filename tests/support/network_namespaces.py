@@ -42,7 +42,7 @@ def own_host() -> Iterator[None]:
         yield
 
 
-class Neighbour:
+class Neighbor:
     """A simulated host: a namespace linked to the current one. Closing it removes the link."""
 
     def __init__(self, path: Path, device: str, here: str, there: str) -> None:

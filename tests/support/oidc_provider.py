@@ -94,7 +94,7 @@ class Provider:
 
     def __init__(self) -> None:
         self.users: dict[str, dict[str, Any]] = {}
-        self.life_s = 300
+        self.lifetime_s = 300
         self.auth = "client_secret_basic"
         self.client_keys: Any = None
         self.port = 0
@@ -223,8 +223,8 @@ def _id_tokens_of(provider: Provider) -> OpenIDCode:
 
         def get_client_claims(self, client: Any) -> dict[str, Any]:
             now_s = int(time.time())
-            issued_s = now_s + min(provider.life_s, 0) - 1
-            return {"iss": provider.issuer, "iat": issued_s, "exp": now_s + provider.life_s}
+            issued_s = now_s + min(provider.lifetime_s, 0) - 1
+            return {"iss": provider.issuer, "iat": issued_s, "exp": now_s + provider.lifetime_s}
 
         def generate_user_info(self, user: str, scope: str) -> dict[str, Any]:
             return {"sub": user}

@@ -16,7 +16,7 @@ import psutil
 import pytest
 
 from nomadpy.demo.client import until
-from tests.support.docker_daemon import IMAGE, UnixHTTP, answers, import_image
+from tests.support.docker_daemon import IMAGE, UnixHTTP, import_image, responds
 
 ROOTLESS_USER = "nobody"
 SUBORDINATE_IDS = "500000:65536"
@@ -71,7 +71,7 @@ def private_podman(*, rootless: bool = False) -> Iterator[PrivatePodman]:
         service = subprocess.Popen(command, env=env, cwd="/", stdout=log, stderr=log)
     try:
         until(
-            lambda: service.poll() is not None or answers(podman.socket), seconds=60, what="Podman"
+            lambda: service.poll() is not None or responds(podman.socket), seconds=60, what="Podman"
         )
         assert service.poll() is None, (root / "log").read_text()
         import_image(podman.socket)
@@ -81,7 +81,7 @@ def private_podman(*, rootless: bool = False) -> Iterator[PrivatePodman]:
         assert "Id" in podman.request("GET", f"/images/{IMAGE}/json")
         yield podman
     finally:
-        if answers(podman.socket):
+        if responds(podman.socket):
             for container in reversed(podman.request("GET", "/containers/json?all=1")):
                 podman.request(
                     "DELETE", f"/v4.0.0/libpod/containers/{container['Id']}?force=1&timeout=0"

@@ -102,7 +102,7 @@ class PrivateHost(Host):
     def start_docker(self):
         self.daemon("dockerd --data-root /run/docker-data --storage-driver vfs --log-level error")
         path = str(self.files / "run/docker.sock")
-        wait(lambda: docker_daemon.answers(path), "Docker")
+        wait(lambda: docker_daemon.responds(path), "Docker")
         docker_daemon.import_image(path)
 
     def doctor(self, server):

@@ -24,7 +24,7 @@ from nomadpy.demo.client import until
 from nomadpy.demo.dockerd import Docker, make_image, start_private
 from nomadpy.demo.leftovers import allocations_below, processes_of, remove_folder
 from nomadpy.faults.task_processes import live_tasks
-from tests.support.network_namespaces import Neighbour, own_network
+from tests.support.network_namespaces import Neighbor, own_network
 from tests.support.real_cluster import (
     SECOND,
     Json,
@@ -79,7 +79,7 @@ def host(*, disk_mb: int = 0) -> Iterator[Host]:
     with own_network(), contextlib.ExitStack() as undo:
         directory = Path(tempfile.mkdtemp(prefix="nomadpy-survive-"))
         undo.callback(remove_folder, directory)
-        neighbour = Neighbour(directory / "neighbour", "outside", "10.98.0.1/24", "10.98.0.2/24")
+        neighbour = Neighbor(directory / "neighbour", "outside", "10.98.0.1/24", "10.98.0.2/24")
         undo.callback(neighbour.close)
         docker = start_private(directory / "docker")
         undo.callback(docker.close)
@@ -155,7 +155,7 @@ class Survival:
         self.add()
         self.check("the first start")
 
-    def moment(self) -> str:
+    def crash_and_verify(self) -> str:
         """Make a change, kill and restart the agent, and check everything. Return a description."""
         description = self._change()
         wait_s = self._source.choice((0.0, 0.3, 1.0, 2.0, 4.0)) * self._source.random()

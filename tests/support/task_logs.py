@@ -117,7 +117,9 @@ class LogNode:
 
     def search(self, job_id="web", *, namespace="default", **filters):
         request = NodeLogsRead(node_id=NODE.id, namespace=namespace, job_id=job_id, **filters)
-        return Reading(self, Search(request, self.store.files, self.clock, node_name=NODE.name))
+        return LogSearchRun(
+            self, Search(request, self.store.files, self.clock, node_name=NODE.name)
+        )
 
     def messages(self, job_id="web", **filters):
         return self.search(job_id, **filters).messages()
@@ -129,7 +131,7 @@ class LogNode:
         return sum(g["Value"] for g in gauges if g["Name"] == f"nomad.client.task_logs.{name}")
 
 
-class Reading:
+class LogSearchRun:
     """A search in progress."""
 
     def __init__(self, node, search):

@@ -20,7 +20,7 @@ class WebFiles:
         self.status: dict[str, int] = {}
         self.headers: dict[str, str] = {}
         self.repositories: Path | None = None
-        self.asked: list[tuple[str, dict[str, str]]] = []
+        self.requests: list[tuple[str, dict[str, str]]] = []
 
 
 @contextlib.contextmanager
@@ -33,22 +33,22 @@ def serving() -> Iterator[WebFiles]:
 
         def do_GET(self) -> None:
             path = self.path
-            web.asked.append((path, {k.lower(): v for k, v in self.headers.items()}))
+            web.requests.append((path, {k.lower(): v for k, v in self.headers.items()}))
             bare = path.partition("?")[0]
             if ".git/" in bare:
                 self.git()
             elif bare in web.moved:
-                self.answer(302, b"", Location=web.moved[bare])
+                self.respond(302, b"", Location=web.moved[bare])
             elif bare in web.status:
-                self.answer(web.status[bare], b"", **web.headers)
+                self.respond(web.status[bare], b"", **web.headers)
             elif bare in web.files:
-                self.answer(200, web.files[bare], **web.headers)
+                self.respond(200, web.files[bare], **web.headers)
             else:
-                self.answer(404, b"")
+                self.respond(404, b"")
 
         do_POST = do_GET  # noqa: N815
 
-        def answer(self, status: int, body: bytes, **headers: str) -> None:
+        def respond(self, status: int, body: bytes, **headers: str) -> None:
             self.send_response(status)
             for name, value in headers.items():
                 self.send_header(name, value)
@@ -83,7 +83,7 @@ def serving() -> Iterator[WebFiles]:
             head, _, rest = done.partition(b"\r\n\r\n")
             headers = dict(line.split(": ", 1) for line in head.decode().split("\r\n"))
             status = int(headers.pop("Status", "200").split()[0])
-            self.answer(status, rest, **headers)
+            self.respond(status, rest, **headers)
 
     server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Handler)
     web.base = f"http://127.0.0.1:{server.server_address[1]}"

@@ -18,12 +18,12 @@ from playwright.sync_api import Browser, Page, ViewportSize, expect, sync_playwr
 from nomadpy.demo.client import ApiClient
 from nomadpy.demo.cluster import free_ports
 from tests.support.ui.ui_stage import Stage, fill
-from tests.support.wire.dev_agent import is_well, running
+from tests.support.wire.dev_agent import is_healthy, running
 
-PATIENCE_MS = 30_000
+TIMEOUT_MS = 30_000
 WIDE: ViewportSize = {"width": 1200, "height": 800}
 
-expect.set_options(timeout=PATIENCE_MS)
+expect.set_options(timeout=TIMEOUT_MS)
 
 
 @pytest.fixture(scope="module")
@@ -36,7 +36,7 @@ def stage() -> Iterator[Stage]:
         "chaos": {"enabled": True, "targets": ["stage"]},
         "log_level": "WARN",
     }
-    with running(Path(tempfile.mkdtemp(prefix="nomadpy-ui-")), config, is_well) as address:
+    with running(Path(tempfile.mkdtemp(prefix="nomadpy-ui-")), config, is_healthy) as address:
         api = ApiClient(address.removeprefix("http://"))
         api.token = api.put("/v1/acl/bootstrap")["SecretID"]
         yield Stage(address, api, fill(api))
@@ -57,7 +57,7 @@ def browser() -> Iterator[Browser]:
 def _opened(browser: Browser, token: str = "") -> Iterator[tuple[Page, list[str]]]:
     """Yield a tab and its page errors, which include unexpected dialogs."""
     context = browser.new_context(viewport=WIDE)
-    context.set_default_timeout(PATIENCE_MS)
+    context.set_default_timeout(TIMEOUT_MS)
     if token:
         script = f"sessionStorage.setItem('nomadpy.token', {json.dumps(token)})"
         context.add_init_script(script)
@@ -79,7 +79,7 @@ def _opened(browser: Browser, token: str = "") -> Iterator[tuple[Page, list[str]
 
 
 @pytest.fixture
-def stranger(browser: Browser) -> Iterator[Page]:
+def anonymous_page(browser: Browser) -> Iterator[Page]:
     """A tab without a token. Page errors fail the test."""
     with _opened(browser) as (tab, faults):
         yield tab
@@ -95,15 +95,15 @@ def page(stage: Stage, browser: Browser) -> Iterator[Page]:
 
 
 @pytest.fixture(scope="module")
-def _kept(stage: Stage, browser: Browser) -> Iterator[tuple[Page, list[str]]]:
+def _shared_page(stage: Stage, browser: Browser) -> Iterator[tuple[Page, list[str]]]:
     with _opened(browser, stage.api.token) as opened:
         yield opened
 
 
 @pytest.fixture
-def reader(_kept: tuple[Page, list[str]]) -> Iterator[Page]:
+def reader(_shared_page: tuple[Page, list[str]]) -> Iterator[Page]:
     """A signed-in tab that read-only tests share for speed."""
-    tab, faults = _kept
+    tab, faults = _shared_page
     faults.clear()
     tab.set_viewport_size(WIDE)
     yield tab

@@ -10,7 +10,7 @@ from playwright.sync_api import expect, sync_playwright
 from nomadpy.demo.client import ApiClient, until
 from nomadpy.demo.show import running_demo
 
-PICTURES = Path(__file__).parents[2] / "docs/pictures"
+SCREENSHOT_DIR = Path(__file__).parents[2] / "docs/pictures"
 PAGES = {
     "ui": ("/", "light"),
     "ui-jobs": ("/jobs", "dark"),
@@ -49,7 +49,7 @@ def main(history_s):
             page.locator(".sparkline, canvas, .log-lines li").first.wait_for()
             expect(page.locator(".loading")).to_have_count(0)
             page.wait_for_timeout(2000)
-            page.screenshot(path=PICTURES / f"{name}.png")
+            page.screenshot(path=SCREENSHOT_DIR / f"{name}.png")
         browser.close()
 
 

@@ -112,7 +112,7 @@ def test_a_key_is_created_edited_without_overwriting_and_deleted(stage: Stage, p
 
 
 def test_token_shows_its_secret_once_and_its_missing_permissions(
-    stage: Stage, page: Page, stranger: Page
+    stage: Stage, page: Page, anonymous_page: Page
 ) -> None:
     page.goto(stage.at("/administration/policies"))
     page.get_by_role("button", name="New policy").click()
@@ -131,7 +131,7 @@ def test_token_shows_its_secret_once_and_its_missing_permissions(
     assert secret not in page.content()
 
     script = f"sessionStorage.setItem('nomadpy.token', {json.dumps(secret)})"
-    stranger.context.add_init_script(script)
+    anonymous_page.context.add_init_script(script)
     for path, lacks in (
         ("/clients", 'node { policy = "read" }'),
         ("/topology", 'node { policy = "read" }'),
@@ -140,10 +140,10 @@ def test_token_shows_its_secret_once_and_its_missing_permissions(
         ("/administration/tokens", "management permissions"),
         ("/variables/var/{variable}", "read for variable app/db"),
     ):
-        stranger.goto(stage.at(path))
-        expect(stranger.get_by_role("alert")).to_contain_text(f"This requires {lacks}")
-    stranger.goto(stage.at("/events"))
-    stranger.get_by_text("Showing only job and service events").wait_for()
+        anonymous_page.goto(stage.at(path))
+        expect(anonymous_page.get_by_role("alert")).to_contain_text(f"This requires {lacks}")
+    anonymous_page.goto(stage.at("/events"))
+    anonymous_page.get_by_text("Showing only job and service events").wait_for()
 
     page.get_by_role("button", name="Revoke ann").click()
     _confirm(page, "Revoke")
@@ -174,7 +174,7 @@ def test_a_snapshot_is_saved(stage: Stage, page: Page) -> None:
 
 
 def test_running_fault_is_shown_and_stopping_it_needs_permission(
-    stage: Stage, page: Page, stranger: Page
+    stage: Stage, page: Page, anonymous_page: Page
 ) -> None:
     api = stage.api
     api.put("/v1/acl/policy/looks", {"Name": "looks", "Rules": 'operator { policy = "read" }'})
@@ -184,10 +184,10 @@ def test_running_fault_is_shown_and_stopping_it_needs_permission(
     )
     button = "Stop memory-pressure on stage"
 
-    stranger.add_init_script(f"sessionStorage.setItem('nomadpy.token', {json.dumps(looker)})")
-    stranger.goto(stage.at("/faults"))
-    stranger.get_by_role("button", name=button).click()
-    stranger.get_by_text("inject-faults").wait_for()
+    anonymous_page.add_init_script(f"sessionStorage.setItem('nomadpy.token', {json.dumps(looker)})")
+    anonymous_page.goto(stage.at("/faults"))
+    anonymous_page.get_by_role("button", name=button).click()
+    anonymous_page.get_by_text("inject-faults").wait_for()
 
     page.goto(stage.at("/"))
     page.get_by_role("link", name="1 active fault").click()

@@ -99,21 +99,21 @@ def test_user_input_is_rendered_as_text(stage: Stage, page: Page) -> None:
     assert page.get_by_text("run me").count() == 0
 
 
-def test_sign_in_with_a_token_or_one_time_link(stage: Stage, stranger: Page) -> None:
-    stranger.goto(stage.at("/jobs"))
-    stranger.get_by_role("main").get_by_role("link", name="Sign in", exact=True).click()
-    stranger.get_by_label("Secret ID").fill("no token")
-    stranger.get_by_role("button", name="Sign in").click()
-    stranger.get_by_role("alert").wait_for()
-    stranger.get_by_label("Secret ID").fill(stage.api.token)
-    stranger.get_by_role("button", name="Sign in").click()
-    expect(stranger).to_have_url(stage.at("/"))
-    stranger.get_by_role("link", name="Signed in").click()
-    stranger.get_by_role("button", name="Sign out").click()
+def test_sign_in_with_a_token_or_one_time_link(stage: Stage, anonymous_page: Page) -> None:
+    anonymous_page.goto(stage.at("/jobs"))
+    anonymous_page.get_by_role("main").get_by_role("link", name="Sign in", exact=True).click()
+    anonymous_page.get_by_label("Secret ID").fill("no token")
+    anonymous_page.get_by_role("button", name="Sign in").click()
+    anonymous_page.get_by_role("alert").wait_for()
+    anonymous_page.get_by_label("Secret ID").fill(stage.api.token)
+    anonymous_page.get_by_role("button", name="Sign in").click()
+    expect(anonymous_page).to_have_url(stage.at("/"))
+    anonymous_page.get_by_role("link", name="Signed in").click()
+    anonymous_page.get_by_role("button", name="Sign out").click()
     ticket = stage.api.put("/v1/acl/token/onetime")["OneTimeToken"]["OneTimeSecretID"]
-    stranger.goto(stage.at(f"/jobs/{{job}}?ott={ticket}"))
-    stranger.get_by_role("heading", name=HARMLESS).wait_for()
-    assert ticket not in stranger.url
+    anonymous_page.goto(stage.at(f"/jobs/{{job}}?ott={ticket}"))
+    anonymous_page.get_by_role("heading", name=HARMLESS).wait_for()
+    assert ticket not in anonymous_page.url
 
 
 def test_a_job_is_planned_run_scaled_changed_and_reverted(stage: Stage, page: Page) -> None:
@@ -175,7 +175,7 @@ def test_task_logs_and_exec_work(stage: Stage, page: Page) -> None:
 
 
 @pytest.mark.filterwarnings("ignore::authlib.deprecate.AuthlibDeprecationWarning")
-def test_sign_in_with_an_identity_provider(stage: Stage, stranger: Page) -> None:
+def test_sign_in_with_an_identity_provider(stage: Stage, anonymous_page: Page) -> None:
     provider = Provider()
     provider.users = {"alice": {"groups": []}}
     site = stage.address.replace("127.0.0.1", "localhost")
@@ -197,12 +197,12 @@ def test_sign_in_with_an_identity_provider(stage: Stage, stranger: Page) -> None
         stage.api.put("/v1/acl/auth-method", method)
         rule = {"AuthMethod": "sso", "BindType": "management"}
         stage.api.put("/v1/acl/binding-rule", rule)
-        stranger.goto(f"{site}/ui/settings/tokens")
-        stranger.get_by_role("button", name="Sign in with sso").click()
-        stranger.locator("input[name=user]").fill("alice")
-        stranger.keyboard.press("Enter")
-        stranger.get_by_role("link", name="Signed in").wait_for()
-        expect(stranger).to_have_url(f"{site}/ui/")
+        anonymous_page.goto(f"{site}/ui/settings/tokens")
+        anonymous_page.get_by_role("button", name="Sign in with sso").click()
+        anonymous_page.locator("input[name=user]").fill("alice")
+        anonymous_page.keyboard.press("Enter")
+        anonymous_page.get_by_role("link", name="Signed in").wait_for()
+        expect(anonymous_page).to_have_url(f"{site}/ui/")
 
 
 def test_a_failed_deployment_is_diagnosed_and_rolled_back(stage, page):
@@ -287,10 +287,10 @@ def test_the_editor_completes_fields_marks_errors_and_has_a_form_for_variables(s
 
 
 @pytest.mark.parametrize("path", ["/", "/jobs", "/services", "/variables", "/clients", "/waste"])
-def test_a_list_that_is_hidden_from_a_visitor_does_not_look_empty(stage, stranger, path):
-    stranger.goto(stage.at(path))
-    stranger.get_by_role("heading", name="Sign in to view this").first.wait_for()
-    assert stranger.get_by_role("heading", name=re.compile("^No ")).count() == 0
+def test_a_list_that_is_hidden_from_a_visitor_does_not_look_empty(stage, anonymous_page, path):
+    anonymous_page.goto(stage.at(path))
+    anonymous_page.get_by_role("heading", name="Sign in to view this").first.wait_for()
+    assert anonymous_page.get_by_role("heading", name=re.compile("^No ")).count() == 0
 
 
 def test_another_region_that_is_unreachable_does_not_look_empty(stage, page):

@@ -21,7 +21,7 @@ from nomadpy.cli.registry import ALIASES, COMMANDS
 from nomadpy.config.model import Settings
 from nomadpy.rpc.methods import METHODS
 
-PROMISED = Path(__file__).parent / "promised.txt"
+PUBLIC_NAMES_FILE = Path(__file__).parent / "promised.txt"
 DRIVER_TYPES = "DriverFingerprint ExecOutput ExitResult Started TaskConfig TaskHandle TaskNotFoundError".split()
 
 Names = dict[str, set[str]]
@@ -93,7 +93,7 @@ def present() -> Names:
 
 def promised() -> Names:
     """The names of all releases."""
-    rows = (line.partition(":") for line in PROMISED.read_text("utf-8").splitlines())
+    rows = (line.partition(":") for line in PUBLIC_NAMES_FILE.read_text("utf-8").splitlines())
     return {thing: set(parts.split()) for thing, _, parts in rows}
 
 
@@ -103,7 +103,7 @@ def record() -> None:
     for thing, parts in present().items():
         names.setdefault(thing, set()).update(parts)
     lines = (" ".join([f"{thing}:", *sorted(names[thing])]) for thing in sorted(names))
-    PROMISED.write_text("\n".join(lines) + "\n", "utf-8")
+    PUBLIC_NAMES_FILE.write_text("\n".join(lines) + "\n", "utf-8")
 
 
 if __name__ == "__main__":

@@ -29,7 +29,7 @@ from nomadpy.runtime.clock import SystemClock
 from tests.support.csi_cluster import WRITER, with_volume
 from tests.support.network_namespaces import own_host
 from tests.support.real_cluster import job, shell
-from tests.support.upgrade.one_node import TOKEN, run_csi_plugin, running, told
+from tests.support.upgrade.one_node import TOKEN, api_state, run_csi_plugin, running
 
 RECORDED = Path(__file__).parent / "recorded"
 SECOND = 1_000_000_000
@@ -119,8 +119,8 @@ def write(api: ApiClient) -> None:
     register(_job("everywhere", "echo here; exec sleep 600", "system"))
     allocations("everywhere", "running", 1)
     share(api)
-    let_join(api)
-    attend(api)
+    store_join_state(api)
+    store_extensions(api)
     extend(api)
     store_keys(api)
     configure_network(api)
@@ -135,14 +135,14 @@ def write(api: ApiClient) -> None:
     for job_id in ("web", "everywhere"):
         api.delete(f"/v1/job/{job_id}")
 
-    def over() -> bool:
+    def is_finished() -> bool:
         allocs = api.get("/v1/allocations", namespace="*")
         return all(a["ClientStatus"] in ("complete", "failed") for a in allocs)
 
-    until(over, seconds=30, what="the end of all tasks")
+    until(is_finished, seconds=30, what="the end of all tasks")
 
 
-def attend(api: ApiClient) -> None:
+def store_extensions(api: ApiClient) -> None:
     """Store our service extensions: dependencies, queues, a proxy port, a scaling policy and a rollback."""
     depends = [{"Job": "report", "Condition": "complete"}]
     api.put("/v1/jobs", {"Job": _job("summary", "true", "batch", DependsOn=depends)})
@@ -160,14 +160,14 @@ def attend(api: ApiClient) -> None:
     group["ReschedulePolicy"] = {"Attempts": 0, "Unlimited": False}
     api.put("/v1/jobs", {"Job": scaled})
 
-    def ended(version: int) -> bool:
+    def is_deployed(version: int) -> bool:
         allocs = api.get("/v1/job/shop/deployment") or {}
         return allocs.get("JobVersion") == version and allocs["Status"] == "successful"
 
-    until(lambda: ended(0), seconds=30, what="the first deployment of shop")
+    until(lambda: is_deployed(0), seconds=30, what="the first deployment of shop")
     group["Tasks"][0]["Config"]["args"] = ["-c", "exit 1"]
     api.put("/v1/jobs", {"Job": scaled})
-    until(lambda: ended(2), seconds=60, what="the rollback of shop")
+    until(lambda: is_deployed(2), seconds=60, what="the rollback of shop")
     api.delete("/v1/job/shop")
 
 
@@ -284,7 +284,7 @@ def push_image(api: ApiClient, directory: Path, source: Path) -> None:
     api.put("/v1/jobs", {"Job": user})
 
 
-def let_join(api: ApiClient) -> None:
+def store_join_state(api: ApiClient) -> None:
     """Store a CA, a join token that will have expired before any test runs, and a revocation."""
     certificate, key = create_ca(now_ns=SystemClock().now_ns())
     ca = {"Certificate": certificate.decode(), "Key": key.decode()}
@@ -303,7 +303,9 @@ def main() -> None:
             attach_volume(api, data.parent)
             push_image(api, data.parent, source)
             write(api)
-            (data.parent / "told.json").write_text(json.dumps(told(api), indent=1, sort_keys=True))
+            (data.parent / "told.json").write_text(
+                json.dumps(api_state(api), indent=1, sort_keys=True)
+            )
             ask = urllib.request.Request(
                 f"http://{api.address}/v1/operator/snapshot", headers={"X-Nomad-Token": TOKEN}
             )

@@ -18,10 +18,10 @@ from nomadpy.rpc.methods import operator
 from nomadpy.server.operator_api.cluster_status import merge_backups
 from nomadpy.server.peers.members import Members
 from nomadpy.server.settings import SnapshotSettings
-from tests.support.cli.faking import answering, run
+from tests.support.cli.faking import fake_agent, run
 from tests.support.server.server_world import running
 
-MONDAY, TUESDAY, FAR = "2020-01-06T00:00:00Z", "2020-01-07T00:00:00Z", "2200-01-01T00:00:00Z"
+MONDAY, TUESDAY, FAR_FUTURE = "2020-01-06T00:00:00Z", "2020-01-07T00:00:00Z", "2200-01-01T00:00:00Z"
 
 
 async def test_followers_report_the_last_backup_even_after_its_leader_is_lost(tmp_path):
@@ -59,12 +59,12 @@ async def test_a_cluster_created_before_every_server_reported_still_gets_the_new
 ):
     everyone = Members.all
 
-    def forgetful(self):
+    def partial_members(self):
         core = self._core
         is_forming = core.raft.is_leader and core.snapshot().cluster_metadata() is None
         return [m for m in everyone(self) if not is_forming or m.hello.id == core.settings.id]
 
-    monkeypatch.setattr(Members, "all", forgetful)
+    monkeypatch.setattr(Members, "all", partial_members)
     async with running(3) as world:
         assert world.state.log_format() == 1
         await world.until(lambda: world.state.log_format() == HIGHEST, "the newest format")
@@ -81,26 +81,28 @@ def test_a_destination_is_failing_only_if_no_server_has_succeeded_since():
         assert (merged.failing, merged.last_success, merged.last_error) == (expected, saved, "full")
 
 
-def shown(capsys, monkeypatch, **fields):
+def status_output(capsys, monkeypatch, **fields):
     status = msgspec.to_builtins(ClusterStatus(**fields))
-    with answering({"GET /v1/cluster/status": status}, monkeypatch):
+    with fake_agent({"GET /v1/cluster/status": status}, monkeypatch):
         code, output, error = run(capsys, "cluster", "status")
     assert code == 0, error
     return " ".join(output.split())
 
 
 def test_the_command_names_what_needs_attention(capsys, monkeypatch):
-    expired = CertificateExpiry(certificate=MONDAY, ca=FAR)
-    output = shown(
+    expired = CertificateExpiry(certificate=MONDAY, ca=FAR_FUTURE)
+    output = status_output(
         capsys,
         monkeypatch,
-        upgrade=UpgradeStatus(state="pending", auto_finalize_at=FAR),
-        servers=[ServerStatus(name="s1", expiry=CertificateExpiry(certificate=FAR, ca=FAR))],
+        upgrade=UpgradeStatus(state="pending", auto_finalize_at=FAR_FUTURE),
+        servers=[
+            ServerStatus(name="s1", expiry=CertificateExpiry(certificate=FAR_FUTURE, ca=FAR_FUTURE))
+        ],
         clients=[ClientStatus(name="c1", expiry=expired), ClientStatus(name="old")],
         backups=[BackupStatus(failing=True, last_failure=MONDAY, last_error="disk full")],
     )
     assert "pending finalization (run `nomadpy cluster finalize`)" in output
-    assert f"Auto-Finalize = {FAR}" in output
+    assert f"Auto-Finalize = {FAR_FUTURE}" in output
     assert f"Next Certificate Expiry = EXPIRED {MONDAY}" in output
     assert "ago) on c1" in output
     assert "Status = failing" in output
@@ -109,10 +111,10 @@ def test_the_command_names_what_needs_attention(capsys, monkeypatch):
 
 def test_backups_that_only_some_servers_save_are_not_ok(capsys, monkeypatch):
     backup = BackupStatus(last_success=MONDAY, missing_on=["s4"])
-    assert "Status = not configured on s4" in shown(capsys, monkeypatch, backups=[backup])
+    assert "Status = not configured on s4" in status_output(capsys, monkeypatch, backups=[backup])
 
 
 def test_many_clients_are_counted_by_version(capsys, monkeypatch):
     clients = [ClientStatus(version=f"v{number % 2}", status="ready") for number in range(25)]
-    assert "v0 ready 13 v1 ready 12" in shown(capsys, monkeypatch, clients=clients)
-    assert "requires a token with node:read" in shown(capsys, monkeypatch, clients=None)
+    assert "v0 ready 13 v1 ready 12" in status_output(capsys, monkeypatch, clients=clients)
+    assert "requires a token with node:read" in status_output(capsys, monkeypatch, clients=None)

@@ -20,15 +20,15 @@ from nomadpy.simulator.scratch_restore import verify
 from tests.support.csi_cluster import with_volume
 from tests.support.network_namespaces import own_host
 from tests.support.real_cluster import job, shell
-from tests.support.upgrade.one_node import TOKEN, run_csi_plugin, running, told
+from tests.support.upgrade.one_node import TOKEN, api_state, run_csi_plugin, running
 
 RECORDED = sorted((Path(__file__).parent / "recorded").glob("*.tar.xz"))
 # Fields that a node reports at each start, and those derived from them.
-OF_THE_MOMENT = {"/v1/nodes"}
+VOLATILE_PATHS = {"/v1/nodes"}
 # An agent reports its allocations again after a restart.
-WRITTEN_ANEW = {"ModifyIndex", "ModifyTime"}
+REWRITTEN_FIELDS = {"ModifyIndex", "ModifyTime"}
 # Blocked evaluations are retried on this machine's nodes, and deployments report the result.
-TRIED_AGAIN = {"SnapshotIndex", "ClassEligibility", "FailedTGAllocs", "WaitsFor"}
+REEVALUATED_FIELDS = {"SnapshotIndex", "ClassEligibility", "FailedTGAllocs", "WaitsFor"}
 
 LATEST = Path(__file__).parent / "recorded/d3f5f84.tar.xz"
 
@@ -55,9 +55,9 @@ def stored(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Path]:
 def missing(was: Any, now: Any, at: str = "") -> list[str]:
     """Return where `now` lacks or changes part of `was`. Newer fields and new evaluations are allowed."""
     if isinstance(was, dict) and isinstance(now, dict):
-        kept = was.keys() - WRITTEN_ANEW
+        kept = was.keys() - REWRITTEN_FIELDS
         if was.get("Status") == "blocked" or "WaitsFor" in was:
-            kept -= TRIED_AGAIN
+            kept -= REEVALUATED_FIELDS
         if ".Attachments[" in at:
             # It ends with the error of the latest attempt.
             kept -= {"WaitingFor"}
@@ -88,26 +88,30 @@ def token_of(recorded: dict[str, Any]) -> str:
     return TOKEN if "/v1/acl/tokens" in recorded else ""
 
 
-def lost_of(recorded: dict[str, Any], now: dict[str, Any]) -> list[str]:
+def missing_data(recorded: dict[str, Any], now: dict[str, Any]) -> list[str]:
     return [
         line
         for path, response in recorded.items()
-        if path not in OF_THE_MOMENT
+        if path not in VOLATILE_PATHS
         for line in missing(response, now.get(path), path)
     ]
 
 
 def check(recorded: dict[str, Any], now: dict[str, Any]) -> None:
-    lost = lost_of(recorded, now)
+    lost = missing_data(recorded, now)
     assert not lost, "\n".join(lost)
 
 
 def check_soon(recorded: dict[str, Any], api: ApiClient) -> None:
     """A returning node triggers evaluations, which briefly make finished jobs pending."""
     with contextlib.suppress(TimeoutError):
-        until(lambda: not lost_of(recorded, told(api)), seconds=20, what="the recorded answers")
+        until(
+            lambda: not missing_data(recorded, api_state(api)),
+            seconds=20,
+            what="the recorded answers",
+        )
         return
-    check(recorded, told(api))
+    check(recorded, api_state(api))
 
 
 def test_data_directory_loads_without_loss(stored: Path) -> None:
@@ -176,4 +180,4 @@ def test_saved_snapshot_restores_without_loss(stored: Path) -> None:
         )
         with urllib.request.urlopen(request) as response:
             assert response.status == 200
-        check(kept, told(api, logs=False))
+        check(kept, api_state(api, logs=False))

@@ -21,9 +21,9 @@ async def test_a_secret_follows_its_variable_and_is_read_with_the_tasks_identity
         world.servers.want(alloc)
         await world.until_event(alloc, "variable vault/kv/app~2Econf, which does not exist")
         for password in ("one", "two"):
-            world.shelf.put("vault/kv/app~2Econf", password=password)
+            world.catalog.put("vault/kv/app~2Econf", password=password)
             await world.until_file(alloc, "local/0", password)
-    readers = {(read.options.token, read.options.namespace) for read in world.shelf.reads}
+    readers = {(read.options.token, read.options.namespace) for read in world.catalog.reads}
     assert readers == {("web/task", "default")}
     assert "VAULT_TOKEN" not in world.driver.configs[0].env
     attributes = world.servers.node.attributes
@@ -32,7 +32,7 @@ async def test_a_secret_follows_its_variable_and_is_read_with_the_tasks_identity
 
 async def test_the_vault_block_is_optional():
     world, alloc = VaultWorld(BUILTIN), templated(template(KV))
-    world.shelf.put("vault/kv/app~2Econf", password="one")
+    world.catalog.put("vault/kv/app~2Econf", password="one")
     async with world.running():
         await world.run(alloc)
         assert await world.file(alloc, "local/out") == "one"
@@ -51,7 +51,7 @@ async def test_the_vault_block_is_optional():
 )
 async def test_unsupported_requests_are_explained(call, words):
     world, alloc = VaultWorld(BUILTIN), using_vault(f"{{{{ {call} }}}}")
-    world.shelf.denied.add("vault/kv/denied")
+    world.catalog.denied.add("vault/kv/denied")
     async with world.running():
         world.servers.want(alloc)
         await world.until_event(alloc, words, within_s=20)

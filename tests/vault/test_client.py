@@ -36,7 +36,7 @@ async def echo(request):
     return web.json_response({"data": {"seen": seen}})
 
 
-def responding(status, text="", **headers):
+def stub_server(status, text="", **headers):
     async def handler(_):
         return web.Response(status=status, text=text, headers=headers)
 
@@ -49,7 +49,7 @@ async def test_a_request_follows_a_standbys_redirect_with_its_headers():
     async with RawTestServer(echo) as active:
         address = f"http://127.0.0.1:{active.port}"
         assert await call(address + "/") == expected
-        async with responding(307, Location=address + path) as standby:
+        async with stub_server(307, Location=address + path) as standby:
             seen = (await call(f"http://127.0.0.1:{standby.port}"))["seen"]
             assert seen[1:] == expected["seen"][1:]
     assert "vault-unavailable: cannot reach" in await call(address)
@@ -74,7 +74,7 @@ async def test_a_request_follows_a_standbys_redirect_with_its_headers():
     ids=range(8),
 )
 async def test_a_bad_response_is_temporary_unless_vault_rejected_the_request(status, text, words):
-    async with responding(status, text, Location="/again") as server:
+    async with stub_server(status, text, Location="/again") as server:
         error = await call(f"http://127.0.0.1:{server.port}")
     assert words in error
     assert "hush" not in error

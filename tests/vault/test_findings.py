@@ -22,7 +22,7 @@ class OneNode(Cluster):
         return path in ("vault/kv/app", "vault/old/app", "vault/old/creds/app")
 
 
-def found(vault, text="", **block):
+def job_findings(vault, text="", **block):
     template = {"EmbeddedTmpl": text, "DestPath": "f"}
     task = {"Name": "t", "Vault": block, "Templates": [template]}
     return findings({"TaskGroups": [{"Name": "g", "Tasks": [task]}]}, OneNode(vault))
@@ -41,30 +41,32 @@ def found(vault, text="", **block):
     ],
 )
 def test_built_in_mode_reports_features_that_need_a_real_vault(text, words):
-    (finding,) = found(BUILTIN, text)
+    (finding,) = job_findings(BUILTIN, text)
     assert words in finding
-    assert found(EXTERNAL, text) == []
+    assert job_findings(EXTERNAL, text) == []
 
 
 def test_kv_reads_that_work_are_not_reported():
-    assert found(BUILTIN, '{{ (secret "kv/app").Data.data.a }}{{ secrets "kv" }}') == []
-    assert found(BUILTIN, '{{ (secret "old/app").Data.a }}{{ secret "old/creds/app" }}') == []
+    assert job_findings(BUILTIN, '{{ (secret "kv/app").Data.data.a }}{{ secrets "kv" }}') == []
+    assert (
+        job_findings(BUILTIN, '{{ (secret "old/app").Data.a }}{{ secret "old/creds/app" }}') == []
+    )
 
 
 def test_the_advice_for_a_vault_block_depends_on_the_nodes():
-    assert 'token_policies = "a,b"' in found(EXTERNAL, Policies=["a", "b"])[0]
-    assert "acl policy apply" in found(BUILTIN, Policies=["a"])[0]
-    assert "not configured on any node" in found(None)[0]
-    assert '"eu" is not configured' in found(EXTERNAL, Cluster="eu")[0]
+    assert 'token_policies = "a,b"' in job_findings(EXTERNAL, Policies=["a", "b"])[0]
+    assert "acl policy apply" in job_findings(BUILTIN, Policies=["a"])[0]
+    assert "not configured on any node" in job_findings(None)[0]
+    assert '"eu" is not configured' in job_findings(EXTERNAL, Cluster="eu")[0]
 
 
-OWN = "{{identity.entity.aliases.auth_jwt_1.metadata.nomad_job_id}}"
+JOB_ID_TEMPLATE = "{{identity.entity.aliases.auth_jwt_1.metadata.nomad_job_id}}"
 
 
 @pytest.mark.parametrize(
     ("path", "capabilities", "rules"),
     [
-        (f"kv/data/{OWN}/*", '"read", "update"', ['vault/kv/a~2Eb/* "read"']),
+        (f"kv/data/{JOB_ID_TEMPLATE}/*", '"read", "update"', ['vault/kv/a~2Eb/* "read"']),
         ("kv/data/+/db.conf", '"read"', ['vault/kv/*/db~2Econf "read"']),
         ("kv/metadata/*", '"list", "read"', ['vault/kv/* "list"']),
         ("kv/*", '"read", "list"', ['vault/kv/* "list", "read"']),

@@ -32,7 +32,7 @@ async def test_the_built_in_mode_gives_the_same_files_for_kv_secrets():
     for mount, secrets in (("secret", comparison.VERSION_2), ("old", comparison.VERSION_1)):
         for key, data in secrets.items():
             path = f"vault/{mount}/{vault_paths.escape(key)}"
-            world.shelf.put(path, **vault_paths.to_items(data))
+            world.catalog.put(path, **vault_paths.to_items(data))
     expected = {name: RECORDED["files"][name] for name in (*comparison.KV_TEMPLATES, "env")}
     assert await files(world, comparison.KV_TEMPLATES) == expected
     assert world.vault.requests == []

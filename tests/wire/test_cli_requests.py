@@ -40,7 +40,7 @@ def finished_alloc(address: str) -> str:
     pytest.fail(f"the job did not end: {allocs}")
 
 
-def filled(value: Any, names: dict[str, str]) -> Any:
+def substitute(value: Any, names: dict[str, str]) -> Any:
     """Substitute saved values into part of a row."""
     text = json.dumps(value)
     for name, known in names.items():
@@ -59,7 +59,7 @@ def test_every_request_of_nomads_command_line_is_answered(tmp_path: pathlib.Path
     with running(tmp_path, {"ports": {"http": http, "rpc": rpc, "serf": serf}}) as address:
         names = {"alloc": finished_alloc(address)}
         for line in ROWS.read_text(encoding="utf-8").splitlines():
-            row = filled(json.loads(line), names)
+            row = substitute(json.loads(line), names)
             # Go writes a newline after the JSON, and no Content-Type.
             body = None if row["body"] is None else json.dumps(row["body"]).encode() + b"\n"
             url = f"{address}{row['path']}" + (f"?{row['query']}" if row["query"] else "")

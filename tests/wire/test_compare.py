@@ -7,7 +7,7 @@ import json
 import pathlib
 from typing import Any
 
-from tests.support.wire.comparison import compare_scenarios, differences, judge
+from tests.support.wire.comparison import compare_scenarios, differences, find_problems
 
 REFERENCE = pathlib.Path(__file__).parent / "reference"
 SCENARIO = [
@@ -40,28 +40,31 @@ def test_a_missing_exchange_is_a_failure(tmp_path: pathlib.Path) -> None:
 def test_different_status_is_detected() -> None:
     other = copy.deepcopy(READ)
     other["response"]["status"] = 201
-    assert ("status" in {problem for problem, _ in judge(READ, other)}) is True
+    assert ("status" in {problem for problem, _ in find_problems(READ, other)}) is True
 
 
 def test_missing_header_is_detected() -> None:
     other = copy.deepcopy(READ)
     del other["response"]["headers"]["X-Nomad-Index"]
-    assert ("header", "X-Nomad-Index missing") in judge(READ, other)
+    assert ("header", "X-Nomad-Index missing") in find_problems(READ, other)
 
 
 def test_different_type_or_value_is_detected() -> None:
-    assert {w for w, _ in judge(READ, changed(Priority="50"))} == {"type"}
-    assert {w for w, _ in judge(READ, changed(Priority=51))} == {"value"}
+    assert {w for w, _ in find_problems(READ, changed(Priority="50"))} == {"type"}
+    assert {w for w, _ in find_problems(READ, changed(Priority=51))} == {"value"}
 
 
 def test_dropped_field_is_detected() -> None:
     other = copy.deepcopy(READ)
     del other["response"]["body"]["NodePool"]
-    assert ("missing", ".NodePool") in judge(READ, other)
+    assert ("missing", ".NodePool") in find_problems(READ, other)
 
 
 def test_ids_indexes_and_times_may_differ() -> None:
-    assert judge(READ, changed(CreateIndex=99, SubmitTime=1795393293234519600, ModifyIndex=7)) == []
+    assert (
+        find_problems(READ, changed(CreateIndex=99, SubmitTime=1795393293234519600, ModifyIndex=7))
+        == []
+    )
 
 
 def test_null_versus_empty_list_is_a_soft_difference() -> None:

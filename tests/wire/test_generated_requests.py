@@ -23,14 +23,14 @@ from schemathesis.specs.openapi.checks import (
 
 from nomadpy.demo.cluster import free_ports
 from tests.support import selection
-from tests.support.wire.dev_agent import is_well, running
+from tests.support.wire.dev_agent import is_healthy, running
 from tests.support.wire.openapi import documented, openapi, strict
 from tests.support.wire.route_table import RouteFacts
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 
 EXAMPLES = 100 if selection.LONG else 10
-ANSWER_S = 20.0
+RESPONSE_TIMEOUT_S = 20.0
 CHECKS = [response_schema_conformance, content_type_conformance, status_code_conformance]
 
 CALLS_ADDRESSES = (
@@ -63,7 +63,7 @@ OPERATIONS = sorted(
     ),
     key=lambda pair: ORDER.index(pair[0]),
 )
-NEVER_WELL = (
+NEVER_SUCCEEDS = (
     "/v1/acl/role/",
     "/v1/acl/binding-rule/",
     "/v1/scaling/policy/",
@@ -96,7 +96,7 @@ JOB = {
         }
     ],
 }
-MADE = {
+CREATED = {
     "jobs": {"Job": JOB, "Submission": {"Source": "x", "Format": "hcl2"}},
     "var/app": {"Items": {"k": "v"}},
     "quota": {"Name": "default", "Limits": [{"Region": "global", "RegionLimit": {"CPU": 9}}]},
@@ -117,7 +117,7 @@ class Agent(NamedTuple):
     session: requests.Session
 
     def list(self, path: str) -> Any:
-        return self.session.get(f"{self.address}/v1/{path}", timeout=ANSWER_S).json()
+        return self.session.get(f"{self.address}/v1/{path}", timeout=RESPONSE_TIMEOUT_S).json()
 
 
 @pytest.fixture(scope="module")
@@ -131,11 +131,11 @@ def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Agent]:
         "server": {"oidc_issuer": "https://nomad.example.org"},
     }
     directory = tmp_path_factory.mktemp("agent")
-    with running(directory, config, is_well) as address, requests.Session() as session:
-        root = session.put(f"{address}/v1/acl/bootstrap", timeout=ANSWER_S).json()
+    with running(directory, config, is_healthy) as address, requests.Session() as session:
+        root = session.put(f"{address}/v1/acl/bootstrap", timeout=RESPONSE_TIMEOUT_S).json()
         session.headers["X-Nomad-Token"] = root["SecretID"]
-        for path, body in MADE.items():
-            response = session.put(f"{address}/v1/{path}", json=body, timeout=ANSWER_S)
+        for path, body in CREATED.items():
+            response = session.put(f"{address}/v1/{path}", json=body, timeout=RESPONSE_TIMEOUT_S)
             assert response.ok, response.text
         # Each query blocks until it has a result.
         for path in ("allocations", "deployments"):
@@ -209,7 +209,7 @@ def test_existing_objects_match_the_document(
     for method, facts in OPERATIONS:
         if method != "GET" or facts.reply in ("refused", "missing"):
             continue
-        if facts.path.startswith(NEVER_WELL):
+        if facts.path.startswith(NEVER_SUCCEEDS):
             continue
         path = {name: names[name] for name in re.findall(r"{(\w+)}", facts.path)}
         query = {"version": 0} if "version:int!" in facts.query else {}
@@ -220,7 +220,7 @@ def test_existing_objects_match_the_document(
             write = [{"KV": {"Verb": "set", "Key": "shown", "Value": "MQ=="}}]
             agent.session.put(f"{agent.address}/v1/kv/txn", json=write).raise_for_status()
         case = schema[facts.path][method].Case(path_parameters=path, query=query)
-        response = case.call(agent.address, agent.session, timeout=ANSWER_S)
+        response = case.call(agent.address, agent.session, timeout=RESPONSE_TIMEOUT_S)
         assert response.status_code in (200, 204), f"{facts.path}: {response.content!r}"
         case.validate_response(response, checks=CHECKS)
         checked += 1
@@ -241,12 +241,12 @@ def test_responses_match_the_document(
         phases=[Phase.generate],
     )
     @given(requests_to(schema[facts.path][method], facts), st.integers(0, 99))
-    def ask(case: Any, choice: int) -> None:
+    def check_case(case: Any, choice: int) -> None:
         if choice % 4:
             fitted(case, names, choice)
-        response = case.call(agent.address, agent.session, timeout=ANSWER_S)
+        response = case.call(agent.address, agent.session, timeout=RESPONSE_TIMEOUT_S)
         text = response.content[:300]
         assert not text.startswith(b"internal error"), f"{case.as_curl_command()}\n{text!r}"
         case.validate_response(response, checks=CHECKS)
 
-    ask()
+    check_case()

@@ -15,7 +15,7 @@ import pytest
 from nomadpy.demo.cluster import free_ports
 from nomadpy.demo.dockerd import find_or_start
 from tests.support.wire.comparison import compare_scenarios
-from tests.support.wire.dev_agent import is_well, running
+from tests.support.wire.dev_agent import is_healthy, running
 from tests.wire.record import SCENARIOS, Recorder
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
@@ -23,7 +23,7 @@ pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 REFERENCE = pathlib.Path(__file__).parent / "reference"
 
 # In the order of the recording. What is missing, and why, is in tests/wire/README.md.
-LEAST = {
+MIN_COMPARED = {
     "agent": 26,  # of 27
     "nodes": 27,  # of 31
     "jobs": 45,  # of 45
@@ -72,11 +72,11 @@ def dev_agent(tmp_path_factory: pytest.TempPathFactory, docker_endpoint: str) ->
         yield address
 
 
-@pytest.mark.parametrize("scenario", LEAST)
+@pytest.mark.parametrize("scenario", MIN_COMPARED)
 def test_dev_agent_matches_the_recording(
     scenario: str, dev_agent: str, tmp_path: pathlib.Path
 ) -> None:
-    check(scenario, dev_agent, tmp_path, LEAST[scenario])
+    check(scenario, dev_agent, tmp_path, MIN_COMPARED[scenario])
 
 
 def test_agent_with_acls_matches_the_recording(tmp_path: pathlib.Path) -> None:
@@ -84,7 +84,7 @@ def test_agent_with_acls_matches_the_recording(tmp_path: pathlib.Path) -> None:
     directory = tmp_path / "agent"
     directory.mkdir()
     config = {"ports": {"http": http, "rpc": rpc, "serf": serf}, "acl": {"enabled": True}}
-    with running(directory, config, is_well) as address:
+    with running(directory, config, is_healthy) as address:
         check("access_control", address, tmp_path, MIN_WITH_TOKENS)
 
 

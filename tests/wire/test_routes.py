@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from nomadpy.api.routes import jobs
-from tests.support.api.access_table import NOT_ASKED, ROWS
+from tests.support.api.access_table import ROWS, UNTESTED_ROUTES
 from tests.support.wire.route_table import (
     MISSING,
     ROUTES,
@@ -16,7 +16,7 @@ from tests.support.wire.route_table import (
 )
 
 FACTS = read_routes()
-BELOW_A_JOB = {*jobs._READS, *(name.strip("/") for name in jobs._WRITES)}
+JOB_SUBPATHS = {*jobs._READS, *(name.strip("/") for name in jobs._WRITES)}
 
 
 def is_served(method: str, path: str) -> bool:
@@ -25,10 +25,10 @@ def is_served(method: str, path: str) -> bool:
     view = path.removeprefix("/v1/job/{job}/")
     if route is None or view == path or route.methods != "*":
         return route is not None
-    return view in BELOW_A_JOB or view == "versions/{tag}/tag"
+    return view in JOB_SUBPATHS or view == "versions/{tag}/tag"
 
 
-def asked_for(method: str, path: str) -> bool:
+def is_covered(method: str, path: str) -> bool:
     """Whether the access matrix covers the route. One method is enough for a route that accepts any."""
     route = served_by(method, path)
     any_method = route is not None and route.methods == "*" and "/v1/job/" not in path
@@ -59,11 +59,11 @@ def test_routes_listed_as_missing_are_not_served() -> None:
 
 
 def test_every_route_is_in_the_access_matrix_which_calls_it() -> None:
-    apart = {path.replace("{rest:.*}", "{path}") for path in NOT_ASKED}
+    apart = {path.replace("{rest:.*}", "{path}") for path in UNTESTED_ROUTES}
     assert [
         (method, facts.path)
         for method, facts in each_served()
-        if facts.path not in apart and not asked_for(method, facts.path)
+        if facts.path not in apart and not is_covered(method, facts.path)
     ] == []
 
 
@@ -74,7 +74,7 @@ def test_routes_outside_the_matrix_are_tested_elsewhere() -> None:
         for path in Path(__file__).parent.parent.rglob("test_*.py")
         if path.name not in tables
     ]
-    for path in NOT_ASKED:
+    for path in UNTESTED_ROUTES:
         wanted = path.removesuffix("{rest:.*}")
         assert any(wanted in text for text in texts), path
 

@@ -94,7 +94,7 @@ TYPES = [
     ("access_control", r"roles", "[]Role"),
 ]
 
-LEAST = 120
+MIN_COMPARED = 120
 
 
 def _models() -> dict[str, type[msgspec.Struct]]:
@@ -152,7 +152,7 @@ def differences(want: Any, got: Any, where: str = "") -> Iterator[str]:
 
 
 def test_enough_bodies_have_a_type() -> None:
-    assert len(BODIES) >= LEAST
+    assert len(BODIES) >= MIN_COMPARED
 
 
 @pytest.mark.parametrize(

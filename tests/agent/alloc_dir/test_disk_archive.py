@@ -17,7 +17,7 @@ from hypothesis import strategies as st
 from nomadpy.agent.alloc_dir import disk_archive
 from nomadpy.agent.alloc_dir.disk_archive import ArchiveError, Entry, Unpacker, pack
 
-MOST = 10 * 1024 * 1024
+MAX_BYTES = 10 * 1024 * 1024
 
 
 def disk(root: Path) -> Path:
@@ -42,7 +42,7 @@ def disk(root: Path) -> Path:
 
 
 def unpacked(chunks: Iterable[bytes], root: Path, tasks: Any = ("web", "api")) -> Path:
-    unpacker = Unpacker(root, tasks, most_bytes=MOST)
+    unpacker = Unpacker(root, tasks, most_bytes=MAX_BYTES)
     try:
         for chunk in chunks:
             unpacker.take([chunk])
@@ -163,7 +163,7 @@ def test_a_top_level_symlink_is_rejected(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     "chunks",
     [
-        [TOP, entry("alloc/data/x", size=MOST + 1)],
+        [TOP, entry("alloc/data/x", size=MAX_BYTES + 1)],
         [TOP, entry("alloc/data/x", size=-1)],
         [TOP, entry("alloc/data/x", size=3), b"Dabcd"],
         [TOP, entry("alloc/data/x", size=3), b"Dab", entry("alloc/data/y")],

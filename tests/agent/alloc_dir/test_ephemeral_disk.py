@@ -23,7 +23,7 @@ from nomadpy.rpc.streams import LocalStream, local_pair
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.errors import NomadError, NotFoundError, UnreachableError
 from nomadpy.simulator.real_agents.scripted_tasks import Script
-from tests.support.agent.agent_world import FakeServers, Running, World, allocation, task
+from tests.support.agent.agent_world import FakeServers, RunningAgent, World, allocation, task
 
 STICKY = EphemeralDisk(sticky=True, size_mb=10)
 MIGRATE = EphemeralDisk(sticky=True, migrate=True, size_mb=10)
@@ -42,14 +42,14 @@ class Registered:
     register_stream = register
 
 
-class Neighbours(FakeServers):
+class Neighbors(FakeServers):
     """Fake servers that know a second node's allocations and relay its streams. cut: disconnect after this many chunks."""
 
     def __init__(self) -> None:
         super().__init__()
         self.others: dict[str, Allocation] = {}
         self.node: Any = None
-        self.neighbour: Registered | None = None
+        self.neighbor: Registered | None = None
         self.cut = -1
 
     async def call(
@@ -68,7 +68,7 @@ class Neighbours(FakeServers):
 
     @asynccontextmanager
     async def _open(self, method: StreamMethod[Any], request: Any) -> AsyncIterator[LocalStream]:
-        if self.neighbour is None:
+        if self.neighbor is None:
             raise UnreachableError("no path to the node")
         local, remote = local_pair()
         sent = 0
@@ -90,7 +90,7 @@ class Neighbours(FakeServers):
             except NomadError as error:
                 remote.end(error)
 
-        serving = asyncio.create_task(serve(self.neighbour.handlers[method]))
+        serving = asyncio.create_task(serve(self.neighbor.handlers[method]))
         try:
             yield local
         finally:
@@ -203,11 +203,11 @@ async def test_waiting_for_the_previous_allocation_survives_an_agent_restart() -
 # -- from node to node --------------------------------------------------------------------------------------
 
 
-class Two:
+class NodePair:
     """Two nodes: `old` has a stopped allocation with data, and `new` runs its replacement."""
 
     def __init__(self, folder: Path) -> None:
-        self.servers = Neighbours()
+        self.servers = Neighbors()
         self.old = node(folder / "old")
         self.new = node(folder / "new", servers=self.servers)
         self.first = shell(WRITE, disk=MIGRATE)
@@ -215,15 +215,15 @@ class Two:
     @asynccontextmanager
     async def running(self, script: str = WRITE) -> AsyncIterator[Agent]:
         self.first = shell(script, disk=MIGRATE, node_id="old-node")
-        async with Running(self.old.agent()) as agent:
-            self.servers.neighbour = Registered(agent)
+        async with RunningAgent(self.old.agent()) as agent:
+            self.servers.neighbor = Registered(agent)
             self.old.servers.want(self.first)
             expected = "running" if "sleep" in script else "complete"
             await self.old.servers.until(lambda: self.old.servers.status(self.first.id) == expected)
             self.servers.others[self.first.id] = msgspec.structs.replace(
                 self.first, client_status=self.old.servers.status(self.first.id)
             )
-            async with Running(self.new.agent()):
+            async with RunningAgent(self.new.agent()):
                 yield agent
 
     async def follow(self, script: str, disk: EphemeralDisk = MIGRATE) -> Allocation:
@@ -241,7 +241,7 @@ class Two:
 
 @pytest.mark.real_time
 async def test_the_data_comes_from_the_other_node(tmp_path: Path) -> None:
-    nodes = Two(tmp_path)
+    nodes = NodePair(tmp_path)
     async with nodes.running():
         reported = await nodes.follow(READ)
     assert any("Migrated 11 bytes of ephemeral disk" in line for line in lines(reported))
@@ -249,14 +249,14 @@ async def test_the_data_comes_from_the_other_node(tmp_path: Path) -> None:
 
 @pytest.mark.real_time
 async def test_sticky_without_migrate_does_not_copy_data(tmp_path: Path) -> None:
-    nodes = Two(tmp_path)
+    nodes = NodePair(tmp_path)
     async with nodes.running():
         await nodes.follow(NOTHING, STICKY)
 
 
 @pytest.mark.real_time
 async def test_migration_waits_for_the_previous_allocation_to_stop(tmp_path: Path) -> None:
-    nodes = Two(tmp_path)
+    nodes = NodePair(tmp_path)
     async with nodes.running(
         f"trap 'echo last > local/last; exit 0' INT; {WRITE} sleep 600 & wait"
     ):
@@ -303,7 +303,7 @@ async def test_migration_waits_for_the_previous_allocation_to_stop(tmp_path: Pat
 async def test_a_failed_migration_emits_an_event_and_the_task_starts(
     tmp_path: Path, trouble: str, complaint: str
 ) -> None:
-    nodes = Two(tmp_path)
+    nodes = NodePair(tmp_path)
     script = f"{WRITE} sleep 600" if trouble == "running" else WRITE
     async with nodes.running(script) as old:
         first_id = nodes.first.id
@@ -311,7 +311,7 @@ async def test_a_failed_migration_emits_an_event_and_the_task_starts(
         if trouble == "cut":
             nodes.servers.cut = 3
         elif trouble == "unreachable":
-            nodes.servers.neighbour = None
+            nodes.servers.neighbor = None
         elif trouble == "lost":
             nodes.servers.others[first_id] = msgspec.structs.replace(known, client_status="lost")
         elif trouble == "collected":

@@ -27,7 +27,7 @@ from tests.support.web_files import WebFiles, serving
 pytestmark = pytest.mark.real_time
 
 
-class Place:
+class Sandbox:
     """One task's directory, and a way to fetch into it."""
 
     def __init__(self, root: Path, web: WebFiles) -> None:
@@ -57,9 +57,9 @@ class Place:
 
 
 @pytest.fixture
-def place(tmp_path: Path) -> Iterator[Place]:
+def place(tmp_path: Path) -> Iterator[Sandbox]:
     with serving() as web:
-        yield Place(tmp_path, web)
+        yield Sandbox(tmp_path, web)
 
 
 def archive(**files: str) -> bytes:
@@ -72,36 +72,36 @@ def archive(**files: str) -> bytes:
     return buffer.getvalue()
 
 
-async def test_a_file_keeps_its_name_and_is_executable(place: Place) -> None:
+async def test_a_file_keeps_its_name_and_is_executable(place: Sandbox) -> None:
     place.web.files["/tool"] = b"#!/bin/sh\n"
     await place.fetch("tool?token=abc", getter_headers={"X-Who": "me"})
     assert (place.local / "tool").read_bytes() == b"#!/bin/sh\n"
     assert os.access(place.local / "tool", os.X_OK)
-    ((path, headers),) = place.web.asked
+    ((path, headers),) = place.web.requests
     assert (path, headers["x-who"]) == ("/tool?token=abc", "me")
     await place.fetch("tool", getter_mode="file", relative_dest="local/bin/other")
     assert (place.local / "bin/other").exists()
 
 
-async def test_an_archive_with_content_encoding_is_not_decoded_twice(place: Place) -> None:
+async def test_an_archive_with_content_encoding_is_not_decoded_twice(place: Sandbox) -> None:
     place.web.files["/x.tar.gz"] = data = archive(top="t")
     place.web.headers = {"Content-Encoding": "gzip"}
     await place.fetch(f"x.tar.gz?checksum={hashlib.sha256(data).hexdigest()}")
     assert (place.local / "top").read_text() == "t"
 
 
-async def test_a_password_in_the_url_is_sent_and_not_shown(place: Place) -> None:
+async def test_a_password_in_the_url_is_sent_and_not_shown(place: Sandbox) -> None:
     place.web.files["/x"] = b"x"
     url = place.web.base.replace("http://", "http://me:hush@")
     await place.fetch(f"{url}/x")
-    ((path, headers),) = place.web.asked
+    ((path, headers),) = place.web.requests
     assert (path, headers["authorization"]) == ("/x", "Basic bWU6aHVzaA==")
     with pytest.raises(ArtifactError) as error:
         await place.fetch(f"{url}/missing")
     assert "hush" not in error.value.message
 
 
-async def test_an_archive_merges_with_existing_files(place: Place) -> None:
+async def test_an_archive_merges_with_existing_files(place: Sandbox) -> None:
     (place.local / "etc").mkdir()
     (place.local / "etc/mine").write_text("mine")
     place.web.files["/x.tar.gz"] = archive(etc__site="new", top="t")
@@ -115,7 +115,7 @@ async def test_an_archive_merges_with_existing_files(place: Place) -> None:
 
 
 async def test_a_wrong_checksum_leaves_nothing_and_a_right_one_is_fetched_once(
-    place: Place,
+    place: Sandbox,
 ) -> None:
     place.web.files["/x"] = b"content"
     right = hashlib.sha256(b"content").hexdigest()
@@ -123,10 +123,10 @@ async def test_a_wrong_checksum_leaves_nothing_and_a_right_one_is_fetched_once(
         await place.fetch("x?checksum=sha256:" + "ab" * 32)
     assert not error.value.recoverable
     assert os.listdir(place.local) == []
-    place.web.asked.clear()
+    place.web.requests.clear()
     for _ in range(2):
         await place.fetch(f"x?checksum={right}")
-    assert len(place.web.asked) == 1
+    assert len(place.web.requests) == 1
     # Knowing the checksum is not enough to get the cached file.
     with pytest.raises(ArtifactError, match="404"):
         await place.fetch(f"elsewhere?checksum={right}")
@@ -134,7 +134,7 @@ async def test_a_wrong_checksum_leaves_nothing_and_a_right_one_is_fetched_once(
     await place.fetch(f"x?checksum=file:{place.web.base}/SUMS")
 
 
-async def test_a_damaged_cache_is_not_used(place: Place) -> None:
+async def test_a_damaged_cache_is_not_used(place: Sandbox) -> None:
     place.web.files["/x"] = b"content"
     path = "x?checksum=" + hashlib.md5(b"content").hexdigest()
     await place.fetch(path)
@@ -145,7 +145,7 @@ async def test_a_damaged_cache_is_not_used(place: Place) -> None:
 
 
 async def test_errors_redact_the_source_and_report_whether_to_retry(
-    place: Place,
+    place: Sandbox,
 ) -> None:
     place.web.status["/busy"] = 503
     for path, recoverable in (("busy", True), ("missing", False)):
@@ -156,14 +156,14 @@ async def test_errors_redact_the_source_and_report_whether_to_retry(
         assert "secret" not in error.value.message
 
 
-async def test_redirects_are_followed_without_secrets_to_another_server(place: Place) -> None:
+async def test_redirects_are_followed_without_secrets_to_another_server(place: Sandbox) -> None:
     with serving() as other:
         other.files["/x"] = b"there"
         place.web.moved["/x"] = f"{other.base}/x"
         await place.fetch(
             "x", getter_headers={"Authorization": "secret", "X-Who": "me", "Host": "first"}
         )
-        ((_, headers),) = other.asked
+        ((_, headers),) = other.requests
     assert f"http://{headers['host']}" == other.base
     assert "authorization" not in headers
     assert headers["x-who"] == "me"
@@ -177,7 +177,7 @@ async def test_redirects_are_followed_without_secrets_to_another_server(place: P
 
 
 async def test_denied_addresses_are_blocked_directly_by_name_and_by_redirect(
-    place: Place,
+    place: Sandbox,
 ) -> None:
     place.web.files["/x"] = b"credentials"
     denied = {"denied": ("127.0.0.0/8", "::1/128")}
@@ -187,17 +187,17 @@ async def test_denied_addresses_are_blocked_directly_by_name_and_by_redirect(
             await place.fetch(url, denied)
         with pytest.raises(ArtifactError, match=r"artifacts\.deny includes"):
             await place.fetch(f"git::{url}.git", denied)
-    assert place.web.asked == []
+    assert place.web.requests == []
 
 
-async def test_an_artifact_over_the_node_limit_is_rejected(place: Place) -> None:
+async def test_an_artifact_over_the_node_limit_is_rejected(place: Sandbox) -> None:
     place.web.files["/x"] = b"x" * 1000
     with pytest.raises(ArtifactError, match="exceeds 999 bytes"):
         await place.fetch("x", {"most_bytes": 999})
     assert os.listdir(place.local) == []
 
 
-async def test_a_tasks_symlinks_are_not_followed(place: Place) -> None:
+async def test_a_tasks_symlinks_are_not_followed(place: Sandbox) -> None:
     place.web.files["/x"] = b"x"
     place.web.files["/x.tar.gz"] = archive(out__x="x")
     outside = place.root / "outside"
@@ -210,7 +210,7 @@ async def test_a_tasks_symlinks_are_not_followed(place: Place) -> None:
     assert (place.local / "out/x").read_text() == "x"
 
 
-async def test_host_files_require_operator_opt_in(place: Place) -> None:
+async def test_host_files_require_operator_opt_in(place: Sandbox) -> None:
     (place.root / "files").mkdir()
     (place.root / "files/x").write_text("x")
     allowed = {"local_paths": (str(place.root / "files"),)}
@@ -224,7 +224,7 @@ async def test_host_files_require_operator_opt_in(place: Place) -> None:
             await place.fetch(str(path), settings)
 
 
-async def test_a_repository_is_fetched_at_the_commit_that_the_job_names(place: Place) -> None:
+async def test_a_repository_is_fetched_at_the_commit_that_the_job_names(place: Sandbox) -> None:
     work, bare = place.root / "work", place.root / "repositories/site.git"
 
     def git(*arguments: str) -> str:
@@ -258,44 +258,47 @@ async def test_a_repository_is_fetched_at_the_commit_that_the_job_names(place: P
         await place.fetch(f"{url}?ref=nothing".replace("http://", "http://me:secret@"))
     assert "nothing" in error.value.message
     assert "secret" not in error.value.message
-    signed = [headers.get("authorization", "") for _, headers in place.web.asked]
+    signed = [headers.get("authorization", "") for _, headers in place.web.requests]
     assert signed[-1].startswith("Basic ")
     with pytest.raises(ArtifactError, match="expected a git reference"):
         await place.fetch(f"{url}?ref=--upload-pack=x")
 
 
-async def test_many_allocations_that_start_together_fetch_once(place: Place) -> None:
+async def test_many_allocations_that_start_together_fetch_once(place: Sandbox) -> None:
     place.web.files["/x"] = b"content"
     fetcher = Fetcher(ArtifactSettings(), SystemClock(), place.root / "cache")
     text = f"{place.web.base}/x?checksum={hashlib.sha256(b'content').hexdigest()}"
 
-    async def one(number: int) -> None:
+    async def download(number: int) -> None:
         work = place.root / f"1/work-{number}"
         work.mkdir()
         artifact = TaskArtifact(getter_source=text, relative_dest=f"local/{number}")
         await fetcher.fetch(artifact, work, place.paths, None)
 
-    await asyncio.gather(*(one(number) for number in range(10)))
-    assert len(place.web.asked) == 1
+    await asyncio.gather(*(download(number) for number in range(10)))
+    assert len(place.web.requests) == 1
     assert all((place.local / str(n) / "x").exists() for n in range(10))
 
 
-async def test_the_shared_directory_itself_is_a_destination(place: Place) -> None:
+async def test_the_shared_directory_itself_is_a_destination(place: Sandbox) -> None:
     place.web.files["/x"] = b"x"
     await place.fetch("x", relative_dest=place.paths.alloc)
     assert (place.root / "1/alloc/x").exists()
 
 
-async def test_only_spaces_are_escaped_in_urls_and_redirects(place: Place) -> None:
+async def test_only_spaces_are_escaped_in_urls_and_redirects(place: Sandbox) -> None:
     signed = "/a%2Bb%3D?sig=x%2Fy%3A%7E"
     place.web.moved["/my%20%C3%A9"] = signed
     place.web.files["/a%2Bb%3D"] = b"x"
     await place.fetch("my é?id=1&id=2&raw&archive=false&s=a+b/c")
-    assert [path for path, _ in place.web.asked] == ["/my%20%C3%A9?id=1&id=2&raw&s=a+b/c", signed]
+    assert [path for path, _ in place.web.requests] == [
+        "/my%20%C3%A9?id=1&id=2&raw&s=a+b/c",
+        signed,
+    ]
     assert os.listdir(place.local) == ["my é"]
 
 
-async def test_a_bad_header_or_pattern_is_the_jobs_error(place: Place) -> None:
+async def test_a_bad_header_or_pattern_is_the_jobs_error(place: Sandbox) -> None:
     place.web.files["/x.tgz"] = archive(a="a")
     with pytest.raises(ArtifactError, match="line break"):
         await place.fetch("x.tgz", getter_headers={"X-Token": "hush\n"})
@@ -303,7 +306,7 @@ async def test_a_bad_header_or_pattern_is_the_jobs_error(place: Place) -> None:
         await place.fetch("x.tgz//b**")
 
 
-async def test_the_agents_umask_does_not_lock_a_task_out(place: Place) -> None:
+async def test_the_agents_umask_does_not_lock_a_task_out(place: Sandbox) -> None:
     place.web.files["/x.tgz"] = archive(b__c="c")
     before = os.umask(0o077)
     try:
@@ -314,7 +317,7 @@ async def test_the_agents_umask_does_not_lock_a_task_out(place: Place) -> None:
     assert modes == [0o755, 0o755, 0o644]
 
 
-async def test_a_stored_gzip_encoding_is_undone_within_the_size_limit(place: Place) -> None:
+async def test_a_stored_gzip_encoding_is_undone_within_the_size_limit(place: Sandbox) -> None:
     place.web.headers["Content-Encoding"] = "gzip"
     place.web.files["/big.json"] = gzip.compress(b" " * 3_000_000)
     await place.fetch("big.json")
@@ -326,13 +329,13 @@ async def test_a_stored_gzip_encoding_is_undone_within_the_size_limit(place: Pla
         await place.fetch("cut.json")
 
 
-async def test_a_url_without_a_file_name_works_in_file_mode(place: Place) -> None:
+async def test_a_url_without_a_file_name_works_in_file_mode(place: Sandbox) -> None:
     place.web.files["/export/"] = b"x"
     await place.fetch("export/", getter_mode="file", relative_dest="local/out")
     assert (place.local / "out").read_bytes() == b"x"
 
 
-async def test_a_checksum_list_may_name_files_by_path(place: Place) -> None:
+async def test_a_checksum_list_may_name_files_by_path(place: Sandbox) -> None:
     place.web.files["/v1/linux/app"] = b"app"
     listing = f"{'0' * 64}  darwin/app\n{hashlib.sha256(b'app').hexdigest()}  linux/app\n"
     place.web.files["/v1/SUMS"] = listing.encode()
@@ -340,7 +343,7 @@ async def test_a_checksum_list_may_name_files_by_path(place: Place) -> None:
     assert (place.local / "app").read_bytes() == b"app"
 
 
-async def test_a_clone_has_its_tags_and_remote_but_no_password(place: Place) -> None:
+async def test_a_clone_has_its_tags_and_remote_but_no_password(place: Sandbox) -> None:
     place.web.repositories = place.root
     subprocess.run(
         "git init -q r.git && cd r.git && git config user.name a && git config user.email a@example.org"
@@ -365,7 +368,7 @@ def listing(*keys: str) -> bytes:
     return f'<ListBucketResult xmlns="http://s3.amazonaws.com/doc/2006-03-01/">{rows}</ListBucketResult>'.encode()
 
 
-async def test_an_s3_prefix_becomes_a_directory(place: Place) -> None:
+async def test_an_s3_prefix_becomes_a_directory(place: Sandbox) -> None:
     place.web.files["/bucket/"] = listing("conf/", "conf/a b", "conf/sub/c")
     place.web.files |= {"/bucket/conf/a%20b": b"1", "/bucket/conf/sub/c": b"2"}
     source = f"s3::{place.web.base}/bucket/conf"
@@ -380,7 +383,7 @@ async def test_an_s3_prefix_becomes_a_directory(place: Place) -> None:
 
 
 async def test_listed_s3_hosts_get_the_agents_credentials_signed_as_aws_does(
-    place: Place, monkeypatch: pytest.MonkeyPatch
+    place: Sandbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for name in [name for name in os.environ if name.startswith("AWS_")]:
         monkeypatch.delenv(name)
@@ -391,11 +394,11 @@ async def test_listed_s3_hosts_get_the_agents_credentials_signed_as_aws_does(
     source = f"s3::{place.web.base}/bucket/a b/"
     with pytest.raises(ArtifactError, match="s3_credential_hosts"):
         await place.fetch(source, {"s3_credential_hosts": ("*.amazonaws.com",)})
-    assert "authorization" not in place.web.asked[-1][1]
+    assert "authorization" not in place.web.requests[-1][1]
     with pytest.raises(ArtifactError, match="403"):
         await place.fetch(source, {"s3_credential_hosts": ("127.0.0.1",)})
 
-    path, headers = place.web.asked[-1]
+    path, headers = place.web.requests[-1]
     signed = {name: value for name, value in headers.items() if name.startswith("x-amz-")}
     request = botocore.awsrequest.AWSRequest("GET", place.web.base + path, signed)
     request.context["timestamp"] = headers["x-amz-date"]

@@ -16,9 +16,9 @@ from tests.support.real_cluster import SECOND, group, job, processes_in, real_cl
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 
-PATIENT = 'server {\n  heartbeat_grace = "3m"\n}\n'
+LONG_GRACE_CONFIG = 'server {\n  heartbeat_grace = "3m"\n}\n'
 IDENTITY = '{\n aud = ["consul.io"]\n ttl = "1h"\n}'
-QUICKLY = {"Min": SECOND // 10, "Max": SECOND}
+SHORT_WAIT = {"Min": SECOND // 10, "Max": SECOND}
 BY_CHECKS = {"MinHealthyTime": SECOND // 2, "HealthCheck": "checks"}
 SCRIPT = {
     "Name": "script",
@@ -30,7 +30,7 @@ SCRIPT = {
 
 
 def template(text):
-    return {"EmbeddedTmpl": text, "DestPath": "local/out", "ChangeMode": "noop", "Wait": QUICKLY}
+    return {"EmbeddedTmpl": text, "DestPath": "local/out", "ChangeMode": "noop", "Wait": SHORT_WAIT}
 
 
 def events(cluster, job_id):
@@ -83,7 +83,7 @@ def secured(tmp_path_factory):
         }}
         """
         with real_cluster(
-            servers=1, clients=1, server_extra=PATIENT + block, client_extra=block
+            servers=1, clients=1, server_extra=LONG_GRACE_CONFIG + block, client_extra=block
         ) as cluster:
             consul.jwks = lambda: cluster.any_api.get("/.well-known/jwks.json")
             yield cluster, consul
@@ -171,7 +171,7 @@ def test_a_real_consul_runs_the_checks_and_serves_the_templates():
     with real_consul() as consul:
         block = f'consul {{\n external = true\n address = "{consul.address}"\n}}\n'
         with real_cluster(
-            servers=1, clients=1, server_extra=PATIENT + block, client_extra=block
+            servers=1, clients=1, server_extra=LONG_GRACE_CONFIG + block, client_extra=block
         ) as cluster:
             checks = [
                 {"Name": kind, "Type": kind, "Path": "/", "Interval": SECOND, "Timeout": SECOND}

@@ -41,14 +41,14 @@ async def test_a_plugin_is_called_through_its_own_socket_only(tmp_path):
 
 
 async def test_a_call_that_times_out_reports_the_timeout(tmp_path, monkeypatch):
-    class Stuck:
+    class HangingPlugin:
         def __mapping__(self):
             types = message_types("Identity/Probe")
             handler = Handler(lambda _: asyncio.Event().wait(), Cardinality.UNARY_UNARY, *types)
             return {"/csi.v1.Identity/Probe": handler}
 
     monkeypatch.chdir(tmp_path)
-    async with Server([Stuck()]) as server:
+    async with Server([HangingPlugin()]) as server:
         await server.start(path="csi.sock")
         with pytest.raises(StatusError, match=r"DEADLINE_EXCEEDED: no response in 0\.5 seconds"):
             await PluginHost().call("csi.sock", "Identity/Probe", {}, 0.5)

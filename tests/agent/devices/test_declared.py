@@ -18,7 +18,7 @@ def node(path: str, inside: str = "") -> TaskDevice:
     return TaskDevice(host_path=path, task_path=inside or path, permissions="rw")
 
 
-def given(*ids: str, share: int = 0, name: str = "T4") -> AllocatedDeviceResource:
+def allocated_devices(*ids: str, share: int = 0, name: str = "T4") -> AllocatedDeviceResource:
     return AllocatedDeviceResource(
         vendor="acme", type="gpu", name=name, device_ids=list(ids), share=share
     )
@@ -80,18 +80,22 @@ async def test_a_missing_shared_device_node_makes_all_devices_unhealthy(tmp_path
 
 
 async def test_a_task_gets_only_its_own_and_shared_device_nodes() -> None:
-    reservation = await plugin().reserve([given("g1", share=250)])
+    reservation = await plugin().reserve([allocated_devices("g1", share=250)])
     assert [device.host_path for device in reservation.devices] == ["/dev/null", "/dev/zero"]
     assert reservation.devices[1].task_path == "/dev/acme0"
     assert reservation.mounts[0].task_path == "/usr/lib/acme"
     assert reservation.env == {"ACME_VISIBLE": "g1", "ACME_SHARE": "250", "MODE": "x"}
-    both = await plugin().reserve([given("g1", "g2")])
+    both = await plugin().reserve([allocated_devices("g1", "g2")])
     assert both.env["ACME_VISIBLE"] == "g1,g2"
     assert both.env["ACME_SHARE"] == "1000"
 
 
 async def test_multiple_device_requests_are_merged() -> None:
-    twice = [given("g1", share=250), given("g2", share=250), given("g1", share=500)]
+    twice = [
+        allocated_devices("g1", share=250),
+        allocated_devices("g2", share=250),
+        allocated_devices("g1", share=500),
+    ]
     reservation = await plugin().reserve(twice)
     assert reservation.env == {"ACME_VISIBLE": "g1,g2", "ACME_SHARE": "750,250", "MODE": "x"}
     assert generic_env(twice) == {
@@ -111,24 +115,32 @@ async def test_two_models_can_share_an_environment_variable() -> None:
         )
         for name in ("T4", "A1")
     ]
-    reservation = await DeclaredPlugin(models).reserve([given("T4-1"), given("A1-1", name="A1")])
+    reservation = await DeclaredPlugin(models).reserve(
+        [allocated_devices("T4-1"), allocated_devices("A1-1", name="A1")]
+    )
     assert reservation.env == {"ACME_VISIBLE": "T4-1,A1-1", "MODE": "A1"}
 
 
 async def test_undeclared_devices_cannot_be_reserved(tmp_path: Path) -> None:
     with pytest.raises(DeviceError, match="device 'g9' is not declared"):
-        await plugin().reserve([given("g9")])
+        await plugin().reserve([allocated_devices("g9")])
     with pytest.raises(DeviceError, match="no acme/gpu/V100 devices"):
-        await plugin().reserve([given("g1", name="V100")])
+        await plugin().reserve([allocated_devices("g1", name="V100")])
     with pytest.raises(DeviceError, match="No such file"):
-        await plugin(nodes=[node(f"{tmp_path}/ctl")]).reserve([given("g1")])
+        await plugin(nodes=[node(f"{tmp_path}/ctl")]).reserve([allocated_devices("g1")])
 
 
 def test_id_and_share_variables_are_shell_safe() -> None:
     assert (
         variable_name("nvidia", "gpu", "Tesla T4-16GB") == "NOMAD_DEVICE_NVIDIA_GPU_TESLA_T4_16GB"
     )
-    assert generic_env([given("g1", "g2"), given("g3"), given("x", share=500, name="A1")]) == {
+    assert generic_env(
+        [
+            allocated_devices("g1", "g2"),
+            allocated_devices("g3"),
+            allocated_devices("x", share=500, name="A1"),
+        ]
+    ) == {
         "NOMAD_DEVICE_ACME_GPU_T4": "g1,g2,g3",
         "NOMAD_DEVICE_ACME_GPU_A1": "x",
         "NOMAD_DEVICE_ACME_GPU_A1_SHARE": "500",

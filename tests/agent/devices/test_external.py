@@ -37,7 +37,7 @@ def answer(request, **said):
 answer(json.loads(sys.stdin.readline()), result={})
 DEVICE = {"vendor": "v", "type": "t", "name": "m", "instances": [{"id": "d"}]}
 """
-ANSWERS = """
+PLUGIN_SCRIPT = """
 for line in sys.stdin:
     answer(json.loads(line), result={"devices": [DEVICE]})
 """
@@ -95,7 +95,7 @@ def is_healthy(device: NodeDevice) -> bool:
     return device.healthy
 
 
-def is_sick(device: NodeDevice) -> bool:
+def is_unhealthy(device: NodeDevice) -> bool:
     return not device.healthy
 
 
@@ -146,12 +146,12 @@ async def test_the_sample_fingerprints_reserves_and_reports_stats(tmp_path: Path
 async def test_a_killed_plugin_has_unhealthy_devices_and_is_restarted(
     program: Callable[[str], Path],
 ) -> None:
-    host = Host(settings(program(ANSWERS), interval_s=1000))
+    host = Host(settings(program(PLUGIN_SCRIPT), interval_s=1000))
     async with host.running():
         await host.until(is_healthy)
         first = host.plugin.pid
         os.kill(first, signal.SIGKILL)
-        device = await host.until(is_sick)
+        device = await host.until(is_unhealthy)
         assert device.health_description == "device plugin outer is not running"
         with pytest.raises(DeviceError, match="not running"):
             await host.plugin.reserve([one_of("d")])
@@ -175,7 +175,7 @@ for line in sys.stdin:
         await host.until(is_healthy)
         first = host.plugin.pid
         (tmp_path / "hang").touch()
-        device = await host.until(is_sick)
+        device = await host.until(is_unhealthy)
         assert device.health_description == "device plugin outer is not responding"
         await host.until(is_healthy)
         assert host.plugin.pid != first

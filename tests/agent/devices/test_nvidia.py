@@ -54,7 +54,7 @@ class Host:
             f"Model: \t\t {model}\nIRQ:   \t\t 11\nGPU UUID: \t {uuid}\nBus Location: \t {bus}\nDevice Minor: \t 0\n"
         )
 
-    def answers(self, *rows: dict[str, str], code: int = 0) -> None:
+    def set_output(self, *rows: dict[str, str], code: int = 0) -> None:
         """Make nvidia-smi print the queried fields for each GPU, in query order."""
         lines = ["#!/bin/sh", 'columns=$(echo "${1#--query-gpu=}" | tr , " ")']
         for row in rows:
@@ -83,7 +83,7 @@ def host(tmp_path: Path) -> Host:
     return Host(tmp_path)
 
 
-def given(*ids: str) -> AllocatedDeviceResource:
+def allocated_devices(*ids: str) -> AllocatedDeviceResource:
     return AllocatedDeviceResource(
         vendor="nvidia", type="gpu", name="Tesla T4", device_ids=list(ids)
     )
@@ -104,7 +104,7 @@ async def test_missing_hardware_or_driver_is_not_an_error(host: Host) -> None:
 async def test_a_gpu_has_the_attributes_of_nomads_plugin(host: Host) -> None:
     host.card("0000:3b:00.0")
     host.driver("0000:3b:00.0", "GPU-????????")
-    host.answers(FACTS)
+    host.set_output(FACTS)
     (group,) = await host.plugin().fingerprint()
     assert (group.vendor, group.type, group.name) == ("nvidia", "gpu", "Tesla T4")
     assert group.attributes == {
@@ -144,7 +144,7 @@ async def test_nvidia_smi_warnings_are_logged_and_its_output_is_used(
         host.card(bus)
         host.driver(bus, uuid)
     second = {**FACTS, "pci.bus_id": "00000000:AF:00.0", "uuid": "GPU-2"}
-    host.answers(FACTS, second, code=14)
+    host.set_output(FACTS, second, code=14)
     text = "WARNING: infoROM is corrupted at gpu 0000:AF:00.0"
     host.smi.write_text(host.smi.read_text().replace("exit 14", f'echo "{text}"\nexit 14'))
     plugin = host.plugin()
@@ -167,10 +167,10 @@ async def test_nvidia_smi_warnings_are_logged_and_its_output_is_used(
 async def test_gpus_are_unhealthy_but_keep_their_ids_while_nvidia_smi_fails(host: Host) -> None:
     host.card("0000:3b:00.0")
     host.driver("0000:3b:00.0", "GPU-????????")
-    host.answers(FACTS)
+    host.set_output(FACTS)
     plugin = host.plugin()
     (before,) = await plugin.fingerprint()
-    host.answers(code=15)
+    host.set_output(code=15)
     (after,) = await plugin.fingerprint()
     (device,) = after.instances or []
     assert (device.id, device.healthy) == ("GPU-1", False)
@@ -178,7 +178,7 @@ async def test_gpus_are_unhealthy_but_keep_their_ids_while_nvidia_smi_fails(host
     assert after.attributes == before.attributes
     with pytest.raises(DeviceError):
         await plugin.stats()
-    host.answers(FACTS)
+    host.set_output(FACTS)
     assert await plugin.fingerprint() == [before]
 
 
@@ -186,7 +186,7 @@ async def test_only_the_gpu_that_fell_off_the_bus_is_unhealthy(host: Host) -> No
     for bus, uuid in (("0000:3b:00.0", "GPU-1"), ("0000:af:00.0", "GPU-2")):
         host.card(bus)
         host.driver(bus, uuid)
-    host.answers(FACTS)
+    host.set_output(FACTS)
     groups = await host.plugin().fingerprint()
     gpus = {gpu.id: gpu for group in groups for gpu in group.instances or []}
     assert gpus["GPU-1"].healthy
@@ -200,23 +200,23 @@ async def test_gpus_are_grouped_by_model_unless_ignored(host: Host) -> None:
         host.card(bus)
         host.driver(bus, f"GPU-{number}")
         rows.append({**FACTS, "pci.bus_id": f"0000{bus.upper()}", "uuid": f"GPU-{number}"})
-    host.answers(*rows)
+    host.set_output(*rows)
     plugin = host.plugin(ignored_gpu_ids=["GPU-2"])
     (group,) = await plugin.fingerprint()
     assert [gpu.id for gpu in group.instances or []] == ["GPU-1", "GPU-3"]
     (measured,) = await plugin.stats()
     assert sorted(measured.instance_stats or {}) == ["GPU-1", "GPU-3"]
     with pytest.raises(DeviceError, match="NVIDIA GPU 'GPU-2' not found"):
-        await plugin.reserve([given("GPU-2")])
+        await plugin.reserve([allocated_devices("GPU-2")])
 
 
 async def test_a_reservation_sets_the_nvidia_runtime_variable(host: Host) -> None:
     host.card("0000:3b:00.0")
     host.driver("0000:3b:00.0", "GPU-1")
-    host.answers(FACTS)
+    host.set_output(FACTS)
     plugin = host.plugin()
     await plugin.fingerprint()
-    reservation = await plugin.reserve([given("GPU-1")])
+    reservation = await plugin.reserve([allocated_devices("GPU-1")])
     assert reservation.env == {"NVIDIA_VISIBLE_DEVICES": "GPU-1"}
     assert (reservation.mounts, reservation.devices) == ([], [])
 
@@ -224,7 +224,7 @@ async def test_a_reservation_sets_the_nvidia_runtime_variable(host: Host) -> Non
 async def test_stats_have_the_names_and_units_of_nomads_plugin(host: Host) -> None:
     host.card("0000:3b:00.0")
     host.driver("0000:3b:00.0", "GPU-1")
-    host.answers(FACTS)
+    host.set_output(FACTS)
     (group,) = await host.plugin().stats()
     stats = (group.instance_stats or {})["GPU-1"]
     assert stats.summary is not None

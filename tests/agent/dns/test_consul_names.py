@@ -64,7 +64,7 @@ TEAM = Resident(
 )
 
 
-async def ask(
+async def lookup(
     name: str, kind: str = "A", *, inside: str = "", consul: bool = True, restricted: bool = False
 ) -> Any:
     """Return the sorted records, or the response code if it is an error."""
@@ -110,34 +110,34 @@ async def ask(
     ],
 )
 async def test_a_name_has_the_addresses_that_consul_would_return(name: str, expected: Any) -> None:
-    assert await ask(name) == expected
+    assert await lookup(name) == expected
 
 
 @pytest.mark.parametrize(
     "name", ["tag1.web.service.consul", "_web._tag1.service.consul", "_web._tcp.east.consul"]
 )
 async def test_both_forms_of_srv_give_the_weight_and_an_address_target(name: str) -> None:
-    assert await ask(name, "SRV") == ["1 5 80 0a000001.addr.east.consul."]
+    assert await lookup(name, "SRV") == ["1 5 80 0a000001.addr.east.consul."]
 
 
 async def test_the_listener_decides_the_namespace_and_the_source_address_does_not() -> None:
-    assert await ask("web.service.consul", inside="/team") == ["10.0.0.3"]
-    assert await ask("rds.node.consul", inside="/team") == ["10.0.0.7"]
+    assert await lookup("web.service.consul", inside="/team") == ["10.0.0.3"]
+    assert await lookup("rds.node.consul", inside="/team") == ["10.0.0.7"]
     # These queries come from the team's address too.
-    assert await ask("secret.service.consul") == await ask("rds.node.consul") == "NXDOMAIN"
+    assert await lookup("secret.service.consul") == await lookup("rds.node.consul") == "NXDOMAIN"
 
 
 async def test_the_older_claim_keeps_a_name_without_a_healthy_instance() -> None:
-    assert await ask("db.service.consul") == "NXDOMAIN"
+    assert await lookup("db.service.consul") == "NXDOMAIN"
 
 
 async def test_restricted_lookups_leave_unidentified_callers_only_the_agents() -> None:
-    assert await ask("web.service.consul", restricted=True) == "NXDOMAIN"
-    assert await ask("nomad.service.consul", restricted=True) == ["10.0.0.9"]
+    assert await lookup("web.service.consul", restricted=True) == "NXDOMAIN"
+    assert await lookup("nomad.service.consul", restricted=True) == ["10.0.0.9"]
 
 
 async def test_the_domain_is_not_ours_until_the_operator_opts_in() -> None:
-    assert await ask("web.service.consul", consul=False) == "REFUSED"
+    assert await lookup("web.service.consul", consul=False) == "REFUSED"
 
 
 async def test_any_name_in_the_domain_gets_a_response() -> None:
@@ -145,4 +145,4 @@ async def test_any_name_in_the_domain_gets_a_response() -> None:
     labels = "service node addr virtual web _web _tcp _ east dc1 consul 0a000001 \\200".split()
     for _ in range(300):
         name = ".".join([*rng.choices(labels, k=rng.randrange(5)), "consul"])
-        await ask(name, rng.choice(["A", "SRV", "ANY", "SOA", "AAAA"]))
+        await lookup(name, rng.choice(["A", "SRV", "ANY", "SOA", "AAAA"]))

@@ -25,8 +25,8 @@ from nomadpy.models.nodes.proxy import ProxiedInstance, ProxiedService
 
 pytestmark = pytest.mark.real_time
 
-HERE = "127.0.0.1"
-WITHIN_S = 10
+LOCALHOST = "127.0.0.1"
+TIMEOUT_S = 10
 
 
 class OtherServer:
@@ -36,12 +36,12 @@ class OtherServer:
         self.broken = broken
         (self.port,) = free_ports(1)
         self.datagrams = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
-        self.datagrams.bind((HERE, self.port))
-        self.streams = socket.create_server((HERE, self.port))
+        self.datagrams.bind((LOCALHOST, self.port))
+        self.streams = socket.create_server((LOCALHOST, self.port))
         for work in (self._by_udp, self._serve_tcp):
             threading.Thread(target=work, daemon=True).start()
 
-    def _answer(self, data: bytes) -> bytes:
+    def _respond(self, data: bytes) -> bytes:
         query = dns.message.from_wire(data)
         response = dns.message.make_response(query)
         if self.broken:
@@ -55,8 +55,8 @@ class OtherServer:
             while True:
                 data, client = self.datagrams.recvfrom(4096)
                 # Send a response to a different query first.
-                self.datagrams.sendto(b"\0\0" + self._answer(data)[2:], client)
-                self.datagrams.sendto(self._answer(data), client)
+                self.datagrams.sendto(b"\0\0" + self._respond(data)[2:], client)
+                self.datagrams.sendto(self._respond(data), client)
         except OSError:
             return
 
@@ -66,7 +66,7 @@ class OtherServer:
                 client, _ = self.streams.accept()
                 with client:
                     data = client.recv(4096)
-                    response = self._answer(data[2:])
+                    response = self._respond(data[2:])
                     client.sendall(len(response).to_bytes(2, "big") + response)
         except OSError:
             return
@@ -89,18 +89,18 @@ class World:
         ]
         table = Table(
             names=[ProxiedService(namespace="default", name="db", instances=instances)],
-            dns=DnsSettings(listen=((HERE, self.port),), forward=forward),
+            dns=DnsSettings(listen=((LOCALHOST, self.port),), forward=forward),
         )
         return await self.client.ask(Request(op="table", table=table))
 
-    async def ask(self, name: str, *, stream: bool = False) -> dns.message.Message:
+    async def query(self, name: str, *, stream: bool = False) -> dns.message.Message:
         """Return the response, retrying on timeout as resolvers do."""
         query = dns.message.make_query(name, "A")
         send = dns.query.tcp if stream else dns.query.udp
-        return await asyncio.to_thread(send, query, HERE, timeout=WITHIN_S, port=self.port)
+        return await asyncio.to_thread(send, query, LOCALHOST, timeout=TIMEOUT_S, port=self.port)
 
     async def addresses(self, name: str, *, stream: bool = False) -> list[str]:
-        response = await self.ask(name, stream=stream)
+        response = await self.query(name, stream=stream)
         return sorted(str(record) for rrset in response.answer for record in rrset)
 
 
@@ -124,17 +124,17 @@ async def test_records_follow_the_table_across_a_process_replacement(
         assert await world.addresses("db.service.nomad", stream=stream) == ["10.0.0.0", "10.0.0.1"]
     await world.serve(1)
     assert await world.addresses("db.service.nomad") == ["10.0.0.0"]
-    assert (await world.ask("1.db.service.nomad")).rcode() == dns.rcode.NXDOMAIN
-    assert (await world.ask("example.org")).rcode() == dns.rcode.REFUSED
+    assert (await world.query("1.db.service.nomad")).rcode() == dns.rcode.NXDOMAIN
+    assert (await world.query("example.org")).rcode() == dns.rcode.REFUSED
     before = await world.client.ask(Request(op="status"))
     real_ask = world.client.ask
 
-    async def ask(request: Request) -> Status:
+    async def fake_request(request: Request) -> Status:
         """Make the first process look like one from an earlier release."""
         status = await real_ask(request)
         return Status(version="earlier", pid=status.pid) if status.pid == before.pid else status
 
-    monkeypatch.setattr(world.client, "ask", ask)
+    monkeypatch.setattr(world.client, "ask", fake_request)
     await world.client.ensure()
     after = await world.client.ask(Request(op="status"))
     assert after.pid != before.pid
@@ -144,7 +144,7 @@ async def test_records_follow_the_table_across_a_process_replacement(
 
 async def test_large_responses_use_tcp(world: World) -> None:
     await world.serve(200)
-    assert (await world.ask("db.service.nomad")).flags & dns.flags.TC
+    assert (await world.query("db.service.nomad")).flags & dns.flags.TC
     assert len(await world.addresses("db.service.nomad", stream=True)) == 200
 
 
@@ -153,7 +153,7 @@ async def test_other_names_are_forwarded_to_working_upstreams(world: World) -> N
     try:
         (closed,) = free_ports(1)
         # Its own address is skipped, to avoid a forwarding loop.
-        others = [(HERE, port) for port in (world.port, closed, broken.port, other.port)]
+        others = [(LOCALHOST, port) for port in (world.port, closed, broken.port, other.port)]
         await world.serve(1, tuple(others))
         for stream in (False, True):
             assert await world.addresses("example.org", stream=stream) == ["192.0.2.7"]
@@ -161,22 +161,22 @@ async def test_other_names_are_forwarded_to_working_upstreams(world: World) -> N
     finally:
         other.close()
         broken.close()
-    await world.serve(1, ((HERE, closed),))
-    failure = await world.ask("example.org")
+    await world.serve(1, ((LOCALHOST, closed),))
+    failure = await world.query("example.org")
     assert failure.rcode() == dns.rcode.SERVFAIL
     assert [str(question.name) for question in failure.question] == ["example.org."]
 
 
 async def test_a_busy_port_is_reported_and_retried(world: World) -> None:
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as blocker:
-        blocker.bind((HERE, world.port))
+        blocker.bind((LOCALHOST, world.port))
         status = await world.serve(1)
         (fault,) = status.name_errors
         assert (fault.listener.protocol, fault.reason) == (
             "udp",
             "another process on the node is using this port",
         )
-    async with asyncio.timeout(WITHIN_S):
+    async with asyncio.timeout(TIMEOUT_S):
         while (await world.client.ask(Request(op="status"))).name_errors:
             await asyncio.sleep(0.05)
     assert await world.addresses("db.service.nomad") == ["10.0.0.0"]

@@ -63,7 +63,7 @@ def reply(data: bytes, *, came_to: str = GATEWAY, seed: int = 1, stream: bool = 
     return answers.answer(question, DIRECTORY, came_to, shuffle, stream=stream)
 
 
-def ask(name: str, kind: str = "A", *, came_to: str = GATEWAY) -> dns.message.Message:
+def query(name: str, kind: str = "A", *, came_to: str = GATEWAY) -> dns.message.Message:
     """Return the response as parsed by dnspython."""
     query = dns.message.make_query(name, kind)
     response = dns.message.from_wire(reply(query.to_wire(), came_to=came_to))
@@ -73,8 +73,8 @@ def ask(name: str, kind: str = "A", *, came_to: str = GATEWAY) -> dns.message.Me
     return response
 
 
-def told(name: str, kind: str = "A", *, came_to: str = GATEWAY) -> list[str]:
-    response = ask(name, kind, came_to=came_to)
+def lookup(name: str, kind: str = "A", *, came_to: str = GATEWAY) -> list[str]:
+    response = query(name, kind, came_to=came_to)
     assert response.rcode() == dns.rcode.NOERROR
     return sorted(str(record) for rrset in response.answer for record in rrset)
 
@@ -105,7 +105,7 @@ def told(name: str, kind: str = "A", *, came_to: str = GATEWAY) -> list[str]:
     ],
 )
 def test_a_name_resolves_to_its_instances(name: str, addresses: list[str]) -> None:
-    assert told(name) == addresses
+    assert lookup(name) == addresses
 
 
 @pytest.mark.parametrize(
@@ -125,33 +125,33 @@ def test_a_name_resolves_to_its_instances(name: str, addresses: list[str]) -> No
     ],
 )
 def test_an_unknown_name_is_nxdomain(name: str) -> None:
-    response = ask(name)
+    response = query(name)
     assert response.rcode() == dns.rcode.NXDOMAIN
     assert response.authority[0].rdtype == dns.rdatatype.SOA
 
 
 def test_each_address_family_has_its_own_record_type() -> None:
-    assert told("six.service.nomad", "AAAA") == ["fd00::6"]
-    assert told("db.service.nomad", "AAAA") == []
-    assert told("db.service.nomad", "MX") == []
-    assert told("six.service.nomad", "ANY") == ["fd00::6"]
+    assert lookup("six.service.nomad", "AAAA") == ["fd00::6"]
+    assert lookup("db.service.nomad", "AAAA") == []
+    assert lookup("db.service.nomad", "MX") == []
+    assert lookup("six.service.nomad", "ANY") == ["fd00::6"]
 
 
 @pytest.mark.parametrize("name", ["db.service.nomad", "_db._tcp.service.nomad"])
 def test_srv_targets_resolve(name: str) -> None:
-    response = ask(name, "SRV")
+    response = query(name, "SRV")
     assert {record.port for record in response.answer[0]} == {5000, 5001}
     additional = {rrset.name: str(rrset[0]) for rrset in response.additional}
     for record in response.answer[0]:
-        assert told(str(record.target)) == [additional[record.target]]
+        assert lookup(str(record.target)) == [additional[record.target]]
 
 
 def test_a_proxy_name_resolves_to_its_listen_address() -> None:
-    (port,) = ask("_web._tcp.proxy.nomad", "SRV").answer[0]
+    (port,) = query("_web._tcp.proxy.nomad", "SRV").answer[0]
     assert port.port == 8080
-    assert told(str(port.target)) == [GATEWAY]
-    assert told("web.proxy.nomad", came_to="192.168.7.4") == []
-    assert told("open.proxy.nomad", came_to="192.168.7.4") == ["192.168.7.4"]
+    assert lookup(str(port.target)) == [GATEWAY]
+    assert lookup("web.proxy.nomad", came_to="192.168.7.4") == []
+    assert lookup("open.proxy.nomad", came_to="192.168.7.4") == ["192.168.7.4"]
 
 
 def test_records_are_shuffled() -> None:

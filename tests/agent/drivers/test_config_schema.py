@@ -19,7 +19,7 @@ class Inner(msgspec.Struct, kw_only=True):
     size: int = 0
 
 
-class Everything(msgspec.Struct, kw_only=True):
+class AllFieldTypes(msgspec.Struct, kw_only=True):
     text: str = ""
     maybe: str | None = None
     many: list[str] = []
@@ -49,7 +49,7 @@ def test_scalars_are_coerced_to_strings(value: Any, text: str) -> None:
     config = {"many": ["-p", value], "labels": {"a": value}, "blocks": [{"name": value}]}
     if value is not None:
         config |= {"text": value, "maybe": value}
-    decoded = decode(config, Everything)
+    decoded = decode(config, AllFieldTypes)
     assert decoded.many == ["-p", text]
     assert decoded.labels == {"a": text}
     assert decoded.blocks[0].name == text
@@ -59,19 +59,19 @@ def test_scalars_are_coerced_to_strings(value: Any, text: str) -> None:
 
 def test_strings_are_coerced_to_numbers_and_booleans() -> None:
     decoded = decode(
-        {"ports": [{"http": "80"}], "flag": "true", "blocks": {"size": "7"}}, Everything
+        {"ports": [{"http": "80"}], "flag": "true", "blocks": {"size": "7"}}, AllFieldTypes
     )
     assert (decoded.ports, decoded.flag, decoded.blocks[0].size) == ({"http": 80}, True, 7)
 
 
 def test_a_union_field_keeps_the_input_type() -> None:
-    assert decode({"wait": 2.5}, Everything).wait == 2.5
-    assert decode({"wait": "2s"}, Everything).wait == "2s"
+    assert decode({"wait": 2.5}, AllFieldTypes).wait == 2.5
+    assert decode({"wait": "2s"}, AllFieldTypes).wait == "2s"
 
 
 @pytest.mark.parametrize("value", [[1], {"a": 1}])
 def test_lists_and_maps_are_not_coerced_to_strings(value: Any) -> None:
-    assert problems({"text": value}, Everything)
+    assert problems({"text": value}, AllFieldTypes)
 
 
 def test_both_drivers_coerce_args_and_labels_to_strings() -> None:
@@ -96,7 +96,7 @@ def test_both_drivers_coerce_args_and_labels_to_strings() -> None:
     )
 )
 def test_every_scalar_is_accepted_as_an_argument(values: list[Any]) -> None:
-    decoded = decode({"many": values}, Everything).many
+    decoded = decode({"many": values}, AllFieldTypes).many
     assert all(isinstance(value, str) for value in decoded)
     assert [
         float(text) for text, value in zip(decoded, values, strict=True) if type(value) is float

@@ -29,13 +29,13 @@ async def test_a_driver_that_breaks_or_hangs_is_undetected_and_the_others_are_fo
         async def fingerprint(self) -> DriverFingerprint:
             raise RuntimeError("no luck")
 
-    class Hanging(MockDriver):
+    class HangingDriver(MockDriver):
         async def fingerprint(self) -> DriverFingerprint:
             await asyncio.Event().wait()
             raise AssertionError
 
     clock = SystemClock()
-    drivers = Drivers({"a": Broken(clock), "b": Hanging(clock), "c": MockDriver(clock)})
+    drivers = Drivers({"a": Broken(clock), "b": HangingDriver(clock), "c": MockDriver(clock)})
     fingerprints = await drivers.fingerprint_all()
     assert (fingerprints["a"].detected, fingerprints["a"].description) == (False, "no luck")
     assert (fingerprints["b"].detected, fingerprints["c"].healthy) == (False, True)

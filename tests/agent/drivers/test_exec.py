@@ -181,13 +181,13 @@ def test_job_capabilities_are_limited_by_the_operator() -> None:
 
 
 def test_capabilities_unlock_their_system_calls() -> None:
-    def refused(*capabilities: str) -> set[str]:
+    def blocked_syscalls(*capabilities: str) -> set[str]:
         return {name for rule in profile(capabilities)["syscalls"] for name in rule["names"]}
 
-    assert {"mount", "unshare", "clone3", "keyctl", "init_module"} <= refused()
-    assert {"read", "ptrace", "execve"}.isdisjoint(refused())
-    assert {"mount", "clone", "clone3"}.isdisjoint(refused("sys_admin"))
-    assert "keyctl" in refused("sys_admin")
+    assert {"mount", "unshare", "clone3", "keyctl", "init_module"} <= blocked_syscalls()
+    assert {"read", "ptrace", "execve"}.isdisjoint(blocked_syscalls())
+    assert {"mount", "clone", "clone3"}.isdisjoint(blocked_syscalls("sys_admin"))
+    assert "keyctl" in blocked_syscalls("sys_admin")
 
 
 def test_all_config_errors_are_reported() -> None:

@@ -31,13 +31,13 @@ def slow_at_first(path, program):
 
 
 async def test_a_slow_driver_is_probed_again_soon_and_with_more_time():
-    class Slow(MockDriver):
+    class SlowDriver(MockDriver):
         async def fingerprint(self):
             await asyncio.sleep(20)
             return await super().fingerprint()
 
     clock = SystemClock()
-    drivers = Drivers({"slow": Slow(clock)})
+    drivers = Drivers({"slow": SlowDriver(clock)})
 
     async def fingerprint():
         return Node(drivers=infos(await drivers.fingerprint_all(), 0))

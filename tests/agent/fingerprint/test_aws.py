@@ -12,21 +12,21 @@ ITEMS = {"instance-id": "i-1", "placement/availability-zone": "eu-west-1a"}
 
 
 class Metadata(http.server.BaseHTTPRequestHandler):
-    def answer(self, status, text=""):
+    def respond(self, status, text=""):
         self.server.requests += 1
         self.send_response(self.server.failure or status)
         self.end_headers()
         self.wfile.write(text.encode())
 
     def do_PUT(self):
-        self.answer(200 if self.headers["X-aws-ec2-metadata-token-ttl-seconds"] else 400, "token")
+        self.respond(200 if self.headers["X-aws-ec2-metadata-token-ttl-seconds"] else 400, "token")
 
     def do_GET(self):
         value = ITEMS.get(self.path.removeprefix("/latest/meta-data/"))
         if self.headers["X-aws-ec2-metadata-token"] != "token":
-            self.answer(401)
+            self.respond(401)
         else:
-            self.answer(200 if value else 404, value or "not found")
+            self.respond(200 if value else 404, value or "not found")
 
 
 @pytest.fixture

@@ -39,17 +39,17 @@ from tests.support.agent.agent_world import (
     task,
 )
 
-LIFE_S = 3600
+LIFETIME_S = 3600
 URI = "spiffe://global.nomad/ns/default/job/web/group/g/task/task"
 
 
-class Authority:
+class FakeCA:
     """A CA that signs any request, using the loop's clock."""
 
-    def __init__(self, clock: LoopClock, life_s: int = LIFE_S) -> None:
+    def __init__(self, clock: LoopClock, life_s: int = LIFETIME_S) -> None:
         self._clock = clock
         self._key = ec.generate_private_key(ec.SECP256R1())
-        self._life_s = life_s
+        self._lifetime_s = life_s
         self.requests: list[calls.TaskCertificateRequest] = []
 
     def __call__(self, request: calls.TaskCertificateRequest) -> calls.TaskCertificateReply:
@@ -65,7 +65,7 @@ class Authority:
             .public_key(csr.public_key())
             .serial_number(x509.random_serial_number())
             .not_valid_before(now)
-            .not_valid_after(now + datetime.timedelta(seconds=self._life_s))
+            .not_valid_after(now + datetime.timedelta(seconds=self._lifetime_s))
             .add_extension(
                 x509.SubjectAlternativeName([x509.UniformResourceIdentifier(URI)]), critical=False
             )
@@ -74,7 +74,7 @@ class Authority:
         return calls.TaskCertificateReply(
             certificate_pem=certificate.public_bytes(serialization.Encoding.PEM),
             bundle_pem=b"the roots",
-            not_after_ns=self._clock.now_ns() + self._life_s * SECOND,
+            not_after_ns=self._clock.now_ns() + self._lifetime_s * SECOND,
         )
 
 
@@ -93,7 +93,7 @@ def credentials(
 
 async def test_a_task_starts_with_a_certificate_whose_key_never_left_the_node() -> None:
     world = World()
-    world.servers.sign = ca = Authority(LoopClock())
+    world.servers.sign = ca = FakeCA(LoopClock())
     alloc = allocation()
     agent = world.agent(credentials=credentials(world.servers, world.directories))
     async with asyncio.TaskGroup() as group:
@@ -116,29 +116,29 @@ async def test_a_task_starts_with_a_certificate_whose_key_never_left_the_node() 
 
 async def test_certificates_are_renewed_at_two_thirds_of_their_lifetime() -> None:
     world = World()
-    world.servers.sign = ca = Authority(LoopClock())
+    world.servers.sign = ca = FakeCA(LoopClock())
     alloc = allocation()
     agent = world.agent(credentials=credentials(world.servers, world.directories))
     async with asyncio.TaskGroup() as group:
         running = group.create_task(agent.run())
         world.servers.want(alloc)
-        await world.servers.until(lambda: len(ca.requests) == 4, within_s=4 * LIFE_S)
-        assert LoopClock().monotonic() == pytest.approx(3 * LIFE_S * 2 / 3, abs=30)
+        await world.servers.until(lambda: len(ca.requests) == 4, within_s=4 * LIFETIME_S)
+        assert LoopClock().monotonic() == pytest.approx(3 * LIFETIME_S * 2 / 3, abs=30)
         # Every renewal has a key of its own.
         assert len({r.csr_pem for r in ca.requests}) == 4
         world.servers.change(alloc.id, desired_status="stop")
         await world.servers.until(lambda: world.servers.status(alloc.id) == "complete")
-        await asyncio.sleep(2 * LIFE_S)
+        await asyncio.sleep(2 * LIFETIME_S)
         assert len(ca.requests) == 4
         running.cancel()
 
 
 async def test_an_agent_restart_renews_only_old_certificates() -> None:
     world = World()
-    world.servers.sign = ca = Authority(LoopClock())
+    world.servers.sign = ca = FakeCA(LoopClock())
     alloc = allocation()
 
-    async def life(seconds: float) -> None:
+    async def run_for(seconds: float) -> None:
         agent = world.agent(credentials=credentials(world.servers, world.directories))
         async with asyncio.TaskGroup() as group:
             running = group.create_task(agent.run())
@@ -147,11 +147,11 @@ async def test_an_agent_restart_renews_only_old_certificates() -> None:
             running.cancel()
 
     world.servers.want(alloc)
-    await life(10)
-    await life(10)
+    await run_for(10)
+    await run_for(10)
     assert len(ca.requests) == 1
-    await asyncio.sleep(LIFE_S)
-    await life(5)
+    await asyncio.sleep(LIFETIME_S)
+    await run_for(5)
     assert len(ca.requests) == 2
     assert world.driver.started == ["task"]
 
@@ -174,7 +174,7 @@ async def test_a_task_waits_for_servers_with_an_event_and_starts_only_with_its_c
         await asyncio.sleep(60)
         assert world.driver.started == []
         assert world.servers.status(alloc.id) == "pending"
-        world.servers.sign = Authority(LoopClock())
+        world.servers.sign = FakeCA(LoopClock())
         await world.servers.until(lambda: world.servers.status(alloc.id) == "running")
         running.cancel()
 
@@ -325,7 +325,7 @@ async def test_a_token_outside_of_the_tasks_directory_fails_the_task() -> None:
 async def test_credential_files_are_private_to_the_task(tmp_path: Path) -> None:
     directories = HostDirectories(tmp_path, mount_secrets=False)
     servers = FakeServers()
-    servers.sign = Authority(LoopClock())
+    servers.sign = FakeCA(LoopClock())
     alloc = allocation()
     await directories.build(alloc.id, "task", "")
     await credentials(servers, directories).prepare(alloc, task(), lambda _: None)
@@ -343,7 +343,7 @@ async def test_credential_files_are_private_to_the_task(tmp_path: Path) -> None:
 @pytest.mark.parametrize("job", ["a" * 70, "überwachung-der-lagerbestände-nord", "仓库" * 40])
 async def test_a_task_of_a_job_with_any_name_gets_a_certificate(job: str) -> None:
     servers, directories = FakeServers(), MemoryDirectories()
-    servers.sign = Authority(LoopClock())
+    servers.sign = FakeCA(LoopClock())
     alloc = msgspec.structs.replace(allocation(), job_id=job)
     await directories.build(alloc.id, "task", "")
     variables = await credentials(servers, directories).prepare(alloc, task(), lambda _: None)
@@ -354,7 +354,7 @@ def test_a_proofs_secret_is_redacted() -> None:
     assert "hush" not in repr(NodeProof(node_id="n", secret_id="hush"))
 
 
-class ReadsColour(TaskHook):
+class ColorHook(TaskHook):
     """Puts a variable of the cluster into the environment."""
 
     name = "colour"
@@ -372,7 +372,7 @@ async def test_a_hook_reads_the_cluster_with_the_identity_of_its_task() -> None:
         calls.SignedIdentity(name="default", jwt="own"),
     ]
     signed = credentials(world.servers, world.directories, certificates=False)
-    hooks = HookOrder(tasks=(ReadsColour(),))
+    hooks = HookOrder(tasks=(ColorHook(),))
     async with world.running(credentials=signed, hooks=hooks):
         world.servers.want(allocation())
         await world.servers.until(lambda: world.driver.configs)
@@ -383,7 +383,7 @@ async def test_a_hook_reads_the_cluster_with_the_identity_of_its_task() -> None:
 async def test_a_hook_cannot_read_where_tasks_have_no_identity() -> None:
     world = World()
     alloc = allocation()
-    async with world.running(hooks=HookOrder(tasks=(ReadsColour(),))):
+    async with world.running(hooks=HookOrder(tasks=(ColorHook(),))):
         world.servers.want(alloc)
         await world.servers.until(lambda: world.servers.status(alloc.id) == "failed")
     assert (world.driver.configs, world.servers.read) == ([], [])

@@ -23,18 +23,18 @@ class Disk(MemoryDirectories):
 
     def __init__(self) -> None:
         super().__init__()
-        self.filled = 1000 * MIB
+        self.usage_bytes = 1000 * MIB
         self.used = 0
-        self.counted = 0
+        self.scans = 0
         self.readings = 0
 
     async def disk_used_bytes(self) -> int:
         self.readings += 1
         await asyncio.sleep(0)
-        return self.filled
+        return self.usage_bytes
 
     async def used_bytes(self, alloc_id: str) -> int:
-        self.counted += 1
+        self.scans += 1
         return self.used
 
 
@@ -43,11 +43,11 @@ class Subject:
 
     def __init__(self, size_mb: int) -> None:
         self.alloc = allocation(group={"ephemeral_disk": EphemeralDisk(size_mb=size_mb)})
-        self.said: list[str] = []
+        self.messages: list[str] = []
         self.failed = ""
 
     def say(self, message: str) -> None:
-        self.said.append(message)
+        self.messages.append(message)
 
     def fail(self, reason: str) -> None:
         self.failed = reason
@@ -74,7 +74,7 @@ async def test_an_allocation_without_a_size_is_only_warned_once(
     subject, disk = Subject(size_mb), Disk()
     disk.used = 600 * MIB
     await watch(subject, disk, 300, enforced=enforced)
-    (message,) = subject.said
+    (message,) = subject.messages
     assert f"uses 600 MiB of disk, but its limit is {size_mb} MiB" in message
     assert subject.failed == ""
 
@@ -93,19 +93,19 @@ async def test_files_are_counted_each_minute_or_when_the_disk_has_filled() -> No
     subject, disk = Subject(500), Disk()
     disk.used = 100 * MIB
     await watch(subject, disk, 10 * COUNT_EVERY_S)
-    assert disk.counted <= 11
-    disk.counted = 0
+    assert disk.scans <= 11
+    disk.scans = 0
 
     async def fill() -> None:
         await asyncio.sleep(7)
-        disk.filled += 450 * MIB
+        disk.usage_bytes += 450 * MIB
         disk.used += 450 * MIB
 
     async with asyncio.TaskGroup() as group:
         group.create_task(fill())
         group.create_task(watch(subject, disk, 20))
     assert "550 MiB" in subject.failed
-    assert disk.counted == 2
+    assert disk.scans == 2
 
 
 @pytest.mark.parametrize(("percent", "evicted"), [(94, [False, False]), (95, [False, True])])
@@ -122,7 +122,7 @@ async def test_only_a_full_disk_evicts_and_the_worst_offender_goes_first(percent
         async with asyncio.timeout(60), asyncio.TaskGroup() as group:
             for subject in subjects:
                 group.create_task(hook.run(subject, HookState(b"", nothing)))
-    assert [len(subject.said) for subject in subjects] == [1, 1]
+    assert [len(subject.messages) for subject in subjects] == [1, 1]
     assert [subject.failed.startswith("Evicted") for subject in subjects] == evicted
 
 

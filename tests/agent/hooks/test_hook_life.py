@@ -18,7 +18,7 @@ from tests.support.agent.agent_world import SECOND, World, allocation, kinds, ta
 from tests.support.agent.hook_world import RecordingAllocHook, RecordingTaskHook
 
 
-class Hooked:
+class HookWorld:
     """A world with two recording hooks of each kind: `net` and `dns` of allocations, `a` and `b` of tasks."""
 
     def __init__(self, **more: dict[str, Any]) -> None:
@@ -33,8 +33,8 @@ class Hooked:
         for hook in (*self.allocs, *self.tasks):
             hook.fails, hook.hangs = set(), set()
 
-    def made(self) -> set[str]:
-        return {hook.name for hook in (*self.allocs, *self.tasks) if hook.made}
+    def created(self) -> set[str]:
+        return {hook.name for hook in (*self.allocs, *self.tasks) if hook.created}
 
     async def stored(self) -> dict[str, dict[str, bytes]]:
         return {k: v for record in await self.world.state.allocs() for k, v in record.hooks.items()}
@@ -45,7 +45,7 @@ class Hooked:
 
 
 async def test_hooks_run_in_order_and_stop_in_reverse() -> None:
-    it = Hooked()
+    it = HookWorld()
     alloc = allocation(task(shutdown_delay=5 * SECOND))
     async with it.world.running(hooks=it.order):
         it.world.servers.want(alloc)
@@ -71,11 +71,11 @@ async def test_hooks_run_in_order_and_stop_in_reverse() -> None:
         *("before_stop dns", "before_stop net", "before_stop b", "before_stop a"),
         *("stop b", "stop a", "stop dns", "stop net"),
     ]
-    assert (it.made(), await it.stored()) == (set(), {})
+    assert (it.created(), await it.stored()) == (set(), {})
 
 
 async def test_a_restart_reruns_task_hooks_but_not_allocation_hooks() -> None:
-    it = Hooked()
+    it = HookWorld()
     alloc = allocation()
     async with it.world.running(hooks=it.order) as agent:
         it.world.servers.want(alloc)
@@ -91,7 +91,7 @@ async def test_a_restart_reruns_task_hooks_but_not_allocation_hooks() -> None:
 
 
 async def test_a_failed_prepare_is_rolled_back_and_reported() -> None:
-    it = Hooked(b={"fails": {"prepare"}})
+    it = HookWorld(b={"fails": {"prepare"}})
     alloc = allocation()
     async with it.world.running(hooks=it.order):
         it.world.servers.want(alloc)
@@ -101,22 +101,22 @@ async def test_a_failed_prepare_is_rolled_back_and_reported() -> None:
     ]
     events = (it.world.servers.reported[alloc.id].task_states or {})["task"].events or []
     assert next(e for e in events if e.type == "Setup Failure").setup_error == "b cannot prepare"
-    assert (it.made(), await it.stored(), it.world.driver.started) == (set(), {}, [])
+    assert (it.created(), await it.stored(), it.world.driver.started) == (set(), {}, [])
 
 
 async def test_an_allocation_that_cannot_be_prepared_fails_its_tasks_with_the_reason() -> None:
-    it = Hooked(dns={"fails": {"prepare"}})
+    it = HookWorld(dns={"fails": {"prepare"}})
     alloc = allocation(task("one"), task("clean", hook="poststop"))
     async with it.world.running(hooks=it.order):
         it.world.servers.want(alloc)
         await it.until_status(alloc, "failed")
     events = (it.world.servers.reported[alloc.id].task_states or {})["one"].events or []
     assert next(e for e in events if e.type == "Setup Failure").setup_error == "dns cannot prepare"
-    assert (it.made(), await it.stored(), it.world.driver.started) == (set(), {}, [])
+    assert (it.created(), await it.stored(), it.world.driver.started) == (set(), {}, [])
 
 
 async def test_running_tasks_survive_a_failed_prepare_after_an_agent_restart() -> None:
-    it = Hooked()
+    it = HookWorld()
     it.world.driver.script("task", Script(runs_s=60.0, exit_code=1), Script())
     alloc = allocation(task(attempts=2))
     async with it.world.running(hooks=it.order):
@@ -137,33 +137,33 @@ async def test_running_tasks_survive_a_failed_prepare_after_an_agent_restart() -
         await it.world.servers.until(lambda: it.trail[-1] == "prepare dns")
         it.world.servers.change(alloc.id, desired_status="stop")
         await it.until_status(alloc, "complete")
-    assert (it.made(), await it.stored()) == (set(), {})
+    assert (it.created(), await it.stored()) == (set(), {})
 
 
 async def test_a_failed_start_rolls_back_the_hooks() -> None:
-    it = Hooked()
+    it = HookWorld()
     it.world.driver.script("task", Script(start_error="no such image", recoverable=False))
     alloc = allocation()
     async with it.world.running(hooks=it.order):
         it.world.servers.want(alloc)
         await it.until_status(alloc, "failed")
-    assert (it.made(), await it.stored()) == (set(), {})
+    assert (it.created(), await it.stored()) == (set(), {})
 
 
 async def test_a_kill_during_prepare_rolls_back_the_hooks() -> None:
-    it = Hooked(b={"hangs": {"prepare"}})
+    it = HookWorld(b={"hangs": {"prepare"}})
     alloc = allocation()
     async with it.world.running(hooks=it.order):
         it.world.servers.want(alloc)
         await it.world.servers.until(lambda: "prepare b" in it.trail)
         it.world.servers.change(alloc.id, desired_status="stop")
         await it.until_status(alloc, "complete")
-    assert (it.made(), await it.stored(), it.world.driver.started) == (set(), {}, [])
+    assert (it.created(), await it.stored(), it.world.driver.started) == (set(), {}, [])
 
 
 @pytest.mark.parametrize("step", ["before_stop", "stop"])
 async def test_a_hung_hook_delays_shutdown_only_by_its_timeout(step: str) -> None:
-    it = Hooked(b={"hangs": {step}})
+    it = HookWorld(b={"hangs": {step}})
     it.tasks[1].limit_s = 3.0
     alloc = allocation()
     async with it.world.running(hooks=it.order):
@@ -179,18 +179,18 @@ async def test_a_hung_hook_delays_shutdown_only_by_its_timeout(step: str) -> Non
 
 
 async def test_removing_an_allocation_retries_unfinished_cleanup() -> None:
-    it = Hooked(a={"fails": {"stop"}}, net={"fails": {"stop"}})
+    it = HookWorld(a={"fails": {"stop"}}, net={"fails": {"stop"}})
     alloc = allocation()
     async with it.world.running(hooks=it.order):
         it.world.servers.want(alloc)
         await it.until_status(alloc, "running")
         it.world.servers.change(alloc.id, desired_status="stop")
         await it.until_status(alloc, "complete")
-        assert it.made() == {"a", "net"}
+        assert it.created() == {"a", "net"}
         assert await it.stored() == {"": {"net": b"made"}, "task": {"a": b"made"}}
         it.heal()
         it.world.servers.forget(alloc.id)
-        await it.world.servers.until(lambda: not it.made())
+        await it.world.servers.until(lambda: not it.created())
 
 
 async def test_every_hook_of_an_agent_can_be_stopped_twice_and_without_a_prepare() -> None:
@@ -218,7 +218,7 @@ async def test_every_hook_of_an_agent_can_be_stopped_twice_and_without_a_prepare
 
 
 async def test_a_running_hook_can_request_a_restart_or_signal() -> None:
-    it = Hooked(a={"works": lambda subject: subject.signal("SIGHUP")})
+    it = HookWorld(a={"works": lambda subject: subject.signal("SIGHUP")})
     alloc = allocation()
     async with it.world.running(hooks=it.order):
         it.world.servers.want(alloc)
@@ -228,7 +228,7 @@ async def test_a_running_hook_can_request_a_restart_or_signal() -> None:
         )
         process = next(iter(it.world.driver.processes.values()))
         await it.world.servers.until(lambda: process.signals == ["SIGHUP"])
-    it = Hooked()
+    it = HookWorld()
     done: list[str] = []
 
     def once(subject: Any) -> None:
@@ -247,7 +247,7 @@ async def test_a_running_hook_can_request_a_restart_or_signal() -> None:
 
 
 async def test_a_running_hook_is_notified_of_in_place_updates() -> None:
-    it = Hooked()
+    it = HookWorld()
     pulses = {}
     it.allocs[0].works = lambda subject: pulses.update(alloc=subject.updates.upcoming)
     it.tasks[0].works = lambda subject: pulses.update(task=subject.updates.upcoming)
@@ -265,7 +265,7 @@ async def test_hook_results_reach_the_task_and_the_servers() -> None:
     network = HookNetwork(namespace="/run/netns/x", status=status)
     shared = Prepared(env={"SHARED": "1", "OWN": "group"}, network=network)
     task_result = Prepared(env={"OWN": "task", "JOBS": "hook"})
-    it = Hooked(net={"prepared": shared}, a={"prepared": task_result})
+    it = HookWorld(net={"prepared": shared}, a={"prepared": task_result})
     alloc = allocation(task(env={"JOBS": "job", "COPY": "${SHARED}"}))
     async with it.world.running(hooks=it.order):
         it.world.servers.want(alloc)
@@ -285,7 +285,7 @@ async def test_hook_results_reach_the_task_and_the_servers() -> None:
 
 async def test_hooks_see_the_driver_network_across_an_agent_restart() -> None:
     seen: list[DriverNetwork | None] = []
-    it = Hooked(a={"works": lambda subject: seen.append(subject.network)})
+    it = HookWorld(a={"works": lambda subject: seen.append(subject.network)})
     it.world.driver.network = DriverNetwork(ip="172.17.0.2", ports={"http": 80})
     alloc = allocation()
     for number in (1, 2):
@@ -296,23 +296,23 @@ async def test_hooks_see_the_driver_network_across_an_agent_restart() -> None:
 
 
 NAMES = ("net", "dns", "a", "b")
-MOMENTS = [
+CRASH_POINTS = [
     *(
-        (step, name, wanted)
+        (step, name, desired)
         for step in ("prepare", "run")
         for name in NAMES
-        for wanted in ("run", "stop")
+        for desired in ("run", "stop")
     ),
     *((step, name, "stop") for step in ("before_stop", "stop") for name in NAMES),
 ]
 
 
-@pytest.mark.parametrize(("step", "name", "wanted"), MOMENTS)
+@pytest.mark.parametrize(("step", "name", "wanted"), CRASH_POINTS)
 async def test_an_agent_recovers_from_a_crash_at_any_step_without_leaks(
     step: str, name: str, wanted: str
 ) -> None:
     """wanted: the allocation's desired status when the agent restarts."""
-    it = Hooked(**{name: {"hangs": {step}}})
+    it = HookWorld(**{name: {"hangs": {step}}})
     alloc = allocation()
     async with it.world.running(hooks=it.order):
         it.world.servers.want(alloc)
@@ -326,11 +326,11 @@ async def test_an_agent_recovers_from_a_crash_at_any_step_without_leaks(
         if wanted == "run":
             await it.until_status(alloc, "running")
             assert it.world.driver.live() == ["task"]
-            assert it.made() == {"net", "dns", "a", "b"}
+            assert it.created() == {"net", "dns", "a", "b"}
             it.world.servers.change(alloc.id, desired_status="stop")
         await it.until_status(alloc, "complete")
         # Tasks that had already exited are reported before cleanup finishes.
-        await it.world.servers.until(lambda: not it.made())
+        await it.world.servers.until(lambda: not it.created())
         await asyncio.sleep(0)
         assert (await it.stored(), it.world.driver.live()) == ({}, [])
 
@@ -338,7 +338,7 @@ async def test_an_agent_recovers_from_a_crash_at_any_step_without_leaks(
 async def test_an_allocation_keeps_its_address_during_an_agent_restart() -> None:
     status = AllocNetworkStatus(interface_name="eth0", address="10.0.0.5")
     network = HookNetwork(namespace="/run/netns/x", status=status)
-    it = Hooked(net={"prepared": Prepared(network=network)})
+    it = HookWorld(net={"prepared": Prepared(network=network)})
     it.world.driver.joins_networks = True  # type: ignore[attr-defined]
     servers, alloc = it.world.servers, allocation(task())
     async with it.world.running(hooks=it.order):
@@ -352,7 +352,7 @@ async def test_an_allocation_keeps_its_address_during_an_agent_restart() -> None
 
 
 async def test_prepare_is_retried_after_a_transient_failure() -> None:
-    it = Hooked(dns={"passing": 2})
+    it = HookWorld(dns={"passing": 2})
     alloc = allocation()
     async with it.world.running(hooks=it.order):
         it.world.servers.want(alloc)
@@ -363,10 +363,10 @@ async def test_prepare_is_retried_after_a_transient_failure() -> None:
 
 
 async def test_a_persistent_failure_fails_the_allocation() -> None:
-    it = Hooked(dns={"passing": 100})
+    it = HookWorld(dns={"passing": 100})
     alloc = allocation()
     async with it.world.running(hooks=it.order):
         it.world.servers.want(alloc)
         await it.until_status(alloc, "failed")
     assert it.trail.count("prepare dns") == 3
-    assert it.made() == set()
+    assert it.created() == set()

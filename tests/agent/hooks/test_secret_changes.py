@@ -36,15 +36,15 @@ async def test_each_change_of_a_used_item_is_reported_once_across_agent_restarts
         await asyncio.sleep(60)
         return kinds(world.servers.reported[alloc.id]).count(KIND)
 
-    world.shelf.put(VARIABLE, password="correct")
+    world.catalog.put(VARIABLE, password="correct")
     async with world.running(vault=VAULT):
         world.servers.want(alloc)
         assert await reports() == 0
-        world.shelf.put(VARIABLE, password="correct", password2="another job's")
+        world.catalog.put(VARIABLE, password="correct", password2="another job's")
         assert await reports() == 0
-        world.shelf.drop(VARIABLE)
+        world.catalog.drop(VARIABLE)
         assert await reports() == 0
-    world.shelf.put(VARIABLE, password="mistyped")
+    world.catalog.put(VARIABLE, password="mistyped")
     for _ in range(2):
         async with world.running(vault=VAULT):
             assert await reports() == 1
@@ -57,11 +57,11 @@ async def test_each_change_of_a_used_item_is_reported_once_across_agent_restarts
 async def test_removing_a_required_item_warns_and_does_not_replace_the_task(name):
     world, alloc = TemplateWorld(), allocation(TASKS[name])
     async with world.running(vault=VAULT):
-        world.shelf.put(VARIABLE, password="correct")
+        world.catalog.put(VARIABLE, password="correct")
         world.servers.want(alloc)
         for items in ({"pasword": "new"}, {"password": "correct"}):
             await asyncio.sleep(60)
-            world.shelf.put(VARIABLE, **items)
+            world.catalog.put(VARIABLE, **items)
         await asyncio.sleep(60)
     assert "no longer has password" in str(world.servers.reported[alloc.id])
     assert KIND not in kinds(world.servers.reported[alloc.id])
@@ -70,8 +70,8 @@ async def test_removing_a_required_item_warns_and_does_not_replace_the_task(name
 
 async def test_a_block_without_change_mode_is_not_watched():
     world = TemplateWorld()
-    world.shelf.put(VARIABLE, password="correct")
+    world.catalog.put(VARIABLE, password="correct")
     async with world.running():
         world.servers.want(allocation(block("nomad", VARIABLE, None)))
         await asyncio.sleep(60)
-    assert (world.starts(), len(world.shelf.reads)) == (1, 1)
+    assert (world.starts(), len(world.catalog.reads)) == (1, 1)

@@ -21,7 +21,7 @@ from nomadpy.runtime.errors import NoLeaderError, PermissionDeniedError
 from tests.support.agent.agent_world import LoopClock, World, allocation, task
 
 
-def a_world() -> World:
+def make_world() -> World:
     world = World()
     world.servers.identities = [SignedIdentity(name="default", jwt="own")]
     held = Variable(path="app/db", items={"user": "me", "password": "hush"})
@@ -42,7 +42,7 @@ def signed(world: World) -> ServerCredentials:
 
 
 async def test_a_task_gets_the_values_that_its_definition_names() -> None:
-    world = a_world()
+    world = make_world()
     wanted = task(
         secrets=[Secret(name="db", provider="nomad", path="app/${NOMAD_TASK_NAME}")],
         env={"URL": "db://${secret.db.user}:${secret.db.password}@host"},
@@ -67,7 +67,7 @@ async def test_a_task_gets_the_values_that_its_definition_names() -> None:
     ],
 )
 async def test_a_secret_that_cannot_be_read_fails_the_task_and_says_why(provider, said) -> None:
-    world = a_world()
+    world = make_world()
     alloc = allocation(task(secrets=[Secret(name="db", provider=provider, path="app/db")]))
     async with world.running():
         world.servers.want(alloc)
@@ -78,7 +78,7 @@ async def test_a_secret_that_cannot_be_read_fails_the_task_and_says_why(provider
 
 
 async def test_a_task_does_not_start_with_a_placeholder_for_a_secret() -> None:
-    world = a_world()
+    world = make_world()
     secret = Secret(name="db", provider="nomad", path="app/db")
     alloc = allocation(task(secrets=[secret], env={"PASSWORD": "${secret.db.pasword}"}))
     async with world.running(credentials=signed(world)):
@@ -91,7 +91,7 @@ async def test_a_task_does_not_start_with_a_placeholder_for_a_secret() -> None:
 
 
 async def test_a_secret_is_read_again_after_an_election(monkeypatch: pytest.MonkeyPatch) -> None:
-    world = a_world()
+    world = make_world()
     call, errors = world.servers.call, [NoLeaderError()]
 
     async def without_leader_once(method, *more, **options):
@@ -113,7 +113,7 @@ async def failure_when_denied(world: World, monkeypatch: pytest.MonkeyPatch, all
     """Run the allocation against servers that deny every variable read; return the event that reports it."""
     call = world.servers.call
 
-    async def denying(method, request, **options):
+    async def denying_call(method, request, **options):
         if method is variables.GET:
             raise PermissionDeniedError
         return await call(method, request, **options)
@@ -128,7 +128,7 @@ async def failure_when_denied(world: World, monkeypatch: pytest.MonkeyPatch, all
             if "Permission denied" in event.display_message
         ]
 
-    monkeypatch.setattr(world.servers, "call", denying)
+    monkeypatch.setattr(world.servers, "call", denying_call)
     async with world.running(credentials=signed(world)):
         world.servers.want(alloc)
         await world.servers.until(denials)
@@ -138,7 +138,7 @@ async def failure_when_denied(world: World, monkeypatch: pytest.MonkeyPatch, all
 async def test_a_denied_secret_names_the_path_and_a_policy_that_allows_it(monkeypatch) -> None:
     secret = Secret(name="db", provider="nomad", path="app/db", config={"namespace": "shared"})
     alloc = allocation(task(secrets=[secret]))
-    message = await failure_when_denied(a_world(), monkeypatch, alloc)
+    message = await failure_when_denied(make_world(), monkeypatch, alloc)
     assert 'secret "db": Permission denied' in message
     assert 'variable "app/db" in namespace "shared"' in message
     policy, command = re.findall("`(.*?)`", message)
@@ -157,7 +157,7 @@ async def test_denied_registry_credentials_name_the_path_and_a_policy(monkeypatc
         await find_header(config.image, config, AuthPolicy(), preparing)
         return task
 
-    world = a_world()
+    world = make_world()
     monkeypatch.setattr(world.driver, "make_ready", make_ready, raising=False)
     message = await failure_when_denied(world, monkeypatch, allocation(task()))
     assert "cannot read registry credentials" in message

@@ -18,7 +18,7 @@ from nomadpy.agent.overlay.membership import Membership
 from nomadpy.agent.proxy.namespace_sockets import socket_in
 from nomadpy.agent.proxy.table import Listener, Table
 from nomadpy.models.nodes.proxy import ProxiedService
-from tests.support.network_namespaces import Neighbour, own_network
+from tests.support.network_namespaces import Neighbor, own_network
 
 pytestmark = pytest.mark.real_time
 
@@ -56,7 +56,7 @@ def net(tmp_path):
             ("task", "nomad", GATEWAY, TASK),
             ("other", "eth0", "10.77.0.1", OTHER_HOST),
         ):
-            neighbor = Neighbour(tmp_path / name, device, f"{local_ip}/24", f"{peer_ip}/24")
+            neighbor = Neighbor(tmp_path / name, device, f"{local_ip}/24", f"{peer_ip}/24")
             stack.callback(neighbor.close)
             neighbor.run("ip", "route", "add", "default", "via", local_ip)
             server = stack.enter_context(

@@ -160,19 +160,19 @@ async def test_traefik_and_the_ingress_agree(tmp_path):
             env={},
         )
 
-        async def through(port, name, path, *options):
+        async def fetch_through(port, name, path, *options):
             node.http = port
             return outcome(await node.get(f"http://{name}.test{path}", *options))
 
         async def is_ready():
-            return (await through(traefik_port, "none", "/"))["status"] == 200
+            return (await fetch_through(traefik_port, "none", "/"))["status"] == 200
 
         differences, statuses = [], set()
         try:
             await until(is_ready)
             for name, request in itertools.product(services, REQUESTS):
                 expected, actual = [
-                    await through(port, name, *request) for port in (traefik_port, own_port)
+                    await fetch_through(port, name, *request) for port in (traefik_port, own_port)
                 ]
                 statuses.add(expected["status"])
                 if keys := [

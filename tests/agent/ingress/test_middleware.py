@@ -40,7 +40,7 @@ LOGIN = Middleware(
         service="auth", response_headers=["Remote-User", "Remote-Groups", "X-Seen"]
     )
 )
-AWKWARD = "a \"b\" 'c' \\ # $PATH ${PATH} %[src] 100%  é { if }"
+SPECIAL_CHARACTERS = "a \"b\" 'c' \\ # $PATH ${PATH} %[src] 100%  é { if }"
 
 
 @contextlib.asynccontextmanager
@@ -173,7 +173,7 @@ async def test_address_rules_use_the_client_behind_a_trusted_proxy(tmp_path):
     block = Middleware(
         allow=["192.0.2.0/24", "2001:db8::/32"],
         rate_limit=RateLimit(requests=2, period=3600 * 10**9),
-        maintenance=Maintenance(body=AWKWARD, allow=["192.0.2.1", "2001:db8::/32"]),
+        maintenance=Maintenance(body=SPECIAL_CHARACTERS, allow=["192.0.2.1", "2001:db8::/32"]),
     )
     async with serving(tmp_path, block, trusted_proxies=("127.0.0.1/32",)) as node:
 
@@ -186,7 +186,7 @@ async def test_address_rules_use_the_client_behind_a_trusted_proxy(tmp_path):
         assert [(await get(f"2001:db8::{host}")).status for host in (1, 2, 3)] == [200, 200, 429]
         assert (await get("192.0.2.1")).headers["retry-after"] == ["1800"]
         page = await get("192.0.2.2")
-        assert (page.status, page.text.strip()) == (503, AWKWARD)
+        assert (page.status, page.text.strip()) == (503, SPECIAL_CHARACTERS)
 
 
 async def test_requests_and_responses_are_edited_and_text_stays_text(tmp_path):
@@ -194,11 +194,11 @@ async def test_requests_and_responses_are_edited_and_text_stays_text(tmp_path):
         redirect_www=True,
         cors=Cors(origins=["https://b.example.org"], methods=["PUT"]),
         rewrite=Rewrite(regex=r"^/u/(\d+)", replacement="/users/${1}0%20"),
-        request_headers={"X-Text": AWKWARD, "User-Agent": ""},
+        request_headers={"X-Text": SPECIAL_CHARACTERS, "User-Agent": ""},
         response_headers={"X-Text": "100% %[src]", "Server": ""},
         hsts=Hsts(),
         compress=True,
-        error_page=[ErrorPage(status=[404, 503], body=AWKWARD)],
+        error_page=[ErrorPage(status=[404, 503], body=SPECIAL_CHARACTERS)],
     )
     async with ingress_node(tmp_path) as node:
         (tmp_path / "app.pem").write_text(node.pem("app"))
@@ -220,7 +220,7 @@ async def test_requests_and_responses_are_edited_and_text_stays_text(tmp_path):
         reply = await node.get(f"https://{HOST}/api/u/7/x?y", "--compressed")
         assert (reply.seen["path"], reply.seen["headers"]["x-text"]) == (
             "/users/70%20/x?y",
-            [AWKWARD],
+            [SPECIAL_CHARACTERS],
         )
         assert not {"user-agent", "server"} & {*reply.seen["headers"], *reply.headers}
         names = ("x-text", "strict-transport-security", "content-encoding")
@@ -242,7 +242,7 @@ async def test_requests_and_responses_are_edited_and_text_stays_text(tmp_path):
             assert ("access-control-allow-origin" in reply.headers) == allowed
         for path, status in (("/api?status=404", 404), ("/", 503)):
             page = await node.get(URL + path)
-            assert (page.status, page.text.strip()) == (status, AWKWARD)
+            assert (page.status, page.text.strip()) == (status, SPECIAL_CHARACTERS)
 
 
 def test_haproxy_accepts_all_middleware_that_passes_validation(tmp_path):

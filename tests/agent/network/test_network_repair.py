@@ -50,7 +50,7 @@ def settings(tmp_path: Path) -> Iterator[NetworkSettings]:
     shutil.rmtree(f"/var/lib/cni/networks/{name}", ignore_errors=True)
 
 
-def look(settings: NetworkSettings) -> tuple[list[str], str]:
+def fingerprint_modes(settings: NetworkSettings) -> tuple[list[str], str]:
     """Return the node's network modes, and the reason if bridge mode is unavailable."""
     plugins, firewall = Plugins(settings.plugin_dirs), Firewall(settings.run_dir)
     part = NetworkFingerprint(settings, plugins, firewall)(FingerprintConfig())
@@ -58,7 +58,7 @@ def look(settings: NetworkSettings) -> tuple[list[str], str]:
 
 
 def test_a_node_offers_a_bridge_when_the_whole_chain_works(settings: NetworkSettings) -> None:
-    assert look(settings) == (["bridge"], "")
+    assert fingerprint_modes(settings) == (["bridge"], "")
     # The probe leaves the host's rules and interfaces unchanged.
     saved = subprocess.run(["iptables-save"], check=True, capture_output=True, text=True).stdout
     assert "CNI" not in saved
@@ -68,11 +68,11 @@ def test_a_node_offers_a_bridge_when_the_whole_chain_works(settings: NetworkSett
 
 def test_a_node_without_a_bridge_says_why(settings: NetworkSettings, tmp_path: Path) -> None:
     no_plugins = msgspec.structs.replace(settings, plugin_dirs=(str(tmp_path),))
-    modes, reason = look(no_plugins)
+    modes, reason = fingerprint_modes(no_plugins)
     assert modes == []
     assert "containernetworking-plugins" in reason
     ip("address", "add", "172.26.65.1/24", "dev", "lo")
-    assert "interface lo has address 172.26.65.1" in look(settings)[1]
+    assert "interface lo has address 172.26.65.1" in fingerprint_modes(settings)[1]
 
 
 def test_a_broken_firewall_backend_falls_back_to_the_next(
@@ -83,10 +83,12 @@ def test_a_broken_firewall_backend_falls_back_to_the_next(
     broken.write_text("#!/bin/sh\necho the kernel has none >&2; exit 3\n")
     broken.chmod(0o755)
     monkeypatch.setenv("PATH", f"{broken.parent}:{os.environ['PATH']}")
-    assert look(settings) == (["bridge"], "")
+    assert fingerprint_modes(settings) == (["bridge"], "")
     for name in ("iptables-nft", "iptables-legacy"):
         shutil.copy(broken, broken.parent / name)
-    modes, reason = look(msgspec.structs.replace(settings, run_dir=str(tmp_path / "other")))
+    modes, reason = fingerprint_modes(
+        msgspec.structs.replace(settings, run_dir=str(tmp_path / "other"))
+    )
     assert modes == []
     assert "the kernel has none" in reason
 
@@ -98,10 +100,10 @@ class Subject:
         mode = NetworkResource(mode="bridge")
         self.alloc = allocation(group={"networks": [mode]})
         self.updates, self.resumed, self.still_running = ChangeNotifier(), False, list[str]()
-        self.said: list[str] = []
+        self.messages: list[str] = []
 
     def say(self, message: str) -> None:
-        self.said.append(message)
+        self.messages.append(message)
 
 
 async def no_disk(_: bytes) -> None:
@@ -110,7 +112,7 @@ async def no_disk(_: bytes) -> None:
 
 async def test_a_bridge_can_have_ipv6_too(settings: NetworkSettings) -> None:
     dual_stack = msgspec.structs.replace(settings, subnet_ipv6="fd00:99::/64")
-    assert look(dual_stack) == (["bridge"], "")
+    assert fingerprint_modes(dual_stack) == (["bridge"], "")
     firewall = Firewall(dual_stack.run_dir)
     networks = AllocNetworks(dual_stack.run_dir, Plugins([PACKAGED]), firewall, SystemClock())
     hook = NetworkHook(dual_stack, networks, Node, region="global")
@@ -176,7 +178,7 @@ async def test_a_network_is_repaired_while_its_tasks_run(
         else:
             ip("link", "delete", settings.bridge)
         async with asyncio.timeout(20):
-            while not any("has been repaired" in message for message in subject.said):
+            while not any("has been repaired" in message for message in subject.messages):
                 await asyncio.sleep(0.05)
         assert firewall.rules() == before
         # A refused connection shows that the same address is reachable.

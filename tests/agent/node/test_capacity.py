@@ -38,7 +38,7 @@ def node(mhz: int, **topology: Any) -> Node:
     )
 
 
-def holding(**tasks: tuple[int, str, bool]) -> Allocation:
+def alloc_with(**tasks: tuple[int, str, bool]) -> Allocation:
     """Each keyword maps a task name to its MHz, lifecycle hook and sidecar flag."""
     return allocation(
         allocated_resources=AllocatedResources(
@@ -56,22 +56,22 @@ def holding(**tasks: tuple[int, str, bool]) -> Allocation:
 
 def test_allocated_cpu_matches_the_schedulers_count() -> None:
     for alloc in (
-        holding(main=(500, "", False)),
-        holding(
+        alloc_with(main=(500, "", False)),
+        alloc_with(
             init=(900, "prestart", False),
             log=(50, "prestart", True),
             main=(500, "", False),
             beside=(100, "poststart", True),
             end=(10, "poststop", False),
         ),
-        holding(main=(5, "", False), end=(10, "poststop", False)),
+        alloc_with(main=(5, "", False), end=(10, "poststop", False)),
         allocation(allocated_resources=None),
     ):
         assert held_mhz(alloc) == usage(alloc).cpu
 
 
 def test_a_lower_cpu_rating_still_covers_running_tasks() -> None:
-    running = [holding(main=(3000, "", False)), holding(main=(1500, "", False))]
+    running = [alloc_with(main=(3000, "", False)), alloc_with(main=(1500, "", False))]
     lowered = with_compute_for(node(2400), running)
     assert capacity(lowered).cpu == 4500
     assert lowered.attributes == {"cpu.totalcompute": "4600", "cpu.usablecompute": "4500"}

@@ -17,15 +17,15 @@ class Server:
     """Signs identities with a 100-second TTL, if reachable."""
 
     def __init__(self) -> None:
-        self.asked: list[float] = []
+        self.request_times: list[float] = []
         self.up = True
 
     async def call(self, _method: object, request: NodeIdentityRequest, **_: object) -> object:
         if not self.up:
             raise UnreachableError("down")
         assert (request.node_id, request.secret_id) == ("n1", "s1")
-        self.asked.append(asyncio.get_running_loop().time())
-        token = jwt.encode({"nomad_node_id": "n1", "jti": str(len(self.asked))}, "k" * 32)
+        self.request_times.append(asyncio.get_running_loop().time())
+        token = jwt.encode({"nomad_node_id": "n1", "jti": str(len(self.request_times))}, "k" * 32)
         return NodeIdentityReply(jwt=token, expires_ns=LoopClock().now_ns() + 100 * SECOND)
 
 
@@ -37,11 +37,11 @@ async def test_an_identity_is_renewed_at_half_its_ttl_and_on_request() -> None:
     async with asyncio.TaskGroup() as group:
         running = group.create_task(identity.run())
         registered.set()
-        while not server.asked:
+        while not server.request_times:
             await asyncio.sleep(0)
         assert identity.claims() == {"nomad_node_id": "n1", "jti": "1"}
         identity.renew()
-        while len(server.asked) < 2:
+        while len(server.request_times) < 2:
             await asyncio.sleep(0)
         assert identity.claims()["jti"] == "2"
         running.cancel()

@@ -13,7 +13,7 @@ from nomadpy.agent.overlay.kernel import Kernel
 from nomadpy.agent.overlay.membership import BRIDGE, VXLAN, Member
 from nomadpy.models.network.overlay import ClusterNetwork, Endpoint, NodeSubnet
 from nomadpy.runtime import libc
-from tests.support.network_namespaces import Neighbour, ip, own_network
+from tests.support.network_namespaces import Neighbor, ip, own_network
 
 pytestmark = [
     pytest.mark.real_time,
@@ -64,13 +64,13 @@ def configure(kernel, number, member=None):
 def first(tmp_path):
     """The kernel of this thread's host, which has a task at 10.160.0.2. The second host is the namespace `peer`."""
     with own_network(), contextlib.ExitStack() as stack:
-        peer = Neighbour(tmp_path / "peer", "lan", "10.88.0.1/24", "10.88.0.2/24")
+        peer = Neighbor(tmp_path / "peer", "lan", "10.88.0.1/24", "10.88.0.2/24")
         stack.callback(peer.close)
         kernel = join(tmp_path, 0)
         stack.callback(kernel.close)
         with entered(tmp_path / "peer"):
             stack.callback(join(tmp_path, 1).close)
-        task = Neighbour(tmp_path / "task", "veth", "192.0.2.1/32", "10.160.0.2/24")
+        task = Neighbor(tmp_path / "task", "veth", "192.0.2.1/32", "10.160.0.2/24")
         stack.callback(task.close)
         ip("link", "set", "veth", "master", BRIDGE)
         task.run("ip", "route", "add", "default", "via", "10.160.0.1")

@@ -20,7 +20,7 @@ ECHO = (
     "import socket; s = socket.create_server(('', 7000)); "
     "[(c.sendall(a[0].encode().ljust(200000)), c.close()) for c, a in iter(s.accept, None)]"
 )
-ASK = "import socket, sys; print(socket.create_connection((sys.argv[1], 7000), 2).makefile().read().strip())"
+CLIENT_SCRIPT = "import socket, sys; print(socket.create_connection((sys.argv[1], 7000), 2).makefile().read().strip())"
 HIDDEN = "WireGuard is hidden"
 
 
@@ -63,7 +63,7 @@ def start(cluster, name, host):
     return SimpleNamespace(id=alloc["ID"], address=alloc["NetworkStatus"]["Address"])
 
 
-def inside(namespace, *command):
+def in_netns(namespace, *command):
     words = ["nsenter", f"--net={namespace}", *command]
     return subprocess.run(words, capture_output=True, text=True, timeout=60).stdout.strip()
 
@@ -71,7 +71,7 @@ def inside(namespace, *command):
 def source_seen(source, target):
     """The address from which the target sees a connection, after a response of many packets."""
     namespace = f"/run/nomadpy/network/{source.id}/netns"
-    return inside(namespace, sys.executable, "-S", "-c", ASK, target.address)
+    return in_netns(namespace, sys.executable, "-S", "-c", CLIENT_SCRIPT, target.address)
 
 
 def all_connected(cluster):
@@ -92,7 +92,7 @@ def test_without_wireguard_or_consent_nodes_use_their_local_bridge_and_say_why(c
     assert "instead of the cluster network" in cluster.server.cli(
         "alloc", "status", cluster.early.id
     )
-    assert "nomadpy" not in inside(cluster.server.namespace, "ip", "link")
+    assert "nomadpy" not in in_netns(cluster.server.namespace, "ip", "link")
 
 
 def test_a_node_with_a_conflicting_route_joins_once_the_route_is_gone(cluster):
@@ -107,28 +107,30 @@ def test_a_node_with_a_conflicting_route_joins_once_the_route_is_gone(cluster):
 def test_new_allocations_reach_each_other_with_their_own_address_and_old_ones_keep_theirs(cluster):
     for host in cluster.hosts:
         # As Docker leaves it.
-        inside(host.namespace, "iptables", "-P", "FORWARD", "DROP")
+        in_netns(host.namespace, "iptables", "-P", "FORWARD", "DROP")
         cluster.tasks[host.name] = task = start(cluster, f"on-{host.name}", host)
         assert nodes(cluster)[host.name]["Subnet"].startswith(task.address.rpartition(".")[0] + ".")
     wait(lambda: all_connected(cluster), "the allocations to connect")
     assert [alloc["ID"] for alloc in cluster.server.running("early")] == [cluster.early.id]
-    assert inside(cluster.hosts[1].namespace, sys.executable, "-c", ASK, cluster.early.address)
+    assert in_netns(
+        cluster.hosts[1].namespace, sys.executable, "-c", CLIENT_SCRIPT, cluster.early.address
+    )
 
 
 def test_an_allocations_mtu_follows_its_nodes_interface(cluster):
     for name, mtu in (("h1", 1450), ("h2", 1350)):
         namespace = f"/run/nomadpy/network/{cluster.tasks[name].id}/netns"
-        assert f" mtu {mtu} " in inside(namespace, "ip", "link", "show", "eth0")
+        assert f" mtu {mtu} " in in_netns(namespace, "ip", "link", "show", "eth0")
 
 
 def test_a_firewall_reload_and_deleted_interfaces_and_routes_are_repaired(cluster):
     first, second, third = cluster.hosts
-    inside(first.namespace, "nft", "flush", "ruleset")
+    in_netns(first.namespace, "nft", "flush", "ruleset")
     second.ip("link delete nomadpy-vx")
     third.ip("route flush dev nomadpy-vx")
     assert not all_connected(cluster)
     wait(lambda: all_connected(cluster), "the repair")
-    wait(lambda: "senders" in inside(first.namespace, "nft", "list", "ruleset"), "the rules")
+    wait(lambda: "senders" in in_netns(first.namespace, "nft", "list", "ruleset"), "the rules")
 
 
 def test_peers_follow_a_nodes_new_address(cluster):
@@ -144,7 +146,7 @@ def test_traffic_flows_without_agents_and_a_client_restores_its_tunnel_without_s
     client = cluster.hosts[1]
     # A reboot loses these, too.
     client.ip("link delete nomadpy-vx")
-    inside(client.namespace, "nft", "flush", "ruleset")
+    in_netns(client.namespace, "nft", "flush", "ruleset")
     client.start()
     wait(lambda: all_connected(cluster), "the tunnel to come back from the disk")
     client.stop()
@@ -153,7 +155,7 @@ def test_traffic_flows_without_agents_and_a_client_restores_its_tunnel_without_s
 def test_cleanup_removes_the_interfaces_routes_and_rules(cluster):
     for host in cluster.hosts:
         host.nomadpy("node", "cleanup", "-force", "-config", host.config_dir)
-        left = inside(
+        left = in_netns(
             host.namespace, "sh", "-c", "ip link; ip route; nft list ruleset; iptables-save"
         )
         assert "nomadpy" not in left

@@ -25,7 +25,7 @@ SERVE = (
     "import socket; s = socket.create_server(('', 5432)); "
     "[(c.sendall(f'{c.getsockname()[0]} {a[0]}'.encode()), c.close()) for c, a in iter(s.accept, None)]"
 )
-ASK = "import socket, sys; print(socket.create_connection((sys.argv[1], int(sys.argv[2])), 1.5).recv(99).decode())"
+CLIENT_SCRIPT = "import socket, sys; print(socket.create_connection((sys.argv[1], int(sys.argv[2])), 1.5).recv(99).decode())"
 STREAM = """
 import socket, time
 peer = socket.create_server(("", 7000)).accept()[0]
@@ -126,7 +126,7 @@ def running(cluster, name, namespace="default", count=1):
     ]
 
 
-def inside(place, *command):
+def in_netns(place, *command):
     words = ["nsenter", f"--net={place.namespace}", *command]
     return subprocess.run(words, capture_output=True, text=True, timeout=60).stdout.strip()
 
@@ -136,12 +136,12 @@ def as_task(task, *command):
     script = (
         f'mount --bind /run/nomadpy/network/{task.id}/resolv.conf /etc/resolv.conf && exec "$@"'
     )
-    return inside(task, "unshare", "--mount", "sh", "-c", script, "sh", *command)
+    return in_netns(task, "unshare", "--mount", "sh", "-c", script, "sh", *command)
 
 
-def ask(task, host, port=5432):
+def try_connect(task, host, port=5432):
     """The address that answered and the source that it saw, or [] without a connection."""
-    return as_task(task, sys.executable, "-S", "-c", ASK, host, str(port)).split()
+    return as_task(task, sys.executable, "-S", "-c", CLIENT_SCRIPT, host, str(port)).split()
 
 
 def resolve(task, name):
@@ -167,11 +167,11 @@ def test_a_short_name_reaches_every_instance_on_an_undeclared_port_with_the_call
 ):
     seen = set()
 
-    def both_answered():
-        seen.add(tuple(ask(cluster.web, "db")))
+    def both_instances_respond():
+        seen.add(tuple(try_connect(cluster.web, "db")))
         return {(db.address, cluster.web.address) for db in (cluster.db2, cluster.db3)} <= seen
 
-    wait(both_answered, "both instances to answer")
+    wait(both_instances_respond, "both instances to answer")
     [cluster.virtual] = resolve(cluster.web, "db")
     assert cluster.virtual.startswith("10.159.")
     db_addresses = {cluster.db2.address, cluster.db3.address}
@@ -188,26 +188,28 @@ def test_an_instance_reaches_itself_and_its_neighbor_with_or_without_br_netfilte
     cluster, br_netfilter
 ):
     for host in cluster.hosts:
-        inside(host, "sysctl", f"net.bridge.bridge-nf-call-iptables={br_netfilter}")
-    wait(lambda: ask(cluster.db2, "db")[:1] == [cluster.db2.address], "an answer from itself")
-    assert ask(cluster.guest, cluster.locked.address) == [
+        in_netns(host, "sysctl", f"net.bridge.bridge-nf-call-iptables={br_netfilter}")
+    wait(
+        lambda: try_connect(cluster.db2, "db")[:1] == [cluster.db2.address], "an answer from itself"
+    )
+    assert try_connect(cluster.guest, cluster.locked.address) == [
         cluster.locked.address,
         cluster.guest.address,
     ]
-    assert not ask(cluster.guest, cluster.db2.address)
+    assert not try_connect(cluster.guest, cluster.db2.address)
 
 
 def test_another_namespace_is_blocked_across_nodes_and_check_names_the_rule(cluster):
-    assert not ask(cluster.guest, cluster.db3.address)
-    assert not ask(cluster.guest, cluster.virtual)
-    assert not ask(cluster.web, cluster.guest.address)
+    assert not try_connect(cluster.guest, cluster.db3.address)
+    assert not try_connect(cluster.guest, cluster.virtual)
+    assert not try_connect(cluster.web, cluster.guest.address)
     assert 'add "other/guest" to allow_from' in check(cluster, "other/guest", "db:5432", status=2)
     assert "same namespace" in check(cluster, "web", "db", status=0)
 
 
 def test_mapped_ports_and_the_proxy_stay_open(cluster):
-    assert ask(cluster.guest, "10.88.0.13", 15432) == [cluster.db3.address, "10.88.0.12"]
-    wait(lambda: ask(cluster.web, "pooled.proxy.nomad", 6432), "the proxy")
+    assert try_connect(cluster.guest, "10.88.0.13", 15432) == [cluster.db3.address, "10.88.0.12"]
+    wait(lambda: try_connect(cluster.web, "pooled.proxy.nomad", 6432), "the proxy")
 
 
 def test_a_node_reaches_its_allocations_from_its_own_address(cluster):
@@ -215,31 +217,33 @@ def test_a_node_reaches_its_allocations_from_its_own_address(cluster):
     node = cluster.hosts[1]
     node.ip("neighbor flush all")
     connect = "import socket, sys; print(socket.create_connection((sys.argv[1], 5432), 2, (sys.argv[2], 0)).recv(99).decode())"
-    seen = inside(node, sys.executable, "-c", connect, cluster.db2.address, node.address)
+    seen = in_netns(node, sys.executable, "-c", connect, cluster.db2.address, node.address)
     assert seen.split() == [cluster.db2.address, node.address]
 
 
 def test_egress_is_limited_to_the_listed_blocks(cluster):
-    assert ask(cluster.locked, "10.88.0.13", 15432)
+    assert try_connect(cluster.locked, "10.88.0.13", 15432)
     connect = "import socket, sys; socket.create_connection((sys.argv[1], 4646), 2); print('open')"
     for address in ("10.88.0.11", "10.88.0.12"):
-        assert inside(cluster.guest, sys.executable, "-c", connect, address) == "open"
-        assert not inside(cluster.locked, sys.executable, "-c", connect, address)
+        assert in_netns(cluster.guest, sys.executable, "-c", connect, address) == "open"
+        assert not in_netns(cluster.locked, sys.executable, "-c", connect, address)
     assert resolve(cluster.locked, "locked.other.alloc.nomad") == {cluster.locked.address}
 
 
 def test_a_task_that_reconfigures_its_network_gains_nothing(cluster):
     guest, db = cluster.guest, cluster.db2
-    [link] = json.loads(inside(db, "ip", "-json", "address", "show", "eth0"))
-    inside(guest, "ip", "route", "add", db.address, "dev", "eth0")
-    inside(guest, "ip", "neighbor", "replace", db.address, "lladdr", link["address"], "dev", "eth0")
-    assert not ask(guest, db.address)
-    inside(guest, "ip", "route", "del", db.address)
+    [link] = json.loads(in_netns(db, "ip", "-json", "address", "show", "eth0"))
+    in_netns(guest, "ip", "route", "add", db.address, "dev", "eth0")
+    in_netns(
+        guest, "ip", "neighbor", "replace", db.address, "lladdr", link["address"], "dev", "eth0"
+    )
+    assert not try_connect(guest, db.address)
+    in_netns(guest, "ip", "route", "del", db.address)
 
     def received(task):
         """Count echo requests, which arrive even if the reply goes elsewhere."""
         rows = [
-            row.split() for row in inside(task, "grep", "^Icmp:", "/proc/net/snmp").splitlines()
+            row.split() for row in in_netns(task, "grep", "^Icmp:", "/proc/net/snmp").splitlines()
         ]
         return int(dict(zip(*rows, strict=True))["InEchos"])
 
@@ -248,29 +252,29 @@ def test_a_task_that_reconfigures_its_network_gains_nothing(cluster):
         "s.bind((sys.argv[1], 0)); s.sendto(bytes([8, 0, 247, 255, 0, 0, 0, 0]), (sys.argv[2], 0)); "
         "time.sleep(0.3)"
     )
-    inside(db, sys.executable, "-c", send, db.address, cluster.db3.address)
+    in_netns(db, sys.executable, "-c", send, db.address, cluster.db3.address)
     assert received(cluster.db3) == 1
-    inside(guest, sys.executable, "-c", send, db.address, cluster.db3.address)
+    in_netns(guest, sys.executable, "-c", send, db.address, cluster.db3.address)
     assert received(cluster.db3) == 1
 
     for task, address in ((guest, "fd00::1/64"), (db, "fd00::2/64")):
-        inside(task, "ip", "address", "add", address, "dev", "eth0", "nodad")
+        in_netns(task, "ip", "address", "add", address, "dev", "eth0", "nodad")
     probe = (
         "import socket; s = socket.socket(10); s.settimeout(1); print(s.connect_ex(('fd00::2', 1)))"
     )
     refused = "111"
-    assert inside(db, sys.executable, "-c", probe) == refused
-    assert inside(guest, sys.executable, "-c", probe) not in ("", refused)
+    assert in_netns(db, sys.executable, "-c", probe) == refused
+    assert in_netns(guest, sys.executable, "-c", probe) not in ("", refused)
 
 
 def test_allow_from_opens_a_running_job_to_one_other_job(cluster):
     submit_db(cluster, NetworkPolicy={"AllowFrom": ["other/guest"]})
     for db in (cluster.db2, cluster.db3):
-        wait(lambda one=db: ask(cluster.guest, one.address), "the policy to apply")
-    wait(lambda: ask(cluster.guest, "db.default.virtual.nomad"), "the virtual address")
+        wait(lambda one=db: try_connect(cluster.guest, one.address), "the policy to apply")
+    wait(lambda: try_connect(cluster.guest, "db.default.virtual.nomad"), "the virtual address")
     assert not resolve(cluster.locked, "db.default.virtual.nomad")
-    assert not ask(cluster.locked, cluster.db3.address)
-    assert not ask(cluster.db3, cluster.guest.address)
+    assert not try_connect(cluster.locked, cluster.db3.address)
+    assert not try_connect(cluster.db3, cluster.guest.address)
     assert [db.id for db in running(cluster, "db", count=2)] == [cluster.db2.id, cluster.db3.id]
 
 
@@ -292,7 +296,7 @@ def test_removing_an_entry_cuts_off_an_open_connection(cluster):
             server.kill()
             client.kill()
     submit_db(cluster, NetworkPolicy={"AllowFrom": ["other/guest"]})
-    wait(lambda: ask(cluster.guest, cluster.db3.address), "the entry to apply again")
+    wait(lambda: try_connect(cluster.guest, cluster.db3.address), "the entry to apply again")
 
 
 def test_a_reused_address_inherits_nothing_from_a_node_whose_agent_is_down(cluster):
@@ -301,7 +305,8 @@ def test_a_reused_address_inherits_nothing_from_a_node_whose_agent_is_down(clust
     cluster.api.delete("/v1/job/guest", namespace="other")
     second = cluster.hosts[1]
     wait(
-        lambda: f"{former.address} " not in inside(second, "nft", "list", "ruleset"), "the removal"
+        lambda: f"{former.address} " not in in_netns(second, "nft", "list", "ruleset"),
+        "the removal",
     )
     # The address plugin assigns the one after this.
     [leases] = Path("/var/lib/cni/networks").glob(f"*-10.192.*/{cluster.locked.address}")
@@ -309,11 +314,11 @@ def test_a_reused_address_inherits_nothing_from_a_node_whose_agent_is_down(clust
     submit(cluster, "heir", "h2", namespace="other")
     [cluster.heir] = running(cluster, "heir", "other")
     assert cluster.heir.address == former.address
-    assert former.address in inside(
+    assert former.address in in_netns(
         cluster.hosts[2], "nft", "list", "table", "ip", "nomadpy_policy"
     )
-    assert not ask(cluster.heir, cluster.db3.address)
-    wait(lambda: ask(cluster.locked, cluster.heir.address), "its own namespace to connect")
+    assert not try_connect(cluster.heir, cluster.db3.address)
+    wait(lambda: try_connect(cluster.locked, cluster.heir.address), "its own namespace to connect")
 
 
 def test_rules_outlive_the_agents_and_are_repaired_without_servers(cluster):
@@ -322,13 +327,15 @@ def test_rules_outlive_the_agents_and_are_repaired_without_servers(cluster):
         host.stop(signal.SIGKILL)
 
     def is_enforced():
-        return ask(cluster.db2, cluster.virtual) and not ask(cluster.heir, cluster.db2.address)
+        return try_connect(cluster.db2, cluster.virtual) and not try_connect(
+            cluster.heir, cluster.db2.address
+        )
 
     assert is_enforced()
-    inside(second, "nft", "flush", "ruleset")
+    in_netns(second, "nft", "flush", "ruleset")
     second.start()
     wait(is_enforced, "the rules to come back from the disk")
-    inside(second, "nft", "flush", "ruleset")
+    in_netns(second, "nft", "flush", "ruleset")
     wait(is_enforced, "the repair")
     second.stop()
 
@@ -336,4 +343,4 @@ def test_rules_outlive_the_agents_and_are_repaired_without_servers(cluster):
 def test_cleanup_removes_the_rules(cluster):
     for host in cluster.hosts:
         host.nomadpy("node", "cleanup", "-force", "-config", host.config_dir)
-        assert "nomadpy" not in inside(host, "nft", "list", "ruleset")
+        assert "nomadpy" not in in_netns(host, "nft", "list", "ruleset")

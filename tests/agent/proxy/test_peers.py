@@ -93,13 +93,13 @@ async def node(
             await asyncio.sleep(0.01)
 
 
-class Through:
+class ProxiedClient:
     """A client whose connection goes through both proxies."""
 
     def __init__(self, selector: RelaySelector, there: ssl.SSLSocket) -> None:
-        self.ended = asyncio.Event()
+        self.closed = asyncio.Event()
         self._selector = selector
-        self.again: list[bytes] = []
+        self.retries: list[bytes] = []
         self.sock, proxy_side = socket.socketpair()
         proxy_side.setblocking(False)
         Relay(
@@ -113,25 +113,25 @@ class Through:
         )
 
     def _end(self) -> None:
-        self.ended.set()
+        self.closed.set()
         # A relay's events do not wake asyncio.
         self._selector.attend()
 
     def _send_again(self, request: bytes) -> None:
-        self.again.append(request)
+        self.retries.append(request)
 
 
 SERVICE = ProxiedService(namespace="default", name="db")
-MUCH = bytes(range(256)) * 40_000
+LARGE_PAYLOAD = bytes(range(256)) * 40_000
 
 
-async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+async def handle(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
     """Respond after the client's EOF, like many protocols without length prefixes."""
     writer.write(b"got " + str(len(await reader.read(-1))).encode())
     writer.close()
 
 
-async def speak_first(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+async def send_greeting(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
     writer.write(b"hello")
     while data := await reader.read(100_000):
         writer.write(data)
@@ -146,32 +146,32 @@ async def leave(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> N
 
 def test_a_half_closed_client_still_gets_the_response(tmp_path: Path) -> None:
     async def test(selector: RelaySelector) -> None:
-        async with talking(selector, tmp_path, answer) as client:
+        async with proxied_client(selector, tmp_path, handle) as client:
             reader, writer = await asyncio.open_connection(sock=client.sock)
-            writer.write(MUCH)
+            writer.write(LARGE_PAYLOAD)
             writer.write_eof()
-            assert await reader.read(-1) == b"got " + str(len(MUCH)).encode()
+            assert await reader.read(-1) == b"got " + str(len(LARGE_PAYLOAD)).encode()
             writer.close()
-            await client.ended.wait()
+            await client.closed.wait()
 
     run(test)
 
 
 def test_the_instance_may_speak_first_and_slow_readers_lose_nothing(tmp_path: Path) -> None:
     async def test(selector: RelaySelector) -> None:
-        async with talking(selector, tmp_path, speak_first) as client:
+        async with proxied_client(selector, tmp_path, send_greeting) as client:
             reader, writer = await asyncio.open_connection(sock=client.sock, limit=1000)
             assert await reader.readexactly(5) == b"hello"
-            writer.write(MUCH)
+            writer.write(LARGE_PAYLOAD)
             writer.write_eof()
             # Wait until every buffer along the path is full.
             await asyncio.sleep(0.3)
             received = b""
             while data := await reader.read(70_000):
                 received += data
-            assert received == MUCH
+            assert received == LARGE_PAYLOAD
             writer.close()
-            await client.ended.wait()
+            await client.closed.wait()
 
     run(test)
 
@@ -180,17 +180,19 @@ def test_an_unanswered_request_can_be_retried_on_another_instance(tmp_path: Path
     request = b"GET / HTTP/1.1\r\n\r\n"
 
     async def test(selector: RelaySelector) -> None:
-        async with talking(selector, tmp_path, leave) as client:
+        async with proxied_client(selector, tmp_path, leave) as client:
             client.sock.sendall(request)
-            await client.ended.wait()
-            assert client.again == [request]
+            await client.closed.wait()
+            assert client.retries == [request]
             client.sock.close()
 
     run(test)
 
 
 @contextlib.asynccontextmanager
-async def talking(selector: RelaySelector, folder: Path, serve: Any) -> AsyncIterator[Through]:
+async def proxied_client(
+    selector: RelaySelector, folder: Path, serve: Any
+) -> AsyncIterator[ProxiedClient]:
     """Yield a client connected to an instance that runs `serve`."""
     jobs = Jobs(folder)
     instance = await asyncio.start_server(serve, "127.0.0.1", 0)
@@ -198,14 +200,14 @@ async def talking(selector: RelaySelector, folder: Path, serve: Any) -> AsyncIte
     friend = jobs.resident("friend")
     async with asyncio.timeout(20), node(selector, server, [friend.identity]) as remote:
         secure = await peers.call(Certificates(), friend, SERVICE, remote, server.identity)
-        yield Through(selector, secure)
+        yield ProxiedClient(selector, secure)
     instance.close()
 
 
 def test_unauthorized_and_forged_identities_are_rejected(tmp_path: Path) -> None:
     async def test(selector: RelaySelector) -> None:
         jobs = Jobs(tmp_path)
-        instance = await asyncio.start_server(answer, "127.0.0.1", 0)
+        instance = await asyncio.start_server(handle, "127.0.0.1", 0)
         server = jobs.resident("server", instance.sockets[0].getsockname()[1])
         friend, outsider = jobs.resident("friend"), jobs.resident("stranger")
         foreign = Jobs(tmp_path / "other").resident("friend")

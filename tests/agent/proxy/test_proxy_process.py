@@ -22,13 +22,13 @@ from nomadpy.agent.proxy.messages import Request, Status
 from nomadpy.agent.proxy.relay import reset
 from nomadpy.agent.proxy.table import Table
 from nomadpy.models.nodes.proxy import ProxiedInstance, ProxiedService
-from tests.support.agent.proxy_world import WITHIN_S, Backend, World
+from tests.support.agent.proxy_world import TIMEOUT_S, Backend, World
 
 pytestmark = pytest.mark.real_time
 
 
 async def until(condition: Any) -> None:
-    async with asyncio.timeout(WITHIN_S):
+    async with asyncio.timeout(TIMEOUT_S):
         while not await condition():
             await asyncio.sleep(0.02)
 
@@ -40,12 +40,12 @@ async def test_round_robin_skips_instances_that_refuse_connections(
     assert sorted([await world.greeting() for _ in range(6)]) == list("aabbcc")
     backends[1].close()
     assert {await world.greeting() for _ in range(6)} == {"a", "c"}
-    stats = await world.figures()
+    stats = await world.stats()
     assert (stats.connections, stats.refused) == (12, 0)
     assert stats.failures >= 1
 
 
-class Leaving(Backend):
+class DroppingBackend(Backend):
     """Closes each connection after a request, without responding."""
 
     def _repeat(self, connection: socket.socket) -> None:
@@ -53,7 +53,7 @@ class Leaving(Backend):
             connection.recv(65536)
 
 
-class Answering(Backend):
+class EchoBackend(Backend):
     """Echoes its input."""
 
     def _repeat(self, connection: socket.socket) -> None:
@@ -77,10 +77,10 @@ class Answering(Backend):
 async def test_an_unanswered_request_is_retried_once(
     world: World, request_: bytes, leaving: int, answered: bool
 ) -> None:
-    instances = [Leaving(f"leaving {i}") for i in range(leaving)]
-    instances.append(Answering("answering"))
+    instances = [DroppingBackend(f"leaving {i}") for i in range(leaving)]
+    instances.append(EchoBackend("answering"))
     await world.serve(*instances)
-    async with asyncio.timeout(WITHIN_S):
+    async with asyncio.timeout(TIMEOUT_S):
         reader, writer = await world.connect()
         writer.write(request_)
         received = b""
@@ -94,10 +94,10 @@ async def test_an_unanswered_request_is_retried_once(
         writer.close()
     for instance in instances:
         instance.close()
-    await until(lambda: _has_none_open(world))
+    await until(lambda: _has_no_connections(world))
 
 
-class Exiting(Backend):
+class ExitingBackend(Backend):
     """Closes each connection before the client has sent anything, as a server that exits does."""
 
     resets = False
@@ -112,7 +112,7 @@ class Exiting(Backend):
 async def test_a_connection_that_an_instance_closes_before_any_data_goes_to_another(
     world: World, backends: list[Backend], resets: bool
 ) -> None:
-    exiting = Exiting("exiting")
+    exiting = ExitingBackend("exiting")
     exiting.resets = resets
     with contextlib.closing(exiting):
         await world.serve(exiting, backends[0])
@@ -122,8 +122,8 @@ async def test_a_connection_that_an_instance_closes_before_any_data_goes_to_anot
             await world.greeting()
 
 
-async def _has_none_open(world: World) -> bool:
-    return (await world.figures()).open == 0
+async def _has_no_connections(world: World) -> bool:
+    return (await world.stats()).open == 0
 
 
 async def test_an_instance_that_left_keeps_its_connections_and_gets_no_new_ones(
@@ -172,10 +172,10 @@ async def test_large_transfers_arrive_intact_with_a_slow_reader(
     writer.close()
 
     async def closed() -> bool:
-        return (await world.figures()).open == 0
+        return (await world.stats()).open == 0
 
     await until(closed)
-    stats = await world.figures()
+    stats = await world.stats()
     assert (stats.bytes_in, stats.bytes_out) == (len(data), len(data) + 1)
 
 
@@ -186,7 +186,7 @@ async def test_requests_are_counted_by_round_trips(world: World, backends: list[
     for _ in range(5):
         writer.write(b"ask")
         await reader.readexactly(3)
-    assert (await world.figures()).requests == 5
+    assert (await world.stats()).requests == 5
     writer.close()
 
 
@@ -194,7 +194,7 @@ async def test_a_connection_waiting_for_an_instance_is_reported_immediately(
     world: World, backends: list[Backend]
 ) -> None:
     status = await world.serve()
-    async with asyncio.timeout(WITHIN_S), asyncio.TaskGroup() as group:
+    async with asyncio.timeout(TIMEOUT_S), asyncio.TaskGroup() as group:
         alarm = group.create_task(
             world.client.ask(Request(op="status", alarms=status.alarms, wait_s=60))
         )
@@ -204,7 +204,7 @@ async def test_a_connection_waiting_for_an_instance_is_reported_immediately(
         await world.serve(backends[2])
         assert await reader.readexactly(1) == b"c"
         writer.close()
-    assert (await world.figures()).waiting == 0
+    assert (await world.stats()).waiting == 0
 
 
 async def test_a_connection_without_an_instance_times_out(world: World) -> None:
@@ -212,7 +212,7 @@ async def test_a_connection_without_an_instance_times_out(world: World) -> None:
         await world.serve(wait_s=wait_s)
         with pytest.raises((ConnectionError, asyncio.IncompleteReadError)):
             await world.greeting()
-    assert (await world.figures()).refused == 2
+    assert (await world.stats()).refused == 2
 
 
 async def test_a_busy_port_is_reported_and_bound_once_it_is_free(
@@ -267,13 +267,13 @@ async def test_a_new_version_takes_over_without_refusing_a_connection(
     newer = ProxyClient(world.directory)
     real_ask = newer.ask
 
-    async def ask(request: Request) -> Status:
+    async def fake_request(request: Request) -> Status:
         status = await real_ask(request)
         if status.pid != old.pid:
             return status
         return Status(version="earlier", pid=status.pid)
 
-    monkeypatch.setattr(newer, "ask", ask)
+    monkeypatch.setattr(newer, "ask", fake_request)
     async with asyncio.TaskGroup() as group:
         clients = [group.create_task(keep_connecting()) for _ in range(4)]
         await asyncio.sleep(0.1)
@@ -288,12 +288,12 @@ async def test_a_new_version_takes_over_without_refusing_a_connection(
     os.kill(old.pid, 0)
     kept_writer.close()
 
-    async def old_has_ended() -> bool:
+    async def old_has_exited() -> bool:
         return not os.path.exists(f"/proc/{old.pid}")
 
-    await until(old_has_ended)
+    await until(old_has_exited)
     assert await world.greeting() in "abc"
-    assert (await world.figures()).connections >= sum(client.result() for client in clients)
+    assert (await world.stats()).connections >= sum(client.result() for client in clients)
 
 
 async def test_the_proxy_restarts_if_killed_and_exits_without_its_directory(
@@ -364,8 +364,8 @@ async def test_a_udp_client_sticks_to_one_instance(world: World, publish: bool) 
         table = Table(services=[service], addresses=("127.0.0.1",))
         assert (await world.client.ask(Request(op="table", table=table))).problems == []
 
-    async def asked(sock: socket.socket, data: bytes) -> str:
-        async with asyncio.timeout(WITHIN_S):
+    async def round_trip(sock: socket.socket, data: bytes) -> str:
+        async with asyncio.timeout(TIMEOUT_S):
             await loop.sock_sendall(sock, data)
             return (await loop.sock_recv(sock, 100)).decode()
 
@@ -374,17 +374,17 @@ async def test_a_udp_client_sticks_to_one_instance(world: World, publish: bool) 
     # A connected socket accepts replies only from its peer address, so use one that is not the interface's primary address.
     for sock in clients:
         sock.connect(("127.0.0.7" if publish else "127.0.0.1", world.port))
-    replies = [[await asked(sock, b"1"), await asked(sock, b"2")] for sock in clients]
+    replies = [[await round_trip(sock, b"1"), await round_trip(sock, b"2")] for sock in clients]
     assert all(pair in (["a1", "a2"], ["b1", "b2"]) for pair in replies)
     await serve(instances[1])
-    assert {await asked(sock, b"3") for sock in clients} == {"b3"}
-    stats = await world.figures()
+    assert {await round_trip(sock, b"3") for sock in clients} == {"b3"}
+    stats = await world.stats()
     assert (stats.open, stats.requests) == (4, 12)
     # A client that keeps sending while there is no instance is served by the next one.
     await serve()
     clients[0].send(b"lost")
     await serve(instances[0])
-    assert await asked(clients[0], b"4") == "a4"
+    assert await round_trip(clients[0], b"4") == "a4"
     for sock in clients:
         sock.close()
 
@@ -409,9 +409,9 @@ def certificate(folder: Any, name: str) -> str:
     return str(path)
 
 
-async def said_by(port: int, name: str, tls: ssl.SSLContext | None = None) -> str:
+async def http_response(port: int, name: str, tls: ssl.SSLContext | None = None) -> str:
     """Return the response to an HTTP request for a host, or "" if there is none."""
-    async with asyncio.timeout(WITHIN_S):
+    async with asyncio.timeout(TIMEOUT_S):
         server_name = name if tls else None
         try:
             reader, writer = await asyncio.open_connection(
@@ -431,7 +431,7 @@ async def said_by(port: int, name: str, tls: ssl.SSLContext | None = None) -> st
 async def test_a_shared_port_routes_by_host_name(world: World, tmp_path: Any) -> None:
     backend_cert = certificate(tmp_path, "b.example")
 
-    async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, name: str) -> None:
+    async def handle(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, name: str) -> None:
         request = await reader.readuntil(b"\r\n\r\n")
         assert request.startswith(b"GET / HTTP/1.1\r\nHost: ")
         writer.write(name.encode())
@@ -442,7 +442,7 @@ async def test_a_shared_port_routes_by_host_name(world: World, tmp_path: Any) ->
     services = []
     for name, tls in (("a", None), ("b", context)):
         server = await asyncio.start_server(
-            lambda r, w, name=name: answer(r, w, name), "127.0.0.1", 0, ssl=tls
+            lambda r, w, name=name: handle(r, w, name), "127.0.0.1", 0, ssl=tls
         )
         port = server.sockets[0].getsockname()[1]
         instance = ProxiedInstance(id=name, address="127.0.0.1", port=port)
@@ -456,8 +456,8 @@ async def test_a_shared_port_routes_by_host_name(world: World, tmp_path: Any) ->
         )
     table = Table(services=services, addresses=("127.0.0.1",), web_port=world.port)
     await world.client.ask(Request(op="table", table=table))
-    assert await said_by(world.port, "a.example") == "a"
-    assert "No service has this host name" in await said_by(world.port, "c.example")
+    assert await http_response(world.port, "a.example") == "a"
+    assert "No service has this host name" in await http_response(world.port, "c.example")
     # A client that closes before it sends a host name is handled immediately.
     reader, writer = await world.connect()
     writer.write(b"GET / HTTP/1.1\r\n")
@@ -465,14 +465,15 @@ async def test_a_shared_port_routes_by_host_name(world: World, tmp_path: Any) ->
     assert (await reader.read()).startswith(b"HTTP/1.1 404")
     writer.close()
     trusting = ssl.create_default_context(cafile=backend_cert)
-    assert await said_by(world.port, "b.example", trusting) == "b"
-    assert await said_by(world.port, "c.example", trusting) == ""
+    assert await http_response(world.port, "b.example", trusting) == "b"
+    assert await http_response(world.port, "c.example", trusting) == ""
     # With an operator's certificate, the proxy terminates TLS and forwards plaintext.
     proxy_cert = certificate(tmp_path, "a.example")
     table = msgspec.structs.replace(table, web_certificate=proxy_cert)
     await world.client.ask(Request(op="table", table=table))
     assert (
-        await said_by(world.port, "a.example", ssl.create_default_context(cafile=proxy_cert)) == "a"
+        await http_response(world.port, "a.example", ssl.create_default_context(cafile=proxy_cert))
+        == "a"
     )
 
 

@@ -16,11 +16,11 @@ from nomadpy.agent.proxy.lookups import readable
 from nomadpy.agent.proxy.messages import Request
 from nomadpy.agent.proxy.table import Resident, Table, Upstream
 from nomadpy.models.nodes.proxy import LookupGrant, ProxiedInstance, ProxiedService
-from tests.support.agent.proxy_world import WITHIN_S
+from tests.support.agent.proxy_world import TIMEOUT_S
 
 pytestmark = pytest.mark.real_time
 
-HERE, TASK = "127.0.0.1", "127.0.0.2"
+LOCALHOST, TASK = "127.0.0.1", "127.0.0.2"
 WEB = Resident(
     alloc_id="1",
     identity="a/web/",
@@ -35,13 +35,15 @@ GRANT = LookupGrant(namespace="a", job="web", readable=["b"])
 
 
 async def send(world, **fields):
-    return await world.client.ask(Request(op="table", table=Table(addresses=(HERE,), **fields)))
+    return await world.client.ask(
+        Request(op="table", table=Table(addresses=(LOCALHOST,), **fields))
+    )
 
 
 def names(world):
     instances = [ProxiedInstance(id="", address="10.0.0.1", port=1)]
     return {
-        "dns": DnsSettings(listen=((HERE, world.port),), forward=None),
+        "dns": DnsSettings(listen=((LOCALHOST, world.port),), forward=None),
         "names": [
             ProxiedService(namespace=namespace, name="db", instances=instances)
             for namespace in ("a", "b", "default")
@@ -49,13 +51,13 @@ def names(world):
     }
 
 
-async def found(world, source, transport=dns.query.udp):
+async def visible_namespaces(world, source, transport=dns.query.udp):
     """The namespaces whose service resolves."""
     seen = []
     for namespace in ("a", "b", "default"):
         query = dns.message.make_query(f"db.{namespace}.service.nomad", "A")
         reply = await asyncio.to_thread(
-            transport, query, HERE, timeout=WITHIN_S, port=world.port, source=source
+            transport, query, LOCALHOST, timeout=TIMEOUT_S, port=world.port, source=source
         )
         assert reply.rcode() == (dns.rcode.NOERROR if reply.answer else dns.rcode.NXDOMAIN)
         seen += [namespace] if reply.answer else []
@@ -63,9 +65,11 @@ async def found(world, source, transport=dns.query.udp):
 
 
 async def first_byte(world, source, request=b""):
-    async with asyncio.timeout(WITHIN_S):
+    async with asyncio.timeout(TIMEOUT_S):
         with contextlib.suppress(ConnectionError):
-            reader, writer = await asyncio.open_connection(HERE, world.port, local_addr=(source, 0))
+            reader, writer = await asyncio.open_connection(
+                LOCALHOST, world.port, local_addr=(source, 0)
+            )
             with contextlib.closing(writer):
                 writer.write(request)
                 return await reader.read(1)
@@ -76,12 +80,12 @@ async def first_byte(world, source, request=b""):
 async def test_dns_answers_depend_on_who_asks(world, transport):
     common = {**names(world), "residents": [WEB], "unattributed": ("default",)}
     await send(world, **common)
-    assert await found(world, TASK, transport) == ["a", "b", "default"]
+    assert await visible_namespaces(world, TASK, transport) == ["a", "b", "default"]
     await send(world, **common, lookups=[])
-    assert await found(world, TASK, transport) == ["a"]
-    assert await found(world, HERE, transport) == ["default"]
+    assert await visible_namespaces(world, TASK, transport) == ["a"]
+    assert await visible_namespaces(world, LOCALHOST, transport) == ["default"]
     await send(world, **common, lookups=[GRANT])
-    assert await found(world, TASK, transport) == ["a", "b"]
+    assert await visible_namespaces(world, TASK, transport) == ["a", "b"]
 
 
 def test_an_allocation_gets_the_narrowest_grant_of_each_task():
@@ -104,12 +108,12 @@ async def test_a_private_host_name_of_another_namespace_is_unknown(world, backen
 
 
 async def test_an_upstream_in_another_namespace_needs_a_grant(world, backends):
-    upstream = Upstream(address=HERE, port=world.port, namespace="b", service="db")
+    upstream = Upstream(address=LOCALHOST, port=world.port, namespace="b", service="db")
     residents = [msgspec.structs.replace(WEB, upstreams=[upstream])]
     services = [ProxiedService(namespace="b", name="db", instances=[backends[0].instance])]
     for lookups, expected in (([], b""), ([GRANT], b"a")):
         await send(world, services=services, residents=residents, lookups=lookups)
-        assert await first_byte(world, HERE) == expected
+        assert await first_byte(world, LOCALHOST) == expected
 
 
 async def test_a_service_on_the_ingress_port_does_not_get_other_host_names(world, backends):
@@ -120,13 +124,13 @@ async def test_a_service_on_the_ingress_port_does_not_get_other_host_names(world
         namespace="b", name="shop", host_names=["shop"], instances=[backends[1].instance]
     )
     status = await send(world, services=[thief, shop], web_port=world.port)
-    assert await first_byte(world, HERE, b"GET / HTTP/1.1\r\nHost: shop\r\n\r\n") == b"b"
+    assert await first_byte(world, LOCALHOST, b"GET / HTTP/1.1\r\nHost: shop\r\n\r\n") == b"b"
     assert {fault.listener.port for fault in status.problems} == {world.port}
 
 
 async def test_running_tasks_keep_their_names_while_the_agent_restores_them(world):
     await send(world, **names(world), residents=[WEB], lookups=[])
     await send(world, lookups=[], partial=True)
-    assert await found(world, TASK) == ["a"]
+    assert await visible_namespaces(world, TASK) == ["a"]
     await send(world, **names(world), lookups=[])
-    assert await found(world, TASK) == []
+    assert await visible_namespaces(world, TASK) == []

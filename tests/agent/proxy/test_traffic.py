@@ -12,7 +12,7 @@ from nomadpy.agent.services.certificates import NodeProof
 from nomadpy.models.calls import ServiceTraffic, TrafficReport
 
 
-def figures(name: str = "web", **more: int) -> ServiceFigures:
+def service_stats(name: str = "web", **more: int) -> ServiceFigures:
     return ServiceFigures(namespace="default", name=name, **more)
 
 
@@ -24,7 +24,12 @@ def test_rates_use_deltas_and_are_never_negative() -> None:
 
 def test_only_busy_services_are_reported_and_waiting_ones_first() -> None:
     rows = traffic(
-        [figures("idle"), figures("busy", open=2), figures("empty", open=0, waiting=3)], {}
+        [
+            service_stats("idle"),
+            service_stats("busy", open=2),
+            service_stats("empty", open=0, waiting=3),
+        ],
+        {},
     )
     assert [(row.service, row.connections, row.waiting) for row in rows] == [
         ("empty", 3, 3),
@@ -34,10 +39,10 @@ def test_only_busy_services_are_reported_and_waiting_ones_first() -> None:
 
 class Servers:
     def __init__(self) -> None:
-        self.heard: list[list[ServiceTraffic]] = []
+        self.received: list[list[ServiceTraffic]] = []
 
     async def call(self, method: Any, request: TrafficReport, *, timeout_s: float) -> None:
-        self.heard.append(request.services)
+        self.received.append(request.services)
 
 
 async def test_traffic_is_reported_immediately_and_cleared_by_an_empty_report() -> None:
@@ -46,19 +51,19 @@ async def test_traffic_is_reported_immediately_and_cleared_by_an_empty_report() 
     async with asyncio.TaskGroup() as group:
         running = group.create_task(reports.run())
         await asyncio.sleep(0)
-        reports.put([figures(requests=0)], 0.0)
+        reports.put([service_stats(requests=0)], 0.0)
         await asyncio.sleep(0.1)
-        assert servers.heard == []
-        reports.put([figures(requests=0, waiting=1)], 0.5)
+        assert servers.received == []
+        reports.put([service_stats(requests=0, waiting=1)], 0.5)
         await asyncio.sleep(0.1)
-        assert [row.waiting for row in servers.heard[-1]] == [1]
-        reports.put([figures(requests=50)], 5.0)
+        assert [row.waiting for row in servers.received[-1]] == [1]
+        reports.put([service_stats(requests=50)], 5.0)
         await asyncio.sleep(0.1)
-        assert [row.requests_per_s for row in servers.heard[-1]] == [10.0]
-        reports.put([figures(requests=50)], 10.0)
-        reports.put([figures(requests=50)], 15.0)
+        assert [row.requests_per_s for row in servers.received[-1]] == [10.0]
+        reports.put([service_stats(requests=50)], 10.0)
+        reports.put([service_stats(requests=50)], 15.0)
         await asyncio.sleep(0.1)
-        assert servers.heard[2:] == [[]]
+        assert servers.received[2:] == [[]]
         running.cancel()
         with contextlib.suppress(asyncio.CancelledError):
             await running

@@ -102,7 +102,7 @@ async def fetch(host: Path, web, text: str, settings, **fields) -> Path:
     written = msgspec.json.encode(TaskArtifact(getter_source=text, **fields)).decode()
     written = written.replace("PORT", web.base.rpartition(":")[2]).replace("HOST", str(host))
     artifact = msgspec.json.decode(written, type=TaskArtifact)
-    web.asked.clear()
+    web.requests.clear()
     await Fetcher(chosen, SystemClock(), None).fetch(artifact, work, paths, None)
     return Path(paths.local)
 
@@ -122,7 +122,7 @@ async def test_an_artifact_cannot_reach_what_its_row_states(
 ):
     with pytest.raises(ArtifactError, match=error):
         await fetch(host, web, text, settings, **fields)
-    assert settings != SAFE or web.asked == []
+    assert settings != SAFE or web.requests == []
     assert not (host / "x").exists()
 
 
@@ -135,7 +135,7 @@ async def test_s3_never_uses_the_agents_credentials(host, web, monkeypatch):
     monkeypatch.setenv("AWS_ACCESS_KEY_ID", "agent")
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "agent")
     await fetch(host, web, "s3::http://127.0.0.1:PORT/x", {})
-    assert ["authorization" in headers for _, headers in web.asked] == [False]
+    assert ["authorization" in headers for _, headers in web.requests] == [False]
 
 
 @pytest.mark.parametrize("isolated", [False, True])
@@ -146,8 +146,8 @@ async def test_isolated_git_does_not_use_the_agents_netrc(host, web, monkeypatch
     monkeypatch.setitem(web.headers, "WWW-Authenticate", 'Basic realm="git"')
     with pytest.raises(ArtifactError):
         await fetch(host, web, "git::http://localhost:PORT/private", {"isolate_git": isolated})
-    assert web.asked
-    assert any("authorization" in headers for _, headers in web.asked) != isolated
+    assert web.requests
+    assert any("authorization" in headers for _, headers in web.requests) != isolated
 
 
 async def test_isolated_git_does_not_use_the_agents_ssh_keys(host, web, monkeypatch):

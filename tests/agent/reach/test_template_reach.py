@@ -15,7 +15,13 @@ from nomadpy.jobspec.template.functions.library import functions
 from nomadpy.jobspec.template.functions.lookups import Lookups
 from nomadpy.models.jobs.task_blocks import ChangeScript, Template, WaitConfig
 from tests.support.agent.task_reach import assert_covered
-from tests.support.agent.template_world import PATH, TemplateWorld, said, template, templated
+from tests.support.agent.template_world import (
+    PATH,
+    TemplateWorld,
+    event_messages,
+    template,
+    templated,
+)
 
 SECRET = "the-agents-secret"
 
@@ -167,7 +173,7 @@ def test_every_template_option_has_a_row():
 async def test_a_template_cannot_reach_what_its_row_states(secret, host_files):
     world, private = TemplateWorld(), PrivatePaths(secrets=(secret,))
     world.settings = msgspec.structs.replace(world.settings, host_files=host_files, private=private)
-    world.shelf.denied.add(PATH)
+    world.catalog.denied.add(PATH)
     rows = [(fields, event) for fields, unsandboxed, event in OPTIONS if unsandboxed == host_files]
     expected = []
     for number, (fields, event) in enumerate(rows, 1):
@@ -178,7 +184,8 @@ async def test_a_template_cannot_reach_what_its_row_states(secret, host_files):
     async with world.running():
         await world.servers.until(
             lambda: all(
-                alloc.id in world.servers.reported and event in "".join(said(world, alloc))
+                alloc.id in world.servers.reported
+                and event in "".join(event_messages(world, alloc))
                 for alloc, event in expected
             ),
             within_s=30,

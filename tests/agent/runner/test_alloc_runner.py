@@ -229,7 +229,7 @@ async def test_an_in_place_update_applies_without_a_restart() -> None:
         world.servers.change(alloc.id, job=changed.job)
         process = next(iter(world.driver.processes.values()))
         await world.servers.until(
-            lambda: len(world.servers.wanted) == 1 and len(world.servers.beats) > 2
+            lambda: len(world.servers.desired) == 1 and len(world.servers.heartbeats) > 2
         )
         assert world.driver.started == ["task"]
         process.ended.set_result(ExitResult(exit_code=1))

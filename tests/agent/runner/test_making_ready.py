@@ -18,7 +18,7 @@ UPDATE = UpdateStrategy(
 )
 
 
-class Fetching(ScriptedDriver):
+class SlowFetchDriver(ScriptedDriver):
     """Each fetch takes `fetch_s`, and the first `fails` attempts fail."""
 
     def __init__(self, fetch_s: float, fails: int = 0) -> None:
@@ -43,7 +43,7 @@ class Fetching(ScriptedDriver):
 
 async def test_a_long_fetch_does_not_count_against_the_healthy_deadline() -> None:
     world = World()
-    world.driver = Fetching(fetch_s=300)
+    world.driver = SlowFetchDriver(fetch_s=300)
     async with world.running():
         alloc = allocation(task(), group={"update": UPDATE}, deployment_id="d")
         world.servers.want(alloc)
@@ -88,7 +88,7 @@ async def test_fetching_artifacts_does_not_count_against_the_healthy_deadline_ei
 
 async def test_a_stop_cancels_the_fetch() -> None:
     world = World()
-    world.driver = driver = Fetching(fetch_s=300)
+    world.driver = driver = SlowFetchDriver(fetch_s=300)
     async with world.running():
         alloc = allocation(task())
         world.servers.want(alloc)
@@ -103,7 +103,7 @@ async def test_a_stop_cancels_the_fetch() -> None:
 
 async def test_a_failed_fetch_is_a_driver_failure_and_is_retried() -> None:
     world = World()
-    world.driver = Fetching(fetch_s=1, fails=1)
+    world.driver = SlowFetchDriver(fetch_s=1, fails=1)
     async with world.running():
         alloc = allocation(task(attempts=1))
         world.servers.want(alloc)

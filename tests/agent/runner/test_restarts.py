@@ -17,7 +17,9 @@ SECOND = 1_000_000_000
 NOW = 1_795_000_000 * SECOND
 
 
-def ask(policy: RestartPolicy, history: RestartHistory, now_ns: int, **more: Any) -> Verdict:
+def restart_verdict(
+    policy: RestartPolicy, history: RestartHistory, now_ns: int, **more: Any
+) -> Verdict:
     chosen: dict[str, Any] = {
         "successful": False,
         "recoverable": True,
@@ -35,7 +37,7 @@ def policy(attempts: int, mode: str) -> RestartPolicy:
 def test_mode_fail_gives_up_after_the_allowed_attempts() -> None:
     history, actions, reason = RestartHistory(), [], ""
     for number in range(3):
-        verdict = ask(policy(2, "fail"), history, NOW + number * SECOND)
+        verdict = restart_verdict(policy(2, "fail"), history, NOW + number * SECOND)
         history, reason = verdict.history, verdict.reason
         actions.append(verdict.action)
     assert actions == ["restart", "restart", "fail"]
@@ -45,7 +47,7 @@ def test_mode_fail_gives_up_after_the_allowed_attempts() -> None:
 def test_mode_delay_waits_for_the_end_of_the_interval() -> None:
     history = RestartHistory()
     for number in range(3):
-        verdict = ask(policy(2, "delay"), history, NOW + number * SECOND)
+        verdict = restart_verdict(policy(2, "delay"), history, NOW + number * SECOND)
         history = verdict.history
     assert verdict.action == "restart"
     assert verdict.delay_ns == 58 * SECOND
@@ -54,17 +56,20 @@ def test_mode_delay_waits_for_the_end_of_the_interval() -> None:
 
 def test_a_new_interval_forgets_the_old_attempts() -> None:
     history = RestartHistory(window_start_ns=NOW, count=2)
-    verdict = ask(policy(2, "fail"), history, NOW + 61 * SECOND)
+    verdict = restart_verdict(policy(2, "fail"), history, NOW + 61 * SECOND)
     assert verdict.action == "restart"
     assert verdict.history == RestartHistory(window_start_ns=NOW + 61 * SECOND, count=1)
 
 
 def test_a_successful_exit_completes_a_run_to_completion_task() -> None:
-    verdict = ask(
+    verdict = restart_verdict(
         policy(2, "fail"), RestartHistory(), NOW, successful=True, restart_on_success=False
     )
     assert verdict.action == "complete"
-    assert ask(policy(2, "fail"), RestartHistory(), NOW, successful=True).action == "restart"
+    assert (
+        restart_verdict(policy(2, "fail"), RestartHistory(), NOW, successful=True).action
+        == "restart"
+    )
 
 
 def test_only_long_running_tasks_restart_after_success() -> None:
@@ -95,7 +100,7 @@ def test_restarts_per_interval_never_exceed_the_limit(
     history, now, prompt = RestartHistory(), NOW, []
     for gap in gaps:
         now += gap * SECOND
-        verdict = ask(policy(attempts, mode), history, now)
+        verdict = restart_verdict(policy(attempts, mode), history, now)
         if verdict.action == "fail":
             return
         if verdict.history.window_start_ns != history.window_start_ns:

@@ -14,7 +14,7 @@ from nomadpy.models.jobs.resources import AllocatedDeviceResource
 from nomadpy.models.nodes.node import NodeDevice
 from nomadpy.simulator.real_agents.scripted_tasks import Script
 from tests.support.agent.agent_world import LoopClock, World, allocation, kinds, task
-from tests.support.agent.device_world import Scripted, given
+from tests.support.agent.device_world import ScriptedPlugin, allocated_devices
 
 
 def with_devices(alloc: Allocation, *devices: AllocatedDeviceResource) -> Allocation:
@@ -30,10 +30,10 @@ def with_devices(alloc: Allocation, *devices: AllocatedDeviceResource) -> Alloca
 
 
 async def test_a_task_starts_with_the_variables_and_nodes_of_its_devices() -> None:
-    world, plugin = World(), Scripted("X", "a", "b")
+    world, plugin = World(), ScriptedPlugin("X", "a", "b")
     # A job cannot claim other jobs' devices.
     device_task = task("task", env={"OF_X": "all", "COPY": "${NOMAD_DEVICE_ACME_GPU_T4}"})
-    alloc = with_devices(allocation(device_task, task("other")), given("b"))
+    alloc = with_devices(allocation(device_task, task("other")), allocated_devices("b"))
     async with world.running(devices=Devices([plugin], LoopClock())):
         world.servers.want(alloc)
         await world.servers.until(lambda: world.servers.status(alloc.id) == "running")
@@ -47,13 +47,13 @@ async def test_a_task_starts_with_the_variables_and_nodes_of_its_devices() -> No
 
 
 async def test_a_failed_reservation_is_retried_by_the_restart_policy() -> None:
-    world, plugin = World(), Scripted("X", "a")
-    plugin.refusal = DeviceError("the firmware sleeps")
-    alloc = with_devices(allocation(task(attempts=5, delay_s=2.0)), given("a"))
+    world, plugin = World(), ScriptedPlugin("X", "a")
+    plugin.reserve_error = DeviceError("the firmware sleeps")
+    alloc = with_devices(allocation(task(attempts=5, delay_s=2.0)), allocated_devices("a"))
     async with world.running(devices=Devices([plugin], LoopClock())):
         world.servers.want(alloc)
         await world.servers.until(lambda: len(plugin.reserved) == 2)
-        plugin.refusal = None
+        plugin.reserve_error = None
         await world.servers.until(lambda: world.servers.status(alloc.id) == "running")
     assert world.driver.started == ["task"]
     seen = world.servers.reported[alloc.id]
@@ -63,9 +63,9 @@ async def test_a_failed_reservation_is_retried_by_the_restart_policy() -> None:
 
 
 async def test_a_permanent_error_fails_the_allocation_immediately() -> None:
-    world, plugin = World(), Scripted("X", "a")
-    plugin.refusal = DeviceError("never", recoverable=False)
-    alloc = with_devices(allocation(task(attempts=5)), given("a"))
+    world, plugin = World(), ScriptedPlugin("X", "a")
+    plugin.reserve_error = DeviceError("never", recoverable=False)
+    alloc = with_devices(allocation(task(attempts=5)), allocated_devices("a"))
     async with world.running(devices=Devices([plugin], LoopClock())):
         world.servers.want(alloc)
         await world.servers.until(lambda: world.servers.status(alloc.id) == "failed")
@@ -74,13 +74,13 @@ async def test_a_permanent_error_fails_the_allocation_immediately() -> None:
 
 
 async def test_recovery_does_not_reserve_devices_again() -> None:
-    world, plugin = World(), Scripted("X", "a")
-    alloc = with_devices(allocation(), given("a"))
+    world, plugin = World(), ScriptedPlugin("X", "a")
+    alloc = with_devices(allocation(), allocated_devices("a"))
     async with world.running(devices=Devices([plugin], LoopClock())):
         world.servers.want(alloc)
         await world.servers.until(lambda: world.servers.status(alloc.id) == "running")
     assert plugin.reserved == [["a"]]
-    new_plugin = Scripted("X", "a")
+    new_plugin = ScriptedPlugin("X", "a")
     async with world.running(devices=Devices([new_plugin], LoopClock())) as agent:
         await world.servers.until(lambda: agent.sync.runners and agent.sync.restored.is_set())
         assert agent.sync.runner(alloc.id).tasks["task"].is_running
@@ -89,9 +89,9 @@ async def test_recovery_does_not_reserve_devices_again() -> None:
 
 
 async def test_a_task_restart_reserves_devices_again() -> None:
-    world, plugin = World(), Scripted("X", "a")
+    world, plugin = World(), ScriptedPlugin("X", "a")
     world.driver.script("task", Script(runs_s=1.0, exit_code=1), Script())
-    alloc = with_devices(allocation(task(attempts=2)), given("a"))
+    alloc = with_devices(allocation(task(attempts=2)), allocated_devices("a"))
     async with world.running(devices=Devices([plugin], LoopClock())):
         world.servers.want(alloc)
         await world.servers.until(lambda: world.driver.started == ["task", "task"])
@@ -99,26 +99,26 @@ async def test_a_task_restart_reserves_devices_again() -> None:
 
 
 async def test_devices_are_reported_at_registration_and_on_every_change() -> None:
-    world, plugin = World(), Scripted("X", "a")
+    world, plugin = World(), ScriptedPlugin("X", "a")
     async with world.running(devices=Devices([plugin], LoopClock())):
         await world.servers.until(lambda: len(world.servers.registrations) == 1)
         (first,) = world.servers.registrations
         assert first.node_resources is not None
-        assert first.node_resources.devices == plugin.found
-        (group,) = plugin.found
+        assert first.node_resources.devices == plugin.groups
+        (group,) = plugin.groups
         unhealthy = NodeDevice(id="a", healthy=False, health_description="hot")
-        plugin.found = [msgspec.structs.replace(group, instances=[unhealthy])]
+        plugin.groups = [msgspec.structs.replace(group, instances=[unhealthy])]
         await world.servers.until(
             lambda: len(world.servers.registrations) == 2, within_s=plugin.interval_s + 2
         )
     second = world.servers.registrations[1]
     assert second.node_resources is not None
-    assert second.node_resources.devices == plugin.found
+    assert second.node_resources.devices == plugin.groups
 
 
 async def test_device_stats_appear_in_node_and_task_stats() -> None:
-    world, plugin = World(), Scripted("X", "a", "b")
-    alloc = with_devices(allocation(task(), task("other")), given("b"))
+    world, plugin = World(), ScriptedPlugin("X", "a", "b")
+    alloc = with_devices(allocation(task(), task("other")), allocated_devices("b"))
     async with world.running(devices=Devices([plugin], LoopClock())) as agent:
         world.servers.want(alloc)
         await world.servers.until(lambda: world.servers.status(alloc.id) == "running")

@@ -12,7 +12,7 @@ from nomadpy.simulator.real_agents.scripted_tasks import ScriptedDriver
 from tests.support.agent.agent_world import SECOND, World, allocation, task
 
 
-class Checked(ScriptedDriver):
+class HealthCheckDriver(ScriptedDriver):
     """A driver whose task checks pass after `passes_s`."""
 
     def __init__(self, passes_s: float) -> None:
@@ -46,7 +46,7 @@ async def test_the_check_applies_only_if_the_job_uses_checks(
     asks: str, passes_s: float, healthy_after_s: float, reason: str
 ) -> None:
     world = World()
-    world.driver = Checked(passes_s)
+    world.driver = HealthCheckDriver(passes_s)
     update = UpdateStrategy(
         health_check=asks, min_healthy_time=10 * SECOND, healthy_deadline=60 * SECOND
     )

@@ -21,7 +21,7 @@ from nomadpy.runtime.errors import (
 )
 
 
-class One:
+class FakeServer:
     """A server that answers with its address, or fails."""
 
     def __init__(self, address: str, asked: list[str], error: NomadError | None) -> None:
@@ -41,7 +41,7 @@ class One:
 
 def caller(errors: dict[str, NomadError], servers: ServerList) -> tuple[FailoverCaller, list[str]]:
     contacted: list[str] = []
-    return FailoverCaller(servers, lambda a: One(a, contacted, errors.get(a))), contacted
+    return FailoverCaller(servers, lambda a: FakeServer(a, contacted, errors.get(a))), contacted
 
 
 def servers(*addresses: str) -> ServerList:

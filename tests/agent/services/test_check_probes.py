@@ -66,11 +66,11 @@ async def probe(one: CheckSpec, script: Any = None) -> Outcome:
 class Handler(http.server.BaseHTTPRequestHandler):
     """Responds with the status code in the path, and records the requests."""
 
-    asked: list[tuple[str, str, str, bytes]] = []  # noqa: RUF012
+    requests: list[tuple[str, str, str, bytes]] = []  # noqa: RUF012
 
-    def answer(self) -> None:
+    def respond(self) -> None:
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
-        self.asked.append((self.command, self.path, self.headers.get("X-Check", ""), body))
+        self.requests.append((self.command, self.path, self.headers.get("X-Check", ""), body))
         status = int(self.path.partition("?")[0].strip("/") or 200)
         self.send_response(status)
         self.send_header("Location", "http://127.0.0.1:1/500")
@@ -78,7 +78,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
         self.end_headers()
         self.wfile.write(b"sick")
 
-    do_GET = do_POST = answer  # noqa: N815
+    do_GET = do_POST = respond  # noqa: N815
 
     def log_message(self, *_: Any) -> None:
         """Suppress logging."""
@@ -87,7 +87,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
 @pytest.fixture
 def web() -> Iterator[int]:
     """The port of an HTTP server."""
-    Handler.asked.clear()
+    Handler.requests.clear()
     server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Handler)
     thread = threading.Thread(target=server.serve_forever, args=(0.02,), daemon=True)
     thread.start()
@@ -101,10 +101,10 @@ def web() -> Iterator[int]:
 async def test_http_checks_send_the_configured_request_and_ignore_redirects(web: int) -> None:
     sent = spec(web, method="POST", body="ping", header={"X-Check": ["a"]}, path="201")
     assert await probe(sent) == Outcome(status="success", output="nomad: http ok", code=201)
-    assert Handler.asked == [("POST", "/201", "a", b"ping")]
+    assert Handler.requests == [("POST", "/201", "a", b"ping")]
     assert (await probe(spec(web, path="/302"))).status == "success"
     assert await probe(spec(web, path="/503")) == Outcome(status="failure", output="sick", code=503)
-    assert len(Handler.asked) == 3
+    assert len(Handler.requests) == 3
 
 
 @pytest.mark.real_time
@@ -283,7 +283,7 @@ async def test_a_space_in_the_path_of_a_check_is_escaped(web: int) -> None:
     assert (
         await probe(spec(web, path="/200?query=SELECT 1&a=%2F", timeout=30 * SECOND))
     ).status == "success"
-    assert Handler.asked[0][1] == "/200?query=SELECT%201&a=%2F"
+    assert Handler.requests[0][1] == "/200?query=SELECT%201&a=%2F"
 
 
 @pytest.mark.parametrize(

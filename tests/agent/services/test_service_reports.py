@@ -15,10 +15,12 @@ from nomadpy.runtime.entropy import SeededEntropy
 
 class Servers:
     def __init__(self):
-        self.heard = []
+        self.received = []
 
     async def call(self, _method, request, **_options):
-        self.heard.append({key: [r.status for r in rows] for key, rows in request.services.items()})
+        self.received.append(
+            {key: [r.status for r in rows] for key, rows in request.services.items()}
+        )
         return ServiceReported(mark="1.1")
 
 
@@ -48,4 +50,4 @@ async def test_a_restored_service_is_not_reported_as_pending(result):
         reports.put("restored", rows(*result))
         await reports.until_known("restored")
         running.cancel()
-    assert servers.heard == [{"new": ["pending"]}, {"restored": result}]
+    assert servers.received == [{"new": ["pending"]}, {"restored": result}]

@@ -56,23 +56,23 @@ def rows(world: World) -> dict[str, ServiceRegistration]:
     return {row.service_name: row for row in world.servers.services.values()}
 
 
-class Answers:
+class CheckResults:
     """Scripted check results, by check name."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        self.found: dict[str, str] = {}
+        self.statuses: dict[str, str] = {}
         self.times: list[float] = []
         monkeypatch.setattr(Probes, "run", self._run)
 
     async def _run(self, spec: CheckSpec, script: Any) -> Outcome:
         self.times.append(asyncio.get_running_loop().time())
-        status: Any = self.found.get(spec.definition.name, "success")
+        status: Any = self.statuses.get(spec.definition.name, "success")
         return Outcome(status=status, output=f"{spec.address}:{spec.port}")
 
 
 @pytest.fixture
-def answers(monkeypatch: pytest.MonkeyPatch) -> Answers:
-    return Answers(monkeypatch)
+def check_results(monkeypatch: pytest.MonkeyPatch) -> CheckResults:
+    return CheckResults(monkeypatch)
 
 
 async def test_services_appear_when_their_tasks_run_with_everything_interpolated() -> None:
@@ -236,9 +236,11 @@ async def statuses(agent: Agent, alloc: Allocation) -> dict[str, str]:
     return {s.check: s.status for s in agent.services.statuses(alloc.id).values()}
 
 
-async def test_a_failing_service_stays_in_the_list_with_its_status(answers: Answers) -> None:
+async def test_a_failing_service_stays_in_the_list_with_its_status(
+    check_results: CheckResults,
+) -> None:
     world = World()
-    answers.found["alive"] = "failure"
+    check_results.statuses["alive"] = "failure"
     alloc = placed(group={"services": [service(checks=[check()])]})
     async with world.running() as agent:
         world.servers.want(alloc)
@@ -249,30 +251,30 @@ async def test_a_failing_service_stays_in_the_list_with_its_status(answers: Answ
             "web.g[0]",
             "10.0.0.9:21000",
         )
-        answers.found["alive"] = "success"
+        check_results.statuses["alive"] = "success"
         await world.servers.until(lambda: rows(world)["web"].status == "")
 
 
 async def test_check_failures_are_reported_only_if_they_outlast_startup(
-    answers: Answers,
+    check_results: CheckResults,
 ) -> None:
     for seconds, is_reported in ((2.0, False), (12.0, True)):
         world = World()
-        answers.found["alive"] = "failure"
+        check_results.statuses["alive"] = "failure"
         alloc = placed(group={"services": [service(checks=[check()])]})
         async with world.running():
             world.servers.want(alloc)
             await world.servers.until(lambda world=world: bool(rows(world)))
             await asyncio.sleep(seconds)
-            answers.found["alive"] = "success"
+            check_results.statuses["alive"] = "success"
             await asyncio.sleep(20.0)
             states = world.servers.reported[alloc.id].task_states or {}
             assert ("alive" in str(states["task"].events)) is is_reported
 
 
-async def test_a_deployment_waits_for_checks(answers: Answers) -> None:
+async def test_a_deployment_waits_for_checks(check_results: CheckResults) -> None:
     world = World()
-    answers.found["alive"] = "failure"
+    check_results.statuses["alive"] = "failure"
     rule = UpdateStrategy(
         health_check="checks", min_healthy_time=5 * SECOND, healthy_deadline=300 * SECOND
     )
@@ -286,16 +288,18 @@ async def test_a_deployment_waits_for_checks(answers: Answers) -> None:
 
     async with world.running():
         world.servers.want(alloc)
-        answers.found["optional"] = "failure"
+        check_results.statuses["optional"] = "failure"
         await asyncio.sleep(100.0)
         assert health() is None
-        answers.found["alive"] = "success"
+        check_results.statuses["alive"] = "success"
         await world.servers.until(lambda: health() is True, within_s=30.0)
 
 
-async def test_a_check_that_never_passes_fails_the_deployment_by_name(answers: Answers) -> None:
+async def test_a_check_that_never_passes_fails_the_deployment_by_name(
+    check_results: CheckResults,
+) -> None:
     world = World()
-    answers.found["alive"] = "failure"
+    check_results.statuses["alive"] = "failure"
     rule = UpdateStrategy(
         health_check="checks", min_healthy_time=SECOND, healthy_deadline=30 * SECOND
     )
@@ -315,9 +319,11 @@ async def test_a_check_that_never_passes_fails_the_deployment_by_name(answers: A
     assert 'Check "alive"' in str(events)
 
 
-async def test_check_restart_restarts_within_the_policy_and_then_fails(answers: Answers) -> None:
+async def test_check_restart_restarts_within_the_policy_and_then_fails(
+    check_results: CheckResults,
+) -> None:
     world = World()
-    answers.found["alive"] = "failure"
+    check_results.statuses["alive"] = "failure"
     rule = CheckRestart(limit=3, grace=20 * SECOND)
     alloc = placed(
         task(attempts=1, services=[service(checks=[check(check_restart=rule)])]),
@@ -333,57 +339,63 @@ async def test_check_restart_restarts_within_the_policy_and_then_fails(answers: 
 
 
 async def test_a_check_with_a_long_interval_passes_soon_after_a_slow_start(
-    answers: Answers,
+    check_results: CheckResults,
 ) -> None:
     world = World()
-    answers.found["alive"] = "failure"
+    check_results.statuses["alive"] = "failure"
     rare = check(interval=1200 * SECOND, check_restart=CheckRestart(limit=2))
     alloc = placed(task(services=[service(checks=[rare])]))
     async with world.running() as agent:
         world.servers.want(alloc)
         await asyncio.sleep(40.0)
-        answers.found.clear()
+        check_results.statuses.clear()
         await asyncio.sleep(15.0)
         assert await statuses(agent, alloc) == {"alive": "success"}
         # The earlier failures did not count, and the regular interval now applies.
         assert world.driver.started == ["task"]
-        answers.times.clear()
+        check_results.times.clear()
         await asyncio.sleep(1500.0)
-        assert len(answers.times) == 1
+        assert len(check_results.times) == 1
 
 
-async def test_a_check_that_never_passes_returns_to_its_interval(answers: Answers) -> None:
+async def test_a_check_that_never_passes_returns_to_its_interval(
+    check_results: CheckResults,
+) -> None:
     world = World()
-    answers.found["alive"] = "failure"
+    check_results.statuses["alive"] = "failure"
     async with world.running():
         world.servers.want(placed(task(services=[service(checks=[check(interval=60 * SECOND)])])))
         await asyncio.sleep(300.0)
-        assert len(answers.times) < 25
-        answers.times.clear()
+        assert len(check_results.times) < 25
+        check_results.times.clear()
         await asyncio.sleep(600.0)
-        assert len(answers.times) <= 11
+        assert len(check_results.times) <= 11
 
 
-async def test_thousands_of_checks_do_not_run_at_the_same_moment(answers: Answers) -> None:
+async def test_thousands_of_checks_do_not_run_at_the_same_moment(
+    check_results: CheckResults,
+) -> None:
     world = World()
     checks = [check(f"c{n}") for n in range(1000)]
     alloc = placed(group={"services": [service(checks=checks)]})
     async with world.running():
         world.servers.want(alloc)
         await asyncio.sleep(5.0)
-    answers.times.clear()
+    check_results.times.clear()
     async with world.running():
         await asyncio.sleep(60.0)
-    first = answers.times[0]
+    first = check_results.times[0]
     counts = [
-        sum(t // 1 == second for t in answers.times)
+        sum(t // 1 == second for t in check_results.times)
         for second in range(int(first) + 2, int(first) + 50)
     ]
-    assert len(answers.times) > 5000
+    assert len(check_results.times) > 5000
     assert max(counts) < 200
 
 
-async def test_a_task_restart_resets_the_group_checks_grace_period(answers: Answers) -> None:
+async def test_a_task_restart_resets_the_group_checks_grace_period(
+    check_results: CheckResults,
+) -> None:
     world = World()
     rule = CheckRestart(limit=1, grace=60 * SECOND)
     alloc = placed(
@@ -392,7 +404,7 @@ async def test_a_task_restart_resets_the_group_checks_grace_period(answers: Answ
     async with world.running():
         world.servers.want(alloc)
         await asyncio.sleep(100)
-        answers.found["alive"] = "failure"
+        check_results.statuses["alive"] = "failure"
         await world.servers.until(lambda: len(world.driver.started) == 2)
         await asyncio.sleep(55)
         assert len(world.driver.started) == 2
@@ -400,14 +412,14 @@ async def test_a_task_restart_resets_the_group_checks_grace_period(answers: Answ
 
 
 async def test_group_checks_count_no_failures_while_the_task_waits_to_restart(
-    answers: Answers,
+    check_results: CheckResults,
 ) -> None:
     world = World()
     rule = CheckRestart(limit=1, grace=30 * SECOND)
     policy = RestartPolicy(attempts=5, interval=3600 * SECOND, delay=100 * SECOND, mode="fail")
     slow = msgspec.structs.replace(task(), restart_policy=policy)
     alloc = placed(slow, group={"services": [service(checks=[check(check_restart=rule)])]})
-    answers.found["alive"] = "failure"
+    check_results.statuses["alive"] = "failure"
     async with world.running():
         world.servers.want(alloc)
         await asyncio.sleep(60)
@@ -417,7 +429,9 @@ async def test_group_checks_count_no_failures_while_the_task_waits_to_restart(
         assert kinds(world.servers.reported[alloc.id])[-1] == "Started"
 
 
-async def test_a_canary_reports_its_consul_fields_and_each_checks_status(answers: Answers) -> None:
+async def test_a_canary_reports_its_consul_fields_and_each_checks_status(
+    check_results: CheckResults,
+) -> None:
     world = World()
     web = service(
         provider="consul",
@@ -439,7 +453,7 @@ async def test_a_canary_reports_its_consul_fields_and_each_checks_status(answers
     async with world.running():
         world.servers.want(canary)
         details = await until_status("passing")
-        answers.found["alive"] = "failure"
+        check_results.statuses["alive"] = "failure"
         await until_status("warning")
         await until_status("critical")
     assert details.meta == {"track": "canary-app"}

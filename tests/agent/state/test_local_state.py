@@ -236,7 +236,7 @@ async def test_a_disk_that_is_full_in_the_middle_of_opening_changes_nothing(
     small_disk: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     path = small_disk / "state.db"
-    await filled(path)
+    await populate(path)
     before = contents(small_disk)
     filler = fill(small_disk)
     with monkeypatch.context() as blind:
@@ -263,7 +263,7 @@ async def test_an_unopenable_or_newer_database_is_left_unchanged(tmp_path: Path)
         SQLiteState(path)
     assert path.is_dir()
     newer = tmp_path / "newer.db"
-    await filled(newer)
+    await populate(newer)
     with sqlite3.connect(newer) as database:
         database.execute("PRAGMA user_version = 3")
     database.close()
@@ -287,7 +287,7 @@ async def test_an_undecodable_row_does_not_hide_the_others(tmp_path: Path) -> No
     await restarted.close()
 
 
-async def filled(path: Path) -> None:
+async def populate(path: Path) -> None:
     state = SQLiteState(path)
     await exercise(state)
     await state.put_alloc(allocation(number=3), since_ns=13)
@@ -316,7 +316,7 @@ async def test_a_flipped_bit_is_detected_and_reported(
     tmp_path: Path, statement: str, said: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     path = tmp_path / "state.db"
-    await filled(path)
+    await populate(path)
     intact = {r.alloc.id: r for r in await reopened(path)}
     for bit in range(0, 160, 7):
 
@@ -360,7 +360,7 @@ async def reopened(path: Path) -> list[AllocRecord]:
 
 async def test_a_corrupt_identity_is_treated_like_a_corrupt_file(tmp_path: Path) -> None:
     path = tmp_path / "state.db"
-    await filled(path)
+    await populate(path)
     with sqlite3.connect(path) as database:
         database.execute("UPDATE facts SET value = x'00' || value WHERE name = 'node'")
     database.close()
@@ -374,7 +374,7 @@ async def test_a_corrupt_identity_is_treated_like_a_corrupt_file(tmp_path: Path)
 @pytest.mark.parametrize("seed", range(40))
 async def test_corruption_never_returns_wrong_data(tmp_path: Path, seed: int) -> None:
     path = tmp_path / "state.db"
-    await filled(path)
+    await populate(path)
     intact = {r.alloc.id: r for r in await reopened(path)}
     rng = random.Random(seed)
     data = bytearray(path.read_bytes())
@@ -399,7 +399,7 @@ async def test_corruption_never_returns_wrong_data(tmp_path: Path, seed: int) ->
 
 async def test_a_database_without_checksums_is_migrated(tmp_path: Path) -> None:
     path = tmp_path / "state.db"
-    await filled(path)
+    await populate(path)
     intact = await reopened(path)
     with sqlite3.connect(path) as database:
         for table, column in (("facts", "value"), ("allocs", "alloc"), ("allocs", "health"), ("tasks", "record")):  # fmt: skip

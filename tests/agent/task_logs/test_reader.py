@@ -67,29 +67,29 @@ async def test_a_follower_crosses_files_and_reports_truncation_and_removal(
         str(tmp_path), "t", "stdout", offset=0, origin="start", follow=True
     )
 
-    async def take() -> StreamFrame:
+    async def next_frame() -> StreamFrame:
         async with asyncio.timeout(5):
             while not (frame := await anext(frames)).file:
                 pass
             return frame
 
-    assert (await take()).data == b"one\n"
+    assert (await next_frame()).data == b"one\n"
     with open(tmp_path / "t.stdout.0", "ab") as file:
         file.write(b"two\n")
         file.flush()
-        frame = await take()
+        frame = await next_frame()
         assert (frame.data, frame.offset) == (b"two\n", 8)
         file.write(b"late\n")
     write(tmp_path, b"three\n", first=1)
-    assert (await take()).data == b"late\n"
-    assert (await take()).data == b"three\n"
+    assert (await next_frame()).data == b"late\n"
+    assert (await next_frame()).data == b"three\n"
     os.truncate(tmp_path / "t.stdout.1", 0)
-    assert (await take()).file_event == FILE_TRUNCATED
+    assert (await next_frame()).file_event == FILE_TRUNCATED
     (tmp_path / "t.stdout.1").unlink()
-    frame = await take()
+    frame = await next_frame()
     assert (frame.file, frame.file_event) == ("alloc/logs/t.stdout.1", FILE_DELETED)
     write(tmp_path, b"four\n", first=2)
-    assert (await take()).data == b"four\n"
+    assert (await next_frame()).data == b"four\n"
     await frames.aclose()  # type: ignore[attr-defined]
 
 

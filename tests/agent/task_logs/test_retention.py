@@ -15,7 +15,7 @@ DAY = 86_400 * SECOND
 SMALL = Retention(max_size="1MiB", min_free_percent=0)
 
 
-async def ran(node, data, job_id="web", **fields):
+async def run_task(node, data, job_id="web", **fields):
     source = node.place(job_id, **fields)
     node.write(source, data)
     await node.collect(source)
@@ -47,9 +47,9 @@ async def test_retained_logs_are_compressed_private_and_found_after_a_restart(tm
 
 async def test_logs_are_deleted_after_seven_days(tmp_path):
     node = LogNode(tmp_path)
-    await ran(node, b"old\n")
+    await run_task(node, b"old\n")
     node.clock.ns += 7 * DAY - SECOND
-    await ran(node, b"new\n")
+    await run_task(node, b"new\n")
     assert sorted(node.messages()) == ["new", "old"]
     node.clock.ns += 2 * SECOND
     await node.store.prune()
@@ -59,13 +59,13 @@ async def test_logs_are_deleted_after_seven_days(tmp_path):
 
 async def test_a_noisy_namespace_or_job_evicts_only_its_own_logs(tmp_path):
     node = LogNode(tmp_path, SMALL)
-    await ran(node, b"backup ok\n", "backup", namespace="quiet")
-    await ran(node, b"report ok\n", "report")
+    await run_task(node, b"backup ok\n", "backup", namespace="quiet")
+    await run_task(node, b"report ok\n", "report")
     for number in range(8):
-        await ran(node, os.urandom(200_000), f"flood/dispatch-{number}", parent_id="flood")
+        await run_task(node, os.urandom(200_000), f"flood/dispatch-{number}", parent_id="flood")
     assert node.messages("report") == ["report ok"]
     for number in range(40):
-        await ran(node, b"tiny\n", f"many-{number}")
+        await run_task(node, b"tiny\n", f"many-{number}")
     assert node.messages("backup", namespace="quiet") == ["backup ok"]
     assert node.messages("many-39") == ["tiny"]
     assert sum(path.stat().st_size for path in archives(node)) <= 1 << 20
@@ -100,8 +100,8 @@ async def test_logs_give_way_when_the_disk_runs_low(tmp_path, monkeypatch):
     node = LogNode(tmp_path, Retention())
     usage = shutil.disk_usage(tmp_path)._replace(total=10**9, used=5 * 10**8, free=5 * 10**8)
     monkeypatch.setattr(shutil, "disk_usage", lambda _: usage)
-    await ran(node, b"old\n")
-    await ran(node, b"new\n")
+    await run_task(node, b"old\n")
+    await run_task(node, b"new\n")
     usage = usage._replace(used=9 * 10**8 + 1000, free=10**8 - 1000)
     await node.store.prune()
     assert node.messages() == ["new"]
@@ -110,13 +110,13 @@ async def test_logs_give_way_when_the_disk_runs_low(tmp_path, monkeypatch):
 async def test_a_failure_to_retain_is_counted_and_does_not_stop_garbage_collection(tmp_path):
     node = LogNode(tmp_path)
     (tmp_path / "client").write_text("not a directory")
-    await ran(node, b"lost\n")
+    await run_task(node, b"lost\n")
     assert node.metric("retention_failures") == 1
 
 
 async def test_nothing_is_stored_with_retention_off_or_without_output(tmp_path):
-    await ran(LogNode(tmp_path / "off", Retention(max_age=0)), b"text\n")
-    await ran(LogNode(tmp_path / "silent"), b"")
+    await run_task(LogNode(tmp_path / "off", Retention(max_age=0)), b"text\n")
+    await run_task(LogNode(tmp_path / "silent"), b"")
     assert not list(tmp_path.glob("*/client"))
 
 
@@ -136,7 +136,7 @@ async def test_an_interrupted_removal_does_not_replace_the_archive_with_what_is_
 async def test_corrupt_and_unfinished_archives_do_not_hide_the_others(tmp_path):
     node = LogNode(tmp_path)
     for data in (b"truncated\n", b"damaged\n" * 100, b"whole\n"):
-        await ran(node, data)
+        await run_task(node, data)
     truncated, damaged, intact = archives(node)
     os.truncate(truncated, 10)
     content = bytearray(damaged.read_bytes())

@@ -50,9 +50,9 @@ KNOWN: list[tuple[Input, Any]] = [
         [
             {
                 **{"ID": name, "ServiceName": "db", "NodeID": "n", "JobID": "db", "AllocID": name},
-                **{"Address": f"10.0.0.{name}", "Port": 5432, "Datacenter": "dc1", **more},
+                **{"Address": f"10.0.0.{name}", "Port": 5432, "Datacenter": "dc1", **extra},
             }
-            for name, more in (
+            for name, extra in (
                 ("1", {"Tags": ["main", "eu"]}),
                 ("2", {"Tags": None, "Status": "failure"}),
             )

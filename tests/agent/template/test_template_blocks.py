@@ -77,16 +77,16 @@ def test_template_wait_is_clamped_to_the_operators_bounds() -> None:
     settings = TemplateSettings(bounds=Wait(least_s=2.0, most_s=60.0))
     assert wait_of(Template(), settings) == Wait(least_s=5.0, most_s=240.0)
 
-    def asked(least_s: int, most_s: int) -> Wait:
+    def effective_wait(least_s: int, most_s: int) -> Wait:
         wait = WaitConfig(min=least_s * SECOND, max=most_s * SECOND)
         return wait_of(Template(wait=wait), settings)
 
-    assert asked(10, 20) == Wait(least_s=10.0, most_s=20.0)
-    assert asked(0, 100) == Wait(least_s=2.0, most_s=60.0)
+    assert effective_wait(10, 20) == Wait(least_s=10.0, most_s=20.0)
+    assert effective_wait(0, 100) == Wait(least_s=2.0, most_s=60.0)
 
 
 def test_restarts_signals_and_scripts_are_deduplicated() -> None:
-    def one(mode: str, splay_s: float = 1.0, signal: str = "") -> Definition:
+    def make_definition(mode: str, splay_s: float = 1.0, signal: str = "") -> Definition:
         return Definition(
             name="x",
             source=Source(text=""),
@@ -100,8 +100,12 @@ def test_restarts_signals_and_scripts_are_deduplicated() -> None:
             script=ChangeScript(command="/reload") if mode == "script" else None,
         )
 
-    notifying = [one("signal", signal="SIGHUP"), one("signal", 3.0, "SIGHUP"), one("script")]
-    assert reaction([one("noop", 9.0)]) == Reaction()
-    assert reaction([*notifying, one("restart")]) == Reaction(restart=True, splay_s=3.0)
-    result = reaction([*notifying, one("script")])
+    notifying = [
+        make_definition("signal", signal="SIGHUP"),
+        make_definition("signal", 3.0, "SIGHUP"),
+        make_definition("script"),
+    ]
+    assert reaction([make_definition("noop", 9.0)]) == Reaction()
+    assert reaction([*notifying, make_definition("restart")]) == Reaction(restart=True, splay_s=3.0)
+    result = reaction([*notifying, make_definition("script")])
     assert (result.signals, len(result.scripts), result.restart) == (["SIGHUP"], 1, False)

@@ -13,7 +13,7 @@ from nomadpy.models.nodes.stats import CpuStats, MemoryStats, ResourceUsage
 from nomadpy.runtime.clock import SystemClock
 
 
-class Stepping(SystemClock):
+class SteppingClock(SystemClock):
     """A clock that advances two seconds per reading."""
 
     def __init__(self) -> None:
@@ -46,7 +46,9 @@ def test_a_missing_directory_is_skipped() -> None:
 
 def test_live_processes_are_measured_and_exited_ones_skipped() -> None:
     with subprocess.Popen(["sleep", "60"]) as child:
-        usage = ProcessSampler(Stepping(), core_mhz=1000).sample([child.pid, 1 << 22, os.getpid()])
+        usage = ProcessSampler(SteppingClock(), core_mhz=1000).sample(
+            [child.pid, 1 << 22, os.getpid()]
+        )
         child.kill()
     assert usage.pids is not None
     assert set(usage.pids) == {str(child.pid), str(os.getpid())}
@@ -73,7 +75,7 @@ def percent(sampler: ProcessSampler, *pids: int) -> float:
 def test_an_exited_process_cpu_time_counts_once(seen: bool) -> None:
     work = "import os, time\nwhile time.process_time() < 0.4: pass\nprint(os.getpid())\ninput()"
     script = ["sh", "-c", 'read x; "$0" -uc "$1"; echo ended; read x', sys.executable, work]
-    sampler = ProcessSampler(Stepping(), core_mhz=1000)
+    sampler = ProcessSampler(SteppingClock(), core_mhz=1000)
     with subprocess.Popen(
         script, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0
     ) as shell:

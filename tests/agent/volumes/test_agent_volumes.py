@@ -19,10 +19,10 @@ from nomadpy.models.nodes.node import HostVolumeInfo
 from nomadpy.runtime.clock import SystemClock
 from tests.support.agent.agent_world import World, allocation, task
 
-ONE = "11111111-2222-4333-8444-555555555555"
+VOLUME_ID = "11111111-2222-4333-8444-555555555555"
 
 
-def mounting(script: str = "", *, source: str = "data", **more: Any) -> Allocation:
+def alloc_with_volume(script: str = "", *, source: str = "data", **more: Any) -> Allocation:
     """An allocation of one task with the volume at `data` of its directory."""
     it = task(volume_mounts=[VolumeMount(volume="v", destination="data")])
     if script:
@@ -32,30 +32,32 @@ def mounting(script: str = "", *, source: str = "data", **more: Any) -> Allocati
     return allocation(it, group={"volumes": {"v": wanted}}, **more)
 
 
-def create(volume_id: str = ONE, name: str = "data") -> calls.ClientHostVolumeCreateRequest:
+def create(volume_id: str = VOLUME_ID, name: str = "data") -> calls.ClientHostVolumeCreateRequest:
     return calls.ClientHostVolumeCreateRequest(
         id=volume_id, name=name, node_id="n", plugin_id="mkdir"
     )
 
 
 def delete() -> calls.ClientHostVolumeDeleteRequest:
-    return calls.ClientHostVolumeDeleteRequest(id=ONE, name="data", node_id="n", plugin_id="mkdir")
+    return calls.ClientHostVolumeDeleteRequest(
+        id=VOLUME_ID, name="data", node_id="n", plugin_id="mkdir"
+    )
 
 
-def said(alloc: Allocation) -> list[str]:
+def event_messages(alloc: Allocation) -> list[str]:
     assert alloc.task_states is not None
     return [event.display_message for event in alloc.task_states["task"].events or []]
 
 
 async def test_a_missing_volume_fails_the_task_with_an_event() -> None:
     world = World()
-    alloc = mounting(source="gone")
+    alloc = alloc_with_volume(source="gone")
     world.servers.want(alloc)
     async with world.running():
         await world.servers.until(lambda: world.servers.status(alloc.id) == "failed")
     assert any(
         "volume 'gone' is not on this node" in line
-        for line in said(world.servers.reported[alloc.id])
+        for line in event_messages(world.servers.reported[alloc.id])
     )
     assert world.driver.started == []
 
@@ -65,12 +67,12 @@ async def test_a_directory_that_vanished_fails_the_task_with_an_event_that_names
     tmp_path: Path,
 ) -> None:
     world = World()
-    alloc = mounting()
+    alloc = alloc_with_volume()
     world.servers.want(alloc)
     static = {"data": HostVolumeInfo(name="data", path=f"{tmp_path}/none")}
     async with world.running(host_volumes=static):
         await world.servers.until(lambda: world.servers.status(alloc.id) == "failed")
-    lines = said(world.servers.reported[alloc.id])
+    lines = event_messages(world.servers.reported[alloc.id])
     assert any(f"volume 'data': {tmp_path}/none does not exist" in line for line in lines)
 
 
@@ -89,8 +91,8 @@ async def test_volume_changes_are_reported_immediately(tmp_path: Path) -> None:
         assert (node.attributes or {})["kernel.name"] == "linux"
         assert sorted(node.host_volumes or {}) == ["fixed"]
         await agent.volumes.create(None, create())
-        path = f"{tmp_path}/volumes/{ONE}"
-        expected = HostVolumeInfo(name="data", path=path, id=ONE)
+        path = f"{tmp_path}/volumes/{VOLUME_ID}"
+        expected = HostVolumeInfo(name="data", path=path, id=VOLUME_ID)
         await world.servers.until(
             lambda: _reported_volumes(world).get("data") == expected, within_s=30
         )
@@ -115,8 +117,10 @@ async def test_processes_share_a_volume_over_a_restart_of_the_agent(tmp_path: Pa
         world.driver = RawExecDriver(SystemClock(), RawExecPolicy(enabled=True))  # type: ignore[assignment]
         return world.running(**options)
 
-    writer = mounting("echo rows > data/db", kind="batch")
-    reader = mounting("test $(cat data/db) = rows && echo ok > data/seen", number=2, kind="batch")
+    writer = alloc_with_volume("echo rows > data/db", kind="batch")
+    reader = alloc_with_volume(
+        "test $(cat data/db) = rows && echo ok > data/seen", number=2, kind="batch"
+    )
     async with next_agent() as agent:
         await world.servers.until(lambda: world.servers.registrations, within_s=30)
         await agent.volumes.create(None, create())
@@ -125,7 +129,7 @@ async def test_processes_share_a_volume_over_a_restart_of_the_agent(tmp_path: Pa
     async with next_agent() as agent:
         world.servers.want(reader)
         await world.servers.until(lambda: world.servers.status(reader.id) == "complete")
-        volume = tmp_path / "volumes" / ONE
+        volume = tmp_path / "volumes" / VOLUME_ID
         assert (volume / "seen").read_text() == "ok\n"
         # Removing the allocations deletes their symlinks, not the targets.
         await agent.sync.remove(writer.id)
@@ -139,11 +143,11 @@ async def test_a_volume_of_a_running_task_is_not_deleted(tmp_path: Path) -> None
     async with world.running(host_volumes_dir=str(tmp_path / "volumes")) as agent:
         await world.servers.until(lambda: world.servers.registrations, within_s=30)
         await agent.volumes.create(None, create())
-        alloc = mounting()
+        alloc = alloc_with_volume()
         world.servers.want(alloc)
         await world.servers.until(lambda: world.servers.status(alloc.id) == "running")
         (volume,) = world.driver.configs[-1].volumes
-        assert (volume.name, volume.path) == ("data", f"{tmp_path}/volumes/{ONE}")
+        assert (volume.name, volume.path) == ("data", f"{tmp_path}/volumes/{VOLUME_ID}")
         with pytest.raises(Exception, match=f"in use by allocation {alloc.id}"):
             await agent.volumes.delete(None, delete())
         world.servers.want(msgspec.structs.replace(alloc, desired_status="stop"))

@@ -32,7 +32,7 @@ pytestmark = pytest.mark.real_time
 
 ID = "11111111-2222-4333-8444-555555555555"
 
-WORKS = """
+WORKING_PLUGIN = """
 case "$1" in
   fingerprint) echo '{"version": "0.1.2"}' ;;
   create) mkdir -p "$DHV_VOLUMES_DIR/$DHV_VOLUME_ID"; env | grep ^DHV_ | sort > "$DHV_PLUGIN_DIR/seen"
@@ -171,7 +171,7 @@ def test_accepted_parameters_are_in_range(parameters: dict[str, str]) -> None:
 
 
 async def test_a_plugin_gets_all_parameters_and_its_response_is_used(tmp_path: Path) -> None:
-    plugin = external(tmp_path, WORKS)
+    plugin = external(tmp_path, WORKING_PLUGIN)
     wanted = volume(
         namespace="prod", capacity_min_bytes=5, capacity_max_bytes=10, parameters={"key": "val"}
     )
@@ -263,12 +263,12 @@ async def test_plugins_are_the_executables_that_answer_with_a_version(
 ) -> None:
     monkeypatch.setattr(host_volume_plugins, "FINGERPRINT_TIMEOUT_S", 2.0)
     folder = tmp_path / "plugins"
-    script(folder, WORKS, "good")
+    script(folder, WORKING_PLUGIN, "good")
     script(folder, """echo '{"version": "no"}'""", "odd-version")
     script(folder, "exit 1", "broken")
     script(folder, "exec sleep 60", "slow")
-    script(folder, WORKS, "mkdir")
-    script(folder, WORKS, ".hidden")
+    script(folder, WORKING_PLUGIN, "mkdir")
+    script(folder, WORKING_PLUGIN, ".hidden")
     (folder / "notes.txt").write_text("not executable")
     (folder / "directory").mkdir()
     discovered = await find_plugins(tmp_path / "volumes", folder, "default")

@@ -26,8 +26,8 @@ from nomadpy.runtime.errors import InvalidRequestError, NomadError, NotFoundErro
 
 pytestmark = pytest.mark.real_time
 
-ONE = "11111111-2222-4333-8444-555555555555"
-TWO = "22222222-2222-4333-8444-555555555555"
+VOLUME_ID = "11111111-2222-4333-8444-555555555555"
+OTHER_VOLUME_ID = "22222222-2222-4333-8444-555555555555"
 
 PLUGIN = """#!/bin/sh
 case "$1" in
@@ -84,18 +84,18 @@ class Node:
         return path.read_text().split() if path.exists() else []
 
 
-def create(volume_id: str = ONE, name: str = "data", **more: Any) -> Any:
+def create(volume_id: str = VOLUME_ID, name: str = "data", **more: Any) -> Any:
     fields = {"id": volume_id, "name": name, "node_id": "node", "plugin_id": "mkdir", **more}
     return calls.ClientHostVolumeCreateRequest(**fields)
 
 
-def register(path: str, volume_id: str = ONE, name: str = "data", **more: Any) -> Any:
+def register(path: str, volume_id: str = VOLUME_ID, name: str = "data", **more: Any) -> Any:
     return calls.ClientHostVolumeRegisterRequest(
         id=volume_id, name=name, node_id="node", host_path=path, **more
     )
 
 
-def delete(volume_id: str = ONE, name: str = "data", plugin_id: str = "mkdir") -> Any:
+def delete(volume_id: str = VOLUME_ID, name: str = "data", plugin_id: str = "mkdir") -> Any:
     return calls.ClientHostVolumeDeleteRequest(
         id=volume_id, name=name, node_id="node", plugin_id=plugin_id
     )
@@ -106,9 +106,9 @@ async def test_a_created_volume_is_offered_and_reported_immediately(tmp_path: Pa
     async with node.agent() as volumes:
         before = node.changes
         reply = await volumes.create(None, create())
-        path = str(tmp_path / "volumes" / ONE)
-        assert (reply.volume_name, reply.volume_id, reply.host_path) == ("data", ONE, path)
-        assert volumes.offered() == {"data": HostVolumeInfo(name="data", path=path, id=ONE)}
+        path = str(tmp_path / "volumes" / VOLUME_ID)
+        assert (reply.volume_name, reply.volume_id, reply.host_path) == ("data", VOLUME_ID, path)
+        assert volumes.offered() == {"data": HostVolumeInfo(name="data", path=path, id=VOLUME_ID)}
         assert node.changes > before
         assert volumes.attributes() == {
             "plugins.host_volume.mkdir.version": "0.0.1",
@@ -134,23 +134,23 @@ async def test_duplicate_names_are_rejected(tmp_path: Path) -> None:
     node.static["fixed"] = HostVolumeInfo(name="fixed", path="/srv")
     async with node.agent() as volumes:
         await volumes.create(None, create())
-        with pytest.raises(VolumeNameTakenError, match=f"already exists on this node.*{ONE}"):
-            await volumes.create(None, create(TWO))
+        with pytest.raises(VolumeNameTakenError, match=f"already exists on this node.*{VOLUME_ID}"):
+            await volumes.create(None, create(OTHER_VOLUME_ID))
         with pytest.raises(VolumeNameTakenError):
-            await volumes.register(None, register(str(tmp_path), TWO))
+            await volumes.register(None, register(str(tmp_path), OTHER_VOLUME_ID))
         with pytest.raises(VolumeNameTakenError, match="configuration"):
-            await volumes.create(None, create(TWO, "fixed"))
+            await volumes.create(None, create(OTHER_VOLUME_ID, "fixed"))
         with pytest.raises(InvalidRequestError, match="is already named"):
-            await volumes.create(None, create(ONE, "other"))
-        assert sorted(os.listdir(tmp_path / "volumes")) == [ONE]
+            await volumes.create(None, create(VOLUME_ID, "other"))
+        assert sorted(os.listdir(tmp_path / "volumes")) == [VOLUME_ID]
 
 
 async def test_only_one_concurrent_create_gets_a_name(tmp_path: Path) -> None:
     node = Node(tmp_path)
     async with node.agent() as volumes:
         results = await asyncio.gather(
-            volumes.create(None, create(ONE)),
-            volumes.create(None, create(TWO)),
+            volumes.create(None, create(VOLUME_ID)),
+            volumes.create(None, create(OTHER_VOLUME_ID)),
             return_exceptions=True,
         )
         assert [type(r) is VolumeNameTakenError for r in results].count(True) == 1
@@ -159,7 +159,14 @@ async def test_only_one_concurrent_create_gets_a_name(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(
     ("volume_id", "name"),
-    [("../../etc", "data"), ("", "data"), ("a/b", "data"), (".", "data"), (ONE, ""), (ONE, "a\0b")],
+    [
+        ("../../etc", "data"),
+        ("", "data"),
+        ("a/b", "data"),
+        (".", "data"),
+        (VOLUME_ID, ""),
+        (VOLUME_ID, "a\0b"),
+    ],
 )
 async def test_escaping_ids_and_empty_names_are_rejected(
     tmp_path: Path, volume_id: str, name: str
@@ -200,13 +207,13 @@ async def test_delete_is_idempotent(tmp_path: Path) -> None:
     async with node.agent() as volumes:
         await volumes.create(None, create())
         reply = await volumes.delete(None, delete())
-        assert (reply.volume_name, reply.volume_id) == ("data", ONE)
+        assert (reply.volume_name, reply.volume_id) == ("data", VOLUME_ID)
         assert volumes.offered() == {}
-        assert not (tmp_path / "volumes" / ONE).exists()
+        assert not (tmp_path / "volumes" / VOLUME_ID).exists()
         await volumes.delete(None, delete())
-        await volumes.delete(None, delete(TWO, plugin_id="gone"))
+        await volumes.delete(None, delete(OTHER_VOLUME_ID, plugin_id="gone"))
         # The name is free again.
-        await volumes.create(None, create(TWO))
+        await volumes.create(None, create(OTHER_VOLUME_ID))
 
 
 async def test_a_volume_without_a_local_record_is_still_removed(tmp_path: Path) -> None:
@@ -217,7 +224,7 @@ async def test_a_volume_without_a_local_record_is_still_removed(tmp_path: Path) 
     async with node.agent() as volumes:
         assert volumes.offered() == {}
         await volumes.delete(None, delete())
-    assert not (tmp_path / "volumes" / ONE).exists()
+    assert not (tmp_path / "volumes" / VOLUME_ID).exists()
 
 
 async def test_a_volume_in_use_is_not_deleted(tmp_path: Path) -> None:
@@ -285,12 +292,12 @@ async def test_create_is_rolled_back_if_the_record_cannot_be_saved(
 async def test_volumes_and_their_data_survive_a_restart(tmp_path: Path) -> None:
     shared = tmp_path / "shared"
     shared.mkdir()
-    third_id = TWO.replace("2", "3")
+    third_id = OTHER_VOLUME_ID.replace("2", "3")
     state = SQLiteState(tmp_path / "client.db")
     node = Node(tmp_path, state)
     async with node.agent() as volumes:
         await volumes.create(None, create(parameters={"mode": "0750"}))
-        await volumes.create(None, create(TWO, "made", plugin_id="plug"))
+        await volumes.create(None, create(OTHER_VOLUME_ID, "made", plugin_id="plug"))
         await volumes.register(None, register(str(shared), third_id, "shared"))
         offered = volumes.offered()
         assert sorted(offered) == ["data", "made", "shared"]
@@ -312,14 +319,14 @@ async def test_a_directory_that_went_missing_is_not_offered_until_it_is_back(
     node = Node(tmp_path)
     async with node.agent() as volumes:
         await volumes.create(None, create())
-    os.rename(tmp_path / "volumes" / ONE, tmp_path / "aside")
+    os.rename(tmp_path / "volumes" / VOLUME_ID, tmp_path / "aside")
     async with node.agent() as volumes:
         assert volumes.offered() == {}
-        os.rename(tmp_path / "aside", tmp_path / "volumes" / ONE)
+        os.rename(tmp_path / "aside", tmp_path / "volumes" / VOLUME_ID)
         async with asyncio.timeout(30):
             while not volumes.offered():
                 await asyncio.sleep(0.02)
-        os.rename(tmp_path / "volumes" / ONE, tmp_path / "aside")
+        os.rename(tmp_path / "volumes" / VOLUME_ID, tmp_path / "aside")
         async with asyncio.timeout(30):
             while volumes.offered():
                 await asyncio.sleep(0.02)
@@ -344,10 +351,10 @@ async def test_a_corrupt_record_affects_only_its_volume(tmp_path: Path) -> None:
     node = Node(tmp_path, state)
     async with node.agent() as volumes:
         await volumes.create(None, create())
-        await volumes.create(None, create(TWO, "other"))
+        await volumes.create(None, create(OTHER_VOLUME_ID, "other"))
     await state.close()
     database = sqlite3.connect(path)
-    name = f"volume/{ONE}"
+    name = f"volume/{VOLUME_ID}"
     (raw,) = database.execute("SELECT value FROM facts WHERE name = ?", (name,)).fetchone()
     damaged = raw.replace(b"data", b"dada")
     assert damaged != raw
@@ -358,7 +365,7 @@ async def test_a_corrupt_record_affects_only_its_volume(tmp_path: Path) -> None:
     async with node.agent() as volumes:
         assert list(volumes.offered()) == ["other"]
     await node.state.close()
-    assert (tmp_path / "volumes" / ONE).is_dir()
+    assert (tmp_path / "volumes" / VOLUME_ID).is_dir()
 
 
 async def test_a_hung_plugin_does_not_block_startup(
@@ -450,7 +457,7 @@ async def test_acknowledged_operations_survive_agent_crashes(tmp_path: Path) -> 
     assert len(left) <= 6
 
 
-async def change_copy(volumes, action, target=ONE, reason="replaced", time=10):
+async def change_copy(volumes, action, target=VOLUME_ID, reason="replaced", time=10):
     request = VolumeCopyRequest(node_id="node", id=target, action=action, reason=reason, time=time)
     await volumes._change_copy(None, request)
 
@@ -480,10 +487,10 @@ async def test_a_volume_that_moves_back_never_reuses_or_deletes_its_old_copy(tmp
     async with node.agent() as volumes:
         (copy,) = copies(volumes)
         assert (os.listdir(copy.host_path), volumes.offered()) == (["ledger"], {})
-        await volumes.register(None, register(copy.host_path, TWO, "salvage"))
+        await volumes.register(None, register(copy.host_path, OTHER_VOLUME_ID, "salvage"))
         with pytest.raises(VolumeInUseError, match="salvage"):
             await change_copy(volumes, "delete", copy.id)
-        await volumes.delete(None, delete(TWO, "salvage", ""))
+        await volumes.delete(None, delete(OTHER_VOLUME_ID, "salvage", ""))
         await change_copy(volumes, "delete", copy.id)
         assert (copies(volumes), os.listdir(path.parent)) == ([], [".removed"])
 
@@ -519,4 +526,4 @@ async def test_a_plugin_that_stores_volumes_by_name_cannot_reuse_a_copy(tmp_path
         await create_with_data(volumes, plugin_id="plug")
         await change_copy(volumes, "set-aside", reason="unregistered")
         with pytest.raises(VolumeNameTakenError, match="volume copy list"):
-            await volumes.create(None, create(TWO, plugin_id="plug"))
+            await volumes.create(None, create(OTHER_VOLUME_ID, plugin_id="plug"))

@@ -21,7 +21,7 @@ NODE = {
 }
 
 
-def found(request: dict[str, Any] | None = None, **mount: Any) -> TaskVolume:
+def resolve_volume(request: dict[str, Any] | None = None, **mount: Any) -> TaskVolume:
     wanted = {"name": "v", "type": "host", "source": "data", **(request or {})}
     volume_mount = VolumeMount(**{"volume": "v", "destination": "/data", **mount})
     it = task(volume_mounts=[volume_mount])
@@ -31,11 +31,11 @@ def found(request: dict[str, Any] | None = None, **mount: Any) -> TaskVolume:
 
 
 def test_a_mount_resolves_to_the_host_directory() -> None:
-    assert found() == TaskVolume(name="data", path="/srv/data", target="/data")
+    assert resolve_volume() == TaskVolume(name="data", path="/srv/data", target="/data")
 
 
 def test_each_allocation_can_have_its_own_volume() -> None:
-    assert found({"per_alloc": True}).path == "/srv/data2"
+    assert resolve_volume({"per_alloc": True}).path == "/srv/data2"
 
 
 @pytest.mark.parametrize(
@@ -43,12 +43,14 @@ def test_each_allocation_can_have_its_own_volume() -> None:
     [({"read_only": True}, {}), ({}, {"read_only": True}), ({"source": "fixed"}, {})],
 )
 def test_read_only_at_any_level_applies(request_: dict[str, Any], mount: dict[str, Any]) -> None:
-    assert found(request_, **mount).read_only
-    assert not found().read_only
+    assert resolve_volume(request_, **mount).read_only
+    assert not resolve_volume().read_only
 
 
 def test_names_are_interpolated_and_propagation_is_kept() -> None:
-    volume = found(destination="/d/${X}", propagation_mode="bidirectional", se_linux_label="z")
+    volume = resolve_volume(
+        destination="/d/${X}", propagation_mode="bidirectional", se_linux_label="z"
+    )
     assert (volume.target, volume.propagation, volume.selinux_label) == (
         "/d/x",
         "bidirectional",
@@ -71,7 +73,7 @@ def test_invalid_mounts_are_reported(
     request_: dict[str, Any], mount: dict[str, Any], complaint: str
 ) -> None:
     with pytest.raises(SetupError, match=complaint):
-        found(request_, **mount)
+        resolve_volume(request_, **mount)
 
 
 def test_a_volume_is_used_by_the_groups_that_ask_for_it() -> None:

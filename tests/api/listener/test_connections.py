@@ -26,7 +26,7 @@ from nomadpy.api.messages import Reply, Request
 from nomadpy.models import calls
 from nomadpy.models.envelope import Answer
 from nomadpy.runtime.errors import NotFoundError
-from tests.support.api.serving import FakeCaller, FakeLocal, FakeStream, answer
+from tests.support.api.serving import FakeCaller, FakeLocal, FakeStream, json_answer
 
 pytestmark = pytest.mark.real_time
 
@@ -78,7 +78,7 @@ class Client:
             body = await self.reader.readexactly(int(length[1]) if length else 0)
         return re.sub(rb"Date: [^\r]*", b"Date: then", head) + body
 
-    async def ask(self, data: bytes) -> bytes:
+    async def exchange(self, data: bytes) -> bytes:
         self.send(data)
         return await self.receive()
 
@@ -182,13 +182,13 @@ LONG = [
 ]
 
 
-async def both(api: Server, data: bytes) -> tuple[bytes, bytes]:
+async def both_responses(api: Server, data: bytes) -> tuple[bytes, bytes]:
     """Return the response with the fast path enabled, and aiohttp's."""
     responses = []
     for only_aiohttp in (False, True):
         api.only_aiohttp = only_aiohttp
         client = await api.connect()
-        responses.append(await client.ask(data))
+        responses.append(await client.exchange(data))
         client.writer.close()
     api.only_aiohttp = False
     return responses[0], responses[1]
@@ -198,7 +198,7 @@ async def both(api: Server, data: bytes) -> tuple[bytes, bytes]:
 async def test_a_plain_read_is_answered_as_aiohttp_would(headers: tuple[tuple[str, str]]) -> None:
     async with server(response_headers=headers) as api:
         for number, data in enumerate(SHORT, 1):
-            actual, expected = await both(api, data)
+            actual, expected = await both_responses(api, data)
             assert actual == expected
             assert api.short == number, data
 
@@ -208,7 +208,7 @@ async def test_other_requests_fall_back_to_aiohttp() -> None:
         for data in LONG:
             if data.startswith(b"HEAD"):
                 continue
-            actual, expected = await both(api, data)
+            actual, expected = await both_responses(api, data)
             assert actual == expected
             assert api.short == 0, data
 
@@ -217,10 +217,10 @@ async def test_malformed_requests_are_not_logged_and_long_filters_are_accepted(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     async with server() as api:
-        refused, _ = await both(api, get("/v1/echo/a", "X-Nomad-Token hunter2"))
+        refused, _ = await both_responses(api, get("/v1/echo/a", "X-Nomad-Token hunter2"))
         assert "400 Bad Request" in str(refused)
         assert "hunter2" not in caplog.text
-        accepted, _ = await both(api, get("/v1/echo/a?filter=" + "%22" * 4096))
+        accepted, _ = await both_responses(api, get("/v1/echo/a?filter=" + "%22" * 4096))
         assert "200 OK" in str(accepted)
 
 
@@ -261,7 +261,7 @@ async def test_random_headers_behave_the_same_on_both_paths() -> None:
             ]
             data = get(target, *fields)
             if api.entry.plain_read(data) is not None:
-                actual, expected = await both(api, data)
+                actual, expected = await both_responses(api, data)
                 assert actual == expected
                 assert actual.startswith(b"HTTP/1.1 200"), data
                 compared += 1
@@ -278,7 +278,7 @@ async def test_split_and_pipelined_requests_are_answered_in_order() -> None:
             assert name in await client.receive()
         client.send(first[:9])
         await asyncio.sleep(0.02)
-        assert b"one" in await client.ask(first[9:])
+        assert b"one" in await client.exchange(first[9:])
 
 
 async def test_a_pipelined_request_waits_for_the_previous_one() -> None:
@@ -286,9 +286,9 @@ async def test_a_pipelined_request_waits_for_the_previous_one() -> None:
 
     async def blocks(_: object) -> Any:
         await free.wait()
-        return answer("blocked")
+        return json_answer("blocked")
 
-    caller = FakeCaller(Job__List=blocks, Status__Leader=answer("leader"))
+    caller = FakeCaller(Job__List=blocks, Status__Leader=json_answer("leader"))
     async with server(caller) as api:
         client = await api.connect()
         client.send(get("/v1/jobs?index=4"))
@@ -304,35 +304,35 @@ async def test_a_pipelined_request_waits_for_the_previous_one() -> None:
 
 
 async def test_a_connection_returns_to_the_fast_path_after_a_complete_request() -> None:
-    caller = FakeCaller(Job__Register=answer({}), Status__Leader=answer("leader"))
+    caller = FakeCaller(Job__Register=json_answer({}), Status__Leader=json_answer("leader"))
     async with server(caller) as api:
         client = await api.connect()
         body = json.dumps({"Job": {"ID": "a"}}).encode()
         write = b"PUT /v1/jobs HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n" % len(body)
         for turn in range(1, 4):
-            assert b" 200 " in await client.ask(write + body)
-            assert b"leader" in await client.ask(get("/v1/status/leader"))
+            assert b" 200 " in await client.exchange(write + body)
+            assert b"leader" in await client.exchange(get("/v1/status/leader"))
             assert api.short == turn
         head = b"PUT /v1/none HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n"
         read = get("/v1/status/leader")
         # The body arrives after the response, and can look like a request.
-        assert b" 404 " in await client.ask(head % len(read))
+        assert b" 404 " in await client.exchange(head % len(read))
         client.send(read[:9])
         await asyncio.sleep(0.02)
         client.send(read[9:])
         await asyncio.sleep(0.02)
-        assert b"leader" in await client.ask(read)
+        assert b"leader" in await client.exchange(read)
         assert api.short == 4
         # With the next request in the same packet, the end of the body is not looked for.
-        assert b" 404 " in await client.ask(head % 5)
-        assert b"leader" in await client.ask(b"12345" + read)
-        assert b"leader" in await client.ask(read)
+        assert b" 404 " in await client.exchange(head % 5)
+        assert b"leader" in await client.exchange(b"12345" + read)
+        assert b"leader" in await client.exchange(read)
         assert api.short == 4
 
 
 async def test_a_pipelined_body_is_never_parsed_as_a_request() -> None:
     """The second response precedes the second body, whose length matches the end of the first request."""
-    caller = FakeCaller(Status__Leader=answer("leader"))
+    caller = FakeCaller(Status__Leader=json_answer("leader"))
     async with server(caller) as api:
         client = await api.connect()
         first = b"PUT /v1/none HTTP/1.1\r\nHost: a\r\n\r\n"
@@ -393,9 +393,9 @@ async def test_the_idle_timeout_starts_after_the_last_response_on_either_path(la
         requests.reverse()
     async with server(keepalive_s=0.4, header_timeout_s=0.2) as api:
         client = await api.connect()
-        await client.ask(requests[0])
+        await client.exchange(requests[0])
         await asyncio.sleep(0.25)
-        await client.ask(requests[1])
+        await client.exchange(requests[1])
         answered = time.monotonic()
         assert await client.is_closed()
         assert 0.3 < time.monotonic() - answered < 3
@@ -405,11 +405,11 @@ async def test_the_idle_timeout_starts_after_the_last_response_on_either_path(la
 async def test_a_long_read_outlasts_the_idle_timeout(only_aiohttp: bool) -> None:
     async def slow(_: object) -> Any:
         await asyncio.sleep(0.5)
-        return answer("at last")
+        return json_answer("at last")
 
     async with server(FakeCaller(Job__List=slow), keepalive_s=0.1, header_timeout_s=0.1) as api:
         api.only_aiohttp = only_aiohttp
-        assert b"at last" in await (await api.connect()).ask(get("/v1/jobs?index=1"))
+        assert b"at last" in await (await api.connect()).exchange(get("/v1/jobs?index=1"))
 
 
 @pytest.mark.parametrize("only_aiohttp", [False, True])
@@ -452,17 +452,17 @@ async def test_a_slow_reader_gets_a_large_response_intact(only_aiohttp: bool) ->
             received += part
             await asyncio.sleep(0.02)
         assert received == body
-        assert b"x" in await client.ask(get("/v1/echo/x"))
+        assert b"x" in await client.exchange(get("/v1/echo/x"))
 
 
 async def test_stopping_lets_a_short_read_end_and_closes_idle_connections() -> None:
-    async def brief(_: object) -> Any:
+    async def short_handler(_: object) -> Any:
         await asyncio.sleep(0.1)
-        return answer("in time")
+        return json_answer("in time")
 
-    async with server(FakeCaller(Job__List=brief)) as api:
+    async with server(FakeCaller(Job__List=short_handler)) as api:
         idle, busy = await api.connect(), await api.connect()
-        await idle.ask(get("/v1/echo/x"))
+        await idle.exchange(get("/v1/echo/x"))
         busy.send(get("/v1/jobs"))
         while not api.caller.calls:
             await asyncio.sleep(0.01)
@@ -511,12 +511,12 @@ async def test_every_client_gets_its_own_answers_in_order(seed: int) -> None:
     """Mix blocking and immediate reads, late request bodies, pipelining and disconnects."""
     rng = random.Random(seed)
 
-    async def some_time(request: Any) -> Answer:
+    async def delayed_handler(request: Any) -> Answer:
         for _ in range(rng.randrange(3)):
             await asyncio.sleep(rng.choice([0, 0.001]))
         return Answer(body=f'"{request.id}"'.encode())
 
-    async def one(number: int) -> None:
+    async def run_client(number: int) -> None:
         client = await api.connect()
         for turn in range(30):
             parts = range(rng.choice([1, 1, 2, 3]) if number % 3 == 0 else 1)
@@ -539,14 +539,14 @@ async def test_every_client_gets_its_own_answers_in_order(seed: int) -> None:
         client.writer.close()
 
     async def delete(request: Any) -> Answer:
-        return await some_time(msgspec.structs.replace(call, id=request.job_id))
+        return await delayed_handler(msgspec.structs.replace(call, id=request.job_id))
 
     call = calls.Read()
-    caller = FakeCaller(Job__Get=some_time, Job__Deregister=delete)
+    caller = FakeCaller(Job__Get=delayed_handler, Job__Deregister=delete)
     async with server(caller, max_connections_per_client=0) as api:
         async with asyncio.timeout(60), asyncio.TaskGroup() as group:
             for number in range(25):
-                group.create_task(one(number))
+                group.create_task(run_client(number))
         assert api.short > 100
         async with asyncio.timeout(10):
             while api.api.connections:

@@ -50,7 +50,7 @@ async def test_a_write_gets_the_same_answer_with_and_without_aiohttp(data, statu
         answers = []
         for _ in range(2):
             client = await api.connect()
-            answers.append(await client.ask(data))
+            answers.append(await client.exchange(data))
             client.writer.close()
             api.entry.plain_write = lambda *_: None
         assert answers[0] == answers[1]

@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.api.serving import FakeCaller, Served, answer, serving
+from tests.support.api.serving import FakeCaller, ServedApi, json_answer, serving
 
 pytestmark = pytest.mark.real_time
 
@@ -21,10 +21,10 @@ MEBIBYTE = 1024 * 1024
 
 
 def caller() -> FakeCaller:
-    return FakeCaller(Status__Leader=answer("127.0.0.1:4647"), Job__Register=answer({}))
+    return FakeCaller(Status__Leader=json_answer("127.0.0.1:4647"), Job__Register=json_answer({}))
 
 
-async def sent(api: Served, *parts: bytes) -> tuple[bytes, bool]:
+async def sent(api: ServedApi, *parts: bytes) -> tuple[bytes, bool]:
     """Return the response to these bytes, and whether the connection was then closed."""
     reader, writer = await asyncio.open_connection(*api.host_port)
     try:
@@ -118,7 +118,7 @@ async def test_invalid_json_is_rejected_immediately(body: bytes) -> None:
         assert time.process_time() - started < 1
 
 
-async def put(api: Served, path: str, body: Any, **headers: str) -> tuple[int, Any, str]:
+async def put(api: ServedApi, path: str, body: Any, **headers: str) -> tuple[int, Any, str]:
     data = body if isinstance(body, bytes) else json.dumps(body)
     async with api.session.put(path, data=data, headers=headers) as reply:
         return reply.status, reply.headers, await reply.text()

@@ -27,7 +27,7 @@ from nomadpy.rpc.methods import client
 from nomadpy.runtime.errors import ConfigError
 from nomadpy.runtime.event_loop import tls_buffers
 from nomadpy.runtime.event_loop.fair_selector import TrafficClass
-from tests.support.api.serving import FakeCaller, FakeLocal, FakeStream, answer, serving
+from tests.support.api.serving import FakeCaller, FakeLocal, FakeStream, json_answer, serving
 
 pytestmark = pytest.mark.real_time
 
@@ -35,7 +35,7 @@ LEADER = "127.0.0.1:4647"
 
 
 def caller() -> FakeCaller:
-    return FakeCaller(Status__Leader=answer(LEADER))
+    return FakeCaller(Status__Leader=json_answer(LEADER))
 
 
 async def test_more_connections_than_allowed_are_answered_429() -> None:
@@ -66,21 +66,21 @@ async def per_iteration(events, total):
     return peak
 
 
-def noting(monkeypatch, owner, name):
+def record_calls(monkeypatch, owner, name):
     """Return a list that records `self` for each call of the method."""
     calls, method = [], getattr(owner, name)
 
-    def noted(self, *arguments):
+    def wrapper(self, *arguments):
         calls.append(self)
         return method(self, *arguments)
 
-    monkeypatch.setattr(owner, name, noted)
+    monkeypatch.setattr(owner, name, wrapper)
     return calls
 
 
 async def test_a_burst_of_clients_is_handled_a_few_at_a_time(monkeypatch) -> None:
     connected, requested, disconnected = (
-        noting(monkeypatch, Connection, name)
+        record_calls(monkeypatch, Connection, name)
         for name in ("connection_made", "data_received", "connection_lost")
     )
     async with serving(caller(), max_connections_per_client=0) as api:
@@ -97,7 +97,7 @@ async def test_a_burst_of_clients_is_handled_a_few_at_a_time(monkeypatch) -> Non
 
 
 async def test_a_closed_connection_is_freed_without_a_collection(monkeypatch) -> None:
-    connected = noting(monkeypatch, Connection, "connection_made")
+    connected = record_calls(monkeypatch, Connection, "connection_made")
     async with serving(caller()) as api:
         gc.disable()
         try:
@@ -289,8 +289,8 @@ async def test_a_burst_of_tls_clients_is_accepted_a_few_at_a_time(tmp_path: path
 
 async def test_handshakes_proceed_a_few_at_a_time(tmp_path: pathlib.Path, monkeypatch) -> None:
     context, client_context = _contexts(tmp_path)
-    ended = noting(monkeypatch, sslproto.SSLProtocol, "connection_lost")
-    steps = noting(monkeypatch, sslproto.SSLProtocol, "buffer_updated")
+    ended = record_calls(monkeypatch, sslproto.SSLProtocol, "connection_lost")
+    steps = record_calls(monkeypatch, sslproto.SSLProtocol, "buffer_updated")
     async with serving(caller(), tls=context) as api:
         with contextlib.ExitStack() as stack:
             burst = [
@@ -320,7 +320,7 @@ async def test_a_tls_connection_has_a_large_buffer_only_after_large_reads(
     tls_buffers.use_growing_buffers()
     context, client_context = _contexts(tmp_path)
     large = "x" * (4 << 20)
-    async with serving(FakeCaller(Status__Leader=answer(large)), tls=context) as api:
+    async with serving(FakeCaller(Status__Leader=json_answer(large)), tls=context) as api:
         reader, writer = await asyncio.open_connection(*api.host_port, ssl=client_context)
         protocol = writer.transport._ssl_protocol
         assert len(protocol.get_buffer(-1)) == tls_buffers.SMALLEST

@@ -15,12 +15,12 @@ import pytest
 
 from nomadpy.api import ApiConfig, create_app
 from nomadpy.api.listener.task_sockets import TaskSockets, admit_task
-from tests.support.api.serving import FakeCaller, FakeLocal, answer
+from tests.support.api.serving import FakeCaller, FakeLocal, json_answer
 
 pytestmark = pytest.mark.real_time
 
 
-async def ask(folder: Path, token: str = "t") -> tuple[int, str]:
+async def get_regions(folder: Path, token: str = "t") -> tuple[int, str]:
     """GET /v1/regions through the socket."""
     link = Path(tempfile.mkdtemp()) / "s"
     link.symlink_to(folder)
@@ -42,7 +42,10 @@ async def serving(**config: object) -> AsyncIterator[TaskSockets]:
     settings = ApiConfig(addresses=(), **config)
     sockets.serve(
         create_app(
-            FakeCaller(Status__Regions=answer(["global"])), FakeLocal(), settings, admit=admit_task
+            FakeCaller(Status__Regions=json_answer(["global"])),
+            FakeLocal(),
+            settings,
+            admit=admit_task,
         )
     )
     try:
@@ -58,8 +61,8 @@ async def test_a_directory_with_a_long_name_is_served_until_it_is_closed(tmp_pat
         for _ in range(2):
             await sockets.open(str(folder), "api.sock")
             await sockets.open(str(folder), "api.sock")
-            assert (await ask(folder))[0] == 200
-            assert await ask(folder, token="") == (401, "Unauthorized")
+            assert (await get_regions(folder))[0] == 200
+            assert await get_regions(folder, token="") == (401, "Unauthorized")
             sockets.close(str(folder))
             sockets.close(str(folder))
             assert list(folder.iterdir()) == []
@@ -69,7 +72,7 @@ async def test_a_socket_that_a_killed_agent_left_is_served_again(tmp_path: Path)
     async with serving() as killed, serving() as sockets:
         await killed.open(str(tmp_path), "api.sock")
         await sockets.open(str(tmp_path), "api.sock")
-        assert (await ask(tmp_path))[0] == 200
+        assert (await get_regions(tmp_path))[0] == 200
 
 
 async def test_without_acls_a_task_is_treated_as_a_client_without_a_certificate(
@@ -79,7 +82,7 @@ async def test_without_acls_a_task_is_treated_as_a_client_without_a_certificate(
     context.verify_mode = ssl.CERT_REQUIRED
     async with serving(tls=context) as sockets:
         await sockets.open(str(tmp_path), "api.sock")
-        status, text = await ask(tmp_path)
+        status, text = await get_regions(tmp_path)
         assert status == 403
         assert "only if ACLs are enabled" in text
 
@@ -118,7 +121,7 @@ async def test_a_directory_that_became_a_link_leaves_the_socket_of_another_task_
         sockets.close(str(own))
         with pytest.raises(NotADirectoryError):
             await sockets.open(str(own), "api.sock")
-        assert (await ask(other))[0] == 200
+        assert (await get_regions(other))[0] == 200
         assert stat.S_IMODE((other / "api.sock").stat().st_mode) == 0o666
 
 

@@ -7,7 +7,7 @@ import uuid
 from pymesos import MesosSchedulerDriver, Scheduler
 
 
-class Keeper(Scheduler):
+class RestartingScheduler(Scheduler):
     def __init__(self):
         self.live = set()
 
@@ -50,4 +50,6 @@ class Keeper(Scheduler):
 if __name__ == "__main__":
     master, secret = sys.argv[1:]
     framework = {"user": "nobody", "name": "keeper"}
-    MesosSchedulerDriver(Keeper(), framework, master, principal="default", secret=secret).run()
+    MesosSchedulerDriver(
+        RestartingScheduler(), framework, master, principal="default", secret=secret
+    ).run()

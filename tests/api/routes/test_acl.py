@@ -20,7 +20,7 @@ from nomadpy.models.access.acl_requests import (
 )
 from nomadpy.models.calls import Read, Write
 from nomadpy.rpc.methods import METHODS, acl
-from tests.support.api.serving import FakeCaller, answer, serving
+from tests.support.api.serving import FakeCaller, json_answer, serving
 
 pytestmark = pytest.mark.real_time
 
@@ -28,7 +28,7 @@ pytestmark = pytest.mark.real_time
 def caller() -> FakeCaller:
     """Return the same response for every ACL method."""
     names = [method.name for method in vars(acl).values() if METHODS.get(str(method)) is method]
-    return FakeCaller(**{name.replace(".", "__"): answer({}, index=7) for name in names})
+    return FakeCaller(**{name.replace(".", "__"): json_answer({}, index=7) for name in names})
 
 
 @pytest.mark.parametrize(
@@ -99,7 +99,7 @@ async def test_a_request_becomes_one_call(
 ) -> None:
     async with serving(caller()) as api:
         verb, path = request_line.split()
-        status, headers, _ = await api.ask(verb, path, json=body)
+        status, headers, _ = await api.request(verb, path, json=body)
         assert (status, headers["X-Nomad-Index"]) == (200, "7")
         assert api.caller.calls == [(str(method), call)]
 
@@ -124,6 +124,6 @@ async def test_a_request_becomes_one_call(
 async def test_an_inconsistent_request_is_rejected(request_line: str, body: Any, text: str) -> None:
     async with serving(caller()) as api:
         verb, path = request_line.split()
-        status, _, response = await api.ask(verb, path, json=body)
+        status, _, response = await api.request(verb, path, json=body)
         assert (status, response.decode()) == (400, text)
         assert not api.caller.calls

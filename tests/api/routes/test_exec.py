@@ -119,13 +119,13 @@ async def test_cross_origin_exec_is_rejected() -> None:
 
 
 async def test_input_after_exit_does_not_truncate_the_output() -> None:
-    class Ended(FakeStream):
+    class ClosedStream(FakeStream):
         async def send(self, chunk: bytes) -> None:
             asyncio.get_running_loop().call_later(0.05, self.push, b"rest")
             raise stream_is_over()
 
     async with (
-        serving(FakeCaller(ClientAlloc__Exec=Ended([], echo=True))) as api,
+        serving(FakeCaller(ClientAlloc__Exec=ClosedStream([], echo=True))) as api,
         api.session.ws_connect(PATH) as socket,
     ):
         await socket.send_str("{}")
@@ -152,11 +152,11 @@ async def test_a_command_that_takes_no_input_for_a_while_keeps_its_session(
     monkeypatch.setattr("nomadpy.api.routes.exec.PING_S", 0.05)
     monkeypatch.setattr("nomadpy.api.routes.exec._SILENT_PINGS", 10)
 
-    class Busy(FakeStream):
+    class BusyStream(FakeStream):
         async def send(self, chunk: bytes) -> None:
             await asyncio.Event().wait()
 
-    stream = Busy([], echo=True)
+    stream = BusyStream([], echo=True)
     async with (
         serving(FakeCaller(ClientAlloc__Exec=stream)) as api,
         api.session.ws_connect(PATH, autoping=False) as socket,

@@ -16,12 +16,12 @@ TEXT = 'variable "n" {}\njob "x" {\n  priority = var.n\n}\n'
 async def test_a_job_file_becomes_json_with_its_variables_and_defaults() -> None:
     body = {"JobHCL": TEXT, "Variables": "n = 7\nunknown = 1"}
     async with serving(FakeCaller()) as api:
-        status, headers, response = await api.ask("POST", "/v1/jobs/parse", json=body)
+        status, headers, response = await api.request("POST", "/v1/jobs/parse", json=body)
         assert (status, headers["Content-Type"]) == (200, "application/json")
         job = json.loads(response)
         assert (job["ID"], job["Priority"], job["Region"]) == ("x", 7, None)
         body["Canonicalize"] = True
-        status, _, response = await api.ask("PUT", "/v1/jobs/parse", json=body)
+        status, _, response = await api.request("PUT", "/v1/jobs/parse", json=body)
         assert json.loads(response)["Region"] == "global"
 
 
@@ -37,6 +37,6 @@ async def test_a_job_file_becomes_json_with_its_variables_and_defaults() -> None
 )
 async def test_errors_include_their_positions(body: dict[str, str], text: str) -> None:
     async with serving(FakeCaller()) as api:
-        status, _, response = await api.ask("PUT", "/v1/jobs/parse", json=body)
+        status, _, response = await api.request("PUT", "/v1/jobs/parse", json=body)
         assert status == 400
         assert text in response.decode()

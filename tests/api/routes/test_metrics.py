@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from nomadpy.runtime.metrics import DROPPED, INTERVAL_S, MAX_SERIES, Registry
 
 
-class HandClock:
+class ManualClock:
     """A clock the test moves."""
 
     def __init__(self) -> None:
@@ -29,23 +29,23 @@ class HandClock:
 
 
 @pytest.fixture
-def clock() -> HandClock:
-    return HandClock()
+def clock() -> ManualClock:
+    return ManualClock()
 
 
 @pytest.fixture
-def registry(clock: HandClock) -> Registry:
+def registry(clock: ManualClock) -> Registry:
     return Registry(clock, {"host": "vm"})
 
 
-def shown(registry: Registry, kind: str) -> dict[str, dict[str, object]]:
+def metrics_by_name(registry: Registry, kind: str) -> dict[str, dict[str, object]]:
     return {row["Name"]: row for row in json.loads(registry.json_body())[kind]}
 
 
 def test_a_counter_aggregates_its_interval(registry: Registry) -> None:
     for value in (1, 2, 3, 6):
         registry.count("jobs", value)
-    row = shown(registry, "Counters")["jobs"]
+    row = metrics_by_name(registry, "Counters")["jobs"]
     assert (row["Count"], row["Sum"], row["Min"], row["Max"], row["Mean"]) == (4, 12, 1, 6, 3)
     assert row["Rate"] == 12 / INTERVAL_S
     assert row["Stddev"] == pytest.approx(2.160, abs=0.001)
@@ -53,27 +53,27 @@ def test_a_counter_aggregates_its_interval(registry: Registry) -> None:
 
 
 def test_the_last_complete_interval_is_shown_and_an_idle_one_is_empty(
-    registry: Registry, clock: HandClock
+    registry: Registry, clock: ManualClock
 ) -> None:
     registry.count("a")
     clock.forward(INTERVAL_S)
     registry.count("b")
-    assert set(shown(registry, "Counters")) == {"a"}
+    assert set(metrics_by_name(registry, "Counters")) == {"a"}
     clock.forward(INTERVAL_S)
-    assert set(shown(registry, "Counters")) == {"b"}
+    assert set(metrics_by_name(registry, "Counters")) == {"b"}
     clock.forward(10 * INTERVAL_S)
-    assert shown(registry, "Counters") == {}
+    assert metrics_by_name(registry, "Counters") == {}
 
 
 def test_a_clock_that_jumps_back_does_not_stop_the_intervals(
-    registry: Registry, clock: HandClock
+    registry: Registry, clock: ManualClock
 ) -> None:
     registry.count("a")
     clock.forward(-3600)
     registry.count("b")
     clock.forward(INTERVAL_S)
     registry.count("c")
-    assert set(shown(registry, "Counters")) == {"b"}
+    assert set(metrics_by_name(registry, "Counters")) == {"b"}
 
 
 def test_the_timestamp_uses_the_go_format(registry: Registry) -> None:
@@ -84,19 +84,19 @@ def test_the_timestamp_uses_the_go_format(registry: Registry) -> None:
 def test_gauges_stay_until_dropped_and_collectors_set_them(registry: Registry) -> None:
     registry.gauge("depth", 3, queue="ready")
     registry.collect_with(lambda r: r.gauge("fresh", 1))
-    assert set(shown(registry, "Gauges")) == {"depth", "fresh"}
+    assert set(metrics_by_name(registry, "Gauges")) == {"depth", "fresh"}
     registry.drop_gauge("depth", queue="ready")
-    assert set(shown(registry, "Gauges")) == {"fresh"}
+    assert set(metrics_by_name(registry, "Gauges")) == {"fresh"}
 
 
-def test_a_block_is_timed_even_if_it_raises(registry: Registry, clock: HandClock) -> None:
+def test_a_block_is_timed_even_if_it_raises(registry: Registry, clock: ManualClock) -> None:
     with pytest.raises(ZeroDivisionError), registry.timed("work"):
         clock.forward(0.25)
         _ = 1 / 0
-    assert shown(registry, "Samples")["work"]["Max"] == pytest.approx(250)
+    assert metrics_by_name(registry, "Samples")["work"]["Max"] == pytest.approx(250)
 
 
-def test_prometheus_totals_outlive_the_interval(registry: Registry, clock: HandClock) -> None:
+def test_prometheus_totals_outlive_the_interval(registry: Registry, clock: ManualClock) -> None:
     registry.count("nomad.jobs", 2)
     clock.forward(100)
     registry.count("nomad.jobs", 3)
@@ -113,7 +113,7 @@ def test_prometheus_totals_outlive_the_interval(registry: Registry, clock: HandC
     st.text(min_size=1, max_size=20),
 )
 def test_any_name_and_label_is_one_valid_prometheus_line(labels: dict[str, str], name: str) -> None:
-    registry = Registry(HandClock())
+    registry = Registry(ManualClock())
     registry.gauge(name, 1.5, **{f"l{k}": v for k, v in labels.items()})
     lines = registry.prometheus_text().rstrip("\n").split("\n")
     assert len(lines) == 3
@@ -125,7 +125,7 @@ def test_any_name_and_label_is_one_valid_prometheus_line(labels: dict[str, str],
 
 @given(st.lists(st.floats(0, 1e6), min_size=1, max_size=50))
 def test_the_mean_lies_between_the_extremes(values: list[float]) -> None:
-    registry = Registry(HandClock())
+    registry = Registry(ManualClock())
     for value in values:
         registry.observe("x", value)
     row = json.loads(registry.json_body())["Samples"][0]
@@ -142,7 +142,7 @@ def test_label_cardinality_is_bounded(registry: Registry) -> None:
     body = json.loads(registry.json_body())
     assert len(body["Counters"]) == len(body["Samples"]) == MAX_SERIES
     assert len(body["Gauges"]) == MAX_SERIES + 1
-    assert shown(registry, "Gauges")[DROPPED]["Value"] == 150
+    assert metrics_by_name(registry, "Gauges")[DROPPED]["Value"] == 150
     registry.count("jobs", job="0")
     assert json.loads(registry.json_body())["Counters"][0]["Count"] == 2
 
@@ -151,7 +151,7 @@ def test_a_collectors_gauge_is_gone_when_it_is_not_set_again(registry: Registry)
     status = ["initializing"]
     registry.collect_with(lambda r: r.gauge("node", 1, status=status[0]))
     registry.gauge("pushed", 1)
-    shown(registry, "Gauges")
+    metrics_by_name(registry, "Gauges")
     status[0] = "ready"
     gauges = json.loads(registry.json_body())["Gauges"]
     assert [g["Labels"].get("status") for g in gauges] == ["ready", None]
@@ -160,7 +160,7 @@ def test_a_collectors_gauge_is_gone_when_it_is_not_set_again(registry: Registry)
 def test_non_finite_values_are_skipped(registry: Registry) -> None:
     registry.gauge("contact", float("inf"))
     registry.gauge("share", float("nan"))
-    assert shown(registry, "Gauges") == {}
+    assert metrics_by_name(registry, "Gauges") == {}
 
 
 async def test_refresh_awaits_async_collectors(registry: Registry) -> None:
@@ -176,7 +176,7 @@ async def test_refresh_awaits_async_collectors(registry: Registry) -> None:
 
 def test_a_meter_is_equivalent_to_count_and_observe() -> None:
     """Through several intervals, idle ones included."""
-    clocks = HandClock(), HandClock()
+    clocks = ManualClock(), ManualClock()
     plain, metered = (Registry(clock) for clock in clocks)
     meter = metered.meter(("rpc", "rpc.read"), "took")
     for gap_s in (0, 1, 4, 5, 9, 30, 0, 2, 10, 0):
@@ -195,7 +195,7 @@ def test_a_meter_is_equivalent_to_count_and_observe() -> None:
 
 
 def test_meters_obey_the_series_limit() -> None:
-    registry = Registry(HandClock())
+    registry = Registry(ManualClock())
     for number in range(MAX_SERIES):
         registry.count("x", number=str(number))
         registry.observe("x", 1, number=str(number))

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from nomadpy.models.calls import VariableApply, VariableReply
-from tests.support.api.serving import FakeCaller, answer, serving
+from tests.support.api.serving import FakeCaller, json_answer, serving
 
 pytestmark = pytest.mark.real_time
 
@@ -75,7 +75,7 @@ async def test_a_write_becomes_one_call(
     method: str, path: str, body: Any, call: VariableApply
 ) -> None:
     async with serving(caller()) as api:
-        status, headers, _ = await api.ask(method, path, json=body)
+        status, headers, _ = await api.request(method, path, json=body)
         assert (status, headers["X-Nomad-Index"]) == (200, "7")
         assert api.caller.last == call
 
@@ -83,11 +83,11 @@ async def test_a_write_becomes_one_call(
 async def test_the_query_namespace_overrides_the_body() -> None:
     async with serving(caller()) as api:
         body = {"Namespace": "mine", "Items": {"k": "v"}}
-        await api.ask("PUT", "/v1/var/p", json=body)
+        await api.request("PUT", "/v1/var/p", json=body)
         assert api.caller.last.options.namespace == "mine"
-        await api.ask("PUT", "/v1/var/p?namespace=other", json=body)
+        await api.request("PUT", "/v1/var/p?namespace=other", json=body)
         assert api.caller.last.options.namespace == "other"
-        await api.ask("DELETE", "/v1/var/p?namespace=other")
+        await api.request("DELETE", "/v1/var/p?namespace=other")
         assert api.caller.last.options.namespace == "other"
 
 
@@ -121,7 +121,7 @@ async def test_invalid_requests_are_rejected_locally(
     method: str, path: str, body: Any, text: str
 ) -> None:
     async with serving(caller()) as api:
-        status, headers, response = await api.ask(method, path, json=body)
+        status, headers, response = await api.request(method, path, json=body)
         assert status == 400
         assert text in response.decode()
         assert "X-Nomad-Index" not in headers
@@ -130,18 +130,18 @@ async def test_invalid_requests_are_rejected_locally(
 
 async def test_a_removed_variable_is_204_without_a_body() -> None:
     async with serving(caller(VariableReply(index=9))) as api:
-        status, headers, body = await api.ask("DELETE", "/v1/var/p")
+        status, headers, body = await api.request("DELETE", "/v1/var/p")
         assert (status, headers["X-Nomad-Index"], body) == (204, "9", b"")
 
 
 async def test_a_conflict_is_json_with_a_text_content_type() -> None:
     reply = VariableReply(body=b'{"Path":"p"}', index=0, conflict=True)
     async with serving(caller(reply)) as api:
-        status, headers, body = await api.ask("PUT", "/v1/var/p", json={"Items": {"a": "b"}})
+        status, headers, body = await api.request("PUT", "/v1/var/p", json={"Items": {"a": "b"}})
         assert (status, json.loads(body)) == (409, {"Path": "p"})
         assert headers["Content-Type"] == "text/plain; charset=utf-8"
         assert headers["X-Nomad-Index"] == "0"
-        status, headers, body = await api.ask(
+        status, headers, body = await api.request(
             "PUT", "/v1/var/p", json={"Items": {"a": "b"}}, headers={"Accept-Encoding": "gzip"}
         )
         assert (status, json.loads(gzip.decompress(body))) == (409, {"Path": "p"})
@@ -150,12 +150,12 @@ async def test_a_conflict_is_json_with_a_text_content_type() -> None:
 
 async def test_lock_responses_have_no_index() -> None:
     async with serving(caller(VariableReply(body=b"{}"))) as api:
-        _, headers, _ = await api.ask("PUT", "/v1/var/p?lock-renew", json={"Lock": {"ID": "x"}})
+        _, headers, _ = await api.request("PUT", "/v1/var/p?lock-renew", json={"Lock": {"ID": "x"}})
         assert "X-Nomad-Index" not in headers
 
 
 async def test_reads_pass_their_path_and_options() -> None:
-    replies = FakeCaller(Variables__List=answer([]), Variables__Get=answer({}))
+    replies = FakeCaller(Variables__List=json_answer([]), Variables__Get=json_answer({}))
     async with serving(replies) as api:
         await api.get("/v1/var/a/b%2Fc?namespace=n&stale")
         assert api.caller.last.id == "a/b/c"
@@ -174,8 +174,8 @@ async def test_reads_pass_their_path_and_options() -> None:
     ],
 )
 async def test_removing_a_root_key(query: str, status: int, flags: Any) -> None:
-    async with serving(FakeCaller(Keyring__Delete=answer(None))) as api:
-        actual_status, _, body = await api.ask("DELETE", f"/v1/operator/keyring/key/k1{query}")
+    async with serving(FakeCaller(Keyring__Delete=json_answer(None))) as api:
+        actual_status, _, body = await api.request("DELETE", f"/v1/operator/keyring/key/k1{query}")
         assert actual_status == status
         if flags is None:
             assert body == b"invalid force parameter"

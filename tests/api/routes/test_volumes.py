@@ -12,7 +12,7 @@ from nomadpy.models.envelope import QueryOptions, WriteOptions
 from nomadpy.models.jobs.constraint import Constraint
 from nomadpy.models.nodes.host_volume import HostVolume, HostVolumeCapability
 from nomadpy.runtime.errors import NotFoundError
-from tests.support.api.serving import FakeCaller, answer, serving
+from tests.support.api.serving import FakeCaller, json_answer, serving
 
 pytestmark = pytest.mark.real_time
 
@@ -66,26 +66,26 @@ VOLUME = HostVolume(
 async def test_a_write_becomes_one_call(
     method: str, path: str, body: Any, name: str, call: Any
 ) -> None:
-    reply = answer({"Index": 7}, index=7)
+    reply = json_answer({"Index": 7}, index=7)
     async with serving(FakeCaller(**{f"HostVolume__{name}": reply})) as api:
-        status, headers, data = await api.ask(method, path, json=body)
+        status, headers, data = await api.request(method, path, json=body)
         assert (status, headers["X-Nomad-Index"], json.loads(data)) == (200, "7", {"Index": 7})
         assert api.caller.last == call
 
 
 async def test_a_volume_that_was_read_after_a_backup_can_be_written_back():
     operation = {"ID": ID, "Kind": "backup", "Step": "", "EndTime": 7}
-    async with serving(FakeCaller(HostVolume__Create=answer({}))) as api:
+    async with serving(FakeCaller(HostVolume__Create=json_answer({}))) as api:
         body = {"Volume": {"Name": "data", "Operation": operation}}
-        status, _, data = await api.ask("PUT", "/v1/volume/host/create", json=body)
+        status, _, data = await api.request("PUT", "/v1/volume/host/create", json=body)
         assert (status, api.caller.last.volume.name) == (200, "data"), data
 
 
 async def test_the_query_namespace_overrides_the_volumes() -> None:
     body = {"Volume": {"Name": "data", "Namespace": "prod"}}
-    async with serving(FakeCaller(HostVolume__Create=answer({}))) as api:
+    async with serving(FakeCaller(HostVolume__Create=json_answer({}))) as api:
         for query, namespace in (("", "prod"), ("?namespace=other", "other")):
-            await api.ask("PUT", f"/v1/volume/host/create{query}", json=body)
+            await api.request("PUT", f"/v1/volume/host/create{query}", json=body)
             assert api.caller.last.options.namespace == namespace
 
 
@@ -105,19 +105,19 @@ async def test_the_query_namespace_overrides_the_volumes() -> None:
 async def test_a_body_without_a_volume_is_rejected(body: bytes, said: str) -> None:
     async with serving(FakeCaller()) as api:
         for path in ("create", "register"):
-            status, _, data = await api.ask("PUT", f"/v1/volume/host/{path}", data=body)
+            status, _, data = await api.request("PUT", f"/v1/volume/host/{path}", data=body)
             assert (status, said in data.decode()) == (400, True), data
 
 
 async def test_a_non_boolean_force_is_rejected() -> None:
     async with serving(FakeCaller()) as api:
-        status, _, data = await api.ask("DELETE", f"/v1/volume/host/{ID}?force=very")
+        status, _, data = await api.request("DELETE", f"/v1/volume/host/{ID}?force=very")
         assert status == 400
         assert b'Failed to parse value of "force"' in data
 
 
 async def test_list_forwards_filters_and_excludes_other_types() -> None:
-    caller = FakeCaller(HostVolume__List=answer([], index=7), CSIVolume__List=answer([]))
+    caller = FakeCaller(HostVolume__List=json_answer([], index=7), CSIVolume__List=json_answer([]))
     async with serving(caller) as api:
         query = "type=host&node_id=n&node_pool=p&prefix=80&per_page=2&next_token=t&namespace=*"
         status, _, data = await api.get(f"/v1/volumes?{query}")
@@ -134,7 +134,7 @@ async def test_list_forwards_filters_and_excludes_other_types() -> None:
 
 
 async def test_one_volume_is_read_or_not_found() -> None:
-    caller = FakeCaller(HostVolume__Get=answer({"ID": ID}, index=7))
+    caller = FakeCaller(HostVolume__Get=json_answer({"ID": ID}, index=7))
     async with serving(caller) as api:
         status, headers, data = await api.get(f"/v1/volume/host/{ID}?index=3")
         assert (status, headers["X-Nomad-Index"], json.loads(data)) == (200, "7", {"ID": ID})
@@ -146,8 +146,8 @@ async def test_one_volume_is_read_or_not_found() -> None:
 
 async def test_claims_are_listed_and_deleted() -> None:
     caller = FakeCaller(
-        TaskGroupHostVolumeClaim__List=answer([]),
-        TaskGroupHostVolumeClaim__Delete=answer({"Index": 9}, index=9),
+        TaskGroupHostVolumeClaim__List=json_answer([]),
+        TaskGroupHostVolumeClaim__Delete=json_answer({"Index": 9}, index=9),
     )
     async with serving(caller) as api:
         await api.get("/v1/volumes/claims?job_id=db&task_group=g&volume_name=v&prefix=c")
@@ -155,6 +155,6 @@ async def test_claims_are_listed_and_deleted() -> None:
             options=QueryOptions(prefix="c"),
             flags={"job_id": "db", "task_group": "g", "volume_name": "v"},
         )
-        status, _, data = await api.ask("DELETE", "/v1/volumes/claim/c1")
+        status, _, data = await api.request("DELETE", "/v1/volumes/claim/c1")
         assert (status, json.loads(data)) == (200, {"Index": 9})
         assert caller.last == Write(id="c1")

@@ -9,14 +9,14 @@ from typing import Any
 
 import pytest
 
-from tests.support.cli.faking import answering, recorded, run
+from tests.support.cli.faking import fake_agent, recorded, run
 
 BOOTSTRAPPED = recorded("access_control", "bootstrap")
 READER = recorded("access_control", "token-create")
 POLICY = recorded("access_control", "policy")
 ROLE = recorded("access_control", "role-create")
 ACCESSOR, SECRET = READER["AccessorID"], READER["SecretID"]
-ONE = f"/v1/acl/token/{ACCESSOR}"
+TOKEN_PATH = f"/v1/acl/token/{ACCESSOR}"
 READABLE = {"GET /v1/acl/policy/readonly": POLICY}
 
 
@@ -29,7 +29,7 @@ def fields(out: str) -> dict[str, str]:
 def test_bootstrap_shows_the_token_and_how_to_use_it(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp_path: pathlib.Path
 ) -> None:
-    with answering({"PUT /v1/acl/bootstrap": BOOTSTRAPPED}, monkeypatch) as agent:
+    with fake_agent({"PUT /v1/acl/bootstrap": BOOTSTRAPPED}, monkeypatch) as agent:
         status, out, _ = run(capsys, "acl", "bootstrap")
         assert status == 0
         assert fields(out)["Secret ID"] == BOOTSTRAPPED["SecretID"]
@@ -42,7 +42,7 @@ def test_bootstrap_shows_the_token_and_how_to_use_it(
         )
         (tmp_path / "secret").write_text(f"{SECRET}\n")
         run(capsys, "acl", "bootstrap", str(tmp_path / "secret"))
-        bodies = [body for _, body in agent.of("PUT /v1/acl/bootstrap")]
+        bodies = [body for _, body in agent.requests_to("PUT /v1/acl/bootstrap")]
         assert bodies == [None, None, None, {"BootstrapSecret": SECRET}]
 
 
@@ -62,7 +62,7 @@ def test_a_refusal_says_what_to_do(
     reply: tuple[int, str],
     hint: str,
 ) -> None:
-    with answering({"PUT /v1/acl/bootstrap": reply}, monkeypatch):
+    with fake_agent({"PUT /v1/acl/bootstrap": reply}, monkeypatch):
         status, _, err = run(capsys, "acl", "bootstrap")
         assert status == 1
         assert err.startswith(f"Error bootstrapping ACLs: {reply[1]}\n")
@@ -74,13 +74,13 @@ def test_token_create_sends_its_options_and_reports_missing_policies(
 ) -> None:
     line = ["acl", "token", "create", "-name=reader", "-ttl=10m", "-policy=readonly", "-global"]
     routes = {"PUT /v1/acl/token": READER, **READABLE}
-    with answering(routes, monkeypatch) as agent:
+    with fake_agent(routes, monkeypatch) as agent:
         status, out, err = run(capsys, *line, "-policy=typo", "-role-name=r", "-role-id=i")
         assert (status, fields(out)["Secret ID"]) == (0, SECRET)
         assert (
             err == "Policy typo does not exist yet. To create it, run: nomadpy acl policy apply\n"
         )
-        assert agent.of("PUT /v1/acl/token")[0][1] == {
+        assert agent.requests_to("PUT /v1/acl/token")[0][1] == {
             "Name": "reader",
             "Type": "client",
             "Global": True,
@@ -96,10 +96,10 @@ def test_a_lost_token_can_be_recreated_with_its_ids(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("sys.stdin", io.StringIO(f"{SECRET}\n"))
-    with answering({"PUT /v1/acl/token": READER, **READABLE}, monkeypatch) as agent:
+    with fake_agent({"PUT /v1/acl/token": READER, **READABLE}, monkeypatch) as agent:
         args = ("acl", "token", "create", "-policy=readonly", f"-accessor={ACCESSOR}")
         assert run(capsys, *args, "-")[0] == 0
-        sent = agent.of("PUT /v1/acl/token")[0][1]
+        sent = agent.requests_to("PUT /v1/acl/token")[0][1]
         assert (sent["AccessorID"], sent["SecretID"]) == (ACCESSOR, SECRET)
         assert run(capsys, *args)[0] == 1
 
@@ -110,12 +110,14 @@ def test_token_update_replaces_only_what_is_given_and_shows_no_secret(
     def changed(_query: Any, body: Any) -> Any:
         return body
 
-    with answering({f"GET {ONE}": READER, f"PUT {ONE}": changed}, monkeypatch) as agent:
+    with fake_agent(
+        {f"GET {TOKEN_PATH}": READER, f"PUT {TOKEN_PATH}": changed}, monkeypatch
+    ) as agent:
         _, out, _ = run(capsys, "acl", "token", "update", "-name=new", ACCESSOR)
         assert fields(out)["Name"] == "new"
         assert SECRET not in out
         run(capsys, "acl", "token", "update", "-type=management", ACCESSOR)
-        first, second = (body for _, body in agent.of(f"PUT {ONE}"))
+        first, second = (body for _, body in agent.requests_to(f"PUT {TOKEN_PATH}"))
         assert first == {**READER, "Name": "new"}
         assert second == {**READER, "Type": "management", "Policies": None, "Roles": None}
 
@@ -126,11 +128,11 @@ def test_tokens_are_listed_without_secrets_and_shown_with_theirs(
     rows = recorded("access_control", "tokens")
     routes = {
         "GET /v1/acl/tokens": rows,
-        f"GET {ONE}": READER,
+        f"GET {TOKEN_PATH}": READER,
         "GET /v1/acl/token/self": READER,
-        f"DELETE {ONE}": (200, ""),
+        f"DELETE {TOKEN_PATH}": (200, ""),
     }
-    with answering(routes, monkeypatch):
+    with fake_agent(routes, monkeypatch):
         out = run(capsys, "acl", "token", "list")[1]
         assert out.splitlines()[0].split("  ")[0] == "Name"
         assert all(row["AccessorID"] in out for row in rows)
@@ -149,13 +151,13 @@ def test_a_policy_is_written_from_a_file_for_tokens_or_for_a_job(
     rules.write_text(POLICY["Rules"])
     monkeypatch.setenv("NOMAD_NAMESPACE", "shop")
     name = "PUT /v1/acl/policy/readonly"
-    with answering({name: (200, "")}, monkeypatch) as agent:
+    with fake_agent({name: (200, "")}, monkeypatch) as agent:
         line = ("acl", "policy", "apply", "readonly", str(rules))
         assert run(capsys, *line)[:2] == (0, 'Successfully wrote "readonly" ACL policy!\n')
         run(capsys, *line, "-job=web", "-group=api")
         run(capsys, *line, "-namespace=all")
-        bound = [body["JobACL"] for _, body in agent.of(name)]
-        assert agent.of(name)[0][1]["Rules"] == POLICY["Rules"]
+        bound = [body["JobACL"] for _, body in agent.requests_to(name)]
+        assert agent.requests_to(name)[0][1]["Rules"] == POLICY["Rules"]
         assert bound == [
             None,
             {"Namespace": "shop", "JobID": "web", "Group": "api", "Task": ""},
@@ -172,7 +174,7 @@ def test_rule_errors_include_the_file_name(
     )
     pathlib.Path("good.hcl").write_text('node { policy = "read" }')
     rejection = (400, "policy 0 invalid: 1 error occurred:")
-    with answering({"PUT /v1/acl/policy/dev": rejection}, monkeypatch):
+    with fake_agent({"PUT /v1/acl/policy/dev": rejection}, monkeypatch):
         status, out, err = run(capsys, "acl", "policy", "apply", "dev", "dev.hcl")
         assert (status, out) == (1, "")
         assert 'dev.hcl:2,12: Invalid namespace policy: "raed": Did you mean "read"?\n' in err
@@ -194,7 +196,7 @@ def test_policies_are_listed_shown_and_deleted(
         "DELETE /v1/acl/policy/readonly": (200, ""),
         **READABLE,
     }
-    with answering(routes, monkeypatch) as agent:
+    with fake_agent(routes, monkeypatch) as agent:
         assert run(capsys, "acl", "policy", "list")[1] == (
             "Name      Description\nreadonly  read jobs\n"
         )
@@ -217,7 +219,7 @@ def test_roles_with_a_policy_that_was_deleted_are_named_and_marked(
         f"GET /v1/acl/role/{ROLE['ID']}": role,
         "GET /v1/acl/policies": [{"Name": "kept"}],
     }
-    with answering(routes, monkeypatch):
+    with fake_agent(routes, monkeypatch):
         status, out, err = run(capsys, "acl", "policy", "delete", "readonly")
         assert (status, out) == (0, "Successfully deleted readonly policy!\n")
         assert err.startswith("These roles still reference the deleted policy: readers.\n")
@@ -229,11 +231,13 @@ def test_roles_with_a_policy_that_was_deleted_are_named_and_marked(
 def test_a_token_is_found_by_id_prefix(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with answering({"GET /v1/acl/tokens": [READER], f"GET {ONE}": READER}, monkeypatch) as agent:
+    with fake_agent(
+        {"GET /v1/acl/tokens": [READER], f"GET {TOKEN_PATH}": READER}, monkeypatch
+    ) as agent:
         assert fields(run(capsys, "acl", "token", "info", ACCESSOR[:7])[1])["Accessor ID"] == (
             ACCESSOR
         )
-        assert agent.of("GET /v1/acl/tokens")[0][0]["prefix"] == ACCESSOR[:6]
+        assert agent.requests_to("GET /v1/acl/tokens")[0][0]["prefix"] == ACCESSOR[:6]
         agent.routes["GET /v1/acl/tokens"] = []
         status, _, err = run(capsys, "acl", "token", "info", "5da52d4f")
         assert (status, err) == (
@@ -247,7 +251,7 @@ def test_expired_tokens_are_marked_in_the_list(
 ) -> None:
     expirations = ("2020-01-01T00:00:00.5Z", "2999-01-01T00:00:00Z", None)
     rows = [{**READER, "ExpirationTime": end} for end in expirations]
-    with answering({"GET /v1/acl/tokens": rows}, monkeypatch):
+    with fake_agent({"GET /v1/acl/tokens": rows}, monkeypatch):
         lines = run(capsys, "acl", "token", "list")[1].splitlines()
         assert [line.split("  ")[-1] for line in lines[1:]] == [
             "2020-01-01T00:00:00Z (expired)",
@@ -268,7 +272,7 @@ def test_a_role_is_created_merged_replaced_and_found_by_name(
         "GET /v1/acl/roles": [ROLE],
         "GET /v1/acl/role/name/readers": ROLE,
     }
-    with answering(routes, monkeypatch) as agent:
+    with fake_agent(routes, monkeypatch) as agent:
         out = run(capsys, "acl", "role", "create", "-name=readers", "-policy=readonly")[1]
         assert fields(out)["Policies"] == "readonly"
         assert run(capsys, "acl", "role", "create", "-name=readers")[0] == 1
@@ -277,7 +281,7 @@ def test_a_role_is_created_merged_replaced_and_found_by_name(
         run(capsys, "acl", "role", "update", "-policy=more", ROLE["ID"])
         run(capsys, "acl", "role", "update", "-no-merge", "-name=x", "-policy=more", ROLE["ID"])
         assert run(capsys, "acl", "role", "update", ROLE["ID"])[0] == 1
-        merged, replaced = (body for _, body in agent.of(f"PUT {role_path}"))
+        merged, replaced = (body for _, body in agent.requests_to(f"PUT {role_path}"))
         assert merged == {**ROLE, "Policies": [{"Name": "readonly"}, {"Name": "more"}]}
         assert replaced == {
             "ID": ROLE["ID"],

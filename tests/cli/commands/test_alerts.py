@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from nomadpy.doctor.cluster import _check_alerts
-from tests.support.cli.faking import answering, run
+from tests.support.cli.faking import fake_agent, run
 from tests.support.webhook_receiver import receiving
 
 ALERT = {
@@ -28,7 +28,7 @@ ALERT = {
 )
 def test_only_firing_alerts_count(changes, code, status, monkeypatch, capsys):
     alerts = [ALERT | changes]
-    with answering({"GET /v1/alerts": alerts}, monkeypatch):
+    with fake_agent({"GET /v1/alerts": alerts}, monkeypatch):
         exit_code, output, _ = run(capsys, "alerts", "-check")
     assert exit_code == code
     assert output.startswith("CRITICAL  volume-full  volume/db  (namespace shop, ")
@@ -41,12 +41,12 @@ def test_a_url_can_come_from_a_windows_file_and_never_enters_a_path(tmp_path, mo
     route = "PUT /v1/alerts/channel/ops"
     with (
         receiving() as receiver,
-        answering({route: {"Namespace": "*", "Type": "webhook"}}, monkeypatch) as agent,
+        fake_agent({route: {"Namespace": "*", "Type": "webhook"}}, monkeypatch) as agent,
     ):
         url = f"http://{receiver.address}/hunter2"
         (tmp_path / "url").write_bytes(f"\ufeff{url}\r\n".encode())
         assert run(capsys, "alerts", "channel", "add", "ops", f"@{tmp_path}/url")[0] == 0
-        ((query, body),) = agent.of(route)
+        ((query, body),) = agent.requests_to(route)
         assert (query["namespace"], body["URL"]) == ("*", url)
         _, _, error = run(capsys, "alerts", "channel", "add", url, "ops")
     assert "channel's name" in error

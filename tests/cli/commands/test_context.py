@@ -16,7 +16,7 @@ from nomadpy.api_client.errors import CliError
 from nomadpy.cli.core.connection import settings_from
 from nomadpy.cli.core.flags import Options
 from nomadpy.cli.core.hints import proposed
-from tests.support.cli.faking import answering, run
+from tests.support.cli.faking import fake_agent, run
 
 PROD = Context("prod", "https://127.0.0.1:1", "secret", "PEM", "shop", ssh="root@127.0.0.1")
 ROUTES = {"GET /v1/acl/token/self": {}, "GET /v1/jobs": [], "PUT /v1/system/gc": {}}
@@ -28,14 +28,14 @@ def contexts_file() -> Path:
 
 def test_commands_use_the_default_context_and_only_writes_name_it(capsys, monkeypatch):
     client._announce.cache_clear()
-    with answering(ROUTES, monkeypatch) as agent:
+    with fake_agent(ROUTES, monkeypatch) as agent:
         saved = run(capsys, "context", "save", "-use", "-token=secret", "-namespace=shop", "prod")
         assert "unset NOMAD_ADDR" in saved[2]
         monkeypatch.delenv("NOMAD_ADDR")
         assert run(capsys, "job", "status")[::2] == (0, "")
         assert run(capsys, "system", "gc")[::2] == (0, 'Using context "prod"\n')
     assert set(agent.tokens) == {"secret"}
-    assert agent.of("GET /v1/jobs")[0][0]["namespace"] == "shop"
+    assert agent.requests_to("GET /v1/jobs")[0][0]["namespace"] == "shop"
     assert contexts_file().stat().st_mode & 0o777 == 0o600
     assert "prod *" in run(capsys, "context", "list")[1]
     assert "secret" not in run(capsys, "context", "list", "-json")[1]
@@ -72,7 +72,7 @@ def test_suggested_commands_target_the_same_cluster():
 
 def test_a_saved_token_is_not_replaced_by_accident_or_by_a_rejected_one(capsys, monkeypatch):
     save_context(PROD)
-    with answering({"GET /v1/acl/token/self": (403, "ACL token not found")}, monkeypatch):
+    with fake_agent({"GET /v1/acl/token/self": (403, "ACL token not found")}, monkeypatch):
         assert "add -replace" in run(capsys, "context", "save", "prod")[2]
         assert "not saved" in run(capsys, "context", "save", "-replace", "-token=a", "prod")[2]
     assert contexts.list_contexts() == [PROD]
@@ -110,10 +110,10 @@ def test_a_shared_context_has_its_own_token_and_survives_line_wrapping(
         "PUT /v1/acl/token": {"AccessorID": "id", "SecretID": "for-ann"},
     }
     file = tmp_path / "shared"
-    with answering(routes, monkeypatch) as agent:
+    with fake_agent(routes, monkeypatch) as agent:
         _, line, notes = run(capsys, "context", "share", "-token=root", "-namespace=shop", "ann")
         assert "for-ann" not in notes
-        ((_, token),) = agent.of("PUT /v1/acl/token")
+        ((_, token),) = agent.requests_to("PUT /v1/acl/token")
         assert (token["Type"], token["Policies"]) == ("client", ["nomadpy-viewer-shop"])
         for length in range(0, len(line) - 1, 7):
             file.write_text(line[:length])
@@ -124,7 +124,7 @@ def test_a_shared_context_has_its_own_token_and_survives_line_wrapping(
 
 
 def test_an_import_brings_no_ssh_options_or_file_paths(capsys, monkeypatch, tmp_path):
-    with answering(ROUTES, monkeypatch) as agent:
+    with fake_agent(ROUTES, monkeypatch) as agent:
         expected = Context("a", agent.address, "secret")
         fields = expected._asdict() | {"ssh_options": ["-v"], "client_key": "key.pem"}
         file = tmp_path / "shared"
@@ -135,9 +135,9 @@ def test_an_import_brings_no_ssh_options_or_file_paths(capsys, monkeypatch, tmp_
 
 @pytest.mark.parametrize("line", ["down -preview=", "down -preview -v", "system gc -context="])
 def test_an_unset_ci_variable_does_not_select_production(capsys, monkeypatch, line):
-    with answering(ROUTES, monkeypatch) as agent:
+    with fake_agent(ROUTES, monkeypatch) as agent:
         assert "requires a" in run(capsys, *line.split())[2]
-    assert not agent.asked
+    assert not agent.requests
 
 
 def test_a_malformed_address_is_reported(capsys):

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from nomadpy.cli.commands.devices import figure
-from tests.support.cli.faking import answering, recorded, run
+from tests.support.cli.faking import fake_agent, recorded, run
 
 ALLOC, NODE = recorded("allocations", "read"), recorded("nodes", "read")
 AID, NID = ALLOC["ID"], NODE["ID"]
@@ -81,7 +81,7 @@ def routes(*, devices: bool) -> dict[str, Any]:
 def test_node_status_shows_devices_and_their_stats(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with answering(routes(devices=True), monkeypatch):
+    with fake_agent(routes(devices=True), monkeypatch):
         _, out, _ = run(capsys, "node", "status", "-verbose", "-stats", NID)
         _, plain, _ = run(capsys, "node", "status", NID)
     lines = [" ".join(line.split()) for line in out.splitlines()]
@@ -103,7 +103,7 @@ def test_node_status_shows_devices_and_their_stats(
 def test_alloc_status_shows_the_devices_of_each_task(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with answering(routes(devices=True), monkeypatch):
+    with fake_agent(routes(devices=True), monkeypatch):
         _, out, _ = run(capsys, "alloc", "status", "-stats", AID)
     lines = [" ".join(line.split()) for line in out.splitlines()]
     assert "nvidia/gpu/Tesla T4 GPU-1 500/1000" in lines, out
@@ -114,7 +114,7 @@ def test_alloc_status_shows_the_devices_of_each_task(
 def test_device_sections_are_omitted_without_devices(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with answering(routes(devices=False), monkeypatch):
+    with fake_agent(routes(devices=False), monkeypatch):
         for command in (("node", "status", "-verbose", "-stats", NID), ("alloc", "status", AID)):
             status, out, _ = run(capsys, *command)
             assert status == 0

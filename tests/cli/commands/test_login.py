@@ -12,7 +12,7 @@ from urllib.parse import urlencode
 
 import pytest
 
-from tests.support.cli.faking import answering, run
+from tests.support.cli.faking import fake_agent, run
 
 METHODS = [
     {"Name": "sso", "Type": "OIDC", "Default": True},
@@ -71,7 +71,7 @@ def visit(redirect_uri: str, **answer: str) -> int:
         return error.code
 
 
-def browsing(*visits: dict[str, str]) -> tuple[Callable[..., Any], list[int]]:
+def fake_browser(*visits: dict[str, str]) -> tuple[Callable[..., Any], list[int]]:
     """Return an auth-url route that triggers these browser visits, and the list of their status codes."""
     seen: list[int] = []
 
@@ -92,20 +92,20 @@ def browsing(*visits: dict[str, str]) -> tuple[Callable[..., Any], list[int]]:
 def test_browser_login_prints_a_token_and_how_to_use_it(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    begin, seen = browsing(
+    begin, seen = fake_browser(
         {"state": "somebody-elses", "code": "bad"},
         {"state": "the-state", "code": "good", "iss": "i"},
     )
     complete = "PUT /v1/acl/oidc/complete-auth"
     routes = {LIST: METHODS, "PUT /v1/acl/oidc/auth-url": begin, complete: TOKEN}
     monkeypatch.delenv("DISPLAY", raising=False)
-    with answering(routes, monkeypatch) as agent:
+    with fake_agent(routes, monkeypatch) as agent:
         status, out, err = run(capsys, "login", "-oidc-callback-addr=localhost:0")
     assert (status, seen) == (0, [404, 200])
     assert "https://idp.example/auth?client_id=nomad&state=the-state" in err
     assert "export NOMAD_TOKEN=s1" in out
-    ((_, auth_request),) = agent.of("PUT /v1/acl/oidc/auth-url")
-    ((_, sent),) = agent.of(complete)
+    ((_, auth_request),) = agent.requests_to("PUT /v1/acl/oidc/auth-url")
+    ((_, sent),) = agent.requests_to(complete)
     assert sent == {**auth_request, "State": "the-state", "Code": "good", "Iss": "i"}
     assert auth_request["AuthMethodName"] == "sso"
     assert auth_request["RedirectURI"].startswith("http://localhost:")
@@ -115,10 +115,10 @@ def test_browser_login_prints_a_token_and_how_to_use_it(
 def test_a_provider_error_fails_the_login(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    begin, _ = browsing(
+    begin, _ = fake_browser(
         {"state": "the-state", "error": "access_denied", "error_description": "not you"}
     )
-    with answering({LIST: METHODS, "PUT /v1/acl/oidc/auth-url": begin}, monkeypatch):
+    with fake_agent({LIST: METHODS, "PUT /v1/acl/oidc/auth-url": begin}, monkeypatch):
         status, out, err = run(capsys, "login", "-oidc-callback-addr=127.0.0.1:0", "-json")
     assert (status, out) == (1, "")
     assert "denied the login: access_denied not you" in err
@@ -127,12 +127,12 @@ def test_a_provider_error_fails_the_login(
 def test_a_login_token_is_exchanged_without_a_browser(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with answering({LIST: METHODS, "PUT /v1/acl/login": TOKEN}, monkeypatch) as agent:
+    with fake_agent({LIST: METHODS, "PUT /v1/acl/login": TOKEN}, monkeypatch) as agent:
         status, out, _ = run(
             capsys, "login", "-method=ci", "-type=jwt", "-login-token=a.b.c", "-t={{.SecretID}}"
         )
         assert (status, out) == (0, "s1\n")
-        assert agent.of("PUT /v1/acl/login") == [
+        assert agent.requests_to("PUT /v1/acl/login") == [
             ({}, {"AuthMethodName": "ci", "LoginToken": "a.b.c"})
         ]
         for line, message in (
@@ -150,7 +150,7 @@ def test_a_login_token_is_exchanged_without_a_browser(
 def test_without_a_default_method_the_others_are_named(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with answering({LIST: METHODS[1:]}, monkeypatch):
+    with fake_agent({LIST: METHODS[1:]}, monkeypatch):
         _, _, err = run(capsys, "login")
     assert "No default auth method is set. Available methods: ci. Choose one with -method." in err
 
@@ -168,18 +168,18 @@ def test_auth_methods_are_created_updated_and_shown(
         f"DELETE {method_path}": (200, ""),
         LIST: METHODS,
     }
-    with answering(routes, monkeypatch) as agent:
+    with fake_agent(routes, monkeypatch) as agent:
         line = ["-name=ci", "-type=jwt", "-max-token-ttl=1h", "-token-locality=local"]
         status, out, _ = run(capsys, "acl", "auth-method", "create", *line, f"-config=@{config}")
         assert status == 0
         assert "ClaimMappings  = sub: user" in out
         assert "OIDCEnablePKCE = true" in out
-        ((_, sent),) = agent.of("PUT /v1/acl/auth-method")
+        ((_, sent),) = agent.requests_to("PUT /v1/acl/auth-method")
         assert sent["Config"] == {"JWKSURL": "https://ci.example/keys", "ExpirationLeeway": 5}
         assert (sent["Type"], sent["MaxTokenTTL"]) == ("JWT", "1h")
 
         assert run(capsys, "acl", "auth-method", "update", "-default", "ci")[0] == 0
-        ((_, sent),) = agent.of(f"PUT {method_path}")
+        ((_, sent),) = agent.requests_to(f"PUT {method_path}")
         assert sent == {**METHOD, "Default": True}
         assert "at least one flag" in run(capsys, "acl", "auth-method", "update", "ci")[2]
         assert (
@@ -202,14 +202,14 @@ def test_binding_rules_are_created_updated_and_shown(
         f"DELETE {rule_path}": (200, ""),
         "GET /v1/acl/binding-rules": [RULE],
     }
-    with answering(routes, monkeypatch) as agent:
+    with fake_agent(routes, monkeypatch) as agent:
         line = ["-auth-method=ci", "-bind-type=role", "-bind-name=engineers"]
         status, out, _ = run(capsys, "acl", "binding-rule", "create", *line)
         assert status == 0
         assert "Bind Name" in out
         run(capsys, "acl", "binding-rule", "update", "-bind-type=management", "b1")
         run(capsys, "acl", "binding-rule", "update", "-no-merge", "-bind-type=management", "b1")
-        first, second = (body for _, body in agent.of(f"PUT {rule_path}"))
+        first, second = (body for _, body in agent.requests_to(f"PUT {rule_path}"))
         assert first == {**RULE, "BindType": "management", "BindName": ""}
         assert second == {"ID": "b1", "AuthMethod": "ci", "BindType": "management", "BindName": ""}
         assert "engineers" in run(capsys, "acl", "binding-rule", "list")[1]

@@ -12,7 +12,7 @@ from nomadpy.api_client.errors import CliError
 from nomadpy.cli.commands import namespace
 from nomadpy.cli.commands.node import pool as node_pool
 from nomadpy.cli.files.spec_file import read_spec
-from tests.support.cli.faking import answering, recorded, run
+from tests.support.cli.faking import fake_agent, recorded, run
 
 TEAM = recorded("namespaces", "read")
 SPEC = """
@@ -44,7 +44,7 @@ POOL: dict[str, Any] = {
 }
 
 
-def written(folder: pathlib.Path, text: str) -> str:
+def write_file(folder: pathlib.Path, text: str) -> str:
     path = folder / "spec.hcl"
     path.write_text(text)
     return str(path)
@@ -53,10 +53,10 @@ def written(folder: pathlib.Path, text: str) -> str:
 def test_a_namespace_specification_is_sent_in_api_form(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    with answering({"PUT /v1/namespace": (200, "")}, monkeypatch) as agent:
-        status, out, _ = run(capsys, "namespace", "apply", written(tmp_path, SPEC))
+    with fake_agent({"PUT /v1/namespace": (200, "")}, monkeypatch) as agent:
+        status, out, _ = run(capsys, "namespace", "apply", write_file(tmp_path, SPEC))
         assert (status, out) == (0, 'Successfully applied namespace "prod-eng"!\n')
-        ((_, body),) = agent.of("PUT /v1/namespace")
+        ((_, body),) = agent.requests_to("PUT /v1/namespace")
     assert body == {
         "Name": "prod-eng",
         "Description": "Production",
@@ -83,7 +83,7 @@ def test_specification_errors_include_their_position(
     tmp_path: pathlib.Path, text: str, fault: str
 ) -> None:
     with pytest.raises(CliError, match=r"spec\.hcl") as caught:
-        read_spec(written(tmp_path, text), namespace.SCHEMA)
+        read_spec(write_file(tmp_path, text), namespace.SCHEMA)
     assert fault in str(caught.value)
 
 
@@ -91,10 +91,10 @@ def test_flags_update_only_their_own_fields(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     routes = {"GET /v1/namespace/team-a": TEAM, "PUT /v1/namespace": (200, "")}
-    with answering(routes, monkeypatch) as agent:
+    with fake_agent(routes, monkeypatch) as agent:
         assert run(capsys, "namespace", "apply", "-quota", "small", "team-a")[0] == 0
         assert run(capsys, "namespace", "apply", "-description", "new", "team-b")[0] == 0
-        (_, changed), (_, new) = agent.of("PUT /v1/namespace")
+        (_, changed), (_, new) = agent.requests_to("PUT /v1/namespace")
     assert changed == {**TEAM, "Quota": "small"}
     assert new == {"Name": "team-b", "Description": "new"}
 
@@ -102,7 +102,7 @@ def test_flags_update_only_their_own_fields(
 def test_a_namespace_is_shown_with_its_rules(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    with answering({"GET /v1/namespaces": [TEAM]}, monkeypatch):
+    with fake_agent({"GET /v1/namespaces": [TEAM]}, monkeypatch):
         status, out, _ = run(capsys, "namespace", "status", "team")
         assert status == 0
         assert "Task Drivers Forbidden = raw_exec" in out
@@ -114,7 +114,7 @@ def test_a_namespace_is_shown_with_its_rules(
 def test_an_unknown_namespace_is_an_error_that_says_what_to_do(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    with answering({"GET /v1/namespaces": []}, monkeypatch):
+    with fake_agent({"GET /v1/namespaces": []}, monkeypatch):
         status, _, err = run(capsys, "namespace", "status", "none")
         assert (status, "nomadpy namespace list" in err) == (1, True)
 
@@ -128,7 +128,7 @@ def test_an_empty_list_reports_an_unknown_namespace(
         **{f"GET /v1/namespace/{name}": {"Name": name} for name in names},
         **{f"GET /v1/{kind}": [] for kind in ("jobs", "vars", "deployments", "evaluations")},
     }
-    with answering(routes, monkeypatch):
+    with fake_agent(routes, monkeypatch):
         lists = (
             ("job", "status"),
             ("var", "list", "-out=table"),
@@ -149,11 +149,13 @@ def test_the_example_of_a_node_pool_can_be_applied(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.chdir(tmp_path)
-    with answering({"PUT /v1/node/pools": (200, "")}, monkeypatch) as agent:
+    with fake_agent({"PUT /v1/node/pools": (200, "")}, monkeypatch) as agent:
         for flags, file in (((), "pool.nomad.hcl"), (("-out", "json"), "pool.nomad.json")):
             assert run(capsys, "node", "pool", "init", *flags)[0] == 0
             assert run(capsys, "node", "pool", "apply", file)[0] == 0
-        assert [body for _, body in agent.of("PUT /v1/node/pools")] == [node_pool.EXAMPLE_JSON] * 2
+        assert [body for _, body in agent.requests_to("PUT /v1/node/pools")] == [
+            node_pool.EXAMPLE_JSON
+        ] * 2
         assert run(capsys, "node", "pool", "init")[0] == 1
 
 
@@ -165,7 +167,7 @@ def test_a_node_pool_is_shown_with_its_scheduler_settings(
         "GET /v1/node/pool/gpu/nodes": [],
         "GET /v1/node/pool/gpu/jobs": recorded("jobs", "list"),
     }
-    with answering(routes, monkeypatch):
+    with fake_agent(routes, monkeypatch):
         out = run(capsys, "node", "pool", "info", "gpu")[1]
         assert "Scheduler Algorithm     = spread" in out
         assert "Node Identity TTL = 24h0m0s" in out
@@ -182,9 +184,9 @@ def test_port_and_host_name_rules_are_sent_and_shown(tmp_path, monkeypatch, caps
     unset = dict.fromkeys(("Meta", "Capabilities", "NodePoolConfiguration"))
     stored = {"Name": "a", "Description": "", "Quota": "", **unset, **rules}
     routes = {"PUT /v1/namespace": (200, ""), "GET /v1/namespaces": [stored]}
-    with answering(routes, monkeypatch) as agent:
-        assert run(capsys, "namespace", "apply", written(tmp_path, spec))[0] == 0
-        ((_, body),) = agent.of("PUT /v1/namespace")
+    with fake_agent(routes, monkeypatch) as agent:
+        assert run(capsys, "namespace", "apply", write_file(tmp_path, spec))[0] == 0
+        ((_, body),) = agent.requests_to("PUT /v1/namespace")
         _, out, _ = run(capsys, "namespace", "status", "a")
     assert body == {"Name": "a", **rules}
     assert "Ports Allowed = 443, 8000-8999 Host Names Allowed = <none>" in " ".join(out.split())
@@ -193,8 +195,8 @@ def test_port_and_host_name_rules_are_sent_and_shown(tmp_path, monkeypatch, caps
 @pytest.mark.parametrize("block", ["vault", "consul"])
 def test_a_block_without_effect_is_stored_with_a_warning(block, tmp_path, monkeypatch, capsys):
     spec = f'name = "a"\n{block} {{\n denied = ["prod"]\n}}\n'
-    with answering({"PUT /v1/namespace": (200, "")}, monkeypatch) as agent:
-        status, _, err = run(capsys, "namespace", "apply", written(tmp_path, spec))
-        ((_, body),) = agent.of("PUT /v1/namespace")
+    with fake_agent({"PUT /v1/namespace": (200, "")}, monkeypatch) as agent:
+        status, _, err = run(capsys, "namespace", "apply", write_file(tmp_path, spec))
+        ((_, body),) = agent.requests_to("PUT /v1/namespace")
     assert (status, body[f"{block.title()}Configuration"]) == (0, {"Denied": ["prod"]})
     assert f"The {block} block is stored, but has no effect" in err

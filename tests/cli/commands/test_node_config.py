@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.cli.faking import answering, recorded, run
+from tests.support.cli.faking import fake_agent, recorded, run
 
 NODE = recorded("nodes", "read")
 
@@ -15,11 +15,11 @@ def test_the_servers_of_an_agent_are_shown_and_replaced(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     answers = {"GET /v1/agent/servers": ["10.0.0.1:4647"], "PUT /v1/agent/servers": (200, "")}
-    with answering(answers, monkeypatch) as agent:
+    with fake_agent(answers, monkeypatch) as agent:
         assert run(capsys, "node", "config", "-servers")[1] == "10.0.0.1:4647\n"
         status, out, _ = run(capsys, "client-config", "-update-servers", "10.0.0.2:4647")
         assert (status, out) == (0, "Updated the server list\n")
-        assert agent.asked[-1][1] == {"address": "10.0.0.2:4647"}
+        assert agent.requests[-1][1] == {"address": "10.0.0.2:4647"}
         assert run(capsys, "node", "config")[0] == 1
         assert run(capsys, "node", "config", "-update-servers")[0] == 1
 
@@ -33,14 +33,14 @@ def test_metadata_is_read_and_changed(
         "GET /v1/client/metadata": metadata,
         "POST /v1/client/metadata": metadata,
     }
-    with answering(answers, monkeypatch) as agent:
+    with fake_agent(answers, monkeypatch) as agent:
         out = run(capsys, "node", "meta", "read", "-node-id", NODE["ID"][:8])[1]
         assert [word in out for word in ("rack", "zone", "<unset>", "<none>")] == [True] * 4
-        assert agent.asked[-1][1]["node_id"] == NODE["ID"]
+        assert agent.requests[-1][1]["node_id"] == NODE["ID"]
         line = ("node", "meta", "apply", "-unset", "zone,row", "rack=r2", "empty=")
         assert run(capsys, *line) == (0, "", "")
         changes = {"rack": "r2", "empty": "", "zone": None, "row": None}
-        assert agent.asked[-1][2] == {"NodeID": "", "Meta": changes}
+        assert agent.requests[-1][2] == {"NodeID": "", "Meta": changes}
         assert "Expected key=value" in run(capsys, "node", "meta", "apply", "rack")[2]
         assert "Specify at least one key=value pair" in run(capsys, "node", "meta", "apply")[2]
 

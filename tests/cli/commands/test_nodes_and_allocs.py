@@ -16,7 +16,7 @@ import pytest
 
 from nomadpy.api_client.errors import CliError
 from nomadpy.cli.commands.alloc.files import frames
-from tests.support.cli.faking import answering, recorded, run
+from tests.support.cli.faking import fake_agent, recorded, run
 
 ALLOC = recorded("allocations", "read")
 NODE = recorded("nodes", "read")
@@ -38,11 +38,11 @@ def routes() -> dict[str, Any]:
 def test_alloc_status_shows_tasks_and_events(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with answering(routes(), monkeypatch) as agent:
+    with fake_agent(routes(), monkeypatch) as agent:
         status, out, _ = run(capsys, "alloc", "status", "-stats", AID[:5])
         assert status == 0
         # The list route needs an even number of hex digits, so the last one is matched locally.
-        assert agent.of("GET /v1/allocations")[0][0]["prefix"] == AID[:4]
+        assert agent.requests_to("GET /v1/allocations")[0][0]["prefix"] == AID[:4]
         for words in ('Task "task" is "running"', "Recent Events:", "Started", "Client Status"):
             assert words in out
         assert json.loads(run(capsys, "alloc", "status", "-json", AID)[1])["ID"] == AID
@@ -60,7 +60,7 @@ def test_events_with_equal_timestamps_are_shown_newest_first(
         "AllocatedResources": {"Shared": {"Ports": ports}},
         "TaskStates": {"task": {"State": "running", "Events": events}},
     }
-    with answering(routes() | {f"GET /v1/allocation/{AID}": alloc}, monkeypatch):
+    with fake_agent(routes() | {f"GET /v1/allocation/{AID}": alloc}, monkeypatch):
         out = run(capsys, "alloc", "status", AID)[1]
     lines = out.partition("Recent Events:\n")[2].splitlines()[1:]
     assert [line.split()[1] for line in lines] == ["Restarting", "Terminated", "Started"]
@@ -81,7 +81,7 @@ def test_an_unknown_id_is_explained(
     capsys: pytest.CaptureFixture[str],
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    with answering(routes(), monkeypatch):
+    with fake_agent(routes(), monkeypatch):
         status, _, err = run(capsys, "alloc", "status", prefix)
     assert (status, words in err) == (1, True)
 
@@ -91,7 +91,7 @@ def test_an_ambiguous_id_lists_the_matches(
 ) -> None:
     stub = recorded("allocations", "list")[0]
     rows = [{**stub, "ID": "abcd" + str(i) * 32} for i in range(2)]
-    with answering({"GET /v1/allocations": rows}, monkeypatch):
+    with fake_agent({"GET /v1/allocations": rows}, monkeypatch):
         status, _, err = run(capsys, "alloc", "status", "abc")
     assert status == 1
     assert "abcd0000" in err
@@ -106,13 +106,13 @@ def test_alloc_stop_restart_and_signal_send_their_arguments(
         f"PUT /v1/client/allocation/{AID}/restart": {"Index": 0},
         f"PUT /v1/client/allocation/{AID}/signal": {"Index": 0},
     }
-    with answering(routes() | extra_routes, monkeypatch) as agent:
+    with fake_agent(routes() | extra_routes, monkeypatch) as agent:
         status, out, _ = run(capsys, "alloc", "stop", "-detach", AID)
         assert (status, out.strip()) == (0, recorded("allocations", "stop")["EvalID"])
         assert run(capsys, "alloc", "restart", AID, "task")[0] == 0
-        assert agent.asked[-1][2] == {"TaskName": "task", "AllTasks": False}
+        assert agent.requests[-1][2] == {"TaskName": "task", "AllTasks": False}
         assert run(capsys, "alloc", "signal", "-s", "SIGUSR1", AID)[0] == 0
-        assert agent.asked[-1][2] == {"Signal": "SIGUSR1", "Task": ""}
+        assert agent.requests[-1][2] == {"Signal": "SIGUSR1", "Task": ""}
 
 
 def test_logs_default_to_the_only_task_and_print_raw_bytes(
@@ -122,23 +122,23 @@ def test_logs_default_to_the_only_task_and_print_raw_bytes(
 
     lines = "".join(f"line {i}\n" for i in range(30)).encode()
     framed = json.dumps({"Data": base64.b64encode(lines).decode(), "File": "f", "Offset": 9})
-    with answering(
+    with fake_agent(
         routes() | {f"GET /v1/client/fs/logs/{AID}": (200, "{}" + framed + "{}")}, monkeypatch
     ) as agent:
         assert main(["logs", AID]) == 0
         assert capfdbinary.readouterr().out == lines
-        query = agent.asked[-1][1]
+        query = agent.requests[-1][1]
         assert (query["task"], query["type"], query["follow"]) == ("task", "stdout", "false")
         assert main(["logs", "-stderr", "-tail", "-n", "2", AID, "task"]) == 0
         assert capfdbinary.readouterr().out == b"line 28\nline 29\n"
-        query = agent.asked[-1][1]
+        query = agent.requests[-1][1]
         assert (query["type"], query["origin"]) == ("stderr", "end")
 
 
 def test_logs_of_an_unknown_task_list_the_valid_tasks(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with answering(routes(), monkeypatch):
+    with fake_agent(routes(), monkeypatch):
         status, _, err = run(capsys, "logs", AID, "nope")
     assert status == 1
     assert "Available tasks: task" in err
@@ -152,7 +152,7 @@ def test_logs_of_a_job_take_its_running_allocation(
         "GET /v1/job/shell/allocations": recorded("allocations", "list"),
         f"GET /v1/client/fs/logs/{AID}": (200, "{}"),
     }
-    with answering(routes() | extra_routes, monkeypatch):
+    with fake_agent(routes() | extra_routes, monkeypatch):
         assert run(capsys, "logs", "-job", "shell")[0] == 0
 
 
@@ -172,7 +172,7 @@ def test_followed_logs_end_with_their_task(
         f"GET /v1/client/fs/logs/{AID}": (200, body),
         f"GET /v1/allocation/{AID}": alloc,
     }
-    with answering(routes() | extra_routes, monkeypatch):
+    with fake_agent(routes() | extra_routes, monkeypatch):
         assert main(["logs", "-f", AID]) == 0
         assert capfdbinary.readouterr().out == b"late\n"
 
@@ -203,7 +203,7 @@ def test_fs_lists_folders_and_prints_files(
         f"GET /v1/client/fs/ls/{AID}": recorded("allocations", "fs-ls"),
         f"GET /v1/client/fs/stream/{AID}": recorded("allocations", "fs-stream"),
     }
-    with answering(routes() | extra_routes, monkeypatch):
+    with fake_agent(routes() | extra_routes, monkeypatch):
         assert "alloc/" in run(capsys, "alloc", "fs", AID)[1]
         assert "-rw-r--r--" in run(capsys, "alloc", "fs", "-stat", AID, "f")[1]
         assert run(capsys, "alloc", "fs", AID, "none")[0] == 1
@@ -212,7 +212,7 @@ def test_fs_lists_folders_and_prints_files(
 def test_nodes_are_listed_and_shown(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with answering(routes(), monkeypatch):
+    with fake_agent(routes(), monkeypatch):
         status, out, _ = run(capsys, "node", "status")
         assert status == 0
         assert out.splitlines()[1].split()[0] == NID[:8]
@@ -228,7 +228,7 @@ def test_self_selects_the_queried_agents_node(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     agent_self = recorded("agent", "self")
-    with answering(routes() | {"GET /v1/agent/self": agent_self}, monkeypatch) as agent:
+    with fake_agent(routes() | {"GET /v1/agent/self": agent_self}, monkeypatch) as agent:
         assert run(capsys, "node", "status", "-self", "-short")[0] == 0
         agent.routes["GET /v1/agent/self"] = {"stats": {}}
         status, _, err = run(capsys, "node", "status", "-self")
@@ -239,26 +239,26 @@ def test_drain_sends_the_deadline_and_follows_to_the_end(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     extra_routes = {f"PUT /v1/node/{NID}/drain": recorded("nodes", "drain")}
-    with answering(routes() | extra_routes, monkeypatch) as agent:
+    with fake_agent(routes() | extra_routes, monkeypatch) as agent:
         line = ["node", "drain", "-enable", "-deadline", "1m30s", "-m", "kernel", NID]
         status, out, _ = run(capsys, *line)
         assert status == 0
-        body = agent.of(f"PUT /v1/node/{NID}/drain")[0][1]
+        body = agent.requests_to(f"PUT /v1/node/{NID}/drain")[0][1]
         assert body["DrainSpec"] == {"Deadline": 90_000_000_000, "IgnoreSystemJobs": False}
         assert body["Meta"] == {"message": "kernel"}
         assert f'Drain of node "{NID[:8]}" is' in out
         assert run(capsys, "node", "drain", "-disable", NID)[0] == 0
-        body = agent.of(f"PUT /v1/node/{NID}/drain")[1][1]
+        body = agent.requests_to(f"PUT /v1/node/{NID}/drain")[1][1]
         assert (body["DrainSpec"], body["MarkEligible"]) == (None, True)
         assert run(capsys, "node", "drain", "-enable", "-force", "-detach", NID)[0] == 0
-        assert agent.of(f"PUT /v1/node/{NID}/drain")[2][1]["DrainSpec"]["Deadline"] == -1
+        assert agent.requests_to(f"PUT /v1/node/{NID}/drain")[2][1]["DrainSpec"]["Deadline"] == -1
 
 
 def test_a_full_node_says_that_it_takes_no_new_work(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     full = {**NODE, "Attributes": {"unique.pressure": "disk at least 95% full"}}
-    with answering(routes() | {f"GET /v1/node/{NID}": full}, monkeypatch):
+    with fake_agent(routes() | {f"GET /v1/node/{NID}": full}, monkeypatch):
         out = run(capsys, "node", "status", "-short", NID)[1]
         assert "= not accepting new allocations: disk at least 95% full" in out
 
@@ -281,7 +281,7 @@ def test_a_node_shows_what_its_drain_waits_for(
         f"GET /v1/node/{NID}": node,
         f"GET /v1/node/{NID}/drain": {"Allocations": [alloc]},
     }
-    with answering(routes() | extra_routes, monkeypatch) as agent:
+    with fake_agent(routes() | extra_routes, monkeypatch) as agent:
         out = run(capsys, "node", "status", NID)[1]
         assert "waiting for its group; deadline 2026-12-18T18:00:00Z, plus up to 5s to stop" in out
         # Nomad's own servers have no such route.
@@ -295,7 +295,7 @@ def test_the_end_of_a_drain_says_which_groups_fell_below_their_availability(
 ) -> None:
     event = {"Message": "Node drain complete", "Details": {"below_availability": "web/front"}}
     extra_routes = {f"GET /v1/node/{NID}": {**NODE, "Events": [event]}}
-    with answering(routes() | extra_routes, monkeypatch):
+    with fake_agent(routes() | extra_routes, monkeypatch):
         out = run(capsys, "node", "drain", "-monitor", NID)[1]
         assert "below their minimum availability: web/front" in out
 
@@ -321,9 +321,9 @@ def test_invalid_drain_options_are_rejected(
 
 def test_eligibility(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
     extra_routes = {f"PUT /v1/node/{NID}/eligibility": recorded("nodes", "ineligible")}
-    with answering(routes() | extra_routes, monkeypatch) as agent:
+    with fake_agent(routes() | extra_routes, monkeypatch) as agent:
         assert "ineligible" in run(capsys, "node", "eligibility", "-disable", NID)[1]
-        assert agent.asked[-1][2]["Eligibility"] == "ineligible"
+        assert agent.requests[-1][2]["Eligibility"] == "ineligible"
 
 
 def test_servers_are_listed_with_the_leader(
@@ -340,7 +340,7 @@ def test_servers_are_listed_with_the_leader(
         "GET /v1/metrics": recorded("agent", "metrics"),
         "PUT /v1/system/gc": (200, ""),
     }
-    with answering(extra_routes, monkeypatch) as agent:
+    with fake_agent(extra_routes, monkeypatch) as agent:
         out = run(capsys, "server", "members")[1]
         assert out.splitlines()[1].split()[:5] == [
             "vm.global",
@@ -356,7 +356,7 @@ def test_servers_are_listed_with_the_leader(
         assert "binpack" in run(capsys, "operator", "scheduler", "get-config")[1]
         line = ["operator", "scheduler", "set-config", "-scheduler-algorithm", "spread"]
         assert run(capsys, *line, "-preempt-batch-scheduler=true")[0] == 0
-        query, body = agent.of("PUT /v1/operator/scheduler/configuration")[0]
+        query, body = agent.requests_to("PUT /v1/operator/scheduler/configuration")[0]
         assert body["SchedulerAlgorithm"] == "spread"
         assert body["PreemptionConfig"]["BatchSchedulerEnabled"] is True
         assert query["cas"] == "5"
@@ -379,13 +379,13 @@ def test_deployments_and_evaluations(
         f"GET /v1/evaluation/{evaluation['ID']}": evaluation,
         f"GET /v1/evaluation/{evaluation['ID']}/allocations": [],
     }
-    with answering(extra_routes, monkeypatch) as agent:
+    with fake_agent(extra_routes, monkeypatch) as agent:
         assert "successful" in run(capsys, "deployment", "list")[1]
         assert "Deployed" in run(capsys, "deployment", "status", deployment["ID"][:4])[1]
         assert json.loads(run(capsys, "deployment", "status", "-json")[1]) == [deployment]
         assert "reverted to job version 1" in run(capsys, "deployment", "fail", deployment["ID"])[1]
         run(capsys, "deployment", "pause", deployment["ID"])
-        assert agent.asked[-1][2]["Pause"] is True
+        assert agent.requests[-1][2]["Pause"] is True
         assert "TriggeredBy" in run(capsys, "eval", "status", evaluation["ID"])[1]
         assert "job-register" in run(capsys, "eval", "list")[1]
 
@@ -403,22 +403,22 @@ def test_evaluations_are_deleted_while_the_broker_is_paused(
         "GET /v1/evaluations/count": {"Count": 3},
         "DELETE /v1/evaluations": lambda _query, body: {"Count": len(body.get("EvalIDs") or "ab")},
     }
-    with answering(extra_routes, monkeypatch) as agent:
+    with fake_agent(extra_routes, monkeypatch) as agent:
         status, _, error = run(capsys, "eval", "delete", evaluation["ID"])
         assert (status, "-pause-eval-broker=true" in error) == (1, True)
         settings["PauseEvalBroker"] = True
         assert run(capsys, "eval", "delete", evaluation["ID"][:8])[1] == "Deleted 1 evaluation\n"
-        assert agent.asked[-1][2] == {"EvalIDs": [evaluation["ID"]]}
+        assert agent.requests[-1][2] == {"EvalIDs": [evaluation["ID"]]}
         by_filter = ("eval", "delete", "-filter", "JobID == web")
         monkeypatch.setattr(
             "builtins.input", lambda question: "n" if "3 evaluations" in question else ""
         )
         assert run(capsys, *by_filter)[1] == "Canceled. Nothing was deleted.\n"
-        assert agent.asked[-1][0] == "GET /v1/evaluations/count"
-        assert agent.asked[-1][1]["namespace"] == "*"
+        assert agent.requests[-1][0] == "GET /v1/evaluations/count"
+        assert agent.requests[-1][1]["namespace"] == "*"
         out = run(capsys, "eval", "delete", "-yes", *by_filter[2:])[1]
         assert out == "Deleted 2 evaluations\nKept 1 evaluation that active jobs still need\n"
-        assert agent.asked[-1][2] == {"Filter": "JobID == web"}
+        assert agent.requests[-1][2] == {"Filter": "JobID == web"}
         assert "Specify either an evaluation ID or -filter" in run(capsys, "eval", "delete")[2]
 
 
@@ -431,10 +431,10 @@ def test_a_rejected_unblock_shows_the_agents_error(
         "GET /v1/deployments": [deployment],
         f"PUT /v1/deployment/unblock/{deployment['ID']}": rejection,
     }
-    with answering(extra_routes, monkeypatch) as agent:
+    with fake_agent(extra_routes, monkeypatch) as agent:
         status, _, error = run(capsys, "deployment", "unblock", deployment["ID"][:8])
         assert (status, rejection[1] in error) == (1, True)
-        assert agent.asked[-1][2] == {"DeploymentID": deployment["ID"]}
+        assert agent.requests[-1][2] == {"DeploymentID": deployment["ID"]}
 
 
 def test_status_detects_the_type_of_an_id(
@@ -442,7 +442,7 @@ def test_status_detects_the_type_of_an_id(
 ) -> None:
     search_result = {"Matches": {"allocs": [AID], "nodes": [], "jobs": None}, "Truncations": {}}
     extra_routes = {"GET /v1/jobs": [], "PUT /v1/search": search_result}
-    with answering(routes() | extra_routes, monkeypatch) as agent:
+    with fake_agent(routes() | extra_routes, monkeypatch) as agent:
         status, out, _ = run(capsys, "status", AID[:8])
         assert (status, "Client Status" in out) == (0, True)
         agent.routes["PUT /v1/search"] = {"Matches": {"allocs": [AID], "nodes": [AID]}}
@@ -456,7 +456,7 @@ def test_operator_api_passes_bodies_and_headers(
 ) -> None:
     import io
 
-    with answering({"GET /v1/jobs": [], "PUT /v1/system/gc": (500, "no")}, monkeypatch):
+    with fake_agent({"GET /v1/jobs": [], "PUT /v1/system/gc": (500, "no")}, monkeypatch):
         monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"")))
         done = subprocess.run(
             [sys.executable, "-m", "nomadpy", "operator", "api", "-verbose", "jobs"],
@@ -496,10 +496,12 @@ def real_api(caller: Any) -> Iterator[str]:
 
 
 def exec_caller(**replies: Any) -> Any:
-    from tests.support.api.serving import FakeCaller, answer
+    from tests.support.api.serving import FakeCaller, json_answer
 
     return FakeCaller(
-        Alloc__List=answer(recorded("allocations", "list")), Alloc__Get=answer(ALLOC), **replies
+        Alloc__List=json_answer(recorded("allocations", "list")),
+        Alloc__Get=json_answer(ALLOC),
+        **replies,
     )
 
 
@@ -575,7 +577,7 @@ def test_a_denied_exec_names_the_missing_capability() -> None:
 def test_exec_without_a_command_is_refused(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with answering(routes(), monkeypatch) as agent:
+    with fake_agent(routes(), monkeypatch) as agent:
         status, _, err = run(capsys, "alloc", "exec", AID)
         assert (status, "Specify a command" in err) == (1, True)
         # An agent that does not upgrade answers with an error like any other.

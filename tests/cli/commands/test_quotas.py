@@ -12,7 +12,7 @@ from nomadpy.acl.missing_permission import HEADER
 from nomadpy.api_client.client import Client, Settings
 from nomadpy.cli.commands.quota import EXAMPLE_JSON
 from nomadpy.cli.progress.placement import failure_lines
-from tests.support.cli.faking import answering, recorded, run
+from tests.support.cli.faking import fake_agent, recorded, run
 
 LIMIT = EXAMPLE_JSON["Limits"][0]
 QUOTA = {**EXAMPLE_JSON, "Limits": [{**LIMIT, "Hash": "abc="}]}
@@ -42,18 +42,18 @@ def test_the_example_can_be_applied_in_both_forms(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.chdir(tmp_path)
-    with answering(ROUTES, monkeypatch) as agent:
+    with fake_agent(ROUTES, monkeypatch) as agent:
         for flags, file in (((), "spec.hcl"), (("-json",), "spec.json")):
             assert run(capsys, "quota", "init", *flags)[0] == 0
             status, out, _ = run(capsys, "quota", "apply", *flags, file)
             assert (status, "default-quota" in out) == (0, True)
-        assert [sent for _, sent in agent.of("PUT /v1/quota")] == [EXAMPLE_JSON] * 2
+        assert [sent for _, sent in agent.requests_to("PUT /v1/quota")] == [EXAMPLE_JSON] * 2
 
 
 def test_a_quota_is_shown_with_its_usage(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    with answering(ROUTES, monkeypatch):
+    with fake_agent(ROUTES, monkeypatch):
         _, out, _ = run(capsys, "quota", "status", "default")
         rows = (re.split("  +", line) for line in out.splitlines())
         lines = {name: values for name, *values in rows}
@@ -78,12 +78,12 @@ def test_sizes_have_units_and_errors_have_positions(
         )
         return run(capsys, "quota", "apply", str(path))
 
-    with answering(ROUTES, monkeypatch) as agent:
+    with fake_agent(ROUTES, monkeypatch) as agent:
         assert apply('variables = "1.5 GiB"')[0] == 0
         assert apply('variables = "-1"')[0] == 0
         sizes = [
             body["Limits"][0]["RegionLimit"]["Storage"]["VariablesMB"]
-            for _, body in agent.of("PUT /v1/quota")
+            for _, body in agent.requests_to("PUT /v1/quota")
         ]
         assert sizes == [1536, -1]
         status, _, err = apply('variables = "much"')
@@ -101,7 +101,7 @@ def test_a_namespace_is_shown_without_quota_read_permission(
     monkeypatch.setenv("NOMAD_TOKEN", "t")
     space = {**recorded("namespaces", "read"), "Quota": "default-quota"}
     routes = {"GET /v1/namespaces": [space], "GET /v1/quota/default-quota": DENIED}
-    with answering(routes, monkeypatch):
+    with fake_agent(routes, monkeypatch):
         status, out, err = run(capsys, "namespace", "status", space["Name"])
         assert (status, err) == (0, "")
         assert 'Quota Limits\nNot shown. Your token lacks quota { policy = "read" }.' in out
@@ -112,7 +112,7 @@ def test_only_permitted_quota_commands_are_suggested(
 ) -> None:
     limit = "default-quota: allocations exhausted (3 needed > 2 limit, 2 used)"
     metrics = {"NodesEvaluated": 1, "QuotaExhausted": [limit]}
-    with answering(ROUTES, monkeypatch) as agent:
+    with fake_agent(ROUTES, monkeypatch) as agent:
         client = Client(Settings(address=agent.address))
         command = "nomadpy quota status default-quota"
         assert failure_lines(client, metrics)[1].endswith(f"To see quota usage, run: {command}")

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.cli.faking import answering, run
+from tests.support.cli.faking import fake_agent, run
 
 POLICY = {
     "ID": "3cd0e4da-fb23-4a8a-530e-3a0629b66d6a",
@@ -46,7 +46,7 @@ def routes(**more: Any) -> dict[str, Any]:
 def test_a_policy_is_shown_with_its_last_evaluation(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with answering(routes(LastEvaluation=EVALUATION), monkeypatch):
+    with fake_agent(routes(LastEvaluation=EVALUATION), monkeypatch):
         status, out, _ = run(capsys, "scaling", "policy", "info", "3cd0")
     assert status == 0
     assert "Held   = cooling down until at least 2023-11-14T22:14:20Z" in out
@@ -58,5 +58,5 @@ def test_a_policy_is_shown_with_its_last_evaluation(
 def test_an_unevaluated_policy_is_shown_without_an_evaluation(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with answering(routes(), monkeypatch):
+    with fake_agent(routes(), monkeypatch):
         assert "Last Evaluation" not in run(capsys, "scaling", "policy", "info", "3cd0")[1]

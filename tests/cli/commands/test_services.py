@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.cli.faking import answering, recorded, run
+from tests.support.cli.faking import fake_agent, recorded, run
 
 ALLOC = recorded("services_and_search", "alloc")
 REGISTERED = recorded("services_and_search", "service")
@@ -21,10 +21,10 @@ ROUTES = {
 def test_services_are_listed_with_their_tags(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    with answering(ROUTES, monkeypatch) as agent:
+    with fake_agent(ROUTES, monkeypatch) as agent:
         status, out, _ = run(capsys, "service", "list", "-name", "web-svc")
         assert (status, out.split()) == (0, ["Service", "Name", "Tags", "web-svc", "[v1,blue]"])
-        assert agent.of("GET /v1/services")[0][0]["filter"] == 'ServiceName == "web-svc"'
+        assert agent.requests_to("GET /v1/services")[0][0]["filter"] == 'ServiceName == "web-svc"'
         assert "Namespace" in run(capsys, "service", "list", "-namespace", "*")[1]
 
 
@@ -34,7 +34,7 @@ def test_service_info_shows_addresses_and_a_next_page_hint(
     import json
 
     page = (200, json.dumps(REGISTERED), {"X-Nomad-NextToken": "default._next"})
-    with answering({**ROUTES, "GET /v1/service/web-svc": page}, monkeypatch):
+    with fake_agent({**ROUTES, "GET /v1/service/web-svc": page}, monkeypatch):
         status, out, err = run(capsys, "service", "info", "-per-page=1", "web-svc")
         assert status == 0
         assert f"{REGISTERED[0]['Address']}:{REGISTERED[0]['Port']}" in out
@@ -42,7 +42,7 @@ def test_service_info_shows_addresses_and_a_next_page_hint(
         assert (
             f"= {REGISTERED[0]['ID']}" in run(capsys, "service", "info", "-verbose", "web-svc")[1]
         )
-    with answering(ROUTES, monkeypatch):
+    with fake_agent(ROUTES, monkeypatch):
         assert "No service registrations" in run(capsys, "service", "info", "web-svc")[1]
         assert run(capsys, "service", "info", "none")[0] == 1
         status, out, _ = run(capsys, "service", "delete", "web-svc", REGISTERED[0]["ID"])
@@ -52,7 +52,7 @@ def test_service_info_shows_addresses_and_a_next_page_hint(
 def test_checks_of_an_allocation_are_shown(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    with answering(ROUTES, monkeypatch):
+    with fake_agent(ROUTES, monkeypatch):
         status, out, _ = run(capsys, "alloc", "checks", ALLOC["ID"][:8])
     assert status == 0
     lines = dict(line.split(" = ", 1) for line in out.splitlines() if " = " in line)

@@ -9,10 +9,10 @@ import pytest
 
 from nomadpy.cli.core.command import Command
 from nomadpy.cli.registry import COMMANDS
-from tests.support.cli.faking import answering, run
+from tests.support.cli.faking import fake_agent, run
 
 METHOD = ("-type=JWT", "-max-token-ttl=1h", "-token-locality=local", "-config={}")
-MORE = {
+EXTRA_ARGUMENTS = {
     "cluster set": ("a=b",),
     "cluster revoke": ("-serial=ab",),
     "acl auth-method create": ("-name=a", *METHOD),
@@ -58,11 +58,11 @@ NO_OPERAND = {
     "var set",
 }
 OFFLINE = {"operator snapshot inspect", "operator snapshot redact", "operator snapshot state"}
-BY_ANOTHER_COMMAND = {"chaos"}
+DELEGATING_COMMANDS = {"chaos"}
 """It injects faults through `operator fault`."""
 TWO_CLUSTERS = {"migrate-from"}
 """Its own tests give each cluster a different token."""
-REFUSE_THE_FILE = {
+FILE_REJECTING_COMMANDS = {
     "image push",
     "ingress middleware apply",
     "kv import",
@@ -81,7 +81,7 @@ def test_every_api_command_sends_the_token(
     (tmp_path / "abcd").write_text('{"ID": "a"}')
     (tmp_path / "compose.yaml").write_text("services: {a: {image: a}}")
     silent = set()
-    with answering({}, monkeypatch) as agent:
+    with fake_agent({}, monkeypatch) as agent:
         for name, entry in COMMANDS.items():
             module = importlib.import_module(f"nomadpy.cli.commands.{entry.module}")
             command: Command = getattr(module, entry.attribute)
@@ -89,19 +89,25 @@ def test_every_api_command_sends_the_token(
                 continue
             count = 0 if name in NO_OPERAND else max(command.operands[0], command.operands[1] != 0)
             before = len(agent.tokens)
-            run(capsys, *name.split(), "-token=secret", *MORE.get(name, ()), *["abcd"] * count)
+            run(
+                capsys,
+                *name.split(),
+                "-token=secret",
+                *EXTRA_ARGUMENTS.get(name, ()),
+                *["abcd"] * count,
+            )
             if len(agent.tokens) == before:
                 silent.add(name)
         assert set(agent.tokens) == {"secret"}
         run(capsys, "job", "status")
         assert agent.tokens[-1] == "another"
-    assert silent == OFFLINE | REFUSE_THE_FILE | BY_ANOTHER_COMMAND | TWO_CLUSTERS
+    assert silent == OFFLINE | FILE_REJECTING_COMMANDS | DELEGATING_COMMANDS | TWO_CLUSTERS
 
 
 def test_a_token_with_invalid_characters_is_rejected_without_being_shown(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with answering({"GET /v1/jobs": []}, monkeypatch) as agent:
+    with fake_agent({"GET /v1/jobs": []}, monkeypatch) as agent:
         assert run(capsys, "job", "status", "-token= secret\r\n")[0] == 0
         assert agent.tokens == ["secret"]
         for token in ("sec\nret", "s€cret"):

@@ -11,8 +11,8 @@ import pytest
 from nomadpy.api_client.client import Client, Settings
 from nomadpy.cli.commands.top.figures import Gatherer, Use
 from nomadpy.cli.commands.top.table import TopRow, cells, chosen
-from tests.support.cli.faking import answering, run
-from tests.support.cli.screen import OnTerminal
+from tests.support.cli.faking import fake_agent, run
+from tests.support.cli.screen import TerminalProcess
 
 MIB = 1 << 20
 
@@ -66,7 +66,7 @@ def _no_delay(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_one_table_is_printed_without_a_terminal(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with answering(ROUTES, monkeypatch) as agent:
+    with fake_agent(ROUTES, monkeypatch) as agent:
         rows = [line.split() for line in run(capsys, "top")[1].splitlines()[1:]]
         assert rows == [
             "web default 2 150 MHz 38% 7.5 MiB 38% healthy".split(),
@@ -75,7 +75,7 @@ def test_one_table_is_printed_without_a_terminal(
             "gone default 0 - - - - failing".split(),
         ]
         # Down nodes are skipped, and the others are queried once per round.
-        queried = [query["node_id"] for query, _ in agent.of("GET /v1/client/stats")]
+        queried = [query["node_id"] for query, _ in agent.requests_to("GET /v1/client/stats")]
         assert sorted(queried) == ["n1", "n1", "n2", "n2"]
         out = run(capsys, "top", "-sort", "name", "nodes")[1].splitlines()
         assert out[1].split()[:5] == ["n1", "n1", "3", "ready", "250"]
@@ -105,7 +105,7 @@ def test_the_task_view_lists_running_tasks_and_those_of_nodes_that_do_not_report
         "GET /v1/allocations": [mixed, alloc("b1", "old", "n1")],
         "GET /v1/client/stats": {"Allocations": allocations},
     }
-    with answering(routes, monkeypatch):
+    with fake_agent(routes, monkeypatch):
         rows = [line.split() for line in run(capsys, "top", "tasks")[1].splitlines()[1:]]
     assert rows == [
         "a1 web g sidecar n1 100 MHz 50% 5.0 MiB 50%".split(),
@@ -117,11 +117,11 @@ def test_the_task_view_lists_running_tasks_and_those_of_nodes_that_do_not_report
 def test_a_large_cluster_is_polled_in_batches(monkeypatch: pytest.MonkeyPatch) -> None:
     nodes = [node(f"x{i}") for i in range(5)]
     monkeypatch.setattr("nomadpy.cli.commands.top.figures.MAX_ASKED", 3)
-    with answering({**ROUTES, "GET /v1/nodes": nodes}, monkeypatch) as agent:
+    with fake_agent({**ROUTES, "GET /v1/nodes": nodes}, monkeypatch) as agent:
         gatherer = Gatherer(Client(Settings(agent.address)))
         gatherer.round()
         gatherer.round()
-        queried = [query["node_id"] for query, _ in agent.of("GET /v1/client/stats")]
+        queried = [query["node_id"] for query, _ in agent.requests_to("GET /v1/client/stats")]
     # The second round starts with the nodes that the first one skipped.
     assert (len(queried), len(set(queried))) == (6, 5)
 
@@ -137,8 +137,8 @@ def test_rows_are_sorted_and_filtered_by_what_they_show() -> None:
 
 
 def test_keys_change_what_a_terminal_shows(monkeypatch: pytest.MonkeyPatch) -> None:
-    with answering(ROUTES, monkeypatch):
-        terminal = OnTerminal(sys.executable, "-m", "nomadpy", "top", columns=90)
+    with fake_agent(ROUTES, monkeypatch):
+        terminal = TerminalProcess(sys.executable, "-m", "nomadpy", "top", columns=90)
         assert "3 nodes; 1 not responding, 4 running allocations" in terminal.until("jobs by cpu")
         terminal.type("t")
         terminal.until("tasks by cpu")
@@ -164,6 +164,6 @@ def test_job_usage_is_shown_without_node_read_permission(
         "GET /v1/allocations": [alloc("a1", "web", "n1")],
         "GET /v1/client/allocation/a1/stats": {"ResourceUsage": use},
     }
-    with answering(routes, monkeypatch):
+    with fake_agent(routes, monkeypatch):
         row = run(capsys, "top")[1].splitlines()[1]
     assert row.split() == "web default 1 100 MHz 50% 5.0 MiB 50% -".split()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from nomadpy.cli.commands.acl import login_callback
-from tests.support.cli.faking import answering, run
+from tests.support.cli.faking import fake_agent, run
 
 ALLOC = "0296c278-f5f7-466b-8474-bd34bb4bc627"
 
@@ -32,7 +32,7 @@ def test_an_identifier_leads_to_its_page(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     routes = {"GET /v1/jobs": found, "PUT /v1/search": {"Matches": matches}}
-    with answering(routes, monkeypatch) as agent:
+    with fake_agent(routes, monkeypatch) as agent:
         status, out, _ = run(capsys, "ui", "-show-url", name)
         assert (status, out) == (0, f"URL for web UI: {agent.address}/ui/{page}\n")
 
@@ -40,7 +40,7 @@ def test_an_identifier_leads_to_its_page(
 def test_an_ambiguous_prefix_is_rejected(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    with answering({"GET /v1/jobs": jobs("web-1", "web-2")}, monkeypatch):
+    with fake_agent({"GET /v1/jobs": jobs("web-1", "web-2")}, monkeypatch):
         status, _, err = run(capsys, "ui", "we")
         assert status == 1
         assert "jobs/web-2@shop" in err
@@ -52,7 +52,7 @@ def test_a_browser_is_signed_in_by_a_link_that_the_terminal_does_not_show(
     opened: list[str] = []
     monkeypatch.setattr(login_callback, "open_browser", lambda url: not opened.append(url))
     ticket = {"OneTimeToken": {"OneTimeSecretID": "s3cret"}}
-    with answering({"PUT /v1/acl/token/onetime": ticket}, monkeypatch) as agent:
+    with fake_agent({"PUT /v1/acl/token/onetime": ticket}, monkeypatch) as agent:
         status, out, _ = run(capsys, "ui", "-authenticate")
         assert status == 0
         assert opened == [f"{agent.address}/ui/?ott=s3cret"]

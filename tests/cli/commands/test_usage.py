@@ -1,6 +1,6 @@
 """`job usage` and `waste`: their tables, and what they print about missing data."""
 
-from tests.support.cli.faking import answering, run
+from tests.support.cli.faking import fake_agent, run
 
 MIB = 1 << 20
 START = 1_800_000_000  # 2027-01-15T08:00:00Z
@@ -36,9 +36,9 @@ def test_job_usage_zooms_in_on_the_data_and_averages_tasks_while_they_ran(capsys
             return history(15, [{"Metrics": metrics([None, 2, None, 0.5])}], [DOWN])
         return history(300, [{"Metrics": metrics([None, 0.1, None, None])}], [DOWN])
 
-    with answering({"GET /v1/usage": usage}, monkeypatch) as agent:
+    with fake_agent({"GET /v1/usage": usage}, monkeypatch) as agent:
         code, out, err = run(capsys, "job", "usage", "backup")
-    zoomed = agent.of("GET /v1/usage")[1][0]
+    zoomed = agent.requests_to("GET /v1/usage")[1][0]
     assert (zoomed["since"], zoomed["until"]) == ("2027-01-15T08:05:00Z", "2027-01-15T08:09:59Z")
     assert "g t 50/100 MHz 10.0 MiB/64.0 MiB 12.0 MiB 3 0" in rows_of(out)
     assert rows_of(out)[-2:] == [
@@ -49,7 +49,7 @@ def test_job_usage_zooms_in_on_the_data_and_averages_tasks_while_they_ran(capsys
 
 
 def test_an_empty_result_does_not_hide_that_nodes_were_unreachable(capsys, monkeypatch):
-    with answering({"GET /v1/usage": history(15, [], [DOWN] * 12)}, monkeypatch):
+    with fake_agent({"GET /v1/usage": history(15, [], [DOWN] * 12)}, monkeypatch):
         _, out, err = run(capsys, "job", "usage", "backup")
     assert out.endswith("in this period on the nodes that responded\n")
     assert "2 more nodes" in err
@@ -70,6 +70,6 @@ def test_waste_shows_costs_only_with_a_price(capsys, monkeypatch):
         return {"Jobs": [row], "Namespaces": [row], "Total": row, **period}
 
     amounts = "web default 1,200.00 GHz-h 10% 0.0012 GiB-h 50%"
-    with answering({"GET /v1/usage/waste": report}, monkeypatch):
+    with fake_agent({"GET /v1/usage/waste": report}, monkeypatch):
         assert amounts in rows_of(run(capsys, "waste")[1])
         assert f"{amounts} 12.00 10.80" in rows_of(run(capsys, "waste", "-cpu-price=0.01")[1])

@@ -17,7 +17,7 @@ import pytest
 
 from nomadpy.api_client.errors import CliError
 from nomadpy.cli.files.variable_spec import as_hcl, read_spec
-from tests.support.cli.faking import answering, run
+from tests.support.cli.faking import fake_agent, run
 
 VARIABLE = {
     "Namespace": "default",
@@ -54,7 +54,7 @@ def stdin(monkeypatch: pytest.MonkeyPatch, data: str) -> None:
 def test_get_shows_a_table_json_hcl_or_one_item(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with answering({"GET /v1/var/app/config": VARIABLE}, monkeypatch):
+    with fake_agent({"GET /v1/var/app/config": VARIABLE}, monkeypatch):
         status, out, _ = run(capsys, "var", "get", "-out=table", "app/config")
         assert status == 0
         assert "Check Index = 9" in out
@@ -75,7 +75,7 @@ def test_get_shows_a_table_json_hcl_or_one_item(
 def test_get_reports_a_missing_variable(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with answering({"GET /v1/var/x": (404, "variable not found")}, monkeypatch):
+    with fake_agent({"GET /v1/var/x": (404, "variable not found")}, monkeypatch):
         assert run(capsys, "var", "get", "x")[::2] == (
             1,
             'Variable "x" not found. To list variables, run: nomadpy var list\n',
@@ -86,28 +86,28 @@ def test_list_shows_paths_and_a_next_page_hint(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     row = {k: v for k, v in VARIABLE.items() if k != "Items"}
-    with answering({"GET /v1/vars": [row]}, monkeypatch) as agent:
+    with fake_agent({"GET /v1/vars": [row]}, monkeypatch) as agent:
         out = run(capsys, "var", "list", "-out=table", "-namespace=*", "-per-page=1", "app/")[1]
         assert out.splitlines()[0] == "Namespace  Path        Last Updated"
-        assert agent.of("GET /v1/vars")[0][0] == {
+        assert agent.requests_to("GET /v1/vars")[0][0] == {
             "prefix": "app/",
             "per_page": "1",
             "namespace": "*",
         }
         assert run(capsys, "var", "list", "-out=terse")[1] == "app/config\n"
         assert json.loads(run(capsys, "var", "list")[1]) == [row]
-    with answering({"GET /v1/vars": []}, monkeypatch):
+    with fake_agent({"GET /v1/vars": []}, monkeypatch):
         assert run(capsys, "var", "list", "-out=table")[1] == "No variables found\n"
 
 
 def test_purge_with_and_without_a_check(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with answering({"DELETE /v1/var/app/config": (204, "")}, monkeypatch) as agent:
+    with fake_agent({"DELETE /v1/var/app/config": (204, "")}, monkeypatch) as agent:
         out = run(capsys, "var", "purge", "-check-index=7", "app/config")[1]
         assert out == 'Successfully purged variable "app/config"!\n'
-        assert agent.of("DELETE /v1/var/app/config")[0][0] == {"cas": "7"}
-    with answering({"DELETE /v1/var/app/config": (409, json.dumps(VARIABLE))}, monkeypatch):
+        assert agent.requests_to("DELETE /v1/var/app/config")[0][0] == {"cas": "7"}
+    with fake_agent({"DELETE /v1/var/app/config": (409, json.dumps(VARIABLE))}, monkeypatch):
         status, _, err = run(capsys, "var", "purge", "-check-index=7", "app/config")
         assert status == 1
         assert "(modify index 9," in err
@@ -123,10 +123,10 @@ def test_init_writes_an_example_that_put_accepts(
     )
     assert run(capsys, "var", "init", "-quiet", "-out=json", "mine.json")[:2] == (0, "")
     assert run(capsys, "var", "init")[0] == 1
-    with answering({"PUT /v1/var/path/to/variable": echo}, monkeypatch) as agent:
+    with fake_agent({"PUT /v1/var/path/to/variable": echo}, monkeypatch) as agent:
         assert run(capsys, "var", "put", "@spec.nv.hcl")[0] == 0
         assert run(capsys, "var", "put", "@mine.json")[0] == 0
-        sent = [body["Items"] for _, body in agent.of("PUT /v1/var/path/to/variable")]
+        sent = [body["Items"] for _, body in agent.requests_to("PUT /v1/var/path/to/variable")]
         assert sent == [{"key1": "value 1", "key2": "value 2"}] * 2
 
 
@@ -136,13 +136,13 @@ def test_init_writes_an_example_that_put_accepts(
 def test_put_does_not_overwrite_by_default(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with answering({ROUTE: echo}, monkeypatch) as agent:
+    with fake_agent({ROUTE: echo}, monkeypatch) as agent:
         status, out, err = run(capsys, "var", "put", "-out=none", "app/config", "a=b=c", "d=")
         assert (status, err) == (0, "")
         assert out == 'Created variable "app/config" with modify index 7\n'
         run(capsys, "var", "put", "-check-index=9", "app/config", "a=b")
         run(capsys, "var", "put", "-force", "app/config", "a=b")
-        (first, second, third) = agent.of(ROUTE)
+        (first, second, third) = agent.requests_to(ROUTE)
         assert first == ({"cas": "0"}, {"Path": "app/config", "Items": {"a": "b=c", "d": ""}})
         assert second[0] == {"cas": "9"}
         assert third[0] == {}
@@ -154,10 +154,10 @@ def test_values_come_from_files_stdin_or_literals(
 ) -> None:
     (tmp_path / "key").write_text("line 1\nline 2\n")
     stdin(monkeypatch, "from stdin\n")
-    with answering({ROUTE: echo}, monkeypatch) as agent:
+    with fake_agent({ROUTE: echo}, monkeypatch) as agent:
         line = [f"file=@{tmp_path}/key", "in=-", "at=\\@x", "minus=\\-", "back=\\x"]
         assert run(capsys, "var", "put", "app/config", *line)[0] == 0
-        assert agent.of(ROUTE)[0][1]["Items"] == {
+        assert agent.requests_to(ROUTE)[0][1]["Items"] == {
             "file": "line 1\nline 2\n",
             "in": "from stdin\n",
             "at": "@x",
@@ -169,14 +169,14 @@ def test_values_come_from_files_stdin_or_literals(
 def test_a_specification_has_a_check_index_and_arguments_override_it(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with answering({ROUTE: echo, "PUT /v1/var/other": echo}, monkeypatch) as agent:
+    with fake_agent({ROUTE: echo, "PUT /v1/var/other": echo}, monkeypatch) as agent:
         stdin(monkeypatch, json.dumps(VARIABLE))
         assert run(capsys, "var", "put", "-in=json", "-", "user=bob")[0] == 0
-        assert agent.of(ROUTE)[0][0] == {"cas": "9"}
-        assert agent.of(ROUTE)[0][1]["Items"] == {"user": "bob", "password": "s3cret"}
+        assert agent.requests_to(ROUTE)[0][0] == {"cas": "9"}
+        assert agent.requests_to(ROUTE)[0][1]["Items"] == {"user": "bob", "password": "s3cret"}
         stdin(monkeypatch, as_hcl(VARIABLE))
         assert run(capsys, "var", "put", "-in=hcl", "other", "-", "user=bob")[0] == 0
-        assert agent.of("PUT /v1/var/other")[0][0] == {"cas": "0"}
+        assert agent.requests_to("PUT /v1/var/other")[0][0] == {"cas": "0"}
 
 
 @pytest.mark.parametrize(
@@ -196,9 +196,9 @@ def test_invalid_put_arguments_are_rejected(
     line: list[str], words: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     stdin(monkeypatch, "text")
-    with answering({}, monkeypatch) as agent:
+    with fake_agent({}, monkeypatch) as agent:
         status, _, err = run(capsys, "var", "put", *line)
-        assert (status, agent.asked) == (1, [])
+        assert (status, agent.requests) == (1, [])
         assert words in err
 
 
@@ -219,7 +219,7 @@ def test_a_conflict_is_explained(
     capsys: pytest.CaptureFixture[str],
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    with answering({ROUTE: (409, json.dumps(conflict))}, monkeypatch):
+    with fake_agent({ROUTE: (409, json.dumps(conflict))}, monkeypatch):
         status, _, err = run(capsys, "var", "put", *line, "app/config", "a=b")
         assert status == 1
         assert words in err
@@ -294,14 +294,14 @@ class Lockable:
 
     def __init__(self, ttl: str = "15s") -> None:
         self.ttl = ttl
-        self.asked: list[str] = []
+        self.requests: list[str] = []
         self.bodies: list[Any] = []
         self.busy = 0
         self.renewal: Any = None  # The renewal response, or None for success.
 
     def put(self, query: dict[str, str], body: Any) -> Any:
         (operation,) = query
-        self.asked.append(operation)
+        self.requests.append(operation)
         self.bodies.append(body)
         if operation == "lock-acquire" and self.busy:
             self.busy -= 1
@@ -319,11 +319,11 @@ def test_a_command_runs_while_the_lock_is_held(
     capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     server = Lockable()
-    with answering(server.routes, monkeypatch):
+    with fake_agent(server.routes, monkeypatch):
         script = "echo $NOMADPY_LOCK_PATH $NOMADPY_LOCK_ID $NOMADPY_LOCK_INDEX; exit 3"
         status, out, err = run(capfd, "var", "lock", "-ttl=20s", "app/config", script)
         assert (status, out, err) == (3, "app/config the-id 9\n", "")
-        assert server.asked == ["lock-acquire", "lock-release"]
+        assert server.requests == ["lock-acquire", "lock-release"]
         assert server.bodies[0]["Lock"] == {"TTL": 20_000_000_000, "LockDelay": 15_000_000_000}
         assert server.bodies[1] == {"Path": "app/config", "Lock": {"ID": "the-id"}}
 
@@ -333,9 +333,9 @@ def test_it_waits_for_the_lock_or_returns_early(
 ) -> None:
     server = Lockable()
     server.busy = 2
-    with answering(server.routes, monkeypatch):
+    with fake_agent(server.routes, monkeypatch):
         assert run(capfd, "var", "lock", "app/config", "true")[0] == 0
-        assert server.asked == ["lock-acquire"] * 3 + ["lock-release"]
+        assert server.requests == ["lock-acquire"] * 3 + ["lock-release"]
         server.busy = 1
         status, _, err = run(capfd, "var", "lock", "-early-return", "app/config", "true")
         assert (status, err) == (1, 'The lock on "app/config" is held by another process\n')
@@ -346,22 +346,22 @@ def test_the_child_commands_arguments_are_passed_through(
 ) -> None:
     (tmp_path / "spec.json").write_text(json.dumps({"Items": {"a": "b"}}))
     server = Lockable()
-    with answering(server.routes, monkeypatch):
+    with fake_agent(server.routes, monkeypatch):
         line = ["-shell=false", "app/config", f"@{tmp_path}/spec.json", "echo", "-ttl", "$HOME"]
         assert run(capfd, "var", "lock", *line)[:2] == (0, "-ttl $HOME\n")
         assert server.bodies[0]["Items"] == {"a": "b"}
         status, _, err = run(capfd, "var", "lock", "-shell=false", "app/config", "/none/such")
         assert (status, err) == (1, "Cannot run /none/such: No such file or directory\n")
-        assert server.asked[-1] == "lock-release"
+        assert server.requests[-1] == "lock-release"
 
 
 def test_the_lock_is_renewed_while_the_command_runs(
     capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     server = Lockable(ttl="1s")
-    with answering(server.routes, monkeypatch):
+    with fake_agent(server.routes, monkeypatch):
         assert run(capfd, "var", "lock", "app/config", "sleep 1.6")[0] == 0
-        renewals = server.asked.count("lock-renew")
+        renewals = server.requests.count("lock-renew")
         assert 3 <= renewals <= 6
 
 
@@ -382,7 +382,7 @@ def test_a_lost_lock_stops_the_command_and_its_children(
 ) -> None:
     server = Lockable(ttl="1s")
     server.renewal = renewal
-    with answering(server.routes, monkeypatch):
+    with fake_agent(server.routes, monkeypatch):
         started_at = time.monotonic()
         script = f"sleep 60 & echo $! > {tmp_path}/pid; wait"
         status, _, err = run(capfd, "var", "lock", "-max-retry=100", "app/config", script)
@@ -412,7 +412,7 @@ def test_renewal_failures_are_tolerated_up_to_a_limit(
     def heal() -> None:
         server.renewal = None
 
-    with answering(server.routes, monkeypatch):
+    with fake_agent(server.routes, monkeypatch):
         timer = threading.Timer(0.6, heal)
         timer.start()
         assert run(capfd, "var", "lock", "-max-retry=100", "app/config", "sleep 1.5")[0] == 0
@@ -428,7 +428,7 @@ def test_a_command_that_ignores_the_stop_signal_is_killed(
     monkeypatch.setattr("nomadpy.cli.commands.variable_lock.END_S", 0.5)
     server = Lockable(ttl="1s")
     server.renewal = (409, json.dumps(ZERO))
-    with answering(server.routes, monkeypatch):
+    with fake_agent(server.routes, monkeypatch):
         started_at = time.monotonic()
         script = "trap '' TERM; while :; do sleep 0.1; done"
         status, _, err = run(capfd, "var", "lock", "app/config", script)
@@ -440,21 +440,21 @@ def test_a_signal_stops_the_command_and_releases_the_lock(
     capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     server = Lockable()
-    with answering(server.routes, monkeypatch):
+    with fake_agent(server.routes, monkeypatch):
         timer = threading.Timer(0.5, os.kill, (os.getpid(), signal.SIGTERM))
         timer.start()
         status = run(capfd, "var", "lock", "-shell=false", "app/config", "sleep", "30")[0]
         timer.join()
         assert status == 128 + signal.SIGTERM
-        assert server.asked == ["lock-acquire", "lock-release"]
+        assert server.requests == ["lock-acquire", "lock-release"]
 
 
 def test_a_wrong_duration_is_refused(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with answering({}, monkeypatch) as agent:
+    with fake_agent({}, monkeypatch) as agent:
         status, _, err = run(capsys, "var", "lock", "-ttl=soon", "app/config", "true")
-        assert (status, agent.asked) == (1, [])
+        assert (status, agent.requests) == (1, [])
         assert '-ttl must be a duration such as 15s, not "soon"' in err
 
 
@@ -477,11 +477,14 @@ def test_keys_are_rotated_and_removed(
     rotate = "PUT /v1/operator/keyring/rotate"
     remove = f"DELETE /v1/operator/keyring/key/{KEY['KeyID']}"
     routes = {rotate: {"Key": KEY}, "GET /v1/operator/keyring/keys": [KEY], remove: (200, "")}
-    with answering(routes, monkeypatch) as agent:
+    with fake_agent(routes, monkeypatch) as agent:
         assert run(capsys, "operator", "root", "keyring", "rotate", "-full")[0] == 0
-        assert agent.of(rotate)[0][0] == {"full": "true"}
+        assert agent.requests_to(rotate)[0][0] == {"full": "true"}
         assert run(capsys, "operator", "root", "keyring", "rotate", "-prepublish=48h")[0] == 0
-        assert int(agent.of(rotate)[1][0]["publish_time"]) > time.time_ns() + 47 * 3600 * 10**9
+        assert (
+            int(agent.requests_to(rotate)[1][0]["publish_time"])
+            > time.time_ns() + 47 * 3600 * 10**9
+        )
         assert run(capsys, "operator", "root", "keyring", "rotate", "-prepublish=x")[0] == 1
         assert (
             run(capsys, "operator", "root", "keyring", "rotate", "-prepublish=1h", "-full")[0] == 1
@@ -489,7 +492,7 @@ def test_keys_are_rotated_and_removed(
         out = run(capsys, "operator", "root", "keyring", "list")[1]
         assert "73161f0a  inactive" in out
         assert run(capsys, "operator", "root", "keyring", "remove", "-force", "7316")[0] == 0
-        assert agent.of(remove)[0][0] == {"force": "true"}
+        assert agent.requests_to(remove)[0][0] == {"force": "true"}
         status, _, err = run(capsys, "operator", "root", "keyring", "remove", "ffff")
         assert (status, 'matches the ID prefix "ffff"' in err) == (1, True)
 
@@ -506,10 +509,10 @@ def test_set_keeps_the_other_items_including_one_that_was_added_concurrently(cap
             echo(query, body) if query["cas"] == "10" else (409, json.dumps(newer))
         ),
     }
-    with answering(routes, monkeypatch) as agent:
+    with fake_agent(routes, monkeypatch) as agent:
         status, out, err = run(capsys, "var", "set", "app/config", "user=bob")
         assert (status, out + err) == (0, 'Set user in variable "app/config"\n')
-        assert agent.of(ROUTE)[-1][1]["Items"] == {
+        assert agent.requests_to(ROUTE)[-1][1]["Items"] == {
             "user": "bob",
             "password": "s3cret",
             "port": "5432",
@@ -517,16 +520,16 @@ def test_set_keeps_the_other_items_including_one_that_was_added_concurrently(cap
 
 
 def test_unset_writes_nothing_for_a_typo_or_the_last_item(capsys, monkeypatch):
-    with answering({"GET /v1/var/app/config": VARIABLE, ROUTE: echo}, monkeypatch) as agent:
+    with fake_agent({"GET /v1/var/app/config": VARIABLE, ROUTE: echo}, monkeypatch) as agent:
         assert (
             "Its items are: user, password" in run(capsys, "var", "unset", "app/config", "usr")[2]
         )
         assert "var purge" in run(capsys, "var", "unset", "app/config", "user", "password")[2]
         assert run(capsys, "var", "unset", "app/config", "user")[0] == 0
-        assert [body["Items"] for _, body in agent.of(ROUTE)] == [{"password": "s3cret"}]
+        assert [body["Items"] for _, body in agent.requests_to(ROUTE)] == [{"password": "s3cret"}]
 
 
 def test_put_force_names_the_items_that_it_deletes(capsys, monkeypatch):
-    with answering({"GET /v1/var/app/config": VARIABLE, ROUTE: VARIABLE}, monkeypatch):
+    with fake_agent({"GET /v1/var/app/config": VARIABLE, ROUTE: VARIABLE}, monkeypatch):
         status, _, err = run(capsys, "var", "put", "-out=none", "-force", "app/config", "user=bob")
     assert (status, err) == (0, "Deleted the variable's other items: password\n")

@@ -4,7 +4,7 @@ import time
 
 import pytest
 
-from tests.support.cli.faking import answering, run, sequence
+from tests.support.cli.faking import fake_agent, run, sequence
 
 NODE = "4beac7ec-0000-4000-8000-000000000000"
 VOLUME = {"ID": "v", "Name": "db", "Namespace": "default", "NodeID": NODE, "State": "unavailable"}
@@ -28,7 +28,7 @@ def test_a_recovery_shows_the_backups_age_and_needs_both_confirmations(
         "NodeName": "n",
         "Warnings": [],
     }
-    with answering({**ROUTES, "GET /v1/volume/host/v/recover": plan}, monkeypatch):
+    with fake_agent({**ROUTES, "GET /v1/volume/host/v/recover": plan}, monkeypatch):
         status, out, err = run(capsys, "volume", "recover", given, "db")
     assert "4f2a9c1e, started 2h" in out
     assert (status, f"rerun with {missing}" in err) == (1, True)
@@ -37,7 +37,7 @@ def test_a_recovery_shows_the_backups_age_and_needs_both_confirmations(
 def test_a_rerun_follows_the_recovery_in_progress(capsys, monkeypatch):
     operation = {"ID": "o", "Kind": "recover", "NodeID": "n", "BackupID": "b", "Error": ""}
     states = [{**VOLUME, "Operation": {**operation, "Step": step}} for step in ("restore", "")]
-    with answering({**ROUTES, "GET /v1/volume/host/v": sequence(*states)}, monkeypatch):
+    with fake_agent({**ROUTES, "GET /v1/volume/host/v": sequence(*states)}, monkeypatch):
         status, out, _ = run(capsys, "volume", "recover", "db")
     assert (status, out.startswith('Recovered volume "db"')) == (0, True)
 
@@ -53,13 +53,13 @@ def test_a_drain_warns_about_the_writers_of_host_volumes(capsys, monkeypatch, re
         "DesiredStatus": "run",
         "Job": {"Type": "service", "TaskGroups": [{"Name": "g", "Volumes": {"v": request}}]},
     }
-    with answering({**ROUTES, f"GET /v1/node/{NODE}/allocations": [alloc]}, monkeypatch):
+    with fake_agent({**ROUTES, f"GET /v1/node/{NODE}/allocations": [alloc]}, monkeypatch):
         status, _, err = run(capsys, "node", "drain", "-enable", "-detach", NODE)
     assert (status, '"postgres"' in err and "-move-volumes" in err) == (0, not read_only)
 
 
 def test_a_drain_does_not_start_if_a_job_could_not_follow_its_volume(capsys, monkeypatch):
     plan = {"Warnings": ["the docker driver is unavailable"]}
-    with answering({**ROUTES, "GET /v1/volume/host/v/move": plan}, monkeypatch):
+    with fake_agent({**ROUTES, "GET /v1/volume/host/v/move": plan}, monkeypatch):
         status, out, err = run(capsys, "node", "drain", "-enable", "-move-volumes", NODE)
     assert (status, out, plan["Warnings"][0] in err) == (1, "", True)

@@ -12,7 +12,7 @@ import pytest
 
 from nomadpy.api_client.errors import CliError
 from nomadpy.cli.files.volume_spec import EXAMPLE_HCL, EXAMPLE_JSON, read_spec
-from tests.support.cli.faking import answering, run, sequence
+from tests.support.cli.faking import fake_agent, run, sequence
 
 ID = "80b4ad5e-3cc9-b5c4-3c62-a2f35a1a0a4f"
 NODE = "d87c86d7-d22b-f811-c329-09e263995e86"
@@ -53,7 +53,7 @@ OTHER = {**STUB, "ID": "80b4ffff-0000-0000-0000-000000000000", "Name": "logs"}
 LIST = "GET /v1/volumes"
 READ = f"GET /v1/volume/host/{ID}"
 CREATE = "PUT /v1/volume/host/create"
-TOLD = {f"GET /v1/node/{NODE}": {"HostVolumes": {"data": {"ID": ID}}}}
+NODE_ROUTES = {f"GET /v1/node/{NODE}": {"HostVolumes": {"data": {"ID": ID}}}}
 
 SPEC = """
 name         = "data"
@@ -143,14 +143,16 @@ def test_create_sends_the_volume_waits_for_its_node_and_shows_it(
     spec.write_text(SPEC)
     routes: dict[str, Any] = {
         CREATE: {"Volume": VOLUME, "Warnings": "", "Index": 9},
-        f"GET /v1/node/{NODE}": sequence({"HostVolumes": None}, TOLD[f"GET /v1/node/{NODE}"]),
+        f"GET /v1/node/{NODE}": sequence(
+            {"HostVolumes": None}, NODE_ROUTES[f"GET /v1/node/{NODE}"]
+        ),
         READ: VOLUME,
     }
-    with answering(routes, monkeypatch) as agent:
+    with fake_agent(routes, monkeypatch) as agent:
         status, out, _ = run(capsys, "volume", "create", str(spec))
         assert status == 0
-        assert agent.of(CREATE)[0][1] == {"Volume": read_spec(SPEC, name="x")}
-        assert [query for query, _ in agent.of(f"GET /v1/node/{NODE}")][1]["index"] == "7"
+        assert agent.requests_to(CREATE)[0][1] == {"Volume": read_spec(SPEC, name="x")}
+        assert [query for query, _ in agent.requests_to(f"GET /v1/node/{NODE}")][1]["index"] == "7"
     lines = out.splitlines()
     assert lines[0] == f"==> Created host volume data with ID {ID}"
     assert lines[1] == '  ✓ Host volume "80b4ad5e" ready'
@@ -168,7 +170,7 @@ def test_create_succeeds_for_a_token_that_cannot_read_nodes(
         f"GET /v1/node/{NODE}": (403, "Permission denied"),
         READ: VOLUME,
     }
-    with answering(routes, monkeypatch):
+    with fake_agent(routes, monkeypatch):
         status, _, err = run(capsys, "volume", "create", "-")
     assert (status, err) == (0, "")
 
@@ -178,10 +180,10 @@ def test_create_reads_stdin_and_can_detach(
 ) -> None:
     monkeypatch.setattr(sys, "stdin", io.StringIO('name = "data"\nnamespace = "prod"'))
     reply = {"Volume": VOLUME, "Warnings": "small", "Index": 9}
-    with answering({CREATE: reply}, monkeypatch) as agent:
+    with fake_agent({CREATE: reply}, monkeypatch) as agent:
         status, out, _ = run(capsys, "volume", "create", "-detach", "-id", ID, "-")
         assert status == 0
-        query, body = agent.of(CREATE)[0]
+        query, body = agent.requests_to(CREATE)[0]
         assert query == {"namespace": "prod"}
         assert body["Volume"]["ID"] == ID
     assert out == f"Warning: small\n==> Created host volume data with ID {ID}\n"
@@ -192,7 +194,7 @@ def test_create_reports_server_and_file_errors(
 ) -> None:
     spec = tmp_path / "volume.hcl"
     spec.write_text(SPEC)
-    with answering({CREATE: (400, 'no node is available for volume "data"')}, monkeypatch):
+    with fake_agent({CREATE: (400, 'no node is available for volume "data"')}, monkeypatch):
         status, _, err = run(capsys, "volume", "create", str(spec))
         assert (status, 'no node is available for volume "data"' in err) == (1, True)
     status, _, err = run(capsys, "volume", "create", str(tmp_path / "none.hcl"))
@@ -208,10 +210,10 @@ def test_register_sends_the_volume_and_confirms(
     spec = tmp_path / "volume.json"
     spec.write_text(json.dumps({"name": "data", "node_id": NODE, "host_path": "/srv/data"}))
     route = "PUT /v1/volume/host/register"
-    with answering({route: {"Volume": VOLUME}, READ: VOLUME, **TOLD}, monkeypatch) as agent:
+    with fake_agent({route: {"Volume": VOLUME}, READ: VOLUME, **NODE_ROUTES}, monkeypatch) as agent:
         status, out, _ = run(capsys, "volume", "register", str(spec))
         assert status == 0
-        assert agent.of(route)[0][1]["Volume"]["HostPath"] == "/srv/data"
+        assert agent.requests_to(route)[0][1]["Volume"]["HostPath"] == "/srv/data"
     assert out.startswith(f"==> Registered host volume data with ID {ID}\n")
 
 
@@ -224,14 +226,14 @@ def test_status_lists_volumes_and_shows_one(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     parameters = {**VOLUME, "Parameters": {"mode": "0700"}}
-    with answering({LIST: hosts(STUB, OTHER), READ: parameters}, monkeypatch) as agent:
+    with fake_agent({LIST: hosts(STUB, OTHER), READ: parameters}, monkeypatch) as agent:
         out = run(capsys, "volume", "status", "-type=host", "-node-pool=default")[1]
         assert out.splitlines() == [
             "ID        Name  Namespace  Plugin ID  Node ID   Node Pool  State",
             "80b4ad5e  data  default    mkdir      d87c86d7  default    ready",
             "80b4ffff  logs  default    mkdir      d87c86d7  default    ready",
         ]
-        assert agent.of(LIST)[0][0] == {"type": "host", "node_pool": "default"}
+        assert agent.requests_to(LIST)[0][0] == {"type": "host", "node_pool": "default"}
         assert json.loads(run(capsys, "volume", "status", "-json")[1]) == [STUB, OTHER]
         for wanted in (ID, "80b4a", "data"):
             out = run(capsys, "volume", "status", wanted)[1]
@@ -247,7 +249,7 @@ def test_status_lists_volumes_and_shows_one(
         status, _, err = run(capsys, "volume", "status", "zz")
         assert (status, 'No volume matches the ID, prefix, or name "zz"' in err) == (1, True)
         assert run(capsys, "volume", "status", "-type=nfs")[0] == 1
-    with answering({LIST: []}, monkeypatch):
+    with fake_agent({LIST: []}, monkeypatch):
         assert run(capsys, "volume", "status")[1] == "No dynamic host volumes\n"
 
 
@@ -255,15 +257,15 @@ def test_delete_sends_the_volume_id_and_confirms(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     route = f"DELETE /v1/volume/host/{ID}/delete"
-    with answering({LIST: hosts(STUB), route: {"Index": 9}}, monkeypatch) as agent:
+    with fake_agent({LIST: hosts(STUB), route: {"Index": 9}}, monkeypatch) as agent:
         out = run(capsys, "volume", "delete", "data")[1]
         assert out == f'Successfully deleted volume "{ID}"!\n'
         run(capsys, "volume", "delete", "-force", ID)
-        assert [query for query, _ in agent.of(route)] == [
+        assert [query for query, _ in agent.requests_to(route)] == [
             {"namespace": "default"},
             {"namespace": "default", "force": "true"},
         ]
-    with answering({LIST: [STUB], route: (400, "volume is in use")}, monkeypatch):
+    with fake_agent({LIST: [STUB], route: (400, "volume is in use")}, monkeypatch):
         status, _, err = run(capsys, "volume", "delete", "data")
         assert (status, "volume is in use" in err) == (1, True)
 
@@ -281,7 +283,7 @@ def test_claims_are_listed_and_deleted(
         "VolumeName": "data",
     }
     route = f"DELETE /v1/volumes/claim/{claim['ID']}"
-    with answering({"GET /v1/volumes/claims": [claim], route: {"Index": 1}}, monkeypatch) as agent:
+    with fake_agent({"GET /v1/volumes/claims": [claim], route: {"Index": 1}}, monkeypatch) as agent:
         out = run(capsys, "volume", "claim", "list", "-job=db", "-volume-name", "data")[1]
         assert out.splitlines()[1].split() == [
             "c0ffee00",
@@ -292,10 +294,13 @@ def test_claims_are_listed_and_deleted(
             "80b4ad5e",
             "a1a1a1a1",
         ]
-        assert agent.of("GET /v1/volumes/claims")[0][0] == {"job_id": "db", "volume_name": "data"}
+        assert agent.requests_to("GET /v1/volumes/claims")[0][0] == {
+            "job_id": "db",
+            "volume_name": "data",
+        }
         out = run(capsys, "volume", "claim", "delete", "c0ffee")[1]
         assert out == f'Volume claim "{claim["ID"]}" successfully deleted\n'
-    with answering({"GET /v1/volumes/claims": []}, monkeypatch):
+    with fake_agent({"GET /v1/volumes/claims": []}, monkeypatch):
         assert run(capsys, "volume", "claim", "list")[1] == "No volume claims\n"
         status, _, err = run(capsys, "volume", "claim", "delete", "c0ffee")
         assert (status, "No volume claims match the prefix" in err) == (1, True)
@@ -321,7 +326,7 @@ def test_a_token_for_host_volumes_needs_no_csi_capability(capsys, monkeypatch):
         return [STUB] if query["type"] == "host" else (403, "Permission denied")
 
     routes = {LIST: listed, READ: VOLUME, f"DELETE /v1/volume/host/{ID}/delete": {"Index": 9}}
-    with answering(routes, monkeypatch):
+    with fake_agent(routes, monkeypatch):
         for words in (("status",), ("status", "data"), ("delete", "data")):
             status, out, err = run(capsys, "volume", *words)
             assert (status, ID[:8] in out) == (0, True), err
@@ -331,7 +336,7 @@ def test_creating_a_csi_volume_warns_about_an_external_id(capsys, monkeypatch, t
     spec = tmp_path / "volume.hcl"
     spec.write_text('type = "csi"\nid = "db"\nplugin_id = "p"\nexternal_id = "vol-1"\n')
     created = {"ID": "db", "ExternalID": "vol-2", "CreateIndex": 1, "ModifyIndex": 1}
-    with answering({"PUT /v1/volume/csi/db/create": {"Volumes": [created]}}, monkeypatch):
+    with fake_agent({"PUT /v1/volume/csi/db/create": {"Volumes": [created]}}, monkeypatch):
         status, _, err = run(capsys, "volume", "create", str(spec))
     assert (status, "nomadpy volume register" in err) == (0, True)
 
@@ -345,7 +350,7 @@ def test_status_shows_usage_and_whether_the_size_is_enforced(
 ):
     sizes = {"RequestedCapacityMaxBytes": 1 << 20, "UsedBytes": 2 << 20}
     volume = {**VOLUME, **sizes, "SizeEnforcement": enforcement}
-    with answering({LIST: hosts(STUB), READ: volume}, monkeypatch):
+    with fake_agent({LIST: hosts(STUB), READ: volume}, monkeypatch):
         out = run(capsys, "volume", "status", "data")[1]
     assert f"Max Size  = 1.0 MiB\nEnforced  = {shown}" in out
     assert "Used      = 2.0 MiB (over the limit)" in out

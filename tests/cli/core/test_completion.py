@@ -15,8 +15,8 @@ import pytest
 
 from nomadpy.cli.core.flags import Options
 from nomadpy.cli.core.tab_completion import FILES, complete, for_bash, split
-from tests.support.cli.faking import answering, run
-from tests.support.cli.screen import OnTerminal
+from tests.support.cli.faking import fake_agent, run
+from tests.support.cli.screen import TerminalProcess
 
 IDS = {
     "jobs": ["web", "web-2", "db"],
@@ -85,7 +85,7 @@ def test_it_is_silent_when_no_server_answers(
 def test_a_slow_server_is_not_waited_for(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with answering({"PUT /v1/search": lambda *_: time.sleep(0.5) or {}}, monkeypatch):
+    with fake_agent({"PUT /v1/search": lambda *_: time.sleep(0.5) or {}}, monkeypatch):
         started_at = time.monotonic()
         assert run(capsys, "__complete", "fish", "job", "status", "") == (0, "", "")
         assert time.monotonic() - started_at < 0.45
@@ -109,7 +109,7 @@ def test_bash_gets_only_the_text_after_the_equals_sign(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     search_result = {"Matches": {"namespaces": ["prod", "bad\nname"]}}
-    with answering({"PUT /v1/search": search_result}, monkeypatch):
+    with fake_agent({"PUT /v1/search": search_result}, monkeypatch):
         assert run(capsys, "__complete", "bash", "nomadpy status -namespace=p")[1] == "prod\n"
         assert run(capsys, "__complete", "bash", "nomadpy status -region=a -namespace p")[1] == (
             "prod\n"
@@ -166,17 +166,17 @@ def test_a_real_shell_completes_a_command_and_a_job(
         "PYTHONPATH": os.getcwd(),
     }
     search = {"Matches": {"jobs": [NAME]}}
-    with answering({"PUT /v1/search": search, "GET /v1/jobs": []}, monkeypatch) as agent:
-        terminal = OnTerminal(shell, "-i", columns=200, environment=variables)
+    with fake_agent({"PUT /v1/search": search, "GET /v1/jobs": []}, monkeypatch) as agent:
+        terminal = TerminalProcess(shell, "-i", columns=200, environment=variables)
         terminal.until("ready>")
         for keys in ("nomadpy job insp\t", "ex\t", "-names\t"):
             terminal.type(keys)
             terminal.settle()
         terminal.type("x\r")
         end = time.monotonic() + 10
-        while not agent.of("GET /v1/jobs") and time.monotonic() < end:
+        while not agent.requests_to("GET /v1/jobs") and time.monotonic() < end:
             terminal.settle()
-        assert [query for query, _ in agent.of("GET /v1/jobs")] == [
+        assert [query for query, _ in agent.requests_to("GET /v1/jobs")] == [
             {"prefix": NAME, "namespace": "x"}
         ], terminal.raw
         terminal.type("exit\r")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.cli.faking import answering, run
+from tests.support.cli.faking import fake_agent, run
 
 
 def test_a_command_opens_the_page_of_what_it_shows(
@@ -12,7 +12,7 @@ def test_a_command_opens_the_page_of_what_it_shows(
 ) -> None:
     for name in ("DISPLAY", "WAYLAND_DISPLAY", "BROWSER"):
         monkeypatch.delenv(name, raising=False)
-    with answering({"GET /v1/jobs": []}, monkeypatch) as agent:
+    with fake_agent({"GET /v1/jobs": []}, monkeypatch) as agent:
         status, out, err = run(capsys, "job", "status", "-ui")
     assert (status, out) == (0, "No running jobs\n")
     assert err == f"View it in a browser: {agent.address}/ui/jobs\n"

@@ -15,10 +15,10 @@ from hypothesis import strategies as st
 from nomadpy.cli.core.output import pairs, say, say_json, table
 from nomadpy.runtime import logs
 from nomadpy.runtime.printable import one_line, printable
-from tests.support.cli.faking import answering, recorded, run
+from tests.support.cli.faking import fake_agent, recorded, run
 
 NAME = "job\x1b[31m\r\u202e\n2026-01-01T00:00:00.000Z [ERROR] forged\x9b"
-SHOWN = "job\\u001b[31m\\r\\u202e\\n2026-01-01T00:00:00.000Z [ERROR] forged\\u009b"
+ESCAPED = "job\\u001b[31m\\r\\u202e\\n2026-01-01T00:00:00.000Z [ERROR] forged\\u009b"
 
 
 @given(st.text())
@@ -31,8 +31,8 @@ def test_escaping_removes_control_characters_and_preserves_json(text: str) -> No
 
 
 def test_a_cell_is_always_one_line() -> None:
-    assert table("Name", [[NAME]]).splitlines()[1] == SHOWN
-    assert pairs([("Name", NAME)]) == f"Name = {SHOWN}"
+    assert table("Name", [[NAME]]).splitlines()[1] == ESCAPED
+    assert pairs([("Name", NAME)]) == f"Name = {ESCAPED}"
 
 
 def test_names_are_escaped_in_lists_and_errors(
@@ -41,8 +41,8 @@ def test_names_are_escaped_in_lists_and_errors(
     stub = recorded("jobs", "list")[0] | {"ID": NAME}
     routes: dict[str, Any] = {"GET /v1/jobs": [stub], "GET /v1/nodes": (500, NAME)}
     routes |= {f"GET /v1/{kind}": [] for kind in ("allocations", "deployments", "evaluations")}
-    with answering(routes, monkeypatch):
-        assert SHOWN in run(capsys, "job", "status")[1]
+    with fake_agent(routes, monkeypatch):
+        assert ESCAPED in run(capsys, "job", "status")[1]
         assert json.loads(run(capsys, "job", "status", "-json")[1])[0]["ID"] == NAME
         status, _, err = run(capsys, "node", "status")
         assert (status, "\x1b" in err, "\\u001b[31m" in err) == (1, False, True)
@@ -69,6 +69,6 @@ def test_logged_text_cannot_forge_a_line() -> None:
     record = logging.LogRecord("nomadpy.x", logging.INFO, "", 0, "said %s", (NAME,), failure)
     record.fields = {"job": NAME, "name": "café"}
     first, *rest = logs.TextFormatter().format(record).split("\n")
-    assert first.endswith(f'said {SHOWN}: job="{SHOWN}" name=café')
+    assert first.endswith(f'said {ESCAPED}: job="{ESCAPED}" name=café')
     assert rest
     assert all(line.startswith("  ") and "\x1b" not in line for line in rest)

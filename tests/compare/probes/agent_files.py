@@ -56,7 +56,7 @@ server {
 }
 telemetry { disable_hostname = 1 }
 """
-_SHOWN = re.compile(
+_REPORTED = re.compile(
     r"NodeName|Region|Datacenter|LogLevel|LogJson|Ports/.*|Limits/.*Client|ACL/(Enabled|.*[ne]TTL|PolicyTTL)|Telemetry/DisableHostname"
     r"|Client/(Enabled|NodeClass|CpuCompute|NetworkSpeed|GC.*[sld]|MaxKillTimeout|NoHostUUID|M..DynamicPort|Meta/.*|Reserved/.*)"
     r"|Server/(Enabled|BootstrapExpect|EventBufferSize|JobMaxPriority|EnabledSchedulers)"
@@ -138,4 +138,4 @@ def syntax(agent):
 @probe(config=EFFECTIVE)
 def effective(agent):
     config = flattened(management(agent).call("/v1/agent/self")["config"])
-    return {key: value for key, value in config.items() if _SHOWN.fullmatch(key)}
+    return {key: value for key, value in config.items() if _REPORTED.fullmatch(key)}

@@ -11,7 +11,7 @@ from tests.compare.registry import probe
 
 def until_client_works(agent, job_id):
     """A new job has run to its end, so the client has restored its allocations and reached the server."""
-    run(agent, job_id, group(task("sleep 1"))).until_ended()
+    run(agent, job_id, group(task("sleep 1"))).wait_finished()
 
 
 @probe

@@ -18,4 +18,4 @@ def own_options_keep_the_groups_names(agent):
 def zero_cfs_period_is_the_default(agent):
     config = {"cpu_hard_limit": True, "cpu_cfs_period": 0}
     task_group = group(task(driver="docker", Config=config))
-    return {"status": run(agent, "docker-cfs-period", task_group).until_ended()}
+    return {"status": run(agent, "docker-cfs-period", task_group).wait_finished()}

@@ -8,7 +8,7 @@ from tests.compare.jobs import daemon, group, pairs, run, sections, task, templa
 from tests.compare.registry import probe
 
 DRIVERS = ("raw_exec", "exec", "docker")
-LOOK_AROUND = r"""
+INSPECT_SCRIPT = r"""
 echo '## env'; tr '\0' '\n' </proc/$$/environ
 echo '## user'; echo $(id -u):$(id -g)
 echo '## umask'; umask
@@ -44,7 +44,7 @@ TEMPLATES = [
 def view(agent, driver, mode):
     mapped = {"Label": "http", "To": 8080} if mode == "bridge" else {"Label": "http"}
     network = {"Mode": mode, "DynamicPorts": [mapped]}
-    probe_task = daemon(LOOK_AROUND, driver=driver, Templates=TEMPLATES, Identity={"File": True})
+    probe_task = daemon(INSPECT_SCRIPT, driver=driver, Templates=TEMPLATES, Identity={"File": True})
     volumes = {}
     if driver != "raw_exec":
         volumes = {"data": {"Name": "data", "Type": "host", "Source": "shared-r1"}}

@@ -111,7 +111,7 @@ def scope_of_config(agent):
 
 @probe
 def unknown_name_in_config(agent):
-    return {"status": run(agent, "unknown-name", group(task("echo '${NO_SUCH}'"))).until_ended()}
+    return {"status": run(agent, "unknown-name", group(task("echo '${NO_SUCH}'"))).wait_finished()}
 
 
 @probe
@@ -250,7 +250,7 @@ def expression_in_config(agent, expression):
     probe_task = task('echo "$0"')
     probe_task["Config"]["args"].append(expression)
     alloc = run(agent, f"expression-{len(expression)}", group(probe_task))
-    return {"output": alloc.output() if alloc.until_ended() == "complete" else "<the task fails>"}
+    return {"output": alloc.output() if alloc.wait_finished() == "complete" else "<the task fails>"}
 
 
 @probe

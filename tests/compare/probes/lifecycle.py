@@ -6,14 +6,14 @@ from tests.compare.agent import until
 from tests.compare.jobs import SECOND, daemon, group, run, task, template
 from tests.compare.registry import probe
 
-QUICK = {"Attempts": 1, "Mode": "fail", "Delay": SECOND, "Interval": 600 * SECOND}
+FAST_RESTART = {"Attempts": 1, "Mode": "fail", "Delay": SECOND, "Interval": 600 * SECOND}
 SIGNALS = 'for s in INT TERM HUP USR1; do trap "echo $s; [ $s = HUP ] || exit 0" $s; done; echo "end of output"; while :; do sleep 0.1; done'
 AFTER_OTHER = "until [ -e $NOMAD_ALLOC_DIR/data/up ]; do sleep 0.2; done; sleep 1"
 UP = "touch $NOMAD_ALLOC_DIR/data/up"
 
 
 def outcome(alloc, *names):
-    observed = {"status": alloc.until_ended()}
+    observed = {"status": alloc.wait_finished()}
     for name in names or ("t",):
         state = alloc.state(name)
         observed[name] = {
@@ -26,11 +26,11 @@ def outcome(alloc, *names):
 
 @probe(
     each={
-        "success": ("true", "batch", QUICK),
-        "failure": ("exit 3", "batch", QUICK),
+        "success": ("true", "batch", FAST_RESTART),
+        "failure": ("exit 3", "batch", FAST_RESTART),
         "no_restarts": ("exit 3", "batch", {"Attempts": 0, "Mode": "fail"}),
         "signal": ("kill -KILL $$", "batch", {"Attempts": 0, "Mode": "fail"}),
-        "service_exits": ("true", "service", QUICK),
+        "service_exits": ("true", "service", FAST_RESTART),
     }
 )
 def ends(agent, script, kind, policy):
@@ -50,9 +50,9 @@ def ends(agent, script, kind, policy):
 @probe
 def missing_command(agent):
     probe_task = task(Config={"command": "/no/such/program"})
-    alloc = run(agent, "missing-command", group(probe_task, RestartPolicy=QUICK))
+    alloc = run(agent, "missing-command", group(probe_task, RestartPolicy=FAST_RESTART))
     return {
-        "status": alloc.until_ended(),
+        "status": alloc.wait_finished(),
         "events": [event.partition(":")[0] for event in alloc.events()],
     }
 
@@ -71,13 +71,16 @@ def leader_ends(agent):
 
 @probe
 def order(agent):
-    def note(name, hook=None, more=""):
+    def logging_task(name, hook=None, more=""):
         script = f"echo {name} >>$NOMAD_ALLOC_DIR/data/order; {more}"
         return task(script, name, Lifecycle=hook and {"Hook": hook})
 
     sidecar = daemon(name="sidecar", Lifecycle={"Hook": "prestart", "Sidecar": True})
     task_group = group(
-        note("after", "poststop"), note("t", more="sleep 1"), note("before", "prestart"), sidecar
+        logging_task("after", "poststop"),
+        logging_task("t", more="sleep 1"),
+        logging_task("before", "prestart"),
+        sidecar,
     )
     alloc = run(agent, "order", task_group)
     return outcome(alloc, "before", "t", "sidecar", "after") | {
@@ -154,9 +157,9 @@ def files_after_restart(agent, render):
     probe_task = task(
         "cat local/out; echo ' changed' >>local/out; exit 1", Templates=[template("rendered\n")]
     )
-    task_group = group(probe_task, RestartPolicy=QUICK | {"RenderTemplates": render})
+    task_group = group(probe_task, RestartPolicy=FAST_RESTART | {"RenderTemplates": render})
     alloc = run(agent, f"files-after-restart-{render}", task_group)
-    alloc.until_ended()
+    alloc.wait_finished()
     return {"file": alloc.file("t/local/out")}
 
 
@@ -166,7 +169,7 @@ def restart_without_variable(agent):
     agent.call(f"/v1/var/{path}", {"Items": {"v": "kept"}})
     text = f'V={{{{ with nomadVar "{path}" }}}}{{{{ .v }}}}{{{{ end }}}}\n'
     probe_task = daemon("cat local/out; echo $V", Templates=[template(text, Envvars=True)])
-    alloc = run(agent, "variable-gone", group(probe_task, RestartPolicy=QUICK))
+    alloc = run(agent, "variable-gone", group(probe_task, RestartPolicy=FAST_RESTART))
     alloc.output()
     alloc.until_running()
     agent.call(f"/v1/var/{path}", method="DELETE")

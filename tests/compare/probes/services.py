@@ -148,7 +148,7 @@ def check_restart(agent):
         kind="service",
         Update={"MaxParallel": 0},
     )
-    return {"status": alloc.until_ended(), "events": alloc.events()}
+    return {"status": alloc.wait_finished(), "events": alloc.events()}
 
 
 @probe

@@ -19,7 +19,7 @@ from tests.compare.jobs import (
 )
 from tests.compare.registry import probe
 
-FAILS = "<the task fails>"
+TASK_FAILURE = "<the task fails>"
 SEPARATOR = "\n-- next case --\n"
 PRELUDE = (
     '{{ define "part" }}[{{ . }}]{{ end }}{{ $s := nomadService "listed" }}'
@@ -48,10 +48,10 @@ def render(agent, batches, **fields):
     allocs, outputs, retries = allocations(agent, job_id, len(groups)), {}, []
     for number, batch in enumerate(batches):
         alloc = allocs[str(number)]
-        if alloc.until_ended() == "complete":
+        if alloc.wait_finished() == "complete":
             outputs |= zip(batch, alloc.file("t/local/out").split(SEPARATOR), strict=True)
         elif len(batch) == 1:
-            outputs[batch[0]] = FAILS
+            outputs[batch[0]] = TASK_FAILURE
         else:
             size = -(-len(batch) // 4)
             retries += [batch[start : start + size] for start in range(0, len(batch), size)]
@@ -83,7 +83,7 @@ def functions(agent):
 def failure_events(agent):
     alloc = run(agent, "bad-template", group(task(Templates=[template('\n{{ parseInt "x" }}')])))
     return {
-        "status": alloc.until_ended(),
+        "status": alloc.wait_finished(),
         "events": [event.partition(":")[0] for event in alloc.events()],
     }
 

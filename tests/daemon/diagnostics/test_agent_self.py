@@ -73,18 +73,18 @@ plugin "docker" {
 """
 
 
-def shown(text: str, *, dev: bool = False) -> dict[str, Any]:
+def reported_config(text: str, *, dev: bool = False) -> dict[str, Any]:
     return shown_config(load_text(text, dev=dev), "127.0.0.1:4646", "127.0.0.1:4647")
 
 
 def test_no_secret_of_any_kind_is_shown() -> None:
-    text = json.dumps(shown(SECRETS))
+    text = json.dumps(reported_config(SECRETS))
     assert "SECRET" not in text
     assert REDACTED in text
 
 
 def test_non_secret_settings_are_shown() -> None:
-    config = shown(SECRETS)
+    config = reported_config(SECRETS)
     assert config["Client"]["Options"]["driver.raw_exec.enable"] == "1"
     assert config["Client"]["Meta"]["rack"] == "r1"
     assert config["HTTPAPIResponseHeaders"]["X-Frame-Options"] == "DENY"
@@ -96,16 +96,16 @@ def test_non_secret_settings_are_shown() -> None:
 
 
 def test_the_first_key_is_acl_and_its_unset_limits_are_zero() -> None:
-    plain = shown('data_dir = "/tmp/x"\n', dev=True)
+    plain = reported_config('data_dir = "/tmp/x"\n', dev=True)
     assert next(iter(plain)) == "ACL"
     assert plain["ACL"]["TokenMinExpirationTTL"] == 0
     assert plain["ACL"]["TokenMaxExpirationTTL"] == 0
     assert plain["ACL"]["TokenTTL"] == 30_000_000_000
-    assert shown(SECRETS)["ACL"]["TokenMaxExpirationTTL"] == 7_200_000_000_000
+    assert reported_config(SECRETS)["ACL"]["TokenMaxExpirationTTL"] == 7_200_000_000_000
 
 
 def test_field_names_and_types_match_nomad() -> None:
-    config = shown('data_dir = "/tmp/x"\n', dev=True)
+    config = reported_config('data_dir = "/tmp/x"\n', dev=True)
     assert config["Client"]["GCInterval"] == 600_000_000_000
     assert config["Client"]["CNIPath"] == "/opt/cni/bin:/usr/libexec/cni"
     assert config["Client"]["MaxKillTimeout"] == "30s"

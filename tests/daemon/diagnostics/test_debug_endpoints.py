@@ -23,7 +23,7 @@ from nomadpy.runtime.stack_dump import all_stacks
 from tests.support.agent_process import AgentProcess
 
 
-def ask(agent: AgentProcess, method: str, path: str, body: Any = None) -> tuple[int, str]:
+def send_request(agent: AgentProcess, method: str, path: str, body: Any = None) -> tuple[int, str]:
     data = None if body is None else json.dumps(body).encode()
     request = urllib.request.Request(f"http://127.0.0.1:{agent.http}{path}", data, method=method)
     try:
@@ -67,7 +67,7 @@ def test_an_agent_is_inspected_and_changed_over_http(tmp_path: Path) -> None:
             {"num_schedulers": 1},
             {"num_schedulers": "x"},
         ):
-            status, text = ask(agent, "PUT", "/v1/agent/schedulers/config", wrong)
+            status, text = send_request(agent, "PUT", "/v1/agent/schedulers/config", wrong)
             assert (status, text[:15]) == (400, "Invalid request")
 
         node_id = agent.get("/v1/agent/self")["stats"]["client"]["node_id"]
@@ -79,14 +79,14 @@ def test_an_agent_is_inspected_and_changed_over_http(tmp_path: Path) -> None:
             host_data = agent.get(f"/v1/agent/host{query}")
             assert host_data["AgentID"].endswith(name)
             assert "127.0.0.1" in {row["address"] for row in host_data["HostData"]["Network"]}
-        assert ask(agent, "GET", f"/v1/agent/host?node_id={node_id}&server_id=x")[0] == 400
-        assert ask(agent, "GET", "/v1/agent/host?server_id=none")[0] == 400
+        assert send_request(agent, "GET", f"/v1/agent/host?node_id={node_id}&server_id=x")[0] == 400
+        assert send_request(agent, "GET", "/v1/agent/host?server_id=none")[0] == 400
         for path in ("/v1/agent/pprof", "/debug/pprof"):
-            assert "asyncio tasks" in ask(agent, "GET", f"{path}/goroutine?debug=2")[1]
-            assert "agent\0-dev" in ask(agent, "GET", f"{path}/cmdline")[1]
-            assert ask(agent, "GET", f"{path}/trace")[0] == 501
-        assert "nothing to reload" in ask(agent, "PUT", "/v1/agent/reload")[1]
-        status, text = ask(agent, "PUT", "/v1/agent/keyring/install", {"Key": "x"})
+            assert "asyncio tasks" in send_request(agent, "GET", f"{path}/goroutine?debug=2")[1]
+            assert "agent\0-dev" in send_request(agent, "GET", f"{path}/cmdline")[1]
+            assert send_request(agent, "GET", f"{path}/trace")[0] == 501
+        assert "nothing to reload" in send_request(agent, "PUT", "/v1/agent/reload")[1]
+        status, text = send_request(agent, "PUT", "/v1/agent/keyring/install", {"Key": "x"})
         assert (status, text.startswith("1/1 nodes reported failure")) == (500, True)
 
 
@@ -97,12 +97,12 @@ def test_debug_endpoints_need_acls_or_enable_debug(
     with AgentProcess(tmp_path, config, "-data-dir", str(tmp_path / "home")) as agent:
         agent.until(lambda: agent.get("/v1/status/leader"), "a leader")
         for path in ("host", "pprof/goroutine"):
-            status, text = ask(agent, "GET", f"/v1/agent/{path}")
+            status, text = send_request(agent, "GET", f"/v1/agent/{path}")
             assert (status, "enable_debug = true" in text) == (403, True)
-        assert ask(agent, "GET", "/debug/pprof/goroutine") == (404, "")
+        assert send_request(agent, "GET", "/debug/pprof/goroutine") == (404, "")
 
 
-class People:
+class FakeAuthenticator:
     """An `Authority` without tokens. The principal comes from the context."""
 
     required = True
@@ -122,7 +122,7 @@ async def test_agent_read_grants_host_data_only_with_enable_debug(
     debug: bool, reader: bool, allowed: bool
 ) -> None:
     dispatcher = Dispatcher()
-    dispatcher.guard = Guard(People(), dict)  # type: ignore[arg-type]
+    dispatcher.guard = Guard(FakeAuthenticator(), dict)  # type: ignore[arg-type]
     inspection = Inspection(dispatcher, debug=debug)
     principal = Principal(kind="token", rights=Reads()) if reader else OPEN  # type: ignore[arg-type]
     context = CallContext(peer=Identity(role="cli", region="global", name="x"), principal=principal)

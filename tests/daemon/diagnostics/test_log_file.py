@@ -62,7 +62,7 @@ def test_a_file_that_cannot_be_opened_is_named(tmp_path: Path) -> None:
 def test_a_full_disk_is_reported_once_and_affects_only_the_file(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    class Full:
+    class FullDiskFile:
         def __init__(self) -> None:
             self.full, self.lines = True, []
 
@@ -71,7 +71,7 @@ def test_a_full_disk_is_reported_once_and_affects_only_the_file(
                 raise OSError(28, "No space left on device")
             self.lines.append(line)
 
-    file = Full()
+    file = FullDiskFile()
     handler = LogFile(file)  # type: ignore[arg-type]
     handler.setFormatter(logs.TextFormatter())
     record = logging.makeLogRecord(

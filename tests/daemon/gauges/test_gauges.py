@@ -28,7 +28,7 @@ from nomadpy.runtime.metrics import Registry
 from nomadpy.state.engine.store import StateStore
 
 
-class HandClock:
+class ManualClock:
     """A clock the test moves."""
 
     def __init__(self) -> None:
@@ -50,7 +50,7 @@ def entry(command: Command) -> bytes:
 
 
 def test_applying_is_timed_by_command_and_changes_no_result() -> None:
-    registry = Registry(HandClock())
+    registry = Registry(ManualClock())
     measured = MeasuredStateMachine(StateMachine(StateStore()), registry)
     plain = StateMachine(StateStore())
     command = entry(ClusterMetadataSet(cluster_id="c"))
@@ -72,7 +72,7 @@ def test_a_prepared_restore_changes_the_state_only_when_it_is_called() -> None:
 
 
 def test_an_undecodable_entry_is_not_counted_as_a_command() -> None:
-    registry = Registry(HandClock())
+    registry = Registry(ManualClock())
     measured = MeasuredStateMachine(StateMachine(StateStore()), registry)
     measured.apply(2, entry(ClusterMetadataSet(cluster_id="c")))
     measured.apply(3, b"\xff\xff")
@@ -116,7 +116,7 @@ class Sampler:
 
 @pytest.mark.real_time
 async def test_the_host_is_sampled_at_most_once_per_second() -> None:
-    clock, sampler = HandClock(), Sampler()
+    clock, sampler = ManualClock(), Sampler()
     host = HostFigures(cast("Any", sampler), clock)
     await asyncio.gather(*(host.fresh() for _ in range(20)))
     clock.s += 0.9
@@ -135,7 +135,7 @@ async def test_the_host_is_sampled_at_most_once_per_second() -> None:
 def test_certificate_gauges_count_down_to_expiry(tmp_path: Path) -> None:
     ca_file, ca_key = write_ca(tmp_path, now_ns=0)
     files = write_certificate(tmp_path, ca_file, ca_key, "server", now_ns=0, days=1 / 24)
-    registry = Registry(HandClock())
+    registry = Registry(ManualClock())
     certificate_gauges(registry, load_material(ca_file, *files), 3_000_000_000_000)
     gauges = rows(registry, "Gauges")
     assert gauges["nomad.agent.tls.cert.expiration_seconds"]["Value"] == 600

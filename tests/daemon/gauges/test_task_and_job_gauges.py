@@ -134,14 +134,14 @@ class FakeTask:
 
     def __init__(self, *, answers: bool = True, fails: bool = False) -> None:
         self.is_running = True
-        self.asked = 0
-        self._answers, self._fails = answers, fails
+        self.call_count = 0
+        self._responses, self._fails = answers, fails
 
     async def stats(self) -> TaskResourceUsage:
-        self.asked += 1
+        self.call_count += 1
         if self._fails:
             raise DefiniteError("the driver is gone")
-        if not self._answers:
+        if not self._responses:
             await asyncio.Event().wait()
         memory = MemoryStats(rss=7, swap=0, measured=["RSS", "Swap"])
         usage = ResourceUsage(memory_stats=memory, cpu_stats=CpuStats(percent=50.0))
@@ -218,7 +218,7 @@ async def test_concurrent_readers_share_one_driver_query() -> None:
     task = FakeTask()
     registry, _ = measured({"a": FakeRunner("web", task)})
     await asyncio.gather(*(registry.refresh() for _ in range(10)))
-    assert task.asked == 1
+    assert task.call_count == 1
 
 
 @pytest.mark.real_time

@@ -22,7 +22,7 @@ from nomadpy.runtime.errors import ProviderError
 pytestmark = pytest.mark.real_time
 
 
-async def answer(request: web.Request) -> web.StreamResponse:
+async def handle(request: web.Request) -> web.StreamResponse:
     """Return the fake provider's response for a path."""
     match request.path:
         case "/echo":
@@ -44,7 +44,7 @@ async def answer(request: web.Request) -> web.StreamResponse:
 @asynccontextmanager
 async def serving(tls: ssl.SSLContext | None = None) -> AsyncIterator[str]:
     app = web.Application()
-    app.router.add_route("*", "/{path:.*}", answer)
+    app.router.add_route("*", "/{path:.*}", handle)
     runner = web.AppRunner(app, shutdown_timeout=0.1, handler_cancellation=True)
     await runner.setup()
     site = web.TCPSite(runner, "localhost", 0, ssl_context=tls)

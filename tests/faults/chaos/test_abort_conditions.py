@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from nomadpy.faults.chaos.abort_conditions import FEWEST, Watch, parse_condition
-from tests.support.faults.requests_made import asked
+from tests.support.faults.requests_made import make_call
 
 
 @pytest.mark.parametrize(
@@ -42,20 +42,20 @@ def test_invalid_condition_error_shows_the_syntax(text: str) -> None:
 def test_error_rate_covers_only_the_window() -> None:
     watch = Watch(parse_condition("errors > 50 % over 1s"))
     for n in range(FEWEST - 1):
-        watch.add(asked(n, error="timeout"))
+        watch.add(make_call(n, error="timeout"))
         assert watch.too_much() == ""
-    watch.add(asked(FEWEST))
+    watch.add(make_call(FEWEST))
     assert watch.too_much() == "90.0% of 10 requests failed"
     for n in range(FEWEST):
-        watch.add(asked(5000 + n))
+        watch.add(make_call(5000 + n))
     assert watch.too_much() == ""
 
 
 def test_slow_failures_count_for_the_latency() -> None:
     watch = Watch(parse_condition("p50 > 100ms"))
     for n in range(FEWEST):
-        watch.add(asked(n))
+        watch.add(make_call(n))
     assert watch.too_much() == ""
     for n in range(FEWEST + 1):
-        watch.add(asked(n, took_ms=900, error="timeout"))
+        watch.add(make_call(n, took_ms=900, error="timeout"))
     assert watch.too_much() == "900 ms of 21 requests"

@@ -25,8 +25,8 @@ from tests.support.docs.doc_blocks import ROOT, blocks_of
 pytestmark = [pytest.mark.real_time, pytest.mark.long]
 
 NODES = ("server-1", "server-2", "server-3", "client-1")
-STRUCK, OTHER = "http://127.0.1.4:8098/", "http://127.0.1.1:8098/"
-CHAOS = f"exec nomadpy chaos -json -probe {STRUCK} -probe {OTHER}"
+TARGET, OTHER = "http://127.0.1.4:8098/", "http://127.0.1.1:8098/"
+CHAOS = f"exec nomadpy chaos -json -probe {TARGET} -probe {OTHER}"
 
 
 class Operator:
@@ -133,10 +133,10 @@ def test_each_fault_is_reported_and_network_faults_affect_one_node(operator: Ope
     rows: dict[tuple[str, str], Any] = {
         (r["Fault"].partition("=")[0], r["Probe"]): r for r in result["Rows"]
     }
-    assert rows["packet-slow", OTHER]["P50Ms"] < 200 < 400 <= rows["packet-slow", STRUCK]["P50Ms"]
-    assert rows["partition", STRUCK]["Failed"] > 15
+    assert rows["packet-slow", OTHER]["P50Ms"] < 200 < 400 <= rows["packet-slow", TARGET]["P50Ms"]
+    assert rows["partition", TARGET]["Failed"] > 15
     assert rows["partition", OTHER]["Failed"] == 0
-    assert rows["kill-leader", STRUCK]["Failed"] == rows["kill-agent", STRUCK]["Failed"] == 0
+    assert rows["kill-leader", TARGET]["Failed"] == rows["kill-agent", TARGET]["Failed"] == 0
     assert [check["Valid"] for check in result["Checks"]] == [True, True]
     operator.await_nodes()
     assert len(before - {operator.pid(node) for node in NODES}) == 2
@@ -187,7 +187,7 @@ def test_rules_do_nothing_once_agent_and_fault_are_killed(operator: Operator) ->
     agent.kill()
     holder.kill()
     assert "NFQUEUE" in operator.leftovers()
-    operator.run(f"curl -sf -m 5 {STRUCK}")
+    operator.run(f"curl -sf -m 5 {TARGET}")
     operator.start_agent("client-1")
 
 

@@ -18,7 +18,7 @@ from nomadpy.runtime.clock import SystemClock
 pytestmark = pytest.mark.real_time
 
 # `operator fault`, with a node that injects the fault before it responds.
-ASKING = """
+REQUEST_SCRIPT = """
 import pathlib, sys, time
 from nomadpy.cli.main import main
 from nomadpy.cli.commands.node.faults import FaultApi
@@ -33,22 +33,22 @@ main(["operator", "fault", "kill-task=web"])
 
 
 def test_node_fault_starts_at_the_request_time(tmp_path: Path) -> None:
-    command = shlex.join([sys.executable, "-c", ASKING, str(tmp_path / "times")])
+    command = shlex.join([sys.executable, "-c", REQUEST_SCRIPT, str(tmp_path / "times")])
 
-    async def first_told() -> FaultEvent:
+    async def first_event() -> FaultEvent:
         events: asyncio.Queue[FaultEvent] = asyncio.Queue()
         async with GuardianClient(SystemClock(), events.put_nowait, lambda: None) as keeping:
             keeping.begin(Fault("kill", command, own_timer=True), 1)
             return await asyncio.wait_for(events.get(), 60)
 
-    event = asyncio.run(first_told())
+    event = asyncio.run(first_event())
     loaded, injected = map(float, (tmp_path / "times").read_text().split())
     assert event.event == "began"
     assert loaded < event.at < injected
 
 
 # The fault has expired, and the keeper's signal arrives while Python shuts down.
-SIGNALLED_LATE = """
+LATE_SIGNAL_SCRIPT = """
 import os, signal
 from nomadpy.cli.main import main
 from nomadpy.cli.commands.node.faults import FaultApi
@@ -65,5 +65,5 @@ raise SystemExit(main(["operator", "fault", "-wait", "kill-task=web"]))
 
 
 def test_a_fault_that_ends_with_the_time_limit_counts_as_undone() -> None:
-    line, env = [sys.executable, "-c", SIGNALLED_LATE], {**os.environ, LENGTH: "1"}
+    line, env = [sys.executable, "-c", LATE_SIGNAL_SCRIPT], {**os.environ, LENGTH: "1"}
     assert subprocess.run(line, env=env, check=False).returncode == 0

@@ -112,21 +112,21 @@ def test_a_counter_keeps_an_unknown_addition_that_was_seen() -> None:
 
 def test_removed_job_must_not_reappear_after_an_indeterminate_removal() -> None:
     unknown = call(1, 20, 25, "remove", "info", value=1)
-    assert check_set(history(ONE, unknown, *jobs((30, [1]), (40, [])))).valid
-    assert check_set(history(ONE, unknown, *jobs((30, []), (40, [1])))).valid is False
+    assert check_set(history(ADD_ONE, unknown, *jobs((30, [1]), (40, [])))).valid
+    assert check_set(history(ADD_ONE, unknown, *jobs((30, []), (40, [1])))).valid is False
 
 
 def jobs(*reads: tuple[int, list[int]]) -> list[list]:  # type: ignore[type-arg]
     return [call(9, at, at + 1, "read", got=present) for at, present in reads]
 
 
-ONE = call(1, 0, 5, "add", value=1)
+ADD_ONE = call(1, 0, 5, "add", value=1)
 GONE = call(1, 20, 25, "remove", value=1)
 
 
 def test_job_exists_from_acknowledgment_to_removal() -> None:
-    assert check_set(history(ONE, GONE, *jobs((6, [1]), (21, []), (30, [])))).valid
-    assert check_set(history(ONE, *jobs((2, []), (8, [1])))).valid
+    assert check_set(history(ADD_ONE, GONE, *jobs((6, [1]), (21, []), (30, [])))).valid
+    assert check_set(history(ADD_ONE, *jobs((2, []), (8, [1])))).valid
 
 
 @pytest.mark.parametrize(
@@ -140,7 +140,7 @@ def test_job_exists_from_acknowledgment_to_removal() -> None:
 def test_lost_resurrected_or_unexpected_job_is_invalid(
     reads: list[tuple[int, list[int]]], reason: str
 ) -> None:
-    result = check_set(history(ONE, GONE, *jobs(*reads)))
+    result = check_set(history(ADD_ONE, GONE, *jobs(*reads)))
     assert result.valid is False
     assert reason in result.summary
 

@@ -30,7 +30,7 @@ def live(alloc: str, pid: int, *, name: str = "j-a.g[0]", started: int = 1) -> L
     return Live(alloc=alloc, name=name, job="j-a", task="task", pid=pid, started=started)
 
 
-def look(at: int, rows: list[Row], lives: list[Live], nodes: dict[str, str] = READY, f: str = "look", **more: Any) -> Ops:  # fmt: skip
+def observe(at: int, rows: list[Row], lives: list[Live], nodes: dict[str, str] = READY, f: str = "look", **more: Any) -> Ops:  # fmt: skip
     value = Look(nodes=nodes, allocs=rows, live=lives, **more)
     return call(0, at, at + 10, f, got=msgspec.to_builtins(value))
 
@@ -40,26 +40,29 @@ def run(at: int, count: int, outcome: str = "ok") -> Ops:
 
 
 def settle(at: int, rows: list[Row], lives: list[Live], counts: dict[str, int]) -> Ops:
-    return look(at, rows, lives, f="settle", counts=counts, seconds=1.0)
+    return observe(at, rows, lives, f="settle", counts=counts, seconds=1.0)
 
 
-ONE = (row("x"), live("x", 100))
-END = settle(60_000, [ONE[0]], [ONE[1]], {"j-a": 1})
+ONE_TASK = (row("x"), live("x", 100))
+END = settle(60_000, [ONE_TASK[0]], [ONE_TASK[1]], {"j-a": 1})
 REPLACED = settle(60_000, [row("z")], [live("z", 300)], {"j-a": 1})
 
 
 def test_tasks_that_run_once_and_to_the_end_are_valid() -> None:
-    result = check_placement(history(run(0, 1), look(1_000, [ONE[0]], [ONE[1]]), END))
+    result = check_placement(history(run(0, 1), observe(1_000, [ONE_TASK[0]], [ONE_TASK[1]]), END))
     assert result.valid is True, result
 
 
 def test_verdict_is_unknown_without_a_final_state() -> None:
-    assert check_placement(history(run(0, 1), look(1_000, [ONE[0]], [ONE[1]]))).valid is None
+    assert (
+        check_placement(history(run(0, 1), observe(1_000, [ONE_TASK[0]], [ONE_TASK[1]]))).valid
+        is None
+    )
 
 
 def test_duplicate_allocation_name_is_invalid_while_both_nodes_are_up() -> None:
     rows = [row("x"), row("y", node="n2", client="pending")]
-    result = check_placement(history(run(0, 1), look(1_000, rows, []), END))
+    result = check_placement(history(run(0, 1), observe(1_000, rows, []), END))
     assert result.valid is False
     assert "placed twice" in result.summary
     # A lost or stopping allocation is not a duplicate.
@@ -67,25 +70,25 @@ def test_duplicate_allocation_name_is_invalid_while_both_nodes_are_up() -> None:
         row("y", node="n2", desired="stop"),
         row("y", node="n2", client="lost"),
     ):
-        assert check_placement(history(run(0, 1), look(1_000, [rows[0], other], []), END)).valid
-    assert check_placement(history(run(0, 1), look(1_000, rows, [], nodes=DOWN), END)).valid
+        assert check_placement(history(run(0, 1), observe(1_000, [rows[0], other], []), END)).valid
+    assert check_placement(history(run(0, 1), observe(1_000, rows, [], nodes=DOWN), END)).valid
 
 
 def test_a_name_that_runs_twice_is_invalid_unless_one_was_told_to_stop() -> None:
     lives = [live("x", 100), live("y", 200)]
-    before = look(1_000, [row("x")], lives)
+    before = observe(1_000, [row("x")], lives)
     both = [row("x"), row("y", node="n2")]
-    assert "twice" in check_placement(history(before, look(1_500, both, lives), END)).summary
+    assert "twice" in check_placement(history(before, observe(1_500, both, lives), END)).summary
     stopping = [row("x"), row("y", node="n2", desired="stop")]
-    assert check_placement(history(run(0, 1), before, look(1_500, stopping, lives), END)).valid
+    assert check_placement(history(run(0, 1), before, observe(1_500, stopping, lives), END)).valid
 
 
 def test_two_processes_of_one_task_are_invalid_unless_one_replaces_the_other() -> None:
     twins = [live("x", 100), live("x", 101, started=2)]
-    first = look(1_000, [row("x")], twins)
-    result = check_placement(history(run(0, 1), first, look(1_500, [row("x")], twins), END))
+    first = observe(1_000, [row("x")], twins)
+    result = check_placement(history(run(0, 1), first, observe(1_500, [row("x")], twins), END))
     assert "two processes" in result.summary
-    replaced = look(1_500, [row("x")], twins[1:])
+    replaced = observe(1_500, [row("x")], twins[1:])
     assert check_placement(history(run(0, 1), first, replaced, END)).valid
 
 
@@ -102,7 +105,7 @@ def test_two_processes_of_one_task_are_invalid_unless_one_replaces_the_other() -
 def test_task_must_exit_once_its_agent_is_notified(
     rows: list[Row], nodes: dict[str, str], valid: bool
 ) -> None:
-    seen = [look(at, rows, [live("x", 100)], nodes) for at in range(1_000, 26_000, 1_000)]
+    seen = [observe(at, rows, [live("x", 100)], nodes) for at in range(1_000, 26_000, 1_000)]
     result = check_placement(history(run(0, 1), *seen, REPLACED))
     assert result.valid is valid, result
     if not valid:
@@ -111,7 +114,7 @@ def test_task_must_exit_once_its_agent_is_notified(
 
 def test_unobserved_time_does_not_count_against_an_agent() -> None:
     stopped = [row("x", desired="stop")]
-    seen = [look(at, stopped, [live("x", 100)]) for at in (1_000, 2_000, 22_000, 23_000)]
+    seen = [observe(at, stopped, [live("x", 100)]) for at in (1_000, 2_000, 22_000, 23_000)]
     assert check_placement(history(run(0, 1), *seen, REPLACED)).valid
 
 
@@ -141,7 +144,7 @@ def test_allowed_counts_follow_from_acknowledged_writes(
     ],
 )
 def test_acknowledged_jobs_must_be_running_at_the_end(end: Ops, reason: str) -> None:
-    result = check_placement(history(run(0, 1), look(1_000, [ONE[0]], [ONE[1]]), end))
+    result = check_placement(history(run(0, 1), observe(1_000, [ONE_TASK[0]], [ONE_TASK[1]]), end))
     assert result.valid is False
     assert reason in result.summary
 
@@ -151,7 +154,7 @@ def test_acknowledged_jobs_must_be_running_at_the_end(end: Ops, reason: str) -> 
 NODE = {"n1": Has(cpu=1_000, memory_mb=500)}
 
 
-def takes(alloc: str, cpu: int = 400, memory: int = 100, ports: tuple[str, ...] = ()) -> Takes:
+def usage(alloc: str, cpu: int = 400, memory: int = 100, ports: tuple[str, ...] = ()) -> Takes:
     return Takes(id=alloc, name=alloc, node="n1", cpu=cpu, memory_mb=memory, ports=list(ports))
 
 
@@ -161,7 +164,7 @@ def state(*allocs: Takes, nodes: dict[str, Has] = NODE) -> History:
 
 
 def test_full_node_is_valid() -> None:
-    result = check_capacity(state(takes("a"), takes("b", 600, 400)))
+    result = check_capacity(state(usage("a"), usage("b", 600, 400)))
     assert result.valid is True
     assert result.facts["fullest_percent"] == 100
     assert check_capacity(state()).valid is None
@@ -170,9 +173,9 @@ def test_full_node_is_valid() -> None:
 @pytest.mark.parametrize(
     ("allocs", "reason"),
     [
-        ((takes("a"), takes("b", 601)), "1001 of 1000 MHz"),
-        ((takes("a"), takes("b", 1, 401)), "501 of 500 MiB"),
-        ((takes("a", ports=("ip:80",)), takes("b", ports=("ip:80",))), "assigned twice"),
+        ((usage("a"), usage("b", 601)), "1001 of 1000 MHz"),
+        ((usage("a"), usage("b", 1, 401)), "501 of 500 MiB"),
+        ((usage("a", ports=("ip:80",)), usage("b", ports=("ip:80",))), "assigned twice"),
     ],
 )
 def test_overcommitted_node_is_invalid(allocs: tuple[Takes, ...], reason: str) -> None:
@@ -183,11 +186,11 @@ def test_overcommitted_node_is_invalid(allocs: tuple[Takes, ...], reason: str) -
 
 
 def test_same_port_on_two_addresses_does_not_collide() -> None:
-    assert check_capacity(state(takes("a", ports=("x:80",)), takes("b", ports=("y:80",)))).valid
+    assert check_capacity(state(usage("a", ports=("x:80",)), usage("b", ports=("y:80",)))).valid
 
 
 def test_allocations_on_an_unknown_node_are_invalid() -> None:
-    assert check_capacity(state(takes("a"), nodes={})).valid is False
+    assert check_capacity(state(usage("a"), nodes={})).valid is False
 
 
 # -- tasks that survive -----------------------------------------------------------------------------------------
@@ -205,21 +208,23 @@ def end(key: str, **fields: Any) -> Ops:
     return call(1_000 + ord(key), 50_000, 50_010, "end", key=key, got=msgspec.to_builtins(value))
 
 
-def lasting(**fields: Any) -> Ops:
+def still_running(**fields: Any) -> Ops:
     return end("t", **{"client": "running", "exit_code": None, "lines": LINES, **fields})
 
 
-def ticking(at: int, pid: int = 100) -> Ops:
-    return look(at, [row("t")], [live("t", pid)])
+def observe_running(at: int, pid: int = 100) -> Ops:
+    return observe(at, [row("t")], [live("t", pid)])
 
 
-SOUND = (job("t", 0), job("e", 3, 7), ticking(1_000), ticking(40_000))
+VALID_HISTORY = (job("t", 0), job("e", 3, 7), observe_running(1_000), observe_running(40_000))
 
 
 def test_surviving_and_completed_tasks_are_valid() -> None:
-    result = check_survive(history(*SOUND, lasting(), end("e", client="failed", exit_code=7)))
+    result = check_survive(
+        history(*VALID_HISTORY, still_running(), end("e", client="failed", exit_code=7))
+    )
     assert result.valid is True, result
-    assert check_survive(history(*SOUND, lasting())).valid is None
+    assert check_survive(history(*VALID_HISTORY, still_running())).valid is None
 
 
 @pytest.mark.parametrize(
@@ -237,16 +242,19 @@ def test_surviving_and_completed_tasks_are_valid() -> None:
 )
 def test_lost_exit_is_invalid(fields: dict[str, Any], reason: str) -> None:
     known = {"client": "failed", "exit_code": 7, **fields}
-    result = check_survive(history(*SOUND, lasting(), end("e", **known)))
+    result = check_survive(history(*VALID_HISTORY, still_running(), end("e", **known)))
     assert result.valid is False
     assert reason in result.summary
 
 
 def test_start_failure_during_a_daemon_fault_is_valid_unless_the_task_ran() -> None:
     unstarted = end("e", client="failed", exit_code=None, lines=[], refused=True)
-    assert check_survive(history(*SOUND, lasting(), unstarted)).valid is True
-    observation = look(30_000, [row("e")], [live("e", 7)])
-    assert check_survive(history(*SOUND, observation, lasting(), unstarted)).valid is False
+    assert check_survive(history(*VALID_HISTORY, still_running(), unstarted)).valid is True
+    observation = observe(30_000, [row("e")], [live("e", 7)])
+    assert (
+        check_survive(history(*VALID_HISTORY, observation, still_running(), unstarted)).valid
+        is False
+    )
 
 
 @pytest.mark.parametrize(
@@ -262,22 +270,24 @@ def test_log_may_be_truncated_only_if_the_task_exited_while_its_daemon_was_down(
     begins: int, ends: int, lines: list[str], valid: bool
 ) -> None:
     looked = (
-        look(10_000, [row("e")], [live("e", 7), live("t", 100)]),
-        look(15_000, [row("e")], [live("e", 7), live("t", 100)]),
-        look(30_000, [row("e")], [live("t", 100)]),
+        observe(10_000, [row("e")], [live("e", 7), live("t", 100)]),
+        observe(15_000, [row("e")], [live("e", 7), live("t", 100)]),
+        observe(30_000, [row("e")], [live("t", 100)]),
     )
     fault_ops = [
         Op(time=at * 1_000_000, type="info", process=NEMESIS, f=f, key="docker-kill-daemon")
         for f, at in (("start", begins), ("stop", ends))
     ]
     ended = end("e", client="failed", exit_code=7, lines=lines)
-    result = check_survive(history(*SOUND, *looked, fault_ops, lasting(), ended))
+    result = check_survive(history(*VALID_HISTORY, *looked, fault_ops, still_running(), ended))
     assert result.valid is valid, result
 
 
 def test_a_task_in_a_new_process_is_invalid() -> None:
-    restarted = (*SOUND, ticking(45_000, 101))
-    result = check_survive(history(*restarted, lasting(), end("e", client="failed", exit_code=7)))
+    restarted = (*VALID_HISTORY, observe_running(45_000, 101))
+    result = check_survive(
+        history(*restarted, still_running(), end("e", client="failed", exit_code=7))
+    )
     assert "restarted in a new process" in result.summary
 
 
@@ -292,27 +302,29 @@ def test_a_task_in_a_new_process_is_invalid() -> None:
 )
 def test_long_running_task_that_exited_is_invalid(fields: dict[str, Any], reason: str) -> None:
     ended = end("e", client="failed", exit_code=7)
-    result = check_survive(history(*SOUND, lasting(**fields), ended))
+    result = check_survive(history(*VALID_HISTORY, still_running(**fields), ended))
     assert result.valid is False
     assert reason in result.summary
 
 
 def test_tasks_on_a_down_node_may_be_replaced() -> None:
-    away = look(20_000, [row("t")], [live("t", 100)], nodes={"n1": "down", "n2": "ready"})
+    away = observe(20_000, [row("t")], [live("t", 100)], nodes={"n1": "down", "n2": "ready"})
     ended = end("e", client="failed", exit_code=7)
-    assert check_survive(history(*SOUND, away, lasting(allocs=2), ended)).valid is True
+    assert (
+        check_survive(history(*VALID_HISTORY, away, still_running(allocs=2), ended)).valid is True
+    )
 
 
 # -- leaks ------------------------------------------------------------------------------------------------------
 
 
-def remains(process: int, at: int, f: str, **fields: Any) -> Ops:
+def leftovers(process: int, at: int, f: str, **fields: Any) -> Ops:
     return call(process, at, at + 10, f, got=msgspec.to_builtins(Remains(**fields)))
 
 
 def drained(**fields: Any) -> History:
-    before = remains(0, 0, "measure", files={"agent-1": 20})
-    done = remains(9, 60_000, "drain", seconds=2.0, **{"files": {"agent-1": 22}, **fields})
+    before = leftovers(0, 0, "measure", files={"agent-1": 20})
+    done = leftovers(9, 60_000, "drain", seconds=2.0, **{"files": {"agent-1": 22}, **fields})
     return history(before, run(100, 1), done)
 
 
@@ -354,7 +366,9 @@ def version(at: int, number: int, *, good: bool = True, phase: str = "safety") -
     return call(1, at, at + 10, "run", key="d", value={"good": good}, version=number, phase=phase)
 
 
-def shown(at: int, *rows: tuple[str, int, str], f: str = "look", process: int = 0) -> Ops:
+def observe_deployments(
+    at: int, *rows: tuple[str, int, str], f: str = "look", process: int = 0
+) -> Ops:
     deployment_rows = [deployments.Row(id=i, job="d", version=v, status=s) for i, v, s in rows]
     value = deployments.Deployments(rows=deployment_rows, seconds=3.0)
     return call(process, at, at + 10, f, got=msgspec.to_builtins(value))
@@ -367,30 +381,45 @@ def check(*parts: Ops) -> Any:
 def test_deployments_with_the_expected_outcome_are_valid() -> None:
     result = check(
         version(0, 5),
-        shown(100, ("x", 5, "running")),
-        shown(200, ("x", 5, "successful")),
+        observe_deployments(100, ("x", 5, "running")),
+        observe_deployments(200, ("x", 5, "successful")),
         version(300, 8, good=False),
-        shown(9_000, ("x", 5, "successful"), ("y", 8, "failed"), f="settle"),
+        observe_deployments(9_000, ("x", 5, "successful"), ("y", 8, "failed"), f="settle"),
     )
     assert result.valid is True, result
-    assert check(version(0, 5), shown(100, ("x", 5, "running"))).valid is None
+    assert check(version(0, 5), observe_deployments(100, ("x", 5, "running"))).valid is None
 
 
 @pytest.mark.parametrize(
     ("parts", "reason"),
     [
-        ((shown(9_000, ("x", 5, "running"), f="settle"),), "is still running 3 s after"),
         (
-            (shown(100, ("x", 5, "failed")), shown(200, ("x", 5, "running"))),
+            (observe_deployments(9_000, ("x", 5, "running"), f="settle"),),
+            "is still running 3 s after",
+        ),
+        (
+            (
+                observe_deployments(100, ("x", 5, "failed")),
+                observe_deployments(200, ("x", 5, "running")),
+            ),
             "finished deployment changed",
         ),
         (
-            (shown(100, ("x", 5, "failed")), shown(100, ("x", 5, "successful"), process=3)),
+            (
+                observe_deployments(100, ("x", 5, "failed")),
+                observe_deployments(100, ("x", 5, "successful"), process=3),
+            ),
             "changed",
         ),
-        ((version(50, 6, good=False), shown(100, ("x", 6, "successful"))), "broken version"),
         (
-            (version(50, 6, phase="liveness"), shown(9_000, ("x", 6, "failed"), f="settle")),
+            (version(50, 6, good=False), observe_deployments(100, ("x", 6, "successful"))),
+            "broken version",
+        ),
+        (
+            (
+                version(50, 6, phase="liveness"),
+                observe_deployments(9_000, ("x", 6, "failed"), f="settle"),
+            ),
             "without a fault",
         ),
     ],
@@ -404,6 +433,9 @@ def test_a_deployment_that_ends_wrongly_or_not_at_all_is_invalid(
 
 
 def test_concurrent_reads_may_see_a_deployment_before_and_after_it_ends() -> None:
-    both = (shown(100, ("x", 5, "successful")), shown(105, ("x", 5, "running"), process=3))
-    last = shown(9_000, ("x", 5, "successful"), f="settle")
+    both = (
+        observe_deployments(100, ("x", 5, "successful")),
+        observe_deployments(105, ("x", 5, "running"), process=3),
+    )
+    last = observe_deployments(9_000, ("x", 5, "successful"), f="settle")
     assert check(version(0, 5), *both, last).valid is True

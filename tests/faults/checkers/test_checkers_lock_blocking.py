@@ -23,7 +23,7 @@ def acquire(process: int, start: int, lock: str, token: int, outcome: str = "ok"
     return call(process, start, start + 10, "acquire", outcome, key="l", got=got, version=version)
 
 
-def refused(process: int, start: int, f: str = "acquire", lock: str = "") -> Ops:
+def lock_conflict(process: int, start: int, f: str = "acquire", lock: str = "") -> Ops:
     value = {"lock": lock} if lock else None
     invoked, done = call(process, start, start + 10, f, "fail", key="l", value=value)
     return [invoked, Op(**{**_fields(done), "error": "409 there is another"})]
@@ -33,24 +33,24 @@ def _fields(op: Op) -> dict[str, Any]:
     return {name: getattr(op, name) for name in Op.__struct_fields__}
 
 
-def under(f: str, process: int, start: int, lock: str, version: int = 0, outcome: str = "ok") -> Ops:  # fmt: skip
+def call_with_lock(f: str, process: int, start: int, lock: str, version: int = 0, outcome: str = "ok") -> Ops:  # fmt: skip
     return call(process, start, start + 10, f, outcome, key="l", value={"lock": lock}, version=version)  # fmt: skip
 
 
-def judge(*parts: Ops) -> Result:
+def check_history(*parts: Ops) -> Result:
     return check_lock(history(*parts), ttl_s=TTL_S, delay_s=DELAY_S)
 
 
 def test_sequential_holders_are_valid() -> None:
-    result = judge(
+    result = check_history(
         acquire(1, 0, "a", 5),
-        under("write", 1, 100, "a", 6),
-        refused(2, 150),
-        under("release", 1, 200, "a", 7),
-        refused(1, 300, "write", "a"),
+        call_with_lock("write", 1, 100, "a", 6),
+        lock_conflict(2, 150),
+        call_with_lock("release", 1, 200, "a", 7),
+        lock_conflict(1, 300, "write", "a"),
         acquire(2, 400, "b", 9),
-        under("renew", 2, 9_000, "b", 9),
-        refused(3, 18_000),
+        call_with_lock("renew", 2, 9_000, "b", 9),
+        lock_conflict(3, 18_000),
         acquire(3, 20_100, "c", 12),
         call(9, 40_000, 40_010, "take", key="l", version=20, got={"lock": "d"}),
     )
@@ -59,13 +59,13 @@ def test_sequential_holders_are_valid() -> None:
 
 
 def test_verdict_is_unknown_if_no_lock_was_acquired() -> None:
-    assert judge(acquire(1, 0, "", 0, "info")).valid is None
-    assert judge(refused(1, 0)).valid is False
+    assert check_history(acquire(1, 0, "", 0, "info")).valid is None
+    assert check_history(lock_conflict(1, 0)).valid is False
 
 
 @pytest.mark.parametrize("moment", [500, 9_900, 10_800])
 def test_a_second_holder_within_a_lease_or_its_delay_is_invalid(moment: int) -> None:
-    result = judge(acquire(1, 0, "a", 5), acquire(2, moment, "b", 9))
+    result = check_history(acquire(1, 0, "a", 5), acquire(2, moment, "b", 9))
     assert result.valid is False
     assert "second holder" in result.summary
     assert len(result.offending) == 2
@@ -73,73 +73,79 @@ def test_a_second_holder_within_a_lease_or_its_delay_is_invalid(moment: int) -> 
 
 def test_two_holders_are_invalid_even_with_overlapping_requests() -> None:
     both = (acquire(1, 0, "a", 5), acquire(2, 5, "b", 6))
-    result = judge(*both)
+    result = check_history(*both)
     assert result.valid is False
     assert "second holder" in result.summary
     # The first may have been released before the second got it.
-    assert judge(*both, under("release", 1, 11, "a", outcome="info")).valid is True
+    assert check_history(*both, call_with_lock("release", 1, 11, "a", outcome="info")).valid is True
 
 
 def test_a_lease_that_was_renewed_lasts_longer() -> None:
-    renewed = (acquire(1, 0, "a", 5), under("renew", 1, 8_000, "a", 5))
-    assert judge(*renewed, acquire(2, 12_000, "b", 9)).valid is False
-    assert judge(*renewed, acquire(2, 19_100, "b", 9)).valid is True
+    renewed = (acquire(1, 0, "a", 5), call_with_lock("renew", 1, 8_000, "a", 5))
+    assert check_history(*renewed, acquire(2, 12_000, "b", 9)).valid is False
+    assert check_history(*renewed, acquire(2, 19_100, "b", 9)).valid is True
     # An indeterminate renewal guarantees nothing.
-    unknown = (acquire(1, 0, "a", 5), under("renew", 1, 8_000, "a", outcome="info"))
-    assert judge(*unknown, acquire(2, 12_000, "b", 9)).valid is True
+    unknown = (acquire(1, 0, "a", 5), call_with_lock("renew", 1, 8_000, "a", outcome="info"))
+    assert check_history(*unknown, acquire(2, 12_000, "b", 9)).valid is True
 
 
 def test_a_lock_that_may_have_been_released_is_free() -> None:
-    released = under("release", 1, 500, "a", outcome="info")
-    assert judge(acquire(1, 0, "a", 5), released, acquire(2, 505, "b", 9)).valid is True
-    assert judge(acquire(1, 0, "a", 5), released, acquire(2, 300, "b", 9)).valid is False
+    released = call_with_lock("release", 1, 500, "a", outcome="info")
+    assert check_history(acquire(1, 0, "a", 5), released, acquire(2, 505, "b", 9)).valid is True
+    assert check_history(acquire(1, 0, "a", 5), released, acquire(2, 300, "b", 9)).valid is False
 
 
 def test_a_write_with_an_older_token_after_a_newer_one_is_invalid() -> None:
     # The lease expired long ago, so only the token reveals the violation.
-    result = judge(
-        acquire(1, 0, "a", 5), acquire(2, 30_000, "b", 9), under("write", 1, 31_000, "a", 11)
+    result = check_history(
+        acquire(1, 0, "a", 5),
+        acquire(2, 30_000, "b", 9),
+        call_with_lock("write", 1, 31_000, "a", 11),
     )
     assert result.valid is False
     assert "under token 5 succeeded after token 9" in result.summary
 
 
 def test_tokens_must_strictly_increase() -> None:
-    assert "smaller token" in judge(acquire(1, 0, "a", 9), acquire(2, 30_000, "b", 5)).summary
-    assert "the same token" in judge(acquire(1, 0, "a", 9), acquire(2, 30_000, "b", 9)).summary
+    assert (
+        "smaller token" in check_history(acquire(1, 0, "a", 9), acquire(2, 30_000, "b", 5)).summary
+    )
+    assert (
+        "the same token" in check_history(acquire(1, 0, "a", 9), acquire(2, 30_000, "b", 9)).summary
+    )
 
 
 @pytest.mark.parametrize("f", ["renew", "write"])
 def test_rejecting_a_holder_within_its_lease_is_invalid(f: str) -> None:
-    assert judge(acquire(1, 0, "a", 5), refused(1, 5_000, f, "a")).valid is False
-    assert judge(acquire(1, 0, "a", 5), refused(1, 10_500, f, "a")).valid is True
+    assert check_history(acquire(1, 0, "a", 5), lock_conflict(1, 5_000, f, "a")).valid is False
+    assert check_history(acquire(1, 0, "a", 5), lock_conflict(1, 10_500, f, "a")).valid is True
 
 
 def test_lock_id_is_invalid_after_release() -> None:
-    parts = (acquire(1, 0, "a", 5), under("release", 1, 100, "a", 6))
-    assert judge(*parts, under("renew", 1, 200, "a", 6)).valid is False
-    assert judge(*parts, refused(1, 200, "renew", "a")).valid is True
+    parts = (acquire(1, 0, "a", 5), call_with_lock("release", 1, 100, "a", 6))
+    assert check_history(*parts, call_with_lock("renew", 1, 200, "a", 6)).valid is False
+    assert check_history(*parts, lock_conflict(1, 200, "renew", "a")).valid is True
 
 
 def test_free_lock_must_be_granted() -> None:
     # Ten seconds, a second of delay, and three for the leader.
-    assert judge(acquire(1, 0, "a", 5), refused(2, 13_500)).valid is True
-    result = judge(acquire(1, 0, "a", 5), refused(2, 14_500))
+    assert check_history(acquire(1, 0, "a", 5), lock_conflict(2, 13_500)).valid is True
+    result = check_history(acquire(1, 0, "a", 5), lock_conflict(2, 14_500))
     assert result.valid is False
     assert "every lease had expired" in result.summary
 
 
 def test_faults_and_indeterminate_acquisitions_may_keep_a_lock_held() -> None:
     disturbed = event(5_000, "start", "kill-leader", "n1")
-    assert judge(acquire(1, 0, "a", 5), disturbed, refused(2, 18_000)).valid is True
-    assert judge(acquire(1, 0, "a", 5), disturbed, refused(2, 20_000)).valid is False
+    assert check_history(acquire(1, 0, "a", 5), disturbed, lock_conflict(2, 18_000)).valid is True
+    assert check_history(acquire(1, 0, "a", 5), disturbed, lock_conflict(2, 20_000)).valid is False
     perhaps = acquire(3, 9_000, "", 0, "info")
-    assert judge(acquire(1, 0, "a", 5), perhaps, refused(2, 25_000)).valid is True
+    assert check_history(acquire(1, 0, "a", 5), perhaps, lock_conflict(2, 25_000)).valid is True
 
 
 def test_a_lock_must_be_free_in_the_end() -> None:
     invoked, done = call(9, 60_000, 120_000, "take", "fail", key="l")
-    assert judge(acquire(1, 0, "a", 5), [invoked, done]).valid is False
+    assert check_history(acquire(1, 0, "a", 5), [invoked, done]).valid is False
 
 
 # -- blocking queries -------------------------------------------------------------------------------------------

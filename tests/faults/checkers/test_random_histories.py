@@ -7,7 +7,7 @@ import random
 import pytest
 
 from tests.support import selection
-from tests.support.faults.random_histories import Break, Subject, recorded
+from tests.support.faults.random_histories import Corruption, Subject, recorded
 from tests.support.faults.random_locks import LOCKS
 from tests.support.faults.random_objects import OBJECTS
 from tests.support.faults.random_states import STATES
@@ -17,11 +17,11 @@ from tests.support.faults.random_waits import WAITS
 SUBJECTS: dict[str, Subject] = {**OBJECTS, **LOCKS, **WAITS, **STATES, **TASKS}
 
 
-def judge(name: str, count: int) -> None:
+def check_histories(name: str, count: int) -> None:
     """Check `count` valid and `count` corrupted histories."""
     subject = SUBJECTS[name]
     broken = 0
-    used: set[Break] = set()
+    used: set[Corruption] = set()
     number = (selection.TURN or 0) * 1_000_003
     while broken < count:
         number += 1
@@ -48,10 +48,10 @@ def judge(name: str, count: int) -> None:
 @pytest.mark.parametrize("name", SUBJECTS)
 @pytest.mark.seeded
 def test_valid_histories_are_accepted_and_corrupted_ones_rejected(name: str) -> None:
-    judge(name, 200)
+    check_histories(name, 200)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("name", SUBJECTS)
 def test_ten_thousand_broken_histories_are_rejected(name: str) -> None:
-    judge(name, 10_000)
+    check_histories(name, 10_000)

@@ -10,29 +10,29 @@ from tests.support.faults.histories import MS, call, event, history
 
 
 def test_an_outage_starts_with_its_fault_and_ends_with_the_next_write() -> None:
-    def wrote(at: int, phase: str = "safety") -> list[Op]:
+    def write_ops(at: int, phase: str = "safety") -> list[Op]:
         return call(1, at - 1, at, "cas", key="x", cas=0, value=str(at), version=at, phase=phase)
 
-    def said(at: int, who: str) -> list[Op]:
+    def leader_report(at: int, who: str) -> list[Op]:
         return [Op(time=at * MS, type="info", process=OBSERVER, f="leader", node="n1", value=who)]
 
     ops = history(
-        wrote(900),
+        write_ops(900),
         event(1000, "start", "kill-leader"),
-        said(1100, "?"),
+        leader_report(1100, "?"),
         # A write that was already in flight does not end the outage.
-        wrote(1010),
-        wrote(3000),
+        write_ops(1010),
+        write_ops(3000),
         event(4000, "stop", "kill-leader"),
-        said(5000, "n1"),
-        wrote(5200),
-        wrote(7900),
+        leader_report(5000, "n1"),
+        write_ops(5200),
+        write_ops(7900),
         event(8000, "start", "pause-leader"),
-        wrote(8001),
-        wrote(9900),
+        write_ops(8001),
+        write_ops(9900),
         event(9950, "stop", "pause-leader"),
         event(10_000, "heal"),
-        wrote(14_000, phase="liveness"),
+        write_ops(14_000, phase="liveness"),
     )
     kill, pause = outages(ops)
     assert kill.silence_ns == 2700 * MS
@@ -66,15 +66,15 @@ def test_client_idle_time_does_not_violate_the_recovery_bound(
 
 
 def test_outage_is_not_attributed_to_a_fault_that_starts_during_it() -> None:
-    def said(at: int, who: str) -> list[Op]:
+    def leader_report(at: int, who: str) -> list[Op]:
         return [Op(time=at * MS, type="info", process=OBSERVER, f="leader", node="n1", value=who)]
 
     ops = history(
         call(1, 0, 1, "cas", key="x", cas=0, value="a", version=1),
         event(1000, "start", "kill-all"),
-        said(1100, "?"),
+        leader_report(1100, "?"),
         event(2000, "stop", "kill-all"),
-        said(4000, ""),
+        leader_report(4000, ""),
         event(4500, "start", "pause-one"),
         event(5000, "stop", "pause-one"),
         call(1, 9000, 9100, "cas", key="x", cas=1, value="b", version=2),

@@ -12,7 +12,7 @@ from nomadpy.faults.checkers.monotonic import check_monotonic
 from nomadpy.faults.checkers.register import check_register
 from nomadpy.faults.history import Op
 from tests.support import selection
-from tests.support.faults.histories import call, event, history, read, refused, write
+from tests.support.faults.histories import call, cas_conflict, event, history, read, write
 
 
 def test_reads_may_see_either_value_while_a_write_is_in_progress() -> None:
@@ -84,8 +84,8 @@ def test_an_unknown_write_that_was_seen_happened_before_the_reader_ended() -> No
 
 def test_cas_conflict_must_show_a_different_version() -> None:
     first = write(1, 0, 1, 0, 10, "a")
-    assert check_register(history(first, refused(2, 2, 3, 5, 10, "a"))).valid
-    result = check_register(history(first, refused(2, 2, 3, 10, 10, "a")))
+    assert check_register(history(first, cas_conflict(2, 2, 3, 5, 10, "a"))).valid
+    result = check_register(history(first, cas_conflict(2, 2, 3, 10, 10, "a")))
     assert result.valid is False
     assert "rejected although" in result.summary
 
@@ -95,7 +95,7 @@ def test_a_rejection_that_shows_an_old_value_is_a_stale_read() -> None:
         history(
             write(1, 0, 1, 0, 10, "a"),
             write(1, 2, 3, 10, 20, "b"),
-            refused(2, 4, 5, 0, 10, "a"),
+            cas_conflict(2, 4, 5, 0, 10, "a"),
         )
     )
     assert result.valid is False
@@ -138,12 +138,12 @@ def test_reads_on_one_node_are_monotonic_unless_it_restarted() -> None:
 
 
 VERSIONS = 4
-Small = tuple[str, int, int, int, int, str]
+CompactOp = tuple[str, int, int, int, int, str]
 """f and outcome, start, end, required version, version, value."""
 
 
 @st.composite
-def small_histories(draw: st.DrawFn) -> list[Small]:
+def small_histories(draw: st.DrawFn) -> list[CompactOp]:
     """Up to five operations on one key, mostly invalid. Written values are unique."""
     kinds = draw(
         st.lists(st.sampled_from(("ok", "info", "read", "refused")), min_size=1, max_size=5)
@@ -161,10 +161,10 @@ def small_histories(draw: st.DrawFn) -> list[Small]:
     return ops
 
 
-def _brute_force(small: list[Small]) -> bool:
+def _brute_force(small: list[CompactOp]) -> bool:
     """Try every order, every subset of the indeterminate writes, and every version for them."""
 
-    def states(state: tuple[int, str], op: Small) -> list[tuple[int, str]]:
+    def states(state: tuple[int, str], op: CompactOp) -> list[tuple[int, str]]:
         kind, _, _, demanded, version, value = op
         if kind in ("read", "refused"):
             wrong = state != (version, value) or (kind == "refused" and demanded == version)
@@ -189,7 +189,7 @@ def _brute_force(small: list[Small]) -> bool:
     return False
 
 
-def _recorded(number: int, op: Small) -> list[Op]:
+def _recorded(number: int, op: CompactOp) -> list[Op]:
     kind, start, end, demanded, version, value = op
     got = None if value == "null" else value
     if kind == "read":
@@ -201,6 +201,6 @@ def _recorded(number: int, op: Small) -> list[Op]:
 
 @settings(max_examples=5000 if selection.LONG else 500, deadline=None)
 @given(small=small_histories())
-def test_the_verdict_agrees_with_trying_every_order(small: list[Small]) -> None:
+def test_the_verdict_agrees_with_trying_every_order(small: list[CompactOp]) -> None:
     ops = history(*(_recorded(number, op) for number, op in enumerate(small)))
     assert (check_register(ops).valid is not False) is _brute_force(small)

@@ -24,7 +24,7 @@ from nomadpy.runtime.logs import TextFormatter
 from tests.support.faults.histories import call, history
 
 RUN = {"kind": "rolling", "mark": 1, "count": 1}
-SEEN = {"mark": 1, "count": 1, "stop": False, "children": []}
+OBSERVED = {"mark": 1, "count": 1, "stop": False, "children": []}
 
 
 @pytest.mark.parametrize(
@@ -53,7 +53,7 @@ SEEN = {"mark": 1, "count": 1, "stop": False, "children": []}
 def test_a_read_must_show_what_was_acknowledged(
     *, f: str, value: Any, outcome: str, read_s: int, seen: dict[str, Any] | None, valid: bool
 ) -> None:
-    observed = None if seen is None else SEEN | seen
+    observed = None if seen is None else OBSERVED | seen
     ops = history(
         call(1, 0, 1, "run", key="job", value=RUN),
         call(1, 2, 3, f, outcome, key="job", value=value, got="child"),

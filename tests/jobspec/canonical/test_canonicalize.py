@@ -12,7 +12,7 @@ from nomadpy.jobspec.parsing.decode import decode
 from nomadpy.jobspec.validation.job import validate
 from nomadpy.models.jobs.job import Job
 from nomadpy.runtime.errors import InvalidRequestError
-from tests.support.job_recordings import answered, complete, exchanges, sent, small_job, wire
+from tests.support.job_recordings import complete, exchanges, response_body, sent, small_job, wire
 
 # What the state machine sets, not the canonical form.
 SERVER_OWNED = {
@@ -40,7 +40,7 @@ def without_server_fields(job: dict[str, Any]) -> dict[str, Any]:
 )
 def test_canonical_job_matches_what_nomad_stores(scenario: str, register: str, read: str) -> None:
     got = wire(complete(sent(scenario, register)["Job"]))
-    assert without_server_fields(got) == without_server_fields(answered(scenario, read))
+    assert without_server_fields(got) == without_server_fields(response_body(scenario, read))
 
 
 @pytest.mark.parametrize(
@@ -55,7 +55,7 @@ def test_canonical_job_matches_what_nomad_stores(scenario: str, register: str, r
     ],
 )
 def test_a_stored_job_is_canonical_already(scenario: str, read: str) -> None:
-    stored = answered(scenario, read)
+    stored = response_body(scenario, read)
     assert without_server_fields(wire(complete(stored))) == without_server_fields(stored)
 
 
@@ -63,7 +63,7 @@ def test_a_stored_job_is_canonical_already(scenario: str, read: str) -> None:
     "name", [n for n, e in exchanges("parse").items() if e["response"]["status"] == 200]
 )
 def test_canonicalizing_twice_changes_nothing(name: str) -> None:
-    once = complete(answered("parse", name))
+    once = complete(response_body("parse", name))
     assert complete(wire(once)) == once
 
 

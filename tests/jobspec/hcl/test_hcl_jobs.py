@@ -29,7 +29,7 @@ def parse(text: str, **options: Any) -> dict[str, Any]:
     return parse_job(NamedText("input.hcl", text), FUNCTIONS, **options)
 
 
-def mistakes(text: str, **options: Any) -> str:
+def parse_errors(text: str, **options: Any) -> str:
     with pytest.raises(HclError) as caught:
         parse(text, **options)
     return caught.value.message
@@ -78,7 +78,7 @@ def test_job_file_matches_the_recording(number: int) -> None:
 
 def test_all_errors_are_reported_together_with_lines() -> None:
     text = 'job "x" {\n  typ = "batch"\n  group "g" {\n    cuont = 3\n    task "t" {\n      driver = upper()\n    }\n  }\n}\n'
-    errors = mistakes(text)
+    errors = parse_errors(text)
     assert (
         'input.hcl:2,3: Unsupported argument: An argument named "typ" is not expected here. Did you mean "type"?'
         in errors
@@ -100,7 +100,7 @@ def test_all_syntax_errors_are_reported_together() -> None:
 
 
 def test_a_cycle_of_locals_is_named() -> None:
-    assert "a -> b -> a" in mistakes("locals {\n  a = local.b\n  b = local.a\n}\n" + SMALL)
+    assert "a -> b -> a" in parse_errors("locals {\n  a = local.b\n  b = local.a\n}\n" + SMALL)
 
 
 def test_variable_precedence() -> None:
@@ -113,7 +113,7 @@ def test_variable_precedence() -> None:
     assert parse(text, environment={"n": "2"}, files=[first])["Priority"] == 3
     assert parse(text, files=[first, second])["Priority"] == 4
     assert parse(text, files=[first, second], flags={"n": "5"})["Priority"] == 5
-    assert "does not define that variable" in mistakes(text, flags={"m": "5"})
+    assert "does not define that variable" in parse_errors(text, flags={"m": "5"})
 
 
 def test_a_variable_is_validated() -> None:
@@ -121,7 +121,7 @@ def test_a_variable_is_validated() -> None:
         'variable "n" {\n  default = 1\n  validation {\n    condition = var.n > 3\n    error_message = "Too few."\n  }\n}\n'
         + SMALL
     )
-    assert "Too few." in mistakes(text)
+    assert "Too few." in parse_errors(text)
     assert parse(text, flags={"n": "4"})["ID"] == "x"
 
 
@@ -145,7 +145,7 @@ def test_an_error_shows_no_value_of_a_variable(use: str) -> None:
         {"flags": {"secret": "*hunter2: ["}},
         {"environment": {"secret": "*hunter2: ["}},
     ):
-        assert "hunter2" not in mistakes(text, **inputs)
+        assert "hunter2" not in parse_errors(text, **inputs)
 
 
 @pytest.mark.parametrize("kind", ["number", "bool", "list(string)", "any"])
@@ -153,7 +153,7 @@ def test_a_value_that_does_not_fit_its_variable_is_not_shown(kind: str) -> None:
     text = f'variable "secret" {{\n  type = {kind}\n}}\n' + SMALL.replace(
         "{\n", "{\n  priority = var.secret\n", 1
     )
-    errors = mistakes(text, flags={"secret": "hunter2"})
+    errors = parse_errors(text, flags={"secret": "hunter2"})
     assert "hunter2" not in errors
     assert "secret" in errors
 
@@ -161,7 +161,7 @@ def test_a_value_that_does_not_fit_its_variable_is_not_shown(kind: str) -> None:
 def test_dynamic_blocks_that_multiply_are_rejected() -> None:
     nested = 'dynamic "group" {\n  for_each = range(1000)\n  labels = [group.key]\n  content {\n%s\n  }\n}'
     inner = 'dynamic "constraint" {\n  for_each = range(1000)\n  content {\n    value = 1\n  }\n}'
-    assert "Too much work" in mistakes('job "x" {\n' + nested % inner + "\n}\n")
+    assert "Too much work" in parse_errors('job "x" {\n' + nested % inner + "\n}\n")
 
 
 @pytest.mark.parametrize(

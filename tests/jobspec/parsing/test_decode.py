@@ -166,13 +166,13 @@ def test_broken_json_reports_which_character_is_wrong(body: bytes, text: str) ->
 
 @given(st.text(alphabet='{}[]:,"\\u0123456789abcdeftrulns.-+E \n', max_size=40))
 def test_any_text_is_read_or_rejected_with_400(text: str) -> None:
-    refused = refusal(lambda: decode_body(text.encode(), Register))
+    refused = error_from(lambda: decode_body(text.encode(), Register))
     if refused is not None:
         assert refused.status == 400
         assert refused.message
 
 
-def refusal(call: Callable[[], object]) -> InvalidRequestError | None:
+def error_from(call: Callable[[], object]) -> InvalidRequestError | None:
     try:
         call()
     except InvalidRequestError as refused:
@@ -192,7 +192,7 @@ JSON = st.recursive(
 
 @given(JSON)
 def test_decoding_any_json_gives_plain_values_or_a_400(raw: Any) -> None:
-    refused = refusal(lambda: decode(raw, Job))
+    refused = error_from(lambda: decode(raw, Job))
     if refused is not None:
         assert refused.status == 400
     else:

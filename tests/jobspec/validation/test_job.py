@@ -10,7 +10,7 @@ from nomadpy.jobspec.validation.error_list import format_errors, format_warnings
 from nomadpy.jobspec.validation.job import check, validate, warnings
 from nomadpy.jobspec.validation.patterns import version_constraint_error
 from nomadpy.runtime.errors import ValidationError
-from tests.support.job_recordings import answered, complete, exchanges, sent, small_job
+from tests.support.job_recordings import complete, exchanges, response_body, sent, small_job
 
 # Rules that need state are not checked here.
 STATEFUL = {"unknown-namespace", "unknown-pool"}
@@ -25,7 +25,7 @@ REFUSED = [
 def test_invalid_job_errors_match_nomad_exactly(name: str) -> None:
     with pytest.raises(ValidationError) as refused:
         check(complete(sent("job_errors", name)["Job"]))
-    assert refused.value.message == answered("job_errors", name)
+    assert refused.value.message == response_body("job_errors", name)
     assert refused.value.status == 500
 
 
@@ -42,7 +42,7 @@ def test_invalid_job_errors_match_nomad_exactly(name: str) -> None:
     ],
 )
 def test_every_job_that_a_real_server_accepted_is_valid(scenario: str, name: str) -> None:
-    assert validate(complete(answered(scenario, name))) == []
+    assert validate(complete(response_body(scenario, name))) == []
 
 
 def proxied(**proxy: Any) -> dict[str, Any]:
@@ -148,7 +148,9 @@ def test_many_reschedule_attempts_are_validated_in_constant_time() -> None:
 
 def test_warnings_match_the_recording() -> None:
     job = complete(sent("dispatch", "periodic-register")["Job"])
-    assert format_warnings(warnings(job)) == answered("dispatch", "periodic-register")["Warnings"]
+    assert (
+        format_warnings(warnings(job)) == response_body("dispatch", "periodic-register")["Warnings"]
+    )
     assert format_warnings([]) == ""
     assert format_warnings(["a", "b"]) == "2 warnings:\n\n* a\n* b"
 

@@ -18,7 +18,9 @@ DIRECTORY = "/log"
 SYNCED = f"{DIRECTORY}/synced"
 
 
-def filled(files: MemoryFiles, batches: int = 6, **options) -> tuple[Journal, list[list[LogEntry]]]:
+def populated_journal(
+    files: MemoryFiles, batches: int = 6, **options
+) -> tuple[Journal, list[list[LogEntry]]]:
     """Return a journal with a few synced batches, and the log after each batch."""
     journal = Journal(files, DIRECTORY, **options)
     journal.set_hard_state(3, "s1")
@@ -56,7 +58,7 @@ def copy_of(files: MemoryFiles, *, knows_how_far: bool = False) -> MemoryFiles:
 
 def test_a_journal_reads_back_what_it_synced() -> None:
     files = MemoryFiles()
-    journal, states = filled(files, segment_bytes=200)
+    journal, states = populated_journal(files, segment_bytes=200)
     assert len(segments(files)) > 1
     again = Journal(files.killed(), DIRECTORY)
     assert again.entries == states[-1] == journal.entries
@@ -65,7 +67,7 @@ def test_a_journal_reads_back_what_it_synced() -> None:
 
 def test_truncating_the_last_segment_anywhere_leaves_a_prefix() -> None:
     files = MemoryFiles()
-    _, states = filled(files)
+    _, states = populated_journal(files)
     (path,) = segments(files)
     full_size = files.size(path)
     seen = set()
@@ -86,7 +88,7 @@ def test_truncating_the_last_segment_anywhere_leaves_a_prefix() -> None:
 
 def test_truncating_an_earlier_segment_prevents_startup() -> None:
     files = MemoryFiles()
-    filled(files, segment_bytes=200)
+    populated_journal(files, segment_bytes=200)
     path = segments(files)[0]
     files.truncate(path, files.size(path) - 1)
     with pytest.raises(CorruptionError, match="newer segments follow"):
@@ -95,7 +97,7 @@ def test_truncating_an_earlier_segment_prevents_startup() -> None:
 
 def test_missing_segment_prevents_startup() -> None:
     files = MemoryFiles()
-    filled(files, batches=12, segment_bytes=100)
+    populated_journal(files, batches=12, segment_bytes=100)
     files.remove(segments(files)[1])
     with pytest.raises(CorruptionError, match="missing"):
         Journal(files, DIRECTORY)
@@ -124,7 +126,7 @@ def test_corruption_before_the_last_batch_prevents_startup_and_is_located() -> N
 
 def test_corruption_in_the_last_batch_is_a_torn_write() -> None:
     files = MemoryFiles()
-    _, states = filled(files)
+    _, states = populated_journal(files)
     (path,) = segments(files)
     files.damage(path, files.size(path) - 3, b"\xff")
     again = Journal(copy_of(files), DIRECTORY)
@@ -134,7 +136,7 @@ def test_corruption_in_the_last_batch_is_a_torn_write() -> None:
 
 def test_corruption_in_a_durable_last_batch_prevents_startup() -> None:
     files = MemoryFiles()
-    filled(files)
+    populated_journal(files)
     (path,) = segments(files)
     size = files.size(path)
     files.damage(path, size - 3, b"\xff")
@@ -146,7 +148,7 @@ def test_corruption_in_a_durable_last_batch_prevents_startup() -> None:
 
 def test_truncation_below_the_durability_marker_prevents_startup() -> None:
     files = MemoryFiles()
-    _, states = filled(files)
+    _, states = populated_journal(files)
     (path,) = segments(files)
     full_size = files.size(path)
     for size in range(full_size):
@@ -164,7 +166,7 @@ def test_truncation_below_the_durability_marker_prevents_startup() -> None:
 @pytest.mark.parametrize("offset", range(24))
 def test_corrupt_durability_marker_is_ignored_and_rewritten(offset: int) -> None:
     files = MemoryFiles()
-    _, states = filled(files)
+    _, states = populated_journal(files)
     files.damage(SYNCED, offset, bytes([files.read(SYNCED)[offset] ^ 1]))
     again = Journal(files, DIRECTORY)
     assert again.entries == states[-1]
@@ -177,7 +179,7 @@ def test_corrupt_durability_marker_is_ignored_and_rewritten(offset: int) -> None
 
 def test_first_index_in_a_segment_header_is_not_trusted() -> None:
     files = MemoryFiles()
-    journal, _ = filled(files, segment_bytes=200)
+    journal, _ = populated_journal(files, segment_bytes=200)
     path = segments(files)[1]
     files.damage(path, 8, (1).to_bytes(8, "little"))
     again = Journal(files, DIRECTORY, segment_bytes=200)
@@ -190,7 +192,7 @@ def test_first_index_in_a_segment_header_is_not_trusted() -> None:
 
 def test_header_only_segment_is_recreated() -> None:
     files = MemoryFiles()
-    _, states = filled(files, segment_bytes=200)
+    _, states = populated_journal(files, segment_bytes=200)
     newest = segments(files)[-1]
     number = int(newest[-16:-4]) + 1
     file = files.append(f"{DIRECTORY}/segment-{number:012d}.log")
@@ -202,7 +204,7 @@ def test_header_only_segment_is_recreated() -> None:
 
 def test_trailing_zeros_are_truncated() -> None:
     files = MemoryFiles()
-    _, states = filled(files)
+    _, states = populated_journal(files)
     (path,) = segments(files)
     file = files.append(path)
     file.write(bytes(5000))
@@ -211,7 +213,7 @@ def test_trailing_zeros_are_truncated() -> None:
 
 def test_corrupt_segment_header_before_valid_batches_prevents_startup() -> None:
     files = MemoryFiles()
-    filled(files)
+    populated_journal(files)
     files.damage(segments(files)[0], 1, b"?")
     with pytest.raises(CorruptionError, match="valid record follows"):
         Journal(copy_of(files), DIRECTORY)
@@ -222,7 +224,7 @@ def test_corrupt_segment_header_before_valid_batches_prevents_startup() -> None:
 @pytest.mark.parametrize("offset", range(12))
 def test_corrupt_hard_state_prevents_startup(offset: int) -> None:
     files = MemoryFiles()
-    filled(files)
+    populated_journal(files)
     path = f"{DIRECTORY}/hard-state"
     files.damage(path, offset, bytes([files.read(path)[offset] ^ 1]))
     with pytest.raises(CorruptionError, match="term and vote"):
@@ -231,7 +233,7 @@ def test_corrupt_hard_state_prevents_startup(offset: int) -> None:
 
 def test_log_without_hard_state_prevents_startup() -> None:
     files = MemoryFiles()
-    filled(files)
+    populated_journal(files)
     files.remove(f"{DIRECTORY}/hard-state")
     with pytest.raises(CorruptionError, match="could vote twice"):
         Journal(files, DIRECTORY)
@@ -239,7 +241,7 @@ def test_log_without_hard_state_prevents_startup() -> None:
 
 def test_a_newer_format_is_rejected_with_advice() -> None:
     files = MemoryFiles()
-    filled(files)
+    populated_journal(files)
     files.damage(segments(files)[0], 4, b"\x02")
     with pytest.raises(CorruptionError, match="newer version"):
         Journal(files, DIRECTORY)
@@ -302,7 +304,7 @@ def test_a_tail_is_bounded_by_entries_and_by_bytes() -> None:
 
 def test_a_reset_replaces_the_log_by_a_sentinel() -> None:
     files = MemoryFiles()
-    journal, _ = filled(files)
+    journal, _ = populated_journal(files)
     journal.reset(50, 4)
     journal.append(b"after", 51, 4)
     journal.set_hard_state(4, None)
@@ -312,7 +314,7 @@ def test_a_reset_replaces_the_log_by_a_sentinel() -> None:
 
 def test_crash_loses_unsynced_entries() -> None:
     files = MemoryFiles()
-    journal, states = filled(files)
+    journal, states = populated_journal(files)
     journal.append(b"lost", journal.last_index + 1, 3)
     assert journal.dirty
     assert Journal(files.power_cut(SeededEntropy(1)), DIRECTORY).entries == states[-1]
@@ -322,7 +324,7 @@ def test_crash_loses_unsynced_entries() -> None:
 def test_a_failed_sync_is_raised_and_acknowledged_entries_survive(operation: str) -> None:
     for seed in range(30):
         files = MemoryFiles()
-        journal, states = filled(files)
+        journal, states = populated_journal(files)
         journal.append(b"x" * 500, journal.last_index + 1, 3)
         files.fail(operation, errno.ENOSPC)
         with pytest.raises(OSError, match="No space"):
@@ -335,7 +337,7 @@ def test_unsynced_entries_of_a_killed_process_become_durable_when_read() -> None
     for operation in ("sync", "sync_directory"):
         for seed in range(20):
             files = MemoryFiles()
-            journal, _ = filled(files)
+            journal, _ = populated_journal(files)
             journal.append(b"read back", journal.last_index + 1, 3)
             journal.set_hard_state(4, "s2")
             files.fail(operation, errno.EIO, where=lambda path: "tmp" not in path)

@@ -29,7 +29,7 @@ def store(files: MemoryFiles) -> tuple[SnapshotStore, list[str]]:
     return opened, opened.load()
 
 
-def written(files: MemoryFiles, index: int, chunks: list[bytes]) -> SnapshotStore:
+def store_with_snapshot(files: MemoryFiles, index: int, chunks: list[bytes]) -> SnapshotStore:
     opened, _ = store(files)
     opened.write(header(index), lambda: iter(chunks))
     opened.adopt(header(index))
@@ -40,7 +40,7 @@ def written(files: MemoryFiles, index: int, chunks: list[bytes]) -> SnapshotStor
 @given(chunks=st.lists(st.binary(max_size=3000), max_size=20))
 def test_a_snapshot_reads_back_chunk_by_chunk(chunks: list[bytes]) -> None:
     files = MemoryFiles()
-    written(files, 7, chunks)
+    store_with_snapshot(files, 7, chunks)
     again, damaged = store(files.power_cut(SeededEntropy(1)))
     assert not damaged
     assert again.latest == header(7)
@@ -50,7 +50,7 @@ def test_a_snapshot_reads_back_chunk_by_chunk(chunks: list[bytes]) -> None:
 def test_the_two_newest_are_kept() -> None:
     files = MemoryFiles()
     for index in (5, 9, 12):
-        written(files, index, [b"%d" % index])
+        store_with_snapshot(files, index, [b"%d" % index])
     again, _ = store(files)
     assert [h.index for h in again.headers] == [9, 12]
     assert list(again.chunks(header(9))) == [b"9"]
@@ -58,7 +58,7 @@ def test_the_two_newest_are_kept() -> None:
 
 def test_truncation_or_corruption_anywhere_is_detected() -> None:
     files = MemoryFiles()
-    opened = written(files, 7, [b"one", b"", b"two" * 10])
+    opened = store_with_snapshot(files, 7, [b"one", b"", b"two" * 10])
     path = opened.path(header(7))
     data = files.read(path)
     for offset in range(len(data)):
@@ -82,7 +82,7 @@ def test_truncation_or_corruption_anywhere_is_detected() -> None:
 def test_a_crash_while_writing_leaves_the_older_snapshot() -> None:
     for seed in range(20):
         files = MemoryFiles()
-        opened = written(files, 7, [b"old"])
+        opened = store_with_snapshot(files, 7, [b"old"])
 
         def chunks() -> Iterator[bytes]:
             yield b"new"
@@ -98,7 +98,7 @@ def test_a_crash_while_writing_leaves_the_older_snapshot() -> None:
 
 def test_received_snapshot_counts_only_when_complete_and_verified() -> None:
     files = MemoryFiles()
-    opened = written(files, 7, [b"one", b"two"])
+    opened = store_with_snapshot(files, 7, [b"one", b"two"])
     data = opened.read(header(7), 0, 1 << 20)
     assert data is not None
     target = MemoryFiles()
@@ -124,7 +124,7 @@ def test_received_snapshot_counts_only_when_complete_and_verified() -> None:
 
 
 def test_corrupt_or_mismatched_received_snapshot_is_rejected() -> None:
-    opened = written(MemoryFiles(), 7, [b"one", b"two"])
+    opened = store_with_snapshot(MemoryFiles(), 7, [b"one", b"two"])
     data = opened.read(header(7), 0, 1 << 20)
     assert data is not None
     for announced, body in ((7, data[:-1]), (7, data[:40] + b"!" + data[41:]), (8, data)):

@@ -10,7 +10,7 @@ from nomadpy.runtime.event_loop.fair_selector import TrafficClass, assign
 
 pytestmark = pytest.mark.real_time
 
-AT_ONCE = TrafficClass.CLIENTS.value
+BATCH_SIZE = TrafficClass.CLIENTS.value
 
 
 @pytest.fixture
@@ -41,15 +41,15 @@ async def served(sockets, iterations, *, before_serving=lambda: None):
 
 
 async def test_each_socket_of_a_busy_class_gets_its_turn_and_others_do_not_wait(readable):
-    burst, other = [readable() for _ in range(3 * AT_ONCE)], readable()
+    burst, other = [readable() for _ in range(3 * BATCH_SIZE)], readable()
     for sock in burst:
         assign(sock, TrafficClass.CLIENTS)
     batches = await served([*burst, other], 3)
-    assert [(some[0], len(some)) for some in batches] == [(other, 1 + AT_ONCE)] * 3
+    assert [(some[0], len(some)) for some in batches] == [(other, 1 + BATCH_SIZE)] * 3
     assert {sock for some in batches for sock in some} == {*burst, other}
 
 
-@pytest.mark.parametrize(("traffic", "at_once"), [(TrafficClass.CLIENTS, AT_ONCE), (None, 50)])
+@pytest.mark.parametrize(("traffic", "at_once"), [(TrafficClass.CLIENTS, BATCH_SIZE), (None, 50)])
 async def test_a_socket_changes_its_class_while_it_is_watched(readable, traffic, at_once):
     burst = [readable() for _ in range(50)]
     for sock in burst:

@@ -8,7 +8,7 @@ from nomadpy.runtime.event_loop.paced_socket import ITERATIONS_BETWEEN, LONGEST_
 
 
 @contextlib.contextmanager
-def crowd(size):
+def pending_connections(size):
     with contextlib.ExitStack() as stack:
         listening = stack.enter_context(paced(socket.create_server(("127.0.0.1", 0))))
         for _ in range(size):
@@ -23,7 +23,7 @@ async def test_other_tasks_run_many_times_between_two_connections():
         accepted.append(turns)
         writer.close()
 
-    with crowd(5) as listening:
+    with pending_connections(5) as listening:
         async with await asyncio.start_server(refuse, sock=listening):
             while len(accepted) < 5:
                 turns += 1
@@ -32,7 +32,7 @@ async def test_other_tasks_run_many_times_between_two_connections():
 
 
 async def test_slow_iterations_do_not_prolong_the_pause():
-    with crowd(2) as listening:
+    with pending_connections(2) as listening:
         listening.accept()[0].close()
         await asyncio.sleep(LONGEST_PAUSE_S)
         with listening.accept()[0] as second:

@@ -122,12 +122,12 @@ def test_a_loop_that_waits_for_its_sockets_is_not_described_as_work() -> None:
 def test_only_busy_threads_are_reported() -> None:
     busy, ended = threading.Event(), threading.Event()
 
-    def holds_the_interpreter() -> None:
+    def hold_gil() -> None:
         busy.set()
         while not ended.is_set():
             keep_busy(0.001)
 
-    threads = [threading.Thread(target=work) for work in (holds_the_interpreter, ended.wait)]
+    threads = [threading.Thread(target=work) for work in (hold_gil, ended.wait)]
     for thread in threads:
         thread.start()
     busy.wait()

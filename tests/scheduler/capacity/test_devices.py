@@ -24,12 +24,12 @@ from tests.support.scheduler.scheduling_world import (
 )
 
 
-def asking(name: str, count: int = 1, *asked: RequestedDevice) -> object:
+def device_job(name: str, count: int = 1, *asked: RequestedDevice) -> object:
     task = make_task(resources=Resources(cpu=10, memory_mb=10, devices=list(asked)))
     return make_job(name, make_group(count=count, tasks=[task]))
 
 
-def given(world: World, job: object) -> list[list[str]]:
+def assigned_ids(world: World, job: object) -> list[list[str]]:
     return [
         device.device_ids or []
         for alloc in world.live(job)  # type: ignore[arg-type]
@@ -71,9 +71,9 @@ def test_attributes_are_parsed() -> None:
 def test_whole_devices_are_exclusive_and_excess_requests_wait() -> None:
     world = World()
     world.add_nodes(node_with("n", gpus("T4", 3)))
-    job = asking("job", 4, RequestedDevice(name="gpu", count=1))
+    job = device_job("job", 4, RequestedDevice(name="gpu", count=1))
     decision = world.deploy(job)  # type: ignore[arg-type]
-    assert sorted(given(world, job)) == [["T4-0"], ["T4-1"], ["T4-2"]]
+    assert sorted(assigned_ids(world, job)) == [["T4-0"], ["T4-1"], ["T4-2"]]
     assert decision.queued == {"group": 1}
     metric = decision.failed_tg_allocs["group"]
     assert metric.dimension_exhausted == {"devices: no devices match request": 1}
@@ -82,7 +82,7 @@ def test_whole_devices_are_exclusive_and_excess_requests_wait() -> None:
 def test_a_node_without_such_devices_is_filtered() -> None:
     world = World()
     world.add_nodes(make_node("plain"), node_with("small", gpus("T4", 1)))
-    job = asking("job", 1, RequestedDevice(name="gpu", count=2))
+    job = device_job("job", 1, RequestedDevice(name="gpu", count=2))
     decision = world.deploy(job)  # type: ignore[arg-type]
     assert decision.failed_tg_allocs["group"].constraint_filtered == {"missing devices": 2}
 
@@ -90,13 +90,13 @@ def test_a_node_without_such_devices_is_filtered() -> None:
 def test_shares_fill_the_device_that_is_in_use_before_another() -> None:
     world = World()
     world.add_nodes(node_with("n", gpus("T4", 2)))
-    first = asking("first", 2, RequestedDevice(name="gpu", count=1, share=400))
+    first = device_job("first", 2, RequestedDevice(name="gpu", count=1, share=400))
     world.deploy(first)  # type: ignore[arg-type]
-    assert given(world, first) == [["T4-0"], ["T4-0"]]
-    second = asking("second", 1, RequestedDevice(name="gpu", count=1, share=300))
+    assert assigned_ids(world, first) == [["T4-0"], ["T4-0"]]
+    second = device_job("second", 1, RequestedDevice(name="gpu", count=1, share=300))
     world.deploy(second)  # type: ignore[arg-type]
-    assert given(world, second) == [["T4-1"]]
-    exclusive = asking("whole", 1, RequestedDevice(name="gpu", count=1))
+    assert assigned_ids(world, second) == [["T4-1"]]
+    exclusive = device_job("whole", 1, RequestedDevice(name="gpu", count=1))
     assert world.deploy(exclusive).queued == {"group": 1}  # type: ignore[arg-type]
     world.check()
 
@@ -117,9 +117,9 @@ def test_constraints_and_affinities_choose_the_model() -> None:
         ("b", liked, "V100-1"),
         ("c", liked, "T4-0"),
     ):
-        job = asking(name, 1, request)
+        job = device_job(name, 1, request)
         world.deploy(job)  # type: ignore[arg-type]
-        assert given(world, job) == [[wanted]]
+        assert assigned_ids(world, job) == [[wanted]]
 
 
 def test_earlier_request_leaves_devices_that_a_later_one_requires() -> None:
@@ -148,7 +148,7 @@ def test_the_plan_applier_rejects_a_device_that_is_taken_or_gone() -> None:
     world = World()
     world.add_nodes(node_with("n", gpus("T4", 1)))
     first_job, other = (
-        asking(name, 1, RequestedDevice(name="gpu", count=1)) for name in ("a", "b")
+        device_job(name, 1, RequestedDevice(name="gpu", count=1)) for name in ("a", "b")
     )
     world.register(first_job)  # type: ignore[arg-type]
     world.register(other)  # type: ignore[arg-type]
@@ -164,7 +164,7 @@ def test_the_plan_applier_rejects_a_device_that_is_taken_or_gone() -> None:
     assert allocs_fit(node, world.live(first_job)).ok  # type: ignore[arg-type]
 
 
-PLACES = {0: 0, 1: 0, 2: 1, 3: 1, 4: 1}
+NUMA_NODES = {0: 0, 1: 0, 2: 1, 3: 1, 4: 1}
 
 
 @pytest.mark.parametrize(
@@ -181,5 +181,5 @@ PLACES = {0: 0, 1: 0, 2: 1, 3: 1, 4: 1}
 def test_cores_come_from_one_numa_node_on_request(
     affinity: str, count: int, free: list[int], wanted: list[int] | None
 ) -> None:
-    given_cores = cores.assign([CoreRequest("task", count, affinity)], free, PLACES)
+    given_cores = cores.assign([CoreRequest("task", count, affinity)], free, NUMA_NODES)
     assert given_cores == (None if wanted is None else {"task": wanted})

@@ -77,7 +77,7 @@ def two_sockets(
     return msgspec.structs.replace(node, node_resources=resources)
 
 
-def asking(
+def device_job(
     name: str, affinity: str = "require", *, cores: int = 2, gpus: int = 1, count: int = 1
 ) -> Job:
     task = make_task(
@@ -107,7 +107,7 @@ def places(world: World, job: Job) -> list[tuple[list[int], list[str]]]:
 def test_required_devices_are_on_the_numa_node_of_the_cores() -> None:
     world = World()
     world.add_nodes(two_sockets())
-    job = asking("job", gpus=2, count=2)
+    job = device_job("job", gpus=2, count=2)
     world.deploy(job)
     assert places(world, job) == [([0, 1], ["gpu0", "gpu1"]), ([2, 3], ["gpu2", "gpu3"])]
     world.check()
@@ -121,10 +121,10 @@ def test_a_requirement_that_no_numa_node_meets_waits_and_a_preference_does_not()
         "taker", make_group(tasks=[make_task(resources=Resources(cores=1, memory_mb=1))])
     )
     world.deploy(taker)
-    job = asking("job")
+    job = device_job("job")
     decision = world.deploy(job)
     assert decision.failed_tg_allocs["group"].dimension_exhausted == {numa.APART: 1}
-    liked = asking("liked", "prefer")
+    liked = device_job("liked", "prefer")
     world.deploy(liked)
     assert places(world, liked) == [([2, 3], ["gpu0"])]
     world.stop(taker)
@@ -134,7 +134,7 @@ def test_a_requirement_that_no_numa_node_meets_waits_and_a_preference_does_not()
 def test_a_preference_is_followed_where_that_is_possible() -> None:
     world = World()
     world.add_nodes(two_sockets(buses=("0000:af:00.0",)))
-    job = asking("job", "prefer")
+    job = device_job("job", "prefer")
     world.deploy(job)
     assert places(world, job) == [([2, 3], ["gpu0"])]
 
@@ -142,13 +142,13 @@ def test_a_preference_is_followed_where_that_is_possible() -> None:
 def test_device_with_unknown_locality_is_local_to_no_core() -> None:
     world = World()
     world.add_nodes(two_sockets(buses=("", "0000:99:00.0")))
-    assert world.deploy(asking("job")).queued == {"group": 1}
+    assert world.deploy(device_job("job")).queued == {"group": 1}
 
 
 def test_everything_is_local_with_one_numa_node() -> None:
     world = World()
     world.add_nodes(two_sockets(buses=("",), topology=False))
-    job = asking("job", cores=3)
+    job = device_job("job", cores=3)
     world.deploy(job)
     assert places(world, job) == [([0, 1, 2], ["gpu0"])]
 
@@ -178,31 +178,33 @@ def test_bus_ids_are_equal_however_they_are_written(spelling: str) -> None:
 # -- comparison with brute force -------------------------------------------------------------------
 
 
-class Wish(msgspec.Struct, frozen=True):
+class DeviceDemand(msgspec.Struct, frozen=True):
     cores: int
     devices: int
-    beside: str
+    affinity: str
 
 
-wishes = st.lists(
+demands = st.lists(
     st.builds(
-        Wish,
+        DeviceDemand,
         cores=st.integers(0, 3),
         devices=st.integers(1, 2),
-        beside=st.sampled_from(["", "prefer", "require", "require"]),
+        affinity=st.sampled_from(["", "prefer", "require", "require"]),
     ),
     min_size=1,
     max_size=3,
 )
-stocks = st.lists(st.tuples(st.integers(0, 3), st.integers(0, 2)), min_size=1, max_size=3)
+inventories = st.lists(st.tuples(st.integers(0, 3), st.integers(0, 2)), min_size=1, max_size=3)
 """Free cores and devices of each NUMA node."""
 
 
-def ways(asked: list[Wish], stock: list[tuple[int, int]]) -> list[tuple[int | None, ...]]:
+def valid_assignments(
+    asked: list[DeviceDemand], stock: list[tuple[int, int]]
+) -> list[tuple[int | None, ...]]:
     """Return every choice of NUMA nodes that satisfies all requests."""
     choices = []
     options = {"": [None], "require": list(range(len(stock))), "prefer": [None, *range(len(stock))]}
-    for way in itertools.product(*(options[wish.beside] for wish in asked)):  # type: ignore[arg-type]
+    for way in itertools.product(*(options[wish.affinity] for wish in asked)):  # type: ignore[arg-type]
         cores: Counter[int | None] = Counter()
         devices: Counter[int | None] = Counter()
         for wish, place in zip(asked, way, strict=True):
@@ -221,9 +223,9 @@ def ways(asked: list[Wish], stock: list[tuple[int, int]]) -> list[tuple[int | No
 
 
 @settings(max_examples=300, deadline=None)
-@given(asked=wishes, stock=stocks)
+@given(asked=demands, stock=inventories)
 def test_feasible_assignment_is_found_and_maximizes_preferences(
-    asked: list[Wish], stock: list[tuple[int, int]]
+    asked: list[DeviceDemand], stock: list[tuple[int, int]]
 ) -> None:
     core_places = [node for node, (cores, _) in enumerate(stock) for _ in range(cores)]
     device_places = [node for node, (_, devices) in enumerate(stock) for _ in range(devices)]
@@ -239,7 +241,7 @@ def test_feasible_assignment_is_found_and_maximizes_preferences(
         CoreRequest(str(n), wish.cores, "none") for n, wish in enumerate(asked) if wish.cores
     ]
     device_requests = tuple(
-        DeviceRequest(str(n), "gpu", wish.devices, 1000, beside=wish.beside)
+        DeviceRequest(str(n), "gpu", wish.devices, 1000, beside=wish.affinity)
         for n, wish in enumerate(asked)
     )
     assignment = numa.assign(
@@ -250,7 +252,7 @@ def test_feasible_assignment_is_found_and_maximizes_preferences(
         groups=(group,),
         taken={},
     )
-    possible = ways(asked, stock)
+    possible = valid_assignments(asked, stock)
     assert (assignment is not None) == bool(possible)
     if assignment is None:
         return
@@ -264,11 +266,11 @@ def test_feasible_assignment_is_found_and_maximizes_preferences(
     for n, wish in enumerate(asked):
         nodes = {core_places[core] for core in cores.get(str(n), [])}
         nodes |= {device_places[int(key[3])] for key in chosen[n][2]}
-        assert wish.beside != "require" or len(nodes) == 1
-        local += wish.beside == "prefer" and len(nodes) == 1
+        assert wish.affinity != "require" or len(nodes) == 1
+        local += wish.affinity == "prefer" and len(nodes) == 1
     best = max(
         sum(
-            wish.beside == "prefer" and place is not None
+            wish.affinity == "prefer" and place is not None
             for wish, place in zip(asked, way, strict=True)
         )
         for way in possible
@@ -279,7 +281,7 @@ def test_feasible_assignment_is_found_and_maximizes_preferences(
 # -- shares ------------------------------------------------------------------------------------------------------
 
 
-def holding(number: int, *shares: tuple[str, int]) -> Allocation:
+def alloc_with(number: int, *shares: tuple[str, int]) -> Allocation:
     devices = [
         AllocatedDeviceResource(
             vendor="nvidia", type="gpu", name="T4", device_ids=[device], share=share % 1000
@@ -302,7 +304,7 @@ def test_the_plan_applier_takes_shares_up_to_a_whole_device_and_no_more(
     for shares in allocs:
         for device, share in shares:
             taken[device] += share
-    result = allocs_fit(two_sockets(), [holding(n, *shares) for n, shares in enumerate(allocs)])
+    result = allocs_fit(two_sockets(), [alloc_with(n, *shares) for n, shares in enumerate(allocs)])
     assert result.ok == all(share <= 1000 for share in taken.values())
     assert result.ok or result.dimension == "device oversubscribed"
 

@@ -12,7 +12,7 @@ from nomadpy.models.jobs.resources import NetworkResource, Port, RequestedDevice
 from nomadpy.scheduler.capacity.plan_fit import plan_fits_node
 from nomadpy.scheduler.explain.obstacles import explain_job
 from tests.support.scheduler.gpu_nodes import gpus, node_with
-from tests.support.scheduler.preemption_world import a_world, evicted
+from tests.support.scheduler.preemption_world import evicted, make_world
 from tests.support.scheduler.scheduling_world import (
     World,
     make_group,
@@ -24,7 +24,7 @@ from tests.support.scheduler.scheduling_world import (
 )
 
 
-def holding(name: str, what: str, **fields: Any) -> Job:
+def exclusive_job(name: str, what: str, **fields: Any) -> Job:
     """Return a job whose allocation uses all of one resource on the node."""
     resources = Resources(cpu=100, memory_mb=50)
     more: dict[str, Any] = {}
@@ -38,15 +38,15 @@ def holding(name: str, what: str, **fields: Any) -> Job:
     return make_job(name, make_group(tasks=[task], **more), **fields)
 
 
-THINGS = ("port", "cores", "device")
+RESOURCE_KINDS = ("port", "cores", "device")
 
 
 @pytest.mark.parametrize("kind", ["service", "system"])
-@pytest.mark.parametrize("what", THINGS)
+@pytest.mark.parametrize("what", RESOURCE_KINDS)
 def test_restarted_job_waits_for_its_old_resources(what: str, kind: str) -> None:
     world = World()
     world.add_nodes(node_with("n1", gpus("T4", 1)))
-    job = holding("web", what, type=kind)
+    job = exclusive_job("web", what, type=kind)
     world.deploy(job)
     (old,) = world.live(job)
     world.report(old)
@@ -68,18 +68,18 @@ def test_restarted_job_waits_for_its_old_resources(what: str, kind: str) -> None
 
 
 @pytest.mark.parametrize("kind", ["service", "system"])
-@pytest.mark.parametrize("what", THINGS)
+@pytest.mark.parametrize("what", RESOURCE_KINDS)
 def test_replacement_is_placed_immediately_and_names_its_predecessor(what: str, kind: str) -> None:
     world = World()
     world.add_nodes(node_with("n1", gpus("T4", 1)))
-    job = holding("web", what, type=kind)
+    job = exclusive_job("web", what, type=kind)
     world.deploy(job)
     (old,) = world.live(job)
-    world.deploy(holding("web", what, type=kind, env={"V": "2"}))
+    world.deploy(exclusive_job("web", what, type=kind, env={"V": "2"}))
     (new,) = world.live(job)
     assert new.previous_allocation == old.id
     # The first is still running, so the second cannot be replaced yet.
-    world.deploy(holding("web", what, type=kind, env={"V": "3"}))
+    world.deploy(exclusive_job("web", what, type=kind, env={"V": "3"}))
     assert [alloc.id for alloc in world.live(job)] == [new.id]
     world.report(old, status="complete")
     world.run(job, "queued-allocs")
@@ -87,11 +87,11 @@ def test_replacement_is_placed_immediately_and_names_its_predecessor(what: str, 
     assert newest.previous_allocation == new.id
 
 
-@pytest.mark.parametrize("what", THINGS)
+@pytest.mark.parametrize("what", RESOURCE_KINDS)
 def test_other_placements_in_the_plan_cannot_reuse_the_resources(what: str) -> None:
     world = World()
     world.add_nodes(node_with("n1", gpus("T4", 1)))
-    job = holding("web", what)
+    job = exclusive_job("web", what)
     world.deploy(job)
     (old,) = world.live(job)
     (group,) = job.task_groups or []
@@ -106,7 +106,7 @@ def test_other_placements_in_the_plan_cannot_reuse_the_resources(what: str) -> N
 def test_a_plan_from_before_the_stop_is_rejected_where_the_port_is_still_held() -> None:
     world = World()
     world.add_nodes(make_node("n1"))
-    first, second = holding("first", "port"), holding("second", "port")
+    first, second = exclusive_job("first", "port"), exclusive_job("second", "port")
     world.register(second)
     late = world.decide(world.evaluation(second))
     assert late.plan is not None
@@ -139,7 +139,7 @@ def test_allocations_that_share_a_device_are_replaced_together() -> None:
 
 
 def test_preemptor_takes_over_and_the_remainder_stays_reserved() -> None:
-    world = a_world("n1")
+    world = make_world("n1")
     ports = NetworkResource(
         mode="host", reserved_ports=[Port(label="a", value=80), Port(label="b", value=81)]
     )
@@ -163,7 +163,7 @@ def test_preemptor_takes_over_and_the_remainder_stays_reserved() -> None:
 def test_a_stopping_allocation_of_a_node_that_goes_down_is_lost(kind: str) -> None:
     world = World()
     world.add_nodes(make_node("n1"))
-    job = holding("web", "port", type=kind)
+    job = exclusive_job("web", "port", type=kind)
     world.deploy(job)
     world.report(*world.live(job))
     world.stop(job)

@@ -14,7 +14,7 @@ from nomadpy.models.scheduling.explanation import GroupExplanation, JobExplanati
 from nomadpy.scheduler.explain.obstacles import explain_job
 from nomadpy.scheduler.explain.suggestions import in_namespace
 from nomadpy.state.tables import nodes
-from tests.support.scheduler.preemption_world import NONE, a_world, sized
+from tests.support.scheduler.preemption_world import NONE, make_world, sized
 from tests.support.scheduler.scheduling_world import (
     World,
     constraint,
@@ -32,12 +32,12 @@ def explain(world: World, job: Job, **options) -> JobExplanation:
     )
 
 
-def of(world: World, job: Job) -> GroupExplanation:
+def explain_group(world: World, job: Job) -> GroupExplanation:
     (group,) = explain(world, job).groups
     return group
 
 
-def a_cluster(**fields) -> World:
+def make_cluster(**fields) -> World:
     world = World()
     world.add_nodes(*(make_node(f"n{number}", **fields) for number in range(3)))
     with world.transaction() as tx:
@@ -47,11 +47,11 @@ def a_cluster(**fields) -> World:
 
 def unplaced(world: World, job: Job) -> GroupExplanation:
     world.deploy(job)
-    return of(world, job)
+    return explain_group(world, job)
 
 
 def test_proposed_change_needs_capacity_for_its_replacements() -> None:
-    world = a_cluster()
+    world = make_cluster()
     world.deploy(make_job("web", make_group(count=2, tasks=[make_task(memory=64)])))
     large = make_job("web", make_group(count=2, tasks=[make_task(memory=9_999_999)]))
     world.register(large)
@@ -66,7 +66,7 @@ def test_proposed_change_needs_capacity_for_its_replacements() -> None:
 
 def test_misspelled_driver_lists_the_available_ones() -> None:
     job = make_job("web", make_group(tasks=[make_task(driver="dokcer")]))
-    explanation = unplaced(a_cluster(), job)
+    explanation = unplaced(make_cluster(), job)
     assert explanation.suggestions == [
         'no node has driver "dokcer"; available: docker, raw_exec. Did you mean "docker"?'
     ]
@@ -90,29 +90,29 @@ def test_missing_unhealthy_and_busy_devices_are_distinguished() -> None:
     resources = msgspec.structs.replace(node.node_resources, devices=[unhealthy])
     world.add_nodes(make_node("none"), msgspec.structs.replace(node, node_resources=resources))
 
-    def wanting(name: str, count: int) -> Job:
+    def device_job(name: str, count: int) -> Job:
         requests = [RequestedDevice(name="gpu", count=count)]
         task = make_task(resources=Resources(cpu=1, memory_mb=1, devices=requests))
         return make_job(name, make_group(tasks=[task]))
 
-    def told(job: Job) -> dict[str, list[str]]:
+    def obstacles_by_node(job: Job) -> dict[str, list[str]]:
         explanation = unplaced(world, job)
         return {node.node_name: [o.text for o in node.obstacles] for node in explanation.nodes}
 
     nothing = "devices: needs 2 gpu, but the node has none"
-    assert told(wanting("two", 2)) == {
+    assert obstacles_by_node(device_job("two", 2)) == {
         "none": [nothing],
         "some": ["devices: needs 2 gpu; healthy on this node: 1 of 2 nvidia/gpu/T4"],
     }
-    world.deploy(wanting("one", 1))
-    assert told(wanting("late", 1)) == {
+    world.deploy(device_job("one", 1))
+    assert obstacles_by_node(device_job("late", 1)) == {
         "none": ["devices: needs 1 gpu, but the node has none"],
         "some": ["the requested devices are in use"],
     }
 
 
 def test_all_obstacles_of_a_node_are_reported() -> None:
-    world = a_cluster()
+    world = make_cluster()
     job = make_job(
         "web",
         make_group(tasks=[make_task(cpu=99_999, memory=99_999, driver="java")]),
@@ -138,7 +138,7 @@ def test_unmatched_value_lists_the_available_ones() -> None:
     job = make_job(
         "web", make_group(), constraints=[constraint("${attr.kernel.name}", "=", "linx")]
     )
-    (text,) = unplaced(a_cluster(), job).suggestions
+    (text,) = unplaced(make_cluster(), job).suggestions
     assert text == (
         'no node meets constraint ${attr.kernel.name} = linx; nodes have: "linux" (3 nodes).'
         ' Did you mean "linux"?'
@@ -149,7 +149,7 @@ def test_unknown_attribute_suggests_the_closest_name() -> None:
     job = make_job(
         "web", make_group(), constraints=[constraint("${attr.kernel.nam}", "=", "linux")]
     )
-    (text,) = unplaced(a_cluster(), job).suggestions
+    (text,) = unplaced(make_cluster(), job).suggestions
     assert text.startswith("no node has ${attr.kernel.nam}, which is used in constraint")
     assert text.endswith('Did you mean "attr.kernel.name"?')
 
@@ -162,12 +162,12 @@ def test_unknown_attribute_suggests_the_closest_name() -> None:
     ],
 )
 def test_pools_and_datacenters_without_nodes_are_reported(fields: dict, start: str) -> None:
-    explanation = unplaced(a_cluster(), make_job("web", make_group(), **fields))
+    explanation = unplaced(make_cluster(), make_job("web", make_group(), **fields))
     assert explanation.suggestions[0].startswith(start)
 
 
 def test_oversized_request_reports_the_size_that_would_fit() -> None:
-    world = a_cluster()
+    world = make_cluster()
     world.deploy(sized("other", 50, 1000))
     job = make_job("web", make_group(tasks=[make_task(cpu=9_999_999)]))
     (text,) = unplaced(world, job).suggestions
@@ -178,7 +178,7 @@ def test_oversized_request_reports_the_size_that_would_fit() -> None:
 
 
 def test_exhausted_resource_reports_the_node_with_the_most_free() -> None:
-    world = a_cluster()
+    world = make_cluster()
     world.deploy(sized("other", 50, 2500, count=3))
     job = make_job("web", make_group(tasks=[make_task(cpu=2000)]))
     explanation = unplaced(world, job)
@@ -192,7 +192,7 @@ def test_exhausted_resource_reports_the_node_with_the_most_free() -> None:
 
 
 def test_a_port_that_is_taken_everywhere_is_reported() -> None:
-    world = a_cluster()
+    world = make_cluster()
     world.deploy(make_job("other", make_group(count=3, networks=[static_port("http", 80)])))
     job = make_job("web", make_group(networks=[static_port("http", 80)]))
     explanation = unplaced(world, job)
@@ -201,7 +201,7 @@ def test_a_port_that_is_taken_everywhere_is_reported() -> None:
 
 
 def test_ineligible_nodes_are_reported_with_the_command_to_enable_them() -> None:
-    world = a_cluster()
+    world = make_cluster()
     for name in ("n0", "n1"):
         world.change_node(name, scheduling_eligibility="ineligible")
     world.change_node("n2", status="down")
@@ -213,7 +213,7 @@ def test_ineligible_nodes_are_reported_with_the_command_to_enable_them() -> None
 
 
 def test_disabled_preemption_is_reported_if_it_would_help() -> None:
-    world = a_world("n1", allowed=NONE)
+    world = make_world("n1", allowed=NONE)
     world.deploy(sized("low", 10, 3500))
     explanation = unplaced(world, sized("high", 90, 3000))
     assert explanation.suggestions[-1] == (
@@ -223,7 +223,7 @@ def test_disabled_preemption_is_reported_if_it_would_help() -> None:
 
 
 def test_conflicting_allocations_of_the_same_job_are_reported() -> None:
-    world = a_cluster()
+    world = make_cluster()
     job = make_job(
         "web", make_group(count=4), constraints=[constraint("", "distinct_hosts", "true")]
     )
@@ -255,7 +255,7 @@ def test_empty_cluster_explains_how_to_start_an_agent() -> None:
 
 
 def test_placements_are_reported_with_scores() -> None:
-    world = a_cluster()
+    world = make_cluster()
     job = make_job("web", make_group(count=2))
     explanation = unplaced(world, job)
     assert explanation.summary == "2 of 2 placed; 3 of 3 nodes can fit at least one more"
@@ -267,16 +267,16 @@ def test_placements_are_reported_with_scores() -> None:
 
 
 def test_stopped_job_is_reported() -> None:
-    world = a_cluster()
+    world = make_cluster()
     job = make_job("web", make_group())
     world.deploy(job)
     world.stop(job)
     world.run(job)
-    assert of(world, job).summary == "the job is stopped, so there is nothing to place"
+    assert explain_group(world, job).summary == "the job is stopped, so there is nothing to place"
 
 
 def test_a_system_job_is_explained_for_the_nodes_that_lack_it() -> None:
-    world = a_cluster()
+    world = make_cluster()
     world.add_nodes(make_node("tiny", cpu=100))
     job = make_job("agent", make_group(), type="system")
     explanation = unplaced(world, job)
@@ -306,7 +306,7 @@ def test_node_list_is_capped_and_the_rest_are_counted() -> None:
 def test_node_is_reported_to_fit_exactly_when_the_scheduler_accepts_it(
     cpu: int, other: int, driver: str, kernel: str, pool: str, port: bool, down: int
 ) -> None:
-    world = a_cluster()
+    world = make_cluster()
     filler = sized("filler", 50, other, networks=[static_port("p", 80)])
     world.deploy(filler)
     for number in range(down):
@@ -322,7 +322,7 @@ def test_node_is_reported_to_fit_exactly_when_the_scheduler_accepts_it(
         node_pool=pool,
     )
     world.register(job)
-    verdicts = {node.node_id: node for node in of(world, job).nodes}
+    verdicts = {node.node_id: node for node in explain_group(world, job).nodes}
     for name, verdict in verdicts.items():
         pinned = msgspec.structs.replace(
             job,
@@ -335,7 +335,7 @@ def test_node_is_reported_to_fit_exactly_when_the_scheduler_accepts_it(
         assert placed == verdict.fits
         assert verdict.fits == (not verdict.obstacles)
     if not any(verdict.fits for verdict in verdicts.values()):
-        assert of(world, job).suggestions
+        assert explain_group(world, job).suggestions
 
 
 def test_a_proposed_command_names_the_namespace_unless_it_is_the_default_one() -> None:

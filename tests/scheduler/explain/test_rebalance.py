@@ -41,7 +41,7 @@ def scattered(*sizes: int) -> tuple[World, list[Job]]:
     return world, jobs
 
 
-def ask(world: World, **fields) -> RebalanceResponse:
+def run_rebalance(world: World, **fields) -> RebalanceResponse:
     before = world.store.checksum()
     result = rebalance(
         world.snapshot, RebalanceRequest(**fields), entropy=world.entropy, now_ns=world.now
@@ -50,7 +50,7 @@ def ask(world: World, **fields) -> RebalanceResponse:
     return result
 
 
-def carry_out(world: World, found: RebalanceResponse) -> None:
+def apply_moves(world: World, found: RebalanceResponse) -> None:
     ids = {move.alloc_id for move in found.moves}
     chosen = [alloc for alloc in world.snapshot.allocs() if alloc.id in ids]
     world.transition(chosen, migrate=True)
@@ -60,11 +60,11 @@ def carry_out(world: World, found: RebalanceResponse) -> None:
 
 def test_packing_empties_nodes_as_predicted() -> None:
     world, jobs = scattered(500, 500, 500, 500)
-    result = ask(world)
+    result = run_rebalance(world)
     assert result.goal == "pack"
     assert result.nodes_used_after < result.nodes_used_before == 4
     assert result.score_after > result.score_before
-    carry_out(world, result)
+    apply_moves(world, result)
     for move in result.moves:
         (alloc,) = [a for job in jobs for a in world.live(job) if a.name == move.name]
         assert alloc.node_name == move.to_node
@@ -81,7 +81,7 @@ def test_moves_respect_group_availability(min_up: str, moves: int) -> None:
     world.deploy(job)
     world.report(*world.live(job))
     world.add_nodes(*(make_node(f"n{number}") for number in range(1, 4)))
-    assert len(ask(world, max_per_job=10).moves) == moves
+    assert len(run_rebalance(world, max_per_job=10).moves) == moves
 
 
 def test_spreading_uses_a_node_that_has_joined() -> None:
@@ -93,7 +93,7 @@ def test_spreading_uses_a_node_that_has_joined() -> None:
         world.deploy(job)
         world.report(*world.live(job))
     world.add_nodes(make_node("n1"))
-    result = ask(world)
+    result = run_rebalance(world)
     assert result.goal == "spread"
     assert {move.to_node for move in result.moves} == {"n1"}
     assert len(result.moves) == 2
@@ -102,7 +102,7 @@ def test_spreading_uses_a_node_that_has_joined() -> None:
 
 def test_no_more_moves_than_the_budget() -> None:
     world, _ = scattered(300, 300, 300, 300, 300)
-    assert len(ask(world, max_moves=2).moves) == 2
+    assert len(run_rebalance(world, max_moves=2).moves) == 2
 
 
 def test_no_more_moves_of_one_job_than_its_share() -> None:
@@ -113,17 +113,17 @@ def test_no_more_moves_of_one_job_than_its_share() -> None:
     world.deploy(job)
     world.report(*world.live(job))
     world.add_nodes(make_node("n1"))
-    assert len(ask(world, max_per_job=1).moves) == 1
-    assert len(ask(world, max_per_job=2).moves) == 2
+    assert len(run_rebalance(world, max_per_job=1).moves) == 1
+    assert len(run_rebalance(world, max_per_job=2).moves) == 2
 
 
 def test_balanced_cluster_is_unchanged() -> None:
     world, _ = scattered(500, 500)
-    carry_out(world, ask(world))
+    apply_moves(world, run_rebalance(world))
     for alloc in world.snapshot.allocs():
         if alloc.client_status == "pending":
             world.report(alloc)
-    assert ask(world).moves == []
+    assert run_rebalance(world).moves == []
 
 
 @pytest.mark.parametrize("why", ["batch", "sticky", "deploying", "other job"])
@@ -146,7 +146,7 @@ def test_unsettled_and_unselected_allocations_do_not_move(why: str) -> None:
     for name in ("n0", "n1"):
         world.change_node(name, scheduling_eligibility="eligible")
     selection = {"job_id": "j0"} if why == "other job" else {}
-    assert all(move.job_id != "kept" for move in ask(world, **selection).moves)
+    assert all(move.job_id != "kept" for move in run_rebalance(world, **selection).moves)
 
 
 @given(
@@ -161,9 +161,9 @@ def test_every_move_fits_the_budget_and_improves_the_goal(
 ) -> None:
     world, _ = scattered(*(size * 100 for size in sizes))
     world.configure(scheduler_algorithm=algorithm)
-    result = ask(world, goal=goal, max_moves=moves)
+    result = run_rebalance(world, goal=goal, max_moves=moves)
     assert len(result.moves) <= moves
     assert all(move.gain > 0 and move.from_node != move.to_node for move in result.moves)
     assert len({move.alloc_id for move in result.moves}) == len(result.moves)
-    carry_out(world, result)
+    apply_moves(world, result)
     world.check()

@@ -36,7 +36,7 @@ def recorded(scenario: str, name: str) -> Any:
     raise AssertionError(f"no recording {scenario}/{name}")
 
 
-def like_the_recorded_node() -> Any:
+def recorded_node() -> Any:
     node = make_node("vm", cpu=5192, memory=24_105)
     return msgspec.structs.replace(node, computed_class="")
 
@@ -260,7 +260,7 @@ def test_a_placement_is_scored_and_summed_as_recorded() -> None:
     """The recorded node has 5192 MHz and 24105 MiB; the task asks for 20 and 10."""
     recording = recorded("batch", "alloc-read")
     world = World()
-    world.add_nodes(like_the_recorded_node())
+    world.add_nodes(recorded_node())
     task = make_task(resources=Resources(cpu=20, memory_mb=10))
     job = make_job("once", make_group(tasks=[task]), type="batch", datacenters=["dc1"])
     world.deploy(job)
@@ -297,7 +297,7 @@ def test_an_unplaceable_job_blocks_as_recorded(recording: str, fields: dict[str,
     blocked_there, ended_there = recorded("batch", recording)
     cpu = fields.pop("cpu", 20)
     world = World()
-    world.add_nodes(like_the_recorded_node())
+    world.add_nodes(recorded_node())
     task = make_task(resources=Resources(cpu=cpu, memory_mb=10))
     job = make_job(
         blocked_there["JobID"],

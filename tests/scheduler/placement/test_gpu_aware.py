@@ -11,7 +11,7 @@ from nomadpy.models.jobs.job import Job
 from nomadpy.models.jobs.resources import RequestedDevice, Resources
 from nomadpy.models.nodes.node import Node
 from nomadpy.scheduler.placement.gpu_aware import Beside, PerDevice, score, stranded, usual
-from nomadpy.scheduler.placement.gpu_aware import Node as There
+from nomadpy.scheduler.placement.gpu_aware import Node as GpuNode
 from tests.support.scheduler.gpu_nodes import gpus, node_with, with_gpus
 from tests.support.scheduler.scheduling_world import (
     World,
@@ -21,10 +21,10 @@ from tests.support.scheduler.scheduling_world import (
     make_task,
 )
 
-USUAL = PerDevice(1000.0, 1000.0)
+TYPICAL_DEMAND = PerDevice(1000.0, 1000.0)
 
 
-def asking(name: str, cpu: int, count: int = 1, gpu: int = 1) -> Job:
+def gpu_job(name: str, cpu: int, count: int = 1, gpu: int = 1) -> Job:
     devices = [RequestedDevice(name="nvidia/gpu", count=gpu)] if gpu else None
     task = make_task(resources=Resources(cpu=cpu, memory_mb=100, devices=devices))
     return make_job(name, make_group(count=count, tasks=[task]), type="batch")
@@ -43,10 +43,10 @@ def homes(world: World, job: Job) -> list[str]:
 
 
 def test_devices_without_free_cpu_or_memory_are_stranded() -> None:
-    assert stranded(4, 4000, 4000, USUAL) == 0
-    assert stranded(4, 1000, 4000, USUAL) == 3
-    assert stranded(4, 4000, 500, USUAL) == 3.5
-    assert stranded(0, 0, 0, USUAL) == 0
+    assert stranded(4, 4000, 4000, TYPICAL_DEMAND) == 0
+    assert stranded(4, 1000, 4000, TYPICAL_DEMAND) == 3
+    assert stranded(4, 4000, 500, TYPICAL_DEMAND) == 3.5
+    assert stranded(0, 0, 0, TYPICAL_DEMAND) == 0
 
 
 @pytest.mark.parametrize(
@@ -86,7 +86,7 @@ def test_score_is_between_0_and_1(
 ) -> None:
     free_cpu, free_memory = total[0] * parts[0] // 100, total[1] * parts[1] // 100
     free_devices = devices * parts[2] / 100
-    node = There(*total, devices, free_cpu, free_memory, free_devices)
+    node = GpuNode(*total, devices, free_cpu, free_memory, free_devices)
     actual_score = score(
         node,
         free_cpu * parts[3] // 100,
@@ -100,24 +100,24 @@ def test_score_is_between_0_and_1(
 def test_cpu_heavy_task_prefers_nodes_with_more_cpu_per_device() -> None:
     narrow = with_gpus(make_node("narrow", cpu=8000, memory=64000), 8)
     wide = with_gpus(make_node("wide", cpu=8000, memory=64000), 2)
-    job = asking("hungry", 3500)
+    job = gpu_job("hungry", 3500)
     assert homes(world_of(narrow, wide), job) == ["wide"]
 
 
 def test_fuller_node_wins_if_nothing_is_stranded() -> None:
     nodes = [with_gpus(make_node(name, cpu=8000, memory=64000), 4) for name in ("a", "b")]
     world = world_of(*nodes)
-    first = homes(world, asking("first", 1500))
-    assert homes(world, asking("second", 1500)) == first
+    first = homes(world, gpu_job("first", 1500))
+    assert homes(world, gpu_job("second", 1500)) == first
 
 
 def test_task_without_devices_avoids_device_nodes() -> None:
     plain = make_node("plain", cpu=3000, memory=64000)
     equipped = with_gpus(make_node("equipped", cpu=2000, memory=2000), 1)
     world = world_of(plain, equipped)
-    assert homes(world, asking("first", 1000, gpu=0)) == ["plain"]
-    assert homes(world, asking("second", 1000, gpu=0)) == ["plain"]
-    assert homes(world, asking("last", 1500, gpu=0)) == ["equipped"]
+    assert homes(world, gpu_job("first", 1000, gpu=0)) == ["plain"]
+    assert homes(world, gpu_job("second", 1000, gpu=0)) == ["plain"]
+    assert homes(world, gpu_job("last", 1500, gpu=0)) == ["equipped"]
 
 
 def test_running_allocations_define_typical_demand() -> None:
@@ -126,10 +126,10 @@ def test_running_allocations_define_typical_demand() -> None:
         with_gpus(make_node("few", cpu=4000, memory=64000), 4),
         with_gpus(make_node("many", cpu=16000, memory=64000), 4),
     )
-    world.deploy(asking("usual", 100, count=3))
+    world.deploy(gpu_job("usual", 100, count=3))
     view = world.table
     assert view.catch_up(world.snapshot)
-    per_device = view.view(asking("any", 1)).per_device()
+    per_device = view.view(gpu_job("any", 1)).per_device()
     assert 85 < per_device.cpu < 115
     assert 85 < per_device.memory_mb < 115
 
@@ -143,4 +143,4 @@ def test_unhealthy_devices_reserve_no_cpu() -> None:
         node_with("sick", msgspec.structs.replace(faulty, instances=unhealthy)),
         node_with("well", gpus("T4", 2)),
     )
-    assert homes(world, asking("plain", 100, gpu=0)) == ["sick"]
+    assert homes(world, gpu_job("plain", 100, gpu=0)) == ["sick"]

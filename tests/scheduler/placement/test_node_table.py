@@ -66,7 +66,7 @@ def small_jobs() -> list[Job]:
     ]
 
 
-def both(world: World, job: Job, seed: int) -> Decision:
+def decide_and_compare(world: World, job: Job, seed: int) -> Decision:
     """Return the decision, asserting that it is byte-identical with and without the cached table."""
     evaluation = world.evaluation(job)
     warm, cold = (
@@ -113,7 +113,7 @@ def step(world: World, what: str, job: Job, number: int, seed: int) -> None:
     elif what in ALGORITHMS:
         world.configure(scheduler_algorithm=what)
     if world.snapshot.job(NAMESPACE, job.id) is not None:
-        world.apply(both(world, job, seed))
+        world.apply(decide_and_compare(world, job, seed))
 
 
 @settings(max_examples=100, deadline=None)
@@ -165,7 +165,7 @@ def test_batch_matches_sequential_evaluation(nodes: list[Node], made: list[TaskG
         assert isinstance(decision, Decision)
         together.apply(decision)
     together.check()
-    assert both(together, jobs[0], 1).plan is None
+    assert decide_and_compare(together, jobs[0], 1).plan is None
 
 
 def _places(decision: Decision) -> list[Any]:
@@ -228,7 +228,7 @@ def test_change_buffer_overflow_only_causes_a_reload(monkeypatch: Any) -> None:
         world.apply(
             schedule(world.evaluation(job), world.snapshot, now_ns=1, entropy=world.entropy)
         )
-    both(world, jobs[0], 1)
+    decide_and_compare(world, jobs[0], 1)
     row = world.table.row("a")
     assert row is not None
     assert row.count == 6

@@ -8,7 +8,7 @@ import pytest
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.jobs.job import EphemeralDisk, MigrateStrategy
 from nomadpy.models.jobs.resources import Resources
-from tests.support.scheduler.preemption_world import ALL, NONE, a_world, evicted, sized
+from tests.support.scheduler.preemption_world import ALL, NONE, evicted, make_world, sized
 from tests.support.scheduler.scheduling_world import (
     constraint,
     dynamic_ports,
@@ -23,7 +23,7 @@ from tests.support.scheduler.scheduling_world import (
 @pytest.mark.parametrize("kind", ["service", "batch", "system", "sysbatch"])
 def test_each_job_type_preempts_only_when_enabled(kind: str) -> None:
     for allowed in (ALL, NONE):
-        world = a_world("n1", allowed=allowed)
+        world = make_world("n1", allowed=allowed)
         low = sized("low", 20, 3000)
         world.deploy(low)
         high = sized("high", 70, 3000, type=kind)
@@ -34,7 +34,7 @@ def test_each_job_type_preempts_only_when_enabled(kind: str) -> None:
 
 
 def test_victim_and_preemptor_reference_each_other() -> None:
-    world = a_world("n1")
+    world = make_world("n1")
     low, high = sized("low", 20, 3000), sized("high", 70, 3000)
     world.deploy(low)
     decision = world.deploy(high)
@@ -50,7 +50,7 @@ def test_victim_and_preemptor_reference_each_other() -> None:
 
 
 def test_dry_run_shows_the_victims() -> None:
-    world = a_world("n1")
+    world = make_world("n1")
     low, high = sized("low", 20, 3000), sized("high", 70, 3000)
     world.deploy(low)
     world.register(high)
@@ -63,21 +63,21 @@ def test_dry_run_shows_the_victims() -> None:
     ("priority", "happens"), [(60, False), (61, False), (50, True), (10, True)]
 )
 def test_victim_priority_is_at_least_ten_lower(priority: int, happens: bool) -> None:
-    world = a_world("n1")
+    world = make_world("n1")
     world.deploy(sized("low", priority, 3000))
     world.deploy(sized("high", 60, 3000))
     assert bool(evicted(world)) == happens
 
 
 def test_nothing_is_evicted_while_a_node_has_capacity() -> None:
-    world = a_world("n1", "n2")
+    world = make_world("n1", "n2")
     world.deploy(sized("low", 20, 3000))
     world.deploy(sized("high", 70, 3000))
     assert evicted(world) == []
 
 
 def test_nothing_is_evicted_where_it_would_not_help() -> None:
-    world = a_world("n1")
+    world = make_world("n1")
     world.deploy(sized("low", 20, 1000))
     world.deploy(sized("peer", 65, 3000))
     assert world.deploy(sized("high", 70, 3500)).failed_tg_allocs
@@ -85,7 +85,7 @@ def test_nothing_is_evicted_where_it_would_not_help() -> None:
 
 
 def test_lowest_priorities_are_evicted_first_and_only_as_needed() -> None:
-    world = a_world("n1")
+    world = make_world("n1")
     world.deploy(sized("a", 40, 1500))
     world.deploy(sized("b", 20, 1000))
     world.deploy(sized("c", 30, 1500))
@@ -94,7 +94,7 @@ def test_lowest_priorities_are_evicted_first_and_only_as_needed() -> None:
 
 
 def test_one_well_sized_victim_is_preferred_to_many_small_ones() -> None:
-    world = a_world("n1")
+    world = make_world("n1")
     world.deploy(sized("small", 20, 200, count=10))
     world.deploy(sized("large", 20, 2000))
     world.deploy(sized("high", 90, 1900))
@@ -102,7 +102,7 @@ def test_one_well_sized_victim_is_preferred_to_many_small_ones() -> None:
 
 
 def test_node_with_the_lowest_cost_is_chosen() -> None:
-    world = a_world("n1", "n2", "n3")
+    world = make_world("n1", "n2", "n3")
     for number, priority in ((1, 40), (2, 20), (3, 30)):
         job = sized(f"j{number}", priority, 3500)
         job = msgspec.structs.replace(
@@ -115,7 +115,7 @@ def test_node_with_the_lowest_cost_is_chosen() -> None:
 
 
 def test_preemption_respects_the_migrate_limit_if_possible() -> None:
-    world = a_world("n1")
+    world = make_world("n1")
     shy = MigrateStrategy(max_parallel=1)
     world.deploy(sized("shy", 20, 1000, count=2, migrate=shy))
     world.deploy(sized("bold", 20, 1000, count=2, migrate=shy))
@@ -144,7 +144,7 @@ def test_preemption_respects_the_migrate_limit_if_possible() -> None:
     ids=["memory", "disk", "port", "cores"],
 )
 def test_preemption_frees_every_resource_dimension(low, high) -> None:
-    world = a_world("n1")
+    world = make_world("n1")
     bystander = make_job("bystander", make_group(tasks=[make_task(cpu=100, memory=50)]), priority=1)
     world.deploy(bystander)
     world.deploy(make_job("low", low, priority=20))
@@ -155,7 +155,7 @@ def test_preemption_frees_every_resource_dimension(low, high) -> None:
 
 
 def test_several_allocations_of_one_pass_evict_one_after_the_other() -> None:
-    world = a_world("n1", "n2")
+    world = make_world("n1", "n2")
     world.deploy(sized("low", 20, 1000, count=8))
     high = sized("high", 70, 1000, count=3, networks=[dynamic_ports("http")])
     world.deploy(high)
@@ -165,7 +165,7 @@ def test_several_allocations_of_one_pass_evict_one_after_the_other() -> None:
 
 
 def test_evicted_job_is_replaced_or_blocks() -> None:
-    world = a_world("n1")
+    world = make_world("n1")
     low = sized("low", 20, 3000)
     world.deploy(low)
     world.deploy(sized("high", 70, 3000))
@@ -178,7 +178,7 @@ def test_evicted_job_is_replaced_or_blocks() -> None:
 
 
 def test_a_system_job_evicts_on_each_node_that_lacks_capacity() -> None:
-    world = a_world("n1", "n2", "n3")
+    world = make_world("n1", "n2", "n3")
     low = sized("low", 20, 3500, count=2)
     world.deploy(low)
     agent = sized("agent", 90, 1000, type="system")
@@ -189,7 +189,7 @@ def test_a_system_job_evicts_on_each_node_that_lacks_capacity() -> None:
 
 
 def test_job_never_evicts_its_own_allocations() -> None:
-    world = a_world("n1")
+    world = make_world("n1")
     high = sized("high", 70, 1500, count=2)
     world.deploy(high)
     world.register(sized("high", 90, 1500, count=4))

@@ -19,7 +19,7 @@ from nomadpy.scheduler.placement.preemption import (
     least_harm,
     net_priority,
 )
-from tests.support.scheduler.preemption_world import a_world, sized
+from tests.support.scheduler.preemption_world import make_world, sized
 from tests.support.scheduler.scheduling_world import static_port
 
 amounts = st.builds(
@@ -53,7 +53,7 @@ def pools(draw: st.DrawFn, largest: int = 10) -> list[Candidate]:
     return sorted(pool, key=lambda candidate: candidate.priority)
 
 
-def suffices(taken: Sequence[Candidate], need: Amount) -> bool:
+def frees_enough(taken: Sequence[Candidate], need: Amount) -> bool:
     return (
         sum(candidate.amount.cpu for candidate in taken) >= need.cpu
         and sum(candidate.amount.memory_mb for candidate in taken) >= need.memory_mb
@@ -67,7 +67,7 @@ def reference(pool: list[Candidate], need: Amount) -> list[Candidate] | None:
     missing = need
     for priority in sorted({candidate.priority for candidate in pool}):
         tier = [candidate for candidate in rest if candidate.priority == priority]
-        while tier and not suffices(taken, need):
+        while tier and not frees_enough(taken, need):
             nearest = min(tier, key=lambda candidate: distance(candidate.amount, missing))
             tier.remove(nearest)
             taken.append(nearest)
@@ -76,12 +76,12 @@ def reference(pool: list[Candidate], need: Amount) -> list[Candidate] | None:
                 max(0, missing.memory_mb - nearest.amount.memory_mb),
                 max(0, missing.disk_mb - nearest.amount.disk_mb),
             )
-    if not suffices(taken, need):
+    if not frees_enough(taken, need):
         return None
     kept: list[Candidate] = []
     for candidate in sorted(taken, key=lambda candidate: -distance(candidate.amount, need)):
         kept.append(candidate)
-        if suffices(kept, need):
+        if frees_enough(kept, need):
             break
     return kept
 
@@ -101,16 +101,16 @@ def distance(amount: Amount, need: Amount) -> float:
 def test_minimal_victim_set_is_found_whenever_one_exists(
     pool: list[Candidate], need: Amount
 ) -> None:
-    victims = least_harm(pool, need, lambda taken: bool(taken) and suffices(taken, need), {})
-    assert (victims is None) == (not pool or not suffices(pool, need))
+    victims = least_harm(pool, need, lambda taken: bool(taken) and frees_enough(taken, need), {})
+    assert (victims is None) == (not pool or not frees_enough(pool, need))
     for victim in victims or ():
         rest = [other for other in victims if other is not victim]
-        assert not rest or not suffices(rest, need)
+        assert not rest or not frees_enough(rest, need)
 
 
 @given(pool=pools(), need=needs)
 def test_cost_never_exceeds_the_published_algorithm(pool: list[Candidate], need: Amount) -> None:
-    victims = least_harm(pool, need, lambda taken: bool(taken) and suffices(taken, need), {})
+    victims = least_harm(pool, need, lambda taken: bool(taken) and frees_enough(taken, need), {})
     other = reference(pool, need)
     if victims is not None and other:
         assert net_priority(victims) <= net_priority(other) + 1e-9
@@ -119,12 +119,12 @@ def test_cost_never_exceeds_the_published_algorithm(pool: list[Candidate], need:
 @given(pool=pools(largest=6), need=needs)
 @settings(max_examples=60)
 def test_small_pool_has_no_better_set_of_at_most_two(pool: list[Candidate], need: Amount) -> None:
-    victims = least_harm(pool, need, lambda taken: bool(taken) and suffices(taken, need), {})
+    victims = least_harm(pool, need, lambda taken: bool(taken) and frees_enough(taken, need), {})
     small = [
         list(taken)
         for size in (1, 2)
         for taken in combinations(pool, size)
-        if suffices(taken, need)
+        if frees_enough(taken, need)
     ]
     if small:
         least = min(harm(taken, need, {}) for taken in small)
@@ -147,7 +147,7 @@ jobs = st.lists(
 
 
 # The fourth placement evicts a large allocation, which makes three small evictions unnecessary.
-_NEEDLESS = [
+_UNNECESSARY_EVICTIONS = [
     *[("service", 10, 400, 800, 1, False)] * 3,
     ("service", 20, 400, 5200, 1, False),
     ("service", 30, 400, 800, 4, False),
@@ -155,12 +155,12 @@ _NEEDLESS = [
 
 
 @given(asked=jobs, nodes=st.integers(1, 4))
-@example(asked=_NEEDLESS, nodes=1)
+@example(asked=_UNNECESSARY_EVICTIONS, nodes=1)
 @settings(max_examples=80, deadline=None)
 def test_every_victim_is_necessary_and_has_much_lower_priority(
     asked: list[tuple[str, int, int, int, int, bool]], nodes: int
 ) -> None:
-    world = a_world(*(f"n{number}" for number in range(nodes)))
+    world = make_world(*(f"n{number}" for number in range(nodes)))
     for number, (kind, priority, cpu, memory, count, port) in enumerate(asked):
         job = sized(
             f"j{number}",

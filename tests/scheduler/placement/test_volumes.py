@@ -460,14 +460,14 @@ def test_replacement_is_placed_only_on_its_predecessors_volume(
     world.add_nodes(*(holder(node, *volumes) for node, volumes in names.items()))
     world.add_volumes(*(volume(node, name) for node, volumes in names.items() for name in volumes))
 
-    def wanted(count: int, version: int) -> Job:
+    def volume_job(count: int, version: int) -> Job:
         job = user(count=count, sticky=True, ephemeral_disk=EphemeralDisk(size_mb=300, sticky=disk))
         (group,) = job.task_groups or []
         changed = msgspec.structs.replace(group, meta={"version": str(version)})
         return msgspec.structs.replace(job, task_groups=[changed])
 
     version = 0
-    job = wanted(count, version)
+    job = volume_job(count, version)
     world.register(job)
 
     def decide() -> None:
@@ -506,7 +506,7 @@ def test_replacement_is_placed_only_on_its_predecessors_volume(
             world.register(job)
         elif kind in ("update", "scale"):
             version += kind == "update"
-            job = wanted(pick % 3 + 1 if kind == "scale" else count, version)
+            job = volume_job(pick % 3 + 1 if kind == "scale" else count, version)
             world.register(job)
         decide()
     for alloc in world.live(job):

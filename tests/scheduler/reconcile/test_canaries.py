@@ -24,7 +24,7 @@ from tests.support.scheduler.scheduling_world import (
 NODES = ("n1", "n2", "n3", "n4")
 
 
-def updating(canary: int, max_parallel: int = 1, **fields) -> UpdateStrategy:
+def canary_strategy(canary: int, max_parallel: int = 1, **fields) -> UpdateStrategy:
     return msgspec.structs.replace(rolling(max_parallel), canary=canary, **fields)
 
 
@@ -34,7 +34,7 @@ def version(number: int, canary: int = 1, count: int = 3, **fields) -> Job:
         make_group(
             count=count,
             tasks=[make_task(cpu=200, env={"VERSION": str(number)})],
-            update=updating(canary, **fields),
+            update=canary_strategy(canary, **fields),
         ),
     )
 

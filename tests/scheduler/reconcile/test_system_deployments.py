@@ -26,7 +26,7 @@ def version(number: int, canary: int = 0, max_parallel: int = 1, **fields) -> Jo
     return make_job("agent", make_group(tasks=[task], update=update), type="system", **fields)
 
 
-def a_cluster(count: int = 4) -> World:
+def make_cluster(count: int = 4) -> World:
     world = World()
     world.add_nodes(*(make_node(f"n{number}") for number in range(count)))
     return world
@@ -36,7 +36,7 @@ def latest(world: World):
     return world.snapshot.latest_deployment("default", "agent")
 
 
-def unsure(world: World, job: Job):
+def allocs_awaiting_health(world: World, job: Job):
     return [
         a
         for a in world.live(job)
@@ -46,7 +46,7 @@ def unsure(world: World, job: Job):
 
 def settle(world: World, job: Job, rounds: int = 30) -> None:
     for _ in range(rounds):
-        waiting = unsure(world, job)
+        waiting = allocs_awaiting_health(world, job)
         if waiting:
             world.healthy(*waiting)
         if world.run(job, "deployment-watcher").plan is None and not waiting:
@@ -54,7 +54,7 @@ def settle(world: World, job: Job, rounds: int = 30) -> None:
 
 
 def deployed(count: int = 4, **fields) -> tuple[World, Job]:
-    world = a_cluster(count)
+    world = make_cluster(count)
     job = version(0, **fields)
     world.deploy(job)
     settle(world, job)
@@ -62,7 +62,7 @@ def deployed(count: int = 4, **fields) -> tuple[World, Job]:
 
 
 def test_first_version_is_placed_everywhere_in_one_step_and_succeeds() -> None:
-    world = a_cluster()
+    world = make_cluster()
     job = version(0)
     decision = world.deploy(job)
     assert len(world.live(job)) == 4
@@ -81,7 +81,7 @@ def test_rollout_advances_as_nodes_become_healthy() -> None:
     world.run(job)
     assert versions(world, job) == [0, 0, 1, 1]
     assert world.run(job).plan is None
-    world.healthy(unsure(world, job)[0])
+    world.healthy(allocs_awaiting_health(world, job)[0])
     world.run(job, "deployment-watcher")
     assert versions(world, job) == [0, 1, 1, 1]
     settle(world, job)
@@ -93,7 +93,7 @@ def test_an_unhealthy_node_halts_the_rollout() -> None:
     world, job = deployed()
     world.register(version(1))
     world.run(job)
-    world.healthy(*unsure(world, job), healthy=False)
+    world.healthy(*allocs_awaiting_health(world, job), healthy=False)
     assert world.run(job, "deployment-watcher").plan is None
     assert versions(world, job) == [0, 0, 0, 1]
 
@@ -102,7 +102,7 @@ def test_a_node_that_fails_halts_the_rollout_until_its_second_try_is_healthy() -
     world, job = deployed()
     world.register(version(1))
     world.run(job)
-    (first,) = unsure(world, job)
+    (first,) = allocs_awaiting_health(world, job)
     world.healthy(first, healthy=False)
     world.report(first, status="failed")
     (_, later) = world.run(job, "alloc-failure").evaluations
@@ -120,7 +120,7 @@ def test_failed_deployment_does_not_replace_failed_allocations() -> None:
     world, job = deployed()
     world.register(version(1))
     world.run(job)
-    (first,) = unsure(world, job)
+    (first,) = allocs_awaiting_health(world, job)
     world.healthy(first, healthy=False)
     world.report(first, status="failed")
     with world.transaction() as tx:
@@ -192,7 +192,7 @@ def test_node_failure_does_not_block_completion() -> None:
 
 
 def test_jobs_of_type_sysbatch_have_no_deployments() -> None:
-    world = a_cluster()
+    world = make_cluster()
     job = msgspec.structs.replace(version(0), type="sysbatch")
     world.deploy(job)
     assert latest(world) is None
@@ -215,8 +215,8 @@ def test_rollout_respects_max_parallel_and_reaches_every_node(
     world, job = deployed(count, max_parallel=parallel)
     world.register(version(1, canary=canary, max_parallel=parallel))
     for step, pick in steps:
-        if step == "heal" and unsure(world, job):
-            waiting = unsure(world, job)
+        if step == "heal" and allocs_awaiting_health(world, job):
+            waiting = allocs_awaiting_health(world, job)
             world.healthy(waiting[pick % len(waiting)])
         elif step == "lose":
             world.change_node(f"n{pick % count}", status="down")

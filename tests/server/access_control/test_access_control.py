@@ -31,7 +31,7 @@ class Access:
 
     def __init__(self, world: World) -> None:
         self.world = world
-        self.made = 0
+        self.created = 0
 
     async def propose(self, command: Any) -> None:
         await self.world.leader.server.core.propose(command)
@@ -40,10 +40,10 @@ class Access:
         await self.propose(commands.ACLPolicyUpsert(policies=[Policy(name=name, rules=rules)]))
 
     async def token(self, *policies: str, **more: Any) -> str:
-        self.made += 1
-        secret = f"00000000-0000-4000-8000-{self.made:012d}"
+        self.created += 1
+        secret = f"00000000-0000-4000-8000-{self.created:012d}"
         token = Token(
-            accessor_id=f"10000000-0000-4000-8000-{self.made:012d}",
+            accessor_id=f"10000000-0000-4000-8000-{self.created:012d}",
             secret_id=secret,
             policies=list(policies),
             **more,

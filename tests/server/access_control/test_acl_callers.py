@@ -47,7 +47,7 @@ async def test_a_reader_sees_its_own_token_policies_and_roles_and_writes_nothing
                 await write
         for method in (acl.DELETE_POLICY, acl.DELETE_TOKEN, acl.DELETE_ROLE):
             with pytest.raises(PermissionDeniedError):
-                await reader.ask(method, token["AccessorID"])
+                await reader.write_by_id(method, token["AccessorID"])
         # Visibility depends on the token, even with identical policies.
         await operator.token("others", accessor_id=token["AccessorID"])
         assert [row["Name"] for row in await reader.get(acl.LIST_POLICIES)] == ["others"]
@@ -65,14 +65,14 @@ async def test_callers_without_a_token_see_the_anonymous_one() -> None:
         assert [row["Name"] for row in await nobody.get(acl.LIST_POLICIES)] == ["anonymous"]
         assert (await nobody.get(acl.GET_POLICY, "anonymous"))["Rules"] == READ
         with pytest.raises(PermissionDeniedError):
-            await nobody.ask(acl.UPSERT_ONE_TIME_TOKEN)
+            await nobody.write_by_id(acl.UPSERT_ONE_TIME_TOKEN)
 
 
 async def test_one_time_token_is_exchanged_once_for_its_creators_token() -> None:
     async with managed() as operator:
         token = await operator.token("a")
         reader, nobody = Operator(operator.world, token["SecretID"]), Operator(operator.world)
-        new_token = (await reader.ask(acl.UPSERT_ONE_TIME_TOKEN))["OneTimeToken"]
+        new_token = (await reader.write_by_id(acl.UPSERT_ONE_TIME_TOKEN))["OneTimeToken"]
         assert new_token["AccessorID"] == token["AccessorID"]
 
         def exchange(secret: str) -> OneTimeTokenExchange:
@@ -96,6 +96,6 @@ async def test_token_creation_and_revocation_apply_on_all_servers_immediately() 
             token = await operator.token("a")
             reader = Operator(world, token["SecretID"], at=follower)
             assert await reader.get(acl.SELF) == token
-            await operator.ask(acl.DELETE_TOKEN, token["AccessorID"])
+            await operator.write_by_id(acl.DELETE_TOKEN, token["AccessorID"])
             with pytest.raises(PermissionDeniedError):
                 await reader.get(acl.SELF)

@@ -104,8 +104,8 @@ async def test_policy_includes_its_parsed_rules() -> None:
         changed = await operator.get(acl.GET_POLICY, "readers")
         assert changed["Hash"] != full["Hash"]
         assert changed["CreateIndex"] == full["CreateIndex"] < changed["ModifyIndex"]
-        await operator.ask(acl.DELETE_POLICY, "readers")
-        await operator.ask(acl.DELETE_POLICY, "readers")
+        await operator.write_by_id(acl.DELETE_POLICY, "readers")
+        await operator.write_by_id(acl.DELETE_POLICY, "readers")
         with pytest.raises(NotFoundError, match=r"^ACL policy not found$"):
             await operator.get(acl.GET_POLICY, "readers")
 
@@ -187,7 +187,7 @@ async def test_a_token_has_its_times_as_text_and_its_roles_by_name() -> None:
             RoleWrite(role=Role(id=role["ID"], name="crew", policies=[RolePolicy(name="readers")])),
         )
         assert (await operator.get(acl.LIST_TOKENS))[1]["Roles"][0]["Name"] == "crew"
-        await operator.ask(acl.DELETE_ROLE, role["ID"])
+        await operator.write_by_id(acl.DELETE_ROLE, role["ID"])
         assert (await operator.get(acl.GET_TOKEN, token["AccessorID"]))["Roles"] is None
         assert [
             row["Name"] for row in await operator.get(acl.LIST_TOKENS, **{"global": "true"})
@@ -279,7 +279,7 @@ async def test_an_update_that_repeats_the_ttl_without_the_time_keeps_the_expiry(
 async def test_lost_client_token_can_be_recreated_with_the_same_ids() -> None:
     async with managed() as operator:
         lost = await operator.token("a")
-        await operator.ask(acl.DELETE_TOKEN, lost["AccessorID"])
+        await operator.write_by_id(acl.DELETE_TOKEN, lost["AccessorID"])
         unknown = rf"^cannot find token {lost['AccessorID']}$"
         ids = {"accessor_id": lost["AccessorID"], "secret_id": lost["SecretID"]}
         for wrong in ({"secret_id": ""}, {"secret_id": "easy"}, {"type": "management"}):
@@ -304,7 +304,7 @@ async def test_unknown_tokens_and_roles_are_rejected_by_name() -> None:
         with pytest.raises(
             InvalidRequestError, match=rf"^Cannot delete nonexistent tokens: {UUID}$"
         ):
-            await operator.ask(acl.DELETE_TOKEN, UUID)
+            await operator.write_by_id(acl.DELETE_TOKEN, UUID)
         with pytest.raises(NotFoundError, match=r"^ACL token not found$"):
             await operator.get(acl.GET_TOKEN, UUID)
 
@@ -334,7 +334,7 @@ async def test_role_needs_a_unique_name_and_existing_policies() -> None:
             await operator.role("x")
         with pytest.raises(InvalidRequestError, match=r"^cannot find policy none$"):
             await operator.role("x", "none")
-        await operator.ask(acl.DELETE_ROLE, role["ID"])
+        await operator.write_by_id(acl.DELETE_ROLE, role["ID"])
         with pytest.raises(NotFoundError, match=r"^ACL role not found$"):
             await operator.get(acl.GET_ROLE, role["ID"])
 

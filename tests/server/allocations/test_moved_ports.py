@@ -26,7 +26,7 @@ async def node_with_jobs(world):
     await world.register(job("web", group=PORT))
     await world.register(job("agent", group=PORT, Type="system"))
     await world.register(job("worker"))
-    await world.obeyed([node], lambda: len(node.wanted()) == 3)
+    await world.sync_until([node], lambda: len(node.wanted()) == 3)
     return node
 
 
@@ -39,7 +39,7 @@ async def test_allocations_with_ports_move_to_the_new_address():
         def addresses():
             return [port[0] for alloc in node.wanted() for port in ports_of(alloc)]
 
-        await world.obeyed([node], lambda: addresses() == ["10.0.0.9"] * 2)
+        await world.sync_until([node], lambda: addresses() == ["10.0.0.9"] * 2)
         assert worker in [alloc.id for alloc in node.wanted()]
         assert "address changed" in world.state.node(node.id).events[-1].message
 

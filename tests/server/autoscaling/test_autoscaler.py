@@ -50,7 +50,7 @@ def events(world: World) -> list[ScalingEvent]:
     return world.state.scaling_events("default", "web").get("group", [])
 
 
-async def shown(world: World) -> Any:
+async def last_evaluation(world: World) -> Any:
     (policy,) = await world.get(scaling.LIST_POLICIES)
     return (await world.get(scaling.GET_POLICY, policy["ID"])).get("LastEvaluation")
 
@@ -104,7 +104,7 @@ async def test_service_scales_out_immediately_and_in_after_a_cooldown() -> None:
         assert len(events(world)) == 1
         traffic.requests = 12
         await passed(15)
-        status = await shown(world)
+        status = await last_evaluation(world)
         assert (status["Count"], status["Wanted"]) == (5, 2)
         assert status["Held"] == "waiting to see if the load stays low"
         assert status["Until"] > status["Time"]
@@ -145,7 +145,7 @@ async def test_new_leader_does_not_wake_idle_groups() -> None:
         await world.register(scaled(check("avg_requests", source="proxy"), count=0))
         await passed(40)
         assert (count(world), events(world)) == (0, [])
-        status = await shown(world)
+        status = await last_evaluation(world)
         assert (status["Count"], status["Wanted"], status["Held"]) == (0, 0, "")
 
 
@@ -171,12 +171,12 @@ class Agent:
 
     def __init__(self, percent: float) -> None:
         self.percent = percent
-        self.asked = 0
+        self.requests = 0
         self.dispatcher = Dispatcher()
         self.dispatcher.register(client.ALLOC_STATS, self.stats)
 
     async def stats(self, _: CallContext, _request: calls.NodeRead) -> Answer:
-        self.asked += 1
+        self.requests += 1
         usage = ResourceUsage(
             cpu_stats=CpuStats(percent=self.percent, total_ticks=self.percent),
             memory_stats=MemoryStats(rss=32 << 20),
@@ -193,14 +193,14 @@ async def test_cpu_usage_is_queried_from_agents() -> None:
             # The allocation has 100 MHz and uses 90.
             spec = scaled(check("avg_cpu-allocated", target=45), low=1)
             await world.register(spec)
-            await world.obeyed([node], lambda: count(world) == 2)
+            await world.sync_until([node], lambda: count(world) == 2)
             agent.percent = 45
             for _ in range(60):
                 await node.obey()
                 await passed(1)
             assert count(world) == 2
-            assert agent.asked > 20
-            status = await shown(world)
+            assert agent.requests > 20
+            status = await last_evaluation(world)
             assert (status["Checks"][0]["Value"], status["Held"]) == (45, "")
 
 
@@ -212,7 +212,7 @@ async def test_acls_do_not_block_the_built_in_autoscaler() -> None:
             spec = scaled(check("avg_cpu-allocated", target=45), low=1)
             request = calls.JobWrite(job=spec, options=WriteOptions(token=ROOT))
             await world.call(jobs.REGISTER, request)
-            await world.obeyed([node], lambda: count(world) == 2)
+            await world.sync_until([node], lambda: count(world) == 2)
 
 
 class Prometheus:
@@ -221,10 +221,10 @@ class Prometheus:
     def __init__(self) -> None:
         self.value = "3"
         self.down = False
-        self.asked: list[tuple[str, dict[str, str]]] = []
+        self.requests: list[tuple[str, dict[str, str]]] = []
 
     async def __call__(self, url: str, **more: Any) -> WebReply:
-        self.asked.append((url, more["headers"]))
+        self.requests.append((url, more["headers"]))
         if self.down:
             raise ProviderError("metrics:9090 cannot be reached")
         series = {"metric": {}, "values": [[1, "1"], [2, self.value]]}
@@ -246,7 +246,7 @@ async def test_failing_source_changes_nothing_and_is_reported_once(
         await world.node()
         await world.register(scaled(check("queue{a='b'}", "pass-through", "prom", max_scale_up=9)))
         await world.until(lambda: count(world) == 3, "three allocations", seconds=10)
-        url, headers = metrics.asked[0]
+        url, headers = metrics.requests[0]
         assert url.startswith(
             "http://metrics:9090/api/v1/query_range?query=queue%7Ba%3D%27b%27%7D&"
         )
@@ -256,7 +256,9 @@ async def test_failing_source_changes_nothing_and_is_reported_once(
         assert (count(world), len(events(world))) == (3, 2)
         assert events(world)[0].error
         assert events(world)[0].message.endswith("metrics:9090 cannot be reached")
-        assert (await shown(world))["Checks"][0]["Error"] == "metrics:9090 cannot be reached"
+        assert (await last_evaluation(world))["Checks"][0][
+            "Error"
+        ] == "metrics:9090 cannot be reached"
         # A flapping source is not reported every time.
         metrics.down = False
         await passed(4)
@@ -288,8 +290,8 @@ async def test_scaling_waits_for_a_deploying_or_unregistrable_job() -> None:
         for _ in range(12):
             await traffic.report()
             await passed(1)
-        assert (await shown(world))["Held"] == "a deployment is in progress"
-        await world.obeyed(
+        assert (await last_evaluation(world))["Held"] == "a deployment is in progress"
+        await world.sync_until(
             [traffic.node],
             lambda: world.state.latest_deployment("default", "web").status == "successful",
         )
@@ -300,7 +302,7 @@ async def test_scaling_waits_for_a_deploying_or_unregistrable_job() -> None:
         for _ in range(5):
             await traffic.report()
             await passed(1)
-        assert "currently disabled by the operator" in (await shown(world))["Held"]
+        assert "currently disabled by the operator" in (await last_evaluation(world))["Held"]
         assert count(world) == 1
 
 
@@ -312,7 +314,7 @@ async def test_invalid_policy_is_reported_on_registration_and_on_read() -> None:
             in (response["Warnings"])
         )
         await passed(5)
-        assert "is not one of avg|min|max|sum_cpu" in (await shown(world))["Held"]
+        assert "is not one of avg|min|max|sum_cpu" in (await last_evaluation(world))["Held"]
 
 
 async def test_servers_without_an_autoscaler_leave_policies_to_others() -> None:
@@ -324,7 +326,7 @@ async def test_servers_without_an_autoscaler_leave_policies_to_others() -> None:
         for _ in range(10):
             await traffic.report()
             await passed(1)
-        assert (count(world), await shown(world)) == (1, None)
+        assert (count(world), await last_evaluation(world)) == (1, None)
         assert body(
             await world.call(jobs.SCALE, calls.JobScale(job_id="web", group="group", count=2))
         )

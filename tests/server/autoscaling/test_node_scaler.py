@@ -36,7 +36,7 @@ class Provider:
     def __init__(self, world, most):
         self.world, self.most = world, most
         self.machines, self.calls, self.faults = {}, [], []
-        self.fails, self.boots, self.obeys = (), True, True
+        self.fails, self.boots, self.complies = (), True, True
 
     async def script(self, command, variables, _timeout_s):
         action, request = command[-1], variables["NOMADPY_REQUEST_ID"]
@@ -65,7 +65,7 @@ class Provider:
                 with contextlib.suppress(AssertionError, NomadError):
                     if node is not None:
                         await node.heartbeat()
-                        if self.obeys:
+                        if self.complies:
                             await node.obey()
                     elif self.boots:
                         await self.join(name)
@@ -194,7 +194,7 @@ async def test_a_node_whose_tasks_still_run_is_not_removed_and_can_return(scaled
     async with scaled(present=2) as (world, provider):
         await world.register(job(count=2))
         await provider.reaches(nodes=2, allocs=2)
-        provider.obeys = False
+        provider.complies = False
         node_id = (await world.until(lambda: provider.scaling.removal)).node_id
         if why == "blocked allocations":
             await world.register(job("more", count=2, cpu=1500))

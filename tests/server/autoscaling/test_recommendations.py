@@ -31,8 +31,8 @@ from tests.server.namespaces.test_quotas import limit
 from tests.support.server.acl_world import Operator, managed
 from tests.support.server.server_world import job, running
 
-QUICK = AutoscalerSettings(sample_interval_s=1, evaluate_after_s=10)
-WANTED = Recommendation(job_id="web", group="group", task="task", resource="CPU", value=300)
+FAST_SETTINGS = AutoscalerSettings(sample_interval_s=1, evaluate_after_s=10)
+RECOMMENDATION = Recommendation(job_id="web", group="group", task="task", resource="CPU", value=300)
 
 
 def sized(name="web", *, policy=None, resources=None, **fields):
@@ -55,7 +55,7 @@ def offered(world):
 
 
 async def submit(user, **fields):
-    request = RecommendationWrite(recommendation=msgspec.structs.replace(WANTED, **fields))
+    request = RecommendationWrite(recommendation=msgspec.structs.replace(RECOMMENDATION, **fields))
     return (await user.write(recommendations.UPSERT, request))["ID"]
 
 
@@ -88,7 +88,7 @@ async def measured(world, *specs):
 
 
 async def test_measured_usage_is_recommended_and_applied_as_one_version():
-    async with running(autoscaler=QUICK) as world, measured(world, sized()):
+    async with running(autoscaler=FAST_SETTINGS) as world, measured(world, sized()):
         await asyncio.sleep(8)
         assert not offered(world)
         await world.until(lambda: offered(world) == {"CPU": 115, "MemoryMB": 230})
@@ -108,7 +108,7 @@ async def test_measured_usage_is_recommended_and_applied_as_one_version():
 
 
 async def test_a_new_leader_knows_an_earlier_peak_and_a_dismissal():
-    async with running(3, autoscaler=QUICK) as world, measured(world, sized()) as use:
+    async with running(3, autoscaler=FAST_SETTINGS) as world, measured(world, sized()) as use:
         await world.until(lambda: len(rows(world)) == 2)
         use["memory"] = 20
         await settle(Operator(world), dismiss=[row.id for row in rows(world)])
@@ -119,7 +119,7 @@ async def test_a_new_leader_knows_an_earlier_peak_and_a_dismissal():
 
 
 async def test_recommendation_tracks_usage_and_is_deleted_with_its_policy():
-    async with running(autoscaler=QUICK) as world, measured(world, sized()) as use:
+    async with running(autoscaler=FAST_SETTINGS) as world, measured(world, sized()) as use:
         await submit(Operator(world))
         await world.until(lambda: offered(world) == {"CPU": 300, "MemoryMB": 230})
         use["memory"] = 340
@@ -133,7 +133,7 @@ async def test_recommendation_tracks_usage_and_is_deleted_with_its_policy():
 
 @pytest.mark.parametrize(("memory_max", "value"), [(0, 500), (420, 420)])
 async def test_a_task_that_runs_out_of_memory_at_its_start_gets_more_once(memory_max, value):
-    async with running(autoscaler=QUICK) as world:
+    async with running(autoscaler=FAST_SETTINGS) as world:
         node = await world.node()
         await world.register(sized(resources={"MemoryMaxMB": memory_max}))
         (alloc,) = await world.until(node.wanted)
@@ -152,11 +152,11 @@ async def test_a_task_that_runs_out_of_memory_at_its_start_gets_more_once(memory
 
 async def test_agents_are_polled_only_for_sized_jobs_and_with_a_rate_limit(monkeypatch):
     monkeypatch.setattr(recommender, "CALLS_PER_S", 5)
-    async with running(autoscaler=QUICK) as world, measured(world, job()) as use:
+    async with running(autoscaler=FAST_SETTINGS) as world, measured(world, job()) as use:
         await asyncio.sleep(20)
         assert use["calls"] == 0
     specs = [sized(f"j{number}", count=3, cpu=10, memory=10) for number in range(10)]
-    async with running(autoscaler=QUICK) as world, measured(world, *specs) as use:
+    async with running(autoscaler=FAST_SETTINGS) as world, measured(world, *specs) as use:
         await asyncio.sleep(30)
         assert 100 <= use["calls"] <= 5 * 30
 
@@ -221,7 +221,9 @@ async def test_quota_limits_an_applied_recommendation():
         await world.register(job(), namespace="team")
         await world.call(
             recommendations.UPSERT,
-            RecommendationWrite(recommendation=WANTED, options=WriteOptions(namespace="team")),
+            RecommendationWrite(
+                recommendation=RECOMMENDATION, options=WriteOptions(namespace="team")
+            ),
         )
         await settle(Operator(world), apply=[rows(world)[0].id])
         await world.until(
@@ -274,7 +276,7 @@ async def test_a_registration_warns_of_a_policy_that_cannot_be_used():
 
 
 def test_a_summary_is_within_five_percent_and_keeps_a_peak_for_a_week():
-    usage = with_samples(Usage(target=WANTED.target), range(1, 1001), 0)
+    usage = with_samples(Usage(target=RECOMMENDATION.target), range(1, 1001), 0)
     for percent in (10, 50, 95, 100):
         assert percent * 10 <= percentile(usage, percent) <= percent * 10.5
     assert 500 <= mean(usage) <= 526

@@ -40,7 +40,7 @@ def latest(world: World) -> Deployment:
     return deployment
 
 
-def of_version(world: World, version: int) -> Deployment | None:
+def deployment_for_version(world: World, version: int) -> Deployment | None:
     every = world.state.deployments_by_job("default", "web")
     return next((candidate for candidate in every if candidate.job_version == version), None)
 
@@ -53,10 +53,10 @@ def spec(style: str, count: int = 3, policy: Any = None, **update: Any) -> dict[
 
 async def stable(world: World, node: FakeNode, made: dict[str, Any]) -> None:
     await world.register(made)
-    await world.obeyed([node], lambda: latest(world).status == "successful")
+    await world.sync_until([node], lambda: latest(world).status == "successful")
 
 
-async def obey_but(world: World, node: FakeNode, bad: str, look: Any) -> None:
+async def sync_except(world: World, node: FakeNode, bad: str, look: Any) -> None:
     """Make the node run every style except `bad`, which fails immediately."""
     for _ in range(400):
         if look():
@@ -83,7 +83,7 @@ async def test_healthy_canaries_are_promoted_by_the_leader() -> None:
         assert (
             latest(world).status_description == "Deployment is running pending automatic promotion"
         )
-        await world.obeyed([node], lambda: latest(world).status == "successful")
+        await world.sync_until([node], lambda: latest(world).status == "successful")
         assert [style_of(a) for a in node.wanted()] == ["b"] * 3
 
 
@@ -93,12 +93,12 @@ async def test_failed_deployment_reverts_to_the_last_stable_version() -> None:
         await stable(world, node, spec("good"))
         kept = {a.id for a in node.wanted()}
         await world.register(spec("bad", policy=NEVER))
-        await obey_but(world, node, "bad", lambda: latest(world).job_version == 2)
-        failed = of_version(world, 1)
+        await sync_except(world, node, "bad", lambda: latest(world).job_version == 2)
+        failed = deployment_for_version(world, 1)
         assert failed is not None
         assert failed.status == "failed"
         assert failed.status_description.endswith(" - rolling back to job version 0")
-        await obey_but(world, node, "bad", lambda: latest(world).status == "successful")
+        await sync_except(world, node, "bad", lambda: latest(world).status == "successful")
         now = world.state.job("default", "web")
         assert now is not None
         assert (now.version, now.stable) == (2, True)
@@ -110,9 +110,9 @@ async def test_a_rollback_that_fails_does_not_roll_back_again() -> None:
         node = await world.node()
         await stable(world, node, spec("good", policy=NEVER, Canary=0, AutoPromote=False))
         await world.register(spec("bad", policy=NEVER, Canary=0, AutoPromote=False))
-        await obey_but(world, node, "bad", lambda: latest(world).job_version == 2)
+        await sync_except(world, node, "bad", lambda: latest(world).job_version == 2)
         # The previously stable version now fails too.
-        await obey_but(world, node, "good", lambda: latest(world).status == "failed")
+        await sync_except(world, node, "good", lambda: latest(world).status == "failed")
         assert latest(world).status_description.endswith(
             " - not rolling back to stable job version 2 as current job has same specification"
         )
@@ -156,12 +156,12 @@ async def test_manual_failure_returns_the_rollback_version(
         ended = world.state.deployment(identity)
         assert ended is not None
         assert ended.status_description == f"{reason} - rolling back to job version 0"
-        await world.obeyed([node], lambda: latest(world).status == "successful")
+        await world.sync_until([node], lambda: latest(world).status == "successful")
         assert [style_of(a) for a in node.wanted()] == ["a"] * 3
 
 
 async def test_one_group_of_several_is_promoted_alone_and_the_rest_waits() -> None:
-    def made(style: str) -> dict[str, Any]:
+    def make_job(style: str) -> dict[str, Any]:
         single = job("web", count=1, config={"style": style}, Update=rolling(Canary=1))
         (group,) = single["TaskGroups"]
         single["TaskGroups"] = [{**group, "Name": name} for name in ("api", "ui")]
@@ -169,9 +169,9 @@ async def test_one_group_of_several_is_promoted_alone_and_the_rest_waits() -> No
 
     async with running() as world:
         node = await world.node()
-        await stable(world, node, made("a"))
-        await world.register(made("b"))
-        await world.obeyed(
+        await stable(world, node, make_job("a"))
+        await world.register(make_job("b"))
+        await world.sync_until(
             [node],
             lambda: (
                 latest(world).job_version == 1
@@ -180,7 +180,7 @@ async def test_one_group_of_several_is_promoted_alone_and_the_rest_waits() -> No
         )
         call = DeploymentPromoteWrite(deployment_id=latest(world).id, groups=["api"])
         await world.call(deployments.PROMOTE, call)
-        await world.obeyed([node], lambda: len(node.wanted()) == 3)
+        await world.sync_until([node], lambda: len(node.wanted()) == 3)
         assert sorted((a.task_group, style_of(a)) for a in node.wanted()) == [
             ("api", "b"),
             ("ui", "a"),
@@ -191,7 +191,7 @@ async def test_one_group_of_several_is_promoted_alone_and_the_rest_waits() -> No
         )
         call = DeploymentPromoteWrite(deployment_id=latest(world).id, groups=["ui"])
         await world.call(deployments.PROMOTE, call)
-        await world.obeyed([node], lambda: latest(world).status == "successful")
+        await world.sync_until([node], lambda: latest(world).status == "successful")
 
 
 # -- decisions -----------------------------------------------------------------------------------------------
@@ -300,7 +300,7 @@ async def test_system_job_promotes_canaries_and_reverts_a_bad_version() -> None:
     async with running() as world:
         nodes = [await world.node(f"n{number}") for number in range(3)]
 
-        async def obeying(look: Any) -> None:
+        async def sync_until(look: Any) -> None:
             for _ in range(800):
                 if look():
                     return
@@ -316,18 +316,18 @@ async def test_system_job_promotes_canaries_and_reverts_a_bad_version() -> None:
 
         await world.register(everywhere("a"))
         await world.settled()
-        await obeying(lambda: latest(world).status == "successful")
+        await sync_until(lambda: latest(world).status == "successful")
         await world.register(everywhere("b"))
         await world.settled()
-        await obeying(
+        await sync_until(
             lambda: latest(world).job_version == 1 and latest(world).status == "successful"
         )
         await world.register(everywhere("bad"))
         await world.settled()
-        await obeying(
+        await sync_until(
             lambda: latest(world).job_version == 3 and latest(world).status == "successful"
         )
-        failed = of_version(world, 2)
+        failed = deployment_for_version(world, 2)
         assert failed is not None
         assert failed.status_description.endswith("rolling back to job version 1")
         alive = [a for n in nodes for a in n.wanted() if a.client_status == "running"]
@@ -342,12 +342,16 @@ async def test_revert_during_a_rollout_needs_no_canaries() -> None:
         node = await world.node()
         await stable(world, node, spec("a", AutoPromote=False))
         await world.register(spec("b", AutoPromote=False))
-        await world.obeyed([node], lambda: latest(world).job_version == 1 and healthy(world) == 1)
+        await world.sync_until(
+            [node], lambda: latest(world).job_version == 1 and healthy(world) == 1
+        )
         identity = latest(world).id
         await world.call(deployments.PROMOTE, DeploymentPromoteWrite(deployment_id=identity))
         await world.until(lambda: [style_of(a) for a in node.wanted()].count("b") == 2)
         await world.write(deployments.FAIL, identity)
-        await world.obeyed([node], lambda: latest(world).job_version == 2 and ended(world))
+        await world.sync_until(
+            [node], lambda: latest(world).job_version == 2 and is_finished(world)
+        )
         assert latest(world).status == "successful"
         assert [style_of(a) for a in node.wanted()] == ["a"] * 3
 
@@ -364,7 +368,7 @@ async def test_initially_blocked_canaries_are_still_promoted() -> None:
         assert latest(world).job_version == 1
         await asyncio.sleep(300)
         other = await world.node("n1")
-        await world.obeyed([node, other], lambda: latest(world).status == "successful")
+        await world.sync_until([node, other], lambda: latest(world).status == "successful")
         assert [style_of(a) for a in (*node.wanted(), *other.wanted())] == ["b"]
 
 
@@ -383,8 +387,8 @@ async def test_draining_unready_canaries_does_not_break_the_deployment() -> None
         third = await world.node("n2")
         drain = NodeDrainWrite(node_id=second.id, spec=DrainSpec(deadline=3600 * SECOND))
         await world.call(nodes.DRAIN, drain)
-        await world.obeyed(
-            [first, second, third], lambda: latest(world).job_version == 1 and ended(world)
+        await world.sync_until(
+            [first, second, third], lambda: latest(world).job_version == 1 and is_finished(world)
         )
         assert latest(world).status == "successful"
         alive = [a for n in (first, second, third) for a in n.wanted()]
@@ -398,7 +402,9 @@ async def test_scaling_down_during_canaries_succeeds() -> None:
         await world.register(spec("b", count=5))
         await world.until(lambda: latest(world).job_version == 1 and len(node.wanted()) == 6)
         await world.register(spec("b", count=2))
-        await world.obeyed([node], lambda: latest(world).job_version == 2 and ended(world))
+        await world.sync_until(
+            [node], lambda: latest(world).job_version == 2 and is_finished(world)
+        )
         assert latest(world).status == "successful"
         assert [style_of(a) for a in node.wanted()] == ["b"] * 2
 
@@ -407,7 +413,7 @@ def healthy(world: World) -> int:
     return sum(s.healthy_allocs for s in (latest(world).task_groups or {}).values())
 
 
-def ended(world: World) -> bool:
+def is_finished(world: World) -> bool:
     return latest(world).status not in DEPLOYMENT_ACTIVE
 
 
@@ -427,10 +433,12 @@ async def test_rollback_keeps_the_scaled_count() -> None:
         await stable(world, node, scaled("a"))
         await world.call(jobs.SCALE, JobScale(job_id="web", group="group", count=4))
         await world.settled()
-        await world.obeyed([node], lambda: latest(world).status == "successful")
+        await world.sync_until([node], lambda: latest(world).status == "successful")
         await world.register(scaled("b"))
         await world.until(lambda: latest(world).job_version == 2)
         await world.write(deployments.FAIL, latest(world).id)
-        await world.obeyed([node], lambda: latest(world).job_version == 3 and ended(world))
+        await world.sync_until(
+            [node], lambda: latest(world).job_version == 3 and is_finished(world)
+        )
         assert (latest(world).status, count()) == ("successful", 4)
         assert [style_of(a) for a in node.wanted()] == ["a"] * 4

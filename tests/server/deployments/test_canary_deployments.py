@@ -27,9 +27,9 @@ def latest(world: World) -> Deployment:
 
 async def canaries_are_healthy(world: World, node) -> None:
     await world.register(spec("a"))
-    await world.obeyed([node], lambda: latest(world).status == "successful")
+    await world.sync_until([node], lambda: latest(world).status == "successful")
     await world.register(spec("b"))
-    await world.obeyed(
+    await world.sync_until(
         [node],
         lambda: (
             latest(world).job_version == 1
@@ -51,7 +51,7 @@ async def test_a_canary_waits_past_the_deadline_and_is_then_promoted() -> None:
             )
         )
         assert response["EvalID"]
-        await world.obeyed([node], lambda: latest(world).status == "successful")
+        await world.sync_until([node], lambda: latest(world).status == "successful")
         assert [a.job.version for a in node.wanted()] == [1, 1, 1]
         with pytest.raises(NomadError, match="can't promote terminal deployment"):
             await world.call(
@@ -63,7 +63,7 @@ async def test_canaries_that_are_not_healthy_are_not_promoted() -> None:
     async with running() as world:
         node = await world.node()
         await world.register(spec("a"))
-        await world.obeyed([node], lambda: latest(world).status == "successful")
+        await world.sync_until([node], lambda: latest(world).status == "successful")
         await world.register(spec("b"))
         await world.until(lambda: latest(world).job_version == 1)
         await world.settled()
@@ -92,7 +92,7 @@ async def test_replacing_the_only_node_before_promotion_restores_all_allocations
         await world.until(lambda: all(a.client_status == "lost" for a in node.allocs()))
         await world.settled()
         other = await world.node("n1")
-        await world.obeyed([other], lambda: len(other.wanted()) == 4)
+        await world.sync_until([other], lambda: len(other.wanted()) == 4)
         assert sorted(a.job.version for a in other.wanted()) == [0, 0, 0, 1]
 
 
@@ -105,7 +105,7 @@ async def test_a_canary_that_cannot_start_fails_the_deployment_and_leaves_the_ol
     async with running() as world:
         node = await world.node()
         await world.register(spec("a"))
-        await world.obeyed([node], lambda: latest(world).status == "successful")
+        await world.sync_until([node], lambda: latest(world).status == "successful")
         await world.register(spec("b", group={"ReschedulePolicy": policy}))
         await world.until(lambda: latest(world).job_version == 1)
         for _ in range(90 if unlimited else 3):
@@ -127,7 +127,7 @@ async def test_a_service_with_a_static_port_on_one_node_can_be_updated_again_and
         for number in range(3):
             new_job = job(config={"style": str(number)}, Update=rolling(), group=network)
             await world.register(new_job)
-            await world.obeyed(
+            await world.sync_until(
                 [node],
                 lambda: (latest(world).job_version, latest(world).status) == (number, "successful"),  # noqa: B023 - awaited at once
             )

@@ -42,9 +42,11 @@ async def test_the_canaries_errors_are_added_up_across_nodes(reports, is_canary,
             )
 
         await world.register(site("a"))
-        await world.obeyed(nodes, lambda: deployment(0) and deployment(0).status == "successful")
+        await world.sync_until(
+            nodes, lambda: deployment(0) and deployment(0).status == "successful"
+        )
         await world.register(site("b"))
-        await world.obeyed(
+        await world.sync_until(
             nodes, lambda: deployment(1) and deployment(1).task_groups["group"].healthy_allocs
         )
         # The nodes' samples arrive after the canary is healthy.

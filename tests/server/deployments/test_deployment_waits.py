@@ -12,7 +12,7 @@ from nomadpy.server.deployments.waits import no_room_text
 from tests.support.server.server_world import SECOND, World, job, rolling, running
 
 
-async def said(world: World, group: str = "group") -> str:
+async def wait_reason(world: World, group: str = "group") -> str:
     """Return the reason that a client sees, asserting that both routes agree."""
     latest = await world.get(jobs.LATEST_DEPLOYMENT, "web")
     same = await world.get(deployments.GET, latest["ID"])
@@ -20,7 +20,7 @@ async def said(world: World, group: str = "group") -> str:
     return str(latest["WaitsFor"][group])
 
 
-def pulling(message: str) -> dict[str, TaskState]:
+def pulling_state(message: str) -> dict[str, TaskState]:
     event = TaskEvent(type="Driver", time=SECOND, driver_message=message)
     return {"task": TaskState(state="pending", events=[event])}
 
@@ -31,30 +31,31 @@ async def test_each_rollout_step_has_a_description() -> None:
         await world.register(job(count=3, Update=rolling(MaxParallel=3)))
         await world.settled()
         first, second, third = sorted(node.wanted(), key=lambda a: (a.create_index, a.id))
-        text = await said(world)
+        text = await wait_reason(world)
         assert text.startswith(
             f"0 of 3 healthy; allocation {first.id[:8]} and 2 more are starting and must be"
         )
         await node.report(first, second, healthy=True)
-        await node.report(third, status="pending", tasks=pulling("Downloading image web:2"))
+        await node.report(third, status="pending", tasks=pulling_state("Downloading image web:2"))
         assert (
-            await said(world) == f"2 of 3 healthy; allocation {third.id[:8]} is pulling its image"
+            await wait_reason(world)
+            == f"2 of 3 healthy; allocation {third.id[:8]} is pulling its image"
         )
         await node.report(third, status="running")
-        text = await said(world)
+        text = await wait_reason(world)
         assert text.startswith(
             f"2 of 3 healthy; allocation {third.id[:8]} is not healthy yet (deadline "
         )
         assert text.endswith(" UTC)")
         await node.report(third, status="failed", healthy=False)
         await world.settled()
-        assert "failed and will be " in await said(world)
+        assert "failed and will be " in await wait_reason(world)
         await world.write(
             deployments.PAUSE,
             world.state.deployments_by_job("default", "web")[0].id,
             flags={"pause": "true"},
         )
-        assert "paused" in await said(world)
+        assert "paused" in await wait_reason(world)
 
 
 async def test_blocked_group_reports_the_missing_resources() -> None:
@@ -62,7 +63,7 @@ async def test_blocked_group_reports_the_missing_resources() -> None:
         await world.node()
         await world.register(job(count=2, cpu=1500, Update=rolling()))
         await world.settled()
-        assert await said(world) == "0 of 2 healthy; no node fits: 1 without enough cpu"
+        assert await wait_reason(world) == "0 of 2 healthy; no node fits: 1 without enough cpu"
 
 
 async def test_canaries_report_manual_or_automatic_promotion() -> None:
@@ -75,7 +76,7 @@ async def test_canaries_report_manual_or_automatic_promotion() -> None:
             fresh = [a for a in node.wanted() if a.client_status == "pending"]
             await node.report(*fresh, status="running")
             kind = "canaries " if style == "b" else ""
-            assert await said(world) == (
+            assert await wait_reason(world) == (
                 f"0 of 1 {kind}healthy; allocation {fresh[0].id[:8]} is waiting to be marked healthy"
             )
             latest = world.state.latest_deployment("default", "web")
@@ -83,7 +84,7 @@ async def test_canaries_report_manual_or_automatic_promotion() -> None:
             call = DeploymentHealthWrite(deployment_id=latest.id, healthy=[fresh[0].id])
             await world.call(deployments.SET_ALLOC_HEALTH, call)
             await asyncio.sleep(1)
-        assert await said(world) == "1 of 1 canaries healthy; waiting for promotion"
+        assert await wait_reason(world) == "1 of 1 canaries healthy; waiting for promotion"
         await world.call(deployments.PROMOTE, DeploymentPromoteWrite(deployment_id=latest.id))
         await world.until(
             lambda: world.state.latest_deployment("default", "web").status == "successful"  # type: ignore[union-attr]

@@ -84,7 +84,7 @@ async def test_a_new_version_rolls_out_step_by_step_and_becomes_stable() -> None
         node = await world.node()
         await world.register(job(count=3, Update=rolling(), Meta={"v": "0"}))
         await world.settled()
-        await world.obeyed([node], lambda: latest(world).status == "successful")
+        await world.sync_until([node], lambda: latest(world).status == "successful")
         await world.register(job(count=3, Update=rolling(), Meta={"v": "1"}))
         await world.settled()
         assert versions(node) == [0, 0, 1]
@@ -96,7 +96,7 @@ async def test_a_new_version_rolls_out_step_by_step_and_becomes_stable() -> None
                 await node.report(alloc, status="running")
         await asyncio.sleep(5)
         assert versions(node) == [0, 0, 1]
-        await world.obeyed([node], lambda: latest(world).status == "successful")
+        await world.sync_until([node], lambda: latest(world).status == "successful")
         assert versions(node) == [1, 1, 1]
         assert latest(world).status_description == "Deployment completed successfully"
         stored = world.state.job("default", "web")
@@ -167,7 +167,7 @@ async def test_a_paused_deployment_takes_no_step_and_a_resumed_one_continues() -
     async with running() as world:
         node = await world.node()
         await world.register(job(count=2, Update=rolling(), Meta={"v": "0"}))
-        await world.obeyed([node], lambda: latest(world).status == "successful")
+        await world.sync_until([node], lambda: latest(world).status == "successful")
         await world.register(job(count=2, Update=rolling(), Meta={"v": "1"}))
         await world.settled()
         identity = latest(world).id
@@ -179,7 +179,7 @@ async def test_a_paused_deployment_takes_no_step_and_a_resumed_one_continues() -
         assert versions(node) == [0, 1]
         assert latest(world).status == "paused"
         await world.write(deployments.PAUSE, identity, flags={"pause": "false"})
-        await world.obeyed([node], lambda: latest(world).status == "successful")
+        await world.sync_until([node], lambda: latest(world).status == "successful")
         assert versions(node) == [1, 1]
 
 
@@ -187,7 +187,7 @@ async def test_a_failed_deployment_stops_rolling_until_the_next_version() -> Non
     async with running() as world:
         node = await world.node()
         await world.register(job(count=3, Update=rolling(), Meta={"v": "0"}))
-        await world.obeyed([node], lambda: latest(world).status == "successful")
+        await world.sync_until([node], lambda: latest(world).status == "successful")
         await world.register(job(count=3, Update=rolling(), Meta={"v": "1"}))
         await world.settled()
         response = await world.write(deployments.FAIL, latest(world).id)
@@ -198,7 +198,7 @@ async def test_a_failed_deployment_stops_rolling_until_the_next_version() -> Non
         assert versions(node) == [0, 0, 1]
         assert latest(world).status_description == "Deployment marked as failed"
         await world.register(job(count=3, Update=rolling(), Meta={"v": "2"}))
-        await world.obeyed([node], lambda: versions(node) == [2, 2, 2])
+        await world.sync_until([node], lambda: versions(node) == [2, 2, 2])
 
 
 async def test_a_newer_version_cancels_the_deployment_before_it() -> None:
@@ -231,7 +231,7 @@ async def test_a_deployment_that_ended_cannot_be_changed(
     async with running() as world:
         node = await world.node()
         await world.register(job(Update=rolling()))
-        await world.obeyed([node], lambda: latest(world).status == "successful")
+        await world.sync_until([node], lambda: latest(world).status == "successful")
         with pytest.raises(ValidationError, match=text):
             await world.call(method, Write(id=latest(world).id, flags=flags))
         with pytest.raises(NotFoundError, match="deployment not found"):
@@ -256,7 +256,7 @@ async def test_watcher_survives_a_failed_write() -> None:
 
         core.propose = fails  # type: ignore[method-assign]
         await world.register(job(count=2, Update=rolling()))
-        await world.obeyed([node], lambda: latest(world).status == "successful")
+        await world.sync_until([node], lambda: latest(world).status == "successful")
         assert failures == 2
 
 

@@ -12,7 +12,7 @@ from nomadpy.rpc.methods import deployments
 from nomadpy.runtime.errors import NomadError
 from tests.support.server.server_world import World, body, job, rolling, running
 
-BY_HAND = rolling(HealthCheck="manual")
+MANUAL_HEALTH = rolling(HealthCheck="manual")
 
 
 def latest(world: World) -> Deployment:
@@ -29,13 +29,13 @@ async def set_health(world: World, **health: Any) -> Any:
 async def test_a_rollout_takes_a_step_for_each_allocation_that_is_set_healthy() -> None:
     async with running() as world:
         node = await world.node()
-        await world.register(job(count=2, Update=BY_HAND, Meta={"v": "0"}))
+        await world.register(job(count=2, Update=MANUAL_HEALTH, Meta={"v": "0"}))
         await world.settled()
         await node.report(*node.wanted(), status="running")
         response = await set_health(world, healthy=[a.id for a in node.wanted()])
         assert (await world.evaluated(response["EvalID"])).triggered_by == "deployment-watcher"
         await world.until(lambda: latest(world).status == "successful")
-        await world.register(job(count=2, Update=BY_HAND, Meta={"v": "1"}))
+        await world.register(job(count=2, Update=MANUAL_HEALTH, Meta={"v": "1"}))
         for new in (1, 2):
 
             def step(new: int = new) -> Any:
@@ -52,7 +52,7 @@ async def test_a_rollout_takes_a_step_for_each_allocation_that_is_set_healthy() 
 async def test_an_allocation_that_is_set_unhealthy_fails_the_deployment() -> None:
     async with running() as world:
         node = await world.node()
-        await world.register(job(count=2, Update=BY_HAND))
+        await world.register(job(count=2, Update=MANUAL_HEALTH))
         await world.settled()
         first, second = node.wanted()
         await node.report(first, second, status="running")
@@ -72,7 +72,7 @@ async def test_an_allocation_that_is_set_unhealthy_fails_the_deployment() -> Non
 async def test_empty_requests_and_unrelated_allocations_are_rejected() -> None:
     async with running() as world:
         node = await world.node()
-        await world.register(job(count=1, Update=BY_HAND))
+        await world.register(job(count=1, Update=MANUAL_HEALTH))
         await world.register(job("other"))
         await world.settled()
         (unrelated,) = [a for a in node.wanted() if a.job_id == "other"]
@@ -88,7 +88,7 @@ async def test_empty_requests_and_unrelated_allocations_are_rejected() -> None:
 async def test_single_region_deployment_cannot_be_unblocked() -> None:
     async with running() as world:
         await world.node()
-        await world.register(job(count=1, Update=BY_HAND))
+        await world.register(job(count=1, Update=MANUAL_HEALTH))
         await world.settled()
         with pytest.raises(NomadError, match="can't unblock running deployment"):
             await world.write(deployments.UNBLOCK, latest(world).id)

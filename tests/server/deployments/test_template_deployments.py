@@ -46,7 +46,7 @@ async def report(node: FakeNode, *allocs: Allocation) -> None:
 async def deployed(world: World, node: FakeNode, **update: Any) -> None:
     await world.register(spec(**update))
     await world.settled()
-    await world.obeyed([node], lambda: latest(world).status == "successful")
+    await world.sync_until([node], lambda: latest(world).status == "successful")
 
 
 async def test_reports_of_all_instances_give_one_rolling_deployment() -> None:
@@ -58,7 +58,7 @@ async def test_reports_of_all_instances_give_one_rolling_deployment() -> None:
         await world.until(lambda: latest(world).job_version == 1)
         assert sorted(version(a) for a in node.wanted()) == [0, 0, 1], "one at a time"
         await report(node, old[2])
-        await world.obeyed([node], lambda: latest(world).status == "successful")
+        await world.sync_until([node], lambda: latest(world).status == "successful")
         await asyncio.sleep(60)
         current = world.state.job("default", "web")
         assert current is not None
@@ -80,7 +80,7 @@ async def test_a_change_that_breaks_the_job_is_held_up_by_canaries_and_not_tried
         )
         await node.report(canary, status="failed", healthy=False)
         await world.until(lambda: latest(world).job_version == 2, "the way back")
-        await world.obeyed([node], lambda: latest(world).status == "successful")
+        await world.sync_until([node], lambda: latest(world).status == "successful")
         await asyncio.sleep(300)
         assert latest(world).job_version == 2, "the old reports count no more"
         alive = [a for a in node.wanted() if a.client_status == "running"]

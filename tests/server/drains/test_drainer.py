@@ -512,7 +512,7 @@ async def test_during_a_deployment_a_drain_waits_for_health() -> None:
         await asyncio.sleep(5)
         # Both are running, but neither is reported healthy.
         assert len(drained.wanted()) >= 1
-        await world.obeyed(nodes, lambda: done(world, drained), "the drain to end")
+        await world.sync_until(nodes, lambda: done(world, drained), "the drain to end")
         assert sum(len(n.wanted()) for n in nodes) == 2
 
 
@@ -533,5 +533,5 @@ async def test_failed_step_is_retried() -> None:
         core.propose = fails_twice  # type: ignore[method-assign]
         drained = next(n for n in nodes if n.wanted())
         await drain(world, drained)
-        await world.obeyed(nodes, lambda: done(world, drained), "the drain to end")
+        await world.sync_until(nodes, lambda: done(world, drained), "the drain to end")
         assert failures == 2

@@ -73,7 +73,7 @@ def test_plan_conflicts_are_unblocked_separately() -> None:
 
 
 classes = st.sampled_from(["c1", "c2", "c3", "c4"])
-asleep_ones = st.lists(
+blocked_eval_lists = st.lists(
     st.tuples(
         st.dictionaries(classes, st.booleans()),
         st.booleans(),
@@ -88,7 +88,7 @@ def by_node(eligible: dict[str, bool], *, escaped: bool, quota: str, name: str) 
     return escaped or ((not quota or bool(eligible)) and eligible.get(name, True))
 
 
-@given(waiting=asleep_ones, news=st.lists(st.tuples(st.booleans(), classes), max_size=6))
+@given(waiting=blocked_eval_lists, news=st.lists(st.tuples(st.booleans(), classes), max_size=6))
 def test_change_unblocks_exactly_the_evaluations_it_may_help(
     waiting: list[tuple[dict[str, bool], bool, str]], news: list[tuple[bool, str]]
 ) -> None:
@@ -124,7 +124,7 @@ def test_change_unblocks_exactly_the_evaluations_it_may_help(
     assert len(blocked) == len(asleep)
 
 
-@given(waiting=asleep_ones, name=classes)
+@given(waiting=blocked_eval_lists, name=classes)
 def test_changes_before_blocking_are_not_missed(
     waiting: list[tuple[dict[str, bool], bool, str]], name: str
 ) -> None:

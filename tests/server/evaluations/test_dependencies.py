@@ -239,7 +239,7 @@ async def test_the_groups_of_a_service_start_and_are_updated_in_order() -> None:
                     and all(a.job and a.job.version == number for a in live)
                 )
 
-            await world.obeyed([node], done)
+            await world.sync_until([node], done)
 
 
 async def test_a_repeat_is_rejected_while_an_older_server_could_lead() -> None:

@@ -25,13 +25,13 @@ def gpus(**healthy: bool) -> list[NodeDeviceResource]:
     ]
 
 
-async def tell(node: FakeNode, devices: list[NodeDeviceResource] | None) -> None:
+async def register_devices(node: FakeNode, devices: list[NodeDeviceResource] | None) -> None:
     """Register the node with these devices."""
     resources = msgspec.structs.replace(node.node.node_resources, devices=devices)
     await node.register(node_resources=resources)
 
 
-def wanting(name: str, count: int = 1) -> dict[str, Any]:
+def device_job(name: str, count: int = 1) -> dict[str, Any]:
     new_job = job(name)
     requests = [{"Name": "nvidia/gpu", "Count": count}]
     new_job["TaskGroups"][0]["Tasks"][0]["Resources"]["Devices"] = requests
@@ -39,7 +39,7 @@ def wanting(name: str, count: int = 1) -> dict[str, Any]:
 
 
 async def waits(world: World, name: str, count: int = 1) -> None:
-    response = await world.register(wanting(name, count))
+    response = await world.register(device_job(name, count))
     assert (await world.evaluated(response["EvalID"])).blocked_eval
     await world.settled()
 
@@ -58,31 +58,31 @@ async def test_healthy_or_new_device_unblocks(
 ) -> None:
     async with running(1) as world:
         node = await world.node()
-        await tell(node, before)
+        await register_devices(node, before)
         count = len(after[0].instances or []) - sum(
             not instance.healthy for instance in after[0].instances or []
         )
         await waits(world, "patient", count)
-        await tell(node, after)
+        await register_devices(node, after)
         await world.until(node.wanted, "the placement")
 
 
 async def test_node_of_the_same_class_with_more_devices_unblocks() -> None:
     async with running(1) as world:
-        await tell(await world.node("n0"), gpus(a=True))
+        await register_devices(await world.node("n0"), gpus(a=True))
         await waits(world, "patient", 2)
         other = await world.node("n1")
-        await tell(other, gpus(b=True, c=True))
+        await register_devices(other, gpus(b=True, c=True))
         await world.until(other.wanted, "the placement")
 
 
 async def test_unhealthy_device_does_not_unblock() -> None:
     async with running(1) as world:
         node = await world.node()
-        await tell(node, gpus(a=True, b=True))
+        await register_devices(node, gpus(a=True, b=True))
         await waits(world, "patient", 3)
         known = len(list(world.state.evals()))
-        await tell(node, gpus(a=True, b=False))
+        await register_devices(node, gpus(a=True, b=False))
         await asyncio.sleep(5)
         assert len(list(world.state.evals())) == known
 
@@ -90,8 +90,8 @@ async def test_unhealthy_device_does_not_unblock() -> None:
 async def test_freed_device_unblocks() -> None:
     async with running(1) as world:
         node = await world.node()
-        await tell(node, gpus(a=True))
-        first = await world.register(wanting("first"))
+        await register_devices(node, gpus(a=True))
+        first = await world.register(device_job("first"))
         await world.evaluated(first["EvalID"])
         (alloc,) = node.wanted()
         await waits(world, "second")

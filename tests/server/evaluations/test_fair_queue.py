@@ -31,7 +31,7 @@ def evaluation(
     )
 
 
-def a_broker(weights: dict[str, float] | None = None, **shares: float) -> EvalBroker:
+def make_broker(weights: dict[str, float] | None = None, **shares: float) -> EvalBroker:
     share = (lambda namespace: shares.get(namespace, 0.0)) if shares else None
     broker = EvalBroker(cost=weighted(weights or {}, share))
     broker.set_enabled(True)
@@ -56,7 +56,7 @@ def enqueue(broker: EvalBroker, *evaluations: Evaluation) -> None:
 
 
 def test_backlog_does_not_starve_another_namespace() -> None:
-    broker = a_broker()
+    broker = make_broker()
     enqueue(broker, *(evaluation(n, namespace="busy") for n in range(1000)))
     served(broker, 300)
     enqueue(broker, evaluation(5000, namespace="quiet"))
@@ -64,7 +64,7 @@ def test_backlog_does_not_starve_another_namespace() -> None:
 
 
 def test_higher_priority_gets_more_turns_but_not_all() -> None:
-    broker = a_broker()
+    broker = make_broker()
     enqueue(broker, *(evaluation(n, namespace="high", priority=100) for n in range(300)))
     enqueue(broker, *(evaluation(n, namespace="low", priority=25) for n in range(300)))
     first = served(broker, 100)
@@ -72,7 +72,7 @@ def test_higher_priority_gets_more_turns_but_not_all() -> None:
 
 
 def test_turns_follow_weights() -> None:
-    broker = a_broker({"prod": 4.0})
+    broker = make_broker({"prod": 4.0})
     for name in ("prod", "test"):
         enqueue(broker, *(evaluation(n, namespace=name) for n in range(300)))
     first = served(broker, 100)
@@ -80,7 +80,7 @@ def test_turns_follow_weights() -> None:
 
 
 def test_smaller_cluster_share_is_served_first() -> None:
-    broker = a_broker(rich=0.60, poor=0.05)
+    broker = make_broker(rich=0.60, poor=0.05)
     for name in ("rich", "poor"):
         enqueue(broker, *(evaluation(n, namespace=name) for n in range(300)))
     first = served(broker, 100)
@@ -97,7 +97,7 @@ def test_without_fairness_order_is_by_priority_and_age() -> None:
 
 
 def test_job_with_many_evaluations_does_not_starve_another() -> None:
-    broker = a_broker()
+    broker = make_broker()
     enqueue(broker, *(evaluation(n, job="busy") for n in range(100)))
     enqueue(broker, evaluation(200, job="quiet"))
     jobs = []

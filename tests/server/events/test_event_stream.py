@@ -237,7 +237,7 @@ async def test_events_evicted_during_the_first_line_are_reported_as_a_gap() -> N
     async with running(event_buffer_size=3) as world:
         first = await change(world, "e1", "e2")
 
-        class Slow(LocalStream):
+        class SlowStream(LocalStream):
             async def send(self, chunk: bytes) -> None:
                 await change(world, "e3", "e4", "e5", "e6")
 
@@ -245,7 +245,7 @@ async def test_events_evicted_during_the_first_line_are_reported_as_a_gap() -> N
         context = CallContext(peer=Identity(role="server", region="global", name="s"))
         with pytest.raises(EventsGoneError, match="fell behind"):
             await world.leader.dispatcher.dispatch_stream(
-                "Event.Stream", msgspec.msgpack.encode(request), context, Slow()
+                "Event.Stream", msgspec.msgpack.encode(request), context, SlowStream()
             )
 
 
@@ -337,7 +337,7 @@ async def test_stream_ends_when_its_token_is_revoked_or_loses_permissions(namesp
             ) as reader:
                 assert await reader.line() == {}
                 if action == "revoke":
-                    await root.ask(acl.DELETE_TOKEN, revoked["AccessorID"])
+                    await root.write_by_id(acl.DELETE_TOKEN, revoked["AccessorID"])
                 else:
                     await root.policy("jobs", 'namespace "red" { policy = "read" }')
                 await change(root.world, action)

@@ -33,7 +33,7 @@ _SEALED = Sealed("k1", b"n" * 12, b"ciphertext")
 _LOCK = "the-id-of-a-lock"
 
 
-def of(kind: type, **changes: object) -> c.Command:
+def sample_command(kind: type, **changes: object) -> c.Command:
     """Return a sample command with overrides."""
     return msgspec.structs.replace(SAMPLES[kind], **changes)
 
@@ -58,28 +58,31 @@ _METHOD = AuthMethod(
 _SERVICE = ServiceRegistration(id="svc1", service_name="web", address="10.0.0.1", port=80)
 
 BEFORE: list[c.Command] = [
-    of(c.ClusterMetadataSet),
+    sample_command(c.ClusterMetadataSet),
     c.RootKeyUpsert(key=RootKey(key_id="k1", state="active", signing_key_pem=b"private")),
     c.NodeRegister(node=node(status="ready")),
-    of(c.NodePoolUpsert),
+    sample_command(c.NodePoolUpsert),
     c.JobRegister(job=job(), evaluation=evaluation("e1")),
     c.PlanResults(plans=[plan(_CANARY, deployment=_WITH_CANARY)]),
     c.VariableSet(namespace="default", path="app", sealed=_SEALED),
     c.VariableLock(
         namespace="default", path="lock", sealed=_SEALED, lock_id=_LOCK, ttl=15, delay=0
     ),
-    of(c.HostVolumeUpsert),
-    of(c.ACLPolicyUpsert),
-    of(c.ACLRoleUpsert),
+    sample_command(c.HostVolumeUpsert),
+    sample_command(c.ACLPolicyUpsert),
+    sample_command(c.ACLRoleUpsert),
     c.ACLTokenUpsert(
-        tokens=[msgspec.structs.replace(t, create_index=0) for t in of(c.ACLTokenUpsert).tokens]
+        tokens=[
+            msgspec.structs.replace(t, create_index=0)
+            for t in sample_command(c.ACLTokenUpsert).tokens
+        ]
     ),
     c.ACLAuthMethodUpsert(methods=[_METHOD]),
-    of(c.ACLBindingRuleUpsert),
-    of(c.QuotaUpsert),
-    of(c.JobPolicyUpsert),
-    of(c.FrameworkUpsert),
-    of(c.NamespaceUpsert),
+    sample_command(c.ACLBindingRuleUpsert),
+    sample_command(c.QuotaUpsert),
+    sample_command(c.JobPolicyUpsert),
+    sample_command(c.FrameworkUpsert),
+    sample_command(c.NamespaceUpsert),
     c.ServiceReport(node_id="n1", services={"a1": [_SERVICE]}),
 ]
 _EVAL = evaluation("e9")
@@ -111,7 +114,7 @@ EXPECTED: list[tuple[c.Command, str]] = [
         c.NodeStatus(node_id="n1", status="down", evaluations=[_EVAL]),
         "NodeStreamEvent: ServiceDeregistration: Node/n1 HostVolume/v1 Evaluation/e9 Service/svc1",
     ),
-    (of(c.NodeDrain, evaluations=[]), "NodeDrain: Node/n1"),
+    (sample_command(c.NodeDrain, evaluations=[]), "NodeDrain: Node/n1"),
     (c.NodeSuspicion(suspect={"n1": True}), "NodeStreamEvent: Node/n1"),
     (c.NodeEligibility(node_id="n1", eligibility="ineligible"), "NodeDrain: Node/n1"),
     (
@@ -137,7 +140,7 @@ EXPECTED: list[tuple[c.Command, str]] = [
         c.DeploymentAllocHealth(deployment_id="d1", healthy=["a1"]),
         "DeploymentAllocHealth: Allocation/a1 Deployment/d1",
     ),
-    (of(c.NodePoolUpsert), "NodePoolUpserted: NodePool/gpu"),
+    (sample_command(c.NodePoolUpsert), "NodePoolUpserted: NodePool/gpu"),
     (c.NodePoolDelete(names=["gpu"]), "NodePoolDeleted: NodePool/gpu"),
     (
         c.SchedulerConfigSet(config=SchedulerConfiguration(scheduler_algorithm="spread")),
@@ -147,9 +150,9 @@ EXPECTED: list[tuple[c.Command, str]] = [
         c.AutopilotConfigSet(config=AutopilotConfiguration(min_quorum=3)),
         "AutopilotConfigurationUpdated: Operator/autopilot",
     ),
-    (of(c.RootKeyUpsert), ""),
+    (sample_command(c.RootKeyUpsert), ""),
     (c.RootKeyDelete(key_id="k0"), ""),
-    (of(c.ClusterMetadataSet), ""),
+    (sample_command(c.ClusterMetadataSet), ""),
     (c.DeploymentDelete(ids=["d1"]), ""),
     (c.JobBatchPurge(jobs=[("default", "web")]), "JobBatchDeregistered: Job/web"),
     (c.ReconcileSummaries(), ""),
@@ -179,21 +182,21 @@ EXPECTED: list[tuple[c.Command, str]] = [
         ),
         "",
     ),
-    (of(c.RestorePart, number=0), ""),
-    (of(c.Checkpoint), ""),
+    (sample_command(c.RestorePart, number=0), ""),
+    (sample_command(c.Checkpoint), ""),
     (c.LogFormatSet(version=2), ""),
-    (of(c.HostVolumeUpsert), "HostVolumeRegistered: HostVolume/v1"),
-    (of(c.HostVolumeOperationSet), "HostVolumeOperationUpdated: HostVolume/v1"),
-    (of(c.HostVolumeDelete), "HostVolumeDeleted: HostVolume/v1"),
-    (of(c.VolumeClaimDelete), ""),
+    (sample_command(c.HostVolumeUpsert), "HostVolumeRegistered: HostVolume/v1"),
+    (sample_command(c.HostVolumeOperationSet), "HostVolumeOperationUpdated: HostVolume/v1"),
+    (sample_command(c.HostVolumeDelete), "HostVolumeDeleted: HostVolume/v1"),
+    (sample_command(c.VolumeClaimDelete), ""),
     (
-        of(c.PackedPlans),
+        sample_command(c.PackedPlans),
         "EvaluationUpdated: PlanResult: Allocation/a1 Allocation/a2 Evaluation/e1 Evaluation/e2 Deployment/d1",
     ),
     (
         c.ACLBootstrap(
             token=msgspec.structs.replace(
-                of(c.ACLBootstrap).token,
+                sample_command(c.ACLBootstrap).token,
                 accessor_id="t2",
                 secret_id="other",
                 type="management",
@@ -207,61 +210,69 @@ EXPECTED: list[tuple[c.Command, str]] = [
     ),
     (
         c.ACLPolicyUpsert(
-            policies=[msgspec.structs.replace(of(c.ACLPolicyUpsert).policies[0], name="new")]
+            policies=[
+                msgspec.structs.replace(sample_command(c.ACLPolicyUpsert).policies[0], name="new")
+            ]
         ),
         "ACLPolicyUpserted: ACLPolicy/new",
     ),
-    (of(c.ACLPolicyDelete), "ACLPolicyDeleted: ACLPolicy/readonly"),
+    (sample_command(c.ACLPolicyDelete), "ACLPolicyDeleted: ACLPolicy/readonly"),
     (
         c.ACLTokenUpsert(
-            tokens=[msgspec.structs.replace(of(c.ACLTokenUpsert).tokens[0], name="renamed")]
+            tokens=[
+                msgspec.structs.replace(sample_command(c.ACLTokenUpsert).tokens[0], name="renamed")
+            ]
         ),
         "ACLTokenUpserted: ACLToken/t1",
     ),
-    (of(c.ACLTokenDelete, only_expired=False), "ACLTokenDeleted: ACLToken/t1"),
+    (sample_command(c.ACLTokenDelete, only_expired=False), "ACLTokenDeleted: ACLToken/t1"),
     (
         c.ACLRoleUpsert(
-            roles=[msgspec.structs.replace(of(c.ACLRoleUpsert).roles[0], description="changed")]
+            roles=[
+                msgspec.structs.replace(
+                    sample_command(c.ACLRoleUpsert).roles[0], description="changed"
+                )
+            ]
         ),
         "ACLRoleUpserted: ACLRole/r1",
     ),
-    (of(c.ACLRoleDelete), "ACLRoleDeleted: ACLRole/r1"),
-    (of(c.OneTimeTokenUpsert), ""),
-    (of(c.OneTimeTokenDelete, secret_id=""), ""),
+    (sample_command(c.ACLRoleDelete), "ACLRoleDeleted: ACLRole/r1"),
+    (sample_command(c.OneTimeTokenUpsert), ""),
+    (sample_command(c.OneTimeTokenDelete, secret_id=""), ""),
     (c.ACLAuthMethodUpsert(methods=[_METHOD]), "ACLAuthMethodUpserted: ACLAuthMethod/sso"),
-    (of(c.ACLAuthMethodDelete), "ACLAuthMethodDeleted: ACLAuthMethod/sso"),
-    (of(c.ACLBindingRuleUpsert), "ACLBindingRuleUpserted: ACLBindingRule/b1"),
-    (of(c.ACLBindingRuleDelete), "ACLBindingRuleDeleted: ACLBindingRule/b1"),
-    (of(c.NamespaceUpsert), ""),
-    (of(c.NamespaceDelete), ""),
-    (of(c.QuotaUpsert), ""),
+    (sample_command(c.ACLAuthMethodDelete), "ACLAuthMethodDeleted: ACLAuthMethod/sso"),
+    (sample_command(c.ACLBindingRuleUpsert), "ACLBindingRuleUpserted: ACLBindingRule/b1"),
+    (sample_command(c.ACLBindingRuleDelete), "ACLBindingRuleDeleted: ACLBindingRule/b1"),
+    (sample_command(c.NamespaceUpsert), ""),
+    (sample_command(c.NamespaceDelete), ""),
+    (sample_command(c.QuotaUpsert), ""),
     (c.QuotaDelete(names=["none"]), ""),
-    (of(c.PeriodicSkip), ""),
-    (of(c.NodeAuthoritySet), ""),
-    (of(c.JoinTokenUpsert), ""),
-    (of(c.JoinTokenUse, role="server"), ""),
-    (of(c.JoinTokenDelete), ""),
-    (of(c.AgentCertificatesUpsert), ""),
-    (of(c.AgentCertificatesDelete), ""),
-    (of(c.CertificatesRevoke), ""),
-    (of(c.CARotationStart), ""),
-    (of(c.CARotationStep), ""),
-    (of(c.JobPolicyUpsert), ""),
-    (of(c.JobPolicyDelete), ""),
-    (of(c.RegionServersSet), ""),
-    (of(c.Replicate), "ACLPolicyUpserted: ACLPolicy/copied"),
-    (of(c.RecommendationUpsert), ""),
-    (of(c.RecommendationDelete), ""),
-    (of(c.UsageRecord), ""),
-    (of(c.PoolScalingSet), ""),
-    (of(c.FrameworkUpsert), ""),
-    (of(c.FrameworkRoleUpsert), ""),
-    (of(c.FrameworkRoleDelete), ""),
-    (of(c.FrameworkAcknowledge), ""),
-    (of(c.ExecutorLaunch), ""),
-    (of(c.ExecutorReport), ""),
-    (of(c.FrameworkKill), "AllocationUpdateDesiredStatus: Allocation/a7"),
-    (of(c.FrameworkDelete), "AllocationUpdateDesiredStatus: Allocation/a7"),
+    (sample_command(c.PeriodicSkip), ""),
+    (sample_command(c.NodeAuthoritySet), ""),
+    (sample_command(c.JoinTokenUpsert), ""),
+    (sample_command(c.JoinTokenUse, role="server"), ""),
+    (sample_command(c.JoinTokenDelete), ""),
+    (sample_command(c.AgentCertificatesUpsert), ""),
+    (sample_command(c.AgentCertificatesDelete), ""),
+    (sample_command(c.CertificatesRevoke), ""),
+    (sample_command(c.CARotationStart), ""),
+    (sample_command(c.CARotationStep), ""),
+    (sample_command(c.JobPolicyUpsert), ""),
+    (sample_command(c.JobPolicyDelete), ""),
+    (sample_command(c.RegionServersSet), ""),
+    (sample_command(c.Replicate), "ACLPolicyUpserted: ACLPolicy/copied"),
+    (sample_command(c.RecommendationUpsert), ""),
+    (sample_command(c.RecommendationDelete), ""),
+    (sample_command(c.UsageRecord), ""),
+    (sample_command(c.PoolScalingSet), ""),
+    (sample_command(c.FrameworkUpsert), ""),
+    (sample_command(c.FrameworkRoleUpsert), ""),
+    (sample_command(c.FrameworkRoleDelete), ""),
+    (sample_command(c.FrameworkAcknowledge), ""),
+    (sample_command(c.ExecutorLaunch), ""),
+    (sample_command(c.ExecutorReport), ""),
+    (sample_command(c.FrameworkKill), "AllocationUpdateDesiredStatus: Allocation/a7"),
+    (sample_command(c.FrameworkDelete), "AllocationUpdateDesiredStatus: Allocation/a7"),
     (
         c.ServiceReport(
             node_id="n1", services={"a1": [msgspec.structs.replace(_SERVICE, id="svc2")]}
@@ -273,33 +284,33 @@ EXPECTED: list[tuple[c.Command, str]] = [
         c.JobHealthUpdate(changes=[HealthChange(record=HealthRecord(job_id="web"))]),
         "JobHealthUpdated: JobHealth/web",
     ),
-    (of(c.HealthNotificationsDelivered), ""),
-    (of(c.KVApply), ""),
-    (of(c.KVReseal), ""),
-    (of(c.ClusterSettingsWrite), ""),
-    (of(c.AlertsUpdate), "AlertUpdated: Alert/a1"),
-    (of(c.AlertChannelSet), ""),
-    (of(c.AlertNoticesUpdate), ""),
-    (of(c.AlertDelivery), ""),
-    (of(c.AlertSilenceSet), ""),
-    (of(c.WebCertificatesWrite), ""),
-    (of(c.ImagePush), ""),
-    (of(c.ImageUpdate), ""),
-    (of(c.ImageDelete), ""),
-    (of(c.LeaseSet), ""),
-    (of(c.CSIVolumeSet), "CSIVolumeRegistered: CSIVolume/db"),
-    (of(c.CSIVolumeDelete), "CSIVolumeDeregistered: CSIVolume/db"),
-    (of(c.CSIAttachmentSet), ""),
-    (of(c.SessionCreate), ""),
-    (of(c.SessionInvalidate), ""),
-    (of(c.LockDelayEnd), ""),
-    (of(c.ClusterNetworkSet), ""),
-    (of(c.SubnetClaim), ""),
-    (of(c.SubnetRelease), ""),
-    (of(c.AllocAddressBind), ""),
-    (of(c.CatalogRegister), "ServiceRegistration: Service/_external:rds:db1"),
-    (of(c.CatalogDeregister), "ServiceDeregistration: Service/_external:rds:db1"),
-    (of(c.CatalogCheckUpdate), "ServiceRegistration: Service/_external:rds:db1"),
+    (sample_command(c.HealthNotificationsDelivered), ""),
+    (sample_command(c.KVApply), ""),
+    (sample_command(c.KVReseal), ""),
+    (sample_command(c.ClusterSettingsWrite), ""),
+    (sample_command(c.AlertsUpdate), "AlertUpdated: Alert/a1"),
+    (sample_command(c.AlertChannelSet), ""),
+    (sample_command(c.AlertNoticesUpdate), ""),
+    (sample_command(c.AlertDelivery), ""),
+    (sample_command(c.AlertSilenceSet), ""),
+    (sample_command(c.WebCertificatesWrite), ""),
+    (sample_command(c.ImagePush), ""),
+    (sample_command(c.ImageUpdate), ""),
+    (sample_command(c.ImageDelete), ""),
+    (sample_command(c.LeaseSet), ""),
+    (sample_command(c.CSIVolumeSet), "CSIVolumeRegistered: CSIVolume/db"),
+    (sample_command(c.CSIVolumeDelete), "CSIVolumeDeregistered: CSIVolume/db"),
+    (sample_command(c.CSIAttachmentSet), ""),
+    (sample_command(c.SessionCreate), ""),
+    (sample_command(c.SessionInvalidate), ""),
+    (sample_command(c.LockDelayEnd), ""),
+    (sample_command(c.ClusterNetworkSet), ""),
+    (sample_command(c.SubnetClaim), ""),
+    (sample_command(c.SubnetRelease), ""),
+    (sample_command(c.AllocAddressBind), ""),
+    (sample_command(c.CatalogRegister), "ServiceRegistration: Service/_external:rds:db1"),
+    (sample_command(c.CatalogDeregister), "ServiceDeregistration: Service/_external:rds:db1"),
+    (sample_command(c.CatalogCheckUpdate), "ServiceRegistration: Service/_external:rds:db1"),
 ]
 """A command, and the type and objects of the events that it causes after BEFORE."""
 
@@ -312,19 +323,19 @@ _TASK = FrameworkTask(
 )
 _LAUNCH = c.PlanResults(plans=[plan(alloc("a7", job=job()), tasks=[_TASK])])
 FIRST = {
-    c.CSIVolumeDelete: of(c.CSIVolumeSet),
-    c.CSIAttachmentSet: of(c.CSIVolumeSet),
-    c.SubnetClaim: of(c.ClusterNetworkSet),
+    c.CSIVolumeDelete: sample_command(c.CSIVolumeSet),
+    c.CSIAttachmentSet: sample_command(c.CSIVolumeSet),
+    c.SubnetClaim: sample_command(c.ClusterNetworkSet),
     c.FrameworkKill: _LAUNCH,
     c.FrameworkDelete: _LAUNCH,
-    c.CatalogDeregister: of(c.CatalogRegister),
-    c.CatalogCheckUpdate: of(c.CatalogRegister),
+    c.CatalogDeregister: sample_command(c.CatalogRegister),
+    c.CatalogCheckUpdate: sample_command(c.CatalogRegister),
     c.DeploymentPromote: c.DeploymentAllocHealth(deployment_id="d1", healthy=["a1"]),
 }
 """Per-command setup that would change the events of other commands."""
 
 
-def begun() -> tuple[Machine, list[PendingEvent]]:
+def initial_machine() -> tuple[Machine, list[PendingEvent]]:
     machine, emitted = Machine(), []
     machine.store.subscribe(
         lambda changes: emitted.extend(events_of(changes, machine.store.snapshot()))
@@ -334,7 +345,7 @@ def begun() -> tuple[Machine, list[PendingEvent]]:
     return machine, emitted
 
 
-def told(events: list[PendingEvent]) -> str:
+def format_events(events: list[PendingEvent]) -> str:
     """Format events as in EXPECTED."""
     types = sorted({event.type for event in events})
     return " ".join([f"{t}:" for t in types] + [f"{event.topic}/{event.key}" for event in events])
@@ -342,12 +353,12 @@ def told(events: list[PendingEvent]) -> str:
 
 @pytest.mark.parametrize(("command", "expected"), EXPECTED, ids=lambda value: type(value).__name__)
 def test_command_emits_the_expected_events(command: c.Command, expected: str) -> None:
-    machine, emitted = begun()
+    machine, emitted = initial_machine()
     if type(command) in FIRST:
         machine.run(FIRST[type(command)])
     emitted.clear()
     machine.try_run(command)
-    assert told(emitted) == expected
+    assert format_events(emitted) == expected
     assert {event.index for event in emitted} <= {machine.index}
 
 
@@ -359,7 +370,7 @@ def test_every_command_has_an_expectation() -> None:
 
 
 def test_no_event_shows_a_secret() -> None:
-    machine, emitted = begun()
+    machine, emitted = initial_machine()
     for command, _ in EXPECTED:
         machine.try_run(command)
     assert {event.topic for event in emitted} > {"Node", "Variable", "ACLToken", "ACLAuthMethod"}

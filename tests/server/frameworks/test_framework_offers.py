@@ -17,7 +17,14 @@ from nomadpy.runtime.errors import ConflictError, InvalidRequestError, Permissio
 from nomadpy.scheduler.offers.open_offers import OFFER_TIMEOUT_S
 from nomadpy.scheduler.schedule import schedule
 from nomadpy.server.frameworks import admission
-from tests.support.server.framework_world import SMALL, Scheduler, greedy, live_of, role, subscribed
+from tests.support.server.framework_world import (
+    SMALL,
+    Scheduler,
+    greedy,
+    live_allocs,
+    role,
+    subscribed,
+)
 from tests.support.server.server_world import job, running
 
 
@@ -27,7 +34,7 @@ async def idle(scheduler: Scheduler, offer: Offer) -> None:
     )
 
 
-async def restless(scheduler: Scheduler, offer: Offer) -> None:
+async def decline_and_revive(scheduler: Scheduler, offer: Offer) -> None:
     await idle(scheduler, offer)
     await scheduler.call(frameworks.REVIVE)
 
@@ -63,14 +70,14 @@ async def test_shares_converge_to_weights_regardless_of_arrival_order(
             await world.register(work)
             await world.settled()
         await subscribed(world, "a", greedy, role="a")
-        await world.until(lambda: len(live_of(world, "" if first == "job" else "a")) == 60)
+        await world.until(lambda: len(live_allocs(world, "" if first == "job" else "a")) == 60)
         await subscribed(world, "b", greedy, role="b")
         await world.register(work)
         for alloc in list(world.state.allocs()):
             await nodes[alloc.node_id].report(alloc, status="complete")
             await asyncio.sleep(0.2)
         await asyncio.sleep(2)
-        assert [len(live_of(world, name)) for name in ("a", "", "b")] == [10, 20, 30]
+        assert [len(live_allocs(world, name)) for name in ("a", "", "b")] == [10, 20, 30]
 
 
 async def test_a_hoarder_delays_only_what_is_beyond_a_jobs_share_and_only_once() -> None:
@@ -79,19 +86,19 @@ async def test_a_hoarder_delays_only_what_is_beyond_a_jobs_share_and_only_once()
         hoarder = await subscribed(world)
         offer = (await hoarder.next("OFFER")).offer
         await world.register(job(count=15))
-        await world.until(lambda: len(live_of(world, "")) == 10, seconds=1)
+        await world.until(lambda: len(live_allocs(world, "")) == 10, seconds=1)
         assert "fair share" in str(await world.get(jobs.EXPLAIN, "web"))
         assert (await hoarder.next("RESCIND", 1)).offer_id == offer.id
         with pytest.raises(ConflictError, match="is no longer valid"):
             await hoarder.accept(offer)
-        await world.until(lambda: len(live_of(world, "")) == 15, seconds=OFFER_TIMEOUT_S + 2)
+        await world.until(lambda: len(live_allocs(world, "")) == 15, seconds=OFFER_TIMEOUT_S + 2)
         await world.register(job(count=18))
-        await world.until(lambda: len(live_of(world, "")) == 18, seconds=0.3)
+        await world.until(lambda: len(live_allocs(world, "")) == 18, seconds=0.3)
         busy = await subscribed(world, "busy", greedy)
         await world.until(lambda: len(busy.live()) == 2, seconds=OFFER_TIMEOUT_S + 2)
 
 
-@pytest.mark.parametrize("policy", [idle, restless])
+@pytest.mark.parametrize("policy", [idle, decline_and_revive])
 @pytest.mark.parametrize("size", [None, SMALL], ids=["whole nodes", "sized"])
 async def test_many_idle_frameworks_starve_neither_a_large_one_nor_a_job(
     policy: object, size: Size | None
@@ -107,7 +114,7 @@ async def test_many_idle_frameworks_starve_neither_a_large_one_nor_a_job(
         await large.call(frameworks.SUPPRESS)
         await world.node("n2")
         await world.register(job(count=20))
-        await world.until(lambda: len(live_of(world, "")) == 20, seconds=5)
+        await world.until(lambda: len(live_allocs(world, "")) == 20, seconds=5)
 
 
 async def test_a_framework_whose_tasks_fit_nowhere_holds_no_job_back() -> None:
@@ -115,7 +122,7 @@ async def test_a_framework_whose_tasks_fit_nowhere_holds_no_job_back() -> None:
         await world.node()
         huge = await subscribed(world, task_size=Size(50_000, 64))
         await world.register(job(count=20))
-        await world.until(lambda: len(live_of(world, "")) == 20, seconds=0.3)
+        await world.until(lambda: len(live_allocs(world, "")) == 20, seconds=0.3)
         assert not huge.seen("OFFER")
 
 
@@ -168,7 +175,7 @@ async def test_a_reservation_is_kept_from_jobs_and_other_roles_until_it_is_delet
         other.die()
         await world.register(job(count=20))
         await asyncio.sleep(3)
-        assert len(live_of(world, "")) == 15
+        assert len(live_allocs(world, "")) == 15
         assert "reserved for role db" in str(await world.get(jobs.EXPLAIN, "web"))
         owner = await subscribed(world, "db", greedy, role="db")
         await world.until(lambda: len(owner.live()) == 5)
@@ -177,9 +184,9 @@ async def test_a_reservation_is_kept_from_jobs_and_other_roles_until_it_is_delet
         await owner.call(frameworks.TEARDOWN)
         await node.obey()
         await asyncio.sleep(3)
-        assert len(live_of(world, "")) == 15
+        assert len(live_allocs(world, "")) == 15
         await owner.call(frameworks.DELETE_ROLE)
-        await world.until(lambda: len(live_of(world, "")) == 20)
+        await world.until(lambda: len(live_allocs(world, "")) == 20)
 
 
 async def test_the_plan_applier_rejects_a_plan_that_is_older_than_a_reservation() -> None:

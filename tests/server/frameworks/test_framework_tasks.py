@@ -53,8 +53,8 @@ async def test_an_update_outlives_leader_framework_and_allocation_until_it_is_ac
         await framework.subscribe()
         again = await framework.accept(offer, *tasks)
         assert [task["AllocID"] for task in again] == [task["AllocID"] for task in launched]
-        end = await framework.told("finished")
-        assert await framework.told("finished") == end
+        end = await framework.wait_for_state("finished")
+        assert await framework.wait_for_state("finished") == end
         await framework.call(frameworks.ACKNOWLEDGE, updates=[end])
         states = await framework.call(frameworks.RECONCILE, task_ids=["short", "long"])
         assert [task["State"] for task in states] == ["unknown", "running"]
@@ -121,9 +121,9 @@ async def test_a_drain_is_announced_rescinds_offers_and_kills_tasks_at_its_deadl
         )
         assert (await framework.next("DRAIN")).node_id == node.id
         assert (await framework.next("RESCIND", 1)).offer_id == rest.id
-        await framework.told("killing")
+        await framework.wait_for_state("killing")
         await node.obey()
-        await framework.told("killed")
+        await framework.wait_for_state("killed")
         await world.until(lambda: world.state.node(node.id).drain_strategy is None)
         assert not framework.live()
 

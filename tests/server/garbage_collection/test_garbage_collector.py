@@ -36,7 +36,7 @@ async def sweep(world: World) -> None:
     await world.write(operator.GARBAGE_COLLECT)
 
 
-async def ran(world: World, spec: dict[str, Any], *, status: str = "running") -> FakeNode:
+async def run_to_status(world: World, spec: dict[str, Any], *, status: str = "running") -> FakeNode:
     """Return a node on which the job's allocations have this status."""
     node = await world.node()
     await world.register(spec)
@@ -55,7 +55,7 @@ async def stop(world: World, job_id: str = "web", *, purge: bool = False) -> Non
 
 async def test_live_objects_are_kept_at_any_age() -> None:
     async with running() as world:
-        await ran(world, job(count=2))
+        await run_to_status(world, job(count=2))
         garbage = collected(world, hours=10_000, force=True)
         assert (garbage.jobs, garbage.allocs, garbage.deployments, garbage.nodes) == (
             [],
@@ -70,7 +70,7 @@ async def test_live_objects_are_kept_at_any_age() -> None:
 
 async def test_old_stopped_job_is_collected_with_its_objects() -> None:
     async with running() as world:
-        node = await ran(world, job())
+        node = await run_to_status(world, job())
         await stop(world)
         assert collected(world, hours=10).jobs == [], "its task still runs"
         await node.obey()
@@ -90,7 +90,7 @@ async def test_sweep_runs_automatically() -> None:
     async with running(
         gc_interval_s=60.0, job_gc_s=30.0, eval_gc_s=30.0, batch_eval_gc_s=30.0
     ) as world:
-        node = await ran(world, job())
+        node = await run_to_status(world, job())
         await stop(world)
         await node.obey()
         await world.until(
@@ -100,7 +100,7 @@ async def test_sweep_runs_automatically() -> None:
 
 async def test_finished_batch_work_keeps_its_allocations_while_its_job_stays() -> None:
     async with running() as world:
-        node = await ran(world, job("work", Type="batch", Update=None), status="complete")
+        node = await run_to_status(world, job("work", Type="batch", Update=None), status="complete")
         assert world.state.job("default", "work").status == "dead"  # type: ignore[union-attr]
         soon = collected(world, hours=3)
         assert (soon.jobs, soon.allocs) == ([], [])
@@ -112,7 +112,7 @@ async def test_finished_batch_work_keeps_its_allocations_while_its_job_stays() -
 async def test_finished_job_is_kept_while_a_live_job_depends_on_it() -> None:
     async with running() as world:
         migrate = job("migrate", Type="batch", Update=None)
-        node = await ran(world, migrate, status="complete")
+        node = await run_to_status(world, migrate, status="complete")
         await world.register(job("web", DependsOn=[{"Job": "migrate"}]))
         await world.until(lambda: len(node.wanted()) == 2)
         assert collected(world, hours=1_000, force=True).jobs == []
@@ -120,7 +120,9 @@ async def test_finished_job_is_kept_while_a_live_job_depends_on_it() -> None:
         new = job("web", DependsOn=[{"Job": "migrate"}], config={"run_for": 9})
         await world.register(new)
         await node.obey()
-        await world.obeyed([node], lambda: len(world.state.allocs_by_job("default", "web")) == 2)
+        await world.sync_until(
+            [node], lambda: len(world.state.allocs_by_job("default", "web")) == 2
+        )
         await stop(world)
         await node.obey()
         await world.settled()
@@ -139,7 +141,7 @@ async def test_batch_job_scaled_to_zero_is_kept() -> None:
 
 async def test_old_evaluations_of_a_live_job_are_collected_but_not_its_allocations() -> None:
     async with running() as world:
-        node = await ran(world, job(count=1))
+        node = await run_to_status(world, job(count=1))
         await world.register(job(count=1, Priority=60))
         await world.settled()
         late = collected(world, hours=2)
@@ -165,7 +167,7 @@ async def test_a_failed_allocation_that_is_yet_to_be_replaced_stays() -> None:
 
 async def test_long_down_node_is_collected_unless_it_may_still_run_tasks() -> None:
     async with running() as world:
-        node = await ran(world, job())
+        node = await run_to_status(world, job())
         core = world.leader.server.core
         await core.propose(NodeStatus(node_id=node.id, status="down"))
         assert collected(world, hours=1).nodes == []
@@ -180,7 +182,7 @@ async def test_long_down_node_is_collected_unless_it_may_still_run_tasks() -> No
 
 async def test_finished_deployment_is_collected_after_its_allocations() -> None:
     async with running() as world:
-        node = await ran(world, job(Update={"MaxParallel": 1}))
+        node = await run_to_status(world, job(Update={"MaxParallel": 1}))
         await node.report(*node.wanted(), healthy=True)
         await world.until(
             lambda: world.state.latest_deployment("default", "web").status == "successful"  # type: ignore[union-attr]
@@ -193,7 +195,7 @@ async def test_finished_deployment_is_collected_after_its_allocations() -> None:
 
 async def test_a_failed_deployment_is_kept_for_the_job_history() -> None:
     async with running() as world:
-        node = await ran(world, job(Update={"MaxParallel": 1, "ProgressDeadline": 0}))
+        node = await run_to_status(world, job(Update={"MaxParallel": 1, "ProgressDeadline": 0}))
         await node.report(*node.wanted(), status="failed", healthy=False)
         await world.until(
             lambda: world.state.latest_deployment("default", "web").status == "failed"
@@ -208,7 +210,7 @@ async def test_a_failed_deployment_is_kept_for_the_job_history() -> None:
 
 async def test_a_job_that_was_registered_again_in_the_meantime_is_not_collected() -> None:
     async with running() as world:
-        node = await ran(world, job())
+        node = await run_to_status(world, job())
         await stop(world)
         await node.obey()
         await world.settled()
@@ -218,14 +220,14 @@ async def test_a_job_that_was_registered_again_in_the_meantime_is_not_collected(
         propose = core.propose
         proposed: list[str] = []
 
-        async def late(command: Any, **named: Any) -> Any:
+        async def delayed_propose(command: Any, **named: Any) -> Any:
             if isinstance(command, JobBatchPurge) and not proposed:
                 # The job is re-registered between the decision and its log entry.
                 proposed.append("purge")
                 await world.register(job())
             return await propose(command, **named)
 
-        core.propose = late  # type: ignore[method-assign]
+        core.propose = delayed_propose  # type: ignore[method-assign]
         await sweep(world)
         assert proposed
         assert world.state.job("default", "web") is not None
@@ -235,7 +237,7 @@ async def test_a_job_that_was_registered_again_in_the_meantime_is_not_collected(
 
 async def test_a_purged_job_leaves_nothing_once_its_tasks_have_ended() -> None:
     async with running() as world:
-        node = await ran(world, job(count=3, Update={"MaxParallel": 1}))
+        node = await run_to_status(world, job(count=3, Update={"MaxParallel": 1}))
         await stop(world, purge=True)
         await asyncio.sleep(3)
         assert len(node.allocs()) == 3
@@ -258,7 +260,7 @@ async def test_a_job_purged_while_it_waits_for_capacity_leaves_nothing() -> None
 
 async def test_a_purged_job_that_comes_back_keeps_the_record_of_the_old_one() -> None:
     async with running() as world:
-        node = await ran(world, job())
+        node = await run_to_status(world, job())
         (old,) = node.allocs()
         await stop(world, purge=True)
         await world.register(job(Meta={"again": "1"}))
@@ -272,7 +274,7 @@ async def test_a_purged_job_that_comes_back_keeps_the_record_of_the_old_one() ->
 @pytest.mark.parametrize("purge", [False, True])
 async def test_force_collects_only_terminal_objects(purge: bool) -> None:
     async with running() as world:
-        node = await ran(world, job("gone"))
+        node = await run_to_status(world, job("gone"))
         await world.register(job("stays"))
         await world.settled()
         await stop(world, "gone", purge=purge)
@@ -285,7 +287,7 @@ async def test_force_collects_only_terminal_objects(purge: bool) -> None:
 
 async def test_a_purged_job_stays_until_its_poststop_tasks_have_run() -> None:
     async with running() as world:
-        node = await ran(world, job())
+        node = await run_to_status(world, job())
         (alloc,) = node.allocs()
         await stop(world, purge=True)
         # Between the end of the main tasks and the start of poststop tasks, an allocation is pending again.
@@ -300,7 +302,7 @@ async def test_a_purged_job_stays_until_its_poststop_tasks_have_run() -> None:
 
 async def test_collector_survives_a_failed_sweep() -> None:
     async with running(gc_interval_s=10.0, job_gc_s=1.0, eval_gc_s=1.0) as world:
-        node = await ran(world, job())
+        node = await run_to_status(world, job())
         core = world.leader.server.core
         propose = core.propose
         failures = 0
@@ -347,17 +349,17 @@ async def test_only_long_expired_tokens_are_collected() -> None:
 
 async def test_a_node_that_returns_during_a_sweep_stays() -> None:
     async with running() as world:
-        node = await ran(world, job())
+        node = await run_to_status(world, job())
         core = world.leader.server.core
         await core.propose(NodeStatus(node_id=node.id, status="down"))
         await world.write(nodes.EVALUATE, node.id)
         await world.settled()
 
-        async def look_while_it_returns(look):
+        async def scan_during_return(look):
             garbage = look()
             assert garbage.nodes == [node.id]
             await core.propose(NodeStatus(node_id=node.id, status="ready"))
             return garbage
 
-        await Garbage(core, look_while_it_returns).sweep(force=True)
+        await Garbage(core, scan_during_return).sweep(force=True)
         assert world.state.node(node.id).status == "ready"

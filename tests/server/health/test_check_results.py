@@ -34,7 +34,7 @@ def checked_job(**settings):
 async def deploy(world, node):
     await world.register(job(count=1, Update=rolling(AutoRevert=True, HealthCheck="checks")))
     await world.settled()
-    await world.obeyed([node], lambda: world.state.job("default", "web").stable)
+    await world.sync_until([node], lambda: world.state.job("default", "web").stable)
 
 
 @pytest.mark.parametrize(
@@ -173,7 +173,7 @@ async def test_a_tag_sets_what_zero_one_and_all_failing_instances_mean(mode, exp
         node = await world.node()
         await world.register(job(count=2, Update=rolling()))
         await world.settled()
-        await world.obeyed([node], lambda: world.state.job("default", "web").stable)
+        await world.sync_until([node], lambda: world.state.job("default", "web").stable)
         for failing, check in itertools.product(range(3), ("lag", "archiving")):
             services = {
                 alloc.id: [

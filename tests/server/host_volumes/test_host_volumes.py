@@ -36,7 +36,7 @@ MKDIR = {"plugins.host_volume.mkdir.version": "0.0.1"}
 WRITER = HostVolumeCapability(attachment_mode="file-system", access_mode="single-node-writer")
 
 
-def asked(name: str = "data", **more: Any) -> HostVolume:
+def volume_request(name: str = "data", **more: Any) -> HostVolume:
     fields: dict[str, Any] = {"plugin_id": "mkdir", "requested_capabilities": [WRITER]}
     return HostVolume(**{**fields, "name": name, **more})
 
@@ -74,7 +74,7 @@ class VolumeNode:
 
         return handle
 
-    async def tell(self, *volumes: HostVolume) -> None:
+    async def report_volumes(self, *volumes: HostVolume) -> None:
         """Register with these volumes."""
         infos = {v.name: HostVolumeInfo(name=v.name, path=v.host_path, id=v.id) for v in volumes}
         await self.node.register(host_volumes=infos)
@@ -107,7 +107,7 @@ async def _written(
     return msgspec.convert(response["Volume"], HostVolume)
 
 
-async def refused(
+async def rejection(
     world: World, volume: HostVolume, method: Method[Any, Any] = host_volumes.CREATE
 ) -> str:
     with pytest.raises(NomadError) as caught:
@@ -133,7 +133,7 @@ async def test_created_volume_is_ready_with_the_nodes_response() -> None:
         parameters = {"mode": "0750"}
         created = await create(
             world,
-            asked(
+            volume_request(
                 requested_capacity_min_bytes=1,
                 requested_capacity_max_bytes=1 << 30,
                 parameters=parameters,
@@ -157,7 +157,7 @@ async def test_volume_is_pending_during_creation() -> None:
     async with running() as world, volume_node(world) as node:
         node.hold = asyncio.Event()
         async with asyncio.TaskGroup() as group:
-            task = group.create_task(create(world, asked()))
+            task = group.create_task(create(world, volume_request()))
             while not node.calls:
                 await asyncio.sleep(0.01)
             (known,) = stored(world)
@@ -172,32 +172,32 @@ async def test_failed_creation_leaves_no_record() -> None:
         with pytest.raises(
             NomadError, match=r'failed to create volume "data" on node .* disk on fire'
         ):
-            await create(world, asked())
+            await create(world, volume_request())
         assert stored(world) == []
         node.failure = IndefiniteError("no answer")
         with pytest.raises(IndefiniteError, match=r"no answer.*delete volume"):
-            await create(world, asked())
+            await create(world, volume_request())
         # The volume may exist, and could never be deleted without its record.
         (left,) = stored(world)
         assert left.state == "pending"
         node.failure = None
         await delete(world, left)
-        assert (await create(world, asked())).state == "ready"
+        assert (await create(world, volume_request())).state == "ready"
 
 
 async def test_creation_on_a_disconnected_node_fails_with_a_reason() -> None:
     async with running() as world:
         node = await world.node()
         await node.register(attributes=MKDIR)
-        message = await refused(world, asked())
+        message = await rejection(world, volume_request())
         assert f"node {node.id}: No path to node" in message
         assert stored(world) == []
 
 
 async def test_retried_request_creates_one_volume() -> None:
     async with running() as world, volume_node(world) as node:
-        first = await create(world, asked(), request_id="r1")
-        again = await create(world, asked(), request_id="r1")
+        first = await create(world, volume_request(), request_id="r1")
+        again = await create(world, volume_request(), request_id="r1")
         assert again == first
         assert len(node.calls) == 1
 
@@ -206,7 +206,7 @@ async def test_plugin_can_take_a_minute_through_any_server() -> None:
     async with running(3) as world, volume_node(world) as node:
         node.hold = asyncio.Event()
         asyncio.get_running_loop().call_later(55, node.hold.set)
-        request = calls.HostVolumeWrite(volume=asked(), options=WriteOptions())
+        request = calls.HostVolumeWrite(volume=volume_request(), options=WriteOptions())
         response = await world.call(
             host_volumes.CREATE, request, at=world.followers[0], timeout_s=90
         )
@@ -219,7 +219,7 @@ async def test_creation_survives_leader_loss(power: bool) -> None:
     async with running(3) as world, volume_node(world) as node:
         node.hold = asyncio.Event()
         old, asked_of = world.leading, world.followers[0]
-        request = calls.HostVolumeWrite(volume=asked(), options=WriteOptions())
+        request = calls.HostVolumeWrite(volume=volume_request(), options=WriteOptions())
         async with asyncio.TaskGroup() as group:
             response = group.create_task(world.call(host_volumes.CREATE, request, at=asked_of))
             while not node.calls:
@@ -242,14 +242,14 @@ async def test_feasible_node_with_the_fewest_volumes_is_chosen() -> None:
         volume_node(world) as other,
         volume_node(world, attributes={}),
     ):
-        created = [await create(world, asked(f"v{number}")) for number in range(4)]
+        created = [await create(world, volume_request(f"v{number}")) for number in range(4)]
         nodes = [volume.node_id for volume in created]
         assert sorted(nodes) == sorted([first.node.id, other.node.id] * 2)
         assert len(set(nodes[:2])) == 2
         # Names are unique per node, so eventually no node is left.
-        same = [await create(world, asked("same")) for _ in range(2)]
+        same = [await create(world, volume_request("same")) for _ in range(2)]
         assert {volume.node_id for volume in same} == {first.node.id, other.node.id}
-        message = await refused(world, asked("same"))
+        message = await rejection(world, volume_request("same"))
         assert "2 nodes" in message
         assert 'it already has a volume "same" in namespace "default"' in message
         assert 'it has no host volume plugin "mkdir"' in message
@@ -261,29 +261,34 @@ async def test_node_selection_uses_constraints_pool_capacity_and_plugin() -> Non
         async with volume_node(world) as node:
             rack = Constraint(l_target="${meta.rack}", operand="=", r_target="r9")
             for volume, reason in (
-                (asked(constraints=[rack]), "constraint ${meta.rack} = r9 is not satisfied"),
-                (asked(node_pool="gpu"), 'its node pool is "default", not "gpu"'),
                 (
-                    asked(plugin_id="zfs"),
+                    volume_request(constraints=[rack]),
+                    "constraint ${meta.rack} = r9 is not satisfied",
+                ),
+                (volume_request(node_pool="gpu"), 'its node pool is "default", not "gpu"'),
+                (
+                    volume_request(plugin_id="zfs"),
                     'it has no host volume plugin "zfs"; available plugins: mkdir',
                 ),
-                (asked(requested_capacity_min_bytes=1 << 60), "bytes of free disk space"),
+                (volume_request(requested_capacity_min_bytes=1 << 60), "bytes of free disk space"),
             ):
-                message = await refused(world, volume)
+                message = await rejection(world, volume)
                 assert message.startswith(
                     f'no node is available for volume "data": 1 node ({node.node.node.name}): '
                 )
                 assert reason in message
                 named = msgspec.structs.replace(volume, node_id=node.node.id)
-                message = await refused(world, named)
+                message = await rejection(world, named)
                 assert message.startswith(
                     f'cannot place volume "data" on node {node.node.node.name}'
                 )
-            assert 'node pool "zz" does not exist' in await refused(world, asked(node_pool="zz"))
-            message = await refused(world, asked(node_id="f" * 36))
+            assert 'node pool "zz" does not exist' in await rejection(
+                world, volume_request(node_pool="zz")
+            )
+            message = await rejection(world, volume_request(node_id="f" * 36))
             assert f'node "{"f" * 36}" does not exist' in message
             await node.node.heartbeat("down")
-            assert "is not ready for placements" in await refused(world, asked())
+            assert "is not ready for placements" in await rejection(world, volume_request())
             assert node.calls == []
 
 
@@ -319,20 +324,20 @@ async def test_node_selection_uses_constraints_pool_capacity_and_plugin() -> Non
 )
 async def test_invalid_volume_is_rejected_with_a_reason(wrong: dict[str, Any], said: str) -> None:
     async with running() as world, volume_node(world) as node:
-        assert said in await refused(world, asked(**wrong))
+        assert said in await rejection(world, volume_request(**wrong))
         assert node.calls == []
         assert stored(world) == []
 
 
 async def test_all_errors_are_reported_together() -> None:
     async with running() as world:
-        message = await refused(world, HostVolume())
+        message = await rejection(world, HostVolume())
         assert "3 errors occurred" in message
 
 
 async def test_existing_volume_is_updated_by_its_plugin_not_recreated() -> None:
     async with running() as world, volume_node(world) as node:
-        created = await create(world, asked())
+        created = await create(world, volume_request())
         updated = msgspec.structs.replace(created, requested_capacity_max_bytes=4096, host_path="")
         grown = await create(world, updated)
         assert (grown.id, grown.create_index, grown.capacity_bytes) == (
@@ -341,9 +346,9 @@ async def test_existing_volume_is_updated_by_its_plugin_not_recreated() -> None:
             4096,
         )
         assert [request.id for _, request in node.calls] == [created.id] * 2
-        message = await refused(world, msgspec.structs.replace(updated, name="other"))
+        message = await rejection(world, msgspec.structs.replace(updated, name="other"))
         assert 'name cannot be changed from "data" to "other"' in message
-        message = await refused(
+        message = await rejection(
             world, msgspec.structs.replace(updated, requested_capacity_max_bytes=9)
         )
         assert "capacity_max (9) must not be less than the current capacity (4096)" in message
@@ -358,14 +363,14 @@ async def test_existing_volume_is_updated_by_its_plugin_not_recreated() -> None:
 async def test_volumes_wait_until_every_server_can_read_them() -> None:
     async with running(log_formats=(1, 2)) as world, volume_node(world) as node:
         with pytest.raises(LogFormatError, match="nomadpy cluster finalize"):
-            await create(world, asked())
+            await create(world, volume_request())
         assert node.calls == []
 
 
 async def test_request_cannot_set_server_owned_fields() -> None:
     async with running() as world, volume_node(world):
         more = {"deleting": True, "state": "unavailable", "create_index": 7, "modify_time": 7}
-        created = await create(world, asked(**more))
+        created = await create(world, volume_request(**more))
         assert (created.deleting, created.state) == (False, "ready")
         assert created.create_index != 7
         assert created.modify_time > 7
@@ -376,7 +381,7 @@ async def test_request_cannot_set_server_owned_fields() -> None:
 
 async def test_existing_directory_is_registered_in_place() -> None:
     async with running() as world, volume_node(world, attributes={}) as node:
-        existing = asked(
+        existing = volume_request(
             "old", plugin_id="", node_id=node.node.id, host_path="/srv/old", capacity_bytes=9
         )
         registered = await register(world, existing)
@@ -396,7 +401,7 @@ async def test_existing_directory_is_registered_in_place() -> None:
 
 async def test_registration_requires_a_location() -> None:
     async with running() as world:
-        message = await refused(world, asked(plugin_id=""), host_volumes.REGISTER)
+        message = await rejection(world, volume_request(plugin_id=""), host_volumes.REGISTER)
         assert "missing node_id" in message
         assert "host_path must be the absolute path" in message
 
@@ -406,7 +411,7 @@ async def test_registration_requires_a_location() -> None:
 
 async def test_delete_removes_the_volume_from_its_node_and_the_state() -> None:
     async with running() as world, volume_node(world) as node:
-        created = await create(world, asked())
+        created = await create(world, volume_request())
         assert (await delete(world, created))["Index"] > created.modify_index
         assert stored(world) == []
         method, request = node.calls[-1]
@@ -417,7 +422,7 @@ async def test_delete_removes_the_volume_from_its_node_and_the_state() -> None:
 
 async def test_a_volume_whose_node_does_not_remove_it_stays_unless_forced() -> None:
     async with running() as world, volume_node(world) as node:
-        created = await create(world, asked())
+        created = await create(world, volume_request())
         node.failure = DefiniteError("device is busy")
         with pytest.raises(
             NomadError, match=r"failed to delete .* device is busy.* force the deletion"
@@ -431,8 +436,8 @@ async def test_a_volume_whose_node_does_not_remove_it_stays_unless_forced() -> N
 
 async def test_a_volume_that_allocations_use_is_not_deleted_even_by_force() -> None:
     async with running() as world, volume_node(world) as node:
-        created = await create(world, asked())
-        await node.tell(created)
+        created = await create(world, volume_request())
+        await node.report_volumes(created)
         await world.register(job_with_volume())
         await world.settled()
         (alloc,) = node.node.wanted()
@@ -453,8 +458,8 @@ async def test_a_volume_that_allocations_use_is_not_deleted_even_by_force() -> N
 
 async def test_only_the_capacity_of_a_volume_in_use_can_change() -> None:
     async with running() as world, volume_node(world) as node:
-        created = await create(world, asked())
-        await node.tell(created)
+        created = await create(world, volume_request())
+        await node.report_volumes(created)
         await world.register(job_with_volume())
         await world.settled()
         (alloc,) = node.node.wanted()
@@ -485,10 +490,10 @@ async def test_blocked_job_is_placed_once_its_volume_exists() -> None:
         await world.register(job_with_volume())
         await world.settled()
         assert node.node.wanted() == []
-        created = await create(world, asked())
+        created = await create(world, volume_request())
         await world.settled()
         assert node.node.wanted() == []
-        await node.tell(created)
+        await node.report_volumes(created)
         (alloc,) = await world.until(node.node.wanted, "the job to be placed")
         assert alloc.job_id == "db"
 
@@ -496,25 +501,25 @@ async def test_blocked_job_is_placed_once_its_volume_exists() -> None:
 async def test_system_job_is_placed_when_a_node_gets_its_volume() -> None:
     async with running() as world, volume_node(world) as first, volume_node(world) as other:
         wanted = {**job_with_volume(), "Type": "system"}
-        await first.tell(await create(world, asked(node_id=first.node.id)))
+        await first.report_volumes(await create(world, volume_request(node_id=first.node.id)))
         await world.register(wanted)
         await world.settled()
         assert (len(first.node.wanted()), len(other.node.wanted())) == (1, 0)
-        await other.tell(await create(world, asked(node_id=other.node.id)))
+        await other.report_volumes(await create(world, volume_request(node_id=other.node.id)))
         await world.until(other.node.wanted, "the system job to be placed")
 
 
 async def test_sticky_allocation_stops_during_a_drain_and_returns_afterward() -> None:
     async with running() as world, volume_node(world) as first, volume_node(world) as other:
-        await first.tell(await create(world, asked(node_id=first.node.id)))
+        await first.report_volumes(await create(world, volume_request(node_id=first.node.id)))
         await world.register(job_with_volume(Sticky=True))
         await world.settled()
-        await other.tell(await create(world, asked(node_id=other.node.id)))
+        await other.report_volumes(await create(world, volume_request(node_id=other.node.id)))
         nodes = [first.node, other.node]
-        await world.obeyed(nodes, lambda: first.node.allocs()[0].client_status == "running")
+        await world.sync_until(nodes, lambda: first.node.allocs()[0].client_status == "running")
         drain = calls.NodeDrainWrite(node_id=first.node.id, spec=DrainSpec(deadline=3600 * SECOND))
         await world.call(node_methods.DRAIN, drain)
-        await world.obeyed(nodes, lambda: first.node.allocs()[0].client_status == "complete")
+        await world.sync_until(nodes, lambda: first.node.allocs()[0].client_status == "complete")
         await world.until(
             lambda: world.state.node(first.node.id).drain_strategy is None, "the drain to end"
         )
@@ -527,8 +532,8 @@ async def test_sticky_allocation_stops_during_a_drain_and_returns_afterward() ->
 
 async def test_volume_availability_follows_node_status() -> None:
     async with running() as world, volume_node(world) as node:
-        created = await create(world, asked())
-        await node.tell(created)
+        created = await create(world, volume_request())
+        await node.report_volumes(created)
         await node.node.heartbeat("down")
         assert stored(world)[0].state == "unavailable"
         await node.node.heartbeat("ready")
@@ -538,7 +543,7 @@ async def test_volume_availability_follows_node_status() -> None:
 async def test_lists_are_filtered_and_paginated() -> None:
     async with running() as world, volume_node(world) as holder, volume_node(world):
         created = sorted(
-            [(await create(world, asked(f"v{n}"))) for n in range(4)], key=lambda v: v.id
+            [(await create(world, volume_request(f"v{n}"))) for n in range(4)], key=lambda v: v.id
         )
         rows = await world.get(host_volumes.LIST, flags={"node_id": holder.node.id})
         assert [r["ID"] for r in rows] == [v.id for v in created if v.node_id == holder.node.id]
@@ -562,7 +567,7 @@ async def test_lists_are_filtered_and_paginated() -> None:
 
 async def test_a_read_waits_for_a_volume_to_change() -> None:
     async with running() as world, volume_node(world):
-        created = await create(world, asked())
+        created = await create(world, volume_request())
         async with asyncio.TaskGroup() as group:
             waiting = group.create_task(
                 world.get(
@@ -578,8 +583,8 @@ async def test_a_read_waits_for_a_volume_to_change() -> None:
 
 async def test_claims_are_listed_filtered_and_deleted() -> None:
     async with running() as world, volume_node(world) as node:
-        created = await create(world, asked())
-        await node.tell(created)
+        created = await create(world, volume_request())
+        await node.report_volumes(created)
         await world.register(job_with_volume(Sticky=True))
         await world.settled()
         (alloc,) = node.node.wanted()
@@ -606,13 +611,13 @@ async def test_claims_are_listed_filtered_and_deleted() -> None:
 
 async def test_group_can_move_after_its_claim_is_deleted() -> None:
     async with running() as world, volume_node(world) as holder, volume_node(world) as other:
-        first = await create(world, asked(node_id=holder.node.id))
-        await holder.tell(first)
+        first = await create(world, volume_request(node_id=holder.node.id))
+        await holder.report_volumes(first)
         await world.register(job_with_volume(Sticky=True))
         await world.settled()
         await holder.node.obey()
-        second = await create(world, asked(node_id=other.node.id))
-        await other.tell(second)
+        second = await create(world, volume_request(node_id=other.node.id))
+        await other.report_volumes(second)
         await holder.node.heartbeat("down")
         await world.settled()
         assert other.node.wanted() == []

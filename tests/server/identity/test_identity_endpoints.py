@@ -56,7 +56,7 @@ async def holder(world: World, **fields: Any) -> tuple[FakeNode, str]:
     return node, node.wanted()[0].id
 
 
-def asking(
+def make_request(
     node: FakeNode, alloc_id: str, csr: bytes, **changes: Any
 ) -> calls.TaskCertificateRequest:
     request = calls.TaskCertificateRequest(
@@ -70,7 +70,7 @@ async def test_certificate_names_its_task_matches_the_csr_and_chains_to_the_bund
         node, alloc_id = await holder(world)
         csr, key = signing_request(name="root", uri="spiffe://global.nomad/ns/other/job/x")
         reply = await world.call(
-            allocs.SIGN_CERTIFICATE, asking(node, alloc_id, csr), at=world.followers[0]
+            allocs.SIGN_CERTIFICATE, make_request(node, alloc_id, csr), at=world.followers[0]
         )
         leaf = x509.load_pem_x509_certificate(reply.certificate_pem)
         (ca,) = x509.load_pem_x509_certificates(reply.bundle_pem)
@@ -94,22 +94,24 @@ async def test_only_the_allocations_node_gets_a_certificate() -> None:
         other = await world.node("n1")
         csr, _ = signing_request()
         denied = [
-            asking(node, alloc_id, csr, secret_id="wrong"),
-            asking(node, alloc_id, csr, secret_id=""),
-            asking(other, alloc_id, csr),
-            asking(other, alloc_id, csr, node_id=node.id),
-            asking(node, "0" * 36, csr),
+            make_request(node, alloc_id, csr, secret_id="wrong"),
+            make_request(node, alloc_id, csr, secret_id=""),
+            make_request(other, alloc_id, csr),
+            make_request(other, alloc_id, csr, node_id=node.id),
+            make_request(node, "0" * 36, csr),
         ]
         for request in denied:
             with pytest.raises(PermissionDeniedError):
                 await world.call(allocs.SIGN_CERTIFICATE, request)
         with pytest.raises(NotFoundError, match='has no task "zz"'):
-            await world.call(allocs.SIGN_CERTIFICATE, asking(node, alloc_id, csr, task="zz"))
+            await world.call(allocs.SIGN_CERTIFICATE, make_request(node, alloc_id, csr, task="zz"))
         with pytest.raises(NotFoundError, match="node not found"):
-            await world.call(allocs.SIGN_CERTIFICATE, asking(node, alloc_id, csr, node_id="0" * 36))
+            await world.call(
+                allocs.SIGN_CERTIFICATE, make_request(node, alloc_id, csr, node_id="0" * 36)
+            )
         for nonsense in (b"", b"nonsense", csr[:-40]):
             with pytest.raises(InvalidRequestError):
-                await world.call(allocs.SIGN_CERTIFICATE, asking(node, alloc_id, nonsense))
+                await world.call(allocs.SIGN_CERTIFICATE, make_request(node, alloc_id, nonsense))
 
 
 async def test_an_allocation_gets_credentials_until_its_client_reports_the_end() -> None:
@@ -119,11 +121,11 @@ async def test_an_allocation_gets_credentials_until_its_client_reports_the_end()
         await world.settled()
         csr, _ = signing_request()
         # Poststop tasks start after the stop and also need credentials.
-        assert await world.call(allocs.SIGN_CERTIFICATE, asking(node, alloc_id, csr))
+        assert await world.call(allocs.SIGN_CERTIFICATE, make_request(node, alloc_id, csr))
         assert await world.call(allocs.SIGN_IDENTITIES, identities(node, alloc_id))
         await node.report(*node.allocs(), status="complete")
         with pytest.raises(PermissionDeniedError, match="is terminal"):
-            await world.call(allocs.SIGN_CERTIFICATE, asking(node, alloc_id, csr))
+            await world.call(allocs.SIGN_CERTIFICATE, make_request(node, alloc_id, csr))
         with pytest.raises(PermissionDeniedError, match="is terminal"):
             await world.call(allocs.SIGN_IDENTITIES, identities(node, alloc_id))
 
@@ -135,7 +137,7 @@ async def test_a_lost_allocation_can_run_its_poststop_tasks_when_its_node_return
         await world.until(lambda: node.allocs()[0].client_status == "lost")
         await node.heartbeat("ready")
         csr, _ = signing_request()
-        assert await world.call(allocs.SIGN_CERTIFICATE, asking(node, alloc_id, csr))
+        assert await world.call(allocs.SIGN_CERTIFICATE, make_request(node, alloc_id, csr))
 
 
 async def test_a_certificate_is_not_signed_for_an_operator() -> None:
@@ -145,7 +147,7 @@ async def test_a_certificate_is_not_signed_for_an_operator() -> None:
         network = world.cluster.network.host("laptop", role="cli")
         pool = Pool(network, None, SeededEntropy("laptop"))
         for method, request in (
-            (allocs.SIGN_CERTIFICATE, asking(node, alloc_id, csr)),
+            (allocs.SIGN_CERTIFICATE, make_request(node, alloc_id, csr)),
             (allocs.SIGN_IDENTITIES, identities(node, alloc_id)),
             (servers.READ_INDEX, calls.IndexRequest()),
         ):
@@ -268,13 +270,13 @@ async def test_no_response_contains_root_key_secrets() -> None:
             assert b"PRIVATE" not in response.body
 
 
-class Loaded(msgspec.Struct):
+class TaskCredentials(msgspec.Struct):
     """A running task's certificate and CA bundle."""
 
     certificate: x509.Certificate
     bundle: list[x509.Certificate]
 
-    def accepts(self, other: Loaded, now: datetime.datetime) -> None:
+    def accepts(self, other: TaskCredentials, now: datetime.datetime) -> None:
         """Check the other's certificate as a TLS server does. Raises VerificationError."""
         policy = PolicyBuilder().store(Store(self.bundle)).time(now)
         policy.build_client_verifier().verify(other.certificate, [])
@@ -286,31 +288,31 @@ async def test_old_and_new_tasks_trust_each_other_throughout_a_rotation(
     life_s = 800.0
     virtual = SimClock(asyncio.get_running_loop())
 
-    def with_authority(key: RootKey, entropy: SeededEntropy) -> RootKey:
+    def with_ca(key: RootKey, entropy: SeededEntropy) -> RootKey:
         """Give each root key its own CA. Other tests skip this for speed."""
         ca, ca_key = create_workload_ca("global.nomad", now_ns=virtual.now_ns())
         return msgspec.structs.replace(
             key, key_id=entropy.uuid(), ca_certificate_pem=ca, ca_key_pem=ca_key
         )
 
-    monkeypatch.setattr(server_world, "with_new_id", with_authority)
+    monkeypatch.setattr(server_world, "with_new_id", with_ca)
     async with running(
         task_certificate_ttl_s=life_s, root_key_gc_s=60.0, root_key_gc_interval_s=60.0
     ) as world:
         node, alloc_id = await holder(world)
         clock = world.leader.server.core.clock
         (first,) = world.state.root_keys()
-        tasks: list[Loaded] = []
+        tasks: list[TaskCredentials] = []
         signers: list[bytes | None] = []
 
         async def pass_time(steps: int) -> None:
             """Start a task in every step. Each one uses its credentials until they expire."""
             for _ in range(steps):
                 csr, _ = signing_request()
-                reply = await world.call(allocs.SIGN_CERTIFICATE, asking(node, alloc_id, csr))
+                reply = await world.call(allocs.SIGN_CERTIFICATE, make_request(node, alloc_id, csr))
                 bundle = x509.load_pem_x509_certificates(reply.bundle_pem)
                 (certificate,) = x509.load_pem_x509_certificates(reply.certificate_pem)
-                tasks.append(Loaded(certificate, bundle))
+                tasks.append(TaskCredentials(certificate, bundle))
                 now = datetime.datetime.fromtimestamp(clock.now_ns() // 10**9, datetime.UTC)
                 tasks[:] = [t for t in tasks if t.certificate.not_valid_after_utc > now]
                 for task in tasks:
@@ -353,5 +355,7 @@ async def test_agent_is_told_to_retry_before_the_first_root_key_exists() -> None
         await world.has_leader()
         node, alloc_id = await holder(world)
         with pytest.raises(NomadError, match="no root key yet") as refused:
-            await world.call(allocs.SIGN_CERTIFICATE, asking(node, alloc_id, signing_request()[0]))
+            await world.call(
+                allocs.SIGN_CERTIFICATE, make_request(node, alloc_id, signing_request()[0])
+            )
         assert _may_pass(refused.value)

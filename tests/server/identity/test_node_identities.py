@@ -24,7 +24,7 @@ async def introduction(world: World, **more: Any) -> str:
     return str(body(await world.call(acl.INTRODUCE, NodeIntroduction(**more)))["JWT"])
 
 
-def stranger(world: World, name: str = "new", **changes: Any) -> Node:
+def other_node(world: World, name: str = "new", **changes: Any) -> Node:
     node = make_node("n9", world.entropy.uuid(), world.entropy.uuid(), world.entropy)
     return msgspec.structs.replace(node, name=name, **changes)
 
@@ -55,7 +55,7 @@ async def test_node_identity_names_the_node_and_works_as_a_credential() -> None:
 
 async def test_enforcement_requires_a_matching_token_from_new_nodes() -> None:
     async with running(3, introduction_enforcement="strict") as world:
-        node = stranger(world)
+        node = other_node(world)
         with pytest.raises(PermissionDeniedError, match="has no introduction token"):
             await join(world, node)
         other = await introduction(world, node_name="other")
@@ -71,7 +71,7 @@ async def test_enforcement_requires_a_matching_token_from_new_nodes() -> None:
         late = clock.monotonic() + 70
         await world.until(lambda: clock.monotonic() > late, seconds=100)
         with pytest.raises(PermissionDeniedError, match="has expired"):
-            await join(world, stranger(world), short)
+            await join(world, other_node(world), short)
 
 
 async def test_token_is_bound_to_a_pool_and_expires() -> None:
@@ -84,5 +84,5 @@ async def test_token_is_bound_to_a_pool_and_expires() -> None:
 
 async def test_nodes_need_no_token_by_default() -> None:
     async with running() as world:
-        await join(world, stranger(world))
+        await join(world, other_node(world))
         assert world.state.node_count() == 1

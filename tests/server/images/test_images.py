@@ -52,7 +52,7 @@ def blob_of(data: bytes) -> Blob:
     return Blob(digest=f"sha256:{hashlib.sha256(data).hexdigest()}", size=len(data))
 
 
-class Built:
+class FakeImage:
     def __init__(self, *layers: bytes, config: bytes = b"") -> None:
         listed = [blob_of(layer).digest for layer in layers]
         self.config = config or json.dumps({"rootfs": {"diff_ids": listed}}).encode()
@@ -96,7 +96,7 @@ class Cluster:
         await self.links[node_id].aclose()
         await self.nodes[node_id].heartbeat("down")
 
-    async def begin(self, image: Built, namespace: str = "default"):
+    async def begin(self, image: FakeImage, namespace: str = "default"):
         options = WriteOptions(namespace=namespace)
         request = ImagePushRequest(manifest=image.manifest, options=options)
         return body(await self.call(images.PUSH, request))
@@ -108,7 +108,7 @@ class Cluster:
         )
         return body(await self.call(images.UPLOAD, chunk))["Offset"]
 
-    async def push(self, image: Built, namespace: str = "default") -> list[bytes]:
+    async def push(self, image: FakeImage, namespace: str = "default") -> list[bytes]:
         """Return the blobs that had to be sent."""
         missing = (await self.begin(image, namespace))["Missing"]
         for digest in missing:
@@ -116,11 +116,11 @@ class Cluster:
         assert not (await self.begin(image, namespace))["Missing"]
         return [image.data[digest] for digest in missing]
 
-    def row(self, image: Built):
+    def row(self, image: FakeImage):
         namespace = decide.in_namespace(self.world.state, "default")
         return next((row for row in namespace if row.reference == image.reference), None)
 
-    async def copies(self, image: Built, *, without: str = "") -> tuple[str, ...]:
+    async def copies(self, image: FakeImage, *, without: str = "") -> tuple[str, ...]:
         def poll():
             nodes = self.row(image).nodes
             return len(nodes) == 2 and without not in nodes and nodes
@@ -156,7 +156,7 @@ async def cluster_of(root, nodes: int = 3, servers: int = 1, **settings):
 
 async def test_only_the_changed_layer_is_sent_and_no_layer_enters_the_log(tmp_path):
     async with cluster_of(tmp_path) as cluster:
-        old, new = Built(BASE, b"one"), Built(BASE, b"two")
+        old, new = FakeImage(BASE, b"one"), FakeImage(BASE, b"two")
         assert await cluster.push(old) == [old.config, BASE, b"one"]
         assert await cluster.push(new) == [new.config, b"two"]
         assert await cluster.push(new) == []
@@ -167,7 +167,7 @@ async def test_only_the_changed_layer_is_sent_and_no_layer_enters_the_log(tmp_pa
 
 async def test_a_new_leader_replaces_the_copy_of_a_lost_node(tmp_path):
     async with cluster_of(tmp_path, servers=3) as cluster:
-        image, world = Built(BASE, b"one", BASE), cluster.world
+        image, world = FakeImage(BASE, b"one", BASE), cluster.world
         await cluster.push(image)
         await cluster.run(image.reference)
         first, _ = await cluster.copies(image)
@@ -190,7 +190,7 @@ async def test_a_new_leader_replaces_the_copy_of_a_lost_node(tmp_path):
 
 async def test_an_upload_moves_on_when_its_node_disconnects(tmp_path):
     async with cluster_of(tmp_path) as cluster:
-        image = Built(BASE)
+        image = FakeImage(BASE)
         await cluster.begin(image)
         gone = cluster.row(image).upload_node
         await cluster.links[gone].aclose()
@@ -200,7 +200,7 @@ async def test_an_upload_moves_on_when_its_node_disconnects(tmp_path):
 
 async def test_a_corrupt_copy_is_never_passed_on_and_is_repaired(tmp_path):
     async with cluster_of(tmp_path) as cluster:
-        image = Built(BASE)
+        image = FakeImage(BASE)
         await cluster.push(image)
         first, second = await cluster.copies(image)
         (third,) = cluster.nodes.keys() - {first, second}
@@ -216,7 +216,7 @@ async def test_a_corrupt_copy_is_never_passed_on_and_is_repaired(tmp_path):
 
 async def test_an_image_is_kept_for_old_job_versions_and_collected_afterwards(tmp_path):
     async with cluster_of(tmp_path) as cluster:
-        old, new, unused, abandoned = (Built(BASE, text) for text in (b"1", b"2", b"3", b"44"))
+        old, new, unused, abandoned = (FakeImage(BASE, text) for text in (b"1", b"2", b"3", b"44"))
         for image in (old, new, unused):
             await cluster.push(image)
         await cluster.begin(abandoned)
@@ -243,7 +243,7 @@ async def test_an_image_is_kept_for_old_job_versions_and_collected_afterwards(tm
 
 async def test_a_digest_gives_another_namespace_nothing(tmp_path):
     async with cluster_of(tmp_path, nodes=1) as cluster:
-        secret, own = Built(b"secret"), Built(b"own")
+        secret, own = FakeImage(b"secret"), FakeImage(b"own")
         await cluster.push(secret)
         await cluster.namespace("other")
         assert not await cluster.world.get(images.LIST, namespace="other")
@@ -272,7 +272,7 @@ async def test_a_digest_gives_another_namespace_nothing(tmp_path):
 async def test_a_configuration_cannot_list_layers_that_were_not_uploaded(tmp_path, config):
     text = config.replace("THEIRS", blob_of(b"secret").digest).replace("OURS", blob_of(b"x").digest)
     async with cluster_of(tmp_path, nodes=1) as cluster:
-        image = Built(b"x", config=text.encode())
+        image = FakeImage(b"x", config=text.encode())
         with pytest.raises(InvalidRequestError, match="configuration"):
             await cluster.push(image)
         with pytest.raises(ValidationError, match="not found"):
@@ -281,7 +281,7 @@ async def test_a_configuration_cannot_list_layers_that_were_not_uploaded(tmp_pat
 
 async def test_chunks_resume_and_must_match_the_declared_blob(tmp_path):
     async with cluster_of(tmp_path, nodes=1) as cluster:
-        image, digest = Built(b"abcd"), blob_of(b"abcd").digest
+        image, digest = FakeImage(b"abcd"), blob_of(b"abcd").digest
         await cluster.begin(image)
         assert await cluster.send(image, digest, b"ab") == 2
         assert await cluster.send(image, digest, b"ab") == 2
@@ -297,15 +297,15 @@ async def test_chunks_resume_and_must_match_the_declared_blob(tmp_path):
 
 async def test_a_namespace_is_limited_in_bytes_and_in_unfinished_uploads(tmp_path):
     async with cluster_of(tmp_path, nodes=1, image_limit_mb=1) as cluster:
-        await cluster.push(Built(BASE))
+        await cluster.push(FakeImage(BASE))
         with pytest.raises(InvalidRequestError, match="would use 2 MiB, but the limit is 1 MiB"):
-            await cluster.begin(Built(BASE + b"!"))
+            await cluster.begin(FakeImage(BASE + b"!"))
         for number in range(MAX_UPLOADS):
-            await cluster.begin(Built(BASE, b"%d" % number))
+            await cluster.begin(FakeImage(BASE, b"%d" % number))
         with pytest.raises(InvalidRequestError, match="unfinished uploads"):
-            await cluster.begin(Built(b"one more"))
+            await cluster.begin(FakeImage(b"one more"))
         await cluster.namespace("other")
-        await cluster.push(Built(BASE + b"!"), "other")
+        await cluster.push(FakeImage(BASE + b"!"), "other")
 
 
 async def test_images_stay_in_their_namespaces_node_pools(tmp_path):
@@ -314,10 +314,10 @@ async def test_images_stay_in_their_namespaces_node_pools(tmp_path):
         pools = Places(default="own", allowed=["own"])
         await cluster.namespace("other", node_pool_configuration=pools)
         with pytest.raises(ConflictError, match="node pools"):
-            await cluster.begin(Built(b"x"), "other")
+            await cluster.begin(FakeImage(b"x"), "other")
         for node in cluster.nodes.values():
             await node.register(node_pool="own")
-        await cluster.push(Built(b"x"), "other")
+        await cluster.push(FakeImage(b"x"), "other")
 
 
 @pytest.mark.parametrize(
@@ -332,7 +332,7 @@ async def test_images_stay_in_their_namespaces_node_pools(tmp_path):
 )
 async def test_an_invalid_manifest_is_rejected(tmp_path, change, error):
     async with cluster_of(tmp_path, nodes=0) as cluster:
-        image = Built(b"x")
+        image = FakeImage(b"x")
         image.manifest = msgspec.structs.replace(image.manifest, **change)
         with pytest.raises(InvalidRequestError, match=error):
             await cluster.begin(image)
@@ -340,7 +340,7 @@ async def test_an_invalid_manifest_is_rejected(tmp_path, change, error):
 
 async def test_a_mounted_image_must_exist_and_is_kept_like_a_tasks_own(tmp_path):
     async with cluster_of(tmp_path) as cluster:
-        files = Built(b"files")
+        files = FakeImage(b"files")
         spec = job(
             config={"image": "web", "image_mount": [{"image": files.reference, "target": "/x"}]}
         )
@@ -384,7 +384,7 @@ async def test_an_image_is_restored_from_its_backup_after_all_of_its_nodes_are_l
         asyncio.TaskGroup() as group,
         contextlib.AsyncExitStack() as stack,
     ):
-        site, image = Cluster(world, tmp_path), Built(BASE)
+        site, image = Cluster(world, tmp_path), FakeImage(BASE)
         now_ns = world.leader.server.core.clock.now_ns()
         repository = Snapshots(
             *(

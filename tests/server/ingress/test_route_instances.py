@@ -30,7 +30,7 @@ EXPOSED = {
 }
 ADMIN_TAGS = ["traefik.enable=true", "traefik.http.routers.admin.rule=Host(`admin.example.org`)"]
 PORTS = [{"ReservedPorts": [{"Label": "http", "Value": 8080}, {"Label": "admin", "Value": 9090}]}]
-INSIDE = AllocNetworkStatus(address="172.26.64.2")
+BRIDGE_STATUS = AllocNetworkStatus(address="172.26.64.2")
 
 
 class Environment:
@@ -122,15 +122,15 @@ async def test_a_number_in_a_bridge_group_means_the_allocations_own_port(monkeyp
         node = await world.node()
         await start(world, node, service_job("web", {**EXPOSED["ingress"], "PortLabel": "8500"}))
         (alloc,), (from_older_client,), state = node.wanted(), world.state.services(), world.state
-    assert [(row.address, row.port) for row in registrations(alloc, INSIDE)] == [
-        (INSIDE.address, 8500)
+    assert [(row.address, row.port) for row in registrations(alloc, BRIDGE_STATUS)] == [
+        (BRIDGE_STATUS.address, 8500)
     ]
     group = replace(alloc.job.task_groups[0], networks=[NetworkResource(mode="bridge")])
     alloc = replace(alloc, job=replace(alloc.job, task_groups=[group]))
     monkeypatch.setattr(type(state), "alloc", lambda *_: alloc)
     assert at_own_port(state, from_older_client, meshed=False) is None
-    alloc = replace(alloc, network_status=INSIDE)
-    assert at_own_port(state, from_older_client, meshed=False).address == INSIDE.address
+    alloc = replace(alloc, network_status=BRIDGE_STATUS)
+    assert at_own_port(state, from_older_client, meshed=False).address == BRIDGE_STATUS.address
 
 
 @pytest.mark.parametrize("way", EXPOSED)

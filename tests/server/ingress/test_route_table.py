@@ -144,7 +144,7 @@ async def test_routes_reserve_ports_80_and_443():
         await world.register(service_job("own", {}, group=group))
         await rejected(world, routed_job(HostNames=[HOST]), "need the ingress port 80")
         await world.call(jobs.DEREGISTER, calls.JobDeregister(job_id="own"))
-        await world.obeyed(
+        await world.sync_until(
             [node], lambda: all(a.client_status == "complete" for a in node.allocs())
         )
         reply = await world.register(routed_job(HostNames=[HOST]))

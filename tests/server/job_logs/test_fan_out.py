@@ -69,7 +69,7 @@ async def read(nodes, *, hidden=(), followed=None, until=None):
     return lines
 
 
-def of(lines, key):
+def values_of(lines, key):
     return [line[key] for line in lines if key in line]
 
 
@@ -87,13 +87,13 @@ async def test_lines_come_out_in_time_order_however_the_batches_arrive(seed):
             steps += [draw.uniform(0, 3), batch(*sent, through_ns=draw.choice([0, *times[:1]]))]
         scripts[f"n{node}"] = [[*steps, batch(caught_up=True, allocations=1, tasks=["main"])]]
     lines = await read(Nodes(**scripts))
-    assert of(lines, "Time") == sorted(everything)
+    assert values_of(lines, "Time") == sorted(everything)
     assert lines[-1] == {"Summary": {"JobExists": True, "Allocations": 5, "Tasks": ["main"]}}
 
 
 async def test_a_clock_that_was_set_back_neither_reorders_nor_blocks_a_nodes_lines():
     nodes = Nodes(a=[[batch(50, 10, through_ns=11), batch(11, caught_up=True)]], b=[[batch(30)]])
-    assert of(await read(nodes), "Time") == [30, 50, 10, 11]
+    assert values_of(await read(nodes), "Time") == [30, 50, 10, 11]
 
 
 async def test_each_node_that_fails_is_reported_and_the_others_are_still_read():
@@ -107,8 +107,8 @@ async def test_each_node_that_fails_is_reported_and_the_others_are_still_read():
         secret=[[ConnectionLostError("secret at 10.0.0.9")]],
     )
     lines = await read(nodes, hidden=["secret"])
-    assert of(lines, "Time") == [1, 2, 5]
-    reasons = {line["NodeName"]: line["Reason"] for line in of(lines, "Unreachable")}
+    assert values_of(lines, "Time") == [1, 2, 5]
+    reasons = {line["NodeName"]: line["Reason"] for line in values_of(lines, "Unreachable")}
     assert set(reasons) == {"down", "old", "silent", "stalls", "garbled", ""}
     assert "older version" in reasons["old"]
     assert "secret" not in json.dumps(lines)
@@ -121,9 +121,9 @@ async def test_following_reconnects_with_positions_and_reports_an_outage_once():
         a=[[batch(1, caught_up=True, positions=positions), lost], [lost], [batch(2), FOREVER]]
     )
     lines = await read(nodes, followed=lambda: [Target("a", "a")], until={"Time": 2})
-    assert of(lines, "Time") == [1, 2]
-    assert len(of(lines, "Unreachable")) == 1
-    assert of(lines, "Warning") == ["reconnected to node a"]
+    assert values_of(lines, "Time") == [1, 2]
+    assert len(values_of(lines, "Unreachable")) == 1
+    assert values_of(lines, "Warning") == ["reconnected to node a"]
     assert [request.resume for request in nodes.requests] == [{}, positions, positions]
 
 
@@ -142,5 +142,5 @@ async def test_nodes_beyond_the_limit_are_reported_instead_of_buffered(monkeypat
     monkeypatch.setattr(fan_out, "MAX_NODES_WITH_LOGS", 2)
     nodes = Nodes(**{f"n{n}": [[batch(n + 1), 1.0, batch(caught_up=True)]] for n in range(3)})
     lines = await read(nodes)
-    assert of(lines, "Time") == [1, 2]
-    assert "more than 2 nodes have matching logs" in of(lines, "Unreachable")[0]["Reason"]
+    assert values_of(lines, "Time") == [1, 2]
+    assert "more than 2 nodes have matching logs" in values_of(lines, "Unreachable")[0]["Reason"]

@@ -23,14 +23,14 @@ VARIABLES = msgspec.msgpack.encode(
 )
 
 
-async def slowly(question):
+async def slow_evaluate(question):
     await asyncio.sleep(1)
     return evaluate(question)
 
 
 async def apply(operator, source, level=HARD, name="small", **more):
     for process in (operator.world.leader, *operator.world.followers):
-        process.server.enforcement.evaluate = slowly
+        process.server.enforcement.evaluate = slow_evaluate
     policy = SentinelPolicy(name=name, policy=source, enforcement_level=level, **more)
     await operator.write(job_policies.UPSERT, calls.JobPolicyWrite(policy=policy))
 
@@ -125,7 +125,7 @@ async def test_policies_apply_to_scale_and_revert_on_any_server():
         with pytest.raises(ValidationError, match='"small"'):
             await user.write(jobs.REVERT, calls.JobRevert(job_id="web", version=0))
         await user.write(jobs.SCALE, calls.JobScale(job_id="web", group="group", count=2))
-        await user.ask(job_policies.DELETE, "small")
+        await user.write_by_id(job_policies.DELETE, "small")
         await user.write(jobs.REVERT, calls.JobRevert(job_id="web", version=0))
 
 

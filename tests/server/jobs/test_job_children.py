@@ -178,13 +178,13 @@ async def test_concurrent_dispatches_create_one_job_per_token() -> None:
         await world.register(parameterized(MetaRequired=["n"]))
         servers = [world.leader, *world.followers]
 
-        async def one(number: int) -> str:
+        async def dispatch_one(number: int) -> str:
             request = JobDispatch(
                 job_id="etl", meta={"n": str(number)}, idempotency_token=str(number // 2)
             )
             response = await world.call(jobs.DISPATCH, request, at=servers[number % 3])
             return str(body(response)["DispatchedJobID"])
 
-        answered = await asyncio.gather(*(one(number) for number in range(200)))
+        answered = await asyncio.gather(*(dispatch_one(number) for number in range(200)))
         assert {child.id for child in children(world, "etl")} == set(answered)
         assert len(set(answered)) == 100

@@ -65,11 +65,11 @@ async def test_a_caller_sees_no_state_of_a_namespace_that_it_may_not_read(
     async with running() as world:
         await chain(world)
 
-        def shown(found: JobGraph) -> dict[str, str]:
+        def states_by_job(found: JobGraph) -> dict[str, str]:
             return {node.job_id: node.state for node in found.nodes}
 
-        assert shown(graph_of_jobs(world.state, None, lambda _: False)) == {}
+        assert states_by_job(graph_of_jobs(world.state, None, lambda _: False)) == {}
         hidden = graph_of_job(world.state, ("default", "b"), lambda _: False)
-        assert (shown(hidden), hidden.edges) == ({"b": ""}, ())
+        assert (states_by_job(hidden), hidden.edges) == ({"b": ""}, ())
         monkeypatch.setattr(job_graph, "MAX_JOBS", 3)
         assert graph_of_jobs(world.state, None, lambda _: True).left_out == 1

@@ -121,7 +121,7 @@ async def test_former_leader_runs_no_duties() -> None:
         assert names.count("worker-0") == 1
 
 
-class Noted(Duty):
+class RecordingDuty(Duty):
     """A duty that records its calls."""
 
     name = "noted"
@@ -148,7 +148,7 @@ async def test_duty_follows_the_log_throughout_a_leadership() -> None:
         duties = {}
         for server in world.servers:
             assert server.process is not None
-            duties[server.process] = Noted()
+            duties[server.process] = RecordingDuty()
             server.process.server.duties.add(duties[server.process])
         await change_leader(world)
         assert world.leading.process is not None
@@ -185,7 +185,7 @@ async def test_a_drain_continues_under_the_next_leader() -> None:
         spec = DrainSpec(deadline=3600 * 10**9)
         await world.call(node_methods.DRAIN, NodeDrainWrite(node_id=drained.id, spec=spec))
         await change_leader(world)
-        await world.obeyed(
+        await world.sync_until(
             nodes,
             lambda: world.state.node(drained.id).drain_strategy is None,  # type: ignore[union-attr]
             "the drain to end",
@@ -199,7 +199,7 @@ async def test_a_deployment_continues_under_the_next_leader() -> None:
         await world.register(job(count=3, Update=rolling()))
         await world.settled()
         await change_leader(world)
-        await world.obeyed(
+        await world.sync_until(
             [node],
             lambda: (
                 (d := world.state.latest_deployment("default", "web")) is not None

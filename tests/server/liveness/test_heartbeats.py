@@ -19,13 +19,13 @@ from nomadpy.simulator.loop import SimClock
 from tests.support.server.server_world import FakeNode, World, job, running
 
 
-class Watched:
+class RecordingTracker:
     """A heartbeat tracker that records expired nodes and their times."""
 
     def __init__(self, **settings: float) -> None:
         self.loop = asyncio.get_running_loop()
         self.reported: list[tuple[float, list[str]]] = []
-        self.beats = Heartbeats(
+        self.heartbeats = Heartbeats(
             ServerSettings(id="s", name="s", rpc_address="s:1", **settings),  # type: ignore[arg-type]
             self._expired,
             clock=SimClock(self.loop),
@@ -37,9 +37,9 @@ class Watched:
 
 
 async def test_ttl_grows_with_the_cluster_and_has_up_to_2x_jitter() -> None:
-    few = Watched().beats
+    few = RecordingTracker().heartbeats
     assert all(10.0 <= few.reset(f"n{number}") <= 20.0 for number in range(100))
-    many = Watched().beats
+    many = RecordingTracker().heartbeats
     for number in range(5000):
         many.reset(f"n{number}")
     ttls = [many.reset(f"n{number}") for number in range(200)]
@@ -48,17 +48,17 @@ async def test_ttl_grows_with_the_cluster_and_has_up_to_2x_jitter() -> None:
 
 
 async def test_repeated_heartbeats_count_a_node_once() -> None:
-    beats = Watched(heartbeats_per_second=1.0, heartbeat_min_ttl_s=0.0).beats
+    beats = RecordingTracker(heartbeats_per_second=1.0, heartbeat_min_ttl_s=0.0).heartbeats
     ttls = [beats.reset("only") for _ in range(50)]
     assert len(beats) == 1
     assert all(1.0 <= ttl <= 2.0 for ttl in ttls)
 
 
 async def test_node_expires_once_after_its_ttl_and_grace_period() -> None:
-    world = Watched(heartbeat_grace_s=5.0)
+    world = RecordingTracker(heartbeat_grace_s=5.0)
     async with asyncio.TaskGroup() as group:
-        task = group.create_task(world.beats.run())
-        ttl = world.beats.reset("n")
+        task = group.create_task(world.heartbeats.run())
+        ttl = world.heartbeats.reset("n")
         await asyncio.sleep(ttl + 4.9)
         assert world.reported == []
         await asyncio.sleep(100.0)
@@ -69,40 +69,40 @@ async def test_node_expires_once_after_its_ttl_and_grace_period() -> None:
 
 
 async def test_outdated_deadlines_are_dropped_in_steps() -> None:
-    world = Watched()
+    world = RecordingTracker()
     many = [f"n{number}" for number in range(4 * OUTDATED_AT_ONCE)]
-    world.beats.restore([*many, "silent"])
+    world.heartbeats.restore([*many, "silent"])
     for node_id in many:
-        world.beats.forget(node_id)
-    task = asyncio.create_task(world.beats.run())
+        world.heartbeats.forget(node_id)
+    task = asyncio.create_task(world.heartbeats.run())
     await asyncio.sleep(0)
-    assert len(world.beats._heap) == 3 * OUTDATED_AT_ONCE + 1
+    assert len(world.heartbeats._heap) == 3 * OUTDATED_AT_ONCE + 1
     await asyncio.sleep(1000)
     task.cancel()
     assert [nodes for _, nodes in world.reported] == [["silent"]]
 
 
 async def test_heartbeats_keep_a_node_alive_and_a_forgotten_one_is_never_reported() -> None:
-    world = Watched()
+    world = RecordingTracker()
     async with asyncio.TaskGroup() as group:
-        task = group.create_task(world.beats.run())
-        world.beats.reset("forgotten")
-        world.beats.forget("forgotten")
+        task = group.create_task(world.heartbeats.run())
+        world.heartbeats.reset("forgotten")
+        world.heartbeats.forget("forgotten")
         for _ in range(30):
-            await asyncio.sleep(world.beats.reset("alive"))
+            await asyncio.sleep(world.heartbeats.reset("alive"))
         assert world.reported == []
         task.cancel()
-    assert len(world.beats) == 1
+    assert len(world.heartbeats) == 1
 
 
 async def test_new_leader_uses_the_failover_ttl_until_the_first_heartbeat() -> None:
-    world = Watched(heartbeat_failover_ttl_s=300.0)
-    world.beats.restore(["a", "b"])
+    world = RecordingTracker(heartbeat_failover_ttl_s=300.0)
+    world.heartbeats.restore(["a", "b"])
     async with asyncio.TaskGroup() as group:
-        task = group.create_task(world.beats.run())
+        task = group.create_task(world.heartbeats.run())
         await asyncio.sleep(250.0)
         # A heartbeat returns one node to the normal, shorter TTL.
-        ttl = world.beats.reset("a")
+        ttl = world.heartbeats.reset("a")
         await asyncio.sleep(200.0)
         task.cancel()
     expired_at = {nodes[0]: moment for moment, nodes in world.reported}
@@ -110,11 +110,11 @@ async def test_new_leader_uses_the_failover_ttl_until_the_first_heartbeat() -> N
 
 
 async def test_many_nodes_that_fall_silent_together_are_all_reported() -> None:
-    world = Watched()
+    world = RecordingTracker()
     for number in range(350):
-        world.beats.reset(f"n{number:03}")
+        world.heartbeats.reset(f"n{number:03}")
     async with asyncio.TaskGroup() as group:
-        task = group.create_task(world.beats.run())
+        task = group.create_task(world.heartbeats.run())
         await asyncio.sleep(60.0)
         task.cancel()
     names = [name for _, nodes in world.reported for name in nodes]
@@ -190,28 +190,28 @@ async def test_nodes_that_return_from_a_mass_outage_keep_their_work() -> None:
         before = {alloc.id: alloc.node_id for alloc in world.state.allocs()}
         cut, others = fleet[:8], fleet[8:]
 
-        async def beat(nodes: list[FakeNode], seconds: int) -> None:
+        async def send_heartbeats(nodes: list[FakeNode], seconds: int) -> None:
             for _ in range(seconds):
                 for node in nodes:
                     await node.heartbeat()
                 await asyncio.sleep(1.0)
 
         # Every TTL has expired, but only two nodes are marked down.
-        await beat(others, 18)
+        await send_heartbeats(others, 18)
         down = [node for node in cut if node_of(world, node.id).status == "down"]
         assert 1 <= len(down) <= 3
         event = (node_of(world, down[0].id).events or [])[-1]
         assert event.message == "Node heartbeat missed"
         assert event.details is not None
         assert int(event.details["silent_nodes"]) >= 5
-        await beat(fleet, 20)
+        await send_heartbeats(fleet, 20)
         await world.settled()
         assert all(node_of(world, node.id).status == "ready" for node in fleet)
         lost = {node.id for node in down}
         kept = {a.id for a in world.state.allocs() if a.desired_status == "run"}
         assert {i for i, node_id in before.items() if node_id not in lost} <= kept
         # A single silent node is still marked down immediately.
-        await beat(fleet[1:], 8)
+        await send_heartbeats(fleet[1:], 8)
         assert node_of(world, fleet[0].id).status == "down"
 
 

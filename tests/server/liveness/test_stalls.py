@@ -37,20 +37,20 @@ async def test_a_stall_marks_no_node_down_and_unseats_no_leader() -> None:
         3, heartbeat_min_ttl_s=2.0, heartbeat_grace_s=3.0, heartbeat_failover_ttl_s=30.0
     ) as world:
         node = await world.node()
-        await beat(world, node, 3)
+        await send_heartbeats(world, node, 3)
         leader, term = world.leader, world.leader.raft.term
         for number in range(5):
             # At several moments between two heartbeats of the leader.
             await asyncio.sleep(0.02 * number)
             stall(20.0)
-            await beat(world, node, 3)
+            await send_heartbeats(world, node, 3)
         assert world.leader is leader
         assert leader.raft.term == term
         events = getattr(world.state.node(node.id), "events", None) or []
         assert [event.message for event in events] == ["Node registered"]
 
 
-async def beat(world: World, node: FakeNode, times: int) -> None:
+async def send_heartbeats(world: World, node: FakeNode, times: int) -> None:
     """The node's heartbeats come a second after a stall: before that, they wait in the sockets."""
     for _ in range(times):
         await asyncio.sleep(1.0)

@@ -58,7 +58,7 @@ def expressions() -> st.SearchStrategy[tuple[str, Any]]:
             "empty": (f"list.{name} is empty", lambda _, x: not x.get(name)),
         }[form]
 
-    def both(one: Any, other: Any, word: str) -> tuple[str, Any]:
+    def combine(one: Any, other: Any, word: str) -> tuple[str, Any]:
         text = f"({one[0]}) {word} ({other[0]})"
         if word == "and":
             return text, lambda v, x: one[1](v, x) and other[1](v, x)
@@ -69,7 +69,7 @@ def expressions() -> st.SearchStrategy[tuple[str, Any]]:
     return st.recursive(
         leaves,
         lambda inner: (
-            st.builds(both, inner, inner, st.sampled_from(["and", "or"]))
+            st.builds(combine, inner, inner, st.sampled_from(["and", "or"]))
             | inner.map(lambda operand: (f"not ({operand[0]})", lambda v, x: not operand[1](v, x)))
         ),
         max_leaves=6,

@@ -225,7 +225,7 @@ async def test_keys_come_from_the_provider_and_may_be_rotated() -> None:
         await c.rule(bind_name="deploy")
         await c.log_in(token=c.signed(old))
         await c.log_in(token=c.signed(old))
-        assert web.asked == [KEYS_URL]
+        assert web.requests == [KEYS_URL]
 
         web.documents[KEYS_URL] = {"keys": [new.jwk]}
         start_s = c.core.clock.monotonic()
@@ -238,7 +238,7 @@ async def test_keys_come_from_the_provider_and_may_be_rotated() -> None:
         for number in range(20):
             with pytest.raises(LoginDeniedError, match="key ID 'invented"):
                 await c.log_in(token=c.signed(Signer(f"invented-{number}")))
-        assert len(web.asked) == 2
+        assert len(web.requests) == 2
 
         web.down = True
         start_s = c.core.clock.monotonic()
@@ -320,7 +320,7 @@ async def test_keys_are_found_by_discovery() -> None:
         await c.method(_with(CI, config=config))
         await c.rule(bind_name="deploy")
         await c.log_in(token=c.signed(signer))
-        assert web.asked == [where, KEYS_URL]
+        assert web.requests == [where, KEYS_URL]
 
 
 async def test_retried_login_returns_the_same_token_only_to_the_same_caller() -> None:

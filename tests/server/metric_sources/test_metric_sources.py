@@ -144,10 +144,10 @@ class Site:
 
     def __init__(self, body: Any, status: int = 200) -> None:
         self.reply = WebReply(status, msgspec.json.encode(body))
-        self.asked: list[str] = []
+        self.requests: list[str] = []
 
     async def __call__(self, url: str, **_: Any) -> WebReply:
-        self.asked.append(url)
+        self.requests.append(url)
         return self.reply
 
 
@@ -170,7 +170,7 @@ async def test_document_is_a_number_or_has_one_at_a_path() -> None:
     # A query cannot change the address that the operator configured.
     with pytest.raises(DefiniteError):
         await document(site, "sum_value/http://elsewhere/../x?y")
-    assert set(site.asked) == {"http://q/depth"}
+    assert set(site.requests) == {"http://q/depth"}
     with pytest.raises(DefiniteError, match="q returned status 302"):
         await document(Site(1, status=302), "sum_value")
 
@@ -184,8 +184,8 @@ async def test_query_cannot_escape_its_parameter() -> None:
         check = Check(name="c", query=query, strategy=PassThrough(), window_ns=window_ns)
         assert (await source(GROUP, check, read_query("prometheus", query))).points == (2,)
         quoted = "up%26time%3D0%23%2F..%2F..%2Fadmin%3F%0D%0AHost%3A+other&"
-        assert site.asked[-1].startswith(f"http://p:9090/x/api/v1/{path}?query={quoted}")
-    assert site.asked[-1].endswith("&step=60")
+        assert site.requests[-1].startswith(f"http://p:9090/x/api/v1/{path}?query={quoted}")
+    assert site.requests[-1].endswith("&step=60")
 
 
 async def dispatch(world: World) -> None:

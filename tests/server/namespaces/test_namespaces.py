@@ -29,7 +29,7 @@ async def make(world: World, name: str = "team", **fields: Any) -> None:
     await world.call(namespaces.UPSERT, NamespaceWrite(namespace=Namespace(name=name, **fields)))
 
 
-async def refusal(world: World, spec: dict[str, Any]) -> str:
+async def registration_error(world: World, spec: dict[str, Any]) -> str:
     with pytest.raises(ValidationError) as caught:
         await world.register(spec, namespace="team")
     return caught.value.message.removeprefix("1 error occurred:\n\t* ").strip()
@@ -65,7 +65,9 @@ async def test_job_and_variable_names_are_scoped_by_namespace() -> None:
 
 async def test_job_in_a_missing_namespace_is_rejected() -> None:
     async with running() as world:
-        assert await refusal(world, job()) == 'job "web" is in nonexistent namespace "team"'
+        assert (
+            await registration_error(world, job()) == 'job "web" is in nonexistent namespace "team"'
+        )
 
 
 async def test_drivers_and_network_modes_are_rejected_at_registration_plan_and_revert() -> None:
@@ -78,7 +80,7 @@ async def test_drivers_and_network_modes_are_rejected_at_registration_plan_and_r
         )
         await make(world, capabilities=may)
         text = 'used task driver "mock_driver" is not allowed in namespace "team"'
-        assert await refusal(world, job()) == text
+        assert await registration_error(world, job()) == text
         with pytest.raises(ValidationError, match="used task driver"):
             await world.call(jobs.PLAN, JobWrite(job=job(), options=IN_TEAM))
         with pytest.raises(ValidationError, match="used task driver"):
@@ -87,7 +89,7 @@ async def test_drivers_and_network_modes_are_rejected_at_registration_plan_and_r
         assert response["ValidationErrors"] == [text]
         await make(world, capabilities=NamespaceCapabilities(enabled_network_modes=["bridge"]))
         network = {"Networks": [{"DynamicPorts": [{"Label": "http"}]}]}
-        assert await refusal(world, job(group=network)) == (
+        assert await registration_error(world, job(group=network)) == (
             'used group network mode "host" is not allowed in namespace "team"'
         )
 
@@ -97,7 +99,7 @@ async def test_disabling_exec_disables_the_drivers_built_on_it(driver: str) -> N
     async with running() as world:
         await make(world, capabilities=NamespaceCapabilities(disabled_task_drivers=["exec"]))
         tasks = {"Tasks": [{"Name": "t", "Driver": driver}]}
-        assert await refusal(world, job(group=tasks)) == (
+        assert await registration_error(world, job(group=tasks)) == (
             f'used task driver "{driver}" is not allowed in namespace "team"'
         )
 
@@ -111,7 +113,7 @@ async def test_jobs_use_the_namespaces_default_pool_and_never_a_denied_one() -> 
         stored = world.state.job("team", "web")
         assert stored is not None
         assert stored.node_pool == "gpu-1"
-        assert await refusal(world, job(NodePool="cpu")) == (
+        assert await registration_error(world, job(NodePool="cpu")) == (
             'node pool "cpu" is not allowed in namespace "team"; allowed pools: gpu-1'
         )
 

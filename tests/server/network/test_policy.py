@@ -243,19 +243,21 @@ async def test_check_reports_a_caller_nothing_about_a_namespace_that_it_cannot_r
         await first.start("web", "10.160.0.2")
         secret = await second.start("secret", "10.160.1.2", "other")
 
-        def ask(destination, source="web"):
+        def check_connection(destination, source="web"):
             return check(
                 world.state, "default", source, destination, lambda name: name == "default"
             )
 
         for name in ("other/secret", "other/absent", "absent/absent"):
             with pytest.raises(PermissionDeniedError):
-                ask(name)
+                check_connection(name)
             with pytest.raises(PermissionDeniedError):
-                ask("web", source=name)
+                check_connection("web", source=name)
         with pytest.raises(NotFoundError):
-            ask(secret.id)
-        assert repr(ask("10.160.1.2")) == repr(ask("10.160.1.9")).replace("1.9", "1.2")
+            check_connection(secret.id)
+        assert repr(check_connection("10.160.1.2")) == repr(check_connection("10.160.1.9")).replace(
+            "1.9", "1.2"
+        )
 
 
 @pytest.mark.parametrize(

@@ -405,7 +405,7 @@ async def test_node_is_notified_immediately_of_a_removed_allocation() -> None:
             await world.register(job(name))
             await world.settled()
 
-        async def ask(index: int, held: int) -> calls.ClientAllocsReply:
+        async def get_client_allocs(index: int, held: int) -> calls.ClientAllocsReply:
             options = QueryOptions(min_index=index, wait_ns=5_000_000_000)
             request = calls.ClientAllocsRequest(
                 node_id=node.id, secret_id=node.node.secret_id, options=options, held=held
@@ -414,18 +414,18 @@ async def test_node_is_notified_immediately_of_a_removed_allocation() -> None:
             assert isinstance(reply, calls.ClientAllocsReply)
             return reply
 
-        before = await ask(1, -1)
+        before = await get_client_allocs(1, -1)
         assert len(before.allocs) == 2
         (gone,) = (a for a in node.allocs() if a.job_id == "gone")
         await world.leader.server.core.propose(
             commands.EvalDelete(eval_ids=[], alloc_ids=[gone.id])
         )
         started = asyncio.get_running_loop().time()
-        after = await ask(before.index, 2)
+        after = await get_client_allocs(before.index, 2)
         assert gone.id not in after.allocs
         assert asyncio.get_running_loop().time() - started < 1
         # It then blocks until a change, and does not mistake this for a state rollback.
-        again = await ask(after.index, 1)
+        again = await get_client_allocs(after.index, 1)
         assert (again.index, len(again.allocs)) == (after.index, 1)
         assert asyncio.get_running_loop().time() - started > 5
 

@@ -234,7 +234,7 @@ class Silence:
         raise self.error
 
 
-class Lone:
+class SingleServer:
     """One server's member list, fed manually with peers."""
 
     def __init__(
@@ -269,7 +269,7 @@ class Lone:
         self.started.append([s.id for s in servers])
         self.core.raft.initialized = True
 
-    def hear(self, name: str, *, known: str = "abc", **fields: Any) -> None:
+    def receive_hello(self, name: str, *, known: str = "abc", **fields: Any) -> None:
         self.members.handle_hello(
             ServerHello(
                 id=name,
@@ -292,9 +292,9 @@ class Lone:
 
 
 async def test_all_servers_bootstrap_from_the_same_ordered_list() -> None:
-    lone = Lone()
-    lone.hear("c")
-    lone.hear("b")
+    lone = SingleServer()
+    lone.receive_hello("c")
+    lone.receive_hello("b")
     await lone.live(2)
     assert lone.started == [["a", "b", "c"]]
 
@@ -309,24 +309,24 @@ async def test_all_servers_bootstrap_from_the_same_ordered_list() -> None:
     ],
 )
 async def test_no_server_bootstraps_while_views_differ(other: dict[str, Any]) -> None:
-    lone = Lone()
-    lone.hear("b")
-    lone.hear("c", **other)
+    lone = SingleServer()
+    lone.receive_hello("b")
+    lone.receive_hello("c", **other)
     await lone.live(10)
     assert lone.started == []
 
 
 async def test_server_that_expects_peers_never_bootstraps_alone() -> None:
-    lone = Lone(expect=0)
+    lone = SingleServer(expect=0)
     await lone.live(10)
     assert lone.started == []
 
 
 async def test_concurrently_received_configuration_is_not_an_error() -> None:
-    lone = Lone()
+    lone = SingleServer()
     lone.fails = True
-    lone.hear("b")
-    lone.hear("c")
+    lone.receive_hello("b")
+    lone.receive_hello("c")
     await lone.live(5)
     assert lone.core.raft.initialized
 
@@ -334,22 +334,24 @@ async def test_concurrently_received_configuration_is_not_an_error() -> None:
 async def test_server_with_a_mistyped_join_address_waits_and_logs_once(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    lone = Lone(expect=1, join="node-b..example:4647", error=AddressError("not a valid host name"))
+    lone = SingleServer(
+        expect=1, join="node-b..example:4647", error=AddressError("not a valid host name")
+    )
     await lone.live(10)
     assert lone.started == []
     assert len([r for r in caplog.records if "is not responding" in r.getMessage()]) == 1
     # An address that is only down or unusable from here does not block the first server.
     for error in (NoLeaderError("nobody there"), ConfigError("not a loopback address")):
-        first = Lone(expect=1, join="node-b:4647", error=error)
+        first = SingleServer(expect=1, join="node-b:4647", error=error)
         await first.live(10)
         assert first.started == [["a"]]
 
 
 async def test_servers_with_the_same_address_do_not_bootstrap() -> None:
     for claimed in ("b:1", "a:1"):
-        lone = Lone()
-        lone.hear("b", rpc="b:1")
-        lone.hear("c", rpc=claimed)
+        lone = SingleServer()
+        lone.receive_hello("b", rpc="b:1")
+        lone.receive_hello("c", rpc=claimed)
         await lone.live(10)
         assert lone.started == []
 

@@ -14,16 +14,16 @@ from nomadpy.rpc.methods import operator, servers
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError, NotFoundError
 from tests.support.server.server_world import World, WorldServer, job, running
 
-QUICK = AutopilotConfiguration(
+FAST_SETTINGS = AutopilotConfiguration(
     cleanup_dead_servers=True, max_trailing_logs=250, server_stabilization_time="3s"
 )
 
 
-async def settings(world: World, config: AutopilotConfiguration = QUICK) -> None:
+async def settings(world: World, config: AutopilotConfiguration = FAST_SETTINGS) -> None:
     await world.call(operator.SET_AUTOPILOT_CONFIGURATION, AutopilotConfigWrite(config=config))
 
 
-async def grown(world: World) -> WorldServer:
+async def add_server(world: World) -> WorldServer:
     """Start one more server."""
     server = WorldServer(world.cluster, len(world.servers), {})
     world.cluster.servers.append(server)
@@ -47,7 +47,7 @@ async def test_a_new_leader_is_healthy_before_autopilot_takes_its_first_step(mon
         assert [server["Healthy"] for server in health["Servers"]] == [True]
 
 
-async def everyone_knows(world: World, names: set[str]) -> None:
+async def wait_for_voters(world: World, names: set[str]) -> None:
     def poll() -> bool:
         return all(
             {p.name for p, votes in s.process.raft.peers() if votes} == names
@@ -62,10 +62,10 @@ async def test_new_server_joins_as_a_learner_and_is_then_promoted() -> None:
     async with running(3) as world:
         await settings(world)
         await world.register(job("web"))
-        server = await grown(world)
+        server = await add_server(world)
         await world.until(lambda: learners(world) == {"s3"}, "the learner")
         assert voters(world) == {"s0", "s1", "s2"}
-        await everyone_knows(world, {"s0", "s1", "s2", "s3"})
+        await wait_for_voters(world, {"s0", "s1", "s2", "s3"})
         assert learners(world) == set()
         await world.caught_up()
         assert server.process is not None
@@ -78,9 +78,9 @@ async def test_new_server_joins_as_a_learner_and_is_then_promoted() -> None:
 async def test_a_single_server_grows_to_three() -> None:
     async with running(1) as world:
         await settings(world)
-        await grown(world)
-        await grown(world)
-        await everyone_knows(world, {"s0", "s1", "s2"})
+        await add_server(world)
+        await add_server(world)
+        await wait_for_voters(world, {"s0", "s1", "s2"})
         first = world.leading
         await first.crash(power=True)
         await world.has_leader()
@@ -100,7 +100,7 @@ async def test_removed_server_can_rejoin_only_as_a_new_server() -> None:
         assert world.leader.raft.configuration_index == before
         await victim.lose_disk()
         await victim.start()
-        await everyone_knows(world, {"s0", "s1", "s2"})
+        await wait_for_voters(world, {"s0", "s1", "s2"})
 
 
 async def test_host_that_lost_its_disk_replaces_its_old_entry() -> None:
@@ -110,7 +110,7 @@ async def test_host_that_lost_its_disk_replaces_its_old_entry() -> None:
         old = lost.id
         await lost.lose_disk()
         await lost.start()
-        await everyone_knows(world, {"s0", "s1", "s2"})
+        await wait_for_voters(world, {"s0", "s1", "s2"})
         assert old in world.leader.raft.removed
 
 
@@ -221,7 +221,7 @@ async def test_a_dead_server_is_cleaned_up_while_a_majority_stays() -> None:
         await dead.crash(power=False)
         await world.until(lambda: dead.name not in voters(world), "the clean-up", seconds=120)
         await dead.start()
-        await everyone_knows(world, {"s0", "s1", "s2"})
+        await wait_for_voters(world, {"s0", "s1", "s2"})
 
 
 async def test_min_quorum_keeps_dead_servers() -> None:
@@ -247,7 +247,7 @@ async def test_server_that_leaves_can_rejoin_with_the_same_id() -> None:
         assert leaver.name not in voters(world)
         await leaver.crash(power=False)
         await leaver.start()
-        await everyone_knows(world, {"s0", "s1", "s2"})
+        await wait_for_voters(world, {"s0", "s1", "s2"})
 
 
 async def test_a_leader_that_leaves_hands_over_first() -> None:

@@ -19,12 +19,12 @@ from tests.support.server.server_world import job, running
 async def test_burst_resumes_in_order_and_in_small_batches():
     turns, passed = task_pacing.Turns(), []
 
-    async def one(number):
+    async def run_reader(number):
         await turns.take()
         passed.append(number)
 
     async with asyncio.TaskGroup() as tasks:
-        burst = [tasks.create_task(one(number)) for number in range(500)]
+        burst = [tasks.create_task(run_reader(number)) for number in range(500)]
         await asyncio.sleep(0)
         for gone in burst[100:200]:
             gone.cancel()

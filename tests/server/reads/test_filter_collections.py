@@ -165,17 +165,17 @@ def test_nil_is_an_absent_object_or_key() -> None:
 # -- comparison with a reference evaluator ---------------------------------------------------------
 
 
-class Thing(Wire, frozen=True, kw_only=True):
+class Item(Wire, frozen=True, kw_only=True):
     name: str = ""
     size: int = 0
     on: bool = False
     words: list[str] | None = None
     labels: dict[str, str] | None = None
-    parts: list[Thing] | None = None
-    whole: Thing | None = None
+    parts: list[Item] | None = None
+    whole: Item | None = None
 
 
-class UnfitError(Exception):
+class ComparisonError(Exception):
     """The comparison is an error."""
 
 
@@ -185,17 +185,17 @@ EMPTY: dict[str, Any] = {"Words": [], "Parts": [], "Labels": {}}
 MISSING = object()
 
 
-def things(depth: int = 2) -> st.SearchStrategy[Thing]:
+def item_strategy(depth: int = 2) -> st.SearchStrategy[Item]:
     words = st.sampled_from(WORDS)
     return st.builds(
-        Thing,
+        Item,
         name=words,
         size=st.integers(0, 2),
         on=st.booleans(),
         words=st.none() | st.lists(words, max_size=3),
         labels=st.none() | st.dictionaries(words, words, max_size=2),
-        parts=st.none() | st.lists(things(depth - 1), max_size=2) if depth else st.none(),
-        whole=st.none() | things(depth - 1) if depth else st.none(),
+        parts=st.none() | st.lists(item_strategy(depth - 1), max_size=2) if depth else st.none(),
+        whole=st.none() | item_strategy(depth - 1) if depth else st.none(),
     )
 
 
@@ -220,48 +220,48 @@ def expressions(draw: Any, names: tuple[str, ...] = (), depth: int = 3) -> tuple
     return kind, path, new, draw(expressions(tuple(sorted(inside)), depth - 1))
 
 
-def written(tree: tuple[Any, ...]) -> str:
+def to_expression(tree: tuple[Any, ...]) -> str:
     operator, *rest = tree
     if operator == "not":
-        return f"not ({written(rest[0])})"
+        return f"not ({to_expression(rest[0])})"
     if operator in ("and", "or"):
-        return f"({written(rest[0])} {operator} {written(rest[1])})"
+        return f"({to_expression(rest[0])} {operator} {to_expression(rest[1])})"
     path = ".".join(rest[0])
     if operator in ("any", "all"):
-        return f"{operator} {path} as {', '.join(rest[1])} {{ {written(rest[2])} }}"
+        return f"{operator} {path} as {', '.join(rest[1])} {{ {to_expression(rest[2])} }}"
     if operator == "in":
         return f"`{rest[1]}` in {path}"
     return f"{path} {operator}" + ("" if operator == "is empty" else f" `{rest[1]}`")
 
 
-def truth(tree: tuple[Any, ...], known: dict[str, Any]) -> bool:
+def reference_result(tree: tuple[Any, ...], known: dict[str, Any]) -> bool:
     """known: the fields of the object as plain values, and the names of `any` and `all`."""
     operator, *rest = tree
     if operator == "not":
-        return not truth(rest[0], known)
+        return not reference_result(rest[0], known)
     if operator == "and":
-        return truth(rest[0], known) and truth(rest[1], known)
+        return reference_result(rest[0], known) and reference_result(rest[1], known)
     if operator == "or":
-        return truth(rest[0], known) or truth(rest[1], known)
+        return reference_result(rest[0], known) or reference_result(rest[1], known)
     value: Any = known
     for name in rest[0]:
         value = step(value, name)
     if value is None:
-        value = Thing
+        value = Item
     if operator in ("any", "all"):
         return collection(operator, value, rest[1], rest[2], known)
     text = rest[1]
     if operator == "is empty":
         if isinstance(value, int):
-            raise UnfitError
-        return value in ("", [], {}, MISSING, Thing)
+            raise ComparisonError
+        return value in ("", [], {}, MISSING, Item)
     if value is MISSING:
         return False
     if operator == "in":
         if not isinstance(value, (str, list, dict)) or is_object(value):
-            raise UnfitError
+            raise ComparisonError
         if isinstance(value, list) and value and isinstance(value[0], dict):
-            raise UnfitError
+            raise ComparisonError
         return text in value
     if isinstance(value, str):
         return value == text if operator == "==" else re.search(text, value) is not None
@@ -269,7 +269,7 @@ def truth(tree: tuple[Any, ...], known: dict[str, Any]) -> bool:
         return value
     if operator == "==" and isinstance(value, int) and not isinstance(value, bool) and text == "1":
         return value == 1
-    raise UnfitError
+    raise ComparisonError
 
 
 def collection(
@@ -278,12 +278,14 @@ def collection(
     if value is MISSING:
         return operator == "all"
     if not isinstance(value, (list, dict)) or is_object(value):
-        raise UnfitError
+        raise ComparisonError
     pairs = list(value.items() if isinstance(value, dict) else enumerate(value))
     for key, item in pairs:
         single = key if isinstance(value, dict) else item
         new = zip(names, (key, item) if len(names) == 2 else (single,), strict=True)
-        result = truth(inner, {**known, **{name: bound for name, bound in new if name != "_"}})
+        result = reference_result(
+            inner, {**known, **{name: bound for name, bound in new if name != "_"}}
+        )
         if result == (operator == "any"):
             return result
     return operator == "all"
@@ -295,7 +297,7 @@ def step(value: Any, name: str) -> Any:
     if isinstance(value, list) and name == "0":
         return value[0] if value else MISSING
     if not isinstance(value, dict) or (is_object(value) and name not in value):
-        raise UnfitError
+        raise ComparisonError
     child = value.get(name, MISSING)
     return EMPTY.get(name) if child is None else child
 
@@ -304,19 +306,19 @@ def is_object(value: Any) -> bool:
     return isinstance(value, dict) and "Whole" in value
 
 
-@given(expressions(), things())
+@given(expressions(), item_strategy())
 def test_every_expression_matches_the_reference_evaluator(
-    tree: tuple[Any, ...], thing: Thing
+    tree: tuple[Any, ...], thing: Item
 ) -> None:
     try:
-        expected: bool | None = truth(tree, msgspec.to_builtins(thing))
-    except UnfitError:
+        expected: bool | None = reference_result(tree, msgspec.to_builtins(thing))
+    except ComparisonError:
         expected = None
     try:
-        actual: bool | None = parse(written(tree))(thing)
+        actual: bool | None = parse(to_expression(tree))(thing)
     except InvalidRequestError:
         actual = None
-    assert actual is expected, written(tree)
+    assert actual is expected, to_expression(tree)
 
 
 @given(st.text("anylxsd {}(),_.=\"`'and or not Meta as", max_size=80))

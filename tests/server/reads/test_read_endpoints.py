@@ -142,11 +142,11 @@ async def test_job_change_does_not_wake_watchers_of_another_job(
         woken: list[int] = []
         call = Watches._call
 
-        def counted(watches: Watches, index: int, due: dict[Any, None]) -> None:
+        def counting_call(watches: Watches, index: int, due: dict[Any, None]) -> None:
             woken.append(len(due))
             call(watches, index, due)
 
-        monkeypatch.setattr(Watches, "_call", counted)
+        monkeypatch.setattr(Watches, "_call", counting_call)
         index = world.state.index
         async with asyncio.TaskGroup() as group:
             waiting = [

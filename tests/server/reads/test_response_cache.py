@@ -101,5 +101,5 @@ async def test_encoded_rows_are_freed_with_their_objects() -> None:
             await world.get(method, "web")
         assert len(rows._rows) == 3
         await world.call(jobs.DEREGISTER, JobDeregister(job_id="web", purge=True))
-        await world.obeyed([node], lambda: not node.allocs())
+        await world.sync_until([node], lambda: not node.allocs())
         assert (len(rows._rows), rows._bytes) == (0, 0)

@@ -25,8 +25,8 @@ from nomadpy.state.engine.ordered import SortedKeys, Span
 from nomadpy.state.engine.table import Table
 from tests.support.server.server_world import World, body, job, running
 
-MANY = 40
-FEW = 20
+LARGE_COUNT = 40
+SMALL_COUNT = 20
 Reads = collections.Counter[str]
 
 
@@ -52,7 +52,7 @@ async def finished_dispatches(world: World) -> None:
         "etl", count=0, Type="batch", Update=None, ParameterizedJob={"Payload": "optional"}
     )
     await world.register(parent)
-    await asyncio.gather(*(dispatch(world) for _ in range(MANY)))
+    await asyncio.gather(*(dispatch(world) for _ in range(LARGE_COUNT)))
     await world.settled()
 
 
@@ -67,7 +67,7 @@ async def test_a_dispatch_and_its_repetition_read_no_earlier_ones(reads: Reads) 
             reads.clear()
             first, second = await dispatch(world, **named), await dispatch(world, **named)
             assert first["DispatchedJobID"] == second["DispatchedJobID"]
-            assert max(reads["jobs"], reads["evals"]) < MANY
+            assert max(reads["jobs"], reads["evals"]) < LARGE_COUNT
 
 
 async def test_a_new_leader_and_a_search_read_no_finished_work(reads: Reads) -> None:
@@ -85,12 +85,12 @@ async def test_a_new_leader_and_a_search_read_no_finished_work(reads: Reads) -> 
 async def test_a_new_leader_looks_for_unfinished_purges_in_steps(
     reads: Reads, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(task_pacing, "IN_ONE_STEP", FEW)
+    monkeypatch.setattr(task_pacing, "IN_ONE_STEP", SMALL_COUNT)
     async with running() as world:
         await finished_dispatches(world)
         reads.clear()
         steps = world.leader.server.duties.garbage._resume_purges().__await__()
-        assert [reads["jobs"] for _ in steps] == [FEW, MANY]
+        assert [reads["jobs"] for _ in steps] == [SMALL_COUNT, LARGE_COUNT]
         assert reads["evals"] == 0
 
 
@@ -98,12 +98,12 @@ async def test_a_periodic_launch_reads_no_earlier_ones(reads: Reads) -> None:
     async with running() as world:
         every_second = {"Spec": "* * * * * * *"}
         await world.register(job("tick", count=0, Type="batch", Update=None, Periodic=every_second))
-        await asyncio.sleep(MANY)
+        await asyncio.sleep(LARGE_COUNT)
         before = len(world.state.tables["jobs"])
         reads.clear()
         await asyncio.sleep(1)
         assert len(world.state.tables["jobs"]) == before + 1
-        assert reads["jobs"] < MANY
+        assert reads["jobs"] < LARGE_COUNT
 
 
 def test_the_next_launch_is_found_without_trying_past_times(
@@ -113,12 +113,12 @@ def test_the_next_launch_is_found_without_trying_past_times(
     monkeypatch.setattr(cron, "_instant", tried)
     now_ns = 1_800_000_000 * cron.SECOND_NS
     assert cron.next_launch("* * * * * * *", now_ns, "Europe/Berlin") == now_ns + cron.SECOND_NS
-    assert tried.call_count < FEW
+    assert tried.call_count < SMALL_COUNT
 
 
 async def test_a_scaling_policy_is_found_without_reading_others(reads: Reads) -> None:
     async with running() as world:
-        await asyncio.gather(*(world.register(scaled(f"j{n}")) for n in range(MANY)))
+        await asyncio.gather(*(world.register(scaled(f"j{n}")) for n in range(LARGE_COUNT)))
         await world.settled()
         ids = [row["ID"] for row in await world.get(scaling.LIST_POLICIES)]
         reads.clear()
@@ -128,7 +128,7 @@ async def test_a_scaling_policy_is_found_without_reading_others(reads: Reads) ->
                 scaling.LIST_POLICIES, per_page=2, next_token=ids[7], reverse=reverse
             )
             assert [*(row["ID"] for row in body(page)), page.next_token] == [ids[n] for n in wanted]
-        assert reads["jobs"] + reads["scaling_index"] < FEW
+        assert reads["jobs"] + reads["scaling_index"] < SMALL_COUNT
 
 
 async def test_scaling_policies_follow_changes_purges_and_restores() -> None:
@@ -181,18 +181,18 @@ async def test_a_full_key_rotation_does_not_read_all_variables_for_each_batch(
 ) -> None:
     monkeypatch.setattr(key_rotation, "BATCH", 2)
     async with running() as world:
-        for number in range(MANY):
+        for number in range(LARGE_COUNT):
             write = VariableApply(path=f"v{number}", op="set", items={"a": "b"})
             await world.call(variables.APPLY, write)
         old = world.state.active_root_key().key_id
         reads.clear()
         await world.call(keyring.ROTATE, Write(flags={"full": "true"}))
         await world.until(lambda: not world.state.tables["variables"].count("root_key", old))
-        assert reads["variables"] <= 2 * MANY
+        assert reads["variables"] <= 2 * LARGE_COUNT
 
 
 # Two steps are offloaded: admission and the check for unsupported features.
-@pytest.mark.parametrize(("groups", "beside"), [(1, 0), (MANY, 2)])
+@pytest.mark.parametrize(("groups", "beside"), [(1, 0), (LARGE_COUNT, 2)])
 async def test_only_large_jobs_are_admitted_off_the_event_loop(
     groups: int, beside: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -23,7 +23,7 @@ from tests.support.metric_totals import total
 from tests.support.server.server_world import World, job, running
 
 
-class Passes:
+class DelayedPasses:
     """Delays the result of each pass. on_followers: the server's name for each pass that a follower began."""
 
     def __init__(self) -> None:
@@ -32,10 +32,10 @@ class Passes:
 
 
 @pytest.fixture(autouse=True)
-def passes(monkeypatch: pytest.MonkeyPatch) -> Passes:
-    seen, decide = Passes(), Planner.decide
+def passes(monkeypatch: pytest.MonkeyPatch) -> DelayedPasses:
+    seen, decide = DelayedPasses(), Planner.decide
 
-    async def slowly(planner: Planner, *values: Any, **named: Any) -> Decisions:
+    async def delayed_pass(planner: Planner, *values: Any, **named: Any) -> Decisions:
         decisions = await decide(planner, *values, **named)
         leads = planner._core.raft.is_leader
         if not leads:
@@ -43,19 +43,19 @@ def passes(monkeypatch: pytest.MonkeyPatch) -> Passes:
         await asyncio.sleep(0.2 if leads else seen.follower_s)
         return decisions
 
-    monkeypatch.setattr(Planner, "decide", slowly)
+    monkeypatch.setattr(Planner, "decide", delayed_pass)
     return seen
 
 
 @asynccontextmanager
-async def planning(nodes: int = 3, **settings: Any) -> AsyncIterator[World]:
+async def planning_cluster(nodes: int = 3, **settings: Any) -> AsyncIterator[World]:
     async with running(3, plan_on_followers=True, evaluations_at_once=2, **settings) as world:
         for number in range(nodes):
             await world.node(f"n{number}")
         yield world
 
 
-async def queue_up(world: World, specs: list[dict[str, Any]]) -> None:
+async def enqueue_together(world: World, specs: list[dict[str, Any]]) -> None:
     """Make the evaluations of these jobs ready at the same moment."""
     config = world.state.scheduler_config()
     paused = msgspec.structs.replace(config, pause_eval_broker=True)
@@ -66,10 +66,10 @@ async def queue_up(world: World, specs: list[dict[str, Any]]) -> None:
 
 
 async def burst(world: World, jobs: int = 8, **fields: Any) -> None:
-    await queue_up(world, [job(f"j{number}", **fields) for number in range(jobs)])
+    await enqueue_together(world, [job(f"j{number}", **fields) for number in range(jobs)])
 
 
-def counted(world: World, name: str, label: str = "") -> float:
+def metric_total(world: World, name: str, label: str = "") -> float:
     return total(world.leader.server.core.metrics, name, label)
 
 
@@ -81,8 +81,10 @@ async def placed_once(world: World, count: int = 8, *, within_s: float = 30.0) -
     assert "failed" not in {evaluation.status for evaluation in world.state.evals()}
 
 
-async def test_single_jobs_are_planned_by_the_leader_on_the_best_node(passes: Passes) -> None:
-    async with planning() as world:
+async def test_single_jobs_are_planned_by_the_leader_on_the_best_node(
+    passes: DelayedPasses,
+) -> None:
+    async with planning_cluster() as world:
         for number in range(4):
             await world.evaluated((await world.register(job(f"j{number}")))["EvalID"])
         assert passes.on_followers == []
@@ -91,20 +93,20 @@ async def test_single_jobs_are_planned_by_the_leader_on_the_best_node(passes: Pa
 
 @pytest.mark.parametrize("lanes", [True, False])
 async def test_lanes_prevent_conflicts_and_keep_nodes_packed(
-    lanes: bool, passes: Passes, monkeypatch: pytest.MonkeyPatch
+    lanes: bool, passes: DelayedPasses, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     if not lanes:
         monkeypatch.setattr(Lane, "weight", lambda *_: 1.0)
-    async with planning(24) as world:
+    async with planning_cluster(24) as world:
         await burst(world, 18, cpu=600)
         await placed_once(world, 18)
         assert len(set(passes.on_followers)) == 2
-        assert (counted(world, "plan_conflicts") == 0) == lanes
+        assert (metric_total(world, "plan_conflicts") == 0) == lanes
         assert len({alloc.node_id for alloc in world.state.allocs()}) <= 6 + 2
 
 
 async def test_an_affinity_outweighs_the_lane() -> None:
-    async with planning(6) as world:
+    async with planning_cluster(6) as world:
         liked = {"LTarget": "${node.unique.name}", "RTarget": "n4", "Operand": "=", "Weight": 50}
         await burst(world, Affinities=[liked])
         await placed_once(world)
@@ -115,10 +117,10 @@ async def test_conflicts_fail_no_evaluation_and_make_no_node_ineligible(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(Lane, "weight", lambda *_: 1.0)
-    async with planning(12, plan_rejection_threshold=1) as world:
+    async with planning_cluster(12, plan_rejection_threshold=1) as world:
         await burst(world, 14, cpu=1500, Type="batch", Update=None)
         await placed_once(world, 12)
-        assert counted(world, "plan_conflicts") > 4
+        assert metric_total(world, "plan_conflicts") > 4
         assert {node.scheduling_eligibility for node in world.state.nodes()} == {"eligible"}
         await world.node("n12")
         await world.node("n13")
@@ -127,9 +129,9 @@ async def test_conflicts_fail_no_evaluation_and_make_no_node_ineligible(
 
 @pytest.mark.parametrize("fault", ["kill", "power", "partition"])
 async def test_a_follower_lost_during_a_pass_delays_its_batch_briefly(
-    fault: str, passes: Passes
+    fault: str, passes: DelayedPasses
 ) -> None:
-    async with planning() as world:
+    async with planning_cluster() as world:
         await burst(world)
         name = (await world.until(lambda: passes.on_followers))[0]
         (lost,) = [server for server in world.servers if server.name == name]
@@ -139,15 +141,15 @@ async def test_a_follower_lost_during_a_pass_delays_its_batch_briefly(
         else:
             await lost.crash(power=fault == "power")
         await placed_once(world, within_s=3)
-        assert counted(world, "worker_taken_back") == 2
+        assert metric_total(world, "worker_taken_back") == 2
         world.cluster.network.heal()
         await asyncio.sleep(3)
         await placed_once(world)
 
 
-async def test_new_leader_places_pending_follower_work_once(passes: Passes) -> None:
+async def test_new_leader_places_pending_follower_work_once(passes: DelayedPasses) -> None:
     passes.follower_s = 4.0
-    async with planning() as world:
+    async with planning_cluster() as world:
         await burst(world)
         await world.until(lambda: passes.on_followers)
         former = world.leader
@@ -157,13 +159,13 @@ async def test_new_leader_places_pending_follower_work_once(passes: Passes) -> N
         await placed_once(world)
 
 
-async def test_leader_waits_for_a_slow_but_responsive_follower(passes: Passes) -> None:
+async def test_leader_waits_for_a_slow_but_responsive_follower(passes: DelayedPasses) -> None:
     passes.follower_s = 6.0
-    async with planning() as world:
+    async with planning_cluster() as world:
         await burst(world)
         await placed_once(world)
-        assert counted(world, "plan_submitted", "follower") == 4
-        assert counted(world, "worker_taken_back") == 0
+        assert metric_total(world, "plan_submitted", "follower") == 4
+        assert metric_total(world, "worker_taken_back") == 0
 
 
 @pytest.mark.parametrize(
@@ -176,9 +178,9 @@ async def test_leader_waits_for_a_slow_but_responsive_follower(passes: Passes) -
     ],
 )
 async def test_followers_that_may_not_plan_get_nothing(
-    changed: dict[str, Any], passes: Passes
+    changed: dict[str, Any], passes: DelayedPasses
 ) -> None:
-    async with planning() as world:
+    async with planning_cluster() as world:
         for follower in world.followers:
             core = follower.server.core
             core.settings = msgspec.structs.replace(core.settings, **changed)
@@ -188,9 +190,9 @@ async def test_followers_that_may_not_plan_get_nothing(
 
 
 async def test_followers_that_lag_or_lack_the_method_get_nothing(
-    passes: Passes, monkeypatch: pytest.MonkeyPatch
+    passes: DelayedPasses, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async with planning() as world:
+    async with planning_cluster() as world:
         old, lagging = world.followers
         del old.server.router._dispatcher._handlers[servers.CHECK_PLANNER]
         wait = lagging.raft.wait_applied
@@ -200,27 +202,27 @@ async def test_followers_that_lag_or_lack_the_method_get_nothing(
         await burst(world, 16)
         await placed_once(world, 16, within_s=3)
         assert passes.on_followers == []
-        assert counted(world, "worker_taken_back") == 0
+        assert metric_total(world, "worker_taken_back") == 0
 
 
 async def test_only_the_leader_plans_while_frameworks_want_offers(
-    passes: Passes, monkeypatch: pytest.MonkeyPatch
+    passes: DelayedPasses, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     wanted = Contention([], Size(6000, 6144, 60_000), {})
     monkeypatch.setattr(Allocator, "contention", lambda _: wanted)
-    async with planning() as world:
+    async with planning_cluster() as world:
         await burst(world)
         await placed_once(world)
         assert passes.on_followers == []
 
 
 async def test_followers_see_the_last_plan_of_a_job_when_the_leader_plans_nothing() -> None:
-    async with planning() as world:
+    async with planning_cluster() as world:
         world.leader.server.duties.workers.configure(on=False, types=[])
         for count in range(1, 9):
             await world.register(job(count=count))
         await placed_once(world)
-        assert counted(world, "plan_submitted", "leader") == 0
+        assert metric_total(world, "plan_submitted", "leader") == 0
 
 
 async def test_capacity_that_was_assumed_for_a_rejected_plan_wakes_the_rest_of_its_batch(
@@ -237,7 +239,7 @@ async def test_capacity_that_was_assumed_for_a_rejected_plan_wakes_the_rest_of_i
             return await submit(plan)
 
         monkeypatch.setattr(applier, "submit", reject_large)
-        await queue_up(world, [job("large", cpu=1500), job("small", cpu=600)])
+        await enqueue_together(world, [job("large", cpu=1500), job("small", cpu=600)])
         await world.until(node.wanted, "the small job", seconds=5)
 
 
@@ -247,7 +249,7 @@ async def test_a_small_lane_does_not_put_the_instances_of_a_service_on_one_node(
 ) -> None:
     if not checked:
         monkeypatch.setattr(NodeRanking, "lane_has", lambda *_: True)
-    async with planning(10) as world:
+    async with planning_cluster(10) as world:
         await world.register(job("base", cpu=1400, memory=1400, Type="system"))
         await world.settled()
         await burst(world, count=10, cpu=20, memory=16)

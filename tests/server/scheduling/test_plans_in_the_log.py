@@ -10,7 +10,7 @@ from nomadpy.raft.pysyncobj_seam import REGULAR
 from tests.support.server.server_world import World, job, running
 
 
-def plans_in_the_log(world: World) -> list[Command]:
+def logged_plans(world: World) -> list[Command]:
     """The entries with plans, as the leader has them on its disk."""
     commands = [
         decode_entry(data[1:]).command
@@ -26,7 +26,7 @@ async def test_plans_are_packed_from_log_format_3(highest: int, form: type[Comma
         await world.node()
         response = await world.register(job(count=3, cpu=10))
         await world.evaluated(response["EvalID"])
-        (written,) = plans_in_the_log(world)
+        (written,) = logged_plans(world)
         assert type(written) is form
         await world.caught_up()
         sums = {server.process.state_machine.checksum() for server in world.servers}

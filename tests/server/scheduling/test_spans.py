@@ -27,7 +27,7 @@ def named(spans, name):
     return [span for span in spans if span.name == name]
 
 
-def of_version(spans, version):
+def spans_for_version(spans, version):
     return [span for span in spans if span.attributes["nomad.job.version"] == version]
 
 
@@ -39,7 +39,7 @@ async def test_a_new_leader_continues_the_trace_without_duplicates():
         old = world.leader
         await world.leading.crash(power=True)
         await world.has_leader(not_=old)
-        await world.obeyed([node], lambda: named(spans, "deployment"))
+        await world.sync_until([node], lambda: named(spans, "deployment"))
     assert span_paths(spans) == sorted(
         ["job.submit", "job.submit > deployment", EVALUATION, *[PLACEMENT, HEALTH] * 2]
     )
@@ -52,10 +52,10 @@ async def test_each_version_has_its_own_trace_including_in_place_and_rolling_upd
         node = await world.node()
         for number, changes in enumerate(versions, 1):
             await world.register(job(count=2, Update=rolling(), **changes))
-            await world.obeyed([node], lambda n=number: len(named(spans, "deployment")) == n)
+            await world.sync_until([node], lambda n=number: len(named(spans, "deployment")) == n)
     assert len({span.trace_id for span in spans}) == 3
     for version, in_place in enumerate([False, True, False]):
-        own = of_version(spans, version)
+        own = spans_for_version(spans, version)
         assert span_paths(own).count(HEALTH) == 2
         placements = named(own, "placement")
         assert [span.attributes["nomad.alloc.in_place"] for span in placements] == [in_place] * 2

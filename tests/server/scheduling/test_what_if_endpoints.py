@@ -17,7 +17,7 @@ async def test_simulation_reports_moves_without_applying_them() -> None:
     async with running() as world:
         node_a, node_b = await world.node("n0"), await world.node("n1")
         await world.register(job("web", count=2))
-        await world.obeyed(
+        await world.sync_until(
             [node_a, node_b], lambda: len(node_a.wanted()) + len(node_b.wanted()) == 2
         )
         await world.settled()
@@ -37,8 +37,8 @@ async def test_moves_are_previewed_and_then_applied() -> None:
         first = await world.node("n0")
         for name in "abcd":
             await world.register(job(name, cpu=400))
-        await world.obeyed([first], lambda: len(first.wanted()) == 4)
-        await world.obeyed(
+        await world.sync_until([first], lambda: len(first.wanted()) == 4)
+        await world.sync_until(
             [first], lambda: all(a.client_status == "running" for a in first.wanted())
         )
         second = await world.node("n1")
@@ -48,7 +48,7 @@ async def test_moves_are_previewed_and_then_applied() -> None:
         assert len(first.wanted()) == 4
         applied = body(await world.call(scheduler.REBALANCE, Rebalance(request=RebalanceRequest())))
         assert len(applied["EvalIDs"]) == 2
-        await world.obeyed([first, second], lambda: len(second.wanted()) == 2)
+        await world.sync_until([first, second], lambda: len(second.wanted()) == 2)
         assert len(first.wanted()) == 2
         with pytest.raises(NomadError, match="goal must be pack or spread"):
             await world.call(scheduler.REBALANCE, Rebalance(request=RebalanceRequest(goal="best")))
@@ -58,8 +58,8 @@ async def test_concurrent_requests_respect_group_availability() -> None:
     async with running(scheduler_algorithm="spread") as world:
         first = await world.node("n0")
         await world.register(job(count=4, cpu=400, group={"Availability": {"MinUp": "3"}}))
-        await world.obeyed([first], lambda: len(first.wanted()) == 4)
-        await world.obeyed(
+        await world.sync_until([first], lambda: len(first.wanted()) == 4)
+        await world.sync_until(
             [first], lambda: all(a.client_status == "running" for a in first.wanted())
         )
         await world.node("n1")

@@ -25,7 +25,7 @@ from tests.server.access_control.test_access_control import ROOT, controlled
 from tests.server.services.test_proxies import proxied
 from tests.support.server.server_world import job, running
 
-USUAL = "http=0.0.0.0:4646,proxy=0.0.0.0:4649,ingress=0.0.0.0:443,dns=bridge:53"
+DEFAULT_LISTENERS = "http=0.0.0.0:4646,proxy=0.0.0.0:4649,ingress=0.0.0.0:443,dns=bridge:53"
 
 
 def static(name, port, **more):
@@ -41,7 +41,7 @@ def named(name, host=""):
     return proxied(name, 0, HostNames=[host or f"{name}.example.org"])
 
 
-async def node_with(world, ports=USUAL, name="n0", **changes):
+async def node_with(world, ports=DEFAULT_LISTENERS, name="n0", **changes):
     node = await world.node(name, **changes)
     await node.register(attributes={**node.node.attributes, AGENT_PORTS_ATTRIBUTE: ports})
     return node

@@ -206,7 +206,7 @@ async def test_proxy_port_is_not_assigned_dynamically() -> None:
 
 
 async def test_only_redirected_upstreams_share_a_port() -> None:
-    def asking(*addresses: str) -> dict[str, Any]:
+    def job_with_addresses(*addresses: str) -> dict[str, Any]:
         upstreams = [
             {"DestinationName": "a", "LocalBindAddress": address, "LocalBindPort": 80}
             for address in addresses
@@ -217,7 +217,7 @@ async def test_only_redirected_upstreams_share_a_port() -> None:
         return wanted
 
     async with running() as world:
-        await world.register(asking("127.77.0.1", "127.77.0.2", ""))
+        await world.register(job_with_addresses("127.77.0.1", "127.77.0.2", ""))
         for addresses in (("127.77.0.1", "127.77.0.1"), ("", "0.0.0.0")):
             with pytest.raises(ValidationError, match="two upstreams"):
-                await world.register(asking(*addresses))
+                await world.register(job_with_addresses(*addresses))

@@ -135,17 +135,17 @@ async def test_verification_bypasses_the_page_cache(
     done: list[tuple[str, int]] = []
     advise, read = os.posix_fadvise, archive.read
 
-    def noted_advise(descriptor: int, offset: int, length: int, advice: int) -> None:
+    def recording_advise(descriptor: int, offset: int, length: int, advice: int) -> None:
         assert (offset, length, advice) == (0, 0, os.POSIX_FADV_DONTNEED)
         done.append(("forgotten", os.fstat(descriptor).st_ino))
         advise(descriptor, offset, length, advice)
 
-    def noted_read(file: IO[bytes]) -> archive.Contents:
+    def recording_read(file: IO[bytes]) -> archive.Contents:
         done.append(("read", os.fstat(file.fileno()).st_ino))
         return read(file)
 
-    monkeypatch.setattr(os, "posix_fadvise", noted_advise)
-    monkeypatch.setattr(archive, "read", noted_read)
+    monkeypatch.setattr(os, "posix_fadvise", recording_advise)
+    monkeypatch.setattr(archive, "read", recording_read)
     state = StateStore().snapshot()
     meta = archive.Meta(id="1", index=state.index, term=1)
     path = SnapshotFolder(str(tmp_path), "nomad").write(meta, 10**18, persist.write(state))

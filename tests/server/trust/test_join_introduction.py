@@ -7,13 +7,13 @@ from nomadpy.models.calls import NodeRegister
 from nomadpy.models.nodes.node import Node
 from nomadpy.rpc.methods import nodes
 from nomadpy.runtime.errors import PermissionDeniedError
-from tests.server.trust.test_joining import founded, joined, token
+from tests.server.trust.test_joining import bootstrap_ca, joined, token
 from tests.support.server.server_world import running
 
 
 async def test_the_introduction_from_a_join_is_bound_to_the_node_name():
     async with running(introduction_enforcement="strict") as world:
-        await founded(world)
+        await bootstrap_ca(world)
         await world.until(lambda: world.state.active_root_key(), "a root key")
         admission = await joined(world, await token(world), node_name="worker")
         node = Node(id=world.entropy.uuid(), secret_id="secret", name="worker", datacenter="dc1")

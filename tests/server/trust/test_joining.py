@@ -38,7 +38,7 @@ MINUTE = 60 * 1_000_000_000
 KEY = new_key()
 
 
-async def founded(world: World) -> bytes:
+async def bootstrap_ca(world: World) -> bytes:
     """Give the cluster a CA and return its certificate."""
     certificate, key = create_ca(now_ns=world.leader.server.core.clock.now_ns())
     ca = AuthorityRequest(certificate=certificate.decode(), key=key.decode())
@@ -78,7 +78,7 @@ def alternatives(pem: bytes) -> tuple[list[str], list[str]]:
 
 async def test_a_machine_gets_a_certificate_for_its_own_key_and_all_servers_addresses() -> None:
     async with running(3) as world:
-        ca = await founded(world)
+        ca = await bootstrap_ca(world)
         join_token = await token(world)
         assert join_token.authority == fingerprint(ca)
         assert (join_token.role, join_token.region) == ("client", "global")
@@ -92,7 +92,7 @@ async def test_a_machine_gets_a_certificate_for_its_own_key_and_all_servers_addr
 
 async def test_only_servers_get_server_names_in_their_certificates() -> None:
     async with running() as world:
-        await founded(world)
+        await bootstrap_ca(world)
         server = world.leader.server.settings
         host = server.rpc_address.rpartition(":")[0]
         wanted = Names(dns=("web-1", host, "server.global.nomad", "*.example"), ips=("10.0.0.9",))
@@ -116,7 +116,7 @@ async def test_only_servers_get_server_names_in_their_certificates() -> None:
 )
 async def test_join_without_the_token_is_rejected(fields: dict[str, str], reason: str) -> None:
     async with running() as world:
-        await founded(world)
+        await bootstrap_ca(world)
         join_token = await token(world)
         with pytest.raises(PermissionDeniedError, match=reason):
             await joined(world, join_token, **fields)
@@ -127,7 +127,7 @@ async def test_join_without_the_token_is_rejected(fields: dict[str, str], reason
 
 async def test_an_expired_or_deleted_token_is_rejected_with_the_reason() -> None:
     async with running() as world:
-        await founded(world)
+        await bootstrap_ca(world)
         short, gone = await token(world, ttl=MINUTE), await token(world)
         await world.call(joining.DELETE_TOKEN, Write(id=gone.id))
         with pytest.raises(PermissionDeniedError, match="was deleted"):
@@ -140,7 +140,7 @@ async def test_an_expired_or_deleted_token_is_rejected_with_the_reason() -> None
 
 async def test_state_has_no_plaintext_secret_or_ca_key() -> None:
     async with running() as world:
-        await founded(world)
+        await bootstrap_ca(world)
         join_token = await token(world)
         (stored,) = world.state.join_tokens()
         assert join_token.secret.hex() not in stored.secret_hash
@@ -155,7 +155,7 @@ async def test_state_has_no_plaintext_secret_or_ca_key() -> None:
 
 async def test_any_server_signs_after_the_loss_of_the_first() -> None:
     async with running(3) as world:
-        await founded(world)
+        await bootstrap_ca(world)
         join_token = await token(world)
         first = world.leader
         await world.leading.crash(power=True)
@@ -175,7 +175,7 @@ async def test_any_server_signs_after_the_loss_of_the_first() -> None:
 
 async def test_a_server_without_a_state_signs_its_own_next_certificate() -> None:
     async with running() as world:
-        await founded(world)
+        await bootstrap_ca(world)
         kept = world.state.node_authority()
     # All servers were down until their certificates expired, so they cannot connect or elect a leader.
     async with running(3, form=False) as world:
@@ -198,14 +198,14 @@ async def test_cluster_without_a_ca_explains_how_to_create_certificates() -> Non
 
 async def test_the_ca_of_a_cluster_is_not_replaced() -> None:
     async with running() as world:
-        await founded(world)
+        await bootstrap_ca(world)
         with pytest.raises(ConflictError):
-            await founded(world)
+            await bootstrap_ca(world)
 
 
 @pytest.mark.parametrize("fields", [{"role": "cli"}, {"ttl": -1}, {"ttl": 10**18}, {"uses": -1}])
 async def test_invalid_token_options_are_rejected(fields: dict[str, Any]) -> None:
     async with running() as world:
-        await founded(world)
+        await bootstrap_ca(world)
         with pytest.raises(InvalidRequestError, match="must be"):
             await token(world, **fields)

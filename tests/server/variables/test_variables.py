@@ -107,12 +107,12 @@ async def test_a_write_to_a_new_cluster_waits_for_its_first_key() -> None:
         keys = server.process.server.duties.keys
         make = keys._make_root_key
 
-        async def later() -> RootKey:
+        async def delayed_key() -> RootKey:
             await asyncio.sleep(seconds)
             key: RootKey = await make()
             return key
 
-        keys._make_root_key = later
+        keys._make_root_key = delayed_key
 
     async with running(form=False) as world:
         world.cluster.wire = slow

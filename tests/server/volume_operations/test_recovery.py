@@ -18,7 +18,7 @@ HOUR_NS = 3600 * 10**9
 KEEP_ORIGINAL = {"LostAfter": HOUR_NS, "Reconcile": "keep_original"}
 
 
-async def lose_the_writer(s, disconnect=None):
+async def fail_writer_node(s, disconnect=None):
     """Back up, write some more, and silence the volume's node. Returns it and the other node."""
     for node in s.nodes:
         node.sends_heartbeats = True
@@ -44,7 +44,7 @@ async def reconnect(old):
 
 async def recovers(seed, disconnect):
     async with storage(seed, servers=3, heartbeat_min_ttl_s=5.0) as s:
-        old, new = await lose_the_writer(s, disconnect)
+        old, new = await fail_writer_node(s, disconnect)
         with pytest.raises(NomadError, match="may still be running"):
             await s.start(host_volumes.RECOVER)
         all_writes, s.writes, backup_time = s.writes, s.repository[-1], s.volume.last_backup_time
@@ -75,7 +75,7 @@ async def test_control_an_old_writer_that_resumes_is_caught(monkeypatch):
 
 async def test_a_node_that_returns_during_the_recovery_keeps_every_write():
     async with storage(heartbeat_min_ttl_s=5.0) as s:
-        old, new = await lose_the_writer(s)
+        old, new = await fail_writer_node(s)
         await s.start(host_volumes.RECOVER, force="true")
         await s.until(lambda: s.volume.operation.step == "restore")
         await reconnect(old)
@@ -86,7 +86,7 @@ async def test_a_node_that_returns_during_the_recovery_keeps_every_write():
 
 async def test_a_failed_recovery_starts_nothing_and_can_be_repeated():
     async with storage(heartbeat_min_ttl_s=5.0) as s:
-        _, new = await lose_the_writer(s)
+        _, new = await fail_writer_node(s)
         s.failures["task"] = 1
         await s.start(host_volumes.RECOVER, force="true")
         await s.until(lambda: not s.volume.is_busy)

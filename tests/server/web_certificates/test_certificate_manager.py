@@ -146,7 +146,7 @@ async def test_failures_back_off_and_show_in_the_jobs_health(ca):
         ca.error = None
         await world.call(web_certificates.RETRY, calls.Write(id=HOST))
         await world.until(lambda: row(world).chain_pem)
-        await world.obeyed([node], lambda: health(world).state == "healthy")
+        await world.sync_until([node], lambda: health(world).state == "healthy")
 
 
 async def test_clients_learn_of_a_challenge_before_it_is_validated(ca):

@@ -7,15 +7,15 @@ import pytest
 from nomadpy.state.engine.hash_trie import Map
 
 
-class Colliding(int):
+class CollidingKey(int):
     def __hash__(self):
         return int(self) % 2
 
 
-@pytest.mark.parametrize("make_key", [str, int, Colliding, lambda n: ("ns", -n)])
+@pytest.mark.parametrize("make_key", [str, int, CollidingKey, lambda n: ("ns", -n)])
 def test_every_version_keeps_its_own_entries(make_key):
     rng = random.Random(1)
-    key_count = 400 if make_key is Colliding else 6000
+    key_count = 400 if make_key is CollidingKey else 6000
     model = {make_key(n): n for n in range(key_count // 20)}
     versions = [(Map(model), dict(model))]
     for _ in range(30):

@@ -37,10 +37,10 @@ def test_sorted_keys_match_a_sorted_list_under_inserts_and_deletes(
         assert list(version.falling()) == expected[::-1]
 
 
-_PLACE = st.none() | st.integers(-1, 31)
+_BOUND = st.none() | st.integers(-1, 31)
 
 
-@given(keys=st.sets(st.integers(0, 30)), low=_PLACE, high=_PLACE, start=_PLACE)
+@given(keys=st.sets(st.integers(0, 30)), low=_BOUND, high=_BOUND, start=_BOUND)
 def test_a_span_has_the_rows_between_its_ends_in_both_directions(
     keys: set[int], low: int | None, high: int | None, start: int | None
 ) -> None:

@@ -114,7 +114,7 @@ def test_feed_reports_every_index_in_order_even_without_changes() -> None:
     m.store.subscribe(seen.append)
     m.run(Noop())
     m.run(EvalUpsert(evals=[evaluation("e1")]))
-    m.refused(NodeDeregister(node_ids=["nobody"]))
+    m.apply_rejected(NodeDeregister(node_ids=["nobody"]))
     assert [(s.index, len(s.changes)) for s in seen] == [(1, 0), (2, 1), (3, 0)]
 
 

@@ -40,12 +40,12 @@ NUMBERED: TableSpec[str, tuple[int, str]] = TableSpec(
 )
 
 
-def filled(**rows: Row) -> Table[str, Row]:
+def make_table(**rows: Row) -> Table[str, Row]:
     return table_of(SPEC, rows.items())
 
 
 def test_rows_are_found_by_key_and_by_index() -> None:
-    table = filled(b=("red", 1), a=("red", 2), c=("", 3))
+    table = make_table(b=("red", 1), a=("red", 2), c=("", 3))
     assert table.get("a") == ("red", 2)
     assert table.get("z") is None
     assert list(values(table)) == [("red", 2), ("red", 1), ("", 3)]
@@ -55,11 +55,11 @@ def test_rows_are_found_by_key_and_by_index() -> None:
 
 
 def test_row_without_an_index_key_is_not_indexed() -> None:
-    assert filled(c=("", 3)).members("colour", "") == []
+    assert make_table(c=("", 3)).members("colour", "") == []
 
 
 def test_the_keys_of_an_index_are_those_that_have_rows() -> None:
-    table = filled(b=("red", 1), a=("red", 2), c=("", 3))
+    table = make_table(b=("red", 1), a=("red", 2), c=("", 3))
     assert sorted(table.index_keys("colour")) == ["red"]
     writer = table.writer()
     writer.delete("a")
@@ -68,7 +68,7 @@ def test_the_keys_of_an_index_are_those_that_have_rows() -> None:
 
 
 def test_writer_does_not_change_its_base_version() -> None:
-    table = filled(a=("red", 1))
+    table = make_table(a=("red", 1))
     writer = table.writer()
     writer.put("b", ("red", 2))
     writer.put("a", ("blue", 1))
@@ -81,7 +81,7 @@ def test_writer_does_not_change_its_base_version() -> None:
 
 
 def test_a_writer_reads_its_own_writes() -> None:
-    writer = filled(a=("red", 1)).writer()
+    writer = make_table(a=("red", 1)).writer()
     writer.put("c", ("red", 3))
     assert writer.delete("a") == ("red", 1)
     assert writer.delete("a") is None
@@ -92,7 +92,7 @@ def test_a_writer_reads_its_own_writes() -> None:
 
 
 def test_committed_version_does_not_see_later_writes() -> None:
-    writer = filled().writer()
+    writer = make_table().writer()
     writer.put("a", ("red", 1))
     first = writer.commit()
     writer.put("b", ("red", 2))
@@ -102,7 +102,7 @@ def test_committed_version_does_not_see_later_writes() -> None:
 
 
 def test_prefix_scan_returns_exactly_the_matching_keys() -> None:
-    table = filled(ab=("", 1), abc=("", 2), ac=("", 3), b=("", 4))
+    table = make_table(ab=("", 1), abc=("", 2), ac=("", 3), b=("", 4))
     assert [row[1] for row in prefixed(table, "ab")] == [1, 2]
     assert [row[1] for row in prefixed(table, "")] == [1, 2, 3, 4]
     assert list(prefixed(table, "x")) == []
@@ -134,7 +134,7 @@ def test_table_matches_a_dict_under_any_writes_and_listings(
     transactions: list[tuple[list[tuple[str, Row | None]], dict[str, Row], bool]],
 ) -> None:
     model: dict[str, Row] = {}
-    table = filled()
+    table = make_table()
     versions: list[tuple[Table[str, Row], dict[str, Row]]] = []
     for writes, rows, listed in transactions:
         writer = table.writer()
@@ -171,7 +171,7 @@ def test_table_matches_a_dict_under_any_writes_and_listings(
 
 
 def test_keys_stay_ordered_after_the_change_buffer_overflows() -> None:
-    table = filled()
+    table = make_table()
     expected: set[str] = set()
     for number in range(40):
         if number % 7 == 0:
@@ -221,7 +221,7 @@ def test_secondary_order_tracks_row_updates(
 
 
 def test_indexes_share_the_set_of_rows_that_were_inserted_together() -> None:
-    writer = filled().writer()
+    writer = make_table().writer()
     writer.insert({"a": ("red", 1), "b": ("red", 3), "c": ("blue", 2), "d": ("blue", 4)})
     table = writer.commit()
     assert table._indexes["colour"]["red"] is table._indexes["odd"][1]

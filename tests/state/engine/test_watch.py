@@ -76,11 +76,11 @@ def test_a_watch_can_be_registered_from_within_a_callback() -> None:
     m = Machine()
     fired: list[int] = []
 
-    def again(index: int) -> None:
+    def rewatch(index: int) -> None:
         fired.append(index)
-        m.store.watch([("table", "nodes")], again)
+        m.store.watch([("table", "nodes")], rewatch)
 
-    again(0)
+    rewatch(0)
     m.run(NodeRegister(node=node("n1")))
     m.run(NodeRegister(node=node("n2")))
     assert fired == [0, 1, 2]

@@ -17,7 +17,7 @@ def packs_of_four(monkeypatch):
     monkeypatch.setattr(packed_rows, "_FEWEST_KEPT", 2)
 
 
-def filled(log_format=packed_rows.PACKED_SINCE):
+def populated_machine(log_format=packed_rows.PACKED_SINCE):
     m = Machine()
     m.run(commands.ClusterMetadataSet(cluster_id="c", log_format=log_format))
     m.run(commands.NodeRegister(node=node()))
@@ -46,22 +46,22 @@ def restored(chunks):
 
 
 def test_a_snapshot_encodes_only_the_packs_with_changed_rows(monkeypatch):
-    m, encoded = filled(), []
+    m, encoded = populated_machine(), []
     list(m.machine.snapshot()())
     report(m, "2-job5")
 
-    def counted(key, *rest):
+    def counting_encoder(key, *rest):
         encoded.append(key)
         return row_encoder.stored(key, *rest)
 
-    monkeypatch.setattr(packed_rows, "stored", counted)
+    monkeypatch.setattr(packed_rows, "stored", counting_encoder)
     assert restored(m.machine.snapshot()()).machine.checksum() == m.machine.checksum()
     assert encoded == ["0-job5", "1-job5", "2-job5", "3-job5"]
 
 
 @pytest.mark.parametrize("seed", range(4))
 def test_every_snapshot_captures_its_point_in_time(seed):
-    m, rng = filled(), random.Random(seed)
+    m, rng = populated_machine(), random.Random(seed)
     saved = [list(m.machine.snapshot()())]
     for step in range(30):
         write, expected = m.machine.snapshot(), m.machine.checksum()
@@ -81,10 +81,10 @@ def test_every_snapshot_captures_its_point_in_time(seed):
 
 def test_packs_are_not_written_for_older_servers_and_not_taken_from_an_upload():
     plain = persist.Reader()
-    plain.feed(b"".join(filled(packed_rows.PACKED_SINCE - 1).machine.snapshot()()))
+    plain.feed(b"".join(populated_machine(packed_rows.PACKED_SINCE - 1).machine.snapshot()()))
     assert plain.counts()["allocs"] == 40
     with pytest.raises(CorruptionError, match="packed rows"):
-        persist.Reader().feed(b"".join(filled().machine.snapshot()()))
+        persist.Reader().feed(b"".join(populated_machine().machine.snapshot()()))
 
 
 def test_a_corrupt_pack_is_rejected():
@@ -93,7 +93,7 @@ def test_a_corrupt_pack_is_rejected():
 
 
 def test_events_share_everything_but_their_time_even_after_a_restore():
-    m = filled()
+    m = populated_machine()
     report(m, "0-job0")
     report(m, "0-job9")
     for state in (m.state, restored(m.machine.snapshot()()).state):

@@ -395,7 +395,7 @@ def test_the_checksum_does_not_depend_on_which_jobs_are_shared() -> None:
 
 
 def test_checksum_covers_rows_and_allocation_jobs_but_not_dict_order() -> None:
-    def of(meta: dict[str, str], count: int) -> str:
+    def checksum_with(meta: dict[str, str], count: int) -> str:
         m = Machine()
         m.run(NodeRegister(node=node(meta=meta)))
         m.run(JobRegister(job=job(count=count)))
@@ -409,10 +409,10 @@ def test_checksum_covers_rows_and_allocation_jobs_but_not_dict_order() -> None:
         tables = {**m.state.tables, **{name: w.commit() for name, w in writers.items()}}
         return checksum(Snapshot(m.state.index, tables, m.state.table_indexes))
 
-    base = of({"a": "1", "b": "2"}, 2)
-    assert of({"b": "2", "a": "1"}, 2) == base
-    assert of({"a": "1", "b": "3"}, 2) != base
-    assert of({"a": "1", "b": "2"}, 3) != base
+    base = checksum_with({"a": "1", "b": "2"}, 2)
+    assert checksum_with({"b": "2", "a": "1"}, 2) == base
+    assert checksum_with({"a": "1", "b": "3"}, 2) != base
+    assert checksum_with({"a": "1", "b": "2"}, 3) != base
 
 
 def test_restore_reuses_equal_rows() -> None:

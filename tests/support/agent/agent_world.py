@@ -62,21 +62,21 @@ class FakeServers:
         self.up = True
         self.index = 10
         self.restored = 0
-        self.wanted: dict[str, Allocation] = {}
+        self.desired: dict[str, Allocation] = {}
         self.reported: dict[str, Allocation] = {}
         self.reports: list[Allocation] = []
         self.batches: list[int] = []
         self.node: Node | None = None
         self.registrations: list[Node] = []
         self.node_events: list[str] = []
-        self.beats: list[float] = []
+        self.heartbeats: list[float] = []
         self.statuses: list[str] = []
         self.ttl_ns = 10 * SECOND
         self.sign: Callable[[calls.TaskCertificateRequest], calls.TaskCertificateReply] | None = (
             None
         )
         self.identities: list[calls.SignedIdentity] = []
-        self.node_jwt, self.node_jwt_ends = "", 0
+        self.node_jwt, self.node_jwt_expiry = "", 0
         self.signed = 0
         self.variable = b'"blue"'
         self.read: list[calls.Read] = []
@@ -87,22 +87,22 @@ class FakeServers:
     def want(self, alloc: Allocation) -> None:
         """Place or change an allocation."""
         self.index += 1
-        self.wanted[alloc.id] = msgspec.structs.replace(alloc, alloc_modify_index=self.index)
+        self.desired[alloc.id] = msgspec.structs.replace(alloc, alloc_modify_index=self.index)
         self._advance_index()
 
     def change(self, alloc_id: str, **changes: Any) -> None:
-        self.want(msgspec.structs.replace(self.wanted[alloc_id], **changes))
+        self.want(msgspec.structs.replace(self.desired[alloc_id], **changes))
 
     def forget(self, alloc_id: str) -> None:
         self.index += 1
-        del self.wanted[alloc_id]
+        del self.desired[alloc_id]
         self._advance_index()
 
     def restore(self, wanted: dict[str, Allocation], reported: dict[str, Allocation]) -> None:
         """Restore an earlier state at a new index, with the allocations' earlier versions."""
         self.index += 1
         self.restored = self.index
-        self.wanted, self.reported = dict(wanted), dict(reported)
+        self.desired, self.reported = dict(wanted), dict(reported)
         self._advance_index()
 
     def stop(self, up: bool) -> None:
@@ -158,7 +158,7 @@ class FakeServers:
             case nodes.HEARTBEAT:
                 if self.node is None or self.node.id != request.node_id:
                     raise NotFoundError("node not found")
-                self.beats.append(asyncio.get_running_loop().time())
+                self.heartbeats.append(asyncio.get_running_loop().time())
                 self.statuses.append(request.status)
                 return calls.NodeReply(index=self.index, ttl_ns=self.ttl_ns, services=self._mark())
             case service_registrations.REPORT:
@@ -171,16 +171,16 @@ class FakeServers:
             case nodes.CLIENT_ALLOCS:
                 return await self._client_allocs(request)
             case allocs.GET_MANY:
-                matching = [self.wanted[i] for i in request.ids if i in self.wanted]
+                matching = [self.desired[i] for i in request.ids if i in self.desired]
                 return calls.AllocsGetReply(allocs=matching)
             case nodes.UPDATE_ALLOCS:
                 self.batches.append(len(request.allocs))
                 for alloc in request.allocs:
                     self.reported[alloc.id] = alloc
                     self.reports.append(alloc)
-                    if alloc.id in self.wanted:
-                        self.wanted[alloc.id] = msgspec.structs.replace(
-                            self.wanted[alloc.id], client_status=alloc.client_status
+                    if alloc.id in self.desired:
+                        self.desired[alloc.id] = msgspec.structs.replace(
+                            self.desired[alloc.id], client_status=alloc.client_status
                         )
                 return calls.IndexReply(index=self.index)
             case allocs.SIGN_CERTIFICATE:
@@ -189,7 +189,7 @@ class FakeServers:
                 self.signed += 1
                 return self.sign(request)
             case nodes.SIGN_IDENTITY:
-                return calls.NodeIdentityReply(jwt=self.node_jwt, expires_ns=self.node_jwt_ends)
+                return calls.NodeIdentityReply(jwt=self.node_jwt, expires_ns=self.node_jwt_expiry)
             case allocs.SIGN_IDENTITIES:
                 return calls.SignIdentitiesReply(identities=self.identities)
             case variables.GET:
@@ -213,7 +213,7 @@ class FakeServers:
                 raise UnreachableError("connection reset")
         return calls.ClientAllocsReply(
             index=self.index,
-            allocs={k: a.alloc_modify_index for k, a in self.wanted.items()},
+            allocs={k: a.alloc_modify_index for k, a in self.desired.items()},
             restored=self.restored,
         )
 
@@ -344,12 +344,12 @@ class World:
             connect_vault=connect_vault,
         )
 
-    def running(self, **config: Any) -> Running:
+    def running(self, **config: Any) -> RunningAgent:
         """Run an agent for the duration of a block, and kill it on exit."""
-        return Running(self.agent(**config))
+        return RunningAgent(self.agent(**config))
 
 
-class Running:
+class RunningAgent:
     def __init__(self, agent: Agent) -> None:
         self.agent = agent
 

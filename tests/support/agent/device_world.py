@@ -12,14 +12,14 @@ from nomadpy.models.nodes.node import NodeDevice, NodeDeviceResource
 from nomadpy.models.nodes.stats import DeviceGroupStats, DeviceStats
 
 
-class Scripted:
+class ScriptedPlugin:
     """Reports the devices that the test sets."""
 
     interval_s = 10.0
 
     def __init__(self, name: str, *ids: str) -> None:
         self.name = name
-        self.found = [
+        self.groups = [
             NodeDeviceResource(
                 vendor="acme",
                 type="gpu",
@@ -29,21 +29,21 @@ class Scripted:
         ]
         self.error: Exception | None = None
         self.slow_s = 0.0
-        self.looks = self.measured = 0
-        self.refusal: Exception | None = None
+        self.fingerprint_count = self.measured = 0
+        self.reserve_error: Exception | None = None
         self.reserved: list[list[str]] = []
 
     async def fingerprint(self) -> list[NodeDeviceResource]:
-        self.looks += 1
+        self.fingerprint_count += 1
         await asyncio.sleep(self.slow_s)
         if self.error is not None:
             raise self.error
-        return self.found
+        return self.groups
 
     async def reserve(self, wanted: Sequence[AllocatedDeviceResource]) -> Reservation:
         self.reserved.append([device_id for part in wanted for device_id in part.device_ids or ()])
-        if self.refusal is not None:
-            raise self.refusal
+        if self.reserve_error is not None:
+            raise self.reserve_error
         path = f"/dev/{self.name}"
         return Reservation(
             env={f"OF_{self.name}": "1"}, devices=[TaskDevice(host_path=path, task_path=path)]
@@ -53,7 +53,7 @@ class Scripted:
         self.measured += 1
         if self.error is not None:
             raise self.error
-        ids = [instance.id for instance in self.found[0].instances or ()]
+        ids = [instance.id for instance in self.groups[0].instances or ()]
         return [
             DeviceGroupStats(
                 vendor="acme",
@@ -67,5 +67,5 @@ class Scripted:
         self.name = "closed"
 
 
-def given(*ids: str) -> AllocatedDeviceResource:
+def allocated_devices(*ids: str) -> AllocatedDeviceResource:
     return AllocatedDeviceResource(vendor="acme", type="gpu", name="T4", device_ids=list(ids))

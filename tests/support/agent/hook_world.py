@@ -13,7 +13,7 @@ from nomadpy.agent.hooks.base import AllocHook, Hook, HookState, Prepared, Setup
 
 
 class Recording(Hook[Any]):
-    """A hook with an undoable side effect (`made`) that fails or hangs in the configured steps."""
+    """A hook with an undoable side effect (`created`) that fails or hangs in the configured steps."""
 
     def __init__(self, name: str, trail: list[str], **more: Any) -> None:
         """Options in `more`:
@@ -25,13 +25,13 @@ class Recording(Hook[Any]):
         """
         self.name = name
         self.trail = trail
-        self.made: set[str] = set()
+        self.created: set[str] = set()
         self.fails: set[str] = more.get("fails", set())
         self.hangs: set[str] = more.get("hangs", set())
         self.passing: int = more.get("passing", 0)
         self.prepared: Prepared = more.get("prepared", Prepared())
         self.works: Callable[[Any], None] | None = more.get("works")
-        self.found: list[bytes] = []
+        self.seen_states: list[bytes] = []
 
     async def _step(self, step: str) -> None:
         self.trail.append(f"{step} {self.name}")
@@ -41,9 +41,9 @@ class Recording(Hook[Any]):
             raise SetupError(f"{self.name} cannot {step}")
 
     async def prepare(self, subject: Any, state: HookState) -> Prepared:
-        self.found.append(state.saved)
+        self.seen_states.append(state.saved)
         await state.save(b"made")
-        self.made.add(subject.alloc.id)
+        self.created.add(subject.alloc.id)
         await self._step("prepare")
         if self.passing:
             self.passing -= 1
@@ -60,10 +60,10 @@ class Recording(Hook[Any]):
 
     async def stop(self, subject: Any, state: HookState) -> None:
         await self._step("stop")
-        self.made.discard(subject.alloc.id)
+        self.created.discard(subject.alloc.id)
 
 
-class Deadly(TaskHook):
+class CrashingHook(TaskHook):
     """A hook that creates a file and kills its own process at a chosen point, like `kill -9`.
 
     Points: stored and made (in `prepare`), run, before_stop, stop and undone (at the start and end of `stop`).
@@ -73,10 +73,10 @@ class Deadly(TaskHook):
 
     def __init__(self, base: Path, moment: str) -> None:
         self._file = base / "made"
-        self._moment = moment
+        self._crash_point = moment
 
     def _at(self, moment: str) -> None:
-        if moment == self._moment:
+        if moment == self._crash_point:
             os.kill(os.getpid(), signal.SIGKILL)
 
     async def prepare(self, subject: Any, state: HookState) -> Prepared:

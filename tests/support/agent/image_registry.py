@@ -26,20 +26,20 @@ def _digest(data: bytes) -> str:
 
 
 class Registry:
-    """Serves pushed images, and records manifest request paths in `asked`.
+    """Serves pushed images, and records manifest request paths in `requests`.
 
     login: the required "user:password", or "" for anonymous access.
-    flows: while unset, layer downloads stall halfway. `halves` counts the stalled downloads, and `dropped` those that
+    flows: while unset, layer downloads stall halfway. `partial_downloads` counts the stalled downloads, and `dropped` those that
     the client abandoned.
     """
 
     def __init__(self, port: int) -> None:
         self.host = f"127.0.0.1:{port}"
-        self.asked: list[str] = []
+        self.requests: list[str] = []
         self.login = ""
         self.flows = threading.Event()
         self.flows.set()
-        self.halves = self.dropped = 0
+        self.partial_downloads = self.dropped = 0
         self._blobs: dict[str, bytes] = {}
         self._manifests: dict[str, bytes] = {}
 
@@ -95,7 +95,7 @@ class Registry:
         """Send a layer. While stalled, trickle bytes to detect a daemon that has given up."""
         at = len(data) // 2
         connection.sendall(data[:at])
-        self.halves += not self.flows.is_set()
+        self.partial_downloads += not self.flows.is_set()
         while not self.flows.wait(0.02):
             if not _is_sent(data[at : at + 1], connection):
                 self.dropped += 1
@@ -103,10 +103,10 @@ class Registry:
             at += 1
         connection.sendall(data[at:])
 
-    def answer(self, path: str) -> tuple[str, bytes] | None:
+    def response_for(self, path: str) -> tuple[str, bytes] | None:
         """Return the content type and body for a path, or None."""
         if "/manifests/" in path:
-            self.asked.append(path)
+            self.requests.append(path)
         if path == "/v2/":
             return "application/json", b"{}"
         if path in self._manifests:
@@ -158,7 +158,7 @@ def registry() -> Iterator[Registry]:
                 self.send_header("Content-Length", "0")
                 self.end_headers()
                 return
-            response = served.answer(self.path)
+            response = served.response_for(self.path)
             if response is None:
                 self.send_error(404)
                 return

@@ -15,7 +15,7 @@ from nomadpy.agent.proxy.table import Table
 from nomadpy.demo.cluster import free_ports
 from nomadpy.models.nodes.proxy import ProxiedInstance, ProxiedService
 
-WITHIN_S = 10.0
+TIMEOUT_S = 10.0
 
 
 class Backend:
@@ -65,7 +65,7 @@ class World:
         )
         return await self.client.ask(Request(op="table", table=table))
 
-    async def figures(self) -> ServiceFigures:
+    async def stats(self) -> ServiceFigures:
         return (await self.client.ask(Request(op="status"))).services[0]
 
     async def connect(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
@@ -73,7 +73,7 @@ class World:
 
     async def greeting(self) -> str:
         """The name of the instance that one connection got."""
-        async with asyncio.timeout(WITHIN_S):
+        async with asyncio.timeout(TIMEOUT_S):
             reader, writer = await self.connect()
             try:
                 return (await reader.readexactly(1)).decode()

@@ -21,7 +21,7 @@ from nomadpy.runtime.errors import NotFoundError, PermissionDeniedError, Unreach
 from tests.support.agent.agent_world import SECOND, FakeServers, World, allocation, task
 
 PATH = "nomad/jobs/web"
-AT_ONCE = TemplateSettings(wait=Wait(least_s=0.0, most_s=0.0))
+NO_WAIT = TemplateSettings(wait=Wait(least_s=0.0, most_s=0.0))
 
 
 class Signed(NoCredentials):
@@ -31,7 +31,7 @@ class Signed(NoCredentials):
         return f"{alloc.job_id}/{task.name}"
 
 
-class Shelf(FakeServers):
+class TemplateServers(FakeServers):
     """FakeServers with services and default-namespace variables. `denied` lists unreadable paths."""
 
     def __init__(self) -> None:
@@ -136,8 +136,8 @@ class TemplateWorld(World):
 
     def __init__(self) -> None:
         super().__init__()
-        self.shelf = self.servers = Shelf()
-        self.settings = AT_ONCE
+        self.catalog = self.servers = TemplateServers()
+        self.settings = NO_WAIT
 
     def agent(self, **more: Any) -> Agent:
         return super().agent(**{"credentials": Signed(), "templates": self.settings, **more})
@@ -164,7 +164,7 @@ def templated(*templates: Template, number: int = 1, **more: Any) -> Allocation:
     return allocation(task(templates=list(templates), **more), number=number)
 
 
-def said(world: World, alloc: Allocation, name: str = "task") -> list[str]:
+def event_messages(world: World, alloc: Allocation, name: str = "task") -> list[str]:
     """Return a task's event messages."""
     states = world.servers.reported[alloc.id].task_states or {}
     return [event.display_message for event in states[name].events or []]

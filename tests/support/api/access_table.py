@@ -654,7 +654,7 @@ ROWS = [
     Row("DELETE", "/v1/acl/binding-rule/none", "management", 404),
 ]
 
-NOT_ASKED = {
+UNTESTED_ROUTES = {
     "/v1/acl/token/onetime": "it makes a token for whoever has one; test_acl_callers.py",
     "/v1/acl/login": "a failed login waits for its limit; test_logins.py",
     "/v1/acl/oidc/auth-url": "the same",

@@ -33,7 +33,7 @@ def recorded(scenario: str, name: str) -> Any:
     raise LookupError(f"{scenario}/{name}")
 
 
-def answer(value: Any, **more: Any) -> Answer:
+def json_answer(value: Any, **more: Any) -> Answer:
     return Answer(body=msgspec.json.encode(value), **more)
 
 
@@ -122,7 +122,7 @@ class FakeLocal:
     def __init__(self, node_id: str = "5013599c-3540-28a9-c33f-6a24c7d264f6") -> None:
         self.node_id = node_id
         self.metrics = Registry(SystemClock(), {"host": "vm"})
-        self.well = True
+        self.healthy = True
         self.joined: list[str] = []
         self.left: list[tuple[str, bool]] = []
 
@@ -138,7 +138,9 @@ class FakeLocal:
     async def health(self) -> AgentHealthResponse:
         return AgentHealthResponse(
             client=AgentHealth(ok=True, message="ok"),
-            server=AgentHealth(ok=self.well, message="ok" if self.well else "No cluster leader"),
+            server=AgentHealth(
+                ok=self.healthy, message="ok" if self.healthy else "No cluster leader"
+            ),
         )
 
     def servers(self) -> list[str]:
@@ -155,7 +157,7 @@ class FakeLocal:
         self.left.append((name, prune))
 
 
-class Served:
+class ServedApi:
     """The caller, the node, the server, and a client session bound to it."""
 
     def __init__(
@@ -175,12 +177,14 @@ class Served:
         host, _, port = self.server.addresses[0].rpartition(":")
         return host, int(port)
 
-    async def ask(self, method: str, path: str, **more: Any) -> tuple[int, dict[str, str], bytes]:
+    async def request(
+        self, method: str, path: str, **more: Any
+    ) -> tuple[int, dict[str, str], bytes]:
         async with self.session.request(method, path, allow_redirects=False, **more) as response:
             return response.status, dict(response.headers), await response.read()
 
     async def get(self, path: str, **more: Any) -> tuple[int, dict[str, str], bytes]:
-        return await self.ask("GET", path, **more)
+        return await self.request("GET", path, **more)
 
 
 @asynccontextmanager
@@ -191,7 +195,7 @@ async def serving(
     audit: Around | None = None,
     guard: Any = None,
     **config: Any,
-) -> AsyncIterator[Served]:
+) -> AsyncIterator[ServedApi]:
     """Serve on a free port for the duration of the block."""
     caller, local = caller or FakeCaller(), local or FakeLocal()
     config.setdefault("addresses", ("127.0.0.1:0",))
@@ -204,6 +208,6 @@ async def serving(
             auto_decompress=False,
             headers={"Accept-Encoding": "identity"},
         ) as session:
-            yield Served(caller, local, server, session)
+            yield ServedApi(caller, local, server, session)
     finally:
         await server.stop()

@@ -34,7 +34,7 @@ class FakeAgent:
 
     def __init__(self, routes: dict[str, Reply]) -> None:
         self.routes = routes
-        self.asked: list[tuple[str, dict[str, str], Any]] = []
+        self.requests: list[tuple[str, dict[str, str], Any]] = []
         self.tokens: list[str] = []
         self.default: Reply = (404, "")
         agent = self
@@ -43,14 +43,14 @@ class FakeAgent:
             protocol_version = "HTTP/1.1"
             disable_nagle_algorithm = True
 
-            def answer(self) -> None:
+            def respond(self) -> None:
                 parts = urlsplit(self.path)
                 query = dict(parse_qsl(parts.query, keep_blank_values=True))
                 length = int(self.headers.get("Content-Length", 0))
                 raw = self.rfile.read(length)
                 body = json.loads(raw) if raw else None
                 name = f"{self.command} {parts.path}"
-                agent.asked.append((name, query, body))
+                agent.requests.append((name, query, body))
                 agent.tokens.append(self.headers.get("X-Nomad-Token", ""))
                 reply = agent.routes.get(name, agent.default)
                 if callable(reply):
@@ -69,7 +69,7 @@ class FakeAgent:
                 self.end_headers()
                 self.wfile.write(data)
 
-            do_GET = do_PUT = do_POST = do_DELETE = answer  # noqa: N815
+            do_GET = do_PUT = do_POST = do_DELETE = respond  # noqa: N815
 
             def log_message(self, *_: Any) -> None:
                 """Suppress request logging."""
@@ -85,13 +85,13 @@ class FakeAgent:
     def address(self) -> str:
         return f"http://127.0.0.1:{self.server.server_port}"
 
-    def of(self, name: str) -> list[tuple[dict[str, str], Any]]:
+    def requests_to(self, name: str) -> list[tuple[dict[str, str], Any]]:
         """Query and body of every request for a route."""
-        return [(query, body) for route, query, body in self.asked if route == name]
+        return [(query, body) for route, query, body in self.requests if route == name]
 
 
 @contextmanager
-def answering(routes: dict[str, Reply], monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeAgent]:
+def fake_agent(routes: dict[str, Reply], monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeAgent]:
     """Serve, with NOMAD_ADDR pointing there."""
     agent = FakeAgent(routes)
     thread = threading.Thread(target=agent.server.serve_forever, args=(0.02,), daemon=True)

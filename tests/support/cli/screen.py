@@ -24,7 +24,7 @@ class Screen:
         self.columns = columns
         self.rows: list[str] = [""]
         self.row = self.column = 0
-        self.colours = False
+        self.has_color = False
 
     def feed(self, text: str) -> None:
         for step in _STEP.finditer(text):
@@ -39,7 +39,7 @@ class Screen:
             elif letter == "K":
                 self.rows[self.row] = self.rows[self.row][: self.column]
             elif letter == "m":
-                self.colours = True
+                self.has_color = True
             elif word == "\r":
                 self.column = 0
             elif word == "\n":
@@ -72,7 +72,7 @@ def _take_terminal() -> None:
     signal.signal(signal.SIGINT, signal.SIG_DFL)
 
 
-class OnTerminal:
+class TerminalProcess:
     """One command on a terminal of its own."""
 
     def __init__(

@@ -17,7 +17,7 @@ from pathlib import Path
 
 from tests.support.consul.agents import ConsulClient, real_consul
 
-FOLDER = Path(__file__).parents[2] / "consul"
+DIRECTORY = Path(__file__).parents[2] / "consul"
 IGNORED = "<ignored>"
 
 _UUID = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}")
@@ -74,7 +74,7 @@ class Recorder(ConsulClient):
 def scenarios():
     """Return every scenario by its name, `module/name`."""
     by_name = {}
-    for file in sorted((FOLDER / "scenarios").glob("[a-z]*.py")):
+    for file in sorted((DIRECTORY / "scenarios").glob("[a-z]*.py")):
         module = importlib.import_module(f"tests.consul.scenarios.{file.stem}")
         for name, function in vars(module).items():
             if name.startswith("scenario_"):
@@ -121,7 +121,7 @@ def _diff(expected, actual, path=""):
 
 
 def _file_of(name):
-    return FOLDER / "recordings" / f"{name}.jsonl"
+    return DIRECTORY / "recordings" / f"{name}.jsonl"
 
 
 def record(modules):

@@ -20,7 +20,7 @@ class Step:
 
     place: str
     command: str
-    shown: list[str] = dataclasses.field(default_factory=list)
+    expected_output: list[str] = dataclasses.field(default_factory=list)
     keeps_running: bool = False
 
     @property
@@ -51,7 +51,7 @@ def steps_of_block(block: Block) -> list[Step]:
     lines = iter(block.text.splitlines())
     for line in lines:
         if not line.startswith("$ "):
-            steps[-1].shown.append(line)
+            steps[-1].expected_output.append(line)
             continue
         typed = [line[2:]]
         while typed[-1].endswith(("\\", "|")):

@@ -9,12 +9,12 @@ from tests.support.docs.doc_blocks import ROOT, blocks_of
 from tests.support.docs.doc_output import match
 from tests.support.docs.doc_steps import Step, steps_of_block
 
-PATIENCE_S = 240
+TIMEOUT_S = 240
 _READ_ONLY = re.compile(r"nomadpy [a-z ]*\b(status|health|list-peers|members|verify)\b")
 
 
 def wait(condition, what):
-    return until(condition, seconds=PATIENCE_S, what=what, every_s=0.5)
+    return until(condition, seconds=TIMEOUT_S, what=what, every_s=0.5)
 
 
 class Section:
@@ -49,8 +49,8 @@ def type_in(host, *steps, examples=None):
         return re.sub(names, lambda match: examples[match[0]], text) if names else text
 
     for step in steps:
-        command, expected = real(step.command), [real(line) for line in step.shown]
-        deadline = time.monotonic() + (PATIENCE_S if _READ_ONLY.match(command) else 0)
+        command, expected = real(step.command), [real(line) for line in step.expected_output]
+        deadline = time.monotonic() + (TIMEOUT_S if _READ_ONLY.match(command) else 0)
         while True:
             done = host.attempt(
                 "touch .variables; . ./.variables\n"

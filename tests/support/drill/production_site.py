@@ -13,7 +13,7 @@ from nomadpy.demo.client import ApiClient, ApiError
 from tests.support.docs.doc_blocks import ROOT
 from tests.support.drill import production_checks as checks
 from tests.support.drill.drill_load import Stream
-from tests.support.drill.drill_manual import PATIENCE_S, printed_join_command, wait
+from tests.support.drill.drill_manual import TIMEOUT_S, printed_join_command, wait
 from tests.support.drill.production_client import Client, request
 from tests.support.drill.production_hosts import BIND_MOUNT, DockerHost, firewall_script
 from tests.support.drill.production_image import import_base_image
@@ -33,7 +33,7 @@ class StepResult:
     writes_verified: int
 
 
-def wait_for_none(find_errors, seconds=PATIENCE_S):
+def wait_for_none(find_errors, seconds=TIMEOUT_S):
     """Wait until `find_errors` returns nothing, or fail with what it returned last."""
     deadline = time.monotonic() + seconds
     while errors := find_errors():

@@ -37,7 +37,7 @@ def write(process: int, start: int, end: int, cas: int, version: int | None, val
     return call(process, start, end, "cas", key="x", value=value, cas=cas, version=version, **more)
 
 
-def refused(process: int, start: int, end: int, cas: int, there: int, value: str) -> list[Op]:
+def cas_conflict(process: int, start: int, end: int, cas: int, there: int, value: str) -> list[Op]:
     """A check-and-set that conflicted with version `there` and this value."""
     return call(process, start, end, "cas", "fail", key="x", value=f"new-{start}", cas=cas, version=there, got=value)  # fmt: skip
 

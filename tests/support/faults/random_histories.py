@@ -47,7 +47,7 @@ class Entry:
         return float("inf") if self.outcome == "info" else self.end
 
 
-Break = Callable[[random.Random, list[Entry]], str]
+Corruption = Callable[[random.Random, list[Entry]], str]
 """Corrupts a valid history. Returns a description, or "" if it does not apply."""
 
 
@@ -57,7 +57,7 @@ class Subject:
 
     check: Callable[[History], Result]
     make: Callable[[random.Random], list[Entry]]
-    breaks: Sequence[Break]
+    breaks: Sequence[Corruption]
 
 
 def recorded(entries: Sequence[Entry]) -> History:
@@ -91,7 +91,7 @@ def recorded(entries: Sequence[Entry]) -> History:
     return History(ops)
 
 
-class Moments:
+class Timeline:
     """Generates increasing effect times, and an interval around each."""
 
     def __init__(self, source: random.Random, *, step: int = 12, reach: int = 25) -> None:
@@ -106,14 +106,14 @@ class Moments:
         return self.now - self.source.randint(0, reach), self.now + self.source.randint(0, reach)
 
 
-def unsure(source: random.Random, entry: Entry) -> Entry:
+def make_indeterminate(source: random.Random, entry: Entry) -> Entry:
     """Make the entry's outcome unknown. It may take effect long after the client gave up."""
     if source.random() < 0.5:
         entry.end = source.randint(entry.start, entry.end)
     return dataclasses.replace(entry, outcome="info", got=None, version=None, shows=False)
 
 
-def contradicted(entries: Sequence[Entry], entry: Entry, rank: int) -> bool:
+def is_contradicted(entries: Sequence[Entry], entry: Entry, rank: int) -> bool:
     """Whether other entries prove that `entry` cannot have seen the state at `rank`, since state never regresses."""
     return any(
         other is not entry
@@ -134,20 +134,20 @@ def pick(
     return source.choice(candidates) if candidates else None
 
 
-def seen_at_another_time(states: Callable[[Sequence[Entry]], dict[int, Entry]]) -> Break:
+def misordered_read(states: Callable[[Sequence[Entry]], dict[int, Entry]]) -> Corruption:
     """Make a read return a state that other entries prove too old or too new.
 
     states: given a history, returns a response for each rank that was read.
     """
 
-    def break_it(source: random.Random, entries: list[Entry]) -> str:
+    def corrupt(source: random.Random, entries: list[Entry]) -> str:
         known = states(entries)
         choices = [
             (entry, rank)
             for entry in entries
             if entry.f == "read" and entry.outcome == "ok"
             for rank in known
-            if rank != entry.rank and contradicted(entries, entry, rank)
+            if rank != entry.rank and is_contradicted(entries, entry, rank)
         ]
         if not choices:
             return ""
@@ -156,18 +156,18 @@ def seen_at_another_time(states: Callable[[Sequence[Entry]], dict[int, Entry]]) 
         entry.got, entry.version, entry.rank = known[rank].got, known[rank].version, rank
         return description
 
-    return break_it
+    return corrupt
 
 
-def shown(entries: Sequence[Entry]) -> dict[int, Entry]:
+def reads_by_rank(entries: Sequence[Entry]) -> dict[int, Entry]:
     """Return a successful read for each rank that was read."""
     return {e.rank: dataclasses.replace(e) for e in entries if e.f == "read" and e.outcome == "ok"}
 
 
-def denied(f: str) -> Break:
+def denied(f: str) -> Corruption:
     """Mark an observed write as definitely failed."""
 
-    def break_it(source: random.Random, entries: list[Entry]) -> str:
+    def corrupt(source: random.Random, entries: list[Entry]) -> str:
         def visible(entry: Entry) -> bool:
             return entry.f == f and entry.outcome != "fail" and _is_seen(entry, entries)
 
@@ -177,7 +177,7 @@ def denied(f: str) -> Break:
         entry.outcome, entry.version, entry.got = "fail", None, None
         return f"{f} of {entry.value} did not happen"
 
-    return break_it
+    return corrupt
 
 
 def _is_seen(entry: Entry, entries: Sequence[Entry]) -> bool:

@@ -23,7 +23,7 @@ class _Leader:
         self.holder = ""
         self.until = 0
 
-    def look(self, now: int) -> None:
+    def expire_lease(self, now: int) -> None:
         """End an expired lease, possibly a little late."""
         if self.holder and now >= self.until:
             self.version += 1
@@ -31,7 +31,7 @@ class _Leader:
                 self.holder = ""
             else:
                 self.holder, self.until = "delay", self.until + DELAY_MS
-                self.look(now)
+                self.expire_lease(now)
 
     def change(self) -> int:
         self.version += self.source.randint(1, 4)
@@ -50,7 +50,7 @@ def locks(source: random.Random) -> list[Entry]:
     entries: list[Entry] = []
     for _ in range(source.randint(10, 40)):
         now += source.choice((5, 40, 300, 2_500))
-        leader.look(now)
+        leader.expire_lease(now)
         start, end = now - source.randint(0, 20), now + source.randint(0, 20)
         if held_id and start > free_at and source.random() < 0.7:
             f = source.choice(("write", "write", "renew", "release"))

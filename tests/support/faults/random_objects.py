@@ -13,13 +13,13 @@ from nomadpy.faults.checkers.register import check_register
 from nomadpy.faults.checkers.set_full import check_set
 from tests.support.faults.random_histories import (
     Entry,
-    Moments,
     Subject,
+    Timeline,
     denied,
+    make_indeterminate,
+    misordered_read,
     pick,
-    seen_at_another_time,
-    shown,
-    unsure,
+    reads_by_rank,
 )
 
 # -- registers ----------------------------------------------------------------------------------------------------
@@ -27,7 +27,7 @@ from tests.support.faults.random_histories import (
 
 def register(source: random.Random) -> list[Entry]:
     """Generate reads, and successful and conflicting CAS writes."""
-    moments = Moments(source)
+    moments = Timeline(source)
     version, value, rank = 0, None, 0
     versions = [0]
     entries: list[Entry] = []
@@ -43,7 +43,7 @@ def register(source: random.Random) -> list[Entry]:
             entry = dataclasses.replace(entry, outcome="fail", got=value, version=version)
         elif source.random() < 0.1:
             # It never took effect, but the client cannot know that.
-            entry = unsure(source, entry)
+            entry = make_indeterminate(source, entry)
         else:
             version += source.randint(2, 9)
             versions.append(version)
@@ -51,7 +51,7 @@ def register(source: random.Random) -> list[Entry]:
             value = entry.value
             entry.rank, entry.version, entry.got = rank, version, value
             if source.random() < 0.15:
-                entry = unsure(source, entry)
+                entry = make_indeterminate(source, entry)
         entries.append(entry)
     return entries
 
@@ -91,7 +91,7 @@ def _same_version(source: random.Random, entries: list[Entry]) -> str:
 
 def stale_reads(source: random.Random) -> list[Entry]:
     """Nodes lag by different amounts, and may regress when they restart."""
-    moments = Moments(source)
+    moments = Timeline(source)
     applied = {"n1": 0, "n2": 0, "n3": 0}
     entries: list[Entry] = []
     for _ in range(source.randint(8, 40)):
@@ -134,7 +134,7 @@ def _node_regresses(source: random.Random, entries: list[Entry]) -> str:
 
 def counter(source: random.Random) -> list[Entry]:
     """Additions and reads; some histories have no versions, some no unknown outcomes."""
-    moments = Moments(source)
+    moments = Timeline(source)
     versions, doubts = source.random() < 0.7, source.random() < 0.6
     version = rank = total = 0
     entries: list[Entry] = []
@@ -147,13 +147,13 @@ def counter(source: random.Random) -> list[Entry]:
         if source.random() < 0.1:
             entry = dataclasses.replace(entry, outcome="fail", shows=False)
         elif doubts and source.random() < 0.1:
-            entry = unsure(source, entry)
+            entry = make_indeterminate(source, entry)
         else:
             version += source.randint(1, 5)
             rank, total = rank + 1, total + entry.value
             entry.rank, entry.version, entry.got = rank, version, entry.value
             if doubts and source.random() < 0.15:
-                entry = unsure(source, entry)
+                entry = make_indeterminate(source, entry)
         entries.append(entry)
     if not versions:
         for entry in entries:
@@ -205,7 +205,7 @@ def _wrong_sum(source: random.Random, entries: list[Entry]) -> str:
 
 def append(source: random.Random) -> list[Entry]:
     """Generate appends of increasing numbers, and reads. Some histories have no versions."""
-    moments = Moments(source)
+    moments = Timeline(source)
     versions = source.random() < 0.7
     version = rank = 0
     present: list[int] = []
@@ -219,14 +219,14 @@ def append(source: random.Random) -> list[Entry]:
         if source.random() < 0.1:
             entry = dataclasses.replace(entry, outcome="fail", shows=False)
         elif source.random() < 0.1:
-            entry = unsure(source, entry)
+            entry = make_indeterminate(source, entry)
         else:
             version += source.randint(1, 5)
             rank += 1
             present.append(number)
             entry.rank, entry.version, entry.got = rank, version, number
             if source.random() < 0.15:
-                entry = unsure(source, entry)
+                entry = make_indeterminate(source, entry)
         entries.append(entry)
     if not versions:
         for entry in entries:
@@ -277,7 +277,7 @@ def _hole(source: random.Random, entries: list[Entry]) -> str:
 
 def elements(source: random.Random) -> list[Entry]:
     """Generate adds, optional removes and full reads. Some reads have indexes."""
-    moments = Moments(source)
+    moments = Timeline(source)
     versions = source.random() < 0.5
     version = rank = 0
     present: list[int] = []
@@ -295,7 +295,7 @@ def elements(source: random.Random) -> list[Entry]:
         if source.random() < 0.1:
             entry = dataclasses.replace(entry, outcome="fail", shows=False)
         elif source.random() < 0.1:
-            entry = unsure(source, entry)
+            entry = make_indeterminate(source, entry)
         else:
             version += source.randint(1, 5)
             rank += 1
@@ -306,7 +306,7 @@ def elements(source: random.Random) -> list[Entry]:
                 known.append(value)
             entry.rank, entry.version, entry.got = rank, version, value
             if source.random() < 0.15:
-                entry = unsure(source, entry)
+                entry = make_indeterminate(source, entry)
         entries.append(entry)
     if not versions:
         for entry in entries:
@@ -315,7 +315,7 @@ def elements(source: random.Random) -> list[Entry]:
     return entries
 
 
-def _life(entries: Sequence[Entry], value: int) -> tuple[Entry, Entry | None]:
+def _add_and_remove(entries: Sequence[Entry], value: int) -> tuple[Entry, Entry | None]:
     """Return the entries that added and, optionally, removed an element."""
     add = next(e for e in entries if e.f == "add" and e.value == value)
     removes = [e for e in entries if e.f == "remove" and e.value == value and e.outcome != "fail"]
@@ -326,7 +326,7 @@ def _element_lost(source: random.Random, entries: list[Entry]) -> str:
     choices = []
     for entry in (e for e in entries if e.f == "read"):
         for value in entry.got:
-            add, remove = _life(entries, value)
+            add, remove = _add_and_remove(entries, value)
             known = add.ended < entry.start or any(
                 e.f == "read" and value in e.got and e.end < entry.start for e in entries
             )
@@ -343,7 +343,7 @@ def _element_reappears(source: random.Random, entries: list[Entry]) -> str:
     choices = []
     for entry in (e for e in entries if e.f == "read"):
         for add in (e for e in entries if e.f == "add" and e.value not in entry.got):
-            _, remove = _life(entries, add.value)
+            _, remove = _add_and_remove(entries, add.value)
             gone = remove is not None and (
                 remove.ended < entry.start
                 or any(
@@ -403,19 +403,25 @@ OBJECTS = {
     "register": Subject(
         check_register,
         register,
-        (seen_at_another_time(shown), _phantom_value, _lost_update, _same_version, denied("cas")),
+        (
+            misordered_read(reads_by_rank),
+            _phantom_value,
+            _lost_update,
+            _same_version,
+            denied("cas"),
+        ),
     ),
     "monotonic": Subject(check_monotonic, stale_reads, (_node_regresses,)),
     "counter": Subject(
         check_counter,
         counter,
-        (seen_at_another_time(shown), _impossible_sum, _forgotten_sum, _wrong_sum),
+        (misordered_read(reads_by_rank), _impossible_sum, _forgotten_sum, _wrong_sum),
     ),
     "append": Subject(
         check_append,
         append,
         (
-            seen_at_another_time(shown),
+            misordered_read(reads_by_rank),
             _phantom_value,
             _same_version,
             denied("append"),

@@ -12,16 +12,16 @@ from nomadpy.faults.checkers.cluster.logs import CANARY, SIGNS, check_logs
 from nomadpy.faults.checkers.cluster.performance import check_liveness
 from nomadpy.faults.checkers.result import Result
 from nomadpy.faults.history import History
-from tests.support.faults.random_histories import Entry, Moments, Subject, pick
+from tests.support.faults.random_histories import Entry, Subject, Timeline, pick
 
 # -- capacity -------------------------------------------------------------------------------------------------------
 
 NODES = {"node-a": {"cpu": 1000, "memory_mb": 800}, "node-b": {"cpu": 500, "memory_mb": 900}}
 
 
-def crowds(source: random.Random) -> list[Entry]:
+def capacity_history(source: random.Random) -> list[Entry]:
     """Allocations start and stop on two nodes, within capacity. Every state is read."""
-    moments = Moments(source)
+    moments = Timeline(source)
     index = 10
     allocs: list[dict[str, Any]] = []
     entries: list[Entry] = []
@@ -101,7 +101,7 @@ def _older_state(source: random.Random, entries: list[Entry]) -> str:
 
 def rollouts(source: random.Random) -> list[Entry]:
     """Generate good and bad job versions whose deployments have the expected outcomes."""
-    moments = Moments(source, step=200)
+    moments = Timeline(source, step=200)
     rows: dict[str, dict[str, Any]] = {}
     good: dict[str, bool] = {}
     entries: list[Entry] = []
@@ -151,14 +151,14 @@ def _wrong_outcome(source: random.Random, entries: list[Entry]) -> str:
     return f"{row['id']} is successful at {entry.start}"
 
 
-def _not_ended(source: random.Random, entries: list[Entry]) -> str:
+def _never_finished(source: random.Random, entries: list[Entry]) -> str:
     settled = [e for e in entries if e.f == "settle"]
     row = source.choice(settled[0].got["rows"])
     row["status"] = source.choice(("running", "paused", "pending"))
     return f"{row['id']} is {row['status']} in the end"
 
 
-def _ended_twice(source: random.Random, entries: list[Entry]) -> str:
+def _finished_twice(source: random.Random, entries: list[Entry]) -> str:
     actual_row = _some_row(source, entries, *ENDED)
     if actual_row is None:
         return ""
@@ -183,7 +183,7 @@ def leftovers(source: random.Random) -> list[Entry]:
     files = {f"agent-{n}": source.randint(20, 60) for n in (1, 2)}
     after = {agent: count + source.randint(-5, MORE_FILES) for agent, count in files.items()}
     busy = {"files": files, "processes": ["1: agent"] if source.random() < 0.5 else []}
-    moments = Moments(source)
+    moments = Timeline(source)
     start, end = moments.next()
     entries = [Entry("measure", start, end, got=busy)]
     for number in range(source.randint(1, 6)):
@@ -193,7 +193,7 @@ def leftovers(source: random.Random) -> list[Entry]:
     return entries
 
 
-def _left(source: random.Random, entries: list[Entry]) -> str:
+def _leftovers(source: random.Random, entries: list[Entry]) -> str:
     kind = source.choice([f for f in Remains.__struct_fields__ if f not in ("files", "seconds")])
     entries[-1].got = {**entries[-1].got, kind: ["something"]}
     return f"{kind} are left"
@@ -210,9 +210,9 @@ def _more_files(source: random.Random, entries: list[Entry]) -> str:
 # -- common checkers -------------------------------------------------------------------------------
 
 
-def answers(source: random.Random) -> list[Entry]:
+def recovery_history(source: random.Random) -> list[Entry]:
     """Generate writes through three nodes after all faults. Some are legitimately rejected."""
-    moments = Moments(source)
+    moments = Timeline(source)
     entries: list[Entry] = []
     for number in range(source.randint(8, 30)):
         start, end = moments.next()
@@ -261,7 +261,7 @@ def _check_logs(history: History) -> Result:
 STATES = {
     "capacity": Subject(
         check_capacity,
-        crowds,
+        capacity_history,
         (
             lambda source, entries: _change_alloc(source, entries, "cpu"),
             lambda source, entries: _change_alloc(source, entries, "memory_mb"),
@@ -271,8 +271,10 @@ STATES = {
             _older_state,
         ),
     ),
-    "deployments": Subject(check_deployments, rollouts, (_wrong_outcome, _not_ended, _ended_twice)),
-    "leaks": Subject(check_leaks, leftovers, (_left, _more_files)),
-    "liveness": Subject(_check_liveness, answers, (_silent,)),
+    "deployments": Subject(
+        check_deployments, rollouts, (_wrong_outcome, _never_finished, _finished_twice)
+    ),
+    "leaks": Subject(check_leaks, leftovers, (_leftovers, _more_files)),
+    "liveness": Subject(_check_liveness, recovery_history, (_silent,)),
     "logs": Subject(_check_logs, lines, (_bad_line,)),
 }

@@ -13,7 +13,7 @@ from nomadpy.faults.checkers.cluster.task_survival import LAST, check_survive
 from tests.support.faults.random_histories import Entry, Subject, pick
 
 NODES = ("node-a", "node-b", "node-c")
-LOOK_MS = 500
+POLL_MS = 500
 
 
 @dataclasses.dataclass
@@ -27,7 +27,7 @@ class Alloc:
     desired: str = "run"
     client: str = "pending"
     pid: int = 0
-    ends: int = 0
+    exits_at: int = 0
 
     def row(self) -> dict[str, Any]:
         """The servers' view."""
@@ -53,7 +53,7 @@ class _Cluster:
         self.down = ""
         self.allocs: list[Alloc] = []
         self.counts: dict[str, int] = {}
-        self._made = 0
+        self._created = 0
 
     def want(self, job: str, count: int) -> None:
         self.counts[job] = count
@@ -68,30 +68,30 @@ class _Cluster:
                 if alloc.name not in names or alloc.node == self.down:
                     alloc.desired = "stop"
                     alloc.client = "lost" if alloc.node == self.down else alloc.client
-                    alloc.ends = self.source.randint(1, 4)
+                    alloc.exits_at = self.source.randint(1, 4)
             running_names = {a.name for a in wanted if a.desired == "run"}
             ready = [n for n in NODES if n != self.down]
             for name in names:
                 if name not in running_names:
-                    self._made += 1
-                    self.allocs.append(Alloc(f"alloc-{self._made:04}", name, job, self.source.choice(ready)))  # fmt: skip
+                    self._created += 1
+                    self.allocs.append(Alloc(f"alloc-{self._created:04}", name, job, self.source.choice(ready)))  # fmt: skip
 
     def step(self) -> None:
         for alloc in self.allocs:
             if alloc.node == self.down:
                 continue
             if alloc.desired == "run" and not alloc.pid and self.source.random() < 0.7:
-                self._made += 1
-                alloc.pid, alloc.client = 1000 + self._made, "running"
+                self._created += 1
+                alloc.pid, alloc.client = 1000 + self._created, "running"
             elif alloc.desired != "run" and alloc.pid:
-                alloc.ends -= 1
-                if alloc.ends <= 0:
+                alloc.exits_at -= 1
+                if alloc.exits_at <= 0:
                     alloc.pid, alloc.client = 0, "complete"
 
     def settled(self) -> bool:
         return not self.down and all(bool(a.pid) is (a.desired == "run") for a in self.allocs)
 
-    def look(self) -> dict[str, Any]:
+    def observe(self) -> dict[str, Any]:
         visible = [a for a in self.allocs if a.desired == "run" or a.pid]
         return {
             "nodes": {n: "down" if n == self.down else "ready" for n in NODES},
@@ -106,11 +106,11 @@ def placements(source: random.Random) -> list[Entry]:
     now = 100
     entries: list[Entry] = []
 
-    def look(f: str = "look", **more: Any) -> None:
+    def observe(f: str = "look", **more: Any) -> None:
         nonlocal now
-        now += LOOK_MS
+        now += POLL_MS
         cluster.step()
-        entries.append(Entry(f, now, now + 20, key="", got={**cluster.look(), **more}))
+        entries.append(Entry(f, now, now + 20, key="", got={**cluster.observe(), **more}))
 
     fails = source.random() < 0.4
     for number in range(source.choice((8, 20, 60))):
@@ -127,12 +127,12 @@ def placements(source: random.Random) -> list[Entry]:
         if fails and source.random() < 0.15:
             cluster.down = "" if cluster.down else source.choice(NODES)
             cluster.reconcile()
-        look()
+        observe()
     cluster.down = ""
     while not cluster.settled():
-        look()
+        observe()
     counts = {job: count for job, count in cluster.counts.items() if count}
-    look("settle", counts=counts, seconds=1.0)
+    observe("settle", counts=counts, seconds=1.0)
     return entries
 
 
@@ -140,7 +140,7 @@ def _observations(entries: list[Entry]) -> list[Entry]:
     return [e for e in entries if e.f in ("look", "settle")]
 
 
-def _wanted(entry: Entry) -> list[dict[str, Any]]:
+def _running_rows(entry: Entry) -> list[dict[str, Any]]:
     """Rows that run on ready nodes."""
     return [
         row for row in entry.got["allocs"] if row["desired"] == "run" and entry.got["nodes"][row["node"]] == "ready"
@@ -148,10 +148,10 @@ def _wanted(entry: Entry) -> list[dict[str, Any]]:
 
 
 def _placed_twice(source: random.Random, entries: list[Entry]) -> str:
-    entry = pick(source, _observations(entries), lambda e: bool(_wanted(e)))
+    entry = pick(source, _observations(entries), lambda e: bool(_running_rows(e)))
     if entry is None:
         return ""
-    row = source.choice(_wanted(entry))
+    row = source.choice(_running_rows(entry))
     entry.got["allocs"].append({**row, "id": "twin"})
     return f"{row['name']} is placed twice at {entry.start}"
 
@@ -169,7 +169,7 @@ def _two_processes(source: random.Random, entries: list[Entry]) -> str:
     return f"{live['name']} has two processes at {first.start}"
 
 
-def _goes_on(source: random.Random, entries: list[Entry]) -> str:
+def _keeps_running(source: random.Random, entries: list[Entry]) -> str:
     """Keep an unwanted process running."""
     observations = _observations(entries)
     baseline = [e for e in observations if "down" not in e.got["nodes"].values()]
@@ -201,7 +201,7 @@ def _wrong_count(source: random.Random, entries: list[Entry]) -> str:
     return f"{job} has a count of {counts[job]}"
 
 
-def _wanted_again(source: random.Random, entries: list[Entry]) -> str:
+def _resurrected(source: random.Random, entries: list[Entry]) -> str:
     observations = _observations(entries)
     choices = [
         (first, row, other)
@@ -223,7 +223,7 @@ def _wanted_again(source: random.Random, entries: list[Entry]) -> str:
 # -- tasks that outlive their agents ------------------------------------------------------------------------------------
 
 
-def lives(source: random.Random) -> list[Entry]:
+def task_history(source: random.Random) -> list[Entry]:
     """Tasks tick forever or exit with a code. They are observed periodically and queried at the end."""
     entries: list[Entry] = []
     tasks: list[tuple[Alloc, int, int, int]] = []
@@ -237,7 +237,7 @@ def lives(source: random.Random) -> list[Entry]:
         tasks.append((alloc, ticks, code, started))
         value = {"ticks": ticks, "code": code}
         entries.append(Entry("run", started, started + 20, key=alloc.job, value=value, got=value))
-    for now in range(200, 5_000, LOOK_MS):
+    for now in range(200, 5_000, POLL_MS):
         running = [a for a, ticks, _, started in tasks if started + 30 < now and (not ticks or now < started + 200 * ticks)]  # fmt: skip
         got = {"nodes": dict.fromkeys(NODES, "ready"), "allocs": [a.row() for a in running], "live": [a.live() for a in running]}  # fmt: skip
         entries.append(Entry("look", now, now + 20, key="", got=got))
@@ -293,8 +293,15 @@ TASKS = {
         Subject(
             check_placement,
             placements,
-            (_placed_twice, _two_processes, _goes_on, _not_running, _wrong_count, _wanted_again),
+            (
+                _placed_twice,
+                _two_processes,
+                _keeps_running,
+                _not_running,
+                _wrong_count,
+                _resurrected,
+            ),
         )
     ),
-    "survive": _unshared(Subject(check_survive, lives, (_new_process, _wrong_end))),
+    "survive": _unshared(Subject(check_survive, task_history, (_new_process, _wrong_end))),
 }

@@ -7,7 +7,7 @@ import random
 from typing import Any
 
 from nomadpy.faults.checkers.blocking import check_blocking
-from tests.support.faults.random_histories import Entry, Subject, contradicted, pick
+from tests.support.faults.random_histories import Entry, Subject, is_contradicted, pick
 
 WAIT_MS = 4_000
 
@@ -67,14 +67,14 @@ def _bodies(entries: list[Entry]) -> dict[int, dict[str, Any]]:
     return bodies
 
 
-def _another_time(source: random.Random, entries: list[Entry]) -> str:
+def _wrong_state(source: random.Random, entries: list[Entry]) -> str:
     bodies = _bodies(entries)
     choices = [
         (entry, rank)
         for entry in entries
         if entry.f == "wait"
         for rank in bodies
-        if rank != entry.rank and contradicted(entries, entry, rank)
+        if rank != entry.rank and is_contradicted(entries, entry, rank)
     ]
     if not choices:
         return ""
@@ -142,6 +142,6 @@ WAITS = {
     "blocking": Subject(
         check_blocking,
         waits,
-        (_another_time, _index_ahead, _index_behind, _other_element, _missed_wakeup, _denied),
+        (_wrong_state, _index_ahead, _index_behind, _other_element, _missed_wakeup, _denied),
     )
 }

@@ -7,7 +7,7 @@ from nomadpy.faults.history import Call, Op
 MS = 1_000_000
 
 
-def asked(at_ms: int, took_ms: int = 10, error: str = "", probe: str = "web") -> Call:
+def make_call(at_ms: int, took_ms: int = 10, error: str = "", probe: str = "web") -> Call:
     """Return one request. `error` is "" on success."""
     kind = "fail" if error else "ok"
     return Call(

@@ -128,7 +128,7 @@ class Machine:
         assert isinstance(result, Applied), result
         return result.value
 
-    def refused(self, command: Command) -> NomadError:
+    def apply_rejected(self, command: Command) -> NomadError:
         """Apply a command that must be rejected, and check that only the index changed."""
         before = self.state
         result = self.try_run(command)

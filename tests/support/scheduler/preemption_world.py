@@ -32,7 +32,7 @@ def sized(
     return make_job(name, group, priority=priority, type=kind)
 
 
-def a_world(*nodes: str, allowed: PreemptionConfig = ALL, **fields: Any) -> World:
+def make_world(*nodes: str, allowed: PreemptionConfig = ALL, **fields: Any) -> World:
     """Return a world with these preemption settings. Nodes default to 4000 MHz and 8 GiB."""
     world = World()
     world.add_nodes(*(make_node(name, **fields) for name in nodes))

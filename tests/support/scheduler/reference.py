@@ -59,7 +59,7 @@ def has_exited(alloc: Allocation) -> bool:
     return alloc.client_status in ("complete", "failed", "lost")
 
 
-def is_to_stop(alloc: Allocation) -> bool:
+def is_stopping(alloc: Allocation) -> bool:
     """A stopping allocation releases CPU, memory and disk immediately, and everything else on exit."""
     return alloc.desired_status in ("stop", "evict")
 
@@ -82,8 +82,8 @@ class Reference:
         self.jobs = {spec.id: spec for spec in (*jobs, job)}
         self.nodes = {node.id: node for node in nodes}
         active = [alloc for alloc in allocs if not has_exited(alloc)]
-        self.allocs = {alloc.id: alloc for alloc in active if not is_to_stop(alloc)}
-        self.leaving = {alloc.id: alloc for alloc in active if is_to_stop(alloc)}
+        self.allocs = {alloc.id: alloc for alloc in active if not is_stopping(alloc)}
+        self.stopping = {alloc.id: alloc for alloc in active if is_stopping(alloc)}
         self.before = ""
         """The next allocation's predecessor, whose ports, cores, devices and volumes it may reuse."""
         self.successors: dict[str, Allocation] = {}
@@ -101,7 +101,7 @@ class Reference:
     def remove(self, alloc_id: str) -> None:
         """Mark an allocation as stopping."""
         if alloc_id in self.allocs:
-            self.leaving[alloc_id] = self.allocs.pop(alloc_id)
+            self.stopping[alloc_id] = self.allocs.pop(alloc_id)
 
     def best(self, group: TaskGroup, penalties: Collection[str] = (), name: str = "") -> list[str]:
         """Return the IDs of the nodes tied for the best score, in order."""
@@ -181,12 +181,12 @@ class Reference:
                 return "volume does not offer this"
             if mode == "single-node-reader-only" and not request.read_only:
                 return "volume is for readers"
-            modes = [] if request.read_only else [*self.written(node, source), mode]
+            modes = [] if request.read_only else [*self.write_modes(node, source), mode]
             if len(modes) > 1 and "single-node-single-writer" in modes:
                 return "volume has its writer"
         return ""
 
-    def written(self, node: Node, source: str) -> list[str]:
+    def write_modes(self, node: Node, source: str) -> list[str]:
         """The modes in which allocations of the node write to a volume."""
         modes = []
         for alloc in self._holders(node):
@@ -286,7 +286,7 @@ class Reference:
         """Return live allocations, and stopping ones whose resources cannot be reused."""
         leaving = [
             alloc
-            for alloc in self.leaving.values()
+            for alloc in self.stopping.values()
             if alloc.node_id == node.id and alloc.id != self.before
         ]
         return [*self._allocs_on(node), *leaving]
@@ -311,7 +311,7 @@ class Reference:
         kept = keep.cpu.cpu_shares, keep.memory.memory_mb, keep.disk.disk_mb
         return total[0] - kept[0], total[1] - kept[1], total[2] - kept[2]
 
-    def asked(self, node: Node, group: TaskGroup) -> tuple[int, int, int]:
+    def requested(self, node: Node, group: TaskGroup) -> tuple[int, int, int]:
         """Return one allocation's CPU (MHz), memory and disk (MiB). A core counts as its share of the node's MHz."""
         assert node.node_resources is not None
         have = node.node_resources.cpu
@@ -327,7 +327,7 @@ class Reference:
     def _no_capacity(self, node: Node, group: TaskGroup) -> str:
         sums = zip(
             self.used(node),
-            self.asked(node, group),
+            self.requested(node, group),
             self.usable(node),
             ("cpu", "memory", "disk"),
             strict=True,
@@ -375,7 +375,7 @@ class Reference:
 
     # -- devices ------------------------------------------------------------------------------------------
 
-    def left_of_devices(self, node: Node) -> dict[Device, int]:
+    def free_devices(self, node: Node) -> dict[Device, int]:
         """Return the free thousandths of each healthy device."""
         assert node.node_resources is not None
         left = {
@@ -439,7 +439,7 @@ class Reference:
                     after = {d: n - share * (d in picked) for d, n in left.items()}
                     search(others, after, [*chosen, picked[0]])
 
-        search(requests, self.left_of_devices(node), [])
+        search(requests, self.free_devices(node), [])
         return choices
 
     def _device_affinity(self, node: Node, group: TaskGroup) -> float:
@@ -464,7 +464,7 @@ class Reference:
     def collides(self, alloc: Allocation) -> bool:
         """Whether something on its node already holds a port, a core or a device of the allocation."""
         node = self.nodes[alloc.node_id]
-        left = self.left_of_devices(node)
+        left = self.free_devices(node)
         if any(left.get(device, 0) < share for device, share in devices_of(alloc)):
             return True
         others = self._holders(node)
@@ -495,7 +495,7 @@ class Reference:
         assert node.node_resources is not None
         left = []
         for used, requested, usable in zip(
-            self.used(node), self.asked(node, group), self.usable(node), strict=True
+            self.used(node), self.requested(node, group), self.usable(node), strict=True
         ):
             left.append(1 - (used + requested) / usable if usable else 0.0)
         cpu, memory, _ = left
@@ -516,7 +516,7 @@ class Reference:
         """Return the fraction of healthy devices in use after one more allocation."""
         healthy = _healthy(node)
         taken = sum(share for _, share in self._taken_devices(node)) / 1000
-        return min(1.0, (taken + _devices_wanted(group)) / healthy) if healthy else 0.0
+        return min(1.0, (taken + _devices_requested(group)) / healthy) if healthy else 0.0
 
     def _per_device(self) -> tuple[float, float]:
         """Return the MHz and MiB per device at the start of the pass, in quarter steps on a log2 scale."""
@@ -536,7 +536,7 @@ class Reference:
         """Score higher when one more allocation strands fewer free devices without CPU or memory."""
         devices = _healthy(node)
         taken = sum(share for _, share in self._taken_devices(node)) / 1000
-        wanted = _devices_wanted(group)
+        wanted = _devices_requested(group)
         lost = []
         for more in (0, 1):
             free = max(0.0, devices - taken - more * wanted)
@@ -545,7 +545,7 @@ class Reference:
                 for have, used, ask, per_device in zip(
                     self.usable(node),
                     self.used(node),
-                    self.asked(node, group),
+                    self.requested(node, group),
                     self.per_device,
                     strict=False,
                 )
@@ -609,7 +609,7 @@ def _healthy(node: Node) -> int:
     )
 
 
-def _devices_wanted(group: TaskGroup) -> float:
+def _devices_requested(group: TaskGroup) -> float:
     return (
         sum(
             (device.count or 1) * (device.share or 1000)

@@ -40,7 +40,7 @@ class Operator:
         request = Read(id=name, options=options, flags=flags)
         return body(await self.world.call(method, request, at=self.at))
 
-    async def ask(self, method: Method[Any, Any], name: str = "") -> Any:
+    async def write_by_id(self, method: Method[Any, Any], name: str = "") -> Any:
         return await self.write(method, Write(id=name))
 
     async def write(self, method: Method[Any, Any], request: Any, *, request_id: str = "") -> Any:

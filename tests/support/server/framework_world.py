@@ -77,7 +77,7 @@ class Scheduler:
         self.events.remove(event)
         return event
 
-    async def told(self, state: str) -> Any:
+    async def wait_for_state(self, state: str) -> Any:
         """Take updates until one has this state."""
         async with asyncio.timeout(120):
             while (status := (await self.next("UPDATE", 90)).status).state != state:
@@ -92,13 +92,13 @@ class Scheduler:
         return await self.accept((await self.next("OFFER")).offer, *tasks)
 
     def live(self) -> list[Allocation]:
-        return live_of(self.world, self.id)
+        return live_allocs(self.world, self.id)
 
 
 Policy = Callable[[Scheduler, Offer], Awaitable[None]]
 
 
-def live_of(world: World, framework_id: str) -> list[Allocation]:
+def live_allocs(world: World, framework_id: str) -> list[Allocation]:
     """Return a framework's live allocations, or those of regular jobs for ""."""
     return [
         a for a in world.state.allocs() if launched_by(a.job) == framework_id and not terminal(a)

@@ -42,11 +42,11 @@ class FakeWeb:
 
     def __init__(self, documents: dict[str, Any]) -> None:
         self.documents = documents
-        self.asked: list[str] = []
+        self.requests: list[str] = []
         self.down = False
 
     async def __call__(self, url: str, **_: Any) -> WebReply:
-        self.asked.append(url)
+        self.requests.append(url)
         if self.down:
             raise ProviderError("the identity provider idp.example cannot be reached: refused")
         document = self.documents.get(url)

@@ -264,12 +264,12 @@ class World:
     async def has_leader(self, *, not_: ServerProcess | None = None) -> ServerProcess:
         """Wait until some server leads."""
 
-        def look() -> ServerProcess | None:
+        def poll() -> ServerProcess | None:
             leader = self.cluster.leader()
             process = leader.process if leader is not None else None
             return process if process is not not_ else None
 
-        evaluation = await self.until(look, "a leader")
+        evaluation = await self.until(poll, "a leader")
         assert isinstance(evaluation, ServerProcess)
         return evaluation
 
@@ -280,7 +280,9 @@ class World:
             assert server.process is not None
             await server.process.raft.wait_applied(index, timeout_s=20)
 
-    async def obeyed(self, nodes: list[FakeNode], look: Callable[[], Any], what: str = "") -> None:
+    async def sync_until(
+        self, nodes: list[FakeNode], look: Callable[[], Any], what: str = ""
+    ) -> None:
         """Have the nodes call `obey` until `look` is true."""
         loop = asyncio.get_running_loop()
         deadline = loop.time() + 120.0

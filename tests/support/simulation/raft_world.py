@@ -111,9 +111,9 @@ class World:
         sync_crashes: float | None = None,
         settings: dict[str, object] | None = None,
     ) -> None:
-        self.chance = SeededEntropy(f"world-{seed}")
+        self.rng = SeededEntropy(f"world-{seed}")
         self.loop = asyncio.get_running_loop()
-        most = self.chance.choice([0.002, 0.02, 0.15])
+        most = self.rng.choice([0.002, 0.02, 0.15])
         self.net = SimNetwork(
             SeededEntropy(f"network-{seed}"), delay_s=(0.0003, most), dial_s=1.0, give_up_s=4.0
         )
@@ -122,17 +122,17 @@ class World:
         self.node_class = type("BoundNode", (node_class,), {"world": self})
         self.check_order = check_order
         self.check_votes = check_votes
-        self.disk_delay_s = self.chance.choice([0.0, 0.002, 0.02])
+        self.disk_delay_s = self.rng.choice([0.0, 0.002, 0.02])
         self.faults = faults
         self.crashing = faults
-        self.sync_crashes = sync_crashes or self.chance.choice([0.004, 0.02, 0.06])
+        self.sync_crashes = sync_crashes or self.rng.choice([0.004, 0.02, 0.06])
         self.servers: dict[str, Server] = {}
-        self.founders: list[PeerSpec] = []
+        self.initial_peers: list[PeerSpec] = []
         for number in range(servers + spare):
             peer = PeerSpec(f"s{number}", f"server-{number}", f"host{number}:4647")
             self.servers[peer.id] = Server(peer, MemoryFiles(lying=lying_disks))
             if number < servers:
-                self.founders.append(peer)
+                self.initial_peers.append(peer)
         self.applied: dict[int, tuple[int, bytes]] = {}
         self.acked: dict[bytes, int] = {}
         self.leaders: dict[int, str] = {}
@@ -231,7 +231,7 @@ class World:
             server.machine,
             network=host,
             files=server.files,
-            clock=SimClock(self.loop, rate=self.chance.uniform(0.98, 1.02)),
+            clock=SimClock(self.loop, rate=self.rng.uniform(0.98, 1.02)),
             entropy=SeededEntropy(f"{self.seed}-{server.peer.id}-{server.boots}"),
             run_blocking=lambda work: self.blocking(server, node, work),
             fatal=lambda reason: self.died(server, node, reason),
@@ -245,29 +245,29 @@ class World:
 
         listening = await host.listen(server.peer.address, accept)
         try:
-            if server.peer in self.founders and not node.initialized:
-                await node.bootstrap(self.founders)
+            if server.peer in self.initial_peers and not node.initialized:
+                await node.bootstrap(self.initial_peers)
             await node.run()
         except Exception:
             if server.node is node:
                 await asyncio.sleep(0)
-                self.restart_later(server, power=self.chance.uniform(0, 1) < 0.5)
+                self.restart_later(server, power=self.rng.uniform(0, 1) < 0.5)
         finally:
             await listening.close()
 
     async def blocking(self, server: Server, node: WatchedNode, work: Callable[[], None]) -> None:
         """Simulate disk latency, with possible power cuts before or after the sync."""
-        draw = self.chance.uniform(0, 1) if self.crashing else 1.0
+        draw = self.rng.uniform(0, 1) if self.crashing else 1.0
         if draw < self.sync_crashes:
             # This round's messages are sent but nothing is on disk, and the leader may crash before resending.
-            if self.chance.uniform(0, 1) < 0.5:
-                self.loop.call_later(self.chance.uniform(0, 0.05), self.crash_leaders)
+            if self.rng.uniform(0, 1) < 0.5:
+                self.loop.call_later(self.rng.uniform(0, 0.05), self.crash_leaders)
             self.crash_during_sync(server, node)
-        await asyncio.sleep(self.chance.uniform(0, self.disk_delay_s))
+        await asyncio.sleep(self.rng.uniform(0, self.disk_delay_s))
         work()
         if draw > 0.999 and self.crashing:
             self.crash_during_sync(server, node)
-        await asyncio.sleep(self.chance.uniform(0, self.disk_delay_s))
+        await asyncio.sleep(self.rng.uniform(0, self.disk_delay_s))
 
     def crash_during_sync(self, server: Server, node: WatchedNode) -> None:
         if server.node is node:
@@ -275,7 +275,7 @@ class World:
             self.restart_later(server, power=True)
 
     def crash_leaders(self) -> None:
-        for server, _ in self.leading():
+        for server, _ in self.current_leaders():
             if self.crashing:
                 self.restart_later(server, power=True)
 
@@ -301,8 +301,8 @@ class World:
             return False
         self.stats["power cuts" if power else "kills"] += 1
         self.trace.append((self.loop.time(), "stop", server.peer.id))
-        server.files = server.files.power_cut(self.chance) if power else server.files.killed()
-        silent = power and self.chance.uniform(0, 1) < 0.5
+        server.files = server.files.power_cut(self.rng) if power else server.files.killed()
+        silent = power and self.rng.uniform(0, 1) < 0.5
         self.net.crash(server.peer.address.split(":")[0], silent=silent)
         assert server.task is not None
         server.task.cancel()
@@ -310,15 +310,13 @@ class World:
 
     def restart_later(self, server: Server, *, power: bool) -> None:
         if self.stop(server, power=power):
-            delay = self.chance.choice(
-                [self.chance.uniform(0.02, 0.3), self.chance.uniform(0.1, 3.0)]
-            )
+            delay = self.rng.choice([self.rng.uniform(0.02, 0.3), self.rng.uniform(0.1, 3.0)])
             self.loop.call_later(delay, self.start, server)
 
     def running(self) -> list[tuple[Server, WatchedNode]]:
         return [(s, s.node) for s in self.servers.values() if s.node is not None]
 
-    def leading(self) -> list[tuple[Server, WatchedNode]]:
+    def current_leaders(self) -> list[tuple[Server, WatchedNode]]:
         return [(s, n) for s, n in self.running() if n.core.is_leader()]
 
     # ---- clients
@@ -329,19 +327,19 @@ class World:
 
     async def clients(self, until: float, a_second: float = 30.0) -> None:
         while self.loop.time() < until:
-            await asyncio.sleep(self.chance.uniform(0, 2 / a_second))
-            leading = self.leading()
+            await asyncio.sleep(self.rng.uniform(0, 2 / a_second))
+            leading = self.current_leaders()
             if not leading:
                 continue
-            server, node = self.chance.choice(leading)
-            draw = self.chance.uniform(0, 1)
+            server, node = self.rng.choice(leading)
+            draw = self.rng.uniform(0, 1)
             if draw < 0.84:
                 self.spawn(self.write(node), "write")
             elif draw < 0.97:
                 self.spawn(self.read(server, node), "read")
             elif draw < 0.985:
                 self.spawn(self.transfer(node), "transfer")
-            elif len(self.servers) > len(self.founders):
+            elif len(self.servers) > len(self.initial_peers):
                 self.spawn(self.change(node), "change")
 
     async def write(self, node: WatchedNode) -> None:
@@ -381,14 +379,14 @@ class World:
         members = [peer for peer, _ in node.peers()]
         outside = [s for s in self.servers.values() if s.peer not in members]
         with contextlib.suppress(NomadError):
-            if outside and (len(members) <= 3 or self.chance.uniform(0, 1) < 0.5):
-                server = self.chance.choice(outside)
+            if outside and (len(members) <= 3 or self.rng.uniform(0, 1) < 0.5):
+                server = self.rng.choice(outside)
                 if server.boots == 0:
                     self.start(server)
                 await node.add_server(server.peer, timeout_s=5)
                 self.stats["added"] += 1
             elif len(members) > 3:
-                await node.remove_server(self.chance.choice(members).id, timeout_s=5)
+                await node.remove_server(self.rng.choice(members).id, timeout_s=5)
                 self.stats["removed"] += 1
 
     # ---- faults
@@ -396,41 +394,41 @@ class World:
     async def nemesis(self, until: float) -> None:
         names = [s.peer.address.split(":")[0] for s in self.servers.values()]
         while self.loop.time() < until:
-            await asyncio.sleep(self.chance.uniform(0.05, 2.0))
-            draw = self.chance.uniform(0, 1)
+            await asyncio.sleep(self.rng.uniform(0.05, 2.0))
+            draw = self.rng.uniform(0, 1)
             if draw < 0.2:
-                group = [name for name in names if self.chance.uniform(0, 1) < 0.5]
+                group = [name for name in names if self.rng.uniform(0, 1) < 0.5]
                 self.net.partition(group, [n for n in names if n not in group])
             elif draw < 0.3:
-                first, other = self.chance.choice(names), self.chance.choice(names)
+                first, other = self.rng.choice(names), self.rng.choice(names)
                 if first != other:
                     self.net.block(first, other)
             elif draw < 0.55:
                 self.net.heal()
             elif draw < 0.65:
-                first, other = self.chance.choice(names), self.chance.choice(names)
+                first, other = self.rng.choice(names), self.rng.choice(names)
                 self.net.cut(first, other)
             elif draw < 0.8:
-                for server, _ in self.leading():
-                    self.restart_later(server, power=self.chance.uniform(0, 1) < 0.7)
+                for server, _ in self.current_leaders():
+                    self.restart_later(server, power=self.rng.uniform(0, 1) < 0.7)
             elif draw < 0.83:
-                server = self.chance.choice(list(self.servers.values()))
-                operation = self.chance.choice(["sync", "write", "rename", "sync_directory"])
-                server.files.fail(operation, self.chance.choice([errno.EIO, errno.ENOSPC]))
+                server = self.rng.choice(list(self.servers.values()))
+                operation = self.rng.choice(["sync", "write", "rename", "sync_directory"])
+                server.files.fail(operation, self.rng.choice([errno.EIO, errno.ENOSPC]))
             elif draw < 0.95:
                 running = self.running()
                 if running:
-                    server, _ = self.chance.choice(running)
-                    self.restart_later(server, power=self.chance.uniform(0, 1) < 0.7)
+                    server, _ = self.rng.choice(running)
+                    self.restart_later(server, power=self.rng.uniform(0, 1) < 0.7)
             else:
                 for server, _ in self.running():
                     self.restart_later(server, power=True)
 
     # ---- running
 
-    async def play(self, seconds: float = 25.0) -> None:
+    async def simulate(self, seconds: float = 25.0) -> None:
         """Run clients under faults, then heal. Raises BrokenPromiseError."""
-        for peer in self.founders:
+        for peer in self.initial_peers:
             self.start(self.servers[peer.id])
         until = self.loop.time() + seconds
         async with asyncio.TaskGroup() as group:
@@ -458,7 +456,7 @@ class World:
             raise BrokenPromiseError("; ".join(self.violations))
         if trouble:
             self.violate(f"after healing: {trouble}")
-        _, node = self.leading()[0]
+        _, node = self.current_leaders()[0]
         values = self.servers[node.config.server_id].machine.values
         count = collections.Counter(values)
         lost = [v for v in self.acked if not count[v]]
@@ -470,7 +468,7 @@ class World:
             self.violate("a write was applied twice")
 
     def disagreement(self) -> str:
-        leading = [(s, n) for s, n in self.leading() if n.is_leader]
+        leading = [(s, n) for s, n in self.current_leaders() if n.is_leader]
         if len(leading) != 1:
             return f"{len(leading)} leaders: " + "; ".join(
                 f"{s.peer.id} {n.stats()['state']} term {n.term} log {n.last_index} "
@@ -499,13 +497,13 @@ class World:
         await asyncio.gather(*pending, return_exceptions=True)
 
 
-def play(seed: int, *, seconds: float = 25.0, **options) -> World:  # type: ignore[no-untyped-def]
+def simulate(seed: int, *, seconds: float = 25.0, **options) -> World:  # type: ignore[no-untyped-def]
     """Run one simulation to completion. Raises BrokenPromiseError."""
 
     async def main() -> World:
         world = World(seed, **options)
         try:
-            await world.play(seconds)
+            await world.simulate(seconds)
         finally:
             await world.close()
         return world

@@ -21,7 +21,7 @@ from tests.support.agent.agent_world import allocation, task
 from tests.support.docker_daemon import UnixHTTP
 from tests.support.step_faults.faulty_agent import NETWORK, run_agent
 
-PATIENCE_S = float(os.environ.get("NOMADPY_STEP_PATIENCE_S", "60"))
+TIMEOUT_S = float(os.environ.get("NOMADPY_STEP_PATIENCE_S", "60"))
 
 
 @dataclass
@@ -104,7 +104,7 @@ class Case:
     def _enter(self, phase, desired, problem):
         self.write("phase", phase)
         self.write("desired", desired)
-        deadline, delay_s = time.monotonic() + PATIENCE_S, 0.2
+        deadline, delay_s = time.monotonic() + TIMEOUT_S, 0.2
         while True:
             if self.agent is None or not self.agent.is_alive():
                 assert self.agent is None or self.agent.exitcode == -9, "the agent crashed"
@@ -179,7 +179,7 @@ class Case:
     def _containers(self):
         if not self.workload.socket:
             return []
-        connection = UnixHTTP(self.workload.socket, timeout=PATIENCE_S)
+        connection = UnixHTTP(self.workload.socket, timeout=TIMEOUT_S)
         connection.request("GET", "/containers/json?all=1")
         response = connection.getresponse()
         if response.status != 200:

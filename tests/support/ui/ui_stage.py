@@ -10,7 +10,7 @@ from tests.support.real_cluster import SECOND, group, job, shell
 
 SECRET = "s3cret of the stage"
 HARMLESS = "<img src=x onerror=alert(1)>"
-SPOILT = {
+BROKEN = {
     "Description": HARMLESS,
     "Links": [
         {"Label": "run me", "URL": "javascript:alert(1)"},
@@ -43,7 +43,7 @@ def fill(api: ApiClient) -> dict[str, str]:
         group(shell(script), count=2, Services=[service], **port),
         Name=HARMLESS,
         Meta={"note": HARMLESS},
-        UI=SPOILT,
+        UI=BROKEN,
     )
     api.put("/v1/jobs", {"Job": web})
     api.put("/v1/var/app/db", {"Items": {"password": SECRET, "note": HARMLESS}})

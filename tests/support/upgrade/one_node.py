@@ -98,31 +98,31 @@ def running(
         process.wait(30)
 
 
-def told(api: ApiClient, *, logs: bool = True) -> dict[str, Any]:
+def api_state(api: ApiClient, *, logs: bool = True) -> dict[str, Any]:
     """Return the API's view of the stored state, by path. logs: include task logs, which need their node."""
     responses: dict[str, Any] = {}
 
-    def ask(path: str) -> Any:
+    def fetch(path: str) -> Any:
         responses[path] = api.get(path)
         return responses[path]
 
-    for stub in ask("/v1/jobs"):
+    for stub in fetch("/v1/jobs"):
         at = f"/v1/job/{stub['ID']}"
         for part in ("", "/versions", "/allocations", "/evaluations", "/deployments", "/summary"):
-            ask(at + part)
-    for alloc in ask("/v1/allocations"):
-        ask(f"/v1/allocation/{alloc['ID']}")
+            fetch(at + part)
+    for alloc in fetch("/v1/allocations"):
+        fetch(f"/v1/allocation/{alloc['ID']}")
         for task in (alloc["TaskStates"] or {}) if logs else ():
             with contextlib.suppress(ApiError):
-                ask(f"/v1/client/fs/logs/{alloc['ID']}?task={task}&type=stdout&plain=true")
-    for evaluation in ask("/v1/evaluations"):
-        ask(f"/v1/evaluation/{evaluation['ID']}")
-    for deployment in ask("/v1/deployments"):
-        ask(f"/v1/deployment/{deployment['ID']}")
-    for variable in ask("/v1/vars"):
-        ask(f"/v1/var/{variable['Path']}")
-    for volume in ask("/v1/volumes?type=host"):
-        ask(f"/v1/volume/host/{volume['ID']}")
+                fetch(f"/v1/client/fs/logs/{alloc['ID']}?task={task}&type=stdout&plain=true")
+    for evaluation in fetch("/v1/evaluations"):
+        fetch(f"/v1/evaluation/{evaluation['ID']}")
+    for deployment in fetch("/v1/deployments"):
+        fetch(f"/v1/deployment/{deployment['ID']}")
+    for variable in fetch("/v1/vars"):
+        fetch(f"/v1/var/{variable['Path']}")
+    for volume in fetch("/v1/volumes?type=host"):
+        fetch(f"/v1/volume/host/{volume['ID']}")
     for path in (
         "/v1/nodes",
         "/v1/node/pools",
@@ -130,39 +130,39 @@ def told(api: ApiClient, *, logs: bool = True) -> dict[str, Any]:
         "/v1/namespaces",
         "/v1/jobs?namespace=team",
     ):
-        ask(path)
+        fetch(path)
     # Recordings of versions without these have nothing to compare.
     with contextlib.suppress(ApiError):
-        for quota in ask("/v1/quotas"):
-            ask(f"/v1/quota/usage/{quota['Name']}")
+        for quota in fetch("/v1/quotas"):
+            fetch(f"/v1/quota/usage/{quota['Name']}")
     with contextlib.suppress(ApiError):
-        for token in ask("/v1/acl/tokens"):
-            ask(f"/v1/acl/token/{token['AccessorID']}")
-        for policy in ask("/v1/acl/policies"):
-            ask(f"/v1/acl/policy/{policy['Name']}")
-        for role in ask("/v1/acl/roles"):
-            ask(f"/v1/acl/role/{role['ID']}")
-        for method in ask("/v1/acl/auth-methods"):
-            ask(f"/v1/acl/auth-method/{method['Name']}")
-        for rule in ask("/v1/acl/binding-rules"):
-            ask(f"/v1/acl/binding-rule/{rule['ID']}")
+        for token in fetch("/v1/acl/tokens"):
+            fetch(f"/v1/acl/token/{token['AccessorID']}")
+        for policy in fetch("/v1/acl/policies"):
+            fetch(f"/v1/acl/policy/{policy['Name']}")
+        for role in fetch("/v1/acl/roles"):
+            fetch(f"/v1/acl/role/{role['ID']}")
+        for method in fetch("/v1/acl/auth-methods"):
+            fetch(f"/v1/acl/auth-method/{method['Name']}")
+        for rule in fetch("/v1/acl/binding-rules"):
+            fetch(f"/v1/acl/binding-rule/{rule['ID']}")
     with contextlib.suppress(ApiError):
-        ask("/v1/cluster/authority")
-        ask("/v1/cluster/join-tokens")
-        ask("/v1/cluster/revocations")
+        fetch("/v1/cluster/authority")
+        fetch("/v1/cluster/join-tokens")
+        fetch("/v1/cluster/revocations")
     with contextlib.suppress(ApiError):
-        ask("/v1/kv/entries")
-        ask("/v1/kv/sessions")
-        ask("/v1/network/configuration")
+        fetch("/v1/kv/entries")
+        fetch("/v1/kv/sessions")
+        fetch("/v1/network/configuration")
     with contextlib.suppress(ApiError):
-        for volume in ask("/v1/volumes?type=csi"):
-            ask(f"/v1/volume/csi/{volume['ID']}")
-        ask("/v1/images")
-        ask("/v1/network/status")
-    for policy in ask("/v1/sentinel/policies"):
-        ask(f"/v1/sentinel/policy/{policy['Name']}")
-    for framework in ask("/v1/frameworks"):
+        for volume in fetch("/v1/volumes?type=csi"):
+            fetch(f"/v1/volume/csi/{volume['ID']}")
+        fetch("/v1/images")
+        fetch("/v1/network/status")
+    for policy in fetch("/v1/sentinel/policies"):
+        fetch(f"/v1/sentinel/policy/{policy['Name']}")
+    for framework in fetch("/v1/frameworks"):
         path = f"/v1/framework/{framework['ID']}/reconcile"
         responses[path] = api.put(path, {})
-    ask("/v1/framework-roles")
+    fetch("/v1/framework-roles")
     return responses

@@ -9,7 +9,13 @@ from nomadpy.agent.vault.client import VaultUnavailableError
 from nomadpy.config.integrations.vault import VaultCluster
 from nomadpy.models.jobs.task_blocks import Vault
 from tests.support.agent.agent_world import SECOND, LoopClock
-from tests.support.agent.template_world import Signed, TemplateWorld, said, template, templated
+from tests.support.agent.template_world import (
+    Signed,
+    TemplateWorld,
+    event_messages,
+    template,
+    templated,
+)
 from tests.support.vault.comparison import RECORDING
 
 RECORDED = json.loads(RECORDING.read_text())
@@ -106,7 +112,7 @@ class FakeVault(ReplayedVault):
                 return _other("unknown role")
             token = self._lease("token", self.token_ttl_s, self.token_max_s)
             auth = {"lease_duration": self.token_ttl_s, "renewable": self.is_renewable}
-            return _like("/login", auth={"client_token": token, **auth})
+            return _recorded_response("/login", auth={"client_token": token, **auth})
         token = self.leases.get(request.token)
         if token is None or not token.is_valid():
             return _other("invalid token")
@@ -114,26 +120,30 @@ class FakeVault(ReplayedVault):
 
     def _authorized(self, path, body, token):
         if path.startswith("sys/internal/ui/mounts/"):
-            return _like("/".join(path.split("/")[:5]))
+            return _recorded_response("/".join(path.split("/")[:5]))
         if path == "auth/token/renew-self":
-            return _like("renewed token", auth={"lease_duration": token.renew()})
+            return _recorded_response("renewed token", auth={"lease_duration": token.renew()})
         if path == "sys/leases/renew":
             lease = self.leases.get(body["lease_id"])
             if lease is None or not lease.is_valid():
                 return _other("unknown lease")
-            return _like("renewed lease", lease_duration=lease.renew())
+            return _recorded_response("renewed lease", lease_duration=lease.renew())
         if path == "database/creds/app":
             user = self._lease("user", self.user_ttl_s, self.user_max_s, token)
             lease = {"lease_id": user, "lease_duration": self.user_ttl_s}
-            return _like(f"v1/{path}", data={"username": user}, **lease)
+            return _recorded_response(f"v1/{path}", data={"username": user}, **lease)
         if path == "pki/issue/web":
             if not body["common_name"].endswith(".test"):
                 return _other("unknown name")
             name = self._lease("certificate", 3600, 3600)
             pair = {"certificate": name, "private_key": f"key of {name}"}
-            return _like(f"v1/{path}", data={**pair, "expiration": int(_now_s()) + 3600})
+            return _recorded_response(
+                f"v1/{path}", data={**pair, "expiration": int(_now_s()) + 3600}
+            )
         if data := self.secrets.get(path.removeprefix("secret/data/")):
-            return _like("v1/secret/data/app", data={"data": data}, request_id=str(_now_s()))
+            return _recorded_response(
+                "v1/secret/data/app", data={"data": data}, request_id=str(_now_s())
+            )
         return _other("missing")
 
     def _lease(self, kind, ttl_s, max_s, parent=None):
@@ -142,7 +152,7 @@ class FakeVault(ReplayedVault):
         return name
 
 
-def _like(name, **changes):
+def _recorded_response(name, **changes):
     """A recorded response, by its name or a part of its URL, with changes."""
     recorded = (
         exchange["response"] for exchange in RECORDED["exchanges"] if name in exchange["url"]
@@ -179,7 +189,7 @@ class VaultWorld(TemplateWorld):
 
     def events(self, alloc):
         reported = self.servers.reported.get(alloc.id)
-        return said(self, alloc) if reported and reported.task_states else []
+        return event_messages(self, alloc) if reported and reported.task_states else []
 
     async def until_event(self, alloc, words, within_s=600):
         async with asyncio.timeout(within_s):

@@ -172,7 +172,7 @@ def plain(text: str) -> list[str]:
     return re.sub(r"/\S+/", "/", ADDRESS.sub("<address>", UUID.sub("<id>", text))).split()
 
 
-def judge(want: dict, got: dict | None) -> list[tuple[str, str]]:
+def find_problems(want: dict, got: dict | None) -> list[tuple[str, str]]:
     if got is None:
         return [("absent", "no such exchange")]
     problems: list[tuple[str, str]] = []
@@ -218,7 +218,7 @@ def compare_scenarios(reference: pathlib.Path, candidate: pathlib.Path) -> dict[
         passed = exact = 0
         failures: list[str] = []
         for step, want in wanted.items():
-            problems = judge(want, recorded.get(step))
+            problems = find_problems(want, recorded.get(step))
             hard = [f for f in problems if f[0] not in SOFT]
             passed += not hard
             exact += not problems
@@ -247,7 +247,7 @@ def main() -> int:
         passed = exact = 0
         lines: list[str] = []
         for step, want in reference.items():
-            problems = judge(want, candidate.get(step))
+            problems = find_problems(want, candidate.get(step))
             hard = [f for f in problems if f[0] not in SOFT]
             passed += not hard
             exact += not problems

@@ -29,7 +29,7 @@ def is_ready(address: str) -> bool:
     return bool(keys and health.ok and any(node["Status"] == "ready" for node in nodes))
 
 
-def is_well(address: str) -> bool:
+def is_healthy(address: str) -> bool:
     """Whether the agent reports itself healthy, which is all that is visible without a token."""
     return requests.get(f"{address}/v1/agent/health", timeout=5).ok
 

@@ -12,7 +12,7 @@ import msgspec
 
 import nomadpy.models
 from nomadpy.api import bodies
-from tests.support.api.access_table import ANY, NOT_ASKED, OPEN, ROWS
+from tests.support.api.access_table import ANY, OPEN, ROWS, UNTESTED_ROUTES
 from tests.support.wire.route_table import MISSING, RouteFacts, read_routes, same_shape, served_by
 
 JSON = "application/json"
@@ -188,7 +188,7 @@ def needs_of(method: str, path: str) -> str:
     ]
     if not requirements:
         assert (
-            any(same_shape(path, skipped) or path in skipped for skipped in NOT_ASKED)
+            any(same_shape(path, skipped) or path in skipped for skipped in UNTESTED_ROUTES)
             or path == "/ui/{path}"
         )
         return "none"

@@ -42,13 +42,13 @@ def test_an_invalid_endpoint_is_rejected_by_name(endpoint: str) -> None:
     "line", ['{"errorDetail": {"message": "no space left"}}', '{"error": "no space left"}']
 )
 async def test_a_pull_or_load_fails_with_either_error_field(tmp_path: Path, line: str) -> None:
-    async def answer(request: web.BaseRequest) -> web.Response:
+    async def handle(request: web.BaseRequest) -> web.Response:
         await request.read()
         return web.Response(text=f"{line}\r\n")
 
     archive = tmp_path / "image.tar"
     archive.write_bytes(b"tar")
-    async with RawTestServer(answer) as server:
+    async with RawTestServer(handle) as server:
         engine = DockerEngine(f"tcp://127.0.0.1:{server.port}")
         try:
             with pytest.raises(EngineError, match="no space left"):
@@ -65,7 +65,7 @@ class VersionedDaemon:
     def __init__(self, oldest, newest):
         self.oldest, self.newest, self.paths = oldest, newest, []
 
-    async def answer(self, request):
+    async def handle(self, request):
         if request.path in ("/_ping", "/version"):
             body = {"ApiVersion": self.newest, "MinAPIVersion": self.oldest}
             return web.json_response(body, headers={"Api-Version": self.newest})
@@ -84,7 +84,7 @@ class VersionedDaemon:
 )
 async def test_requests_use_a_version_that_the_daemon_supports(oldest, newest, chosen):
     daemon = VersionedDaemon(oldest, newest)
-    async with RawTestServer(daemon.answer) as server:
+    async with RawTestServer(daemon.handle) as server:
         engine = DockerEngine(f"tcp://127.0.0.1:{server.port}")
         await engine.info()
         await engine.close()
@@ -94,7 +94,7 @@ async def test_requests_use_a_version_that_the_daemon_supports(oldest, newest, c
 @pytest.mark.real_time
 async def test_the_version_is_negotiated_again_after_a_docker_upgrade():
     daemon = VersionedDaemon("1.12", "1.41")
-    async with RawTestServer(daemon.answer) as server:
+    async with RawTestServer(daemon.handle) as server:
         engine = DockerEngine(f"tcp://127.0.0.1:{server.port}")
         await engine.info()
         daemon.oldest, daemon.newest = "1.44", "1.52"
@@ -108,10 +108,10 @@ async def test_the_version_is_negotiated_again_after_a_docker_upgrade():
 
 @pytest.mark.real_time
 async def test_a_failed_negotiation_is_not_mistaken_for_a_missing_container():
-    async def answer(_request):
+    async def handle(_request):
         return web.Response(status=404, text="no route")
 
-    async with RawTestServer(answer) as server:
+    async with RawTestServer(handle) as server:
         engine = DockerEngine(f"tcp://127.0.0.1:{server.port}")
         with pytest.raises(EngineUnreachableError, match="API version negotiation: no route"):
             await engine.inspect("web")

@@ -25,7 +25,7 @@ from nomadpy.pki.issuing import write_ca, write_certificate
 
 pytestmark = pytest.mark.real_time
 
-ENDED = {"Running": False, "ExitCode": 9}
+EXITED = {"Running": False, "ExitCode": 9}
 RUNNING = {"Running": True, "ExitCode": None}
 
 
@@ -47,12 +47,12 @@ def daemon(
                 super().handle()
 
         def do_GET(self) -> None:
-            self._answer(states.pop(0) if len(states) > 1 else states[0])
+            self._respond(states.pop(0) if len(states) > 1 else states[0])
 
         def do_POST(self) -> None:
             self.rfile.read(int(self.headers["Content-Length"]))
             if not self.path.endswith("/start"):
-                self._answer({"Id": "e"})
+                self._respond({"Id": "e"})
                 return
             self.wfile.write(b"HTTP/1.1 101 UPGRADED\r\nUpgrade: tcp\r\n\r\n")
             if resets:
@@ -65,7 +65,7 @@ def daemon(
             data = self.rfile.read()
             self.wfile.write(struct.pack(">BxxxI", 1, len(data)) + data)
 
-        def _answer(self, body: dict[str, Any]) -> None:
+        def _respond(self, body: dict[str, Any]) -> None:
             raw = json.dumps(body).encode()
             self.wfile.write(b"HTTP/1.0 200 OK\r\nContent-Length: %d\r\n\r\n%s" % (len(raw), raw))
 
@@ -119,7 +119,7 @@ async def test_the_end_of_input_reaches_a_command_through_tls(
     context, files = certificates(tmp_path)
     context.maximum_version = version
     data = bytes(range(256)) * 4096
-    with daemon([ENDED], context) as endpoint:
+    with daemon([EXITED], context) as endpoint:
         async with asyncio.timeout(4):
             assert await run(endpoint, data, files) == (data, 9)
 
@@ -127,12 +127,12 @@ async def test_the_end_of_input_reaches_a_command_through_tls(
 async def test_no_command_is_sent_to_a_daemon_with_an_untrusted_ca(tmp_path: Path) -> None:
     context, _ = certificates(tmp_path / "theirs")
     _, files = certificates(tmp_path / "ours")
-    with daemon([ENDED], context) as endpoint, pytest.raises(DriverError, match="verify failed"):
+    with daemon([EXITED], context) as endpoint, pytest.raises(DriverError, match="verify failed"):
         await DockerEngine(endpoint, files).exec_attach("e", tty=False)
 
 
 async def test_an_exit_code_that_comes_after_the_output_is_waited_for() -> None:
-    with daemon([RUNNING, ENDED]) as endpoint:
+    with daemon([RUNNING, EXITED]) as endpoint:
         assert await run(endpoint, b"x") == (b"x", 9)
 
 
@@ -145,5 +145,5 @@ async def test_a_command_that_still_runs_is_not_reported_as_successful(
 
 
 async def test_a_connection_that_breaks_is_a_driver_error() -> None:
-    with daemon([ENDED], resets=True) as endpoint, pytest.raises(DriverError, match="docker at"):
+    with daemon([EXITED], resets=True) as endpoint, pytest.raises(DriverError, match="docker at"):
         await run(endpoint, b"x")

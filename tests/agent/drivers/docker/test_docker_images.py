@@ -31,7 +31,9 @@ def images() -> Iterator[Registry]:
         yield server
 
 
-async def says(driver: DockerDriver, root: Path, image: str, **more: Any) -> tuple[str, list[str]]:
+async def run_image(
+    driver: DockerDriver, root: Path, image: str, **more: Any
+) -> tuple[str, list[str]]:
     """Return the output and startup warnings of a task with this image."""
     before = log_text(root) if (root / "alloc/logs").exists() else ""
     task = make_task(root, "cat /says", more={"image": image, **more})
@@ -48,17 +50,17 @@ async def test_only_latest_is_pulled_at_every_start(
     latest = images.push("app", "latest", says="one\n")
     fixed = images.push("app", "1.0", says="one\n")
     bare = latest.removesuffix(":latest")
-    assert await says(driver, tmp_path, latest) == ("one\n", [])
+    assert await run_image(driver, tmp_path, latest) == ("one\n", [])
     images.push("app", "latest", says="two\n")
-    assert await says(driver, tmp_path, bare) == ("two\n", [])
-    assert (await says(driver, tmp_path, fixed))[0] == "one\n"
+    assert await run_image(driver, tmp_path, bare) == ("two\n", [])
+    assert (await run_image(driver, tmp_path, fixed))[0] == "one\n"
     digest = f"{bare}@{(await driver._engine.image(latest) or {})['RepoDigests'][0].split('@')[1]}"
     images.push("app", "1.0", says="two\n")
-    images.asked.clear()
-    assert (await says(driver, tmp_path, fixed))[0] == "one\n"
-    assert (await says(driver, tmp_path, digest))[0] == "two\n"
-    assert images.asked == []
-    assert (await says(driver, tmp_path, fixed, force_pull=True))[0] == "two\n"
+    images.requests.clear()
+    assert (await run_image(driver, tmp_path, fixed))[0] == "one\n"
+    assert (await run_image(driver, tmp_path, digest))[0] == "two\n"
+    assert images.requests == []
+    assert (await run_image(driver, tmp_path, fixed, force_pull=True))[0] == "two\n"
     await driver.close()
 
 
@@ -67,7 +69,7 @@ async def test_an_image_is_loaded_only_from_a_regular_file_of_the_allocation(
 ) -> None:
     driver = make_driver(docker_host)
     root, name = tmp_path / "allocation", images.push("packed", "1.0", says="packed\n")
-    await says(driver, root, name)
+    await run_image(driver, root, name)
     with contextlib.closing(docker.APIClient(docker_host)) as client:
         (tmp_path / "image.tar").write_bytes(b"".join(client.get_image(name)))
         client.remove_image(name)
@@ -79,9 +81,9 @@ async def test_an_image_is_loaded_only_from_a_regular_file_of_the_allocation(
         ("pipe.tar", "not a regular file"),
     ):
         with pytest.raises(DriverError, match=reason):
-            await says(driver, root, name, load=file)
+            await run_image(driver, root, name, load=file)
     (tmp_path / "image.tar").rename(root / "web/local/image.tar")
-    assert await says(driver, root, name, load="image.tar") == ("packed\n", [])
+    assert await run_image(driver, root, name, load="image.tar") == ("packed\n", [])
     await driver.close()
 
 
@@ -90,14 +92,14 @@ async def test_an_image_missing_from_the_registry_only_warns_if_cached(
 ) -> None:
     driver = make_driver(docker_host)
     name = images.push("lost", "latest", says="here\n")
-    await says(driver, tmp_path, name)
+    await run_image(driver, tmp_path, name)
     images.forget()
-    text, (warning,) = await says(driver, tmp_path, name)
+    text, (warning,) = await run_image(driver, tmp_path, name)
     assert text == "here\n"
     assert f"Failed to pull `{name}`" in warning
     assert "Using the image already on this node" in warning
     with pytest.raises(DriverError, match="Failed to pull"):
-        await says(driver, tmp_path, name, force_pull=True)
+        await run_image(driver, tmp_path, name, force_pull=True)
     await driver.close()
 
 
@@ -106,17 +108,17 @@ async def test_tasks_that_start_together_share_one_pull(
 ) -> None:
     driver = make_driver(docker_host)
     name = images.push("many", "latest", says="x\n")
-    await says(driver, tmp_path / "first", name)
-    images.asked.clear()
-    await says(driver, tmp_path / "first", name)
-    requests_per_pull = len(images.asked)
-    images.asked.clear()
-    await asyncio.gather(*(says(driver, tmp_path / str(n), name) for n in range(5)))
-    assert len(images.asked) <= 2 * requests_per_pull
+    await run_image(driver, tmp_path / "first", name)
+    images.requests.clear()
+    await run_image(driver, tmp_path / "first", name)
+    requests_per_pull = len(images.requests)
+    images.requests.clear()
+    await asyncio.gather(*(run_image(driver, tmp_path / str(n), name) for n in range(5)))
+    assert len(images.requests) <= 2 * requests_per_pull
     await driver.close()
 
 
-def collecting(endpoint: str, folder: Path, delay: str = "1s") -> DockerDriver:
+def driver_with_gc(endpoint: str, folder: Path, delay: str = "1s") -> DockerDriver:
     policy = DockerPolicy(endpoint=endpoint, gc=GCPolicy(image_delay=delay))
     return DockerDriver(SystemClock(), policy, state_dir=str(folder))
 
@@ -134,22 +136,22 @@ async def gone(driver: DockerDriver, name: str) -> None:
 async def test_an_unused_image_is_removed_after_the_delay(
     docker_host: str, tmp_path: Path, images: Registry
 ) -> None:
-    driver = collecting(docker_host, tmp_path)
+    driver = driver_with_gc(docker_host, tmp_path)
     used = images.push("used", "1", says="used\n")
     old = images.push("old", "latest", says="old\n")
     task = make_task(tmp_path / "long", "cat /says; sleep 300", more={"image": used})
     await driver.start(task)
-    await says(driver, tmp_path / "short", old)
+    await run_image(driver, tmp_path / "short", old)
     first = (await driver._engine.image(old) or {})["Id"]
     images.push("old", "latest", says="new\n")
-    await says(driver, tmp_path / "short", old)
+    await run_image(driver, tmp_path / "short", old)
     # The tag has moved, but the driver still owns the old image.
     await gone(driver, old)
     await gone(driver, first)
     assert await present(driver, used)
     await driver.close()
     # The next agent knows what this one pulled.
-    following = collecting(docker_host, tmp_path)
+    following = driver_with_gc(docker_host, tmp_path)
     await following.fingerprint()
     await following.recover(TaskHandle(driver="docker", task_id=task.id), task)
     await until(lambda: "used" in log_text(tmp_path / "long"))
@@ -165,7 +167,7 @@ async def test_a_task_that_starts_while_its_image_is_removed_gets_it_again(
 ) -> None:
     driver = make_driver(docker_host)
     name = images.push("raced", "1", says="again\n")
-    await says(driver, tmp_path, name)
+    await run_image(driver, tmp_path, name)
     engine = driver._engine
     inspect_image, removed = engine.image, []
 
@@ -177,7 +179,7 @@ async def test_a_task_that_starts_while_its_image_is_removed_gets_it_again(
         return info
 
     monkeypatch.setattr(engine, "image", seen_then_removed)
-    assert await says(driver, tmp_path, name) == ("again\n", [])
+    assert await run_image(driver, tmp_path, name) == ("again\n", [])
     assert removed == [name]
     await driver.close()
 
@@ -208,14 +210,14 @@ async def test_a_container_of_the_same_name_left_by_a_stopped_daemon_is_replaced
 async def test_foreign_and_in_use_images_are_kept(
     docker_host: str, tmp_path: Path, images: Registry
 ) -> None:
-    driver = collecting(docker_host, tmp_path)
+    driver = driver_with_gc(docker_host, tmp_path)
     engine = driver._engine
     kept = images.push("kept", "latest", says="kept\n")
     async for _ in engine.pull(kept):
         pass
     in_use = images.push("taken", "1", says="taken\n")
     last = images.push("last", "1", says="last\n")
-    await says(driver, tmp_path / "a", kept)
+    await run_image(driver, tmp_path / "a", kept)
     long = make_task(tmp_path / "c", "sleep 300", more={"image": in_use})
     await driver.start(long)
     container = await engine.create(f"others-{tmp_path.name}", {"Image": in_use, "Cmd": ["sleep"]})
@@ -225,7 +227,7 @@ async def test_foreign_and_in_use_images_are_kept(
     await driver.start(task)
     await driver.wait(task.id)
     await driver.destroy(task.id)
-    await says(driver, tmp_path / "a", last)
+    await run_image(driver, tmp_path / "a", last)
     # This image is the newest, so the delay has passed for the others too.
     await gone(driver, last)
     assert [await present(driver, name) for name in (kept, IMAGE, in_use)] == [True] * 3
@@ -239,7 +241,7 @@ async def test_a_corrupt_pull_list_does_not_break_the_driver(
     tmp_path: Path, content: bytes
 ) -> None:
     (tmp_path / "docker-images.json").write_bytes(content)
-    driver = collecting("unix:///nonexistent", tmp_path)
+    driver = driver_with_gc("unix:///nonexistent", tmp_path)
     await driver._images.watch()
     assert driver._images._pulled == {}
     await driver.close()
@@ -265,10 +267,10 @@ class Preparation:
 
     def __init__(self, **variables: dict[str, str]) -> None:
         self.variables = variables
-        self.said: list[str] = []
+        self.messages: list[str] = []
 
     def tell(self, message: str) -> None:
-        self.said.append(message)
+        self.messages.append(message)
 
     async def variable(self, path: str) -> dict[str, str]:
         if path not in self.variables:
@@ -310,9 +312,14 @@ async def test_credentials_come_from_a_variable_and_are_shown_nowhere(
     assert log_text(tmp_path) == "private\n"
     await driver.destroy(ready.id)
     await driver.close()
-    outputs = [*messages, *preparation.said, repr(ready), *(repr(vars(r)) for r in caplog.records)]
+    outputs = [
+        *messages,
+        *preparation.messages,
+        repr(ready),
+        *(repr(vars(r)) for r in caplog.records),
+    ]
     assert not any("hunter" in text for text in outputs)
-    assert any(text.startswith("Pulling without credentials") for text in preparation.said)
+    assert any(text.startswith("Pulling without credentials") for text in preparation.messages)
 
 
 async def test_canceling_a_start_aborts_the_pull(
@@ -324,18 +331,18 @@ async def test_canceling_a_start_aborts_the_pull(
     tasks = [make_task(tmp_path / str(n), "cat /says", more={"image": name}) for n in range(2)]
     preparation = Preparation()
     starts = [asyncio.create_task(driver.make_ready(task, preparation)) for task in tasks]
-    await until(lambda: images.halves and len(preparation.said) == 2)
+    await until(lambda: images.partial_downloads and len(preparation.messages) == 2)
     starts[0].cancel()
     await asyncio.wait(starts[:1])
     images.flows.set()
     assert (await starts[1]).fetched["image"].startswith("sha256:")
     other = images.push("other", "1", says="other\n")
     images.flows.clear()
-    images.halves = 0
+    images.partial_downloads = 0
     last = asyncio.create_task(
         driver.make_ready(make_task(tmp_path, "true", more={"image": other}), preparation)
     )
-    await until(lambda: images.halves)
+    await until(lambda: images.partial_downloads)
     last.cancel()
     await until(lambda: images.dropped)
     await driver.close()

@@ -35,13 +35,13 @@ async def test_containers_without_an_allocation_directory_are_removed(
         alloc_dir=str(tmp_path / "mine"),
     )
 
-    async def left() -> set[str]:
+    async def remaining() -> set[str]:
         running = await driver._engine.containers_with("com.hashicorp.nomad.alloc_id")
         ids = {container["Id"] for container in running}
         return {name for name, container in containers.items() if container in ids}
 
     await driver._dangling.collect()
-    assert await left() == set(folders) - ({"mine/lost"} if not dry_run else set())
+    assert await remaining() == set(folders) - ({"mine/lost"} if not dry_run else set())
     for container in containers.values():
         await driver._engine.remove(container)
     await driver.close()

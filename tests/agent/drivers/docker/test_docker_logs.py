@@ -20,7 +20,7 @@ from tests.support.task_logs import NOON, SECOND, LogNode
 BASE_NS = 1_795_393_293_000_000_000
 
 
-class Imagined:
+class FakeLogSource:
     """Yields batches of messages starting at `since`, and kills the agent after `dies_after` batches."""
 
     def __init__(self, frames: list[LogFrame], batch: int, dies_after: int | None) -> None:
@@ -68,7 +68,7 @@ def test_messages_that_the_daemon_repeats_are_written_once(
     position = str(tmp_path / "state/position")
     LogFollower.begin(str(tmp_path / "t"), position)
     follower = LogFollower(
-        Imagined(frames, 2, None),  # type: ignore[arg-type]
+        FakeLogSource(frames, 2, None),  # type: ignore[arg-type]
         SystemClock(),
         container="c",
         tty=False,
@@ -93,7 +93,7 @@ def test_output_that_is_copied_later_keeps_the_time_docker_recorded(tmp_path: Pa
     position = str(logs.parents[1] / ".nomadpy" / "main.docker-log")
     LogFollower.begin(str(logs / "main"), position)
     follower = LogFollower(
-        Imagined(frames, 9, None),  # type: ignore[arg-type]
+        FakeLogSource(frames, 9, None),  # type: ignore[arg-type]
         SystemClock(),
         container="c",
         tty=False,
@@ -136,7 +136,7 @@ def test_agent_crashes_never_lose_or_duplicate_messages(
 
     def follow(batch: int, dies_after: int | None, forgetful: bool) -> None:
         follower = LogFollower(
-            Imagined(frames, batch, dies_after),  # type: ignore[arg-type]
+            FakeLogSource(frames, batch, dies_after),  # type: ignore[arg-type]
             SystemClock(),
             container="c",
             tty=False,
@@ -219,7 +219,7 @@ def test_an_error_of_the_daemon_is_not_output_and_repeats_no_line(
     LogFollower.begin(str(tmp_path / "t"), position)
     for _agent in range(2):
         follower = LogFollower(
-            Imagined(frames, 2, None),  # type: ignore[arg-type]
+            FakeLogSource(frames, 2, None),  # type: ignore[arg-type]
             SystemClock(),
             container="c",
             tty=tty,

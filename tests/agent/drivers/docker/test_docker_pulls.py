@@ -21,13 +21,13 @@ class Daemon:
     """Serves one 100 MiB layer in 100 seconds. refuses: the credentials to reject. stalls: seconds until it hangs."""
 
     def __init__(self, *, refuses: str | None = None, stalls: int = 1000) -> None:
-        self.began: list[str] = []
+        self.started: list[str] = []
         self.cancelled = 0
         self.refuses = refuses
         self.stalls = stalls
 
     async def fetch(self, name: str, header: str) -> AsyncIterator[dict[str, Any]]:
-        self.began.append(header)
+        self.started.append(header)
         try:
             yield {"status": "Pulling from host/app", "id": "1"}
             await asyncio.sleep(1)
@@ -64,10 +64,10 @@ async def test_tasks_share_a_pull_regardless_of_credentials() -> None:
         await pulls.pull(IMAGE, header, limit_s=300, tell=messages.setdefault(task, []).append)
 
     await asyncio.gather(*(wait(str(n), "abc"[n % 3]) for n in range(9)))
-    assert daemon.began == ["a"]
+    assert daemon.started == ["a"]
     assert all(texts[0] == "Downloading image host/app:1" for texts in messages.values())
     await wait("later", "a")
-    assert daemon.began == ["a", "a"]
+    assert daemon.started == ["a", "a"]
 
 
 async def test_bad_credentials_fail_only_their_own_tasks() -> None:
@@ -84,7 +84,7 @@ async def test_bad_credentials_fail_only_their_own_tasks() -> None:
         f"Failed to pull `{IMAGE}`: unauthorized"
     ] * 2
     assert [results[1], results[3]] == [None, None]
-    assert daemon.began == ["bad", "good"]
+    assert daemon.started == ["bad", "good"]
 
 
 async def test_a_pull_is_canceled_with_its_last_waiter() -> None:
@@ -102,7 +102,7 @@ async def test_a_pull_is_canceled_with_its_last_waiter() -> None:
     await asyncio.wait(waiting)
     assert daemon.cancelled == 1
     await pulls.pull(IMAGE, "", limit_s=300, tell=lambda _: None)
-    assert len(daemon.began) == 2
+    assert len(daemon.started) == 2
 
 
 async def test_each_task_has_its_own_timeout() -> None:
@@ -117,7 +117,7 @@ async def test_each_task_has_its_own_timeout() -> None:
     assert short.recoverable
     assert "exceeded image_pull_timeout of 50s (48 MiB of 100 MiB" in short.message
     assert long is None
-    assert len(daemon.began) == 1
+    assert len(daemon.started) == 1
 
 
 async def test_a_stalled_pull_fails_with_the_reason() -> None:
@@ -129,14 +129,14 @@ async def test_a_stalled_pull_fails_with_the_reason() -> None:
 
 
 async def test_a_repeated_status_is_not_progress() -> None:
-    async def repeating(name: str, header: str) -> AsyncIterator[dict[str, Any]]:
+    async def repeat_progress(name: str, header: str) -> AsyncIterator[dict[str, Any]]:
         while True:
             for layer in "ab":
                 yield {"status": "Downloading", "id": layer, "progressDetail": {"current": 1}}
             await asyncio.sleep(1)
 
     with pytest.raises(DriverError, match="pull_activity_timeout"):
-        await Pulls(repeating, 60).pull(IMAGE, "", limit_s=300, tell=lambda _: None)
+        await Pulls(repeat_progress, 60).pull(IMAGE, "", limit_s=300, tell=lambda _: None)
 
 
 async def test_an_up_to_date_image_reports_no_progress() -> None:

@@ -32,9 +32,10 @@ __all__ = ["podman", "rootless_podman"]
 pytestmark = pytest.mark.real_time
 
 SCRIPT = "trap 'echo bye; exit 0' TERM INT; echo up; while :; do sleep 0.1; done"
-QUICK = ["java", "podman", "qemu"]
+FAST_DRIVERS = ["java", "podman", "qemu"]
 ALL = [
-    pytest.param(name, marks=pytest.mark.long) for name in ("docker", "exec", *QUICK, "rootless")
+    pytest.param(name, marks=pytest.mark.long)
+    for name in ("docker", "exec", *FAST_DRIVERS, "rootless")
 ]
 
 
@@ -143,7 +144,7 @@ async def run_in(driver, task, script, *, tty=False):
 
 
 @pytest.mark.parametrize(
-    "kind", [*QUICK, *(param for param in ALL if param.values[0] not in QUICK)]
+    "kind", [*FAST_DRIVERS, *(param for param in ALL if param.values[0] not in FAST_DRIVERS)]
 )
 @closing
 async def test_a_task_outlives_its_agent_and_stops_gracefully_under_the_next(subject):

@@ -15,7 +15,7 @@ from tests.support.real_cluster import real_cluster
 from tests.support.word_counts import LOOPBACK, counts_in, kill_node, write_text
 
 FILES = Path(__file__).parents[4] / "docs" / "hadoop"
-PATIENCE_S = 900
+TIMEOUT_S = 900
 MAPS = 4
 # A dozen JVMs start on one machine; without the optimizing compiler they take much less CPU.
 QUICK_JAVA = "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC"
@@ -81,15 +81,15 @@ def dispatch(cluster, command, *payload):
     def started():
         return [alloc for alloc in cluster.allocs(child) if alloc["ClientStatus"] != "pending"]
 
-    return until(started, seconds=PATIENCE_S, what=command, every_s=1)[0]
+    return until(started, seconds=TIMEOUT_S, what=command, every_s=1)[0]
 
 
-def has_ended(cluster, alloc):
+def has_exited(cluster, alloc):
     return cluster.alloc(alloc["ID"])["ClientStatus"] != "running"
 
 
 def output_of(cluster, alloc):
-    until(lambda: has_ended(cluster, alloc), seconds=PATIENCE_S, what="the client", every_s=1)
+    until(lambda: has_exited(cluster, alloc), seconds=TIMEOUT_S, what="the client", every_s=1)
     errors = cluster.logs(alloc, task="client", kind="stderr")
     assert cluster.alloc(alloc["ID"])["ClientStatus"] == "complete", errors
     return cluster.logs(alloc, task="client")
@@ -110,7 +110,7 @@ def node_with_maps(cluster):
 @pytest.mark.long
 def test_a_word_count_is_exact_although_a_worker_is_killed_halfway(cluster, files):
     expected = write_text(files / "text", 20_000)
-    cluster.wait_allocs("hadoop", "running", 4, seconds=PATIENCE_S)
+    cluster.wait_allocs("hadoop", "running", 4, seconds=TIMEOUT_S)
     (master,) = [alloc for alloc in cluster.allocs("hadoop") if alloc["TaskGroup"] == "master"]
     for task, text in (
         ("namenode", "Adding new storage ID"),
@@ -118,7 +118,7 @@ def test_a_word_count_is_exact_although_a_worker_is_killed_halfway(cluster, file
     ):
         until(
             lambda task=task, text=text: cluster.logs(master, task=task, kind="stderr").count(text) >= 3,
-            seconds=PATIENCE_S, what=f"three workers at the {task}", every_s=1,
+            seconds=TIMEOUT_S, what=f"three workers at the {task}", every_s=1,
         )  # fmt: skip
     output_of(cluster, dispatch(cluster, f"{SHELL} -put /files/text /text"))
     options = {
@@ -136,10 +136,10 @@ def test_a_word_count_is_exact_although_a_worker_is_killed_halfway(cluster, file
         return cluster.logs(client, task="client", kind="stderr")
 
     until(
-        lambda: re.search(r"map (50|75)% reduce 0%", progress()) or has_ended(cluster, client),
-        seconds=PATIENCE_S, what="half of the maps", every_s=0.5,
+        lambda: re.search(r"map (50|75)% reduce 0%", progress()) or has_exited(cluster, client),
+        seconds=TIMEOUT_S, what="half of the maps", every_s=0.5,
     )  # fmt: skip
-    assert not has_ended(cluster, client), progress()
+    assert not has_exited(cluster, client), progress()
     kill_node(cluster, node_with_maps(cluster))
     output_of(cluster, client)
     assert int(re.search(r"Launched map tasks=(\d+)", progress())[1]) > MAPS

@@ -16,7 +16,7 @@ from nomadpy.runtime.errors import InvalidRequestError
 from tests.support.cli.faking import run
 
 CONFIG = Path(__file__).parents[4] / "config"
-SAID = JoinText("a1b2c3d4", b"s" * 16, "client", "global", b"h" * 32, ["10.0.0.11:4646"])
+JOIN_TEXT = JoinText("a1b2c3d4", b"s" * 16, "client", "global", b"h" * 32, ["10.0.0.11:4646"])
 
 
 def machine(**more: object) -> Machine:
@@ -79,9 +79,9 @@ def test_a_servers_custom_directory_is_writable() -> None:
 
 
 def test_a_join_token_round_trips_and_a_corrupt_one_is_rejected() -> None:
-    token = encode(SAID)
-    assert decode(f"  {token}\n") == SAID
-    assert "ssss" not in repr(SAID)
+    token = encode(JOIN_TEXT)
+    assert decode(f"  {token}\n") == JOIN_TEXT
+    assert "ssss" not in repr(JOIN_TEXT)
     for place in range(9, len(token)):
         other = "A" if token[place] != "A" else "B"
         with pytest.raises(InvalidRequestError, match="is corrupt"):
@@ -95,7 +95,7 @@ def test_a_dry_run_writes_nothing(capsys: pytest.CaptureFixture[str], tmp_path: 
     place = ("-dry-run", "-data-dir", str(tmp_path / "new"))
     status, out, _ = run(capsys, "cluster", "init", *place)
     assert (status, "auto_renew = true" in out) == (0, True)
-    status, out, _ = run(capsys, "join", *place, encode(SAID))
+    status, out, _ = run(capsys, "join", *place, encode(JOIN_TEXT))
     assert (status, "client {" in out, "server {" in out) == (0, True, False)
     assert list(tmp_path.iterdir()) == []
 
@@ -105,7 +105,7 @@ def test_a_dry_run_writes_nothing(capsys: pytest.CaptureFixture[str], tmp_path: 
     [
         (("cluster", "init", "-client"), "add -server"),
         (("join", "nonsense"), "it must start with nomadpy1_"),
-        (("join", encode(SAID), "-server"), "nomadpy cluster token create -server"),
+        (("join", encode(JOIN_TEXT), "-server"), "nomadpy cluster token create -server"),
         (("cluster", "init", "-advertise", "10.0.0.1:4646"), "must not include a port"),
         (("cluster", "init", "-advertise", "0.0.0.0"), "other hosts can connect to"),
         (("join",), "one argument"),

@@ -7,17 +7,17 @@ from typing import Any
 
 import pytest
 
-from tests.support.cli.faking import answering, recorded, run
+from tests.support.cli.faking import fake_agent, recorded, run
 
 STUB = recorded("jobs", "list")[0] | {"ID": "etl", "Name": "etl"}
-ANSWER = recorded("dispatch", "dispatch")
-CHILD = ANSWER["DispatchedJobID"]
+RESPONSE = recorded("dispatch", "dispatch")
+CHILD = RESPONSE["DispatchedJobID"]
 
 
 def routes(**more: Any) -> dict[str, Any]:
     return {
         "GET /v1/jobs": [STUB],
-        "PUT /v1/job/etl/dispatch": ANSWER,
+        "PUT /v1/job/etl/dispatch": RESPONSE,
         "PUT /v1/job/etl/periodic/force": recorded("dispatch", "periodic-force"),
         **more,
     }
@@ -28,11 +28,11 @@ def test_a_dispatch_sends_payload_and_metadata(
 ) -> None:
     (tmp_path / "input").write_text("hello")
     flags = ("-meta=day=a=b", "-meta", "x=", "-idempotency-token=t1", "-detach")
-    with answering(routes(), monkeypatch) as agent:
+    with fake_agent(routes(), monkeypatch) as agent:
         status, out, _ = run(capsys, "job", "dispatch", *flags, "etl", str(tmp_path / "input"))
     assert status == 0
     assert CHILD in out
-    name, query, body = agent.asked[-1]
+    name, query, body = agent.requests[-1]
     assert name == "PUT /v1/job/etl/dispatch"
     assert query["idempotency_token"] == "t1"
     assert body["Payload"] == "aGVsbG8="
@@ -43,14 +43,14 @@ def test_an_invalid_dispatch_is_not_sent(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp_path: pathlib.Path
 ) -> None:
     (tmp_path / "large").write_bytes(b"x" * 16385)
-    with answering(routes(), monkeypatch) as agent:
+    with fake_agent(routes(), monkeypatch) as agent:
         assert (
             "payload limit of 16384"
             in run(capsys, "job", "dispatch", "etl", str(tmp_path / "large"))[2]
         )
         assert "must be key=value" in run(capsys, "job", "dispatch", "-meta=day", "etl")[2]
         assert "Cannot read" in run(capsys, "job", "dispatch", "etl", str(tmp_path / "no"))[2]
-    assert {name for name, _, _ in agent.asked} == {"GET /v1/jobs"}
+    assert {name for name, _, _ in agent.requests} == {"GET /v1/jobs"}
 
 
 @pytest.mark.parametrize(("failed", "code"), [(0, 0), (2, 1)])
@@ -60,14 +60,14 @@ def test_wait_reports_the_jobs_outcome(
     states = ["running", "dead"]
     counts = {"Failed": failed, "Lost": 0}
     extra_routes = {
-        "PUT /v1/job/etl/dispatch": {**ANSWER, "EvalID": ""},
+        "PUT /v1/job/etl/dispatch": {**RESPONSE, "EvalID": ""},
         f"GET /v1/job/{CHILD.replace('/', '%2F')}": lambda *_: {
             "Status": states.pop(0),
             "ModifyIndex": 9,
         },
         f"GET /v1/job/{CHILD.replace('/', '%2F')}/summary": {"Summary": {"group": counts}},
     }
-    with answering(routes(**extra_routes), monkeypatch):
+    with fake_agent(routes(**extra_routes), monkeypatch):
         status, out, _ = run(capsys, "job", "dispatch", "-wait", "etl")
     assert status == code
     assert "This idempotency token was already used" in out
@@ -77,7 +77,7 @@ def test_wait_reports_the_jobs_outcome(
 def test_a_periodic_job_is_launched_immediately(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with answering(routes(), monkeypatch):
+    with fake_agent(routes(), monkeypatch):
         status, out, _ = run(capsys, "job", "periodic", "force", "-detach", "etl")
     assert status == 0
     assert recorded("dispatch", "periodic-force")["EvalID"] in out

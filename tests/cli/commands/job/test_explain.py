@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 
 from nomadpy.cli.commands.job.explain import lines
-from tests.support.cli.faking import answering, run
+from tests.support.cli.faking import fake_agent, run
 
 
-def a_group(**fields: Any) -> dict[str, Any]:
+def make_group(**fields: Any) -> dict[str, Any]:
     return {
         "Name": "web",
         "Summary": "1 of 1 cannot be placed: none of the 2 nodes meets the requirements",
@@ -33,7 +33,7 @@ def a_group(**fields: Any) -> dict[str, Any]:
     }
 
 
-def a_job(*groups: dict[str, Any], **fields: Any) -> dict[str, Any]:
+def make_job(*groups: dict[str, Any], **fields: Any) -> dict[str, Any]:
     return {
         "JobID": "site",
         "JobType": "service",
@@ -47,7 +47,7 @@ def a_job(*groups: dict[str, Any], **fields: Any) -> dict[str, Any]:
 
 
 def test_a_blocked_group_shows_advice_and_the_closest_nodes() -> None:
-    text = lines(a_job(a_group(), WaitingEval="abcdefghijk"), 8, 5)
+    text = lines(make_job(make_group(), WaitingEval="abcdefghijk"), 8, 5)
     assert text == [
         'Job "site" (service, version 3, namespace "default")',
         "",
@@ -79,10 +79,10 @@ def test_placements_show_their_scores() -> None:
         "RunnerUp": "n2",
         "RunnerUpScore": 0.25,
     }
-    group = a_group(
+    group = make_group(
         Missing=0, Suggestions=None, Summary="all 1 of 1 are placed", Nodes=[], Allocs=[alloc]
     )
-    text = lines(a_job(group), 8, 5)
+    text = lines(make_job(group), 8, 5)
     assert text[2] == 'Group "web": all 1 of 1 are placed.'
     assert "binpack 0.500" in text[-1]
     assert "n2 0.250" in text[-1]
@@ -90,7 +90,7 @@ def test_placements_show_their_scores() -> None:
 
 def test_the_evaluation_is_shown_first() -> None:
     text = lines(
-        a_job(EvalID="0123456789", EvalStatus="complete", EvalTriggeredBy="job-register"), 8, 5
+        make_job(EvalID="0123456789", EvalStatus="complete", EvalTriggeredBy="job-register"), 8, 5
     )
     assert text[0] == (
         'Evaluation "01234567" (job-register) is complete. Current state of its job:'
@@ -114,10 +114,10 @@ def test_the_plan_decides_the_exit_code_for_a_file_of_which_one_allocation_fits(
 ) -> None:
     file = Path(__file__).parents[4] / "docs/examples/counter.hcl"
     routes = {
-        "PUT /v1/job/counter/explain": a_job(a_group(Suggestions=None)),
+        "PUT /v1/job/counter/explain": make_job(make_group(Suggestions=None)),
         "PUT /v1/job/counter/plan": plan,
     }
-    with answering(routes, monkeypatch):
+    with fake_agent(routes, monkeypatch):
         code, out, err = run(capsys, "job", "explain", str(file))
     assert code == status
     assert said in out + err

@@ -5,7 +5,7 @@ import re
 
 import pytest
 
-from tests.support.cli.faking import answering, run
+from tests.support.cli.faking import fake_agent, run
 
 JOB = """\
 job "quiet" {
@@ -125,6 +125,6 @@ def test_an_unknown_option_in_a_literal_config_is_an_error_with_its_line(capsys,
 def test_the_warnings_of_the_servers_get_lines(capsys, tmp_path, monkeypatch, command, route):
     warning = 'group "g": task "second": no node has the attribute "attr.consul.datacenter"'
     reply = {"Warnings": f"1 warning:\n\n* {warning}", "JobModifyIndex": 0}
-    with answering({f"PUT /v1/{route}": reply}, monkeypatch):
+    with fake_agent({f"PUT /v1/{route}": reply}, monkeypatch):
         status, _, err = validate(capsys, tmp_path, JOB, command=command)
     assert (status, by_line(err)) == (0, {30: warning})

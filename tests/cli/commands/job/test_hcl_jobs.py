@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from nomadpy.cli.files.hcl_job import is_hcl
-from tests.support.cli.faking import answering, recorded, run
+from tests.support.cli.faking import fake_agent, recorded, run
 
 TEXT = """
 # A comment comes first.
@@ -66,9 +66,9 @@ def test_variables_come_from_flags_files_and_the_environment(
 def test_the_source_is_stored_with_the_job(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, path: str
 ) -> None:
-    with answering({"PUT /v1/jobs": recorded("jobs", "register")}, monkeypatch) as agent:
+    with fake_agent({"PUT /v1/jobs": recorded("jobs", "register")}, monkeypatch) as agent:
         assert run(capsys, "job", "run", "-detach", "-var=count=1", path)[0] == 0
-        body = agent.of("PUT /v1/jobs")[0][1]
+        body = agent.requests_to("PUT /v1/jobs")[0][1]
     assert body["Submission"] == {
         "Source": TEXT,
         "Format": "hcl2",

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.cli.faking import answering, recorded, run, sequence
+from tests.support.cli.faking import fake_agent, recorded, run, sequence
 
 EVAL = "3cd0e4da-fb23-4a8a-530e-3a0629b66d6a"
 JOB = {
@@ -54,7 +54,7 @@ def follow_routes(**over: Any) -> dict[str, Any]:
 def test_the_list_is_a_table(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with answering(status_routes(), monkeypatch):
+    with fake_agent(status_routes(), monkeypatch):
         status, out, _ = run(capsys, "job", "status")
         assert status == 0
         head, row = out.splitlines()
@@ -67,10 +67,10 @@ def test_the_list_is_a_table(
 def test_one_job_is_shown_with_all_its_parts(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with answering(status_routes(), monkeypatch) as agent:
+    with fake_agent(status_routes(), monkeypatch) as agent:
         status, out, _ = run(capsys, "job", "status", "we")
         assert status == 0
-        assert agent.of("GET /v1/jobs")[0][0] == {"prefix": "we"}
+        assert agent.requests_to("GET /v1/jobs")[0][0] == {"prefix": "we"}
         for words in (
             "ID            = web",
             "Status        = running",
@@ -103,7 +103,7 @@ def test_a_blocked_job_shows_the_reason(
         "GET /v1/job/web/deployment": None,
         "GET /v1/job/web/allocations": [],
     }
-    with answering(routes, monkeypatch):
+    with fake_agent(routes, monkeypatch):
         _, out, _ = run(capsys, "job", "status", "web")
     assert "Placement Failure" in out
     assert '* Dimension "cpu" exhausted on 1 nodes' in out
@@ -116,7 +116,7 @@ def test_a_missing_or_ambiguous_job_has_a_helpful_error(
 ) -> None:
     stub = recorded("jobs", "list")[0]
     matches = [{**stub, "ID": f"web-{i}"} for i in range(rows)]
-    with answering({"GET /v1/jobs": matches}, monkeypatch):
+    with fake_agent({"GET /v1/jobs": matches}, monkeypatch):
         status, _, err = run(capsys, "job", "stop", "web")
     assert status == 1
     assert ("matched multiple jobs" if rows else 'No job(s) with prefix or ID "web"') in err
@@ -125,10 +125,10 @@ def test_a_missing_or_ambiguous_job_has_a_helpful_error(
 def test_run_follows_evaluation_and_deployment(
     job_file: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with answering(follow_routes(), monkeypatch) as agent:
+    with fake_agent(follow_routes(), monkeypatch) as agent:
         status, out, _ = run(capsys, "run", job_file)
     assert status == 0
-    body = agent.of("PUT /v1/jobs")[0][1]
+    body = agent.requests_to("PUT /v1/jobs")[0][1]
     assert body["Job"]["ID"] == "web"
     assert body["Submission"]["Format"] == "json"
     for words in (
@@ -147,7 +147,7 @@ def test_run_exits_2_on_placement_failures(
 ) -> None:
     blocked = next(e for e in recorded("batch", "blocked-evaluations") if "FailedTGAllocs" in e)
     overrides = {"FailedTGAllocs": blocked["FailedTGAllocs"], "BlockedEval": EVAL}
-    with answering(follow_routes(**overrides), monkeypatch):
+    with fake_agent(follow_routes(**overrides), monkeypatch):
         status, out, _ = run(capsys, "job", "run", job_file)
     assert status == 2
     assert "failed to place all allocations" in out
@@ -164,7 +164,7 @@ def test_run_exits_1_when_the_deployment_fails(
     }
     routes = follow_routes()
     path = next(p for p in routes if "/deployment/" in p)
-    with answering({**routes, path: failed}, monkeypatch):
+    with fake_agent({**routes, path: failed}, monkeypatch):
         status, out, _ = run(capsys, "job", "run", job_file)
     assert status == 1
     assert "Failed due to progress deadline" in out
@@ -173,25 +173,25 @@ def test_run_exits_1_when_the_deployment_fails(
 def test_run_detached_prints_the_evaluation(
     job_file: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with answering(follow_routes(), monkeypatch) as agent:
+    with fake_agent(follow_routes(), monkeypatch) as agent:
         line = ["job", "run", "-detach", "-check-index", "9", "-namespace", "prod", job_file]
         status, out, _ = run(capsys, *line)
         assert (status, f"Evaluation ID: {EVAL}" in out) == (0, True)
-        query, body = agent.of("PUT /v1/jobs")[0]
+        query, body = agent.requests_to("PUT /v1/jobs")[0]
         assert (body["EnforceIndex"], body["JobModifyIndex"]) == (True, 9)
         assert query == {"namespace": "prod"}
-        assert len(agent.asked) == 1
+        assert len(agent.requests) == 1
 
 
 def test_an_empty_check_index_counts_as_unset(job_file, capsys, monkeypatch):
     routes = {**follow_routes(), "PUT /v1/job/web/scale": recorded("jobs", "scale")}
     routes |= status_routes() | {"GET /v1/job/web/scale": recorded("jobs", "scale-status")}
-    with answering(routes, monkeypatch) as agent:
+    with fake_agent(routes, monkeypatch) as agent:
         assert run(capsys, "job", "run", "-detach", "-check-index=", job_file)[0] == 0
         assert run(capsys, "job", "scale", "-detach", "-check-index", "", "web", "4")[0] == 0
         assert run(capsys, "job", "run", "-detach", "-check-index=x", job_file)[0] == 1
         for route in ("PUT /v1/jobs", "PUT /v1/job/web/scale"):
-            ((_, body),) = agent.of(route)
+            ((_, body),) = agent.requests_to(route)
             assert not body.keys() & {"EnforceIndex", "JobModifyIndex"}
 
 
@@ -199,7 +199,7 @@ def test_run_reports_a_check_index_mismatch(
     job_file: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     text = recorded("jobs", "register-check-index-stale")
-    with answering({"PUT /v1/jobs": (500, text)}, monkeypatch):
+    with fake_agent({"PUT /v1/jobs": (500, text)}, monkeypatch):
         status, _, err = run(capsys, "job", "run", "-check-index=1", job_file)
     assert status == 1
     assert text in err
@@ -213,9 +213,9 @@ def test_run_reads_yaml_and_standard_input(
 
     path = tmp_path / "web.yaml"
     path.write_text("id: web\ntype: service\nmeta: {a: b}\ntaskgroups:\n- name: g\n  count: 2\n")
-    with answering(follow_routes(), monkeypatch) as agent:
+    with fake_agent(follow_routes(), monkeypatch) as agent:
         assert run(capsys, "job", "run", "-detach", str(path))[0] == 0
-        body = agent.of("PUT /v1/jobs")[0][1]
+        body = agent.requests_to("PUT /v1/jobs")[0][1]
         assert body["Job"]["TaskGroups"][0]["Count"] == 2
         assert body["Submission"]["Format"] == "yaml"
         monkeypatch.setattr("sys.stdin", io.StringIO(json.dumps(JOB)))
@@ -272,37 +272,37 @@ def test_plan_shows_the_difference_and_counts_changes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     plan = recorded("jobs", name)
-    with answering({"PUT /v1/job/web/plan": plan}, monkeypatch) as agent:
+    with fake_agent({"PUT /v1/job/web/plan": plan}, monkeypatch) as agent:
         exit_code, out, _ = run(capsys, "plan", job_file)
         assert exit_code == status
         assert 'Job: "web"' in out
         assert 'Task Group: "group"' in out
         assert "- All tasks successfully allocated." in out
         assert f"nomadpy job run -check-index {plan['JobModifyIndex']} {job_file}" in out
-        assert agent.asked[0][2]["Diff"] is True
+        assert agent.requests[0][2]["Diff"] is True
         assert "Task Group" not in run(capsys, "plan", "-diff=false", job_file)[1]
-        assert agent.asked[-1][2]["Diff"] is False
+        assert agent.requests[-1][2]["Diff"] is False
 
 
 def test_the_suggested_run_command_keeps_the_plans_preserve_flags(
     job_file: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     routes = follow_routes() | {"PUT /v1/job/web/plan": recorded("jobs", "plan-change")}
-    with answering(routes, monkeypatch) as agent:
+    with fake_agent(routes, monkeypatch) as agent:
         out = run(capsys, "plan", "-preserve-counts", job_file)[1]
         assert f" -preserve-counts {job_file}" in out
-        assert agent.asked[-1][2]["PreserveCounts"] is True
+        assert agent.requests[-1][2]["PreserveCounts"] is True
         assert (
             "-preserve-counts=false" in run(capsys, "plan", "-preserve-counts=false", job_file)[1]
         )
         run(capsys, "run", "-detach", job_file)
-        assert "PreserveCounts" not in agent.asked[-1][2]
+        assert "PreserveCounts" not in agent.requests[-1][2]
 
 
 def test_diff_markers_for_an_edited_job(
     job_file: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with answering({"PUT /v1/job/web/plan": recorded("jobs", "plan-change")}, monkeypatch):
+    with fake_agent({"PUT /v1/job/web/plan": recorded("jobs", "plan-change")}, monkeypatch):
         out = run(capsys, "plan", job_file)[1]
     assert '+/- Count: "2" => "3" (forces create)' in out
     assert '+ Env[GREETING]: "hello"' in out
@@ -316,7 +316,7 @@ def test_plan_exits_0_without_changes_and_255_on_error(
     updates = plan["Annotations"]["DesiredTGUpdates"]["group"]
     no_changes = dict.fromkeys(updates, 0) | {"Ignore": 2}
     plan["Annotations"]["DesiredTGUpdates"]["group"] = no_changes
-    with answering({"PUT /v1/job/web/plan": plan}, monkeypatch) as agent:
+    with fake_agent({"PUT /v1/job/web/plan": plan}, monkeypatch) as agent:
         assert run(capsys, "plan", job_file)[0] == 0
         agent.routes["PUT /v1/job/web/plan"] = (500, "boom")
         status, _, err = run(capsys, "plan", job_file)
@@ -330,7 +330,7 @@ def test_plan_exits_0_without_changes_and_255_on_error(
 def test_validate_reports_every_error(
     job_file: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with answering({"PUT /v1/validate/job": recorded("jobs", "validate")}, monkeypatch) as agent:
+    with fake_agent({"PUT /v1/validate/job": recorded("jobs", "validate")}, monkeypatch) as agent:
         assert run(capsys, "validate", job_file)[:2] == (0, "Job validation successful\n")
         agent.routes["PUT /v1/validate/job"] = recorded("jobs", "validate-bad")
         status, _, err = run(capsys, "validate", job_file)
@@ -342,13 +342,13 @@ def test_stop_prompts_only_for_a_prefix_match(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     routes = {**status_routes(), "DELETE /v1/job/web": recorded("jobs", "stop")}
-    with answering(routes, monkeypatch) as agent:
+    with fake_agent(routes, monkeypatch) as agent:
         status, out, _ = run(capsys, "stop", "-purge", "-detach", "web")
         assert (status, out.strip()) == (0, recorded("jobs", "stop")["EvalID"])
-        assert agent.of("DELETE /v1/job/web")[0][0]["purge"] == "true"
+        assert agent.requests_to("DELETE /v1/job/web")[0][0]["purge"] == "true"
         monkeypatch.setattr("builtins.input", lambda _: "n")
         assert "Cancelling" in run(capsys, "stop", "we")[1]
-        assert len(agent.of("DELETE /v1/job/web")) == 1
+        assert len(agent.requests_to("DELETE /v1/job/web")) == 1
         assert run(capsys, "stop", "-yes", "-detach", "we")[0] == 0
 
 
@@ -374,11 +374,11 @@ def test_stopping_a_csi_plugin_warns_about_its_volumes_in_use(
         "GET /v1/volumes": (403, "Permission denied") if writers is None else volumes,
         "DELETE /v1/job/web": recorded("jobs", "stop"),
     }
-    with answering(routes, monkeypatch) as agent:
+    with fake_agent(routes, monkeypatch) as agent:
         status, _, err = run(capsys, "stop", "-detach", "web")
-    assert (status, len(agent.of("DELETE /v1/job/web"))) == (0, 1)
+    assert (status, len(agent.requests_to("DELETE /v1/job/web"))) == (0, 1)
     assert expected in err if expected else err == ""
-    ((query, _),) = agent.of("GET /v1/volumes")
+    ((query, _),) = agent.requests_to("GET /v1/volumes")
     assert (query["plugin_id"], query["namespace"]) == ("ebs", "*")
 
 
@@ -390,9 +390,9 @@ def test_scale_finds_the_only_group(
         "GET /v1/job/web/scale": recorded("jobs", "scale-status"),
         "PUT /v1/job/web/scale": recorded("jobs", "scale"),
     }
-    with answering(routes, monkeypatch) as agent:
+    with fake_agent(routes, monkeypatch) as agent:
         assert run(capsys, "job", "scale", "-detach", "web", "4")[0] == 0
-        body = agent.of("PUT /v1/job/web/scale")[0][1]
+        body = agent.requests_to("PUT /v1/job/web/scale")[0][1]
         assert (body["Count"], body["Target"]["Group"]) == (4, "group")
         assert run(capsys, "job", "scale", "web", "group", "many")[0] == 1
 
@@ -402,13 +402,13 @@ def test_history_inspect_and_revert(
 ) -> None:
     routes = {**status_routes(), "PUT /v1/job/web/revert": recorded("jobs", "revert")}
     routes["GET /v1/job/web/deployments"] = []
-    with answering(routes, monkeypatch) as agent:
+    with fake_agent(routes, monkeypatch) as agent:
         assert "Version     = 0" in run(capsys, "job", "history", "web")[1]
         assert json.loads(run(capsys, "inspect", "web")[1])["Job"]["ID"] == "web"
         status, _, err = run(capsys, "inspect", "-version", "9", "web")
         assert (status, "no version 9" in err) == (1, True)
         assert run(capsys, "job", "revert", "-detach", "web", "0")[0] == 0
-        assert agent.of("PUT /v1/job/web/revert")[0][1]["JobVersion"] == 0
+        assert agent.requests_to("PUT /v1/job/web/revert")[0][1]["JobVersion"] == 0
 
 
 def test_a_job_id_with_a_slash_is_one_part_of_the_path(
@@ -416,7 +416,7 @@ def test_a_job_id_with_a_slash_is_one_part_of_the_path(
 ) -> None:
     stub = {**recorded("jobs", "list")[0], "ID": "etl/one two"}
     routes = {"GET /v1/jobs": [stub], "GET /v1/job/etl%2Fone%20two": recorded("jobs", "read")}
-    with answering(routes, monkeypatch):
+    with fake_agent(routes, monkeypatch):
         assert run(capsys, "job", "inspect", "etl/one two")[0] == 0
 
 
@@ -435,7 +435,7 @@ def test_suggested_commands_include_the_namespace_and_region(
         "PUT /v1/job/web/plan": plan,
         "GET /v1/jobs": [],
     }
-    with answering(routes, monkeypatch) as agent:
+    with fake_agent(routes, monkeypatch) as agent:
         index = plan["JobModifyIndex"]
         out = run(capsys, "job", "plan", "-namespace", "shop", "-region=eu", job_file)[1]
         assert f"nomadpy job run -namespace shop -region eu -check-index {index} {job_file}" in out

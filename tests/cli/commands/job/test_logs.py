@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from tests.support.cli.faking import answering, run
+from tests.support.cli.faking import fake_agent, run
 
 pytestmark = pytest.mark.real_time
 
@@ -37,7 +37,7 @@ def reply(*records):
 @pytest.fixture
 def logs(capsys, monkeypatch):
     def called(records, *flags):
-        with answering({ROUTE: reply(*records), "GET /v1/jobs": []}, monkeypatch):
+        with fake_agent({ROUTE: reply(*records), "GET /v1/jobs": []}, monkeypatch):
             return run(capsys, "job", "logs", *flags, "web")
 
     return called
@@ -91,7 +91,7 @@ def test_missing_output_is_always_explained(logs, records, flags, status, messag
 
 
 def test_an_agent_of_an_earlier_version_is_named_as_the_cause(capsys, monkeypatch):
-    with answering({}, monkeypatch):
+    with fake_agent({}, monkeypatch):
         status, _, err = run(capsys, "job", "logs", "web")
     assert status == 1
     assert "This agent does not support `job logs`" in err
@@ -100,7 +100,7 @@ def test_an_agent_of_an_earlier_version_is_named_as_the_cause(capsys, monkeypatc
 def test_a_reader_that_closes_the_pipe_is_not_reported_as_an_error(monkeypatch):
     reader, writer = os.pipe()
     os.close(reader)
-    with answering({ROUTE: reply(line("one"), SUMMARY)}, monkeypatch), open(writer) as closed:
+    with fake_agent({ROUTE: reply(line("one"), SUMMARY)}, monkeypatch), open(writer) as closed:
         command = [sys.executable, "-m", "nomadpy", "job", "logs", "web"]
         done = subprocess.run(command, stdout=closed, stderr=subprocess.PIPE, check=False)
     assert done.stderr == b""

@@ -11,7 +11,7 @@ import pytest
 from nomadpy.cli.commands.job import parent as job_parent
 from nomadpy.cli.commands.job.rows import status_of
 from nomadpy.cli.core import output
-from tests.support.cli.faking import answering, recorded, run
+from tests.support.cli.faking import fake_agent, recorded, run
 
 NOON = 1_766_059_200 * 1_000_000_000  # 2025-12-18T12:00:00Z
 
@@ -37,7 +37,7 @@ def noon(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_a_periodic_job_shows_its_next_launch_and_the_launched_jobs(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with answering(routes("nightly", "periodic-read", "periodic-children"), monkeypatch):
+    with fake_agent(routes("nightly", "periodic-read", "periodic-children"), monkeypatch):
         out = run(capsys, "job", "status", "nightly")[1]
     assert "Next Periodic Launch = 2025-12-19T02:00:00Z (14h from now)\n" in out
     (child,) = recorded("dispatch", "periodic-children")
@@ -49,7 +49,7 @@ def test_a_periodic_job_shows_its_next_launch_and_the_launched_jobs(
 def test_a_parameterized_job_shows_what_a_dispatch_needs_and_the_dispatched_jobs(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with answering(routes("etl", "read", "children"), monkeypatch):
+    with fake_agent(routes("etl", "read", "children"), monkeypatch):
         out = run(capsys, "job", "status", "etl")[1]
     assert "Parameterized = true\n" in out
     assert (
@@ -66,7 +66,7 @@ def test_a_dispatched_job_is_not_parameterized_and_shows_its_allocations(
 ) -> None:
     answers = routes("etl", "read", "children", Dispatched=True)
     answers |= {"GET /v1/job/etl/deployment": None, "GET /v1/job/etl/allocations": []}
-    with answering(answers, monkeypatch):
+    with fake_agent(answers, monkeypatch):
         out = run(capsys, "job", "status", "etl")[1]
     assert "Parameterized = false\n" in out
     assert "No allocations placed" in out
@@ -95,7 +95,7 @@ def test_running_a_periodic_job_says_when_it_is_launched(
         "PUT /v1/jobs": recorded("dispatch", "periodic-register"),
         "GET /v1/job/nightly": recorded("dispatch", "periodic-read"),
     }
-    with answering(answers, monkeypatch) as agent:
+    with fake_agent(answers, monkeypatch) as agent:
         status, out, _ = run(capsys, "job", "run", str(path))
         assert status == 0
         assert "Approximate next launch time: 2025-12-19T02:00:00Z (14h from now)\n" in out

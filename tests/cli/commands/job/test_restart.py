@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from nomadpy.cli.commands.job.restart import _batch_size
-from tests.support.cli.faking import answering, recorded, run, sequence
+from tests.support.cli.faking import fake_agent, recorded, run, sequence
 
 STUB = recorded("jobs", "list")[0]
 JOB = recorded("jobs", "read")
@@ -49,17 +49,19 @@ def routes(*allocs: dict[str, Any]) -> dict[str, Any]:
 
 
 def restarted(agent: Any) -> list[int]:
-    return [int(name.split("/")[4][:8]) for name, _, _ in agent.asked if name.endswith("/restart")]
+    return [
+        int(name.split("/")[4][:8]) for name, _, _ in agent.requests if name.endswith("/restart")
+    ]
 
 
 def test_each_allocation_is_running_before_the_next_restarts(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     done = alloc(3, ClientStatus="complete")
-    with answering(routes(alloc(2), alloc(1), done), monkeypatch) as agent:
+    with fake_agent(routes(alloc(2), alloc(1), done), monkeypatch) as agent:
         status, out, _ = run(capsys, "job", "restart", "web")
     assert (status, restarted(agent)) == (0, [1, 2])
-    names = [name for name, _, _ in agent.asked]
+    names = [name for name, _, _ in agent.requests]
     second = names.index(f"PUT /v1/client/allocation/{alloc(2)['ID']}/restart")
     assert names[:second].count(f"GET /v1/allocation/{alloc(1)['ID']}") == 4
     assert "Restarting 2 allocations" in out
@@ -74,7 +76,7 @@ def test_a_failed_allocation_aborts_the_restart(
     }
     for flags, tried in ((("-on-error=fail",), [1]), (("-yes",), [1, 2])):
         answers = routes(alloc(1), alloc(2)) | broken
-        with answering(answers, monkeypatch) as agent:
+        with fake_agent(answers, monkeypatch) as agent:
             status, _, err = run(capsys, "job", "restart", *flags, "web")
         assert (status, restarted(agent)) == (1, tried)
         assert "did not come back up (status: failed)" in err
@@ -91,10 +93,10 @@ def test_replacing_waits_for_the_successor(
     listed = sequence([old], [old, other], [left, {**new, "ClientStatus": "pending"}], [left, new])
     answers["GET /v1/job/web/allocations"] = listed
     answers[f"GET /v1/evaluation/{EVAL}"] = {"FailedTGAllocs": None}
-    with answering(answers, monkeypatch) as agent:
+    with fake_agent(answers, monkeypatch) as agent:
         line = ("job", "restart", "-reschedule", "-no-shutdown-delay", "web")
         assert run(capsys, *line)[0] == 0
-        assert agent.of(stop)[0][0] == {"no_shutdown_delay": "true"}
+        assert agent.requests_to(stop)[0][0] == {"no_shutdown_delay": "true"}
         agent.routes["GET /v1/job/web/allocations"] = [old]
         agent.routes[f"GET /v1/evaluation/{EVAL}"] = {"FailedTGAllocs": {"group": {}}}
         status, _, err = run(capsys, "job", "restart", "-reschedule", "-on-error=fail", "web")
@@ -116,9 +118,9 @@ def test_a_system_job_is_evaluated_again_when_its_allocation_has_ended(
     }
     listed = sequence([old], [old], [old, on_other_node], [ended, on_other_node], [ended, new])
     answers["GET /v1/job/web/allocations"] = listed
-    with answering(answers, monkeypatch) as agent:
+    with fake_agent(answers, monkeypatch) as agent:
         assert run(capsys, "job", "restart", "-reschedule", "web")[0] == 0
-        names = [name for name, _, _ in agent.asked]
+        names = [name for name, _, _ in agent.requests]
     assert names.count(evaluate) == 1
     assert names[: names.index(evaluate)].count("GET /v1/job/web/allocations") == 4
 
@@ -140,7 +142,7 @@ def test_invalid_targets_are_reported_before_any_restart(
     capsys: pytest.CaptureFixture[str],
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    with answering(routes(alloc(1)), monkeypatch) as agent:
+    with fake_agent(routes(alloc(1)), monkeypatch) as agent:
         status, _, err = run(capsys, "job", "restart", *flags, "web")
     assert (status, restarted(agent)) == (1, [])
     assert words in err
@@ -163,18 +165,18 @@ def test_history_shows_how_versions_differ(
         "GET /v1/job/web/deployments": [],
         path: {"Versions": versions, "Diffs": [diff]},
     }
-    with answering(answers, monkeypatch) as agent:
+    with fake_agent(answers, monkeypatch) as agent:
         newer, older = run(capsys, "job", "history", "-p", "web")[1].split("\n\n")
         assert newer.endswith('Diff:\n+/- Job: "web"\n+/- Count: "1" => "2"')
         assert "Diff" not in older
-        assert agent.of(path)[0][0]["diffs"] == "true"
+        assert agent.requests_to(path)[0][0]["diffs"] == "true"
         run(capsys, "job", "history", "-diff-version=0", "web")
-        assert agent.of(path)[-1][0] == {
+        assert agent.requests_to(path)[-1][0] == {
             "namespace": "default",
             "diffs": "true",
             "diff_version": "0",
         }
         run(capsys, "job", "history", "-diff-tag=good", "web")
-        assert agent.of(path)[-1][0]["diff_tag"] == "good"
+        assert agent.requests_to(path)[-1][0]["diff_tag"] == "good"
         assert '"Datacenters": [' in run(capsys, "job", "history", "-full", "web")[1]
         assert run(capsys, "job", "history", "-diff-tag=a", "-diff-version=1", "web")[0] == 1

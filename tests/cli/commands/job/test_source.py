@@ -15,10 +15,10 @@ from nomadpy.jobspec.canonical.canonicalize import canonicalize
 from nomadpy.jobspec.parsing.decode import decode
 from nomadpy.jobspec.validation.job import validate, warnings
 from nomadpy.models.jobs.job import Job
-from tests.support.cli.faking import answering, recorded, run
+from tests.support.cli.faking import fake_agent, recorded, run
 
-UNTIDY = 'job "x"{\ntype="batch"\n  priority   = 50\n}\n'
-TIDY = 'job "x" {\n  type     = "batch"\n  priority = 50\n}\n'
+UNFORMATTED = 'job "x"{\ntype="batch"\n  priority   = 50\n}\n'
+FORMATTED = 'job "x" {\n  type     = "batch"\n  priority = 50\n}\n'
 
 
 @pytest.mark.parametrize("flags", [[], ["-short"]])
@@ -45,14 +45,14 @@ def test_files_are_formatted_in_place(
     inner.mkdir()
     paths = [tmp_path / "a.hcl", tmp_path / "notes.txt", inner / "b.nomad"]
     for path in paths:
-        path.write_text(UNTIDY)
+        path.write_text(UNFORMATTED)
     status, out, _ = run(capsys, "fmt", "-check", str(tmp_path))
-    assert (status, out, paths[0].read_text()) == (1, f"{paths[0]}\n", UNTIDY)
+    assert (status, out, paths[0].read_text()) == (1, f"{paths[0]}\n", UNFORMATTED)
     assert run(capsys, "fmt", str(tmp_path))[:2] == (0, f"{paths[0]}\n")
-    assert [path.read_text() for path in paths] == [TIDY, UNTIDY, UNTIDY]
+    assert [path.read_text() for path in paths] == [FORMATTED, UNFORMATTED, UNFORMATTED]
     assert run(capsys, "fmt", "-recursive", str(tmp_path))[:2] == (0, f"{paths[2]}\n")
     assert run(capsys, "fmt", "-check", "-recursive", str(tmp_path))[:2] == (0, "")
-    assert run(capsys, "fmt", "-write=false", str(paths[1]))[1] == TIDY
+    assert run(capsys, "fmt", "-write=false", str(paths[1]))[1] == FORMATTED
 
 
 def test_an_invalid_file_is_left_unchanged(
@@ -71,10 +71,10 @@ def test_the_source_of_a_job_is_shown(
     routes: dict[str, Any] = {
         "GET /v1/jobs": recorded("jobs", "list"),
         "GET /v1/job/web": recorded("jobs", "read"),
-        "GET /v1/job/web/submission": {"Source": TIDY, "Format": "hcl2"},
+        "GET /v1/job/web/submission": {"Source": FORMATTED, "Format": "hcl2"},
     }
-    with answering(routes, monkeypatch):
-        assert run(capsys, "job", "inspect", "-hcl", "web")[:2] == (0, TIDY)
+    with fake_agent(routes, monkeypatch):
+        assert run(capsys, "job", "inspect", "-hcl", "web")[:2] == (0, FORMATTED)
 
 
 def test_the_variables_of_a_job_are_shown_so_that_it_can_be_run_again(
@@ -99,7 +99,7 @@ def test_the_variables_of_a_job_are_shown_so_that_it_can_be_run_again(
         "GET /v1/job/web": recorded("jobs", "read"),
         "GET /v1/job/web/submission": submission,
     }
-    with answering(routes, monkeypatch):
+    with fake_agent(routes, monkeypatch):
         status, plain, note = run(capsys, "job", "inspect", "-hcl", "web")
         assert (status, plain) == (0, path.read_text())
         assert "-with-vars" in note

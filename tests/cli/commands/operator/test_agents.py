@@ -7,7 +7,7 @@ import json
 
 import pytest
 
-from tests.support.cli.faking import answering, recorded, run
+from tests.support.cli.faking import fake_agent, recorded, run
 
 KEY = "HS5lJ+XuTlYKWaeGYyG+/A=="
 
@@ -27,10 +27,10 @@ def test_gossip_keys_are_listed_and_changed_or_the_refusal_is_shown(
         "PUT /v1/agent/keyring/use": {"Keys": {}, "NumNodes": 3, "Messages": {}},
         "PUT /v1/agent/keyring/install": (500, rejection),
     }
-    with answering(answers, monkeypatch) as agent:
+    with fake_agent(answers, monkeypatch) as agent:
         assert f"{KEY}  3/3" in run(capsys, "operator", "gossip", "keyring", "list")[1]
         assert "in use" in run(capsys, "operator", "gossip", "keyring", "use", KEY)[1]
-        assert agent.asked[-1][2] == {"Key": KEY}
+        assert agent.requests[-1][2] == {"Key": KEY}
         status, _, error = run(capsys, "operator", "gossip", "keyring", "install", KEY)
         assert (status, rejection in error) == (1, True)
 
@@ -41,11 +41,11 @@ def test_setup_vault_checks_jobs_without_a_vault_and_needs_one_for_the_rest(
     row = {"ID": "web", "Namespace": "default", "Type": "service", "Status": "running"}
     report = {"JobsWithoutVaultIdentity": [row], "OutdatedNodes": [], "VaultTokens": []}
     answers = {"GET /v1/operator/upgrade-check/vault-workload-identity": report}
-    with answering(answers, monkeypatch) as agent:
+    with fake_agent(answers, monkeypatch) as agent:
         assert "web" in run(capsys, "setup", "vault", "-check")[1]
         monkeypatch.delenv("VAULT_ADDR", raising=False)
         status, _, error = run(capsys, "setup", "vault")
-        assert (status, "VAULT_ADDR" in error, len(agent.asked)) == (1, True, 1)
+        assert (status, "VAULT_ADDR" in error, len(agent.requests)) == (1, True, 1)
 
 
 def test_alloc_pause_sends_the_state_and_shows_the_refusal(
@@ -59,10 +59,10 @@ def test_alloc_pause_sends_the_state_and_shows_the_refusal(
         f"PUT {path}": (500, "Enterprise only"),
         f"GET {path}": {"ScheduleState": "run"},
     }
-    with answering(answers, monkeypatch) as agent:
+    with fake_agent(answers, monkeypatch) as agent:
         status, _, error = run(capsys, "alloc", "pause", "-state", "run", alloc["ID"], "task")
         assert (status, "Enterprise only" in error) == (1, True)
-        assert agent.asked[-1][2] == {"Task": "task", "ScheduleState": "run"}
+        assert agent.requests[-1][2] == {"Task": "task", "ScheduleState": "run"}
         assert run(capsys, "alloc", "pause", "-status", alloc["ID"])[1] == "run\n"
 
 
@@ -72,10 +72,10 @@ def test_monitor_export_prints_the_file_of_the_named_server_or_why_there_is_none
     parts = [{"Data": base64.b64encode(part).decode()} for part in (b"one\n", b"two\n")]
     body = "".join(json.dumps(part) for part in parts)
     path = "GET /v1/agent/monitor/export"
-    with answering({path: (200, body)}, monkeypatch) as agent:
+    with fake_agent({path: (200, body)}, monkeypatch) as agent:
         out = run(capsys, "monitor", "export", "-on-disk=true", "-server-id", "leader")[1]
         assert out == "one\ntwo\n"
-        assert agent.asked[-1][1] == {"on_disk": "true", "server_id": "leader"}
+        assert agent.requests[-1][1] == {"on_disk": "true", "server_id": "leader"}
         agent.routes[path] = (400, "this agent has no log file")
         status, _, error = run(capsys, "monitor", "export", "-on-disk")
         assert (status, "has no log file" in error) == (1, True)

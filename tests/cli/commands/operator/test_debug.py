@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.cli.faking import answering, run
+from tests.support.cli.faking import fake_agent, run
 
 NODE = "5013599c-3540-28a9-c33f-6a24c7d264f6"
 ROUTES: dict[str, Any] = {
@@ -38,12 +38,12 @@ def test_the_archive_has_responses_and_lists_failed_requests(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.chdir(tmp_path)
-    with answering(ROUTES, monkeypatch) as agent:
+    with fake_agent(ROUTES, monkeypatch) as agent:
         flags = ("-duration", "10ms", "-node-class", "big", "-event-topic=Job:*", "-stale")
         status, out, _ = run(capsys, "operator", "debug", *flags)
         assert (status, "Collecting from 3 agents" in out) == (0, True)
-        assert agent.of("GET /v1/jobs")[0][0] == {"namespace": "*", "stale": "true"}
-        assert not any("/v1/job/" in path or "/v1/var" in path for path, _, _ in agent.asked)
+        assert agent.requests_to("GET /v1/jobs")[0][0] == {"namespace": "*", "stale": "true"}
+        assert not any("/v1/job/" in path or "/v1/var" in path for path, _, _ in agent.requests)
     (archive,) = tmp_path.iterdir()
     assert archive.stat().st_mode & 0o777 == 0o600
     with tarfile.open(archive) as file:
@@ -66,10 +66,10 @@ def test_the_archive_has_responses_and_lists_failed_requests(
 def test_output_can_be_a_directory_and_limited_to_one_agent(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    with answering(ROUTES, monkeypatch) as agent:
+    with fake_agent(ROUTES, monkeypatch) as agent:
         flags = ("-duration=0s", "-server-id=s1", "-max-nodes=0", f"-output={tmp_path}")
         assert "Collecting from 1 agent for" in run(capsys, "debug", *flags)[1]
-        assert agent.of("GET /v1/agent/monitor") == []
+        assert agent.requests_to("GET /v1/agent/monitor") == []
     (root,) = tmp_path.iterdir()
     assert (root / "server" / "s1.global" / "goroutine.txt").exists()
 
@@ -78,7 +78,7 @@ def test_without_an_agent_there_is_no_archive(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.chdir(tmp_path)
-    with answering({}, monkeypatch):
+    with fake_agent({}, monkeypatch):
         assert run(capsys, "operator", "debug")[0] == 1
         assert "must be a duration" in run(capsys, "operator", "debug", "-duration", "x")[2]
     assert list(tmp_path.iterdir()) == []

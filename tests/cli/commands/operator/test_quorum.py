@@ -9,7 +9,7 @@ import pytest
 
 from nomadpy.state.engine.store import StateStore
 from nomadpy.state.persistence import archive, persist
-from tests.support.cli.faking import answering, run
+from tests.support.cli.faking import fake_agent, run
 
 PEER = "/v1/operator/raft/peer"
 TRANSFER = "/v1/operator/raft/transfer-leadership"
@@ -37,10 +37,13 @@ def snapshot_file(folder: Path) -> Path:
 def test_a_peer_is_removed_by_its_id_or_its_address(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    with answering({f"DELETE {PEER}": None}, monkeypatch) as agent:
+    with fake_agent({f"DELETE {PEER}": None}, monkeypatch) as agent:
         assert run(capsys, "operator", "raft", "remove-peer", "-peer-id=abc")[0] == 0
         assert run(capsys, "operator", "raft", "remove-peer", "-peer-address=h:1")[0] == 0
-        assert [q for q, _ in agent.of(f"DELETE {PEER}")] == [{"id": "abc"}, {"address": "h:1"}]
+        assert [q for q, _ in agent.requests_to(f"DELETE {PEER}")] == [
+            {"id": "abc"},
+            {"address": "h:1"},
+        ]
         for words in ([], ["-peer-id=a", "-peer-address=h:1"]):
             status, _, err = run(capsys, "operator", "raft", "remove-peer", *words)
             assert status != 0
@@ -50,21 +53,21 @@ def test_a_peer_is_removed_by_its_id_or_its_address(
 def test_leadership_is_transferred_to_the_named_server(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    with answering({f"PUT {TRANSFER}": {"Noop": False}}, monkeypatch) as agent:
+    with fake_agent({f"PUT {TRANSFER}": {"Noop": False}}, monkeypatch) as agent:
         status, out, _ = run(capsys, "operator", "raft", "transfer-leadership", "-peer-id=abc")
         assert status == 0
         assert "abc" in out
-        assert agent.of(f"PUT {TRANSFER}")[0][0] == {"id": "abc"}
+        assert agent.requests_to(f"PUT {TRANSFER}")[0][0] == {"id": "abc"}
 
 
 def test_unspecified_autopilot_settings_are_kept(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     routes = {f"GET {AUTOPILOT}": CONFIG, f"PUT {AUTOPILOT}": True}
-    with answering(routes, monkeypatch) as agent:
+    with fake_agent(routes, monkeypatch) as agent:
         words = ("-cleanup-dead-servers=false", "-server-stabilization-time=5s", "-min-quorum=3")
         assert run(capsys, "operator", "autopilot", "set-config", *words)[0] == 0
-        query, body = agent.of(f"PUT {AUTOPILOT}")[0]
+        query, body = agent.requests_to(f"PUT {AUTOPILOT}")[0]
         assert query == {"cas": "7"}
         assert body == {
             **CONFIG,

@@ -67,7 +67,7 @@ def saved(folder: Path, key: RootKey, *more: commands.Command) -> Path:
     return path
 
 
-def shown(capsys: pytest.CaptureFixture[str], *words: str) -> dict[str, Any]:
+def printed_tables(capsys: pytest.CaptureFixture[str], *words: str) -> dict[str, Any]:
     status, out, err = run(capsys, "operator", "snapshot", "state", *words)
     assert status == 0, err
     tables: dict[str, Any] = json.loads(out)
@@ -77,7 +77,7 @@ def shown(capsys: pytest.CaptureFixture[str], *words: str) -> dict[str, Any]:
 def test_state_prints_rows_by_table_without_key_material(
     tmp_path: Path, key: RootKey, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    tables = shown(capsys, str(saved(tmp_path, key)))
+    tables = printed_tables(capsys, str(saved(tmp_path, key)))
     assert tables["Index"] == 3
     assert [job["ID"] for job in tables["Jobs"]] == ["db", "web"]
     assert tables["Nodes"] == []
@@ -92,7 +92,7 @@ def test_state_shows_only_rows_that_match_the_filter(
     tmp_path: Path, key: RootKey, capsys: pytest.CaptureFixture[str]
 ) -> None:
     path = str(saved(tmp_path, key))
-    tables = shown(capsys, "-filter", 'ID == "web"', path)
+    tables = printed_tables(capsys, "-filter", 'ID == "web"', path)
     assert [job["ID"] for job in tables["Jobs"]] == ["web"]
     assert tables["RootKeys"] == []
     status, _, err = run(capsys, "operator", "snapshot", "state", "-filter", "ID ==", path)
@@ -142,7 +142,7 @@ def test_cluster_credentials_are_hidden_and_redacted(
         commands.ACLAuthMethodUpsert(methods=[AuthMethod(name="m1", config=config)]),
     )
     assert [secret for secret in secrets if secret.encode() not in _state(path)] == []
-    tables = shown(capsys, str(path))
+    tables = printed_tables(capsys, str(path))
     assert [row["accessor_id"] for row in tables["ACLTokens"]] == ["t1"]
     assert "hidden" not in json.dumps(tables)
     assert run(capsys, "operator", "snapshot", "redact", str(path))[0] == 0
