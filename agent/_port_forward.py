@@ -45,18 +45,20 @@ def target_of(places: list[Place], port: str) -> Target:
     """
     if not places:
         raise InvalidRequestError("the allocation has no running task")
-    for place in places:
-        if place.inside and place.network:
-            address = place.network.address or "127.0.0.1"
-            return Target(address, port_inside(place, port), place.inside)
-        for mapping in place.ports:
+    for location in places:
+        if location.inside and location.network:
+            address = location.network.address or "127.0.0.1"
+            return Target(address, port_inside(location, port), location.inside)
+        for mapping in location.ports:
             numbers = [str(number) for number in (mapping.value, mapping.to) if number > 0]
             if port in (mapping.label, *numbers) and mapping.host_ip:
                 return Target(mapping.host_ip, mapping.value)
-    containers = [place.driver.ip for place in places if place.driver and place.driver.ip]
+    containers = [
+        location.driver.ip for location in places if location.driver and location.driver.ip
+    ]
     if len(containers) == 1:
         return Target(containers[0], port_inside(places[0], port))
-    labels = ", ".join(sorted({mapping.label for place in places for mapping in place.ports}))
+    labels = ", ".join(sorted({mapping.label for location in places for mapping in location.ports}))
     raise InvalidRequestError(
         f'port "{port[:32]}" does not belong to the allocation; its ports are: {labels or "none"}'
     )

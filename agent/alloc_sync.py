@@ -111,8 +111,8 @@ class Outbox:
                     await self._urgent.wait()
                     await asyncio.sleep(max(next_s - loop.time(), GATHER_S))
             self._urgent.clear()
-            began_s = loop.time()
-            next_s = began_s + min(BATCH_S, PAUSE_S * await self._send())
+            started_s = loop.time()
+            next_s = started_s + min(BATCH_S, PAUSE_S * await self._send())
 
     async def _send(self) -> int:
         """Send the queued updates and return how many there were."""
@@ -250,8 +250,8 @@ class AllocSync:
             log.info("allocations restored", count=len(records))
         # Restore before reporting to any server, and before anything could be started twice.
         hooks = {hook.name: hook for hook in self._context.hooks.allocs}
-        able = {**self._context.drivers, **hooks}
-        await end_strays(able, self._context.directories, self.runners, self._on_orphan)
+        capable = {**self._context.drivers, **hooks}
+        await end_strays(capable, self._context.directories, self.runners, self._on_orphan)
         self._retire_watchdogs()
         self.restored.set()
 
@@ -272,11 +272,11 @@ class AllocSync:
                     self._resend_all()
                     await asyncio.sleep(backoff.next_s())
                     continue
-                went_back = reply.restored > self._restored
-                if went_back:
+                was_restored = reply.restored > self._restored
+                if was_restored:
                     self._invalidate_removed()
                 complete = await self._apply_reply(reply)
-                if went_back:
+                if was_restored:
                     log.warning(
                         "server state was restored; resending allocation status", at=reply.restored
                     )
@@ -319,15 +319,15 @@ class AllocSync:
 
     async def _apply_reply(self, reply: ClientAllocsReply) -> bool:
         """Apply the servers' desired state. Returns False if some allocations must be fetched again."""
-        wanted = [i for i, index in sorted(reply.allocs.items()) if self._known.get(i) != index]
-        fetched = await self._fetch(wanted, reply.index)
+        outdated = [i for i, index in sorted(reply.allocs.items()) if self._known.get(i) != index]
+        fetched = await self._fetch(outdated, reply.index)
         for alloc_id in sorted({*self.runners, *self._known} - set(reply.allocs)):
             self._forget(alloc_id)
         # Apply stops before starts, so that a replacement sees that its predecessor is stopping.
         for alloc in sorted(fetched, key=lambda a: a.id not in self.runners):
             await self._apply(alloc)
             self._known[alloc.id] = alloc.alloc_modify_index
-        return all(self._known.get(i) == reply.allocs[i] for i in wanted)
+        return all(self._known.get(i) == reply.allocs[i] for i in outdated)
 
     async def _fetch(self, ids: list[str], index: int) -> list[Allocation]:
         fetched: list[Allocation] = []

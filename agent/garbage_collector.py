@@ -110,8 +110,8 @@ class GarbageCollector:
 
     async def collect_all(self) -> None:
         """Remove every terminal allocation, at an operator's request."""
-        for ended in self._collectable():
-            await self._sync.remove(ended.alloc_id)
+        for finished in self._collectable():
+            await self._sync.remove(finished.alloc_id)
 
     async def collect_one(self, alloc_id: str) -> bool:
         """Remove one terminal allocation. Returns False if it is still active."""

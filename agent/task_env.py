@@ -20,8 +20,8 @@ from nomadpy.models.jobs.resources import AllocatedTaskResources, PortMapping
 from nomadpy.models.jobs.task import Task
 from nomadpy.models.nodes.node import Node
 
-_UNFIT = re.compile(r"[^A-Za-z0-9_]")
-_UNFIT_IN_META = re.compile(r"[^A-Za-z0-9_.]")
+_INVALID_CHARS = re.compile(r"[^A-Za-z0-9_]")
+_INVALID_META_CHARS = re.compile(r"[^A-Za-z0-9_.]")
 # Shell expansions such as ${x:-1} are not interpolated.
 _NAME = re.compile(r"""[A-Za-z0-9_.\-]+(\[["'][^"']+["']\])?""")
 _INDEX = re.compile(r"\[(\d+)\]$")
@@ -315,7 +315,7 @@ def _meta_variables(meta: Mapping[str, str], known: Mapping[str, str]) -> dict[s
     shell_safe: dict[str, str] = {}
     entries = {interpolate(key, known): value for key, value in meta.items()}
     for key, value in _resolved(entries, known, "NOMAD_META_").items():
-        for target, invalid_chars in ((exact, _UNFIT_IN_META), (shell_safe, _UNFIT)):
+        for target, invalid_chars in ((exact, _INVALID_META_CHARS), (shell_safe, _INVALID_CHARS)):
             name = invalid_chars.sub("_", key)
             target[f"NOMAD_META_{name}"] = value
             target[f"NOMAD_META_{name.upper()}"] = value
@@ -350,4 +350,4 @@ def _node_names(node: Node, region: str) -> dict[str, str]:
 
 def variable_part(name: str) -> str:
     """Sanitize a label for use in a variable name."""
-    return _UNFIT.sub("_", name)
+    return _INVALID_CHARS.sub("_", name)

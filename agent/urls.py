@@ -6,7 +6,7 @@ from urllib.parse import quote, urlsplit
 
 from yarl import URL
 
-_KEPT = "%/?:@!$&'()*+,;=[]"
+_SAFE_CHARS = "%/?:@!$&'()*+,;=[]"
 
 
 def request_url(text: str) -> URL:
@@ -16,6 +16,6 @@ def request_url(text: str) -> URL:
     """
     parts = urlsplit(text)
     path, query = (
-        quote(part, _KEPT, errors="surrogateescape") for part in (parts.path, parts.query)
+        quote(part, _SAFE_CHARS, errors="surrogateescape") for part in (parts.path, parts.query)
     )
     return URL(parts._replace(path=path, query=query).geturl(), encoded=True)

@@ -71,8 +71,8 @@ def by_columns(np: Any, columns: Any, count: int) -> Timed:
     """Score all nodes in one pass. columns: float64 arrays of total CPU, memory and disk."""
     started_at = time.thread_time()
     scores = score_columns(np, columns)
-    able = np.flatnonzero(scores > -np.inf)
-    heap = list(zip((-scores[able]).tolist(), able.tolist(), strict=True))
+    feasible = np.flatnonzero(scores > -np.inf)
+    heap = list(zip((-scores[feasible]).tolist(), feasible.tolist(), strict=True))
     nodes = [Sizes(*sizes) for sizes in zip(*(column.tolist() for column in columns), strict=True)]
     scored = time.thread_time()
     chosen = fill(heap, nodes, count)
@@ -96,10 +96,10 @@ def fill(heap: list[tuple[float, int]], nodes: list[Sizes], count: int) -> list[
     chosen: list[int] = []
     task_counts: dict[int, int] = {}
     while heap and len(chosen) < count:
-        place = heap[0][1]
-        chosen.append(place)
-        capacity = nodes[place]
-        number = task_counts[place] = task_counts.get(place, 0) + 1
+        position = heap[0][1]
+        chosen.append(position)
+        capacity = nodes[position]
+        number = task_counts[position] = task_counts.get(position, 0) + 1
         cpu, memory = REQUEST.cpu * (number + 1), REQUEST.memory_mb * (number + 1)
         if (
             cpu > capacity.cpu
@@ -109,7 +109,7 @@ def fill(heap: list[tuple[float, int]], nodes: list[Sizes], count: int) -> list[
             heapq.heappop(heap)
             continue
         packing = pack_score(cpu, memory, capacity.cpu, capacity.memory_mb)
-        heapq.heapreplace(heap, (-(packing + anti_affinity(number, count)) / 2, place))
+        heapq.heapreplace(heap, (-(packing + anti_affinity(number, count)) / 2, position))
     return chosen
 
 
@@ -181,8 +181,8 @@ def main() -> None:
         started_at = time.thread_time()
         for _ in range(KINDS):
             score_columns(np, columns).argmax()
-        a_pass = (time.thread_time() - started_at) / KINDS
-        small.append(f"| {number:,} | {_ms(identical)} | {_ms(distinct)} | {_ms(a_pass)} |")
+        pass_s = (time.thread_time() - started_at) / KINDS
+        small.append(f"| {number:,} | {_ms(identical)} | {_ms(distinct)} | {_ms(pass_s)} |")
     print(f"{options.count:,} tasks that ask for the same, ms of CPU; NumPy {np.__version__}\n")
     print("| nodes | scores + heap, columns | scores + heap, lists | whole decision |")
     print("|---|---|---|---|\n" + "\n".join(large))

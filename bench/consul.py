@@ -207,7 +207,7 @@ async def measure(servers: list[Server], options: argparse.Namespace) -> None:
 
 
 @contextlib.contextmanager
-def nomadpy(folder: Path) -> Iterator[Server]:
+def nomadpy(directory: Path) -> Iterator[Server]:
     http, dns = free_ports(2)
     block = f"""consul {{
       builtin = true
@@ -217,24 +217,24 @@ def nomadpy(folder: Path) -> Iterator[Server]:
       http_max_conns_per_client = 0
       writes_per_second = 0
     }}"""
-    with one_server(folder, more=block) as daemon:
+    with one_server(directory, more=block) as daemon:
         yield _when_writable(Server("nomadpy", http, psutil.Process(daemon.pid)))
 
 
 @contextlib.contextmanager
-def consul(folder: Path, program: str) -> Iterator[Server]:
+def consul(directory: Path, program: str) -> Iterator[Server]:
     ports = dict(zip(("http", "serf_lan", "server"), free_ports(3), strict=True))
     config = {
         "server": True,
         "bootstrap_expect": 1,
         "bind_addr": HOST,
-        "data_dir": str(folder / "consul"),
+        "data_dir": str(directory / "consul"),
         "disable_update_check": True,
         "limits": {"http_max_conns_per_client": 100_000},
         "ports": {**ports, "dns": -1, "serf_wan": -1},
     }
-    (folder / "consul.json").write_text(json.dumps(config))
-    command = [program, "agent", "-config-file", str(folder / "consul.json")]
+    (directory / "consul.json").write_text(json.dumps(config))
+    command = [program, "agent", "-config-file", str(directory / "consul.json")]
     with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as process:
         try:
             yield _when_writable(Server("Consul", ports["http"], psutil.Process(process.pid)))

@@ -85,16 +85,16 @@ def run_graph(api: ApiClient, journal: Journal, steps: list[Step]) -> float:
 
 def check_graph(journal: Journal, steps: list[Step]) -> None:
     """Assert that exactly the runnable jobs ran, after their dependencies and with the expected retries."""
-    ended: set[str] = set()
+    finished: set[str] = set()
     runs: dict[str, int] = {}
     needs = {step.job_id: step.needs for step in steps}
     for word, job_id in journal.lines():
         if word == "begin":
-            early = [dependency for dependency in needs[job_id] if dependency not in ended]
+            early = [dependency for dependency in needs[job_id] if dependency not in finished]
             assert not early, f"{job_id} began before the end of {early}"
             runs[job_id] = runs.get(job_id, 0) + 1
         elif word == "end":
-            ended.add(job_id)
+            finished.add(job_id)
     good: set[str] = set()
     for step in steps:
         reachable = good.issuperset(step.needs)
@@ -102,16 +102,16 @@ def check_graph(journal: Journal, steps: list[Step]) -> None:
             good.add(step.job_id)
         expected = min(step.failures, step.attempts) + 1 if reachable else 0
         assert runs.get(step.job_id, 0) == expected, (step, runs.get(step.job_id, 0))
-    assert ended == good, sorted(ended ^ good)
+    assert finished == good, sorted(finished ^ good)
 
 
-def run_dispatches(api: ApiClient, journal: Journal, count: int, at_once: int) -> float:
+def run_dispatches(api: ApiClient, journal: Journal, count: int, concurrency: int) -> float:
     """Dispatch a job `count` times, and return the seconds until all finish. Raises AssertionError."""
     script = (
         'echo "begin $NOMAD_META_number" >> {0}; sleep 0.05; echo "end $NOMAD_META_number" >> {0}'
     )
     job = _job("queue", script.format(shlex.quote(str(journal.path))))
-    job["ParameterizedJob"] = {"MetaRequired": ["number"], "MaxRunning": at_once}
+    job["ParameterizedJob"] = {"MetaRequired": ["number"], "MaxRunning": concurrency}
     api.put("/v1/jobs", {"Job": job})
     started_at = time.monotonic()
     for number in range(count):
@@ -123,12 +123,12 @@ def run_dispatches(api: ApiClient, journal: Journal, count: int, at_once: int) -
 
     until(is_finished, seconds=WAIT_S, what="the end of the dispatches", every_s=0.5)
     elapsed_s = time.monotonic() - started_at
-    check_queue(journal, count, at_once)
+    check_queue(journal, count, concurrency)
     return elapsed_s
 
 
-def check_queue(journal: Journal, count: int, at_once: int) -> None:
-    """Assert that each dispatch ran once, roughly in order, with a concurrency of at most `at_once`."""
+def check_queue(journal: Journal, count: int, concurrency: int) -> None:
+    """Assert that each dispatch ran once, roughly in order, and at most `concurrency` at a time."""
     running: set[int] = set()
     start_order: list[int] = []
     for word, text in journal.lines():
@@ -136,7 +136,7 @@ def check_queue(journal: Journal, count: int, at_once: int) -> None:
         if word == "begin":
             running.add(number)
             start_order.append(number)
-            assert len(running) <= at_once, f"{sorted(running)} ran together"
+            assert len(running) <= concurrency, f"{sorted(running)} ran together"
         else:
             running.remove(number)
     assert sorted(start_order) == list(range(count)), (
@@ -145,7 +145,7 @@ def check_queue(journal: Journal, count: int, at_once: int) -> None:
     assert not running
     # Admitted dispatches start concurrently.
     max_displacement = max(abs(position - number) for position, number in enumerate(start_order))
-    assert max_displacement < at_once, f"a dispatch ran {max_displacement} places from its own"
+    assert max_displacement < concurrency, f"a dispatch ran {max_displacement} places from its own"
 
 
 def _step_job(step: Step, journal: Path) -> dict[str, Any]:

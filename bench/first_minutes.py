@@ -27,13 +27,13 @@ ROOT = Path(__file__).parents[1]
 MB = 1e6
 
 
-def installed(folder: Path) -> tuple[Path, float, float]:
+def installed(directory: Path) -> tuple[Path, float, float]:
     """The installed command, the seconds that the installation took, and the wheel's size in MB."""
     uv = Path(sys.executable).with_name("uv")
-    subprocess.run([uv, "build", "--wheel", "-q", "-o", folder, ROOT], check=True)
-    (wheel,) = folder.glob("*.whl")
+    subprocess.run([uv, "build", "--wheel", "-q", "-o", directory, ROOT], check=True)
+    (wheel,) = directory.glob("*.whl")
     started_at = time.monotonic()
-    environment = folder / "environment"
+    environment = directory / "environment"
     subprocess.run([uv, "venv", "-q", environment], check=True)
     line = [uv, "pip", "install", "-q", "--python", environment / "bin/python", wheel]
     subprocess.run(line, check=True)
@@ -61,15 +61,15 @@ def demo(command: Path) -> float:
         process.wait()
 
 
-def first_job(command: Path, folder: Path) -> float:
+def first_job(command: Path, directory: Path) -> float:
     """Seconds that `job run` takes for the example, until its deployment is successful."""
-    agent = DevAgent(folder, dict(os.environ))
+    agent = DevAgent(directory, dict(os.environ))
     try:
         until(lambda: agent.get("/v1/nodes"), seconds=30, what="a node")
         environment = {**os.environ, "NOMAD_ADDR": f"http://{agent.address}"}
         subprocess.run(
             [command, "job", "init", "-short"],
-            cwd=folder,
+            cwd=directory,
             env=environment,
             check=True,
             stdout=subprocess.DEVNULL,
@@ -77,7 +77,7 @@ def first_job(command: Path, folder: Path) -> float:
         started_at = time.monotonic()
         subprocess.run(
             [command, "job", "run", "example.nomad.hcl"],
-            cwd=folder,
+            cwd=directory,
             env=environment,
             check=True,
             stdout=subprocess.DEVNULL,

@@ -88,11 +88,11 @@ def read_jobs(path: Path) -> list[TraceJob]:
     ]
 
 
-def arrivals(asks: list[TraceJob], seed: int) -> Iterator[TraceJob]:
+def arrivals(jobs: list[TraceJob], seed: int) -> Iterator[TraceJob]:
     """The jobs in random order, over and over."""
     rng = random.Random(seed)
     while True:
-        order = list(asks)
+        order = list(jobs)
         rng.shuffle(order)
         yield from order
 

@@ -157,8 +157,8 @@ class Bench:
                 return seen
 
     def _plan(self, connection: Connection) -> float:
-        wanted = job("growth-00000", 1000, "service", "raw_exec")
-        return len(connection.send("PUT", "/v1/job/growth-00000/plan", {**wanted, "Diff": True}))
+        job_spec = job("growth-00000", 1000, "service", "raw_exec")
+        return len(connection.send("PUT", "/v1/job/growth-00000/plan", {**job_spec, "Diff": True}))
 
     def _simulate(self, connection: Connection) -> float:
         node = json.loads(connection.get("/v1/nodes?per_page=1"))[0]["ID"]

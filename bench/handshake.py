@@ -24,10 +24,10 @@ from nomadpy.runtime.clock import SystemClock
 
 def step_ms(end: ssl.SSLObject) -> float:
     """Advance one side of the handshake."""
-    began_s = time.process_time()
+    started_s = time.process_time()
     with contextlib.suppress(ssl.SSLWantReadError):
         end.do_handshake()
-    return (time.process_time() - began_s) * 1000
+    return (time.process_time() - started_s) * 1000
 
 
 def handshake_ms(calling: ssl.SSLContext, called: ssl.SSLContext) -> tuple[float, float]:

@@ -42,17 +42,17 @@ def record(path: str) -> None:
 
 
 @contextlib.contextmanager
-def holds(folder: Path) -> Iterator[Callable[[], dict[str, float]]]:
+def holds(directory: Path) -> Iterator[Callable[[], dict[str, float]]]:
     """Measure the agents started in the block. Yields a function that returns the results since its last call."""
-    path = folder / "holds"
+    path = directory / "holds"
     path.touch()
-    (folder / "sitecustomize.py").write_text(
+    (directory / "sitecustomize.py").write_text(
         f"import runpy\nrunpy.run_path({__file__!r})['record']({str(path)!r})\n", encoding="utf-8"
     )
-    with path.open("rb") as noted, mock.patch.dict(os.environ, PYTHONPATH=str(folder)):
+    with path.open("rb") as log_file, mock.patch.dict(os.environ, PYTHONPATH=str(directory)):
 
         def results() -> dict[str, float]:
-            holds_ms = [float(line) for line in noted]
+            holds_ms = [float(line) for line in log_file]
             return {
                 "longest hold ms": max(holds_ms, default=0.0),
                 f"holds over {STALL_MS:g} ms": sum(hold_ms > STALL_MS for hold_ms in holds_ms),

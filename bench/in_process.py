@@ -104,8 +104,8 @@ class Cluster:
         )
         with self._transaction() as tx:
             if decision.plan is not None:
-                refused = plan_results.upsert(tx, [decision.plan])
-                assert refused == [""], refused
+                rejected = plan_results.upsert(tx, [decision.plan])
+                assert rejected == [""], rejected
             else:
                 evals.upsert(tx, decision.evaluations)
         return decision

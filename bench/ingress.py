@@ -95,7 +95,7 @@ def load(proxy: Proxy, *, secure: bool, seconds: int) -> tuple[float, float]:
 
 
 async def start_ingress(
-    folder: Path,
+    directory: Path,
     program: Program,
     pem: str,
     backends: list[int],
@@ -127,7 +127,7 @@ async def start_ingress(
         http=[(HOST, http)],
         https=[(HOST, https)],
     )
-    haproxy = Haproxy(folder / f"ingress-{http}")
+    haproxy = Haproxy(directory / f"ingress-{http}")
     haproxy.install(program, configuration(site, IngressSettings(), program.host), check=True)
     await haproxy.start(program)
     worker = await haproxy.api.worker()
@@ -165,28 +165,28 @@ def measure(
         )
 
 
-def compare(options: argparse.Namespace, folder: Path, program: Program) -> None:
+def compare(options: argparse.Namespace, directory: Path, program: Program) -> None:
     """Start the backends and both proxies, and measure."""
     now_ns = SystemClock().now_ns()
     pair = issue_from_ca(*create_ca("bench", 365, now_ns=now_ns), NAME, now_ns=now_ns)
     pem = pair.chain_pem + pair.key_pem.decode()
-    (folder / "site.pem").write_text(pem)
+    (directory / "site.pem").write_text(pem)
     ports = dict(zip(("first", "second", "http", "https"), free_ports(4), strict=True))
-    values = {"defaults": _DEFAULTS, "host": HOST, "name": NAME, "pem": folder / "site.pem"}
+    values = {"defaults": _DEFAULTS, "host": HOST, "name": NAME, "pem": directory / "site.pem"}
     for name, text in (("backends", _BACKENDS), ("by-hand", _MANUAL_CONFIG)):
-        (folder / f"{name}.cfg").write_text(text.format(**values, **ports))
-    by_hand = shlex.join([program.path, "-db", "-f", f"{folder}/by-hand.cfg"])
+        (directory / f"{name}.cfg").write_text(text.format(**values, **ports))
+    by_hand = shlex.join([program.path, "-db", "-f", f"{directory}/by-hand.cfg"])
     with (
-        started(program.path, "-db", "-f", f"{folder}/backends.cfg"),
-        started("sh", "-c", f"exec {by_hand} >> {shlex.quote(f'{folder}/by-hand.log')}") as pid,
+        started(program.path, "-db", "-f", f"{directory}/backends.cfg"),
+        started("sh", "-c", f"exec {by_hand} >> {shlex.quote(f'{directory}/by-hand.log')}") as pid,
     ):
         until(lambda: not any(map(is_free, ports.values())), seconds=20, what="the listeners")
         backends = [ports["first"], ports["second"]]
-        ingress = asyncio.run(start_ingress(folder, program, pem, backends, options.routes))
+        ingress = asyncio.run(start_ingress(directory, program, pem, backends, options.routes))
         measure(options, ingress, Proxy(ports["http"], ports["https"], pid))
         for title, protected in (("Forward auth on another route", 1), ("Forward auth", 0)):
             other = asyncio.run(
-                start_ingress(folder, program, pem, backends, options.routes, protected)
+                start_ingress(directory, program, pem, backends, options.routes, protected)
             )
             measure(options, other, ingress, (title, "No middleware"))
 

@@ -38,14 +38,14 @@ def job(job_id: str, driver: str, image: str) -> dict[str, Any]:
     return {"ID": job_id, "Name": job_id, "Type": "batch", "TaskGroups": [group]}
 
 
-def seconds_to_run(agent: DevAgent, wanted: dict[str, Any]) -> float:
+def seconds_to_run(agent: DevAgent, job_spec: dict[str, Any]) -> float:
     """Submit the job, and wait until its task runs.
 
     Uses blocking queries, because 50 polling clients would compete with the tasks for CPU.
     """
     started_at = time.monotonic()
-    body = json.dumps({"Job": wanted}).encode()
-    url, path = f"http://{agent.address}/v1/jobs", f"/v1/job/{wanted['ID']}/allocations"
+    body = json.dumps({"Job": job_spec}).encode()
+    url, path = f"http://{agent.address}/v1/jobs", f"/v1/job/{job_spec['ID']}/allocations"
     urllib.request.urlopen(urllib.request.Request(url, body, method="PUT")).read()
     index = "0"
     while time.monotonic() < started_at + TIMEOUT_S:
@@ -56,7 +56,7 @@ def seconds_to_run(agent: DevAgent, wanted: dict[str, Any]) -> float:
             return time.monotonic() - started_at
         if allocs and allocs[0]["ClientStatus"] == "failed":
             break
-    raise SystemExit(f"{wanted['ID']} does not run: {agent.get(path)}")
+    raise SystemExit(f"{job_spec['ID']} does not run: {agent.get(path)}")
 
 
 def time_docker_run(docker: Docker, image: str, runs: int) -> list[float]:

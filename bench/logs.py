@@ -55,8 +55,8 @@ print(megabytes / (time.perf_counter() - began), file=sys.stderr)
 class Cluster:
     """A server, and clients that can run other checkouts."""
 
-    def __init__(self, folder: Path) -> None:
-        self.folder = folder
+    def __init__(self, directory: Path) -> None:
+        self.folder = directory
         self.agents: dict[str, subprocess.Popen[bytes]] = {}
         self.http: dict[str, str] = {}
         self.rpc = self.start("server", ROOT, "server {\nenabled = true\nbootstrap_expect = 1\n}")
@@ -156,9 +156,9 @@ def write(cluster: Cluster, options: argparse.Namespace) -> None:
     }
     for number, (case, command) in enumerate(cases.items()):
         rates: dict[str, list[float]] = {"before": [], "after": []}
-        for turn in range(options.rounds):
-            for node in sorted(rates, reverse=turn % 2 == 1):
-                [alloc] = cluster.run(f"write-{number}-{turn}-{node}", node, command, files=2)
+        for iteration in range(options.rounds):
+            for node in sorted(rates, reverse=iteration % 2 == 1):
+                [alloc] = cluster.run(f"write-{number}-{iteration}-{node}", node, command, files=2)
                 logs = cluster.folder / node / "alloc" / alloc["ID"] / "alloc" / "logs"
                 rates[node].append(float((logs / "main.stderr.0").read_text()))
         before, after = (statistics.median(rates[node]) for node in ("before", "after"))

@@ -35,19 +35,19 @@ def measure(groups: int, times: int) -> None:
     summaries = JobSummaryGauges(registry)
     registry.collect_with(lambda _: summaries.update(store.snapshot()))
     change(store, range(groups), 1)
-    began_s = time.process_time()
+    started_s = time.process_time()
     size = len(registry.prometheus_text())
-    first_ms = (time.process_time() - began_s) * 1000
+    first_ms = (time.process_time() - started_s) * 1000
     print(
         f"{groups:6} groups: {size / 1e6:.1f} MB of text, the first time {first_ms:.0f} ms", end=""
     )
     for name, render in (("text", registry.prometheus_text), ("JSON", registry.json_body)):
         took_ms = []
-        for turn in range(times):
-            change(store, range(0, groups, 100), turn + 2)
-            began_s = time.process_time()
+        for iteration in range(times):
+            change(store, range(0, groups, 100), iteration + 2)
+            started_s = time.process_time()
             render()
-            took_ms.append((time.process_time() - began_s) * 1000)
+            took_ms.append((time.process_time() - started_s) * 1000)
         print(f", {name} {statistics.median(took_ms):.0f} ms", end="")
     print()
 

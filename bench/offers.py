@@ -57,11 +57,11 @@ async def rate(
     session: aiohttp.ClientSession,
     target: Target,
     paths: list[str],
-    answer: OfferHandler,
+    handler: OfferHandler,
     seconds: float,
 ) -> float:
     """Subscribe, respond to offers, and return the offers handled per second."""
-    api, answered = Api(session, target), []
+    api, responses = Api(session, target), []
 
     async def read(path: str, offers: Offers) -> None:
         async with session.get(
@@ -73,7 +73,7 @@ async def rate(
 
     async def work(path: str, offers: Offers) -> None:
         while True:
-            answered.append(await answer(api, path, offers))
+            responses.append(await handler(api, path, offers))
 
     started_at = time.monotonic()
     async with asyncio.TaskGroup() as group:
@@ -87,7 +87,7 @@ async def rate(
         await asyncio.sleep(seconds)
         for task in tasks:
             task.cancel()
-    return sum(answered) / (time.monotonic() - started_at)
+    return sum(responses) / (time.monotonic() - started_at)
 
 
 async def measure(target: Target, options: argparse.Namespace) -> None:

@@ -82,25 +82,25 @@ def fill(
     """place: registers a job and returns whether it was fully placed. used: returns the nodes' current usage."""
     started_at = time.perf_counter()
     total = [sum(sizes) for sizes in zip(*capacity.values(), strict=True)]
-    wanted = [0, 0]
+    requested = [0, 0]
     marks, reached = list(MARKS), {}
     for number, (cpu, memory, count) in enumerate(job_sizes(seed)):
         if not place(f"pack-{seed}-{number:05}", count, cpu, memory):
             break
-        wanted[0] += cpu * count
-        wanted[1] += memory * count
-        if marks and max(wanted[0] / total[0], wanted[1] / total[1]) >= marks[0]:
-            reached[marks.pop(0)] = (len(used()), lower_bound(capacity, wanted))
+        requested[0] += cpu * count
+        requested[1] += memory * count
+        if marks and max(requested[0] / total[0], requested[1] / total[1]) >= marks[0]:
+            reached[marks.pop(0)] = (len(used()), lower_bound(capacity, requested))
     allocated = [sum(sizes) for sizes in zip(*used().values(), strict=True)]
     return Results(
         allocated[0] / total[0], allocated[1] / total[1], reached, time.perf_counter() - started_at
     )
 
 
-def lower_bound(capacity: Usage, wanted: list[int]) -> int:
+def lower_bound(capacity: Usage, requested: list[int]) -> int:
     """Return the fewest nodes with enough total capacity in the limiting dimension."""
     bound = 0
-    for dimension, need in enumerate(wanted):
+    for dimension, need in enumerate(requested):
         covered = nodes = 0
         for size in sorted((sizes[dimension] for sizes in capacity.values()), reverse=True):
             if covered >= need:
@@ -211,10 +211,10 @@ def row(name: str, runs: dict[int, Results]) -> str:
     )
     for mark in MARKS:
         reached = [run.nodes[mark] for run in runs.values() if mark in run.nodes]
-        at_first = first.nodes.get(mark)
+        baseline = first.nodes.get(mark)
         cells.append(
-            f"{at_first[0]} ({at_first[1]}); {sum(counts[0] for counts in reached) / len(reached):.0f}"
-            if at_first
+            f"{baseline[0]} ({baseline[1]}); {sum(counts[0] for counts in reached) / len(reached):.0f}"
+            if baseline
             else "-"
         )
     cells.append(f"{sum(run.seconds for run in runs.values()) / len(runs):.1f}")

@@ -206,8 +206,8 @@ async def many_small(
     async def client() -> None:
         for number in numbers:
             sent_at = time.perf_counter()
-            wanted = job(f"{prefix}{number:05}", count, "service", target.driver)
-            await api.request("PUT", "/v1/jobs", wanted)
+            job_spec = job(f"{prefix}{number:05}", count, "service", target.driver)
+            await api.request("PUT", "/v1/jobs", job_spec)
             latencies.append(time.perf_counter() - sent_at)
 
     async with asyncio.TaskGroup() as group:
@@ -266,15 +266,15 @@ async def measure(target: Target, options: argparse.Namespace) -> dict[str, list
     return results
 
 
-async def _wait_nodes(api: Api, wanted: int) -> None:
+async def _wait_nodes(api: Api, expected: int) -> None:
     end = time.monotonic() + START_S
     while time.monotonic() < end:
         with contextlib.suppress(RuntimeError, aiohttp.ClientError):
             nodes = await api.request("GET", "/v1/nodes")
-            if sum(node["Status"] == "ready" for node in nodes) >= wanted:
+            if sum(node["Status"] == "ready" for node in nodes) >= expected:
                 return
         await asyncio.sleep(0.3)
-    raise RuntimeError(f"not {wanted} ready nodes within {START_S:.0f} s")
+    raise RuntimeError(f"not {expected} ready nodes within {START_S:.0f} s")
 
 
 async def _purge(api: Api, target: Target, job_ids: list[str]) -> None:
@@ -282,15 +282,17 @@ async def _purge(api: Api, target: Target, job_ids: list[str]) -> None:
     for job_id in job_ids:
         await api.request("DELETE", f"/v1/job/{job_id}?purge=true")
     end = time.monotonic() + COLLECT_S
-    left = True
-    while left:
+    remaining = True
+    while remaining:
         await asyncio.sleep(0.5)
         if not target.ours:
             await api.request("PUT", "/v1/system/gc", {})
             if time.monotonic() > end:
                 print(f"{target.name} still has allocations of {job_ids[0]}", flush=True)
                 return
-        left = bool(await api.request("GET", "/v1/evaluations?status=pending&per_page=1")) or any(
+        remaining = bool(
+            await api.request("GET", "/v1/evaluations?status=pending&per_page=1")
+        ) or any(
             [await api.request("GET", f"/v1/job/{job_id}/allocations") for job_id in job_ids[:1]]
         )
 
@@ -304,10 +306,10 @@ def _responds(url: str) -> bool:
 
 
 @contextlib.contextmanager
-def one_server(folder: Path, *, more: str = "") -> Iterator[Daemon]:
+def one_server(directory: Path, *, more: str = "") -> Iterator[Daemon]:
     """Run a plain HTTP server and wait for it to become leader. more: extra configuration lines."""
     http, rpc = free_ports(2)
-    daemon = Daemon("server-1", "server", folder / "server-1", http, rpc)
+    daemon = Daemon("server-1", "server", directory / "server-1", http, rpc)
     daemon.folder.mkdir()
     daemon.config_file.write_text(
         f'data_dir = "{daemon.folder / "data"}"\nbind_addr = "{HOST}"\nlog_level = "WARN"\n'
@@ -335,16 +337,16 @@ def wait_leader(daemon: Daemon) -> None:
 
 @contextlib.contextmanager
 def servers(
-    folder: Path, number: int, *, more: str = ""
+    directory: Path, number: int, *, more: str = ""
 ) -> Iterator[tuple[Target, list[str], list[str]]]:
     """Start servers. Yield the target, their RPC addresses and the flags needed to connect."""
     if number == 1:
-        with one_server(folder, more=more) as daemon:
+        with one_server(directory, more=more) as daemon:
             target = Target("nomadpy", f"http://{daemon.http}", [daemon.pid], None)
             yield target, [f"{HOST}:{daemon.rpc_port}"], []
         return
     limits = "limits {\n  http_max_conns_per_client = 0\n}\n"
-    with LocalCluster(folder, servers=number, clients=0, server_extra=limits + more) as cluster:
+    with LocalCluster(directory, servers=number, clients=0, server_extra=limits + more) as cluster:
         cluster.prepare()
         cluster.start()
         leader = cluster.wait_leader()

@@ -75,10 +75,10 @@ class Bench:
         for follower in self._followers:
             follower.put(WORKERS, {**follower.get(WORKERS), "num_schedulers": int(followers)})
         names = [f"job-{number}" for number in range(self._options.jobs)]
-        wanted = [registration(name, n, count, spread=spread) for n, name in enumerate(names)]
+        job_specs = [registration(name, n, count, spread=spread) for n, name in enumerate(names)]
         with concurrent.futures.ThreadPoolExecutor(8) as clients:
             self._pause(paused=True)
-            list(clients.map(lambda body: api.put("/v1/jobs", body), wanted))
+            list(clients.map(lambda body: api.put("/v1/jobs", body), job_specs))
             if followers:
                 time.sleep(max(0.0, self._declined_s + PAUSE_S - time.monotonic()))
             results = self._place(len(names) * count)
@@ -91,10 +91,10 @@ class Bench:
     def _place(self, wanted: int) -> Results:
         leader = Target("leader", "", [self.leader.pid], None)
         before = self._counters()
-        cpu_s, began_s = leader.cpu_s(), time.perf_counter()
+        cpu_s, started_s = leader.cpu_s(), time.perf_counter()
         self._pause(paused=False)
         self._wait_evaluated()
-        took_s, used_s = time.perf_counter() - began_s, leader.cpu_since(cpu_s) or 0.0
+        took_s, used_s = time.perf_counter() - started_s, leader.cpu_since(cpu_s) or 0.0
         plans, follower_plans, conflicts = (
             b - a for a, b in zip(before, self._counters(), strict=True)
         )

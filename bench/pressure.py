@@ -65,7 +65,7 @@ async def submit_over_limit(api: Api, registration: dict[str, Any]) -> None:
 
 async def expensive(api: Api, target: Target, end: float) -> dict[str, list[Span]]:
     """Cycle through the expensive requests until `end`, and return their durations by name."""
-    wanted = job("pressure-0", IN_ONE_JOB + 1, "service", "raw_exec")
+    job_spec = job("pressure-0", IN_ONE_JOB + 1, "service", "raw_exec")
     nodes = await api.request("GET", "/v1/nodes?per_page=1")
     pattern = quote('ID matches "^(a+)+$"')
     spans: dict[str, list[Span]] = {}
@@ -73,7 +73,7 @@ async def expensive(api: Api, target: Target, end: float) -> dict[str, list[Span
     (group,) = wide["Job"]["TaskGroups"]
     wide["Job"]["TaskGroups"] = [{**group, "Name": f"g{number}"} for number in range(100_000)]
     steps: dict[str, Any] = {
-        "plan": lambda: api.request("PUT", "/v1/job/pressure-0/plan", {**wanted, "Diff": True}),
+        "plan": lambda: api.request("PUT", "/v1/job/pressure-0/plan", {**job_spec, "Diff": True}),
         "explain": lambda: api.request("GET", "/v1/job/pressure-0/explain"),
         "simulate": lambda: api.request("PUT", "/v1/simulate", {"NodesDown": [nodes[0]["ID"]]}),
         "all allocations": lambda: api.size("/v1/allocations"),

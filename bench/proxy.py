@@ -140,14 +140,14 @@ def cpu_s(pids: Iterable[int]) -> float:
     return sum(int(text.split()[0]) for text in texts) / 1e9
 
 
-def run_wrk(way: Route, connections: int, seconds: int) -> Results:
+def run_wrk(route: Route, connections: int, seconds: int) -> Results:
     """Run wrk once."""
-    before = cpu_s(way.pids)
+    before = cpu_s(route.pids)
     line = ["wrk", "-t1", f"-c{connections}", f"-d{seconds}", "--latency"]
     done = subprocess.run(
-        [*line, f"http://{HOST}:{way.port}/"], capture_output=True, text=True, check=True
+        [*line, f"http://{HOST}:{route.port}/"], capture_output=True, text=True, check=True
     )
-    used = cpu_s(way.pids) - before
+    used = cpu_s(route.pids) - before
     fields = {
         words[0]: words[1] for line in done.stdout.splitlines() if len(words := line.split()) > 1
     }
@@ -215,11 +215,11 @@ async def _start_proxy(
 class Identities:
     """Node-issued certificates for two tasks, for both kinds of proxy."""
 
-    def __init__(self, folder: Path) -> None:
-        self._folder = folder
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
         self._now_ns = SystemClock().now_ns()
         self._ca = create_workload_ca("global.nomad", now_ns=self._now_ns)
-        (folder / "ca.pem").write_bytes(self._ca[0])
+        (directory / "ca.pem").write_bytes(self._ca[0])
         self.caller = self._resident("caller")
         self.server = self._resident("server")
 
@@ -227,8 +227,8 @@ class Identities:
         key, request = key_and_request(job)
         name = spiffe_id("global", "default", job, "group", "task")
         pem = sign_task_certificate(*self._ca, request, name, now_ns=self._now_ns)
-        (self._folder / f"{job}.pem").write_bytes(pem + key)
-        home = self._folder / job
+        (self._directory / f"{job}.pem").write_bytes(pem + key)
+        home = self._directory / job
         (home / "secrets").mkdir(parents=True)
         for file, data in ((peers.CERTIFICATE, pem), (peers.KEY, key), (peers.BUNDLE, self._ca[0])):
             (home / file).write_bytes(data)
@@ -267,14 +267,14 @@ async def _start_mtls_proxies(
     return pids[0], pids[1]
 
 
-def measure(options: argparse.Namespace, ways: list[Route], large: dict[str, int]) -> None:
+def measure(options: argparse.Namespace, routes: list[Route], large: dict[str, int]) -> None:
     """Print all tables."""
     print("| connections | way | added p50, µs | added p99, µs | requests/s | CPU µs a request |")
     print("|---|---|---|---|---|---|")
     for connections in map(int, options.connections.split(",")):
-        results: dict[str, list[Results]] = {way.name: [] for way in ways}
+        results: dict[str, list[Results]] = {route.name: [] for route in routes}
         for _ in range(options.rounds):
-            for route in ways:
+            for route in routes:
                 results[route.name].append(run_wrk(route, connections, options.seconds))
         middle = {
             name: Results(*map(statistics.median, zip(*rows, strict=True)))

@@ -64,7 +64,7 @@ class Table:
 
 async def serve(number: int, ports: list[int], folder: Path, *, fsync: bool) -> None:
     peers = [PeerSpec(f"id-{n}", f"server-{n}", f"127.0.0.1:{p}") for n, p in enumerate(ports)]
-    me = peers[number]
+    local = peers[number]
     material = load_material(
         folder / "nomad-agent-ca.pem",
         folder / "global-server-nomad.pem",
@@ -73,10 +73,10 @@ async def serve(number: int, ports: list[int], folder: Path, *, fsync: bool) -> 
     network = TLSNetwork(material)
     node = RaftNode(
         RaftConfig(
-            server_id=me.id,
-            name=me.name,
-            address=me.address,
-            data_dir=str(folder / me.name),
+            server_id=local.id,
+            name=local.name,
+            address=local.address,
+            data_dir=str(folder / local.name),
             fsync=fsync,
         ),
         Table(),
@@ -90,7 +90,7 @@ async def serve(number: int, ports: list[int], folder: Path, *, fsync: bool) -> 
         if await stream.read(1) == b"R":
             await node.serve(stream)
 
-    listening = await network.listen(me.address, accept)
+    listening = await network.listen(local.address, accept)
     gc.collect()
     gc.freeze()
     try:

@@ -129,9 +129,9 @@ def measure(targets: list[Target], options: argparse.Namespace) -> dict[str, dic
 
 
 @contextlib.contextmanager
-def with_access_control(folder: Path, options: argparse.Namespace) -> Iterator[Target]:
+def with_access_control(directory: Path, options: argparse.Namespace) -> Iterator[Target]:
     """Run a populated server that is queried with a client token and a policy."""
-    with one_server(folder, more="acl {\n  enabled = true\n}\n") as daemon:
+    with one_server(directory, more="acl {\n  enabled = true\n}\n") as daemon:
         base = f"http://{daemon.http}"
         root = json.loads(Connection(base).send("PUT", "/v1/acl/bootstrap", {}))["SecretID"]
         target = Target("with access control", base, [daemon.pid], None, token=root)

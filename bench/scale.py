@@ -57,7 +57,7 @@ class Bench:
         self,
         api: Api,
         target: Target,
-        folder: Path,
+        directory: Path,
         delays: Callable[[], Results],
         add_nodes: Callable[[int], subprocess.Popen[str]],
     ) -> None:
@@ -68,7 +68,7 @@ class Bench:
         self.api = api
         self.target = target
         self.add_nodes = add_nodes
-        self._directory = folder
+        self._directory = directory
         self._delays = delays
         self._printed_header = False
 
@@ -108,11 +108,11 @@ class Bench:
         """Register jobs of `count` allocations."""
 
         async def register(job_id: str) -> None:
-            wanted = job(job_id, count, kind, self.target.driver)
+            job_spec = job(job_id, count, kind, self.target.driver)
             # Twenty fill a `big` node, so every node gets work.
             if kind == "service" and count > 1:
-                wanted["Job"]["TaskGroups"][0]["Tasks"][0]["Resources"]["CPU"] = 3000
-            await self.api.request("PUT", "/v1/jobs", wanted)
+                job_spec["Job"]["TaskGroups"][0]["Tasks"][0]["Resources"]["CPU"] = 3000
+            await self.api.request("PUT", "/v1/jobs", job_spec)
 
         await _for_each(ids, register, clients)
 
@@ -141,10 +141,10 @@ class Bench:
 async def _for_each(
     ids: Iterable[str], action: Callable[[str], Awaitable[object]], clients: int
 ) -> None:
-    left = iter(ids)
+    remaining = iter(ids)
 
     async def client() -> None:
-        for item_id in left:
+        for item_id in remaining:
             await action(item_id)
 
     async with asyncio.TaskGroup() as group:
@@ -213,11 +213,11 @@ async def measure_spikes(bench: Bench, options: argparse.Namespace) -> None:
     """Measure three kinds of load spike."""
     half = options.nodes // 2
     # These get all the work, and those that come later take it over.
-    losing = bench.add_nodes(half)
+    doomed = bench.add_nodes(half)
     ids = await _run_services(bench, options)
     bench.add_nodes(options.nodes - half)
     down = '/v1/nodes?filter=Status=="down"'
-    losing.send_signal(signal.SIGSTOP)
+    doomed.send_signal(signal.SIGSTOP)
     try:
         await bench.until(f"{down}&per_page=1", bool)
         async with bench.phase(f"{half:,} nodes are lost, their work runs elsewhere"):
@@ -225,7 +225,7 @@ async def measure_spikes(bench: Bench, options: argparse.Namespace) -> None:
             await bench.wait_idle()
             await bench.wait_jobs(ids, options.count, "Running")
     finally:
-        losing.send_signal(signal.SIGCONT)
+        doomed.send_signal(signal.SIGCONT)
     async with bench.phase(f"{half:,} nodes return"):
         await bench.until(f"{down}&per_page=1", lambda rows: not rows)
         await bench.wait_idle()
@@ -256,9 +256,9 @@ async def _wake_watches(bench: Bench, number: int) -> None:
             for watcher in waiting:
                 await watcher.has(1)
         async with bench.phase(f"their {number:,} clients disconnect"):
-            left = bench.open_files() - number
+            remaining = bench.open_files() - number
             connections.close()
-            while bench.open_files() > left + CLIENTS:  # noqa: ASYNC110 - another process
+            while bench.open_files() > remaining + CLIENTS:  # noqa: ASYNC110 - another process
                 await asyncio.sleep(0.1)
 
 
@@ -292,8 +292,8 @@ def main() -> None:
     interrupt.install_handlers()
     use_growing_buffers()
     options = _options()
-    most_files = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
-    resource.setrlimit(resource.RLIMIT_NOFILE, (most_files, most_files))
+    max_files = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+    resource.setrlimit(resource.RLIMIT_NOFILE, (max_files, max_files))
     extra_config = SHORT_HEARTBEAT_CONFIG if options.scenario is measure_spikes else ""
     with (
         tempfile.TemporaryDirectory(prefix="nomadpy-scale-") as directory,

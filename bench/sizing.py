@@ -71,10 +71,10 @@ def decision(label: str, world: World) -> None:
     """Print the cost of one decision when every underutilized node is due for removal."""
     snapshot, rules = world.snapshot(), pool_rules("default", ScaledPool(max=100_000))
     unneeded = {node.id: 0 for node in snapshot.nodes()}
-    began_s = time.process_time()
+    started_s = time.process_time()
     step, _ = decide(Pool(snapshot, rules, NOW_NS), unneeded, servers=(), entropy=rng)
     message = step.scaling.events[0].message if step else "no step"
-    print(f"{label:<28} {time.process_time() - began_s:6.2f} s  {message}")
+    print(f"{label:<28} {time.process_time() - started_s:6.2f} s  {message}")
 
 
 class Agents:
@@ -101,11 +101,11 @@ async def sampling(world: World) -> None:
         clock=SystemClock(),
         entropy=rng,
     )
-    began_s = time.process_time()
+    started_s = time.process_time()
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(SAMPLED_S):
             await Recommender(core, AutoscalerSettings(sample_interval_s=0), agents).run()
-    share = (time.process_time() - began_s) / SAMPLED_S
+    share = (time.process_time() - started_s) / SAMPLED_S
     print(f"recommender: {share:.1%} of a core, {agents.calls / SAMPLED_S:.0f} calls a second")
 
 

@@ -55,12 +55,12 @@ class Idle(msgspec.Struct):
 class DevAgent:
     """A `nomadpy agent -dev` process on free ports."""
 
-    def __init__(self, folder: Path, environment: dict[str, str]) -> None:
+    def __init__(self, directory: Path, environment: dict[str, str]) -> None:
         http_port, rpc_port = free_ports(2)
         self.address = f"127.0.0.1:{http_port}"
-        config = folder / "ports.hcl"
+        config = directory / "ports.hcl"
         config.write_text(f"ports {{\n  http = {http_port}\n  rpc  = {rpc_port}\n}}\n")
-        self._log = (folder / "agent.log").open("w")
+        self._log = (directory / "agent.log").open("w")
         self.spawned = time.monotonic()
         self.process = subprocess.Popen(
             [nomadpy(), "agent", "-dev", "-config", str(config)],
@@ -82,10 +82,10 @@ class DevAgent:
         finally:
             connection.close()
 
-    def seconds_until(self, path: str, answered: Any) -> float:
-        """Return the seconds from the spawn until a response satisfies `answered`."""
+    def seconds_until(self, path: str, is_ready: Any) -> float:
+        """Return the seconds from the spawn until a response satisfies `is_ready`."""
         while time.monotonic() < self.spawned + TIMEOUT_S:
-            if answered(self.get(path)):
+            if is_ready(self.get(path)):
                 return time.monotonic() - self.spawned
             if self.process.poll() is not None:
                 break
@@ -165,15 +165,15 @@ def row(name: str, values: list[float], target: float | None, unit: str) -> str:
     return f"{name:44} {middle:8.2f} {min(values):8.2f} {max(values):8.2f}  {unit:3} {verdict}"
 
 
-def measure(folder: Path, runs: int, idle_s: float) -> None:
+def measure(directory: Path, runs: int, idle_s: float) -> None:
     """Run everything and print the table."""
     environment = {k: v for k, v in os.environ.items() if k != "PYTHONDONTWRITEBYTECODE"}
-    environment["PYTHONPYCACHEPREFIX"] = str(folder / "bytecode")
+    environment["PYTHONPYCACHEPREFIX"] = str(directory / "bytecode")
     starts: list[Start] = []
     idles: list[Idle] = []
     query_times: list[float] = []
     for number in range(runs + 1):
-        agent = DevAgent(folder, environment)
+        agent = DevAgent(directory, environment)
         try:
             measured = start(agent)
             query_cpu_s = measure_job_status(agent, environment)

@@ -112,15 +112,15 @@ async def measure(target: Target, clients: int, seconds: float) -> Result:
 
 
 @contextlib.contextmanager
-def dev_agent(folder: Path) -> Iterator[Target]:
+def dev_agent(directory: Path) -> Iterator[Target]:
     """A fresh development agent."""
     http, rpc, serf = free_ports(3)
-    config = folder / "agent.json"
+    config = directory / "agent.json"
     config.write_text(
         json.dumps({"ports": {"http": http, "rpc": rpc, "serf": serf}, "log_level": "WARN"})
     )
     environment = {k: v for k, v in os.environ.items() if not k.startswith("NOMAD_")}
-    with (folder / "agent.log").open("wb") as log:
+    with (directory / "agent.log").open("wb") as log:
         process = subprocess.Popen(
             [sys.executable, "-m", "nomadpy", "agent", "-dev", "-config", str(config)],
             stdout=log,
@@ -136,9 +136,9 @@ def dev_agent(folder: Path) -> Iterator[Target]:
 
 
 @contextlib.contextmanager
-def cluster(folder: Path) -> Iterator[Target]:
+def cluster(directory: Path) -> Iterator[Target]:
     """Three servers with mutual TLS."""
-    with LocalCluster(folder, servers=3, clients=0) as local_cluster:
+    with LocalCluster(directory, servers=3, clients=0) as local_cluster:
         local_cluster.prepare()
         local_cluster.start()
         leader = local_cluster.wait_leader()

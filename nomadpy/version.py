@@ -25,8 +25,8 @@ _DIGITS = 8
 def running_version(root: Path = ROOT) -> str:
     """Return the version of the package in the directory `root`. It ends in +unknown if nothing names the commit."""
     for metadata in (*root.glob("nomadpy-*.dist-info/METADATA"), root / "PKG-INFO"):
-        if found := re.search(r"^Name: nomadpy\nVersion: (\S+)$", _read(metadata), re.MULTILINE):
-            return found[1]
+        if match := re.search(r"^Name: nomadpy\nVersion: (\S+)$", _read(metadata), re.MULTILINE):
+            return match[1]
     commit = _ARCHIVED_COMMIT if _COMMIT.fullmatch(_ARCHIVED_COMMIT) else _checkout_commit(root)
     return f"{RELEASE}+g{commit[:_DIGITS]}" if _COMMIT.fullmatch(commit) else f"{RELEASE}+unknown"
 
@@ -39,8 +39,8 @@ def build_version(root: Path = ROOT) -> str:
 
 def revision(version: str) -> str:
     """Return the abbreviated commit in a version, or "" if it has none."""
-    found = re.search(r"\+g([0-9a-f]+)", version)
-    return found[1] if found else ""
+    match = re.search(r"\+g([0-9a-f]+)", version)
+    return match[1] if match else ""
 
 
 def _checkout_commit(root: Path) -> str:

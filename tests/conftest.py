@@ -110,11 +110,11 @@ def pytest_configure(config: pytest.Config) -> None:
         return
     if config.option.markexpr != "real_time":
         return
-    folder = Path(tempfile.mkdtemp(prefix="nomadpy-docker-"))
-    _closing.callback(remove_folder, folder)
+    directory = Path(tempfile.mkdtemp(prefix="nomadpy-docker-"))
+    _closing.callback(remove_folder, directory)
     # Tests that need Docker say why there is none.
     with contextlib.suppress(DockerUnavailableError):
-        docker = find_or_start(folder)
+        docker = find_or_start(directory)
         _closing.callback(docker.close)
         os.environ["DOCKER_HOST"] = docker.endpoint
 
@@ -169,8 +169,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     if not os.environ.get("CI"):
         return
     for item in items:
-        folder = item.path.relative_to(selection.TESTS).parts[0]
-        if folder in _REAL or item.get_closest_marker("real_time"):
+        directory = item.path.relative_to(selection.TESTS).parts[0]
+        if directory in _REAL or item.get_closest_marker("real_time"):
             item.add_marker(pytest.mark.flaky(reruns=1))
 
 
@@ -199,8 +199,10 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
         before = asyncio.all_tasks()
         await function(**arguments)
         await asyncio.sleep(0)
-        left = {t for t in asyncio.all_tasks() - before if not t.done()}
-        assert not left, f"the test left tasks behind: {sorted(t.get_name() for t in left)}"
+        leftovers = {t for t in asyncio.all_tasks() - before if not t.done()}
+        assert not leftovers, (
+            f"the test left tasks behind: {sorted(t.get_name() for t in leftovers)}"
+        )
 
     with asyncio.Runner(loop_factory=factory) as runner:
         runner.run(body())

@@ -33,7 +33,7 @@ class MountTable:
 
     def __init__(self, process: int | str = "thread-self", *, only: str = "") -> None:
         """only: skip all other mount points, which is much faster. Blocks. Raises OSError."""
-        wanted = os.fsencode(only)
+        target = os.fsencode(only)
         with open(f"/proc/{process}/mountinfo", "rb") as table:
             lines = [line.split(b" ", 6) for line in table]
         self.mounts = [
@@ -43,7 +43,7 @@ class MountTable:
                 options.startswith(b"rw"),
             )
             for _, _, device, root, point, options, _ in lines
-            if not wanted or point == wanted
+            if not target or point == target
         ]
 
     def locate(self, path: str) -> Location:

@@ -99,12 +99,12 @@ def _file_chunks(name: str, path: bytes, dir_fd: int) -> Iterator[bytes]:
     try:
         status = os.fstat(file)
         yield _entry("f", path, status, size=status.st_size)
-        left = status.st_size
-        while left:
-            data = os.read(file, min(left, CHUNK_BYTES - 1))
+        remaining = status.st_size
+        while remaining:
+            data = os.read(file, min(remaining, CHUNK_BYTES - 1))
             if not data:
                 raise ArchiveError(f"{os.fsdecode(path)} was truncated while being read")
-            left -= len(data)
+            remaining -= len(data)
             yield _DATA + data
     finally:
         os.close(file)
@@ -133,12 +133,12 @@ class Unpacker:
         """root: the new allocation's directory, created if needed. most_bytes: the total size limit. Raises ArchiveError."""
         self._root = root
         self._staging_dir = root / ASIDE
-        self._tops = [tuple(os.fsencode(top).split(b"/")) for top in tops_of(tasks)]
+        self._top_dirs = [tuple(os.fsencode(top).split(b"/")) for top in tops_of(tasks)]
         self._max_bytes = most_bytes
         self._total = hashlib.sha256()
         self._directories: list[Entry] = []
         self._file_chunks: tuple[Entry, int] | None = None
-        self._left = 0
+        self._remaining_bytes = 0
         self._entries = 0
         self.bytes = 0
         self.complete = False
@@ -164,7 +164,7 @@ class Unpacker:
         try:
             for entry in reversed(self._directories):
                 self._finish_directory(entry)
-            for top in self._tops:
+            for top in self._top_dirs:
                 source = self._staging_dir.joinpath(*map(os.fsdecode, top))
                 target = self._root.joinpath(*map(os.fsdecode, top))
                 if not source.is_dir():
@@ -191,7 +191,7 @@ class Unpacker:
         kind, rest = chunk[:1], chunk[1:]
         if kind == _DATA:
             self._write_data(rest)
-        elif self._left:
+        elif self._remaining_bytes:
             raise ArchiveError("a file is shorter than its declared size")
         elif kind == _ENTRY:
             self._extract_entry(_decoder.decode(rest))
@@ -229,18 +229,18 @@ class Unpacker:
         self.bytes += entry.size
         flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW
         self._file_chunks = (entry, os.open(name, flags, 0o600, dir_fd=dir_fd))
-        self._left = entry.size
-        if not self._left:
+        self._remaining_bytes = entry.size
+        if not self._remaining_bytes:
             self._finish_file()
 
     def _write_data(self, data: bytes) -> None:
-        if self._file_chunks is None or len(data) > self._left:
+        if self._file_chunks is None or len(data) > self._remaining_bytes:
             raise ArchiveError("a file is longer than its declared size")
-        self._left -= len(data)
+        self._remaining_bytes -= len(data)
         view = memoryview(data)
         while view:
             view = view[os.write(self._file_chunks[1], view) :]
-        if not self._left:
+        if not self._remaining_bytes:
             self._finish_file()
 
     def _finish_file(self) -> None:
@@ -275,7 +275,7 @@ class Unpacker:
         """Split a path that is, or is under, one of the migrated directories."""
         parts = tuple(entry.path.split(b"/"))
         is_valid = all(part not in (b"", b".", b"..") and b"\0" not in part for part in parts)
-        is_contained = parts[:2] in self._tops and (len(parts) > 2 or entry.kind == "d")
+        is_contained = parts[:2] in self._top_dirs and (len(parts) > 2 or entry.kind == "d")
         if not is_valid or not is_contained or len(entry.path) > _MAX_NAME or b"\0" in entry.target:
             raise ArchiveError(
                 f"{os.fsdecode(entry.path)!r} is not a valid path in the ephemeral disk"

@@ -34,9 +34,9 @@ _POLL_S = 1.0
 _CALL_TIMEOUT_S = 15.0
 _MEGABYTE = 1024 * 1024
 _BATCH_BYTES = 4 * CHUNK_BYTES
-_BATCH_MOST = 1000
-_ENDED = ("complete", "failed")
-_GONE = ("lost", "unknown")
+_MAX_BATCH = 1000
+_FINISHED_STATUSES = ("complete", "failed")
+_UNREACHABLE_STATUSES = ("lost", "unknown")
 
 
 class BringsDisk(Protocol):
@@ -78,12 +78,12 @@ class DiskMigration:
         try:
             async with asyncio.timeout(END_WAIT_S):
                 while True:
-                    previous = await self._look(previous_id)
+                    previous = await self._fetch_alloc(previous_id)
                     if previous.node_id == self._node().id:
                         return False
-                    if previous.client_status in _ENDED:
+                    if previous.client_status in _FINISHED_STATUSES:
                         return True
-                    if previous.client_status in _GONE:
+                    if previous.client_status in _UNREACHABLE_STATUSES:
                         raise ArchiveError("its node is not responding")
                     if previous.desired_status == "run":
                         return False
@@ -94,7 +94,7 @@ class DiskMigration:
         except TimeoutError as cause:
             raise ArchiveError(f"it did not stop within {END_WAIT_S:.0f} seconds") from cause
 
-    async def _look(self, alloc_id: str) -> Allocation:
+    async def _fetch_alloc(self, alloc_id: str) -> Allocation:
         # A node's secret can read allocations in any namespace.
         node = self._node()
         try:
@@ -151,7 +151,7 @@ async def _receive(stream: Stream, unpacker: Unpacker) -> None:
             batch.append(chunk)
             # Small files produce many chunks, so batch them into one thread call.
             size += len(chunk)
-        if chunk is None or size >= _BATCH_BYTES or len(batch) >= _BATCH_MOST or is_end(chunk):
+        if chunk is None or size >= _BATCH_BYTES or len(batch) >= _MAX_BATCH or is_end(chunk):
             await asyncio.to_thread(unpacker.take, batch)
             batch, size = [], 0
         if chunk is None:
@@ -165,6 +165,6 @@ def _next_batch(chunks: Iterator[bytes]) -> list[bytes]:
     for chunk in chunks:
         batch.append(chunk)
         size += len(chunk)
-        if size >= _BATCH_BYTES or len(batch) >= _BATCH_MOST:
+        if size >= _BATCH_BYTES or len(batch) >= _MAX_BATCH:
             break
     return batch

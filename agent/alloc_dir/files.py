@@ -66,15 +66,15 @@ class AllocFiles:
         """Yield up to `limit` bytes (0 for no limit), starting at `offset`. Raises NotFoundError, FileAccessError."""
         file = await asyncio.to_thread(self._open_file, path)
         try:
-            position, left = offset, limit or -1
-            while left != 0:
-                want = FRAME_BYTES if left < 0 else min(left, FRAME_BYTES)
+            position, remaining = offset, limit or -1
+            while remaining != 0:
+                want = FRAME_BYTES if remaining < 0 else min(remaining, FRAME_BYTES)
                 data = await asyncio.to_thread(os.pread, file, want, position)
                 if not data:
                     return
                 yield data
                 position += len(data)
-                left = left - len(data) if left > 0 else left
+                remaining = remaining - len(data) if remaining > 0 else remaining
         finally:
             os.close(file)
 
@@ -245,7 +245,7 @@ def go_mode(mode: int) -> str:
     if prefix == "Dc":
         prefix, flags = "D", flags.replace("t", "") + "c" + ("t" if "t" in flags else "")
     bits = "".join(
-        letter if mode & (0o400 >> place) else "-" for place, letter in enumerate("rwxrwxrwx")
+        letter if mode & (0o400 >> position) else "-" for position, letter in enumerate("rwxrwxrwx")
     )
     return (prefix + flags or "-") + bits
 

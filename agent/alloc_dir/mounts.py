@@ -11,7 +11,7 @@ from nomadpy.agent.alloc_dir._mount_table import MountTable
 from nomadpy.runtime import libc
 
 # No distribution assigns this ID, and it is mapped in the usual user namespaces.
-_STRANGER = 65533
+_UNPRIVILEGED_ID = 65533
 
 
 def unmount(path: str) -> None:
@@ -90,7 +90,7 @@ def path_of(descriptor: int) -> str:
 
 
 def _mount_unprivileged(layer: str, source: str, target: str) -> None:
-    libc.set_thread_fs_identity(_STRANGER, _STRANGER)
+    libc.set_thread_fs_identity(_UNPRIVILEGED_ID, _UNPRIVILEGED_ID)
     # Check the effect: only root can read the target.
     try:
         os.listdir(target)

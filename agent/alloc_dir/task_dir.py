@@ -222,14 +222,14 @@ class HostDirectories:
     async def remove(self, alloc_id: str) -> None:
         """See TaskDirectories."""
         # Do this before removing the directory: while it exists, the next agent process will retry.
-        left = await asyncio.to_thread(
+        leftovers = await asyncio.to_thread(
             cgroups.remove_empty,
             self._hierarchies,
             cgroups.DEFAULT_PARENT,
             _check_component(alloc_id),
         )
-        if left:
-            log.info("empty cgroups removed", alloc_id=alloc_id, groups=left)
+        if leftovers:
+            log.info("empty cgroups removed", alloc_id=alloc_id, groups=leftovers)
         await self._run_in_thread(
             self._remove, Path(self.root(alloc_id)), description="removing the directory"
         )

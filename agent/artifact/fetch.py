@@ -50,7 +50,7 @@ class Fetcher:
         self._cache: ArtifactCache | None = None
         if cache_dir is not None and settings.cache_bytes:
             self._cache = ArtifactCache(cache_dir, settings.cache_bytes)
-        self._under_way: dict[str, asyncio.Lock] = {}
+        self._in_flight: dict[str, asyncio.Lock] = {}
 
     def within(self, network: TaskNetwork) -> Fetcher:
         """Return a fetcher that connects from a task's network, if the node confines downloads."""
@@ -136,25 +136,25 @@ class Fetcher:
         return _select_subpath(tree, origin.part, single=mode == "file")
 
     async def _download(self, origin: Source, artifact: TaskArtifact, file: Path) -> None:
-        wanted = await self._checksum(origin, artifact, file)
-        if self._cache is None or wanted is None:
-            await self._load(origin, artifact, file, wanted)
+        expected = await self._checksum(origin, artifact, file)
+        if self._cache is None or expected is None:
+            await self._load(origin, artifact, file, expected)
             return
-        key = key_of(origin, artifact.getter_headers, wanted)
+        key = key_of(origin, artifact.getter_headers, expected)
         if self._settings.network is not None:
             # Another job may have downloaded it from a host that this one cannot reach.
             key = key_of(key, self._settings.network.job)
         # A job's allocations start together: one downloads, and the others copy from the cache.
-        lock = self._under_way.setdefault(key, asyncio.Lock())
+        lock = self._in_flight.setdefault(key, asyncio.Lock())
         try:
             async with lock:
-                if await asyncio.to_thread(self._from_cache, key, file, wanted):
+                if await asyncio.to_thread(self._from_cache, key, file, expected):
                     return
-                await self._load(origin, artifact, file, wanted)
+                await self._load(origin, artifact, file, expected)
                 await asyncio.to_thread(self._cache.keep, key, file)
         finally:
             if not lock.locked():
-                self._under_way.pop(key, None)
+                self._in_flight.pop(key, None)
 
     def _from_cache(self, key: str, file: Path, expected: Checksum) -> bool:
         assert self._cache is not None
@@ -240,17 +240,17 @@ class Fetcher:
 
     def _copy(self, origin: Source, file: Path, counted: list[hashlib._Hash]) -> None:
         """Copy from the host's disk, if the operator allows the path."""
-        wanted = Path(unquote(urlsplit(origin.url).path)).resolve()
+        target = Path(unquote(urlsplit(origin.url).path)).resolve()
         allowed = [Path(directory).resolve() for directory in self._settings.local_paths]
-        within = next(
-            (directory for directory in allowed if wanted.is_relative_to(directory)), None
+        parent = next(
+            (directory for directory in allowed if target.is_relative_to(directory)), None
         )
-        if within is None:
+        if parent is None:
             raise ArtifactError(
                 "this node does not allow artifacts from that path: ask the operator to set client { "
                 'options { "artifacts.local_paths" = "/DIRECTORY" } }'
             )
-        with pinned_file(str(wanted), str(within)) as pinned:
+        with pinned_file(str(target), str(parent)) as pinned:
             if self._settings.private.resolved().is_secret(os.readlink(pinned)):
                 raise ArtifactError("jobs cannot copy the agent's files or the host's secrets")
             with open(pinned, "rb") as read, file.open("xb") as written:

@@ -61,8 +61,8 @@ async def fetch(
     try:
         async with asyncio.timeout(settings.git_timeout_s):
             await git.run("init", "--quiet", str(into))
-            wanted = await _load(git, ref, depth)
-            await git.run("checkout", "--quiet", "--detach", wanted, "--")
+            target = await _load(git, ref, depth)
+            await git.run("checkout", "--quiet", "--detach", target, "--")
             await git.run("config", "remote.origin.url", _public_url(source))
             await git.run("config", "remote.origin.fetch", _ALL_BRANCHES)
     except TimeoutError as cause:

@@ -41,7 +41,13 @@ _POLICY_HINT = ". Downloads use the group's network, so network policy must allo
 _MOVED = (301, 302, 303, 307, 308)
 _RETRYABLE_STATUSES = (408, 425, 429)
 """HTTP errors that may succeed on retry."""
-_OF_ONE_ORIGIN = ("authorization", "cookie", "host", "proxy-authorization", "x-amz-security-token")
+_SAME_ORIGIN_HEADERS = (
+    "authorization",
+    "cookie",
+    "host",
+    "proxy-authorization",
+    "x-amz-security-token",
+)
 
 
 class _Resolver(AbstractResolver):
@@ -155,7 +161,9 @@ async def _response(
                 if moved.scheme not in ("http", "https"):
                     raise ArtifactError(f"redirects to {moved.scheme} URLs are not allowed")
                 if moved.origin() != where.origin():
-                    headers = {k: v for k, v in headers.items() if k.lower() not in _OF_ONE_ORIGIN}
+                    headers = {
+                        k: v for k, v in headers.items() if k.lower() not in _SAME_ORIGIN_HEADERS
+                    }
                 where = moved
                 continue
             if response.status != 200:

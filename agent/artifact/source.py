@@ -17,7 +17,7 @@ import msgspec
 from nomadpy.agent.artifact.settings import ArtifactError
 
 _COMMON = frozenset({"archive", "checksum", "filename"})
-_OWN = {
+_RESERVED_OPTIONS = {
     "http": _COMMON,
     "file": _COMMON,
     "git": frozenset({"ref", "depth", "sshkey"}) | _COMMON,
@@ -65,12 +65,12 @@ def parse(text: str, options: Mapping[str, str]) -> Source:
     forced, separator, rest = text.strip().partition("::")
     if not separator or not forced.isalnum():
         forced, rest = "", text.strip()
-    meant, rest = _expand_shorthand(rest)
+    getter, rest = _expand_shorthand(rest)
     try:
         parts = urlsplit(rest)
     except ValueError as cause:
         raise ArtifactError(f"the artifact source is not a valid URL: {cause}") from cause
-    kind = _KINDS.get(forced or meant or parts.scheme, "")
+    kind = _KINDS.get(forced or getter or parts.scheme, "")
     if not kind:
         raise ArtifactError(
             f"unsupported artifact source {forced or parts.scheme or rest[:40]!r}: use http, https, "
@@ -83,7 +83,7 @@ def parse(text: str, options: Mapping[str, str]) -> Source:
     path, _, part = parts.path.partition("//")
     params = dict(parse_qsl(parts.query, keep_blank_values=True))
     params = {**options, **params}
-    getter_options = {key: value for key, value in params.items() if key in _OWN[kind]}
+    getter_options = {key: value for key, value in params.items() if key in _RESERVED_OPTIONS[kind]}
     url = urlunsplit(
         (parts.scheme, parts.netloc, path, _query(parts.query, options, getter_options), "")
     )

@@ -23,7 +23,7 @@ from nomadpy.agent.artifact.settings import ArtifactError, ArtifactSettings
 
 _CHUNK = 1 << 20
 # PowerShell 5 uses backslashes as path separators in zip archives.
-_MADE_ON_WINDOWS = 0
+_WINDOWS_CREATE_SYSTEM = 0
 _TARS = {
     "tar": "",
     "tar.gz": "gz",
@@ -198,7 +198,7 @@ def _unzip(archive: Path, target: _Target) -> None:
         for member in packed.infolist():
             mode = member.external_attr >> 16
             name = member.filename
-            if member.create_system == _MADE_ON_WINDOWS:
+            if member.create_system == _WINDOWS_CREATE_SYSTEM:
                 name = name.replace("\\", "/")
             if name.endswith("/"):
                 target.directory(name, mode & 0o777 or 0o755)

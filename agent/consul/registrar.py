@@ -72,7 +72,7 @@ class Registrar:
         self._auth_method = auth_method
         self._node_id = node_id
         self._is_running = is_running
-        self._wanted: dict[str, dict[str, _Instance]] = {}
+        self._desired: dict[str, dict[str, _Instance]] = {}
         self._removed: dict[str, str] = {}
         """The allocation ID of each service to deregister."""
         self._unclaimed: set[str] = set()
@@ -84,7 +84,7 @@ class Registrar:
     def put(self, subject: HookedAlloc, services: list[MirroredService]) -> None:
         """See ServiceMirror."""
         alloc_id = subject.alloc.id
-        before = self._wanted.pop(alloc_id, {})
+        before = self._desired.pop(alloc_id, {})
         now: dict[str, _Instance] = {}
         for entry in services:
             definition, name = service_definition(entry, self._node_id()), service_id(entry)
@@ -95,13 +95,13 @@ class Registrar:
             self._removed.pop(name, None)
         self._removed |= dict.fromkeys(before, alloc_id)
         if now:
-            self._wanted[alloc_id] = now
+            self._desired[alloc_id] = now
         if now or before:
             self._changes.beat()
 
     def awaited(self, alloc_id: str) -> str:
         """See ServiceMirror."""
-        for instance in self._wanted.get(alloc_id, {}).values():
+        for instance in self._desired.get(alloc_id, {}).values():
             if not instance.confirmed:
                 reason = instance.error or self._outage or "not passing there yet"
                 return f'"{instance.entry.row.service_name} in Consul" ({reason})'
@@ -125,12 +125,12 @@ class Registrar:
                 self._note_outage("")
             self._rounds.beat()
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(TICK_S if self._wanted or self._outage else RESYNC_S):
+                async with asyncio.timeout(TICK_S if self._desired or self._outage else RESYNC_S):
                     await upcoming.wait()
 
     async def deregister_all(self) -> None:
         """Remove every service, after `run` has stopped. Raises NomadError."""
-        for alloc_id, instances in self._wanted.items():
+        for alloc_id, instances in self._desired.items():
             self._removed |= dict.fromkeys(instances, alloc_id)
         await self._deregister()
 
@@ -152,19 +152,19 @@ class Registrar:
             )
 
     def _instances(self) -> Iterator[_Instance]:
-        for instances in self._wanted.values():
+        for instances in self._desired.values():
             yield from instances.values()
 
     async def _resync(self) -> None:
         listed = (await self._client.request("GET", "agent/services")).value or {}
-        wanted = {instance.definition["ID"]: instance for instance in self._instances()}
-        for name, instance in wanted.items():
+        desired = {instance.definition["ID"]: instance for instance in self._instances()}
+        for name, instance in desired.items():
             if name not in listed:
                 instance.registered = None
         unclaimed = {
             name: alloc_id
             for name, service in listed.items()
-            if name not in wanted and (alloc_id := owned_alloc(service, self._node_id()))
+            if name not in desired and (alloc_id := owned_alloc(service, self._node_id()))
         }
         # A restored allocation has until the next resync to claim its services.
         self._removed |= {
@@ -192,7 +192,7 @@ class Registrar:
 
     async def _maintain(self, instance: _Instance) -> None:
         alloc_id, name = instance.subject.alloc.id, instance.definition["ID"]
-        is_wanted = self._wanted.get(alloc_id, {}).get(name) is instance
+        is_wanted = self._desired.get(alloc_id, {}).get(name) is instance
         if not is_wanted or self._clock.monotonic() < instance.retry_s:
             return
         try:

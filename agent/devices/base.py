@@ -21,7 +21,7 @@ from nomadpy.runtime.errors import DefiniteError
 WHOLE = 1000
 """One whole device, in thousandths."""
 
-_UNFIT = re.compile(r"[^A-Za-z0-9]+")
+_INVALID_CHARS = re.compile(r"[^A-Za-z0-9]+")
 
 
 class DeviceError(DefiniteError):
@@ -134,7 +134,9 @@ def generic_env(wanted: Sequence[AllocatedDeviceResource]) -> dict[str, str]:
 
 def variable_name(*parts: str) -> str:
     """Build a variable name: `nvidia`, `gpu`, `Tesla T4` becomes NOMAD_DEVICE_NVIDIA_GPU_TESLA_T4."""
-    return "_".join(("NOMAD_DEVICE", *(_UNFIT.sub("_", part).strip("_") for part in parts))).upper()
+    return "_".join(
+        ("NOMAD_DEVICE", *(_INVALID_CHARS.sub("_", part).strip("_") for part in parts))
+    ).upper()
 
 
 def merged(parts: Sequence[Reservation]) -> Reservation:

@@ -103,10 +103,10 @@ class ExternalPlugin:
         """Keep the plugin running, restarting it as needed."""
         backoff = Backoff(self._entropy, first_s=1.0, most_s=60.0)
         while True:
-            began_s = self._clock.monotonic()
+            started_s = self._clock.monotonic()
             reason = await self._live(changed)
             changed()
-            if self._clock.monotonic() - began_s >= STEADY_S:
+            if self._clock.monotonic() - started_s >= STEADY_S:
                 backoff.reset()
             wait_s = backoff.next_s()
             self._log.warning(
@@ -133,14 +133,14 @@ class ExternalPlugin:
         try:
             async with asyncio.TaskGroup() as group:
                 reading = group.create_task(session.read(), name=f"plugin {self.name}")
-                complaints = group.create_task(session.read_errors(), name=f"errors {self.name}")
+                stderr_task = group.create_task(session.read_errors(), name=f"errors {self.name}")
                 await self._handshake(session)
                 self._session = session if not session.reason else None
                 if self._session is not None:
                     self._log.info("device plugin started", pid=session.pid)
                     changed()
                 await reading
-                complaints.cancel()
+                stderr_task.cancel()
         finally:
             self._session = None
             await session.close()

@@ -33,7 +33,7 @@ LOOK_TIMEOUT_S = 20.0
 STATS_TIMEOUT_S = 5.0
 STATS_AGE_S = 1.0
 BROKEN_PAUSE_S = 60.0
-_SHORTEST_PAUSE_S = 0.5
+_MIN_PAUSE_S = 0.5
 
 _Key = tuple[str, str, str, str]
 
@@ -95,8 +95,8 @@ class Devices:
         """Wait until every plugin has been fingerprinted, or for FIRST_LOOK_S. Requires `run`."""
         try:
             async with asyncio.timeout(FIRST_LOOK_S):
-                for looked in self._fingerprinted.values():
-                    await looked.wait()
+                for fingerprinted in self._fingerprinted.values():
+                    await fingerprinted.wait()
         except TimeoutError:
             pending = [name for name, event in self._fingerprinted.items() if not event.is_set()]
             log.warning(
@@ -161,19 +161,19 @@ class Devices:
         self, given: Iterable[AllocatedDeviceResource] | None
     ) -> list[DeviceGroupStats] | None:
         """Return stats for a task's devices; None if it has no devices or no stats are available."""
-        wanted = {
+        requested = {
             (assigned.vendor, assigned.type, assigned.name, device)
             for assigned in given or ()
             for device in assigned.device_ids or ()
         }
-        if not wanted:
+        if not requested:
             return None
         results: list[DeviceGroupStats] = []
         for group in await self.stats():
             instance_stats = {
                 device: stats
                 for device, stats in (group.instance_stats or {}).items()
-                if (group.vendor, group.type, group.name, device) in wanted
+                if (group.vendor, group.type, group.name, device) in requested
             }
             if instance_stats:
                 results.append(msgspec.structs.replace(group, instance_stats=instance_stats))
@@ -228,7 +228,7 @@ class Devices:
             if groups != before:
                 log.info("devices changed", plugin=plugin.name, **_counts(groups))
                 changed()
-            await asyncio.sleep(_SHORTEST_PAUSE_S)
+            await asyncio.sleep(_MIN_PAUSE_S)
             await _wait_with_timeout(plugin.interval_s, wake)
 
     async def _fingerprint(self, plugin: DevicePlugin) -> None:

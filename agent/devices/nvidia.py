@@ -35,7 +35,7 @@ _FACTS = (
     "pci.bus_id uuid name driver_version memory.total power.limit clocks.max.sm clocks.max.mem pcie.link.gen.max "
     "pcie.link.width.max display_mode persistence_mode"
 ).split()
-_FIGURES = (
+_STAT_FIELDS = (
     "pci.bus_id uuid name memory.used memory.total utilization.gpu utilization.memory temperature.gpu power.draw power.limit"
 ).split()
 # MB/s per lane, by PCI Express generation.
@@ -134,7 +134,7 @@ class NvidiaPlugin:
     async def stats(self) -> list[DeviceGroupStats]:
         """Memory, utilization, temperature and power of each GPU; [] without nvidia-smi."""
         gpus = await asyncio.to_thread(self._gpus)
-        rows = await self._query_smi(_FIGURES) if gpus else None
+        rows = await self._query_smi(_STAT_FIELDS) if gpus else None
         if not rows:
             return []
         timestamp = gotime.from_ns(self._clock.now_ns())
@@ -193,7 +193,7 @@ class NvidiaPlugin:
         if program is None:
             return None
         try:
-            code, output, complaint = await _run(
+            code, output, stderr = await _run(
                 program,
                 f"--query-gpu={','.join(columns)}",
                 "--format=csv,noheader,nounits",
@@ -205,9 +205,7 @@ class NvidiaPlugin:
         rows = _rows(output, columns)
         if code and not rows:
             raise DeviceError(f"nvidia-smi exited with code {code}")
-        warning = (
-            f"exit code {code}: {complaint or _non_gpu_lines(output, columns)}" if code else ""
-        )
+        warning = f"exit code {code}: {stderr or _non_gpu_lines(output, columns)}" if code else ""
         if warning and warning != self._warning:
             log.warning("nvidia-smi reported a warning", reason=warning[:_MAX_STDERR])
         self._warning = warning
@@ -338,12 +336,12 @@ async def _run(*command: str) -> tuple[int, str, str]:
     )
     try:
         async with asyncio.timeout(SMI_TIMEOUT_S):
-            output, complaint = await process.communicate()
+            output, stderr = await process.communicate()
     finally:
         if process.returncode is None:
             process.kill()
             await process.wait()
-    message = complaint.decode(errors="replace").strip()
+    message = stderr.decode(errors="replace").strip()
     return process.returncode or 0, output.decode(errors="replace"), message
 
 

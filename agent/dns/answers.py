@@ -55,10 +55,10 @@ def answer(
     question: Question, directory: Directory, came_to: str, shuffle: Shuffle, *, stream: bool
 ) -> bytes:
     """Build the response, truncated to fit a datagram unless it is for TCP. came_to: the address that was queried."""
-    if refused := _error_response(
+    if rejection := _error_response(
         question, known=is_ours(question) or is_kubernetes(question), stream=stream
     ):
-        return refused
+        return rejection
     zone, labels = question.labels[-2], question.labels[:-2]
     entry = directory.find(zone, labels, came_to)
     return _response(question, entry, question.labels[-2:], shuffle, stream=stream)
@@ -72,8 +72,8 @@ def answer_consul(
     stream: bool,
 ) -> bytes:
     """Like `answer`, for the `consul` domain. find: looks up the labels in front of it."""
-    if refused := _error_response(question, known=is_consul(question), stream=stream):
-        return refused
+    if rejection := _error_response(question, known=is_consul(question), stream=stream):
+        return rejection
     try:
         entry = find(question.labels[:-1])
     except UnknownDatacenterError:
@@ -130,7 +130,7 @@ def _records(
     if kind == messages.SRV:
         endpoints = [endpoint for endpoint in endpoints if endpoint.port or entry.with_ports]
         top = CONSUL if is_consul(question) else _TOP
-        targets = {place.address: _target(place, top) for place in endpoints}
+        targets = {location.address: _target(location, top) for location in endpoints}
         return (
             [
                 messages.service_record(endpoint.port, targets[endpoint.address], endpoint.weight)

@@ -190,7 +190,9 @@ class Directory:
         ]
         if ports or prefix:
             endpoints = [
-                Place(place.address, port) for place in endpoints for port in ports[:_MAX_PORTS]
+                Place(location.address, port)
+                for location in endpoints
+                for port in ports[:_MAX_PORTS]
             ]
         return Entry(endpoints, ports_only=bool(prefix)) if endpoints else None
 

@@ -33,7 +33,7 @@ MOST = 65_535
 _HEADER = struct.Struct(">HHHHHH")
 _KIND = struct.Struct(">HH")
 _RECORD = struct.Struct(">HHIH")
-_QUESTION_AT = b"\xc0\x0c"
+_QUESTION_POINTER = b"\xc0\x0c"
 """Points to the name in the question."""
 
 
@@ -81,7 +81,7 @@ def read(data: bytes) -> Question:
         raise MessageError(FORMAT_ERROR)
     try:
         labels, offset = _labels(data, _HEADER.size)
-        kind, of_class = _KIND.unpack_from(data, offset)
+        kind, record_class = _KIND.unpack_from(data, offset)
         offset += _KIND.size
         raw_question = data[_HEADER.size : offset]
         payload, edns, options = LEAST, -1, 0
@@ -96,7 +96,7 @@ def read(data: bytes) -> Question:
                 options += 1
     except (IndexError, struct.error) as error:
         raise MessageError(FORMAT_ERROR) from error
-    question = Question(number, flags, labels, kind, of_class, payload, edns, raw_question)
+    question = Question(number, flags, labels, kind, record_class, payload, edns, raw_question)
     if options > 1:
         raise MessageError(FORMAT_ERROR, question)
     return question
@@ -147,7 +147,7 @@ def write(
     for section in (answers, authority, additional):
         before = len(parts)
         for record in section:
-            part = (record.owner or _QUESTION_AT) + _RECORD.pack(
+            part = (record.owner or _QUESTION_POINTER) + _RECORD.pack(
                 record.kind, INTERNET, ttl_s, len(record.data)
             )
             remaining -= len(part) + len(record.data)

@@ -147,29 +147,29 @@ class NameServer:
             virtual = {name.lower(): address for name, address in addresses.items()}
         return self._consul[reader].find(labels, api, virtual)
 
-    def _answer(self, data: bytes, origin: _Origin, *, stream: bool) -> bytes | None:
+    def _respond(self, data: bytes, origin: _Origin, *, stream: bool) -> bytes | None:
         """Return the response, b"" to drop the query, or None to forward it."""
         question = answers.read(data)
         if isinstance(question, bytes):
             return question
         owner = self._residents_by_netns.get(origin.inside) if origin.inside else None
-        came_to = origin.came_to if owner is None else owner.gateway
+        local_address = origin.came_to if owner is None else owner.gateway
         if self._consul_only or (self._settings.consul and answers.is_consul(question)):
-            find = functools.partial(self._find_consul, owner, came_to)
+            find = functools.partial(self._find_consul, owner, local_address)
             return answers.answer_consul(question, find, self._shuffle, stream=stream)
         is_foreign = self._forwards and not answers.is_ours(question)
         if is_foreign and not answers.is_kubernetes(question):
             return None
         directory = self._directory(owner or self._callers.get(origin.source))
-        if is_foreign and directory.find(CLUSTER_ZONE, question.labels[:-2], came_to) is None:
+        if is_foreign and directory.find(CLUSTER_ZONE, question.labels[:-2], local_address) is None:
             # The host's resolver may know a Kubernetes cluster that has it.
             return None
-        return answers.answer(question, directory, came_to, self._shuffle, stream=stream)
+        return answers.answer(question, directory, local_address, self._shuffle, stream=stream)
 
     # -- datagrams --------------------------------------------------------------------------------
 
     def _handle_datagram(self, netns: str, sock: socket.socket, data: bytes, client: Any) -> None:
-        response = self._answer(
+        response = self._respond(
             data, _Origin(netns, sock.getsockname()[0], client[0]), stream=False
         )
         if response is not None:
@@ -215,7 +215,7 @@ class NameServer:
             self._streams -= 1
 
     async def _resolve_tcp(self, data: bytes, origin: _Origin) -> bytes:
-        response = self._answer(data, origin, stream=True)
+        response = self._respond(data, origin, stream=True)
         if response is None:
             response = await self._forwarder.ask(data, stream=True) or refusal(data, SERVER_FAILURE)
         return response

@@ -47,8 +47,8 @@ def dns_settings(options: Mapping[str, str], kept: Collection[int]) -> DnsSettin
             raise ValueError(
                 f'"{ADDRESSES}" contains port {port}, which the agent already uses: choose another port'
             )
-    refused = options.get(FORWARD, "").strip().lower() == "none"
-    forward = None if refused else _addresses(options, FORWARD)
+    disabled = options.get(FORWARD, "").strip().lower() == "none"
+    forward = None if disabled else _addresses(options, FORWARD)
     return DnsSettings(listen=listen, forward=forward) if enabled == "true" else None
 
 

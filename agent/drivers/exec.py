@@ -56,7 +56,7 @@ _CONTAINER = "task"
 _MIB = 1024 * 1024
 _MODES = ("private", "host")
 _SWITCHES_USER = frozenset(("setuid", "setgid"))
-_LOOK_EVERY_S = 2.0
+_POLL_INTERVAL_S = 2.0
 _ADVICE_MEMORY = (
     "raise `memory` in the task's resources, or `memory_max` if memory oversubscription is enabled"
 )
@@ -196,7 +196,7 @@ class ExecDriver(SupervisedDriver):
         cgroup_dirs = cgroups.container_folders(self._hierarchies, self._cgroup(task))
         messages: list[str] = []
         while True:
-            await asyncio.sleep(_LOOK_EVERY_S)
+            await asyncio.sleep(_POLL_INTERVAL_S)
             facts = await asyncio.to_thread(process.limit_facts, cgroup_dirs)
             for kind, message in self._limits_reached(task, facts).items():
                 if kind not in messages:

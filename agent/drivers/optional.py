@@ -39,13 +39,13 @@ def build(
 ) -> dict[str, Driver]:
     """Return the drivers whose name is not taken. for_exec, for_containers: arguments of ExecDriver and DockerDriver."""
     blocks = {**plugins, "podman": podman_block(plugins)}
-    makers: dict[str, Callable[[dict[str, Any]], Driver]] = {
+    factories: dict[str, Callable[[dict[str, Any]], Driver]] = {
         "java": lambda block: JavaDriver(clock, decode(block, JavaPolicy), sandbox, **for_exec),
         "podman": lambda block: PodmanDriver(clock, decode(block, PodmanPolicy), **for_containers),
         "qemu": lambda block: QemuDriver(clock, decode(block, QemuPolicy), sandbox, **for_exec),
     }
     drivers: dict[str, Driver] = {}
-    for name, make in makers.items():
+    for name, make in factories.items():
         if name in taken:
             continue
         try:

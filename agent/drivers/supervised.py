@@ -235,11 +235,11 @@ class SupervisedDriver:
     async def end_strays(self, alloc_id: str, root: str) -> int:  # noqa: ARG002
         """See EndsStrays. Tasks are found through the supervisor's records."""
         client = self._client_of(os.path.join(root, STATE_DIR))
-        ended = 0
+        stopped = 0
         for key, running in await asyncio.to_thread(client.records):
             await _attempts.clear(client, key)
-            ended += running
-        return ended
+            stopped += running
+        return stopped
 
     # -- for subclasses ----------------------------------------------------------------------------
 

@@ -32,7 +32,7 @@ log = logs.get(__name__)
 
 GROUP = "nomadpy.drivers"
 # Driver methods and their return types; None if the result is ignored.
-_ANSWERS: dict[str, Any] = {
+_RETURN_TYPES: dict[str, Any] = {
     "fingerprint": DriverFingerprint,
     "start": Started,
     "recover": None,
@@ -86,7 +86,7 @@ def _instantiate(entry: metadata.EntryPoint, config: dict[str, Any]) -> Driver:
         raise TypeError("not a subclass of nomadpy.agent.drivers.plugin.TaskDriver")
     guards = {
         name: _guard(getattr(driver_class, name), name)
-        for name in _ANSWERS
+        for name in _RETURN_TYPES
         if hasattr(driver_class, name)
     }
     guards |= {
@@ -140,9 +140,9 @@ def _guard_stream(method: Callable[..., AsyncIterator[Any]]) -> Callable[..., As
 
 
 def _checked(name: str, result: Any) -> Any:
-    wanted = _ANSWERS[name]
-    if wanted is not None and not isinstance(result, wanted):
-        raise TypeError(f"returned {result!r}, expected {wanted.__name__}")
+    expected = _RETURN_TYPES[name]
+    if expected is not None and not isinstance(result, expected):
+        raise TypeError(f"returned {result!r}, expected {expected.__name__}")
     if isinstance(result, Started):
         # The handle must be serializable, or the task would be lost when the agent restarts.
         msgspec.json.encode(result.handle.state)

@@ -43,13 +43,13 @@ async def report_changes(parts: TemplateParts, subject: HookedTask, state: HookS
         return
     inputs = [(secret, await _input(subject, secret)) for secret in _watched(subject)]
     with contextlib.closing(Followed(parts.watches, parts.reads(subject).of, {})) as followed:
-        followed.follow(wanted for _, wanted in inputs)
+        followed.follow(dependency for _, dependency in inputs)
         while True:
             upcoming, known = followed.changes.upcoming, followed.known()
-            for secret, wanted in inputs:
-                if known.get(wanted) is None:
+            for secret, dependency in inputs:
+                if known.get(dependency) is None:
                     continue
-                items = _items(secret, known[wanted])
+                items = _items(secret, known[dependency])
                 digest = _digest(memory, subject, secret, items)
                 if digest not in (
                     memory.outputs.get(secret.name),

@@ -36,10 +36,10 @@ class DiskHook(AllocHook):
             return Prepared()
         tasks = [task.name for task in group.tasks or []]
         try:
-            was_here = await self._directories.adopt(alloc.id, previous_id, tasks)
+            adopted = await self._directories.adopt(alloc.id, previous_id, tasks)
         except DirectoryError as cause:
             known.warning("failed to reuse ephemeral disk", error=cause.message)
             return Prepared()
-        if disk.migrate and not was_here:
+        if disk.migrate and not adopted:
             await self._migration.bring(alloc, disk, tasks, subject.say)
         return Prepared()

@@ -111,12 +111,12 @@ class NetworkHook(AllocHook):
 
     async def prepare(self, subject: HookedAlloc, state: HookState) -> Prepared:
         """See Hook. An existing network is checked, and repaired if necessary."""
-        wanted = self._interpolated(subject.alloc)
-        if wanted is None or (wanted.mode in HOST_MODES and wanted.dns is None):
+        requested = self._interpolated(subject.alloc)
+        if requested is None or (requested.mode in HOST_MODES and requested.dns is None):
             return Prepared()
         try:
             record = await self._existing_network(state) or await self._create_network(
-                subject, wanted, state
+                subject, requested, state
             )
             await self._enforce_policy(record)
             if record.isolated:
@@ -130,15 +130,15 @@ class NetworkHook(AllocHook):
                 namespace = self._networks.namespace(subject.alloc.id)
                 gateway = next(iter(gateways(record)), "") if record.bridge else ""
                 await self._residents.join(subject.alloc, namespace, addresses(record), gateway)
-                if record.bridge and not record.name_server and not has_servers(wanted):
+                if record.bridge and not record.name_server and not has_servers(requested):
                     await self._residents.until_names(subject.alloc.id)
                     record = await self._with_name_server(record, state)
                 if record.bridge:
                     record = await self._divert_dns(subject.alloc, record, state)
-            prepared = await asyncio.to_thread(self._describe, subject, wanted, record)
+            prepared = await asyncio.to_thread(self._describe, subject, requested, record)
         except (PluginError, NamespaceError, OverlayError) as cause:
             raise SetupError(
-                f"failed to create network {wanted.mode!r}: {cause.message}", recoverable=True
+                f"failed to create network {requested.mode!r}: {cause.message}", recoverable=True
             ) from cause
         except OSError as cause:
             raise SetupError(f"failed to write network files: {cause}", recoverable=True) from cause
@@ -153,16 +153,16 @@ class NetworkHook(AllocHook):
                     await reloaded.wait()
             reloaded = self._firewall_reloads.upcoming
             record = decode(state.saved)
-            wanted = self._interpolated(subject.alloc)
-            if record is None or not record.bridge or wanted is None:
+            requested = self._interpolated(subject.alloc)
+            if record is None or not record.bridge or requested is None:
                 return
             try:
-                if not record.name_server and not has_servers(wanted):
+                if not record.name_server and not has_servers(requested):
                     # The network did not exist when the tasks started.
                     record = await self._with_name_server(record, state)
                     if record.name_server:
                         await asyncio.to_thread(
-                            self._write_resolv_conf, subject.alloc, wanted, record
+                            self._write_resolv_conf, subject.alloc, requested, record
                         )
                 if not record.diverts_dns:
                     record = await self._divert_dns(subject.alloc, record, state)
@@ -202,16 +202,16 @@ class NetworkHook(AllocHook):
 
     def _interpolated(self, alloc: Allocation) -> NetworkResource | None:
         """The group's network, with `${...}` resolved in its `dns` block and its CNI arguments."""
-        wanted = wanted_network(alloc)
-        if wanted is None:
+        requested = wanted_network(alloc)
+        if requested is None:
             return None
         known = task_env.names_of(alloc, self._node(), self._region)
         blocks = {
             name: msgspec.convert(interpolate_value(msgspec.to_builtins(block), known), type(block))
-            for name, block in (("dns", wanted.dns), ("cni", wanted.cni))
+            for name, block in (("dns", requested.dns), ("cni", requested.cni))
             if block is not None
         }
-        return msgspec.structs.replace(wanted, **blocks)
+        return msgspec.structs.replace(requested, **blocks)
 
     async def _existing_network(self, state: HookState) -> Record | None:
         """Return the network that an earlier agent process created, if it still exists. Otherwise, clean up its remains."""

@@ -51,9 +51,9 @@ class NodeServices:
 
     def forget(self, alloc_id: str) -> None:
         """Stop tracking a terminal allocation."""
-        ended = self._allocs.pop(alloc_id, None)
-        if ended is not None:
-            ended.leave()
+        finished = self._allocs.pop(alloc_id, None)
+        if finished is not None:
+            finished.leave()
 
     def has_reported(self, alloc_id: str) -> bool:
         """See AllocServices.spoken."""
@@ -66,7 +66,9 @@ class NodeServices:
     def may_probe(self, namespace: str, address: str, port: int) -> bool:
         """Whether a check of some running task in a namespace could connect to an address."""
         targets = (
-            place for services in self._allocs.values() for place in services.places(namespace)
+            location
+            for services in self._allocs.values()
+            for location in services.places(namespace)
         )
         return self._checks.may_probe(targets, address, port)
 

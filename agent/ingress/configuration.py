@@ -287,8 +287,8 @@ class _Writer:
             yield f"cookie nomadpy_{digest(name, 8)} insert indirect nocache httponly dynamic{secure}"
             yield f"dynamic-cookie-key {digest(name)}"
         if route.source == "ingress":
-            place = waiting_socket((route.namespace, route.service))
-            yield f"server {BUILTIN} unix@{place} backup{protocol_options(route)}"
+            path = waiting_socket((route.namespace, route.service))
+            yield f"server {BUILTIN} unix@{path} backup{protocol_options(route)}"
 
     def _strip_path(self, route: Route) -> Iterator[str]:
         paths = {prefix: prefix[prefix.index("/") :].rstrip(EXACT) for prefix in _prefixes(route)}

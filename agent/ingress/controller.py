@@ -43,7 +43,7 @@ RETRY_S = 5.0
 """The delay before a rejected configuration is tried again."""
 
 
-class _Wanted(NamedTuple):
+class _DesiredState(NamedTuple):
     """proxy: the built-in proxy's settings and addresses."""
 
     routes: list[Route]
@@ -74,7 +74,7 @@ class IngressController:
         self._unusable = ""
         self._searched = asyncio.Event()
         self._changed = asyncio.Event()
-        self._wanted: _Wanted | None = None
+        self._desired: _DesiredState | None = None
         self._built: tuple[Site, Configuration] | None = None
         self._installed = ""
         self._synced: tuple[Worker, str] | None = None
@@ -117,9 +117,9 @@ class IngressController:
             web_certificate=table.web_certificate,
             reject_plain_http=table.reject_plain_http,
         )
-        wanted = _Wanted(routes, named_services, settings)
-        if wanted != self._wanted:
-            self._wanted = wanted
+        desired = _DesiredState(routes, named_services, settings)
+        if desired != self._desired:
+            self._desired = desired
             self._changed.set()
         if self._program is None:
             await self._until_stopped()
@@ -175,7 +175,7 @@ class IngressController:
         follower: asyncio.Task[NoReturn] | None = None
         while True:
             self._changed.clear()
-            has_routes = bool(self._program and self._wanted and self._wanted.routes)
+            has_routes = bool(self._program and self._desired and self._desired.routes)
             if has_routes and follower is None:
                 follower = group.create_task(
                     self._certificates.follow(self._changed.set), name="ingress-certificates"
@@ -195,16 +195,16 @@ class IngressController:
                     await self._changed.wait()
 
     async def _reconcile(self, problems: list[str]) -> None:
-        haproxy, program, wanted = self.haproxy, self._program, self._wanted
+        haproxy, program, desired = self.haproxy, self._program, self._desired
         haproxy.reap()
-        if wanted is None:
+        if desired is None:
             # The servers have not responded yet, so keep serving the last configuration.
             if program and haproxy.is_configured and await haproxy.api.worker() is None:
                 await haproxy.start(program)
-        elif program is not None and (wanted.routes or wanted.named):
-            await self._apply(program, wanted, problems)
+        elif program is not None and (desired.routes or desired.named):
+            await self._apply(program, desired, problems)
         else:
-            if wanted.routes and self._settings.program != OFF:
+            if desired.routes and self._settings.program != OFF:
                 problems.append(
                     self._unusable
                     or "HAProxy is not installed, so this node serves no ingress routes"
@@ -220,7 +220,7 @@ class IngressController:
             self._installed = ""
             log.info("HAProxy stopped")
 
-    async def _apply(self, program: Program, wanted: _Wanted, problems: list[str]) -> None:
+    async def _apply(self, program: Program, wanted: _DesiredState, problems: list[str]) -> None:
         haproxy = self.haproxy
         worker = await haproxy.api.worker()
         site = await asyncio.to_thread(self._site, wanted, problems, is_running=worker is not None)
@@ -271,7 +271,7 @@ class IngressController:
             "HAProxy started" if worker is None else "HAProxy reloaded", version=program.version
         )
 
-    def _site(self, wanted: _Wanted, problems: list[str], *, is_running: bool) -> Site:
+    def _site(self, wanted: _DesiredState, problems: list[str], *, is_running: bool) -> Site:
         """Blocking."""
         self.haproxy.create_directories()
         proxy, operator_bundles = wanted.proxy, []

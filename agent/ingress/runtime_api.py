@@ -82,8 +82,8 @@ class RuntimeApi:
         for line in changes(await self._states(), wanted):
             await self.command(line)
         states = await self._states()
-        if left := next(changes(states, wanted), None):
-            raise HaproxyError(f"HAProxy did not apply the command: {left}")
+        if remaining := next(changes(states, wanted), None):
+            raise HaproxyError(f"HAProxy did not apply the command: {remaining}")
         drained = [f"del server {key[0]}/{key[1]}" for key in states if key not in wanted]
         return not all(["deleted" in await self.command(line) for line in drained])
 

@@ -261,9 +261,9 @@ class AllocNetworks:
                 alloc_id=record.container,
                 error="; ".join(failures),
             )
-        wanted = addresses(record)
+        desired = addresses(record)
         fresh = msgspec.structs.replace(
-            record, result=None, arguments={**record.arguments, "IP": wanted[0]} if wanted else {}
+            record, result=None, arguments={**record.arguments, "IP": desired[0]} if desired else {}
         )
         for step in range(self.steps(record)):
             fresh = self.add(fresh, step)

@@ -118,10 +118,10 @@ def plugin_input(
     chain: Chain, plugin: dict[str, Any], runtime: dict[str, Any], previous: dict[str, Any] | None
 ) -> dict[str, Any]:
     """Build one plugin's input. runtime: values by capability, of which the plugin gets those that it declares."""
-    wanted = {name for name, on in (plugin.get("capabilities") or {}).items() if on}
+    enabled = {name for name, enabled in (plugin.get("capabilities") or {}).items() if enabled}
     config = {key: value for key, value in plugin.items() if key != "capabilities"}
     config |= {"name": chain["name"], "cniVersion": chain["cniVersion"]}
-    if runtime_config := {name: value for name, value in runtime.items() if name in wanted}:
+    if runtime_config := {name: value for name, value in runtime.items() if name in enabled}:
         config["runtimeConfig"] = runtime_config
     if previous:
         config["prevResult"] = previous

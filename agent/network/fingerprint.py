@@ -51,7 +51,7 @@ class NetworkFingerprint:
         self._settings = settings
         self._plugins = plugins
         self._firewall = firewall
-        self._worked_with: dict[str, str] | None = None
+        self._last_working: dict[str, str] | None = None
         self._logged_reason = ""
 
     def __call__(self, config: FingerprintConfig) -> Part:  # noqa: ARG002
@@ -80,9 +80,9 @@ class NetworkFingerprint:
             return "the agent must run as root to create network namespaces"
         if conflict := overlap(self._settings):
             return conflict
-        if versions == self._worked_with:
+        if versions == self._last_working:
             return ""
-        self._worked_with = None
+        self._last_working = None
         for name in NEEDED:
             try:
                 self._plugins.find(name)
@@ -102,7 +102,7 @@ class NetworkFingerprint:
             except PluginError as error:
                 failures.append(f"with {variant}: {error.message}")
             else:
-                self._worked_with = versions
+                self._last_working = versions
                 return ""
         return "; ".join(dict.fromkeys(failures))
 

@@ -155,10 +155,10 @@ class Firewall:
     def redirect(self, inside: str, ports: list[tuple[str, int, int]]) -> None:
         """Within a namespace, redirect connections for an address and port to another port. Raises PluginError."""
         present = self._run(["iptables", "-w", "-t", "nat", "-S", "OUTPUT"], inside) or ""
-        for address, port, instead in ports:
-            if f"--to-destination {address}:{instead}\n" not in present:
+        for address, port, target in ports:
+            if f"--to-destination {address}:{target}\n" not in present:
                 rule = ["-d", address, "-p", "tcp", "--dport", str(port), "-j", "DNAT"]
-                rule += ["--to-destination", f"{address}:{instead}"]
+                rule += ["--to-destination", f"{address}:{target}"]
                 self._run(["iptables", "-w", "-t", "nat", "-A", "OUTPUT", *rule], inside)
 
     def alias_ports(self, inside: str, aliases: list[tuple[str, int, int]]) -> None:
@@ -185,14 +185,14 @@ class Firewall:
         nat = ["iptables", "-w", "-t", "nat"]
         listed = (self._run([*nat, "-S", "OUTPUT"], inside) or "").splitlines()
         present = [line for line in listed if f"--comment {purpose} " in line]
-        wanted = [
+        desired = [
             f"-A OUTPUT -d {diversion.network} -p {diversion.protocol} "
             + (f"-m {diversion.protocol} --dport {diversion.port} " if diversion.port else "")
             + f"-m comment --comment {purpose} -j DNAT --to-destination 127.0.0.1:{diversion.to}"
             for diversion in rules
         ]
-        changes = [line for line in wanted if line not in present]
-        changes += [line.replace("-A", "-D", 1) for line in present if line not in wanted]
+        changes = [line for line in desired if line not in present]
+        changes += [line.replace("-A", "-D", 1) for line in present if line not in desired]
         for line in changes:
             self._run([*nat, *line.split()], inside)
 

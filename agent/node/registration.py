@@ -35,7 +35,7 @@ READY = "ready"
 _CALL_TIMEOUT_S = 10.0
 _DEFAULT_TTL_S = 10.0
 _PROBE_RETRY_S = 2.0
-_ANSWER_S = 1.0
+_RESPONSE_WAIT_S = 1.0
 _REJECTIONS = (ConflictError, InvalidRequestError, PermissionDeniedError)
 
 Fingerprint = Callable[[], Awaitable[Node]]
@@ -95,7 +95,9 @@ class Registration:
         self._last_fingerprint = Node()
         self._node = Node()
         self._registered: Node | None = None
-        self._doubts = 0  # how many times the servers may have lost an acknowledged registration
+        self._invalidations = (
+            0  # how many times the servers may have lost an acknowledged registration
+        )
         self._status = INITIALIZING
         self._wake = asyncio.Event()
         self._contact_s = clock.monotonic()
@@ -147,7 +149,7 @@ class Registration:
     def request_reregistration(self) -> None:
         """Re-register as soon as possible, even if the servers acknowledged the last registration."""
         self._registered = None
-        self._doubts += 1
+        self._invalidations += 1
         self._wake.set()
 
     def request_heartbeat(self) -> None:
@@ -158,9 +160,9 @@ class Registration:
         """Register, then send heartbeats forever."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._heartbeat_loop(), name="heartbeat")
-            group.create_task(self._look_again(), name="fingerprint")
+            group.create_task(self._refresh_periodically(), name="fingerprint")
 
-    async def _look_again(self) -> None:
+    async def _refresh_periodically(self) -> None:
         while True:
             drivers = (self._last_fingerprint.drivers or {}).values()
             timed_out = any(driver.health_description == PROBE_TIMED_OUT for driver in drivers)
@@ -194,9 +196,9 @@ class Registration:
     async def _register_or_heartbeat(self) -> float:
         """Register if needed, or else send a heartbeat. Returns the seconds until the next one."""
         if self._registered is None or not same(self._node, self._registered):
-            node, doubts = self._node, self._doubts
+            node, invalidations = self._node, self._invalidations
             reply = await self._register(node)
-            if doubts == self._doubts:
+            if invalidations == self._invalidations:
                 self._registered = node
             await self._on_server_reply(reply)
             if self._status == READY:
@@ -245,7 +247,7 @@ class Registration:
         self._ttl_s = ttl_s
         pause_s = ttl_s * self._entropy.uniform(0.5, 0.75)
         # Silence between heartbeats is normal; only an unanswered heartbeat counts.
-        self._next_within_s = pause_s + _ANSWER_S
+        self._next_within_s = pause_s + _RESPONSE_WAIT_S
         return pause_s
 
 

@@ -84,7 +84,7 @@ class Overlay:
         self._probe_at_s = self._check_at_s = self._rotate_at_s = 0.0
         self._conflict = self._claim_problem = ""
         self._uplink_mtu = 0
-        self._wanted: Endpoint | None = None
+        self._desired: Endpoint | None = None
         self._is_current = False
 
     def hear(self, *, exists: bool) -> None:
@@ -152,10 +152,10 @@ class Overlay:
         while True:
             await self._updated.wait()
             self._updated.clear()
-            node, wanted = self._proof(), self._wanted
+            node, desired = self._proof(), self._desired
             own_subnet = self._table.of_node(node.node_id)
-            if wanted is None or (
-                own_subnet.endpoint == wanted if own_subnet else not self._table.config.enabled
+            if desired is None or (
+                own_subnet.endpoint == desired if own_subnet else not self._table.config.enabled
             ):
                 self._claim_problem = ""
                 continue
@@ -163,7 +163,7 @@ class Overlay:
             request = SubnetClaimRequest(
                 node_id=node.node_id,
                 secret_id=node.secret_id,
-                endpoint=wanted,
+                endpoint=desired,
                 in_use=member.subnet if member else "",
                 can_wait=self._rotation_can_wait(),
             )
@@ -187,10 +187,10 @@ class Overlay:
             own_subnet is not None
             and len(self._keys) > 1
             and own_subnet.endpoint.public_key == self._keys[0].public
-            and self._wanted is not None
-            and self._wanted.public_key == self._keys[-1].public
+            and self._desired is not None
+            and self._desired.public_key == self._keys[-1].public
             and (own_subnet.endpoint.address, own_subnet.endpoint.vxlan)
-            == (self._wanted.address, self._wanted.vxlan)
+            == (self._desired.address, self._desired.vxlan)
             and self._clock.now_ns() - self._keys[0].created_ns < 2 * self._settings.key_rotation
         )
 
@@ -246,7 +246,7 @@ class Overlay:
         own_subnet = self._table.of_node(node_id)
         address = self._settings.address or self._node_address()
         if obstacle := self._obstacle(address):
-            self._wanted = None
+            self._desired = None
             return None, obstacle
         is_due = self._clock.monotonic() >= self._check_at_s
         if is_due:
@@ -257,14 +257,14 @@ class Overlay:
         lacks_tunnels = self._settings.enabled and not tunnels
         problem = self._without_tunnels() if lacks_tunnels else self._conflict
         if own_subnet is None and (problem or not config.enabled):
-            self._wanted = None
+            self._desired = None
             self._kernel.disconnect()
             return None, problem
         self._kernel.acquire(node_id)
         key, next_key = self._select_keys(
             own_subnet.endpoint.public_key if own_subnet else "", tunnels
         )
-        self._wanted = Endpoint(
+        self._desired = Endpoint(
             address=address, public_key=next_key.public if next_key else "", vxlan=VXLAN in tunnels
         )
         if own_subnet is None or not tunnels:
@@ -275,8 +275,8 @@ class Overlay:
         )
         member = Member(config=config, subnet=own_subnet.subnet, tunnels=tunnels, mtu=mtu)
         keepalive = self._settings.behind_nat or len(self._table.subnets) <= KEEPALIVE_NODES
-        wanted = (member, address, key)
-        if wanted == self._configured:
+        desired = (member, address, key)
+        if desired == self._configured:
             try:
                 self._kernel.update(member, _merged(self._unapplied), keepalive=keepalive)
                 if not is_due or self._kernel.is_intact(member):
@@ -293,7 +293,7 @@ class Overlay:
             keepalive=keepalive,
             moved=_merged(self._unapplied),
         )
-        self._configured = wanted
+        self._configured = desired
         return member, problem
 
     def _while_unassigned(self, *, has_tunnels: bool) -> Member | None:

@@ -18,7 +18,7 @@ from nomadpy.models.network.overlay import ClusterNetwork
 from nomadpy.runtime.errors import DefiniteError
 
 _TIMEOUT_S = 60.0
-_OWN = (BRIDGE, WIREGUARD, VXLAN)
+_MANAGED_INTERFACES = (BRIDGE, WIREGUARD, VXLAN)
 _PACKAGES = {"ip": "iproute2", "bridge": "iproute2", "nft": "nftables", "wg": "wireguard-tools"}
 _SHORTEST_SPECIFIC_PREFIX = 8
 """Shorter prefixes are default routes in disguise, such as a VPN's 0.0.0.0/1."""
@@ -90,9 +90,9 @@ def conflict(config: ClusterNetwork) -> str:
     ]
     in_use += [route for route in routes() if route[1].prefixlen >= _SHORTEST_SPECIFIC_PREFIX]
     for flag, cidr in (("cidr", config.cidr), ("service-cidr", config.service_cidr)):
-        wanted = IPv4Network(cidr)
+        target = IPv4Network(cidr)
         for name, network in in_use:
-            if name not in _OWN and network.overlaps(wanted):
+            if name not in _MANAGED_INTERFACES and network.overlaps(target):
                 return (
                     f"{network} on interface {name} overlaps {cidr}: choose a free range with "
                     f"`nomadpy network enable -{flag}`"

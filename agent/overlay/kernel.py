@@ -221,12 +221,12 @@ def _wireguard_lines(
     """Return the lines that make the kernel's peers match, keeping the sessions and endpoints of those that do."""
     present = set(run("wg", "show", WIREGUARD, "peers").split())
     former = {new.subnet: old for old, new in moved if new is not None}
-    wanted = [peer for peer in peers if plan.tunnel_to(member, peer) == WIREGUARD]
+    desired = [peer for peer in peers if plan.tunnel_to(member, peer) == WIREGUARD]
     changes: list[Change] = [
         (former.get(peer.subnet, peer) if peer.endpoint.public_key in present else None, peer)
-        for peer in wanted
+        for peer in desired
     ]
-    unwanted = sorted(present - {peer.endpoint.public_key for peer in wanted})
+    unwanted = sorted(present - {peer.endpoint.public_key for peer in desired})
     lines = plan.batch_for(member, changes, keepalive=keepalive).wg
     return [*(f"peer {key} remove" for key in unwanted), *lines]
 
@@ -234,10 +234,10 @@ def _wireguard_lines(
 def _has_interfaces(member: Member) -> bool:
     stats, addresses = psutil.net_if_stats(), psutil.net_if_addrs()
     for name in (BRIDGE, *member.tunnels):
-        wanted = {member.gateway, *([plan.mac_of(member.subnet)] if name == VXLAN else [])}
+        desired = {member.gateway, *([plan.mac_of(member.subnet)] if name == VXLAN else [])}
         if name not in stats or "up" not in stats[name].flags.split(","):
             return False
-        if not wanted <= {entry.address for entry in addresses.get(name, ())}:
+        if not desired <= {entry.address for entry in addresses.get(name, ())}:
             return False
     return True
 

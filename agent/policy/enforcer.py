@@ -219,7 +219,7 @@ class PolicyEnforcer:
             try:
                 is_current = await self._fetch(allow_stale=is_current)
                 await self._apply_or_warn()
-                await self._bind_forgotten()
+                await self._bind_untracked()
             except NomadError as error:
                 log.warning("failed to fetch network policy", error=error.message)
                 is_current = False
@@ -250,7 +250,7 @@ class PolicyEnforcer:
         self._changes.beat()
         return True
 
-    async def _bind_forgotten(self) -> None:
+    async def _bind_untracked(self) -> None:
         """Bind the running allocations that the servers lost track of, as in a snapshot restore."""
         for port in list(self._state.ports.values()):
             if port not in self._binding and self._state.view.endpoint_of(port) is None:

@@ -23,7 +23,7 @@ class Names:
 
     def __init__(self) -> None:
         self._known: dict[str, tuple[float, str]] = {}
-        self._turns_s: dict[str, float] = {}
+        self._last_served_s: dict[str, float] = {}
 
     async def resolved(self, services: list[ProxiedService]) -> list[ProxiedService]:
         """Return the services with IP addresses only. An instance without a known and permitted address is left out.
@@ -39,7 +39,9 @@ class Names:
                         instance.forbidden_cidr
                     )
         self._known = {name: self._entry(name) for names in hostnames.values() for name in names}
-        self._turns_s = {namespace: self._turns_s.get(namespace, -1.0) for namespace in hostnames}
+        self._last_served_s = {
+            namespace: self._last_served_s.get(namespace, -1.0) for namespace in hostnames
+        }
         await self._refresh(hostnames)
         return [
             self._with_addresses(service) if service.namespace in hostnames else service
@@ -54,15 +56,15 @@ class Names:
         """hostnames: the forbidden CIDR block of each host name, by namespace."""
         loop = asyncio.get_running_loop()
         deadline_s = loop.time() + _LOOKUP_S
-        for namespace in sorted(hostnames, key=self._turns_s.__getitem__):
+        for namespace in sorted(hostnames, key=self._last_served_s.__getitem__):
             for name in sorted(hostnames[namespace], key=self._entry):
-                asked_s, address = self._entry(name)
-                if not asked_s + RESOLVED_S <= loop.time() < deadline_s:
+                queried_s, address = self._entry(name)
+                if not queried_s + RESOLVED_S <= loop.time() < deadline_s:
                     break
                 # After a failure, the last known address may still be valid.
                 address = await _look_up(name) or address
                 self._known[name] = (loop.time(), address)
-                self._turns_s[namespace] = loop.time()
+                self._last_served_s[namespace] = loop.time()
                 if is_within(hostnames[namespace][name], address):
                     log.warning(
                         "ignoring service address that resolves into the cluster network",

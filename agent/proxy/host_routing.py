@@ -50,7 +50,7 @@ class WebPort:
     def __init__(
         self, around: Surroundings, find: Find, permits: Permits = lambda _service, _caller: True
     ) -> None:
-        self._around = around
+        self._surroundings = around
         self._find = find
         self._permits = permits
         self._certificate: tuple[tuple[str, int], ssl.SSLContext] | None = None
@@ -63,7 +63,7 @@ class WebPort:
     ) -> None:
         """Accept a connection that starts with a PROXY protocol line, which HAProxy sends in one piece."""
         prepare(client)
-        selector = self._around.selector
+        selector = self._surroundings.selector
 
         def read_header(_: int) -> None:
             try:
@@ -85,8 +85,8 @@ class WebPort:
     def accept(self, client: socket.socket, caller: Resident | None, address: str = "") -> None:
         """Accept a connection and wait for its hostname. address: where it reached HAProxy, if it did."""
         prepare(client)
-        selector = self._around.selector
-        timeout = self._around.loop.call_later(FIRST_BYTES_S, self._reject, client, b"")
+        selector = self._surroundings.selector
+        timeout = self._surroundings.loop.call_later(FIRST_BYTES_S, self._reject, client, b"")
 
         def peek_hostname(_: int) -> None:
             data, name = b"", None
@@ -117,7 +117,7 @@ class WebPort:
             selector.drop(client.fileno())
             client.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, 1)
             if data[0] == HANDSHAKE and self.certificate and not address:
-                self._around.tasks.create_task(
+                self._surroundings.tasks.create_task(
                     self._terminate_tls(client, service, caller), name="tls"
                 )
             else:
@@ -126,7 +126,7 @@ class WebPort:
         selector.handle(client.fileno(), READ, peek_hostname)
 
     def _reject(self, client: socket.socket, response: bytes) -> None:
-        self._around.selector.drop(client.fileno())
+        self._surroundings.selector.drop(client.fileno())
         with contextlib.suppress(OSError):
             # Drain unread data, which would otherwise reset the connection and lose the response.
             client.recv(MAX_BYTES)
@@ -137,7 +137,7 @@ class WebPort:
         self, client: socket.socket, service: Service, caller: Resident | None
     ) -> None:
         """Terminate the client's TLS and relay plaintext to the instance through a socket pair."""
-        loop = self._around.loop
+        loop = self._surroundings.loop
         tls_end, relay_end = socket.socketpair()
         try:
             reader = asyncio.StreamReader(limit=CHUNK_BYTES)
@@ -155,7 +155,7 @@ class WebPort:
             return
         service.accept(relay_end, caller)
         writer = asyncio.StreamWriter(transport, protocol, reader, loop)
-        await _copy_both_ways((reader, writer), inner)
+        await _copy_bidirectional((reader, writer), inner)
 
     def _context(self) -> ssl.SSLContext:
         """Raises OSError for an unusable certificate file. A renewed certificate applies to the next connection."""
@@ -168,7 +168,7 @@ class WebPort:
         return self._certificate[1]
 
 
-async def _copy_both_ways(client: _Streams, instance: _Streams) -> None:
+async def _copy_bidirectional(client: _Streams, instance: _Streams) -> None:
     """Copy until both sides reach EOF or one fails."""
     try:
         async with asyncio.TaskGroup() as group:

@@ -52,13 +52,13 @@ def _without_port(value: bytes) -> str:
 
 def _tls_host(data: bytes) -> str | None:
     """Return the server name in a ClientHello, which may span records. Raises IndexError if more data is needed."""
-    hello, place = bytearray(), 0
-    while place < len(data):
-        if data[place] != HANDSHAKE:
+    hello, position = bytearray(), 0
+    while position < len(data):
+        if data[position] != HANDSHAKE:
             raise NoNameError("the TLS handshake does not begin with a ClientHello")
-        size = _number(data, place + 3, 2)
-        hello += data[place + 5 : place + 5 + size]
-        place += 5 + size
+        size = _number(data, position + 3, 2)
+        hello += data[position + 5 : position + 5 + size]
+        position += 5 + size
         if len(hello) >= 4 and len(hello) >= 4 + _number(hello, 1, 3):
             return _server_name(bytes(hello[: 4 + _number(hello, 1, 3)]))
     return None

@@ -47,22 +47,22 @@ class Listening:
         self._datagrams: dict[Listener, Datagrams] = {}
         self._loop = loop
         self._accept = accept
-        self._wanted: Mapping[Listener, ServiceKey] = {}
+        self._desired: Mapping[Listener, ServiceKey] = {}
         self._sockets: dict[Listener, socket.socket] = {}
-        self._handed: dict[Listener, socket.socket] = {}
+        self._handed_over: dict[Listener, socket.socket] = {}
         self.problems: dict[Listener, str] = {}
 
     def adopt(
         self, sockets: Mapping[Listener, socket.socket], wanted: Mapping[Listener, ServiceKey]
     ) -> None:
         """Take over sockets that another process has opened for these services."""
-        self._wanted = wanted
+        self._desired = wanted
         for listener, sock in sockets.items():
             self._serve(listener, sock)
 
     def follow(self, wanted: Mapping[Listener, ServiceKey]) -> None:
         """Open and close listeners to match `wanted`. Failures are recorded in `faults` and retried by the next call."""
-        self._wanted = wanted
+        self._desired = wanted
         closed, opened = changes(self._sockets, wanted)
         for listener in closed:
             self._close(listener)
@@ -82,19 +82,19 @@ class Listening:
         """Stop accepting, and return the sockets so that another process can continue serving them."""
         for listener, sock in self._sockets.items():
             self._stop_reading(listener, sock)
-        self._handed, self._sockets = self._sockets, {}
-        return self._handed
+        self._handed_over, self._sockets = self._sockets, {}
+        return self._handed_over
 
     def resume(self) -> None:
         """Resume accepting after a failed handover."""
-        self.adopt(self._handed, self._wanted)
+        self.adopt(self._handed_over, self._desired)
 
     def _serve(self, listener: Listener, sock: socket.socket) -> None:
         sock.setblocking(False)
         self._sockets[listener] = sock
         if listener.protocol == "udp":
             self._datagrams[listener] = self._serve_datagrams(
-                sock, lambda: self._wanted[listener], listener
+                sock, lambda: self._desired[listener], listener
             )
             return
         self._loop.add_reader(sock, self._accept_from, listener, sock)
@@ -112,7 +112,7 @@ class Listening:
                     return
                 # The client has already disconnected.
                 continue
-            self._accept(self._wanted[listener], client, listener, address[0] if address else "")
+            self._accept(self._desired[listener], client, listener, address[0] if address else "")
 
     def _resume(self, listener: Listener, sock: socket.socket) -> None:
         if self._sockets.get(listener) is sock:

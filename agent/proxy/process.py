@@ -75,24 +75,24 @@ class ProxyProcess:
         self._table = Table()
         self._alarms = 0
         self._alarmed = asyncio.Event()
-        self._around = Surroundings(selector, tasks, self._alarm)
+        self._surroundings = Surroundings(selector, tasks, self._alarm)
         self._services: dict[ServiceKey, Service] = {}
         self._past: dict[ServiceKey, ServiceStats] = {}
-        self._listening = Listening(self._around.loop, self._accept, self._datagrams)
+        self._listening = Listening(self._surroundings.loop, self._accept, self._datagrams)
         self._names = NameServer(tasks)
         self._name_listening = Listening(
-            self._around.loop,
+            self._surroundings.loop,
             lambda _key, client, listener, _address: self._names.accept(client, listener.inside),
             lambda sock, _key, listener: self._names.datagrams(sock, listener.inside),
         )
-        self._web = WebPort(self._around, self._service_for_host, self._may_name)
+        self._web = WebPort(self._surroundings, self._service_for_host, self._may_name)
         self._exposed = ExposedPaths(tasks, dial_inside)
         self._virtual: dict[str, dict[str, str]] = {}
         self._peers = Peers(
             selector,
             tasks,
-            self._around.certificates,
-            lambda: self._around.residents,
+            self._surroundings.certificates,
+            lambda: self._surroundings.residents,
             lambda key: self._services[key].spec if key in self._services else None,
             dial_inside,
         )
@@ -107,12 +107,12 @@ class ProxyProcess:
             serving = group.create_task(requests.serve(), name="control")
             if before is not None:
                 await self._follow(before)
-            looking = group.create_task(self._periodic_check(), name="look")
+            checker = group.create_task(self._periodic_check(), name="look")
             reaping = group.create_task(close_dead_relays(), name="dead peers")
             await self._finished.wait()
             reaping.cancel()
             serving.cancel()
-            looking.cancel()
+            checker.cancel()
 
     async def _predecessor(self) -> Table | None:
         handover = await control.take_over()
@@ -142,7 +142,7 @@ class ProxyProcess:
         elif request.op == "hand_over":
             return self._hand_over()
         elif request.op == "stop":
-            self._around.loop.call_later(0.1, self._finished.set)
+            self._surroundings.loop.call_later(0.1, self._finished.set)
         elif request.op == "status" and request.wait_s and request.alarms == self._alarms:
             try:
                 async with asyncio.timeout(request.wait_s):
@@ -217,7 +217,7 @@ class ProxyProcess:
 
     def _define(self, table: Table) -> None:
         self._table = table
-        self._around.residents = {resident.alloc_id: resident for resident in table.residents}
+        self._surroundings.residents = {resident.alloc_id: resident for resident in table.residents}
         self._virtual = {
             namespace: {
                 at: name for name, at in virtual_addresses(table.services, namespace).items()
@@ -226,20 +226,20 @@ class ProxyProcess:
                 resident.namespace for resident in table.residents if resident.transparent
             }
         }
-        self._around.preserving = table.preserving
-        self._around.identities = table.identities
+        self._surroundings.preserving = table.preserving
+        self._surroundings.identities = table.identities
         self._web.certificate = table.web_certificate
         self._web.reject_plain_http = table.reject_plain_http
         if table.dns is not None:
             self._names.follow(table, table.dns)
-        self._around.certificates.keep(self._around.residents)
-        wanted = {key_of(spec): spec for spec in table.services}
+        self._surroundings.certificates.keep(self._surroundings.residents)
+        desired = {key_of(spec): spec for spec in table.services}
         for key in listeners(table).values():
             if key not in (WEB, VIRTUAL, EXPOSED):
                 # For an upstream that is not registered yet.
                 missing = ProxiedService(namespace=key[0], name=key[1], meshed=True)
-                wanted.setdefault(key, missing)
-        for key in [key for key in self._services if key not in wanted]:
+                desired.setdefault(key, missing)
+        for key in [key for key in self._services if key not in desired]:
             removed = self._services.pop(key)
             removed.give_up()
             # Its connections continue, and the service may return.
@@ -247,12 +247,12 @@ class ProxyProcess:
         quiet = [key for key, stats in self._past.items() if not stats.open]
         for key in quiet[: max(len(self._past) - MAX_PAST, 0)]:
             del self._past[key]
-        for key, spec in wanted.items():
+        for key, spec in desired.items():
             if key in self._services:
                 self._services[key].replace(spec)
             else:
                 stats = self._past.pop(key, None) or ServiceStats()
-                self._services[key] = Service(spec, stats, self._around)
+                self._services[key] = Service(spec, stats, self._surroundings)
 
     def _accept(
         self, key: ServiceKey, client: socket.socket, listener: Listener, address: str
@@ -266,7 +266,7 @@ class ProxyProcess:
             self._web.accept(client, caller)
         elif key == EXPOSED:
             self._exposed.accept(client, caller, listener.port)
-            self._around.selector.attend()
+            self._surroundings.selector.attend()
         elif key == VIRTUAL:
             self._accept_virtual(client, caller)
         elif listener.inside and not may_find(self._table, caller, self._services[key].spec):
@@ -288,7 +288,7 @@ class ProxyProcess:
     def _datagrams(
         self, sock: socket.socket, key: Callable[[], ServiceKey], _listener: Listener
     ) -> Datagrams:
-        return Datagrams(sock, lambda: self._services[key()], self._around.selector)
+        return Datagrams(sock, lambda: self._services[key()], self._surroundings.selector)
 
     def _service_for_host(self, name: str, address: str) -> Service | None:
         key = service_named(self._table, name, address)
@@ -298,7 +298,7 @@ class ProxyProcess:
         self._alarms += 1
         self._alarmed.set()
         self._alarmed = asyncio.Event()
-        self._around.selector.attend()
+        self._surroundings.selector.attend()
 
     async def _periodic_check(self) -> None:
         """Exit if the directory is removed, or once the last connection closes after a handover."""

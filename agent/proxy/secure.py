@@ -16,7 +16,7 @@ from nomadpy.runtime.event_loop.relay_selector import READ, RelaySelector
 
 CHUNK_BYTES = 64 * 1024
 _LENGTH_BYTES = 4
-_NO_MORE = bytes(_LENGTH_BYTES)
+_END_MARKER = bytes(_LENGTH_BYTES)
 
 _T = TypeVar("_T")
 
@@ -42,7 +42,7 @@ async def step(sock: ssl.SSLSocket, act: Callable[[], _T]) -> _T:
 class SecureEnd(End):
     """The side of a relayed connection that faces another proxy. Data is framed in chunks; see peers.py."""
 
-    __slots__ = ("_left", "_length", "_sent_all", "_tls")
+    __slots__ = ("_length", "_remaining_bytes", "_sent_all", "_tls")
 
     def __init__(
         self, sock: socket.socket, selector: RelaySelector, relay: Relay, *, is_client: bool
@@ -53,7 +53,7 @@ class SecureEnd(End):
         self._write = self._put
         self._tls = sock
         # The bytes remaining in the current chunk, and the partial length prefix of the next.
-        self._left = 0
+        self._remaining_bytes = 0
         self._length = b""
         self._sent_all = False
 
@@ -95,7 +95,7 @@ class SecureEnd(End):
         if not self._sent_all:
             self._sent_all = True
             try:
-                if not self._put_or_keep(_NO_MORE):
+                if not self._put_or_keep(_END_MARKER):
                     return
             except OSError:
                 self._relay.abort()
@@ -132,19 +132,19 @@ class SecureEnd(End):
         """Forward the chunks' payloads. Returns False if a chunk is too long."""
         at, parts, is_last = 0, [], False
         while at < count and not is_last:
-            if self._left:
-                size = min(self._left, count - at)
+            if self._remaining_bytes:
+                size = min(self._remaining_bytes, count - at)
                 parts.append(BUFFER_VIEW[at : at + size])
-                self._left -= size
+                self._remaining_bytes -= size
                 at += size
                 continue
             size = min(_LENGTH_BYTES - len(self._length), count - at)
             self._length += BUFFER_VIEW[at : at + size]
             at += size
             if len(self._length) == _LENGTH_BYTES:
-                self._left, self._length = int.from_bytes(self._length, "big"), b""
-                is_last = not self._left
-                if self._left > CHUNK_BYTES:
+                self._remaining_bytes, self._length = int.from_bytes(self._length, "big"), b""
+                is_last = not self._remaining_bytes
+                if self._remaining_bytes > CHUNK_BYTES:
                     return False
         if parts:
             self.pass_on(parts[0] if len(parts) == 1 else memoryview(b"".join(parts)))

@@ -64,7 +64,7 @@ class Service:
         self.around = around
         self.connections: dict[str, int] = {}
         self.resting = Cooldowns(around.loop.time)
-        self._turn = 0
+        self._round_robin_index = 0
         self._waiting: dict[Opening, None] = {}
 
     def replace(self, spec: ProxiedService) -> None:
@@ -101,12 +101,12 @@ class Service:
         instance = choose(
             spec.instances,
             spec.balance,
-            self._turn,
+            self._round_robin_index,
             self.connections,
             tried=tried,
             resting=self.resting,
         )
-        self._turn += 1
+        self._round_robin_index += 1
         if instance is not None:
             self.resting.chosen(instance.id)
         return instance
@@ -169,14 +169,14 @@ class Service:
 
         # Retry only once, so that a request that crashes an instance cannot crash them all.
         repeated = None if request else send_again
-        ended = self.begin(instance)
+        on_done = self.begin(instance)
         ends = (End, SecureEnd if isinstance(there, ssl.SSLSocket) else End)
         Relay(
             client,
             there,
             self.around.selector,
             self.stats,
-            ended,
+            on_done,
             repeated,
             request,
             ends,
@@ -190,15 +190,15 @@ class Service:
         stats.open += 1
         self.connections[identity] = self.connections.get(identity, 0) + 1
 
-        def ended() -> None:
+        def on_done() -> None:
             stats.open -= 1
-            left = self.connections[identity] - 1
-            if left:
-                self.connections[identity] = left
+            remaining = self.connections[identity] - 1
+            if remaining:
+                self.connections[identity] = remaining
             else:
                 del self.connections[identity]
 
-        return ended
+        return on_done
 
 
 class Opening:
@@ -401,7 +401,7 @@ def dial(address: str, port: int) -> socket.socket:
 
 def dial_inside(resident: Resident, port: int) -> socket.socket:
     """Connect to a port in an allocation's network from within, as its own tasks do. Raises OSError."""
-    refused = OSError(errno.ECONNREFUSED, os.strerror(errno.ECONNREFUSED))
+    error = OSError(errno.ECONNREFUSED, os.strerror(errno.ECONNREFUSED))
     for address in ("127.0.0.1", *resident.addresses):
         family = socket.AF_INET6 if ":" in address else socket.AF_INET
         kind = socket.SOCK_STREAM | socket.SOCK_NONBLOCK
@@ -412,7 +412,7 @@ def dial_inside(resident: Resident, port: int) -> socket.socket:
         if failed in (0, errno.EINPROGRESS) and is_connected(sock):
             return sock
         sock.close()
-    raise refused
+    raise error
 
 
 def is_connected(sock: socket.socket) -> bool:

@@ -204,11 +204,11 @@ def listeners(table: Table) -> dict[Listener, ServiceKey]:
 
 def split(table: Table) -> tuple[dict[Listener, ServiceKey], list[Listener]]:
     """The listeners that the process may open, and those at ports of the agent or of its ingress."""
-    wanted = listeners(table)
+    desired = listeners(table)
     reserved = [
-        listener for listener in wanted if not listener.inside and listener.port in table.kept
+        listener for listener in desired if not listener.inside and listener.port in table.kept
     ]
-    allowed = {listener: key for listener, key in wanted.items() if listener not in reserved}
+    allowed = {listener: key for listener, key in desired.items() if listener not in reserved}
     for service in table.services:
         if _takes_ingress(table, service):
             reserved += _own_listeners(table, service)
@@ -235,16 +235,16 @@ def _takes_ingress(table: Table, service: ProxiedService) -> bool:
 def name_listeners(table: Table) -> dict[Listener, ServiceKey]:
     """Return the DNS listeners, except where a service uses the same address and port."""
     addresses = table.dns.listen if table.dns is not None else ()
-    wanted = [Listener(kind, *address) for address in addresses for kind in ("udp", "tcp")]
+    desired = [Listener(kind, *address) for address in addresses for kind in ("udp", "tcp")]
     if table.dns is not None and table.dns.consul:
-        wanted += [
+        desired += [
             Listener(kind, *INSIDE, resident.inside, resident.made)
             for resident in table.residents
             if resident.gateway
             for kind in ("udp", "tcp")
         ]
     in_use = listeners(table)
-    return {listener: NAMES for listener in wanted if listener not in in_use}
+    return {listener: NAMES for listener in desired if listener not in in_use}
 
 
 def changes(

@@ -15,7 +15,7 @@ from nomadpy.runtime import logs
 
 log = logs.get(__name__)
 
-_CLEAN_MOST_S = 300.0
+_MAX_CLEANUP_S = 300.0
 
 
 class AllocCleanup:
@@ -74,7 +74,7 @@ class AllocCleanup:
 
     async def retry(self, until: Callable[[], bool]) -> None:
         """Retry a failed cleanup until it succeeds or `until` is true."""
-        backoff = Backoff(self._context.entropy, first_s=1.0, most_s=_CLEAN_MOST_S)
+        backoff = Backoff(self._context.entropy, first_s=1.0, most_s=_MAX_CLEANUP_S)
         while not until() and not (
             self._hooks.is_clean and all(runner.is_clean for runner in self._tasks)
         ):

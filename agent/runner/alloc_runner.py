@@ -121,7 +121,7 @@ class AllocRunner:
         self._cleanup = AllocCleanup(
             context, record.alloc.id, list(self.tasks.values()), self._hooks
         )
-        self._take_over_desire()
+        self._apply_desired_status()
 
     # -- status ------------------------------------------------------------------------------------
 
@@ -213,7 +213,7 @@ class AllocRunner:
         if reconnected:
             now_ns = self._context.clock.now_ns()
             self.note_running(events.reconnected(now_ns))
-        self._take_over_desire()
+        self._apply_desired_status()
         self.updates.beat()
         self._changes.beat()
 
@@ -294,7 +294,7 @@ class AllocRunner:
     async def run(self) -> None:
         """Run the allocation to completion."""
         try:
-            if self._is_over(self.states()):
+            if self._all_tasks_dead(self.states()):
                 self.restored.set()
                 await self._cleanup.clean_up()
             else:
@@ -370,7 +370,7 @@ class AllocRunner:
                 self._log.warning("failed to prepare allocation", error=cause.message)
                 is_temporary = isinstance(cause, SetupError) and cause.recoverable
                 should_retry = self.resumed or (is_temporary and attempt < _ATTEMPTS)
-                if not should_retry or await self._ends_within(backoff.next_s()):
+                if not should_retry or await self._stops_within(backoff.next_s()):
                     self._hooks.give_up(cause.message)
                     return False
                 attempt += 1
@@ -413,7 +413,7 @@ class AllocRunner:
             upcoming = self._changes.upcoming
             states = self.states()
             self._report(self.client_update())
-            if self._is_over(states):
+            if self._all_tasks_dead(states):
                 return
             self._decide_end(states)
             self._start_due_tasks(states)
@@ -441,11 +441,11 @@ class AllocRunner:
         if not self._may_begin and self._end is None:
             return
         allowed = lifecycle.may_start(self.definitions(), states)
-        worked = any(runner.machine.record.attempt for runner in self.tasks.values())
+        has_run = any(runner.machine.record.attempt for runner in self.tasks.values())
         for task in self.definitions():
             runner = self.tasks[task.name]
             if lifecycle.hook(task) == "poststop":
-                if self._destroying or self._completed or (self._end is not None and not worked):
+                if self._destroying or self._completed or (self._end is not None and not has_run):
                     if not runner.machine.ending:
                         runner.post(messages.Kill(no_delay=True))
                     continue
@@ -460,7 +460,7 @@ class AllocRunner:
         await self._hooks.before_stop()
         delay_ns = self._group.shutdown_delay or 0
         if self._stop is not None and delay_ns > 0:
-            await self._ends_within(delay_ns / SECOND, no_delay=True)
+            await self._stops_within(delay_ns / SECOND, no_delay=True)
         for wave in lifecycle.kill_waves(self.definitions()):
             assert self._end is not None
             runners = [self.tasks[name] for name in wave]
@@ -468,7 +468,7 @@ class AllocRunner:
                 runner.post(self._end)
             await self._until(lambda: all(r.state.state == lifecycle.DEAD for r in runners))  # noqa: B023 - awaited immediately
 
-    async def _ends_within(self, wait_s: float, *, no_delay: bool = False) -> bool:
+    async def _stops_within(self, wait_s: float, *, no_delay: bool = False) -> bool:
         """Wait up to that long for the allocation to start stopping. no_delay: only for a stop that skips the delay."""
         try:
             async with asyncio.timeout(wait_s):
@@ -492,7 +492,7 @@ class AllocRunner:
         """Return the current task definitions. An in-place update never adds or removes tasks."""
         return [task for task in self._group.tasks or [] if task.name in self.tasks]
 
-    def _take_over_desire(self) -> None:
+    def _apply_desired_status(self) -> None:
         if self.alloc.desired_status in DESIRED_TERMINAL:
             transition = self.alloc.desired_transition
             self.stop(no_delay=bool(transition is not None and transition.no_shutdown_delay))
@@ -516,7 +516,7 @@ class AllocRunner:
                 runner.post(messages.Note(event=event))
 
     @staticmethod
-    def _is_over(states: dict[str, TaskState]) -> bool:
+    def _all_tasks_dead(states: dict[str, TaskState]) -> bool:
         return all(state.state == lifecycle.DEAD for state in states.values())
 
 

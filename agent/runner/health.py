@@ -126,7 +126,7 @@ class HealthWatch:
                 return Finding(healthy=False, reason=f"Task {name} restarted {restarts} times")
         # A restart changes started_at, which resets the healthy time.
         runs = {t.name: states[t.name].started_at for t in self._tasks}
-        running = all(self._is_good(t, states[t.name]) for t in self._tasks)
+        running = all(self._is_healthy(t, states[t.name]) for t in self._tasks)
         if not running or check:
             self._good_since = None
         elif self._good_since is None or runs != self._runs:
@@ -152,7 +152,7 @@ class HealthWatch:
         return Finding(wait_s=self._deadline_s - now_s)
 
     @staticmethod
-    def _is_good(task: Task, state: TaskState) -> bool:
+    def _is_healthy(task: Task, state: TaskState) -> bool:
         if state.state == lifecycle.RUNNING:
             return True
         is_short_lived = lifecycle.hook(task) in (

@@ -201,7 +201,7 @@ class TaskMachine:
                 self._set(launching=False, remains=remains or self.record.remains)
                 self._add(events.driver_failure(now_ns, message))
                 if self._kill is not None:
-                    return self._dead_by_kill(now_ns)
+                    return self._finish_kill(now_ns)
                 return self._decide(now_ns, successful=False, recoverable=recoverable)
             case Phase.RECOVERING, Recovered(handle=handle):
                 if self.record.launching:
@@ -214,7 +214,7 @@ class TaskMachine:
                 else:
                     self._add(events.driver_message(now_ns, message))
                 if self._kill is not None:
-                    return self._dead_by_kill(now_ns)
+                    return self._finish_kill(now_ns)
                 self.phase = Phase.WAITING
                 self._set(state=msgspec.structs.replace(self.state, state="pending"))
                 return self._forget()
@@ -265,7 +265,7 @@ class TaskMachine:
         timer: list[Instruction] = [CancelTimer()] if self.phase is Phase.DRAINING else []
         self._add(events.terminated(now_ns, result))
         if self._kill is not None:
-            return [*timer, *self._dead_by_kill(now_ns)]
+            return [*timer, *self._finish_kill(now_ns)]
         if result.interrupted and self._restart is None:
             # As after a power cut: the task did not fail, so the restart policy does not apply.
             self._note_restart(now_ns, 0, "Interrupted by the host")
@@ -320,7 +320,7 @@ class TaskMachine:
             last_restart=gotime.from_ns(now_ns),
         )
 
-    def _dead_by_kill(self, now_ns: int) -> list[Instruction]:
+    def _finish_kill(self, now_ns: int) -> list[Instruction]:
         failed = self._kill is not None and self._kill.failed
         self._die(now_ns, events.killed(now_ns, self._kill_error), failed=failed)
         return self._forget()
@@ -343,11 +343,11 @@ class TaskMachine:
         already_killing, self._kill = self._kill is not None, kill
         match self.phase:
             case Phase.WAITING:
-                return self._dead_by_kill(now_ns)
+                return self._finish_kill(now_ns)
             case Phase.PREPARING:
-                return [CancelPrepare(), *self._dead_by_kill(now_ns)]
+                return [CancelPrepare(), *self._finish_kill(now_ns)]
             case Phase.BACKOFF:
-                return [CancelTimer(), *self._dead_by_kill(now_ns)]
+                return [CancelTimer(), *self._finish_kill(now_ns)]
             case Phase.RUNNING:
                 return self._leave()
             case Phase.STOPPING if not already_killing:
@@ -369,10 +369,10 @@ class TaskMachine:
             return []
         # A kill may have superseded a restart, or a kill without delay may have superseded the first kill.
         if self._kill is not None:
-            at_once = self._kill.no_delay
+            immediate = self._kill.no_delay
         else:
-            at_once = self._restart is None or self._restart.failed
-        if at_once or self.spec.shutdown_delay_ns <= 0:
+            immediate = self._restart is None or self._restart.failed
+        if immediate or self.spec.shutdown_delay_ns <= 0:
             return self._end_drain(now_ns)
         self.phase = Phase.DRAINING
         self._add(events.shutdown_delay(now_ns, self.spec.shutdown_delay_ns))

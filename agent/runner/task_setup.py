@@ -293,8 +293,8 @@ def unknown_names(environment: TaskEnvironment, task: Task) -> str:
     """Return a message listing each undefined `${...}` in the task definition; "" if there are none."""
     sections = {"Env": task.env, "Config": task.config, "User": task.user}
     messages = [
-        f"{', '.join(f'${{{name}}}' for name in names)} in {place}"
-        for place, value in sections.items()
+        f"{', '.join(f'${{{name}}}' for name in names)} in {section}"
+        for section, value in sections.items()
         if (names := environment.unknown(value))
     ]
     if not messages:

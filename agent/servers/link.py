@@ -146,12 +146,12 @@ class ClientCaller:
         self._dispatcher = dispatcher
         self._owns = owns
         self._entropy = entropy
-        self._me = CallContext(peer=Identity(role="client", region=region, name="local"))
+        self._local_context = CallContext(peer=Identity(role="client", region=region, name="local"))
 
     async def call(self, method: Method[Q, R], request: Q, *, timeout_s: float | None = None) -> R:
         """Call as this node. A write gets a request ID and is retried until a leader accepts it."""
         if method.where == "node" and self._owns(request):
-            return await self._dispatcher.dispatch_local(method, request, self._me)
+            return await self._dispatcher.dispatch_local(method, request, self._local_context)
         if method.where != "leader":
             return await self._servers.call(method, request, timeout_s=timeout_s)
         options = getattr(request, "options", None)
@@ -181,7 +181,7 @@ class ClientCaller:
     def open(self, method: StreamMethod[Q], request: Q) -> AbstractAsyncContextManager[Stream]:
         """Open a stream as this node."""
         if method.where == "node" and self._owns(request):
-            return self._dispatcher.open_local(method, request, self._me)
+            return self._dispatcher.open_local(method, request, self._local_context)
         return self._servers.open(method, request)
 
 
@@ -190,19 +190,19 @@ class LocalLink:
 
     def __init__(self, dispatcher: Dispatcher, *, region: str) -> None:
         self._dispatcher = dispatcher
-        self._me = CallContext(peer=Identity(role="server", region=region, name="local"))
+        self._local_context = CallContext(peer=Identity(role="server", region=region, name="local"))
 
     async def call(self, method: Method[Q, R], request: Q, *, timeout_s: float | None = None) -> R:
         """Call the agent, canceling the call after timeout_s."""
         try:
             async with asyncio.timeout(timeout_s):
-                return await self._dispatcher.dispatch_local(method, request, self._me)
+                return await self._dispatcher.dispatch_local(method, request, self._local_context)
         except TimeoutError as cause:
             raise DeadlineError(f"{method}: no response within {timeout_s} seconds") from cause
 
     def open(self, method: StreamMethod[Q], request: Q) -> AbstractAsyncContextManager[Stream]:
         """Open a stream to the agent."""
-        return self._dispatcher.open_local(method, request, self._me)
+        return self._dispatcher.open_local(method, request, self._local_context)
 
 
 def is_about(request: msgspec.Struct, node_id: str, holds: Callable[[str], bool]) -> bool:

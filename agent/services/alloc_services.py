@@ -201,16 +201,16 @@ class AllocServices:
         self._missing = []
         self._blocks = {}
         rows: dict[str, tuple[ReportedService, list[str]]] = {}
-        wanted: dict[str, tuple[CheckSpec, Place, str]] = {}
+        desired: dict[str, tuple[CheckSpec, Place, str]] = {}
         for owner, service in [] if self.leaving else self._services():
             running = self._running(subject, owner, service)
             if running is None:
                 self._missing += self._awaited(owner, service)
                 continue
-            place = self._place(running.task)
+            location = self._place(running.task)
             label = owner or f"group-{subject.alloc.task_group}"
             try:
-                row = registration_of(subject.alloc, label, service, running.environment, place)
+                row = registration_of(subject.alloc, label, service, running.environment, location)
             except AddressError as error:
                 self._log_once(
                     subject, f"failed to register service {service.name!r}: {error.message}"
@@ -218,18 +218,18 @@ class AllocServices:
                 self._missing += self._awaited(owner, service)
                 continue
             specs = [
-                spec_of(subject.alloc, owner, service, check, running.environment, place)
+                spec_of(subject.alloc, owner, service, check, running.environment, location)
                 for check in service.checks or ()
             ]
             specs += [
                 image_spec(subject.alloc, service, row, name)
                 for name in self._image_checked(subject.alloc, owner or service.task_name)
             ]
-            wanted.update((spec.id, (spec, place, owner)) for spec in specs)
+            desired.update((spec.id, (spec, location, owner)) for spec in specs)
             rows[row.id] = (row, [spec.id for spec in specs])
             self._blocks[row.id] = (service, owner)
         self._rows = rows
-        self._check(subject, wanted)
+        self._check(subject, desired)
         self._report()
 
     def _running(self, subject: HookedAlloc, owner: str, service: Service) -> Running | None:
@@ -305,7 +305,7 @@ class AllocServices:
         new = {
             identity: Check(
                 spec,
-                place,
+                location,
                 record=self._first_record(spec),
                 began_s=self._clock.monotonic(),
                 script=functools.partial(self._script, spec.task),
@@ -315,7 +315,7 @@ class AllocServices:
                 started_s=functools.partial(self._started_s, spec.task),
                 read=functools.partial(self._image_outcome, spec) if spec.from_image else None,
             )
-            for identity, (spec, place, _) in wanted.items()
+            for identity, (spec, location, _) in wanted.items()
             if identity not in self._checks
         }
         self._checks.update(new)

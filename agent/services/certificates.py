@@ -205,8 +205,8 @@ class ServerCredentials:
                     raise CredentialsError(
                         f"credentials for task {task.name!r}: {cause.message}", recoverable=False
                     ) from cause
-                left = deadline - self._clock.monotonic()
-                if left <= 0:
+                remaining_s = deadline - self._clock.monotonic()
+                if remaining_s <= 0:
                     raise CredentialsError(
                         f"timed out getting credentials for task {task.name!r} after "
                         f"{self._wait_s:g}s: {cause.message}",
@@ -215,7 +215,7 @@ class ServerCredentials:
                 if not reported:
                     waiting(f"Waiting for servers to sign the task's credentials: {cause.message}")
                     reported = True
-                await asyncio.sleep(min(backoff.next_s(), left))
+                await asyncio.sleep(min(backoff.next_s(), remaining_s))
 
     async def keep(
         self, alloc: Allocation, task: Task, changed: Changed, lives: Lives | None = None

@@ -166,7 +166,7 @@ class Checks:
     def may_probe(self, places: Iterable[Place], address: str, port: int) -> bool:
         """Whether a check from one of these networks, or without a network, may connect to an address."""
         no_network = Place(host_ip="", ports=[], driver=None, network=None)
-        return any(self._may_connect(place, address, port) for place in (no_network, *places))
+        return any(self._may_connect(location, address, port) for location in (no_network, *places))
 
     def _may_connect(self, place: Place, address: str, port: int) -> bool:
         if self._confine and place.inside and not (place.network and place.network.address):
@@ -187,8 +187,8 @@ class Checks:
         """Schedule these checks until they are removed. spread: stagger them over their interval, as after an agent restart."""
         now = self._clock.monotonic()
         for check in checks:
-            within = check.spec.interval_s if spread else min(SOON_S, check.spec.interval_s)
-            self._schedule(check, now + self._entropy.uniform(0.0, within))
+            window_s = check.spec.interval_s if spread else min(SOON_S, check.spec.interval_s)
+            self._schedule(check, now + self._entropy.uniform(0.0, window_s))
         self._wake.set()
 
     async def run(self) -> None:
@@ -293,10 +293,12 @@ class Checks:
             check.began_s = self._clock.monotonic()
             check.record = first_record(check.spec, self._now_s())
             check.restart(f'healthcheck: check "{check.spec.definition.name}" unhealthy')
-        lasts = check.record.status == "failure" and age_s >= STARTING_S
-        worsened = (lasts and not check.failure_lasts) or (check.exhausted and not was_exhausted)
+        is_persistent = check.record.status == "failure" and age_s >= STARTING_S
+        worsened = (is_persistent and not check.failure_lasts) or (
+            check.exhausted and not was_exhausted
+        )
         if check.record.status != before.status or worsened:
-            check.failure_lasts = lasts
+            check.failure_lasts = is_persistent
             check.changed()
 
     def _now_s(self) -> int:

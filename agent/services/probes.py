@@ -64,7 +64,7 @@ class Probes:
         except _PROTOCOL_ERRORS as error:
             if getattr(error, "errno", None) == errno.ECONNREFUSED:
                 # Nomad's wording, which people search for.
-                output = f"dial tcp {_authority(spec)}: connect: connection refused"
+                output = f"dial tcp {_host_port(spec)}: connect: connection refused"
                 return Outcome(status="failure", output=output)
             return _failure(str(error) or type(error).__name__)
 
@@ -147,10 +147,10 @@ def url_of(spec: CheckSpec) -> str:
     """The URL of an http check. The path always begins with a slash, so that it cannot change the host."""
     check = spec.definition
     path = check.path if check.path.startswith("/") else f"/{check.path}"
-    return f"{check.protocol or 'http'}://{_authority(spec)}{path}"
+    return f"{check.protocol or 'http'}://{_host_port(spec)}{path}"
 
 
-def _authority(spec: CheckSpec) -> str:
+def _host_port(spec: CheckSpec) -> str:
     host = f"[{spec.address}]" if ":" in spec.address else spec.address
     return f"{host}:{spec.port}"
 
@@ -212,7 +212,7 @@ async def _call_health(
             (":method", "POST"),
             (":scheme", "https" if spec.definition.grpc_use_tls else "http"),
             (":path", "/grpc.health.v1.Health/Check"),
-            (":authority", _authority(spec)),
+            (":authority", _host_port(spec)),
             ("content-type", "application/grpc"),
             ("te", "trailers"),
         ],

@@ -125,7 +125,7 @@ class ServiceReports:
         self._entropy = entropy
         self._registered = registered
         self._settled = settled
-        self._wanted: dict[str, list[ReportedService]] = {}
+        self._desired: dict[str, list[ReportedService]] = {}
         self._unreported: set[str] = set()
         self._in_flight: set[str] = set()
         self._report_all = False
@@ -145,12 +145,12 @@ class ServiceReports:
         ids = [row.id for row in rows]
         statuses = {row.status for row in rows}
         held = self._held.pop(alloc_id, None)
-        restored = self._restoring and alloc_id not in self._wanted
+        restored = self._restoring and alloc_id not in self._desired
         self._note_settled()
         if (restored or held == ids) and "pending" in statuses and "failure" not in statuses:
             self._held[alloc_id] = ids
-        elif held is not None or self._wanted.get(alloc_id, []) != rows:
-            self._wanted[alloc_id] = rows
+        elif held is not None or self._desired.get(alloc_id, []) != rows:
+            self._desired[alloc_id] = rows
             self._unreported.add(alloc_id)
             self._changes.beat()
 
@@ -197,13 +197,13 @@ class ServiceReports:
     async def _report(self) -> bool:
         """Send pending changes and return whether the servers accepted them."""
         report_all, self._report_all = self._report_all, False
-        self._in_flight = set(self._wanted) if report_all else self._unreported
+        self._in_flight = set(self._desired) if report_all else self._unreported
         self._unreported = set()
         proof = self._proof()
         request = ServiceReport(
             node_id=proof.node_id,
             secret_id=proof.secret_id,
-            services={alloc_id: self._wanted[alloc_id] for alloc_id in sorted(self._in_flight)},
+            services={alloc_id: self._desired[alloc_id] for alloc_id in sorted(self._in_flight)},
             whole=report_all,
         )
         try:
@@ -219,8 +219,8 @@ class ServiceReports:
             self._mark = reply.mark or _EMPTY_MARK
             self._compared = self._compared or report_all
             for alloc_id, rows in request.services.items():
-                if not rows and self._wanted[alloc_id] is rows:
-                    del self._wanted[alloc_id]
+                if not rows and self._desired[alloc_id] is rows:
+                    del self._desired[alloc_id]
             return True
         finally:
             self._in_flight = set()

@@ -28,7 +28,7 @@ log = logs.get(__name__)
 
 DEFAULT_IDENTITY = "default"
 
-_LONGEST_SLEEP_S = 3600.0
+_MAX_SLEEP_S = 3600.0
 
 Sign = Callable[[Allocation, Task], Awaitable[list[SignedIdentity]]]
 """Requests new tokens for all of a task's identities. Raises NomadError."""
@@ -67,12 +67,12 @@ class TaskTokens:
 
     async def put(self, alloc: Allocation, task: Task, lives: Lives) -> dict[str, str]:
         """Write the tokens that the task's identities request, and return its variables. Raises NomadError."""
-        wanted = exposed(task)
-        return await self._put(alloc, task, wanted, lives) if wanted else {}
+        requested = exposed(task)
+        return await self._put(alloc, task, requested, lives) if requested else {}
 
     async def keep(self, alloc: Allocation, task: Task, lives: Lives, changed: Changed) -> None:
         """Renew tokens until canceled. Returns if none of them expires."""
-        ending = [
+        expiring = [
             identity
             for identity in exposed(task)
             # A variable cannot be renewed without telling the task.
@@ -81,16 +81,16 @@ class TaskTokens:
         backoff = Backoff(self._entropy, first_s=1.0)
         # The renewal time is unknown for tokens that an older agent version wrote.
         now_ns = self._clock.now_ns()
-        unknown = {i.name: self._due_ns(now_ns, i.ttl) for i in ending if i.name not in lives.due}
+        unknown = {i.name: self._due_ns(now_ns, i.ttl) for i in expiring if i.name not in lives.due}
         lives.due = {**lives.due, **unknown}
-        while ending:
+        while expiring:
             now_ns = self._clock.now_ns()
-            left_ns = min(lives.due[identity.name] for identity in ending) - now_ns
+            left_ns = min(lives.due[identity.name] for identity in expiring) - now_ns
             if left_ns > 0:
                 # Sleep for at most an hour, so that a clock jump cannot delay renewal for long.
-                await asyncio.sleep(min(left_ns / SECOND, _LONGEST_SLEEP_S))
+                await asyncio.sleep(min(left_ns / SECOND, _MAX_SLEEP_S))
                 continue
-            due = [identity for identity in ending if lives.due[identity.name] <= now_ns]
+            due = [identity for identity in expiring if lives.due[identity.name] <= now_ns]
             try:
                 await self._put(alloc, task, due, lives)
             except NomadError as cause:
@@ -128,9 +128,9 @@ class TaskTokens:
                     mode=0o600,
                     user=task.user,
                 )
-            life_ns = token.expires_ns - now_ns if token.expires_ns else identity.ttl
+            lifetime_ns = token.expires_ns - now_ns if token.expires_ns else identity.ttl
             if identity.ttl > 0:
-                due[identity.name] = self._due_ns(now_ns, life_ns)
+                due[identity.name] = self._due_ns(now_ns, lifetime_ns)
         try:
             await due_times.note(due)
         except SetupError as cause:

@@ -21,7 +21,7 @@ log = logs.get(__name__)
 SCHEMA_VERSION = 2
 
 # SQLite's result codes for corruption. "error" means a missing table or an unsupported format.
-_DAMAGE = frozenset(
+_CORRUPTION_ERRORS = frozenset(
     (
         sqlite3.SQLITE_CORRUPT,
         sqlite3.SQLITE_NOTADB,
@@ -32,7 +32,7 @@ _DAMAGE = frozenset(
     )
 )
 # In bytes: the WAL index plus a few pages.
-_MIN_ROOM = 64 * 1024
+_MIN_FREE_BYTES = 64 * 1024
 _ADVICE = (
     "The client's state is unchanged and its tasks are still running: repair the disk or free up space, "
     "then restart the client"
@@ -78,7 +78,7 @@ def open_or_replace(path: Path, check: Check) -> sqlite3.Connection:
     check: validates the contents and raises DamagedError.
     """
     fs_stats = os.statvfs(path.parent)
-    if fs_stats.f_blocks and fs_stats.f_bfree * fs_stats.f_frsize < _MIN_ROOM:
+    if fs_stats.f_blocks and fs_stats.f_bfree * fs_stats.f_frsize < _MIN_FREE_BYTES:
         # Running tasks could be restored, but new ones could not be recorded.
         raise OSError(f"{path}: no space left on its disk. {_ADVICE}")
     before = {file for file in _files(path) if file.exists()}
@@ -101,7 +101,7 @@ def _is_corruption(cause: sqlite3.Error) -> bool:
     """Whether the error indicates corruption. An error without a code comes from decoding data, such as invalid text."""
     code = getattr(cause, "sqlite_errorcode", None)
     # The low byte is the primary result code; the rest is the extended code.
-    return code is None or code & 0xFF in _DAMAGE
+    return code is None or code & 0xFF in _CORRUPTION_ERRORS
 
 
 def _open_error(path: Path, cause: sqlite3.Error) -> str:

@@ -24,12 +24,12 @@ async def end_strays(
 
     drivers: called in order; includes hooks, which must be cleaned up after the tasks that depend on them.
     """
-    able = {name: driver for name, driver in drivers.items() if isinstance(driver, EndsStrays)}
-    if not able:
+    capable = {name: driver for name, driver in drivers.items() if isinstance(driver, EndsStrays)}
+    if not capable:
         return
     for alloc_id in await directories.known():
         if alloc_id not in known:
-            await stop_orphan(able, directories, alloc_id, on_orphan)
+            await stop_orphan(capable, directories, alloc_id, on_orphan)
 
 
 async def stop_orphan(
@@ -47,7 +47,7 @@ async def stop_orphan(
         if not isinstance(driver, EndsStrays):
             continue
         try:
-            ended = await driver.end_strays(alloc_id, directories.root(alloc_id))
+            stopped = await driver.end_strays(alloc_id, directories.root(alloc_id))
         except (DriverError, OSError) as cause:
             log.warning(
                 "tasks of an unknown allocation may still be running",
@@ -57,12 +57,12 @@ async def stop_orphan(
             )
             all_stopped = False
             continue
-        if ended:
+        if stopped:
             on_orphan(alloc_id, "tasks")
             log.warning(
                 "stopped tasks of an unknown allocation",
                 alloc_id=alloc_id,
                 driver=name,
-                tasks=ended,
+                tasks=stopped,
             )
     return all_stopped

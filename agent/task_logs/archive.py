@@ -26,7 +26,7 @@ from nomadpy.agent.task_logs.sources import LogFiles, Segment, Source, read_at, 
 MAX_FILES_PER_STREAM = 1000
 _MANIFEST = "manifest.json"
 _BLOCK = 1024 * 1024
-_FASTEST = 1
+_COMPRESSION_LEVEL = 1
 
 
 class ArchivedFile(msgspec.Struct, frozen=True, kw_only=True):
@@ -75,8 +75,8 @@ def readable_files(source: Source, files: LogFiles) -> list[Found]:
 def shares(sizes: dict[str, int], limit: int) -> dict[str, int]:
     """Divide a limit evenly among streams. What a small stream does not need goes to the larger ones."""
     allotted = {}
-    for place, (name, size) in enumerate(sorted(sizes.items(), key=lambda item: item[::-1])):
-        allotted[name] = min(size, limit // (len(sizes) - place))
+    for position, (name, size) in enumerate(sorted(sizes.items(), key=lambda item: item[::-1])):
+        allotted[name] = min(size, limit // (len(sizes) - position))
         limit -= allotted[name]
     return allotted
 
@@ -93,16 +93,18 @@ def write(
     sizes = dict.fromkeys((log_file.name for log_file in found), 0)
     for log_file in found:
         sizes[log_file.name] += log_file.segment.size
-    left = shares(sizes, max_bytes)
+    remaining = shares(sizes, max_bytes)
     files: dict[str, list[ArchivedFile]] = {}
     times: list[int] = []
     temporary = f"{path}.new"
     try:
         with open(temporary, "wb", opener=private_file) as file:
-            with zipfile.ZipFile(file, "w", zipfile.ZIP_DEFLATED, compresslevel=_FASTEST) as out:
+            with zipfile.ZipFile(
+                file, "w", zipfile.ZIP_DEFLATED, compresslevel=_COMPRESSION_LEVEL
+            ) as out:
                 for log_file in reversed(found):
-                    keep = min(log_file.segment.size, left[log_file.name])
-                    left[log_file.name] -= keep
+                    keep = min(log_file.segment.size, remaining[log_file.name])
+                    remaining[log_file.name] -= keep
                     if keep or not log_file.segment.size:
                         files.setdefault(log_file.name, []).insert(
                             0, _copy(out, log_file, keep, times)
@@ -218,8 +220,8 @@ class _DetachedFile(io.RawIOBase):
         return self._offset
 
     def read(self, size: int = -1) -> bytes:
-        left = max(self._size - self._offset, 0)
-        data = read_at(self._path, self._offset, left if size < 0 else min(size, left))
+        remaining = max(self._size - self._offset, 0)
+        data = read_at(self._path, self._offset, remaining if size < 0 else min(size, remaining))
         self._offset += len(data)
         return data
 

@@ -97,12 +97,12 @@ class _Reader:
         if not sizes:
             return False
         total = sum(size for _, size in sizes)
-        left = min(offset, total) if origin == "start" else max(0, total - offset)
+        remaining = min(offset, total) if origin == "start" else max(0, total - offset)
         for index, size in sizes:
-            if left <= size and not (left == size and index != sizes[-1][0]):
-                self._open(index, left)
+            if remaining <= size and not (remaining == size and index != sizes[-1][0]):
+                self._open(index, remaining)
                 break
-            left -= size
+            remaining -= size
         return True
 
     def step(self) -> StreamFrame | None:

@@ -82,7 +82,7 @@ class Search:
         request = self._request
         removed = dict.fromkeys(self._unfinished)
         for entry in live:
-            if not self._is_of_job(entry.source):
+            if not self._belongs_to_job(entry.source):
                 continue
             removed.pop(entry.source.key, None)
             if readers := self._add(entry.source, 0):
@@ -94,7 +94,7 @@ class Search:
             for reader in self._unfinished.pop(key):
                 reader.final = reader.complete = True
         for kept in retained:
-            if self._is_of_job(kept.source):
+            if self._belongs_to_job(kept.source):
                 self._add(kept.source, kept.first_ns, wanted=kept.last_ns >= request.since_ns)
         for reader in self._at_end:
             self._push(0, reader)
@@ -123,7 +123,7 @@ class Search:
         self._batch = LogBatch()
         return batch
 
-    def _is_of_job(self, source: Source) -> bool:
+    def _belongs_to_job(self, source: Source) -> bool:
         request = self._request
         return (
             source.namespace == request.namespace

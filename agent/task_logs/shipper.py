@@ -97,7 +97,7 @@ class Shipper:
         self._saved = (b"", -CHECKPOINT_S)
         self._writing = threading.Lock()
         self._tails: dict[str, list[_Tail]] = {}
-        self._turns: deque[_Tail] = deque()
+        self._rotation: deque[_Tail] = deque()
         self._archives: dict[str, Source] = {}
         """Those that are not fully shipped, oldest first."""
         self._in_flight: dict[tuple[str, str], LogPosition] = {}
@@ -127,7 +127,7 @@ class Shipper:
                     self.counters.failures += 1
                     self._log.exception("unexpected error while shipping task logs")
                     # Start over from the delivered positions.
-                    self._tails, self._turns, self._in_flight = {}, deque(), {}
+                    self._tails, self._rotation, self._in_flight = {}, deque(), {}
                     await asyncio.sleep(WARN_S)
         finally:
             # This is short, and saves a clean shutdown from repeating lines.
@@ -139,7 +139,7 @@ class Shipper:
         batch, messages, lines = await asyncio.to_thread(self._read, self._node())
         await self._ship(batch, messages, lines)
         await self._checkpoint()
-        if not self._turns and not self._has_waiting_archives():
+        if not self._rotation and not self._has_waiting_archives():
             await asyncio.sleep(POLL_S)
 
     def _has_waiting_archives(self) -> bool:
@@ -168,10 +168,14 @@ class Shipper:
                 self._track(source)
             for tail in self._tails.get(key, []):
                 tail.final = tail.complete = True
-        waiting = set(self._turns)
-        self._turns = deque(tail for tail in self._turns if tail.stream.source.key in self._tails)
+        waiting = set(self._rotation)
+        self._rotation = deque(
+            tail for tail in self._rotation if tail.stream.source.key in self._tails
+        )
         for tails in self._tails.values():
-            self._turns.extend(tail for tail in tails if not tail.drained and tail not in waiting)
+            self._rotation.extend(
+                tail for tail in tails if not tail.drained and tail not in waiting
+            )
 
     def _track(self, source: Source) -> None:
         if source.key in self._tails:
@@ -199,8 +203,8 @@ class Shipper:
         batch: Batch = []
         size = lines = 0
         deadline_s = self._clock.monotonic() + STEP_S
-        while self._turns and size < BATCH_BYTES and lines < BATCH_LINES:
-            tail = self._turns.popleft()
+        while self._rotation and size < BATCH_BYTES and lines < BATCH_LINES:
+            tail = self._rotation.popleft()
             try:
                 pieces = tail.cursor.read(final=tail.final)
             except OSError as error:
@@ -211,7 +215,7 @@ class Shipper:
             if pieces is None:
                 tail.drained = tail.complete
             else:
-                self._turns.append(tail)
+                self._rotation.append(tail)
                 tail.failed = False
             if pieces:
                 batch.append((tail.stream, pieces))
@@ -280,7 +284,7 @@ class Shipper:
     async def _checkpoint(self) -> None:
         saved, saved_s = self._saved
         now_s = self._clock.monotonic()
-        if self._turns and now_s - saved_s < CHECKPOINT_S:
+        if self._rotation and now_s - saved_s < CHECKPOINT_S:
             return
         data = msgspec.json.encode(self._state)
         if data != saved and await asyncio.to_thread(self._write_checkpoint, data):

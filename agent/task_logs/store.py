@@ -191,7 +191,7 @@ class LogStore:
         deleted = []
         for entry in eviction.choose(retained, expired_ns=expired_ns, max_bytes=max_bytes):
             path = self._path(entry.source)
-            ends = dict(_ends_in(path)) if self.on_discard else {}
+            ends = dict(_end_positions(path)) if self.on_discard else {}
             try:
                 with contextlib.suppress(FileNotFoundError):
                     os.unlink(path)
@@ -212,7 +212,7 @@ def _retained(manifest: Manifest, path: str) -> Retained:
     )
 
 
-def _ends_in(path: str) -> Iterator[tuple[str, list[LogPosition]]]:
+def _end_positions(path: str) -> Iterator[tuple[str, list[LogPosition]]]:
     with contextlib.suppress(OSError):
         for name, files in ArchiveFiles(path).manifest.files.items():
             yield name, [LogPosition(file.number, file.size) for file in files if file.size]

@@ -29,7 +29,7 @@ _SEVERITIES = {"stdout": 6, "stderr": 3}
 _MAX_LABEL_BYTES = 128
 _MIN_TEXT_BYTES = 256
 HANG_UP_S = 0.5
-_DATAGRAMS_AT_ONCE = 32
+_DATAGRAM_BATCH = 32
 _DATAGRAM_PAUSE_S = 0.001
 
 
@@ -121,7 +121,7 @@ class SyslogReceiver:
             self._datagrams.connect(address)
         for count, message in enumerate(messages, 1):
             await loop.sock_sendall(self._datagrams, message)
-            if count % _DATAGRAMS_AT_ONCE == 0:
+            if count % _DATAGRAM_BATCH == 0:
                 # A burst would overflow the receiver's socket buffer.
                 await asyncio.sleep(_DATAGRAM_PAUSE_S)
 

@@ -105,10 +105,10 @@ def _mode(name: str, text: str) -> int:
 
 def owner(task_user: str, uid: int | None, gid: int | None) -> str:
     """Return the file's owner: the task's user, unless the template overrides it."""
-    person = str(uid) if uid is not None and uid >= 0 else task_user.partition(":")[0]
+    user = str(uid) if uid is not None and uid >= 0 else task_user.partition(":")[0]
     if gid is not None and gid >= 0:
-        return f"{person or 0}:{gid}"
-    return person if uid is not None and uid >= 0 else task_user
+        return f"{user or 0}:{gid}"
+    return user if uid is not None and uid >= 0 else task_user
 
 
 def wait_of(block: Template, settings: TemplateSettings) -> Wait:

@@ -162,15 +162,17 @@ class TaskTemplates:
             if not missing:
                 return rendered
             known = self._followed.known()
-            answered = [item for item in missing if item in known or self._followed.problem(item)]
-            left = started_s + (REPORT_AFTER_S if answered else UNANSWERED_S) - clock.monotonic()
+            resolved = [item for item in missing if item in known or self._followed.problem(item)]
+            remaining_s = (
+                started_s + (REPORT_AFTER_S if resolved else UNANSWERED_S) - clock.monotonic()
+            )
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(max(left, 0)):
+                async with asyncio.timeout(max(remaining_s, 0)):
                     await upcoming.wait()
             # An input that arrived during the render is no longer missing.
             if not upcoming.is_set():
                 self._emit_event(
-                    f"Templates are waiting for {self._describe_missing(answered or missing)}"
+                    f"Templates are waiting for {self._describe_missing(resolved or missing)}"
                 )
                 await upcoming.wait()
 
@@ -234,7 +236,7 @@ class TaskTemplates:
 
     async def _update(self, defined: Sequence[Definition], saved: Memory) -> Memory | None:
         """Render with changed inputs, and react. None when the task is restarted."""
-        rested = 0.0
+        waited_s = 0.0
         while True:
             upcoming = self._followed.changes.upcoming
             rendered = await self._render(defined, saved)
@@ -249,10 +251,10 @@ class TaskTemplates:
                 and saved.digest(result.output) != saved.outputs.get(template.name)
             ]
             wait = _longest(template.wait for template, _ in changed)
-            if wait.least_s <= rested:
+            if wait.least_s <= waited_s:
                 break
             await self._wait_for_quiescence(wait)
-            rested = wait.least_s
+            waited_s = wait.least_s
         self._report_stale_files(results)
         known = self._rendered_from
         saved = msgspec.structs.replace(saved, inputs=sorted(known), read=saved.digest_of(known))
@@ -286,11 +288,11 @@ class TaskTemplates:
 
     def _report(self, waiting: dict[str, bytes], kept: Memory) -> None:
         """Report changed files that require a deployment. The task keeps the old ones until then."""
-        news = [name for name, digest in waiting.items() if kept.reported.get(name) != digest]
-        if news:
+        unreported = [name for name, digest in waiting.items() if kept.reported.get(name) != digest]
+        if unreported:
             job = self._subject.alloc.job
             self._subject.say(
-                f"Inputs of template {news[0]!r} changed; a deployment will apply the change",
+                f"Inputs of template {unreported[0]!r} changed; a deployment will apply the change",
                 kind=KIND,
                 details={VERSION: str(job.version if job is not None else 0)},
             )
@@ -299,9 +301,9 @@ class TaskTemplates:
         """Wait until the inputs have been stable for the quiet period, or the maximum wait has passed."""
         clock = self._parts.clock
         end = clock.monotonic() + wait.most_s
-        while (left := end - clock.monotonic()) > 0:
+        while (remaining_s := end - clock.monotonic()) > 0:
             try:
-                async with asyncio.timeout(min(wait.least_s, left)):
+                async with asyncio.timeout(min(wait.least_s, remaining_s)):
                     await self._followed.changes.upcoming.wait()
             except TimeoutError:
                 return

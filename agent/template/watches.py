@@ -27,7 +27,7 @@ from nomadpy.runtime.event_loop.notifier import ChangeNotifier
 
 log = logs.get(__name__)
 
-_REFUSALS = (InvalidRequestError, NotFoundError, PermissionDeniedError)
+_REJECTIONS = (InvalidRequestError, NotFoundError, PermissionDeniedError)
 PAUSE_S, LONGEST_PAUSE_S = 1.0, 8.0
 """The minimum delay between reads of one input.
 
@@ -134,15 +134,15 @@ class Watches:
             index = reading.index if reading.index >= index else 0
             if changed:
                 self._notify(watch)
-            in_vain = not changed and loop.time() - begin < LONGEST_PAUSE_S
-            pause_s = min(2 * pause_s, LONGEST_PAUSE_S) if in_vain else PAUSE_S
+            returned_early = not changed and loop.time() - begin < LONGEST_PAUSE_S
+            pause_s = min(2 * pause_s, LONGEST_PAUSE_S) if returned_early else PAUSE_S
             await asyncio.sleep(pause_s)
 
     def _failed(self, watch: _Watch, cause: Exception) -> None:
         message = cause.message if isinstance(cause, NomadError) else "internal error"
         if watch.problem != message:
             log.info("failed to read template input", input=str(watch.wanted), error=message)
-            watch.problem, watch.away = message, not isinstance(cause, _REFUSALS)
+            watch.problem, watch.away = message, not isinstance(cause, _REJECTIONS)
             self._notify(watch)
 
     def _notify(self, watch: _Watch) -> None:

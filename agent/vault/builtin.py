@@ -40,24 +40,24 @@ class BuiltinSecrets:
         if query not in ("", "version=0"):
             raise InvalidRequestError(f"reading a specific version {_NEEDS_VAULT}")
         is_list = wanted.kind == "secrets"
-        place = vault_paths.builtin_path(unquote(path), self._versions, listing=is_list)
-        if len(place.variable) > vault_paths.MAX_VARIABLE_PATH:
+        location = vault_paths.builtin_path(unquote(path), self._versions, listing=is_list)
+        if len(location.variable) > vault_paths.MAX_VARIABLE_PATH:
             raise InvalidRequestError(
                 f"the path of its variable is longer than {vault_paths.MAX_VARIABLE_PATH} characters"
             )
         namespace = self._subject.alloc.namespace
         if is_list:
-            prefix = f"{place.variable}/"
+            prefix = f"{location.variable}/"
             listing = await self._read(
                 Input(kind="variables", name=prefix, namespace=namespace), index
             )
             return _reading({"keys": _keys(listing.value or (), prefix)}, listing.index)
-        variable = Input(kind="variable", name=place.variable, namespace=namespace)
+        variable = Input(kind="variable", name=location.variable, namespace=namespace)
         listing = await self._read(variable, index)
         if listing.value is None:
-            self._report_missing(wanted, place)
+            self._report_missing(wanted, location)
             return listing
-        return _reading(_data(place, listing.value), listing.index)
+        return _reading(_data(location, listing.value), listing.index)
 
     def _report_missing(self, wanted: Input, place: KvPath) -> None:
         if place.variable in self._reported:

@@ -31,7 +31,7 @@ def granted(now_ns: int, duration_s: int, jitter: float, *, renewable: bool) -> 
         return Term()
     expires_ns = now_ns + duration_s * SECOND
     if not renewable:
-        return _ending(duration_s, expires_ns, jitter)
+        return _expiring_term(duration_s, expires_ns, jitter)
     return Term(
         duration_s=duration_s,
         renew_ns=now_ns + round(duration_s * (0.4 + jitter / 10) * SECOND),
@@ -44,7 +44,7 @@ def renewed(term: Term, now_ns: int, duration_s: int, jitter: float) -> Term:
     """Schedule after a renewal. Vault grants less than was requested once the maximum TTL is near."""
     if duration_s >= term.duration_s:
         return granted(now_ns, duration_s, jitter, renewable=True)
-    return _ending(term.duration_s, now_ns + duration_s * SECOND, jitter)
+    return _expiring_term(term.duration_s, now_ns + duration_s * SECOND, jitter)
 
 
 def postponed(term: Term, now_ns: int, backoff_s: float) -> Term:
@@ -86,7 +86,7 @@ def of_secret(response: Response, now_ns: int, poll_s: float, jitter: float) -> 
     return polled(now_ns, max(interval_s * (0.85 + jitter / 10), 1.0))
 
 
-def _ending(duration_s: int, expires_ns: int, jitter: float) -> Term:
+def _expiring_term(duration_s: int, expires_ns: int, jitter: float) -> Term:
     margin_s = min(duration_s / 3, max(duration_s / 10, MIN_MARGIN_S)) * (1 + jitter / 5)
     replace_ns = expires_ns - round(margin_s * SECOND)
     return Term(duration_s=duration_s, replace_ns=replace_ns, expires_ns=expires_ns)

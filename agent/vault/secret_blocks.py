@@ -31,15 +31,15 @@ async def read_items(
         raise SetupError(f'{label}: engine must be "kv" or "kv_v2", not {engine!r}')
     environment = await subject.environment()
     try:
-        wanted = Input(kind="secret", name=vault_path(environment.resolve(secret.path)))
-        text = await _read_when_available(subject, label, wanted, read, entropy)
+        dependency = Input(kind="secret", name=vault_path(environment.resolve(secret.path)))
+        text = await _read_when_available(subject, label, dependency, read, entropy)
     except TemplateError as cause:
         raise SetupError(f"{label}: {cause}") from cause
     except NomadError as cause:
         raise SetupError(f"{label}: {cause.message}", recoverable=True) from cause
     if text is None:
-        raise SetupError(f"{label}: no secret exists at {wanted.name!r}", recoverable=True)
-    return parse_items(secret, text, wanted.name)
+        raise SetupError(f"{label}: no secret exists at {dependency.name!r}", recoverable=True)
+    return parse_items(secret, text, dependency.name)
 
 
 def parse_items(secret: Secret, text: str, path: str = "") -> dict[str, str]:

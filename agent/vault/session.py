@@ -50,7 +50,7 @@ MAX_CONCURRENT_READS = 4
 """Per task, so that one task cannot use all of the node's connections."""
 TOKEN_CHECK_S = 5
 """The delay before a token is checked after Vault denies a request."""
-_LONGEST_SLEEP_S = 60.0
+_MAX_SLEEP_S = 60.0
 """Bounds the delay after a clock jump or a suspended host."""
 
 SignIdentity = Callable[[Allocation, Task, str], Awaitable[str | None]]
@@ -108,7 +108,7 @@ class VaultSession:
         """Get a token unless there is a valid one, and wait for as long as Vault is unavailable. Raises SetupError."""
         # Each start sees current values, but keeps the credentials that were issued for the task.
         self._secrets = {
-            wanted: secret for wanted, secret in self._secrets.items() if secret.is_issued
+            dependency: secret for dependency, secret in self._secrets.items() if secret.is_issued
         }
         while self._now_ns() >= self._term.replace_ns:
             try:
@@ -168,15 +168,15 @@ class VaultSession:
         return Reading(value=secret.text, index=1)
 
     async def _fetch(self, wanted: Input) -> Secret:
-        token, began_ns = self.token, self._now_ns()
-        if began_ns >= self._term.expires_ns and not self._may_expire:
+        token, started_ns = self.token, self._now_ns()
+        if started_ns >= self._term.expires_ns and not self._may_expire:
             # `maintain` reports why it cannot log in.
             raise VaultUnavailableError("the task's Vault token has expired")
         response = await self._requests.fetch(wanted, token)
         if token != self.token:
             # A lease would end with the old token.
             return await self._fetch(wanted)
-        secret = self._scheduled(wanted, response, began_ns)
+        secret = self._scheduled(wanted, response, started_ns)
         others = (cached.text or "" for key, cached in self._secrets.items() if key != wanted)
         if sum(map(len, others)) + len(secret.text or "") > MAX_HELD:
             raise VaultRejectedError(
@@ -221,8 +221,11 @@ class VaultSession:
             renew_ns, replace_ns = self._term.renew_ns, self._term.replace_ns
             if self._may_expire:
                 renew_ns = replace_ns = NEVER
-            lease_ns, wanted = min(
-                ((secret.term.renew_ns, wanted) for wanted, secret in self._secrets.items()),
+            lease_ns, dependency = min(
+                (
+                    (secret.term.renew_ns, dependency)
+                    for dependency, secret in self._secrets.items()
+                ),
                 default=(NEVER, None),
             )
             now_ns = self._now_ns()
@@ -231,8 +234,8 @@ class VaultSession:
             elif now_ns >= renew_ns:
                 self._term = await self._renewed(self._term, self.token, "")
                 await self._save()
-            elif now_ns >= lease_ns and wanted is not None:
-                await self._renew_secret(wanted)
+            elif now_ns >= lease_ns and dependency is not None:
+                await self._renew_secret(dependency)
             else:
                 await self._sleep_until(min(renew_ns, replace_ns, lease_ns), upcoming)
 
@@ -249,7 +252,7 @@ class VaultSession:
         path = "sys/leases/renew" if lease_id else "auth/token/renew-self"
         body = {"increment": term.duration_s, **({"lease_id": lease_id} if lease_id else {})}
         request = Request("PUT", path, "", json.dumps(body), token, self.namespace)
-        began_ns = self._now_ns()
+        started_ns = self._now_ns()
         try:
             response = await self._client.call(request)
         except VaultUnavailableError as cause:
@@ -262,11 +265,11 @@ class VaultSession:
             )
             if lease_id:
                 self._check_token_soon()
-            return leases.ended(began_ns)
+            return leases.ended(started_ns)
         self._events.succeeded("Cannot renew a lease")
         self._backoff.reset()
         granted_s = response.auth.lease_duration if response.auth else response.lease_duration_s
-        return leases.renewed(term, began_ns, granted_s, self._jitter())
+        return leases.renewed(term, started_ns, granted_s, self._jitter())
 
     def _check_token_soon(self) -> None:
         """Vault returns the same status for a revoked token as for a missing permission. A renewal tells them apart."""
@@ -305,7 +308,7 @@ class VaultSession:
         role = self._block.role or cluster.create_from_role
         path = f"auth/{cluster.jwt_auth_backend_path.strip('/')}/login"
         body = json.dumps({"jwt": jwt, "role": role})
-        began_ns = self._now_ns()
+        started_ns = self._now_ns()
         try:
             response = await self._client.call(Request("PUT", path, "", body, "", self.namespace))
         except VaultRejectedError as cause:
@@ -321,15 +324,17 @@ class VaultSession:
         self.token = auth.client_token
         self._generation += 1
         self._term = leases.granted(
-            began_ns, auth.lease_duration, self._jitter(), renewable=auth.renewable
+            started_ns, auth.lease_duration, self._jitter(), renewable=auth.renewable
         )
         # As in Nomad, a token that cannot be renewed expires without restarting the task.
         self._may_expire = bool(self._block.allow_token_expiration) or not auth.renewable
         self._backoff.reset()
         # Leases and child tokens end with the token that created them.
-        for wanted, secret in self._secrets.items():
+        for dependency, secret in self._secrets.items():
             if secret.lease_id or secret.token:
-                self._secrets[wanted] = msgspec.structs.replace(secret, term=leases.ended(began_ns))
+                self._secrets[dependency] = msgspec.structs.replace(
+                    secret, term=leases.ended(started_ns)
+                )
 
     # -- files ------------------------------------------------------------------------------------
 
@@ -352,7 +357,9 @@ class VaultSession:
             may_expire=self._may_expire,
             is_token_news=self.is_token_news,
             secrets=[
-                (wanted, secret) for wanted, secret in self._secrets.items() if secret.is_issued
+                (dependency, secret)
+                for dependency, secret in self._secrets.items()
+                if secret.is_issued
             ],
         )
         try:
@@ -363,7 +370,7 @@ class VaultSession:
     async def _sleep_until(self, due_ns: int, upcoming: asyncio.Event) -> None:
         with contextlib.suppress(TimeoutError):
             wait_s = max((due_ns - self._now_ns()) / SECOND, 0.001)
-            async with asyncio.timeout(min(wait_s, _LONGEST_SLEEP_S)):
+            async with asyncio.timeout(min(wait_s, _MAX_SLEEP_S)):
                 await upcoming.wait()
 
     def _now_ns(self) -> int:

@@ -113,10 +113,10 @@ class MkdirPlugin:
 
     async def create(self, volume: VolumeRecord, node_id: str, *, is_new: bool) -> Made:  # noqa: ARG002
         """See VolumePlugin. A missing directory is not recreated after a restart, because that would hide data loss."""
-        wanted = MkdirParameters.parse(volume.parameters)
+        parsed = MkdirParameters.parse(volume.parameters)
         path = self._volumes_dir / volume.id
         try:
-            await asyncio.to_thread(_create_directory if is_new else _find, path, wanted)
+            await asyncio.to_thread(_create_directory if is_new else _find, path, parsed)
         except OSError as cause:
             raise VolumePluginError(f"mkdir: {path}: {cause.strerror}") from cause
         return Made(path=str(path))

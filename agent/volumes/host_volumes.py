@@ -111,7 +111,7 @@ class HostVolumes:
         self._ready: set[str] = set()
         self._plugins: dict[str, VolumePlugin] = {}
         self._locks: dict[str, asyncio.Lock] = {}
-        self._few = asyncio.Semaphore(LOOKS_AT_ONCE)
+        self._concurrency = asyncio.Semaphore(LOOKS_AT_ONCE)
         self._leftovers: list[Path] = []
         self._enforce_sizes = enforce_sizes
         self._has_project_quota: set[str] = set()
@@ -217,7 +217,7 @@ class HostVolumes:
 
     async def _check_volume(self, volume_id: str, name: str) -> None:
         """Offer the volume if it exists, or else try to restore it."""
-        async with self._lock_name(name), self._few:
+        async with self._lock_name(name), self._concurrency:
             record = self._records.get(volume_id)
             if record is None or record.deleting:
                 return
@@ -261,7 +261,7 @@ class HostVolumes:
         async with self._lock_name(request.name):
             await self._protect_earlier_data(request)
             known = self._existing_record(request.id, request.name)
-            wanted = VolumeRecord(
+            record = VolumeRecord(
                 id=request.id,
                 name=request.name,
                 namespace=request.namespace,
@@ -277,18 +277,18 @@ class HostVolumes:
                 raise InvalidRequestError(
                     f"volume {request.id} was created by plugin {known.plugin_id!r}"
                 )
-            if known != wanted or known.id not in self._ready:
-                created = await plugin.create(wanted, self._node_id(), is_new=True)
-                wanted = _with_result(wanted, created)
-                await self._store_or_undo(wanted, plugin, was_new=known is None)
-                log.info("host volume created", name=wanted.name, id=wanted.id, path=wanted.path)
-            await self._set_limit(wanted, declared_size(wanted), is_new=known is None)
-            self._offer(wanted.id)
+            if known != record or known.id not in self._ready:
+                created = await plugin.create(record, self._node_id(), is_new=True)
+                record = _with_result(record, created)
+                await self._store_or_undo(record, plugin, was_new=known is None)
+                log.info("host volume created", name=record.name, id=record.id, path=record.path)
+            await self._set_limit(record, declared_size(record), is_new=known is None)
+            self._offer(record.id)
         return ClientHostVolumeCreateReply(
-            volume_name=wanted.name,
-            volume_id=wanted.id,
-            host_path=wanted.path,
-            capacity_bytes=wanted.capacity_bytes,
+            volume_name=record.name,
+            volume_id=record.id,
+            host_path=record.path,
+            capacity_bytes=record.capacity_bytes,
         )
 
     async def register(self, _context: object, request: ClientHostVolumeRegisterRequest) -> Empty:

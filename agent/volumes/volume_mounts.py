@@ -36,11 +36,11 @@ def task_volumes(
 
     Raises SetupError, naming the volume. A missing volume may return, so the restart policy retries.
     """
-    wanted = group_of(alloc).volumes or {}
+    requested = group_of(alloc).volumes or {}
     volumes: list[TaskVolume] = []
     for mount in task.volume_mounts or []:
         name = resolve(mount.volume or "")
-        request = wanted.get(name)
+        request = requested.get(name)
         if request is None:
             raise SetupError(f"volume {name!r} is not declared in the group")
         source = source_of(request, alloc.name)

@@ -13,7 +13,7 @@ import nomadpy.agent
 from nomadpy._compat.modules import alias_spec
 
 _FORMER = "agent"
-_OURS = Path(nomadpy.agent.__file__).resolve()
+_PACKAGE_FILE = Path(nomadpy.agent.__file__).resolve()
 
 
 class _FormerName(MetaPathFinder):
@@ -29,7 +29,7 @@ class _FormerName(MetaPathFinder):
             return None
         if fullname == _FORMER:
             other = PathFinder.find_spec(_FORMER)
-            if other is not None and Path(other.origin or "").resolve() != _OURS:
+            if other is not None and Path(other.origin or "").resolve() != _PACKAGE_FILE:
                 return None
         elif sys.modules.get(_FORMER) is not nomadpy.agent:
             return None

@@ -8,7 +8,7 @@ import re
 _PYTHON_ONLY = re.compile(r"(?<!\\)(?:\\\\)*(\(\?(?:=|!|<=|<!|\(|>|#|P=|P>)|\\[1-9])")
 # Syntax that Go supports and Python does not.
 _GO_ONLY = ((re.compile(r"(?<!\\)((?:\\\\)*)\\z"), r"\1\\Z"),)
-_FLAGS_INSIDE = re.compile(r"\(\?([imsU]+)\)")
+_INLINE_FLAGS = re.compile(r"\(\?([imsU]+)\)")
 
 
 def compile_regexp(text: str) -> re.Pattern[str]:
@@ -29,7 +29,7 @@ def compile_regexp(text: str) -> re.Pattern[str]:
     for pattern, replacement in _GO_ONLY:
         ported = pattern.sub(replacement, ported)
     # Go allows flags anywhere; Python 3.11 at the start only, or scoped to a group.
-    inline_flags = _FLAGS_INSIDE.search(ported)
+    inline_flags = _INLINE_FLAGS.search(ported)
     if inline_flags and inline_flags.start() > 0:
         ported = f"{ported[: inline_flags.start()]}(?{inline_flags.group(1)}:{ported[inline_flags.end() :]})"
     try:

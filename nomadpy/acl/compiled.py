@@ -77,15 +77,15 @@ class KeyRules:
     """Capabilities for KV keys. `default` applies to the keys that no rule matches."""
 
     def __init__(self) -> None:
-        self._places = _ScopedRules()
+        self._scopes = _ScopedRules()
 
     def add(self, namespace: str, path: str, capabilities: Iterable[str]) -> None:
         """Add a rule's capabilities."""
-        self._places.add(_variable_scope(namespace, path), capabilities)
+        self._scopes.add(_variable_scope(namespace, path), capabilities)
 
     def allows(self, namespace: str, key: str, capability: str, *, default: bool = False) -> bool:
         """See Rights.allows_key."""
-        granted = self._places.match(_variable_scope(namespace, key))
+        granted = self._scopes.match(_variable_scope(namespace, key))
         return default if granted is None else capability in granted
 
     def allows_some(self, namespace: str, capability: str, *, default: bool = False) -> bool:
@@ -118,7 +118,7 @@ class KeyRules:
     def _namespace_rules(self, namespace: str) -> list[tuple[str, str, Granted]]:
         """Return the full name, the path and the capabilities of each rule for a namespace."""
         matches = []
-        for name, granted in self._places.rules():
+        for name, granted in self._scopes.rules():
             namespaces, _, path = name.partition(_SEPARATOR)
             if glob_matches(namespaces, namespace):
                 matches.append((name, path, granted))
@@ -131,7 +131,7 @@ class CompiledRights:
     management = False
 
     def __init__(self, policies: Iterable[Rules]) -> None:
-        self._places = {
+        self._scopes = {
             "namespace": _ScopedRules(),
             "node_pool": _ScopedRules(),
             "host_volume": _ScopedRules(),
@@ -146,7 +146,7 @@ class CompiledRights:
 
     def _add(self, rules: Rules) -> None:
         for rule in rules.namespaces or ():
-            self._places["namespace"].add(rule.name, rule.capabilities or ())
+            self._scopes["namespace"].add(rule.name, rule.capabilities or ())
             for path in (rule.variables.paths or ()) if rule.variables else ():
                 self._variables.add(
                     _variable_scope(rule.name, path.path_spec), path.capabilities or ()
@@ -156,8 +156,8 @@ class CompiledRights:
             for service in rule.services or ():
                 self._services.add(service_place(rule.name, service.name), (service.policy,))
         for kind, scopes in (("node_pool", rules.node_pools), ("host_volume", rules.host_volumes)):
-            for place in scopes or ():
-                self._places[kind].add(place.name, place.capabilities or ())
+            for scope in scopes or ():
+                self._scopes[kind].add(scope.name, scope.capabilities or ())
         for kind in ("agent", "node", "operator", "quota", "plugin"):
             level: LevelRules | None = getattr(rules, kind)
             if level is not None:
@@ -180,31 +180,31 @@ class CompiledRights:
         return known
 
     def _decide(self, capability: str, place: str) -> bool:
-        kind, _, wanted = capability.partition(":")
+        kind, _, requested = capability.partition(":")
         if kind == "service":
-            denied = DENY in self._places["namespace"].find(place.partition(_SEPARATOR)[0])
-            if wanted == "write-some":
+            denied = DENY in self._scopes["namespace"].find(place.partition(_SEPARATOR)[0])
+            if requested == "write-some":
                 return not denied and any(
                     "write" in granted and glob_matches(rule.partition(_SEPARATOR)[0], place)
                     for rule, granted in self._services.rules()
                 )
-            return not denied and wanted in self._services.find(place)
-        scopes = self._places.get(kind)
+            return not denied and requested in self._services.find(place)
+        scopes = self._scopes.get(kind)
         if scopes is not None:
-            return wanted in scopes.find(place)
+            return requested in scopes.find(place)
         granted = self._levels.get(kind, _NOTHING)
-        return wanted in granted or any(
-            broader in granted for broader in _IMPLIED_BY.get(wanted, ())
+        return requested in granted or any(
+            broader in granted for broader in _IMPLIED_BY.get(requested, ())
         )
 
     def denies_service(self, place: str) -> bool:
         """Return whether a `deny` rule covers a service or its namespace."""
-        namespace = self._places["namespace"].find(place.partition(_SEPARATOR)[0])
+        namespace = self._scopes["namespace"].find(place.partition(_SEPARATOR)[0])
         return DENY in namespace or DENY in self._services.find(place)
 
     def sees_namespace(self, name: str) -> bool:
         """See Rights."""
-        return bool(self._places["namespace"].find(name) - _DENIED)
+        return bool(self._scopes["namespace"].find(name) - _DENIED)
 
     def allows_variable(self, namespace: str, path: str, operation: str) -> bool:
         """See Rights."""

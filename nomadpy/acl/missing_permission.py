@@ -20,7 +20,7 @@ UNKNOWN, EXPIRED = "token unknown", "token expired"
 LACKS = "lacks "
 """The prefix of all other reasons."""
 
-_PLACES = {
+_SCOPES = {
     "namespace": "in namespace",
     "node_pool": "for node pool",
     "host_volume": "for host volume",
@@ -56,10 +56,10 @@ def _describe_capability(needs: Sequence[str], place: str) -> str:
     kinds = [need.partition(":")[::2] for need in needs]
     if not kinds or kinds[0][0] == "management":
         return "management permissions"
-    where = _PLACES.get(kinds[0][0])
+    where = _SCOPES.get(kinds[0][0])
     if where is None:
-        return " or ".join(_rule(kind, wanted) for kind, wanted in kinds)
-    words = " or ".join(wanted for _, wanted in kinds)
+        return " or ".join(_rule(kind, requested) for kind, requested in kinds)
+    words = " or ".join(requested for _, requested in kinds)
     return f"{words} {where} {place}"
 
 

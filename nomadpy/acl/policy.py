@@ -155,7 +155,7 @@ Found = tuple[NamedText, Diagnostic]
 FAILED = "Failed to parse ACL Policy: "
 INVALID_KEYS = "Invalid or duplicate policy keys: "
 
-_PLACE = re.compile(r"[a-zA-Z0-9-*]{1,128}")
+_SCOPE_NAME = re.compile(r"[a-zA-Z0-9-*]{1,128}")
 _POOL = re.compile(r"[a-zA-Z0-9-_*]{1,128}")
 
 
@@ -335,7 +335,7 @@ class _Reader:
         self.problems = _sort_by_position(self.problems)
 
     def _namespace(self, name: str, part: Part, entry: Entry) -> NamespaceRules:
-        self._check_name(_PLACE, name, entry, "namespace")
+        self._check_name(_SCOPE_NAME, name, entry, "namespace")
         known = ("policy", "capabilities", *_PATH_BLOCKS, "service")
         fields = self._fields(part, known, namespace=name)
         return NamespaceRules(
@@ -356,7 +356,7 @@ class _Reader:
         )
 
     def _host_volume(self, name: str, part: Part, entry: Entry) -> PlaceRules:
-        self._check_name(_PLACE, name, entry, "host volume")
+        self._check_name(_SCOPE_NAME, name, entry, "host volume")
         return self._scoped_rule(
             name, part, "host volume", HOST_VOLUME_POLICIES, HOST_VOLUME_CAPABILITIES
         )
@@ -384,9 +384,9 @@ class _Reader:
 
     def _check_level(self, fields: _Fields, label: str, levels: Iterable[str]) -> None:
         if fields.policy not in levels:
-            place = fields.places.get("policy", fields.part)
+            location = fields.places.get("policy", fields.part)
             hint = did_you_mean(fields.policy, levels) or _one_of(levels)
-            self._problem(place, f'Invalid {label} policy: "{fields.policy}"', hint)
+            self._problem(location, f'Invalid {label} policy: "{fields.policy}"', hint)
 
     def _capabilities(
         self, fields: _Fields, label: str, levels: Levels, known: Known
@@ -400,12 +400,12 @@ class _Reader:
         return [*explicit, *levels.get(fields.policy, ()), *implied] or None
 
     def _check_capabilities(self, fields: _Fields, label: str, known: Known) -> None:
-        for capability, place in zip(
+        for capability, location in zip(
             fields.capabilities or (), fields.capability_places, strict=True
         ):
             if capability not in known:
                 hint = did_you_mean(capability, known) or _one_of(known)
-                self._problem(place, f"Invalid {label} capability '{capability}'", hint)
+                self._problem(location, f"Invalid {label} capability '{capability}'", hint)
 
     def _paths(self, block: str, part: Part, namespace: str) -> Iterator[VariablePath]:
         noun, known, in_effect = _PATH_BLOCKS[block]
@@ -435,10 +435,10 @@ class _Reader:
             levels = (DENY, "read", "write") if name == "*" else (DENY, "write")
             self._check_level(fields, "service", levels)
             services.append(ServiceRules(name=name, policy=fields.policy))
-        mistakes = self.problems[before:]
+        errors = self.problems[before:]
         del self.problems[before:]
-        self.unknown += mistakes[: max(0, MAX_SHOWN - len(self.unknown))]
-        return [] if mistakes else services
+        self.unknown += errors[: max(0, MAX_SHOWN - len(self.unknown))]
+        return [] if errors else services
 
     def _fields(self, part: Part, known: tuple[str, ...], *, namespace: str = "") -> _Fields:
         fields = _Fields(part)

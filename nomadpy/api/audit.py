@@ -86,17 +86,17 @@ class AuditLog:
         """Serve a request between its two events."""
         endpoint, operation = request.rel_url.raw_path, request.method
         stages: tuple[Stage, ...] = ("OperationReceived", "OperationComplete")
-        wanted = [stage for stage in stages if not self._is_excluded(endpoint, stage, operation)]
-        if not wanted:
+        selected = [stage for stage in stages if not self._is_excluded(endpoint, stage, operation)]
+        if not selected:
             return await serve()
         event = await self._event(request, endpoint, operation)
-        if stages[0] in wanted and not self._write(event, stages[0]):
+        if stages[0] in selected and not self._write(event, stages[0]):
             return _failed("the request was not processed")
-        answer = await serve()
-        response = {"status_code": answer.status}
-        if stages[1] in wanted and not self._write({**event, "response": response}, stages[1]):
-            return answer if answer.prepared else _failed("the request was processed")
-        return answer
+        reply = await serve()
+        response = {"status_code": reply.status}
+        if stages[1] in selected and not self._write({**event, "response": response}, stages[1]):
+            return reply if reply.prepared else _failed("the request was processed")
+        return reply
 
     def _is_excluded(self, endpoint: str, stage: Stage, operation: str) -> bool:
         return any(rule.matches(endpoint, stage, operation) for rule in self._filters)

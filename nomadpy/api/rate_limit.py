@@ -29,11 +29,11 @@ class ClientLimit:
     def take(self, address: str | None, now_s: float) -> None:
         """Count one request. Raises TooManyRequestsError."""
         name = _network(address or "")
-        left, then_s = self._clients.pop(name, (float(self._burst), now_s))
-        left = min(float(self._burst), left + (now_s - then_s) * self._per_s)
-        allowed = left >= 1
+        remaining, then_s = self._clients.pop(name, (float(self._burst), now_s))
+        remaining = min(float(self._burst), remaining + (now_s - then_s) * self._per_s)
+        allowed = remaining >= 1
         # Evict the least recently seen client.
-        self._clients[name] = (left - 1 if allowed else left, now_s)
+        self._clients[name] = (remaining - 1 if allowed else remaining, now_s)
         if len(self._clients) > MAX_CLIENTS:
             del self._clients[next(iter(self._clients))]
         if not allowed:

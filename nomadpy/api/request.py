@@ -47,7 +47,7 @@ _NS = {
     "h": 3_600_000_000_000,
 }
 IDEMPOTENCY = "idempotency_token"
-_OF_EVERY_WRITE = frozenset({IDEMPOTENCY, "namespace", "region", "pretty"})
+_COMMON_WRITE_PARAMETERS = frozenset({IDEMPOTENCY, "namespace", "region", "pretty"})
 _BODY_DIGEST = web.RequestKey("body_digest", str)
 _MAX_UINT64 = (1 << 64) - 1
 _MAX_INT32 = (1 << 31) - 1
@@ -104,7 +104,9 @@ def _request_id(request: Request, namespace: str) -> str:
     if not token:
         return ""
     body = request.get(_BODY_DIGEST, "") if isinstance(request, web.BaseRequest) else ""
-    parameters = sorted(pair for pair in request.query.items() if pair[0] not in _OF_EVERY_WRITE)
+    parameters = sorted(
+        pair for pair in request.query.items() if pair[0] not in _COMMON_WRITE_PARAMETERS
+    )
     identity = (request.method, request.rel_url.raw_path, namespace, body, token, *parameters)
     return hashlib.sha256(msgspec.msgpack.encode(identity)).hexdigest()[:32]
 

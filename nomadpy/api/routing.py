@@ -104,12 +104,12 @@ def _match(pattern: _Pattern, parts: list[str], sent: list[str]) -> dict[str, st
     if len(parts) <= length if pattern.tail else len(parts) != length:
         return None
     names: dict[str, str] = {}
-    for wanted, part in zip(pattern.parts, parts, strict=False):
-        if wanted.startswith("{"):
+    for expected, part in zip(pattern.parts, parts, strict=False):
+        if expected.startswith("{"):
             if not part:
                 return None
-            names[wanted[1:-1]] = part
-        elif wanted != part:
+            names[expected[1:-1]] = part
+        elif expected != part:
             return None
     if pattern.tail:
         rest = unquote("/".join(sent[length:]))

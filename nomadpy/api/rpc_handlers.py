@@ -53,8 +53,8 @@ async def write(
         options=write_options(api, request),
         flags=flags(request, switches=switches, words=words),
     )
-    answer = await api.caller.call(method, call)
-    return await write_response(request, answer, index_header=index_header)
+    response = await api.caller.call(method, call)
+    return await write_response(request, response, index_header=index_header)
 
 
 def reader(

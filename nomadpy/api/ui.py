@@ -67,7 +67,7 @@ class Files:
 
     def __init__(self, folder: Path) -> None:
         self._directory = folder
-        self._kept: dict[str, tuple[int, bytes, bytes]] = {}
+        self._cache: dict[str, tuple[int, bytes, bytes]] = {}
 
     async def read(self, name: str) -> tuple[bytes, bytes] | None:
         """Return a file's plain and compressed contents, or None if it does not exist."""
@@ -75,13 +75,13 @@ class Files:
             changed_ns = (self._directory / name).stat().st_mtime_ns
         except (OSError, ValueError):
             return None
-        kept = self._kept.get(name)
+        kept = self._cache.get(name)
         if kept is None or kept[0] != changed_ns:
             try:
                 kept = (changed_ns, *await asyncio.to_thread(_load, self._directory / name))
             except OSError:
                 return None
-            self._kept[name] = kept
+            self._cache[name] = kept
         return kept[1:]
 
 
@@ -129,8 +129,8 @@ async def answer(files: Files, config: ApiConfig, request: Request) -> Reply:
 
 def _with_label(index: bytes, label: tuple[str, str, str]) -> bytes:
     """Embed the configured label in the page."""
-    text, ground, color = (html.escape(part) for part in label)
-    meta = f'<meta name="label" content="{text}" data-ground="{ground}" data-color="{color}">'
+    text, background, color = (html.escape(part) for part in label)
+    meta = f'<meta name="label" content="{text}" data-ground="{background}" data-color="{color}">'
     return index.replace(b"</head>", meta.encode() + b"</head>", 1)
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-_CODED = re.compile(r"RPC Error:: \d{3},")
+_RPC_ERROR_PREFIX = re.compile(r"RPC Error:: \d{3},")
 """The prefix that the API adds to server errors that carry their own status code."""
 
 
@@ -24,7 +24,7 @@ class ApiError(CliError):
     """An error response from the agent, with its HTTP status (`code`), text (`body`), and optional `advice`."""
 
     def __init__(self, code: int, body: str, doing: str, advice: str = "") -> None:
-        text = _CODED.sub("", body.strip()) or f"empty response (HTTP {code})"
+        text = _RPC_ERROR_PREFIX.sub("", body.strip()) or f"empty response (HTTP {code})"
         hint = f"\n{advice}" if advice else ""
         if body == "ACL support disabled":
             hint = (

@@ -17,7 +17,7 @@ from nomadpy.api_client.errors import CliError
 DENIED = "Permission denied"
 
 _PATH_RULE = re.compile(r"(\w+) for (variable|key) ([\w~/*.-]+) in namespace ([\w-]+)")
-_NOT_GOOD = {
+_INVALID_TOKEN_MESSAGES = {
     EXPIRED: "Your token has expired. Request a new one, or log in again with `nomadpy login`.",
     UNKNOWN: (
         "The cluster does not recognize this token. It may be mistyped, deleted, expired, or from "
@@ -57,24 +57,24 @@ def advice_for(client: Client, text: str, headers: Mapping[str, str]) -> str:
 
 def explained(client: Client, reason: str) -> str:
     """Return the cause and next step for a reason from acl/missing_permission.py. "" means the reason is unknown."""
-    lacks = reason.removeprefix(LACKS) if reason.startswith(LACKS) else ""
+    missing = reason.removeprefix(LACKS) if reason.startswith(LACKS) else ""
     if not client.settings.token:
-        needed = f", and this operation requires {lacks}" if lacks else ""
+        needed = f", and this operation requires {missing}" if missing else ""
         return (
             f"No token was provided{needed}.\n"
             "Set NOMAD_TOKEN or -token to a token with the required permissions. "
             "To create a cluster's first token, run `nomadpy acl bootstrap`."
         )
     reason = reason or _diagnose_token(client)
-    if reason in _NOT_GOOD:
-        return _NOT_GOOD[reason]
-    if not lacks:
+    if reason in _INVALID_TOKEN_MESSAGES:
+        return _INVALID_TOKEN_MESSAGES[reason]
+    if not missing:
         return (
             "Your token is valid, but its policies do not allow this operation. To list them, run: "
             "nomadpy acl policy self"
         )
-    advice = f"Your token lacks {lacks}. To list its policies, run: nomadpy acl policy self"
-    if rule := _PATH_RULE.fullmatch(lacks):
+    advice = f"Your token lacks {missing}. To list its policies, run: nomadpy acl policy self"
+    if rule := _PATH_RULE.fullmatch(missing):
         capability, kind, path, namespace = rule.groups()
         block = "kv" if kind == "key" else "variables"
         advice += (
@@ -85,7 +85,7 @@ def explained(client: Client, reason: str) -> str:
             "    }\n"
             "  }"
         )
-    if lacks.startswith("alloc-node-exec"):
+    if missing.startswith("alloc-node-exec"):
         advice += (
             "\nThis task is not isolated, so the command would run directly on the node. "
             'That requires capabilities = ["alloc-node-exec"], which the "write" policy does not '

@@ -34,7 +34,7 @@ RENEW_S = 300.0
 """How often a long upload repeats its manifest, so that it is not collected as abandoned."""
 REPLICATION_S = 300.0
 _CLOCK = SystemClock()
-_DOING = "pushing image"
+_OPERATION = "pushing image"
 
 
 class PushedImage(NamedTuple):
@@ -126,7 +126,7 @@ class _Upload:
 
     def _step(self) -> PushStatus:
         body = msgspec.to_builtins(self._manifest)
-        response = self._client.put("/v1/images", body, self._query, doing=_DOING)
+        response = self._client.put("/v1/images", body, self._query, doing=_OPERATION)
         status = msgspec.convert(response, PushStatus)
         deadline_s = _CLOCK.monotonic() + RENEW_S
         for blob in dict.fromkeys((self._archive.config, *self._archive.layers)):
@@ -147,7 +147,7 @@ class _Upload:
                 headers={"Content-Type": "application/octet-stream"},
             )
             if response.status != 200:
-                raise self._client.failed(response, _DOING)
+                raise self._client.failed(response, _OPERATION)
             if data:
                 self._sent[blob.digest] = self._sent.get(blob.digest, 0) + len(data)
             offset = msgspec.json.decode(response.body, type=BlobProgress).offset

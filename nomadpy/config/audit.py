@@ -31,20 +31,22 @@ def _sink(config: Config, name: str, sink: AuditSink) -> list[str]:
     path = f"audit.sink.{name}"
     problems: list[str] = []
 
-    def must(setting: str, allowed: tuple[str, ...]) -> None:
+    def require_one_of(setting: str, allowed: tuple[str, ...]) -> None:
         value = getattr(sink, setting)
         if value not in allowed:
-            place = config.origin(f"{path}.{setting}")
-            problems.append(f"{place}{path}.{setting} {value!r} is not one of {', '.join(allowed)}")
+            location = config.origin(f"{path}.{setting}")
+            problems.append(
+                f"{location}{path}.{setting} {value!r} is not one of {', '.join(allowed)}"
+            )
 
-    must("type", ("file",))
-    must("format", ("json",))
-    must("delivery_guarantee", GUARANTEES)
+    require_one_of("type", ("file",))
+    require_one_of("format", ("json",))
+    require_one_of("delivery_guarantee", GUARANTEES)
     if sink.path and not sink.path.startswith("/"):
         problems.append(f"{config.origin(f'{path}.path')}{path}.path must be an absolute path")
     if not (sink.mode.isdigit() and set(sink.mode) <= set("01234567") and len(sink.mode) <= 4):
-        place = config.origin(f"{path}.mode")
-        problems.append(f'{place}{path}.mode must be an octal file mode, such as "0600"')
+        location = config.origin(f"{path}.mode")
+        problems.append(f'{location}{path}.mode must be an octal file mode, such as "0600"')
     if min(sink.rotate_bytes, sink.rotate_duration, sink.rotate_max_files) < 0:
         problems.append(f"{config.origin(path)}{path}: rotation limits must not be negative")
     return problems
@@ -57,8 +59,10 @@ def _filter(config: Config, name: str, audit_filter: AuditFilter) -> list[str]:
         problems.append(f"{config.origin(f'{path}.type')}{path}.type must be HTTPEvent")
     unknown = [stage for stage in audit_filter.stages if stage not in STAGES]
     if unknown:
-        place = config.origin(f"{path}.stages")
-        problems.append(f"{place}{path}.stages: {unknown[0]!r} is not one of {', '.join(STAGES)}")
+        location = config.origin(f"{path}.stages")
+        problems.append(
+            f"{location}{path}.stages: {unknown[0]!r} is not one of {', '.join(STAGES)}"
+        )
     if not (audit_filter.endpoints and audit_filter.stages and audit_filter.operations):
         # An event must match all three lists, so an empty list would filter nothing.
         problems.append(f"{config.origin(path)}{path} requires endpoints, stages and operations")

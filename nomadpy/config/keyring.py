@@ -90,17 +90,17 @@ def keyring_settings(config: Config) -> KeyringSettings:
 
 
 def _transit(config: Config) -> tuple[Transit, list[str]]:
-    place = 'keyring "transit"'
-    block, problems = decode_block(Transit, config.keyring["transit"], place)
+    location = 'keyring "transit"'
+    block, problems = decode_block(Transit, config.keyring["transit"], location)
     problems += [
-        f"{place} requires {name}"
+        f"{location} requires {name}"
         for name in ("mount_path", "key_name")
         if not getattr(block, name)
     ]
     if block.address and not is_valid_address(block.address):
-        problems.append(f"{place}: address must be a URL such as https://vault.example.com:8200")
+        problems.append(f"{location}: address must be a URL such as https://vault.example.com:8200")
     if block.key_version < 1:
-        problems.append(f"{place}: key_version must be at least 1")
+        problems.append(f"{location}: key_version must be at least 1")
     return block, problems
 
 
@@ -125,17 +125,17 @@ def keyring_errors(config: Config) -> list[str]:
     problems: list[str] = []
     active: list[str] = []
     for name, block in config.keyring.items():
-        place = f'keyring "{name}"'
+        location = f'keyring "{name}"'
         origin = config.origin("keyring")
         if name in ELSEWHERE:
             problems.append(
-                f'{origin}{place}: this key provider is not supported; use keyring "file" or "transit" to keep '
+                f'{origin}{location}: this key provider is not supported; use keyring "file" or "transit" to keep '
                 "keys out of the cluster state"
             )
             continue
         if name not in PROVIDERS:
             problems.append(
-                f"{origin}{place}: the provider must be one of {', '.join(PROVIDERS)}. "
+                f"{origin}{location}: the provider must be one of {', '.join(PROVIDERS)}. "
                 f"{did_you_mean(name, PROVIDERS)}".rstrip()
             )
             continue
@@ -147,13 +147,13 @@ def keyring_errors(config: Config) -> list[str]:
         for field, value in block.items():
             if field not in _FIELDS[name]:
                 hint = did_you_mean(field, _FIELDS[name])
-                problems.append(f"{origin}{place} has no setting {field!r}. {hint}".rstrip())
+                problems.append(f"{origin}{location} has no setting {field!r}. {hint}".rstrip())
             elif field == "active" and not isinstance(value, bool):
-                problems.append(f"{origin}{place}: active must be true or false")
+                problems.append(f"{origin}{location}: active must be true or false")
         path = block.get("path", "")
         if name == "file" and not (isinstance(path, str) and path.startswith("/")):
             problems.append(
-                f'{origin}{place} requires path = "...", the absolute path of the key file'
+                f'{origin}{location} requires path = "...", the absolute path of the key file'
             )
         if block.get("active") is True:
             active.append(name)

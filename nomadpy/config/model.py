@@ -107,5 +107,5 @@ class Config(Settings, frozen=True, kw_only=True):
 
     def origin(self, path: str) -> str:
         """Return where a setting was set, as an error prefix such as "server.hcl:3: ", or ""."""
-        place = self.origins.get(path, "")
-        return f"{place}: " if place else ""
+        location = self.origins.get(path, "")
+        return f"{location}: " if location else ""

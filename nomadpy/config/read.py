@@ -228,12 +228,12 @@ class _Reader:
         raw = self._plain(value)
         if kind is str and isinstance(raw, int | float):
             return self._document.typed(value)
-        reader, wanted = _READERS[kind]
+        reader, description = _READERS[kind]
         try:
             return reader(raw)
         except ValueError as problem:
             detail = f": {problem}" if str(problem) else ""
-            raise self._document.error(value, f"{path} must be {wanted}{detail}") from None
+            raise self._document.error(value, f"{path} must be {description}{detail}") from None
 
     def _unquoted(self, word: ast.Node) -> HclError:
         text = self._document.typed(word)
@@ -352,11 +352,11 @@ def read_plain(hint: Any, value: Any) -> Any:
         if not isinstance(value, dict):
             raise ValueError("a block")
         return {key: read_plain(get_args(kind)[1], item) for key, item in value.items()}
-    reader, wanted = _READERS[kind]
+    reader, description = _READERS[kind]
     try:
         return reader(value)
     except ValueError:
-        raise ValueError(wanted) from None
+        raise ValueError(description) from None
 
 
 def read_flag(path: str, value: Any, flag: str) -> Any:
@@ -369,12 +369,12 @@ def read_flag(path: str, value: Any, flag: str) -> Any:
         return [str(item).strip() for item in items if str(item).strip()]
     if get_origin(kind) is dict:
         return _pairs(value, flag)
-    reader, wanted = _READERS[kind]
+    reader, description = _READERS[kind]
     try:
         return reader(value)
     except ValueError as problem:
         detail = f": {problem}" if str(problem) else ""
-        raise ConfigError(f"-{flag} must be {wanted}{detail}, not {value!r}") from None
+        raise ConfigError(f"-{flag} must be {description}{detail}, not {value!r}") from None
 
 
 def _pairs(value: Any, flag: str) -> dict[str, str]:

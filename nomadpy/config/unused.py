@@ -11,12 +11,12 @@ _ENTERPRISE = "it is a Nomad Enterprise setting"
 _GOSSIP = "servers discover each other over RPC and do not use gossip"
 _LOGS = "the agent writes a single log, to standard error and log_file"
 _CSI = "CSI claims are released as soon as it is safe, and plugins are removed with their jobs"
-_RIGHTS = "policy and role changes take effect immediately and reach all agents within seconds"
-_OF_FEDERATION = ("acl.replication_token", "server.authoritative_region")
+_ACL_REASON = "policy and role changes take effect immediately and reach all agents within seconds"
+_FEDERATION_SETTINGS = ("acl.replication_token", "server.authoritative_region")
 _SINKS = "metrics are not pushed; scrape /v1/metrics instead"
 _RAFT_STORE = "the Raft log store is not configurable"
 _GETTERS = "artifacts can be downloaded only from HTTP, HTTPS, Git and S3 sources"
-_FETCHED_IN = "the agent downloads artifacts itself, into a private directory"
+_ARTIFACT_REASON = "the agent downloads artifacts itself, into a private directory"
 _VOLUMES = "volume data is kept when its node is garbage collected; delete the volume first"
 _PLUGINS = (
     "drivers are installed as Python packages, and device plugins are configured by path in "
@@ -31,8 +31,8 @@ _METRICS = "all metrics are always exposed, with fixed names and labels"
 
 
 REASONS: dict[str, str] = {
-    "acl.policy_ttl": _RIGHTS,
-    "acl.role_ttl": _RIGHTS,
+    "acl.policy_ttl": _ACL_REASON,
+    "acl.role_ttl": _ACL_REASON,
     "addresses.serf": _GOSSIP,
     "advertise.serf": _GOSSIP,
     "autopilot": "autopilot is configured through the API",
@@ -40,9 +40,9 @@ REASONS: dict[str, str] = {
     "autopilot.enable_custom_upgrades": _ENTERPRISE,
     "autopilot.enable_redundancy_zones": _ENTERPRISE,
     "client.alloc_mounts_dir": "rootless tasks are not supported",
-    "client.artifact.disable_artifact_inspection": _FETCHED_IN,
-    "client.artifact.disable_filesystem_isolation": _FETCHED_IN,
-    "client.artifact.filesystem_isolation_extra_paths": _FETCHED_IN,
+    "client.artifact.disable_artifact_inspection": _ARTIFACT_REASON,
+    "client.artifact.disable_filesystem_isolation": _ARTIFACT_REASON,
+    "client.artifact.filesystem_isolation_extra_paths": _ARTIFACT_REASON,
     "client.artifact.gcs_timeout": _GETTERS,
     "client.artifact.hg_timeout": _GETTERS,
     "client.artifact.s3_timeout": "http_read_timeout also applies to S3",
@@ -157,7 +157,7 @@ def unused_settings(config: Config) -> list[str]:
     lines = list(config.warnings)
     for path, origin in sorted(config.origins.items()):
         reason = _reason(path)
-        if path in _OF_FEDERATION and not config.other_regions:
+        if path in _FEDERATION_SETTINGS and not config.other_regions:
             reason = "server.federated_regions lists no other regions"
         if reason is not None and origin != "-dev" and not _is_outer(path, config):
             lines.append(f"{origin}: {path} has no effect: {reason}")

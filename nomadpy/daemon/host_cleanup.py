@@ -170,9 +170,9 @@ def _unmount_below(directory: str, allocs: list[str], report: Report) -> None:
             mounts.unmount(point)
     except OSError as error:
         raise DefiniteError(f"cannot unmount {error.filename}: {error.strerror}. Retry.") from error
-    if left := MountTable().points_below(directory):
+    if remaining := MountTable().points_below(directory):
         raise DefiniteError(
-            f"{len(left)} task mounts remain, such as {left[0]}. They may lead to volume data."
+            f"{len(remaining)} task mounts remain, such as {remaining[0]}. They may lead to volume data."
             " Unmount them or reboot, and run this command again."
         )
     if count:

@@ -213,7 +213,7 @@ def pool_rules(name: str, configured: ScaledPool) -> PoolRules:
 
 def raft_config(config: Config, server_id: str, rpc: str) -> RaftConfig:
     """Build the Raft settings. raft_multiplier scales the timeouts, as in Nomad."""
-    stretch = max(1, config.server.raft_multiplier)
+    multiplier = max(1, config.server.raft_multiplier)
     extra: dict[str, Any] = {}
     if config.server.raft_snapshot_threshold:
         extra["snapshot_entries"] = config.server.raft_snapshot_threshold
@@ -225,8 +225,8 @@ def raft_config(config: Config, server_id: str, rpc: str) -> RaftConfig:
         address=rpc,
         region=config.region,
         data_dir=f"{config.server.data_dir}/raft",
-        election_min_s=0.8 * stretch,
-        election_max_s=1.6 * stretch,
+        election_min_s=0.8 * multiplier,
+        election_max_s=1.6 * multiplier,
         # A development agent's state is thrown away with it.
         fsync=not config.dev_mode,
         **extra,

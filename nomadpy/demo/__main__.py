@@ -129,24 +129,24 @@ class Tour:
     # -- inspection -------------------------------------------------------------------------------------------
 
     def _wait_running(self, api: ApiClient, job_id: str, count: int) -> list[dict[str, Any]]:
-        def look() -> list[dict[str, Any]] | None:
+        def poll() -> list[dict[str, Any]] | None:
             allocs = api.get(f"/v1/job/{job_id}/allocations")
             running = [a for a in allocs if a["ClientStatus"] == "running"]
             return running if len(running) == count else None
 
         running_allocs: list[dict[str, Any]] = until(
-            look, seconds=60, what=f"{count} running allocations"
+            poll, seconds=60, what=f"{count} running allocations"
         )
         return running_allocs
 
     def _first_log_line(self, api: ApiClient, alloc: dict[str, Any]) -> str:
-        def look() -> str:
+        def poll() -> str:
             text = api.get(
                 f"/v1/client/fs/logs/{alloc['ID']}", task="main", type="stdout", plain="true"
             )
             return str(text).split("\n", 1)[0]
 
-        return str(until(look, seconds=10, what="a log line"))
+        return str(until(poll, seconds=10, what="a log line"))
 
     def _identity(self, alloc: dict[str, Any]) -> str:
         """Return `pid N` or `container ID`, which must not change during the failover."""

@@ -262,7 +262,7 @@ class LocalCluster:
     def wait_leader(self, *, seconds: float = 20.0) -> Daemon:
         """Wait for a leader and return it."""
 
-        def look() -> Daemon | None:
+        def poll() -> Daemon | None:
             for server in self.servers:
                 if server not in self.running():
                     self._explain_death(server)
@@ -276,7 +276,7 @@ class LocalCluster:
                         return candidate
             return None
 
-        elected: Daemon = until(look, seconds=seconds, what="a leader")
+        elected: Daemon = until(poll, seconds=seconds, what="a leader")
         return elected
 
     def _explain_death(self, daemon: Daemon) -> None:
@@ -287,7 +287,7 @@ class LocalCluster:
     def wait_nodes(self, count: int, *, seconds: float = 30.0) -> list[dict[str, Any]]:
         """Wait until `count` nodes are ready and return them."""
 
-        def look() -> list[dict[str, Any]] | None:
+        def poll() -> list[dict[str, Any]] | None:
             for daemon in self.clients:
                 self._explain_death(daemon)
             for server in self.running():
@@ -298,6 +298,6 @@ class LocalCluster:
             return None
 
         ready_nodes: list[dict[str, Any]] = until(
-            look, seconds=seconds, what=f"{count} ready nodes"
+            poll, seconds=seconds, what=f"{count} ready nodes"
         )
         return ready_nodes

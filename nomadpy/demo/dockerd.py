@@ -53,7 +53,7 @@ def find_or_start(folder: Path) -> Docker:
     Raises DockerUnavailableError.
     """
     endpoint = os.environ.get("DOCKER_HOST") or f"unix://{DEFAULT_SOCKET}"
-    if _answers(endpoint):
+    if _responds(endpoint):
         return Docker(endpoint)
     return start_private(folder)
 
@@ -97,19 +97,19 @@ def start_private(folder: Path) -> Docker:
         endpoint = f"unix://{socket_file}"
         try:
             until(
-                lambda p=process, e=endpoint: p.poll() is not None or _answers(e),  # type: ignore[misc]
+                lambda p=process, e=endpoint: p.poll() is not None or _responds(e),  # type: ignore[misc]
                 seconds=30,
                 what="dockerd",
                 every_s=0.1,
             )
         except TimeoutError as error:
             failures.append(str(error))
-        if process.poll() is None and _answers(endpoint):
+        if process.poll() is None and _responds(endpoint):
             return Docker(endpoint, process)
         if process.poll() is None:
             process.kill()
             process.wait()
-        failures.append(_last_words(log_file))
+        failures.append(_last_log_line(log_file))
     raise DockerUnavailableError("dockerd failed to start: " + " / ".join(failures))
 
 
@@ -144,7 +144,7 @@ def make_image(docker: Docker, tag: str = IMAGE) -> str:
     return tag
 
 
-def _answers(endpoint: str) -> bool:
+def _responds(endpoint: str) -> bool:
     import docker
     import requests
 
@@ -161,6 +161,6 @@ def _answers(endpoint: str) -> bool:
             client.close()
 
 
-def _last_words(log_file: Path) -> str:
+def _last_log_line(log_file: Path) -> str:
     lines = log_file.read_text(encoding="utf-8", errors="replace").strip().splitlines()
     return lines[-1][:300] if lines else "no log output"

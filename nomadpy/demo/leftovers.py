@@ -59,14 +59,14 @@ def processes_of(folder: Path) -> list[int]:
 def end_processes_of(folder: Path) -> None:
     """Kill a directory's processes, including any spawned during cleanup. Raises TimeoutError if any survive."""
 
-    def ended() -> bool:
+    def all_exited() -> bool:
         pids = processes_of(folder)
         for pid in pids:
             with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
         return not pids
 
-    until(ended, seconds=END_S, what=f"the processes in {folder} to exit")
+    until(all_exited, seconds=END_S, what=f"the processes in {folder} to exit")
 
 
 def remove_folder(folder: Path) -> None:
@@ -88,11 +88,11 @@ def remove_folder(folder: Path) -> None:
 def allocations_below(folder: Path) -> set[str]:
     """Return the IDs of the allocations that have a directory under `folder`."""
     alloc_ids: set[str] = set()
-    for path, folders, _ in os.walk(folder):
+    for path, directories, _ in os.walk(folder):
         if Path(path).name == "alloc":
-            alloc_ids.update(name for name in folders if _ID.fullmatch(name))
+            alloc_ids.update(name for name in directories if _ID.fullmatch(name))
         # Skip files written by tasks.
-        folders[:] = [name for name in folders if not _ID.fullmatch(name)]
+        directories[:] = [name for name in directories if not _ID.fullmatch(name)]
     return alloc_ids
 
 

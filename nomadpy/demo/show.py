@@ -24,7 +24,7 @@ INSTANCES = 3
 """The count in shop/jobs/web.hcl."""
 _ACCESS_CONTROL = "acl {\n  enabled = true\n}\n"
 # Tasks listen on loopback, so the demo is not exposed to other machines.
-_ONLY_HERE = 'client {\n  network_interface = "lo"\n}\n'
+_LOOPBACK_CONFIG = 'client {\n  network_interface = "lo"\n}\n'
 
 
 class Demo(NamedTuple):
@@ -69,18 +69,18 @@ def show(*, once: bool = False) -> int:
     clock = SystemClock()
     started_at = clock.monotonic()
 
-    def say(text: str) -> None:
+    def report(text: str) -> None:
         print(f"[{clock.monotonic() - started_at:4.1f} s] {text}", flush=True)
 
     with folder_of_demo() as (directory, outcome):
-        say("Starting 3 servers and 3 clients with TLS certificates")
+        report("Starting 3 servers and 3 clients with TLS certificates")
         cluster = _new_cluster(directory, forked=True)
         with until_interrupted(cluster):
             leader = _start_cluster(cluster)
-            say(f"The cluster is up. Starting a web service with {INSTANCES} instances")
+            report(f"The cluster is up. Starting a web service with {INSTANCES} instances")
             api, ports = cluster.api(cluster.clients[0]), _proxy_ports()
             application.start_storefront(api, ports)
-            say("Ready\n")
+            report("Ready\n")
             print(_next_steps(cluster, api, ports.web, leader.pid), flush=True)
             if not once:
                 application.start_other_jobs(api, ports)
@@ -98,7 +98,7 @@ def _new_cluster(directory: Path, *, forked: bool) -> LocalCluster:
         plain_http=USUAL_HTTP if is_free(USUAL_HTTP) else free_ports(1)[0],
         forked=forked,
         server_extra=_ACCESS_CONTROL,
-        client_extra=_ACCESS_CONTROL + _ONLY_HERE,
+        client_extra=_ACCESS_CONTROL + _LOOPBACK_CONFIG,
     )
 
 

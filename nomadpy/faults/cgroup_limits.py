@@ -79,16 +79,16 @@ class OldGroup(Group):
 
     def __init__(self, trees: Mapping[str, Path], name: str) -> None:
         """trees: each controller's mount point. Controllers may share one."""
-        self._of = {controller: trees[controller] / name for controller in CONTROLLERS}
-        self.folders = list(dict.fromkeys(self._of.values()))
+        self._paths = {controller: trees[controller] / name for controller in CONTROLLERS}
+        self.folders = list(dict.fromkeys(self._paths.values()))
 
     def limit_cpu(self, share: float | None) -> None:
         quota = -1 if share is None else int(share * PERIOD_US)
-        _write(self._of["cpu"] / "cpu.cfs_period_us", PERIOD_US)
-        _write(self._of["cpu"] / "cpu.cfs_quota_us", quota)
+        _write(self._paths["cpu"] / "cpu.cfs_period_us", PERIOD_US)
+        _write(self._paths["cpu"] / "cpu.cfs_quota_us", quota)
 
     def choke_memory(self) -> None:
-        memory = self._of["memory"]
+        memory = self._paths["memory"]
         _write(memory / "memory.swappiness", 0)
         needed = _stat(memory / "memory.stat", "total_rss")
         # The kernel rejects a limit that it cannot reclaim down to, so retry with a higher one.
@@ -101,19 +101,19 @@ class OldGroup(Group):
         raise RuntimeError(f"{memory}: the kernel rejected a limit near {needed} bytes")
 
     def hold_memory(self) -> None:
-        _write(self._of["memory"] / "memory.oom_control", 1)
+        _write(self._paths["memory"] / "memory.oom_control", 1)
         self.choke_memory()
 
     def free_memory(self) -> None:
-        memory = self._of["memory"]
+        memory = self._paths["memory"]
         _write(memory / "memory.limit_in_bytes", -1)
         _write(memory / "memory.oom_control", 0)
 
     def killed_for_memory(self) -> int:
-        return _stat(self._of["memory"] / "memory.oom_control", "oom_kill")
+        return _stat(self._paths["memory"] / "memory.oom_control", "oom_kill")
 
     def limit_tasks(self, *, more: int | None) -> None:
-        _limit_tasks(self._of["pids"], more)
+        _limit_tasks(self._paths["pids"], more)
 
 
 class NewGroup(Group):
@@ -182,8 +182,8 @@ class Trees:
         if self.new is None:
             return "needs cgroups with " + ", ".join(CONTROLLERS)
         available = _read(self.new / "cgroup.controllers").split()
-        lacking = [c for c in CONTROLLERS if c not in available]
-        return f"needs the cgroup controllers {', '.join(lacking)}" if lacking else ""
+        missing = [c for c in CONTROLLERS if c not in available]
+        return f"needs the cgroup controllers {', '.join(missing)}" if missing else ""
 
     def tops(self, tag: str) -> list[Path]:
         """Return the parent directories of a tag's cgroups."""

@@ -70,12 +70,12 @@ def schedule(
 
 def one_of_each(order: list[str], requests: Requests) -> list[str]:
     """Reorder the list, which is consumed from its end, so that one nemesis per request runs first."""
-    left = list(requests)
+    remaining = list(requests)
     first: list[str] = []
     for nemesis in reversed(order):
-        if any(nemesis in request for request in left):
+        if any(nemesis in request for request in remaining):
             first.append(nemesis)
-            left = [request for request in left if nemesis not in request]
+            remaining = [request for request in remaining if nemesis not in request]
     return [*(n for n in order if n not in first), *reversed(first)]
 
 
@@ -87,7 +87,7 @@ def parse_schedule(text: str, names: Collection[str]) -> list[Step]:
     entries = [entry.strip() for entry in re.split(r",\s*|[\r\n]+", text.removeprefix("\ufeff"))]
     if len(entries) > MAX_FAULTS:
         raise ValueError(f"the schedule has {len(entries)} faults, but the limit is {MAX_FAULTS}")
-    steps = [_step(entry, names, place) for place, entry in enumerate(entries) if entry]
+    steps = [_step(entry, names, position) for position, entry in enumerate(entries) if entry]
     if not steps:
         raise ValueError("the schedule is empty: write it as NAME@10s+5s, NAME@20s")
     steps.sort(key=lambda step: (step.start_s, step.nemesis))

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import msgspec
 
-_WANTED = (b"NOMAD_ALLOC_ID", b"NOMAD_JOB_ID", b"NOMAD_TASK_NAME", b"NOMAD_ALLOC_NAME")
+_TASK_VARIABLES = (b"NOMAD_ALLOC_ID", b"NOMAD_JOB_ID", b"NOMAD_TASK_NAME", b"NOMAD_ALLOC_NAME")
 
 
 class Live(msgspec.Struct, frozen=True, kw_only=True):
@@ -72,7 +72,7 @@ def _process(entry: Path, job_prefix: bytes) -> _Process | None:
         # The process exited during the scan.
         return None
     variables = dict(pair.partition(b"=")[::2] for pair in environment.split(b"\0"))
-    alloc, job, task, name = (variables.get(key, b"").decode() for key in _WANTED)
+    alloc, job, task, name = (variables.get(key, b"").decode() for key in _TASK_VARIABLES)
     fields = stat.rpartition(")")[2].split()
     if not alloc or not job.encode().startswith(job_prefix) or fields[0] in ("Z", "X"):
         return None
@@ -99,10 +99,12 @@ def mounts_below(folder: Path) -> list[str]:
 
 def control_groups(names: Iterable[str]) -> list[str]:
     """Return the cgroups in any hierarchy whose name starts with one of `names`."""
-    wanted = tuple(names)
-    if not wanted:
+    requested = tuple(names)
+    if not requested:
         return []
     cgroups = []
     for directory, children, _ in os.walk("/sys/fs/cgroup"):
-        cgroups += [os.path.join(directory, name) for name in children if name.startswith(wanted)]
+        cgroups += [
+            os.path.join(directory, name) for name in children if name.startswith(requested)
+        ]
     return sorted(cgroups)

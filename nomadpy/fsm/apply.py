@@ -113,11 +113,11 @@ class StateMachine:
             return known.result()
         result = self._run(index, entry)
         self._requests.remember(
-            entry.request_id, index, entry.now_ns, result, most=self._requests_kept()
+            entry.request_id, index, entry.now_ns, result, most=self._deduplication_limit()
         )
         return result
 
-    def _requests_kept(self) -> int:
+    def _deduplication_limit(self) -> int:
         """Return the size limit of the deduplication table. Servers of different versions must evict the same requests."""
         metadata = self.store.snapshot().cluster_metadata()
         # Without metadata the cluster has just been formed, and its log is shorter than either bound.

@@ -65,7 +65,7 @@ def pack(plan: Plan) -> PackedPlan:
     """Return the compact form of a plan."""
     return PackedPlan(
         msgspec.structs.replace(plan, placements=[]),
-        [_pack_run(like, allocs) for like, allocs in _runs(plan.placements)],
+        [_pack_run(template, allocs) for template, allocs in _runs(plan.placements)],
     )
 
 
@@ -83,17 +83,17 @@ def unpack(packed: PackedPlan) -> Plan:
 def _runs(allocs: Iterable[Allocation]) -> Iterator[tuple[Allocation, list[Allocation]]]:
     """Group adjacent allocations that differ only in the column fields."""
     replace = msgspec.structs.replace
-    like: Allocation | None = None
+    template: Allocation | None = None
     run: list[Allocation] = []
     for alloc in allocs:
         blank = replace(alloc, id="", name="", node_id="", node_name="", metrics=None)
-        if like is None or blank != like:
-            if like is not None:
-                yield like, run
-            like, run = blank, []
+        if template is None or blank != template:
+            if template is not None:
+                yield template, run
+            template, run = blank, []
         run.append(alloc)
-    if like is not None:
-        yield like, run
+    if template is not None:
+        yield template, run
 
 
 def _pack_run(like: Allocation, allocs: list[Allocation]) -> Placed:
@@ -175,13 +175,13 @@ def _parts(columns: Scores) -> Iterator[dict[str, float] | None]:
     exact = array.array("d", columns.parts)
     cache: dict[tuple[int, bytes], dict[str, float]] = {}
     end = 0
-    for place in columns.named:
-        if place < 0:
+    for position in columns.named:
+        if position < 0:
             yield None
             continue
-        names = columns.names[place]
+        names = columns.names[position]
         start, end = end, end + len(names)
-        key = (place, exact[start:end].tobytes())
+        key = (position, exact[start:end].tobytes())
         if key not in cache:
             cache[key] = dict(zip(names, columns.parts[start:end], strict=True))
         yield cache[key]
@@ -191,10 +191,10 @@ def _parts(columns: Scores) -> Iterator[dict[str, float] | None]:
 
 def _allocations(placed: Placed) -> Iterator[Allocation]:
     replace = msgspec.structs.replace
-    like, metrics = placed.like, placed.metrics
+    template, metrics = placed.like, placed.metrics
     nodes = [(interning.text(node_id), interning.text(name)) for node_id, name in placed.nodes]
     scores = _scores(placed.scores)
-    scored = [scores[place] for place in placed.scored]
+    scored = [scores[position] for position in placed.scored]
     if sum(score_counts for score_counts in placed.score_counts if score_counts > 0) != len(scored):
         raise ValueError("the number of scores does not match the declared count")
     read = 0
@@ -209,5 +209,5 @@ def _allocations(placed: Placed) -> Iterator[Allocation]:
             metric = replace(metrics[metric_at], score_meta_data=node_scores)
         node_id, node_name = nodes[at]
         yield replace(
-            like, id=alloc_id, name=name, node_id=node_id, node_name=node_name, metrics=metric
+            template, id=alloc_id, name=name, node_id=node_id, node_name=node_name, metrics=metric
         )

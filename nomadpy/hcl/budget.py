@@ -17,12 +17,12 @@ class Budget:
     """Tracks the evaluation work done for one file."""
 
     def __init__(self, steps: int = MAX_STEPS) -> None:
-        self._left = steps
+        self._remaining = steps
 
     def spend(self, steps: int, node: ast.Node) -> None:
         """Raises DiagnosticError at `node` if the budget is exceeded."""
-        self._left -= steps
-        if self._left < 0:
+        self._remaining -= steps
+        if self._remaining < 0:
             raise DiagnosticError(
                 node.start,
                 node.end,
@@ -33,7 +33,7 @@ class Budget:
     @property
     def text_left(self) -> int:
         """The number of characters that can still be generated."""
-        return max(0, self._left) * _PER_STEP
+        return max(0, self._remaining) * _PER_STEP
 
     def made(self, value: Any, node: ast.Node) -> Any:
         """Charge the budget for a value that is created or traversed, including its contents, and return it."""

@@ -17,7 +17,7 @@ from nomadpy.hcl.expression_parser import ExpressionParser
 from nomadpy.hcl.scanner import END, HEREDOC, MAX_NESTING, NAME, NEWLINE, NUMBER, QUOTE, Token
 from nomadpy.hcl.template_parser import template
 
-_WORDS: dict[str, bool | None] = {"true": True, "false": False, "null": None}
+_LITERALS: dict[str, bool | None] = {"true": True, "false": False, "null": None}
 _VALUE_STARTS = (QUOTE, HEREDOC, NUMBER, "{", "[")
 _INTEGERS = ((r"[-+]?0[xX][0-9a-fA-F]+", 16), (r"[-+]?0[0-7]+", 8), (r"[-+]?[0-9]+", 10))
 
@@ -234,8 +234,8 @@ class _Parser(ExpressionParser):
 
     def _bare_word(self, token: Token) -> ast.Node:
         word = self.word(token)
-        if word in _WORDS:
-            return ast.Literal(token.start, token.end, _WORDS[word])
+        if word in _LITERALS:
+            return ast.Literal(token.start, token.end, _LITERALS[word])
         return ast.Traversal(token.start, token.end, word, token.end)
 
     def _list(self, opening: Token) -> ast.Node:

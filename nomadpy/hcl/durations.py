@@ -73,14 +73,14 @@ def format_duration(ns: int) -> str:
     if ns == 0:
         return "0s"
     sign = "-" if ns < 0 else ""
-    left = abs(ns)
-    if left < SECOND:
+    remaining = abs(ns)
+    if remaining < SECOND:
         for unit, scale in (("ms", MILLISECOND), ("µs", MICROSECOND), ("ns", NANOSECOND)):
-            if left >= scale:
-                return f"{sign}{_decimal(left, scale)}{unit}"
-    hours, left = divmod(left, HOUR)
-    minutes, left = divmod(left, MINUTE)
-    text = f"{_decimal(left, SECOND)}s"
+            if remaining >= scale:
+                return f"{sign}{_decimal(remaining, scale)}{unit}"
+    hours, remaining = divmod(remaining, HOUR)
+    minutes, remaining = divmod(remaining, MINUTE)
+    text = f"{_decimal(remaining, SECOND)}s"
     if hours:
         text = f"{hours}h{minutes}m{text}"
     elif minutes:

@@ -48,12 +48,12 @@ class Evaluator:
         self._text = text
         self._functions = functions
         self._names = dict(names)
-        self._look_up = look_up
+        self._lookup = look_up
 
     def scoped(self, names: Mapping[str, Any]) -> Evaluator:
         """Return an evaluator with additional names in scope."""
         return Evaluator(
-            self._text, self._functions, {**self._names, **names}, self.budget, self._look_up
+            self._text, self._functions, {**self._names, **names}, self.budget, self._lookup
         )
 
     def value(self, node: ast.Node) -> Any:
@@ -68,14 +68,14 @@ class Evaluator:
         steps = node.steps
         if node.root in self._names:
             value = self._names[node.root]
-        elif self._look_up is not None and node.root in ("var", "local"):
+        elif self._lookup is not None and node.root in ("var", "local"):
             if not steps:
-                return self._look_up(node.root, "", node)
+                return self._lookup(node.root, "", node)
             step, steps = steps[0], steps[1:]
             if not isinstance(step.key, str):
                 raise no_index(step.start, step.end)
-            place = ast.Node(step.start, step.end)
-            value = self._look_up(node.root, step.key, place)
+            location = ast.Node(step.start, step.end)
+            value = self._lookup(node.root, step.key, location)
         else:
             # References that are resolved at runtime are kept verbatim.
             return "${" + self._text[node.start : node.end] + "}"
@@ -161,18 +161,18 @@ class Evaluator:
             "Incorrect condition type",
             "The condition expression must be of type bool.",
         )
-        yes, no = self.value(node.yes), self.value(node.no)
-        self.budget.made((yes, no), node)
-        common = unified([type_of(yes), type_of(no)])
+        yes, if_false = self.value(node.yes), self.value(node.no)
+        self.budget.made((yes, if_false), node)
+        common = unified([type_of(yes), type_of(if_false)])
         if common is None:
             raise DiagnosticError(
                 node.start,
                 node.end,
                 "Inconsistent conditional result types",
                 "The true and false result expressions must have consistent types. "
-                f"The 'true' value is {kind_of(yes)}, but the 'false' value is {kind_of(no)}.",
+                f"The 'true' value is {kind_of(yes)}, but the 'false' value is {kind_of(if_false)}.",
             )
-        return convert(yes if condition else no, common)
+        return convert(yes if condition else if_false, common)
 
     def flag(self, node: ast.Node, summary: str, detail: str) -> bool:
         """Evaluate a Boolean condition."""
@@ -351,10 +351,10 @@ class Evaluator:
         if node.expands:
             last = values.pop()
             if not isinstance(last, tuple):
-                place = node.arguments[-1]
+                location = node.arguments[-1]
                 raise DiagnosticError(
-                    place.start,
-                    place.end,
+                    location.start,
+                    location.end,
                     "Invalid expanding argument value",
                     "The expanding argument (indicated by ...) must be of a tuple, list, or set type.",
                 )
@@ -378,20 +378,20 @@ class Evaluator:
         if cause.missing:
             start, end = node.closed, node.closed + 1
         else:
-            place = node.arguments[min(cause.position, len(node.arguments) - 1)]
-            start, end = place.start, place.head
+            location = node.arguments[min(cause.position, len(node.arguments) - 1)]
+            start, end = location.start, location.head
         raise DiagnosticError(start, end, cause.summary, str(cause)) from cause
 
     def _convert(self, node: ast.Call) -> Any:
         """Evaluate `convert(value, type)`, whose second argument is a type expression."""
-        wanted = type_of_expression(node.arguments[1])
+        target_type = type_of_expression(node.arguments[1])
         try:
-            return self.budget.made(convert(self.value(node.arguments[0]), wanted), node)
+            return self.budget.made(convert(self.value(node.arguments[0]), target_type), node)
         except ConversionError as cause:
-            place = node.arguments[0]
+            location = node.arguments[0]
             raise DiagnosticError(
-                place.start,
-                place.head,
+                location.start,
+                location.head,
                 "Invalid function argument",
                 f'Invalid value for "value" parameter: {cause}.',
             ) from cause

@@ -30,7 +30,7 @@ _LEVELS: tuple[frozenset[str], ...] = (
     frozenset(("*", "/", "%")),
 )
 _LEVEL_OF = {sign: level for level, signs in enumerate(_LEVELS) for sign in signs}
-_WORDS: dict[str, bool | None] = {"true": True, "false": False, "null": None}
+_LITERALS: dict[str, bool | None] = {"true": True, "false": False, "null": None}
 _COMMA = "A comma is required to separate each function argument from the next."
 
 
@@ -108,8 +108,8 @@ class ExpressionParser:
                 "Missing false expression in conditional",
                 "The conditional operator (...?...:...) requires a false expression, delimited by a colon.",
             )
-            no = self.expression()
-            node = ast.Conditional(node.start, no.end, node, yes, no)
+            if_false = self.expression()
+            node = ast.Conditional(node.start, if_false.end, node, yes, if_false)
         self._depth -= 1
         return node
 
@@ -117,11 +117,11 @@ class ExpressionParser:
         left = self._unary()
         while True:
             sign = self.peek().kind
-            its_level = _LEVEL_OF.get(sign, -1)
-            if its_level < level:
+            operator_level = _LEVEL_OF.get(sign, -1)
+            if operator_level < level:
                 return left
             self.next()
-            right = self._binary(its_level + 1)
+            right = self._binary(operator_level + 1)
             left = ast.Binary(left.start, right.end, sign, left, right)
 
     def _unary(self) -> ast.Node:
@@ -146,8 +146,8 @@ class ExpressionParser:
             following = self.tokens[self.at]
             if following.kind == "(":
                 return self._call(token, word)
-            if word in _WORDS:
-                return ast.Literal(token.start, token.end, _WORDS[word])
+            if word in _LITERALS:
+                return ast.Literal(token.start, token.end, _LITERALS[word])
             return ast.Traversal(token.start, token.end, word, token.end)
         if kind in (QUOTE, HEREDOC):
             return template(self, token)
@@ -298,11 +298,11 @@ class ExpressionParser:
 
     def for_head(self) -> tuple[str, str, ast.Node]:
         """`key, value in collection`; the key is "" where there is none."""
-        wanted = "For expression requires a variable name after 'for'."
-        key, value = "", self.word(self.expect(NAME, "Invalid 'for' expression", wanted))
+        expected = "For expression requires a variable name after 'for'."
+        key, value = "", self.word(self.expect(NAME, "Invalid 'for' expression", expected))
         if self.peek().kind == ",":
             self.next()
-            key, value = value, self.word(self.expect(NAME, "Invalid 'for' expression", wanted))
+            key, value = value, self.word(self.expect(NAME, "Invalid 'for' expression", expected))
         token = self.next()
         if not self.is_word(token, "in"):
             raise self.problem(

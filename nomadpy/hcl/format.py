@@ -107,8 +107,8 @@ def _spaced(tokens: list[Token], text: str) -> str:
     end = 0
     for token in tokens:
         kind, word = token.kind, text[token.start : token.end]
-        of_directive = bool(sequences) and sequences[-1] == DIRECTIVE
-        if before == DIRECTIVE or (kind == SEQUENCE_END and of_directive):
+        in_directive = bool(sequences) and sequences[-1] == DIRECTIVE
+        if before == DIRECTIVE or (kind == SEQUENCE_END and in_directive):
             # Both `%{ if x }` and `%{if x}` are common.
             out.append(" " if token.start > end else "")
         elif out and _is_spaced(earlier, before, kind):

@@ -54,7 +54,7 @@ _LENIENT = _tokens(
     r"[^\W\d][\w.-]*",
     rf"0[xX][0-9a-fA-F]+|[0-9]+\.(?![\w.])|{_NUMBER}|\.[0-9]+(?:[eE][+-]?[0-9]+)?",
 )
-_INSIDE = re.compile(r'"(?:[^"\\\n]|\\.)*"|[{}]|[^"{}]+')
+_INTERPOLATION_TOKEN = re.compile(r'"(?:[^"\\\n]|\\.)*"|[{}]|[^"{}]+')
 """The contents of a `${`: a quoted string, a brace, or anything else."""
 _QUOTED = re.compile(r'(?:[^"\\\n$%]|\\[^\n]|\$\$\{|%%\{|[$%](?!\{))+')
 _HEREDOC_LINE = re.compile(r"(?:[^\n$%]|\$\$\{|%%\{|[$%](?!\{))+")
@@ -194,7 +194,7 @@ class _Scanner:
 
     def _verbatim(self, at: int) -> int:
         end, depth = at + 1, 0
-        while match := _INSIDE.match(self._text, end):
+        while match := _INTERPOLATION_TOKEN.match(self._text, end):
             end = match.end()
             if match.group() in ("{", "}"):
                 depth += 1 if match.group() == "{" else -1

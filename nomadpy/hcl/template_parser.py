@@ -192,11 +192,11 @@ class _Tree:
 
     def _if(self, opening: _Directive) -> ast.Node:
         yes, last = self._body(opening, ("else", "endif"))
-        no = ast.Template(last.end, last.end, [])
+        if_false = ast.Template(last.end, last.end, [])
         if last.word == "else":
-            no, _ = self._body(opening, ("endif",))
+            if_false, _ = self._body(opening, ("endif",))
         assert opening.subject is not None  # set by the parser
-        return ast.TemplateIf(opening.start, opening.end, opening.subject, yes, no)
+        return ast.TemplateIf(opening.start, opening.end, opening.subject, yes, if_false)
 
     def _body(self, opening: _Directive, words: tuple[str, ...]) -> tuple[ast.Template, _Directive]:
         nodes, stop = self._until()

@@ -145,12 +145,12 @@ def _next(node: _Node, find: FindJob) -> Iterator[_Node]:
         for group in job.task_groups or ():
             yield namespace, job_id, group.name, "group"
         return
-    wanted: Iterable[Dependency] | None = job.depends_on
+    dependencies: Iterable[Dependency] | None = job.depends_on
     if part == "group":
         yield namespace, job_id, "", "job"
         group_of: TaskGroup | None = find_group(job, name)
-        wanted = group_of.depends_on if group_of is not None else None
-    for dependency in wanted or ():
+        dependencies = group_of.depends_on if group_of is not None else None
+    for dependency in dependencies or ():
         yield (
             *target_of(job, dependency),
             dependency.group,
@@ -160,13 +160,13 @@ def _next(node: _Node, find: FindJob) -> Iterator[_Node]:
 
 def _format_cycle(cycle: list[_Node], job: Job) -> str:
     """Format the jobs in a cycle, including groups if the cycle is within one job."""
-    within = len({node[:2] for node in cycle}) == 1
+    same_job = len({node[:2] for node in cycle}) == 1
     names: list[str] = []
     for namespace, job_id, group, _ in cycle:
-        if within and not group:
+        if same_job and not group:
             continue
         name = job_id if namespace == job.namespace else f"{namespace}/{job_id}"
-        name += f".{group}" if within else ""
+        name += f".{group}" if same_job else ""
         if not names or names[-1] != name:
             names.append(name)
     if names[0] != names[-1]:

@@ -29,7 +29,7 @@ NONE, ADDED, DELETED, EDITED = "None", "Added", "Deleted", "Edited"
 Flat = dict[str, str]
 
 # Fields that change on every registration, or that the user does not write.
-_JOB_SILENT = frozenset(
+_IGNORED_JOB_FIELDS = frozenset(
     "ID Status StatusDescription Version Stable CreateIndex ModifyIndex JobModifyIndex Update SubmitTime NomadTokenID "
     "VersionTag Payload".split()
 )
@@ -47,7 +47,9 @@ def diff_jobs(old: Job | None, new: Job | None, *, contextual: bool = True) -> J
     if old is not None and new is not None and old.id != new.id:
         raise InvalidRequestError(f"can not diff jobs with different IDs: {old.id} and {new.id}")
     present = new or old
-    fields = _fields(_flat(old, _JOB_SILENT), _flat(new, _JOB_SILENT), contextual=False)
+    fields = _fields(
+        _flat(old, _IGNORED_JOB_FIELDS), _flat(new, _IGNORED_JOB_FIELDS), contextual=False
+    )
     objects = _all(
         _strings(
             _attribute_of(old, "datacenters"),
@@ -169,7 +171,7 @@ def _group(old: TaskGroup | None, new: TaskGroup | None, contextual: bool) -> Ta
             _attribute_of(new, "scaling"),
             "Scaling",
             contextual,
-            _SCALING_SILENT,
+            _IGNORED_SCALING_FIELDS,
         ),
         _object(_attribute_of(old, "consul"), _attribute_of(new, "consul"), "Consul", contextual),
         _object(
@@ -308,7 +310,7 @@ def _task(old: Task | None, new: Task | None, contextual: bool) -> TaskDiff:
             _attribute_of(new, "scaling_policies"),
             "Scaling",
             contextual,
-            _SCALING_SILENT,
+            _IGNORED_SCALING_FIELDS,
         ),
         _diff_by_key(
             _attribute_of(old, "actions"), _attribute_of(new, "actions"), "Action", contextual
@@ -328,7 +330,7 @@ def _task(old: Task | None, new: Task | None, contextual: bool) -> TaskDiff:
     )
 
 
-_SCALING_SILENT = frozenset(
+_IGNORED_SCALING_FIELDS = frozenset(
     ("ID", "CreateIndex", "ModifyIndex", "Namespace", "Target", "FileCount")
 )
 
@@ -466,11 +468,11 @@ def _inner(
             continue
         name = _INNER_NAMES.get((kind, wire), wire)
         specimen = right if right else left
-        out += _differ_for(specimen)(left, right, name, contextual)
+        out += _diff_function(specimen)(left, right, name, contextual)
     return out
 
 
-def _differ_for(specimen: Any) -> Callable[[Any, Any, str, bool], list[ObjectDiff]]:
+def _diff_function(specimen: Any) -> Callable[[Any, Any, str, bool], list[ObjectDiff]]:
     if isinstance(specimen, msgspec.Struct):
         return _object
     if isinstance(specimen, list) and specimen:

@@ -23,8 +23,8 @@ def multiregion_errors(block: Multiregion, job_type: str) -> list[str]:
     names, problems = block.names, []
     if not 1 <= len(names) <= MAX_REGIONS:
         return [f"multiregion requires 1 to {MAX_REGIONS} region blocks; got {len(names)}"]
-    for place, region in enumerate(block.regions or ()):
-        if region.name in names[:place]:
+    for position, region in enumerate(block.regions or ()):
+        if region.name in names[:position]:
             problems.append(f"multiregion lists region {go_quote(region.name)} twice")
         if (region.count or 0) < 0:
             problems.append(f"count for region {go_quote(region.name)} must not be negative")

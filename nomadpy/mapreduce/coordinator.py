@@ -57,11 +57,11 @@ class Coordinator:
         self._client = client
         self._run = run
         self._schedule = schedule
-        self._folder = folder
+        self._directory = folder
         self._clock = SystemClock()
         self._outcomes: queue.SimpleQueue[Outcome] = queue.SimpleQueue()
         self._connected: set[str] = set()
-        self._over = False
+        self._finished = False
         self._had_worker_s = self._clock.monotonic()
         self._problem = (
             f"none have started. For details, run: nomadpy job explain {run.workers.job_id}"
@@ -71,21 +71,21 @@ class Coordinator:
 
     def complete(self) -> None:
         """Run until the schedule is complete. Raises DefiniteError, CliError, OSError."""
-        next_look_s = 0.0
+        next_poll_s = 0.0
         try:
             while not self._schedule.done:
-                if self._clock.monotonic() >= next_look_s:
+                if self._clock.monotonic() >= next_poll_s:
                     self._find_workers()
                     self._check_wait()
                     self._show_progress()
-                    next_look_s = self._clock.monotonic() + LOOK_S
+                    next_poll_s = self._clock.monotonic() + LOOK_S
                 for attempt in self._schedule.assign(self._clock.monotonic()):
                     self._in_thread(partial(self._attempt, attempt))
                 with contextlib.suppress(queue.Empty):
                     self._outcomes.get(timeout=LOOK_S)()
             self._show_progress()
         finally:
-            self._over = True
+            self._finished = True
 
     # -- the main thread ----------------------------------------------------------------------------------
 
@@ -136,7 +136,7 @@ class Coordinator:
             self._progress = progress
             self._report(progress)
 
-    def _left(self, alloc_id: str, problem: str) -> None:
+    def _on_worker_left(self, alloc_id: str, problem: str) -> None:
         self._connected.discard(alloc_id)
         self._schedule.workers.pop(alloc_id, None)
         self._note(problem)
@@ -192,14 +192,16 @@ class Coordinator:
         except CancelledSessionError:
             return partial(self._connected.discard, alloc_id)
         except BrokenSessionError as error:
-            return partial(self._left, alloc_id, f"Cannot connect to a worker on {node}: {error}")
+            return partial(
+                self._on_worker_left, alloc_id, f"Cannot connect to a worker on {node}: {error}"
+            )
 
     def _attempt(self, attempt: Attempt) -> Outcome:
         task, alloc_id = attempt.task, attempt.worker.alloc_id
         split = splits.read(self._run.splits[task.index]) if task.kind == MAP else ()
         try:
             with (
-                (self._folder / attempt.name).open("wb") as output,
+                (self._directory / attempt.name).open("wb") as output,
                 self._session(alloc_id, "attempt", lambda: task.result is not None) as session,
             ):
                 session.send(_instructions(self._run, attempt), [split])
@@ -214,7 +216,7 @@ class Coordinator:
     ) -> contextlib.closing[Session]:
         command = self._run.workers.command(process)
         return contextlib.closing(
-            Session(self._client.settings, alloc_id, command, lambda: self._over or cancelled())
+            Session(self._client.settings, alloc_id, command, lambda: self._finished or cancelled())
         )
 
 

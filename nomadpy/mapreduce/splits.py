@@ -18,7 +18,7 @@ from nomadpy.runtime.errors import InvalidRequestError
 
 MAX_SPLITS = 10_000
 _UNPACK: dict[str, Callable[[Path], Any]] = {".gz": gzip.open, ".bz2": bz2.open, ".xz": lzma.open}
-_NOT_LINES = {
+_UNSUPPORTED_FORMATS = {
     codecs.BOM_UTF16_LE: "it is UTF-16 or UTF-32. Convert it to UTF-8 with iconv",
     codecs.BOM_UTF16_BE: "it is UTF-16. Convert it to UTF-8 with iconv",
     codecs.BOM_UTF32_BE: "it is UTF-32. Convert it to UTF-8 with iconv",
@@ -124,7 +124,7 @@ def _chunks(split: Split) -> Iterator[bytes]:
 
 
 def _start_of_text(chunk: bytes) -> bytes:
-    for signature, reason in _NOT_LINES.items():
+    for signature, reason in _UNSUPPORTED_FORMATS.items():
         if chunk.startswith(signature):
             raise ValueError(reason)
     if chunk[:64].count(0) >= 24:

@@ -49,7 +49,7 @@ class Jobs(Kind):
         for group in job["TaskGroups"]:
             _forget_policy_ids(group)
             item.notes += self._without_consul(group)
-        if reason := self._why_stopped(job):
+        if reason := self._stop_reason(job):
             job["Stop"] = True
             item.notes.append(f"not started: {reason}")
         self._validate(item, job)
@@ -80,7 +80,7 @@ class Jobs(Kind):
             body["JobModifyIndex"] = item.present["JobModifyIndex"]
         self.setting.target.put("/v1/jobs", body, item.query)
 
-    def _why_stopped(self, job: Json) -> str:
+    def _stop_reason(self, job: Json) -> str:
         if job["Stop"]:
             return "it is stopped in the source"
         if job["Type"] in ("batch", "sysbatch") and not (
@@ -140,8 +140,10 @@ class Jobs(Kind):
 
 
 def _forget_policy_ids(group: Json) -> None:
-    of_tasks = [policy for task in group["Tasks"] for policy in task.get("ScalingPolicies") or []]
-    for policy in filter(None, [group.get("Scaling"), *of_tasks]):
+    task_policies = [
+        policy for task in group["Tasks"] for policy in task.get("ScalingPolicies") or []
+    ]
+    for policy in filter(None, [group.get("Scaling"), *task_policies]):
         policy.update(ID="", CreateIndex=0, ModifyIndex=0)
 
 

@@ -37,27 +37,27 @@ class VaultSecrets(Variables):
         rows: dict[str, Json] = {}
         pending, visited = list(reversed(vault.roots)), 0
         while pending:
-            folder = pending.pop()
+            directory = pending.pop()
             try:
-                keys = vault.keys(folder)
+                keys = vault.keys(directory)
             except DeniedError as error:
-                rows[f"{_name(folder)}/*"] = {"Error": f"cannot list it: {error}"}
+                rows[f"{_name(directory)}/*"] = {"Error": f"cannot list it: {error}"}
                 continue
             if (visited := visited + len(keys)) > MAX_PATHS:
                 raise CliError(
                     f"Vault has more than {MAX_PATHS} secrets. Select some with -vault-path."
                 )
             # A selected path may be a secret as well as a folder.
-            if folder.key and folder in vault.roots:
+            if directory.key and directory in vault.roots:
                 with contextlib.suppress(DeniedError):
-                    if not keys or vault.read(folder.api_path):
-                        rows[_name(folder)] = {"Place": folder}
+                    if not keys or vault.read(directory.api_path):
+                        rows[_name(directory)] = {"Place": directory}
             for key in keys:
-                place = folder._replace(key=f"{folder.key}/{key}".strip("/"))
+                location = directory._replace(key=f"{directory.key}/{key}".strip("/"))
                 if not key.endswith("/"):
-                    rows[_name(place)] = {"Place": place}
-                elif place != folder:
-                    pending.append(place)
+                    rows[_name(location)] = {"Place": location}
+                elif location != directory:
+                    pending.append(location)
         return [{"Name": name, **row} for name, row in sorted(rows.items())]
 
     def place(self, item: Item) -> str:
@@ -67,28 +67,28 @@ class VaultSecrets(Variables):
         assert self.setting.vault is not None
         if "Error" in item.row:
             raise NotTakenError(item.row["Error"])
-        place: KvPath = item.row["Place"]
-        if len(place.variable) > vault_paths.MAX_VARIABLE_PATH:
+        location: KvPath = item.row["Place"]
+        if len(location.variable) > vault_paths.MAX_VARIABLE_PATH:
             raise NotTakenError(
                 f"its variable's path would be longer than {vault_paths.MAX_VARIABLE_PATH} characters"
             )
-        data = self.setting.vault.read(place.api_path) or {}
-        if place.endpoint:
+        data = self.setting.vault.read(location.api_path) or {}
+        if location.endpoint:
             data = data.get("data") or {}
         if not data:
             raise SkippedError("it is empty or deleted")
-        self.setting.planned["variable"].add(place.variable)
-        item.notes += self._mount_notes(place.mount)
+        self.setting.planned["variable"].add(location.variable)
+        item.notes += self._mount_notes(location.mount)
         items = vault_paths.to_items(data)
-        return {"Namespace": item.namespace, "Path": place.variable, "Items": items}
+        return {"Namespace": item.namespace, "Path": location.variable, "Items": items}
 
     def _mount_notes(self, mount: str) -> list[str]:
         """Mention each mount that the default rules do not describe, once."""
         assert self.setting.vault is not None
-        version, noted = self.setting.vault.versions[mount], self.setting.planned["vault-mount"]
-        if mount in noted or (version == 2 and "/" not in mount):
+        version, planned = self.setting.vault.versions[mount], self.setting.planned["vault-mount"]
+        if mount in planned or (version == 2 and "/" not in mount):
             return []
-        noted.add(mount)
+        planned.add(mount)
         return [
             f"add mount {json.dumps(mount)} {{ version = {version} }} to the clients' vault block"
         ]

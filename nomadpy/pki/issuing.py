@@ -97,12 +97,12 @@ def certify(
     """
     name = common_name(role, region)
     ca, signer = load_ca(ca_cert, ca_key)
-    life = min(timedelta(days=min(days, MAX_DAYS)), ca.not_valid_after_utc - moment(now_ns))
+    lifetime = min(timedelta(days=min(days, MAX_DAYS)), ca.not_valid_after_utc - moment(now_ns))
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
     alternatives = x509.SubjectAlternativeName(_alternative_names(name, names, ips))
     usage = key_usage(authority=False, encipher=isinstance(public, rsa.RSAPublicKey))
     builder = (
-        certificate_builder(subject, ca.subject, public, now_ns, life)
+        certificate_builder(subject, ca.subject, public, now_ns, lifetime)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(usage, critical=True)
         .add_extension(x509.ExtendedKeyUsage(_EXTENDED_USES[role]), critical=False)

@@ -31,8 +31,8 @@ from nomadpy.runtime import logs
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.entropy import Entropy
 
-_MAX_APPLIED_A_ROUND = 2000
-_APPLYING_S = 0.01
+_MAX_APPLIED_PER_ROUND = 2000
+_APPLY_BUDGET_S = 0.01
 _APPLIED_BYTES_PER_ROUND = 32 << 10
 """A round stops applying entries at these time and size limits, because one entry can hold thousands of changes."""
 _COMMIT_SPREAD_S = 0.002
@@ -84,7 +84,7 @@ class RaftCore(Replica):
             entropy=entropy,
             override=override,
         )
-        if self._alone():
+        if self._is_only_voter():
             self.campaign_at_next_tick()
 
     # ---- queries
@@ -123,7 +123,7 @@ class RaftCore(Replica):
         self.enter()
         self._append(bytes([MEMBERSHIP]) + conf.encode_change(begin), 0)
         self._refresh_members()
-        if self._alone():
+        if self._is_only_voter():
             self.campaign_at_next_tick()
 
     def hand_over(self, server_id: str) -> bool:
@@ -238,8 +238,8 @@ class RaftCore(Replica):
             self._spread_at = self.clock.monotonic() + _COMMIT_SPREAD_S
         self._commit_before = commit
         if commit > applied:
-            last = min(commit, applied + _MAX_APPLIED_A_ROUND)
-            size, until_s = 0, self.clock.monotonic() + _APPLYING_S
+            last = min(commit, applied + _MAX_APPLIED_PER_ROUND)
+            size, until_s = 0, self.clock.monotonic() + _APPLY_BUDGET_S
             for entry in self.journal.slice(applied + 1, last):
                 self._apply(entry)
                 size += len(entry[0])
@@ -467,11 +467,11 @@ class RaftCore(Replica):
             self._accept_append(peer, message.index)
             return
         receiver = self.receiver
-        wanted = (message.index, message.snapshot_term)
-        if receiver is None or (receiver.index, receiver.term) != wanted:
+        expected = (message.index, message.snapshot_term)
+        if receiver is None or (receiver.index, receiver.term) != expected:
             if receiver is not None:
                 receiver.discard()
-            receiver = self.receiver = self.snapshots.receiver(*wanted)
+            receiver = self.receiver = self.snapshots.receiver(*expected)
         accepted = receiver.take(message.offset, message.data, last=message.last)
         self.outbox.send(
             peer.id,

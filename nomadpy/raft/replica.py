@@ -84,7 +84,7 @@ class Replica(Consensus):
         """Whether this server itself is in the configuration."""
         return self.history.current.peer(self.me.peer.id) is not None
 
-    def _alone(self) -> bool:
+    def _is_only_voter(self) -> bool:
         return self.is_voter() and not self.members()
 
     def _quorum(self) -> int:

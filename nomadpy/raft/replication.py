@@ -13,7 +13,7 @@ from nomadpy.raft.membership_history import Configuration
 from nomadpy.raft.storage.journal import Journal
 from nomadpy.raft.storage.snapshots import SnapshotHeader, SnapshotStore
 
-_CHUNKS_UNDER_WAY = 8
+_MAX_CHUNKS_IN_FLIGHT = 8
 
 
 class Outbox(Protocol):
@@ -145,7 +145,7 @@ class Replicator:
         header = SnapshotHeader(transfer.index, transfer.term, Configuration())
         size = self._config.snapshot_chunk_bytes
         sent = False
-        while transfer.sent - transfer.acked < size * _CHUNKS_UNDER_WAY:
+        while transfer.sent - transfer.acked < size * _MAX_CHUNKS_IN_FLIGHT:
             data = self._snapshots.read(header, transfer.sent, size + 1)
             if not data:
                 break

@@ -165,17 +165,17 @@ class Entrance:
         request: Any,
     ) -> R:
         """Return the handler's reply if the caller is authorized."""
-        refused, index = False, guard.objects().index
+        rejected, index = False, guard.objects().index
         admitted = self._admit_fast(guard, request)
         principal, seen = admitted or await self._admit(guard, request)
         while True:
             try:
                 reply = await handler(self._context_for(context, principal), seen)
             except PermissionDeniedError:
-                if refused or not self._reads:
+                if rejected or not self._reads:
                     raise
                 # The handler denied the call, but the caller may have gained permissions since.
-                refused = True
+                rejected = True
                 principal, seen = await self._admit(guard, request, newest=True)
                 continue
             except NomadError as error:
@@ -201,16 +201,16 @@ class Entrance:
     ) -> None:
         """Serve a stream for as long as its caller is authorized."""
         principal, seen = await self._admit(guard, request)
-        refusals: list[NomadError] = []
+        rejections: list[NomadError] = []
         watching = Tasks()
 
         async def watch(limit: asyncio.Timeout) -> None:
-            while not refusals:
+            while not rejections:
                 await asyncio.sleep(LOOK_AGAIN_S)
                 try:
                     await self._admit(guard, request)
                 except NomadError as error:
-                    refusals.append(error)
+                    rejections.append(error)
             limit.reschedule(asyncio.get_running_loop().time())
 
         try:
@@ -219,7 +219,7 @@ class Entrance:
                 await handler(self._context_for(context, principal), seen, stream)
         except TimeoutError:
             if limit.expired():
-                raise refusals[0] from None
+                raise rejections[0] from None
             raise
         except NomadError as error:
             _name_real_id(error, request, seen)

@@ -55,7 +55,7 @@ class Listener:
         self._streams: dict[ByteStream, asyncio.Task[None]] = {}
         self._hosts: dict[str, int] = {}
         self._connections: dict[Connection, None] = {}
-        self._refusals = Refusals()
+        self._rejections = Refusals()
         self._listening: Listening | None = None
         self._aliases: list[Listening] = []
         self._closed = False
@@ -158,5 +158,5 @@ class Listener:
                 stream.close()
 
     def _reject(self, stream: ByteStream, reason: str) -> None:
-        self._refusals.report(stream.peer_address, reason, asyncio.get_running_loop().time())
+        self._rejections.report(stream.peer_address, reason, asyncio.get_running_loop().time())
         stream.abort()

@@ -65,6 +65,6 @@ class Refusals:
         ):
             bucket.unsaid += 1
             return
-        unsaid = {"refused_silently_before": bucket.unsaid} if bucket.unsaid else {}
+        suppressed = {"refused_silently_before": bucket.unsaid} if bucket.unsaid else {}
         bucket.unsaid = 0
-        log.warning("connection refused", address=address, reason=reason, **unsaid)
+        log.warning("connection refused", address=address, reason=reason, **suppressed)

@@ -87,7 +87,7 @@ class GatedNetwork:
         self._network = network
         self._gate = gate
         self._streams: weakref.WeakKeyDictionary[ByteStream, None] = weakref.WeakKeyDictionary()
-        self._refusals = Refusals()
+        self._rejections = Refusals()
         gate.subscribe(self._close_rejected)
 
     async def dial(self, address: str, *, role: str) -> ByteStream:
@@ -104,7 +104,7 @@ class GatedNetwork:
 
         async def gated(stream: ByteStream) -> None:
             if reason := self._gate.rejection(stream.peer):
-                self._refusals.report(
+                self._rejections.report(
                     stream.peer_address, reason, asyncio.get_running_loop().time()
                 )
                 stream.abort()

@@ -87,7 +87,7 @@ class TLSNetwork:
         self._federated = federated
         self._prepare = prepare
         self._timeout_s = handshake_timeout_s
-        self._refusals = Refusals()
+        self._rejections = Refusals()
         self._handshakes: dict[str, int] = {}
         self._lookups = Lookups()
         self._tls = tls
@@ -101,7 +101,7 @@ class TLSNetwork:
     @property
     def refused(self) -> int:
         """The number of connections rejected since startup."""
-        return self._refusals.count
+        return self._rejections.count
 
     def reload(self, tls: TLSMaterial | None = None) -> None:
         """Use new certificates for future connections. Existing connections stay open.
@@ -175,7 +175,7 @@ class TLSNetwork:
         if len(resolved) == 1:
             return await self._open(address, resolved[0][1], role)
         attempts = [
-            functools.partial(self._open, address, place, role) for _family, place in resolved
+            functools.partial(self._open, address, sockaddr, role) for _family, sockaddr in resolved
         ]
         head_start_s = min(HEAD_START_S, self._timeout_s / 2 / len(attempts))
         opened = await first_success(
@@ -184,11 +184,11 @@ class TLSNetwork:
         if isinstance(opened, TransportStream):
             return opened
         reasons = "; ".join(
-            f"{_address_text(place)}: {error.message.removeprefix(f'{address}: ')}"
-            for (_family, place), error in zip(resolved, opened, strict=True)
+            f"{_address_text(sockaddr)}: {error.message.removeprefix(f'{address}: ')}"
+            for (_family, sockaddr), error in zip(resolved, opened, strict=True)
         )
-        refused = any(isinstance(error, PermissionDeniedError) for error in opened)
-        kind = PermissionDeniedError if refused else UnreachableError
+        rejected = any(isinstance(error, PermissionDeniedError) for error in opened)
+        kind = PermissionDeniedError if rejected else UnreachableError
         raise kind(f"{address}: cannot connect to any of its addresses ({reasons})")
 
     async def _open(self, address: str, target: tuple[str, int], role: str) -> TransportStream:
@@ -207,9 +207,9 @@ class TLSNetwork:
             self._check_peer(stream, role)
             proven = True
         except ssl.SSLCertVerificationError as cause:
-            wanted = "a server" if role == FEDERATED else name
+            expected = "a server" if role == FEDERATED else name
             raise PermissionDeniedError(
-                f"{address} failed verification as {wanted}: {cause.verify_message}"
+                f"{address} failed verification as {expected}: {cause.verify_message}"
             ) from cause
         except OSError as cause:
             raise UnreachableError(f"{address}: {_reason(cause)}") from cause
@@ -257,7 +257,7 @@ class TLSNetwork:
             self._check_peer(stream, None)
         except (OSError, ValueError, NomadError) as error:
             stream.abort()
-            self._refusals.report(address, _reason(error), asyncio.get_running_loop().time())
+            self._rejections.report(address, _reason(error), asyncio.get_running_loop().time())
             return None
         except BaseException:
             stream.abort()
@@ -363,13 +363,13 @@ class ListeningSocket:
         self._authenticate = prove
         self._serve = accept
         self._streams = Tasks()
-        self._newcomers = Tasks()
+        self._handshake_tasks = Tasks()
         self.address = _address_text(self._socket.getsockname())
-        self._newcomers.start(self._accept(), name=f"accept {self.address}")
+        self._handshake_tasks.start(self._accept(), name=f"accept {self.address}")
 
     async def close(self) -> None:
         """Stop accepting connections and cancel pending handshakes. Existing streams stay open."""
-        await self._newcomers.close()
+        await self._handshake_tasks.close()
         self._socket.close()
 
     async def _accept(self) -> None:
@@ -384,7 +384,7 @@ class ListeningSocket:
                 await asyncio.sleep(0.5)
                 continue
             address = _address_text(peer)
-            admission = self._newcomers.start(
+            admission = self._handshake_tasks.start(
                 self._admit(connection, address), name=f"handshake {address}"
             )
             # A task that is canceled before it starts runs none of its code, so it would not close the socket.

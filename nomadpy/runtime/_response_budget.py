@@ -15,7 +15,7 @@ MAX_BYTES = 512 << 20
 
 
 @dataclass(eq=False)
-class _Held:
+class _Reservation:
     body: bytes
     senders: int = 0
 
@@ -24,7 +24,7 @@ class ResponseBudget:
     """The large responses that a process is sending."""
 
     def __init__(self) -> None:
-        self._held: list[_Held] = []
+        self._held: list[_Reservation] = []
         self._by_receiver: Counter[Hashable] = Counter()
 
     @contextlib.contextmanager
@@ -41,7 +41,7 @@ class ResponseBudget:
                     f"the agent is already sending {MAX_BYTES >> 20} MiB of responses; retry later, or request less data",
                     status=429,
                 )
-            self._held.append(held := _Held(body))
+            self._held.append(held := _Reservation(body))
         del body
         held.senders += 1
         self._by_receiver[receiver] += 1

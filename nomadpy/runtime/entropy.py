@@ -34,7 +34,7 @@ class Entropy(Protocol):
         ...
 
 
-_UUIDS_AT_ONCE = 1024
+_UUID_BATCH = 1024
 _LAYOUT = b"xxxxxxxx-xxxx-4xxx-vxxx-xxxxxxxxxxxx "
 _VARIANTS = bytes.maketrans(b"0123456789abcdef", b"89ab" * 4)
 
@@ -51,11 +51,11 @@ def _uuids_of(drawn: bytes) -> list[str]:
     digits, count = drawn.hex().encode(), len(drawn) // 16
     text = bytearray(_LAYOUT * count)
     positions = (position for position, mark in enumerate(_LAYOUT) if mark not in b"- ")
-    for digit, place in enumerate(positions):
+    for digit, position in enumerate(positions):
         column = digits[digit::32]
-        if _LAYOUT[place] != ord("4"):
-            is_variant = _LAYOUT[place] == ord("v")
-            text[place :: len(_LAYOUT)] = column.translate(_VARIANTS) if is_variant else column
+        if _LAYOUT[position] != ord("4"):
+            is_variant = _LAYOUT[position] == ord("v")
+            text[position :: len(_LAYOUT)] = column.translate(_VARIANTS) if is_variant else column
     return text.decode().split()
 
 
@@ -65,16 +65,16 @@ class SystemEntropy:
     def __init__(self) -> None:
         self._random = random.SystemRandom()
         # Generated in bulk, because each system call releases the GIL, and a plan needs thousands.
-        self._drawn: list[str] = []
-        os.register_at_fork(after_in_child=self._drawn.clear)
+        self._uuid_pool: list[str] = []
+        os.register_at_fork(after_in_child=self._uuid_pool.clear)
 
     def uuid(self) -> str:
         """A random UUID, 36 lower-case characters."""
         try:
-            return self._drawn.pop()
+            return self._uuid_pool.pop()
         except IndexError:
-            first, *rest = _uuids_of(os.urandom(16 * _UUIDS_AT_ONCE))
-            self._drawn.extend(rest)
+            first, *rest = _uuids_of(os.urandom(16 * _UUID_BATCH))
+            self._uuid_pool.extend(rest)
             return first
 
     def token_bytes(self, count: int) -> bytes:

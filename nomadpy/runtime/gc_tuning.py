@@ -56,20 +56,20 @@ def collect_what_is_new(
     """
     before = gc.get_threshold()
     gc.set_threshold(NEW_OBJECTS, *YOUNGER_FIRST)
-    looked_at_all, smallest = clock.monotonic(), sys.getallocatedblocks()
-    began_s = 0.0
+    last_full_s, smallest = clock.monotonic(), sys.getallocatedblocks()
+    started_s = 0.0
 
     def on_collection(phase: str, info: Mapping[str, int]) -> None:
-        nonlocal looked_at_all, smallest, began_s
+        nonlocal last_full_s, smallest, started_s
         if info["generation"] != _OLDEST:
             return
         if phase == "stop":
-            if time.thread_time() - began_s >= (SLOW_S if has_state else SLOW_WITHOUT_STATE_S):
+            if time.thread_time() - started_s >= (SLOW_S if has_state else SLOW_WITHOUT_STATE_S):
                 gc.freeze()
             return
-        began_s = time.thread_time()
-        if clock.monotonic() - looked_at_all >= EVERYTHING_EVERY_S:
-            looked_at_all, blocks = clock.monotonic(), sys.getallocatedblocks()
+        started_s = time.thread_time()
+        if clock.monotonic() - last_full_s >= EVERYTHING_EVERY_S:
+            last_full_s, blocks = clock.monotonic(), sys.getallocatedblocks()
             if blocks >= max(GROWTH * smallest, BLOCKS_OF_A_ROW * rows()):
                 gc.unfreeze()
                 smallest = blocks
@@ -124,6 +124,6 @@ async def collect_steadily(clock: Clock) -> None:
             gc.collect()
             spent_s = 0.0
         else:
-            began_s = clock.monotonic()
+            started_s = clock.monotonic()
             gc.collect(0)
-            spent_s += clock.monotonic() - began_s
+            spent_s += clock.monotonic() - started_s

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-_STEERING = (
+_CONTROL_CHARACTERS = (
     *range(0x20),
     *range(0x7F, 0xA0),
     # Bidirectional control characters, which change the order in which a line is displayed.
@@ -15,7 +15,7 @@ _STEERING = (
 )
 _SHORT = {0x09: "\\t", 0x0A: "\\n", 0x0D: "\\r"}
 # Use JSON escapes, so that JSON stays valid.
-_ONE_LINE = {code: _SHORT.get(code, f"\\u{code:04x}") for code in _STEERING}
+_ONE_LINE = {code: _SHORT.get(code, f"\\u{code:04x}") for code in _CONTROL_CHARACTERS}
 _LINES = {code: escape for code, escape in _ONE_LINE.items() if code not in (0x09, 0x0A)}
 
 

@@ -20,16 +20,16 @@ MAX_TOTAL_SIZE = 100_000
 MAX_TOTAL_LENGTH = 65_536
 MAX_TOTAL_CLASSES = 200
 """Unicode classes. Parsing a large one takes a quarter of a millisecond, before the size is known."""
-_LARGEST_SET = 10_000
+_MAX_SET_SIZE = 10_000
 """In instructions. A set needs memory for its automaton, which runs out at about twice this size."""
 _INVALID_SIZE = MAX_TOTAL_SIZE // 4
 """The size charged for an invalid pattern, because rejecting it can take as long as compiling the largest."""
 _TOO_LARGE = "expression too large"
-_SHOWN = 100
+_MAX_DISPLAY_CHARS = 100
 _REFERENCE = re.compile(r"\$(?:\$|(\w+)|\{(\w+)\})")
 
 # RE2 for C++ and Go's regexp differ in the names of errors only.
-_IN_GO = {
+_GO_MESSAGES = {
     "missing ]": "missing closing ]",
     "missing )": "missing closing )",
     "trailing \\": "trailing backslash at end of expression",
@@ -59,7 +59,7 @@ class Pattern:
             raise ValueError(f"error parsing regexp: {_go_message(cause, text)}") from None
         self.size: int = self._compiled.programsize
         self._set = None
-        if self.size <= _LARGEST_SET:
+        if self.size <= _MAX_SET_SIZE:
             # A one-pattern set matches faster than the pattern itself, which also tracks positions.
             self._set = re2.Set.SearchSet(options)
             self._set.Add(text)
@@ -149,10 +149,10 @@ def _group(match: Any, reference: re.Match[str]) -> str:
 def _go_message(cause: re2.error, pattern: str) -> str:
     raw = cause.args[0]
     text = raw.decode(errors="replace") if isinstance(raw, bytes) else str(raw)
-    for re2_message, go_message in _IN_GO.items():
+    for re2_message, go_message in _GO_MESSAGES.items():
         if text.startswith(re2_message):
             where = (
-                pattern[:_SHOWN]
+                pattern[:_MAX_DISPLAY_CHARS]
                 if go_message == _TOO_LARGE
                 else text[len(re2_message) :].removeprefix(": ")
             )

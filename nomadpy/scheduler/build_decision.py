@@ -17,7 +17,7 @@ from nomadpy.scheduler.placement.feasibility import Feasibility
 from nomadpy.scheduler.snapshot import Snapshot
 
 # An evaluation with one of these triggers was unblocked, and blocks again under the same ID.
-_WOKEN = frozenset({"queued-allocs", "max-plan-attempts"})
+_UNBLOCKED_TRIGGERS = frozenset({"queued-allocs", "max-plan-attempts"})
 
 
 def conclude(
@@ -40,7 +40,7 @@ def conclude(
         desired_tg_updates=outcome.updates or None,
         preempted_allocs=[_stub(alloc) for alloc in annotated_evictions] or None,
     )
-    ended = msgspec.structs.replace(
+    finished = msgspec.structs.replace(
         evaluation,
         status="failed" if outcome.refusal else "complete",
         status_description=outcome.refusal or sentence(outcome.waits),
@@ -59,9 +59,9 @@ def conclude(
         if outcome.quota and outcome.no_node and not eligibility.classes:
             # It may be waiting for both quota and node capacity.
             eligibility = ClassEligibility({}, escaped=True)
-        if evaluation.triggered_by in _WOKEN or evaluation.status == "blocked":
-            ended = reblocked(
-                ended,
+        if evaluation.triggered_by in _UNBLOCKED_TRIGGERS or evaluation.status == "blocked":
+            finished = reblocked(
+                finished,
                 eligibility,
                 outcome.failed,
                 quota=outcome.quota,
@@ -70,8 +70,8 @@ def conclude(
                 now_ns=now_ns,
             )
             if outcome.refusal:
-                text = f"{outcome.refusal}; {ended.status_description}"
-                ended = msgspec.structs.replace(ended, status_description=text)
+                text = f"{outcome.refusal}; {finished.status_description}"
+                finished = msgspec.structs.replace(finished, status_description=text)
         else:
             waiting = blocked(
                 evaluation,
@@ -83,9 +83,9 @@ def conclude(
                 now_ns=now_ns,
                 entropy=entropy,
             )
-            ended = msgspec.structs.replace(ended, blocked_eval=waiting.id)
+            finished = msgspec.structs.replace(finished, blocked_eval=waiting.id)
             new_evals.append(waiting)
-    evaluations = [ended, *new_evals]
+    evaluations = [finished, *new_evals]
     return Decision(
         plan=_plan(evaluation, snapshot, job, outcome, evaluations),
         evaluations=evaluations,

@@ -188,11 +188,11 @@ def failed(
             status_description=BLOCKED_ATTEMPTS,
         )
         link = {"blocked_eval": retry.id}
-    ended = msgspec.structs.replace(
+    finished = msgspec.structs.replace(
         evaluation,
         status="failed",
         status_description=description,
         modify_time=now_ns,
         **link,
     )
-    return [ended, retry]
+    return [finished, retry]

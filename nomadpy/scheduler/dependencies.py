@@ -86,7 +86,7 @@ class Dependencies:
             groups = [
                 group for group in target.task_groups or () if dependency.group in ("", group.name)
             ]
-            status = self._known[key] = self._look(
+            status = self._known[key] = self._evaluate(
                 name, target, runs, groups, dependency.service, condition, own=is_same_job
             )
         return status
@@ -107,7 +107,7 @@ class Dependencies:
         later = [version for version in versions if version.job_modify_index > since]
         return versions[: len(later) + 1]
 
-    def _look(
+    def _evaluate(
         self,
         name: str,
         target: Job,
@@ -202,7 +202,7 @@ class Dependencies:
                 return False
             if is_system and (known.starting or known.queued):
                 return False
-        there: dict[str, set[str]] = {}
+        present: dict[str, set[str]] = {}
         for alloc in self._snapshot.allocs_by_job(target.namespace, target.id):
             if (batch or own) and not same_version(alloc.job, target):
                 continue
@@ -212,9 +212,9 @@ class Dependencies:
                     alloc.deployment_status.healthy
                 )
             if running or (batch and has_finished(alloc)):
-                there.setdefault(alloc.task_group, set()).add(f"{alloc.node_id}{alloc.name}")
+                present.setdefault(alloc.task_group, set()).add(f"{alloc.node_id}{alloc.name}")
         return all(
-            len(there.get(group.name, ())) >= (1 if is_system else max(1, group.count))
+            len(present.get(group.name, ())) >= (1 if is_system else max(1, group.count))
             for group in groups
         )
 

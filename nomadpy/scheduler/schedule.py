@@ -71,9 +71,9 @@ def schedule(
     scheduler = _SCHEDULERS.get(evaluation.type)
     if scheduler is None:
         raise InvalidRequestError(f"no scheduler for evaluations of type {evaluation.type!r}")
-    refused = _too_many(evaluation, snapshot, now_ns)
-    if refused is not None:
-        return refused
+    rejection = _too_many(evaluation, snapshot, now_ns)
+    if rejection is not None:
+        return rejection
     if table is None or not table.catch_up(snapshot):
         table = NodeTable()
         table.catch_up(snapshot)
@@ -97,7 +97,7 @@ def _too_many(evaluation: Evaluation, snapshot: Snapshot, now_ns: int) -> Decisi
     count = sum(group.count for group in job.task_groups or ())
     if count <= MAX_ALLOCATIONS:
         return None
-    ended = msgspec.structs.replace(
+    finished = msgspec.structs.replace(
         evaluation,
         status="failed",
         status_description=(
@@ -108,7 +108,7 @@ def _too_many(evaluation: Evaluation, snapshot: Snapshot, now_ns: int) -> Decisi
     )
     return Decision(
         plan=None,
-        evaluations=[ended],
+        evaluations=[finished],
         annotations=PlanAnnotations(),
         failed_tg_allocs={},
         queued={},

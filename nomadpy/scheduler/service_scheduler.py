@@ -71,19 +71,19 @@ def schedule_groups(
         now_ns=now_ns,
         entropy=entropy,
     )
-    wanted = reconciler.reconcile(allocs)
+    desired = reconciler.reconcile(allocs)
     if launched_by(job):
         # The task of a framework is stopped like any allocation, but only its framework launches another.
-        wanted.placements, wanted.destructive, wanted.in_place = [], [], []
+        desired.placements, desired.destructive, desired.in_place = [], [], []
     held = holds(job, allocs, snapshot)
-    missing = withhold(wanted, held.groups) if held.groups else {}
+    missing = withhold(desired, held.groups) if held.groups else {}
     outcome = Outcome(
-        updates=wanted.updates,
-        stops={stop.alloc_id: stop for stop in wanted.stops},
-        deployment=wanted.deployment,
-        new_deployment=wanted.new_deployment,
-        deployment_updates=wanted.deployment_updates,
-        follow_ups=wanted.follow_ups,
+        updates=desired.updates,
+        stops={stop.alloc_id: stop for stop in desired.stops},
+        deployment=desired.deployment,
+        new_deployment=desired.new_deployment,
+        deployment_updates=desired.deployment_updates,
+        follow_ups=desired.follow_ups,
         queued={group.name: 0 for group in (job.task_groups or () if job and not job.stop else ())},
     )
     if missing:
@@ -94,7 +94,7 @@ def schedule_groups(
             snapshot,
             job,
             allocs,
-            wanted,
+            desired,
             outcome,
             now_ns,
             entropy,
@@ -163,7 +163,7 @@ class _GroupPass:
         self._snapshot = snapshot
         self._job = job
         self._allocs = allocs
-        self._wanted = wanted
+        self._desired = wanted
         self._outcome = outcome
         self._now_ns = now_ns
         self._entropy = entropy
@@ -195,12 +195,12 @@ class _GroupPass:
         self._outcome.placements += updated_in_place(
             self._evaluation,
             self._job,
-            self._wanted.in_place,
+            self._desired.in_place,
             oversubscribe=self._config.memory_oversubscription_enabled,
             deployment=self._outcome.deployment,
             quota=self._quota,
         )
-        if self._wanted.destructive or self._wanted.placements:
+        if self._desired.destructive or self._desired.placements:
             self._place_all()
             if self._job.all_at_once and self._outcome.failed:
                 self._withhold()
@@ -211,17 +211,17 @@ class _GroupPass:
         view = self._table.view(self._job)
         cluster = Cluster(self._snapshot, self._table, view, live, self._quota)
         by_id = {alloc.id: alloc for alloc in live}
-        for stop in self._wanted.stops:
+        for stop in self._desired.stops:
             if stop.desired_status != "run" and stop.alloc_id in by_id:
                 cluster.remove(by_id[stop.alloc_id])
         # Replacements first, because each frees capacity that a new allocation might otherwise take.
-        placements = (*self._wanted.destructive, *self._wanted.placements)
-        for new_in, neighbours in itertools.groupby(placements, _new_in_group):
-            first, *rest = neighbours
+        placements = (*self._desired.destructive, *self._desired.placements)
+        for new_in, neighbors in itertools.groupby(placements, _new_in_group):
+            first, *rest = neighbors
             self._place(cluster, self._version_for(first), first)
             copied = self._place_copies(cluster, first, rest) if new_in and rest else 0
-            for place in rest[copied:]:
-                self._place(cluster, self._version_for(place), place)
+            for placement in rest[copied:]:
+                self._place(cluster, self._version_for(placement), placement)
         if self._outcome.evicted:
             spare_needless(cluster, self._outcome)
         for (name, *_), placer in self._placers.items():
@@ -238,8 +238,8 @@ class _GroupPass:
             return 0
         choices = self._placers[first.group.name, self._job.version, 0].in_turn()
         copies: list[Allocation] = []
-        for place, (state, metrics) in zip(placements, choices, strict=False):
-            copies.append(self._copy(draft, place, state.node, metrics))
+        for placement, (state, metrics) in zip(placements, choices, strict=False):
+            copies.append(self._copy(draft, placement, state.node, metrics))
             cluster.place(state, copies[-1], grant.amount)
         self._outcome.placements += copies
         self._placed += copies
@@ -276,9 +276,9 @@ class _GroupPass:
         claims = self._claims.get(group.name)
         if claims is None:
             leaving = [
-                place.previous.id
-                for place in (*self._wanted.destructive, *self._wanted.placements)
-                if place.previous is not None and volumes.sticky(group)
+                placement.previous.id
+                for placement in (*self._desired.destructive, *self._desired.placements)
+                if placement.previous is not None and volumes.sticky(group)
             ]
             claims = volumes.GroupClaims(self._snapshot, self._job, group.name, leaving)
             self._claims[group.name] = claims
@@ -331,9 +331,9 @@ class _GroupPass:
         previous = place.previous
         if place.replaces and previous is not None:
             cluster.remove(previous)
-        beyond = self._quota.lacks(group) if self._quota is not None else []
-        if beyond:
-            self._record_failure(name, placer, beyond)
+        exceeded = self._quota.lacks(group) if self._quota is not None else []
+        if exceeded:
+            self._record_failure(name, placer, exceeded)
             if place.replaces and previous is not None:
                 cluster.restore(previous)
             return

@@ -177,20 +177,20 @@ class _NodePass:
         """Return how many placements were tried for each group."""
         groups = {group.name: group for group in job.task_groups or ()}
         placed: dict[str, int] = {}
-        for place in work.places:
-            placed[place.group] = placed.get(place.group, 0) + 1
+        for placement in work.places:
+            placed[placement.group] = placed.get(placement.group, 0) + 1
             tracker = None
-            if place.rescheduled and place.previous is not None:
-                policy = policy_of(job, groups[place.group])
-                tracker = extended_tracker(place.previous, policy, self._now_ns)
+            if placement.rescheduled and placement.previous is not None:
+                policy = policy_of(job, groups[placement.group])
+                tracker = extended_tracker(placement.previous, policy, self._now_ns)
             self._place(
                 cluster,
-                placers[place.group],
+                placers[placement.group],
                 job,
-                place.group,
-                place.node_id,
-                place.previous.id if place.previous is not None else "",
-                canary=place.group in canaries,
+                placement.group,
+                placement.node_id,
+                placement.previous.id if placement.previous is not None else "",
+                canary=placement.group in canaries,
                 tracker=tracker,
             )
         return placed
@@ -208,8 +208,8 @@ class _NodePass:
             if job.type != "system" or group.update is None or group.update.max_parallel <= 0:
                 without_deployment += old
                 continue
-            placing = sum(place.group == name for place in work.places)
-            retried = [place.previous for place in work.places if place.rescheduled]
+            placing = sum(placement.group == name for placement in work.places)
+            retried = [placement.previous for placement in work.places if placement.rescheduled]
             failed = [
                 alloc
                 for alloc in (*work.failed, *retried)
@@ -237,7 +237,7 @@ class _NodePass:
 
     def _adopt(self, job: Job, work: NodeWork) -> None:
         """Add running allocations to the new deployment, which reevaluates their health."""
-        groups_to_place = {place.group for place in work.places}
+        groups_to_place = {placement.group for placement in work.places}
         groups_to_place.update(alloc.task_group for alloc in work.destructive)
         for alloc in self._allocs:
             if (
@@ -353,10 +353,10 @@ class _NodePass:
             return False
         task_group = find_group(job, group)
         if cluster.quota is not None and task_group is not None:
-            beyond = cluster.quota.lacks(task_group)
-            if beyond:
+            exceeded = cluster.quota.lacks(task_group)
+            if exceeded:
                 self._outcome.quota = cluster.quota.name
-                self._count_failure(group, placer.over_quota(beyond))
+                self._count_failure(group, placer.over_quota(exceeded))
                 return False
         choice = placer.try_node(state)
         if choice is None and group in self._preemptors:

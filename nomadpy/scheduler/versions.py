@@ -88,13 +88,13 @@ def satisfies(version: str, constraints: str, *, strict: bool = False) -> bool:
 
 
 def _meets(version: Version, constraint: VersionConstraint, *, strict: bool) -> bool:
-    operator, wanted = constraint
-    order = compare(version, wanted)
+    operator, bound = constraint
+    order = compare(version, bound)
     if operator == "=":
         return order == 0
     if operator == "!=":
         return order != 0
-    if not strict and not _prerelease_allowed(version, wanted):
+    if not strict and not _prerelease_allowed(version, bound):
         return False
     if operator == ">":
         return order > 0
@@ -104,7 +104,7 @@ def _meets(version: Version, constraint: VersionConstraint, *, strict: bool) -> 
         return order < 0
     if operator == "<=":
         return order <= 0
-    return _pessimistic(version, wanted, order)
+    return _pessimistic(version, bound, order)
 
 
 def _prerelease_allowed(version: Version, wanted: Version) -> bool:

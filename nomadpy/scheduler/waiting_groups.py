@@ -79,14 +79,14 @@ def _by_dependencies(job: Job, allocs: list[Allocation], known: Dependencies) ->
     failed = _failed(job, statuses)
     held: dict[str, None] = {}
     waits: list[Wait] = []
-    for holder, dependency, concerned, standing in statuses:
+    for holder, dependency, affected, standing in statuses:
         standing = _within(job, dependency, standing, failed)
         if standing.state == "holds" or (
             standing.state == "failed" and dependency.on_failure == RUN
         ):
             continue
-        held.update(dict.fromkeys(concerned))
-        if failed.keys() >= set(concerned):
+        held.update(dict.fromkeys(affected))
+        if failed.keys() >= set(affected):
             continue
         text = standing.text
         if standing.state == "failed":
@@ -105,10 +105,10 @@ def _failed(job: Job, statuses: list[_DependencyEntry]) -> dict[str, str]:
     before = -1
     while len(failed) > before:
         before = len(failed)
-        for _, dependency, concerned, standing in statuses:
+        for _, dependency, affected, standing in statuses:
             standing = _within(job, dependency, standing, failed)
             if standing.state == "failed" and dependency.on_failure not in (RUN, WAIT):
-                for name in concerned:
+                for name in affected:
                     failed.setdefault(name, standing.text)
     return failed
 
@@ -175,19 +175,23 @@ def withhold(wanted: Reconciled, groups: frozenset[str]) -> dict[str, int]:
     """
     missing: dict[str, int] = {}
     placements = []
-    for place in wanted.placements:
-        if place.group.name not in groups:
-            placements.append(place)
-        elif place.previous is not None and place.previous.job is not None and not place.canary:
-            placements.append(msgspec.structs.replace(place, former=True))
+    for placement in wanted.placements:
+        if placement.group.name not in groups:
+            placements.append(placement)
+        elif (
+            placement.previous is not None
+            and placement.previous.job is not None
+            and not placement.canary
+        ):
+            placements.append(msgspec.structs.replace(placement, former=True))
         else:
-            missing[place.group.name] = missing.get(place.group.name, 0) + 1
+            missing[placement.group.name] = missing.get(placement.group.name, 0) + 1
     destructive = []
-    for place in wanted.destructive:
-        if place.group.name in groups:
-            missing[place.group.name] = missing.get(place.group.name, 0) + 1
+    for placement in wanted.destructive:
+        if placement.group.name in groups:
+            missing[placement.group.name] = missing.get(placement.group.name, 0) + 1
         else:
-            destructive.append(place)
+            destructive.append(placement)
     wanted.placements, wanted.destructive = placements, destructive
     deployment = wanted.deployment
     if (

@@ -114,8 +114,8 @@ class Router:
         self._pool = pool
         self._nodes = nodes
         self._other_servers = other_servers
-        self._around: dict[Method[Any, Any], Callable[..., Awaitable[Any]]] = {}
-        self._me = CallContext(
+        self._wrappers: dict[Method[Any, Any], Callable[..., Awaitable[Any]]] = {}
+        self._local_context = CallContext(
             peer=Identity(role="server", region=core.settings.region, name="local"),
             address="local",
             connection=None,
@@ -131,12 +131,12 @@ class Router:
         self, method: Method[Q, R], around: Callable[[Handler[Q, R], CallContext, Q], Awaitable[R]]
     ) -> None:
         """Wrap a method's handler, which is registered later, with `around`."""
-        self._around[method] = around
+        self._wrappers[method] = around
 
     def register(self, method: Method[Q, R], handler: Handler[Q, R]) -> None:
         """Serve a method that runs on servers."""
-        if method in self._around:
-            handler = functools.partial(self._around[method], handler)
+        if method in self._wrappers:
+            handler = functools.partial(self._wrappers[method], handler)
         if method.where == "leader":
             self._dispatcher.register(
                 method, handler, route=lambda served: self._on_leader(method, served)
@@ -153,10 +153,10 @@ class Router:
     async def call(self, method: Method[Q, R], request: Q, *, timeout_s: float | None = None) -> R:
         """Call with this server's identity. Raises DeadlineError after `timeout_s`."""
         if timeout_s is None:
-            return await self._dispatcher.dispatch_local(method, request, self._me)
+            return await self._dispatcher.dispatch_local(method, request, self._local_context)
         try:
             async with asyncio.timeout(timeout_s) as limit:
-                return await self._dispatcher.dispatch_local(method, request, self._me)
+                return await self._dispatcher.dispatch_local(method, request, self._local_context)
         except TimeoutError as cause:
             if not limit.expired():
                 raise
@@ -164,7 +164,7 @@ class Router:
 
     def open(self, method: StreamMethod[Q], request: Q) -> AbstractAsyncContextManager[Stream]:
         """Open a stream as this server itself."""
-        return self._dispatcher.open_local(method, request, self._me)
+        return self._dispatcher.open_local(method, request, self._local_context)
 
     async def call_node(
         self, node_id: str, method: Method[Q, R], request: Q, *, timeout_s: float
@@ -194,12 +194,12 @@ class Router:
         def check_leader() -> None:
             now = self._core.raft.leader
             if now is not None and now.id != leader.id:
-                patience.reschedule(loop.time())
+                deadline.reschedule(loop.time())
             else:
                 timers[:] = [loop.call_later(LOOK_S, check_leader)]
 
         try:
-            async with asyncio.timeout(None) as patience:
+            async with asyncio.timeout(None) as deadline:
                 check_leader()
                 return await self._pool.call(leader.address, method, request, timeout_s=timeout_s)
         except TimeoutError as cause:
@@ -225,7 +225,9 @@ class Router:
     # -- the leader -------------------------------------------------------------------------------------
 
     def _on_leader(self, method: Method[Q, R], handler: Handler[Q, R]) -> Handler[Q, R]:
-        answer_s = CALL_TIMEOUT_S + ((method.node_wait_s or NODE_TIMEOUT_S) if method.slow else 0.0)
+        response_timeout_s = CALL_TIMEOUT_S + (
+            (method.node_wait_s or NODE_TIMEOUT_S) if method.slow else 0.0
+        )
 
         async def routed(context: CallContext, request: Q) -> R:
             request = self._with_request_id(request)
@@ -240,7 +242,7 @@ class Router:
                     if from_server:
                         # The caller assumed that this server is the leader, so it must look up the leader again.
                         self._core.require_leader()
-                    return await self.call_leader(method, request, timeout_s=answer_s)
+                    return await self.call_leader(method, request, timeout_s=response_timeout_s)
                 except (NotLeaderError, NoLeaderError, UnreachableError) as error:
                     if from_server:
                         raise
@@ -392,7 +394,7 @@ class Splice:
 
     def __init__(self, near: Stream) -> None:
         self._local_stream = near
-        self._kept: list[bytes] = []
+        self._buffered: list[bytes] = []
         self._kept_size = 0
         self.answered = False
 
@@ -415,7 +417,7 @@ class Splice:
 
     async def _upstream(self, remote: Stream) -> None:
         try:
-            for kept in list(self._kept):
+            for kept in list(self._buffered):
                 await remote.send(kept)
             while (chunk := await self._local_stream.receive()) is not None:
                 self._keep(chunk)
@@ -428,7 +430,7 @@ class Splice:
     def _keep(self, chunk: bytes) -> None:
         if self.answered:
             return
-        self._kept.append(chunk)
+        self._buffered.append(chunk)
         self._kept_size += len(chunk)
         if self._kept_size > KEPT_BYTES:
             # A server that accepts this much input does have the node.
@@ -436,4 +438,4 @@ class Splice:
 
     def _settle(self) -> None:
         self.answered = True
-        self._kept.clear()
+        self._buffered.clear()

@@ -217,8 +217,8 @@ class MemoryFiles:
         if self._dead:
             raise OSError(errno.EIO, "the power is off", path)
         for fault in self._faults:
-            wanted, where, error = fault
-            if wanted == operation and where(path):
+            target, where, error = fault
+            if target == operation and where(path):
                 self._faults.remove(fault)
                 raise OSError(error, os.strerror(error), path)
 

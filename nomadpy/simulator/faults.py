@@ -130,9 +130,9 @@ class Faults:
                 if member.process is None:
                     await member.start()
         elif kind in ("partition-server", "isolate-leader"):
-            lonely = leader if kind == "isolate-leader" else server
-            others = [h for h in self._hosts() if h != lonely.name]
-            cluster.network.partition([lonely.name], others)
+            isolated = leader if kind == "isolate-leader" else server
+            others = [h for h in self._hosts() if h != isolated.name]
+            cluster.network.partition([isolated.name], others)
             await asyncio.sleep(entropy.uniform(1.0, 12.0))
             cluster.network.heal()
         elif kind == "one-way":
@@ -152,7 +152,7 @@ class Faults:
             await self._replace(server)
         elif kind == "transfer-leadership":
             request = Write(id=server.id)
-            await self._ask(operator.TRANSFER_LEADERSHIP, request)
+            await self._request(operator.TRANSFER_LEADERSHIP, request)
         elif kind == UPGRADE:
             await entropy.choice([s for s in cluster.servers if s.old]).upgrade()
         elif kind == DOWNGRADE:
@@ -207,21 +207,21 @@ class Faults:
     async def _drain(self, client: SimClient) -> None:
         """Try to drain a node."""
         spec = DrainSpec(deadline=int(self._entropy.uniform(1.0, 20.0) * 1e9))
-        await self._ask(nodes.DRAIN, NodeDrainWrite(node_id=client.node_id, spec=spec))
+        await self._request(nodes.DRAIN, NodeDrainWrite(node_id=client.node_id, spec=spec))
 
     async def _replace(self, server: SimServer) -> None:
         """Destroy a host and its disk while all others are healthy. Either the operator or the leader removes it."""
         cluster = self._cluster
-        wanted = {s.id for s in cluster.servers}
+        expected = {s.id for s in cluster.servers}
         for member in cluster.servers:
             votes = {} if member.process is None else dict(member.process.raft.peers())
-            if {peer.id for peer, voter in votes.items() if voter} != wanted:
+            if {peer.id for peer, voter in votes.items() if voter} != expected:
                 return
         lost = server.id
         await server.lose_disk()
         await asyncio.sleep(self._entropy.uniform(0.2, 8.0))
         if self._entropy.uniform(0, 1) < 0.5:
-            await self._ask(operator.REMOVE_PEER, Write(id=lost))
+            await self._request(operator.REMOVE_PEER, Write(id=lost))
         if server.process is None:
             await server.start()
 
@@ -234,11 +234,11 @@ class Faults:
             if node.drain_strategy is not None or node.scheduling_eligibility != "eligible":
                 # A node stays ineligible after its drain until it is explicitly marked eligible.
                 request = NodeDrainWrite(node_id=node.id, spec=None, mark_eligible=True)
-                await self._ask(nodes.DRAIN, request)
+                await self._request(nodes.DRAIN, request)
                 return f"{node.name} is drained"
         return ""
 
-    async def _ask(self, method: Method[Q, R], request: Q) -> None:
+    async def _request(self, method: Method[Q, R], request: Q) -> None:
         if not self._cluster.live():
             return
         try:

@@ -211,8 +211,8 @@ def unsettled(cluster: SimCluster, promises: list[Promise]) -> str:
         reason = _job_unsettled(snapshot, promise, running)
         if reason:
             return reason
-    wanted = {a.id for a in snapshot.allocs() if is_live(a)}
-    stray = running - wanted
+    desired = {a.id for a in snapshot.allocs() if is_live(a)}
+    stray = running - desired
     if stray:
         return f"{len(stray)} allocations run that nobody wants: {sorted(stray)[:3]}"
     return ""
@@ -225,7 +225,7 @@ def _job_unsettled(snapshot: Snapshot, promise: Promise, running: set[str]) -> s
     unscaled = [g for g in job.task_groups or [] if g.scaling and g.count != SCALED_TO]
     if unscaled and not job.stop:
         return f"{promise.job_id} is not scaled from {unscaled[0].count} to {SCALED_TO}"
-    wanted = 0 if job.stop else sum(g.count for g in job.task_groups or [])
+    expected = 0 if job.stop else sum(g.count for g in job.task_groups or [])
     allocs = snapshot.allocs_by_job(promise.namespace, promise.job_id)
     evaluations = snapshot.evals_by_job(promise.namespace, promise.job_id)
     if promise.may_wait and any(e.status == "pending" for e in evaluations):
@@ -243,19 +243,19 @@ def _job_unsettled(snapshot: Snapshot, promise: Promise, running: set[str]) -> s
         if live:
             return f"{promise.job_id}: {len(live)} batch allocations still run"
         # A batch job is done when each of its names has completed, in this version or, unchanged, an earlier one.
-        ever = {a.name for a in allocs if a.client_status == "complete"}
+        completed = {a.name for a in allocs if a.client_status == "complete"}
         return (
             ""
-            if len(ever | done) >= wanted or is_blocked
-            else f"{promise.job_id}: {len(ever)} of {wanted} done"
+            if len(completed | done) >= expected or is_blocked
+            else f"{promise.job_id}: {len(completed)} of {expected} done"
         )
     live_allocs = [a for a in allocs if is_live(a)]
     unknown = [a.id for a in live_allocs if a.client_status == "unknown"]
     if unknown:
         # Its replacement shares its name until its node reports its status.
         return f"{promise.job_id}: nobody knows of {unknown}"
-    if len(live_allocs) > wanted or (len(live_allocs) < wanted and not is_blocked):
-        return f"{promise.job_id} has {len(live_allocs)} live allocations, wants {wanted}"
+    if len(live_allocs) > expected or (len(live_allocs) < expected and not is_blocked):
+        return f"{promise.job_id} has {len(live_allocs)} live allocations, wants {expected}"
     idle = [a.id for a in live_allocs if a.id not in running]
     if idle:
         return f"{promise.job_id}: {len(idle)} allocations do not run on their node"

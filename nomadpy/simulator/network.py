@@ -232,12 +232,12 @@ class SimListening:
             )
         self._tasks[task] = None
 
-        def ended(done: asyncio.Task[None]) -> None:
+        def on_done(done: asyncio.Task[None]) -> None:
             # Use a callback, because a task that is canceled before it starts never runs.
             del self._tasks[done]
             stream.close()
 
-        task.add_done_callback(ended)
+        task.add_done_callback(on_done)
 
     async def _serve(self, stream: SimStream) -> None:
         try:
@@ -270,12 +270,12 @@ class _Connection:
     def limit_life(self, seconds: float) -> None:
         """Break when the link is still blocked after `seconds`."""
 
-        def give_up() -> None:
+        def time_out() -> None:
             a, b = self.dialer.host, self.acceptor.host
             if self.world.is_blocked(a, b) or self.world.is_blocked(b, a):
                 self.break_now()
 
-        asyncio.get_running_loop().call_later(seconds, give_up)
+        asyncio.get_running_loop().call_later(seconds, time_out)
 
     def break_now(self) -> None:
         """Reset both ends."""
@@ -308,7 +308,7 @@ class SimStream:
         self._world = connection.world
         self._peer = peer
         self._peer_address = peer_address
-        self._under_way: deque[bytes | None] = deque()
+        self._in_flight: deque[bytes | None] = deque()
         self._held = 0
         self._queued = 0
         self._arrives_at = 0.0
@@ -383,7 +383,7 @@ class SimStream:
     def reset(self) -> None:
         """Reset this end immediately."""
         self._broken = True
-        self._under_way.clear()
+        self._in_flight.clear()
         self._queued = 0
         self._drained.set()
         self._readable.set()
@@ -403,7 +403,7 @@ class SimStream:
             self._schedule()
 
     def _send(self, data: bytes | None) -> None:
-        self._under_way.append(data)
+        self._in_flight.append(data)
         self._schedule()
 
     def _schedule(self) -> None:
@@ -413,7 +413,7 @@ class SimStream:
         loop.call_at(self._arrives_at, self._arrive)
 
     def _arrive(self) -> None:
-        if not self._under_way:
+        if not self._in_flight:
             return
         if self._held or self._world.is_blocked(self.host, self.other.host):
             self._held += 1
@@ -423,7 +423,7 @@ class SimStream:
             if self._world._hosts.get(self.other.host) is not None:
                 self._connection.break_now()
             return
-        data = self._under_way.popleft()
+        data = self._in_flight.popleft()
         other = self.other
         if other._broken:
             # The kernel answers data for a closed socket with a reset.

@@ -86,19 +86,19 @@ def shapes(name: str, number: int | None) -> list[Shape]:
     kind, _, path = name.partition(":")
     if kind == "openb" and path:
         return list(islice(_trace(Path(path)), number))
-    wanted = 100 if number is None else number
+    requested = 100 if number is None else number
     if name == "hetero":
         # Drawn as random.Random(7).choices would draw them.
         entropy = SeededEntropy(SHAPES_SEED)
         bounds = list(accumulate(weight for _, weight in HETEROGENEOUS))
         return [
             HETEROGENEOUS[bisect(bounds, entropy.uniform(0.0, float(bounds[-1])))][0]
-            for _ in range(wanted)
+            for _ in range(requested)
         ]
     fixed = {"uniform": UNIFORM, "big": BIG}.get(name)
     if fixed is None:
         raise ConfigError(f"unknown node shape {name!r}; use uniform, big, hetero or openb:FILE")
-    return [fixed] * wanted
+    return [fixed] * requested
 
 
 def _trace(path: Path) -> list[Shape]:
@@ -247,7 +247,7 @@ class SimulatedNodes:
         """Send each node's heartbeat well within its TTL, staggered over the interval."""
         while True:
             pause_s = ttl_s / 2 / len(nodes)
-            began_s, given_s = self._clock.monotonic(), []
+            started_s, given_s = self._clock.monotonic(), []
             for number, node in enumerate(nodes, 1):
                 beat = NodeHeartbeat(node_id=node.id, secret_id=node.secret_id, status="ready")
                 try:
@@ -261,7 +261,9 @@ class SimulatedNodes:
                 except NomadError as error:
                     log.warning("heartbeat failed", node=node.name, error=error.message)
                     await asyncio.sleep(RETRY_S)
-                await asyncio.sleep(max(0.0, began_s + number * pause_s - self._clock.monotonic()))
+                await asyncio.sleep(
+                    max(0.0, started_s + number * pause_s - self._clock.monotonic())
+                )
             # TTLs differ by up to a factor of two between nodes.
             ttl_s = min(given_s, default=ttl_s)
 

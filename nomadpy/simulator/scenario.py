@@ -310,7 +310,7 @@ def _formed(cluster: SimCluster) -> str:
 async def _check_durability(cluster: SimCluster, promises: list[Promise], watch: Watch) -> None:
     """Check that writes acknowledged during the faults survived, before anything new is written."""
 
-    async def look() -> str:
+    async def poll() -> str:
         leader = cluster.leader()
         if leader is None or leader.process is None:
             return "no leader"
@@ -322,7 +322,7 @@ async def _check_durability(cluster: SimCluster, promises: list[Promise], watch:
         return ""
 
     deadline = asyncio.get_running_loop().time() + FORM_S
-    while reason := await look():
+    while reason := await poll():
         if asyncio.get_running_loop().time() > deadline:
             raise ViolationError(
                 f"waited {FORM_S:g} virtual seconds for a consistent read: {reason}"

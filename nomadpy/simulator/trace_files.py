@@ -13,7 +13,7 @@ from nomadpy.hcl.text_files import read_text
 _SEPARATORS = ",;\t"
 _HEADER_WITHIN_LINES = 20
 # Three zeros are not taken as decimals: 64.000 and 64,000 mean different numbers in different countries.
-_WHOLE = re.compile(r"(\d{1,18})(?:[.,]00?)?")
+_INTEGER = re.compile(r"(\d{1,18})(?:[.,]00?)?")
 
 
 class Row(NamedTuple):
@@ -28,7 +28,7 @@ class Row(NamedTuple):
 
     def number(self, column: str) -> int:
         """Return a cell as a whole number. Raises ValueError that names line, column and value."""
-        match = _WHOLE.fullmatch(self.text(column))
+        match = _INTEGER.fullmatch(self.text(column))
         if match is None:
             raise ValueError(
                 f"line {self.line}: {column} is {self.text(column)[:40]!r}; write a whole number in digits only"

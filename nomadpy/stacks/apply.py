@@ -80,10 +80,10 @@ def apply_stack(
         if find(client, f"/v1/namespace/{escaped(candidate)}", candidate) is None
     ]
     present = [job for name in namespaces if name not in new for job in listed_jobs(client, name)]
-    left = [
+    remaining = [
         job for job in _left_over(stack, present) if (job.get("ParentID") or job["ID"]) not in keep
     ]
-    pruned = left if prune else []
+    pruned = remaining if prune else []
     _check_secrets(client, stack, new)
     check_nodes(client, stack, report)
     plans = [
@@ -101,7 +101,9 @@ def apply_stack(
         raise CliError(
             f"{error}\nOnly the steps above were completed. Run the same command again to finish."
         ) from error
-    return Applied(registered, [job["ID"] for job in left if not prune and not job.get("ParentID")])
+    return Applied(
+        registered, [job["ID"] for job in remaining if not prune and not job.get("ParentID")]
+    )
 
 
 def remove(client: Client, jobs: list[Row], report: Report) -> None:
@@ -162,10 +164,10 @@ def _imported_variables(client: Client, stub: Row) -> list[str]:
 
 def _left_over(stack: Stack, present: list[Row]) -> list[Row]:
     """Return the stack's jobs that are no longer in the files. Raises CliError if a job name is taken outside the stack."""
-    wanted = {(job.namespace, job.id) for job in stack.jobs}
+    desired = {(job.namespace, job.id) for job in stack.jobs}
     for job in present:
         if (
-            (job["Namespace"], job["ID"]) in wanted
+            (job["Namespace"], job["ID"]) in desired
             and stack_name(job) != stack.name
             and not job["Stop"]
         ):
@@ -178,7 +180,7 @@ def _left_over(stack: Stack, present: list[Row]) -> list[Row]:
     return [
         job
         for job in stack_jobs
-        if (job["Namespace"], job.get("ParentID") or job["ID"]) not in wanted
+        if (job["Namespace"], job.get("ParentID") or job["ID"]) not in desired
     ]
 
 

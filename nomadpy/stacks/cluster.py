@@ -138,8 +138,8 @@ def unmet(wanted: list[tuple[str, list[Need]]], nodes: list[dict[str, str]]) -> 
     for job, need in missing:
         jobs.setdefault(need.what, {})[job] = None
     # The settings are for the node that needs the fewest, and cover everything that these jobs lack there.
-    refused = {job for job, _ in missing}
-    needs = [need for job, listed in wanted if job in refused for need in listed]
+    rejected = {job for job, _ in missing}
+    needs = [need for job, listed in wanted if job in rejected for need in listed]
     closest = max(nodes, key=lambda node: sum(need.is_met(node) for need in needs))
     settings = _settings([need for need in needs if not need.is_met(closest)], closest)
     return "\n".join(

@@ -67,7 +67,7 @@ def update_record(
     client: Client, namespace: str, stack: str, change: Callable[[Record], object]
 ) -> Record:
     """Apply `change` to the latest record, retrying if someone else writes it first. Raises CliError."""
-    path, doing = f"/v1/var/{record_path(stack)}", "saving the stack's record"
+    path, operation = f"/v1/var/{record_path(stack)}", "saving the stack's record"
     for _ in range(_ATTEMPTS):
         variable = find(client, path, namespace)
         record = _decode(variable) if variable else Record()
@@ -77,9 +77,9 @@ def update_record(
         query = {"namespace": namespace, "cas": str(variable["ModifyIndex"] if variable else 0)}
         try:
             if record == Record():
-                client.delete(path, query, doing=doing)
+                client.delete(path, query, doing=operation)
             else:
-                client.put(path, {"Items": {_ITEM: _encode(record)}}, query, doing=doing)
+                client.put(path, {"Items": {_ITEM: _encode(record)}}, query, doing=operation)
         except ApiError as error:
             if error.code != 409:
                 raise

@@ -46,21 +46,21 @@ def with_release_variables(
     """Point each job at an existing variable with exactly its files, or else at a new one. Raises CliError."""
     jobs = {job.id: job for job in stack.jobs}
     variables = []
-    for wanted in stack.variables:
-        chosen = wanted
+    for variable in stack.variables:
+        chosen = variable
         try:
-            if wanted.imported:
-                chosen = _choose(client, wanted, new_id)
+            if variable.imported:
+                chosen = _choose(client, variable, new_id)
         except ApiError as error:
             if error.code != 403:
                 raise
             report(
-                f'This token cannot read the variables below "{wanted.imported_path}", so the files '
-                f"and secrets of {wanted.job} change in place and cannot be rolled back."
+                f'This token cannot read the variables below "{variable.imported_path}", so the files '
+                f"and secrets of {variable.job} change in place and cannot be rolled back."
             )
         if chosen.suffix:
-            jobs[wanted.job] = _renamed(
-                jobs[wanted.job], wanted.imported_path, chosen.imported_path
+            jobs[variable.job] = _renamed(
+                jobs[variable.job], variable.imported_path, chosen.imported_path
             )
         variables.append(chosen)
     return stack._replace(jobs=list(jobs.values()), variables=variables)

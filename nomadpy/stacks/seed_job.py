@@ -17,22 +17,22 @@ _BLOCKED_POLLS = 15
 def fill_volume(client: Client, volume: Row, image: str) -> None:
     """Copy the image's data into an empty volume, and wait for that to finish. Raises CliError."""
     job, query = _job(volume, image), {"namespace": volume["Namespace"]}
-    path, doing = f"/v1/job/{job['ID']}", f'seeding volume "{volume["Name"]}"'
+    path, operation = f"/v1/job/{job['ID']}", f'seeding volume "{volume["Name"]}"'
     try:
-        client.put("/v1/jobs", {"Job": job}, query, doing=doing)
+        client.put("/v1/jobs", {"Job": job}, query, doing=operation)
         index = blocked = 0
         while True:
             waiting = {**query, "index": index or None, "wait": "2s"}
-            health, index = client.get_indexed(f"{path}/health", waiting, doing=doing)
+            health, index = client.get_indexed(f"{path}/health", waiting, doing=operation)
             if health["State"] == "succeeded":
                 return
             blocked += health["State"] == "blocked"
             if health["State"] in ("failed", "stopped") or blocked == _BLOCKED_POLLS:
-                raise CliError(f"Error {doing}: {health['Reason'] or 'its job was stopped'}")
+                raise CliError(f"Error {operation}: {health['Reason'] or 'its job was stopped'}")
     finally:
         # Garbage collection removes a finished job that could not be purged.
         with contextlib.suppress(CliError):
-            client.delete(path, {**query, "purge": True}, doing=doing)
+            client.delete(path, {**query, "purge": True}, doing=operation)
 
 
 def _job(volume: Row, image: str) -> Row:

@@ -46,8 +46,8 @@ def settle(tx: Transaction) -> None:
     if _PLAIN_DATA.issuperset([change.table for change in changes]):
         return
     allocs = [c for c in changes if c.table == "allocs"]
-    ended = services.follow(tx, changes)
-    catalog_upkeep.follow(tx, changes + _suspicion.follow(tx, changes, ended), ended)
+    finished = services.follow(tx, changes)
+    catalog_upkeep.follow(tx, changes + _suspicion.follow(tx, changes, finished), finished)
     alloc_endpoints.follow(tx)
     framework_tasks.follow(tx, allocs)
     sessions.follow(tx, changes)

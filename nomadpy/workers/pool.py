@@ -50,11 +50,11 @@ class WorkerPool(Generic[R]):
         self._idle_s = idle_s
         self._max_bytes = max_bytes
         self._idle: list[_Worker] = []
-        self._places = asyncio.Semaphore(processes)
+        self._slots = asyncio.Semaphore(processes)
 
     async def ask(self, request: object) -> R:
         """Return the reply. Raises TimeoutError, WorkerEndedError, WorkerStartError."""
-        async with self._places:
+        async with self._slots:
             if self._idle:
                 # It may have exited while idle.
                 with contextlib.suppress(WorkerEndedError):

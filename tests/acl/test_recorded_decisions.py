@@ -21,21 +21,21 @@ ROWS = [
 ]
 
 
-def decide(rights: CompiledRights, question: str) -> bool:
+def decide(permissions: CompiledRights, question: str) -> bool:
     kind, *words = question.split(" ")
     match kind:
         case "namespace" | "node-pool" | "host-volume":
             name, operation = words
-            return rights.allows(f"{kind.replace('-', '_')}:{operation}", name)
+            return permissions.allows(f"{kind.replace('-', '_')}:{operation}", name)
         case "variable":
-            return rights.allows_variable(*words)
+            return permissions.allows_variable(*words)
         case "any-namespace-capability":
-            return rights.sees_namespace(*words)
+            return permissions.sees_namespace(*words)
         case "variable-search":
-            return rights.lists_variables(*words)
+            return permissions.lists_variables(*words)
         case "operator":
-            return rights.allows(f"operator:{words[0]}")
-    return rights.allows(kind.replace("-", ":"))
+            return permissions.allows(f"operator:{words[0]}")
+    return permissions.allows(kind.replace("-", ":"))
 
 
 def denied_elsewhere(policies: list[Rules], question: str) -> bool:
@@ -43,11 +43,11 @@ def denied_elsewhere(policies: list[Rules], question: str) -> bool:
     _, namespace, path, _ = question.split(" ")
     rules: dict[tuple[str, str], list[bool]] = {}
     for policy in policies:
-        for place in policy.namespaces or ():
-            for path_rule in (place.variables.paths or ()) if place.variables else ():
-                if glob_matches(place.name, namespace) and glob_matches(path_rule.path_spec, path):
+        for scope in policy.namespaces or ():
+            for path_rule in (scope.variables.paths or ()) if scope.variables else ():
+                if glob_matches(scope.name, namespace) and glob_matches(path_rule.path_spec, path):
                     denies = "deny" in (path_rule.capabilities or ())
-                    rules.setdefault((place.name, path_rule.path_spec), []).append(denies)
+                    rules.setdefault((scope.name, path_rule.path_spec), []).append(denies)
     return any(len(set(denies)) == 2 for denies in rules.values())
 
 

@@ -39,10 +39,10 @@ class Servers:
         raise AssertionError("no streams are opened")
 
 
-def check(servers: Servers, **more: Any) -> TokenCheck:
+def check(servers: Servers, **kwargs: Any) -> TokenCheck:
     clock = SimClock(asyncio.get_running_loop())
-    state = more.pop("state", MemoryState())
-    return TokenCheck(servers, state, clock, ttl_s=TTL_S, **{"enabled": True, **more})
+    state = kwargs.pop("state", MemoryState())
+    return TokenCheck(servers, state, clock, ttl_s=TTL_S, **{"enabled": True, **kwargs})
 
 
 async def reads(tokens: TokenCheck, token: str, *, newest: bool = False) -> bool:

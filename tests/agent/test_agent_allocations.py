@@ -102,8 +102,8 @@ async def test_an_exit_while_the_agent_is_down_is_detected() -> None:
         await world.servers.until(lambda: world.servers.status(alloc.id) == "failed")
     seen = world.servers.reported[alloc.id]
     assert seen.task_states is not None
-    ended = [e for e in seen.task_states["task"].events or [] if e.type == "Terminated"]
-    assert [e.exit_code for e in ended] == [4]
+    finished = [e for e in seen.task_states["task"].events or [] if e.type == "Terminated"]
+    assert [e.exit_code for e in finished] == [4]
     assert world.driver.started == ["task"]
 
 
@@ -367,12 +367,12 @@ async def test_stopping_an_unknown_allocation_is_acknowledged() -> None:
 async def test_a_job_without_the_group_fails_its_allocation_and_nothing_else() -> None:
     world = World()
     broken = msgspec.structs.replace(allocation(number=1), task_group="other")
-    fine = allocation(number=2)
+    healthy = allocation(number=2)
     async with world.running():
         world.servers.want(broken)
-        world.servers.want(fine)
+        world.servers.want(healthy)
         await world.servers.until(lambda: world.servers.status(broken.id) == "failed")
-        await world.servers.until(lambda: world.servers.status(fine.id) == "running")
+        await world.servers.until(lambda: world.servers.status(healthy.id) == "running")
 
 
 async def test_a_reconnected_node_reports_the_status_of_unknown_allocations() -> None:

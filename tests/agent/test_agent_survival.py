@@ -122,9 +122,9 @@ def unmounted(tmp_path: Path) -> Iterator[None]:
     """Unmount what killed agents left mounted."""
     yield
     for line in Path("/proc/self/mountinfo").read_text().splitlines():
-        place = line.split()[4]
-        if place.startswith(f"{tmp_path}/"):
-            subprocess.run(["umount", "-l", place], check=True)
+        path = line.split()[4]
+        if path.startswith(f"{tmp_path}/"):
+            subprocess.run(["umount", "-l", path], check=True)
 
 
 def pid_in(path: Path, within_s: float = 10.0) -> int:

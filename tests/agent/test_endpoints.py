@@ -32,8 +32,8 @@ class Node:
         agent.register_endpoints(self.dispatcher)
 
     async def call(self, method: Method[Any, Any], request: msgspec.Struct) -> Any:
-        answer = await self.dispatcher.dispatch_local(method, request, SERVER_CONTEXT)
-        return msgspec.json.decode(answer.body) if answer.body else ""
+        response = await self.dispatcher.dispatch_local(method, request, SERVER_CONTEXT)
+        return msgspec.json.decode(response.body) if response.body else ""
 
     async def rejection(self, method: AnyMethod[Any], request: msgspec.Struct) -> tuple[int, str]:
         with pytest.raises(NomadError) as caught:

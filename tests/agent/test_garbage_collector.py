@@ -17,9 +17,9 @@ def finished_allocs(*ages_s: int) -> list[Ended]:
 
 
 def select_garbage(
-    found: list[Ended], limits: GarbageLimits, *, total: int, disk: float = 10.0
+    finished: list[Ended], limits: GarbageLimits, *, total: int, disk: float = 10.0
 ) -> list[str]:
-    return choose(found, limits, total=total, disk_percent=disk, now_ns=NOW)
+    return choose(finished, limits, total=total, disk_percent=disk, now_ns=NOW)
 
 
 def test_the_oldest_are_collected_above_the_limit() -> None:

@@ -26,9 +26,11 @@ pytestmark = pytest.mark.real_time
 class Node:
     """An agent on this host's disk, with real drivers."""
 
-    def __init__(self, folder: Path, docker: str = "", env: dict[str, str] | None = None) -> None:
+    def __init__(
+        self, directory: Path, docker: str = "", env: dict[str, str] | None = None
+    ) -> None:
         self.world = World()
-        self.folder = folder / "alloc"
+        self.folder = directory / "alloc"
         self.world.directories = HostDirectories(self.folder, mount_secrets=False)
         clock = SystemClock()
         self.world.drivers["raw_exec"] = RawExecDriver(
@@ -38,9 +40,9 @@ class Node:
             policy = DockerPolicy(endpoint=docker)
             self.world.drivers["docker"] = DockerDriver(clock, policy)
 
-    async def run(self, *tasks: Task, **more: Any) -> Allocation:
+    async def run(self, *tasks: Task, **kwargs: Any) -> Allocation:
         """Return the allocation after all its tasks have exited."""
-        alloc = allocation(*tasks, id=SystemEntropy().uuid(), kind="batch", **more)
+        alloc = allocation(*tasks, id=SystemEntropy().uuid(), kind="batch", **kwargs)
         servers = self.world.servers
         async with self.world.running(task_certificates=False):
             servers.want(alloc)
@@ -53,14 +55,14 @@ class Node:
         return (self.folder / alloc.id / f"alloc/logs/{name}.stdout.0").read_text()
 
 
-def contained(*command: str, **more: Any) -> Task:
+def contained(*command: str, **kwargs: Any) -> Task:
     config = {"image": IMAGE, "command": command[0], "args": list(command[1:])}
-    return task(driver="docker", config={**config, **more.pop("config", {})}, **more)
+    return task(driver="docker", config={**config, **kwargs.pop("config", {})}, **kwargs)
 
 
-def plain(*command: str, **more: Any) -> Task:
+def plain(*command: str, **kwargs: Any) -> Task:
     return task(
-        driver="raw_exec", config={"command": command[0], "args": list(command[1:])}, **more
+        driver="raw_exec", config={"command": command[0], "args": list(command[1:])}, **kwargs
     )
 
 

@@ -36,12 +36,12 @@ NODE = Node(
 
 
 def environment(
-    alloc: Allocation, extra: dict[str, str] | None = None, **more: Any
+    alloc: Allocation, extra: dict[str, str] | None = None, **kwargs: Any
 ) -> TaskEnvironment:
     group = (alloc.job.task_groups or [])[0] if alloc.job else None
     assert group is not None
     chosen = (group.tasks or [])[0]
-    return build(alloc, chosen, NODE, PATHS, region="eu", extra=extra or {}, **more)
+    return build(alloc, chosen, NODE, PATHS, region="eu", extra=extra or {}, **kwargs)
 
 
 def resources(**shared: Any) -> AllocatedResources:
@@ -140,9 +140,9 @@ def test_the_most_specific_meta_wins_and_job_env_overrides_builtins() -> None:
     ],
 )
 def test_references_are_replaced_and_unknown_ones_stay(text: str, expected: str) -> None:
-    it = environment(allocation())
-    assert it.resolve(text) == expected
-    assert it.resolve_all({"k": [text, 5, {"d": text}]}) == {"k": [expected, 5, {"d": expected}]}
+    env = environment(allocation())
+    assert env.resolve(text) == expected
+    assert env.resolve_all({"k": [text, 5, {"d": text}]}) == {"k": [expected, 5, {"d": expected}]}
 
 
 @pytest.mark.parametrize(
@@ -174,10 +174,10 @@ def test_optional_meta_that_a_dispatch_left_out_is_empty() -> None:
 
 def test_dotted_meta_keys_also_get_a_shell_safe_name() -> None:
     alloc = allocation(task(meta={"a.b": "dot", "a_b": "line", "c.d": "${NOMAD_DC}"}))
-    it = environment(alloc)
-    assert (it.variables["NOMAD_META_a.b"], it.variables["NOMAD_META_A.B"]) == ("dot", "dot")
-    assert (it.variables["NOMAD_META_a_b"], it.variables["NOMAD_META_c_d"]) == ("line", "dc7")
-    assert it.resolve("${NOMAD_META_a.b}") == "dot"
+    env = environment(alloc)
+    assert (env.variables["NOMAD_META_a.b"], env.variables["NOMAD_META_A.B"]) == ("dot", "dot")
+    assert (env.variables["NOMAD_META_a_b"], env.variables["NOMAD_META_c_d"]) == ("line", "dc7")
+    assert env.resolve("${NOMAD_META_a.b}") == "dot"
 
 
 def test_paths_use_the_tasks_view_except_in_host_options() -> None:
@@ -187,12 +187,12 @@ def test_paths_use_the_tasks_view_except_in_host_options() -> None:
     (definition,) = alloc.job.task_groups[0].tasks or []
     seen = TaskPaths(alloc="/alloc", task="/", local="/local", secrets="/secrets", logs="/l")
     extra = {"CERT_FILE": "/a/t/secrets/cert.pem"}
-    it = build(alloc, definition, NODE, PATHS, region="eu", extra=extra, seen=seen)
-    assert it.variables["NOMAD_TASK_DIR"] == "/local"
-    assert it.variables["DATA"] == "--data=/local/d"
-    assert it.variables["CERT"] == it.variables["CERT_FILE"] == "/secrets/cert.pem"
-    assert it.resolve_all(["${NOMAD_ALLOC_DIR}:x"]) == ["/alloc:x"]
-    assert it.resolve_on_host(["${NOMAD_ALLOC_DIR}:x"]) == ["/a/alloc:x"]
+    env = build(alloc, definition, NODE, PATHS, region="eu", extra=extra, seen=seen)
+    assert env.variables["NOMAD_TASK_DIR"] == "/local"
+    assert env.variables["DATA"] == "--data=/local/d"
+    assert env.variables["CERT"] == env.variables["CERT_FILE"] == "/secrets/cert.pem"
+    assert env.resolve_all(["${NOMAD_ALLOC_DIR}:x"]) == ["/alloc:x"]
+    assert env.resolve_on_host(["${NOMAD_ALLOC_DIR}:x"]) == ["/a/alloc:x"]
 
 
 def test_variables_of_the_host_resolve_without_being_set_twice() -> None:
@@ -201,13 +201,13 @@ def test_variables_of_the_host_resolve_without_being_set_twice() -> None:
     assert alloc.job.task_groups is not None
     (definition,) = alloc.job.task_groups[0].tasks or []
     inherited = {"PATH": "/bin", "HOME": "/home/x"}
-    it = build(alloc, definition, NODE, PATHS, region="eu", extra={}, inherited=inherited)
-    assert it.variables["PATH"] == "/opt/bin:/bin"
-    assert "HOME" not in it.variables
-    assert it.resolve("cd /; echo ${HOME}") == "cd /; echo /home/x"
-    assert it.unknown(definition.env) == ["NOPE"]
+    env = build(alloc, definition, NODE, PATHS, region="eu", extra={}, inherited=inherited)
+    assert env.variables["PATH"] == "/opt/bin:/bin"
+    assert "HOME" not in env.variables
+    assert env.resolve("cd /; echo ${HOME}") == "cd /; echo /home/x"
+    assert env.unknown(definition.env) == ["NOPE"]
     script = "${HOME} ${x%.txt} ${file} $${word} ${file} ${attr.none} ${node.pool}"
-    assert it.unknown({"args": ["-c", script]}) == ["file", "attr.none"]
+    assert env.unknown({"args": ["-c", script]}) == ["file", "attr.none"]
 
 
 def test_the_index_is_the_last_number_in_brackets() -> None:

@@ -130,7 +130,7 @@ def free_ports(count: int) -> list[int]:
     return ports
 
 
-def configuration(folder: Path, number: int, ports: list[int], rpc: list[int]) -> str:
+def configuration(directory: Path, number: int, ports: list[int], rpc: list[int]) -> str:
     """Return the config of a server, or of the client, which learns from the servers that ACLs are enabled."""
     servers = ", ".join(f'"127.0.0.1:{port}"' for port in rpc[:2])
     role = (
@@ -140,7 +140,7 @@ def configuration(folder: Path, number: int, ports: list[int], rpc: list[int]) -
     if number == 2:
         role = f'client {{\n enabled = true\n servers = [{servers}]\n}}\nplugin "mock_driver" {{}}'
     return (
-        f'name = "n{number}"\ndata_dir = "{folder}/{number}"\nbind_addr = "127.0.0.1"\n'
+        f'name = "n{number}"\ndata_dir = "{directory}/{number}"\nbind_addr = "127.0.0.1"\n'
         f"ports {{\n http = {ports[number]}\n rpc = {rpc[number]}\n}}\n{role}\n"
     )
 
@@ -164,15 +164,15 @@ async def send_request(
 
 
 @asynccontextmanager
-async def cluster(folder: Path) -> AsyncIterator[Cluster]:
+async def cluster(directory: Path) -> AsyncIterator[Cluster]:
     """Two servers and an agent in this process, with a job and a variable in the namespace red."""
     ports, rpc = free_ports(3), free_ports(3)
     async with AsyncExitStack() as stack:
         session = await stack.enter_async_context(aiohttp.ClientSession())
         tasks = await stack.enter_async_context(asyncio.TaskGroup())
         for number in range(3):
-            (folder / str(number)).mkdir()
-            node = Node(load_text(configuration(folder, number, ports, rpc)))
+            (directory / str(number)).mkdir()
+            node = Node(load_text(configuration(directory, number, ports, rpc)))
             stack.callback(tasks.create_task(node.run(), name=f"n{number}").cancel)
         apis = [f"http://127.0.0.1:{port}" for port in ports]
 
@@ -180,8 +180,8 @@ async def cluster(folder: Path) -> AsyncIterator[Cluster]:
             async with asyncio.timeout(60):
                 while True:
                     try:
-                        answer = await send_request(session, method, apis[2] + path, token)
-                        value = look(json.loads(answer.body)) if answer.status == 200 else None
+                        response = await send_request(session, method, apis[2] + path, token)
+                        value = look(json.loads(response.body)) if response.status == 200 else None
                     except (aiohttp.ClientError, ValueError):
                         value = None
                     if value:
@@ -191,9 +191,9 @@ async def cluster(folder: Path) -> AsyncIterator[Cluster]:
         root = await until("/v1/acl/bootstrap", lambda body: body["SecretID"], method="PUT")
 
         async def put(path: str, body: Any) -> Any:
-            answer = await send_request(session, "PUT", apis[0] + path, root, body)
-            assert answer.status == 200, answer
-            return json.loads(answer.body or "null")
+            response = await send_request(session, "PUT", apis[0] + path, root, body)
+            assert response.status == 200, response
+            return json.loads(response.body or "null")
 
         for namespace in ("red", "blue"):
             await put(f"/v1/namespace/{namespace}", {"Name": namespace})
@@ -251,7 +251,7 @@ async def cluster(folder: Path) -> AsyncIterator[Cluster]:
                 root,
             )
             await send_request(session, "PUT", f"{apis[2]}/v1/client/gc", root)
-            await until("/v1/agent/self", lambda _: not list(folder.glob("2/alloc/*/t")), root)
+            await until("/v1/agent/self", lambda _: not list(directory.glob("2/alloc/*/t")), root)
 
 
 # -- the matrix -----------------------------------------------------------------------------------------------
@@ -312,30 +312,30 @@ def cells() -> list[Cell]:
 
 async def find_mismatch(cluster: Cluster, cell: Cell, limit: asyncio.Semaphore) -> str:
     async with limit:
-        answer = await cell.send(cluster)
+        response = await cell.send(cluster)
     expected = cell.expected()
-    if answer.status == expected and (expected != 403 or answer.body == "Permission denied"):
+    if response.status == expected and (expected != 403 or response.body == "Permission denied"):
         return ""
     row = cell.row
     kind = "" if cell.exists else " (missing)"
     return (
-        f"{cell.method} {row.path}{kind} by {cell.caller} on {cell.node}: {answer.status}, not {expected}: "
-        f"{answer.body[:100]}"
+        f"{cell.method} {row.path}{kind} by {cell.caller} on {cell.node}: {response.status}, not {expected}: "
+        f"{response.body[:100]}"
     )
 
 
 async def differs(cluster: Cluster, row: Row, node: str) -> str:
     """Describe any difference that reveals to an outsider whether an object exists in another namespace."""
-    answers = []
+    responses = []
     for exists in (True, False):
-        answer = await Cell(row, row.methods.split()[0], node, "outsider", exists).send(
+        response = await Cell(row, row.methods.split()[0], node, "outsider", exists).send(
             cluster, "blue"
         )
-        body = answer.body
+        body = response.body
         for name in cluster.names.values():
             body = body.replace(name, MISSING_ID)
-        answers.append((answer.status, body))
-    return "" if answers[0] == answers[1] else f"{row.path} on {node}: {answers}"
+        responses.append((response.status, body))
+    return "" if responses[0] == responses[1] else f"{row.path} on {node}: {responses}"
 
 
 async def status_for(api: str, line: str, token: bytes) -> int:
@@ -344,9 +344,9 @@ async def status_for(api: str, line: str, token: bytes) -> int:
     reader, writer = await asyncio.open_connection(host, int(port))
     head = f"{line} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\nX-Nomad-Token: "
     writer.write(head.encode() + token + b"\r\n\r\n")
-    answer = await reader.read()
+    response = await reader.read()
     writer.close()
-    return int(answer.split(b" ", 2)[1])
+    return int(response.split(b" ", 2)[1])
 
 
 async def refused_exec(cluster: Cluster, node: str, caller: str) -> bool:
@@ -363,9 +363,9 @@ async def refused_exec(cluster: Cluster, node: str, caller: str) -> bool:
 async def seconds_until_closed(cluster: Cluster, node: str, path: str) -> float:
     """Return how long a stream stays open after its token is revoked."""
     root, api = cluster.tokens["management"], cluster.nodes["leader"]
-    wanted = {"Type": "client", "Policies": ["writer"]}
+    request = {"Type": "client", "Policies": ["writer"]}
     created = json.loads(
-        (await send_request(cluster.session, "PUT", f"{api}/v1/acl/token", root, wanted)).body
+        (await send_request(cluster.session, "PUT", f"{api}/v1/acl/token", root, request)).body
     )
     headers = {"X-Nomad-Token": created["SecretID"]}
     url = f"{cluster.nodes[node]}{substitute(path, cluster.names)}"
@@ -398,20 +398,20 @@ async def test_every_route_matches_the_access_table(tmp_path: Path) -> None:
         ]
         assert [text for text in hidden if text] == []
         for node in running.nodes:
-            refused = [caller for caller in CALLERS if await refused_exec(running, node, caller)]
-            assert refused == [
+            denied = [caller for caller in CALLERS if await refused_exec(running, node, caller)]
+            assert denied == [
                 caller for caller in CALLERS if not is_allowed(caller, "namespace:alloc-exec")
             ]
             for line in ("GET /v1/node/pools", "PUT /v1/system/gc", "GET /v1/agent/self"):
                 assert await status_for(running.nodes[node], line, b"\xff\xfe") == 403
-        lasted = await asyncio.gather(
+        durations = await asyncio.gather(
             *(
                 seconds_until_closed(running, node, path)
                 for path in FOLLOWED
                 for node in running.nodes
             )
         )
-        assert max(lasted) < 3 * LOOK_AGAIN_S + 2
+        assert max(durations) < 3 * LOOK_AGAIN_S + 2
 
 
 def test_every_route_has_a_row() -> None:

@@ -95,7 +95,7 @@ async def test_register_passes_the_raw_job_and_the_rest_of_the_body() -> None:
 
 
 @pytest.mark.parametrize(
-    ("query", "body", "field", "found"),
+    ("query", "body", "field", "expected"),
     [
         ("", "", "", "default"),
         ("", "", "job", "job"),
@@ -104,13 +104,13 @@ async def test_register_passes_the_raw_job_and_the_rest_of_the_body() -> None:
     ],
 )
 async def test_namespace_precedence_is_query_body_job_default(
-    query: str, body: str, field: str, found: str
+    query: str, body: str, field: str, expected: str
 ) -> None:
     async with serving(FakeCaller(Job__Register=json_answer(REGISTERED))) as api:
         request: dict[str, Any] = {"Job": {**JOB, "Namespace": field}, "Namespace": body}
         await api.request("PUT", f"/v1/jobs?namespace={query}", json=request)
-        assert api.caller.last.options.namespace == found
-        assert api.caller.last.job["Namespace"] == found
+        assert api.caller.last.options.namespace == expected
+        assert api.caller.last.job["Namespace"] == expected
 
 
 async def test_the_global_region_means_the_agents_region() -> None:

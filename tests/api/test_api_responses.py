@@ -47,8 +47,8 @@ async def test_a_read_has_the_three_index_headers_also_at_index_0() -> None:
 
 
 async def test_a_denial_has_its_reason_in_a_header_and_an_unchanged_body() -> None:
-    refused = refusal(("namespace:read-job",), "a\r\nX-More: é%")
-    async with serving(FakeCaller(Job__Get=refused)) as api:
+    rejection = refusal(("namespace:read-job",), "a\r\nX-More: é%")
+    async with serving(FakeCaller(Job__Get=rejection)) as api:
         status, headers, body = await api.get("/v1/job/web")
         assert (status, body) == (403, b"Permission denied")
         assert headers[HEADER] == "lacks read-job in namespace a%0D%0AX-More: %C3%A9%25"
@@ -164,11 +164,11 @@ def test_an_unconnected_node_fails_before_headers_are_sent() -> None:
     assert PATIENCE_S > ATTACH_WAIT_S
 
 
-@pytest.mark.parametrize(("chunks", "patience_s"), [([b"", b""], PATIENCE_S), ([], 0.05)])
+@pytest.mark.parametrize(("chunks", "timeout_s"), [([b"", b""], PATIENCE_S), ([], 0.05)])
 async def test_following_an_idle_log_sends_headers_before_the_first_line(
-    chunks: list[Any], patience_s: float, monkeypatch: pytest.MonkeyPatch
+    chunks: list[Any], timeout_s: float, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("nomadpy.api.response.PATIENCE_S", patience_s)
+    monkeypatch.setattr("nomadpy.api.response.PATIENCE_S", timeout_s)
     stream = FakeStream(chunks, echo=True)
     async with serving(FakeCaller(FS__Logs=stream)) as api:
         started = time.monotonic()
@@ -409,18 +409,20 @@ async def test_pretty_leaves_a_profile_as_it_is(path: str) -> None:
         assert (status, body) == (200, b"process 7")
 
 
-@pytest.mark.parametrize(("has", "lacks"), [("client", "server"), ("server", "client")])
-async def test_health_is_500_when_the_node_lacks_a_requested_role(has: str, lacks: str) -> None:
+@pytest.mark.parametrize(("present", "missing"), [("client", "server"), ("server", "client")])
+async def test_health_is_500_when_the_node_lacks_a_requested_role(
+    present: str, missing: str
+) -> None:
     class OneRole(FakeLocal):
         async def health(self) -> Any:
-            return msgspec.structs.replace(await super().health(), **{lacks: None})
+            return msgspec.structs.replace(await super().health(), **{missing: None})
 
     async with serving(local=OneRole()) as api:
-        status, _, body = await api.get(f"/v1/agent/health?type={lacks}")
+        status, _, body = await api.get(f"/v1/agent/health?type={missing}")
         assert status == 500
-        assert json.loads(body) == {lacks: {"ok": False, "message": f"{lacks} not enabled"}}
+        assert json.loads(body) == {missing: {"ok": False, "message": f"{missing} not enabled"}}
         status, _, body = await api.get("/v1/agent/health")
-        assert (status, list(json.loads(body))) == (200, [has])
+        assert (status, list(json.loads(body))) == (200, [present])
 
 
 @pytest.mark.parametrize("size", [20, 1000])

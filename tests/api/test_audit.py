@@ -210,6 +210,6 @@ def test_the_configuration_opens_the_log(tmp_path: pathlib.Path) -> None:
 def test_invalid_settings_are_reported(tmp_path: pathlib.Path, text: str, fault: str) -> None:
     file = tmp_path / "a.hcl"
     file.write_text(SERVER % tmp_path + f"audit {{ {text} }}\n")
-    with pytest.raises(ConfigError) as refused:
+    with pytest.raises(ConfigError) as caught:
         load([str(file)], {})
-    assert fault in refused.value.message
+    assert fault in caught.value.message

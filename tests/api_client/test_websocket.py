@@ -48,10 +48,10 @@ async def session(stream, *flags, scheme="http://", **config):
             await process.communicate()
 
 
-def over_mutual_tls(stream, folder):
-    ca, ca_key = write_ca(folder, now_ns=time.time_ns())
+def over_mutual_tls(stream, directory):
+    ca, ca_key = write_ca(directory, now_ns=time.time_ns())
     server, cli = (
-        write_certificate(folder, ca, ca_key, role, now_ns=time.time_ns())
+        write_certificate(directory, ca, ca_key, role, now_ns=time.time_ns())
         for role in ("server", "cli")
     )
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=ca)
@@ -61,8 +61,8 @@ def over_mutual_tls(stream, folder):
     return session(stream, *flags, scheme="https://", tls=context)
 
 
-def over_unix_socket(stream, folder):
-    return session(stream, scheme="", addresses=("127.0.0.1:0", f"unix://{folder}/s"))
+def over_unix_socket(stream, directory):
+    return session(stream, scheme="", addresses=("127.0.0.1:0", f"unix://{directory}/s"))
 
 
 @pytest.mark.parametrize("connect", [over_mutual_tls, over_unix_socket])

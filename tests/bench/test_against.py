@@ -19,11 +19,11 @@ pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 
 
 @contextmanager
-def other_server(folder: Path, shape: str, count: int) -> Iterator[Target]:
+def other_server(directory: Path, shape: str, count: int) -> Iterator[Target]:
     """An externally started server with registered simulated nodes."""
     nodes = argparse.Namespace(nodes=count, shape=shape, mode="static")
     with (
-        servers(folder, 1) as (target, addresses, flags),
+        servers(directory, 1) as (target, addresses, flags),
         simulated_nodes(nodes, addresses, flags),
     ):
         yield target

@@ -96,7 +96,7 @@ def test_unknown_flags_and_values_of_the_wrong_kind(capsys: pytest.CaptureFixtur
     assert errors_of(capsys, lines) == ""
 
 
-def lines_with_words(*, all_of_them: bool) -> list[tuple[str, ...]]:
+def lines_with_words(*, exhaustive: bool) -> list[tuple[str, ...]]:
     """all_of_them: try every word and file as an operand and flag value, instead of just one."""
     lines: list[tuple[str, ...]] = []
     for name, command in commands().items():
@@ -105,7 +105,7 @@ def lines_with_words(*, all_of_them: bool) -> list[tuple[str, ...]]:
         min_operands, max_operands = command.operands
         needed = max(min_operands, 1 if max_operands != 0 else 0)
         lines.append((*name.split(), *["ab"] * needed))
-        if not all_of_them:
+        if not exhaustive:
             continue
         if needed:
             lines += [(*name.split(), "--", *[word] * needed) for word in (*WORDS, *FILES)]
@@ -132,9 +132,9 @@ def empty_cluster() -> dict[str, Any]:
 def test_nonexistent_names_and_files(
     reply: Any, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("nomadpy.cli.commands.top.commands._BETWEEN_S", 0)
+    monkeypatch.setattr("nomadpy.cli.commands.top.commands._SAMPLE_GAP_S", 0)
     monkeypatch.setattr("builtins.input", lambda _="": "")
     routes = empty_cluster() if reply[0] == 404 else {}
     with fake_agent(routes, monkeypatch) as agent:
         agent.default = reply
-        assert errors_of(capsys, lines_with_words(all_of_them=bool(routes))) == ""
+        assert errors_of(capsys, lines_with_words(exhaustive=bool(routes))) == ""

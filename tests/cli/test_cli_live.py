@@ -121,11 +121,11 @@ def test_checks_are_marked_as_passing_only_with_evidence(
         "Services": [{"Checks": [{"Name": "alive"}]}],
         "Update": {"HealthCheck": health_check},
     }
-    answers = {
+    responses = {
         "/v1/job/c": {"TaskGroups": [group]},
         "/v1/client/allocation/a/checks": {"1": {"Status": "failure"}},
     }
-    view = LiveView(Mock(get=lambda path, *_: answers[path]), color=False)
+    view = LiveView(Mock(get=lambda path, *_: responses[path]), color=False)
     view._begin = lambda: None
     current = deployment(0, DesiredTotal=1) | {
         "JobID": "c",
@@ -253,12 +253,12 @@ def test_a_drain_shows_what_is_left(
     node = recorded("nodes", "list")[0]
     path = f"/v1/node/{node['ID']}"
     rows = recorded("jobs", "eval-allocations")
-    ended = [{**row, "ClientStatus": "complete"} for row in rows]
+    finished = [{**row, "ClientStatus": "complete"} for row in rows]
     routes = {
         "GET /v1/nodes": [node],
         f"PUT {path}/drain": recorded("nodes", "drain"),
         f"GET {path}": sequence({**node, "DrainStrategy": {"Deadline": 1}}, node),
-        f"GET {path}/allocations": sequence(rows, rows, ended),
+        f"GET {path}/allocations": sequence(rows, rows, finished),
     }
     with fake_agent(routes, monkeypatch):
         terminal = TerminalProcess(*NOMADPY, "node", "drain", "-enable", "-yes", node["ID"])

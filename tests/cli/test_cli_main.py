@@ -80,18 +80,18 @@ def test_an_unknown_command_suggests_the_closest_match(
 
 
 @pytest.mark.parametrize(
-    ("line", "why"),
+    ("line", "reason"),
     [
         (["license", "get"], "available only in Nomad Enterprise"),
         (["operator", "raft", "info"], "use a different format"),
     ],
 )
 def test_a_command_that_only_nomad_has_says_why(
-    line: list[str], why: str, capsys: pytest.CaptureFixture[str]
+    line: list[str], reason: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     status, out, err = run(capsys, *line)
     assert (status, out) == (1, "")
-    assert why in err
+    assert reason in err
     assert "did you mean" not in err
 
 

@@ -16,8 +16,8 @@ EVAL = "3cd0e4da-fb23-4a8a-530e-3a0629b66d6a"
 FAILURE_REASON = "failed to launch command: executable file '/no/such' not found"
 
 
-def event(kind: str, at: int, text: str = "", **more: Any) -> dict[str, Any]:
-    return {"Type": kind, "Time": at, "DisplayMessage": text, **more}
+def event(kind: str, at: int, text: str = "", **kwargs: Any) -> dict[str, Any]:
+    return {"Type": kind, "Time": at, "DisplayMessage": text, **kwargs}
 
 
 FAILED = {

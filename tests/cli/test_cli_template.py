@@ -57,7 +57,7 @@ def test_template_output_matches_go(template: str, text: str | None) -> None:
     ],
 )
 def test_an_invalid_template_has_a_short_error(template: str, fault: str) -> None:
-    with pytest.raises(TemplateError) as refused:
+    with pytest.raises(TemplateError) as caught:
         render(template, JOBS)
-    assert fault in str(refused.value)
-    assert "\n" not in str(refused.value)
+    assert fault in str(caught.value)
+    assert "\n" not in str(caught.value)

@@ -74,13 +74,13 @@ def test_unsupported_commands_and_flags_print_the_reason(
 def test_every_command_that_prints_data_supports_json() -> None:
     """Commands without -json perform writes, print task output or files, or have their own format flag."""
     reading = ("list", "info", "status", "inspect", "read", "health", "members", "events", "stats")
-    without = {
+    missing = {
         name
         for name in COMMANDS
         if name.split()[-1].removesuffix("s") in {word.removesuffix("s") for word in reading}
         and not {"json", "out", "t"} & {flag.name for flag in command_of(name).all_flags}
     }
-    assert without == {"status"}  # It delegates to another command.
+    assert missing == {"status"}  # It delegates to another command.
 
 
 def test_an_unsupported_subcommand_is_named_in_full(capsys):

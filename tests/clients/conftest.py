@@ -64,21 +64,21 @@ def guarded_agent() -> Iterator[ApiClient]:
 @contextlib.contextmanager
 def agent(extra: str = "", *, token: str = "") -> Iterator[ApiClient]:
     """Yield a ready dev agent. extra: additional configuration. token: the ACL bootstrap secret."""
-    folder = Path(tempfile.mkdtemp(prefix="nomadpy-clients-"))
+    directory = Path(tempfile.mkdtemp(prefix="nomadpy-clients-"))
     http, rpc = free_ports(2)
-    config = folder / "agent.hcl"
+    config = directory / "agent.hcl"
     config.write_text(
         f'name = "dev"\nports {{\n  http = {http}\n  rpc = {rpc}\n}}\n'
         f'plugin "raw_exec" {{\n  config {{\n    enabled = true\n  }}\n}}\n{extra}'
     )
     environment = {k: v for k, v in os.environ.items() if not k.startswith("NOMAD_")}
-    with (folder / "agent.log").open("wb") as log:
+    with (directory / "agent.log").open("wb") as log:
         process = subprocess.Popen(
             [sys.executable, "-m", "nomadpy", "agent", "-dev", "-config", str(config)],
             stdout=log,
             stderr=log,
-            cwd=folder,
-            env={**environment, "TMPDIR": str(folder)},
+            cwd=directory,
+            env={**environment, "TMPDIR": str(directory)},
         )
     api = ApiClient(f"{HOST}:{http}", token=token)
 
@@ -94,15 +94,15 @@ def agent(extra: str = "", *, token: str = "") -> Iterator[ApiClient]:
         if token:
             until(bootstrapped, seconds=30, what="an agent that is bootstrapped")
         until(ready, seconds=30, what="the development agent")
-        assert process.poll() is None, (folder / "agent.log").read_text()
+        assert process.poll() is None, (directory / "agent.log").read_text()
         yield api
     finally:
         process.terminate()
         try:
             process.wait(20)
         finally:
-            end_processes_of(folder)
-            remove_folder(folder)
+            end_processes_of(directory)
+            remove_folder(directory)
 
 
 @pytest.fixture(scope="session")

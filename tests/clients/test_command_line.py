@@ -47,11 +47,11 @@ def test_an_action_runs_in_its_task_with_its_environment(dev_agent: ApiClient) -
 
 
 def test_a_job_is_tagged_scaled_stopped_and_started_again(dev_agent: ApiClient) -> None:
-    wanted = group(shell("exec sleep 600"))
-    wanted["Scaling"] = {"Min": 1, "Max": 3, "Enabled": True}
+    task_group = group(shell("exec sleep 600"))
+    task_group["Scaling"] = {"Min": 1, "Max": 3, "Enabled": True}
     update = {"MaxParallel": 1, "Canary": 1, "MinHealthyTime": SECOND // 10}
     source = {"Source": "# the file", "Format": "hcl2"}
-    body = {"Job": job("shop", wanted, Update=update), "Submission": source}
+    body = {"Job": job("shop", task_group, Update=update), "Submission": source}
     dev_agent.put("/v1/jobs", body)
     typed(dev_agent, "job tag apply -name first -version 0 shop")
     assert "first" in typed(dev_agent, "job history shop")
@@ -82,8 +82,8 @@ def test_canaries_are_promoted_by_the_name_of_the_job(dev_agent: ApiClient) -> N
     update = {"MaxParallel": 1, "Canary": 1, "MinHealthyTime": SECOND // 10}
 
     def run(seconds: int) -> None:
-        wanted = job("bird", group(shell(f"exec sleep {seconds}")), Update=update)
-        dev_agent.put("/v1/jobs", {"Job": wanted})
+        job_spec = job("bird", group(shell(f"exec sleep {seconds}")), Update=update)
+        dev_agent.put("/v1/jobs", {"Job": job_spec})
 
     def deployment(status: str, healthy: int) -> bool:
         latest = dev_agent.get("/v1/job/bird/deployment")

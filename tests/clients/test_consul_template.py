@@ -28,8 +28,8 @@ def test_a_page_has_the_services_and_follows_a_variable(
 ) -> None:
     program = go_build("consul_template", "github.com/hashicorp/consul-template")
     service = {"Name": "shop", "PortLabel": "4321", "Tags": ["v1"]}
-    wanted = group(shell("sleep 600"), Services=[service])
-    dev_agent.put("/v1/jobs", {"Job": job("with-service", wanted)})
+    task_group = group(shell("sleep 600"), Services=[service])
+    dev_agent.put("/v1/jobs", {"Job": job("with-service", task_group)})
     variable = {"Path": "app/shop", "Items": {"title": "open"}}
     dev_agent.put("/v1/var/app/shop", variable)
     until(lambda: dev_agent.get("/v1/service/shop"), seconds=30, what="the service")

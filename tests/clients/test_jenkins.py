@@ -88,8 +88,8 @@ class Controller(ThreadingHTTPServer):
 
     def stop(self, name: str, namespace: str = "builds", region: str = "") -> None:
         """A template without a region gives an empty parameter."""
-        place = {} if region == "global" else {"region": region}
-        self.request("DELETE", f"/v1/job/{name}", namespace=namespace, **place)
+        scope = {} if region == "global" else {"region": region}
+        self.request("DELETE", f"/v1/job/{name}", namespace=namespace, **scope)
 
     def prune(self, older_than_s: int) -> list[str]:
         pruned = []

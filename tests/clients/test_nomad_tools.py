@@ -32,14 +32,14 @@ def environment(tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
     return {**kept, "HOME": str(home), "PATH": f"{command.parent}:{os.environ['PATH']}"}
 
 
-def tool_of(environment: dict[str, str], folder: Path) -> Tool:
+def tool_of(environment: dict[str, str], directory: Path) -> Tool:
     program = Path(sys.executable).with_name("nomadtools")
 
     def run(*arguments: str, fails: bool = False) -> subprocess.CompletedProcess[str]:
         done = subprocess.run(
             [str(program), *arguments],
             env=environment,
-            cwd=folder,
+            cwd=directory,
             stdin=subprocess.DEVNULL,
             capture_output=True,
             text=True,
@@ -63,8 +63,8 @@ def tool(environment: dict[str, str], dev_agent: ApiClient, tmp_path: Path) -> T
 def web(dev_agent: ApiClient) -> Json:
     """A running allocation of job web, with a port."""
     network = {"Mode": "host", "DynamicPorts": [{"Label": "http"}]}
-    wanted = job("web", group(shell("echo up; exec sleep 600"), Networks=[network]))
-    dev_agent.put("/v1/jobs", {"Job": wanted})
+    job_spec = job("web", group(shell("echo up; exec sleep 600"), Networks=[network]))
+    dev_agent.put("/v1/jobs", {"Job": job_spec})
 
     def poll() -> Json | None:
         rows = dev_agent.get("/v1/job/web/allocations")
@@ -75,9 +75,9 @@ def web(dev_agent: ApiClient) -> Json:
     return dev_agent.get(f"/v1/allocation/{alloc['ID']}")
 
 
-def write(folder: Path, wanted: Json) -> str:
-    name = f"{wanted['ID']}.json"
-    (folder / name).write_text(json.dumps({"Job": wanted}))
+def write(directory: Path, job_spec: Json) -> str:
+    name = f"{job_spec['ID']}.json"
+    (directory / name).write_text(json.dumps({"Job": job_spec}))
     return name
 
 
@@ -91,7 +91,7 @@ def test_watch_run_shows_a_batch_jobs_output_and_passes_its_exit_code_on(
     # It either follows the event stream or polls.
     for code, flags in ((0, []), (7, ["--polling"])):
         script = f"echo to stdout; echo to stderr >&2; sleep 2.5; exit {code}"
-        wanted = job(f"watched{code}", group(shell(script), **no_retries), kind="batch")
+        job_spec = job(f"watched{code}", group(shell(script), **no_retries), kind="batch")
         done = tool(
             "watch",
             *flags,
@@ -99,7 +99,7 @@ def test_watch_run_shows_a_batch_jobs_output_and_passes_its_exit_code_on(
             "-1",
             "--json",
             "run",
-            write(tmp_path, wanted),
+            write(tmp_path, job_spec),
             fails=code != 0,
         )
         assert done.returncode == code
@@ -164,8 +164,8 @@ def test_files_are_copied_into_a_task_and_out_again(tool: Tool, web: Json, tmp_p
 
 
 def test_a_change_of_a_job_is_noticed(tool: Tool, tmp_path: Path, dev_agent: ApiClient) -> None:
-    wanted = job("compared", group(shell("exec sleep 600")))
-    dev_agent.put("/v1/jobs", {"Job": wanted})
+    job_spec = job("compared", group(shell("exec sleep 600")))
+    dev_agent.put("/v1/jobs", {"Job": job_spec})
     until(
         lambda: (
             [d["Status"] for d in dev_agent.get("/v1/job/compared/deployments")] == ["successful"]
@@ -173,9 +173,9 @@ def test_a_change_of_a_job_is_noticed(tool: Tool, tmp_path: Path, dev_agent: Api
         seconds=20,
         what="the deployment",
     )
-    assert tool("changed", "--json", write(tmp_path, wanted)).stdout == ""
-    wanted["TaskGroups"][0]["Count"] = 2
-    assert '+/- Count: "1" => "2"' in tool("changed", "--json", write(tmp_path, wanted)).stdout
+    assert tool("changed", "--json", write(tmp_path, job_spec)).stdout == ""
+    job_spec["TaskGroups"][0]["Count"] = 2
+    assert '+/- Count: "1" => "2"' in tool("changed", "--json", write(tmp_path, job_spec)).stdout
     dev_agent.delete("/v1/job/compared", purge="true")
 
 
@@ -210,15 +210,15 @@ def test_it_works_with_a_client_certificate_too(
 
 def test_a_variable_is_kept_as_a_directory(tool: Tool, tmp_path: Path) -> None:
     (tmp_path / "site.conf").write_text("listen 80;\n")
-    place = ("vardir", "nomad/jobs/site")
-    tool(*place, "put", "site.conf")
-    tool(*place, "set", "colour", "blue")
+    flags = ("vardir", "nomad/jobs/site")
+    tool(*flags, "put", "site.conf")
+    tool(*flags, "set", "colour", "blue")
     # A heading, then each key with its size.
-    rows = tool(*place, "ls").stdout.splitlines()[1:]
+    rows = tool(*flags, "ls").stdout.splitlines()[1:]
     assert sorted(r.split() for r in rows) == [["colour", "4"], ["site.conf", "11"]]
-    assert tool(*place, "cat", "site.conf").stdout.rstrip("\n") == "listen 80;"
+    assert tool(*flags, "cat", "site.conf").stdout.rstrip("\n") == "listen 80;"
     (tmp_path / "site.conf").unlink()
-    tool(*place, "get", "site.conf")
+    tool(*flags, "get", "site.conf")
     assert (tmp_path / "site.conf").read_text() == "listen 80;\n"
-    tool(*place, "rm", "colour")
-    assert tool(*place, "ls").stdout.split()[2:] == ["site.conf", "11"]
+    tool(*flags, "rm", "colour")
+    assert tool(*flags, "ls").stdout.split()[2:] == ["site.conf", "11"]

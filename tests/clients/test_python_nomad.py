@@ -31,14 +31,14 @@ def api(request: pytest.FixtureRequest) -> nomad.Nomad:
         guarded: ApiClient = request.getfixturevalue("guarded_agent")
         return with_token(guarded, guarded.token)
     cluster: RealCluster = request.getfixturevalue("tls_cluster")
-    folder = cluster.certificates
+    directory = cluster.certificates
     return nomad.Nomad(
         host=HOST,
         port=cluster.clients[0].http_port,
         secure=True,
         timeout=15,
-        verify=str(folder / "nomad-agent-ca.pem"),  # type: ignore[arg-type]  # requests takes a path here
-        cert=(str(folder / "global-cli-nomad.pem"), str(folder / "global-cli-nomad-key.pem")),
+        verify=str(directory / "nomad-agent-ca.pem"),  # type: ignore[arg-type]  # requests takes a path here
+        cert=(str(directory / "global-cli-nomad.pem"), str(directory / "global-cli-nomad-key.pem")),
     )
 
 
@@ -60,13 +60,13 @@ def run(api: nomad.Nomad, job_id: str, script: str = LOGGING_SCRIPT, **fields: A
 
 
 def test_jobs_are_registered_read_planned_updated_and_purged(api: nomad.Nomad) -> None:
-    wanted = {"Job": job("life", group(shell(LOGGING_SCRIPT)))}
-    assert api.validate.validate_job(wanted).json()["ValidationErrors"] is None
-    plan = api.job.plan_job("life", wanted, diff=True)
+    job_spec = {"Job": job("life", group(shell(LOGGING_SCRIPT)))}
+    assert api.validate.validate_job(job_spec).json()["ValidationErrors"] is None
+    plan = api.job.plan_job("life", job_spec, diff=True)
     assert plan["Diff"]["Type"] == "Added"
     assert plan["Annotations"]["DesiredTGUpdates"]["group"]["Place"] == 1
     assert "life" not in api.jobs
-    registered = api.jobs.register_job(wanted)
+    registered = api.jobs.register_job(job_spec)
     assert registered["EvalID"]
     running(api, "life")
     assert "life" in api.jobs
@@ -76,10 +76,10 @@ def test_jobs_are_registered_read_planned_updated_and_purged(api: nomad.Nomad) -
     assert "life" in [j["ID"] for j in api.jobs]
     assert [j["ID"] for j in api.jobs.get_jobs(prefix="lif")] == ["life"]
     assert api.job.get_summary("life")["Summary"]["group"]["Running"] == 1
-    wanted["Job"]["Meta"] = {"team": "blue"}
-    plan = api.job.plan_job("life", wanted, diff=True)
+    job_spec["Job"]["Meta"] = {"team": "blue"}
+    plan = api.job.plan_job("life", job_spec, diff=True)
     assert plan["Diff"]["Type"] == "Edited"
-    reregistered = api.job.register_job("life", wanted)
+    reregistered = api.job.register_job("life", job_spec)
     assert reregistered["JobModifyIndex"] > registered["JobModifyIndex"]
     versions = api.job.get_versions("life")["Versions"]
     assert [v["Version"] for v in versions] == [1, 0]
@@ -238,8 +238,8 @@ def test_nodes_are_listed_made_ineligible_drained_and_brought_back(api: nomad.No
 
 
 def test_agent_status_operator_and_system_endpoints_respond(api: nomad.Nomad) -> None:
-    me = api.agent.get_agent()
-    assert me["config"]["Version"]["Version"]
+    agent_self = api.agent.get_agent()
+    assert agent_self["config"]["Version"]["Version"]
     assert [m["Status"] for m in api.agent.get_members()["Members"]] == ["alive"]
     assert api.status.leader.get_leader() in api.status.peers
     assert api.regions.get_regions() == ["global"]
@@ -263,7 +263,7 @@ def test_garbage_collection_removes_terminal_objects(api: nomad.Nomad) -> None:
 
 
 def test_events_of_a_job_are_followed(api: nomad.Nomad) -> None:
-    stream, ended, event_queue = api.event.stream.get_stream(
+    stream, finished, event_queue = api.event.stream.get_stream(
         topic={"Job:followed": "", "Allocation:followed": ""}, timeout=5
     )
     stream.daemon = True
@@ -272,7 +272,7 @@ def test_events_of_a_job_are_followed(api: nomad.Nomad) -> None:
     types = set()
     while not types >= {"JobRegistered", "PlanResult", "AllocationUpdated"}:
         types |= {event["Type"] for event in event_queue.get(timeout=30)["Events"]}
-    ended.set()
+    finished.set()
     api.job.deregister_job("followed", purge=True)
     stream.join(timeout=30)
     assert not stream.is_alive()

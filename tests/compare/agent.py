@@ -116,12 +116,12 @@ class ApiError(OSError):
         self.status, self.body = status, body
 
 
-def until(look: Callable[[], Any], what: str, seconds: float = WAIT_S) -> Any:
-    """Return the first true result of `look`. Failed requests are retried. Raises TimeoutError."""
+def until(condition: Callable[[], Any], what: str, seconds: float = WAIT_S) -> Any:
+    """Return the first true result of `condition`. Failed requests are retried. Raises TimeoutError."""
     deadline, last = time.monotonic() + seconds, None
     while time.monotonic() < deadline:
         try:
-            if last := look():
+            if last := condition():
                 return last
         except OSError as error:
             last = error

@@ -118,14 +118,14 @@ def validate(path: str, variables: str) -> tuple[bool, str]:
     """Whether `job validate` accepts a file, and what it prints. It has no agent, so it knows the least it ever does."""
     output = io.StringIO()
     with (
-        tempfile.TemporaryDirectory() as folder,
+        tempfile.TemporaryDirectory() as directory,
         contextlib.redirect_stderr(output),
         contextlib.redirect_stdout(output),
     ):
-        flags = [f"-address=unix://{folder}/none"]
+        flags = [f"-address=unix://{directory}/none"]
         if variables:
-            Path(folder, "vars.hcl").write_text(variables)
-            flags.append(f"-var-file={folder}/vars.hcl")
+            Path(directory, "vars.hcl").write_text(variables)
+            flags.append(f"-var-file={directory}/vars.hcl")
         status = nomadpy_main(["job", "validate", *flags, path])
     return status == 0, output.getvalue()
 

@@ -161,12 +161,12 @@ def _failure(alloc: Allocation, tasks: int) -> str:
         time.sleep(1)
 
 
-def _main(folder: Path, request: dict) -> dict:
+def _main(directory: Path, request: dict) -> dict:
     # The probes get untrusted environment variables, and LD_PRELOAD could point to one of their templates.
     if re.search(rb"/ld-(linux|musl)", Path("/bin/busybox").read_bytes()[:4096]):
         raise RuntimeError("/bin/busybox must be statically linked: install busybox-static")
     deadline = time.monotonic() + request.get("budget_s", 0)
-    agent = Agent(request["program"], folder / "0", f"unix://{folder}/no-docker.sock", "", 1)
+    agent = Agent(request["program"], directory / "0", f"unix://{directory}/no-docker.sock", "", 1)
     agent.start()
     try:
         with ThreadPoolExecutor(PARALLEL) as pool:

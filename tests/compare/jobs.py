@@ -50,8 +50,8 @@ def group(*tasks: dict, name: str = "g", **fields: Any) -> dict:
 
 
 def template(text: str, destination: str = "local/out", **fields: Any) -> dict:
-    at_once = {"Splay": 0, "Wait": {"Min": SECOND // 10, "Max": SECOND}}
-    return {"EmbeddedTmpl": text, "DestPath": destination, **at_once, **fields}
+    no_wait = {"Splay": 0, "Wait": {"Min": SECOND // 10, "Max": SECOND}}
+    return {"EmbeddedTmpl": text, "DestPath": destination, **no_wait, **fields}
 
 
 def service(name: str, **fields: Any) -> dict:
@@ -111,9 +111,9 @@ class Allocation:
 
     def wait_finished(self) -> str:
         """Wait for the end, and return the client status."""
-        ended = ("complete", "failed")
+        finished = ("complete", "failed")
         return until(
-            lambda: (s := self.get()["ClientStatus"]) in ended and s, "the allocation to end"
+            lambda: (s := self.get()["ClientStatus"]) in finished and s, "the allocation to end"
         )
 
     def until_running(self, name: str = "t", restarts: int = 0) -> None:

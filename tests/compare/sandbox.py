@@ -45,24 +45,24 @@ def run_module(module: str, request: dict, timeout_s: float = TIMEOUT_S) -> dict
     if os.geteuid() != 0:
         raise PermissionError("the comparison creates namespaces and containers: run it as root")
     # Not pytest's directory: the paths of Unix sockets must be short.
-    folder = Path(tempfile.mkdtemp(prefix="compare-", dir="/tmp"))
-    folder.chmod(0o755)
-    (folder / "request.json").write_text(json.dumps(request))
+    directory = Path(tempfile.mkdtemp(prefix="compare-", dir="/tmp"))
+    directory.chmod(0o755)
+    (directory / "request.json").write_text(json.dumps(request))
     namespaces = ["--net", "--uts", "--mount", "--pid", "--mount-proc", "--kill-child"]
     try:
         subprocess.run(
-            ["unshare", *namespaces, sys.executable, "-m", module, str(folder)],
+            ["unshare", *namespaces, sys.executable, "-m", module, str(directory)],
             env=os.environ | {"PYTHONPATH": str(ROOT)},
             check=True,
             timeout=timeout_s,
         )
-        return json.loads((folder / "observations.json").read_text())
+        return json.loads((directory / "observations.json").read_text())
     finally:
-        remove_cgroups([str(group) for group in control_groups(allocations_below(folder))])
-        shutil.rmtree(folder)
+        remove_cgroups([str(group) for group in control_groups(allocations_below(directory))])
+        shutil.rmtree(directory)
 
 
-def _prepare_host(folder: Path) -> None:
+def _prepare_host(directory: Path) -> None:
     def run(line: str) -> None:
         subprocess.run(line.split(), check=True)
 
@@ -77,8 +77,8 @@ def _prepare_host(folder: Path) -> None:
         if not target.exists():
             target.parent.mkdir(parents=True, exist_ok=True)
             target.touch()
-        (folder / target.name).write_text(text)
-        run(f"mount --bind {folder / target.name} {target}")
+        (directory / target.name).write_text(text)
+        run(f"mount --bind {directory / target.name} {target}")
     Path("/proc/sys/kernel/hostname").write_text("probe-host")
     run("ip link set lo up")
     run("ip link add eth0 type veth peer name dead-end")
@@ -109,7 +109,7 @@ def _run_together(agent: Agent, probes: Sequence[Probe]) -> dict[str, Observatio
         agent.close()
 
 
-def _main(folder: Path, request: dict) -> dict:
+def _main(directory: Path, request: dict) -> dict:
     probes = sorted(
         (probe for probe in select() if probe.name in request["probes"]),
         key=lambda probe: probe.config,
@@ -128,7 +128,7 @@ def _main(folder: Path, request: dict) -> dict:
         ):
             batch = list(group)
             agent = Agent(
-                request["program"], folder / str(number), docker.endpoint, config, len(batch)
+                request["program"], directory / str(number), docker.endpoint, config, len(batch)
             )
             observations |= _run_together(agent, batch)
     finally:
@@ -138,12 +138,12 @@ def _main(folder: Path, request: dict) -> dict:
 
 def serve(main: Callable[[Path, dict], dict]) -> int:
     """Act as PID 1, which must reap orphans: an agent waits for tasks and helpers of its predecessor to disappear."""
-    folder = Path(sys.argv[1])
+    directory = Path(sys.argv[1])
     child = os.fork()
     if child == 0:
-        _prepare_host(folder)
-        result = main(folder, json.loads((folder / "request.json").read_text()))
-        (folder / "observations.json").write_text(json.dumps(result))
+        _prepare_host(directory)
+        result = main(directory, json.loads((directory / "request.json").read_text()))
+        (directory / "observations.json").write_text(json.dumps(result))
         return 0
     while True:
         pid, status = os.wait()

@@ -52,9 +52,9 @@ def test_sources_come_from_the_configuration(tmp_path: pathlib.Path) -> None:
     assert (source.driver, source.address) == ("prometheus", "https://10.0.0.5:9090/prom")
     assert source.headers == {"X-Scope-OrgID": "team", "Authorization": "Basic bWU6aGlkZGVu"}
     assert settings.apm["queue"].driver == "url"
-    shown = str(shown_config(config, "h:1", "r:1"))
-    assert "10.0.0.6" in shown
-    assert "hidden" not in shown + repr(settings)
+    reported = str(shown_config(config, "h:1", "r:1"))
+    assert "10.0.0.6" in reported
+    assert "hidden" not in reported + repr(settings)
     all_settings = server_settings(config, "id", "r", "h")
     with pytest.raises(ConfigError, match=r"apm.prometheus: cannot read config.ca_cert"):
         with_authorities(all_settings)

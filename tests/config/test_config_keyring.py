@@ -45,6 +45,6 @@ def test_a_block_names_the_provider(text: str, settings: KeyringSettings) -> Non
     ],
 )
 def test_an_invalid_block_is_rejected_with_its_position(text: str, words: str) -> None:
-    with pytest.raises(ConfigError) as refused:
+    with pytest.raises(ConfigError) as caught:
         load_text(SERVER + text)
-    assert words in refused.value.message
+    assert words in caught.value.message

@@ -12,7 +12,7 @@ TWO_CARDS = {**LO, **DOCKER, "eth0": ["10.0.2.15"], "eth1": ["192.168.77.11", "f
 
 
 @pytest.mark.parametrize(
-    ("found", "default_route", "chosen"),
+    ("interfaces", "default_route", "chosen"),
     [
         (TWO_CARDS, "eth1", "eth1"),
         (TWO_CARDS, "", "eth0"),
@@ -26,8 +26,8 @@ TWO_CARDS = {**LO, **DOCKER, "eth0": ["10.0.2.15"], "eth1": ["192.168.77.11", "f
         (LO, "", ""),
     ],
 )
-def test_the_default_route_wins_and_bridges_come_last(found, default_route, chosen):
-    assert choose_interface(found, default_route=default_route, task_bridge="tasks") == chosen
+def test_the_default_route_wins_and_bridges_come_last(interfaces, default_route, chosen):
+    assert choose_interface(interfaces, default_route=default_route, task_bridge="tasks") == chosen
 
 
 @pytest.fixture

@@ -241,20 +241,20 @@ def is_plain_write(data):
 
 async def test_a_blocking_query_ends_when_its_client_disconnects():
     async with serving() as api:
-        started, ended = asyncio.Event(), asyncio.Event()
+        started, finished = asyncio.Event(), asyncio.Event()
 
         async def block(_request):
             started.set()
             try:
                 await asyncio.Event().wait()
             finally:
-                ended.set()
+                finished.set()
 
         api.caller.replies["Catalog.Nodes"] = block
         query = asyncio.create_task(api.get(f"{NODES}?index=1"))
         await started.wait()
         query.cancel()
-        await asyncio.wait_for(ended.wait(), 10)
+        await asyncio.wait_for(finished.wait(), 10)
 
 
 async def test_a_task_cannot_exceed_its_connection_limit_from_other_addresses():

@@ -39,8 +39,8 @@ def acl(request):
 
 @pytest.fixture(scope="module")
 def neighbor():
-    with own_network(), tempfile.TemporaryDirectory(prefix="nomadpy-net-") as folder:
-        other = Neighbor(Path(folder) / "neighbor", "outside", f"{NODE}/24", "10.99.0.2/24")
+    with own_network(), tempfile.TemporaryDirectory(prefix="nomadpy-net-") as directory:
+        other = Neighbor(Path(directory) / "neighbor", "outside", f"{NODE}/24", "10.99.0.2/24")
         with contextlib.closing(other):
             ip("address", "add", f"{PUBLIC}/24", "dev", "outside")
             other.run("ip", "route", "add", "default", "via", NODE)
@@ -58,9 +58,9 @@ def cluster(neighbor, acl):
 def start(cluster, name, script, network, **task_fields):
     """Run a job in the namespace `shop`, and return the first line of its output."""
     task = shell(f"{script}; exec sleep 600", **task_fields)
-    wanted = job(name, group(task, Networks=[network]), Namespace="shop")
+    job_spec = job(name, group(task, Networks=[network]), Namespace="shop")
     api = cluster.any_api
-    api.put("/v1/jobs", {"Job": wanted})
+    api.put("/v1/jobs", {"Job": job_spec})
 
     def output():
         for alloc in api.get(f"/v1/job/{name}/allocations", namespace="shop"):

@@ -167,9 +167,9 @@ def test_metrics_track_allocations_and_plans(tmp_path: Path) -> None:
 class _ClusterCA:
     """A cluster CA and one server's certificate files."""
 
-    def __init__(self, folder: Path) -> None:
-        self._ca = write_ca(folder, now_ns=time.time_ns())
-        self.files = write_certificate(folder, *self._ca, "server", now_ns=time.time_ns())
+    def __init__(self, directory: Path) -> None:
+        self._ca = write_ca(directory, now_ns=time.time_ns())
+        self.files = write_certificate(directory, *self._ca, "server", now_ns=time.time_ns())
 
     @property
     def settings(self) -> str:
@@ -219,8 +219,8 @@ def reload_by_api(port: int) -> tuple[int, str]:
     connection = http.client.HTTPSConnection("127.0.0.1", port, timeout=10, context=anything)
     with contextlib.closing(connection):
         connection.request("PUT", "/v1/agent/reload")
-        answer = connection.getresponse()
-        return answer.status, answer.read().decode()
+        response = connection.getresponse()
+        return response.status, response.read().decode()
 
 
 def test_sighup_reloads_certificates_and_a_damaged_one_changes_nothing(tmp_path: Path) -> None:

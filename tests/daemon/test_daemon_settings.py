@@ -161,8 +161,8 @@ client {
     assert (settings.wait.least_s, settings.wait.most_s) == (0.0, 10.0)
     assert settings.bounds is not None
     assert (settings.bounds.least_s, settings.bounds.most_s) == (1.0, 60.0)
-    usual = agent_config(config(), "127.0.0.1:4646", []).templates
-    assert usual == TemplateSettings(private=usual.private)
+    defaults = agent_config(config(), "127.0.0.1:4646", []).templates
+    assert defaults == TemplateSettings(private=defaults.private)
 
 
 def test_a_dev_agent_stops_its_workloads_on_exit() -> None:

@@ -32,8 +32,8 @@ def manager(request, tmp_path, monkeypatch):
         yield sock
 
 
-def until_message(manager, wanted):
-    while manager.recv(100) != wanted:
+def until_message(manager, expected):
+    while manager.recv(100) != expected:
         pass
 
 

@@ -15,12 +15,14 @@ from nomadpy.runtime.entropy import SystemEntropy
 
 
 def test_a_directory_with_the_same_prefix_keeps_its_processes(tmp_path: Path) -> None:
-    folders = [tmp_path / name for name in ("cluster-1", "cluster-10", "cluster-1.old")]
-    for folder in folders:
-        (folder / "data").mkdir(parents=True)
-    running = [subprocess.Popen(["sleep", "60"], cwd=folder / "data") for folder in folders]
+    directories = [tmp_path / name for name in ("cluster-1", "cluster-10", "cluster-1.old")]
+    for directory in directories:
+        (directory / "data").mkdir(parents=True)
+    running = [
+        subprocess.Popen(["sleep", "60"], cwd=directory / "data") for directory in directories
+    ]
     try:
-        assert [processes_of(folder) for folder in folders] == [
+        assert [processes_of(directory) for directory in directories] == [
             [process.pid] for process in running
         ]
     finally:
@@ -54,8 +56,8 @@ def test_containers_of_another_folder_with_the_same_name_are_left_alone(tmp_path
     clusters = [tmp_path / "one/client-1", tmp_path / "another one/client-1"]
     running = []
     try:
-        for folder in clusters:
-            root = folder / "alloc/root"
+        for directory in clusters:
+            root = directory / "alloc/root"
             root.mkdir(parents=True)
             shutil.copy("/bin/busybox", root / "sleep")
             script = 'mount --bind "$0" "$0" && exec chroot "$0" /sleep 60'
@@ -68,7 +70,7 @@ def test_containers_of_another_folder_with_the_same_name_are_left_alone(tmp_path
             seconds=10,
             what="the containers",
         )
-        assert [processes_of(folder) for folder in clusters] == [
+        assert [processes_of(directory) for directory in clusters] == [
             [process.pid] for process in running
         ]
     finally:

@@ -108,17 +108,17 @@ def _as_run(command: str, keeps_running: bool, follow_s: int) -> str:
 
 
 @contextlib.contextmanager
-def shell_in(folder: Path) -> Iterator[Shell]:
-    """Start a shell in `folder`, which gets links to the directories of a checkout."""
+def shell_in(directory: Path) -> Iterator[Shell]:
+    """Start a shell in `directory`, which gets links to the directories of a checkout."""
     for name in ("docs", "config", "nomadpy", "agent"):
-        (folder / name).symlink_to(ROOT / name)
-    (folder / ".venv").symlink_to(Path(sys.prefix))
+        (directory / name).symlink_to(ROOT / name)
+    (directory / ".venv").symlink_to(Path(sys.prefix))
     # Dev agents are killed with the shell and leave their data behind. The path is short, for Unix sockets.
     temporary = Path(tempfile.mkdtemp(prefix="doc-"))
     temporary.chmod(0o1777)
     with subprocess.Popen(
         [*namespaces(), "bash"],
-        cwd=folder,
+        cwd=directory,
         env={
             **_environment(),
             "TMPDIR": str(temporary),
@@ -137,14 +137,14 @@ def shell_in(folder: Path) -> Iterator[Shell]:
             with contextlib.suppress(ProcessLookupError):
                 os.killpg(process.pid, signal.SIGKILL)
             process.wait()
-            for left in processes_of(folder):
-                _kill(left)
+            for leftover in processes_of(directory):
+                _kill(leftover)
             remove_folder(temporary)
 
 
-def run(steps: list[Step], folder: Path) -> tuple[str, str]:
+def run(steps: list[Step], directory: Path) -> tuple[str, str]:
     """Run the steps until one fails. Return the failure, or "", and the transcript."""
-    with shell_in(folder) as shell:
+    with shell_in(directory) as shell:
         try:
             for step in steps:
                 shell.take(step)

@@ -56,8 +56,8 @@ def command_reference() -> str:
 
 
 def _command(name: str, command: Command, aliases: list[str]) -> str:
-    also = f" Also `{'`, `'.join(aliases)}`." if aliases else ""
-    text = f"## {name}\n\n`nomadpy {command.usage}`\n\n{_prose(command.help)}{also}\n"
+    alias_note = f" Also `{'`, `'.join(aliases)}`." if aliases else ""
+    text = f"## {name}\n\n`nomadpy {command.usage}`\n\n{_prose(command.help)}{alias_note}\n"
     if command.examples:
         text += "\n" + "".join(f"- `{example}`\n" for example in command.examples)
     flags = (*command.flags, TEMPLATE) if JSON in command.flags else command.flags

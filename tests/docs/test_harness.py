@@ -10,9 +10,14 @@ from tests.support.docs.doc_steps import Step
 
 
 def test_output_may_differ_in_spacing_order_times_and_ids():
-    shown = ["ID        Status   Created", "...", "5f3c2a1b  running  3s ago", "at 12:00:01 ... up"]
+    expected = [
+        "ID        Status   Created",
+        "...",
+        "5f3c2a1b  running  3s ago",
+        "at 12:00:01 ... up",
+    ]
     output = "at 09:15:59 it came up\nID  Status  Created\n00aa11bb running 1m5s ago\n"
-    assert doc_output.match(shown, output) == ([], {"5f3c2a1b": "00aa11bb"})
+    assert doc_output.match(expected, output) == ([], {"5f3c2a1b": "00aa11bb"})
 
 
 @pytest.mark.parametrize(

@@ -13,8 +13,8 @@ from tests.support.docs.doc_blocks import DOCUMENTS, ROOT, anchors_of, links_of,
 
 SOURCES = [
     path.read_text(encoding="utf-8")
-    for folder in ("nomadpy", "agent")
-    for path in (ROOT / folder).rglob("*.py")
+    for directory in ("nomadpy", "agent")
+    for path in (ROOT / directory).rglob("*.py")
 ]
 # String literals that are split over lines read as one text.
 JOINED = [re.sub(r'"\s*\n\s*f?"', "", text) for text in SOURCES]
@@ -27,8 +27,8 @@ def test_links_resolve(document: Path) -> None:
     for link in links_of(document):
         if link.startswith("https://"):
             continue
-        place, _, anchor = link.partition("#")
-        target = (document.parent / place).resolve() if place else document
+        path, _, anchor = link.partition("#")
+        target = (document.parent / path).resolve() if path else document
         assert target.exists(), link
         if anchor:
             assert anchor in anchors_of(target), link

@@ -28,18 +28,18 @@ EXTRA_TOOLS = ("awk", "which", "curl")
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 
 
-def checkout(folder: Path) -> None:
+def checkout(directory: Path) -> None:
     """Copy the files that git tracks, including uncommitted changes."""
     tracked = subprocess.run(
         ["git", "ls-files", "-z"], cwd=ROOT, capture_output=True, check=True
     ).stdout
     for name in filter(None, tracked.decode().split("\0")):
         if (ROOT / name).exists():
-            (folder / name).parent.mkdir(parents=True, exist_ok=True)
-            shutil.copy2(ROOT / name, folder / name, follow_symlinks=False)
+            (directory / name).parent.mkdir(parents=True, exist_ok=True)
+            shutil.copy2(ROOT / name, directory / name, follow_symlinks=False)
 
 
-def minimal_debian_path(folder: Path) -> str:
+def minimal_debian_path(directory: Path) -> str:
     """A folder with links to the programs that every Debian has, to curl, and to the Python that ./run would install."""
     rows = subprocess.run(
         ["dpkg-query", "-W", "-f", "${Package} ${Essential} ${Priority}\n"],
@@ -56,12 +56,12 @@ def minimal_debian_path(folder: Path) -> str:
         ["dpkg-query", "-L", *packages], capture_output=True, text=True, check=True
     ).stdout.splitlines()
     programs = {Path(file).name for file in files if Path(file).parent.name in ("bin", "sbin")}
-    folder.mkdir()
-    (folder / "python3").symlink_to(Path(sys.base_prefix, "bin", "python3"))
+    directory.mkdir()
+    (directory / "python3").symlink_to(Path(sys.base_prefix, "bin", "python3"))
     for name in sorted({*programs, *EXTRA_TOOLS} - {"python3"}):
         if executable := shutil.which(name, path="/usr/local/bin:/usr/bin:/bin:/usr/sbin:/sbin"):
-            (folder / name).symlink_to(executable)
-    return str(folder)
+            (directory / name).symlink_to(executable)
+    return str(directory)
 
 
 def pasted_text() -> list[str]:

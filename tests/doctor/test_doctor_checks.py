@@ -118,7 +118,7 @@ def test_every_security_warning_goes_away_with_its_fix(tmp_path):
 
 
 def test_cluster_problems_are_named_and_missing_permissions_skip_a_check():
-    answers = {
+    responses = {
         "/v1/status/leader": (200, "10.0.0.1:4647"),
         "/v1/operator/autopilot/health": (
             429,
@@ -139,7 +139,7 @@ def test_cluster_problems_are_named_and_missing_permissions_skip_a_check():
     }
 
     def get(path):
-        status, body = answers[path]
+        status, body = responses[path]
         headers = {"date": "Fri, 15 Jan 2027 08:05:00 GMT"}
         return SimpleNamespace(status=status, headers=headers, body=json.dumps(body).encode())
 
@@ -149,7 +149,7 @@ def test_cluster_problems_are_named_and_missing_permissions_skip_a_check():
     assert "n1 (down)" in findings["nodes"].message
     assert "WireGuard on 1 node and unencrypted VXLAN on n3" in findings["network"].message
     assert findings["backups"].status == "skip"
-    answers["/v1/status/leader"] = (200, "")
+    responses["/v1/status/leader"] = (200, "")
     assert list(cluster.check_cluster(get, lambda: NOW_S))[-1][:2] == ("leader", "fail")
 
 

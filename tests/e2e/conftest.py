@@ -15,18 +15,18 @@ from nomadpy.demo.leftovers import remove_folder
 @pytest.fixture(scope="session")
 def docker() -> Iterator[Docker]:
     """A Docker daemon with the busybox image. Fails with the reason if none can be started."""
-    folder = Path(tempfile.mkdtemp(prefix="nomadpy-docker-"))
+    directory = Path(tempfile.mkdtemp(prefix="nomadpy-docker-"))
     try:
-        daemon = find_or_start(folder)
+        daemon = find_or_start(directory)
     except DockerUnavailableError as error:
-        remove_folder(folder)
+        remove_folder(directory)
         pytest.fail(f"these tests need Docker: {error}")
     try:
         make_image(daemon)
         yield daemon
     finally:
         daemon.close()
-        remove_folder(folder)
+        remove_folder(directory)
 
 
 @pytest.fixture(scope="session")

@@ -147,12 +147,12 @@ def test_an_exit_while_the_agent_is_down_is_reported_and_follows_the_restart_pol
     for group_name, alloc in by_group.items():
         current = cluster.alloc(alloc["ID"])
         state = current["TaskStates"]["main"]
-        ended = [e for e in state["Events"] if e["Type"] == "Terminated"]
-        assert len(ended) == 1, group_name
-        assert ended[0]["Details"]["exit_code"] == ("137" if group_name == "boxed-oom" else "7"), (
-            group_name
-        )
-        assert ended[0]["ExitCode"] == (137 if group_name == "boxed-oom" else 7), group_name
+        finished = [e for e in state["Events"] if e["Type"] == "Terminated"]
+        assert len(finished) == 1, group_name
+        assert finished[0]["Details"]["exit_code"] == (
+            "137" if group_name == "boxed-oom" else "7"
+        ), group_name
+        assert finished[0]["ExitCode"] == (137 if group_name == "boxed-oom" else 7), group_name
         if group_name.endswith("again"):
             assert state["Restarts"] == 1
             assert state["State"] == "running"

@@ -55,8 +55,8 @@ def test_a_task_without_its_file_fails_and_says_why(cluster: RealCluster, web: W
         "RestartPolicy": {"Attempts": 0, "Interval": 600_000_000_000, "Mode": "fail"},
     }
     task = task_with_artifacts("sleep 600", {"GetterSource": f"{web.base}/missing?token=secret"})
-    wanted = job("misses", group(task, **no_retries))
-    cluster.any_api.put("/v1/jobs", {"Job": wanted})
+    job_spec = job("misses", group(task, **no_retries))
+    cluster.any_api.put("/v1/jobs", {"Job": job_spec})
     (alloc,) = cluster.wait_allocs("misses", "failed", 1)
     events = cluster.alloc(alloc["ID"])["TaskStates"]["main"]["Events"]
     messages = "\n".join(event["DisplayMessage"] for event in events)

@@ -150,9 +150,11 @@ def test_postgres_keeps_every_committed_row_through_a_drain_and_a_power_cut(clus
         done = subprocess.run([programs / "psql", address, "-Atc", statement], capture_output=True)
         return done.stdout.decode().split() if done.returncode == 0 else None
 
-    def serving(not_on=""):
+    def serving(exclude=""):
         def poll():
-            running = [a for a in cluster.allocs("pg", status="running") if a["NodeName"] != not_on]
+            running = [
+                a for a in cluster.allocs("pg", status="running") if a["NodeName"] != exclude
+            ]
             return next((a for a in running if sql(a, "select 1")), None)
 
         return until(poll, seconds=180, what="PostgreSQL to accept queries")
@@ -169,7 +171,7 @@ def test_postgres_keeps_every_committed_row_through_a_drain_and_a_power_cut(clus
     insert(first)
     drain = f"/v1/node/{first['NodeID']}/drain"
     cluster.any_api.put(drain, {"DrainSpec": {"Deadline": 600 * SECOND}})
-    second = serving(not_on=first["NodeName"])
+    second = serving(exclude=first["NodeName"])
     assert sql(second, "select n from rows order by n") == committed
 
     cluster.any_api.put(drain, {"DrainSpec": None, "MarkEligible": True})
@@ -182,7 +184,7 @@ def test_postgres_keeps_every_committed_row_through_a_drain_and_a_power_cut(clus
     for pid in tasks:
         os.kill(pid, signal.SIGKILL)
     end_processes_of(host.folder)
-    third = serving(not_on=second["NodeName"])
+    third = serving(exclude=second["NodeName"])
     assert sql(third, "select n from rows order by n") == committed
     assert "automatic recovery in progress" in cluster.logs(third, kind="stderr")
 

@@ -29,12 +29,12 @@ LIMIT_S = 120
 
 
 @pytest.fixture
-def place() -> Iterator[Path]:
+def sandbox() -> Iterator[Path]:
     """The demo's temporary directory. Everything that belongs to it is removed after the test."""
-    folder = Path(tempfile.mkdtemp(prefix="nomadpy-place-"))
-    yield folder
-    end_processes_of(folder)
-    remove_folder(folder)
+    directory = Path(tempfile.mkdtemp(prefix="nomadpy-place-"))
+    yield directory
+    end_processes_of(directory)
+    remove_folder(directory)
 
 
 def demo(
@@ -56,9 +56,9 @@ def containers(docker: Docker) -> set[str]:
 
 
 def test_the_demo_shows_containers_processes_and_a_failover_and_leaves_nothing(
-    place: Path, docker: Docker
+    sandbox: Path, docker: Docker
 ) -> None:
-    process = demo(place, "--once", DOCKER_HOST=docker.endpoint)
+    process = demo(sandbox, "--once", DOCKER_HOST=docker.endpoint)
     output, _ = process.communicate(timeout=LIMIT_S)
     print(output)
     assert process.returncode == 0, output
@@ -80,19 +80,19 @@ def test_the_demo_shows_containers_processes_and_a_failover_and_leaves_nothing(
     printed_ids = set(re.findall(r"container ([0-9a-f]{12})", output))
     assert len(printed_ids) == 2
     assert not printed_ids & {container_id[:12] for container_id in containers(docker)}
-    assert list(place.iterdir()) == []
-    assert processes_of(place) == []
+    assert list(sandbox.iterdir()) == []
+    assert processes_of(sandbox) == []
     for pid in re.findall(r"pid (\d+)", output):
         assert not Path(f"/proc/{pid}").exists()
 
 
-def test_without_docker_the_demo_uses_processes_and_ctrl_c_stops_them(place: Path) -> None:
+def test_without_docker_the_demo_uses_processes_and_ctrl_c_stops_them(sandbox: Path) -> None:
     # A PATH with the tools of the tasks, and without dockerd.
-    tools = place / "bin"
+    tools = sandbox / "bin"
     tools.mkdir()
     for name in ("sh", "sleep", "umount"):
         (tools / name).symlink_to(shutil.which(name) or name)
-    process = demo(place, PATH=str(tools), DOCKER_HOST=f"unix://{place}/none")
+    process = demo(sandbox, PATH=str(tools), DOCKER_HOST=f"unix://{sandbox}/none")
     assert process.stdout is not None
     output = []
     for line in process.stdout:
@@ -108,14 +108,14 @@ def test_without_docker_the_demo_uses_processes_and_ctrl_c_stops_them(place: Pat
     assert "All 2 tasks kept their PIDs and containers" in text
     assert "export NOMAD_ADDR=https://127.0.0.1:" in text
     assert "Stopping." in rest.splitlines()
-    until(lambda: not processes_of(place), seconds=5, what="the last process to end")
-    assert [p.name for p in place.iterdir()] == ["bin"]
+    until(lambda: not processes_of(sandbox), seconds=5, what="the last process to end")
+    assert [p.name for p in sandbox.iterdir()] == ["bin"]
 
 
 def test_the_demo_command_offers_a_service_and_login_and_survives_a_leader_loss(
-    place: Path,
+    sandbox: Path,
 ) -> None:
-    process = demo(place, "demo", module="nomadpy")
+    process = demo(sandbox, "demo", module="nomadpy")
     assert process.stdout is not None
     text = ""
     for line in process.stdout:
@@ -123,7 +123,7 @@ def test_the_demo_command_offers_a_service_and_login_and_survives_a_leader_loss(
         if line.startswith("Press Ctrl-C"):
             break
     assert process.poll() is None, text
-    shown = {
+    reported = {
         name: re.search(pattern, text)[1]  # type: ignore[index]
         for name, pattern in {
             "api": r"Web UI +http://(\S+)/ui/",
@@ -133,26 +133,28 @@ def test_the_demo_command_offers_a_service_and_login_and_survives_a_leader_loss(
             "leader": r"kill -9 (\d+)",
         }.items()
     }
-    api = ApiClient(shown["api"])
-    ticket = {"OneTimeSecretID": shown["ticket"]}
-    assert api.put("/v1/acl/token/onetime/exchange", ticket)["Token"]["SecretID"] == shown["token"]
-    os.kill(int(shown["leader"]), signal.SIGKILL)
-    answers = set()
+    api = ApiClient(reported["api"])
+    ticket = {"OneTimeSecretID": reported["ticket"]}
+    assert (
+        api.put("/v1/acl/token/onetime/exchange", ticket)["Token"]["SecretID"] == reported["token"]
+    )
+    os.kill(int(reported["leader"]), signal.SIGKILL)
+    responses = set()
 
     def every_instance_responded() -> bool:
-        with urllib.request.urlopen(shown["service"], timeout=20) as response:
-            answers.add(response.read().decode())
-        return len(answers) == 3
+        with urllib.request.urlopen(reported["service"], timeout=20) as response:
+            responses.add(response.read().decode())
+        return len(responses) == 3
 
     until(every_instance_responded, seconds=LIMIT_S, what="three different responses")
-    assert answers == {f"Hello from instance {i} of web\n" for i in range(3)}
+    assert responses == {f"Hello from instance {i} of web\n" for i in range(3)}
     # The leader was killed while the other jobs were being submitted.
-    application.wait_for_all_jobs(ApiClient(shown["api"], token=shown["token"]))
+    application.wait_for_all_jobs(ApiClient(reported["api"], token=reported["token"]))
     process.send_signal(signal.SIGINT)
     rest, _ = process.communicate(timeout=LIMIT_S)
     assert process.returncode == 0, rest
-    assert list(place.iterdir()) == []
-    assert processes_of(place) == []
+    assert list(sandbox.iterdir()) == []
+    assert processes_of(sandbox) == []
 
 
 def job_logs(api: ApiClient, job: str, stream: str) -> str:

@@ -59,7 +59,7 @@ client {{
 
 
 @pytest.fixture(scope="module")
-def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
+def directory(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A directory whose files are the plugin's devices."""
     directory = tmp_path_factory.mktemp("devices")
     (directory / "f1").write_text("x" * 10)
@@ -68,16 +68,16 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.fixture(scope="module")
-def cluster(docker: Docker, folder: Path) -> Iterator[RealCluster]:
+def cluster(docker: Docker, directory: Path) -> Iterator[RealCluster]:
     """One server and one client with declared devices and a plugin."""
-    text = CONFIGURATION.format(python=sys.executable, sample=SAMPLE, folder=folder)
+    text = CONFIGURATION.format(python=sys.executable, sample=SAMPLE, folder=directory)
     with real_cluster(docker, servers=1, clients=1, client_extra=text) as running:
         yield running
 
 
-def device_resources(name: str, *, share: int = 0, **more: object) -> Json:
+def device_resources(name: str, *, share: int = 0, **kwargs: object) -> Json:
     """Resources with one device."""
-    device: Json = {"Name": name, **more}
+    device: Json = {"Name": name, **kwargs}
     if share:
         device["Share"] = share
     return {**RESOURCES, "Devices": [device]}
@@ -161,8 +161,10 @@ def test_the_node_reports_devices_and_a_task_gets_its_device_variables(
 
 def test_a_job_that_no_device_satisfies_is_not_placed(cluster: RealCluster) -> None:
     huge = {"LTarget": "${device.attr.memory}", "Operand": ">=", "RTarget": "32 GiB"}
-    wanted = job("huge", group(shell(SHOW, Resources=device_resources("gpu", Constraints=[huge]))))
-    cluster.any_api.put("/v1/jobs", {"Job": wanted})
+    job_spec = job(
+        "huge", group(shell(SHOW, Resources=device_resources("gpu", Constraints=[huge])))
+    )
+    cluster.any_api.put("/v1/jobs", {"Job": job_spec})
     assert waits_for(cluster, "huge")["ConstraintFiltered"] == {"missing devices": 1}
     cluster.stop_job("huge")
 
@@ -211,13 +213,13 @@ def test_two_half_shares_run_and_a_third_waits(cluster: RealCluster) -> None:
 
 
 def test_a_killed_plugin_has_unhealthy_devices_and_restarts_without_stopping_tasks(
-    cluster: RealCluster, folder: Path
+    cluster: RealCluster, directory: Path
 ) -> None:
     (alloc,) = cluster.run(
         job("kept", group(shell(SHOW, Resources=device_resources("example/file"))))
     )
     assert "EXAMPLE_FILES=f1" in cluster.wait_log(alloc, "shown\n")
-    (pid,) = plugin_pids(folder)
+    (pid,) = plugin_pids(directory)
     # A stopped plugin does not respond, so the agent marks it unhealthy, kills it and restarts it.
     os.kill(pid, signal.SIGSTOP)
     unhealthy = until(
@@ -236,7 +238,7 @@ def test_a_killed_plugin_has_unhealthy_devices_and_restarts_without_stopping_tas
         seconds=WAIT_S,
         what="a healthy device",
     )
-    (new_pid,) = plugin_pids(folder)
+    (new_pid,) = plugin_pids(directory)
     assert new_pid != pid
     assert cluster.alloc(alloc["ID"])["ClientStatus"] == "running"
     assert cluster.alloc(alloc["ID"])["TaskStates"]["main"]["Restarts"] == 0
@@ -244,12 +246,14 @@ def test_a_killed_plugin_has_unhealthy_devices_and_restarts_without_stopping_tas
 
 
 def test_a_job_waits_for_a_device_to_be_healthy_and_is_measured_on_it(
-    cluster: RealCluster, folder: Path
+    cluster: RealCluster, directory: Path
 ) -> None:
-    wanted = job("patient", group(shell(SHOW, Resources=device_resources("example/file", Count=2))))
-    cluster.any_api.put("/v1/jobs", {"Job": wanted})
+    job_spec = job(
+        "patient", group(shell(SHOW, Resources=device_resources("example/file", Count=2)))
+    )
+    cluster.any_api.put("/v1/jobs", {"Job": job_spec})
     waits_for(cluster, "patient")
-    (folder / "f2").write_text("well")
+    (directory / "f2").write_text("well")
     (alloc,) = cluster.wait_allocs("patient", "running", 1)
     assert sorted(ids_of(cluster, alloc)) == ["f1", "f2"]
     usage = cluster.any_api.get(f"/v1/client/allocation/{alloc['ID']}/stats")
@@ -266,13 +270,13 @@ def test_a_job_waits_for_a_device_to_be_healthy_and_is_measured_on_it(
 
 
 def test_a_device_removed_before_the_start_fails_it_with_the_plugins_error(
-    cluster: RealCluster, folder: Path
+    cluster: RealCluster, directory: Path
 ) -> None:
     (alloc,) = cluster.run(
         job("again", group(shell(SHOW, Resources=device_resources("example/file"))))
     )
     (device,) = ids_of(cluster, alloc)
-    (folder / device).unlink()
+    (directory / device).unlink()
     cluster.any_api.put(f"/v1/client/allocation/{alloc['ID']}/restart", {"TaskName": "main"})
 
     def reservation_failed() -> bool:
@@ -280,24 +284,24 @@ def test_a_device_removed_before_the_start_fails_it_with_the_plugins_error(
         return any(e["DisplayMessage"].startswith("failed to reserve devices: ") for e in events)
 
     until(reservation_failed, seconds=WAIT_S, what="a refusal")
-    (folder / device).write_text("x" * 10)
+    (directory / device).write_text("x" * 10)
     cluster.stop_job("again")
 
 
 def test_a_task_keeps_its_device_after_sigkill_of_the_agent(
-    cluster: RealCluster, folder: Path
+    cluster: RealCluster, directory: Path
 ) -> None:
     (alloc,) = cluster.run(
         job("outlives", group(shell(SHOW, Resources=device_resources("example/file"))))
     )
     before = ids_of(cluster, alloc)
-    (old,) = plugin_pids(folder)
+    (old,) = plugin_pids(directory)
     agent = cluster.clients[0]
     agent.kill()
     # The plugin's stdin has closed.
     until(lambda: not Path(f"/proc/{old}").exists(), seconds=WAIT_S, what="the plugin to end")
     agent.start()
-    until(lambda: plugin_pids(folder), seconds=WAIT_S, what="a new plugin")
+    until(lambda: plugin_pids(directory), seconds=WAIT_S, what="a new plugin")
     until(
         lambda: devices_of(cluster).get(f"{DIRECTORY}/f1", {}).get("Healthy"),
         seconds=WAIT_S,

@@ -60,7 +60,7 @@ plugin "exec" {{
 
 
 @pytest.fixture(scope="module")
-def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
+def directory(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Holds the host volumes."""
     directory = tmp_path_factory.mktemp("volumes")
     for name in ("data", "fixed"):
@@ -71,10 +71,10 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.fixture(scope="module")
-def cluster(folder: Path) -> Iterator[RealCluster]:
+def cluster(directory: Path) -> Iterator[RealCluster]:
     """One server and one client, with the default exec driver settings except for a lower PID limit."""
     with real_cluster(
-        servers=1, clients=1, client_extra=CONFIGURATION.format(folder=folder)
+        servers=1, clients=1, client_extra=CONFIGURATION.format(folder=directory)
     ) as running:
         yield running
 
@@ -102,10 +102,10 @@ def status_of(pid: int) -> dict[str, str]:
 
 def limit(alloc: Json, *names: str) -> str:
     """Return the contents of the first of these files that exists in the allocation's cgroups (v1 or v2)."""
-    for folder in control_groups({alloc["ID"]}):
+    for directory in control_groups({alloc["ID"]}):
         for name in names:
-            if (folder / name).exists():
-                return (folder / name).read_text().strip()
+            if (directory / name).exists():
+                return (directory / name).read_text().strip()
     raise AssertionError(f"{names} in no group of {alloc['ID']}")
 
 
@@ -138,8 +138,8 @@ def test_a_task_has_namespaces_of_its_own_and_the_hosts_network(cluster: RealClu
     (alloc,) = cluster.run(job("spaces", group(isolated("ps ax; exec sleep 600"))))
     pid, agent = main_process(alloc), cluster.clients[0].pid
 
-    def space(of: int, kind: str) -> str:
-        return os.readlink(f"/proc/{of}/ns/{kind}")
+    def space(pid: int, kind: str) -> str:
+        return os.readlink(f"/proc/{pid}/ns/{kind}")
 
     for kind in ("pid", "mnt", "ipc", "uts", "cgroup"):
         assert space(pid, kind) != space(agent, kind), kind
@@ -161,8 +161,8 @@ def test_host_modes_share_the_hosts_processes_and_memory(cluster: RealCluster) -
 
 
 def test_a_task_joins_the_network_of_its_group(cluster: RealCluster) -> None:
-    wanted = group(isolated("cat /proc/net/dev; exec sleep 600"), Networks=[{"Mode": "none"}])
-    (alloc,) = cluster.run(job("alone", wanted))
+    task_group = group(isolated("cat /proc/net/dev; exec sleep 600"), Networks=[{"Mode": "none"}])
+    (alloc,) = cluster.run(job("alone", task_group))
     pid = main_process(alloc)
     assert os.readlink(f"/proc/{pid}/ns/net") != os.readlink("/proc/self/ns/net")
     devices = Path(f"/proc/{pid}/net/dev").read_text().splitlines()[2:]
@@ -224,8 +224,8 @@ def test_capabilities_are_dropped_and_added_as_far_as_the_operator_allows(
     facts = status_of(main_process(alloc))
     assert int(facts["CapBnd"], 16) == int(facts["CapEff"], 16) == 1 << 10
     cluster.stop_job("caps")
-    refused = group(isolated("true", Config={"cap_add": ["sys_admin"]}), **NO_RETRIES)
-    cluster.any_api.put("/v1/jobs", {"Job": job("more", refused, kind="batch")})
+    rejected = group(isolated("true", Config={"cap_add": ["sys_admin"]}), **NO_RETRIES)
+    cluster.any_api.put("/v1/jobs", {"Job": job("more", rejected, kind="batch")})
     (alloc,) = cluster.wait_allocs("more", "failed", 1)
     assert "cap_add: sys_admin not allowed on this node" in events(cluster, alloc)
 
@@ -277,8 +277,8 @@ def test_exceeding_the_disk_limit_fails_the_allocation(cluster: RealCluster, tas
     assert callable(task)
     fill = "head -c 50M /dev/zero > $NOMAD_ALLOC_DIR/data/big; exec sleep 600"
     name = f"disk-{task.__name__}"
-    wanted = group(task(fill), EphemeralDisk={"SizeMB": 40}, **NO_RETRIES)
-    cluster.any_api.put("/v1/jobs", {"Job": job(name, wanted, kind="batch")})
+    task_group = group(task(fill), EphemeralDisk={"SizeMB": 40}, **NO_RETRIES)
+    cluster.any_api.put("/v1/jobs", {"Job": job(name, task_group, kind="batch")})
     # If other processes free as much space at the same time, only the per-minute scan detects it.
     (alloc,) = cluster.wait_allocs(name, "failed", 1, seconds=100)
     messages = events(cluster, alloc)
@@ -286,29 +286,29 @@ def test_exceeding_the_disk_limit_fails_the_allocation(cluster: RealCluster, tas
     assert "`ephemeral_disk`" in messages
 
 
-def test_volumes_and_devices_are_in_the_container(cluster: RealCluster, folder: Path) -> None:
+def test_volumes_and_devices_are_in_the_container(cluster: RealCluster, directory: Path) -> None:
     script = """
     cat /srv/fixed/text; echo x > /srv/fixed/mine; echo written > /srv/data/mine
     echo gone > /dev/acme && ls -l /dev/acme; echo done; exec sleep 600
     """
     mounts = [{"Volume": name, "Destination": f"/srv/{name}"} for name in ("data", "fixed")]
     resources = {"CPU": 20, "MemoryMB": 32, "Devices": [{"Name": "acme/null/one", "Count": 1}]}
-    wanted = group(
+    task_group = group(
         isolated(script, VolumeMounts=mounts, Resources=resources),
         Volumes={
             name: {"Type": "host", "Source": name, "ReadOnly": name == "fixed"}
             for name in ("data", "fixed")
         },
     )
-    (alloc,) = cluster.run(job("volumes", wanted))
+    (alloc,) = cluster.run(job("volumes", task_group))
     output = cluster.wait_log(alloc, "done")
     assert output.startswith("of the host\ncrw")
     assert "Read-only file system" in cluster.logs(alloc, kind="stderr")
-    assert (folder / "data/mine").read_text() == "written\n"
-    assert [file.name for file in (folder / "fixed").iterdir()] == ["text"]
+    assert (directory / "data/mine").read_text() == "written\n"
+    assert [file.name for file in (directory / "fixed").iterdir()] == ["text"]
     cluster.stop_job("volumes")
     assert_nothing_left(cluster, alloc)
-    assert (folder / "data/mine").exists()
+    assert (directory / "data/mine").exists()
 
 
 def test_a_task_outlives_a_killed_agent_with_every_line_and_its_exit_code(
@@ -338,8 +338,8 @@ def test_a_task_outlives_a_killed_agent_with_every_line_and_its_exit_code(
 
 
 def test_a_container_whose_supervisor_dies_ends_with_a_reason(cluster: RealCluster) -> None:
-    wanted = group(isolated("exec sleep 600"), **NO_RETRIES)
-    cluster.any_api.put("/v1/jobs", {"Job": job("orphan", wanted, kind="batch")})
+    task_group = group(isolated("exec sleep 600"), **NO_RETRIES)
+    cluster.any_api.put("/v1/jobs", {"Job": job("orphan", task_group, kind="batch")})
     (alloc,) = cluster.wait_allocs("orphan", "running", 1)
     pid = main_process(alloc)
     os.kill(int(status_of(pid)["PPid"]), signal.SIGKILL)

@@ -86,9 +86,13 @@ class User:
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
     small = "client {\n  cpu_total_compute = 600\n}\n"
-    folder = tmp_path_factory.mktemp("frameworks")
+    directory = tmp_path_factory.mktemp("frameworks")
     with LocalCluster(
-        folder, server_extra=ACL, client_extra=ACL + small, forked=True, plain_http=free_ports(1)[0]
+        directory,
+        server_extra=ACL,
+        client_extra=ACL + small,
+        forked=True,
+        plain_http=free_ports(1)[0],
     ) as cluster:
         cluster.prepare()
         cluster.start()
@@ -98,8 +102,8 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
         )["SecretID"]
         cluster.wait_nodes(3, seconds=TIMEOUT_S)
         yield cluster
-    end_processes_of(folder)
-    remove_folder(folder)
+    end_processes_of(directory)
+    remove_folder(directory)
 
 
 @pytest.fixture

@@ -55,6 +55,6 @@ def test_a_new_leader_delivers_the_same_event_and_no_secret_is_logged() -> None:
         assert first.headers["X-Signature"] == "header-secret"
         assert first.headers["Idempotency-Key"] == first.event["ID"]
         assert first.headers["Content-Type"] == "application/json"
-        shown = json.dumps(cluster.any_api.get("/v1/agent/self"))
+        reported = json.dumps(cluster.any_api.get("/v1/agent/self"))
         logs = "".join(server.log_text() for server in cluster.servers)
-        assert [secret for secret in SECRETS if secret in shown + logs] == []
+        assert [secret for secret in SECRETS if secret in reported + logs] == []

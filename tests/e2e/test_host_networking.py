@@ -31,15 +31,15 @@ def host():
         yield add_host("h1", 11)
 
 
-def disable_ipv6(host, how):
+def disable_ipv6(host, method):
     host.sh("sysctl -w net.ipv6.conf.all.disable_ipv6=1 net.ipv6.conf.default.disable_ipv6=1")
-    if how == "kernel":
+    if method == "kernel":
         host.wrapper = [sys.executable, "-S", "-c", WITHOUT_IPV6_SOCKETS]
 
 
-@pytest.mark.parametrize("how", [pytest.param("sysctl", marks=pytest.mark.long), "kernel"])
-def test_dns_the_proxy_and_the_ingress_work_without_ipv6(host, how):
-    disable_ipv6(host, how)
+@pytest.mark.parametrize("method", [pytest.param("sysctl", marks=pytest.mark.long), "kernel"])
+def test_dns_the_proxy_and_the_ingress_work_without_ipv6(host, method):
+    disable_ipv6(host, method)
     host.start_docker()
     host.init()
     host.cli("network", "enable", "-allow-unencrypted")
@@ -55,9 +55,9 @@ def test_dns_the_proxy_and_the_ingress_work_without_ipv6(host, how):
     assert [findings[check][0]["Status"] for check in ("firewall", "task-dns")] == ["ok", "ok"]
 
 
-@pytest.mark.parametrize("how", ["sysctl", "kernel"])
-def test_an_ipv6_bind_address_without_ipv6_is_rejected_with_the_fix(host, how):
-    disable_ipv6(host, how)
+@pytest.mark.parametrize("method", ["sysctl", "kernel"])
+def test_an_ipv6_bind_address_without_ipv6_is_rejected_with_the_fix(host, method):
+    disable_ipv6(host, method)
     output = host.nomadpy("agent", "-dev", "-bind", "::1", status=1)
     assert "IPv6 is disabled" in output
     assert "bind_addr" in output

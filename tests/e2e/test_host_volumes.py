@@ -56,10 +56,10 @@ def node_id(cluster: RealCluster, name: str) -> str:
 
 
 def create(
-    cluster: RealCluster, folder: Path, name: str, node: str, access: str = "single-node-writer"
+    cluster: RealCluster, directory: Path, name: str, node: str, access: str = "single-node-writer"
 ) -> Json:
     """Create a volume with the CLI, and return it."""
-    spec = folder / f"{name}-{node}.hcl"
+    spec = directory / f"{name}-{node}.hcl"
     spec.write_text(SPEC.format(name=name, node=node_id(cluster, node), access=access))
     output = command(cluster, "volume", "create", str(spec))
     assert f"==> Created host volume {name} with ID " in output
@@ -71,10 +71,10 @@ def create(
 
 
 def job_with_volume(
-    source: str, script: str, *, count: int = 1, job_id: str = "db", **more: object
+    source: str, script: str, *, count: int = 1, job_id: str = "db", **kwargs: object
 ) -> Json:
     """A job that has a volume at `data` in the task's directory."""
-    request = {"Name": "v", "Type": "host", "Source": source, **more}
+    request = {"Name": "v", "Type": "host", "Source": source, **kwargs}
     mount = {"Volume": "v", "Destination": "data"}
     task = shell(f"cd $NOMAD_TASK_DIR/../data && {script}; exec sleep 600", VolumeMounts=[mount])
     return job(job_id, group(task, count=count, Volumes={"v": request}))
@@ -90,8 +90,8 @@ def test_volume_data_persists_across_jobs(cluster: RealCluster, tmp_path: Path) 
     assert cluster.wait_log(alloc, "one")
     assert (Path(volume["HostPath"]) / "kept").read_text() == "one\n"
     assert alloc["ID"][:8] in command(cluster, "volume", "status", "shared")
-    refused = command(cluster, "volume", "delete", "shared", fails=True)
-    assert f"is in use by allocations: {alloc['ID']}" in refused
+    rejected = command(cluster, "volume", "delete", "shared", fails=True)
+    assert f"is in use by allocations: {alloc['ID']}" in rejected
     cluster.stop_job("db")
     (later_alloc,) = cluster.run(job_with_volume("shared", "echo found $(cat kept)"), count=1)
     assert later_alloc["ID"] != alloc["ID"]
@@ -146,7 +146,7 @@ def test_each_allocation_has_a_volume_of_its_own(cluster: RealCluster, tmp_path:
     first, second = cluster.clients
     create(cluster, tmp_path, "part[0]", second.name, "single-node-single-writer")
     create(cluster, tmp_path, "part[1]", first.name, "single-node-single-writer")
-    wanted = job_with_volume(
+    job_spec = job_with_volume(
         "part",
         "echo $NOMAD_ALLOC_INDEX > index; cat index",
         job_id="parts",
@@ -154,7 +154,7 @@ def test_each_allocation_has_a_volume_of_its_own(cluster: RealCluster, tmp_path:
         PerAlloc=True,
         AccessMode="single-node-single-writer",
     )
-    by_name = {a["Name"]: a for a in cluster.run(wanted)}
+    by_name = {a["Name"]: a for a in cluster.run(job_spec)}
     assert by_name["parts.group[0]"]["NodeName"] == second.name
     assert by_name["parts.group[1]"]["NodeName"] == first.name
     for volume in cluster.any_api.get("/v1/volumes", type="host"):
@@ -180,7 +180,7 @@ def test_a_volume_is_unavailable_while_its_node_is_down_and_comes_back_with_it(
     until(lambda: state() == "unavailable", seconds=30, what="the volume to be unavailable")
     second.start()
     until(lambda: state() == "ready", seconds=40, what="the volume to be ready again")
-    wanted = job_with_volume("tough", "cat kept", job_id="after")
-    (alloc,) = cluster.run({**wanted, "Constraints": [on_node(second.name)]})
+    job_spec = job_with_volume("tough", "cat kept", job_id="after")
+    (alloc,) = cluster.run({**job_spec, "Constraints": [on_node(second.name)]})
     assert "yes" in cluster.wait_log(alloc, "yes")
     cluster.stop_job("after")

@@ -50,12 +50,12 @@ def laptop() -> Iterator[PrivateDocker]:
 
 
 def build_and_push(
-    cluster: RealCluster, laptop: PrivateDocker, folder: Path, text: str
+    cluster: RealCluster, laptop: PrivateDocker, directory: Path, text: str
 ) -> tuple[str, str]:
     """Return the reference and the summary that `image push` prints."""
-    (folder / "source").write_text(text)
-    (folder / "Dockerfile").write_text(f"FROM {IMAGE}\nCOPY source /source\n")
-    docker_cli(laptop, "build", "-t", "web", str(folder))
+    (directory / "source").write_text(text)
+    (directory / "Dockerfile").write_text(f"FROM {IMAGE}\nCOPY source /source\n")
+    docker_cli(laptop, "build", "-t", "web", str(directory))
     done = subprocess.run(
         [sys.executable, "-m", "nomadpy", "image", "push", "web"],
         env={

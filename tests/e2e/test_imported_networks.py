@@ -21,7 +21,7 @@ SERVE = "mkdir -p /tmp/w; echo $(hostname) $POD_IP > /tmp/w/index.html; exec bus
 
 @pytest.fixture(scope="module")
 def site(tmp_path_factory):
-    folder = tmp_path_factory.mktemp("imports")
+    directory = tmp_path_factory.mktemp("imports")
     with contextlib.ExitStack() as cleanup:
         daemon = PrivateDocker()
         cleanup.callback(daemon.remove)
@@ -29,7 +29,7 @@ def site(tmp_path_factory):
         hosts = [add_host("h1", 11), add_host("h2", 12)]
         daemon.start()
         import_image(daemon.socket)
-        for host, paths in zip(hosts, (f'"{folder}/media"', ""), strict=True):
+        for host, paths in zip(hosts, (f'"{directory}/media"', ""), strict=True):
             host.configure(
                 f'plugin "docker" {{\n config {{\n endpoint = "{daemon.endpoint}"\n'
                 f" volumes {{\n allowed_paths = [{paths}]\n }}\n }}\n}}\n"
@@ -51,19 +51,19 @@ def site(tmp_path_factory):
             "NOMAD_CACERT": str(next(server.config_dir.glob("nomad*-ca.pem"))),
             "NOMAD_TOKEN": server.admin_token(),
         }
-        (folder / "project").mkdir()
+        (directory / "project").mkdir()
 
         def cli(*words, stdin="", status=0):
             done = subprocess.run(
                 [sys.executable, "-m", "nomadpy", *words],
-                cwd=folder / "project", env=environment, input=stdin, text=True, timeout=150,
+                cwd=directory / "project", env=environment, input=stdin, text=True, timeout=150,
                 stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
             )  # fmt: skip
             print("$", *words, f"\n{done.stdout}")
             assert status in (None, done.returncode)
             return done.stdout
 
-        yield SimpleNamespace(server=server, api=api, folder=folder, cli=cli)
+        yield SimpleNamespace(server=server, api=api, folder=directory, cli=cli)
 
 
 def manifests(name, node, kind="Deployment", **service):

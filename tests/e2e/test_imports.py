@@ -118,7 +118,7 @@ def wait_for_lines(cluster: RealCluster, cli: Cli, stack: str, lines: list[str])
     ],
 )
 def test_a_sample_runs(cluster: RealCluster, cli: Cli, name: str) -> None:
-    wanted = SAMPLES[name]
+    expected = SAMPLES[name]
     words = [
         "import",
         "-apply",
@@ -127,7 +127,7 @@ def test_a_sample_runs(cluster: RealCluster, cli: Cli, name: str) -> None:
         name.partition("/")[0],
         DIRECTORY / name,
     ]
-    if "t0ken" in wanted.prints[0]:
+    if "t0ken" in expected.prints[0]:
         advice = cli(*words, status=1).splitlines()[-1]
         assert cli("stack", "ls") == "No stacks\n"
         cli(*advice.replace("@FILE", "t0ken").split()[1:])
@@ -135,10 +135,10 @@ def test_a_sample_runs(cluster: RealCluster, cli: Cli, name: str) -> None:
     for stub in cluster.any_api.get("/v1/jobs"):
         if stub["Periodic"]:
             cli("job", "periodic", "force", "-detach", stub["ID"])
-    wait_for_lines(cluster, cli, "sample", wanted.prints)
-    if wanted.port:
-        wget = ["busybox", "wget", "-q", "-O-", f"http://10.99.0.1:{wanted.port}/"]
-        assert subprocess.check_output(wget, text=True, timeout=40).strip() == wanted.prints[0]
+    wait_for_lines(cluster, cli, "sample", expected.prints)
+    if expected.port:
+        wget = ["busybox", "wget", "-q", "-O-", f"http://10.99.0.1:{expected.port}/"]
+        assert subprocess.check_output(wget, text=True, timeout=40).strip() == expected.prints[0]
     cli("stack", "rm", "-namespace=*", "sample")
     assert cluster.any_api.get("/v1/jobs", namespace="*") == []
     assert [
@@ -172,7 +172,7 @@ def test_a_repeat_launches_its_graph_the_configured_number_of_times(
         )
 
 
-def compose_file(folder: Path, service: str, text: str, replicas: int = 1) -> Path:
+def compose_file(directory: Path, service: str, text: str, replicas: int = 1) -> Path:
     spec = {
         "image": IMAGE,
         "init": True,
@@ -187,8 +187,8 @@ def compose_file(folder: Path, service: str, text: str, replicas: int = 1) -> Pa
         "volumes": {"data": None},
         "configs": {"word": {"content": text}},
     }
-    (folder / "compose.yaml").write_text(json.dumps(document))
-    return folder / "compose.yaml"
+    (directory / "compose.yaml").write_text(json.dumps(document))
+    return directory / "compose.yaml"
 
 
 @pytest.mark.long

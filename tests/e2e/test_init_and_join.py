@@ -41,8 +41,8 @@ LIFETIME_S = 60
 class Machines:
     """Machines of one cluster: a folder and a loopback address each."""
 
-    def __init__(self, folder: Path) -> None:
-        self.folder = folder
+    def __init__(self, directory: Path) -> None:
+        self.folder = directory
         self.token = ""
 
     def home(self, name: str) -> Path:
@@ -50,8 +50,8 @@ class Machines:
 
     def words(self, name: str, *words: str) -> list[str]:
         number = 61 + ["one", "two", "three", "four", "five", "six", "seven"].index(name)
-        place = ["-data-dir", str(self.home(name)), "-bind", f"127.0.0.{number}", "-node", name]
-        return [sys.executable, "-m", "nomadpy", *words, *place, "-no-service", "-raw-exec"]
+        flags = ["-data-dir", str(self.home(name)), "-bind", f"127.0.0.{number}", "-node", name]
+        return [sys.executable, "-m", "nomadpy", *words, *flags, "-no-service", "-raw-exec"]
 
     def run(self, name: str, *words: str, status: int = 0) -> str:
         """Run a command on a machine; return all that it printed."""
@@ -85,8 +85,8 @@ def machines() -> Iterator[Machines]:
     try:
         config = machines.home("one") / "config"
         config.mkdir(parents=True)
-        life = f'server {{\n  node_certificate_ttl = "{LIFETIME_S}s"\n}}\n'
-        (config / "mine.hcl").write_text(life)
+        ttl_config = f'server {{\n  node_certificate_ttl = "{LIFETIME_S}s"\n}}\n'
+        (config / "mine.hcl").write_text(ttl_config)
         interrupted = subprocess.Popen(
             machines.words("one", "init", "-server"), stdout=subprocess.PIPE
         )
@@ -112,7 +112,7 @@ def machines() -> Iterator[Machines]:
         )
         for name in ("two", "three"):
             (machines.home(name) / "config").mkdir(parents=True)
-            (machines.home(name) / "config" / "mine.hcl").write_text(life)
+            (machines.home(name) / "config" / "mine.hcl").write_text(ttl_config)
         servers = machines.new_token(Role="server")
         agents = next(w for w in printed.split() if w.startswith("nomadpy1_"))
         joining = {"two": servers, "three": servers, "four": agents, "five": agents}
@@ -141,9 +141,9 @@ def voters(machines: Machines, at: str) -> list[str]:
     return sorted(peer["Node"].partition(".")[0] for peer in peers if peer["Voter"])
 
 
-def join_error(machines: Machines, token: str, *more: str) -> str:
+def join_error(machines: Machines, token: str, *extra_args: str) -> str:
     """Return the error of a rejected join, and check that the machine is unchanged."""
-    output = machines.run("seven", "join", token, *more, status=1)
+    output = machines.run("seven", "join", token, *extra_args, status=1)
     assert not (machines.home("seven") / "config" / "nomadpy.hcl").exists()
     return output
 

@@ -24,8 +24,8 @@ BROKEN = "[nomadpy.drivers]\nbroken = nomadpy_broken:Driver\n"
 @pytest.fixture(scope="module")
 def packages(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A directory with the example and with a package that cannot be imported."""
-    folder = tmp_path_factory.mktemp("packages")
-    source, target = folder / "source", folder / "installed"
+    directory = tmp_path_factory.mktemp("packages")
+    source, target = directory / "source", directory / "installed"
     shutil.copytree(SAMPLE, source)
     uv = shutil.which("uv", path=f"{Path(sys.executable).parent}:{os.environ['PATH']}")
     assert uv is not None, "these tests install a package with uv, which ./run installs"
@@ -62,8 +62,8 @@ def countdown(start: int) -> Json:
 
 
 def test_a_job_runs_with_a_driver_of_another_package(cluster: RealCluster) -> None:
-    wanted = job("launch", group(countdown(5)), kind="batch")
-    cluster.any_api.put("/v1/jobs", {"Job": wanted})
+    job_spec = job("launch", group(countdown(5)), kind="batch")
+    cluster.any_api.put("/v1/jobs", {"Job": job_spec})
     (alloc,) = cluster.wait_allocs("launch", "complete", 1)
     assert cluster.logs(alloc).split() == ["5", "4", "3", "2", "1"]
     (alloc,) = cluster.run(job("long", group(countdown(5000))))

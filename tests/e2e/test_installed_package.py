@@ -12,22 +12,22 @@ pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 
 
 @pytest.fixture
-def folder() -> Iterator[Path]:
+def directory() -> Iterator[Path]:
     with scratch_directory() as directory:
         yield directory
 
 
-def repository(folder: Path) -> Path:
+def repository(directory: Path) -> Path:
     """Copy the checkout into a new git repository. Building in place would remove files that other tests use."""
-    home = folder / "repository"
+    home = directory / "repository"
     home.mkdir()
     listed = run("git", "ls-files", "-co", "--exclude-standard", cwd=CHECKOUT).splitlines()
     files = "\n".join(
         name for name in listed if (CHECKOUT / name).exists() or (CHECKOUT / name).is_symlink()
     )
-    (folder / "files").write_text(files)
-    run("tar", "-cf", folder / "all.tar", "-T", folder / "files", cwd=CHECKOUT)
-    run("tar", "-xf", folder / "all.tar", cwd=home)
+    (directory / "files").write_text(files)
+    run("tar", "-cf", directory / "all.tar", "-T", directory / "files", cwd=CHECKOUT)
+    run("tar", "-xf", directory / "all.tar", cwd=home)
     run("git", "init", "-q", cwd=home)
     run("git", "add", "-A", cwd=home)
     author = ("-c", "user.name=nomadpy", "-c", "user.email=nomadpy@localhost")
@@ -36,11 +36,11 @@ def repository(folder: Path) -> Path:
 
 
 @pytest.mark.parametrize("source", ["wheel", "git"])
-def test_an_installed_package_runs_a_node_and_a_job(source: str, folder: Path) -> None:
-    home = repository(folder)
+def test_an_installed_package_runs_a_node_and_a_job(source: str, directory: Path) -> None:
+    home = repository(directory)
     package = f"git+file://{home}"
     if source == "wheel":
-        run(uv(), "build", "-q", "--wheel", "-o", folder / "wheels", home, cwd=folder)
-        (built,) = (folder / "wheels").glob("*.whl")
+        run(uv(), "build", "-q", "--wheel", "-o", directory / "wheels", home, cwd=directory)
+        (built,) = (directory / "wheels").glob("*.whl")
         package = str(built)
-    check_package(package, home, folder, RELEASE)
+    check_package(package, home, directory, RELEASE)

@@ -67,8 +67,8 @@ def make_job(
     name: str, *tasks: Json, kind: str = "service", node: str = "client-1", **fields
 ) -> Json:
     """A job with one group. Fields that start with `job_` go to the job."""
-    of_job = {key[4:]: fields.pop(key) for key in list(fields) if key.startswith("job_")}
-    return job(name, group(*tasks, **fields), kind=kind, Constraints=[on_node(node)], **of_job)
+    job_fields = {key[4:]: fields.pop(key) for key in list(fields) if key.startswith("job_")}
+    return job(name, group(*tasks, **fields), kind=kind, Constraints=[on_node(node)], **job_fields)
 
 
 def checked(name: str, check: Json, deadline_s: int = 300) -> Json:
@@ -450,9 +450,9 @@ def test_health_is_in_the_metrics(cluster: RealCluster) -> None:
             if gauge["Name"].endswith("job_health.state")
         }
 
-    wanted = {"nightly": "failed", "web": "healthy", "backoff": "failing"}
+    expected = {"nightly": "failed", "web": "healthy", "backoff": "failing"}
     until(
-        lambda: wanted.items() <= states().items(),
+        lambda: expected.items() <= states().items(),
         seconds=WAIT_S,
         what="health gauges",
         every_s=0.5,

@@ -136,10 +136,10 @@ def test_access_to_a_purged_jobs_logs_follows_its_namespace(cluster):
         api.put(f"/v1/acl/policy/{name}", {"Name": name, "Rules": rules})
         token = api.put("/v1/acl/token", {"Type": "client", "Policies": [name]})
         tokens[name] = token["SecretID"]
-    wanted = job(
+    job_spec = job(
         "payroll", group(shell("echo salaries"), **NO_RETRIES), kind="batch", Namespace="red"
     )
-    api.put("/v1/jobs", {"Job": wanted})
+    api.put("/v1/jobs", {"Job": job_spec})
 
     def completed():
         allocs = api.get("/v1/job/payroll/allocations", namespace="red")

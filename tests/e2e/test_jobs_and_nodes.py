@@ -112,10 +112,10 @@ def test_a_bad_canary_is_rolled_back_without_failed_requests(cluster: RealCluste
             f"cd $NOMAD_TASK_DIR; {files}; exec {sys.executable} -m http.server $NOMAD_PORT_http"
         )
         ports = [{"DynamicPorts": [{"Label": "http"}]}]
-        wanted = group(
+        task_group = group(
             shell(script), count=2, Update=update | deadlines, Networks=ports, Services=[web]
         )
-        return {"Job": job("careful", wanted)}
+        return {"Job": job("careful", task_group)}
 
     cluster.any_api.put("/v1/jobs", version("echo good >version"))
     wait_deployment(cluster, "careful", 0, "successful")
@@ -141,29 +141,29 @@ def test_a_bad_canary_is_rolled_back_without_failed_requests(cluster: RealCluste
 
 def test_an_update_rolls_by_max_parallel_and_its_deployment_succeeds(cluster: RealCluster) -> None:
     update = {"MaxParallel": 1, "MinHealthyTime": SECOND, "HealthCheck": "task_states"}
-    wanted = job("rolling", group(shell(SLEEP), count=3, Update=update))
-    cluster.run(wanted)
+    job_spec = job("rolling", group(shell(SLEEP), count=3, Update=update))
+    cluster.run(job_spec)
     assert wait_deployment(cluster, "rolling", 0, "successful")["StatusDescription"] == (
         "Deployment completed successfully"
     )
     task = shell(SLEEP, Env={"VERSION": "two"})
     cluster.any_api.put("/v1/jobs", {"Job": job("rolling", group(task, count=3, Update=update))})
-    most_new_and_unhealthy, least_running = 0, 3
+    max_unhealthy, min_running = 0, 3
 
     def poll() -> bool:
-        nonlocal most_new_and_unhealthy, least_running
+        nonlocal max_unhealthy, min_running
         allocs = cluster.allocs("rolling")
         new = [a for a in allocs if a["JobVersion"] == 1]
         waiting = [a for a in new if not (a["DeploymentStatus"] or {}).get("Healthy")]
-        most_new_and_unhealthy = max(most_new_and_unhealthy, len(waiting))
+        max_unhealthy = max(max_unhealthy, len(waiting))
         running = [a for a in allocs if a["DesiredStatus"] == "run"]
-        least_running = min(least_running, len(running))
+        min_running = min(min_running, len(running))
         latest = cluster.any_api.get("/v1/job/rolling/deployment")
         return latest["JobVersion"] == 1 and latest["Status"] == "successful"
 
     until(poll, seconds=40, what="the update")
-    assert most_new_and_unhealthy == 1
-    assert least_running == 3
+    assert max_unhealthy == 1
+    assert min_running == 3
     state = wait_deployment(cluster, "rolling", 1, "successful")["TaskGroups"]["group"]
     assert (state["DesiredTotal"], state["PlacedAllocs"], state["HealthyAllocs"]) == (3, 3, 3)
     running = cluster.wait_allocs("rolling", "running", 3)
@@ -181,9 +181,9 @@ def test_scaling_does_not_touch_the_remaining_allocations(cluster: RealCluster) 
     scaled_ids = {a["ID"] for a in cluster.wait_allocs("counted", "running", 4)}
     assert first < scaled_ids
     cluster.any_api.put("/v1/jobs", {"Job": job("counted", group(shell(SLEEP), count=2))})
-    fewer = cluster.wait_allocs("counted", "running", 2)
-    assert {a["Name"] for a in fewer} == {"counted.group[0]", "counted.group[1]"}
-    assert {a["ID"] for a in fewer} < scaled_ids
+    scaled_in = cluster.wait_allocs("counted", "running", 2)
+    assert {a["Name"] for a in scaled_in} == {"counted.group[0]", "counted.group[1]"}
+    assert {a["ID"] for a in scaled_in} < scaled_ids
     cluster.stop_job("counted")
 
 
@@ -203,8 +203,8 @@ def test_a_batch_job_completes_and_a_failing_one_fails_after_its_restarts(
         group(shell("echo try; exit 3"), RestartPolicy=policy, ReschedulePolicy=no_reschedule),
         kind="batch",
     )
-    for wanted in (good, bad):
-        cluster.any_api.put("/v1/jobs", {"Job": wanted})
+    for job_spec in (good, bad):
+        cluster.any_api.put("/v1/jobs", {"Job": job_spec})
     for alloc in cluster.wait_allocs("good", "complete", 4):
         assert cluster.logs(alloc) == "done\n"
         assert cluster.alloc(alloc["ID"])["TaskStates"]["main"]["Failed"] is False
@@ -234,7 +234,7 @@ def test_a_system_job_runs_once_on_every_node(cluster: RealCluster) -> None:
 def test_kill_signal_and_kill_timeout_are_honored(
     cluster: RealCluster, image: str, driver: str
 ) -> None:
-    polite = 'trap "echo goodbye; exit 0" USR1; echo ready; while true; do sleep 0.1; done'
+    graceful = 'trap "echo goodbye; exit 0" USR1; echo ready; while true; do sleep 0.1; done'
     stubborn = 'trap "" USR1; echo ready; while true; do sleep 0.1; done'
 
     def task(script: str, name: str) -> Json:
@@ -244,7 +244,7 @@ def test_kill_signal_and_kill_timeout_are_honored(
         )
 
     job_id = f"signals-{driver}"
-    (alloc,) = cluster.run(job(job_id, group(task(polite, "polite"), task(stubborn, "stubborn"))))
+    (alloc,) = cluster.run(job(job_id, group(task(graceful, "polite"), task(stubborn, "stubborn"))))
     for name in ("polite", "stubborn"):
         cluster.wait_log(alloc, "ready", task=name)
     started_at = time.monotonic()
@@ -254,11 +254,11 @@ def test_kill_signal_and_kill_timeout_are_honored(
     assert cluster.logs(alloc, task="stubborn") == "ready\n"
     assert 2.0 <= took_s < 8.0
     states = cluster.alloc(alloc["ID"])["TaskStates"]
-    ended = {
+    finished = {
         n: next(e for e in s["Events"] if e["Type"] == "Terminated") for n, s in states.items()
     }
-    assert ended["polite"]["ExitCode"] == 0
-    assert ended["stubborn"]["ExitCode"] == 137 or ended["stubborn"]["Signal"] == 9
+    assert finished["polite"]["ExitCode"] == 0
+    assert finished["stubborn"]["ExitCode"] == 137 or finished["stubborn"]["Signal"] == 9
 
 
 # -- allocations -----------------------------------------------------------------------------------------------
@@ -289,8 +289,8 @@ def test_an_allocation_is_signaled_restarted_and_stopped(cluster: RealCluster) -
     assert replacement["ID"] != alloc["ID"]
     assert not is_alive(new_pid)
     path = f"/v1/client/allocation/{replacement['ID']}"
-    refused = api.send("PUT", f"{path}/signal", {"Signal": "SIGUSR2", "Task": "nobody"})
-    assert (refused.status, refused.body) == (
+    rejected = api.send("PUT", f"{path}/signal", {"Signal": "SIGUSR2", "Task": "nobody"})
+    assert (rejected.status, rejected.body) == (
         500,
         "Could not find task runner for task: nobody",
     )
@@ -301,22 +301,22 @@ def test_logs_rotate_and_no_more_than_max_files_remain(cluster: RealCluster, ima
     lines = 60_000  # 64-byte lines, for four 1 MiB files
     script = f"busybox=$(command -v busybox); exec $busybox awk 'BEGIN {{ for (i = 1; i <= {lines}; i++) printf \"%063d\\n\", i }}'"
     log = {"MaxFiles": 2, "MaxFileSizeMB": 1}
-    wanted = job(
+    job_spec = job(
         "talkative",
         group(shell(script, LogConfig=log), name="plain"),
         group(contained(image, script, LogConfig=log), name="boxed"),
         kind="batch",
     )
-    cluster.any_api.put("/v1/jobs", {"Job": wanted})
+    cluster.any_api.put("/v1/jobs", {"Job": job_spec})
     allocs = cluster.wait_allocs("talkative", "complete", 2)
     for alloc in allocs:
-        folder = cluster.shared(alloc) / "logs"
+        directory = cluster.shared(alloc) / "logs"
         until(
-            lambda f=folder, a=alloc: cluster.logs(a).endswith(f"{lines:063d}\n"),
+            lambda f=directory, a=alloc: cluster.logs(a).endswith(f"{lines:063d}\n"),
             seconds=15,
             what="the last line",
         )
-        files = sorted(folder.glob("main.stdout.*"))
+        files = sorted(directory.glob("main.stdout.*"))
         assert len(files) == 2, alloc["TaskGroup"]
         assert all(f.stat().st_size <= MEBIBYTE for f in files)
         text = "".join(f.read_text() for f in sorted(files, key=lambda f: int(f.suffix[1:])))
@@ -358,8 +358,8 @@ def undrained(cluster: RealCluster) -> Iterator[None]:
     yield
     for stub in cluster.any_api.get("/v1/nodes"):
         if stub["SchedulingEligibility"] != "eligible":
-            ended = {"DrainSpec": None, "MarkEligible": True}
-            cluster.any_api.put(f"/v1/node/{stub['ID']}/drain", ended)
+            finished = {"DrainSpec": None, "MarkEligible": True}
+            cluster.any_api.put(f"/v1/node/{stub['ID']}/drain", finished)
 
 
 @pytest.mark.usefixtures("undrained")
@@ -382,17 +382,19 @@ def test_a_drain_with_a_deadline_moves_everything_off_the_node(cluster: RealClus
     progress = api.get(f"/v1/node/{node_id}/drain")
     assert {a["JobID"] for a in progress["Allocations"]} == {"moved", "agents"}
     assert all(a["Description"] and a["StopsWithin"] > 0 for a in progress["Allocations"])
-    least = 4
+    min_running = 4
 
     def poll() -> bool:
-        nonlocal least
-        least = min(least, len([a for a in cluster.allocs("moved") if a["DesiredStatus"] == "run"]))
+        nonlocal min_running
+        min_running = min(
+            min_running, len([a for a in cluster.allocs("moved") if a["DesiredStatus"] == "run"])
+        )
         return not node(cluster, name)["Drain"]
 
     until(poll, seconds=60, what="the end of the drain")
     running = cluster.wait_allocs("moved", "running", 4)
     assert name not in {a["NodeName"] for a in running}
-    assert least >= 3
+    assert min_running >= 3
     until(lambda: not any(is_alive(p) for p in pids), seconds=15, what="the old tasks to end")
     node_allocs = api.get(f"/v1/node/{node_id}/allocations")
     assert {a["ClientStatus"] for a in node_allocs if a["JobID"] in ("moved", "agents")} <= {

@@ -69,9 +69,9 @@ class Traffic:
             aiohttp.ClientSession(connector=connector, timeout=limit) as session,
             asyncio.TaskGroup() as requests,
         ):
-            began_s, number = time.monotonic(), 0
+            started_s, number = time.monotonic(), 0
             while not self._stop_event.is_set():
-                await asyncio.sleep(max(0.0, began_s + number / RATE - time.monotonic()))
+                await asyncio.sleep(max(0.0, started_s + number / RATE - time.monotonic()))
                 address = f"127.0.0.{number % 3 + 1}"
                 requests.create_task(self._send_request(session, f"http://{address}:{self._port}/"))
                 number += 1
@@ -90,13 +90,13 @@ class Traffic:
     def during(self, step: str) -> Iterator[None]:
         """Attribute requests to `step` during the block and for a short time afterward."""
         self.step = step
-        began_s = time.monotonic()
+        started_s = time.monotonic()
         yield
         before = len(self.responses)
         until(lambda: len(self.responses) > before + RATE, seconds=60, what="more answers")
         failed = self.failed.get(step, [])
         print(
-            f"{step}: {len(failed)} of {self.request_counts[step]} requests failed, {time.monotonic() - began_s:.0f} s"
+            f"{step}: {len(failed)} of {self.request_counts[step]} requests failed, {time.monotonic() - started_s:.0f} s"
         )
 
 
@@ -182,7 +182,7 @@ def test_only_requests_to_killed_processes_fail(cluster: RealCluster) -> None:
             time.sleep(3)
             agent.start()
             cluster.wait_nodes(3)
-        gentle = dict(traffic.failed)
+        earlier_failures = dict(traffic.failed)
         with traffic.during("death of all tasks of a node"):
             allocs = cluster.allocs("web", status="running")
             on_node_ids = {a["ID"] for a in allocs if a["NodeName"] == allocs[0]["NodeName"]}
@@ -190,7 +190,7 @@ def test_only_requests_to_killed_processes_fail(cluster: RealCluster) -> None:
                 with contextlib.suppress(ProcessLookupError):
                     os.kill(process, signal.SIGKILL)
             cluster.wait_allocs("web", "running", 3, seconds=90)
-    assert gentle == {}
+    assert earlier_failures == {}
     # Allow a quarter second's worth of failures, because a request takes less time than that.
     assert len(traffic.failed.get("death of all tasks of a node", [])) <= RATE / 4
     assert "bad" not in traffic.responses

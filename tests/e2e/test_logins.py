@@ -59,14 +59,14 @@ class Site:
 
     def configure(self, **config: Any) -> None:
         """Configure the `sso` auth method with these overrides."""
-        usual = {**documented(), "OIDCDiscoveryURL": self.provider.issuer}
+        defaults = {**documented(), "OIDCDiscoveryURL": self.provider.issuer}
         method = {
             "Name": "sso",
             "Type": "OIDC",
             "TokenLocality": "local",
             "MaxTokenTTL": "1h",
             "Default": True,
-            "Config": {**usual, **config},
+            "Config": {**defaults, **config},
         }
         self.manager.put("/v1/acl/auth-method", method, doing="configuring")
 
@@ -97,10 +97,10 @@ class Site:
         token: dict[str, Any] = self.client(daemon).put(COMPLETE, answer, doing="completing")
         return token
 
-    def login_error(self, answer: dict[str, str]) -> str:
+    def login_error(self, response: dict[str, str]) -> str:
         """Return the error that prevents a login from completing."""
         with pytest.raises(ApiError) as caught:
-            self.complete(answer)
+            self.complete(response)
         return f"{caught.value.code} {caught.value.body}"
 
 
@@ -116,11 +116,11 @@ def documented() -> dict[str, Any]:
 def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
     provider = Provider()
     provider.users = {"alice": {"groups": ["engineering"]}, "bob": {"groups": []}}
-    folder = tmp_path_factory.mktemp("logins")
+    directory = tmp_path_factory.mktemp("logins")
     extra = "acl {\n  enabled = true\n}\n"
     with (
         provider.serving(),
-        LocalCluster(folder, clients=1, server_extra=extra, client_extra=extra) as cluster,
+        LocalCluster(directory, clients=1, server_extra=extra, client_extra=extra) as cluster,
     ):
         cluster.prepare()
         cluster.start()
@@ -167,26 +167,26 @@ def site(running: Site) -> Iterator[Site]:
 def test_a_login_started_on_one_agent_completes_on_any_other(site: Site) -> None:
     nodes = [*site.cluster.servers, *site.cluster.clients]
     for origin in nodes:
-        for ended in nodes:
+        for finished in nodes:
             url = site.begin(origin)
             assert "code_challenge=" in url
-            token = site.complete(site.callback_request(browse(url, "alice")), ended)
+            token = site.complete(site.callback_request(browse(url, "alice")), finished)
             assert (token["Policies"], token["ExpirationTTL"]) == (["deploy"], "1h0m0s")
     jobs = site.client(token=token["SecretID"]).get("/v1/jobs", doing="listing jobs")
     assert jobs == []
 
 
 def test_a_login_survives_a_leader_change(site: Site) -> None:
-    answer = site.callback_request(browse(site.begin(), "alice"))
+    response = site.callback_request(browse(site.begin(), "alice"))
     leader = site.cluster.wait_leader()
     leader.kill()
     other = next(daemon for daemon in site.cluster.running())
     try:
         site.cluster.wait_leader()
-        assert site.complete(answer, other)["Policies"] == ["deploy"]
+        assert site.complete(response, other)["Policies"] == ["deploy"]
         # The new leader has not seen the login begin, and knows from the log that it was completed.
         with pytest.raises(ApiError, match="already been completed"):
-            site.complete(answer, other)
+            site.complete(response, other)
     finally:
         leader.start()
         until(lambda: _responds(site, leader), seconds=30, what="the server that was killed")
@@ -196,25 +196,25 @@ def test_each_login_error_has_its_own_message(site: Site) -> None:
     assert "no role or policy bindings matched" in site.login_error(
         site.callback_request(browse(site.begin(), "bob"))
     )
-    answer = site.callback_request(browse(site.begin(), "alice"))
-    assert site.login_error({**answer, "State": "invented"}).startswith(
+    response = site.callback_request(browse(site.begin(), "alice"))
+    assert site.login_error({**response, "State": "invented"}).startswith(
         "400 the login state was not issued by this cluster"
     )
-    assert "client nonce does not match" in site.login_error({**answer, "ClientNonce": "other"})
+    assert "client nonce does not match" in site.login_error({**response, "ClientNonce": "other"})
     assert "redirect URI does not match" in site.login_error(
-        {**answer, "RedirectURI": "http://localhost:1/oidc/callback"}
+        {**response, "RedirectURI": "http://localhost:1/oidc/callback"}
     )
-    assert "missing code" in site.login_error({**answer, "Code": ""})
+    assert "missing code" in site.login_error({**response, "Code": ""})
     assert "a different identity provider" in site.login_error(
-        {**answer, "Iss": "https://evil.example"}
+        {**response, "Iss": "https://evil.example"}
     )
-    assert "already been completed" in site.login_error(answer)
+    assert "already been completed" in site.login_error(response)
 
-    answer = site.callback_request(browse(site.begin(), "alice"))
-    site.complete(answer)
-    assert "already been completed" in site.login_error(answer)
+    response = site.callback_request(browse(site.begin(), "alice"))
+    site.complete(response)
+    assert "already been completed" in site.login_error(response)
     retry = site.callback_request(browse(site.begin(), "alice"))
-    assert site.login_error({**retry, "Code": answer["Code"]}).startswith(
+    assert site.login_error({**retry, "Code": response["Code"]}).startswith(
         "401 failed to exchange token with provider"
     )
 

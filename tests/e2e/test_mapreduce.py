@@ -32,9 +32,9 @@ def cluster() -> Iterator[RealCluster]:
 class Command:
     """One run over the file `in` of a folder."""
 
-    def __init__(self, cluster: RealCluster, folder: Path) -> None:
+    def __init__(self, cluster: RealCluster, directory: Path) -> None:
         self.cluster = cluster
-        self.folder = folder
+        self.folder = directory
 
     def start(self, *flags: str) -> Command:
         line = "-m nomadpy mapreduce -json -input in -output out -cpu 50 -memory 128 -disk 200"

@@ -79,7 +79,7 @@ def source(old: RealCluster, namespace: str) -> list[str]:
     ]
 
 
-def fill(old: RealCluster, folder: Path) -> None:
+def fill(old: RealCluster, directory: Path) -> None:
     def put(path: str, **body: Any) -> None:
         old.any_api.put(path, body, namespace="shop")
 
@@ -94,7 +94,7 @@ def fill(old: RealCluster, folder: Path) -> None:
     modes = [{"AttachmentMode": "file-system", "AccessMode": "single-node-writer"}]
     volume = {"NodeID": node["ID"], "RequestedCapabilities": modes}
     put("/v1/volume/host/create", Volume={**volume, "Name": "made", "PluginID": "mkdir"})
-    put("/v1/volume/host/register", Volume={**volume, "Name": "known", "HostPath": str(folder)})
+    put("/v1/volume/host/register", Volume={**volume, "Name": "known", "HostPath": str(directory)})
     for spec in (
         job("web", group(SLEEP, Scaling={"Min": 1, "Max": 5})),
         job("db", group(SLEEP, Volumes={"data": {"Type": "host", "Source": "made"}})),
@@ -243,18 +243,18 @@ def test_invalid_jobs_are_named_and_consul_jobs_are_copied(
     nomad: Recorded, new: RealCluster, migrate: Migrate
 ) -> None:
     base = recording("services_and_search", "job")
-    (its,) = base["TaskGroups"]
+    (base_group,) = base["TaskGroups"]
     consul = {"LTarget": "${attr.consul.version}", "RTarget": ">= 1.8.0", "Operand": "semver"}
     changes = {
         "negative": {"Count": -1},
     }
     for word, change in changes.items():
-        nomad.add(base | {"ID": word, "TaskGroups": [its | change]})
+        nomad.add(base | {"ID": word, "TaskGroups": [base_group | change]})
     report = migrate(nomad.url, "-only=job", "-dry-run")
     assert set(report.results.values()) == {"not taken"}
     assert [word for word in changes if word not in report.notes[f"job {word}"]] == []
     classic = {"Services": [{"Name": "a", "Provider": "consul"}], "Constraints": [consul]}
-    nomad.add(base | {"ID": "classic", "TaskGroups": [its | classic]})
+    nomad.add(base | {"ID": "classic", "TaskGroups": [base_group | classic]})
     migrate(nomad.url, "-only=job", "-stopped")
     (copied,) = new.any_api.get("/v1/job/classic")["TaskGroups"]
     assert copied["Services"][0]["Provider"] == "consul"

@@ -81,9 +81,9 @@ def database(generation: str) -> Json:
 def read_by_name(server: int, index: int) -> str:
     """Resolve the member with this index as a database client would, and return the identity that it reports."""
     question = dns.message.make_query(f"{index}.db.service.nomad", "SRV")
-    answer = dns.query.udp(question, "127.0.0.1", timeout=5, port=server)
+    response = dns.query.udp(question, "127.0.0.1", timeout=5, port=server)
     records: list[Any] = [
-        record for rows in answer.answer for record in rows if record.rdtype == dns.rdatatype.SRV
+        record for rows in response.answer for record in rows if record.rdtype == dns.rdatatype.SRV
     ]
     if len(records) != 1:
         return f"{len(records)} answers"
@@ -92,17 +92,17 @@ def read_by_name(server: int, index: int) -> str:
 
 
 def assert_all_present(server: int, event: str) -> None:
-    wanted = [f"member {index} of the first day" for index in range(MEMBERS)]
+    expected = [f"member {index} of the first day" for index in range(MEMBERS)]
     seen: list[str] = []
 
     def poll() -> bool:
         with contextlib.suppress(OSError, dns.exception.DNSException):
             seen[:] = [read_by_name(server, index) for index in range(MEMBERS)]
-        return seen == wanted
+        return seen == expected
 
     with contextlib.suppress(TimeoutError):
         until(poll, seconds=60, what="the members")
-    assert seen == wanted, event
+    assert seen == expected, event
 
 
 def test_members_keep_names_and_data_through_updates_drains_and_reboots(

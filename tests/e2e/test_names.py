@@ -152,5 +152,5 @@ def test_tasks_find_services_by_name(cluster: RealCluster) -> None:
     address = until(replaced, seconds=30, what="a new instance")
     cluster.wait_log(client, f"\ndb.service.nomad: {address}\n")
     query = dns.message.make_query("0.db.service.nomad", "A")
-    answer = dns.query.udp(query, LOCALHOST, timeout=5, port=NODE_PORT)
-    assert [str(record) for record in answer.answer[0]] == [address]
+    response = dns.query.udp(query, LOCALHOST, timeout=5, port=NODE_PORT)
+    assert [str(record) for record in response.answer[0]] == [address]

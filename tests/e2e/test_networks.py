@@ -19,7 +19,7 @@ from typing import Any
 import pytest
 
 from nomadpy.demo.client import until
-from nomadpy.demo.dockerd import Docker, _answers, make_image, start_private
+from nomadpy.demo.dockerd import Docker, _responds, make_image, start_private
 from nomadpy.demo.leftovers import end_processes_of, remove_folder
 from tests.support.network_namespaces import Neighbor, own_network
 from tests.support.real_cluster import (
@@ -52,8 +52,8 @@ def command(*words: str) -> str:
 @pytest.fixture(scope="module")
 def neighbor() -> Iterator[Neighbor]:
     """A private network with two addresses, and a neighboring machine."""
-    with own_network(), tempfile.TemporaryDirectory(prefix="nomadpy-net-") as folder:
-        machine = Neighbor(Path(folder) / "neighbour", "outside", f"{HOST}/24", "10.99.0.2/24")
+    with own_network(), tempfile.TemporaryDirectory(prefix="nomadpy-net-") as directory:
+        machine = Neighbor(Path(directory) / "neighbour", "outside", f"{HOST}/24", "10.99.0.2/24")
         command("ip", "address", "add", f"{SECOND_HOST}/24", "dev", "outside")
         yield machine
         machine.close()
@@ -62,13 +62,13 @@ def neighbor() -> Iterator[Neighbor]:
 @pytest.fixture(scope="module")
 def docker(neighbor: Neighbor) -> Iterator[Docker]:
     """A daemon that guards the network with its usual firewall rules."""
-    folder = Path(tempfile.mkdtemp(prefix="nomadpy-net-docker-"))
-    daemon = start_private(folder)
+    directory = Path(tempfile.mkdtemp(prefix="nomadpy-net-docker-"))
+    daemon = start_private(directory)
     # Docker does this when it enables forwarding itself.
     command("iptables", "-P", "FORWARD", "DROP")
     yield daemon
     daemon.close()
-    remove_folder(folder)
+    remove_folder(directory)
 
 
 @pytest.fixture(scope="module")
@@ -79,12 +79,16 @@ def image(docker: Docker) -> str:
 class Cni:
     """The operator's CNI setup: a "lab" network, and a firewall plugin that can be slowed down."""
 
-    def __init__(self, folder: Path) -> None:
-        self.networks, self.plugins = folder / "config", folder / "bin"
-        self.slow, self.started = folder / "slow", folder / "began"
+    def __init__(self, directory: Path) -> None:
+        self.networks, self.plugins = directory / "config", directory / "bin"
+        self.slow, self.started = directory / "slow", directory / "began"
         for path in (self.networks, self.plugins):
             path.mkdir()
-        ipam = {"type": "host-local", "subnet": "172.30.99.0/24", "dataDir": str(folder / "leases")}
+        ipam = {
+            "type": "host-local",
+            "subnet": "172.30.99.0/24",
+            "dataDir": str(directory / "leases"),
+        }
         lab = [
             {"type": "ptp", "ipam": ipam},
             {"type": "portmap", "capabilities": {"portMappings": True}},
@@ -101,8 +105,8 @@ class Cni:
 
 @pytest.fixture(scope="module")
 def cni() -> Iterator[Cni]:
-    with tempfile.TemporaryDirectory(prefix="nomadpy-cni-") as folder:
-        yield Cni(Path(folder))
+    with tempfile.TemporaryDirectory(prefix="nomadpy-cni-") as directory:
+        yield Cni(Path(directory))
 
 
 @pytest.fixture(scope="module")
@@ -128,21 +132,21 @@ client {{
 
 
 def fetch(
-    neighbour: Neighbor, port: int, path: str = "", *, host: str = HOST, seconds: float = 30
+    neighbor: Neighbor, port: int, path: str = "", *, host: str = HOST, seconds: float = 30
 ) -> str:
     """Wait for the neighbor to get a response from a port on the node."""
 
     def poll() -> str:
-        return try_fetch(neighbour, port, path, host=host)
+        return try_fetch(neighbor, port, path, host=host)
 
     return str(until(poll, seconds=seconds, what=f"an answer from {host}:{port}"))
 
 
-def try_fetch(neighbour: Neighbor, port: int, path: str = "", *, host: str = HOST) -> str:
+def try_fetch(neighbor: Neighbor, port: int, path: str = "", *, host: str = HOST) -> str:
     """Like `fetch`, but tries once and returns "" if there is no response."""
     url = f"http://{host}:{port}/{path}"
     try:
-        return neighbour.run("timeout", "2", "busybox", "wget", "-q", "-O-", url)
+        return neighbor.run("timeout", "2", "busybox", "wget", "-q", "-O-", url)
     except subprocess.CalledProcessError:
         return ""
 
@@ -172,11 +176,11 @@ def traces(alloc_id: str, address: str) -> list[str]:
     return leftovers + [line for line in mounts if f"{NETWORKS}/{alloc_id}" in line]
 
 
-def stop_without_traces(cluster: RealCluster, wanted: Json, *allocs: Json) -> None:
+def stop_without_traces(cluster: RealCluster, job_spec: Json, *allocs: Json) -> None:
     """Stop a job, and wait until nothing of its networks is left; tasks end a moment before their network."""
     known = [(alloc["ID"], address(cluster, alloc)) for alloc in allocs]
     assert all(traces(*network) for network in known)
-    cluster.stop_job(wanted["ID"])
+    cluster.stop_job(job_spec["ID"])
 
     def poll() -> list[str]:
         return [line for network in known for line in traces(*network)]
@@ -210,15 +214,15 @@ def test_tasks_of_every_driver_share_a_network_with_a_mapped_port(
         "until busybox wget -q -O- http://127.0.0.1:80/ready; do sleep 0.1; done; sleep 300"
     )
     tasks = (web(image), shell(client_script, name="plain"), isolated(client_script, name="apart"))
-    wanted = job("shared", group(*tasks, Networks=bridge("http")))
-    (alloc,) = cluster.run(wanted)
+    job_spec = job("shared", group(*tasks, Networks=bridge("http")))
+    (alloc,) = cluster.run(job_spec)
     # Processes reach the container by the loopback interface that they share.
     for task in ("plain", "apart"):
         cluster.wait_log(alloc, "ready", task=task)
     assert fetch(neighbor, ports(cluster, alloc)["http"]["Value"], "ready") == "ready\n"
     status = cluster.alloc(alloc["ID"])["NetworkStatus"]
     assert (status["InterfaceName"], status["Address"][:7]) == ("eth0", "172.26.")
-    stop_without_traces(cluster, wanted, alloc)
+    stop_without_traces(cluster, job_spec, alloc)
     assert BRIDGE not in command("ip", "-o", "link", "show", "type", "veth")
 
 
@@ -228,8 +232,8 @@ def test_ports_are_mapped_on_their_host_networks_address(
     network = bridge(
         "http", ReservedPorts=[{"Label": "fixed", "Value": 8123, "To": 80, "HostNetwork": "second"}]
     )
-    wanted = job("ports", group(web(image), Networks=network))
-    (alloc,) = cluster.run(wanted)
+    job_spec = job("ports", group(web(image), Networks=network))
+    (alloc,) = cluster.run(job_spec)
     allocated = ports(cluster, alloc)
     assert (allocated["fixed"]["HostIP"], allocated["http"]["HostIP"]) == (SECOND_HOST, HOST)
     env = fetch(neighbor, 8123, "env", host=SECOND_HOST).splitlines()
@@ -245,7 +249,7 @@ def test_ports_are_mapped_on_their_host_networks_address(
         f"NOMAD_ALLOC_ADDR_fixed={alloc_ip}:80",
         f"NOMAD_HOST_ADDR_http={HOST}:{dynamic}",
     } <= set(env)
-    stop_without_traces(cluster, wanted, alloc)
+    stop_without_traces(cluster, job_spec, alloc)
 
 
 def test_name_resolution_follows_the_jobs_settings(
@@ -255,8 +259,8 @@ def test_name_resolution_follows_the_jobs_settings(
     network = bridge("http", DNS=dns, Hostname="web-${NOMAD_ALLOC_INDEX}")
     script = "hostname; cat /etc/hosts /etc/resolv.conf; echo end; sleep 300"
     tasks = (web(image), shell(script, name="plain"), isolated(script, name="apart"))
-    wanted = job("names", group(*tasks, Networks=network))
-    (alloc,) = cluster.run(wanted)
+    job_spec = job("names", group(*tasks, Networks=network))
+    (alloc,) = cluster.run(job_spec)
     port, entry = ports(cluster, alloc)["http"]["Value"], f"{address(cluster, alloc)} web-0\n"
     resolv = "search lab.example\nnameserver 10.99.0.53\noptions ndots:2\n"
     assert fetch(neighbor, port, "hostname") == "web-0\n"
@@ -269,15 +273,15 @@ def test_name_resolution_follows_the_jobs_settings(
     # The machine's own files stay as they are.
     assert "lab.example" not in Path("/etc/resolv.conf").read_text()
     assert cluster.alloc(alloc["ID"])["NetworkStatus"]["DNS"]["Servers"] == ["10.99.0.53"]
-    stop_without_traces(cluster, wanted, alloc)
+    stop_without_traces(cluster, job_spec, alloc)
 
 
 def test_host_network_containers_use_the_jobs_dns_settings(
     cluster: RealCluster, image: str
 ) -> None:
     task = contained(image, "cat /etc/resolv.conf; echo end; sleep 300", KillTimeout=SECOND // 10)
-    wanted = job("dns", group(task, Networks=[{"DNS": {"Servers": ["10.99.0.53"]}}]))
-    (alloc,) = cluster.run(wanted)
+    job_spec = job("dns", group(task, Networks=[{"DNS": {"Servers": ["10.99.0.53"]}}]))
+    (alloc,) = cluster.run(job_spec)
     assert "nameserver 10.99.0.53\n" in cluster.wait_log(alloc, "end")
     cluster.stop_job("dns")
     until(lambda: not (NETWORKS / alloc["ID"]).exists(), seconds=10, what="its files to go")
@@ -292,14 +296,14 @@ def test_a_group_can_use_no_network_or_a_custom_cni_network(
     assert cluster.wait_log(alloc, "end").split() == ["lo", "end"]
     cluster.stop_job("alone")
 
-    wanted = job("lab", group(web(image), Networks=bridge("http", Mode="cni/lab")))
-    (alloc,) = cluster.run(wanted)
+    job_spec = job("lab", group(web(image), Networks=bridge("http", Mode="cni/lab")))
+    (alloc,) = cluster.run(job_spec)
     assert address(cluster, alloc).startswith("172.30.99.")
     # This network has no firewall plugin, so Docker's rules apply. The node itself can connect.
     port = ports(cluster, alloc)["http"]["Value"]
     assert command("busybox", "wget", "-q", "-O-", f"http://{address(cluster, alloc)}/ready")
     assert str(port) in command("iptables-save", "-t", "nat")
-    stop_without_traces(cluster, wanted, alloc)
+    stop_without_traces(cluster, job_spec, alloc)
 
 
 def test_nodes_offer_only_working_networks_and_other_jobs_wait(cluster: RealCluster) -> None:
@@ -310,8 +314,8 @@ def test_nodes_offer_only_working_networks_and_other_jobs_wait(cluster: RealClus
         modes = [network["Mode"] for network in node["NodeResources"]["NodeNetworks"]]
         assert modes[:2] == ["bridge", "cni/lab"]
         assert node["HostNetworks"]["second"]["CIDR"] == f"{SECOND_HOST}/32"
-    wanted = job("waits", group(shell("sleep 300"), Networks=[{"Mode": "cni/other"}]))
-    api.put("/v1/jobs", {"Job": wanted})
+    job_spec = job("waits", group(shell("sleep 300"), Networks=[{"Mode": "cni/other"}]))
+    api.put("/v1/jobs", {"Job": job_spec})
     until(lambda: "missing network" in cluster.explain("waits"), seconds=10, what="an explanation")
     cluster.stop_job("waits")
 
@@ -327,7 +331,7 @@ def test_two_agents_share_the_bridge_and_leave_each_other_alone(
         )
         for daemon in cluster.clients
     ]
-    first, second = (cluster.run(wanted)[0] for wanted in jobs)
+    first, second = (cluster.run(job_spec)[0] for job_spec in jobs)
     assert address(cluster, first) != address(cluster, second)
     port = ports(cluster, second)["http"]["Value"]
     assert fetch(neighbor, port, "ready")
@@ -339,8 +343,8 @@ def test_two_agents_share_the_bridge_and_leave_each_other_alone(
 def test_a_network_outlives_its_agent_and_lost_rules_are_added_again(
     cluster: RealCluster, image: str, neighbor: Neighbor
 ) -> None:
-    wanted = job("outlives", group(web(image), Networks=bridge("http")))
-    (alloc,) = cluster.run(wanted)
+    job_spec = job("outlives", group(web(image), Networks=bridge("http")))
+    (alloc,) = cluster.run(job_spec)
     before, port = address(cluster, alloc), ports(cluster, alloc)["http"]["Value"]
     agent = cluster.daemon(alloc["NodeName"])
     agent.kill()
@@ -353,20 +357,20 @@ def test_a_network_outlives_its_agent_and_lost_rules_are_added_again(
     assert fetch(neighbor, port, "ready")
     assert address(cluster, alloc) == before
     assert len(cluster.allocs("outlives")) == 1
-    stop_without_traces(cluster, wanted, alloc)
+    stop_without_traces(cluster, job_spec, alloc)
 
 
 def test_an_agent_killed_in_the_middle_of_a_setup_leaves_nothing(
     cluster: RealCluster, image: str, cni: Cni, neighbor: Neighbor
 ) -> None:
     agent = cluster.clients[0]
-    wanted = job(
+    job_spec = job(
         "halfway",
         group(web(image), Networks=bridge("http")),
         Constraints=[on_node(agent.name)],
     )
     cni.slow.touch()
-    cluster.any_api.put("/v1/jobs", {"Job": wanted})
+    cluster.any_api.put("/v1/jobs", {"Job": job_spec})
     until(cni.started.exists, seconds=20, what="the plugin to begin")
     agent.kill()
     cni.slow.unlink()
@@ -375,7 +379,7 @@ def test_an_agent_killed_in_the_middle_of_a_setup_leaves_nothing(
     (alloc,) = cluster.wait_allocs("halfway", "running", 1)
     assert fetch(neighbor, ports(cluster, alloc)["http"]["Value"], "ready")
     assert leases() == [address(cluster, alloc)]
-    stop_without_traces(cluster, wanted, alloc)
+    stop_without_traces(cluster, job_spec, alloc)
 
 
 def leases() -> list[str]:
@@ -387,10 +391,10 @@ def test_tasks_get_a_new_network_after_a_reboot(
     cluster: RealCluster, image: str, neighbor: Neighbor
 ) -> None:
     plain = shell("echo begins; sleep 300", name="plain")
-    wanted = job(
+    job_spec = job(
         "reboot", group(web(image), plain, Networks=bridge("http"), RestartPolicy=RESTARTS)
     )
-    (alloc,) = cluster.run(wanted)
+    (alloc,) = cluster.run(job_spec)
     port, agent = ports(cluster, alloc)["http"]["Value"], cluster.daemon(alloc["NodeName"])
     assert fetch(neighbor, port, "ready")
     agent.kill()
@@ -410,14 +414,14 @@ def test_tasks_get_a_new_network_after_a_reboot(
         lambda: cluster.logs(alloc, task="plain").count("begins") == 2, seconds=20, what="a restart"
     )
     assert len(leases()) == 1
-    stop_without_traces(cluster, wanted, alloc)
+    stop_without_traces(cluster, job_spec, alloc)
 
 
 def test_tasks_rejoin_their_network_after_a_docker_restart(
     cluster: RealCluster, docker: Docker, image: str, neighbor: Neighbor, tmp_path: Path
 ) -> None:
-    wanted = job("daemon", group(web(image), Networks=bridge("http"), RestartPolicy=RESTARTS))
-    (alloc,) = cluster.run(wanted)
+    job_spec = job("daemon", group(web(image), Networks=bridge("http"), RestartPolicy=RESTARTS))
+    (alloc,) = cluster.run(job_spec)
     before, port = address(cluster, alloc), ports(cluster, alloc)["http"]["Value"]
     assert fetch(neighbor, port, "ready")
     log = tmp_path / "dockerd.log"
@@ -429,7 +433,7 @@ def test_tasks_rejoin_their_network_after_a_docker_restart(
         events = [event["DisplayMessage"] for event in state["Events"]]
         pytest.fail(f"{error}\nTask events: {events}\ndockerd: {log.read_text()[-3000:]}")
     assert address(cluster, alloc) == before
-    stop_without_traces(cluster, wanted, alloc)
+    stop_without_traces(cluster, job_spec, alloc)
 
 
 def restart(docker: Docker, log: Path) -> None:
@@ -441,4 +445,4 @@ def restart(docker: Docker, log: Path) -> None:
         docker._process = subprocess.Popen(
             process.args, stdout=output, stderr=output, start_new_session=True
         )
-    until(lambda: _answers(docker.endpoint), seconds=120, what="dockerd to restart", every_s=0.2)
+    until(lambda: _responds(docker.endpoint), seconds=120, what="dockerd to restart", every_s=0.2)

@@ -82,9 +82,9 @@ class Writers:
             servers = [d for d in self._cluster.running() if d.role == "server"]
             if not servers:
                 continue
-            wanted = job(name, group(shell("true"), count=0))
+            job_spec = job(name, group(shell("true"), count=0))
             try:
-                self._cluster.api(servers[number % len(servers)]).put("/v1/jobs", {"Job": wanted})
+                self._cluster.api(servers[number % len(servers)]).put("/v1/jobs", {"Job": job_spec})
             except ApiError:
                 continue
             self.acknowledged.append(name)
@@ -220,8 +220,8 @@ def _wait_equal(cluster: ExpandableCluster) -> None:
     until(poll, seconds=30, what="equal logs")
 
 
-def _empty(folder: Path) -> None:
-    for path in sorted(folder.rglob("*"), reverse=True):
+def _empty(directory: Path) -> None:
+    for path in sorted(directory.rglob("*"), reverse=True):
         path.rmdir() if path.is_dir() else path.unlink()
 
 
@@ -261,11 +261,11 @@ def test_an_allocation_that_finished_since_the_snapshot_is_complete_after_a_rest
         saved = tmp_path / "cluster.snap"
         cluster.command(cluster.servers[0], "operator", "snapshot", "save", str(saved))
         gate.touch()
-        (ended,) = cluster.wait_allocs("short", "complete", 1)
+        (finished,) = cluster.wait_allocs("short", "complete", 1)
         cluster.command(cluster.servers[0], "operator", "snapshot", "restore", str(saved))
         (completed,) = cluster.wait_allocs("short", "complete", 1, seconds=30)
-        assert completed["ID"] == ended["ID"]
-        assert completed["ModifyIndex"] > ended["ModifyIndex"]
+        assert completed["ID"] == finished["ID"]
+        assert completed["ModifyIndex"] > finished["ModifyIndex"]
     finally:
         cluster.remove()
 
@@ -275,19 +275,19 @@ def test_an_allocation_that_finished_since_the_snapshot_is_complete_after_a_rest
 OLD_VERSION = "0.0.9"
 
 
-def older_version(folder: Path) -> dict[str, str]:
+def older_version(directory: Path) -> dict[str, str]:
     """Create a fake earlier release that reads only the first log format and stops at newer ones. Return its environment."""
     source = Path(nomadpy.__file__).parents[1]
     ignored = shutil.ignore_patterns("__pycache__")
-    shutil.copytree(source / "nomadpy", folder / "nomadpy", ignore=ignored)
+    shutil.copytree(source / "nomadpy", directory / "nomadpy", ignore=ignored)
     for file, original, replacement in (
         ("nomadpy/__init__.py", "running_version())", f'"{OLD_VERSION}")'),
         ("nomadpy/fsm/formats.py", f"HIGHEST = {HIGHEST}", "HIGHEST = 1"),
     ):
-        text = (folder / file).read_text(encoding="utf-8")
+        text = (directory / file).read_text(encoding="utf-8")
         assert original in text
-        (folder / file).write_text(text.replace(original, replacement), encoding="utf-8")
-    return {"PYTHONPATH": str(folder)}
+        (directory / file).write_text(text.replace(original, replacement), encoding="utf-8")
+    return {"PYTHONPATH": str(directory)}
 
 
 def versions(cluster: ExpandableCluster) -> dict[str, tuple[str, str]]:
@@ -306,8 +306,8 @@ def versions(cluster: ExpandableCluster) -> dict[str, tuple[str, str]]:
             return None
         return by_server
 
-    answered: dict[str, tuple[str, str]] = until(poll, seconds=40, what="all servers' answers")
-    return answered
+    responses: dict[str, tuple[str, str]] = until(poll, seconds=40, what="all servers' answers")
+    return responses
 
 
 def wait_caught_up(cluster: ExpandableCluster, daemon: Daemon) -> None:

@@ -144,10 +144,10 @@ def test_a_request_waits_for_a_services_first_instance(
     with Requests(port) as requests:
         # Connections to a port that no proxy has yet are refused.
         until(lambda: _waiting(cluster) == 2, seconds=30, what="connections that wait")
-        refused = len(requests.failures)
+        rejected = len(requests.failures)
         cluster.any_api.put("/v1/jobs", {"Job": web(port, "late", 1, "late")})
         requests.wait_for_more()
-        assert len(requests.failures) == refused
+        assert len(requests.failures) == rejected
     assert set(requests.responses) == {"late"}
 
 

@@ -112,16 +112,16 @@ def test_only_tasks_of_the_named_jobs_reach_a_service(cluster: RealCluster) -> N
     assert try_fetch(f"http://{address}:8000/", "nsenter", netns_flag) == "treasure\n"
     assert try_fetch(f"http://{address}:8000/") == ""
     assert try_fetch(f"http://127.0.0.1:{port}/") == ""
-    friends = cluster.run(client_job("friend", f"{address}:8000"))
-    strangers = cluster.run(client_job("stranger", f"{address}:8000"))
-    assert {alloc["NodeName"] for alloc in friends} == {"client-1", "client-2"}
-    for friend in friends:
-        cluster.wait_log(friend, "upstream: treasure")
-    for stranger in strangers:
+    allowed_allocs = cluster.run(client_job("friend", f"{address}:8000"))
+    denied_allocs = cluster.run(client_job("stranger", f"{address}:8000"))
+    assert {alloc["NodeName"] for alloc in allowed_allocs} == {"client-1", "client-2"}
+    for allowed in allowed_allocs:
+        cluster.wait_log(allowed, "upstream: treasure")
+    for stranger in denied_allocs:
         cluster.wait_log(stranger, "direct: ")
-    for caller in (*friends, *strangers):
+    for caller in (*allowed_allocs, *denied_allocs):
         assert "direct: treasure" not in cluster.logs(caller)
-    for stranger in strangers:
+    for stranger in denied_allocs:
         assert "treasure" not in cluster.logs(stranger)
     gauges = cluster.api(cluster.daemon("client-1")).get("/v1/metrics")["Gauges"]
     denied = [gauge["Value"] for gauge in gauges if gauge["Name"] == "nomad.client.proxy.denied"]
@@ -130,14 +130,16 @@ def test_only_tasks_of_the_named_jobs_reach_a_service(cluster: RealCluster) -> N
     for agent in cluster.clients:
         agent.kill()
         agent.start()
-    for friend in friends:
-        before = until(functools.partial(task_log, cluster, friend), seconds=30, what="its agent")
+    for allowed in allowed_allocs:
+        before = until(functools.partial(task_log, cluster, allowed), seconds=30, what="its agent")
         until(
-            lambda friend=friend, before=before: len(task_log(cluster, friend)) > len(before) + 200,
+            lambda friend=allowed, before=before: (
+                len(task_log(cluster, friend)) > len(before) + 200
+            ),
             seconds=30,
             what="more answers",
         )
-        answers = [
-            line for line in task_log(cluster, friend).splitlines() if line.startswith("upstream")
+        responses = [
+            line for line in task_log(cluster, allowed).splitlines() if line.startswith("upstream")
         ]
-        assert set(answers[answers.index("upstream: treasure") :]) == {"upstream: treasure"}
+        assert set(responses[responses.index("upstream: treasure") :]) == {"upstream: treasure"}

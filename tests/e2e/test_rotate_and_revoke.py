@@ -58,8 +58,8 @@ class Cluster:
         return done.stdout + done.stderr
 
     def host(self, name, *words):
-        place = ["-data-dir", self.root / name, "-bind", ADDRESSES[name], "-node", name]
-        return self.cli("cluster", *words, *place, "-no-service", "-raw-exec")
+        flags = ["-data-dir", self.root / name, "-bind", ADDRESSES[name], "-node", name]
+        return self.cli("cluster", *words, *flags, "-no-service", "-raw-exec")
 
     def join(self, name):
         role = "server" if name.startswith("s") else "client"

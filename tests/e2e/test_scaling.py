@@ -30,7 +30,7 @@ LOAD_MIB = 340
 TARGET_MIB = 100
 
 
-def scaling_by(query: str, target: int, most: int) -> Json:
+def scaling_by(query: str, target: int, maximum: int) -> Json:
     strategy = {"target-value": [{"target": target, "threshold": 0.1}]}
     policy = {
         "evaluation_interval": "2s",
@@ -38,7 +38,7 @@ def scaling_by(query: str, target: int, most: int) -> Json:
         "cooldown_on_scale_up": "5s",
         "check": [{"load": [{"query": query, "strategy": [strategy]}]}],
     }
-    return {"Min": 1, "Max": most, "Enabled": True, "Policy": policy}
+    return {"Min": 1, "Max": maximum, "Enabled": True, "Policy": policy}
 
 
 @pytest.fixture(scope="module")
@@ -56,7 +56,7 @@ def test_a_load_step_settles_at_the_right_count_and_stays_there(
     program = tmp_path / "hold.py"
     program.write_text(HOLD)
     task = shell(f"exec python3 {program} {share}", Resources={"CPU": 20, "MemoryMB": 400})
-    scaling = scaling_by("avg_memory", TARGET_MIB * 2**20, most=8)
+    scaling = scaling_by("avg_memory", TARGET_MIB * 2**20, maximum=8)
     (first,) = cluster.run(job("hold", group(task, Scaling=scaling)))
 
     def status() -> Json:
@@ -81,7 +81,7 @@ def test_a_load_step_settles_at_the_right_count_and_stays_there(
 
 def test_a_service_that_uses_its_cpu_scales_out(cluster: RealCluster) -> None:
     task = shell("while :; do :; done")
-    cluster.run(job("spin", group(task, Scaling=scaling_by("avg_cpu", 1, most=2))))
+    cluster.run(job("spin", group(task, Scaling=scaling_by("avg_cpu", 1, maximum=2))))
 
     def status() -> Json:
         group_status: Json = cluster.any_api.get("/v1/job/spin/scale")["TaskGroups"]["group"]
@@ -105,7 +105,7 @@ def test_a_service_scales_from_zero_on_a_request_and_back(
         "check": [{"load": [{"source": "proxy", "query": "avg_requests", "strategy": [requests]}]}],
     }
     service = {"Name": "zero", "PortLabel": "http", "Proxy": {"Port": port}}
-    wanted = group(
+    task_group = group(
         shell("cd $NOMAD_ALLOC_DIR; exec python3 -m http.server $NOMAD_PORT_http"),
         count=0,
         Networks=[{"DynamicPorts": [{"Label": "http"}]}],
@@ -113,7 +113,7 @@ def test_a_service_scales_from_zero_on_a_request_and_back(
         Scaling={"Min": 0, "Max": 3, "Enabled": True, "Policy": policy},
         Update={"MinHealthyTime": SECOND // 2, "HealthCheck": "task_states"},
     )
-    cluster.any_api.put("/v1/jobs", {"Job": job("zero", wanted)})
+    cluster.any_api.put("/v1/jobs", {"Job": job("zero", task_group)})
 
     def status() -> Json:
         group_status: Json = cluster.any_api.get("/v1/job/zero/scale")["TaskGroups"]["group"]

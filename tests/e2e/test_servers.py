@@ -100,8 +100,8 @@ def test_every_node_answers_for_every_allocation(
 
 
 def test_exec_works_through_any_agent(cluster: RealCluster, tickers: dict[str, Json]) -> None:
-    def execute(place: tuple[Daemon, Json]) -> tuple[int, str, str]:
-        node, alloc = place
+    def execute(target: tuple[Daemon, Json]) -> tuple[int, str, str]:
+        node, alloc = target
         script = 'echo "in $NOMAD_GROUP_NAME"; echo oh >&2; exit 3'
         command = ["alloc", "exec", "-i=false", "-task", "main", alloc["ID"], "sh", "-c", script]
         done = subprocess.run(
@@ -136,11 +136,11 @@ def test_logs_are_followed_through_a_node_that_does_not_hold_the_allocation(
         assert follower.stdout.readline().startswith("pid ")
         started_at = time.monotonic()
         ticks = [int(follower.stdout.readline().split()[1]) for _ in range(10)]
-        already = ticks[-1]
+        last_tick = ticks[-1]
         while time.monotonic() - started_at < 1.5:
             ticks.append(int(follower.stdout.readline().split()[1]))
         assert ticks == list(range(1, len(ticks) + 1))
-        assert len(ticks) > already
+        assert len(ticks) > last_tick
     finally:
         follower.kill()
         follower.communicate()
@@ -152,8 +152,8 @@ def test_a_write_is_immediately_visible_on_every_agent(cluster: RealCluster) -> 
     path = "/v1/job/seen"
     for number in range(15):
         writer = apis[number % len(apis)]
-        wanted = {**empty_job("seen"), "Meta": {"number": str(number)}}
-        index = writer.put("/v1/jobs", {"Job": wanted})["JobModifyIndex"]
+        job_spec = {**empty_job("seen"), "Meta": {"number": str(number)}}
+        index = writer.put("/v1/jobs", {"Job": job_spec})["JobModifyIndex"]
         for node, reader in zip(nodes, apis, strict=True):
             response = reader.send("GET", path)
             assert response.body["Meta"] == {"number": str(number)}, f"{number} read on {node.name}"
@@ -355,9 +355,9 @@ def test_a_client_serves_its_own_allocations_without_servers(
             f"/v1/client/fs/logs/{alloc['ID']}", task="main", type="stdout", plain="true"
         )
         assert "tick" in text
-        refused = api.send("PUT", "/v1/jobs", {"Job": empty_job("nobody")}, timeout_s=30)
-        assert refused.status == 500
-        assert "Connection refused" in str(refused.body)
+        rejected = api.send("PUT", "/v1/jobs", {"Job": empty_job("nobody")}, timeout_s=30)
+        assert rejected.status == 500
+        assert "Connection refused" in str(rejected.body)
     finally:
         for server in cluster.servers:
             server.start()

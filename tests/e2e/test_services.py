@@ -39,13 +39,13 @@ def cluster() -> Iterator[RealCluster]:
         yield running
 
 
-def service(name: str, **more: Any) -> Json:
-    return {"Name": name, "PortLabel": "http", **more}
+def service(name: str, **kwargs: Any) -> Json:
+    return {"Name": name, "PortLabel": "http", **kwargs}
 
 
-def served(name: str, script: str = SLEEP, **more: Any) -> Json:
+def served(name: str, script: str = SLEEP, **kwargs: Any) -> Json:
     """A job of one group with a service of its name."""
-    fields = {"Networks": PORT, "Services": [service(name)], **more}
+    fields = {"Networks": PORT, "Services": [service(name)], **kwargs}
     return job(name, group(shell(script), **fields))
 
 
@@ -67,9 +67,9 @@ def wait_registered(
 def test_a_service_without_a_provider_registers_and_deregisters_before_its_task_stops(
     cluster: RealCluster,
 ) -> None:
-    wanted = served("plain", ShutdownDelay=3 * SECOND)
-    wanted["TaskGroups"][0]["Services"][0]["Tags"] = ["${NOMAD_ALLOC_INDEX}", "v1"]
-    (alloc,) = cluster.run(wanted)
+    job_spec = served("plain", ShutdownDelay=3 * SECOND)
+    job_spec["TaskGroups"][0]["Services"][0]["Tags"] = ["${NOMAD_ALLOC_INDEX}", "v1"]
+    (alloc,) = cluster.run(job_spec)
     (row,) = wait_registered(cluster, "plain", 1)
     assert (row["Tags"], row["AllocID"], row["NodeID"]) == (
         ["0", "v1"],
@@ -79,8 +79,8 @@ def test_a_service_without_a_provider_registers_and_deregisters_before_its_task_
     ports = cluster.alloc(alloc["ID"])["AllocatedResources"]["Shared"]["Ports"]
     assert row["Port"] == ports[0]["Value"]
     pid = int(cluster.wait_log(alloc, "pid ").split()[1])
-    wanted["TaskGroups"][0]["Services"][0]["Tags"] = ["v2"]
-    cluster.any_api.put("/v1/jobs", {"Job": wanted})
+    job_spec["TaskGroups"][0]["Services"][0]["Tags"] = ["v2"]
+    cluster.any_api.put("/v1/jobs", {"Job": job_spec})
     until(
         lambda: registered(cluster, "plain")[0]["Tags"] == ["v2"],
         seconds=20,
@@ -94,8 +94,8 @@ def test_a_service_without_a_provider_registers_and_deregisters_before_its_task_
 
 
 def test_a_service_with_the_consul_provider_is_in_nomads_view(cluster: RealCluster) -> None:
-    wanted = served("classic", Services=[service("classic", Provider="consul")])
-    cluster.any_api.send("PUT", "/v1/jobs", {"Job": wanted})
+    job_spec = served("classic", Services=[service("classic", Provider="consul")])
+    cluster.any_api.send("PUT", "/v1/jobs", {"Job": job_spec})
     wait_registered(cluster, "classic", 1)
     cluster.stop_job("classic")
 
@@ -111,8 +111,8 @@ def test_a_deployment_waits_for_checks_and_an_unhealthy_service_stays_registered
         "Timeout": SECOND,
     }
     update = {"MaxParallel": 1, "MinHealthyTime": SECOND, "HealthCheck": "checks"}
-    wanted = served("site", SERVE, Services=[service("site", Checks=[check])], Update=update)
-    (alloc,) = cluster.run(wanted)
+    job_spec = served("site", SERVE, Services=[service("site", Checks=[check])], Update=update)
+    (alloc,) = cluster.run(job_spec)
     until(
         lambda: [r.get("Status") for r in registered(cluster, "site")] == ["failure"],
         seconds=20,
@@ -202,11 +202,11 @@ def test_a_drain_waits_for_the_checks_of_a_replacement(cluster: RealCluster, tmp
     task = shell(
         SLEEP, Env={"NODE": "${node.unique.name}"}, Services=[service("moved", Checks=[check])]
     )
-    wanted = job("moved", group(task, count=2, Networks=PORT, Migrate={"MinHealthyTime": SECOND}))
+    job_spec = job("moved", group(task, count=2, Networks=PORT, Migrate={"MinHealthyTime": SECOND}))
     paths = {row["Name"]: f"/v1/node/{row['ID']}" for row in api.get("/v1/nodes")}
     (tmp_path / "client-1").touch()
     api.put(f"{paths['client-2']}/eligibility", {"Eligibility": "ineligible"})
-    cluster.run(wanted)
+    cluster.run(job_spec)
     api.put(f"{paths['client-2']}/eligibility", {"Eligibility": "eligible"})
     until(
         lambda: api.get("/v1/job/moved/deployment")["Status"] == "successful",
@@ -230,9 +230,9 @@ def test_a_drain_waits_for_the_checks_of_a_replacement(cluster: RealCluster, tmp
 
 def test_a_dead_nodes_services_are_removed(cluster: RealCluster) -> None:
     # This must run before any server restart, after which silent nodes get a five-minute grace period.
-    wanted = served("orphan")
-    wanted["Constraints"] = [on_node("client-2")]
-    cluster.run(wanted)
+    job_spec = served("orphan")
+    job_spec["Constraints"] = [on_node("client-2")]
+    cluster.run(job_spec)
     wait_registered(cluster, "orphan", 1)
     agent = cluster.daemon("client-2")
     agent.kill()
@@ -245,9 +245,9 @@ def test_a_dead_nodes_services_are_removed(cluster: RealCluster) -> None:
 
 
 def test_services_outlive_their_agent_and_an_outage_of_the_servers(cluster: RealCluster) -> None:
-    wanted = served("lasting")
-    wanted["Constraints"] = [on_node("client-1")]
-    cluster.run(wanted)
+    job_spec = served("lasting")
+    job_spec["Constraints"] = [on_node("client-1")]
+    cluster.run(job_spec)
     (before,) = wait_registered(cluster, "lasting", 1)
     agent = cluster.daemon("client-1")
     agent.kill()

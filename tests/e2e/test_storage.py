@@ -115,12 +115,12 @@ def test_a_drained_groups_disk_follows_it_to_the_other_node(cluster: RealCluster
     test -e ../alloc/data/born || { echo once > ../alloc/data/born; head -c 3000000 /dev/zero > local/big; }
     echo born $(cat ../alloc/data/born) $(wc -c < local/big); exec sleep 600
     """
-    wanted = group(
+    task_group = group(
         shell(script),
         EphemeralDisk={"SizeMB": 20, "Sticky": True, "Migrate": True},
         Migrate={"MaxParallel": 1, "HealthCheck": "task_states", "MinHealthyTime": SECOND // 2},
     )
-    (first,) = cluster.run(job("moving", wanted))
+    (first,) = cluster.run(job("moving", task_group))
     cluster.wait_log(first, "born once 3000000")
     (cluster.shared(first) / "data/born").write_text("before\n")
     drain = {"DrainSpec": {"Deadline": 60 * SECOND}}

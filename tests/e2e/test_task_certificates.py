@@ -274,21 +274,21 @@ def test_certificates_are_renewed_while_tasks_run_and_remain_valid(
     first = {n: certificate(top(cluster, a, t)) for n, (a, t) in tasks.items()}
     container = cluster.container(buyer)["State"]
     for name, (alloc, task) in tasks.items():
-        life = first[name].not_valid_after_utc - first[name].not_valid_before_utc
-        assert TTL_S <= life.total_seconds() <= TTL_S * 1.5
+        lifetime = first[name].not_valid_after_utc - first[name].not_valid_before_utc
+        assert TTL_S <= lifetime.total_seconds() <= TTL_S * 1.5
         end_s = first[name].not_valid_after_utc.timestamp()
-        folder = top(cluster, alloc, task)
+        directory = top(cluster, alloc, task)
 
-        def expired_and_renewed(end: float = end_s, place: Path = folder) -> bool:
-            until_s = certificate(place).not_valid_after_utc.timestamp()
+        def expired_and_renewed(end: float = end_s, directory: Path = directory) -> bool:
+            until_s = certificate(directory).not_valid_after_utc.timestamp()
             assert until_s > time.time(), "a certificate was left to expire"
             return time.time() > end
 
         until(expired_and_renewed, seconds=TTL_S + 5, what=f"the end of {name}'s first certificate")
-        now = certificate(folder)
+        now = certificate(directory)
         assert now.serial_number != first[name].serial_number
         assert now.public_key() != first[name].public_key()
-        assert (folder / KEY).stat().st_mode & 0o777 == 0o600
+        assert (directory / KEY).stat().st_mode & 0o777 == 0o600
     output = run_in_alloc(
         cluster, buyer, CLIENT.format(address=address(shop), options=TASK_TLS_FLAGS)
     )
@@ -307,10 +307,10 @@ async def test_a_certificate_is_signed_only_for_the_agent_that_holds_the_allocat
     entropy = SystemEntropy()
     server = f"{HOST}:{cluster.servers[0].rpc_port}"
     key, csr = request_for("whatever")
-    wanted = calls.TaskCertificateRequest(
+    request = calls.TaskCertificateRequest(
         node_id=home.id, secret_id=home.secret, alloc_id=shop["ID"], task="server", csr_pem=csr
     )
-    refused = {
+    rejected = {
         "another node": {"node_id": other.id, "secret_id": other.secret},
         "another node's secret": {"secret_id": other.secret},
         "no secret": {"secret_id": ""},
@@ -320,17 +320,17 @@ async def test_a_certificate_is_signed_only_for_the_agent_that_holds_the_allocat
     }
     pool = Pool(network_of(cluster, "client"), None, entropy)
     try:
-        reply = await pool.call(server, allocs.SIGN_CERTIFICATE, wanted, timeout_s=10)
+        reply = await pool.call(server, allocs.SIGN_CERTIFICATE, request, timeout_s=10)
         issued = x509.load_pem_x509_certificate(reply.certificate_pem)
         assert issued.public_key() == key.public_key()
         names = issued.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         assert names.get_values_for_type(x509.UniformResourceIdentifier) == [SHOP]
-        for name, change in refused.items():
+        for name, change in rejected.items():
             with pytest.raises(NomadError) as fault:
                 await pool.call(
                     server,
                     allocs.SIGN_CERTIFICATE,
-                    msgspec.structs.replace(wanted, **change),
+                    msgspec.structs.replace(request, **change),
                     timeout_s=10,
                 )
             if "node" in name or "secret" in name:
@@ -341,7 +341,7 @@ async def test_a_certificate_is_signed_only_for_the_agent_that_holds_the_allocat
     pool = Pool(network_of(cluster, "cli"), None, entropy)
     try:
         with pytest.raises(NomadError):
-            await pool.call(server, allocs.SIGN_CERTIFICATE, wanted, timeout_s=10)
+            await pool.call(server, allocs.SIGN_CERTIFICATE, request, timeout_s=10)
     finally:
         await pool.close()
 
@@ -352,12 +352,12 @@ def test_a_stopped_allocation_gets_no_certificate_and_its_secrets_are_gone_with_
     (alloc,) = cluster.run(
         job("brief", group(shell("exec sleep 600"), Constraints=[on_node("client-1")]))
     )
-    folder = top(cluster, alloc, "main")
-    assert (folder / KEY).exists()
+    directory = top(cluster, alloc, "main")
+    assert (directory / KEY).exists()
     cluster.stop_job("brief")
     home = identity_of(cluster.daemon("client-1"))
     _, csr = request_for("brief")
-    wanted = calls.TaskCertificateRequest(
+    request = calls.TaskCertificateRequest(
         node_id=home.id, secret_id=home.secret, alloc_id=alloc["ID"], task="main", csr_pem=csr
     )
 
@@ -365,7 +365,7 @@ def test_a_stopped_allocation_gets_no_certificate_and_its_secrets_are_gone_with_
         pool = Pool(network_of(cluster, "client"), None, SystemEntropy())
         try:
             await pool.call(
-                f"{HOST}:{cluster.servers[0].rpc_port}", allocs.SIGN_CERTIFICATE, wanted
+                f"{HOST}:{cluster.servers[0].rpc_port}", allocs.SIGN_CERTIFICATE, request
             )
         finally:
             await pool.close()
@@ -373,8 +373,8 @@ def test_a_stopped_allocation_gets_no_certificate_and_its_secrets_are_gone_with_
     with pytest.raises(PermissionDeniedError):
         asyncio.run(send_requests())
     cluster.api(cluster.clients[0]).get(f"/v1/client/allocation/{alloc['ID']}/gc")
-    until(lambda: not folder.exists(), seconds=10, what="the directory's removal")
-    assert str(folder) not in Path("/proc/self/mounts").read_text()
+    until(lambda: not directory.exists(), seconds=10, what="the directory's removal")
+    assert str(directory) not in Path("/proc/self/mounts").read_text()
 
 
 def test_the_token_of_a_task_verifies_against_the_published_keys(cluster: RealCluster) -> None:
@@ -411,8 +411,8 @@ def test_the_token_of_a_task_verifies_against_the_published_keys(cluster: RealCl
 # -- certificates and requests ---------------------------------------------------------------------------------
 
 
-def certificate(folder: Path) -> x509.Certificate:
-    return x509.load_pem_x509_certificate((folder / CERTIFICATE).read_bytes())
+def certificate(directory: Path) -> x509.Certificate:
+    return x509.load_pem_x509_certificate((directory / CERTIFICATE).read_bytes())
 
 
 def request_for(name: str) -> tuple[ec.EllipticCurvePrivateKey, bytes]:
@@ -422,7 +422,7 @@ def request_for(name: str) -> tuple[ec.EllipticCurvePrivateKey, bytes]:
     return key, csr.public_bytes(serialization.Encoding.PEM)
 
 
-def foreign(folder: Path, name: str) -> tuple[Path, Path, Path]:
+def foreign(directory: Path, name: str) -> tuple[Path, Path, Path]:
     """Create a certificate with the correct name, signed by a different CA with the same name as the cluster's."""
     now_ns = SystemClock().now_ns()
     ca, ca_key = create_workload_ca("global.nomad", now_ns=now_ns)
@@ -431,7 +431,7 @@ def foreign(folder: Path, name: str) -> tuple[Path, Path, Path]:
     private = key.private_bytes(
         serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
     )
-    paths = folder / "cert.pem", folder / "key.pem", folder / "ca.pem"
+    paths = directory / "cert.pem", directory / "key.pem", directory / "ca.pem"
     for path, data in zip(paths, (signed, private, ca), strict=True):
         path.write_bytes(data)
     return paths
@@ -448,11 +448,11 @@ def identity_of(daemon: Daemon) -> NodeIdentity:
 
 def network_of(cluster: RealCluster, role: str) -> TLSNetwork:
     """The cluster's network with the certificate of a role."""
-    folder = cluster.certificates
+    directory = cluster.certificates
     material = load_material(
-        folder / "nomad-agent-ca.pem",
-        folder / f"global-{role}-nomad.pem",
-        folder / f"global-{role}-nomad-key.pem",
+        directory / "nomad-agent-ca.pem",
+        directory / f"global-{role}-nomad.pem",
+        directory / f"global-{role}-nomad-key.pem",
         now_ns=SystemClock().now_ns(),
     )
     return TLSNetwork(material)

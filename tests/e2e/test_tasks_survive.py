@@ -49,9 +49,9 @@ def web(local_host: Host) -> Iterator[WebFiles]:
         yield server
 
 
-def prepared(here: Host, web: WebFiles, seed: int = 1) -> Survival:
+def prepared(host: Host, web: WebFiles, seed: int = 1) -> Survival:
     """Start a job that uses every driver."""
-    survival = Survival(here, seed, f"{web.base}/file")
+    survival = Survival(host, seed, f"{web.base}/file")
     survival.start()
     return survival
 
@@ -164,8 +164,8 @@ def kill_and_restart(docker: Docker) -> None:
     """Kill the daemon and restart it until it stays up, as systemd does."""
     daemon = docker._process
     assert daemon is not None
-    folder = next(str(arg) for arg in daemon.args if "--exec-root" in str(arg)).partition("=")[2]
-    containerd = int(Path(folder, "containerd/containerd.pid").read_text())
+    directory = next(str(arg) for arg in daemon.args if "--exec-root" in str(arg)).partition("=")[2]
+    containerd = int(Path(directory, "containerd/containerd.pid").read_text())
     daemon.kill()
     daemon.wait()
     with contextlib.suppress(ProcessLookupError):

@@ -50,8 +50,8 @@ def cluster(docker: Docker) -> Iterator[RealCluster]:
         yield running
 
 
-def template(text: str, to: str = "local/out", **more: Any) -> Json:
-    return {"EmbeddedTmpl": text, "DestPath": to, "Splay": 0, **more}
+def template(text: str, to: str = "local/out", **kwargs: Any) -> Json:
+    return {"EmbeddedTmpl": text, "DestPath": to, "Splay": 0, **kwargs}
 
 
 def item(name: str, key: str = "value") -> str:
@@ -64,9 +64,9 @@ def put(cluster: RealCluster, name: str, **items: str) -> None:
     cluster.any_api.put(f"/v1/var/{path}", {"Path": path, "Items": items})
 
 
-def templated(name: str, *templates: Json, script: str = RUN, **more: Any) -> Json:
+def templated(name: str, *templates: Json, script: str = RUN, **kwargs: Any) -> Json:
     return job(
-        name, group(shell(script, Templates=list(templates), **more), RestartPolicy=RESTARTS)
+        name, group(shell(script, Templates=list(templates), **kwargs), RestartPolicy=RESTARTS)
     )
 
 
@@ -178,9 +178,9 @@ def test_an_isolated_task_sees_its_files_and_secrets_stay_in_memory(cluster: Rea
 
 def test_a_container_sees_changes_of_its_files(cluster: RealCluster, image: str) -> None:
     put(cluster, "contains", value="blue")
-    text, place = item("contains"), "${NOMAD_TASK_DIR}/conf/x"
+    text, path = item("contains"), "${NOMAD_TASK_DIR}/conf/x"
     templates = [
-        template(text, place, ChangeMode="signal", ChangeSignal="SIGHUP"),
+        template(text, path, ChangeMode="signal", ChangeSignal="SIGHUP"),
         template('PLACE={{ env "NOMAD_TASK_DIR" }}', "secrets/env", Envvars=True),
     ]
     script = """
@@ -215,9 +215,9 @@ def test_a_tasks_symlink_is_not_followed(cluster: RealCluster, tmp_path: Path) -
 
 def test_an_endless_template_fails_its_task_and_no_other(cluster: RealCluster) -> None:
     text = "{{ range loop 100000 }}{{ range loop 100000 }}{{ end }}{{ end }}"
-    wanted = templated("endless", template(text))
-    wanted["TaskGroups"][0]["ReschedulePolicy"] = {"Attempts": 0, "Unlimited": False}
-    cluster.any_api.put("/v1/jobs", {"Job": wanted})
+    job_spec = templated("endless", template(text))
+    job_spec["TaskGroups"][0]["ReschedulePolicy"] = {"Attempts": 0, "Unlimited": False}
+    cluster.any_api.put("/v1/jobs", {"Job": job_spec})
     (alloc,) = cluster.wait_allocs("endless", "failed", 1)
     assert any("iteration budget exceeded" in message for message in events(cluster, alloc))
     cluster.stop_job("endless")
@@ -252,9 +252,9 @@ def test_agent_and_server_restarts_do_not_restart_tasks_with_unchanged_inputs(
 
 def test_template_inputs_never_appear_in_logs_or_events(cluster: RealCluster) -> None:
     put(cluster, "leaks", value=CANARY)
-    wanted = templated("leaks", template(item("leaks").replace(".value", ".value | parseJSON")))
-    wanted["TaskGroups"][0]["ReschedulePolicy"] = {"Attempts": 0, "Unlimited": False}
-    cluster.any_api.put("/v1/jobs", {"Job": wanted})
+    job_spec = templated("leaks", template(item("leaks").replace(".value", ".value | parseJSON")))
+    job_spec["TaskGroups"][0]["ReschedulePolicy"] = {"Attempts": 0, "Unlimited": False}
+    cluster.any_api.put("/v1/jobs", {"Job": job_spec})
     (alloc,) = cluster.wait_allocs("leaks", "failed", 1)
     assert any("parseJSON: invalid JSON" in message for message in events(cluster, alloc))
     assert CANARY not in str(cluster.alloc(alloc["ID"]))

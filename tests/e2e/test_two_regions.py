@@ -70,8 +70,8 @@ class Relay(socketserver.ThreadingTCPServer):
 class Regions:
     """east and west: a server with a client each. edge: a client of east that runs nothing."""
 
-    def __init__(self, folder: Path, stack: contextlib.ExitStack) -> None:
-        self.folder, self.stack = folder, stack
+    def __init__(self, directory: Path, stack: contextlib.ExitStack) -> None:
+        self.folder, self.stack = directory, stack
         self.link = threading.Event()
         self.link.set()
         self.http: dict[str, str] = {}

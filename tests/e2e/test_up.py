@@ -79,9 +79,9 @@ def site(compose_program, tmp_path_factory):
             "NOMAD_CACERT": str(next(server.config_dir.glob("nomad*-ca.pem"))),
             "NOMAD_TOKEN": server.admin_token(),
         }
-        folder = tmp_path_factory.mktemp("applications")
+        directory = tmp_path_factory.mktemp("applications")
         yield SimpleNamespace(
-            hosts=hosts, api=api, environment=environment, folder=folder, compose=compose_program
+            hosts=hosts, api=api, environment=environment, folder=directory, compose=compose_program
         )
 
 
@@ -113,23 +113,23 @@ def get(host, port, path="/cgi-bin/probe", **headers):
             return repr(error)
 
 
-def expect(answer, *request, **headers):
+def expect(response, *request, **headers):
     with contextlib.suppress(TimeoutError):
-        wait(lambda: get(*request, **headers) == answer, answer)
-    assert get(*request, **headers) == answer
+        wait(lambda: get(*request, **headers) == response, response)
+    assert get(*request, **headers) == response
 
 
 @pytest.mark.parametrize("name", RESPONSES)
 def test_an_application_behaves_as_it_does_under_docker_compose(site, name):
-    port, answer = RESPONSES[name]
-    for folder in (f"compose/{name}", name):
-        shutil.copytree(APPLICATIONS / name, site.folder / folder)
+    port, response = RESPONSES[name]
+    for directory in (f"compose/{name}", name):
+        shutil.copytree(APPLICATIONS / name, site.folder / directory)
     run(site, f"compose/{name}", site.compose, "up", "--detach")
-    expect(answer, "127.0.0.1", port)
+    expect(response, "127.0.0.1", port)
     run(site, f"compose/{name}", site.compose, "down", "--volumes")
     assert f"http://{site.hosts[0].address}:{port}" in nomadpy(site, name, "up")
     for host in site.hosts:
-        expect(answer, host.address, port)
+        expect(response, host.address, port)
     if name != "shop":
         nomadpy(site, name, "down")
         allocs = [
@@ -141,23 +141,23 @@ def test_an_application_behaves_as_it_does_under_docker_compose(site, name):
 def test_a_source_change_sends_one_layer_and_loses_no_request(site):
     address = site.hosts[1].address
     expect("version 1\n", address, 80, "/", Host="shop.example")
-    asks = {
+    requests = {
         "published port": lambda: get(address, 18080, "/"),
         "ingress": lambda: get(address, 80, "/", Host="shop.example"),
         "service name": lambda: get(address, 18001).removeprefix("hello 1000\n"),
     }
-    seen, stop = {path: [] for path in asks}, threading.Event()
+    seen, stop = {path: [] for path in requests}, threading.Event()
 
     def request_loop(path):
         while not stop.is_set():
-            seen[path].append(asks[path]())
+            seen[path].append(requests[path]())
             time.sleep(0.03)
 
     def old_instance_is_gone():
         allocs = site.api.get("/v1/job/shop-web/allocations")
         return sum(alloc["ClientStatus"] == "running" for alloc in allocs) == 1
 
-    threads = [threading.Thread(target=request_loop, args=[path]) for path in asks]
+    threads = [threading.Thread(target=request_loop, args=[path]) for path in requests]
     for thread in threads:
         thread.start()
     try:
@@ -168,24 +168,24 @@ def test_a_source_change_sends_one_layer_and_loses_no_request(site):
         stop.set()
         for thread in threads:
             thread.join()
-    print({path: len(answers) for path, answers in seen.items()})
+    print({path: len(responses) for path, responses in seen.items()})
     assert re.search(r"Uploaded shop-web: .*\b1 of 2 layers", output)
     assert "shop-probe: unchanged" in output
-    for path, answers in seen.items():
-        assert set(answers) == {"version 1\n", "version 2\n"}, path
+    for path, responses in seen.items():
+        assert set(responses) == {"version 1\n", "version 2\n"}, path
 
 
 def test_volumes_outlive_down_and_a_finished_service_runs_on_each_up(site):
-    port, answer = RESPONSES["storage"]
+    port, response = RESPONSES["storage"]
     for runs in (1, 2):
         nomadpy(site, "storage", "up")
-        expect("migrated\n" * runs + answer, site.hosts[0].address, port)
+        expect("migrated\n" * runs + response, site.hosts[0].address, port)
 
 
 def test_a_job_file_is_built_and_down_keeps_the_users_variables(site):
-    folder = site.folder / "plain"
-    shutil.copytree(APPLICATIONS / "shop/web", folder)
-    shutil.copy(APPLICATIONS / "site.nomad.hcl", folder)
+    directory = site.folder / "plain"
+    shutil.copytree(APPLICATIONS / "shop/web", directory)
+    shutil.copy(APPLICATIONS / "site.nomad.hcl", directory)
     nomadpy(site, "plain", "var", "put", "nomad/jobs/site/web", "key=value")
     assert f"http://{site.hosts[0].address}:18006" in nomadpy(site, "plain", "up")
     expect("version 1\n", site.hosts[0].address, 18006, "/")
@@ -239,5 +239,5 @@ def test_without_the_cluster_network_up_uses_upstreams_and_says_so(site):
     nomadpy(site, "fallback", "down", "-name=shop")
     nomadpy(site, "fallback", "network", "disable")
     assert "services connect through upstreams" in nomadpy(site, "fallback", "up")
-    port, answer = RESPONSES["shop"]
-    expect(answer, site.hosts[0].address, port)
+    port, response = RESPONSES["shop"]
+    expect(response, site.hosts[0].address, port)

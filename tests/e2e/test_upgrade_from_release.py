@@ -49,12 +49,12 @@ def test_no_task_restarts_while_all_nodes_are_upgraded(docker: Docker, image: st
         cluster.any_api.put("/v1/var/nomad/jobs/plain", secret)
         running = {
             alloc["ID"]: alloc
-            for wanted in (
+            for job_spec in (
                 job("plain", group(shell(script), count=3)),
                 job("contained", group(contained(image, script), count=2)),
                 job("everywhere", group(shell(script)), kind="system"),
             )
-            for alloc in cluster.run(wanted, count=2 if wanted["Type"] == "system" else None)
+            for alloc in cluster.run(job_spec, count=2 if job_spec["Type"] == "system" else None)
         }
         cluster.any_api.put(
             "/v1/jobs", {"Job": job("report", group(shell("echo done")), kind="batch")}

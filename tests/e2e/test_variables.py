@@ -23,12 +23,12 @@ KEK = bytes(range(1, 33))
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
     """Three servers that share a key file, and no clients."""
-    folder = tmp_path_factory.mktemp("cluster")
-    key = folder / "root.key"
+    directory = tmp_path_factory.mktemp("cluster")
+    key = directory / "root.key"
     key.write_bytes(base64.b64encode(KEK) + b"\n")
     key.chmod(0o600)
     extra = f'keyring "file" {{\n  active = true\n  path = "{key}"\n}}\n'
-    with LocalCluster(folder / "nodes", servers=3, clients=0, server_extra=extra) as cluster:
+    with LocalCluster(directory / "nodes", servers=3, clients=0, server_extra=extra) as cluster:
         cluster.prepare()
         cluster.start()
         until(lambda: try_write(cluster, "ready", "yes"), seconds=30, what="the first write")

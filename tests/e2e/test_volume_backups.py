@@ -32,13 +32,13 @@ capability {{
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    folder = tmp_path_factory.mktemp("backups")
-    (folder / "password").write_text("password\n")
-    (folder / "repository").mkdir()
+    directory = tmp_path_factory.mktemp("backups")
+    (directory / "password").write_text("password\n")
+    (directory / "repository").mkdir()
     extra = f"""client {{
   volume_backups {{
-    repository    = "{folder}/repository"
-    password_file = "{folder}/password"
+    repository    = "{directory}/repository"
+    password_file = "{directory}/password"
     environment {{
       B2_ACCOUNT = "{SECRET}"
     }}
@@ -58,8 +58,8 @@ def nomadpy(cluster, *words):
     return cluster.command(cluster.servers[0], *words)
 
 
-def create(cluster, folder, name, node, more="", namespace="default"):
-    spec = folder / "volume.hcl"
+def create(cluster, directory, name, node, more="", namespace="default"):
+    spec = directory / "volume.hcl"
     spec.write_text(SPEC.format(name=name, node=cluster.node_ids[node], more=more))
     printed = nomadpy(cluster, "volume", "create", f"-namespace={namespace}", str(spec))
     volume_id = printed.split(" with ID ")[1].split()[0]

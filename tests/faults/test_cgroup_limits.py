@@ -27,11 +27,11 @@ cgroup2 /sys/fs/cgroup/unified cgroup2 rw 0 0
 """
 
 
-def text(folder: Path, name: str, content: str | None = None) -> str:
+def text(directory: Path, name: str, content: str | None = None) -> str:
     """Read or write a cgroup file."""
     if content is not None:
-        (folder / name).write_text(content)
-    return (folder / name).read_text().strip()
+        (directory / name).write_text(content)
+    return (directory / name).read_text().strip()
 
 
 # -- cgroup versions -------------------------------------------------------------------------------

@@ -31,14 +31,14 @@ pytestmark = [
 class ClockProcess:
     """A process that reports the time on its faulty clock."""
 
-    def __init__(self, folder: Path) -> None:
-        self.clock = FaultyClock(folder / "node.clock")
+    def __init__(self, directory: Path) -> None:
+        self.clock = FaultyClock(directory / "node.clock")
         self.process = subprocess.Popen(
             [sys.executable, "-c", SHOW],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             text=True,
-            env={**os.environ, **environment(build(folder), self.clock.file)},
+            env={**os.environ, **environment(build(directory), self.clock.file)},
         )
 
     def skews(self) -> list[float]:

@@ -32,7 +32,7 @@ SO_SNDBUFFORCE, SO_RCVBUFFORCE = 32, 33
 
 @contextlib.contextmanager
 def fault(
-    folder: Path,
+    directory: Path,
     kind: str,
     amount: float = 0,
     *,
@@ -46,7 +46,7 @@ def fault(
         fault=NodeFault(id="f", node="n1", fault=kind, duration=for_s * 10**9),
         amount=amount,
         begin_by=time.monotonic() + begin_s,
-        data_dir=str(folder),
+        data_dir=str(directory),
         agent=AgentProcess(pid=os.getpid(), lock_file="", command=[], folder=""),
         contact=Contact(servers=[f"{THIRD}:4647"], region="global"),
         link=link if KINDS[kind].family == "network" else Link(),
@@ -137,11 +137,11 @@ def test_a_share_of_packets_is_lost_and_a_second_fault_does_not_cancel_it(tmp_pa
 def test_delay_on_an_interface_affects_its_neighbor(tmp_path: Path, prefix: str, mask: str) -> None:
     listen = "import socket, sys; s = socket.create_server(('', 80), family=10, dualstack_ipv6=True); print(flush=True); sys.stdin.read()"
     command = ["unshare", "--net", sys.executable, "-c", listen]
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as neighbour:
-        assert neighbour.stdout.readline()
-        name = f"v{neighbour.pid}"
-        shell(f"ip link add {name} type veth peer name {name} netns {neighbour.pid}")
-        for host, ip in ((1, "ip"), (2, f"nsenter -n -t {neighbour.pid} ip")):
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as neighbor:
+        assert neighbor.stdout.readline()
+        name = f"v{neighbor.pid}"
+        shell(f"ip link add {name} type veth peer name {name} netns {neighbor.pid}")
+        for host, ip in ((1, "ip"), (2, f"nsenter -n -t {neighbor.pid} ip")):
             shell(f"{ip} addr add {prefix}{host}{mask} dev {name} && {ip} link set {name} up")
 
         def is_slow() -> bool:

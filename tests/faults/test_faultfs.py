@@ -69,9 +69,9 @@ def tree_of(directory: Directory, *, durable: bool) -> dict[str, object]:
     return tree
 
 
-def tree_on_disk(folder: Path) -> dict[str, object]:
+def tree_on_disk(directory: Path) -> dict[str, object]:
     tree: dict[str, object] = {}
-    for entry in os.scandir(folder):
+    for entry in os.scandir(directory):
         if entry.is_dir(follow_symlinks=False):
             tree[entry.name] = tree_on_disk(Path(entry.path))
         else:
@@ -87,8 +87,8 @@ OPERATIONS = (
 class World:
     """Applies random operations to both a directory and the model."""
 
-    def __init__(self, folder: Path, seed: int, disk: Unsynced | None = None) -> None:
-        self.folder = folder
+    def __init__(self, directory: Path, seed: int, disk: Unsynced | None = None) -> None:
+        self.folder = directory
         self.root = Directory()
         self.rng = random.Random(seed)
         self.disk = disk
@@ -297,10 +297,10 @@ class DirectWorld(World):
         self.disk.directory_synced(path)
 
 
-def fresh(folder: Path) -> Unsynced:
+def fresh(directory: Path) -> Unsynced:
     for name in ("tree", "spare"):
-        (folder / name).mkdir()
-    return Unsynced(folder / "tree", folder / "spare")
+        (directory / name).mkdir()
+    return Unsynced(directory / "tree", directory / "spare")
 
 
 @pytest.mark.parametrize("seed", range(40))

@@ -76,11 +76,11 @@ def state_of(pid: int) -> str:
     return stat.rpartition(")")[2].split()[0]
 
 
-def fault(cluster: RealCluster, secret: str, kind: str, length_s: int = 1, **more: str) -> str:
+def fault(cluster: RealCluster, secret: str, kind: str, length_s: int = 1, **kwargs: str) -> str:
     """Request a fault. Return the rejection reason, or ""."""
     caller = cluster.api(cluster.servers[0])
     caller.token = secret
-    job_id, where = more.pop("job", ""), "&".join(f"{k}={v}" for k, v in more.items())
+    job_id, where = kwargs.pop("job", ""), "&".join(f"{k}={v}" for k, v in kwargs.items())
     body = {"Fault": kind, "Job": job_id, "Duration": length_s * SECOND}
     try:
         caller.put(f"/v1/agent/fault?{where}", body)

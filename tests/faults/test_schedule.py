@@ -23,7 +23,7 @@ def test_entries_have_a_start_and_duration_and_are_sorted() -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "why"),
+    ("text", "reason"),
     [
         ("", "the schedule is empty"),
         (" , ", "the schedule is empty"),
@@ -42,8 +42,8 @@ def test_entries_have_a_start_and_duration_and_are_sorted() -> None:
         ("db@1s," * (MAX_FAULTS + 1), "the limit is 1000"),
     ],
 )
-def test_invalid_schedule_error_names_the_problem(text: str, why: str) -> None:
-    with pytest.raises(ValueError, match=re.escape(why)):
+def test_invalid_schedule_error_names_the_problem(text: str, reason: str) -> None:
+    with pytest.raises(ValueError, match=re.escape(reason)):
         parse_schedule(text, NAMES)
 
 

@@ -27,7 +27,7 @@ ALLOWED = 'chaos { enabled = true targets = ["n1", "job/web", "job/db@prod"] }'
 
 
 @pytest.mark.parametrize(
-    ("text", "request_", "why"),
+    ("text", "request_", "reason"),
     [
         ("", FaultStart(fault="pause-agent"), "set chaos { enabled = true }"),
         ('chaos { targets = ["n1"] }', FaultStart(fault="pause-agent"), "set chaos"),
@@ -39,11 +39,11 @@ ALLOWED = 'chaos { enabled = true targets = ["n1", "job/web", "job/db@prod"] }'
         (ALLOWED, FaultStart(fault="kill-task", job="db"), '"job/db" is not among the targets'),
     ],
 )
-def test_node_allows_only_configured_targets(text: str, request_: FaultStart, why: str) -> None:
+def test_node_allows_only_configured_targets(text: str, request_: FaultStart, reason: str) -> None:
     config = load_text(f'data_dir = "/tmp/x"\nserver {{ enabled = true }}\n{text}')
     rejection = refusal(config, "n1", request_)
-    assert why in rejection
-    assert bool(rejection) == bool(why)
+    assert reason in rejection
+    assert bool(rejection) == bool(reason)
 
 
 def test_every_fault_has_an_effect_and_a_parsable_syntax() -> None:
@@ -73,9 +73,9 @@ def test_an_unclear_or_excessive_amount_is_rejected(written: str) -> None:
 @settings(derandomize=True, deadline=None)
 @given(st.sampled_from(sorted(KINDS)), st.text("0123456789.-+e%smhMiB:= ²") | st.text())
 def test_any_text_is_a_finite_amount_or_is_rejected(kind: str, text: str) -> None:
-    wanted = parse_fault(f"{kind}={text}")
+    fault = parse_fault(f"{kind}={text}")
     with contextlib.suppress(InvalidRequestError):
-        assert math.isfinite(parse_amount(kind, wanted.amount if wanted else text))
+        assert math.isfinite(parse_amount(kind, fault.amount if fault else text))
 
 
 @settings(derandomize=True, deadline=None)
@@ -96,8 +96,8 @@ def test_network_fault_targets_the_node_interface_or_loopback_address() -> None:
             link_of([address], 4646, interfaces)
 
 
-def report(fault_id: str, *, ended: bool = False) -> FaultReport:
-    return FaultReport(fault=NodeFault(id=fault_id, node="n1", fault="partition"), ended=ended)
+def report(fault_id: str, *, finished: bool = False) -> FaultReport:
+    return FaultReport(fault=NodeFault(id=fault_id, node="n1", fault="partition"), ended=finished)
 
 
 async def test_stop_returns_after_the_node_undoes_the_fault() -> None:
@@ -108,7 +108,7 @@ async def test_stop_returns_after_the_node_undoes_the_fault() -> None:
     assert board.hear(report("a"))
     assert not board.hear(report("b"))
     assert not stopping.done()
-    board.hear(report("a", ended=True))
+    board.hear(report("a", finished=True))
     assert (await stopping).id == "a"
     board.hear(report("a"))  # a stale report
     assert [fault.id for fault in board.running()] == ["b"]

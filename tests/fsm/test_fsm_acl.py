@@ -27,15 +27,15 @@ def m() -> Machine:
     return machine
 
 
-def token(number: int, **more: object) -> Token:
-    return Token(accessor_id=f"t{number}", secret_id=f"s{number}", **more)
+def token(number: int, **kwargs: object) -> Token:
+    return Token(accessor_id=f"t{number}", secret_id=f"s{number}", **kwargs)
 
 
 def test_a_cluster_is_bootstrapped_once_unless_an_operator_resets_it(m: Machine) -> None:
     m.run(ACLBootstrap(token=token(1, type="management")))
     first = m.index
-    refused = m.apply_rejected(ACLBootstrap(token=token(2, type="management")))
-    assert refused.message == f"ACL bootstrap already done (reset index: {first})"
+    rejection = m.apply_rejected(ACLBootstrap(token=token(2, type="management")))
+    assert rejection.message == f"ACL bootstrap already done (reset index: {first})"
     m.apply_rejected(ACLBootstrap(token=token(2, type="management"), reset=first - 1))
     m.run(ACLBootstrap(token=token(2, type="management"), reset=first))
     assert [t.accessor_id for t in m.state.acl_tokens()] == ["t1", "t2"]

@@ -98,7 +98,7 @@ def repeated_after(others: int, log_format: int) -> int:
     m.try_run(JobRegister(job=job(priority=90)), request_id="two")
     for number in range(others):
         m.machine._requests.remember(
-            f"x{number}", 3, START_NS, Applied(index=3), most=m.machine._requests_kept()
+            f"x{number}", 3, START_NS, Applied(index=3), most=m.machine._deduplication_limit()
         )
     m.try_run(JobRegister(job=job(priority=10)), request_id="one")
     stored_job = m.state.job("default", "web")
@@ -209,9 +209,9 @@ def test_restored_machine_is_equal_and_behaves_the_same() -> None:
     target.machine.restore(source.machine.snapshot()())
     assert target.index == source.index
     assert target.machine.checksum() == source.machine.checksum()
-    again = Entry(request_id="r2", now_ns=START_NS, command=JobRegister(job=job(count=9)))
+    retried = Entry(request_id="r2", now_ns=START_NS, command=JobRegister(job=job(count=9)))
     entries = [
-        encode_entry(again),
+        encode_entry(retried),
         encode_entry(
             Entry(now_ns=START_NS + 9 * SECOND, command=EvalUpsert(evals=[evaluation("e2")]))
         ),

@@ -153,9 +153,9 @@ def test_checkpoint_checksums_the_state_without_changing_it() -> None:
     assert {name for name in a if a[name] != b[name]} >= {"jobs", "job_versions"}
     assert a["nodes"] == b["nodes"]
     # Restoring from a snapshot gives the same checksums.
-    again = Machine()
-    again.machine.restore(first.machine.snapshot()())
-    assert sums(again) == sums(first)
+    restored = Machine()
+    restored.machine.restore(first.machine.snapshot()())
+    assert sums(restored) == sums(first)
 
 
 def test_the_state_check_compares_the_kind_of_a_remembered_error_but_not_its_wording():

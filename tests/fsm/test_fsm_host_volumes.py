@@ -19,10 +19,10 @@ from tests.support.fsm.fsm_samples import Machine, alloc, job, node, plan
 
 
 def volume(
-    volume_id: str = "v1", name: str = "data", node_id: str = "n1", **more: Any
+    volume_id: str = "v1", name: str = "data", node_id: str = "n1", **kwargs: Any
 ) -> HostVolume:
     fields: dict[str, Any] = {"namespace": "default", "plugin_id": "mkdir", "state": "pending"}
-    return HostVolume(**{**fields, "id": volume_id, "name": name, "node_id": node_id, **more})
+    return HostVolume(**{**fields, "id": volume_id, "name": name, "node_id": node_id, **kwargs})
 
 
 def holder(node_id: str = "n1", **ids: str) -> Node:
@@ -34,35 +34,35 @@ def holder(node_id: str = "n1", **ids: str) -> Node:
     return node(node_id, host_volumes=infos)
 
 
-def request(source: str = "data", **more: Any) -> VolumeRequest:
-    return VolumeRequest(name="v", type="host", source=source, **more)
+def request(source: str = "data", **kwargs: Any) -> VolumeRequest:
+    return VolumeRequest(name="v", type="host", source=source, **kwargs)
 
 
-def user(job_id: str = "db", **more: Any) -> Any:
+def user(job_id: str = "db", **kwargs: Any) -> Any:
     group = TaskGroup(
         name="group",
         count=2,
         tasks=[Task(name="task", driver="raw_exec")],
-        volumes={"v": request(**more)},
+        volumes={"v": request(**kwargs)},
     )
     return job(job_id, task_groups=[group])
 
 
-def with_volume(log_format: int = 3, **more: Any) -> Machine:
+def with_volume(log_format: int = 3, **kwargs: Any) -> Machine:
     """A node with the volume data, and a job that wants it."""
     m = Machine()
     m.run(c.ClusterMetadataSet(cluster_id="c1", log_format=log_format))
     m.run(c.NodeRegister(node=holder(data="v1")))
     m.run(c.HostVolumeUpsert(volumes=[volume(state="ready")]))
-    m.run(c.JobRegister(job=user(**more)))
+    m.run(c.JobRegister(job=user(**kwargs)))
     return m
 
 
-def place(m: Machine, alloc_id: str, previous: str = "", **more: Any) -> None:
+def place(m: Machine, alloc_id: str, previous: str = "", **kwargs: Any) -> None:
     stops = []
     if previous:
         stops = [AllocStop(alloc_id=previous, node_id="n1", description="moved")]
-    placed = alloc(alloc_id, "db", name="db.group[0]", previous_allocation=previous, **more)
+    placed = alloc(alloc_id, "db", name="db.group[0]", previous_allocation=previous, **kwargs)
     m.run(c.PlanResults(plans=[plan(placed, job_id="db", stops=stops)]))
 
 
@@ -74,15 +74,15 @@ def test_volume_update_keeps_its_create_index_and_time() -> None:
     m = Machine()
     assert m.state.table_index("host_volumes") == 1
     assert m.run(c.HostVolumeUpsert(volumes=[volume()])) == ["v1"]
-    first, made_ns = m.state.host_volume("default", "v1"), m.now_ns
+    first, created_ns = m.state.host_volume("default", "v1"), m.now_ns
     assert first is not None
     assert (first.create_index, first.modify_index) == (1, 1)
-    assert (first.create_time, first.modify_time) == (made_ns, made_ns)
+    assert (first.create_time, first.modify_time) == (created_ns, created_ns)
     m.run(c.HostVolumeUpsert(volumes=[volume(state="ready", host_path="/x", create_index=1)]))
-    then = m.state.host_volume("default", "v1")
-    assert then is not None
-    assert (then.create_index, then.modify_index, then.create_time) == (1, 2, made_ns)
-    assert (then.state, then.host_path, then.modify_time) == ("ready", "/x", m.now_ns)
+    updated = m.state.host_volume("default", "v1")
+    assert updated is not None
+    assert (updated.create_index, updated.modify_index, updated.create_time) == (1, 2, created_ns)
+    assert (updated.state, updated.host_path, updated.modify_time) == ("ready", "/x", m.now_ns)
     assert m.state.table_index("host_volumes") == 2
 
 
@@ -122,8 +122,8 @@ def test_a_volume_follows_its_node() -> None:
     index = m.index
     m.run(c.NodeRegister(node=holder(data="v1", logs="v2")))
     assert m.state.table_index("host_volumes") == index
-    for away in ("down", "disconnected"):
-        m.run(c.NodeStatus(node_id="n1", status=away))
+    for status in ("down", "disconnected"):
+        m.run(c.NodeStatus(node_id="n1", status=status))
         assert [state for state, _ in states()] == ["unavailable", "unavailable"]
         m.run(c.NodeStatus(node_id="n1", status="ready"))
         assert states() == [("ready", "/volumes/v1"), ("ready", "/volumes/v2")]
@@ -283,8 +283,8 @@ def test_group_never_claims_a_volume_twice(steps: list[tuple[str, int, int]]) ->
             )
             m.run(c.PlanResults(plans=[plan(placed, job_id="db", version=version)]))
         elif kind == "end" and allocs:
-            ended = alloc(allocs[pick % len(allocs)].id, "db", client_status="failed")
-            m.run(c.AllocClientUpdate(allocs=[ended]))
+            finished = alloc(allocs[pick % len(allocs)].id, "db", client_status="failed")
+            m.run(c.AllocClientUpdate(allocs=[finished]))
         elif kind == "purge" and m.state.job("default", "db") is not None:
             m.run(c.JobDeregister(namespace="default", job_id="db", purge=True))
             assert claims(m) == []

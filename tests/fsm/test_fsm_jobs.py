@@ -91,9 +91,9 @@ def test_the_evaluation_of_a_registration_learns_the_job_modify_index() -> None:
     ) == (1, 1, 1)
     assert stored_evaluation.create_time == stored_evaluation.modify_time == m.now_ns
     m.run(JobRegister(job=job(), evaluation=evaluation("e2")))
-    again = m.state.eval("e2")
-    assert again is not None
-    assert again.job_modify_index == 1
+    updated = m.state.eval("e2")
+    assert updated is not None
+    assert updated.job_modify_index == 1
 
 
 def test_unchanged_job_only_advances_the_modify_index() -> None:

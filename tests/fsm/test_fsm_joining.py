@@ -16,18 +16,18 @@ from nomadpy.state.tables import joining
 from tests.support.fsm.fsm_samples import SECOND, START_NS, Machine
 
 
-def token(**more: object) -> JoinToken:
+def token(**kwargs: object) -> JoinToken:
     fields: dict[str, object] = {
         "id": "j1",
         "role": "client",
         "secret_hash": "digest",
         "expires_ns": START_NS + 60 * SECOND,
     }
-    return JoinToken(**{**fields, **more})  # type: ignore[arg-type]
+    return JoinToken(**{**fields, **kwargs})  # type: ignore[arg-type]
 
 
-def ca_root_key(certificate: bytes = b"one", **more: bytes) -> RootKey:
-    return RootKey(key_id="a1", ca_certificate_pem=certificate, **more)
+def ca_root_key(certificate: bytes = b"one", **kwargs: bytes) -> RootKey:
+    return RootKey(key_id="a1", ca_certificate_pem=certificate, **kwargs)
 
 
 def joined(m: Machine, machine: str = "m1", role: str = "client") -> str:
@@ -55,13 +55,13 @@ def test_limited_token_readmits_only_the_same_machine() -> None:
 
 
 @pytest.mark.parametrize(
-    ("role", "wanted", "refused"),
+    ("role", "requested", "rejected"),
     [("client", "client", False), ("client", "server", True), ("server", "client", False), ("server", "server", False)],
 )  # fmt: skip
-def test_only_a_server_token_admits_a_server(role: str, wanted: str, refused: bool) -> None:
+def test_only_a_server_token_admits_a_server(role: str, requested: str, rejected: bool) -> None:
     m = Machine()
     m.run(c.JoinTokenUpsert(token=token(role=role)))
-    assert bool(joined(m, role=wanted)) == refused
+    assert bool(joined(m, role=requested)) == rejected
 
 
 def test_deleted_token_is_rejected() -> None:

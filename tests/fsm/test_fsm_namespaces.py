@@ -90,8 +90,8 @@ def test_a_namespace_stays_until_the_last_allocation_of_a_purged_job_has_exited(
 
 
 def test_the_default_namespace_and_unknown_ones_are_not_deleted(m: Machine) -> None:
-    refused = m.apply_rejected(NamespaceDelete(names=["default"]))
-    assert (refused.message, refused.status) == ("can not delete default namespace", 500)
+    rejection = m.apply_rejected(NamespaceDelete(names=["default"]))
+    assert (rejection.message, rejection.status) == ("can not delete default namespace", 500)
     assert m.apply_rejected(NamespaceDelete(names=["team-a", "none"])).status == 404
 
 

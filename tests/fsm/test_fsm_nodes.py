@@ -198,13 +198,13 @@ def test_a_second_drain_is_a_new_one_but_a_changed_drain_is_not() -> None:
     assert changed is not None
     assert (changed.started_at, changed.meta) == (first.started_at, {"a": "1"})
     m.run(NodeDrain(node_id="n1", drain=None, mark_eligible=True))
-    ended = stored(m).last_drain
-    assert ended is not None
-    assert ended.status == "canceled"
+    finished = stored(m).last_drain
+    assert finished is not None
+    assert finished.status == "canceled"
     m.run(NodeDrain(node_id="n1", drain=DrainStrategy()))
-    again = stored(m).last_drain
-    assert again is not None
-    assert (again.started_at, again.meta) == (gotime.from_ns(m.now_ns), None)
+    updated = stored(m).last_drain
+    assert updated is not None
+    assert (updated.started_at, updated.meta) == (gotime.from_ns(m.now_ns), None)
 
 
 def test_a_draining_node_cannot_be_made_eligible() -> None:

@@ -327,10 +327,12 @@ def test_a_report_changes_only_what_the_client_owns() -> None:
     assert m.state.alloc("collected") is None
 
 
-@pytest.mark.parametrize("ended", ["complete", "failed", "lost"])
-def test_terminal_status_is_final(ended: str) -> None:
+@pytest.mark.parametrize("finished", ["complete", "failed", "lost"])
+def test_terminal_status_is_final(finished: str) -> None:
     m = placed()
-    m.run(AllocClientUpdate(allocs=[alloc("a1", client_status=ended, client_description="ended")]))
+    m.run(
+        AllocClientUpdate(allocs=[alloc("a1", client_status=finished, client_description="ended")])
+    )
     states = {"task": TaskState(state="dead")}
     m.run(
         AllocClientUpdate(
@@ -340,7 +342,7 @@ def test_terminal_status_is_final(ended: str) -> None:
         )
     )
     stored_alloc = stored(m)
-    assert (stored_alloc.client_status, stored_alloc.client_description) == (ended, "ended")
+    assert (stored_alloc.client_status, stored_alloc.client_description) == (finished, "ended")
     assert stored_alloc.task_states == states
 
 
@@ -452,9 +454,9 @@ def test_plan_update_keeps_concurrent_deployment_counts() -> None:
     assert (after.create_index, after.modify_index) == (before.create_index, m.index)
     m.run(DeploymentUpdate(deployment_id="d1", status="failed", description="over"))
     m.run(PlanResults(plans=[plan(deployment=deployment())]))
-    ended = m.state.deployment("d1")
-    assert ended is not None
-    assert (ended.status, ended.status_description) == ("failed", "over")
+    finished = m.state.deployment("d1")
+    assert finished is not None
+    assert (finished.status, finished.status_description) == ("failed", "over")
 
 
 def test_an_allocation_that_joins_another_deployment_counts_there_as_placed() -> None:

@@ -470,8 +470,8 @@ def test_serialization_preserves_job_sharing(
     ids = [a.id for a in state.allocs()]
     for alloc_id in ids:
         for other in ids:
-            together = _job_of(state, alloc_id) is _job_of(state, other)
-            assert (_job_of(restored, alloc_id) is _job_of(restored, other)) == together
+            same_job = _job_of(state, alloc_id) is _job_of(state, other)
+            assert (_job_of(restored, alloc_id) is _job_of(restored, other)) == same_job
 
 
 def _job_of(state: Snapshot, alloc_id: str) -> Job | None:

@@ -52,8 +52,8 @@ def m() -> Machine:
     machine.run(NodeRegister(node=node()))
     machine.run(quota())
     machine.run(NamespaceUpsert(namespaces=[Namespace(name=n, quota="small") for n in NAMESPACES]))
-    for place in NAMESPACES:
-        machine.run(JobRegister(job=job(namespace=place)))
+    for namespace in NAMESPACES:
+        machine.run(JobRegister(job=job(namespace=namespace)))
     return machine
 
 
@@ -66,20 +66,20 @@ def make_resources(cpu: int, memory: int = 0) -> AllocatedResources:
     return AllocatedResources(tasks={"task": task})
 
 
-def placement_plan(*allocs: Allocation, place: str = "default", **more: object) -> Plan:
-    reference = JobRef(namespace=place, job_id="web", version=0)
-    return plan(*allocs, **{"job": reference, **more})
+def placement_plan(*allocs: Allocation, namespace: str = "default", **kwargs: object) -> Plan:
+    reference = JobRef(namespace=namespace, job_id="web", version=0)
+    return plan(*allocs, **{"job": reference, **kwargs})
 
 
-def make_alloc(alloc_id: str, cpu: int, place: str = "default") -> Allocation:
-    return alloc(alloc_id, namespace=place, allocated_resources=make_resources(cpu))
+def make_alloc(alloc_id: str, cpu: int, namespace: str = "default") -> Allocation:
+    return alloc(alloc_id, namespace=namespace, allocated_resources=make_resources(cpu))
 
 
 def test_of_two_plans_in_one_entry_that_share_a_quota_the_second_is_omitted(m: Machine) -> None:
     m.run(quota(cpu=1000))
     first, second = (
         placement_plan(make_alloc("a1", 600)),
-        placement_plan(make_alloc("a2", 600, "other"), place="other"),
+        placement_plan(make_alloc("a2", 600, "other"), namespace="other"),
     )
     assert m.run(PlanResults(plans=[first, second])) == [
         "",
@@ -116,8 +116,8 @@ def test_variables_count_with_their_size_in_the_log(m: Machine) -> None:
         return VariableSet(namespace=place, path=path, sealed=Sealed("k", b"n" * 12, b"x" * size))
 
     m.run(write("a", MIB - 10))
-    refused = m.apply_rejected(write("b", 11, "other"))
-    assert refused.message == (
+    rejection = m.apply_rejected(write("b", 11, "other"))
+    assert rejection.message == (
         'variable "b" does not fit into quota "small" of namespace "other": '
         "variables exhausted (1.01 needed > 1 limit, 0.99 used)"
     )
@@ -130,8 +130,8 @@ def test_variables_count_with_their_size_in_the_log(m: Machine) -> None:
 def test_a_host_volume_needs_a_size_where_a_quota_limits_them(m: Machine) -> None:
     m.run(quota(storage=QuotaStorage(host_volumes_mb=10)))
 
-    def volume(name: str, **more: object) -> HostVolumeUpsert:
-        volume = HostVolume(namespace="default", id=name, name=name, node_id="n1", **more)
+    def volume(name: str, **kwargs: object) -> HostVolumeUpsert:
+        volume = HostVolume(namespace="default", id=name, name=name, node_id="n1", **kwargs)
         return HostVolumeUpsert(volumes=[volume])
 
     assert "has no size" in m.apply_rejected(volume("a")).message
@@ -157,16 +157,16 @@ def test_no_entry_takes_a_quota_further_beyond_a_limit(m: Machine, seed: int) ->
     """Mix unchecked plans, stops, exits, quota changes and namespace changes."""
     rng = random.Random(seed)
     known: list[str] = []
-    refused = 0
+    rejected = 0
     for number in range(150):
         before = m.state.use_of_quota("small")
         roll = rng.random()
         if roll < 0.6:
-            place = rng.choice(NAMESPACES)
+            namespace = rng.choice(NAMESPACES)
             new = [
                 alloc(
                     f"a{number}-{k}",
-                    namespace=place,
+                    namespace=namespace,
                     allocated_resources=make_resources(rng.randrange(400), rng.randrange(300)),
                 )
                 for k in range(rng.randrange(1, 4))
@@ -176,16 +176,16 @@ def test_no_entry_takes_a_quota_further_beyond_a_limit(m: Machine, seed: int) ->
                     existing, job=None, allocated_resources=make_resources(rng.randrange(600))
                 )
                 for existing in map(m.state.alloc, rng.sample(known, min(2, len(known))))
-                if existing is not None and existing.namespace == place
+                if existing is not None and existing.namespace == namespace
             ]
             stops = [
                 AllocStop(alloc_id=name, node_id="n1", desired_status=rng.choice(["stop", "evict"]))
                 for name in rng.sample(known, min(2, len(known)))
             ]
             (reason,) = m.run(
-                PlanResults(plans=[placement_plan(*new, *again, place=place, stops=stops)])
+                PlanResults(plans=[placement_plan(*new, *again, namespace=namespace, stops=stops)])
             )
-            refused += bool(reason)
+            rejected += bool(reason)
             known += [] if reason else [placed.id for placed in new]
         elif roll < 0.8 and known:
             name = rng.choice(known)
@@ -201,8 +201,8 @@ def test_no_entry_takes_a_quota_further_beyond_a_limit(m: Machine, seed: int) ->
         stored = m.state.quota("small")
         assert stored is not None
         for limit in limits(stored):
-            taken = after.get(limit.name, 0)
-            assert taken <= max(limit.most, before.get(limit.name, 0)), (number, limit)
+            used = after.get(limit.name, 0)
+            assert used <= max(limit.most, before.get(limit.name, 0)), (number, limit)
         live = [
             a
             for a in m.state.allocs()
@@ -210,4 +210,4 @@ def test_no_entry_takes_a_quota_further_beyond_a_limit(m: Machine, seed: int) ->
         ]
         members = {namespace.name for namespace in m.state.namespaces_of_quota("small")}
         assert after.get("allocations", 0) == sum(a.namespace in members for a in live)
-    assert refused > 3
+    assert rejected > 3

@@ -22,13 +22,13 @@ from nomadpy.state.tables.services import mark_of
 from tests.support.fsm.fsm_samples import Machine, alloc, job, node, plan
 
 
-def service(name: str, **more: object) -> ServiceRegistration:
-    fields = {"id": f"_{name}", "service_name": name, "address": "10.0.0.1", "port": 80, **more}
+def service(name: str, **kwargs: object) -> ServiceRegistration:
+    fields = {"id": f"_{name}", "service_name": name, "address": "10.0.0.1", "port": 80, **kwargs}
     return ServiceRegistration(**fields)  # type: ignore[arg-type]
 
 
-def report(*, whole: bool = False, **services: list[ServiceRegistration]) -> ServiceReport:
-    return ServiceReport(node_id="n1", services=services, whole=whole)
+def report(*, full: bool = False, **services: list[ServiceRegistration]) -> ServiceReport:
+    return ServiceReport(node_id="n1", services=services, whole=full)
 
 
 @pytest.fixture
@@ -76,7 +76,7 @@ def test_a_report_replaces_what_the_allocation_had(m: Machine) -> None:
 
 def test_full_report_removes_omitted_registrations(m: Machine) -> None:
     m.run(report(a1=[service("web")], a2=[service("db")]))
-    m.run(report(a2=[service("db")], whole=True))
+    m.run(report(a2=[service("db")], full=True))
     assert names(m) == ["db"]
 
 

@@ -51,13 +51,13 @@ class Vars:
     def _run(self, command: Any) -> Written:
         return msgspec.convert(self.m.run(command), Written)
 
-    def set(self, text: str = "one", **more: Any) -> Written:
-        return self._run(VariableSet(namespace="default", path="p", sealed=sealed(text), **more))
+    def set(self, text: str = "one", **kwargs: Any) -> Written:
+        return self._run(VariableSet(namespace="default", path="p", sealed=sealed(text), **kwargs))
 
-    def delete(self, **more: Any) -> Written:
-        return self._run(VariableDelete(namespace="default", path="p", **more))
+    def delete(self, **kwargs: Any) -> Written:
+        return self._run(VariableDelete(namespace="default", path="p", **kwargs))
 
-    def lock(self, lock_id: str, text: str = "one", delay: int = 5, **more: Any) -> Written:
+    def lock(self, lock_id: str, text: str = "one", delay: int = 5, **kwargs: Any) -> Written:
         return self._run(
             VariableLock(
                 namespace="default",
@@ -66,7 +66,7 @@ class Vars:
                 lock_id=lock_id,
                 ttl=10,
                 delay=delay,
-                **more,
+                **kwargs,
             )
         )
 
@@ -94,8 +94,8 @@ def test_cas_succeeds_only_at_the_given_index() -> None:
     assert v.set(cas=5).conflict == "cas"
     assert v.row is None
     assert v.set(cas=0).conflict == ""
-    refused = v.set("two", cas=0)
-    assert (refused.conflict, refused.modify_index) == ("cas", 3)
+    rejected = v.set("two", cas=0)
+    assert (rejected.conflict, rejected.modify_index) == ("cas", 3)
     assert v.set("two", cas=3).modify_index == 5
     assert v.delete(cas=3).conflict == "cas"
     assert v.delete(cas=5).conflict == ""
@@ -117,16 +117,16 @@ def test_a_rejected_write_changes_nothing_but_the_index() -> None:
 
 def test_lock_is_exclusive() -> None:
     v = Vars()
-    taken = v.lock("l1")
-    assert taken.lock == HeldLock(id="l1", ttl=10, delay=5)
+    acquired = v.lock("l1")
+    assert acquired.lock == HeldLock(id="l1", ttl=10, delay=5)
     assert v.lock("l2").conflict == "lock"
     assert v.lock("l2", held_id="other").conflict == "lock"
     assert v.set("two").conflict == "lock"
     assert v.set("two", lock_id="l2").conflict == "lock"
     assert v.delete().conflict == "lock"
-    assert v.lock_state == taken.lock
-    refused = v.set("two", cas=1)
-    assert refused.conflict == "cas"  # the index is checked first
+    assert v.lock_state == acquired.lock
+    rejected = v.set("two", cas=1)
+    assert rejected.conflict == "cas"  # the index is checked first
     assert [w.path for w in v.m.state.locked_variables()] == ["p"]
 
 
@@ -134,8 +134,8 @@ def test_holder_can_write_and_reacquire() -> None:
     v = Vars()
     v.lock("l1")
     assert v.set("two", lock_id="l1").lock == HeldLock(id="l1", ttl=10, delay=5)
-    again = v.lock("l9", "three", held_id="l1")
-    assert (again.conflict, again.lock) == ("", HeldLock(id="l1", ttl=10, delay=5))
+    reacquired = v.lock("l9", "three", held_id="l1")
+    assert (reacquired.conflict, reacquired.lock) == ("", HeldLock(id="l1", ttl=10, delay=5))
     assert v.row is not None
     assert v.row.sealed.data == b"three"
 
@@ -156,12 +156,12 @@ def test_taking_a_lock_may_keep_the_items() -> None:
 
 def test_release_needs_the_lock_id_and_updates_the_index_but_not_the_time() -> None:
     v = Vars()
-    taken = v.lock("l1")
+    acquired = v.lock("l1")
     assert v.unlock("l2", "released").conflict == "lock"
     freed = v.unlock("l1", "released")
     assert (freed.conflict, freed.lock) == ("", None)
-    assert freed.modify_index > taken.modify_index
-    assert freed.modify_time == taken.modify_time
+    assert freed.modify_index > acquired.modify_index
+    assert freed.modify_time == acquired.modify_time
     assert v.unlock("l1", "released").conflict == "lock"
     assert v.m.state.locked_variables() == []
     # A caller that still sends the ID is relying on an ended lease.
@@ -283,8 +283,8 @@ def test_a_repeated_acquisition_gives_the_first_ones_lock() -> None:
         namespace="default", path="p", sealed=sealed(), lock_id="l1", ttl=10, delay=5
     )
     first = v.m.run(command, request_id="same")
-    again = v.m.run(msgspec.structs.replace(command, lock_id="l2"), request_id="same")
-    assert first == again
+    retried = v.m.run(msgspec.structs.replace(command, lock_id="l2"), request_id="same")
+    assert first == retried
     restored = StateMachine(StateStore())
     restored.restore(v.m.machine.snapshot()())
     assert restored.checksum() == v.m.machine.checksum()

@@ -102,7 +102,7 @@ def test_names_and_values_have_positions() -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "place", "what", "hint"),
+    ("text", "location", "what", "hint"),
     [
         (
             "server {\n  enabled =\n}",
@@ -128,13 +128,13 @@ def test_names_and_values_have_positions() -> None:
     ],
 )
 def test_error_shows_position_line_caret_and_hint(
-    text: str, place: str, what: str, hint: str
+    text: str, location: str, what: str, hint: str
 ) -> None:
-    with pytest.raises(HclError) as refused:
+    with pytest.raises(HclError) as caught:
         read(text, name="server.hcl")
-    first, source_line, caret = refused.value.message.split("\n")
-    assert first.startswith(f"server.hcl:{place}: {what}")
-    line, column = (int(part) for part in place.split(","))
+    first, source_line, caret = caught.value.message.split("\n")
+    assert first.startswith(f"server.hcl:{location}: {what}")
+    line, column = (int(part) for part in location.split(","))
     assert text.split("\n")[line - 1] in source_line
     assert caret.index("^") - caret.index("|") - 2 == column - 1
     assert hint in first
@@ -193,8 +193,8 @@ def test_any_text_gives_a_tree_or_an_error_with_a_position(text: str) -> None:
     try:
         read(text)
     except HclError as refused:
-        place = refused.message.split(": ")[0].removeprefix("input.hcl:")
-        line, _, column = place.partition(",")
+        location = refused.message.split(": ")[0].removeprefix("input.hcl:")
+        line, _, column = location.partition(",")
         assert 1 <= int(line) <= text.count("\n") + 1
         assert int(column) >= 1
 

@@ -44,9 +44,9 @@ def test_an_expression_has_the_recorded_result(line: str) -> None:
     known = {"local": evaluate(LOCALS), "var": {}}
     text = f"jsonencode({text})"
     if "error" in case:
-        wanted = re.search(r": ([^;]*);", case["error"])
-        assert wanted is not None
-        assert fault(text, **known).summary == wanted[1]
+        expected = re.search(r": ([^;]*);", case["error"])
+        assert expected is not None
+        assert fault(text, **known).summary == expected[1]
     else:
         assert json.loads(str(evaluate(text, **known))) == case["result"]
 

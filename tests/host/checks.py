@@ -64,10 +64,10 @@ def data(alloc):
     return f"{ALLOCS}/{alloc['ID']}/alloc/data"
 
 
-def task_logs(guest, found):
+def task_logs(guest, allocs):
     """What each group's task has logged."""
-    lines = guest.run("; ".join(f"echo : $(cat {data(a)}/life)" for a in found.values()))
-    return {name: line.split()[1:] for name, line in zip(found, lines.splitlines(), strict=True)}
+    lines = guest.run("; ".join(f"echo : $(cat {data(a)}/life)" for a in allocs.values()))
+    return {name: line.split()[1:] for name, line in zip(allocs, lines.splitlines(), strict=True)}
 
 
 def start_work(guest, name, drivers=DRIVERS):
@@ -77,28 +77,28 @@ def start_work(guest, name, drivers=DRIVERS):
     return running
 
 
-def wait_for_logs(guest, found, expected):
+def wait_for_logs(guest, allocs, expected):
     """Wait until the tasks have logged exactly this; anything else fails immediately."""
     wanted = {name: text.split() for name, text in expected.items()}
 
     def check():
-        now = task_logs(guest, found)
-        assert now == {name: wanted[name][: len(life)] for name, life in now.items()}
+        now = task_logs(guest, allocs)
+        assert now == {name: wanted[name][: len(entries)] for name, entries in now.items()}
         return now == wanted
 
     guest.until(check, f"the tasks have logged {expected}")
 
 
-def release(guest, found):
+def release(guest, allocs):
     # Writing to the FIFO of a task that has died would block forever.
-    guest.run("; ".join(f"echo | timeout 120 tee {data(alloc)}/go" for alloc in found.values()))
+    guest.run("; ".join(f"echo | timeout 120 tee {data(alloc)}/go" for alloc in allocs.values()))
 
 
-def finish_without_agent(guest, found):
+def finish_without_agent(guest, allocs):
     guest.run("systemctl stop nomadpy")
-    release(guest, found)
-    wait_for_logs(guest, found, dict.fromkeys(found, "start finished"))
-    ids = "|".join(alloc["ID"] for alloc in found.values())
+    release(guest, allocs)
+    wait_for_logs(guest, allocs, dict.fromkeys(allocs, "start finished"))
+    ids = "|".join(alloc["ID"] for alloc in allocs.values())
     guest.until(
         lambda: guest.run(f"! docker ps | grep -E '{ids}' && echo exited"), "its container exits"
     )
@@ -360,11 +360,11 @@ def test_uninstalling_leaves_nothing_behind(guest):
         " /var/lib/nomadpy; systemctl daemon-reload"
     )
     # Leave out kernel threads, the children of PID 2: an idle worker keeps the name of the last device that it served.
-    left = guest.run(
+    leftovers = guest.run(
         "ps -N --ppid 2 -o args; ip -br link; iptables-save; cat /proc/mounts; docker ps -a;"
         "systemctl list-units --type=service,scope,slice,mount; ls /run /run/systemd/system /var/lib/cni/networks;"
         "ls /sys/fs/cgroup/nomad.slice || true"
     )
     words = ("nomad", "NOMAD", "CNI", "veth", "httpd", "supervisors", jobs.IMAGE)
-    lines = [line for line in left.splitlines() if "ps -N --ppid 2" not in line]
+    lines = [line for line in leftovers.splitlines() if "ps -N --ppid 2" not in line]
     assert [line for line in lines if any(word in line for word in words)] == []

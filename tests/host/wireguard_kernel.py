@@ -62,13 +62,13 @@ def entered(name):
 
 
 class Host:
-    def __init__(self, name, number, address, folder):
+    def __init__(self, name, number, address, directory):
         self.name, self.key = name, keys.generate(SystemEntropy(), 0)
         endpoint = Endpoint(address=address, public_key=self.key.public)
         self.row = NodeSubnet(subnet=f"10.160.{number}.0/24", node_id=name, endpoint=endpoint)
         config = ClusterNetwork(enabled=True, isolate_namespaces=True)
         self.member = Member(config=config, subnet=self.row.subnet, tunnels=(WIREGUARD,), mtu=1420)
-        self.kernel, self.policy = Kernel(folder, Firewall(folder)), PolicyKernel()
+        self.kernel, self.policy = Kernel(directory, Firewall(directory)), PolicyKernel()
         self.task = f"10.160.{number}.2"
         self.port = Port(alloc_id=name, address=self.task, interface="veth", mac="02:0:0:0:0:2")
 
@@ -132,10 +132,10 @@ def source_seen(source, target, address="", wait_s=120):
     return ""
 
 
-def check(folder):
+def check(directory):
     hosts = public, private = (
-        Host("public", 0, "192.0.2.1", folder),
-        Host("private", 1, "192.168.0.2", folder),
+        Host("public", 0, "192.0.2.1", directory),
+        Host("private", 1, "192.168.0.2", directory),
     )
     for host in hosts:
         host.configure(hosts)
@@ -169,8 +169,8 @@ if __name__ == "__main__":
     try:
         script = "".join(f"ip netns add {name}\n" for name in NAMESPACES) + TOPOLOGY
         subprocess.run(["sh", "-ec", script], check=True)
-        with tempfile.TemporaryDirectory() as folder:
-            check(folder)
+        with tempfile.TemporaryDirectory() as directory:
+            check(directory)
     finally:
         for name in NAMESPACES:
             if os.path.exists(f"/run/netns/{name}"):

@@ -118,7 +118,7 @@ def test_services_have_the_dns_records_of_kubernetes(spec, name, expected):
         namespace="default", name=block.name, virtual_address="10.159.0.1", instances=instances
     )
     entry = Directory([registered]).find("cluster", (*name.split("."), "default", "svc"), "")
-    assert (entry and [place[:2] for place in entry.places]) == expected
+    assert (entry and [location[:2] for location in entry.places]) == expected
 
 
 @given(st.lists(st.sampled_from(["tcp/", "udp/", "=", "0", "80", "99999", " ", "-j", "\n"])))

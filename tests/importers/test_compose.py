@@ -14,20 +14,20 @@ from nomadpy.runtime.errors import InvalidRequestError
 from tests.support.import_samples import Imported, imported, sample
 
 
-def service(fields: str, **more: Any) -> Imported:
-    return imported("compose", f"services:\n  a: {{image: i, {fields}}}", **more)
+def service(fields: str, **kwargs: Any) -> Imported:
+    return imported("compose", f"services:\n  a: {{image: i, {fields}}}", **kwargs)
 
 
-def published(found: Imported) -> list[tuple[int, str, bool]]:
+def published(result: Imported) -> list[tuple[int, str, bool]]:
     return [
         (service.proxy.port, service.port_label, service.proxy.publish)
-        for service in found.group().services
+        for service in result.group().services
         if service.proxy
     ]
 
 
 @pytest.mark.parametrize(
-    ("written", "meant"),
+    ("written", "expected"),
     [
         ("$SET/${SET}", "x/x"),
         ("${EMPTY:-a}${EMPTY-b}${UNSET-c}", "ac"),
@@ -37,10 +37,10 @@ def published(found: Imported) -> list[tuple[int, str, bool]]:
         ("$DOTENV", "from x"),
     ],
 )
-def test_variables_are_replaced(written: str, meant: str) -> None:
+def test_variables_are_replaced(written: str, expected: str) -> None:
     files = {".env": "SET=loses\nDOTENV=from $SET"}
     assert service(f"environment: {{V: '{written}'}}", files=files, SET="x", EMPTY="").env() == {
-        "V": meant
+        "V": expected
     }
 
 
@@ -73,7 +73,7 @@ def test_any_env_file_is_parsed_or_rejected(text: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("ports", "wanted"),
+    ("ports", "expected"),
     [
         ("22:22", [(22, "p22", True)]),
         ("'${PORT}:${PORT}'", [(5672, "p5672", True)]),
@@ -84,8 +84,8 @@ def test_any_env_file_is_parsed_or_rejected(text: str) -> None:
         ("80, {target: 81, published: 81, mode: host}", []),
     ],
 )
-def test_ports_are_published(ports: str, wanted: list[object]) -> None:
-    assert published(service(f"ports: [{ports}]", files={".env": "PORT=5672"})) == wanted
+def test_ports_are_published(ports: str, expected: list[object]) -> None:
+    assert published(service(f"ports: [{ports}]", files={".env": "PORT=5672"})) == expected
 
 
 def test_ports_that_no_service_lists_are_found_in_images_and_settings() -> None:
@@ -192,13 +192,13 @@ def test_an_external_volume_may_have_its_name_in_the_older_form() -> None:
     assert list(imported("compose", text).group().volumes) == ["kept"]
 
 
-def overridden(earlier: str, later: str, **more: Any) -> Imported:
+def overridden(earlier: str, later: str, **kwargs: Any) -> Imported:
     first = f"services: {{a: {{image: i, mem_limit: 64m, {earlier}}}}}"
-    return imported("compose", first, f"services: {{a: {{{later}}}}}", **more)
+    return imported("compose", first, f"services: {{a: {{{later}}}}}", **kwargs)
 
 
-def config(found: Imported) -> Any:
-    return found.group().tasks[0].config
+def config(result: Imported) -> Any:
+    return result.group().tasks[0].config
 
 
 def test_a_volume_that_is_replaced_need_not_be_declared() -> None:

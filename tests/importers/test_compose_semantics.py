@@ -25,14 +25,14 @@ def service(fields, more="", **options):
     return project(f"services:\n  a: {{image: i, {fields}}}\n  {more}", **options)
 
 
-def report(found):
-    return "\n".join(map(str, found.report))
+def report(result):
+    return "\n".join(map(str, result.report))
 
 
-def routes(found):
+def routes(result):
     return [
         (service.port_label, service.ingress)
-        for service in found.group().services
+        for service in result.group().services
         if service.ingress
     ]
 
@@ -209,12 +209,12 @@ def test_the_error_for_forbidden_options_has_the_settings_that_allow_them():
     fields = "cap_add: [NET_ADMIN, CHOWN], volumes: ['/srv:/srv'], devices: ['/dev/fuse']"
     result = service(fields)
     assert "needs net_admin in allow_caps" in report(result)
-    wanted = [("s-a", list(needs_of(result.group().tasks[0].config)))]
-    error = unmet(wanted, [{CAPS: "chown"}, {CAPS: "chown", VOLUMES: "true"}])
+    expected = [("s-a", list(needs_of(result.group().tasks[0].config)))]
+    error = unmet(expected, [{CAPS: "chown"}, {CAPS: "chown", VOLUMES: "true"}])
     assert 'allow_privileged = true\n      allow_caps = ["chown", "net_admin"]\n    }' in error
-    assert 'allowed_paths = ["/srv"]' in unmet(wanted, [{CAPS: "all"}])
+    assert 'allowed_paths = ["/srv"]' in unmet(expected, [{CAPS: "all"}])
     allowing = {CAPS: "all", VOLUMES: "true", "driver.docker.privileged.enabled": "true"}
-    assert not unmet(wanted, [{CAPS: ""}, allowing])
+    assert not unmet(expected, [{CAPS: ""}, allowing])
 
 
 def test_an_override_file_can_replace_and_remove_settings():

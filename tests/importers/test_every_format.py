@@ -106,8 +106,8 @@ def test_a_sample_means_the_same_however_it_is_saved(name: str) -> None:
     if name.endswith(".json"):
         quoted = json.loads(text, parse_int=str, parse_float=str)
         variants.append(json.dumps(quoted, indent="\t").encode("utf-16-be"))
-    wanted = sample(name).stack
-    assert [sample(name, variant).stack for variant in variants] == [wanted] * len(variants)
+    expected = sample(name).stack
+    assert [sample(name, variant).stack for variant in variants] == [expected] * len(variants)
     if not text.isascii():
         with pytest.raises(InvalidRequestError, match=r"at line \d+.*save it as UTF-8"):
             sample(name, text.encode("cp1252"))

@@ -20,9 +20,9 @@ def command_of(config: dict[str, Any]) -> tuple[list[str] | None, int]:
     return (args, 0) if entrypoint == [""] else (entrypoint, len(args))
 
 
-def summarize(found: Imported) -> list[str]:
+def summarize(result: Imported) -> list[str]:
     """Summarize the commands, counts and resources."""
-    jobs = [found.job(at) for at in range(len(found.stack.jobs))]
+    jobs = [result.job(at) for at in range(len(result.stack.jobs))]
     return sorted(
         f"{job.type} {group.count} {task.resources.cpu} {task.resources.memory_mb} {task.user} "
         f"{[task.config.get(key) for key in ('image', 'memory_hard_limit')]} "
@@ -80,9 +80,9 @@ def test_a_job_file_is_exported_without_a_cluster(capsys: pytest.CaptureFixture[
     assert (deployment["kind"], deployment["spec"]["replicas"]) == ("Deployment", 2)
 
 
-def exported(target: str, found: Imported) -> tuple[list[Any], str]:
+def exported(target: str, result: Imported) -> tuple[list[Any], str]:
     """The documents and the report."""
-    text, report = export(target, [job.job for job in found.stack.jobs])
+    text, report = export(target, [job.job for job in result.stack.jobs])
     return list(yaml.safe_load_all(text)), str(report)
 
 

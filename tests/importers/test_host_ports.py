@@ -37,7 +37,7 @@ def ecs(*host_ports: int) -> Imported:
 
 @pytest.mark.parametrize("read", [marathon, compose, kubernetes, ecs])
 @pytest.mark.parametrize(
-    ("host_ports", "kept", "remarks"),
+    ("host_ports", "kept", "notes"),
     [
         (
             (8080, 8081),
@@ -50,9 +50,9 @@ def ecs(*host_ports: int) -> Imported:
     ],
 )
 def test_host_port_is_kept_or_reported(
-    read: Callable[..., Imported], host_ports: tuple[int, ...], kept: int, remarks: list[str]
+    read: Callable[..., Imported], host_ports: tuple[int, ...], kept: int, notes: list[str]
 ) -> None:
     result = read(*host_ports)
     ports = result.group().networks[0].reserved_ports or []
     assert [(port.value, port.to) for port in ports] == [(kept, 80)]
-    assert [row.reason for row in result.report if "replaces" in row.reason] == remarks
+    assert [row.reason for row in result.report if "replaces" in row.reason] == notes

@@ -28,12 +28,12 @@ def k8s(*objects):
     return imported("kubernetes", json.dumps({"kind": "List", "items": objects}, indent=1))
 
 
-def group_of(found, name):
-    return found.group([job.id for job in found.stack.jobs].index(name))
+def group_of(result, name):
+    return result.group([job.id for job in result.stack.jobs].index(name))
 
 
-def reasons(found):
-    return " | ".join(row.reason for row in found.report)
+def reasons(result):
+    return " | ".join(row.reason for row in result.report)
 
 
 def test_probes_expand_literal_variables_and_read_zero_as_the_default():
@@ -87,8 +87,8 @@ def ingress(annotations=None, **path):
     return obj("Ingress", "i", {"annotations": annotations or {}}, spec=spec)
 
 
-def routes(found):
-    return [service.ingress for service in found.group().services if service.ingress]
+def routes(result):
+    return [service.ingress for service in result.group().services if service.ingress]
 
 
 def test_an_ingress_becomes_a_route():
@@ -121,8 +121,11 @@ def test_network_policies_are_combined_for_addresses_and_service_names():
     def app(name):
         return {"matchLabels": {"app": name}}
 
-    elsewhere = {"matchLabels": {"kubernetes.io/metadata.name": "ops"}}
-    peers = [{"podSelector": app("web")}, {"namespaceSelector": elsewhere, "podSelector": app("m")}]
+    other_namespace = {"matchLabels": {"kubernetes.io/metadata.name": "ops"}}
+    peers = [
+        {"podSelector": app("web")},
+        {"namespaceSelector": other_namespace, "podSelector": app("m")},
+    ]
     block = {"ipBlock": {"cidr": "10.0.0.0/8", "except": ["10.128.0.0/9"]}}
     result = k8s(
         policy("deny"),

@@ -136,9 +136,9 @@ def test_containers_of_an_ecs_task_share_its_resources_and_keep_their_order() ->
     ],
 )
 def test_error_names_the_problem(name: str, old: str, new: str, message: str) -> None:
-    with pytest.raises(InvalidRequestError, match=message) as refused:
+    with pytest.raises(InvalidRequestError, match=message) as caught:
         changed(name, old, new)
-    assert "s3cret" not in refused.value.message
+    assert "s3cret" not in caught.value.message
 
 
 def test_an_app_waits_for_a_dependency_that_is_not_in_the_files() -> None:
@@ -160,9 +160,9 @@ def test_a_name_gives_one_job_however_its_accents_are_encoded(word: str) -> None
     assert changed("chronos/repeat.json", "Hourly", word).job().id == "cafe-report"
 
 
-def ecs_task(*containers: dict[str, object], **more: object) -> str:
+def ecs_task(*containers: dict[str, object], **kwargs: object) -> str:
     specs = [{"image": "i", "memory": 64, **container} for container in containers]
-    return json.dumps({"family": "w", "containerDefinitions": specs, **more})
+    return json.dumps({"family": "w", "containerDefinitions": specs, **kwargs})
 
 
 POD = "{apiVersion: v1, kind: Pod, metadata: {name: p}, spec: {containers: [{name: c, image: i, %s}], %s}}"
@@ -186,8 +186,8 @@ def test_capped_grace_period_is_reported(format_: str, text: str) -> None:
     "held", [{"revision": 4}, {"taskDefinitionArn": "arn:aws:ecs:r:1:task-definition/w:4"}]
 )
 def test_another_revision_of_a_task_definition_is_reported(held: dict[str, object]) -> None:
-    for wanted, missing in (("w:3", ["taskDefinition"]), ("w:4", []), ("w", [])):
-        service = json.dumps({"serviceName": "w", "taskDefinition": wanted})
+    for requested, missing in (("w:3", ["taskDefinition"]), ("w:4", []), ("w", [])):
+        service = json.dumps({"serviceName": "w", "taskDefinition": requested})
         assert imported("ecs", ecs_task({"name": "a"}, **held), service).missing == missing
 
 

@@ -49,12 +49,12 @@ NOW = SystemClock().now_ns()
 class Certificates:
     """Two CAs, and certificates of every kind."""
 
-    def __init__(self, folder: Path) -> None:
-        self.folder = folder
+    def __init__(self, directory: Path) -> None:
+        self.folder = directory
         self.cas = {}
         for name in ("ours", "foreign"):
-            (folder / name).mkdir()
-            self.cas[name] = write_ca(folder / name, now_ns=NOW)
+            (directory / name).mkdir()
+            self.cas[name] = write_ca(directory / name, now_ns=NOW)
 
     def make(
         self, role: str, *, ca: str = "ours", region: str = "global", days: float = 1
@@ -284,10 +284,10 @@ async def test_only_servers_can_use_raft_and_server_rpcs(
 
 
 @asynccontextmanager
-async def impostor(made: tuple[Path, Path, Path]) -> AsyncIterator[str]:
+async def impostor(tls_files: tuple[Path, Path, Path]) -> AsyncIterator[str]:
     """Pose as a server with a different certificate, and yield the address."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.load_cert_chain(made[1], made[2])
+    context.load_cert_chain(tls_files[1], tls_files[2])
     server = await asyncio.start_server(lambda r, w: None, "127.0.0.1", 0, ssl=context)
     try:
         yield f"127.0.0.1:{server.sockets[0].getsockname()[1]}"

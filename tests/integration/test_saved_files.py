@@ -76,7 +76,7 @@ def test_a_trace_from_a_spreadsheet_is_read_like_a_clean_one(text: str, save: Sa
 
 
 @pytest.mark.parametrize(
-    ("text", "said"),
+    ("text", "message"),
     [
         (HEADER + "64.000,512,2,P100", "line 2: cpu_milli is '64.000'"),
         (HEADER + "64,000,512,2,P100", "line 2 has more cells"),
@@ -85,6 +85,6 @@ def test_a_trace_from_a_spreadsheet_is_read_like_a_clean_one(text: str, save: Sa
         ("cpu,memory", "no header with the columns cpu_milli"),
     ],
 )
-def test_an_unclear_trace_is_rejected_with_the_cause(text: str, said: str, save: Save) -> None:
-    with pytest.raises(ConfigError, match=said):
+def test_an_unclear_trace_is_rejected_with_the_cause(text: str, message: str, save: Save) -> None:
+    with pytest.raises(ConfigError, match=message):
         shapes(f"openb:{save('nodes.csv', text)}", None)

@@ -24,7 +24,7 @@ def test_invalid_request_is_a_kit_failure_not_a_verdict(
 
 
 @pytest.mark.parametrize(
-    ("words", "told"),
+    ("words", "message"),
     [
         (["--time-limit", "-1"], "must be finite and not negative, got -1"),
         (["--time-limit", "nan"], "must be finite and not negative, got nan"),
@@ -45,10 +45,10 @@ def test_invalid_request_is_a_kit_failure_not_a_verdict(
     ],
 )
 def test_invalid_option_prints_an_error_and_no_verdict(
-    words: list[str], told: str, capsys: pytest.CaptureFixture[str], tmp_path: Path
+    words: list[str], message: str, capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:
     assert main([*words, "--out", str(tmp_path / "store")]) == FAILED
-    assert told in capsys.readouterr().err
+    assert message in capsys.readouterr().err
     assert not (tmp_path / "store").exists()
 
 

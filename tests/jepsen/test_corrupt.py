@@ -57,13 +57,13 @@ def test_corrupt_log_is_fully_read_or_rejected_with_instructions(
     words = DAMAGES[damage](file, source)
     rejection = ""
     try:
-        again = Journal(RealFiles(), str(directory))
+        reopened = Journal(RealFiles(), str(directory))
     except CorruptionError as error:
         rejection = error.message
     else:
         # The bit is in a header field that nothing relies on.
-        assert again.entries == original, words
-        again.close()
+        assert reopened.entries == original, words
+        reopened.close()
     if rejection:
         assert str(directory) in rejection
         assert any(advice in rejection for advice in RECOVERY_ADVICE)

@@ -29,7 +29,7 @@ LIMIT_S = 60.0
 
 
 @pytest.fixture
-def folder() -> Iterator[Path]:
+def directory() -> Iterator[Path]:
     path = Path(tempfile.mkdtemp(prefix="nomadpy-disks-"))
     notes = UndoList(path / "undo")
     try:
@@ -39,9 +39,9 @@ def folder() -> Iterator[Path]:
         shutil.rmtree(path)
 
 
-def started(folder: Path, servers: int) -> OwnCluster:
-    notes = UndoList(folder / "undo")
-    cluster = OwnCluster(folder / "nodes", servers, fixtures=[Disks(folder / "disk", notes)])
+def started(directory: Path, servers: int) -> OwnCluster:
+    notes = UndoList(directory / "undo")
+    cluster = OwnCluster(directory / "nodes", servers, fixtures=[Disks(directory / "disk", notes)])
     cluster.equip()
     cluster.prepare()
     cluster.start()
@@ -73,9 +73,9 @@ def mount_of(cluster: OwnCluster, name: str) -> Mount:
     ],
 )
 def test_disk_failure_stops_the_server_without_losing_acknowledged_writes(
-    folder: Path, fault: dict[str, object], advice: str
+    directory: Path, fault: dict[str, object], advice: str
 ) -> None:
-    with started(folder, 1) as cluster:
+    with started(directory, 1) as cluster:
         (name,) = cluster.names
         host = cluster.hosts[name]
         until(lambda: try_write(cluster, "kept", "yes"), seconds=LIMIT_S, what="a first write")
@@ -106,8 +106,8 @@ def test_disk_failure_stops_the_server_without_losing_acknowledged_writes(
         assert value_of(cluster, "refused") in (None, "no")
 
 
-def test_a_power_cut_of_a_new_cluster_leaves_its_identity_and_its_writes(folder: Path) -> None:
-    with started(folder, 1) as cluster:
+def test_a_power_cut_of_a_new_cluster_leaves_its_identity_and_its_writes(directory: Path) -> None:
+    with started(directory, 1) as cluster:
         (name,) = cluster.names
         until(lambda: try_write(cluster, "kept", "yes"), seconds=LIMIT_S, what="a first write")
         identity = (raft_folder(cluster, name) / "server-id").read_text(encoding="ascii")
@@ -120,9 +120,9 @@ def test_a_power_cut_of_a_new_cluster_leaves_its_identity_and_its_writes(folder:
             assert again == identity
 
 
-def test_server_with_a_truncated_log_fails_to_start_and_rejoins_as_new(folder: Path) -> None:
+def test_server_with_a_truncated_log_fails_to_start_and_rejoins_as_new(directory: Path) -> None:
     notes: list[tuple[str, str]] = []
-    with started(folder, 3) as cluster:
+    with started(directory, 3) as cluster:
         until(lambda: try_write(cluster, "kept", "yes"), seconds=LIMIT_S, what="a first write")
         nemesis = CorruptServer(
             cluster,

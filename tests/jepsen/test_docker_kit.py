@@ -25,27 +25,27 @@ pytestmark = [
 @pytest.fixture
 def daemon() -> Iterator[PrivateDaemon]:
     # Unix socket paths must be short, and pytest's are long.
-    place = Path(tempfile.mkdtemp(prefix="kit-"))
+    directory = Path(tempfile.mkdtemp(prefix="kit-"))
     bridge = Path("/sys/class/net/docker0")
     existed = bridge.exists()
-    notes = UndoList(place / "notes")
+    notes = UndoList(directory / "notes")
     # As in a run, mounts under the directory are removed with it.
-    notes.note("folder", str(place / "docker"))
-    private_daemon = PrivateDaemon(place / "docker", notes)
+    notes.note("folder", str(directory / "docker"))
+    private_daemon = PrivateDaemon(directory / "docker", notes)
     try:
         private_daemon.begin()
         yield private_daemon
     finally:
         private_daemon.down()
         notes.undo_all()
-    left = [p for p in Path("/run").iterdir() if p.name == f"nomadpy-jepsen-{os.getpid()}"]
-    left += Path("/sys/fs/cgroup").glob(f"**/nomadpy-jepsen-docker-{os.getpid()}")
-    assert left == []
+    leftovers = [p for p in Path("/run").iterdir() if p.name == f"nomadpy-jepsen-{os.getpid()}"]
+    leftovers += Path("/sys/fs/cgroup").glob(f"**/nomadpy-jepsen-docker-{os.getpid()}")
+    assert leftovers == []
     mounts = Path("/proc/self/mounts").read_text(encoding="utf-8")
-    assert str(place) not in mounts
+    assert str(directory) not in mounts
     # The default bridge belongs to the machine's own Docker daemon.
     assert bridge.exists() == existed
-    shutil.rmtree(place)
+    shutil.rmtree(directory)
 
 
 def start(daemon: PrivateDaemon) -> tuple[str, int]:

@@ -247,10 +247,10 @@ def test_only_the_previous_release_may_log_its_known_shutdown_race(
 def test_a_child_that_exits_with_its_parent_during_a_scan_is_not_a_task(monkeypatch) -> None:
     live = task_processes.Live(alloc="a", name="n", job="j", task="t", pid=os.getpid(), started=1)
     for reads, expected in ((1, []), (2, [live])):
-        left = [task_processes._Process(live, parent=0)] * reads
+        remaining = [task_processes._Process(live, parent=0)] * reads
 
-        def read_process(entry, _, left=left):
-            return left.pop() if left and entry.name == str(live.pid) else None
+        def read_process(entry, _, remaining=remaining):
+            return remaining.pop() if remaining and entry.name == str(live.pid) else None
 
         monkeypatch.setattr(task_processes, "_process", read_process)
         assert task_processes.live_tasks("j") == expected
@@ -281,7 +281,7 @@ def test_every_requested_fault_runs_before_its_kind_repeats() -> None:
 
 
 @pytest.mark.parametrize(
-    ("requested", "struck", "off", "valid", "told"),
+    ("requested", "injected", "off", "valid", "message"),
     [
         ([], [], {}, True, "no faults were requested"),
         (["kill-leader"], [], {}, None, "kill-leader was never injected (the run was too short)"),
@@ -298,12 +298,12 @@ def test_every_requested_fault_runs_before_its_kind_repeats() -> None:
     ],
 )
 def test_run_is_unknown_if_requested_faults_were_not_injected(
-    requested: list[str], struck: list[str], off: dict[str, str], valid: bool | None, told: str
+    requested: list[str], injected: list[str], off: dict[str, str], valid: bool | None, message: str
 ) -> None:
-    events = [event(5 * n, "start", nemesis) for n, nemesis in enumerate(struck)]
+    events = [event(5 * n, "start", nemesis) for n, nemesis in enumerate(injected)]
     result = check_fault_effects(history(*events), requested, off)
     assert result.valid is valid
-    assert told in result.summary
+    assert message in result.summary
 
 
 class StubFixture(Fixture):

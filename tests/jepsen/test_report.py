@@ -125,7 +125,7 @@ def test_failures_count_against_a_fault_until_its_server_responds() -> None:
 
 
 @pytest.mark.parametrize(
-    ("words", "whom"),
+    ("words", "targets"),
     [
         ("server-2", "server-2"),
         ("a -/-> b; a -/-> c; b -/-> a; c -/-> a", "a"),
@@ -134,10 +134,10 @@ def test_failures_count_against_a_fault_until_its_server_responds() -> None:
         ("a -/-> c; c -/-> a", "a, c"),
     ],
 )
-def test_fault_bar_names_its_targets(words: str, whom: str) -> None:
+def test_fault_bar_names_its_targets(words: str, targets: str) -> None:
     start = msgspec.structs.replace(event(1000, "start", "partition-x")[0], value=words)
     ops = history([start], event(1100, "stop", "partition-x"), read(1, 0, 60_000, 0, None))
-    assert f">{whom}</text>" in fault_lanes(Axis(ops))
+    assert f">{targets}</text>" in fault_lanes(Axis(ops))
 
 
 def test_index_explains_unknown_verdicts(tmp_path: Path) -> None:
@@ -169,9 +169,9 @@ def test_a_picture_shows_every_operation_that_the_verdict_depends_on(tmp_path: P
     )
     result = check_register(ops)
     assert result.valid is False
-    picture = charts.offence(ops, ops.calls(), result)
+    chart = charts.offence(ops, ops.calls(), result)
     for description in result.offending:
-        assert escape(description) in picture
+        assert escape(description) in chart
 
 
 @pytest.fixture

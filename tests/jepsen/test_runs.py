@@ -32,10 +32,10 @@ pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 class Kit:
     """The kit's command line. Its clusters are below `folder`, its runs in `store`."""
 
-    def __init__(self, folder: Path) -> None:
-        self.folder = folder
-        self.store = folder / "store"
-        self.environment = {**os.environ, "TMPDIR": str(folder), "PYTHONHASHSEED": "0"}
+    def __init__(self, directory: Path) -> None:
+        self.folder = directory
+        self.store = directory / "store"
+        self.environment = {**os.environ, "TMPDIR": str(directory), "PYTHONHASHSEED": "0"}
 
     @contextlib.contextmanager
     def started(self, *words: str) -> Iterator[subprocess.Popen[str]]:

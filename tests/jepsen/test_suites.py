@@ -45,10 +45,10 @@ def test_every_plan_has_the_time_for_all_faults_that_it_requests() -> None:
     for plan in itertools.chain(*suites.SUITES.values()):
         requested = [n for n in plan.nemeses.split(",") if n != "none"]
         agents = "agents" in WORKLOADS[plan.workload].needs
-        every = expand([n for n in requested if n != "combined"] or list(NEMESES), agents=agents)
+        nemeses = expand([n for n in requested if n != "combined"] or list(NEMESES), agents=agents)
         combined = "combined" in requested
         options = Options(
-            nemeses=[n for n in every if not combined or may_overlap(n)] if requested else [],
+            nemeses=[n for n in nemeses if not combined or may_overlap(n)] if requested else [],
             requested=requested,
             combined=combined,
             time_limit_s=plan.seconds,
@@ -64,11 +64,11 @@ def test_suggested_time_limit_is_the_minimum() -> None:
         options = Options(
             nemeses=expand(requested), requested=requested, combined=combined, seed=seed
         )
-        enough = enough_s(options)
-        for limit, all_strike in ((enough, True), (enough - 1, False)):
+        required_s = enough_s(options)
+        for limit, all_injected in ((required_s, True), (required_s - 1, False)):
             steps = steps_of(msgspec.structs.replace(options, time_limit_s=float(limit)))
             injected = [any(meets(r, s.nemesis) for s in steps) for r in requested]
-            assert all(injected) is all_strike
+            assert all(injected) is all_injected
 
 
 def test_the_manual_names_the_checker_of_every_deliberate_fault() -> None:

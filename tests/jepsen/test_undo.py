@@ -19,41 +19,43 @@ def _note(notes: Path, run: undo.Run) -> Path:
 
 
 def test_heal_cleans_up_dead_runs_but_not_live_ones(tmp_path: Path) -> None:
-    notes, left, other = (tmp_path / n for n in ("notes", "nomadpy-jepsen-a", "nomadpy-jepsen-b"))
-    left.mkdir()
+    notes, leftover, other = (
+        tmp_path / n for n in ("notes", "nomadpy-jepsen-a", "nomadpy-jepsen-b")
+    )
+    leftover.mkdir()
     other.mkdir()
-    sleeper = subprocess.Popen(["sleep", "600"], cwd=left)
+    sleeper = subprocess.Popen(["sleep", "600"], cwd=leftover)
     os.kill(sleeper.pid, 19)
     gone = subprocess.Popen([sys.executable, "-c", ""])
     gone.wait()
-    _note(notes, undo.Run(gone.pid, 1, [undo.Undo("folder", str(left))]))
+    _note(notes, undo.Run(gone.pid, 1, [undo.Undo("folder", str(leftover))]))
     start_time = undo.started(os.getpid())
     alive = _note(notes, undo.Run(os.getpid(), start_time, [undo.Undo("folder", str(other))]))
-    assert undo.heal(notes) == [undo.Undo("folder", str(left))]
+    assert undo.heal(notes) == [undo.Undo("folder", str(leftover))]
     assert sleeper.wait(5) == -9
-    assert not left.exists()
+    assert not leftover.exists()
     assert alive.exists()
     assert other.exists()
 
 
 def test_heal_detects_pid_reuse(tmp_path: Path) -> None:
-    notes, left = tmp_path / "notes", tmp_path / "nomadpy-jepsen-a"
-    left.mkdir()
-    _note(notes, undo.Run(os.getpid(), 1, [undo.Undo("folder", str(left))]))
-    assert undo.heal(notes) == [undo.Undo("folder", str(left))]
-    assert not left.exists()
+    notes, leftover = tmp_path / "notes", tmp_path / "nomadpy-jepsen-a"
+    leftover.mkdir()
+    _note(notes, undo.Run(os.getpid(), 1, [undo.Undo("folder", str(leftover))]))
+    assert undo.heal(notes) == [undo.Undo("folder", str(leftover))]
+    assert not leftover.exists()
 
 
 def test_heal_reads_the_notes_of_earlier_versions(tmp_path: Path) -> None:
-    notes, left = tmp_path / "notes", tmp_path / "nomadpy-jepsen-a"
+    notes, leftover = tmp_path / "notes", tmp_path / "nomadpy-jepsen-a"
     notes.mkdir()
-    left.mkdir()
+    leftover.mkdir()
     file = notes / f"{os.getpid()}.json"
-    file.write_bytes(msgspec.json.encode([undo.Undo("folder", str(left))]))
+    file.write_bytes(msgspec.json.encode([undo.Undo("folder", str(leftover))]))
     assert undo.heal(notes) == []
     # The file is older than this process, which therefore is not the one that wrote it.
     os.utime(file, (1_000_000_000, 1_000_000_000))
-    assert undo.heal(notes) == [undo.Undo("folder", str(left))]
+    assert undo.heal(notes) == [undo.Undo("folder", str(leftover))]
 
 
 def test_heal_keeps_notes_for_resources_still_in_a_cluster(tmp_path: Path) -> None:
@@ -73,13 +75,13 @@ def test_heal_keeps_notes_for_resources_still_in_a_cluster(tmp_path: Path) -> No
 
 
 def test_heal_ignores_foreign_resources(tmp_path: Path) -> None:
-    notes, precious = tmp_path / "notes", tmp_path / "precious"
-    precious.mkdir()
+    notes, unrelated = tmp_path / "notes", tmp_path / "precious"
+    unrelated.mkdir()
     link = tmp_path / "nomadpy-jepsen-link"
-    link.symlink_to(precious)
-    older = subprocess.Popen(["sleep", "600"], cwd=precious)
+    link.symlink_to(unrelated)
+    older = subprocess.Popen(["sleep", "600"], cwd=unrelated)
     entries = [
-        undo.Undo("folder", str(precious)),
+        undo.Undo("folder", str(unrelated)),
         undo.Undo("folder", str(link)),
         undo.Undo("mount", "/proc"),
         undo.Undo("netns", "theirs"),
@@ -95,15 +97,15 @@ def test_heal_ignores_foreign_resources(tmp_path: Path) -> None:
         older.kill()
         older.wait()
     assert len(messages) == len(entries)
-    assert precious.exists()
+    assert unrelated.exists()
 
 
 def test_a_process_that_is_older_than_the_run_is_left_alone(tmp_path: Path) -> None:
-    left = tmp_path / "nomadpy-jepsen-a"
-    left.mkdir()
-    older = subprocess.Popen(["sleep", "600"], cwd=left)
+    leftover = tmp_path / "nomadpy-jepsen-a"
+    leftover.mkdir()
+    older = subprocess.Popen(["sleep", "600"], cwd=leftover)
     try:
-        undo.undo([undo.Undo("folder", str(left))], undo.started(older.pid) + 1)
+        undo.undo([undo.Undo("folder", str(leftover))], undo.started(older.pid) + 1)
         assert older.poll() is None
     finally:
         older.kill()

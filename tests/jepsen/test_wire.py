@@ -94,10 +94,10 @@ def test_empty_payload_is_not_forged() -> None:
     assert with_payload_forged(bytes(fragment), SeededEntropy(1)) == bytes(fragment)
 
 
-def differing_bits(one: bytes, other: bytes) -> int:
+def differing_bits(first: bytes, other: bytes) -> int:
     """How many bits two packets of one length differ in."""
-    assert len(one) == len(other)
-    return sum((a ^ b).bit_count() for a, b in zip(one, other, strict=True))
+    assert len(first) == len(other)
+    return sum((a ^ b).bit_count() for a, b in zip(first, other, strict=True))
 
 
 # -- links ------------------------------------------------------------------------------------------------------
@@ -114,7 +114,7 @@ def test_one_seed_has_one_outcome_and_nothing_arrives_before_it_was_sent(
         arrived = first.arrivals(packet, now)
         assert arrived == second.arrivals(packet, now)
         assert len(arrived) <= (0 if link.cut else 2)
-        assert all(moment >= now for moment, _ in arrived)
+        assert all(timestamp >= now for timestamp, _ in arrived)
 
 
 @given(link=links, seed=st.integers(0, 9))
@@ -195,10 +195,10 @@ print(back, late)
 
 
 @contextlib.contextmanager
-def wire(folder: Path, *names: str) -> Iterator[Wire]:
+def wire(directory: Path, *names: str) -> Iterator[Wire]:
     """A wire whose every host echoes datagrams."""
-    notes = UndoList(folder / "notes")
-    network = Wire(folder, notes)
+    notes = UndoList(directory / "notes")
+    network = Wire(directory, notes)
     echoes = []
     try:
         network.connect(names)
@@ -219,10 +219,10 @@ def wire(folder: Path, *names: str) -> Iterator[Wire]:
         notes.undo_all()
 
 
-def send_datagrams(made: Wire, sender: str, receiver: str, count: int = 5) -> tuple[int, float]:
+def send_datagrams(wire: Wire, sender: str, receiver: str, count: int = 5) -> tuple[int, float]:
     """Send datagrams between hosts (KIT is this one). Return the reply count and the longest round trip in seconds."""
-    inside = [] if sender == KIT else made.inside(sender)
-    command = [*inside, sys.executable, "-c", CLIENT_SCRIPT, made.address(receiver), str(count)]
+    inside = [] if sender == KIT else wire.inside(sender)
+    command = [*inside, sys.executable, "-c", CLIENT_SCRIPT, wire.address(receiver), str(count)]
     replies, late = subprocess.run(
         command, capture_output=True, text=True, check=True
     ).stdout.split()

@@ -30,12 +30,12 @@ job "web" {
 """
 
 
-@pytest.mark.parametrize(("written", "text", "least"), [('"60%"', "60%", 3), ("4", "4", 4)])
-def test_availability_block_is_parsed(written: str, text: str, least: int) -> None:
+@pytest.mark.parametrize(("written", "text", "minimum"), [('"60%"', "60%", 3), ("4", "4", 4)])
+def test_availability_block_is_parsed(written: str, text: str, minimum: int) -> None:
     parsed = parse_job(NamedText("job.hcl", FILE % written), library(lambda: "id", bytes))
     (group,) = canonicalize(decode(parsed, Job)).task_groups or []
     assert group.availability == Availability(min_up=text, window=120_000_000_000)
-    assert least_up(group) == least
+    assert least_up(group) == minimum
 
 
 def test_percentages_are_rounded_up_and_the_block_is_absent_when_unset() -> None:

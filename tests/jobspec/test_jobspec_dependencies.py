@@ -75,8 +75,8 @@ def test_depends_on_block_is_parsed() -> None:
     assert rules is not None
     assert (rules.max_running, rules.concurrency_key) == (5, "customer")
     assert targets(job) == [("default", "load"), ("data", "db")]
-    again = canonicalize(decode(msgspec.json.decode(msgspec.json.encode(job)), Job))
-    assert again == job
+    decoded = canonicalize(decode(msgspec.json.decode(msgspec.json.encode(job)), Job))
+    assert decoded == job
 
 
 def test_unset_fields_are_not_serialized() -> None:
@@ -171,8 +171,8 @@ def test_two_jobs_may_depend_on_different_groups_of_each_other() -> None:
     second = job("second", Dependency(job="first", group="g0"))
     assert find_cycle(second, lambda _, name: first if name == "first" else None) == ""
     on_whole_job = job("second", Dependency(job="first"))
-    circle = find_cycle(on_whole_job, lambda _, name: first if name == "first" else None)
-    assert circle == "second -> first -> second"
+    cycle = find_cycle(on_whole_job, lambda _, name: first if name == "first" else None)
+    assert cycle == "second -> first -> second"
 
 
 def test_a_long_chain_does_not_break_the_search() -> None:

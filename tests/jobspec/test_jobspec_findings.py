@@ -30,8 +30,8 @@ def env(value):
     return {"Env": {"A": value}}
 
 
-def template(text, **more):
-    return {"Templates": [{"EmbeddedTmpl": text, "DestPath": "local/f", **more}]}
+def template(text, **kwargs):
+    return {"Templates": [{"EmbeddedTmpl": text, "DestPath": "local/f", **kwargs}]}
 
 
 def service(**fields):

@@ -45,10 +45,10 @@ def test_stale_fetch_failure_does_not_discard_regenerated_output() -> None:
     schedule.succeeded(*schedule.assign(0), {}, 1)
     first, second = schedule.assign(1)
     schedule.fetch_failed(first, "0", "refused")
-    (again,) = schedule.assign(2)
-    schedule.succeeded(again, {}, 3)
+    (reassigned,) = schedule.assign(2)
+    schedule.succeeded(reassigned, {}, 3)
     schedule.fetch_failed(second, "0", "refused")
-    assert schedule.maps[0].result is again
+    assert schedule.maps[0].result is reassigned
 
 
 def test_a_run_ends_when_workers_never_reach_each_other() -> None:

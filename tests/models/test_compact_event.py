@@ -55,9 +55,9 @@ def stored(*events):
 
 def test_stored_events_use_a_quarter_of_the_memory_even_when_stored_again():
     event = TaskEvent(type="Started", time=5)
-    (again,) = stored(*stored(event).events).events
-    assert again == event
-    assert sys.getsizeof(again) * 4 <= sys.getsizeof(event)
+    (decoded,) = stored(*stored(event).events).events
+    assert decoded == event
+    assert sys.getsizeof(decoded) * 4 <= sys.getsizeof(event)
 
 
 def test_filters_work_on_stored_events():

@@ -26,7 +26,7 @@ PULL = "Downloading image web:2"
 
 
 @pytest.mark.parametrize(
-    ("found", "began_s"),
+    ("states", "started_s"),
     [
         (states(), None),
         (states(event(1, PULL)), 1),
@@ -40,9 +40,9 @@ PULL = "Downloading image web:2"
     ],
 )
 def test_latest_events_give_the_download_start_time(
-    found: dict[str, TaskState], began_s: int | None
+    states: dict[str, TaskState], started_s: int | None
 ) -> None:
-    assert fetch_began(found)[0] == (0 if began_s is None else START + began_s * SECOND)
+    assert fetch_began(states)[0] == (0 if started_s is None else START + started_s * SECOND)
 
 
 def clock(limit_s: int = 100, start_s: int = 0) -> DeploymentState:
@@ -52,8 +52,8 @@ def clock(limit_s: int = 100, start_s: int = 0) -> DeploymentState:
     )
 
 
-def moved(state: DeploymentState, began_s: int, end_s: int) -> DeploymentState:
-    due = after_fetch(state, START + began_s * SECOND, START + end_s * SECOND)
+def moved(state: DeploymentState, started_s: int, end_s: int) -> DeploymentState:
+    due = after_fetch(state, START + started_s * SECOND, START + end_s * SECOND)
     return DeploymentState(
         progress_deadline=state.progress_deadline, require_progress_by=from_ns(due)
     )
@@ -61,8 +61,8 @@ def moved(state: DeploymentState, began_s: int, end_s: int) -> DeploymentState:
 
 def test_overlapping_downloads_count_once() -> None:
     state = clock()
-    for began_s, end_s, due_s in ((0, 10, 110), (5, 20, 120), (30, 40, 130)):
-        state = moved(state, began_s, end_s)
+    for started_s, end_s, due_s in ((0, 10, 110), (5, 20, 120), (30, 40, 130)):
+        state = moved(state, started_s, end_s)
         assert state.require_progress_by == from_ns(START + due_s * SECOND)
 
 

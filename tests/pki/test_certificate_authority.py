@@ -269,16 +269,16 @@ def test_material_has_its_identity_and_expiry(files: tuple[Path, Path, Path]) ->
     assert material.read_again() == material
 
 
-@pytest.mark.parametrize("which", [0, 1, 2], ids=["ca", "certificate", "key"])
+@pytest.mark.parametrize("position", [0, 1, 2], ids=["ca", "certificate", "key"])
 @pytest.mark.parametrize("content", [None, b"", b"junk", b"-----BEGIN CERTIFICATE-----\nAAAA\n"])
 def test_a_file_that_cannot_be_used_is_named(
-    files: tuple[Path, Path, Path], which: int, content: bytes | None
+    files: tuple[Path, Path, Path], position: int, content: bytes | None
 ) -> None:
     if content is None:
-        files[which].unlink()
+        files[position].unlink()
     else:
-        files[which].write_bytes(content)
-    with pytest.raises(ConfigError, match=str(files[which])):
+        files[position].write_bytes(content)
+    with pytest.raises(ConfigError, match=str(files[position])):
         load_material(*files, now_ns=NOW)
 
 
@@ -366,13 +366,13 @@ def workload_ca() -> tuple[bytes, bytes]:
 
 def csr(key: object, *, name: str = "server.global.nomad") -> bytes:
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
-    wanted = x509.SubjectAlternativeName(
+    requested = x509.SubjectAlternativeName(
         [x509.UniformResourceIdentifier("spiffe://global.nomad/ns/default/job/bank/group/g/task/t")]
     )
     builder = (
         x509.CertificateSigningRequestBuilder()
         .subject_name(subject)
-        .add_extension(wanted, critical=False)
+        .add_extension(requested, critical=False)
         .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
     )
     algorithm = None if isinstance(key, ed25519.Ed25519PrivateKey) else hashes.SHA256()

@@ -137,16 +137,16 @@ def test_migration_to_a_key_file_and_back() -> None:
     plain = Keyring().wrap(ROOT, ENTROPY)
     to_file = Keyring(KEK)
     assert not to_file.is_current(plain)
-    filed = to_file.wrap(to_file.open(plain), ENTROPY)
-    assert to_file.is_current(filed)
+    file_wrapped = to_file.wrap(to_file.open(plain), ENTROPY)
+    assert to_file.is_current(file_wrapped)
     # The block stays, inactive, until every key is wrapped without it.
     reverted = Keyring(KEK, wrap_with_file=False)
-    assert not reverted.is_current(filed)
-    again = reverted.wrap(reverted.open(filed), ENTROPY)
-    assert reverted.is_current(again)
-    assert Keyring().open(again) == ROOT
+    assert not reverted.is_current(file_wrapped)
+    rewrapped = reverted.wrap(reverted.open(file_wrapped), ENTROPY)
+    assert reverted.is_current(rewrapped)
+    assert Keyring().open(rewrapped) == ROOT
     # Another file is another provider.
-    assert not Keyring(b"x" * 32).is_current(filed)
+    assert not Keyring(b"x" * 32).is_current(file_wrapped)
 
 
 def test_a_tampered_wrapping_and_an_unknown_provider_are_rejected() -> None:

@@ -30,13 +30,13 @@ SAVED: dict[str, Callable[[str], bytes]] = {
 }
 
 
-@pytest.mark.parametrize("way", SAVED)
-def test_nodes_and_clients_load_saved_and_concatenated_files(way: str, tmp_path: Path) -> None:
+@pytest.mark.parametrize("method", SAVED)
+def test_nodes_and_clients_load_saved_and_concatenated_files(method: str, tmp_path: Path) -> None:
     ca, other = create_ca("ours", now_ns=NOW), create_ca("other", now_ns=NOW)
     certificate, key = issue_certificate(*ca, "server", "global", now_ns=NOW)
 
     def saved(name: str, *parts: bytes) -> Path:
-        (tmp_path / name).write_bytes(b"".join(SAVED[way](part.decode()) for part in parts))
+        (tmp_path / name).write_bytes(b"".join(SAVED[method](part.decode()) for part in parts))
         return tmp_path / name
 
     bundle = saved("ca", other[0], ca[0])

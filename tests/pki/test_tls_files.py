@@ -57,11 +57,11 @@ def intermediate(ca: Pair) -> Pair:
     ), certificate_authority.private_key_pem(key)
 
 
-def files(folder: Path, ca_pem: bytes, certificate: bytes, key: bytes) -> TLSMaterial:
+def files(directory: Path, ca_pem: bytes, certificate: bytes, key: bytes) -> TLSMaterial:
     for name, data in (("ca.pem", ca_pem), ("cert.pem", certificate), ("key.pem", key)):
-        (folder / name).write_bytes(data)
+        (directory / name).write_bytes(data)
     return load_material(
-        folder / "ca.pem", folder / "cert.pem", folder / "key.pem", now_ns=NOW + 10**9
+        directory / "ca.pem", directory / "cert.pem", directory / "key.pem", now_ns=NOW + 10**9
     )
 
 
@@ -98,11 +98,11 @@ FILE_ENCODINGS: dict[str, Callable[[bytes], bytes]] = {
 }
 
 
-@pytest.mark.parametrize("how", FILE_ENCODINGS)
-def test_a_ca_file_is_read_however_it_was_saved(how: str, ca: Pair, tmp_path: Path) -> None:
+@pytest.mark.parametrize("method", FILE_ENCODINGS)
+def test_a_ca_file_is_read_however_it_was_saved(method: str, ca: Pair, tmp_path: Path) -> None:
     material = files(
         tmp_path,
-        FILE_ENCODINGS[how](ca[0]),
+        FILE_ENCODINGS[method](ca[0]),
         *issue_certificate(*ca, "server", "global", now_ns=NOW),
     )
     handshake(rpc_client_context(material), rpc_server_context(material))
@@ -181,8 +181,8 @@ def test_a_renewed_https_certificate_is_served_whatever_its_key(ca: Pair, tmp_pa
     served = https_server_context(material, verify_client=False)
     # The RSA certificates have no authority key identifier, like many that are issued by hand.
     client = verifying_context(cadata=ca[0].decode())
-    again = issue_certificate(*ca, "server", "global", now_ns=NOW)
-    for certificate, key in (with_rsa(ca), again, with_rsa(ca), elliptic):
+    reissued = issue_certificate(*ca, "server", "global", now_ns=NOW)
+    for certificate, key in (with_rsa(ca), reissued, with_rsa(ca), elliptic):
         renew_https(served, files(tmp_path, ca[0], certificate, key))
         presented = handshake(client, served).getpeercert(binary_form=True)
         assert presented == ssl.PEM_cert_to_DER_cert(certificate.decode())

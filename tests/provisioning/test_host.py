@@ -108,10 +108,10 @@ def test_a_package_that_would_remove_or_upgrade_another_is_omitted(tmp_path, mon
         (tmp_path / file).write_text(text)
     monkeypatch.setenv("APT_CONFIG", str(tmp_path / "apt.conf"))
     subprocess.run(["apt-get", "update"], check=True)
-    accepted, (rival, needy, unknown) = packages._without_side_effects(
+    accepted, (rival, dependent, unknown) = packages._without_side_effects(
         ["rival", "needy", "plain", "unknown"]
     )
     assert accepted == ["plain"]
     assert "need to be removed" in rival
-    assert "would replace the installed proxy" in needy
+    assert "would replace the installed proxy" in dependent
     assert "apt-get install unknown" in unknown

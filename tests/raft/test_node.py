@@ -57,9 +57,9 @@ async def test_a_leader_knows_how_long_each_follower_has_been_silent() -> None:
         assert follower.node.follower_silences_s == []
         await follower.stop()
         await asyncio.sleep(2)
-        least, most = sorted(leader.node.follower_silences_s)
-        assert least < 0.5
-        assert 1.5 < most < 3
+        minimum, maximum = sorted(leader.node.follower_silences_s)
+        assert minimum < 0.5
+        assert 1.5 < maximum < 3
 
 
 async def test_bootstrap_works_before_run_and_is_durable() -> None:
@@ -193,9 +193,9 @@ async def test_limits_are_enforced() -> None:
         results = await asyncio.gather(
             *(node.propose(b"%d" % n) for n in range(10)), return_exceptions=True
         )
-        refused = [r for r in results if isinstance(r, DefiniteError)]
-        assert len(refused) == 5
-        assert {r.status for r in refused} == {503}
+        rejected = [r for r in results if isinstance(r, DefiniteError)]
+        assert len(rejected) == 5
+        assert {r.status for r in rejected} == {503}
 
 
 async def test_state_machine_exception_returns_an_error_and_the_log_continues() -> None:
@@ -213,18 +213,18 @@ async def test_state_machine_exception_returns_an_error_and_the_log_continues() 
 async def test_out_of_memory_stops_the_server_before_its_state_diverges() -> None:
     async with cluster() as c:
         group = await c.started(3)
-        leader, poor = await c.leader(), await c.follower()
-        poor.machine.has_memory = False
+        leader, victim = await c.leader(), await c.follower()
+        victim.machine.has_memory = False
         await leader.node.propose(b"large")
         index, _ = await leader.node.propose(b"next")
-        await until(lambda: bool(poor.fatal))
-        (reason,) = poor.fatal
+        await until(lambda: bool(victim.fatal))
+        (reason,) = victim.fatal
         assert "could not be applied on this server (MemoryError())" in reason
         assert "restart it" in reason
-        assert poor.machine.values == []
+        assert victim.machine.values == []
         # Once memory is available, it applies the same entry from its log.
-        await poor.stop()
-        poor.start()
+        await victim.stop()
+        victim.start()
         for member in group:
             await member.node.wait_applied(index, timeout_s=10)
             assert member.machine.values == [b"large", b"next"]
@@ -389,8 +389,8 @@ async def test_concurrent_membership_changes_are_rejected() -> None:
             *(leader.node.add_server(m.peer) for m in new), return_exceptions=True
         )
         assert sorted(type(r).__name__ for r in results) == ["ConflictError", "NoneType"]
-        refused = new[0] if isinstance(results[0], ConflictError) else new[1]
-        await leader.node.add_server(refused.peer)
+        rejected = new[0] if isinstance(results[0], ConflictError) else new[1]
+        await leader.node.add_server(rejected.peer)
         assert len(leader.node.peers()) == 5
 
 

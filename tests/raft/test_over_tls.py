@@ -44,9 +44,9 @@ def material(tmp_path_factory: pytest.TempPathFactory) -> TLSMaterial:
 class Server:
     """A node whose port is open before its address is known to the others."""
 
-    def __init__(self, number: int, folder: Path, material: TLSMaterial) -> None:
+    def __init__(self, number: int, directory: Path, material: TLSMaterial) -> None:
         self.number = number
-        self.folder = folder
+        self.folder = directory
         self.network = TLSNetwork(material)
         self.node: RaftNode | None = None
         self.task: asyncio.Task[None] | None = None

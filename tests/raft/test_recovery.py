@@ -106,40 +106,40 @@ async def test_empty_entries_extend_the_log() -> None:
 
 async def test_survivors_recover_quorum_from_peers_json() -> None:
     async with cluster() as c:
-        left, lost = await lost_majority(c)
-        for member in left:
-            write_peers_json(member, *left)
+        survivors, lost = await lost_majority(c)
+        for member in survivors:
+            write_peers_json(member, *survivors)
             member.start()
         leader = await c.leader()
         assert leader.machine.values == [b"kept"]
         index, _ = await leader.node.propose(b"after")
-        assert voters(leader) == {m.peer.id for m in left}
+        assert voters(leader) == {m.peer.id for m in survivors}
         assert set(leader.node.removed) == {m.peer.id for m in lost}
         with pytest.raises(FileNotFoundError):
-            left[0].files.read(PATH)
-        assert left[0].files.read(PATH + ".applied")
+            survivors[0].files.read(PATH)
+        assert survivors[0].files.read(PATH + ".applied")
         # A server without peers.json learns the configuration from the log.
         new = c.member("new")
         new.start()
         await leader.node.add_learner(new.peer)
         await leader.node.add_server(new.peer)
         await new.node.wait_applied(index, timeout_s=20)
-        assert voters(new) == {m.peer.id for m in (*left, new)}
+        assert voters(new) == {m.peer.id for m in (*survivors, new)}
         # A restart without the file keeps the recovered configuration.
-        for member in (*left, new):
+        for member in (*survivors, new):
             await member.stop()
-        for member in (*left, new):
+        for member in (*survivors, new):
             member.start()
         leader = await c.leader()
-        assert voters(leader) == {m.peer.id for m in (*left, new)}
+        assert voters(leader) == {m.peer.id for m in (*survivors, new)}
         await leader.node.propose(b"again")
 
 
 async def test_returning_lost_servers_cannot_interfere() -> None:
     async with cluster() as c:
-        left, lost = await lost_majority(c)
-        for member in left:
-            write_peers_json(member, *left)
+        survivors, lost = await lost_majority(c)
+        for member in survivors:
+            write_peers_json(member, *survivors)
             member.start()
         leader = await c.leader()
         await leader.node.propose(b"new world")
@@ -150,13 +150,13 @@ async def test_returning_lost_servers_cannot_interfere() -> None:
         if old_leader is not None:
             await old_leader.node.propose(b"old world")
         await leader.node.propose(b"still")
-        for member in left:
+        for member in survivors:
             assert b"old world" not in member.machine.values
         assert leader.node.is_leader
 
 
 @pytest.mark.parametrize(
-    ("text", "told"),
+    ("text", "message"),
     [
         (b"{", "is not a list"),
         (b"[]", "no voters"),
@@ -166,15 +166,15 @@ async def test_returning_lost_servers_cannot_interfere() -> None:
         (b'[{"id": "id-s0", "address": "s0:1", "non_voter": true}]', "no voters"),
     ],
 )
-async def test_invalid_peers_json_prevents_startup(text: bytes, told: str) -> None:
+async def test_invalid_peers_json_prevents_startup(text: bytes, message: str) -> None:
     async with cluster() as c:
-        left, _ = await lost_majority(c, 3)
-        write_peers_json(left[0], text=text)
-        with pytest.raises(ConfigError, match=told):
-            left[0].start()
-        left[0].files.remove(PATH)
-        left[0].start()
-        assert voters(left[0]) == {"id-s0", "id-s1", "id-s2"}
+        survivors, _ = await lost_majority(c, 3)
+        write_peers_json(survivors[0], text=text)
+        with pytest.raises(ConfigError, match=message):
+            survivors[0].start()
+        survivors[0].files.remove(PATH)
+        survivors[0].start()
+        assert voters(survivors[0]) == {"id-s0", "id-s1", "id-s2"}
 
 
 async def test_a_server_without_a_log_has_nothing_to_recover() -> None:

@@ -56,13 +56,13 @@ def test_virtual_time_skips_ahead_and_deadlock_is_an_error() -> None:
 
 def test_the_order_of_tasks_in_a_group_is_the_order_of_their_start() -> None:
     async def main() -> list[int]:
-        ended: list[int] = []
+        finished: list[int] = []
 
         async def run_one(number: int) -> None:
             try:
                 await asyncio.sleep(100)
             finally:
-                ended.append(number)
+                finished.append(number)
 
         with pytest.raises(ExceptionGroup):
             async with asyncio.TaskGroup() as tasks:
@@ -70,7 +70,7 @@ def test_the_order_of_tasks_in_a_group_is_the_order_of_their_start() -> None:
                     tasks.create_task(run_one(number))
                 await asyncio.sleep(1)
                 raise ValueError
-        return ended
+        return finished
 
     assert run(main) == run(main)
 

@@ -103,18 +103,18 @@ def test_allocation_namespace_overrides_the_request_namespace() -> None:
 
 
 def test_hidden_allocation_looks_nonexistent() -> None:
-    elsewhere = 'namespace "default" { policy = "write" }'
-    assert decide(allocs.GET, elsewhere, read_in("default", ALLOC)).id == NO_SUCH_ID
-    assert decide(allocs.GET, elsewhere, read_in("default", OTHER)).id == OTHER
-    assert denied(allocs.GET, elsewhere, read_in("dev", ALLOC))
-    assert denied(allocs.GET, elsewhere, read_in("dev", OTHER))
+    other_namespace = 'namespace "default" { policy = "write" }'
+    assert decide(allocs.GET, other_namespace, read_in("default", ALLOC)).id == NO_SUCH_ID
+    assert decide(allocs.GET, other_namespace, read_in("default", OTHER)).id == OTHER
+    assert denied(allocs.GET, other_namespace, read_in("dev", ALLOC))
+    assert denied(allocs.GET, other_namespace, read_in("dev", OTHER))
 
 
 def reason(method: AnyMethod[Any], rules: str, request: Any) -> str:
-    with pytest.raises(PermissionDeniedError) as refused:
+    with pytest.raises(PermissionDeniedError) as caught:
         decide(method, rules, request)
-    assert refused.value.message == "Permission denied"
-    return str(refused.value.details["reason"])
+    assert caught.value.message == "Permission denied"
+    return str(caught.value.details["reason"])
 
 
 def test_denial_names_the_missing_capability() -> None:
@@ -145,10 +145,10 @@ def test_cross_namespace_dependency_requires_read_access(
 
 
 def test_denial_does_not_reveal_whether_an_object_exists() -> None:
-    elsewhere = 'namespace "default" { policy = "write" }'
+    other_namespace = 'namespace "default" { policy = "write" }'
     for namespace in ("dev", "other"):
         hidden, absent = (
-            reason(allocs.GET, elsewhere, read_in(namespace, alloc_id))
+            reason(allocs.GET, other_namespace, read_in(namespace, alloc_id))
             for alloc_id in (ALLOC, OTHER)
         )
         assert hidden == absent == f"lacks read-job in namespace {namespace}"
@@ -160,10 +160,10 @@ def test_wildcard_list_is_open_but_a_single_namespace_is_checked() -> None:
     assert denied(jobs.LIST, READER, read_in("default"))
 
 
-@pytest.mark.parametrize("place", ["options", "body"])
-def test_job_is_authorized_in_its_effective_namespace(place: str) -> None:
-    options = WriteOptions(namespace="dev" if place == "options" else "")
-    job = {"ID": "x", "Namespace": "default" if place == "options" else "dev"}
+@pytest.mark.parametrize("namespace", ["options", "body"])
+def test_job_is_authorized_in_its_effective_namespace(namespace: str) -> None:
+    options = WriteOptions(namespace="dev" if namespace == "options" else "")
+    job = {"ID": "x", "Namespace": "default" if namespace == "options" else "dev"}
     request = calls.JobWrite(job=job, options=options)
     assert not denied(jobs.REGISTER, 'namespace "dev" { policy = "write" }', request)
     assert denied(jobs.REGISTER, 'namespace "default" { policy = "write" }', request)
@@ -212,9 +212,9 @@ def test_variables_are_authorized_by_path_and_operation() -> None:
 # -- the guard ----------------------------------------------------------------------------------------------
 
 
-def guarded(people: FakeAuthenticator) -> Dispatcher:
+def guarded(authenticator: FakeAuthenticator) -> Dispatcher:
     dispatcher = Dispatcher()
-    dispatcher.guard = Guard(people, ChangingObjects)
+    dispatcher.guard = Guard(authenticator, ChangingObjects)
     return dispatcher
 
 
@@ -245,19 +245,19 @@ async def test_handler_receives_the_caller() -> None:
 
 
 async def test_without_access_control_no_token_is_looked_up() -> None:
-    people = FakeAuthenticator()
-    people.required = False
-    dispatcher = guarded(people)
+    authenticator = FakeAuthenticator()
+    authenticator.required = False
+    dispatcher = guarded(authenticator)
     dispatcher.register(jobs.GET, name)
     assert (await read(dispatcher, jobs.GET, "garbage")).body == b"open"
-    assert people.call_count == 0
+    assert authenticator.call_count == 0
 
 
 async def test_denial_accounts_for_writes_acknowledged_elsewhere() -> None:
     for token in ("new", "changed"):
-        people = FakeAuthenticator(changed='node { policy = "read" }')
-        people.acknowledged = FakeAuthenticator(new=READER, changed=READER).permissions
-        dispatcher = guarded(people)
+        authenticator = FakeAuthenticator(changed='node { policy = "read" }')
+        authenticator.acknowledged = FakeAuthenticator(new=READER, changed=READER).permissions
+        dispatcher = guarded(authenticator)
         dispatcher.register(jobs.GET, name)
         assert (await read(dispatcher, jobs.GET, token)).body == token.encode()
 
@@ -274,30 +274,30 @@ async def test_error_names_the_requested_id() -> None:
 
 
 async def test_blocking_query_is_authorized_when_it_returns() -> None:
-    people = FakeAuthenticator(reader=READER)
+    authenticator = FakeAuthenticator(reader=READER)
     waiting = asyncio.Event()
 
     async def slow(_: CallContext, request: calls.Read) -> Answer:
         await waiting.wait()
         return Answer(body=b"secret")
 
-    dispatcher = guarded(people)
+    dispatcher = guarded(authenticator)
     dispatcher.register(jobs.GET, slow)
     pending = asyncio.create_task(read(dispatcher, jobs.GET, "reader"))
     await asyncio.sleep(1)
-    people.permissions.clear()
+    authenticator.permissions.clear()
     waiting.set()
     with pytest.raises(PermissionDeniedError):
         await pending
 
 
 async def test_token_just_created_on_another_server_is_accepted() -> None:
-    people = FakeAuthenticator()
-    people.acknowledged["fresh"] = compile_rights([parse_rules(READER)])
-    principal = await Guard(people, ChangingObjects).who("fresh")
+    authenticator = FakeAuthenticator()
+    authenticator.acknowledged["fresh"] = compile_rights([parse_rules(READER)])
+    principal = await Guard(authenticator, ChangingObjects).who("fresh")
     assert principal is not None
     assert principal.name == "fresh"
-    assert await Guard(people, ChangingObjects).who("never made") is None
+    assert await Guard(authenticator, ChangingObjects).who("never made") is None
 
 
 async def test_stream_ends_when_its_caller_loses_permission() -> None:
@@ -306,8 +306,8 @@ async def test_stream_ends_when_its_caller_loses_permission() -> None:
             await stream.send(b"line")
             await asyncio.sleep(0.5)
 
-    people = FakeAuthenticator(reader='namespace "dev" { capabilities = ["read-logs"] }')
-    dispatcher = guarded(people)
+    authenticator = FakeAuthenticator(reader='namespace "dev" { capabilities = ["read-logs"] }')
+    dispatcher = guarded(authenticator)
     dispatcher.register_stream(client.LOGS, follow)
     loop = asyncio.get_running_loop()
     request = calls.LogsRead(alloc_id=ALLOC, task="t", type="stdout", token="reader")
@@ -315,7 +315,7 @@ async def test_stream_ends_when_its_caller_loses_permission() -> None:
         started = loop.time()
         while loop.time() < started + 3 * LOOK_AGAIN_S:
             assert await stream.receive() == b"line"
-        people.permissions.clear()
+        authenticator.permissions.clear()
         revoked = loop.time()
         with pytest.raises(PermissionDeniedError):
             while True:
@@ -344,18 +344,18 @@ async def test_forwarded_call_is_authorized_at_its_destination() -> None:
 
         return forward
 
-    people = FakeAuthenticator()
-    dispatcher = guarded(people)
+    authenticator = FakeAuthenticator()
+    dispatcher = guarded(authenticator)
     dispatcher.register(jobs.GET, name, route=forwarding_handler)
     assert (await read(dispatcher, jobs.GET, "garbage")).body == b"forwarded"
-    assert people.call_count == 0
+    assert authenticator.call_count == 0
 
 
 def test_every_method_that_users_may_call_names_a_capability_unless_it_is_open_to_all() -> None:
-    without = {
+    missing = {
         name for name, method in METHODS.items() if method.roles == ANYONE and not method.needs
     }
-    assert without == {
+    assert missing == {
         "ACL.Bootstrap",  # possible once
         "ACL.ExchangeOneTimeToken",  # its body is the credential
         "Cluster.Authority",  # a certificate, which each handshake shows as well

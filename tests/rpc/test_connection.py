@@ -306,14 +306,14 @@ async def test_canceled_caller_cancels_the_handler() -> None:
 async def test_when_the_connection_is_lost_calls_in_progress_are_indefinite_and_handlers_end() -> (
     None
 ):
-    running, ended = asyncio.Event(), asyncio.Event()
+    running, finished = asyncio.Event(), asyncio.Event()
 
     async def slow(context: CallContext, request: calls.Read) -> Answer:
         running.set()
         try:
             await asyncio.sleep(1000)
         finally:
-            ended.set()
+            finished.set()
         return Answer()
 
     async with connected(serving(Job_Get=slow)) as (dialer, _, near, _far):
@@ -322,7 +322,7 @@ async def test_when_the_connection_is_lost_calls_in_progress_are_indefinite_and_
             await running.wait()
             near.abort()
         assert isinstance(call.result(), ConnectionLostError)
-        await ended.wait()
+        await finished.wait()
         with pytest.raises(UnreachableError):
             await dialer.call(jobs.GET, READ)
         with pytest.raises(UnreachableError):
@@ -338,13 +338,13 @@ async def _outcome(awaitable: Awaitable[Any]) -> object:
 
 
 async def test_cancelling_run_ends_handlers_and_the_stream() -> None:
-    ended = asyncio.Event()
+    finished = asyncio.Event()
 
     async def slow(context: CallContext, request: calls.Read) -> Answer:
         try:
             await asyncio.sleep(1000)
         finally:
-            ended.set()
+            finished.set()
         return Answer()
 
     near, far = memory_pair()
@@ -358,7 +358,7 @@ async def test_cancelling_run_ends_handlers_and_the_stream() -> None:
         call = group.create_task(_outcome(dialer.call(jobs.GET, READ)))
         await until(lambda: bool(acceptor._running))
         serving_task.cancel()
-    assert ended.is_set()
+    assert finished.is_set()
     assert isinstance(call.result(), ConnectionLostError)
 
 
@@ -392,12 +392,12 @@ async def test_a_peer_that_falls_silent_is_noticed_and_calls_fail() -> None:
 
 
 async def test_excess_calls_are_queued_and_then_rejected() -> None:
-    running, most = 0, 0
+    running, peak = 0, 0
 
     async def slow(context: CallContext, request: calls.Read) -> Answer:
-        nonlocal running, most
+        nonlocal running, peak
         running += 1
-        most = max(most, running)
+        peak = max(peak, running)
         await asyncio.sleep(1)
         running -= 1
         return Answer(body=request.id.encode())
@@ -411,7 +411,7 @@ async def test_excess_calls_are_queued_and_then_rejected() -> None:
             for n in range(12)
         ]
     results = [task.result() for task in pending]
-    assert most == 4
+    assert peak == 4
     assert results[:10] == [Answer(body=str(n).encode()) for n in range(10)]
     assert all(isinstance(r, DefiniteError) and r.status == 429 for r in results[10:])
 
@@ -581,7 +581,7 @@ async def test_a_streams_error_comes_after_its_chunks() -> None:
 
 
 async def test_leaving_the_block_cancels_the_handler_of_the_stream() -> None:
-    ended = asyncio.Event()
+    finished = asyncio.Event()
 
     async def follow(context: CallContext, request: calls.LogsRead, stream: Stream) -> None:
         try:
@@ -589,13 +589,13 @@ async def test_leaving_the_block_cancels_the_handler_of_the_stream() -> None:
                 await stream.send(b"line\n")
                 await asyncio.sleep(1)
         finally:
-            ended.set()
+            finished.set()
 
     async with connected(serving(FS_Logs=follow)) as (dialer, acceptor, *_):
         async with dialer.open(client.LOGS, LOGS) as stream:
             assert await stream.receive() == b"line\n"
         async with asyncio.timeout(5):
-            await ended.wait()
+            await finished.wait()
         await until(lambda: dialer._frames.under_way == acceptor._frames.under_way == 0)
 
 

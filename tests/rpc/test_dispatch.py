@@ -202,16 +202,16 @@ async def test_a_local_streams_error_comes_after_its_chunks(error: Exception) ->
 
 
 async def test_error_in_the_block_propagates_and_cancels_the_handler() -> None:
-    ended = asyncio.Event()
+    finished = asyncio.Event()
 
     async def follow(context: CallContext, request: calls.LogsRead, stream: Stream) -> None:
         try:
             await asyncio.sleep(1000)
         finally:
-            ended.set()
+            finished.set()
 
     with pytest.raises(ZeroDivisionError):
         async with dispatcher_with(client.LOGS, follow).open_local(client.LOGS, LOGS, AS_SERVER):
             await asyncio.sleep(1)
             raise ZeroDivisionError
-    assert ended.is_set()
+    assert finished.is_set()

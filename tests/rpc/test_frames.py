@@ -185,9 +185,9 @@ def test_frames_for_a_finished_call_are_dropped() -> None:
     call_id, data = first.open("FS.Logs", NIL)
     second.receive(data)
     late = [second.chunk(call_id, b"late"), second.finish(call_id), *second.reply(call_id, b"")]
-    two_hears = first.cancel(call_id)
+    cancel_frame = first.cancel(call_id)
     assert first.receive(b"".join(late)) == []
-    assert second.receive(two_hears) == []
+    assert second.receive(cancel_frame) == []
     assert first.under_way == second.under_way == 0
 
 

@@ -303,29 +303,31 @@ async def test_closing_the_listener_ends_every_stream() -> None:
 def test_logs_for_one_address_are_rate_limited_and_counted(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    refusals = Refusals()
+    rejections = Refusals()
     for n in range(100_000):
-        refusals.report("10.0.0.1:5", "plain HTTP", now=n / 1000)
-    assert refusals.count == 100_000
+        rejections.report("10.0.0.1:5", "plain HTTP", now=n / 1000)
+    assert rejections.count == 100_000
     assert BURST <= len(caplog.records) <= BURST + 21
-    unsaid = [getattr(r, "fields", {}).get("refused_silently_before", 0) for r in caplog.records]
-    assert sum(unsaid) + len(caplog.records) > 90_000
+    suppressed = [
+        getattr(r, "fields", {}).get("refused_silently_before", 0) for r in caplog.records
+    ]
+    assert sum(suppressed) + len(caplog.records) > 90_000
 
 
 def test_one_noisy_address_does_not_hide_another(caplog: pytest.LogCaptureFixture) -> None:
-    refusals = Refusals()
+    rejections = Refusals()
     for _ in range(1000):
-        refusals.report("10.0.0.1:5", "noise", now=0.0)
+        rejections.report("10.0.0.1:5", "noise", now=0.0)
     caplog.clear()
-    refusals.report("10.0.0.2:6", "foreign CA", now=0.0)
+    rejections.report("10.0.0.2:6", "foreign CA", now=0.0)
     assert len(caplog.records) == 1
 
 
 def test_many_addresses_take_bounded_memory_and_bounded_lines(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    refusals = Refusals()
+    rejections = Refusals()
     for n in range(50_000):
-        refusals.report(f"10.{n >> 16}.{n >> 8 & 255}.{n & 255}:1", "noise", now=0.0)
-    assert len(refusals._hosts) <= 1024
+        rejections.report(f"10.{n >> 16}.{n >> 8 & 255}.{n & 255}:1", "noise", now=0.0)
+    assert len(rejections._hosts) <= 1024
     assert len(caplog.records) <= 200

@@ -19,14 +19,14 @@ from nomadpy.runtime.event_loop.first_success import first_success
 Row = tuple[int, int, int, str, tuple[str, int]]
 
 
-def mock_resolver(monkeypatch: pytest.MonkeyPatch, look_up: Callable[[str], list[str]]) -> None:
-    """Resolve every name under `example` with `look_up`."""
+def mock_resolver(monkeypatch: pytest.MonkeyPatch, lookup: Callable[[str], list[str]]) -> None:
+    """Resolve every name under `example` with `lookup`."""
     real = socket.getaddrinfo
 
-    def getaddrinfo(host: str, port: int, *args: int, **named: int) -> list[Row]:
+    def getaddrinfo(host: str, port: int, *args: int, **kwargs: int) -> list[Row]:
         if not host.endswith(".example"):
-            return real(host, port, *args, **named)  # type: ignore[arg-type,return-value]
-        return [(socket.AF_INET, socket.SOCK_STREAM, 6, "", (a, port)) for a in look_up(host)]
+            return real(host, port, *args, **kwargs)  # type: ignore[arg-type,return-value]
+        return [(socket.AF_INET, socket.SOCK_STREAM, 6, "", (a, port)) for a in lookup(host)]
 
     monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
 
@@ -132,19 +132,19 @@ async def test_a_mistyped_name_is_an_error_that_names_it(host: str) -> None:
 
 async def test_first_success_wins_and_cancels_the_other_attempts() -> None:
     discarded: list[str] = []
-    ended: list[str] = []
+    finished: list[str] = []
 
     async def attempt(name: str, after_s: float, *, fails: bool = False) -> str:
         try:
             await asyncio.sleep(after_s)
         finally:
-            ended.append(name)
+            finished.append(name)
         if fails:
             raise UnreachableError(name)
         return name
 
-    def attempts(*made: tuple[str, float, bool]) -> list[Callable[[], object]]:
-        return [lambda n=n, s=s, f=f: attempt(n, s, fails=f) for n, s, f in made]
+    def attempts(*outcomes: tuple[str, float, bool]) -> list[Callable[[], object]]:
+        return [lambda n=n, s=s, f=f: attempt(n, s, fails=f) for n, s, f in outcomes]
 
     loop = asyncio.get_running_loop()
     started = loop.time()
@@ -155,7 +155,7 @@ async def test_first_success_wins_and_cancels_the_other_attempts() -> None:
         discard=discarded.append,
     )
     assert (winner, loop.time() - started) == ("quick", 1.5)
-    assert (ended, discarded) == (["quick", "slow"], [])
+    assert (finished, discarded) == (["quick", "slow"], [])
     # The second fails before the first: errors are in the order of the attempts.
     errors = await first_success(
         attempts(("a", 2.0, True), ("b", 0.5, True)),  # type: ignore[arg-type]

@@ -167,19 +167,19 @@ async def test_broken_connection_is_an_error_but_eof_is_not(network: TLSNetwork)
             await asyncio.sleep(0.1)
 
     async with listening(network, leave) as address, asyncio.timeout(5):
-        polite = await network.dial(address, role="server")
-        polite.write(b"c")
-        assert await polite.read(10) == b"bye"
-        assert await polite.read(10) == b""
-        rude = await network.dial(address, role="server")
-        rude.write(b"a")
+        graceful = await network.dial(address, role="server")
+        graceful.write(b"c")
+        assert await graceful.read(10) == b"bye"
+        assert await graceful.read(10) == b""
+        abrupt = await network.dial(address, role="server")
+        abrupt.write(b"a")
         with contextlib.suppress(OSError):
-            assert await rude.read(10) == b""
+            assert await abrupt.read(10) == b""
         await asyncio.sleep(0.05)
         with pytest.raises(OSError):
-            await rude.drain()
-        rude.write(b"into the void")
-        assert rude.queued == 0
+            await abrupt.drain()
+        abrupt.write(b"into the void")
+        assert abrupt.queued == 0
 
 
 async def test_closed_port_is_unreachable(network: TLSNetwork) -> None:

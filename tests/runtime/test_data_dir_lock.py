@@ -29,8 +29,8 @@ def test_killing_the_holder_releases_the_lock(tmp_path: Path) -> None:
         "held = lock_data_dir(pathlib.Path(sys.argv[1]))\n"
         "os.kill(os.getpid(), signal.SIGKILL)\n"
     )
-    ended = subprocess.run([sys.executable, "-c", program, str(tmp_path)], check=False)
-    assert ended.returncode == -9
+    finished = subprocess.run([sys.executable, "-c", program, str(tmp_path)], check=False)
+    assert finished.returncode == -9
     lock_data_dir(tmp_path).close()
     assert (tmp_path / LOCK_FILE).read_text() == f"{os.getpid()}\n"
 

@@ -42,19 +42,19 @@ class ReferenceCycle:
 def clock(monkeypatch) -> Iterator[ManualClock]:
     """Tuning under which every collection counts as slow."""
     monkeypatch.setattr(gc_tuning, "SLOW_S", 0)
-    hands = ManualClock()
-    end = collect_what_is_new(hands)
-    yield hands
+    clock = ManualClock()
+    end = collect_what_is_new(clock)
+    yield clock
     end()
     gc.collect()
 
 
 def test_cycle_that_survives_a_quick_collection_is_freed_by_the_next(clock, monkeypatch) -> None:
     monkeypatch.setattr(gc_tuning, "SLOW_S", 60)
-    knot = ReferenceCycle()
-    gone = weakref.ref(knot)
+    cycle = ReferenceCycle()
+    gone = weakref.ref(cycle)
     gc.collect()
-    del knot
+    del cycle
     gc.collect()
     assert gone() is None
 
@@ -70,10 +70,10 @@ def test_survivors_are_frozen_and_new_cycles_are_collected(clock: ManualClock) -
 
 
 def test_long_lived_cycle_is_freed_after_an_hour_of_heap_growth(clock: ManualClock) -> None:
-    knot = ReferenceCycle()
-    gone = weakref.ref(knot)
+    cycle = ReferenceCycle()
+    gone = weakref.ref(cycle)
     gc.collect()
-    del knot
+    del cycle
     gc.collect()
     assert gone() is not None
     clock.now_s += EVERYTHING_EVERY_S
@@ -104,11 +104,11 @@ def test_large_change_is_not_scanned_but_older_cycles_are(clock: ManualClock) ->
 
 def test_a_heap_that_grew_with_the_state_is_not_scanned() -> None:
     clock, rows = ManualClock(), []
-    knot = ReferenceCycle()
-    gone = weakref.ref(knot)
+    cycle = ReferenceCycle()
+    gone = weakref.ref(cycle)
     end = collect_what_is_new(clock, rows.__len__)
     try:
-        del knot
+        del cycle
         rows += [object() for _ in range(sys.getallocatedblocks() // 2)]
         clock.now_s += EVERYTHING_EVERY_S
         gc.collect()
@@ -122,10 +122,10 @@ def test_only_a_server_freezes_after_a_collection_of_20_ms(monkeypatch, has_stat
     monkeypatch.setattr(gc_tuning.time, "thread_time", itertools.count(step=0.02).__next__)
     end = collect_what_is_new(ManualClock(), has_state=has_state)
     try:
-        knot = ReferenceCycle()
-        gone = weakref.ref(knot)
+        cycle = ReferenceCycle()
+        gone = weakref.ref(cycle)
         gc.collect()
-        del knot
+        del cycle
         gc.collect()
         assert (gone() is not None) == frozen
     finally:

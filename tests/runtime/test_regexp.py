@@ -89,9 +89,9 @@ def test_errors_are_not_printed(capfd: pytest.CaptureFixture[str]) -> None:
     assert capfd.readouterr() == ("", "")
 
 
-@pytest.mark.parametrize("most", [20, 32, 40])
-def test_a_pattern_too_large_for_a_set_of_re2_still_matches(most: int) -> None:
-    text = rf"^[\pL\d-]{{1,{most}}}$"
+@pytest.mark.parametrize("maximum", [20, 32, 40])
+def test_a_pattern_too_large_for_a_set_of_re2_still_matches(maximum: int) -> None:
+    text = rf"^[\pL\d-]{{1,{maximum}}}$"
     assert pattern_error(text) == ""
     assert compile_pattern(text).search("zürich-1")
     assert not compile_pattern(text).search("zürich 1")

@@ -53,16 +53,16 @@ def test_a_batch_job_waits_until_another_one_is_complete() -> None:
     report = batch("report", Dependency(job="load"))
     world.deploy(load)
     decision = world.deploy(report)
-    ended, waiting = decision.evaluations
-    assert (ended.status, ended.blocked_eval) == ("complete", waiting.id)
+    finished, waiting = decision.evaluations
+    assert (finished.status, finished.blocked_eval) == ("complete", waiting.id)
     assert waiting.status == "blocked"
     assert waiting.status_description == 'waits for job "load" to complete'
     assert waiting.queued_allocations is None
-    assert ended.queued_allocations == {"group": 1}
+    assert finished.queued_allocations == {"group": 1}
     assert not world.allocs(report)
     world.report(world.live(load)[0], status="complete")
-    again = world.decide(waiting)
-    assert (again.evaluations[0].status, again.plan) == ("blocked", None)
+    rerun = world.decide(waiting)
+    assert (rerun.evaluations[0].status, rerun.plan) == ("blocked", None)
     world.report(*world.live(load), status="complete")
     world.apply(world.decide(waiting))
     assert world.names(report) == ["report.group[0]"]

@@ -13,8 +13,8 @@ from nomadpy.state.engine.store import StateStore
 EMPTY = StateStore().snapshot()
 
 
-def sizes(least: int, most: int) -> st.SearchStrategy[Size]:
-    return st.builds(Size, *[st.integers(least, most)] * 3)
+def sizes(minimum: int, maximum: int) -> st.SearchStrategy[Size]:
+    return st.builds(Size, *[st.integers(minimum, maximum)] * 3)
 
 
 def claimant(number: int, unit: Size, weight: float = 1) -> Claimant:
@@ -32,11 +32,11 @@ def test_grants_stay_within_unreserved_capacity_and_leave_none_for_another_task(
         Usage(EMPTY, Size(8000, 8000, 8000), {}),
     )
     for number, size in enumerate(free):
-        left = size.less(reserved)
+        remaining = size.less(reserved)
         for (_, node_id), granted in grants.items():
-            left = left.plus(granted, -1) if node_id == str(number) else left
-        assert left.covers(ZERO)
-        assert not any(left.covers(unit) for unit in units)
+            remaining = remaining.plus(granted, -1) if node_id == str(number) else remaining
+        assert remaining.covers(ZERO)
+        assert not any(remaining.covers(unit) for unit in units)
 
 
 @given(st.lists(st.tuples(sizes(20, 30), st.integers(1, 5)), min_size=2, max_size=4))

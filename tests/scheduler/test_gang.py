@@ -122,10 +122,10 @@ def test_gang_placement_is_atomic(sizes: list[tuple[int, int]], nodes: int, upda
         )
     )
     decision = world.deploy(job)
-    wanted = sum(count for _, count in sizes)
-    assert len(world.live(job)) in (0, wanted)
+    expected = sum(count for _, count in sizes)
+    assert len(world.live(job)) in (0, expected)
     assert bool(decision.failed_tg_allocs) == (not world.live(job))
     if not world.live(job):
-        assert sum(decision.queued.values()) == wanted
+        assert sum(decision.queued.values()) == expected
         assert set(decision.failed_tg_allocs) == {f"g{number}" for number in range(len(sizes))}
     world.check()

@@ -22,11 +22,11 @@ from tests.support.scheduler.scheduling_world import (
 def test_replacement_can_reuse_its_distinct_value_on_another_node() -> None:
     world = World()
     world.add_nodes(make_node("small", cpu=600, meta={"rack": "r1"}))
-    one_a_rack = [constraint("${meta.rack}", "distinct_property")]
-    world.deploy(make_job("web", make_group(constraints=one_a_rack)))
+    one_per_rack = [constraint("${meta.rack}", "distinct_property")]
+    world.deploy(make_job("web", make_group(constraints=one_per_rack)))
     world.add_nodes(make_node("large", meta={"rack": "r1"}))
     bigger = make_task(resources=Resources(cpu=700, memory_mb=256))
-    job = make_job("web", make_group(constraints=one_a_rack, tasks=[bigger]))
+    job = make_job("web", make_group(constraints=one_per_rack, tasks=[bigger]))
     assert world.deploy(job).failed_tg_allocs == {}
     assert [alloc.node_id for alloc in world.live(job)] == ["large"]
 

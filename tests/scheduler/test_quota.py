@@ -221,8 +221,8 @@ def test_no_plan_ever_exceeds_a_quota_or_is_rejected_by_one(seed: int) -> None:
     rng = random.Random(seed)
     world = World(seed)
     world.add_nodes(*(make_node(f"n{number}", cpu=2500) for number in range(4)))
-    everybody = PreemptionConfig(service_scheduler_enabled=True, system_scheduler_enabled=True)
-    world.configure(preemption_config=everybody)
+    preempt_all = PreemptionConfig(service_scheduler_enabled=True, system_scheduler_enabled=True)
+    world.configure(preemption_config=preempt_all)
     limit(world, cpu=3000)
     waited = 0
     for _ in range(60):
@@ -238,7 +238,7 @@ def test_no_plan_ever_exceeds_a_quota_or_is_rejected_by_one(seed: int) -> None:
             continue
         if roll < 0.25:
             more = rng.random() < 0.5
-            world.configure(preemption_config=everybody, memory_oversubscription_enabled=more)
+            world.configure(preemption_config=preempt_all, memory_oversubscription_enabled=more)
             continue
         before = world.snapshot.use_of_quota("small")
         if roll < 0.4:

@@ -542,7 +542,7 @@ def test_node_of_a_previous_failure_is_the_last_resort(
     nodes: list[int], count: int, picks: list[int]
 ) -> None:
     world = World()
-    world.add_nodes(*(make_node(f"n{place}", cpu=cpu) for place, cpu in enumerate(nodes)))
+    world.add_nodes(*(make_node(f"n{position}", cpu=cpu) for position, cpu in enumerate(nodes)))
     job = make_job("job", make_group("one", count=count))
     world.register(job)
     decide(world, job)

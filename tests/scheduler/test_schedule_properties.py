@@ -158,8 +158,8 @@ def test_plan_is_valid_convergent_and_deterministic(nodes: list[Node], job: Job,
     assert cached == first
     world.apply(first)
     check_placements(world, job)
-    again = world.run(job)
-    assert again.plan is None or not (again.plan.placements or again.plan.stops)
+    rerun = world.run(job)
+    assert rerun.plan is None or not (rerun.plan.placements or rerun.plan.stops)
 
 
 @settings(max_examples=120, deadline=None)
@@ -205,8 +205,8 @@ def _has_capacity(world: World, node: Node, requested: Resources) -> bool:
     assert node.node_resources is not None
     cpu = sum(task.cpu.cpu_shares for task in used) + requested.cpu
     memory = sum(task.memory.memory_mb for task in used) + requested.memory_mb
-    have = node.node_resources
-    return cpu <= have.cpu.cpu_shares and memory <= have.memory.memory_mb
+    capacity = node.node_resources
+    return cpu <= capacity.cpu.cpu_shares and memory <= capacity.memory.memory_mb
 
 
 class Steps:
@@ -264,14 +264,14 @@ class Steps:
 def test_service_and_batch_jobs_always_stay_valid_and_converge(
     nodes: list[Node], first: Job, steps: list[tuple[str, int, Job]]
 ) -> None:
-    story = Steps(prepared(nodes, first), first)
-    world = story.world
+    scenario = Steps(prepared(nodes, first), first)
+    world = scenario.world
     world.run(first)
     for kind, pick, replacement in steps:
-        story.do(kind, pick, replacement)
-        world.run(story.job)
-        _check_invariants(world, story.job)
-    passes: list[Any] = [world.run(story.job) for _ in range(3)]
+        scenario.do(kind, pick, replacement)
+        world.run(scenario.job)
+        _check_invariants(world, scenario.job)
+    passes: list[Any] = [world.run(scenario.job) for _ in range(3)]
     last = passes[-1].plan
     assert last is None or not (last.placements or last.stops)
 
@@ -279,10 +279,10 @@ def test_service_and_batch_jobs_always_stay_valid_and_converge(
 def _check_invariants(world: World, job: Job) -> None:
     world.check()
     live = world.live(job)
-    wanted = {group.name: group.count for group in job.task_groups or []}
+    expected = {group.name: group.count for group in job.task_groups or []}
     counts = Counter(alloc.task_group for alloc in live)
     for name, number in counts.items():
-        assert number <= wanted.get(name, 0)
+        assert number <= expected.get(name, 0)
     by_name = Counter(alloc.name for alloc in live)
     assert not by_name or max(by_name.values()) == 1
     # Finished batch allocations keep their slots, and nothing runs on a removed node.
@@ -310,17 +310,17 @@ def _check_invariants(world: World, job: Job) -> None:
 def test_system_job_never_has_two_allocations_on_a_node(
     nodes: list[Node], first: Job, steps: list[tuple[str, int, Job]]
 ) -> None:
-    story = Steps(prepared(nodes, first), first)
-    world = story.world
+    scenario = Steps(prepared(nodes, first), first)
+    world = scenario.world
     world.run(first)
     for kind, pick, replacement in steps:
-        story.do(kind, pick, replacement)
-        world.run(story.job)
+        scenario.do(kind, pick, replacement)
+        world.run(scenario.job)
         world.check()
-        counts = Counter((a.node_id, a.task_group) for a in world.live(story.job))
+        counts = Counter((a.node_id, a.task_group) for a in world.live(scenario.job))
         assert not counts or max(counts.values()) == 1
     for _ in range(10):
-        decision = world.run(story.job)
+        decision = world.run(scenario.job)
     assert decision.plan is None
 
 

@@ -32,8 +32,8 @@ from tests.support.scheduler.scheduling_world import (
 
 
 def updates(world_decision: Any) -> DesiredUpdates:
-    wanted = world_decision.annotations.desired_tg_updates
-    return wanted["group"]
+    desired = world_decision.annotations.desired_tg_updates
+    return desired["group"]
 
 
 def test_a_job_gets_its_count_with_indexed_names() -> None:
@@ -42,12 +42,12 @@ def test_a_job_gets_its_count_with_indexed_names() -> None:
     decision = world.deploy(job)
     assert world.names(job) == ["web.group[0]", "web.group[1]", "web.group[2]"]
     assert updates(decision) == DesiredUpdates(place=3)
-    (ended,) = decision.evaluations
-    assert (ended.status, ended.queued_allocations) == ("complete", {"group": 0})
+    (finished,) = decision.evaluations
+    assert (finished.status, finished.queued_allocations) == ("complete", {"group": 0})
     alloc = world.live(job)[0]
     assert (alloc.node_name, alloc.eval_id, alloc.client_status) == (
         alloc.node_id,
-        ended.id,
+        finished.id,
         "pending",
     )
 
@@ -56,9 +56,9 @@ def test_no_changes_produce_no_plan() -> None:
     world = cluster()
     job = make_job("web", make_group(count=3))
     world.deploy(job)
-    again = world.run(job)
-    assert again.plan is None
-    assert updates(again) == DesiredUpdates(ignore=3)
+    rerun = world.run(job)
+    assert rerun.plan is None
+    assert updates(rerun) == DesiredUpdates(ignore=3)
 
 
 def test_scaling_down_stops_the_highest_indexes_first() -> None:
@@ -244,12 +244,16 @@ def test_unblocked_evaluation_reblocks_under_the_same_id() -> None:
     world.add_nodes(make_node("a", cpu=500))
     decision = world.decide(blocked)
     world.apply(decision)
-    (still,) = decision.evaluations
-    assert (still.id, still.status, still.triggered_by) == (blocked.id, "blocked", "queued-allocs")
-    assert still.queued_allocations == {"group": 1}
+    (still_blocked,) = decision.evaluations
+    assert (still_blocked.id, still_blocked.status, still_blocked.triggered_by) == (
+        blocked.id,
+        "blocked",
+        "queued-allocs",
+    )
+    assert still_blocked.queued_allocations == {"group": 1}
     assert len(world.live(job)) == 1
     world.add_nodes(make_node("b", cpu=500))
-    decision = world.decide(still)
+    decision = world.decide(still_blocked)
     world.apply(decision)
     assert [evaluation.status for evaluation in decision.evaluations] == ["complete"]
     assert len(world.live(job)) == 2
@@ -320,14 +324,14 @@ def test_a_batch_job_that_is_done_stays_done() -> None:
 
 
 @pytest.mark.parametrize("kind", ["batch", "sysbatch"])
-@pytest.mark.parametrize("how", ["evict", "migrate"])
-def test_batch_work_that_was_interrupted_is_done_again(how: str, kind: str) -> None:
+@pytest.mark.parametrize("method", ["evict", "migrate"])
+def test_batch_work_that_was_interrupted_is_done_again(method: str, kind: str) -> None:
     world = cluster("a")
     job = make_job("once", make_group(tasks=[make_task(cpu=3000)]), type=kind, priority=20)
     world.deploy(job)
     (first,) = world.live(job)
     world.report(first)
-    if how == "evict":
+    if method == "evict":
         important = make_job("now", make_group(tasks=[make_task(cpu=3000)]), type="batch")
         world.configure(preemption_config=PreemptionConfig(batch_scheduler_enabled=True))
         world.deploy(important)
@@ -355,11 +359,11 @@ def test_batch_work_that_ended_before_the_signal_arrived_is_not_done_again() -> 
     world.report(alloc)
     with world.transaction() as tx:
         tx.put(schema.ALLOCS, alloc.id, msgspec.structs.replace(alloc, desired_status="evict"))
-    ended = TaskState(
+    finished = TaskState(
         state="dead", events=[TaskEvent(type="Started"), TaskEvent(type="Terminated")]
     )
     with world.transaction() as tx:
-        report = Allocation(id=alloc.id, client_status="complete", task_states={"task": ended})
+        report = Allocation(id=alloc.id, client_status="complete", task_states={"task": finished})
         alloc_writes.update_from_clients(tx, [report])
     assert world.run(job, "preemption").plan is None
 
@@ -483,21 +487,21 @@ def test_an_unknown_type_has_no_scheduler() -> None:
 def test_an_evaluation_whose_plans_were_rejected_fails_and_blocks() -> None:
     world = cluster()
     evaluation = world.evaluation(make_job())
-    ended, again = failed(
+    finished, follow_up = failed(
         evaluation,
         "maximum attempts reached (5)",
         snapshot_index=9,
         now_ns=5,
         entropy=world.entropy,
     )
-    assert (ended.status, ended.blocked_eval) == ("failed", again.id)
-    assert (again.status, again.triggered_by) == ("blocked", "max-plan-attempts")
-    assert (again.previous_eval, again.escaped_computed_class) == (evaluation.id, True)
+    assert (finished.status, finished.blocked_eval) == ("failed", follow_up.id)
+    assert (follow_up.status, follow_up.triggered_by) == ("blocked", "max-plan-attempts")
+    assert (follow_up.previous_eval, follow_up.escaped_computed_class) == (evaluation.id, True)
 
 
 def test_an_evaluation_delivered_too_often_fails_and_is_followed_up() -> None:
     world = cluster()
-    ended, again = failed(
+    finished, follow_up = failed(
         world.evaluation(make_job()),
         "evaluation reached delivery limit (3)",
         snapshot_index=9,
@@ -505,8 +509,8 @@ def test_an_evaluation_delivered_too_often_fails_and_is_followed_up() -> None:
         entropy=world.entropy,
         follow_up_wait_ns=60 * SECOND,
     )
-    assert (ended.status, ended.next_eval) == ("failed", again.id)
-    assert (again.status, again.triggered_by, again.wait) == (
+    assert (finished.status, finished.next_eval) == ("failed", follow_up.id)
+    assert (follow_up.status, follow_up.triggered_by, follow_up.wait) == (
         "pending",
         "failed-follow-up",
         60 * SECOND,
@@ -514,11 +518,11 @@ def test_an_evaluation_delivered_too_often_fails_and_is_followed_up() -> None:
 
 
 def test_failed_allocation_without_a_replacement_uses_no_capacity() -> None:
-    never = ReschedulePolicy()
+    no_reschedule = ReschedulePolicy()
     world = cluster("a")
-    job = make_job("web", make_group(reschedule_policy=never, tasks=[make_task(cpu=3000)]))
+    job = make_job("web", make_group(reschedule_policy=no_reschedule, tasks=[make_task(cpu=3000)]))
     world.deploy(job)
     world.report(*world.live(job), status="failed")
     world.deploy(make_job("filler", make_group(tasks=[make_task(cpu=3000)])))
-    larger = make_group(count=2, reschedule_policy=never, tasks=[make_task(cpu=3500)])
+    larger = make_group(count=2, reschedule_policy=no_reschedule, tasks=[make_task(cpu=3500)])
     assert world.deploy(make_job("web", larger)).queued == {"group": 2}

@@ -54,8 +54,10 @@ def test_infeasible_nodes_are_not_failures() -> None:
 @pytest.mark.parametrize("kind", ["system", "sysbatch"])
 def test_a_group_that_no_node_can_run_is_a_failure_with_the_reasons(kind: str) -> None:
     world = cluster()
-    nobody = constraint("${node.class}", "=", "nobody")
-    job = everywhere(make_group("here"), make_group("nowhere", constraints=[nobody]), type=kind)
+    unsatisfiable = constraint("${node.class}", "=", "nobody")
+    job = everywhere(
+        make_group("here"), make_group("nowhere", constraints=[unsatisfiable]), type=kind
+    )
     decision = world.deploy(job)
     (name,) = decision.failed_tg_allocs
     assert name == "nowhere"
@@ -72,9 +74,9 @@ def test_a_full_node_waits_for_capacity() -> None:
     assert node_ids(world, job) == ["a"]
     metric = decision.failed_tg_allocs["group"]
     assert (metric.nodes_exhausted, metric.dimension_exhausted) == (2, {"cpu": 2})
-    ended, blocked = decision.evaluations
-    assert ended.queued_allocations == {"group": 2}
-    assert (blocked.status, ended.blocked_eval) == ("blocked", blocked.id)
+    finished, blocked = decision.evaluations
+    assert finished.queued_allocations == {"group": 2}
+    assert (blocked.status, finished.blocked_eval) == ("blocked", blocked.id)
 
 
 def test_allocation_is_lost_on_a_down_node_and_kept_on_an_ineligible_one() -> None:
@@ -176,8 +178,8 @@ def test_failed_system_allocation_restarts_with_backoff() -> None:
         assert world.run(job, "node-update").plan is None
         world.now += delay_s * SECOND
         world.apply(world.decide(later))
-        (again,) = world.live(job)
-        assert again.previous_allocation == broken.id
+        (replacement,) = world.live(job)
+        assert replacement.previous_allocation == broken.id
 
 
 def test_nodes_that_fail_together_share_a_follow_up() -> None:

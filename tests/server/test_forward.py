@@ -216,8 +216,8 @@ async def test_scale_request_with_a_repeated_id_applies_once() -> None:
             job_id="web", group="group", count=3, options=WriteOptions(request_id="same")
         )
         first = body(await world.call(jobs.SCALE, request))
-        again = body(await world.call(jobs.SCALE, request))
-        assert first["EvalID"] == again["EvalID"]
+        retried = body(await world.call(jobs.SCALE, request))
+        assert first["EvalID"] == retried["EvalID"]
         assert len(world.state.scaling_events("default", "web")["group"]) == 1
 
 
@@ -370,12 +370,12 @@ def exec_on(alloc_id: str) -> ExecStart:
     return ExecStart(alloc_id=alloc_id, task="task", command=["cat"])
 
 
-@pytest.mark.parametrize("asked", [0, 1, 2])
+@pytest.mark.parametrize("entry", [0, 1, 2])
 @pytest.mark.parametrize("holder", [0, 1, 2])
-async def test_an_interactive_stream_runs_through_any_server(asked: int, holder: int) -> None:
+async def test_an_interactive_stream_runs_through_any_server(entry: int, holder: int) -> None:
     async with running(3) as world:
         node, alloc_id = await placed(world)
-        server = world.servers[asked].process
+        server = world.servers[entry].process
         assert server is not None
         address = world.servers[holder].address
         async with (
@@ -432,7 +432,7 @@ async def test_large_stream_reaches_a_slow_reader_intact_and_in_order() -> None:
 
 
 async def test_leaving_a_stream_ends_the_work_on_the_node() -> None:
-    ended = asyncio.Event()
+    finished = asyncio.Event()
 
     async def follow(_: CallContext, request: LogsRead, stream: Stream) -> None:
         try:
@@ -440,7 +440,7 @@ async def test_leaving_a_stream_ends_the_work_on_the_node() -> None:
                 await stream.send(b"{}")
                 await asyncio.sleep(1.0)
         finally:
-            ended.set()
+            finished.set()
 
     async with running(3) as world:
         node, alloc_id = await placed(world)
@@ -451,7 +451,7 @@ async def test_leaving_a_stream_ends_the_work_on_the_node() -> None:
             async with server.server.open(client.LOGS, request) as stream:
                 assert await stream.receive() == b"{}"
             async with asyncio.timeout(5):
-                await ended.wait()
+                await finished.wait()
 
 
 async def test_a_stream_breaks_with_an_error_when_the_node_dies() -> None:

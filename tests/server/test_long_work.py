@@ -43,9 +43,9 @@ async def test_concurrency_is_limited_and_excess_work_is_rejected() -> None:
             for n in range(AT_ONCE, AT_ONCE + MAX_WAITING)
         ]
         await asyncio.sleep(0)
-        with pytest.raises(DefiniteError) as refused:
+        with pytest.raises(DefiniteError) as caught:
             await long_work.do(lambda: None)
-        assert refused.value.status == 429
+        assert caught.value.status == 429
         machine.resume.set()
         assert await asyncio.gather(*pending) == list(range(AT_ONCE + MAX_WAITING))
         assert machine.peak == AT_ONCE

@@ -47,8 +47,8 @@ def test_every_invariant_holds_under_every_kind_of_fault() -> None:
 
 
 def test_same_seed_gives_the_same_run() -> None:
-    first, again = run_seed(7, trouble_s=15.0), run_seed(7, trouble_s=15.0)
-    assert first == again
+    first, second = run_seed(7, trouble_s=15.0), run_seed(7, trouble_s=15.0)
+    assert first == second
     assert run_seed(8, trouble_s=15.0) != first
 
 

@@ -110,7 +110,7 @@ async def inject_faults(world: World, seed: int) -> None:
             world.cluster.network.heal()
 
 
-def follow(server: SimServer, applied: Applied, led: set[int]) -> None:
+def follow(server: SimServer, applied: Applied, leader_indexes: set[int]) -> None:
     """Record the entries that a server applies and the terms that it leads. All servers must apply the same entries."""
     process = server.process
     assert process is not None
@@ -126,15 +126,15 @@ def follow(server: SimServer, applied: Applied, led: set[int]) -> None:
             assert applied.setdefault(changes.index, keys) == keys
 
     process.store.subscribe(record_changes)
-    process.raft.on_leadership(lambda leads, term: led.add(term) if leads else None)
+    process.raft.on_leadership(lambda leads, term: leader_indexes.add(term) if leads else None)
 
 
 @pytest.mark.parametrize("seed", [1, 2])
 async def test_readers_see_every_change_once_and_in_order(seed: int) -> None:
     async with running(3, form=False) as world:
         applied: Applied = {}
-        led: set[int] = set()
-        world.cluster.wire = lambda server: follow(server, applied, led)
+        leader_indexes: set[int] = set()
+        world.cluster.wire = lambda server: follow(server, applied, leader_indexes)
         await world.cluster.start()
         await world.has_leader()
         readers = [Reader(world, number, seed) for number in range(READERS)]
@@ -152,7 +152,7 @@ async def test_readers_see_every_change_once_and_in_order(seed: int) -> None:
             for task in reading:
                 task.cancel()
         assert len(applied) > 200
-        assert len(led) >= 3
+        assert len(leader_indexes) >= 3
         for reader in readers:
             assert reader.seen == sorted(applied.items())
             assert len(set(reader.servers)) == 3

@@ -55,8 +55,8 @@ def running(regions: list[Region]) -> list[int]:
     return [sum(len(client.running) for client in region.clients) for region in regions]
 
 
-async def statuses(regions: list[Region], wanted: str) -> None:
-    await until(lambda: [latest(region).status for region in regions] == wanted.split())
+async def statuses(regions: list[Region], expected: str) -> None:
+    await until(lambda: [latest(region).status for region in regions] == expected.split())
 
 
 async def deploy(regions: list[Region], job: dict[str, Any]) -> None:

@@ -10,7 +10,7 @@ from nomadpy.simulator.scenario import run_seed
 from tests.support.metric_totals import total
 
 
-def held(seed: int, trouble_s: float) -> list[Registry]:
+def held(seed: int, fault_s: float) -> list[Registry]:
     """Run a seed whose invariants must hold; returns the metrics of every server process."""
     registries: list[Registry] = []
 
@@ -18,7 +18,7 @@ def held(seed: int, trouble_s: float) -> list[Registry]:
         assert server.process is not None
         registries.append(server.process.server.core.metrics)
 
-    verdict = run_seed(seed, trouble_s=trouble_s, crowded=True, planners=True, wire=wire)
+    verdict = run_seed(seed, trouble_s=fault_s, crowded=True, planners=True, wire=wire)
     assert verdict.violation == "", f"seed {seed}"
     assert verdict.faults
     return registries

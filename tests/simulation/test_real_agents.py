@@ -53,8 +53,8 @@ def test_same_seed_with_real_agents_gives_the_same_run() -> None:
         verdict = run_real(3, trouble_s=8.0, wire=record)
         return seen, verdict
 
-    first, again = history(), history()
-    assert first == again
+    first, second = history(), history()
+    assert first == second
     assert len(first[0]) > 100
 
 
@@ -87,7 +87,7 @@ def _keeps_exited_tasks(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def _does_not_stop(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(AllocRunner, "_take_over_desire", _noop)
+    monkeypatch.setattr(AllocRunner, "_apply_desired_status", _noop)
 
 
 def _reports_wrong_exit_codes(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -102,7 +102,7 @@ def _reports_wrong_exit_codes(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.slow
 @pytest.mark.rotating(5)
 @pytest.mark.parametrize(
-    ("break_it", "found", "seed"),
+    ("break_it", "message", "seed"),
     [
         (_forgets_running_tasks, "while it runs", 1),
         (_never_undoes_hooks, "side effects of hooks", 1),
@@ -113,10 +113,10 @@ def _reports_wrong_exit_codes(monkeypatch: pytest.MonkeyPatch) -> None:
 )
 def test_control_an_agent_with_one_rule_broken_is_caught(
     break_it: Callable[[pytest.MonkeyPatch], None],
-    found: str,
+    message: str,
     seed: int,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     break_it(monkeypatch)
     violation = run_real(seed, trouble_s=15.0).violation
-    assert found in violation
+    assert message in violation

@@ -56,9 +56,9 @@ def spaces(region: Region) -> dict[str, str]:
     }
 
 
-async def put(region: Region, name: str, description: str = "", **more: Any) -> None:
+async def put(region: Region, name: str, description: str = "", **kwargs: Any) -> None:
     await region.call(
-        namespaces.UPSERT, namespace=Namespace(name=name, description=description), **more
+        namespaces.UPSERT, namespace=Namespace(name=name, description=description), **kwargs
     )
 
 
@@ -160,16 +160,16 @@ async def test_global_tokens_work_everywhere_and_local_ones_in_their_region() ->
         await west.call(acl.UPSERT_POLICY, policy=READER)
         await west.call(acl.UPSERT_ROLE, role=Role(name="r", policies=[RolePolicy(name="reader")]))
         assert east.state.acl_role_by_name("r").id == west.state.acl_role_by_name("r").id
-        for maker, other in ((east, west), (west, east)):
-            local = await maker.call(acl.UPSERT_TOKEN, wanted=ACLToken(type="management"))
+        for origin, other in ((east, west), (west, east)):
+            local = await origin.call(acl.UPSERT_TOKEN, wanted=ACLToken(type="management"))
             await asyncio.sleep(2)
-            assert await other.call(jobs.LIST, to=maker.region, token=local["SecretID"]) == []
+            assert await other.call(jobs.LIST, to=origin.region, token=local["SecretID"]) == []
             with pytest.raises(PermissionDeniedError):
-                await maker.call(jobs.LIST, to=other.region, token=local["SecretID"])
-        wanted = ACLToken(type="client", policies=["reader"], is_global=True)
+                await origin.call(jobs.LIST, to=other.region, token=local["SecretID"])
+        requested = ACLToken(type="client", policies=["reader"], is_global=True)
         with pytest.raises(PermissionDeniedError):
-            await west.call(acl.UPSERT_TOKEN, wanted=wanted, token=local["SecretID"])
-        response = await west.call(acl.UPSERT_TOKEN, wanted=wanted)
+            await west.call(acl.UPSERT_TOKEN, wanted=requested, token=local["SecretID"])
+        response = await west.call(acl.UPSERT_TOKEN, wanted=requested)
         east.cut_from(west)
         await east.call(acl.DELETE_TOKEN, id=response["AccessorID"])
         await asyncio.sleep(20)

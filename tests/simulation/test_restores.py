@@ -66,12 +66,12 @@ async def saved_while_running_restored_when_complete(cluster: SimCluster) -> Non
     assert statuses(cluster) == ["running"] * 2
 
 
-def run_scenario(story: Callable[[SimCluster], object]) -> None:
+def run_scenario(scenario: Callable[[SimCluster], object]) -> None:
     async def main() -> None:
         cluster = SimCluster(21, servers=3, clients=2)
         try:
             await saved_while_running_restored_when_complete(cluster)
-            await story(cluster)  # type: ignore[misc]
+            await scenario(cluster)  # type: ignore[misc]
         finally:
             await cluster.close()
 
@@ -90,8 +90,8 @@ def test_control_agents_that_report_only_changes_leave_it_running_forever(
 ) -> None:
     original_init = agents.SimAgent.__init__
 
-    def ignore_restores(self: agents.SimAgent, *parts: object, **named: object) -> None:
-        original_init(self, *parts, **named)  # type: ignore[arg-type]
+    def ignore_restores(self: agents.SimAgent, *parts: object, **kwargs: object) -> None:
+        original_init(self, *parts, **kwargs)  # type: ignore[arg-type]
         self._restored = 1 << 60
 
     monkeypatch.setattr(agents.SimAgent, "__init__", ignore_restores)

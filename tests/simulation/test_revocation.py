@@ -127,12 +127,12 @@ async def test_a_client_whose_server_is_cut_off_learns_of_a_revocation_from_anot
 async def test_a_stolen_server_stays_out_although_it_can_sign_certificates(tmp_path, leads):
     async with trust_world(tmp_path) as world:
         stolen = next(s for s in world.servers if (s is world.leader()) == leads)
-        honest = next(s for s in world.servers if s is not stolen)
+        trusted = next(s for s in world.servers if s is not stolen)
         forged = world.add_host("forged", "server")
         thief = world.outsider("forged", forged)
         assert len(await world.renewals(thief, forged)) == 3
         request = RevocationWrite(request=RevocationRequest(node=stolen.name))
-        await honest.process.server.call(trust.REVOKE, request)
+        await trusted.process.server.call(trust.REVOKE, request)
         await asyncio.sleep(1)
         assert stolen.name not in voters(world)
         assert (await world.rotation())["Exposed"]

@@ -58,9 +58,9 @@ def test_equal_servers_compare_repeatedly_and_log_nothing(
     assert not caplog.records
 
 
-@pytest.mark.parametrize("whose", ["follower", "leader"])
+@pytest.mark.parametrize("role", ["follower", "leader"])
 def test_one_changed_row_is_found_and_named_by_every_server(
-    whose: str, caplog: pytest.LogCaptureFixture
+    role: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def main() -> None:
         cluster = SimCluster(4, servers=3, clients=2)
@@ -68,7 +68,7 @@ def test_one_changed_row_is_found_and_named_by_every_server(
             await formed(cluster)
             leader = cluster.leader()
             assert leader is not None
-            victim = next(s for s in cluster.servers if (s is leader) == (whose == "leader"))
+            victim = next(s for s in cluster.servers if (s is leader) == (role == "leader"))
             corrupt(victim)
             await until(lambda: all(verdict(s).odd for s in cluster.servers))
             for server in cluster.servers:
@@ -87,10 +87,10 @@ def test_one_changed_row_is_found_and_named_by_every_server(
 
     with caplog.at_level(logging.ERROR):
         virtual.run(main)
-    shouts = [r for r in caplog.records if "diverged from the others" in r.getMessage()]
-    assert len(shouts) >= 3
-    for shout in shouts:
-        fields = shout.fields  # type: ignore[attr-defined]
+    warnings = [r for r in caplog.records if "diverged from the others" in r.getMessage()]
+    assert len(warnings) >= 3
+    for warning in warnings:
+        fields = warning.fields  # type: ignore[attr-defined]
         assert fields["tables"] == "nodes"
         assert fields["index"] > 0
         assert len(fields["sums"]) == len(fields["others"]) == 32

@@ -138,8 +138,8 @@ async def test_partitioned_server_does_not_authorize_node_calls_from_stale_state
         await world.caught_up()
         follower = world.followers[0]
         names = [server.name for server in world.servers if server.process is not follower]
-        alone = next(server.name for server in world.servers if server.process is follower)
-        world.cluster.network.partition([alone], names)
+        isolated = next(server.name for server in world.servers if server.process is follower)
+        world.cluster.network.partition([isolated], names)
         guard = follower.dispatcher.guard
         assert guard is not None
         await guard.require("secret", "namespace:read-job", place="default")

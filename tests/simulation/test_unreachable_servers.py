@@ -20,8 +20,8 @@ HOUR_S = 3600.0
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("keeps", [True, pytest.param(False, marks=pytest.mark.long)])
-def test_after_an_hour_without_servers_every_task_runs_once(keeps: bool) -> None:
+@pytest.mark.parametrize("keeps_running", [True, pytest.param(False, marks=pytest.mark.long)])
+def test_after_an_hour_without_servers_every_task_runs_once(keeps_running: bool) -> None:
     """keeps: whether the group tolerates a longer disconnect. If not, the task is replaced when its node returns."""
 
     async def main() -> None:
@@ -39,8 +39,8 @@ def test_after_an_hour_without_servers_every_task_runs_once(keeps: bool) -> None
                 rows = leader.process.store.snapshot().allocs()
                 return sorted((a.desired_status, a.client_status) for a in rows)
 
-            def status_mismatch(*wanted: tuple[str, str]) -> Any:
-                return lambda: "" if statuses() == sorted(wanted) else f"{statuses()}"
+            def status_mismatch(*expected: tuple[str, str]) -> Any:
+                return lambda: "" if statuses() == sorted(expected) else f"{statuses()}"
 
             def not_ready() -> str:
                 leader = cluster.leader()
@@ -54,20 +54,22 @@ def test_after_an_hour_without_servers_every_task_runs_once(keeps: bool) -> None
             leader = cluster.leader()
             assert leader is not None
             assert leader.process is not None
-            wanted = make_job("web", group=group if keeps else {})
-            await leader.process.server.call(jobs.REGISTER, JobWrite(job=wanted))
+            job_spec = make_job("web", group=group if keeps_running else {})
+            await leader.process.server.call(jobs.REGISTER, JobWrite(job=job_spec))
             await until(status_mismatch(("run", "running")), 30.0, "the task")
             tasks = host.running
             cluster.network.partition([host.name], [leader.name])
-            away = ("run", "unknown") if keeps else ("stop", "lost")
-            await until(status_mismatch(away), HOUR_S, "servers to miss the node")
+            while_disconnected = ("run", "unknown") if keeps_running else ("stop", "lost")
+            await until(status_mismatch(while_disconnected), HOUR_S, "servers to miss the node")
             await asyncio.sleep(HOUR_S)
             assert host.running == tasks
             cluster.network.heal()
-            after = [("run", "running")] if keeps else [("run", "running"), ("stop", "lost")]
+            after = (
+                [("run", "running")] if keeps_running else [("run", "running"), ("stop", "lost")]
+            )
             await until(status_mismatch(*after), 300.0, "the task after its node is back")
             assert len(host.running) == 1
-            assert (host.running == tasks) is keeps
+            assert (host.running == tasks) is keeps_running
         finally:
             await cluster.close()
 

@@ -33,13 +33,13 @@ def established(cluster: SimCluster) -> bool:
     return len(metadata) == len(cluster.servers) and all(metadata)
 
 
-def run_scenario(story: Callable[[SimCluster], Awaitable[None]], *, old: bool = False) -> None:
+def run_scenario(scenario: Callable[[SimCluster], Awaitable[None]], *, old: bool = False) -> None:
     async def main() -> None:
         cluster = SimCluster(11, servers=3, clients=1, formats=OLD if old else OWN)
         try:
             await cluster.start()
             await until(lambda: established(cluster))
-            await story(cluster)
+            await scenario(cluster)
         finally:
             await cluster.close()
 

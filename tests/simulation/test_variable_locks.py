@@ -76,13 +76,13 @@ class Holder:
                 lease.end = min(lease.end, self._now())
                 return
 
-    async def _request(self, op: str, **more: Any) -> VariableReply | None:
+    async def _request(self, op: str, **kwargs: Any) -> VariableReply | None:
         """Send to any running server, even a partitioned one. Return None without a response."""
         servers = [s.process for s in self._world.cluster.live() if s.process is not None]
         if not servers:
             return None
         server: ServerProcess = self._random.choice(servers)
-        request = VariableApply(path="lock", op=op, **more)
+        request = VariableApply(path="lock", op=op, **kwargs)
         try:
             reply: VariableReply = await server.server.call(variables.APPLY, request, timeout_s=5.0)
         except (NomadError, TimeoutError):
@@ -128,8 +128,8 @@ async def test_leases_never_overlap(seed: int) -> None:
         leases.sort(key=lambda lease: lease.start)
         overlaps = [
             (lease, other)
-            for place, lease in enumerate(leases)
-            for other in leases[place + 1 :]
+            for position, lease in enumerate(leases)
+            for other in leases[position + 1 :]
             if other.start < lease.end
         ]
         assert overlaps == [], f"seed {seed}"

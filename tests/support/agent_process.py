@@ -28,13 +28,13 @@ def free_port() -> int:
 class AgentProcess:
     """An agent with a config file and temporary directories under `folder`. Killed when the block exits."""
 
-    def __init__(self, folder: Path, config: str = "", *flags: str) -> None:
+    def __init__(self, directory: Path, config: str = "", *flags: str) -> None:
         self.http, self.rpc = free_port(), free_port()
-        self.temporary = folder / "temporary"
+        self.temporary = directory / "temporary"
         self.temporary.mkdir(exist_ok=True)
-        file = folder / "agent.hcl"
+        file = directory / "agent.hcl"
         file.write_text(f"ports {{\n  http = {self.http}\n  rpc = {self.rpc}\n}}\n{config}")
-        self._output = folder / "output"
+        self._output = directory / "output"
         with self._output.open("wb") as output:
             self.process = subprocess.Popen(
                 [sys.executable, "-m", "nomadpy", "agent", *flags, "-config", str(file)],

@@ -118,6 +118,6 @@ def text_of(name: str) -> str:
     return (DIRECTORY / name).read_text("utf-8")
 
 
-def sample(name: str, instead: str | bytes = "") -> Imported:
+def sample(name: str, content: str | bytes = "") -> Imported:
     """Import a sample, or another text in its place."""
-    return imported(name.partition("/")[0], instead or text_of(name))
+    return imported(name.partition("/")[0], content or text_of(name))

@@ -30,14 +30,14 @@ def scratch_directory() -> Iterator[Path]:
         remove_folder(path)
 
 
-def run(*words: str | Path, cwd: Path, **more: str) -> str:
+def run(*words: str | Path, cwd: Path, **kwargs: str) -> str:
     """Run a program that knows nothing of this checkout."""
     ours = ("NOMAD_", "NOMADPY_", "PYTHON", "VIRTUAL_ENV", "GIT_", "UV_")
     clean = {name: text for name, text in os.environ.items() if not name.startswith(ours)}
     done = subprocess.run(
         [str(word) for word in words],
         cwd=cwd,
-        env={**clean, "NOMADPY_CONFIG_DIR": str(cwd / "contexts"), **more},
+        env={**clean, "NOMADPY_CONFIG_DIR": str(cwd / "contexts"), **kwargs},
         capture_output=True,
         text=True,
         # An installation builds the web UI, which takes minutes on a busy machine.
@@ -67,13 +67,13 @@ def check_license_notices(built_ui: Path) -> None:
 
 def check_package(package: str, home: Path, folder: Path, release: str) -> None:
     """home: the repository that it was built from. folder: an empty directory."""
-    place = folder / "environment"
-    run(uv(), "venv", "-q", "--python", sys.executable, place, cwd=folder)
+    directory = folder / "environment"
+    run(uv(), "venv", "-q", "--python", sys.executable, directory, cwd=folder)
     locked = folder / "requirements.txt"
     run(uv(), "export", "-q", "--frozen", "--no-dev", "--no-emit-project", "-o", locked, cwd=home)
-    run(uv(), "pip", "install", "-q", "-r", locked, cwd=folder, VIRTUAL_ENV=str(place))
-    run(uv(), "pip", "install", "-q", "--no-deps", package, cwd=folder, VIRTUAL_ENV=str(place))
-    (packages,) = place.glob("lib/python*/site-packages")
+    run(uv(), "pip", "install", "-q", "-r", locked, cwd=folder, VIRTUAL_ENV=str(directory))
+    run(uv(), "pip", "install", "-q", "--no-deps", package, cwd=folder, VIRTUAL_ENV=str(directory))
+    (packages,) = directory.glob("lib/python*/site-packages")
     names = {path.name.partition("-")[0] for path in packages.glob("*nomad*")} | {
         path.name for path in packages.iterdir() if path.name in ("agent", "tests", "bench")
     }
@@ -82,7 +82,7 @@ def check_package(package: str, home: Path, folder: Path, release: str) -> None:
     assert (packages / "nomadpy/py.typed").is_file()
     check_license_notices(packages / "nomadpy/ui/dist")
 
-    program = place / "bin" / "nomadpy"
+    program = directory / "bin" / "nomadpy"
     commit = run("git", "rev-parse", "HEAD", cwd=home)[:8]
     assert f"{release}+g{commit}\n" in run(program, "version", cwd=folder)
     address = "127.0.0.78" if package.endswith(".whl") else "127.0.0.79"

@@ -38,8 +38,12 @@ def wire(value: Any) -> Any:
     return json.loads(msgspec.json.encode(value))
 
 
-def small_job(**over: Any) -> dict[str, Any]:
+def small_job(**overrides: Any) -> dict[str, Any]:
     """Return a valid raw job with one group and one task."""
     task = {"Name": "task", "Driver": "raw_exec", "Config": {"command": "/bin/true"}}
-    group = {"Name": "group", "Tasks": [task | over.pop("task", {})], **over.pop("group", {})}
-    return {"ID": "web", "Name": "web", "Type": "service", "TaskGroups": [group], **over}
+    group = {
+        "Name": "group",
+        "Tasks": [task | overrides.pop("task", {})],
+        **overrides.pop("group", {}),
+    }
+    return {"ID": "web", "Name": "web", "Type": "service", "TaskGroups": [group], **overrides}

@@ -64,8 +64,8 @@ class Host:
         return done.stdout + done.stderr
 
     def cluster(self, *words, status=0):
-        place = ("-no-service", "-data-dir", self.data_dir)
-        return self.nomadpy("cluster", *words, *place, status=status)
+        flags = ("-no-service", "-data-dir", self.data_dir)
+        return self.nomadpy("cluster", *words, *flags, status=status)
 
     def init(self, *flags, status=0):
         return self.cluster("init", "-node", self.name, *flags, status=status)

@@ -45,15 +45,15 @@ def own_host() -> Iterator[None]:
 class Neighbor:
     """A simulated host: a namespace linked to the current one. Closing it removes the link."""
 
-    def __init__(self, path: Path, device: str, here: str, there: str) -> None:
+    def __init__(self, path: Path, device: str, local_address: str, remote_address: str) -> None:
         """device: the local interface name. here, there: the local and remote addresses, such as 10.0.0.1/24."""
         self._path = path
         path.touch()
         subprocess.run(["unshare", f"--net={path}", "true"], check=True)
         ip("link", "add", device, "type", "veth", "peer", "name", "eth0", "netns", str(path))
-        ip("address", "add", here, "dev", device)
+        ip("address", "add", local_address, "dev", device)
         ip("link", "set", device, "up")
-        self.run("ip", "address", "add", there, "dev", "eth0")
+        self.run("ip", "address", "add", remote_address, "dev", "eth0")
         self.run("ip", "link", "set", "eth0", "up")
 
     def run(self, *command: str) -> str:

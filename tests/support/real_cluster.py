@@ -201,11 +201,11 @@ class RealCluster(LocalCluster):
         path = f"/v1/client/fs/logs/{alloc['ID']}"
         return str(self.any_api.get(path, task=task, type=kind, plain="true"))
 
-    def wait_log(self, alloc: Json, text: str, *, seconds: float = 20, **which: str) -> str:
+    def wait_log(self, alloc: Json, text: str, *, seconds: float = 20, **options: str) -> str:
         """Wait until a task's log contains `text`, and return the log."""
 
         def poll() -> str:
-            log = self.logs(alloc, **which)
+            log = self.logs(alloc, **options)
             return log if text in log else ""
 
         return str(until(poll, seconds=seconds, what=f"{text!r} in the log of {alloc['Name']}"))

@@ -79,8 +79,8 @@ def host(*, disk_mb: int = 0) -> Iterator[Host]:
     with own_network(), contextlib.ExitStack() as undo:
         directory = Path(tempfile.mkdtemp(prefix="nomadpy-survive-"))
         undo.callback(remove_folder, directory)
-        neighbour = Neighbor(directory / "neighbour", "outside", "10.98.0.1/24", "10.98.0.2/24")
-        undo.callback(neighbour.close)
+        neighbor = Neighbor(directory / "neighbour", "outside", "10.98.0.1/24", "10.98.0.2/24")
+        undo.callback(neighbor.close)
         docker = start_private(directory / "docker")
         undo.callback(docker.close)
         undo.callback(shutil.rmtree, LEASES, ignore_errors=True)
@@ -88,8 +88,8 @@ def host(*, disk_mb: int = 0) -> Iterator[Host]:
             f'client {{\n  network_interface = "outside"\n  bridge_network_name = "{BRIDGE}"\n}}\n'
         )
         # A busy machine must not look like a lost node.
-        patient = 'server {\n  heartbeat_grace = "120s"\n}\n'
-        options = {"servers": 1, "clients": 1, "client_extra": extra, "server_extra": patient}
+        grace_config = 'server {\n  heartbeat_grace = "120s"\n}\n'
+        options = {"servers": 1, "clients": 1, "client_extra": extra, "server_extra": grace_config}
         cluster = RealCluster(directory / "cluster", docker, **options)
         undo.callback(cluster.remove)
         cluster.prepare()
@@ -118,32 +118,32 @@ class Census(msgspec.Struct, frozen=True, kw_only=True):
 EMPTY = Census()
 
 
-def census(here: Host) -> Census:
+def census(host: Host) -> Census:
     """Count every resource that tasks create."""
-    agent = here.cluster.clients[0]
+    agent = host.cluster.clients[0]
     names = [
         service["ServiceName"]
-        for row in here.cluster.any_api.get("/v1/services")
+        for row in host.cluster.any_api.get("/v1/services")
         for service in row["Services"]
     ]
     return Census(
-        containers=here.containers(),
+        containers=host.containers(),
         processes=[
             f"{p}: {_command(p)}" for p in processes_of(agent.folder) if _is_task(p, agent.pid)
         ],
         directories=sorted(allocations_below(agent.folder)),
         leases=sorted(p.name for p in LEASES.glob("[0-9]*")),
         services=sorted(names),
-        objects=objects_of(here.seen, [agent.folder / "data"], [agent.pid]),
+        objects=objects_of(host.seen, [agent.folder / "data"], [agent.pid]),
     )
 
 
 class Survival:
     """Adds, updates and removes jobs of every driver while killing the agent."""
 
-    def __init__(self, here: Host, seed: int, artifact: str) -> None:
+    def __init__(self, host: Host, seed: int, artifact: str) -> None:
         """artifact: the source of the tasks' artifact."""
-        self.host = here
+        self.host = host
         self._source = random.Random(seed)
         self._artifact = artifact
         self._jobs: dict[str, tuple[int, int]] = {}
@@ -217,8 +217,8 @@ class Survival:
 
     def _register(self, name: str) -> None:
         tag, env = self._jobs[name]
-        wanted = everything(name, self.host.image, self._artifact, tag=tag, env=env)
-        self.host.cluster.any_api.put("/v1/jobs", {"Job": wanted})
+        job_spec = everything(name, self.host.image, self._artifact, tag=tag, env=env)
+        self.host.cluster.any_api.put("/v1/jobs", {"Job": job_spec})
 
     def _stop(self, name: str) -> None:
         del self._jobs[name]
@@ -248,9 +248,9 @@ class Survival:
                 ]
             )
             running = {r["JobID"]: r["JobVersion"] for r in rows if r["ClientStatus"] == "running"}
-            wanted = {name: sum(changes) for name, changes in self._jobs.items()}
+            expected = {name: sum(changes) for name, changes in self._jobs.items()}
             tasks = {(r["ID"], task) for r in rows for task in TASKS}
-            converged = running == wanted and len(rows) == len(running)
+            converged = running == expected and len(rows) == len(running)
             return [pids] if converged and set(pids) == tasks and len(live) == len(pids) else []
 
         try:
@@ -286,36 +286,36 @@ def everything(name: str, image: str, artifact: str, *, tag: int = 0, env: int =
     return job(name, group(*tasks, **more))
 
 
-def collect(here: Host) -> None:
+def collect(host: Host) -> None:
     """Run garbage collection on the servers and the agent, and wait until the agent is empty."""
-    api = here.cluster.any_api
+    api = host.cluster.any_api
 
     def poll() -> bool:
         api.put("/v1/system/gc", {})
-        return not allocations_below(here.cluster.clients[0].folder)
+        return not allocations_below(host.cluster.clients[0].folder)
 
     # The agent scans for orphaned directories once a minute.
     until(poll, seconds=100, what="the agent to remove all allocations", every_s=0.5)
 
 
-def quiet(here: Host) -> Census:
+def quiet(host: Host) -> Census:
     """Return the census of an idle host. Supervisors exit a few seconds after their last task."""
 
     def poll() -> Census | None:
-        current = census(here)
+        current = census(host)
         return None if current.processes else current
 
     result: Census = until(poll, seconds=40, what="supervisors to leave", every_s=0.5)
     return result
 
 
-def assert_back_to(before: Census, here: Host, *, seconds: float = 60) -> None:
+def assert_back_to(before: Census, host: Host, *, seconds: float = 60) -> None:
     """Wait until the host matches `before`. The service proxy exits 30 seconds after the last service."""
     after = before
 
     def poll() -> bool:
         nonlocal after
-        after = census(here)
+        after = census(host)
         return after == before
 
     with contextlib.suppress(TimeoutError):
@@ -327,9 +327,9 @@ def differences(before: Census, after: Census) -> list[str]:
     """Return the added and missing resources, by kind."""
     lines = []
     old, new = (_flat(msgspec.to_builtins(snapshot)) for snapshot in (before, after))
-    for kind, things in new.items():
-        lines += [f"{kind}: +{item}" for item in things if item not in old[kind]]
-        lines += [f"{kind}: -{item}" for item in old[kind] if item not in things]
+    for kind, items in new.items():
+        lines += [f"{kind}: +{item}" for item in items if item not in old[kind]]
+        lines += [f"{kind}: -{item}" for item in old[kind] if item not in items]
     return lines
 
 

@@ -43,8 +43,8 @@ class WallClock(SystemClock):
 class LogNode:
     """A client's directories and log service. `start` creates a new service, as an agent restart does."""
 
-    def __init__(self, folder, retention=KEEP, **receivers):
-        self.folder = folder
+    def __init__(self, directory, retention=KEEP, **receivers):
+        self.folder = directory
         self.clock = WallClock()
         self.settings = TaskLogs(retention=retention, **receivers)
         self.live = {}

@@ -132,7 +132,7 @@ def test_token_shows_its_secret_once_and_its_missing_permissions(
 
     script = f"sessionStorage.setItem('nomadpy.token', {json.dumps(secret)})"
     anonymous_page.context.add_init_script(script)
-    for path, lacks in (
+    for path, missing in (
         ("/clients", 'node { policy = "read" }'),
         ("/topology", 'node { policy = "read" }'),
         ("/quotas", 'quota { policy = "read" }'),
@@ -141,7 +141,7 @@ def test_token_shows_its_secret_once_and_its_missing_permissions(
         ("/variables/var/{variable}", "read for variable app/db"),
     ):
         anonymous_page.goto(stage.at(path))
-        expect(anonymous_page.get_by_role("alert")).to_contain_text(f"This requires {lacks}")
+        expect(anonymous_page.get_by_role("alert")).to_contain_text(f"This requires {missing}")
     anonymous_page.goto(stage.at("/events"))
     anonymous_page.get_by_text("Showing only job and service events").wait_for()
 
@@ -178,13 +178,13 @@ def test_running_fault_is_shown_and_stopping_it_needs_permission(
 ) -> None:
     api = stage.api
     api.put("/v1/acl/policy/looks", {"Name": "looks", "Rules": 'operator { policy = "read" }'})
-    looker = api.put("/v1/acl/token", {"Type": "client", "Policies": ["looks"]})["SecretID"]
+    reader = api.put("/v1/acl/token", {"Type": "client", "Policies": ["looks"]})["SecretID"]
     api.put(
         "/v1/agent/fault", {"Fault": "memory-pressure", "Amount": "1MiB", "Duration": 90 * 10**9}
     )
     button = "Stop memory-pressure on stage"
 
-    anonymous_page.add_init_script(f"sessionStorage.setItem('nomadpy.token', {json.dumps(looker)})")
+    anonymous_page.add_init_script(f"sessionStorage.setItem('nomadpy.token', {json.dumps(reader)})")
     anonymous_page.goto(stage.at("/faults"))
     anonymous_page.get_by_role("button", name=button).click()
     anonymous_page.get_by_text("inject-faults").wait_for()

@@ -208,10 +208,10 @@ def test_sign_in_with_an_identity_provider(stage: Stage, anonymous_page: Page) -
 def test_a_failed_deployment_is_diagnosed_and_rolled_back(stage, page):
     def submit(script):
         update = {"Canary": 1, "MinHealthyTime": SECOND // 10, "HealthCheck": "task_states"}
-        never = {"Attempts": 0, "Mode": "fail"}
+        no_restart = {"Attempts": 0, "Mode": "fail"}
         crash_once = group(
             shell(script),
-            RestartPolicy=never,
+            RestartPolicy=no_restart,
             ReschedulePolicy={"Attempts": 0, "Unlimited": False},
             Update=update,
         )

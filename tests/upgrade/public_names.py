@@ -80,29 +80,29 @@ def _drivers() -> Rows:
 def present() -> Names:
     """Return the names in the current code."""
     names: Names = {}
-    for thing, parts in (
+    for symbol, parts in (
         *_commands(),
         *_routes(),
         *_methods(),
         *_settings(Settings, "settings"),
         *_drivers(),
     ):
-        names.setdefault(thing, set()).update(parts)
+        names.setdefault(symbol, set()).update(parts)
     return names
 
 
 def promised() -> Names:
     """The names of all releases."""
     rows = (line.partition(":") for line in PUBLIC_NAMES_FILE.read_text("utf-8").splitlines())
-    return {thing: set(parts.split()) for thing, _, parts in rows}
+    return {symbol: set(parts.split()) for symbol, _, parts in rows}
 
 
 def record() -> None:
     """Add the current names to promised.txt."""
     names = promised()
-    for thing, parts in present().items():
-        names.setdefault(thing, set()).update(parts)
-    lines = (" ".join([f"{thing}:", *sorted(names[thing])]) for thing in sorted(names))
+    for symbol, parts in present().items():
+        names.setdefault(symbol, set()).update(parts)
+    lines = (" ".join([f"{symbol}:", *sorted(names[symbol])]) for symbol in sorted(names))
     PUBLIC_NAMES_FILE.write_text("\n".join(lines) + "\n", "utf-8")
 
 

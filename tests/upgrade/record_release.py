@@ -111,11 +111,11 @@ def write(api: ApiClient) -> None:
     }
     register(failing)
     allocations("failing", "failed", 1)
-    nowhere = _job("nowhere", "true")
-    nowhere["Constraints"] = [
+    unplaceable = _job("nowhere", "true")
+    unplaceable["Constraints"] = [
         {"LTarget": "${attr.kernel.name}", "RTarget": "plan9", "Operand": "="}
     ]
-    register(nowhere)
+    register(unplaceable)
     register(_job("everywhere", "echo here; exec sleep 600", "system"))
     allocations("everywhere", "running", 1)
     share(api)
@@ -306,10 +306,10 @@ def main() -> None:
             (data.parent / "told.json").write_text(
                 json.dumps(api_state(api), indent=1, sort_keys=True)
             )
-            ask = urllib.request.Request(
+            request = urllib.request.Request(
                 f"http://{api.address}/v1/operator/snapshot", headers={"X-Nomad-Token": TOKEN}
             )
-            with urllib.request.urlopen(ask) as saved:
+            with urllib.request.urlopen(request) as saved:
                 (data.parent / "saved.snap").write_bytes(saved.read())
         # As after a reboot, the volume is no longer mounted.
         for mount in (*data.glob("csi/*/per-alloc/*/mount"), *data.glob("csi/*/staging/*")):

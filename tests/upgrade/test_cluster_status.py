@@ -57,12 +57,12 @@ async def test_a_server_without_the_backup_settings_is_reported(tmp_path):
 async def test_a_cluster_created_before_every_server_reported_still_gets_the_newest_format(
     monkeypatch,
 ):
-    everyone = Members.all
+    all_members = Members.all
 
     def partial_members(self):
         core = self._core
         is_forming = core.raft.is_leader and core.snapshot().cluster_metadata() is None
-        return [m for m in everyone(self) if not is_forming or m.hello.id == core.settings.id]
+        return [m for m in all_members(self) if not is_forming or m.hello.id == core.settings.id]
 
     monkeypatch.setattr(Members, "all", partial_members)
     async with running(3) as world:

@@ -16,7 +16,7 @@ def test_no_command_flag_route_method_or_setting_of_a_release_is_gone() -> None:
     before, now = promised(), present()
     assert len(before) > 500
     assert sorted(before.keys() - now.keys()) == []
-    assert {thing: gone for thing, parts in before.items() if (gone := parts - now[thing])} == {}
+    assert {symbol: gone for symbol, parts in before.items() if (gone := parts - now[symbol])} == {}
 
 
 def git(*words: str) -> str:

@@ -52,11 +52,11 @@ def stored(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Path]:
     remove_folder(tmp_path)
 
 
-def missing(was: Any, now: Any, at: str = "") -> list[str]:
-    """Return where `now` lacks or changes part of `was`. Newer fields and new evaluations are allowed."""
-    if isinstance(was, dict) and isinstance(now, dict):
-        kept = was.keys() - REWRITTEN_FIELDS
-        if was.get("Status") == "blocked" or "WaitsFor" in was:
+def missing(before: Any, now: Any, at: str = "") -> list[str]:
+    """Return where `now` lacks or changes part of `before`. Newer fields and new evaluations are allowed."""
+    if isinstance(before, dict) and isinstance(now, dict):
+        kept = before.keys() - REWRITTEN_FIELDS
+        if before.get("Status") == "blocked" or "WaitsFor" in before:
             kept -= REEVALUATED_FIELDS
         if ".Attachments[" in at:
             # It ends with the error of the latest attempt.
@@ -67,20 +67,22 @@ def missing(was: Any, now: Any, at: str = "") -> list[str]:
         if at.endswith(".Health"):
             # These follow the nodes and evaluations of this start. The state and the last run must not change.
             kept -= {"Since", "Reason"}
-        return [line for key in kept for line in missing(was[key], now.get(key), f"{at}.{key}")]
-    if isinstance(was, list) and isinstance(now, list):
-        if len(was) == len(now):
+        return [line for key in kept for line in missing(before[key], now.get(key), f"{at}.{key}")]
+    if isinstance(before, list) and isinstance(now, list):
+        if len(before) == len(now):
             return [
-                line for i, item in enumerate(was) for line in missing(item, now[i], f"{at}[{i}]")
+                line
+                for i, item in enumerate(before)
+                for line in missing(item, now[i], f"{at}[{i}]")
             ]
-        if all("ID" in item for item in was):
+        if all("ID" in item for item in before):
             by_id = {item["ID"]: item for item in now}
             return [
                 line
-                for item in was
+                for item in before
                 for line in missing(item, by_id.get(item["ID"]), f"{at} {item['ID']}")
             ]
-    return [] if was == now else [f"{at}: was {was!r}, is {now!r}"]
+    return [] if before == now else [f"{at}: was {before!r}, is {now!r}"]
 
 
 def token_of(recorded: dict[str, Any]) -> str:

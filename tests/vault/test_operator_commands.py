@@ -45,13 +45,13 @@ def check_migration(vault):
     vault.write("secret/data/api", {"data": {"a": "c"}})
     vault.write("old/app", {"a": "d"})
 
-    def setting(*folders):
+    def setting(*directories):
         return Setting(
-            None, None, "", "", True, False, False, False, {}, VaultSource(vault, folders)
+            None, None, "", "", True, False, False, False, {}, VaultSource(vault, directories)
         )
 
-    def copied(*folders):
-        kind = VaultSecrets(setting(*folders))
+    def copied(*directories):
+        kind = VaultSecrets(setting(*directories))
         assert kind.rows("other") == []
         rows = [kind.read(Item("default", row["Name"], row)) for row in kind.rows("default")]
         return {variable["Path"]: variable["Items"] for variable in rows}

@@ -133,12 +133,16 @@ def leaks(agent, name, secrets):
         places |= {
             member.name: archive.extractfile(member).read() for member in archive if member.isfile()
         }
-    assert any("event" in place and b"Vault is sealed" in text for place, text in places.items())
+    assert any(
+        "event" in location and b"Vault is sealed" in text for location, text in places.items()
+    )
     for file in (agent.folder / "data").rglob("*"):
         if file.is_file() and "secrets" not in file.parts:
             places[str(file)] = file.read_bytes()
     return [
-        place for place, text in places.items() if any(secret in str(text) for secret in secrets)
+        location
+        for location, text in places.items()
+        if any(secret in str(text) for secret in secrets)
     ]
 
 

@@ -12,12 +12,14 @@ BLOCKS = [
 ]
 
 
-async def files(world, templates, *more):
+async def files(world, templates, *extra_args):
     blocks = [template(text, f"secrets/{name}") for name, text in templates.items()]
     alloc = templated(*blocks, vault=Vault(role="all"), secrets=BLOCKS, env=comparison.ENV)
     async with world.running():
         await world.run(alloc)
-        files = {name: await world.file(alloc, f"secrets/{name}") for name in (*templates, *more)}
+        files = {
+            name: await world.file(alloc, f"secrets/{name}") for name in (*templates, *extra_args)
+        }
     return files | {"env": world.driver.configs[0].env["FROM_BLOCKS"]}
 
 

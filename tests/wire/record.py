@@ -139,7 +139,12 @@ class Recorder:
 
 
 def raw_exec_job(
-    job_id: str, script: str = "sleep 600", *, kind: str = "service", count: int = 1, **over: Any
+    job_id: str,
+    script: str = "sleep 600",
+    *,
+    kind: str = "service",
+    count: int = 1,
+    **overrides: Any,
 ) -> dict[str, Any]:
     job = {
         "ID": job_id,
@@ -171,7 +176,7 @@ def raw_exec_job(
             "HealthyDeadline": 20_000_000_000,
             "ProgressDeadline": 40_000_000_000,
         }
-    job.update(over)
+    job.update(overrides)
     return job
 
 
@@ -767,8 +772,8 @@ def deployments(r: Recorder) -> None:
 
 @scenario
 def variables(r: Recorder) -> None:
-    def var(path: str, items: dict, **over: Any) -> dict:
-        return {"Namespace": "default", "Path": path, "Items": items, **over}
+    def var(path: str, items: dict, **overrides: Any) -> dict:
+        return {"Namespace": "default", "Path": path, "Items": items, **overrides}
 
     r.call("list-empty", "GET", "/v1/vars")
     r.call(

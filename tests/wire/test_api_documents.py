@@ -15,9 +15,9 @@ REFERENCE = Path(__file__).parent / "reference"
 
 
 def test_the_documents_are_current() -> None:
-    say = "run ./run apidocs"
-    assert OPENAPI.read_text(encoding="utf-8") == openapi_text(), say
-    assert PAGE.read_text(encoding="utf-8") == page_text(PAGE.read_text(encoding="utf-8")), say
+    hint = "run ./run apidocs"
+    assert OPENAPI.read_text(encoding="utf-8") == openapi_text(), hint
+    assert PAGE.read_text(encoding="utf-8") == page_text(PAGE.read_text(encoding="utf-8")), hint
 
 
 def test_the_document_names_each_operation_once() -> None:
@@ -33,13 +33,13 @@ def test_the_document_lists_pages_filters_and_waits_only_where_they_work() -> No
         references = [parameter.get("$ref", "") for parameter in paths[path]["get"]["parameters"]]
         return {reference.partition("/read_")[2] for reference in references if reference}
 
-    place, waits = {"region", "namespace"}, {"stale", "index", "wait"}
+    scope, waits = {"region", "namespace"}, {"stale", "index", "wait"}
     pages = {"filter", "per_page", "next_token", "reverse"}
-    assert shared("/v1/allocations") == place | waits | pages | {"prefix"}
-    assert shared("/v1/node/pool/{pool}/nodes") == place | waits | pages
+    assert shared("/v1/allocations") == scope | waits | pages | {"prefix"}
+    assert shared("/v1/node/pool/{pool}/nodes") == scope | waits | pages
     for path in ("/v1/job/{job}", "/v1/job/{job}/allocations", "/v1/node/{node}/allocations"):
-        assert shared(path) == place | waits
-    assert shared("/v1/client/fs/ls/{alloc}") == place
+        assert shared(path) == scope | waits
+    assert shared("/v1/client/fs/ls/{alloc}") == scope
 
 
 def recorded() -> list[Any]:
@@ -59,7 +59,7 @@ def recorded() -> list[Any]:
 
 def test_real_nomad_responses_match_the_document() -> None:
     document = strict(openapi())
-    looked_at, faults = 0, list[str]()
+    checked, faults = 0, list[str]()
     for exchange in recorded():
         request = exchange["request"]
         path, method = operation_for(request["method"], request["path"].partition("?")[0])
@@ -67,7 +67,7 @@ def test_real_nomad_responses_match_the_document() -> None:
         schema = response["content"].get("application/json", {}).get("schema")
         if schema is None:
             continue
-        looked_at += 1
+        checked += 1
         checker = jsonschema_rs.Draft202012Validator(
             {**schema, "components": document["components"]}
         )
@@ -76,4 +76,4 @@ def test_real_nomad_responses_match_the_document() -> None:
             for fault in checker.iter_errors(exchange["response"]["body"])
         ]
     assert faults == []
-    assert looked_at > 180
+    assert checked > 180

@@ -48,10 +48,10 @@ def substitute(value: Any, names: dict[str, str]) -> Any:
     return json.loads(text)
 
 
-def holds(found: Any, wanted: Any) -> bool:
-    if isinstance(wanted, dict) and isinstance(found, dict):
-        return all(key in found and holds(found[key], value) for key, value in wanted.items())
-    return bool(found == wanted)
+def holds(actual: Any, expected: Any) -> bool:
+    if isinstance(expected, dict) and isinstance(actual, dict):
+        return all(key in actual and holds(actual[key], value) for key, value in expected.items())
+    return bool(actual == expected)
 
 
 def test_every_request_of_nomads_command_line_is_answered(tmp_path: pathlib.Path) -> None:

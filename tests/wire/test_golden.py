@@ -88,8 +88,8 @@ def test_agent_with_acls_matches_the_recording(tmp_path: pathlib.Path) -> None:
         check("access_control", address, tmp_path, MIN_WITH_TOKENS)
 
 
-def check(scenario: str, address: str, tmp_path: pathlib.Path, least: int) -> None:
-    """Replay a scenario against an agent, and require `least` exchanges to pass."""
+def check(scenario: str, address: str, tmp_path: pathlib.Path, minimum: int) -> None:
+    """Replay a scenario against an agent, and require `minimum` exchanges to pass."""
     recorder = Recorder(address)
     SCENARIOS[scenario](recorder)
     lines = "".join(json.dumps(e, sort_keys=True) + "\n" for e in recorder.exchanges)
@@ -97,4 +97,4 @@ def check(scenario: str, address: str, tmp_path: pathlib.Path, least: int) -> No
     counts = compare_scenarios(REFERENCE, tmp_path)[scenario]
     print(f"\n{scenario}: {counts.passed} of {counts.total} pass, {counts.exact} exact")
     print("\n".join(counts.failures))
-    assert counts.passed >= least, "\n".join(counts.failures)
+    assert counts.passed >= minimum, "\n".join(counts.failures)

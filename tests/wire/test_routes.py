@@ -59,11 +59,11 @@ def test_routes_listed_as_missing_are_not_served() -> None:
 
 
 def test_every_route_is_in_the_access_matrix_which_calls_it() -> None:
-    apart = {path.replace("{rest:.*}", "{path}") for path in UNTESTED_ROUTES}
+    exempt = {path.replace("{rest:.*}", "{path}") for path in UNTESTED_ROUTES}
     assert [
         (method, facts.path)
         for method, facts in each_served()
-        if facts.path not in apart and not is_covered(method, facts.path)
+        if facts.path not in exempt and not is_covered(method, facts.path)
     ] == []
 
 
@@ -75,8 +75,8 @@ def test_routes_outside_the_matrix_are_tested_elsewhere() -> None:
         if path.name not in tables
     ]
     for path in UNTESTED_ROUTES:
-        wanted = path.removesuffix("{rest:.*}")
-        assert any(wanted in text for text in texts), path
+        prefix = path.removesuffix("{rest:.*}")
+        assert any(prefix in text for text in texts), path
 
 
 def test_every_route_of_ours_is_in_the_table() -> None:

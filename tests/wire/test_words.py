@@ -161,10 +161,10 @@ def test_enough_bodies_have_a_type() -> None:
 )
 def test_recorded_body_survives_its_model(kind: str, body: Any) -> None:
     model = MODELS[kind.removeprefix("[]")]
-    wanted: Any = list[model] if kind.startswith("[]") else model  # type: ignore[valid-type]
-    value = msgspec.convert(body, wanted)
-    again = json.loads(msgspec.json.encode(value))
-    assert list(differences(body, again)) == []
+    target_type: Any = list[model] if kind.startswith("[]") else model  # type: ignore[valid-type]
+    value = msgspec.convert(body, target_type)
+    decoded = json.loads(msgspec.json.encode(value))
+    assert list(differences(body, decoded)) == []
 
 
 @pytest.mark.parametrize(
@@ -174,6 +174,6 @@ def test_recorded_body_survives_its_model(kind: str, body: Any) -> None:
 def test_recorded_body_survives_messagepack(kind: str, body: Any) -> None:
     """Snapshots and the rpc carry the same values as msgpack."""
     model = MODELS[kind.removeprefix("[]")]
-    wanted: Any = list[model] if kind.startswith("[]") else model  # type: ignore[valid-type]
-    value = msgspec.convert(body, wanted)
-    assert msgspec.msgpack.decode(msgspec.msgpack.encode(value), type=wanted) == value
+    target_type: Any = list[model] if kind.startswith("[]") else model  # type: ignore[valid-type]
+    value = msgspec.convert(body, target_type)
+    assert msgspec.msgpack.decode(msgspec.msgpack.encode(value), type=target_type) == value

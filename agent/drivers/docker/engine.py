@@ -533,7 +533,7 @@ class _TerminalLog:
     def _end_of_first(self) -> int:
         """Return the end offset of the first message, or 0 if it is incomplete."""
         line = self._buffer.find(b"\n") + 1
-        stamp = bytes(self._buffer[: self._buffer.find(b" ", 0, _LONGEST_STAMP) + 1])
+        stamp = bytes(self._buffer[: self._buffer.find(b" ", 0, _MAX_TIMESTAMP_BYTES) + 1])
         next_stamp = self._buffer.find(stamp, len(stamp), line or None) if stamp else -1
         return next_stamp if next_stamp > 0 else line
 
@@ -544,7 +544,7 @@ class _TerminalLog:
         return [_parse_frame("stdout", rest)] if b" " in rest else []
 
 
-_LONGEST_STAMP = 40
+_MAX_TIMESTAMP_BYTES = 40
 
 
 def _parse_frame(stream: str, message: bytes) -> LogFrame:

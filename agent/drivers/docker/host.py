@@ -21,7 +21,7 @@ _STOPPING = "de5b426a63be47a7b6ac3eaac82e2f6f"
 _STOPPED = "9d1aaa27d60140bd96365438aad20286"
 _STARTING = "7d4958e842da4a758f6c1cdc7b36dcc5"
 _UNITS = ("docker.service", "snap.docker.dockerd.service")
-_LONGEST_STOP_S = 600
+_MAX_STOP_S = 600
 # systemd logs "Stopping" just after it signals the daemon.
 _LOG_DELAY_NS = 500_000_000
 
@@ -73,7 +73,7 @@ async def daemon_was_stopping(at_ns: int) -> bool:
         return False
     try:
         child = await asyncio.create_subprocess_exec(
-            *(program, "--quiet", "--output=json", f"--since=@{at_ns // 10**9 - _LONGEST_STOP_S}"),
+            *(program, "--quiet", "--output=json", f"--since=@{at_ns // 10**9 - _MAX_STOP_S}"),
             "_PID=1",
             *(f"UNIT={unit}" for unit in _UNITS),
             *(f"MESSAGE_ID={message}" for message in (_STOPPING, _STOPPED, _STARTING)),

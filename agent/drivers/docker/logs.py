@@ -82,7 +82,7 @@ class _Stream:
         )
         self.position = at
         self.rotated = False
-        self.skip = self._beyond(at)
+        self.skip = self._bytes_after(at)
         self._last_written = (at.timestamp_ns, at.count)
         self._seen = (0, 0)
         self._replaying = True
@@ -148,7 +148,7 @@ class _Stream:
             timestamp_ns=stamp, count=count, index=self._log.index, size=self._log.size
         )
 
-    def _beyond(self, at: StreamPosition) -> int:
+    def _bytes_after(self, at: StreamPosition) -> int:
         total = 0
         for index in indexes(self._prefix):
             if index >= at.index:

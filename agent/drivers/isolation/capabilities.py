@@ -34,16 +34,16 @@ def grant(
     Raises ValueError for an unknown name, and for one that is not allowed.
     """
     known = _ALL[: last + 1]
-    may, added, dropped = (_names(part, known) for part in (allowed, add, drop))
+    permitted, added, dropped = (_names(part, known) for part in (allowed, add, drop))
     adds_all = "all" in map(_normalize, add)
-    if refused := ["all"] if adds_all and added - may else sorted(added - may):
+    if rejected := ["all"] if adds_all and added - permitted else sorted(added - permitted):
         raise ValueError(
-            f"cap_add: {', '.join(refused)} not allowed on this node; ask the operator to update "
+            f"cap_add: {', '.join(rejected)} not allowed on this node; ask the operator to update "
             'allow_caps in plugin "exec"'
         )
     if adds_all:
         added -= dropped
-    kept = ((set(DEFAULT_CAPS) & may) - dropped) | added
+    kept = ((set(DEFAULT_CAPS) & permitted) - dropped) | added
     return Granted(kept=sorted(kept), added=sorted(added))
 
 

@@ -79,10 +79,10 @@ def task_folders(found: Hierarchies, parent: str, name: str) -> list[str]:
     if found.unified:
         candidates.append(os.path.join(found.unified, parent.strip("/"), name))
     elif "freezer" in found.legacy:
-        candidates.append(_below_own(found, "freezer", parent, name))
+        candidates.append(_child_cgroup_path(found, "freezer", parent, name))
     if "memory" in found.legacy:
         # This controller counts OOM kills.
-        candidates.append(_below_own(found, "memory", parent, name))
+        candidates.append(_child_cgroup_path(found, "memory", parent, name))
     for controller in ("cpu", "cpuset"):
         if candidates and controller in found.legacy:
             # Next to the other drivers' tasks, because weights only compare between siblings.
@@ -229,7 +229,8 @@ def children(hierarchies: Hierarchies, parent: str, prefix: str) -> list[str]:
     """Return the entries of `parent` whose names start with `prefix`, in every hierarchy. Blocks."""
     tops = {os.path.join(mount, parent.strip("/")) for mount in hierarchies.mounts}
     tops |= {
-        os.path.dirname(_below_own(hierarchies, name, parent, "")) for name in hierarchies.legacy
+        os.path.dirname(_child_cgroup_path(hierarchies, name, parent, ""))
+        for name in hierarchies.legacy
     }
     return [
         f"{top}/{name}" for top in sorted(tops) for name in _names(top) if name.startswith(prefix)
@@ -252,7 +253,7 @@ def _membership(path: str) -> dict[str, str]:
     return membership
 
 
-def _below_own(hierarchies: Hierarchies, controller: str, parent: str, name: str) -> str:
+def _child_cgroup_path(hierarchies: Hierarchies, controller: str, parent: str, name: str) -> str:
     own_cgroup = hierarchies.own.get(controller, "/").strip("/")
     return os.path.join(hierarchies.legacy[controller], own_cgroup, parent.strip("/"), name)
 

@@ -68,15 +68,15 @@ async def _try_runtime(path: str, cgroup_parent: str, *, no_pivot: bool) -> str:
     bundle_dir = await asyncio.to_thread(tempfile.mkdtemp, prefix="nomadpy-probe-")
     common = (path, "--root", f"{bundle_dir}/state")
     pivot = ("--no-pivot",) if no_pivot else ()
-    ended_well = False
+    succeeded = False
     try:
         await asyncio.to_thread(_write_bundle, bundle_dir, cgroup_parent)
         try:
             output = await _output_of(*common, "run", *pivot, "--bundle", bundle_dir, _NAME)
-            ended_well = not output
+            succeeded = not output
             return output
         finally:
-            if not ended_well:
+            if not succeeded:
                 with contextlib.suppress(TimeoutError):
                     await _output_of(*common, "delete", "--force", _NAME)
     except TimeoutError:

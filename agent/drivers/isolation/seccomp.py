@@ -53,11 +53,11 @@ _ARCHITECTURES = {
 
 def profile(capabilities: Collection[str], machine: str = "") -> dict[str, Any]:
     """Build an OCI bundle's `linux.seccomp` for a task with these capabilities. machine: as reported by uname."""
-    refused = _NEVER.split()
+    denied = _NEVER.split()
     for capability, calls in _BY_CAPABILITY.items():
         if capability not in capabilities:
-            refused += calls.split()
-    rules = [_deny_rule(sorted(refused), _EPERM)]
+            denied += calls.split()
+    rules = [_deny_rule(sorted(denied), _EPERM)]
     if "sys_admin" not in capabilities:
         # A filter cannot inspect clone3's flags. C libraries fall back to clone.
         rules.append(_deny_rule(["clone3"], _ENOSYS))

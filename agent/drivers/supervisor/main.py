@@ -277,9 +277,9 @@ class Supervisor:
         for connection in list(self._connections.values()):
             if connection.starts is task or (failure and connection.waits_for is task):
                 self._respond(connection, response)
-        ended = self._unclaimed.pop(task.identity.pid, None)
-        if ended is not None and not failure:
-            task.ended(ended)
+        exit_status = self._unclaimed.pop(task.identity.pid, None)
+        if exit_status is not None and not failure:
+            task.ended(exit_status)
         if all(other.launcher is None for other in self._tasks.values()):
             self._unclaimed.clear()
 

@@ -289,8 +289,8 @@ def family(leader: Identity, mark: str) -> list[int]:
             and facts.start_ticks >= leader.start_ticks
         }
     if mark:
-        wanted = f"{MARK}={mark}".encode()
-        members.update(pid for pid in stats if pid not in members and wanted in _environment(pid))
+        target = f"{MARK}={mark}".encode()
+        members.update(pid for pid in stats if pid not in members and target in _environment(pid))
     changed = True
     while changed:
         changed = False

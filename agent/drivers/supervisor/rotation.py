@@ -12,7 +12,7 @@ import stat
 from nomadpy.agent.drivers.supervisor.time_index import TimeIndex
 
 PENDING_LIMIT = 256 * 1024
-_LINE_ROOM = 16 * 1024
+_LINE_HEADROOM = 16 * 1024
 _NEWLINE = 0x0A
 # The task can write to this directory, so do not follow symlinks or block on a pipe.
 _SAFE = os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
@@ -37,7 +37,7 @@ class RotatingLog:
         self._max_bytes = max(1, max_bytes)
         self._fd = -1
         self._pending = bytearray()
-        self._lost_now = 0
+        self._dropped_bytes = 0
         self._at_line_start = True
         self.lost_bytes = 0
         self.last_error = ""
@@ -48,16 +48,18 @@ class RotatingLog:
     @property
     def has_pending(self) -> bool:
         """Whether output is buffered after a failed write. Call `write(b"")` periodically to retry."""
-        return bool(self._pending or self._lost_now)
+        return bool(self._pending or self._dropped_bytes)
 
     def write(self, data: bytes, at_ns: int = 0) -> None:
         """Append output that was produced at `at_ns`. Files are cut at the end of a line where one fits."""
         if self.has_pending:
             self._flush()
         self._at_ns = at_ns or self._at_ns
-        if self._lost_now or (self._pending and len(self._pending) + len(data) > PENDING_LIMIT):
+        if self._dropped_bytes or (
+            self._pending and len(self._pending) + len(data) > PENDING_LIMIT
+        ):
             # After the first drop, drop everything until the outage ends, so the log has only one gap.
-            self._lost_now += len(data)
+            self._dropped_bytes += len(data)
             self.lost_bytes += len(data)
             return
         self._pending += data
@@ -81,9 +83,9 @@ class RotatingLog:
                 self._open()
             while self._pending:
                 self._write_some()
-            if self._lost_now:
-                note = f"[log: {self._lost_now} bytes lost: {self.last_error}]\n".encode()
-                self._lost_now = 0
+            if self._dropped_bytes:
+                note = f"[log: {self._dropped_bytes} bytes lost: {self.last_error}]\n".encode()
+                self._dropped_bytes = 0
                 self._pending += note
                 while self._pending:
                     self._write_some()
@@ -97,7 +99,7 @@ class RotatingLog:
             return
         cut = len(self._pending)
         # Programs write in blocks. Near the end of a file, the rest of an unfinished line may not fit.
-        near_end = remaining - cut < min(_LINE_ROOM, self._max_bytes // 16)
+        near_end = remaining - cut < min(_LINE_HEADROOM, self._max_bytes // 16)
         if cut > remaining or (near_end and self._pending[-1] != _NEWLINE):
             cut = self._pending.rfind(b"\n", 0, remaining) + 1
             line_fits_a_file = len(self._pending) <= self._max_bytes

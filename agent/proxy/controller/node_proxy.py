@@ -111,7 +111,7 @@ class NodeProxy:
         self._blocked = BlockedDestinations()
         self._local = LocalDestinations() if deny_local else None
         self._changes = ChangeNotifier()
-        self._fed = ChangeNotifier()
+        self._feed_updated = ChangeNotifier()
         self._problems: list[ListenerError] = []
         self._dns_addresses: list[str] = []
         self._dns_namespaces: list[str] = []
@@ -216,10 +216,10 @@ class NodeProxy:
                 self._has_routes.set()
             else:
                 self._has_routes.clear()
-        wanted = bool(
+        needed = bool(
             table.services or table.dns or any(resident.upstreams for resident in residents)
         )
-        if not wanted and not self._runs and not await self._is_process_running():
+        if not needed and not self._runs and not await self._is_process_running():
             await self._open_firewall(table)
             self._residents.served(residents, [])
             return None
@@ -228,12 +228,12 @@ class NodeProxy:
         if sent != (status.pid, table):
             status = await self._client.ask(Request(op="table", table=table))
             self._apply_status(status)
-            self._fed.beat()
+            self._feed_updated.beat()
         await self._open_firewall(table)
         self._residents.served(
             residents, self._dns_addresses, self._dns_namespaces, has_names=table.dns is not None
         )
-        if not wanted:
+        if not needed:
             # The process exits on its own.
             self._runs = False
         return status.pid, table
@@ -265,7 +265,7 @@ class NodeProxy:
         """Poll stats every few seconds, and return immediately when a connection is waiting for an instance."""
         alarms = 0
         while True:
-            upcoming = self._fed.upcoming
+            upcoming = self._feed_updated.upcoming
             if not self._runs:
                 self.figures = []
                 await upcoming.wait()

@@ -26,7 +26,7 @@ from nomadpy._compat.hcl.tokens import Kind, Token
 
 MAX_DEPTH = 100
 
-_WORDS: dict[str, bool | None] = {"true": True, "false": False, "null": None}
+_LITERALS: dict[str, bool | None] = {"true": True, "false": False, "null": None}
 
 
 def parse(text: str, *, name: str = "input.hcl") -> Document:
@@ -81,7 +81,7 @@ class _Parser:
                         closed_by, "this block has no closing brace", 'Close it with "}".'
                     )
                 break
-            if self._is(token, "}"):
+            if self._is_punctuation(token, "}"):
                 if closed_by is None:
                     raise self._error(
                         token, "this brace closes nothing", "Remove it, or open its block."
@@ -99,7 +99,7 @@ class _Parser:
             )
         text = self._name_text(name)
         token = self._peek()
-        if self._is(token, "=") or self._is(token, ":"):
+        if self._is_punctuation(token, "=") or self._is_punctuation(token, ":"):
             self._next()
             self._expect_value_on_line(token)
             return Attribute(text, name.span, self._expression())
@@ -108,7 +108,7 @@ class _Parser:
             label = self._next()
             labels.append(Label(self._name_text(label), label.span))
         token = self._next()
-        if not self._is(token, "{"):
+        if not self._is_punctuation(token, "{"):
             raise self._error(
                 token,
                 f'expected "=" or "{{" after "{text}", found {token.describe()}',
@@ -125,22 +125,22 @@ class _Parser:
             return Template(token.parts, token.span)
         if token.kind is Kind.NUMBER:
             return Literal(_number(token.text), token.span)
-        if self._is(token, "-") and self._peek().kind is Kind.NUMBER:
+        if self._is_punctuation(token, "-") and self._peek().kind is Kind.NUMBER:
             number = self._next()
             return Literal(-_number(number.text), Span(token.span.start, number.span.end))
-        if self._is(token, "["):
+        if self._is_punctuation(token, "["):
             return self._list(token)
-        if self._is(token, "{"):
+        if self._is_punctuation(token, "{"):
             return self._object(token)
         if token.kind is Kind.IDENTIFIER:
-            if token.text in _WORDS and not self._is(self._peek(), "."):
-                return Literal(_WORDS[token.text], token.span)
+            if token.text in _LITERALS and not self._is_punctuation(self._peek(), "."):
+                return Literal(_LITERALS[token.text], token.span)
             return self._reference(token)
         raise self._error(token, f"expected a value, found {token.describe()}")
 
     def _reference(self, first: Token) -> Reference:
         names = [first.text]
-        while self._is(self._peek(), "."):
+        while self._is_punctuation(self._peek(), "."):
             self._next()
             part = self._next()
             if part.kind not in (Kind.IDENTIFIER, Kind.NUMBER):
@@ -157,9 +157,9 @@ class _Parser:
                 break
             items.append(self._expression())
             self._skip_newlines()
-            if self._is(self._peek(), ","):
+            if self._is_punctuation(self._peek(), ","):
                 self._next()
-            elif not self._is(self._peek(), "]"):
+            elif not self._is_punctuation(self._peek(), "]"):
                 token = self._peek()
                 if token.kind is Kind.END:
                     raise self._error(
@@ -181,11 +181,11 @@ class _Parser:
                 raise self._error(key, f"expected a key, found {key.describe()}")
             text = self._name_text(key)
             sign = self._next()
-            if self._is(sign, "{"):
+            if self._is_punctuation(sign, "{"):
                 # Legacy syntax: a block inside an object.
                 entries.append(Entry(text, key.span, self._object(sign)))
                 continue
-            if not (self._is(sign, "=") or self._is(sign, ":")):
+            if not (self._is_punctuation(sign, "=") or self._is_punctuation(sign, ":")):
                 raise self._error(
                     sign, f'expected "=" or ":" after "{text}", found {sign.describe()}'
                 )
@@ -201,7 +201,7 @@ class _Parser:
                 "list has no closing bracket" if mark == "]" else "object has no closing brace"
             )
             raise self._error(opening, f"this {message}", f'Close it with "{mark}".')
-        if self._is(token, mark):
+        if self._is_punctuation(token, mark):
             self._next()
             return True
         return False
@@ -223,7 +223,7 @@ class _Parser:
         if self._depth > MAX_DEPTH:
             raise self._error(token, f"nested deeper than {MAX_DEPTH} levels")
 
-    def _is(self, token: Token, mark: str) -> bool:
+    def _is_punctuation(self, token: Token, mark: str) -> bool:
         return token.kind is Kind.PUNCTUATION and token.text == mark
 
     def _peek(self) -> Token:
@@ -243,7 +243,7 @@ class _Parser:
             self._at += 1
 
     def _skip_separators(self) -> None:
-        while self._peek().kind is Kind.NEWLINE or self._is(self._peek(), ","):
+        while self._peek().kind is Kind.NEWLINE or self._is_punctuation(self._peek(), ","):
             self._at += 1
 
     def _error(self, token: Token, message: str, suggestion: str = "") -> HclError:

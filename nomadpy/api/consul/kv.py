@@ -28,12 +28,12 @@ async def get(call: Call) -> Reply:
     if "keys" in flags:
         # Consul has always accepted this misspelling too.
         flags["separator"] = query.get("separator") or query.get("seperator", "")
-    answer = await call.read(kv.GET, key, flags)
-    if answer.body == b"[]" and (key or "keys" not in flags):
-        return await call.reply_raw(b"", answer, status=404)
+    response = await call.read(kv.GET, key, flags)
+    if response.body == b"[]" and (key or "keys" not in flags):
+        return await call.reply_raw(b"", response, status=404)
     if "raw" in query and not flags:
-        return await call.reply_raw(_decode_pairs(answer.body)[0].value or b"", answer)
-    return await call.reply(answer)
+        return await call.reply_raw(_decode_pairs(response.body)[0].value or b"", response)
+    return await call.reply(response)
 
 
 async def put(call: Call) -> Reply:
@@ -85,11 +85,11 @@ def _key(call: Call, *, is_prefix: bool) -> str:
 
 def _verb(call: Call, default: Verb, by_parameter: dict[str, Verb]) -> Verb:
     query = call.request.query
-    given = [name for name in by_parameter if name in query]
-    if len(given) > 1:
-        conflicting = urlencode([(name, query[name]) for name in sorted(given)])
+    present = [name for name in by_parameter if name in query]
+    if len(present) > 1:
+        conflicting = urlencode([(name, query[name]) for name in sorted(present)])
         raise InvalidRequestError(f"Conflicting flags: {conflicting}")
-    return by_parameter[given[0]] if given else default
+    return by_parameter[present[0]] if present else default
 
 
 def _number(call: Call, name: str) -> int:

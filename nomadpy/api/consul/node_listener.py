@@ -94,14 +94,14 @@ class NodeListener:
 
     async def _refresh(self) -> None:
         gateways, indexes = await asyncio.to_thread(local_interfaces, self._task_bridge)
-        wanted = [
+        desired = [
             host
             for host in dict.fromkeys((*self._node_addresses(), *gateways))
             if host not in (LOOPBACK, *self._public) and not self._has_wildcard_for(host)
         ]
-        for host in [host for host in self._filtered if host not in wanted]:
+        for host in [host for host in self._filtered if host not in desired]:
             self._filtered.pop(host)[1].close()
-        for host in wanted:
+        for host in desired:
             try:
                 if host in self._filtered:
                     accept_only_from(self._filtered[host][0], indexes)

@@ -123,7 +123,7 @@ class Connection(asyncio.Protocol):
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         owner.open.add(self)
         self._idle_since = self._loop.time()
-        self._timer = self._loop.call_later(config.header_timeout_s, self._look)
+        self._timer = self._loop.call_later(config.header_timeout_s, self._check_timeouts)
 
     def data_received(self, data: bytes) -> None:
         if self._refused or self._closing:
@@ -318,7 +318,7 @@ class Connection(asyncio.Protocol):
 
     # -- time ------------------------------------------------------------------------------------------------
 
-    def _look(self) -> None:
+    def _check_timeouts(self) -> None:
         """Close the connection if its request or idle timeout has expired."""
         if self._owner.config.tls and self._client and self._transport.is_closing():
             # TLS shutdown has its own timeout. aiohttp may have closed twice, which makes the transport's methods fail.
@@ -337,4 +337,4 @@ class Connection(asyncio.Protocol):
         elif due <= now:
             self._close()
             return
-        self._timer = self._loop.call_at(due, self._look)
+        self._timer = self._loop.call_at(due, self._check_timeouts)

@@ -38,8 +38,8 @@ _NO_PATH_CLEANUP: dict[str, Any] = {"cleanup_socket": False} if sys.version_info
 
 def _is_own_failure(record: logging.LogRecord) -> bool:
     """Exclude disconnects and malformed requests. aiohttp would log the request line, which can contain a token."""
-    of_client = (HttpProcessingError, ConnectionResetError, BrokenPipeError)
-    return not (record.exc_info and isinstance(record.exc_info[1], of_client))
+    client_errors = (HttpProcessingError, ConnectionResetError, BrokenPipeError)
+    return not (record.exc_info and isinstance(record.exc_info[1], client_errors))
 
 
 _http_log = logging.getLogger(f"{__name__}.http")

@@ -62,8 +62,8 @@ class TaskSockets:
 
     async def stop(self) -> None:
         """Close all sockets. The next agent process reopens them when it reattaches to the tasks."""
-        for folder in list(self._open):
-            self.close(folder)
+        for directory in list(self._open):
+            self.close(directory)
         if self._server is not None:
             await self._server.stop()
 

@@ -20,7 +20,7 @@ from nomadpy.api.mesos.tasks import task_of
 from nomadpy.models import calls
 from nomadpy.models.envelope import WriteOptions
 from nomadpy.models.frameworks import framework_api as bodies
-from nomadpy.models.frameworks import framework_calls as own
+from nomadpy.models.frameworks import framework_calls
 from nomadpy.models.frameworks.framework import TaskStatus
 from nomadpy.rpc.caller import Caller, Stream
 from nomadpy.rpc.methods import frameworks
@@ -137,22 +137,26 @@ class Subscription:
                     )
                 kill = bodies.TaskKill(task_id=task.task_id.value)
                 try:
-                    await caller.call(frameworks.KILL, own.KillCall(body=kill, **target))
+                    await caller.call(
+                        frameworks.KILL, framework_calls.KillCall(body=kill, **target)
+                    )
                 except NotFoundError:
                     self._report(TaskStatus(task_id=kill.task_id, state="unknown"))
             case Call(type="ACKNOWLEDGE", acknowledge=TaskReference() as task):
                 sequence = events.sequence_of(task.uuid)
                 seen = [TaskStatus(task_id=task.task_id.value, sequence=sequence)]
-                request = own.AcknowledgeCall(body=bodies.TaskAcknowledge(updates=seen), **target)
+                request = framework_calls.AcknowledgeCall(
+                    body=bodies.TaskAcknowledge(updates=seen), **target
+                )
                 await caller.call(frameworks.ACKNOWLEDGE, request)
             case Call(type="RECONCILE"):
                 reconcile = bodies.TaskReconcile(
                     task_ids=[task.task_id.value for task in call.reconcile.tasks]
                 )
-                answer = await caller.call(
-                    frameworks.RECONCILE, own.ReconcileCall(body=reconcile, **target)
+                response = await caller.call(
+                    frameworks.RECONCILE, framework_calls.ReconcileCall(body=reconcile, **target)
                 )
-                for status in msgspec.json.decode(answer.body, type=list[TaskStatus]):
+                for status in msgspec.json.decode(response.body, type=list[TaskStatus]):
                     self._report(status)
             case Call(type="REVIVE" | "SUPPRESS" | "TEARDOWN"):
                 await self._switch(caller, call.type, calls.Write(**target))
@@ -185,7 +189,7 @@ class Subscription:
         if offer_ids:
             filters = bodies.OfferFilters(refuse_seconds=refuse_s)
             body = bodies.OfferDecline(offer_ids=offer_ids, filters=filters)
-            await caller.call(frameworks.DECLINE, own.DeclineCall(body=body, **target))
+            await caller.call(frameworks.DECLINE, framework_calls.DeclineCall(body=body, **target))
 
     async def _accept(self, caller: Caller, reply: OfferReply, target: dict[str, Any]) -> None:
         if other := next(
@@ -210,7 +214,7 @@ class Subscription:
             await self._decline(caller, reply, target)
             return
         try:
-            request = own.AcceptCall(offer_ids=offer_ids, tasks=tasks, **target)
+            request = framework_calls.AcceptCall(offer_ids=offer_ids, tasks=tasks, **target)
             await caller.call(frameworks.ACCEPT, request)
         except NomadError as error:
             if isinstance(error, IndefiniteError):

@@ -25,8 +25,8 @@ _STREAMED = "text/plain; charset=utf-8"
 
 async def stats(api: Api, request: Request) -> Reply:
     """GET /v1/client/stats?node_id=; with allocations=true also what each running allocation uses."""
-    wanted = go_bool(request.query.get("allocations") or "false", "allocations")
-    return await _node(api, request, client.STATS, {"allocations": "true"} if wanted else {})
+    requested = go_bool(request.query.get("allocations") or "false", "allocations")
+    return await _node(api, request, client.STATS, {"allocations": "true"} if requested else {})
 
 
 async def metadata(api: Api, request: Request) -> Reply:
@@ -86,8 +86,8 @@ async def alloc_restart(api: Api, request: Request) -> Reply:
         all_tasks=body.all_tasks,
         **_caller(request),
     )
-    answer = await api.caller.call(client.ALLOC_RESTART, call)
-    return await write_response(request, answer, index_header=False)
+    response = await api.caller.call(client.ALLOC_RESTART, call)
+    return await write_response(request, response, index_header=False)
 
 
 async def alloc_signal(api: Api, request: Request) -> Reply:
@@ -105,8 +105,8 @@ async def alloc_signal(api: Api, request: Request) -> Reply:
         task=body.task,
         **_caller(request),
     )
-    answer = await api.caller.call(client.ALLOC_SIGNAL, call)
-    return await write_response(request, answer, index_header=False)
+    response = await api.caller.call(client.ALLOC_SIGNAL, call)
+    return await write_response(request, response, index_header=False)
 
 
 async def files_list(api: Api, request: Request) -> Reply:

@@ -40,8 +40,8 @@ async def list_snapshots(api: Api, request: Request) -> Reply:
         flags=flags(request, words=("plugin_id",)),
         secrets=_secrets(request),
     )
-    answer = await api.caller.call(csi.LIST_SNAPSHOTS, call, timeout_s=PLUGIN_WAIT_S)
-    return await read_response(request, answer)
+    response = await api.caller.call(csi.LIST_SNAPSHOTS, call, timeout_s=PLUGIN_WAIT_S)
+    return await read_response(request, response)
 
 
 async def create_snapshots(api: Api, request: Request) -> Reply:
@@ -99,8 +99,8 @@ async def _volumes(api: Api, request: Request) -> calls.CSIVolumeWrite:
 
 
 async def _slow_write(api: Api, request: Request, method: Method[Any, Answer], call: Any) -> Reply:
-    answer = await api.caller.call(method, call, timeout_s=PLUGIN_WAIT_S)
-    return await write_response(request, answer)
+    response = await api.caller.call(method, call, timeout_s=PLUGIN_WAIT_S)
+    return await write_response(request, response)
 
 
 def _secrets(request: Request) -> dict[str, str]:

@@ -27,8 +27,8 @@ async def list_evaluations(api: Api, request: Request) -> Reply:
 async def count(api: Api, request: Request) -> Reply:
     """GET /v1/evaluations/count: the total across all pages."""
     options = msgspec.structs.replace(query_options(api, request), per_page=0, next_token="")
-    answer = await api.caller.call(evals.COUNT, calls.Read(options=options))
-    return await read_response(request, answer)
+    response = await api.caller.call(evals.COUNT, calls.Read(options=options))
+    return await read_response(request, response)
 
 
 async def delete(api: Api, request: Request) -> Reply:

@@ -32,8 +32,8 @@ async def upload(api: Api, request: Request) -> Reply:
         payload=payload,
         options=write_options(api, request),
     )
-    answer = await api.caller.call(images.UPLOAD, call)
-    return await write_response(request, answer, index_header=False)
+    response = await api.caller.call(images.UPLOAD, call)
+    return await write_response(request, response, index_header=False)
 
 
 ROUTES = [

@@ -30,13 +30,13 @@ async def doctor(api: Api, request: Request) -> Reply:
     call = Inspect(node_id=node_id, server_id=server_id, token=token_of(request))
     method = inspection.NODE_DOCTOR if node_id else inspection.DOCTOR
     try:
-        answer = await api.caller.call(method, call)
+        response = await api.caller.call(method, call)
     except UnsupportedError as cause:
         raise UnsupportedError(
             "cannot run the checks remotely: the agent, or a server that forwards to it, runs an "
             "older version; upgrade it, or run `nomadpy doctor` on the agent's host"
         ) from cause
-    return await body_response(request, answer.body, {})
+    return await body_response(request, response.body, {})
 
 
 async def profile(api: Api, request: Request) -> Reply:
@@ -46,7 +46,7 @@ async def profile(api: Api, request: Request) -> Reply:
     call = Inspect(node_id=node_id, server_id=server_id, profile=name, token=token_of(request))
     method = inspection.NODE_PROFILE if node_id else inspection.PROFILE
     body = (await api.caller.call(method, call)).body
-    return await body_response(request, body, _NO_GUESS, content_type=TEXT, is_json=False)
+    return await body_response(request, body, _NOSNIFF, content_type=TEXT, is_json=False)
 
 
 async def own_profile(api: Api, request: Request) -> Reply:
@@ -54,7 +54,7 @@ async def own_profile(api: Api, request: Request) -> Reply:
     if not api.local.debug:
         return text_response(404, "")
     body = api.local.profile(request.match_info["name"])
-    return await body_response(request, body, _NO_GUESS, content_type=TEXT, is_json=False)
+    return await body_response(request, body, _NOSNIFF, content_type=TEXT, is_json=False)
 
 
 async def own_profiles(api: Api, _request: Request) -> Reply:
@@ -64,7 +64,7 @@ async def own_profiles(api: Api, _request: Request) -> Reply:
     return text_response(200, "".join(f"{name}\n" for name in _PROFILES))
 
 
-_NO_GUESS = {"X-Content-Type-Options": "nosniff"}
+_NOSNIFF = {"X-Content-Type-Options": "nosniff"}
 
 
 ROUTES = [

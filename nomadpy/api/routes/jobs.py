@@ -108,8 +108,8 @@ async def validate(api: Api, request: Request) -> Reply:
     job = raw["Job"]
     options = _job_options(api, request, job, body.namespace, body.region)
     caller = api.in_region(options.region).caller
-    answer = await caller.call(jobs.VALIDATE, calls.JobWrite(job=job, options=options))
-    return await write_response(request, answer, index_header=False)
+    response = await caller.call(jobs.VALIDATE, calls.JobWrite(job=job, options=options))
+    return await write_response(request, response, index_header=False)
 
 
 async def job(api: Api, request: Request) -> Reply:

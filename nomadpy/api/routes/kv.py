@@ -25,8 +25,8 @@ from nomadpy.runtime.errors import NotFoundError
 async def list_keys(api: Api, request: Request) -> Reply:
     """GET /v1/kv/keys: the names with `prefix`, each truncated after `separator`."""
     separator = request.query.get("separator", "")
-    answer = await _get(api, request, "prefix", keys="", separator=separator)
-    return await read_response(request, answer)
+    response = await _get(api, request, "prefix", keys="", separator=separator)
+    return await read_response(request, response)
 
 
 async def read_entries(api: Api, request: Request) -> Reply:
@@ -36,15 +36,15 @@ async def read_entries(api: Api, request: Request) -> Reply:
 
 async def read_entry(api: Api, request: Request) -> Reply:
     """GET /v1/kv/entry: the entry `key`."""
-    answer = await _get(api, request, "key")
-    if answer.body == b"[]":
+    response = await _get(api, request, "key")
+    if response.body == b"[]":
         raise NotFoundError(
             "key not found",
-            index=answer.index,
-            last_contact_ms=answer.last_contact_ms,
-            known_leader=answer.known_leader,
+            index=response.index,
+            last_contact_ms=response.last_contact_ms,
+            known_leader=response.known_leader,
         )
-    return await read_response(request, msgspec.structs.replace(answer, body=answer.body[1:-1]))
+    return await read_response(request, msgspec.structs.replace(response, body=response.body[1:-1]))
 
 
 async def transaction(api: Api, request: Request) -> Reply:

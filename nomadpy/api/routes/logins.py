@@ -48,8 +48,8 @@ async def log_in(api: Api, request: Request) -> Reply:
     _rate_limit(api, request)
     body = await body_of(api, request, login.LoginRequest)
     call = login.Login(request=body, options=_anonymous(api, request))
-    answer = await api.caller.call(logins.LOGIN, call, timeout_s=ANSWER_S)
-    return await write_response(request, answer)
+    response = await api.caller.call(logins.LOGIN, call, timeout_s=ANSWER_S)
+    return await write_response(request, response)
 
 
 async def begin_oidc(api: Api, request: Request) -> Reply:
@@ -57,8 +57,8 @@ async def begin_oidc(api: Api, request: Request) -> Reply:
     _rate_limit(api, request)
     body = await body_of(api, request, login.AuthURLRequest)
     call = login.AuthURL(request=body, options=_anonymous(api, request))
-    answer = await api.caller.call(logins.AUTH_URL, call, timeout_s=ANSWER_S)
-    return await write_response(request, answer, index_header=False)
+    response = await api.caller.call(logins.AUTH_URL, call, timeout_s=ANSWER_S)
+    return await write_response(request, response, index_header=False)
 
 
 async def complete_oidc(api: Api, request: Request) -> Reply:
@@ -66,8 +66,8 @@ async def complete_oidc(api: Api, request: Request) -> Reply:
     _rate_limit(api, request)
     body = await body_of(api, request, login.CompleteAuthRequest)
     call = login.CompleteAuth(request=body, options=_anonymous(api, request))
-    answer = await api.caller.call(logins.COMPLETE_AUTH, call, timeout_s=ANSWER_S)
-    return await write_response(request, answer)
+    response = await api.caller.call(logins.COMPLETE_AUTH, call, timeout_s=ANSWER_S)
+    return await write_response(request, response)
 
 
 def _rate_limit(api: Api, request: Request) -> None:

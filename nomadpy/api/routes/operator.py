@@ -104,16 +104,16 @@ async def set_autopilot_configuration(api: Api, request: Request) -> Reply:
         options=write_options(api, request),
         cas=_cas(request),
     )
-    answer = await api.caller.call(operator.SET_AUTOPILOT_CONFIGURATION, call)
-    return await write_response(request, answer)
+    response = await api.caller.call(operator.SET_AUTOPILOT_CONFIGURATION, call)
+    return await write_response(request, response)
 
 
 async def autopilot_health(api: Api, request: Request) -> Reply:
     """GET /v1/operator/autopilot/health: 429 with the same body when the cluster is not healthy."""
     call = calls.Read(options=query_options(api, request))
-    answer = await api.caller.call(operator.AUTOPILOT_HEALTH, call)
-    healthy = msgspec.json.decode(answer.body, type=_Health).healthy
-    return await body_response(request, answer.body, {}, status=200 if healthy else 429)
+    response = await api.caller.call(operator.AUTOPILOT_HEALTH, call)
+    healthy = msgspec.json.decode(response.body, type=_Health).healthy
+    return await body_response(request, response.body, {}, status=200 if healthy else 429)
 
 
 async def loops(api: Api, request: Request) -> Reply:
@@ -138,8 +138,8 @@ async def set_scheduler_configuration(api: Api, request: Request) -> Reply:
     call = calls.SchedulerConfigWrite(
         config=config, options=write_options(api, request), cas=_cas(request)
     )
-    answer = await api.caller.call(operator.SET_SCHEDULER_CONFIGURATION, call)
-    return await write_response(request, answer)
+    response = await api.caller.call(operator.SET_SCHEDULER_CONFIGURATION, call)
+    return await write_response(request, response)
 
 
 async def keyring_rotate(api: Api, request: Request) -> Reply:

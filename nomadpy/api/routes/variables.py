@@ -50,7 +50,7 @@ async def write_variable(api: Api, request: Request) -> Reply:
         ttl=lock.ttl if lock is not None else None,
         delay=lock.lock_delay if lock is not None else None,
     )
-    return await _answer(api, request, call)
+    return await _respond(api, request, call)
 
 
 async def delete_variable(api: Api, request: Request) -> Reply:
@@ -61,7 +61,7 @@ async def delete_variable(api: Api, request: Request) -> Reply:
         options=write_options(api, request),
         cas=_cas(request.query.get("cas", "")),
     )
-    return await _answer(api, request, call)
+    return await _respond(api, request, call)
 
 
 async def other_method(_api: Api, _request: Request) -> Reply:
@@ -69,7 +69,7 @@ async def other_method(_api: Api, _request: Request) -> Reply:
     raise InvalidRequestError("Invalid method")
 
 
-async def _answer(api: Api, request: Request, call: calls.VariableApply) -> Reply:
+async def _respond(api: Api, request: Request, call: calls.VariableApply) -> Reply:
     reply: calls.VariableReply = await api.caller.call(variables.APPLY, call)
     headers = {"X-Nomad-Index": str(reply.index)} if reply.index >= 0 else {}
     if reply.conflict:

@@ -16,7 +16,7 @@ from nomadpy.rpc.method import Method
 from nomadpy.rpc.methods import csi, host_volumes
 from nomadpy.runtime.errors import InvalidRequestError
 
-_WORDS = ("backup", "node_id")
+_QUERY_PARAMETERS = ("backup", "node_id")
 NODE_WAIT_S = 90.0
 """The plugin's one-minute timeout, plus RPC forwarding."""
 
@@ -50,8 +50,8 @@ async def delete_volume(api: Api, request: Request) -> Reply:
         options=write_options(api, request),
         flags=flags(request, switches=("force",)),
     )
-    answer = await api.caller.call(host_volumes.DELETE, call, timeout_s=NODE_WAIT_S)
-    return await write_response(request, answer)
+    response = await api.caller.call(host_volumes.DELETE, call, timeout_s=NODE_WAIT_S)
+    return await write_response(request, response)
 
 
 def _operation(method: Method[calls.Write, Answer], *switches: str) -> Handler:
@@ -59,10 +59,10 @@ def _operation(method: Method[calls.Write, Answer], *switches: str) -> Handler:
         call = calls.Write(
             id=request.match_info["id"],
             options=write_options(api, request),
-            flags=flags(request, switches=switches, words=_WORDS),
+            flags=flags(request, switches=switches, words=_QUERY_PARAMETERS),
         )
-        answer = await api.caller.call(method, call, timeout_s=NODE_WAIT_S)
-        return await write_response(request, answer)
+        response = await api.caller.call(method, call, timeout_s=NODE_WAIT_S)
+        return await write_response(request, response)
 
     return handle
 
@@ -89,8 +89,8 @@ async def _write_volume(
         volume=body.volume,
         options=write_options(api, request, body_namespace=body.volume.namespace or body.namespace),
     )
-    answer = await api.caller.call(method, call, timeout_s=NODE_WAIT_S)
-    return await write_response(request, answer)
+    response = await api.caller.call(method, call, timeout_s=NODE_WAIT_S)
+    return await write_response(request, response)
 
 
 ROUTES = [
@@ -107,7 +107,11 @@ ROUTES = [
     Route("PUT POST", "/v1/volume/host/{id}/restore", _operation(host_volumes.RESTORE)),
     Route("PUT POST", "/v1/volume/host/{id}/move", _operation(host_volumes.MOVE)),
     Route("GET", "/v1/volume/host/{id}/move", reader(host_volumes.PLAN_MOVE, words=("node_id",))),
-    Route("GET", "/v1/volume/host/{id}/recover", reader(host_volumes.PLAN_RECOVERY, words=_WORDS)),
+    Route(
+        "GET",
+        "/v1/volume/host/{id}/recover",
+        reader(host_volumes.PLAN_RECOVERY, words=_QUERY_PARAMETERS),
+    ),
     Route("PUT POST", "/v1/volume/host/{id}/recover", _operation(host_volumes.RECOVER, "force")),
     Route("GET", "/v1/volumes/copies", reader(host_volumes.LIST_COPIES)),
     Route("DELETE", "/v1/volumes/copy/{id}", _operation(host_volumes.DELETE_COPY)),

@@ -36,19 +36,19 @@ def set_(call: Call) -> int:
     # An argument may be a secret, so errors do not repeat it.
     if not all(pair.find("=") > 0 for pair in call.operands):
         raise UsageError("Expected key=value arguments")
-    given = dict(pair.split("=", 1) for pair in call.operands)
-    if len(given) < len(call.operands):
+    values = dict(pair.split("=", 1) for pair in call.operands)
+    if len(values) < len(call.operands):
         raise UsageError("Each key can be given only once")
-    if list(given.values()).count("-") > 1 and not sys.stdin.isatty():
+    if list(values.values()).count("-") > 1 and not sys.stdin.isatty():
         raise UsageError("Only one value can come from stdin. Use key=@file for the others")
-    _change(call, {"Set": {name: _value(name, value) for name, value in given.items()}})
-    say(f"Set {', '.join(given)}")
-    if "volume_backups.password" in given:
+    _change(call, {"Set": {name: _value(name, value) for name, value in values.items()}})
+    say(f"Set {', '.join(values)}")
+    if "volume_backups.password" in values:
         say(
             "Keep a copy of the password outside the cluster. Backups cannot be restored without it."
         )
     status = _status(call)
-    affects_clients = any(name.startswith("volume_backups.") for name in given)
+    affects_clients = any(name.startswith("volume_backups.") for name in values)
     if affects_clients and status["PendingNodes"] and not call.options.on("detach"):
         say("Waiting for clients to apply the change at their next heartbeat")
         for _ in range(_WAIT_S):

@@ -44,16 +44,16 @@ def logs(call: Call) -> int:
     width = max(len(service.task["Name"]) for service in chosen or services)
     readings = []
     for job_id in dict.fromkeys(service.job["ID"] for service in chosen or services):
-        wanted, defined = (
-            {service.task["Name"] for service in among if service.job["ID"] == job_id}
-            for among in (chosen or services, services)
+        requested, defined = (
+            {service.task["Name"] for service in pool if service.job["ID"] == job_id}
+            for pool in (chosen or services, services)
         )
-        for task in [""] if wanted == defined else sorted(wanted):
+        for task in [""] if requested == defined else sorted(requested):
             # Each stream needs its own connection.
             own_call = Call(Options({**call.options.given, "task": task}), [])
             readings.append(_Reading(own_call, job_id, width))
     streams = [reading.chunks() for reading in readings]
-    task_output.write(_as_they_arrive(streams) if call.options.on("f") else _by_time(streams))
+    task_output.write(_interleave(streams) if call.options.on("f") else _by_time(streams))
     return job_logs.INCOMPLETE if any(reading.unreachable for reading in readings) else 0
 
 
@@ -140,7 +140,7 @@ def _by_time(streams: list[Iterator[bytes]]) -> Iterator[bytes]:
     yield from heapq.merge(*map(lines, streams), key=lambda line: line.removeprefix(b"~"))
 
 
-def _as_they_arrive(streams: list[Iterator[bytes]]) -> Iterator[bytes]:
+def _interleave(streams: list[Iterator[bytes]]) -> Iterator[bytes]:
     arrived: queue.Queue[bytes | Exception | None] = queue.Queue(_BUFFERED_CHUNKS)
 
     def forward(chunks: Iterator[bytes]) -> None:

@@ -81,9 +81,9 @@ def agent(call: Call) -> int:
     Switches are bool, numbers are int, repeatable flags are lists of str (servers are split on commas), and the rest
     are str.
     """
-    given = {name.replace("-", "_"): value for name, value in call.options.given.items()}
-    if "servers" in given:
-        given["servers"] = [a for word in given["servers"] for a in word.split(",") if a]
+    values = {name.replace("-", "_"): value for name, value in call.options.given.items()}
+    if "servers" in values:
+        values["servers"] = [a for word in values["servers"] for a in word.split(",") if a]
     # A reload during startup must not kill the agent. Use a handler, because tasks would inherit SIG_IGN.
     signal.signal(signal.SIGHUP, lambda _number, _frame: None)
     from nomadpy.runtime.gc_tuning import without_collections
@@ -92,7 +92,7 @@ def agent(call: Call) -> int:
         from nomadpy.daemon import main
 
     try:
-        return int(main(given))
+        return int(main(values))
     except NomadError as error:
         raise CliError(f"Error starting the agent: {error.message}") from error
 

@@ -149,8 +149,8 @@ def chaos(call: Call) -> int:
         return 0
     settings = _settings(call)
     _allow_requests(settings)
-    if refused := chaos_cluster.refusals(call, settings):
-        raise CliError("\n".join([*refused, "No faults were started."]), status=NOT_INJECTED)
+    if rejected := chaos_cluster.refusals(call, settings):
+        raise CliError("\n".join([*rejected, "No faults were started."]), status=NOT_INJECTED)
     settings = chaos_cluster.with_cluster(call, settings, call.options.number("seed") or 0)
 
     async def run() -> Outcome:
@@ -201,27 +201,27 @@ def judged(outcome: Outcome, found: list[Row]) -> tuple[int, str]:
     # The service cannot recover from a fault that is still active, or from any later fault.
     stuck_s = min((s.end_ns / 1e9 for s in outcome.strikes if s.stuck), default=float("inf"))
     judged_rows = [row for row in found if row.fault not in stuck and row.end_s < stuck_s]
-    unwell = list(dict.fromkeys(row.fault for row in judged_rows if row.well_after_s is None))
-    trouble = [f"{strike.fault}: {strike.trouble}." for strike in outcome.strikes if strike.trouble]
+    unrecovered = list(dict.fromkeys(row.fault for row in judged_rows if row.well_after_s is None))
+    errors = [f"{strike.fault}: {strike.trouble}." for strike in outcome.strikes if strike.trouble]
     if outcome.left_behind:
         summary += f" The workload's data was not removed: {outcome.left_behind}."
     if refuted := [check for check in outcome.checks if check.valid is False]:
         subject = "application" if refuted[0].checker == "ledger" else "cluster"
         return UNWELL, " ".join(
-            [f"The {subject} was not consistent: {refuted[0].summary}.", *trouble, summary]
+            [f"The {subject} was not consistent: {refuted[0].summary}.", *errors, summary]
         )
     if outcome.interrupted:
-        return NO_VERDICT, " ".join([f"Interrupted; {summary}", *trouble])
+        return NO_VERDICT, " ".join([f"Interrupted; {summary}", *errors])
     if outcome.given_up:
-        return UNWELL, " ".join([f"Aborted: {outcome.given_up}. In total, {summary}", *trouble])
-    if unwell:
-        verdict = f"The service did not recover from {', '.join(unwell)}."
-        return UNWELL, " ".join([verdict, *trouble, summary])
+        return UNWELL, " ".join([f"Aborted: {outcome.given_up}. In total, {summary}", *errors])
+    if unrecovered:
+        verdict = f"The service did not recover from {', '.join(unrecovered)}."
+        return UNWELL, " ".join([verdict, *errors, summary])
     if stuck:
         verdict = f"{', '.join(stuck)} may still be active, so recovery was not evaluated."
-        return NOT_INJECTED, " ".join([verdict, *trouble, summary])
-    if trouble or outcome.left_behind:
-        return NOT_INJECTED, " ".join([*trouble, summary])
+        return NOT_INJECTED, " ".join([verdict, *errors, summary])
+    if errors or outcome.left_behind:
+        return NOT_INJECTED, " ".join([*errors, summary])
     if undecided := [check.summary for check in outcome.checks if check.valid is None]:
         return NO_VERDICT, f"The consistency check was inconclusive: {undecided[0]}. {summary}"
     return 0, f"The service recovered from every fault. {summary}" if outcome.strikes else summary
@@ -393,8 +393,8 @@ def _node_faults(call: Call, custom: dict[str, Fault]) -> dict[str, Fault]:
         )
     names = listed or [entry.rpartition("@")[0].strip() for entry in written.split(",")]
     for name in names:
-        is_meant = listed or "=" in name or (name in KINDS and name not in custom)
-        if is_meant and not parse_fault(name):
+        is_requested = listed or "=" in name or (name in KINDS and name not in custom)
+        if is_requested and not parse_fault(name):
             raise UsageError(f'Unknown node fault "{name[:80]}". Use {FORMS}')
     return {name: Fault(name, "", own_timer=True) for name in names if parse_fault(name)}
 

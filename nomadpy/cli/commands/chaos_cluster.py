@@ -82,13 +82,13 @@ def refusals(call: Call, settings: Settings) -> list[str]:
     """Dry-run every node fault in the schedule and return the reasons for any rejections."""
     reasons = []
     for name in settings.faults:
-        wanted = parse_fault(name)
+        fault = parse_fault(name)
         lengths = [step.end_s - step.start_s for step in settings.steps if step.nemesis == name]
-        if wanted is None or not lengths:
+        if fault is None or not lengths:
             continue
         try:
             for length_s in {min(lengths), max(lengths)}:
-                FaultApi(call.client.settings).check(wanted, round(length_s * 1e9))
+                FaultApi(call.client.settings).check(fault, round(length_s * 1e9))
         except ApiError as error:
             # Older nodes do not support dry runs, so their rejection surfaces when the fault is due.
             if error.code in (400, 403):
@@ -100,14 +100,15 @@ def refusals(call: Call, settings: Settings) -> list[str]:
 
 def with_cluster(call: Call, settings: Settings, seed: int) -> Settings:
     """Return the settings with the node fault commands and the workload added."""
-    of_nodes = [name for name, fault in settings.faults.items() if fault.own_timer]
-    if not of_nodes and not call.options.text("workload"):
+    node_faults = [name for name, fault in settings.faults.items() if fault.own_timer]
+    if not node_faults and not call.options.text("workload"):
         return settings
     _export_settings(call)
     servers = _reachable_servers(call)
     start = [*_PROGRAM, "operator", "fault", "-wait", *(f"-fallback={a}" for a in servers.values())]
     faults = {
-        name: Fault(name, f"exec {shlex.join([*start, name])}", own_timer=True) for name in of_nodes
+        name: Fault(name, f"exec {shlex.join([*start, name])}", own_timer=True)
+        for name in node_faults
     }
     settings = msgspec.structs.replace(settings, faults={**settings.faults, **faults})
     if call.options.text("workload"):

@@ -31,7 +31,7 @@ _SNAPSHOTS = "/v1/volumes/snapshot"
 def snapshot_create(call: Call) -> int:
     """Snapshot a CSI volume."""
     volume = find_volume(call.client, call.operand())
-    wanted = {
+    requested = {
         "SourceVolumeID": volume["ID"],
         "PluginID": volume["PluginID"],
         "Name": call.operand(1),
@@ -39,7 +39,7 @@ def snapshot_create(call: Call) -> int:
         "Secrets": key_values(call, "secret"),
     }
     response = call.client.put(
-        _SNAPSHOTS, {"Snapshots": [wanted]}, in_namespace(volume), doing="snapshotting volume"
+        _SNAPSHOTS, {"Snapshots": [requested]}, in_namespace(volume), doing="snapshotting volume"
     )
     say(_snapshots_table(response["Snapshots"]))
     return 0

@@ -141,8 +141,8 @@ def delete(call: Call) -> int:
         body = {"Filter": expression}
     done, _ = client.ask("DELETE", "/v1/evaluations", body=body, doing="deleting evaluations")
     say(f"Deleted {_evaluations(done['Count'])}")
-    if left := count - done["Count"]:
-        say(f"Kept {_evaluations(left)} that active jobs still need")
+    if remaining := count - done["Count"]:
+        say(f"Kept {_evaluations(remaining)} that active jobs still need")
     return 0
 
 

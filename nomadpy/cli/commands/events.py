@@ -43,26 +43,26 @@ Row = dict[str, Any]
 )
 def stream(call: Call) -> int:
     """Stream events, reconnecting and resuming after the last event if the connection drops."""
-    index, left = call.options.number("index") or 0, RETRIES
+    index, remaining = call.options.number("index") or 0, RETRIES
     topics = [_with_full_id(call.client, topic) for topic in call.operands]
     while True:
         try:
             for frame in _frames(call, topics, index):
-                left = RETRIES
+                remaining = RETRIES
                 _show(call, frame)
                 index = frame.get("Index", index - 1) + 1
             reason = "the agent closed the stream"
         except ApiError as error:
-            if error.code < 500 or left == RETRIES:
+            if error.code < 500 or remaining == RETRIES:
                 raise
             reason = str(error)
         except ConnectionError as error:
             reason = str(error)
-        if left == 0:
+        if remaining == 0:
             raise CliError(f"Event stream closed: {reason}")
-        if left == RETRIES:
+        if remaining == RETRIES:
             warn(f"{reason}; resuming from index {index}")
-        left -= 1
+        remaining -= 1
         threading.Event().wait(RETRY_S)
 
 

@@ -159,8 +159,10 @@ def export(call: Call) -> int:
 )
 def import_(call: Call) -> int:
     """Import keys in batches, after checking the whole file."""
-    folder = call.options.text("prefix").strip("/")
-    operations = _parse_export(call.operand().removeprefix("@"), f"{folder}/" if folder else "")
+    directory = call.options.text("prefix").strip("/")
+    operations = _parse_export(
+        call.operand().removeprefix("@"), f"{directory}/" if directory else ""
+    )
     done = 0
     for batch in _batches(operations):
         try:

@@ -12,12 +12,12 @@ from nomadpy.cli.core.flags import Flag, text
 from nomadpy.cli.core.output import pairs, say, say_json, section, table, warn
 from nomadpy.cli.files.spec_file import Field, Part, Schema, read_spec, texts
 from nomadpy.cli.files.spec_file import pairs as map_of_texts
-from nomadpy.cli.files.spec_file import text as a_text
+from nomadpy.cli.files.spec_file import text as text_field
 
 Row = dict[str, Any]
 
 _PLACES: Schema = {
-    "default": Field("Default", a_text),
+    "default": Field("Default", text_field),
     "allowed": Field("Allowed", texts),
     "denied": Field("Denied", texts),
 }
@@ -31,9 +31,9 @@ def _ports(value: Any) -> list[str]:
 
 
 SCHEMA: Schema = {
-    "name": Field("Name", a_text),
-    "description": Field("Description", a_text),
-    "quota": Field("Quota", a_text),
+    "name": Field("Name", text_field),
+    "description": Field("Description", text_field),
+    "quota": Field("Quota", text_field),
     "meta": Field("Meta", map_of_texts),
     "required_extra_claims": Field("RequiredExtraClaims", map_of_texts),
     "optional_extra_claims": Field("OptionalExtraClaims", map_of_texts),
@@ -86,9 +86,9 @@ SCHEMA: Schema = {
 )
 def apply(call: Call) -> int:
     """Create or update a namespace."""
-    given, operand = call.options.given, call.operand()
+    values, operand = call.options.given, call.operand()
     if operand == "-" or os.path.isfile(operand):
-        if any(flag in given for flag in ("quota", "description", "shared-with")):
+        if any(flag in values for flag in ("quota", "description", "shared-with")):
             warn(
                 "-quota, -description, and -shared-with cannot be used with a specification file. Set them in the file instead."
             )
@@ -101,9 +101,9 @@ def apply(call: Call) -> int:
     else:
         namespace = _known(call.client, operand) or {"Name": operand}
         for flag, name in (("quota", "Quota"), ("description", "Description")):
-            if flag in given:
+            if flag in values:
                 namespace[name] = call.options.text(flag)
-        if "shared-with" in given:
+        if "shared-with" in values:
             names = (name.strip() for name in call.options.text("shared-with").split(","))
             namespace["SharedWith"] = [name for name in names if name]
     if call.options.on("adopt-history"):

@@ -28,18 +28,20 @@ def status(call: Call) -> int:
     """List CSI plugins or show a plugin's status."""
     if (kind := call.options.text("type")) not in ("", "csi"):
         raise UsageError(f'Unsupported -type "{kind}". Only csi is supported.')
-    wanted = call.operand()
-    query = {"type": "csi", "prefix": wanted or None}
+    requested = call.operand()
+    query = {"type": "csi", "prefix": requested or None}
     rows: list[Row] = call.client.get("/v1/plugins", query, doing="querying plugins")
-    if not wanted:
+    if not requested:
         if not call.formatted(rows):
             say(_table(rows) if rows else "No CSI plugins")
         return 0
-    matches = [row for row in rows if row["ID"] == wanted][:1] or rows
+    matches = [row for row in rows if row["ID"] == requested][:1] or rows
     if not matches:
-        raise CliError(f'No plugin matches "{wanted}". To list plugins, run: nomadpy plugin status')
+        raise CliError(
+            f'No plugin matches "{requested}". To list plugins, run: nomadpy plugin status'
+        )
     if len(matches) > 1:
-        raise CliError(f"{wanted!r} matches multiple plugins.\n\n{_table(matches)}")
+        raise CliError(f"{requested!r} matches multiple plugins.\n\n{_table(matches)}")
     path = f"/v1/plugin/csi/{escaped(matches[0]['ID'])}"
     plugin: Row = call.client.get(path, doing="querying plugin")
     if not call.formatted(plugin):

@@ -41,8 +41,8 @@ def nodes(call: Call) -> int:
     mode = options.text("mode", "static")
     if mode not in ("static", "live"):
         raise UsageError(f'invalid value "{mode}" for flag -mode: use static or live')
-    wanted = options.number("count")
-    if wanted is not None and wanted < 1:
+    requested = options.number("count")
+    if requested is not None and requested < 1:
         raise UsageError("flag -count must be at least 1")
     files = [options.text(name) for name in ("ca", "cert", "key")]
     if any(files) and not all(files):
@@ -65,7 +65,7 @@ def nodes(call: Call) -> int:
         fleet = SimulatedNodes(
             simulated(
                 options.text("shape", "uniform"),
-                wanted,
+                requested,
                 datacenter=options.text("dc", "dc1"),
                 entropy=entropy,
             ),

@@ -45,7 +45,7 @@ from nomadpy.stacks.selection import only, selected_jobs
 
 _Provide = Callable[[ImageSource], str]
 _COMPOSE_FLAGS = ("env-file", "profile", "reseed", "copy-volumes", "map-host-dirs")
-_WHICH = (
+_SELECTION_FLAGS = (
     many(
         "f",
         "A Compose file or job file. Can be repeated. Defaults to compose.yaml or docker-compose.yml "
@@ -78,7 +78,7 @@ _WHICH = (
     "Compose files behave as they do in Docker Compose. In a job file, set a docker task's image to a "
     'directory, such as "." or "./web", to build it.',
     flags=(
-        *_WHICH,
+        *_SELECTION_FLAGS,
         *APPLYING,
         text("ttl", "How long a preview lasts after this deployment. Defaults to 72h.", "duration"),
         Flag("no-deps", "Do not deploy the dependencies of the named services."),
@@ -144,7 +144,7 @@ def _deploy(call: Call, stack: Stack, defined: set[str]) -> int:
     "down [options]",
     "Remove the application in the current directory from the cluster. Its volumes are kept unless you add -v.",
     flags=(
-        *_WHICH,
+        *_SELECTION_FLAGS,
         Flag(
             "v",
             "Also delete the Compose project's named and anonymous volumes. External volumes and the "
@@ -250,8 +250,8 @@ def _build_compose(call: Call, paths: list[str], preview: str = "") -> tuple[Sta
 
 def _build_jobs(call: Call, paths: list[str]) -> tuple[Stack, set[str]]:
     """Like `_build_compose`, for job files."""
-    if given := [name for name in _COMPOSE_FLAGS if call.options.given.get(name)]:
-        raise UsageError(f"-{given[0]} applies only to Compose files.")
+    if present := [name for name in _COMPOSE_FLAGS if call.options.given.get(name)]:
+        raise UsageError(f"-{present[0]} applies only to Compose files.")
     sources = _ImageSources()
     full_stack = _job_stack(call, paths, sources.collect)
     provide = sources.build(call, _selected(call, full_stack))

@@ -35,7 +35,7 @@ class _LostError(Exception):
     """The lock was lost, or ownership could not be confirmed in time."""
 
 
-class _Held(NamedTuple):
+class _HeldLock(NamedTuple):
     """An acquired lock. `ends` is the lease expiration in monotonic seconds."""
 
     lock_id: str
@@ -124,7 +124,7 @@ def lock(call: Call) -> int:
     return status
 
 
-def _acquire(call: Call, target: str, variable: dict[str, Any], clock: SystemClock) -> _Held:
+def _acquire(call: Call, target: str, variable: dict[str, Any], clock: SystemClock) -> _HeldLock:
     warned = False
     while True:
         started = clock.monotonic()
@@ -132,7 +132,7 @@ def _acquire(call: Call, target: str, variable: dict[str, Any], clock: SystemClo
         if response.status != 409:
             acquired = decoded(call.client, response, "acquiring the lock")
             ttl_s = _seconds(acquired["Lock"]["TTL"])
-            return _Held(
+            return _HeldLock(
                 acquired["Lock"]["ID"],
                 acquired["ModifyIndex"],
                 ttl_s,
@@ -161,7 +161,7 @@ def _run(
     client: Callable[[], Client],
     target: str,
     body: dict[str, Any],
-    held: _Held,
+    held: _HeldLock,
     clock: SystemClock,
 ) -> int:
     """Run the command while renewing the lock. Raises _LostError if losing the lock stopped the command."""
@@ -182,8 +182,8 @@ def _run(
         while True:
             try:
                 # Retry well before the lease expires, and do not wait past its expiration.
-                left = max(0.0, min(pause, expires - clock.monotonic()))
-                return _exit_code(child.wait(left))
+                remaining_s = max(0.0, min(pause, expires - clock.monotonic()))
+                return _exit_code(child.wait(remaining_s))
             except subprocess.TimeoutExpired:
                 started = clock.monotonic()
             try:
@@ -250,10 +250,10 @@ def _signal(child: subprocess.Popen[bytes], number_: int) -> None:
 def _passing_signals_to(child: subprocess.Popen[bytes]) -> Iterator[None]:
     """Forward termination signals to the command, so that this process exits when the command does."""
 
-    def pass_on(number_: int, _frame: FrameType | None) -> None:
+    def forward_signal(number_: int, _frame: FrameType | None) -> None:
         _signal(child, number_)
 
-    before = {number_: signal.signal(number_, pass_on) for number_ in SIGNALS}
+    before = {number_: signal.signal(number_, forward_signal) for number_ in SIGNALS}
     try:
         yield
     finally:

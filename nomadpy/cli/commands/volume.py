@@ -265,9 +265,9 @@ def _write(call: Call, verb: str, done: str, doing: str) -> int:
     if volume.pop("Type", "") == "csi":
         return csi_volume.write(call, volume, create=verb == "create")
     query = {} if call.client.settings.namespace else {"namespace": volume.get("Namespace")}
-    if wanted := call.options.text("id") or volume.get("ID"):
-        is_full_id = len(wanted) == UUID_LENGTH
-        volume["ID"] = wanted if is_full_id else find_volume(call.client, wanted, query)["ID"]
+    if requested := call.options.text("id") or volume.get("ID"):
+        is_full_id = len(requested) == UUID_LENGTH
+        volume["ID"] = requested if is_full_id else find_volume(call.client, requested, query)["ID"]
     if volume.get("NodeID"):
         volume["NodeID"] = full_node_id(call.client, volume["NodeID"])
     response = call.client.put(f"/v1/volume/host/{verb}", {"Volume": volume}, query, doing=doing)
@@ -296,18 +296,18 @@ def _read(path: str) -> dict[str, Any]:
 
 def _as_csi(call: Call) -> Row | None:
     """Return the CSI volume that the operand names. Without -type, only an exact ID selects one."""
-    kind, wanted = call.options.text("type"), call.operand()
+    kind, requested = call.options.text("type"), call.operand()
     if kind:
-        return csi_volume.find_volume(call.client, wanted) if kind == "csi" else None
-    listed = csi_volume.visible_volumes(call.client, {"prefix": wanted})
-    if all(row["ID"] != wanted for row in listed):
+        return csi_volume.find_volume(call.client, requested) if kind == "csi" else None
+    listed = csi_volume.visible_volumes(call.client, {"prefix": requested})
+    if all(row["ID"] != requested for row in listed):
         return None
     hosts = csi_volume.visible_volumes(call.client, {"type": "host"})
-    if any(wanted in (row["ID"], row["Name"]) for row in hosts):
+    if any(requested in (row["ID"], row["Name"]) for row in hosts):
         raise UsageError(
-            f'"{wanted}" is both a host volume and a CSI volume. Add -type=host or -type=csi.'
+            f'"{requested}" is both a host volume and a CSI volume. Add -type=host or -type=csi.'
         )
-    return csi_volume.find_volume(call.client, wanted)
+    return csi_volume.find_volume(call.client, requested)
 
 
 def _list_query(call: Call) -> Query:

@@ -150,7 +150,7 @@ class Command(NamedTuple):
 
     def run(self, line: list[str]) -> int:
         """Parse the line and run. Raises CliError with the command's own error status."""
-        if any(word in ("-h", "-help", "--help") for word in self._own_words(line)):
+        if any(word in ("-h", "-help", "--help") for word in self._own_arguments(line)):
             say(self.help_text())
             return 0
         try:
@@ -200,7 +200,7 @@ class Command(NamedTuple):
             lines += ["General Options:", "", *help_lines(GENERAL)]
         return "\n".join(lines).rstrip()
 
-    def _own_words(self, line: list[str]) -> list[str]:
+    def _own_arguments(self, line: list[str]) -> list[str]:
         """Return this command's own arguments, excluding anything after `--` or belonging to a nested command."""
         own = line[: line.index("--")] if "--" in line else line
         if self.flags_end_after is None:

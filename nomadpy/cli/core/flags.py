@@ -90,7 +90,7 @@ def parse(
     After `flags_end_after` operands, the rest of the line is passed through unparsed.
     """
     known = {flag.name: flag for flag in flags}
-    given: dict[str, Any] = {}
+    values: dict[str, Any] = {}
     operands: list[str] = []
     rest = list(line)
     while rest:
@@ -112,23 +112,23 @@ def parse(
                 continue
             raise UnknownFlagError(name, _suggestion(name, known))
         if flag.kind == "switch":
-            given[name] = _switch(name, value) if equals else True
+            values[name] = _switch(name, value) if equals else True
             continue
         if not equals:
             if not rest:
                 raise UsageError(f"flag needs an argument: -{name}")
             value = rest.pop(0)
         if flag.may_be_empty and not value:
-            given.pop(name, None)
+            values.pop(name, None)
         elif flag.kind == "number":
             if not re.fullmatch(r"[+-]?\d{1,18}", value):
                 raise UsageError(f'invalid value "{value}" for flag -{name}: must be an integer')
-            given[name] = int(value)
+            values[name] = int(value)
         elif flag.kind == "many":
-            given.setdefault(name, []).append(value)
+            values.setdefault(name, []).append(value)
         else:
-            given[name] = value
-    return Options(given), operands
+            values[name] = value
+    return Options(values), operands
 
 
 def help_lines(flags: Sequence[Flag]) -> list[str]:

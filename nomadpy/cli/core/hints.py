@@ -41,13 +41,13 @@ def proposed(
         default.address
     ):
         flags += ["-address", settings.address]
-    wanted = settings.namespace if namespace is None else namespace
-    others = {wanted, usual, context_namespace, os.environ.get("NOMAD_NAMESPACE", "")} - {
+    requested = settings.namespace if namespace is None else namespace
+    others = {requested, usual, context_namespace, os.environ.get("NOMAD_NAMESPACE", "")} - {
         "",
         DEFAULT_NAMESPACE,
     }
-    if wanted and others:
-        flags += ["-namespace", wanted]
+    if requested and others:
+        flags += ["-namespace", requested]
     if settings.region not in ("", DEFAULT_REGION):
         flags += ["-region", settings.region]
     return " ".join(filter(None, ("nomadpy", command, shlex.join([*flags, *words]))))

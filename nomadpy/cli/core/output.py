@@ -119,10 +119,10 @@ def duration(ns: int) -> str:
     """Format a duration in Go's style, to the second, such as 1h30m0s."""
     if abs(ns) < 1_000_000_000:
         return f"{ns // 1_000_000}ms" if ns else "0s"
-    sign, left = ("-", -ns) if ns < 0 else ("", ns)
-    hours, left = divmod(left, _UNITS[1][0])
-    minutes, left = divmod(left, _UNITS[2][0])
-    seconds = left // _UNITS[3][0]
+    sign, remaining = ("-", -ns) if ns < 0 else ("", ns)
+    hours, remaining = divmod(remaining, _UNITS[1][0])
+    minutes, remaining = divmod(remaining, _UNITS[2][0])
+    seconds = remaining // _UNITS[3][0]
     head = f"{hours}h" if hours else ""
     middle = f"{minutes}m" if hours or minutes else ""
     return f"{sign}{head}{middle}{seconds}s"

@@ -20,7 +20,7 @@ from nomadpy.runtime.printable import one_line
 FILES = ":files"
 ANSWER_S = 0.15
 """The timeout for server queries."""
-_FILE_WORDS = ("path", "file", "filename", "input")
+_FILE_PLACEHOLDERS = ("path", "file", "filename", "input")
 _CONTEXTS = {
     "job": "jobs",
     "job-id": "jobs",
@@ -54,7 +54,7 @@ def complete(words: Sequence[str], search: Search) -> list[Candidate]:
             return below
     entry = COMMANDS[name]
     command = entry.load()
-    return _of_command(command, rest, current, search)
+    return _complete_command(command, rest, current, search)
 
 
 def main(line: list[str]) -> int:
@@ -126,7 +126,7 @@ def _commands(before: Sequence[str], current: str) -> list[Candidate]:
     return sorted(candidates.items())
 
 
-def _of_command(
+def _complete_command(
     command: Command, before: list[str], current: str, search: Search
 ) -> list[Candidate]:
     flags = {flag.name: flag for flag in command.all_flags}
@@ -187,7 +187,7 @@ def _values(
     """Return the candidates for a usage placeholder."""
     if command.startswith("var ") and placeholder == "path":
         return [(text, "") for text in search(options, "vars", current)]
-    if placeholder.partition("|")[0] in _FILE_WORDS and flag != "job":
+    if placeholder.partition("|")[0] in _FILE_PLACEHOLDERS and flag != "job":
         return [(FILES, "")]
     if "|" in placeholder and re.fullmatch(r"[a-z|]+", placeholder):
         return [(choice, "") for choice in placeholder.split("|") if choice.startswith(current)]

@@ -51,10 +51,10 @@ def is_terminal(stream: TextIO) -> bool:
 def painted(line: Line, width: int, *, color: bool) -> str:
     """Render a line with its colors, truncated to a width."""
     parts: list[str] = []
-    left = width
+    remaining = width
     for span in line:
-        text = _truncate(printable(span.text), left)
-        left -= columns_of(text)
+        text = _truncate(printable(span.text), remaining)
+        remaining -= columns_of(text)
         code = _CODES.get(span.color) if color and text else None
         parts.append(f"\x1b[{code}m{text}\x1b[0m" if code else text)
     return "".join(parts)

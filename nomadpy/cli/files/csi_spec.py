@@ -7,7 +7,7 @@ from typing import Any
 from nomadpy.api_client.errors import CliError
 from nomadpy.cli.files.spec_values import Spec, as_blocks, as_bytes, as_map, as_text, named
 
-_WORDS = {
+_TEXT_FIELDS = {
     "id": "ID",
     "name": "Name",
     "namespace": "Namespace",
@@ -71,8 +71,8 @@ def csi_volume(raw: Spec, name: str) -> Spec:
     volume: Spec = {}
     legacy = {key: raw.pop(key) for key in _CAPABILITY if key in raw}
     for key, value in raw.items():
-        if key in _WORDS:
-            volume[_WORDS[key]] = as_text(value, name, key)
+        if key in _TEXT_FIELDS:
+            volume[_TEXT_FIELDS[key]] = as_text(value, name, key)
         elif key in _SIZES:
             volume[_SIZES[key]] = as_bytes(value, name, key)
         elif key in _MAPS:
@@ -88,7 +88,7 @@ def csi_volume(raw: Spec, name: str) -> Spec:
         else:
             from nomadpy.hcl.suggest import did_you_mean
 
-            known = (*_WORDS, *_SIZES, *_MAPS, *_BLOCKS, "type")
+            known = (*_TEXT_FIELDS, *_SIZES, *_MAPS, *_BLOCKS, "type")
             hint = did_you_mean(key, known) or f"Valid fields: {', '.join(known)}."
             raise CliError(f"{name}: unknown CSI volume field {key!r}. {hint.strip()}")
     # Files for Nomad 1.0 give their only capability at the top level.

@@ -42,11 +42,11 @@ class Variables(NamedTuple):
 def variables(options: Options) -> Variables:
     """Parse the VARIABLES flags. Raises CliError."""
     flags: dict[str, str] = {}
-    for given in options.many("var"):
-        name, equals, value = given.partition("=")
+    for argument in options.many("var"):
+        name, equals, value = argument.partition("=")
         if not equals:
             raise CliError(
-                f'Error getting job struct: -var "{given}" must be name=value, such as -var count=3'
+                f'Error getting job struct: -var "{argument}" must be name=value, such as -var count=3'
             )
         flags[name.strip()] = value
     strict = bool(options.given.get("hcl2-strict", True))

@@ -63,8 +63,8 @@ class ImageArchive:
         self.config = self._measure(entries[0].config, MAX_CONFIG_BYTES)
         self.layers: list[Blob] = []
         for name in layers:
-            left = MAX_IMAGE_BYTES - sum(layer.size for layer in self.layers)
-            self.layers.append(self._measure(name, left))
+            remaining = MAX_IMAGE_BYTES - sum(layer.size for layer in self.layers)
+            self.layers.append(self._measure(name, remaining))
 
     def open(self, digest: str) -> IO[bytes] | gzip.GzipFile:
         """Return a blob as a seekable file."""

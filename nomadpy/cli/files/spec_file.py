@@ -174,8 +174,8 @@ def _body(braces: Braces, schema: Schema, document: Document) -> Spec:
 
 def _with_label(entry: Entry, known: Part, block: Spec, document: Document) -> Spec:
     if len(entry.labels) != bool(known.label):
-        wanted = f'{entry.name} "name" {{ ... }}' if known.label else f"{entry.name} {{ ... }}"
-        raise document.error(entry, f"a {entry.name} block must have the form {wanted}")
+        expected = f'{entry.name} "name" {{ ... }}' if known.label else f"{entry.name} {{ ... }}"
+        raise document.error(entry, f"a {entry.name} block must have the form {expected}")
     return {known.label: entry.labels[0], **block} if known.label else block
 
 

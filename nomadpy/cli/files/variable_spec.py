@@ -50,14 +50,19 @@ def form_of(path: str, default: str) -> str:
 
 def _from_json(text: str, name: str) -> dict[str, Any]:
     raw = read_json(text, name)
-    wanted = {wire.lower(): wire for wire in (*_FIELDS.values(), "Items", "Lock")}
+    canonical_names = {wire.lower(): wire for wire in (*_FIELDS.values(), "Items", "Lock")}
     for key in raw:
-        if key.lower() not in wanted and not key.startswith(("_", "$", "//")):
+        if key.lower() not in canonical_names and not key.startswith(("_", "$", "//")):
             from nomadpy.hcl.suggest import did_you_mean
 
-            hint = did_you_mean(key, wanted) or f"Valid fields: {', '.join(wanted.values())}."
+            hint = (
+                did_you_mean(key, canonical_names)
+                or f"Valid fields: {', '.join(canonical_names.values())}."
+            )
             raise CliError(f'{name}: unknown variable field "{key}". {hint}')
-    variable = {wanted[k.lower()]: v for k, v in raw.items() if k.lower() in wanted}
+    variable = {
+        canonical_names[k.lower()]: v for k, v in raw.items() if k.lower() in canonical_names
+    }
     items = variable.pop("Items", None)
     variable = {key: with_numbers(value) for key, value in variable.items()}
     if isinstance(items, dict):

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from nomadpy.hcl.expressions import Node
 
 
-_WORDS = {
+_TEXT_FIELDS = {
     "id": "ID",
     "name": "Name",
     "namespace": "Namespace",
@@ -94,8 +94,8 @@ def read_spec(text: str, *, name: str) -> Spec:
         raise CliError(f'{name}: unsupported type "{kind}". Use "host" or "csi".')
     volume: Spec = {}
     for key, value in raw.items():
-        if key in _WORDS:
-            volume[_WORDS[key]] = as_text(value, name, key)
+        if key in _TEXT_FIELDS:
+            volume[_TEXT_FIELDS[key]] = as_text(value, name, key)
         elif key in _SIZES:
             volume[_SIZES[key]] = as_bytes(value, name, key)
         elif key == "parameters":
@@ -115,7 +115,15 @@ def read_spec(text: str, *, name: str) -> Spec:
         else:
             from nomadpy.hcl.suggest import did_you_mean
 
-            known = (*_WORDS, *_SIZES, "type", "capability", "constraint", "parameters", "backup")
+            known = (
+                *_TEXT_FIELDS,
+                *_SIZES,
+                "type",
+                "capability",
+                "constraint",
+                "parameters",
+                "backup",
+            )
             hint = did_you_mean(key, known) or f"Valid fields: {', '.join(known)}."
             raise CliError(f"{name}: unknown host volume field {key!r}. {hint.strip()}")
     return volume

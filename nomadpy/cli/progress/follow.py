@@ -29,7 +29,7 @@ _WAIT = "2s"  # what a deployment is waiting for can change while its index does
 _WAIT_LIVE = "1s"
 ROLLED_BACK = " - rolling back to job version "
 _ROLLBACK_TRIES = 10  # rounds of _WAIT for the scheduler to process the rollback version
-_TRIES = 3  # the read may reach a server that does not have the evaluation yet
+_ATTEMPTS = 3  # the read may reach a server that does not have the evaluation yet
 
 
 class Follower:
@@ -229,7 +229,7 @@ class Follower:
                 )
             except ApiError as error:
                 missing += 1
-                if error.code != 404 or missing >= _TRIES:
+                if error.code != 404 or missing >= _ATTEMPTS:
                     raise
                 continue
             if not self._status:
@@ -256,15 +256,15 @@ class Follower:
             rows = self._client.get(path, doing="reading allocations") or []
         if self._view is not None:
             self._view.deployment(deployment, rows)
-        unwell = [row for row in rows if not _has_recovered(row)]
-        for failure in task_failures(unwell):
+        unrecovered = [row for row in rows if not _has_recovered(row)]
+        for failure in task_failures(unrecovered):
             self._report_once(failure.line)
             # Replicas that fail the same way usually print the same output.
             if failure.ran and (failure.task, failure.text) not in self._tailed:
                 self._tailed.add((failure.task, failure.text))
                 for line in stderr_tail(self._client, failure.alloc_id, failure.task):
                     self._event(line, keep=True)
-        for line in health_notes(unwell):
+        for line in health_notes(unrecovered):
             self._report_once(line)
 
     def _report_once(self, line: str) -> None:

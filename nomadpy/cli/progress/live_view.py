@@ -142,8 +142,8 @@ class LiveView:
                 )
         results = [result for response in responses for result in response.values()]
         passing = sum(result["Status"] == "success" for result in results)
-        of_all = all_running and sum(map(bool, responses)) == len(unproven)
-        self._rollout.checks(passing, len(results), self._now(), of_all=of_all)
+        all_responded = all_running and sum(map(bool, responses)) == len(unproven)
+        self._rollout.checks(passing, len(results), self._now(), of_all=all_responded)
 
 
 def _checks_of(group: Row) -> list[Row]:

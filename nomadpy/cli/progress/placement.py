@@ -36,10 +36,10 @@ def failure_lines(client: Client, metrics: dict[str, Any], indent: str = "  ") -
 
 def _quota_hint(client: Client, quota: str) -> str:
     try:
-        refused = client.raw("GET", f"/v1/quota/{escaped(quota)}").status == 403
+        rejected = client.raw("GET", f"/v1/quota/{escaped(quota)}").status == 403
     except CliError:
-        refused = False
-    if refused:
+        rejected = False
+    if rejected:
         return (
             "Stop unneeded jobs or ask an operator to raise the quota. "
             'To view the quota, your token needs quota { policy = "read" }'

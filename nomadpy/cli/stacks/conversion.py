@@ -136,7 +136,7 @@ class Conversion:
         return dataclasses.replace(
             storage,
             reseed=frozenset(
-                meaning for name in options.many("reseed") for meaning in _meanings(name)
+                meaning for name in options.many("reseed") for meaning in _interpretations(name)
             ),
             uploader=self._images if state.can_record else None,
             mounts_images=self._supports_release_files,
@@ -186,7 +186,7 @@ class Conversion:
     def _check_requests(self, stack: Stack) -> None:
         storage, options = _storage_of(stack), self._call.options
         for name in options.many("reseed"):
-            if not _meanings(name) & storage.replaced:
+            if not _interpretations(name) & storage.replaced:
                 raise CliError(
                     f'No changes were made: -reseed "{name}" is neither a mounted directory nor one of '
                     f"the stack's volumes ({', '.join(sorted(storage.chosen)) or 'none'})."
@@ -222,7 +222,7 @@ class Conversion:
             warn(one_line(message))
 
 
-def _meanings(name: str) -> set[str]:
+def _interpretations(name: str) -> set[str]:
     """An argument of -reseed is a path or a volume name."""
     return {os.path.abspath(os.path.expanduser(name)), base_name(name)}
 

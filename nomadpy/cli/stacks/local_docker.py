@@ -51,8 +51,8 @@ def compose_volumes(project: str) -> dict[str, list[str]]:
         volume["Labels"].get(f"{_LABEL}volume", volume["Name"]): [volume["Name"]]
         for volume in _inspect("volume", names)
     }
-    not_one_off = f"--filter=label={_LABEL}oneoff=False"
-    ids = _docker("ps", "--all", "--quiet", _project_filter(project), not_one_off).split()
+    exclude_one_offs = f"--filter=label={_LABEL}oneoff=False"
+    ids = _docker("ps", "--all", "--quiet", _project_filter(project), exclude_one_offs).split()
     # Names end in the replica number.
     for container in sorted(_inspect("container", ids), key=lambda c: (len(c["Name"]), c["Name"])):
         service = slug(container["Config"]["Labels"].get(f"{_LABEL}service", ""))

@@ -208,11 +208,11 @@ def services_table(client: Client, state: StackState, history: History) -> str:
         running = sorted(
             {alloc["JobVersion"] for alloc in allocs if alloc["DesiredStatus"] == "run"}
         )
-        wanted = _release_label(history, job_id, history.versions[job_id][0]["Version"])
+        target = _release_label(history, job_id, history.versions[job_id][0]["Version"])
         labels = dict.fromkeys(_release_label(history, job_id, version) for version in running)
-        release = ", ".join(labels) or wanted
-        if labels and wanted not in labels:
-            release += f" ({wanted} is not running)"
+        release = ", ".join(labels) or target
+        if labels and target not in labels:
+            release += f" ({target} is not running)"
         state_and_counts = (
             (health["State"], running_of(health)) if health else (stub["Status"], "-")
         )

@@ -77,7 +77,7 @@ _VARIABLES = {
 _ADDRESS = re.compile(r"unix:///.+|(https?://)?([\w.-]+|\[[0-9a-fA-F:.]+\])(:\d{1,5})?/?")
 _NO_ADVERTISING = "agents do not register themselves in Consul or discover servers through it"
 _NO_ENVOY = "the node's own proxy replaces Envoy"
-_WITHOUT_EFFECT = {
+_IGNORED_SETTINGS = {
     **dict.fromkeys(
         """
         auto_advertise checks_use_advertise client_auto_join client_failures_before_critical client_failures_before_warning
@@ -172,9 +172,9 @@ def consul_warnings(config: Config) -> list[str]:
     ]
     if block.external:
         lines += [
-            f"{_origin(config, name)}consul.{name} has no effect: {_WITHOUT_EFFECT[name]}"
+            f"{_origin(config, name)}consul.{name} has no effect: {_IGNORED_SETTINGS[name]}"
             for name in names
-            if name in _WITHOUT_EFFECT
+            if name in _IGNORED_SETTINGS
         ]
     elif ignored := [name for name in names if name not in {*_BUILT_IN, *_IDENTITIES, "external"}]:
         name = "address" if "address" in ignored else ignored[0]
@@ -230,6 +230,6 @@ def _decoded(config: Config) -> tuple[Consul, list[str]]:
     used = {
         name: value
         for name, value in raw.items()
-        if name.lower() not in {*_WITHOUT_EFFECT, *_IDENTITIES}
+        if name.lower() not in {*_IGNORED_SETTINGS, *_IDENTITIES}
     }
     return decode_block(Consul, used, "consul", partial(_origin, config))

@@ -50,7 +50,7 @@ class _Mount(msgspec.Struct, frozen=True):
 
 
 _USE_IDENTITY = "tasks log in with their workload identity; run `nomadpy setup vault` to allow that"
-_WITHOUT_EFFECT = {
+_IGNORED_SETTINGS = {
     "token": _USE_IDENTITY,
     "allow_unauthenticated": "job submissions do not carry a Vault token",
     "task_token_ttl": "the Vault role sets the TTL of task tokens",
@@ -107,7 +107,7 @@ def _path(name: str) -> str:
 
 def _decoded(config: Config, name: str, raw: Mapping[str, Any]) -> tuple[VaultCluster, list[str]]:
     path = _path(name)
-    skipped = {*_WITHOUT_EFFECT, "mount", "default_identity"}  # identities.py reads the last one.
+    skipped = {*_IGNORED_SETTINGS, "mount", "default_identity"}  # identities.py reads the last one.
     simple_settings = {key: value for key, value in raw.items() if key.lower() not in skipped}
     origin = partial(setting_origin, config, "vault", name)
     cluster, problems = decode_block(VaultCluster, simple_settings, path, origin)
@@ -149,7 +149,7 @@ def _conflicts(cluster: VaultCluster, names: set[str]) -> Iterator[tuple[str, st
         if "address" in names and cluster.enabled is None:
             yield "address", "has no effect: set enabled = true to use your Vault"
         return
-    for name, reason in _WITHOUT_EFFECT.items():
+    for name, reason in _IGNORED_SETTINGS.items():
         if name in names:
             yield name, f"has no effect: {reason}"
     consequence = "tasks that use Vault will wait"

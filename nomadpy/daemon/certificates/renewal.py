@@ -90,7 +90,7 @@ class CertificateRenewal:
         while True:
             try:
                 current = names_of_certificate(read_pem(self._material().certificate_file))
-                if self._wanted(current) != current:
+                if self._names_to_request(current) != current:
                     await self.renew()
             except (NomadError, OSError) as error:
                 log.warning("certificate does not cover the new address yet", error=str(error))
@@ -99,7 +99,7 @@ class CertificateRenewal:
             else:
                 return
 
-    def _wanted(self, current: Names) -> Names:
+    def _names_to_request(self, current: Names) -> Names:
         """Return the names to request. They stay the same while they cover the advertised addresses."""
         if self._network is None:
             return current
@@ -113,7 +113,7 @@ class CertificateRenewal:
         """Request and install a new certificate. Raises NomadError or OSError, keeping the old one."""
         material = self._material()
         key = read_pem(material.key_file)
-        names = self._wanted(names_of_certificate(read_pem(material.certificate_file)))
+        names = self._names_to_request(names_of_certificate(read_pem(material.certificate_file)))
         reply = await self._caller.call(
             joining.RENEW, Renewal(signing_request=signing_request(key, names)), timeout_s=ANSWER_S
         )

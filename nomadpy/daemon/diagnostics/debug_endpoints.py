@@ -36,7 +36,7 @@ if TYPE_CHECKING:
 HOST_TIMEOUT_S = 20.0
 """An unresponsive file system would otherwise block the whole disk scan."""
 
-_OF_GO = frozenset("allocs block heap mutex profile threadcreate trace".split())
+_GO_PROFILES = frozenset("allocs block heap mutex profile threadcreate trace".split())
 
 
 def profile(name: str) -> bytes:
@@ -45,7 +45,7 @@ def profile(name: str) -> bytes:
         return "\0".join(shown_arguments(sys.argv)).encode("utf-8", "replace")
     if name == "goroutine":
         return all_stacks(asyncio.get_running_loop()).encode("utf-8", "replace")
-    if name in _OF_GO:
+    if name in _GO_PROFILES:
         raise UnsupportedError(
             f"pprof profile {name!r} is not available because the agent is written in Python; use "
             f"`goroutine` for stack traces, or profile PID {os.getpid()} with py-spy"

@@ -22,7 +22,7 @@ _NO_DISKS = frozenset(
     "autofs binfmt_misc bpf cgroup cgroup2 configfs debugfs devpts devtmpfs efivarfs fuse.lxcfs fusectl hugetlbfs mqueue nsfs "
     "proc pstore ramfs rpc_pipefs securityfs sysfs tmpfs tracefs".split()
 )
-_HARMLESS = re.compile(
+_SAFE_VARIABLES = re.compile(
     "HOME|HOSTNAME|INVOCATION_ID|LANG|LC_[A-Z]+|LOGNAME|PATH|PWD|PYTHON(PATH|HASHSEED|UNBUFFERED|MALLOC|UTF8)|SHELL|SHLVL|TERM"
     "|TMPDIR|TZ|USER|MALLOC_[A-Z_]+|OMP_NUM_THREADS|(HTTP|HTTPS|NO|ALL)_PROXY|(http|https|no|all)_proxy"
     "|NOMAD_(ADDR|REGION|NAMESPACE|CACERT|CAPATH|CLIENT_CERT|SKIP_VERIFY|TLS_SERVER_NAME)"
@@ -48,7 +48,7 @@ def host_data() -> HostData:
 def shown_environment(environment: Mapping[str, str]) -> dict[str, str]:
     """Return every variable name, with values only for those known not to be secret."""
     return {
-        name: without_secrets(value, "") if _HARMLESS.fullmatch(name) else REDACTED
+        name: without_secrets(value, "") if _SAFE_VARIABLES.fullmatch(name) else REDACTED
         for name, value in sorted(environment.items())
     }
 

@@ -59,9 +59,11 @@ class LogExporter:
         except OSError as cause:
             raise NotFoundError(f"cannot read the log file {path}: {cause.strerror}") from cause
         with file:
-            left = path.stat().st_size
-            while left and (part := await asyncio.to_thread(file.read, min(left, FRAME_BYTES))):
-                left -= len(part)
+            remaining = path.stat().st_size
+            while remaining and (
+                part := await asyncio.to_thread(file.read, min(remaining, FRAME_BYTES))
+            ):
+                remaining -= len(part)
                 if request.plain:
                     await stream.send(part)
                 else:

@@ -29,13 +29,13 @@ class BlockedGauges:
         nodes: dict[tuple[str, str, str], list[float]] = collections.defaultdict(lambda: [0, 0])
         for evaluation in blocked:
             metrics = (evaluation.failed_tg_allocs or {}).values()
-            wanted = [
+            requested = [
                 resources for m in metrics for resources in (m.resources_exhausted or {}).values()
             ]
-            if not wanted:
+            if not requested:
                 continue
-            cpu = sum(resources.cpu or 0 for resources in wanted)
-            memory_mb = sum(resources.memory_mb or 0 for resources in wanted)
+            cpu = sum(resources.cpu or 0 for resources in requested)
+            memory_mb = sum(resources.memory_mb or 0 for resources in requested)
             key = (evaluation.namespace, evaluation.job_id)
             jobs.add(key)
             self._jobs.put(key, {"namespace": key[0], "job": key[1]}, [cpu, memory_mb])
@@ -48,7 +48,7 @@ class BlockedGauges:
                     total[0] += cpu
                     total[1] += memory_mb
         self._jobs.keep(jobs)
-        for place, total in nodes.items():
-            labels = {"datacenter": place[0], "node_class": place[1], "node_pool": place[2]}
-            self._nodes.put(place, labels, total)
+        for row_key, total in nodes.items():
+            labels = {"datacenter": row_key[0], "node_class": row_key[1], "node_pool": row_key[2]}
+            self._nodes.put(row_key, labels, total)
         self._nodes.keep(nodes)

@@ -30,7 +30,7 @@ MIB = 1024 * 1024
 TaskKey = tuple[str, str]
 """An allocation's ID and a task's name."""
 
-_LIFE = ("running", "restart", "complete", "failed", "oom_killed")
+_LIFECYCLE_COUNTERS = ("running", "restart", "complete", "failed", "oom_killed")
 _RESERVED = ("cpu.allocated", "memory.allocated", "memory.max_allocated")
 _CPU = {
     "total_percent": "percent",
@@ -52,14 +52,14 @@ _MEMORY = {
 }
 """Maps gauges, which are fields of MemoryStats, to their names in `measured`."""
 _NAMES = (
-    *_LIFE,
+    *_LIFECYCLE_COUNTERS,
     *_RESERVED,
     *(f"cpu.{name}" for name in _CPU),
     *(f"memory.{name}" for name in _MEMORY),
     "memory.usage",
     "cpu.total_ticks_count",
 )
-_TOTALS = (*_LIFE, "cpu.total_ticks_count")
+_TOTALS = (*_LIFECYCLE_COUNTERS, "cpu.total_ticks_count")
 
 
 class TaskGauges:
@@ -217,11 +217,11 @@ def _reserved(alloc: Allocation, task: str) -> list[float | None]:
     allocated = (resources.tasks or {}).get(task) if resources is not None else None
     if allocated is None:
         return [None] * len(_RESERVED)
-    most_mb = allocated.memory.memory_max_mb
+    max_mb = allocated.memory.memory_max_mb
     return [
         allocated.cpu.cpu_shares,
         allocated.memory.memory_mb * MIB,
-        most_mb * MIB if most_mb else None,
+        max_mb * MIB if max_mb else None,
     ]
 
 

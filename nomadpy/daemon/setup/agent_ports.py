@@ -47,7 +47,7 @@ def own_ports(config: Config, proxy: Table, dns: DnsSettings | None) -> list[Age
     if (ingress := ingress_settings(config.client.options)).program != OFF:
         ports.append(AgentPort(INGRESS_HTTP, ANY_ADDRESS, ingress.http_port))
     if dns is not None:
-        ports += [AgentPort(DNS, *place) for place in ((BRIDGES, PORT), *dns.listen)]
+        ports += [AgentPort(DNS, *address) for address in ((BRIDGES, PORT), *dns.listen)]
     return ports
 
 

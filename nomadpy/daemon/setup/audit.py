@@ -39,8 +39,8 @@ def audit_log(
             ignore_umask=True,
         )
     except OSError as cause:
-        place = config.origin("audit.enabled")
-        raise ConfigError(f"{place}cannot open the audit log {path}: {cause}") from cause
+        location = config.origin("audit.enabled")
+        raise ConfigError(f"{location}cannot open the audit log {path}: {cause}") from cause
     filters = tuple(
         Filter(tuple(rule.endpoints), tuple(rule.stages), tuple(rule.operations))
         for rule in config.audit.filter.values()

@@ -124,7 +124,7 @@ def template_settings(
 
 def _artifact_settings(config: Config, private: PrivatePaths) -> ArtifactSettings:
     configured, options = config.client.artifact, config.client.options
-    usual = ArtifactSettings()
+    defaults = ArtifactSettings()
     # As on Nomad, 0 turns a limit off.
     unlimited = 1 << 62
     try:
@@ -134,7 +134,7 @@ def _artifact_settings(config: Config, private: PrivatePaths) -> ArtifactSetting
             most_files=configured.decompression_file_count_limit or unlimited,
             web_timeout_s=(configured.http_read_timeout or unlimited) / 1e9,
             git_timeout_s=(configured.git_timeout or unlimited) / 1e9,
-            denied=_listed(options, "artifacts.deny", usual.denied),
+            denied=_listed(options, "artifacts.deny", defaults.denied),
             local_paths=_listed(options, "artifacts.local_paths", ()),
             cache_bytes=parse_size(options.get("artifacts.cache_size", "1GiB")),
             private=private,

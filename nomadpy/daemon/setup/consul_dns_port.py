@@ -130,10 +130,10 @@ class ConsulDnsPort:
         while sys.platform == "linux":
             gateways, indexes = await asyncio.to_thread(local_interfaces, self._task_bridge)
             known = dict.fromkeys(filter(None, (self._node_address(), *gateways)))
-            wanted = [ip for ip in known if ip not in self._fixed and not self._is_covered(ip)]
-            for host in [ip for ip in self._sockets if ip not in (*self._fixed, *wanted)]:
+            desired = [ip for ip in known if ip not in self._fixed and not self._is_covered(ip)]
+            for host in [ip for ip in self._sockets if ip not in (*self._fixed, *desired)]:
                 self._close(host)
-            for host in wanted:
+            for host in desired:
                 try:
                     self._open(host, indexes)
                 except OSError as cause:

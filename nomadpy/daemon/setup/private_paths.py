@@ -15,7 +15,7 @@ from nomadpy.config.model import Config
 from nomadpy.daemon.diagnostics.log_file import log_path
 
 # What `cluster init` and `tls ca create` leave next to the configuration.
-_BESIDE_CONFIG = ("admin.env", "*-key.pem")
+_CONFIG_DIR_SECRETS = ("admin.env", "*-key.pem")
 
 
 def private_paths(config: Config) -> PrivatePaths:
@@ -51,7 +51,7 @@ def private_paths(config: Config) -> PrivatePaths:
         patterns.append(_in(snapshots.local_storage.path, f"{glob.escape(snapshots.prefix)}*"))
     for source in config.sources:
         directory = source if os.path.isdir(source) else os.path.dirname(source)
-        patterns += [_in(directory, name) for name in _BESIDE_CONFIG]
+        patterns += [_in(directory, name) for name in _CONFIG_DIR_SECRETS]
         if directory == source:
             homes.append(source)
             patterns += [_in(source, "*.hcl"), _in(source, "*.json")]

@@ -27,11 +27,11 @@ class Consistency:
         self.workload = workload
         self._nodes = nodes
         self._clock = clock
-        self._began = clock.monotonic()
+        self._started_at = clock.monotonic()
         self._ops: list[Op] = []
         pace = Pace(seed=seed, concurrency=WORKERS, rate=RATE, timeout_s=TIMEOUT_S)
         self._workers = Workers(workload, nodes, pace, self._now_ns, self._ops.append)
-        self._over = threading.Event()
+        self._finished = threading.Event()
         self._serving: list[Future[None]] = []
 
     def obstacle(self) -> str:
@@ -50,16 +50,16 @@ class Consistency:
 
     def start(self, began: float) -> None:
         """Start the workers. began: the run's monotonic start time."""
-        self._began = began
+        self._started_at = began
         threads = ThreadPoolExecutor(WORKERS, thread_name_prefix="workload")
         self._serving = [
-            threads.submit(self._workers.serve, n, "safety", self._over) for n in range(WORKERS)
+            threads.submit(self._workers.serve, n, "safety", self._finished) for n in range(WORKERS)
         ]
         threads.shutdown(wait=False)
 
     def stop(self) -> None:
         """Wait for in-flight requests, and re-raise any worker's exception."""
-        self._over.set()
+        self._finished.set()
         for serving in self._serving:
             serving.result()
 
@@ -86,4 +86,4 @@ class Consistency:
                 threading.Event().wait(0.2)
 
     def _now_ns(self) -> int:
-        return int((self._clock.monotonic() - self._began) * 1e9)
+        return int((self._clock.monotonic() - self._started_at) * 1e9)

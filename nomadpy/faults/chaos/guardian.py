@@ -33,7 +33,7 @@ LENGTH = "NOMADPY_FAULT_S"
 """The variable that tells a start command how many seconds its fault lasts."""
 READY = b"ready\n"
 """The first line that the guardian writes."""
-_ASKED_AT = re.compile(rb"asked at (\d+\.\d+)$")
+_REQUESTED_AT = re.compile(rb"asked at (\d+\.\d+)$")
 
 
 class Fault(msgspec.Struct, frozen=True):
@@ -138,18 +138,18 @@ class Guardian:
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
-        self._over = asyncio.Event()
-        self._turns: dict[str, asyncio.Lock] = collections.defaultdict(asyncio.Lock)
+        self._finished = asyncio.Event()
+        self._locks: dict[str, asyncio.Lock] = collections.defaultdict(asyncio.Lock)
 
     async def run(self, lines: asyncio.StreamReader) -> None:
         """Run until the input closes or a signal arrives, then undo all faults."""
         loop = asyncio.get_running_loop()
         for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
-            loop.add_signal_handler(number, self._over.set)
+            loop.add_signal_handler(number, self._finished.set)
         os.write(1, READY)
         async with asyncio.TaskGroup() as tasks:
-            stopping = tasks.create_task(self._over.wait(), name="over")
-            while not self._over.is_set():
+            stopping = tasks.create_task(self._finished.wait(), name="over")
+            while not self._finished.is_set():
                 line = tasks.create_task(lines.readline(), name="read")
                 await asyncio.wait((line, stopping), return_when=asyncio.FIRST_COMPLETED)
                 if not line.done():
@@ -160,7 +160,7 @@ class Guardian:
                     tasks.create_task(work(request), name=request.fault.name)
                 else:
                     # End of input, possibly mid-line if the CLI was killed.
-                    self._over.set()
+                    self._finished.set()
 
     async def _inject(self, request: Begin) -> None:
         fault = request.fault
@@ -184,9 +184,9 @@ class Guardian:
     async def _inject_on_node(self, request: Begin) -> None:
         fault = request.fault
         # A node's fault ends slightly late, and by then the schedule may have requested it again.
-        async with self._turns[fault.name]:
+        async with self._locks[fault.name]:
             try:
-                reason = "" if self._over.is_set() else await self._follow_node(request)
+                reason = "" if self._finished.is_set() else await self._follow_node(request)
             except OSError as cause:
                 reason = ""
                 self._report(fault, "missed", f"cannot run {shell()}: {cause.strerror}")
@@ -201,7 +201,7 @@ class Guardian:
             async with asyncio.TaskGroup() as tasks:
                 stopping = tasks.create_task(self._stop_on_shutdown(process), name="stop")
                 if start_line := await process.stdout.readline():
-                    requested = _ASKED_AT.search(start_line)
+                    requested = _REQUESTED_AT.search(start_line)
                     at = float(requested[1]) if requested else launched
                     self._report(request.fault, "began", group=process.pid, at=at)
                 code = await process.wait()
@@ -212,7 +212,7 @@ class Guardian:
         return reason if start_line and code else ""
 
     async def _stop_on_shutdown(self, process: asyncio.subprocess.Process) -> None:
-        await self._over.wait()
+        await self._finished.wait()
         end_group(process.pid, signal.SIGTERM)
 
     async def _last(self, process: asyncio.subprocess.Process, request: Begin) -> None:
@@ -220,7 +220,7 @@ class Guardian:
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(request.for_s), asyncio.TaskGroup() as tasks:
                 started = tasks.create_task(process.wait(), name="start command")
-                stopping = tasks.create_task(self._over.wait(), name="over")
+                stopping = tasks.create_task(self._finished.wait(), name="over")
                 await asyncio.wait((started, stopping), return_when=asyncio.FIRST_COMPLETED)
                 if started.done() and started.result() != 0:
                     stopping.cancel()

@@ -43,7 +43,7 @@ class GuardianClient:
         self._is_stopping = False
         self._open: dict[str, tuple[Fault, int]] = {}
         self._process: asyncio.subprocess.Process | None = None
-        self._hearing: asyncio.Task[None] | None = None
+        self._reader_task: asyncio.Task[None] | None = None
         self._tasks = asyncio.TaskGroup()
 
     async def __aenter__(self) -> GuardianClient:
@@ -62,7 +62,7 @@ class GuardianClient:
             if await self._process.stdout.readline() != READY:
                 raise RuntimeError("the fault cleanup process did not start")
         await self._tasks.__aenter__()
-        self._hearing = self._tasks.create_task(self._read_events(self._process), name="keeper")
+        self._reader_task = self._tasks.create_task(self._read_events(self._process), name="keeper")
         return self
 
     async def __aexit__(
@@ -85,10 +85,10 @@ class GuardianClient:
         """Undo every active fault and wait for completion. No fault can start afterward."""
         assert self._process is not None
         assert self._process.stdin is not None
-        assert self._hearing is not None
+        assert self._reader_task is not None
         self._is_stopping = True
         self._process.stdin.close()
-        await asyncio.wait((self._hearing,), timeout=LONGEST_UNDO_S)
+        await asyncio.wait((self._reader_task,), timeout=LONGEST_UNDO_S)
         with contextlib.suppress(TimeoutError):
             await asyncio.wait_for(self._process.wait(), READY_S)
 

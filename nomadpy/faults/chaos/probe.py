@@ -68,15 +68,15 @@ def checked_url(url: str) -> str:
 def allow_files(count: int) -> None:
     """Raise the open file limit for this many connections. Raises ValueError if the hard limit is too low."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    wanted = count + OWN_FILES
-    if soft == resource.RLIM_INFINITY or soft >= wanted:
+    required = count + OWN_FILES
+    if soft == resource.RLIM_INFINITY or soft >= required:
         return
-    if hard != resource.RLIM_INFINITY and hard < wanted:
+    if hard != resource.RLIM_INFINITY and hard < required:
         raise ValueError(
             f"up to {count} requests could be in flight, but this process can open only {hard} files; lower the "
             "rate or the timeout, or raise `ulimit -Hn`"
         )
-    resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+    resource.setrlimit(resource.RLIMIT_NOFILE, (required, hard))
 
 
 def session() -> aiohttp.ClientSession:
@@ -134,16 +134,16 @@ class Prober:
     def __init__(self, clock: Clock, began: float, record: Callable[[Call], None]) -> None:
         """began: the run's monotonic start time. record: called with each completed request."""
         self._clock = clock
-        self._began = began
+        self._started_at = began
         self._record = record
         self._count = 0
 
     async def run(self, targets: Collection[Target], rate: float, over: asyncio.Event) -> None:
         """Probe each target `rate` times per second until the run ends, then wait for pending requests."""
         async with session() as client, asyncio.TaskGroup() as tasks:
-            for place, target in enumerate(targets):
+            for position, target in enumerate(targets):
                 # Stagger the probes, so that they do not all send at the same moment.
-                first = place / len(targets) / rate
+                first = position / len(targets) / rate
                 pacing = self._pace(target.name, partial(_get, client, target), rate, first, over)
                 tasks.create_task(pacing, name=target.name)
 
@@ -157,7 +157,7 @@ class Prober:
         async with asyncio.TaskGroup() as tasks:
             number = 0
             while not stopping.is_set():
-                due = self._began + first + number / rate
+                due = self._started_at + first + number / rate
                 wait = due - self._clock.monotonic()
                 if wait > 0:
                     with_end = asyncio.wait_for(stopping.wait(), wait)
@@ -190,4 +190,4 @@ class Prober:
         self._record(Call(invoke=invoke, done=done))
 
     def _ns(self, monotonic_s: float) -> int:
-        return int((monotonic_s - self._began) * 1e9)
+        return int((monotonic_s - self._started_at) * 1e9)

@@ -76,14 +76,14 @@ class ChaosRun:
     def __init__(self, settings: Settings, clock: Clock, say: Callable[[str], None]) -> None:
         self._settings = settings
         self._clock = clock
-        self._say = say
+        self._report = say
         self._calls: list[Call] = []
         self._strikes: dict[str, Strike] = {}
         self._past: list[Strike] = []
         self._watches = [Watch(condition) for condition in settings.conditions]
         self._abort_reason = ""
         self._interrupted = False
-        self._began = clock.monotonic()
+        self._started_at = clock.monotonic()
         self._halt = asyncio.Event()
         """Set when no further fault may begin, and all are to be undone."""
 
@@ -93,7 +93,7 @@ class ChaosRun:
         outcome = await self._run_with_workload()
         if self._settings.ledger is None or self._interrupted:
             return outcome
-        self._say(f"{self._now()}  verifying the writes")
+        self._report(f"{self._now()}  verifying the writes")
         async with asyncio.TaskGroup() as tasks:
             check = tasks.create_task(self._settings.ledger.check(outcome.calls), name="verify")
             while not (check.done() or self._interrupted):
@@ -127,10 +127,10 @@ class ChaosRun:
                 async with GuardianClient(
                     self._clock, self._on_fault_event, self._lost
                 ) as guardian:
-                    self._began = self._clock.monotonic()
+                    self._started_at = self._clock.monotonic()
                     if self._settings.consistency is not None:
-                        self._settings.consistency.start(self._began)
-                    prober = Prober(self._clock, self._began, self._record)
+                        self._settings.consistency.start(self._started_at)
+                    prober = Prober(self._clock, self._started_at, self._record)
                     probing = prober.run(self._settings.targets, self._settings.rate, stopping)
                     tasks.create_task(probing, name="probes")
                     if ledger := self._settings.ledger:
@@ -139,7 +139,7 @@ class ChaosRun:
                     abort_watcher = tasks.create_task(
                         self._watch_abort_conditions(), name="conditions"
                     )
-                    await self._strike(guardian)
+                    await self._inject_faults(guardian)
                     abort_watcher.cancel()
                 if self._abort_reason and not self._interrupted:
                     await asyncio.sleep(AFTER_S)
@@ -152,7 +152,7 @@ class ChaosRun:
             interrupted=self._interrupted,
         )
 
-    async def _strike(self, guardian: GuardianClient) -> None:
+    async def _inject_faults(self, guardian: GuardianClient) -> None:
         for step in self._settings.steps:
             if not await self._wait_until(step.start_s):
                 return
@@ -161,9 +161,9 @@ class ChaosRun:
 
     async def _wait_until(self, moment_s: float) -> bool:
         """Wait until a time in the run. Return False if the run ends first."""
-        left = self._began + moment_s - self._clock.monotonic()
+        remaining_s = self._started_at + moment_s - self._clock.monotonic()
         with contextlib.suppress(TimeoutError):
-            await asyncio.wait_for(self._halt.wait(), max(0.0, left))
+            await asyncio.wait_for(self._halt.wait(), max(0.0, remaining_s))
         return not self._halt.is_set()
 
     async def _watch_abort_conditions(self) -> None:
@@ -173,7 +173,7 @@ class ChaosRun:
                 violation = watch.too_much()
                 if violation and not self._abort_reason:
                     self._abort_reason = f"{watch.condition.text}: {violation}"
-                    self._say(f"{self._now()}  aborted, {self._abort_reason}")
+                    self._report(f"{self._now()}  aborted, {self._abort_reason}")
                     self._halt.set()
 
     def _record(self, call: Call) -> None:
@@ -182,19 +182,19 @@ class ChaosRun:
             watch.add(call)
 
     def _on_fault_event(self, fault_event: FaultEvent) -> None:
-        at = int((fault_event.at - self._began) * 1e9)
-        now = int((self._clock.monotonic() - self._began) * 1e9)
+        at = int((fault_event.at - self._started_at) * 1e9)
+        now = int((self._clock.monotonic() - self._started_at) * 1e9)
         strike = self._strikes.get(fault_event.name) or Strike(
             fault=fault_event.name, begin_ns=at, end_ns=at, confirmed_ns=now
         )
         words = {"began": "begins", "missed": "failed to start", "ended": "was undone"}
         word = words.get(fault_event.event, "may still be active")
-        self._say(
+        self._report(
             f"{at / 1e9:7.1f} s  {fault_event.name} {word}{fault_event.text and ': '}{fault_event.text}"
         )
-        trouble = "; ".join(filter(None, (strike.trouble, fault_event.text)))
+        error = "; ".join(filter(None, (strike.trouble, fault_event.text)))
         strike = msgspec.structs.replace(
-            strike, end_ns=at, trouble=trouble, stuck=fault_event.event == "stuck"
+            strike, end_ns=at, trouble=error, stuck=fault_event.event == "stuck"
         )
         if fault_event.event in ("ended", "stuck"):
             self._strikes.pop(fault_event.name, None)
@@ -205,10 +205,10 @@ class ChaosRun:
     def _lost(self) -> None:
         self._interrupted = True
         self._halt.set()
-        self._say(f"{self._now()}  the fault injection process was killed: ending the run")
+        self._report(f"{self._now()}  the fault injection process was killed: ending the run")
 
     def _now(self) -> str:
-        return f"{self._clock.monotonic() - self._began:7.1f} s"
+        return f"{self._clock.monotonic() - self._started_at:7.1f} s"
 
     def _catch_signals(self) -> None:
         loop = asyncio.get_running_loop()
@@ -219,7 +219,7 @@ class ChaosRun:
             # A second signal exits immediately, and the guardian undoes the active faults.
             loop.remove_signal_handler(number)
             signal.signal(number, signal.SIG_DFL)
-            self._say(f"{self._now()}  interrupted: undoing all faults")
+            self._report(f"{self._now()}  interrupted: undoing all faults")
 
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
             loop.add_signal_handler(number, interrupted, number)

@@ -45,7 +45,9 @@ def _find_violation(calls: list[Call]) -> Fault | None:
         fault = _same_order(reads, longest, appends)
         if fault is not None:
             return fault
-        positions = {str(element): place for place, element in enumerate(longest.done.value, 1)}
+        positions = {
+            str(element): position for position, element in enumerate(longest.done.value, 1)
+        }
     all_positions = {**positions, **_unseen(appends, positions)}
     is_order = len(set(all_positions.values())) == len(all_positions)
     return _check_real_time(reads, appends, all_positions, len(positions)) or _check_versions(
@@ -58,7 +60,7 @@ def _same_order(reads: list[Call], longest: Call, appends: dict[str, Call]) -> F
     order = [str(e) for e in longest.done.value]
     positions = {element: position for position, element in enumerate(order, 1)}
     if len(positions) < len(order):
-        duplicate = next(e for place, e in enumerate(order, 1) if positions[e] != place)
+        duplicate = next(e for position, e in enumerate(order, 1) if positions[e] != position)
         return f"{duplicate} appears twice", [*_known(appends, duplicate), longest]
     for element in order:
         call = appends.get(element)
@@ -77,11 +79,11 @@ def _known(appends: dict[str, Call], element: str) -> list[Call]:
 
 def _unseen(appends: dict[str, Call], positions: dict[str, int]) -> dict[str, int]:
     """Position acknowledged but unread elements after all others, in version order if known."""
-    left = [e for e, call in appends.items() if call.done.type == "ok" and e not in positions]
-    if any(appends[element].done.version is None for element in left):
-        return dict.fromkeys(left, len(positions) + 1)
-    left.sort(key=lambda element: appends[element].done.version or 0)
-    return {element: place for place, element in enumerate(left, len(positions) + 1)}
+    remaining = [e for e, call in appends.items() if call.done.type == "ok" and e not in positions]
+    if any(appends[element].done.version is None for element in remaining):
+        return dict.fromkeys(remaining, len(positions) + 1)
+    remaining.sort(key=lambda element: appends[element].done.version or 0)
+    return {element: position for position, element in enumerate(remaining, len(positions) + 1)}
 
 
 def _check_real_time(
@@ -89,7 +91,9 @@ def _check_real_time(
 ) -> Fault | None:
     """seen: how many elements the longest list had."""
     placed = [timeline.state(len(read.done.value), read) for read in reads]
-    placed += [timeline.change(place, appends[element]) for element, place in positions.items()]
+    placed += [
+        timeline.change(position, appends[element]) for element, position in positions.items()
+    ]
     wrong = timeline.contradiction(placed)
     if wrong is None:
         return None
@@ -118,13 +122,13 @@ def _check_versions(
     known: dict[int, Call] = {}
     lengths = [(len(c.done.value), c) for c in reads if c.done.value]
     lengths += [
-        (place, appends[e]) for e, place in positions.items() if appends[e].done.type == "ok"
+        (position, appends[e]) for e, position in positions.items() if appends[e].done.type == "ok"
     ]
-    for place, call in lengths:
+    for position, call in lengths:
         if call.done.version is not None:
-            other = known.setdefault(place, call)
+            other = known.setdefault(position, call)
             if other.done.version != call.done.version:
-                return f"the list of {place} elements has two versions", [other, call]
+                return f"the list of {position} elements has two versions", [other, call]
     before: Call | None = None
     for _, call in sorted(known.items()):
         if before is not None and (before.done.version or 0) >= (call.done.version or 0):

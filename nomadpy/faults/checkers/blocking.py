@@ -56,8 +56,8 @@ class _Writes:
 
     def first_after(self, index: int) -> Call | None:
         """The write of a version above `index` that was acknowledged first."""
-        place = bisect.bisect_right(self._versions, index)
-        return self._earliest[place] if place < len(self._earliest) else None
+        position = bisect.bisect_right(self._versions, index)
+        return self._earliest[position] if position < len(self._earliest) else None
 
 
 def check_blocking(history: History) -> Result:
@@ -66,17 +66,17 @@ def check_blocking(history: History) -> Result:
     waits = wakeups = 0
     for key, calls in by_key(history.calls("write", "wait")):
         writes = [c for c in calls if c.invoke.f == "write"]
-        answered = [c for c in calls if c.invoke.f == "wait" and c.done.type == "ok"]
+        succeeded = [c for c in calls if c.invoke.f == "wait" and c.done.type == "ok"]
         fault = (
-            _check_monotonic(answered)
-            or _indexes(answered)
-            or _bodies(writes, answered)
-            or _check_wakeups(answered, _Writes(writes), quiet_periods)
+            _check_monotonic(succeeded)
+            or _indexes(succeeded)
+            or _bodies(writes, succeeded)
+            or _check_wakeups(succeeded, _Writes(writes), quiet_periods)
         )
         if fault is not None:
             return refuted("blocking", key, fault)
-        waits += len(answered)
-        wakeups += sum(0 < _wait(c).index < _wait(c).found for c in answered)
+        waits += len(succeeded)
+        wakeups += sum(0 < _wait(c).index < _wait(c).found for c in succeeded)
     facts = {"waits": waits, "woken": wakeups}
     if not wakeups:
         return Result(checker="blocking", valid=None, summary="no query was woken", facts=facts)
@@ -133,15 +133,17 @@ def _bodies(writes: list[Call], answered: list[Call]) -> Fault | None:
             return f"{element} was written once and has two versions", [other[1], call]
         writer = writers.get(element)
         if writer is None or writer.done.type == "fail":
-            refused = [writer] if writer is not None else []
-            return f"{element} is present but was never written", [*refused, call]
+            rejected = [writer] if writer is not None else []
+            return f"{element} is present but was never written", [*rejected, call]
     ordered = sorted(versions)
     for call in answered:
         result = _wait(call)
-        place = bisect.bisect_right(ordered, result.version)
-        if place < len(ordered) and ordered[place] <= result.found:
-            reason = f"the body of index {result.found} lacks the write of version {ordered[place]}"
-            return reason, [versions[ordered[place]][1], call]
+        position = bisect.bisect_right(ordered, result.version)
+        if position < len(ordered) and ordered[position] <= result.found:
+            reason = (
+                f"the body of index {result.found} lacks the write of version {ordered[position]}"
+            )
+            return reason, [versions[ordered[position]][1], call]
     wrong = timeline.contradiction(
         [
             *(timeline.change(elements[e][0], c) for e, c in writers.items() if e in elements),
@@ -179,14 +181,14 @@ class _QuietPeriods:
 
     def __init__(self, history: History) -> None:
         after = int(AFTERMATH_S * S)
-        self._unrest = [(start, end + after) for start, end, _ in faults(history)]
+        self._fault_windows = [(start, end + after) for start, end, _ in faults(history)]
         seen: set[str] = set()
         for op in history.events(OBSERVER):
             # A node's first report is not a change.
             if op.node in seen or op.value in ("", "?"):
-                self._unrest.append((op.time, op.time + after))
+                self._fault_windows.append((op.time, op.time + after))
             seen.add(op.node)
 
     def throughout(self, start_ns: int, end_ns: int) -> bool:
         """Whether the entire interval was undisturbed."""
-        return not any(start < end_ns and start_ns < end for start, end in self._unrest)
+        return not any(start < end_ns and start_ns < end for start, end in self._fault_windows)

@@ -18,20 +18,20 @@ from nomadpy.faults.history import Call, History
 def check_counter(history: History) -> Result:
     """`add` of positive numbers, `read` of the sum."""
     adds = [c for c in history.calls("add") if c.done.type != "fail"]
-    certain = [c for c in adds if c.done.type == "ok"]
+    acknowledged = [c for c in adds if c.done.type == "ok"]
     reads = [c for c in history.calls("read") if c.done.type == "ok"]
-    fault = _out_of_bounds(adds, reads) or _check_monotonic(reads) or _too_low(certain, reads)
-    if fault is None and all(c.done.version is not None for c in (*certain, *reads)):
-        fault = _check_real_time(certain, reads) or _sums(adds, reads)
+    fault = _out_of_bounds(adds, reads) or _check_monotonic(reads) or _too_low(acknowledged, reads)
+    if fault is None and all(c.done.version is not None for c in (*acknowledged, *reads)):
+        fault = _check_real_time(acknowledged, reads) or _sums(adds, reads)
     if fault is not None:
         return refuted("counter", "", fault)
-    added = sum(int(c.invoke.value) for c in certain)
+    added = sum(int(c.invoke.value) for c in acknowledged)
     facts = {
         "added": added,
         "perhaps": sum(int(c.invoke.value) for c in adds) - added,
         "final": reads[-1].done.value if reads else None,
     }
-    if not reads or not certain:
+    if not reads or not acknowledged:
         return Result(
             checker="counter", valid=None, summary="nothing was added and read", facts=facts
         )
@@ -48,9 +48,9 @@ def check_counter(history: History) -> Result:
 
 def _out_of_bounds(adds: list[Call], reads: list[Call]) -> Fault | None:
     """Check that each read includes all additions that completed before it began, and none that began after it completed."""
-    certain = sorted((c for c in adds if c.done.type == "ok"), key=lambda c: c.end_ns)
-    end_times = [c.end_ns for c in certain]
-    low_sums = [0, *accumulate(int(c.invoke.value) for c in certain)]
+    acknowledged = sorted((c for c in adds if c.done.type == "ok"), key=lambda c: c.end_ns)
+    end_times = [c.end_ns for c in acknowledged]
+    low_sums = [0, *accumulate(int(c.invoke.value) for c in acknowledged)]
     starts = [c.start_ns for c in adds]
     high_sums = [0, *accumulate(int(c.invoke.value) for c in adds)]
     for read in reads:
@@ -58,7 +58,7 @@ def _out_of_bounds(adds: list[Call], reads: list[Call]) -> Fault | None:
         low, high = low_sums[position], high_sums[bisect.bisect_right(starts, read.end_ns)]
         if not low <= int(read.done.value) <= high:
             # The last addition that the read had to include.
-            last = certain[position - 1 : position] if position else []
+            last = acknowledged[position - 1 : position] if position else []
             reason = f"{read.done.value} was read, but only {low} to {high} are possible"
             return reason, [*last, read]
     return None
@@ -74,19 +74,19 @@ def _check_monotonic(reads: list[Call]) -> Fault | None:
 
 def _too_low(certain: list[Call], reads: list[Call]) -> Fault | None:
     """Check that a read includes an earlier read's value plus all additions made entirely between the two."""
-    ended = sorted(reads, key=lambda c: c.end_ns)
-    end_times = [c.end_ns for c in ended]
-    lower_bound = _LowerBound(len(ended))
+    finished = sorted(reads, key=lambda c: c.end_ns)
+    end_times = [c.end_ns for c in finished]
+    lower_bound = _LowerBound(len(finished))
     # Starts sort before ends at the same time, so touching operations are concurrent.
     events = [(c.start_ns, 0, -1, c) for c in reads]
-    events += [(c.end_ns, 1, place, c) for place, c in enumerate(ended)]
+    events += [(c.end_ns, 1, position, c) for position, c in enumerate(finished)]
     events += [(c.end_ns, 1, -1, c) for c in certain]
-    for _, is_end, place, call in sorted(events, key=lambda e: e[:2]):
+    for _, is_end, position, call in sorted(events, key=lambda e: e[:2]):
         if not is_end:
             if int(call.done.value) < lower_bound.most:
-                return _explained(ended, certain, call)
-        elif place >= 0:
-            lower_bound.hold(place, int(call.done.value))
+                return _explained(finished, certain, call)
+        elif position >= 0:
+            lower_bound.hold(position, int(call.done.value))
         else:
             lower_bound.add(
                 bisect.bisect_left(end_times, call.start_ns) - 1, int(call.invoke.value)
@@ -100,11 +100,9 @@ def _explained(ended: list[Call], certain: list[Call], read: Call) -> Fault:
 
     before = [c for c in ended if c.end_ns < read.start_ns]
     sums = [int(c.done.value) + sum(int(a.invoke.value) for a in since(c)) for c in before]
-    place = sums.index(max(sums))
-    reason = (
-        f"{read.done.value} was read, but an earlier read and later additions total {sums[place]}"
-    )
-    return reason, [before[place], *since(before[place]), read]
+    position = sums.index(max(sums))
+    reason = f"{read.done.value} was read, but an earlier read and later additions total {sums[position]}"
+    return reason, [before[position], *since(before[position]), read]
 
 
 class _LowerBound:
@@ -166,12 +164,12 @@ def _check_real_time(certain: list[Call], reads: list[Call]) -> Fault | None:
 
 def _sums(adds: list[Call], reads: list[Call]) -> Fault | None:
     """Compare, in the order of versions, each sum with the acknowledged additions up to its version."""
-    certain = sorted((c for c in adds if c.done.type == "ok"), key=_version)
-    for previous, other in itertools.pairwise(certain):
+    acknowledged = sorted((c for c in adds if c.done.type == "ok"), key=_version)
+    for previous, other in itertools.pairwise(acknowledged):
         if _version(previous) == _version(other):
             return f"two additions produced version {_version(previous)}", [previous, other]
-    versions = [_version(c) for c in certain]
-    sums = [0, *accumulate(int(c.invoke.value) for c in certain)]
+    versions = [_version(c) for c in acknowledged]
+    sums = [0, *accumulate(int(c.invoke.value) for c in acknowledged)]
     unknown = [c for c in adds if c.done.type == "info"]
     # Bit n is set if a subset of the indeterminate additions started so far sums to n.
     possible, started_count, before = 1, 0, 0

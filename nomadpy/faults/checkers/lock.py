@@ -56,19 +56,21 @@ class Lease(msgspec.Struct):
         done = [c.done.time for c in self.releases if c.done.type == "ok"]
         if done:
             return min(done)
-        last = max(_over_ns(c) for c in (self.acquired, *self.renewals) if c.done.type != "fail")
+        last = max(
+            _latest_end_ns(c) for c in (self.acquired, *self.renewals) if c.done.type != "fail"
+        )
         return last + ttl_ns + delay_ns + int(SLACK_S * S)
 
 
 def check_lock(history: History, *, ttl_s: float, delay_s: float) -> Result:
     """`acquire` (version: its token, value: {"lock": id}), `renew`, `write`, `release` (value: {"lock": id}), `take` at the end, per key."""
     ttl, delay = int(ttl_s * S), int(delay_s * S)
-    disturbances = _disturbances(history)
+    disturbances = _disruptions(history)
     leases = writes = 0
     for key, calls in by_key(history.calls(*FUNCTIONS, "take")):
         key_leases = _leases(calls)
         fault = (
-            _two_holders(key_leases, _takes(calls), ttl, delay)
+            _two_holders(key_leases, _acquisitions(calls), ttl, delay)
             or _fence(key_leases)
             or _order(calls)
             or _lost(key_leases, ttl)
@@ -90,7 +92,7 @@ def check_lock(history: History, *, ttl_s: float, delay_s: float) -> Result:
     )
 
 
-def _over_ns(call: Call) -> int:
+def _latest_end_ns(call: Call) -> int:
     return call.done.time + int(STRAY_S * S) if call.end_ns == FOREVER else call.end_ns
 
 
@@ -115,7 +117,7 @@ def _leases(calls: list[Call]) -> list[Lease]:
     return sorted(leases.values(), key=lambda lease: lease.acquired.end_ns)
 
 
-def _takes(calls: Iterable[Call]) -> list[Call]:
+def _acquisitions(calls: Iterable[Call]) -> list[Call]:
     return [c for c in calls if c.invoke.f == "take" and c.done.type == "ok"]
 
 
@@ -213,12 +215,12 @@ def _outlived(leases: list[Lease]) -> Fault | None:
         done = [c for c in lease.releases if c.done.type == "ok"]
         if not done:
             continue
-        ended = min(done, key=lambda c: c.end_ns)
+        finished = min(done, key=lambda c: c.end_ns)
         for call in (*lease.renewals, *lease.writes, *lease.releases):
-            if call.done.type == "ok" and call.start_ns > ended.end_ns:
+            if call.done.type == "ok" and call.start_ns > finished.end_ns:
                 return "a lock ID was accepted after its release", [
                     lease.acquired,
-                    ended,
+                    finished,
                     call,
                 ]
     return None
@@ -240,37 +242,39 @@ def _stuck(
     ordered = sorted(leases, key=lambda lease: lease.acquired.start_ns)
     starts = [lease.acquired.start_ns for lease in ordered]
     end_times = list(
-        itertools.accumulate((_prolonged(hold, ttl, delay, disturbances) for hold in ordered), max)
+        itertools.accumulate(
+            (_extended_end(hold, ttl, delay, disturbances) for hold in ordered), max
+        )
     )
     first_take = min((c.start_ns for c in final_takes), default=FOREVER)
-    for refused in rejections:
-        if refused.start_ns > first_take:
+    for rejection in rejections:
+        if rejection.start_ns > first_take:
             continue
-        started_count = bisect.bisect_left(starts, refused.done.time)
-        if not started_count or end_times[started_count - 1] <= refused.start_ns:
+        started_count = bisect.bisect_left(starts, rejection.done.time)
+        if not started_count or end_times[started_count - 1] <= rejection.start_ns:
             before = [lease.acquired for lease in ordered[:started_count][-1:]]
             return "an acquisition was rejected although every lease had expired", [
                 *before,
-                refused,
+                rejection,
             ]
     return None
 
 
-def _prolonged(lease: Lease, ttl: int, delay: int, disturbances: list[int]) -> int:
+def _extended_end(lease: Lease, ttl: int, delay: int, disturbances: list[int]) -> int:
     """Return the latest end of a lease, given that each earlier disruption may have restarted it."""
     end = lease.perhaps_until_ns(ttl, delay)
     if any(c.done.type == "ok" for c in lease.releases):
         return end
-    for place in range(
+    for position in range(
         bisect.bisect_left(disturbances, lease.acquired.start_ns), len(disturbances)
     ):
-        if disturbances[place] > end:
+        if disturbances[position] > end:
             break
-        end = max(end, disturbances[place] + ttl + delay + int(SLACK_S * S))
+        end = max(end, disturbances[position] + ttl + delay + int(SLACK_S * S))
     return end
 
 
-def _disturbances(history: History) -> list[int]:
+def _disruptions(history: History) -> list[int]:
     """Return the sorted times of possible leader changes: fault starts and ends, and reported changes."""
     ops = [*history.events(NEMESIS), *history.events(OBSERVER)]
     return sorted(op.time for op in ops)

@@ -28,9 +28,9 @@ def check_monotonic(history: History) -> Result:
             continue
         total += 1
         times = restarts.get(done.node, [])
-        life = bisect.bisect_right(times, call.start_ns)
-        if life == bisect.bisect_right(times, call.end_ns):
-            reads_by_lifetime.setdefault((done.node, life, done.key), []).append(call)
+        generation = bisect.bisect_right(times, call.start_ns)
+        if generation == bisect.bisect_right(times, call.end_ns):
+            reads_by_lifetime.setdefault((done.node, generation, done.key), []).append(call)
     for (node, _, key), calls in reads_by_lifetime.items():
         wrong = timeline.contradiction(timeline.state(c.done.version or 0, c) for c in calls)
         if wrong is not None:

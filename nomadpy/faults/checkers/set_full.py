@@ -34,7 +34,7 @@ def check_set(history: History) -> Result:
             break
         add = adds[element]
         if add.done.type != "fail":
-            fault = _life(element, add, removes.get(element), read_indexes, reads, starts)
+            fault = _check_element(element, add, removes.get(element), read_indexes, reads, starts)
         never_seen += add.done.type == "info" and not read_indexes
     fault = (
         fault or _order(reads, adds, removes) or _versions(reads, adds, removes, reads_by_element)
@@ -61,19 +61,19 @@ def check_set(history: History) -> Result:
 def _collect(
     reads: Sequence[Call], adds: dict[str, Call], reads_by_element: dict[str, list[int]]
 ) -> Fault | None:
-    for place, read in enumerate(reads):
+    for position, read in enumerate(reads):
         for element in map(str, read.done.value):
             add = adds.get(element)
             if add is None or add.done.type == "fail":
                 problem = "was never added" if add is None else "was rejected"
                 return f"{element} {problem} but is present", [*([add] if add else []), read]
-            if reads_by_element[element][-1:] == [place]:
+            if reads_by_element[element][-1:] == [position]:
                 return f"{element} appears twice", [add, read]
-            reads_by_element[element].append(place)
+            reads_by_element[element].append(position)
     return None
 
 
-def _life(
+def _check_element(
     element: str,
     add: Call,
     remove: Call | None,
@@ -106,14 +106,14 @@ def _missing(read_indexes: Sequence[int], begin: int, reads: Sequence[Call]) -> 
     """Yield the reads from `begin` onward that are not in `read_indexes`."""
     borders = [begin - 1, *read_indexes[bisect.bisect_left(read_indexes, begin) :], len(reads)]
     for border, following in itertools.pairwise(borders):
-        for place in range(border + 1, following):
-            yield reads[place]
+        for position in range(border + 1, following):
+            yield reads[position]
 
 
 def _order(reads: Sequence[Call], adds: dict[str, Call], removes: dict[str, Call]) -> Fault | None:
     """Check that elements that are never removed accumulate in an order consistent with real time."""
-    lasting = {e for e, add in adds.items() if add.done.type != "fail" and e not in removes}
-    parts = [(lasting.intersection(map(str, read.done.value)), read) for read in reads]
+    retained = {e for e, add in adds.items() if add.done.type != "fail" and e not in removes}
+    parts = [(retained.intersection(map(str, read.done.value)), read) for read in reads]
     parts.sort(key=lambda part: len(part[0]))
     placed: list[timeline.Placed] = []
     known: set[str] = set()
@@ -151,7 +151,7 @@ def _versions(
             continue
         added = add.done.version
         removed = indexes[-1] + 1 if remove is None else remove.done.version or 0
-        element_reads = [reads[place] for place in reads_by_element[element]]
+        element_reads = [reads[position] for position in reads_by_element[element]]
         for read in element_reads:
             if not added <= (read.done.version or 0) < removed:
                 writes = [add] if remove is None else [add, remove]
@@ -159,10 +159,10 @@ def _versions(
         due = bisect.bisect_left(indexes, removed) - bisect.bisect_left(indexes, added)
         if len(element_reads) < due:
             read_indexes = set(reads_by_element[element])
-            lacking = next(
+            missing = next(
                 read
-                for place, read in enumerate(reads)
-                if place not in read_indexes and added <= (read.done.version or 0) < removed
+                for position, read in enumerate(reads)
+                if position not in read_indexes and added <= (read.done.version or 0) < removed
             )
-            return f"{element} is missing from a read whose index covers it", [add, lacking]
+            return f"{element} is missing from a read whose index covers it", [add, missing]
     return None

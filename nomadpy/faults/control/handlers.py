@@ -146,9 +146,9 @@ class SelfFaults:
         )
 
     async def _kill_task(self, request: FaultStart) -> None:
-        wanted = request.job, request.namespace or DEFAULT_NAMESPACE
+        target = request.job, request.namespace or DEFAULT_NAMESPACE
         for _, runner in sorted(self._runners().items()):
-            if (runner.alloc.job_id, runner.alloc.namespace) == wanted and not runner.is_terminal:
+            if (runner.alloc.job_id, runner.alloc.namespace) == target and not runner.is_terminal:
                 await runner.signal("SIGKILL")
                 return
         raise NotFoundError(f"no allocation of {request.job} is running on {self._node}")

@@ -24,18 +24,18 @@ log = logs.get(__name__)
 
 def launch(order: Order, clock: SkewedClock) -> None:
     """Block until the fault has started. Raises InvalidRequestError if it fails to start."""
-    refused = f"{order.fault.node} failed to start {order.fault.fault}"
+    message = f"{order.fault.node} failed to start {order.fault.fault}"
     try:
         process, status_pipe = _start(order)
     except OSError as cause:
-        raise InvalidRequestError(f"{refused}: {cause}") from cause
+        raise InvalidRequestError(f"{message}: {cause}") from cause
     if (line := status_pipe.readline()) != BEGUN:
         status_pipe.close()
         code = _await_exit(order, process)
         reason = (
             line.decode().strip() or f"its process exited with code {code}; see the agent's log"
         )
-        raise InvalidRequestError(f"{refused}: {reason}")
+        raise InvalidRequestError(f"{message}: {reason}")
     if order.fault.fault == "clock-skew":
         clock.offset_ns = int(order.amount * 1e9)
     # Use a daemon thread, so that the agent can exit while the fault is active.

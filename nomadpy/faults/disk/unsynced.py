@@ -182,7 +182,7 @@ class Unsynced:
             if (existing.st_dev, existing.st_ino) == (moved.st_dev, moved.st_ino):
                 return
             self._check_replacement(existing, moved, new)
-            kept = self._spare_place()
+            kept = self._spare_path()
             if stat.S_ISDIR(existing.st_mode):
                 os.rename(self._real(new), kept)
             else:
@@ -215,7 +215,7 @@ class Unsynced:
             raise OSError(errno.ENOTEMPTY, "is not empty", new)
 
     def _remove(self, path: str) -> None:
-        kept = self._spare_place()
+        kept = self._spare_path()
         os.rename(self._real(path), kept)
         self._note("removed", path, kept=kept)
 
@@ -311,7 +311,7 @@ class Unsynced:
             self._directories[inode] = handle
         return inode, name
 
-    def _spare_place(self) -> str:
+    def _spare_path(self) -> str:
         self._count += 1
         return str(self._spare / str(self._count))
 

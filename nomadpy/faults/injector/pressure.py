@@ -26,14 +26,14 @@ MEMORY_PIECE = 64 << 20
 async def full_disk(order: Order) -> AsyncIterator[None]:
     """Fill the data directory's file system with an unnamed file, including any space that is freed during the fault."""
     with tempfile.TemporaryFile(dir=order.data_dir) as file:
-        await _fill_most(file.fileno())
+        await _fill_disk(file.fileno())
         async with asyncio.TaskGroup() as tasks:
             refilling = tasks.create_task(_keep_full(file.fileno()), name="refill")
             yield
             refilling.cancel()
 
 
-async def _fill_most(descriptor: int) -> None:
+async def _fill_disk(descriptor: int) -> None:
     while True:
         space = os.fstatvfs(descriptor)
         piece = min(LARGEST_PIECE, space.f_bavail * space.f_frsize - LAST_PIECE)

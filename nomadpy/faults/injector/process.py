@@ -54,14 +54,14 @@ class FaultProcess:
         self._kind = order.fault.fault
         self._family = KINDS[self._kind].family
         self._status_pipe = answers
-        self._over = asyncio.Event()
+        self._finished = asyncio.Event()
 
     async def run(self) -> None:
         """Begin the fault, wait until its time is up or it is stopped, and undo it."""
         for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
-            asyncio.get_running_loop().add_signal_handler(number, self._over.set)
+            asyncio.get_running_loop().add_signal_handler(number, self._finished.set)
         try:
-            reporter = Reporter(self._order.fault, self._order.contact, self._over.set)
+            reporter = Reporter(self._order.fault, self._order.contact, self._finished.set)
             lock = await self._lock()
         except (OSError, NomadError) as error:
             self._report_failure(error)
@@ -85,7 +85,7 @@ class FaultProcess:
             reporter.ends_at = loop.time() + self._order.fault.duration / 1e9
             while loop.time() < reporter.ends_at and self._should_continue():
                 with contextlib.suppress(TimeoutError):
-                    await asyncio.wait_for(self._over.wait(), LOOK_EVERY_S)
+                    await asyncio.wait_for(self._finished.wait(), LOOK_EVERY_S)
 
     async def _begin(self, undo: contextlib.AsyncExitStack) -> None:
         left_s = self._order.begin_by - SystemClock().monotonic()
@@ -104,7 +104,7 @@ class FaultProcess:
                 await asyncio.sleep(ANSWERED_S)
 
     def _should_continue(self) -> bool:
-        if self._over.is_set() or self._kind == "restart-agent":
+        if self._finished.is_set() or self._kind == "restart-agent":
             return False
         return self._family != "clock" or agent_process.is_alive(self._order)
 

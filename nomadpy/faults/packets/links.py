@@ -91,7 +91,7 @@ class Line:
     def arrivals(self, packet: bytes, now: float) -> list[tuple[float, bytes]]:
         """Return the packets to deliver with their arrival times, on the clock of `now`. Empty if it is lost."""
         link, counters = self.link, self._counters
-        if link.cut or self._happens(link.loss):
+        if link.cut or self._with_probability(link.loss):
             counters.dropped += 1
             return []
         arrival_time = now
@@ -108,22 +108,22 @@ class Line:
             arrival_time += max(0.0, late_ms) / 1000
         # Jitter must not reorder packets, which is a separate fault.
         arrival_time = max(arrival_time, self._last)
-        if self._happens(link.reorder):
+        if self._with_probability(link.reorder):
             counters.reordered += 1
             arrival_time += link.hold_ms / 1000
         else:
             self._last = arrival_time
-        if self._happens(link.corrupt):
+        if self._with_probability(link.corrupt):
             counters.corrupted += 1
             packet = with_bit_flipped(packet, self._source)
-        if self._happens(link.forge):
+        if self._with_probability(link.forge):
             forged = with_payload_forged(packet, self._source)
             counters.forged += forged != packet
             packet = forged
-        if self._happens(link.duplicate):
+        if self._with_probability(link.duplicate):
             counters.duplicated += 1
             return [(arrival_time, packet), (arrival_time, packet)]
         return [(arrival_time, packet)]
 
-    def _happens(self, probability: float) -> bool:
+    def _with_probability(self, probability: float) -> bool:
         return probability > 0 and self._source.uniform(0, 1) < probability

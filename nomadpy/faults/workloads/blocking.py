@@ -80,8 +80,8 @@ class Blocking(Workload):
             self._seen[worker, request.key] = outcome.value["found"]
 
     def finals(self) -> list[Request]:
-        at_once = msgspec.to_builtins(Wait(index=0, wait_s=WAIT_S))
-        return [Request(f="wait", key=key, value=at_once) for key in KEYS]
+        nonblocking = msgspec.to_builtins(Wait(index=0, wait_s=WAIT_S))
+        return [Request(f="wait", key=key, value=nonblocking) for key in KEYS]
 
     def check(self, history: History) -> list[Result]:
         return [check_blocking(history)]

@@ -22,7 +22,7 @@ PATIENCE_S = 60.0
 RETRY_S = 0.25
 
 
-class _Held(msgspec.Struct):
+class _HeldLock(msgspec.Struct):
     """A lock that a client believes it holds. `left` is its remaining operations."""
 
     key: str
@@ -49,7 +49,7 @@ class Lock(Workload):
 
     def __init__(self, prefix: str, reads: Reads = "default") -> None:
         super().__init__(prefix, reads)
-        self._held: dict[int, _Held] = {}
+        self._held: dict[int, _HeldLock] = {}
         self._written = 0
 
     def request(self, worker: int, source: Entropy) -> Request:
@@ -69,13 +69,13 @@ class Lock(Workload):
             return Request(f="renew", key=held.key, value={"lock": held.id})
         return self._write_request(held)
 
-    def _write_request(self, held: _Held) -> Request:
+    def _write_request(self, held: _HeldLock) -> Request:
         self._written += 1
         return Request(f="write", key=held.key, value={"lock": held.id, "element": self._written})
 
     def perform(self, client: NodeClient, request: Request) -> Outcome:
         if request.f == "take":
-            return self._take(client, request.key)
+            return self._acquire_when_free(client, request.key)
         return self._once(client, request)
 
     def _once(self, client: NodeClient, request: Request) -> Outcome:
@@ -103,7 +103,7 @@ class Lock(Workload):
             return Outcome(type="ok", version=int(response.body["ModifyIndex"]))
         return _rejection(response)
 
-    def _take(self, client: NodeClient, key: str) -> Outcome:
+    def _acquire_when_free(self, client: NodeClient, key: str) -> Outcome:
         """Wait for a lock that must become free, then acquire and release it."""
         clock, pause = SystemClock(), threading.Event()
         deadline = clock.monotonic() + self.patience(PATIENCE_S)
@@ -122,16 +122,18 @@ class Lock(Workload):
     def learn(self, worker: int, request: Request, outcome: Outcome) -> None:
         if request.f == "acquire":
             if outcome.type == "ok":
-                behavior, left = self._holder_behavior(worker + self._written)
-                self._held[worker] = _Held(request.key, outcome.value["lock"], behavior, left)
+                behavior, remaining = self._holder_behavior(worker + self._written)
+                self._held[worker] = _HeldLock(
+                    request.key, outcome.value["lock"], behavior, remaining
+                )
             return
         held = self._held.get(worker)
         if held is None:
             return
-        refused = outcome.type == "fail" and outcome.error.startswith("409")
-        if request.f == "release" and (outcome.type == "ok" or refused):
+        rejected = outcome.type == "fail" and outcome.error.startswith("409")
+        if request.f == "release" and (outcome.type == "ok" or rejected):
             held.released = True
-        elif refused:
+        elif rejected:
             del self._held[worker]
 
     def _holder_behavior(self, number: int) -> tuple[str, int]:
@@ -142,8 +144,8 @@ class Lock(Workload):
     def finals(self) -> list[Request]:
         still_held = [h for h in self._held.values() if not h.released and h.manner != "forgetful"]
         self._held.clear()
-        given_back = [Request(f="release", key=h.key, value={"lock": h.id}) for h in still_held]
-        return [*given_back, *(Request(f="take", key=f"lock-{k}") for k in range(KEYS))]
+        releases = [Request(f="release", key=h.key, value={"lock": h.id}) for h in still_held]
+        return [*releases, *(Request(f="take", key=f"lock-{k}") for k in range(KEYS))]
 
     def check(self, history: History) -> list[Result]:
         return [check_lock(history, ttl_s=self.lease_s, delay_s=DELAY_S)]

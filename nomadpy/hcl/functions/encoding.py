@@ -82,8 +82,10 @@ def _uuid_v5(namespace: str, name: str) -> str:
     digest = bytearray(hashlib.sha1(space + name.encode(), usedforsecurity=False).digest()[:16])
     digest[6] = digest[6] & 0x0F | 0x50
     digest[8] = digest[8] & 0x3F | 0x80
-    shown = digest.hex()
-    return "-".join((shown[:8], shown[8:12], shown[12:16], shown[16:20], shown[20:]))
+    hex_digest = digest.hex()
+    return "-".join(
+        (hex_digest[:8], hex_digest[8:12], hex_digest[12:16], hex_digest[16:20], hex_digest[20:])
+    )
 
 
 def _rsa_decrypt(value: str, key: str) -> str:

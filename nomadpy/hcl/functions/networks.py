@@ -28,17 +28,17 @@ def _network(prefix: str) -> _Network:
 
 
 def _host(prefix: str, number_: Decimal) -> str:
-    network, wanted = _network(prefix), whole(number_, "hostnum")
+    network, requested = _network(prefix), whole(number_, "hostnum")
     size = network.num_addresses
-    if not -size <= wanted < size:
+    if not -size <= requested < size:
         raise FunctionError(
-            f"prefix of {network.prefixlen} does not accommodate a host numbered {wanted}"
+            f"prefix of {network.prefixlen} does not accommodate a host numbered {requested}"
         )
-    return str(network.network_address + wanted % size)
+    return str(network.network_address + requested % size)
 
 
 def _subnet(prefix: str, new_bits: Decimal, number_: Decimal) -> str:
-    network, extra_bits, wanted = (
+    network, extra_bits, requested = (
         _network(prefix),
         whole(new_bits, "newbits"),
         whole(number_, "netnum"),
@@ -47,12 +47,12 @@ def _subnet(prefix: str, new_bits: Decimal, number_: Decimal) -> str:
         raise FunctionError(
             f"insufficient address space to extend prefix of {network.prefixlen} by {extra_bits}"
         )
-    if not 0 <= wanted < 1 << extra_bits:
+    if not 0 <= requested < 1 << extra_bits:
         raise FunctionError(
-            f"prefix extension of {extra_bits} does not accommodate a subnet numbered {wanted}"
+            f"prefix extension of {extra_bits} does not accommodate a subnet numbered {requested}"
         )
     length = network.prefixlen + extra_bits
-    start = int(network.network_address) + (wanted << (network.max_prefixlen - length))
+    start = int(network.network_address) + (requested << (network.max_prefixlen - length))
     return str(type(network)((start, length)))
 
 

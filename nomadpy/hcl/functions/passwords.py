@@ -13,7 +13,7 @@ _MAX_COST = 12
 """Each increment doubles the time. This cost takes a quarter of a second."""
 _STEPS = 20_000
 _PLAIN = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/"
-_OWN = b"./ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789"
+_BCRYPT_ALPHABET = b"./ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789"
 
 
 def bcrypt(random_bytes: Callable[[int], bytes]) -> Function:
@@ -32,7 +32,9 @@ def bcrypt(random_bytes: Callable[[int], bytes]) -> Function:
             raise FunctionError(f"the cost must be between 4 and {_MAX_COST}")
         if len(password.encode()) > 72:
             raise FunctionError("the password must not exceed 72 bytes")
-        salt = base64.b64encode(random_bytes(16))[:22].translate(bytes.maketrans(_PLAIN, _OWN))
+        salt = base64.b64encode(random_bytes(16))[:22].translate(
+            bytes.maketrans(_PLAIN, _BCRYPT_ALPHABET)
+        )
         return library.hashpw(password.encode(), b"$2a$%02d$%s" % (cost, salt)).decode()
 
     return Function("bcrypt", run, (text("str"),), number("cost"), steps=_STEPS)

@@ -10,7 +10,7 @@ from nomadpy.hcl.values import ANY, BOOL, NUMBER, STRING, ConversionError, Type,
 ANY_LIST = Type("list", ANY)
 TEXT_LIST = Type("list", STRING)
 ANY_SET = Type("set", ANY)
-_WORDS = {"list": "list", "set": "set", "map": "map"}
+_TYPE_NAMES = {"list": "list", "set": "set", "map": "map"}
 
 
 class FunctionError(ValueError):
@@ -61,22 +61,22 @@ class Function(NamedTuple):
 
     def call(self, values: Sequence[Any], limit: int) -> Any:
         """Call the function. Raises ArgumentError, FunctionError or ConversionError."""
-        wanted = len(self.parameters)
-        if len(values) < wanted:
+        expected = len(self.parameters)
+        if len(values) < expected:
             missing = self.parameters[len(values)].name
             raise ArgumentError(
-                f'Function "{self.name}" expects {wanted} argument(s). Missing value for "{missing}".',
+                f'Function "{self.name}" expects {expected} argument(s). Missing value for "{missing}".',
                 len(values),
                 "Not enough function arguments",
             )
-        if len(values) > wanted and self.rest is None:
+        if len(values) > expected and self.rest is None:
             raise ArgumentError(
-                f'Function "{self.name}" expects only {wanted} argument(s).',
-                wanted,
+                f'Function "{self.name}" expects only {expected} argument(s).',
+                expected,
                 "Too many function arguments",
             )
         arguments = [
-            _argument(value, self.parameters[at] if at < wanted else self.rest, at)
+            _argument(value, self.parameters[at] if at < expected else self.rest, at)
             for at, value in enumerate(values)
         ]
         return self.run(*arguments, limit=limit) if self.bounded else self.run(*arguments)
@@ -93,9 +93,9 @@ def _argument(value: Any, parameter: Parameter | None, at: int) -> Any:
     try:
         return convert(value, parameter.type)
     except ConversionError as cause:
-        wanted = parameter.type.kind
+        expected = parameter.type.kind
         raise ArgumentError(
-            f'Invalid value for "{parameter.name}" parameter: {wanted} required, but have {kind_of(value)}.',
+            f'Invalid value for "{parameter.name}" parameter: {expected} required, but have {kind_of(value)}.',
             at,
         ) from cause
 

@@ -39,11 +39,11 @@ class _Reader:
     """Converts YAML nodes to values. Nodes are counted because aliases can repeat a subtree."""
 
     def __init__(self, limit: int) -> None:
-        self._left = limit
+        self._remaining = limit
 
     def value(self, node: Any, depth: int) -> Any:
-        self._left -= 1
-        if self._left < 0 or depth < 0:
+        self._remaining -= 1
+        if self._remaining < 0 or depth < 0:
             raise FunctionError("the input is too large or nested too deeply")
         if node.id == "scalar":
             return _scalar(node)

@@ -91,12 +91,12 @@ def _workload(spec: Field, ports: list[str]) -> Workload:
 
 def _priority(spec: Field) -> int:
     default = TIERS["preferred" if spec["production"].flag() else "preemptible"]
-    within = spec["priority"].integer()
-    if within:
+    job_priority = spec["priority"].integer()
+    if job_priority:
         spec["priority"].differs(
             "it ranks jobs within their tier (capped at 9) but does not cause preemption within the tier"
         )
-    return spec["tier"].choice(TIERS, default) + min(within, 9)
+    return spec["tier"].choice(TIERS, default) + min(job_priority, 9)
 
 
 def _configure_batch(spec: Field, workload: Workload) -> None:

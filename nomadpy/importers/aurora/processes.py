@@ -48,12 +48,12 @@ def read_processes(spec: Field) -> list[Container]:
             resources["ram"].differs(
                 "memory is split evenly among the processes unless the cluster allows oversubscription"
             )
-    lasting = [
+    long_running = [
         proc
         for name, proc in containers.items()
         if proc.sidecar and not processes[name]["ephemeral"].flag()
     ]
-    if len(main + lasting) > 1 and spec["service"].flag():
+    if len(main + long_running) > 1 and spec["service"].flag():
         task["processes"].differs("each process that has no successor is restarted when it exits")
     return ordered
 

@@ -13,7 +13,7 @@ MAX_DEPTH = 40
 _TEMPLATE = re.compile(r"\{\{(&?)([^{}]+)\}\}")
 _IMAGE = re.compile(r"docker\.image\[([^][]+)\]\[([^][]+)\]")
 _PORT = re.compile(r"thermos\.ports\[([\w-]+)\]")
-_AT_RUN_TIME = {
+_RUNTIME_VARIABLES = {
     "mesos.instance": "NOMAD_ALLOC_INDEX",
     "mesos.hostname": "attr.unique.hostname",
     "thermos.task_id": "NOMAD_ALLOC_ID",
@@ -60,7 +60,7 @@ class Filler:
         if depth > MAX_DEPTH:
             raise where.error("has a {{...}} that refers to itself")
 
-        def one(found: re.Match[str]) -> str:
+        def substitute(found: re.Match[str]) -> str:
             name = found[2].strip()
             if found[1]:
                 return f"{{{{{found[2]}}}}}"
@@ -69,8 +69,8 @@ class Filler:
                 return reference(f"NOMAD_PORT_{self.ports[-1]}")
             if image := _IMAGE.fullmatch(name):
                 return f"{image[1]}:{image[2]}"
-            if name in _AT_RUN_TIME:
-                return reference(_AT_RUN_TIME[name])
+            if name in _RUNTIME_VARIABLES:
+                return reference(_RUNTIME_VARIABLES[name])
             self._budget.spend(len(scopes))
             for scope in scopes:
                 bound = _find(scope, name)
@@ -80,7 +80,7 @@ class Filler:
             raise where.error(f"uses {found[0]}, which is not bound; set it with .bind()")
 
         checked = Field(self._budget.text(value), where.file, where.line, where.path)
-        return _TEMPLATE.sub(one, checked.text())
+        return _TEMPLATE.sub(substitute, checked.text())
 
 
 def _find(value: Any, name: str) -> Any:

@@ -54,12 +54,12 @@ class Budget:
     """Limits evaluation time and memory."""
 
     def __init__(self) -> None:
-        self._left = MAX_STEPS
+        self._remaining = MAX_STEPS
 
     def spend(self, steps: int) -> None:
         """Raises ValueError if the budget is exhausted."""
-        self._left -= max(1, steps)
-        if self._left < 0:
+        self._remaining -= max(1, steps)
+        if self._remaining < 0:
             raise ValueError(f"evaluating the file exceeded the limit of {MAX_STEPS} steps")
 
     def pay(self, value: Any) -> Any:
@@ -99,7 +99,7 @@ def calculate(kind: ast.operator, left: Any, right: Any, budget: Budget) -> Any:
 def _percent(template: str, operand: Any, budget: Budget) -> str:
     waiting = list(operand) if isinstance(operand, tuple) else [operand]
 
-    def one(found: re.Match[str]) -> str:
+    def substitute(found: re.Match[str]) -> str:
         if found[2] is None:
             raise ValueError("only the %s, %d, and %f format specifiers are supported")
         if found[2] == "%":
@@ -108,7 +108,7 @@ def _percent(template: str, operand: Any, budget: Budget) -> str:
         budget.text(value)
         return budget.text(f"%{found[2]}" % value)
 
-    return _PERCENT.sub(one, template)
+    return _PERCENT.sub(substitute, template)
 
 
 def method(owner: Any, name: str, budget: Budget) -> Callable[..., Any]:
@@ -150,7 +150,7 @@ def _join(separator: str, parts: list[str], budget: Budget) -> str:
 def _format(template: str, args: tuple[Any, ...], kwargs: dict[str, Any], budget: Budget) -> str:
     waiting = list(args)
 
-    def one(found: re.Match[str]) -> str:
+    def substitute(found: re.Match[str]) -> str:
         key = found[1]
         if key is None:
             return found[0][0]
@@ -158,4 +158,4 @@ def _format(template: str, args: tuple[Any, ...], kwargs: dict[str, Any], budget
             return budget.text(waiting.pop(0))
         return budget.text(args[int(key)] if key.isdecimal() else kwargs[key])
 
-    return _BRACES.sub(one, template)
+    return _BRACES.sub(substitute, template)

@@ -138,7 +138,7 @@ class Bind:
                     f'the volume "{earlier}" has its earlier data, and is mounted again after `nomadpy down`'
                 )
             return self._as_copy(files)
-        if self._stays_volume():
+        if self._remains_volume():
             return self._as_volume()
         names = self._inputs.list_files(self._path)
         is_empty = names is not None and PLACEHOLDERS.issuperset(names)
@@ -166,7 +166,7 @@ class Bind:
         self._report_nesting()
         return self._as_volume()
 
-    def _stays_volume(self) -> bool:
+    def _remains_volume(self) -> bool:
         deployed = self._storage.deployed
         current = deployed.generation(self._volume)
         if not current or self._is_written:

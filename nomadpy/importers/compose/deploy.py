@@ -29,7 +29,7 @@ ATTRIBUTES = {
     "node.platform.os": "attr.kernel.name",
     "node.platform.arch": "attr.cpu.arch",
 }
-_ALL_AT_ONCE = 1000
+_UNLIMITED_PARALLELISM = 1000
 
 
 def add_deployment(
@@ -86,7 +86,7 @@ def _always_restarts(service: Field) -> bool:
 
 
 def _update(config: Field) -> Update:
-    parallel = config["parallelism"].integer(1) or _ALL_AT_ONCE
+    parallel = config["parallelism"].integer(1) or _UNLIMITED_PARALLELISM
     early = config["order"].choice({"stop-first": False, "start-first": True}, False)
     action = config["failure_action"]
     if action.text() == "continue":

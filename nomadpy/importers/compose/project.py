@@ -41,11 +41,11 @@ class Project:
         explicit_name = self.variables.get("COMPOSE_PROJECT_NAME") or self.root["name"].text()
         inputs.name = inputs.name or explicit_name or os.path.basename(os.path.abspath(self.folder))
         services = self.root["services"].entries()
-        wanted = _with_dependencies(services, inputs.services)
+        selected = _with_dependencies(services, inputs.services)
         self.services = {
             name: service
             for name, service in services.items()
-            if self._is_active(service, name in wanted)
+            if self._is_active(service, name in selected)
         }
         self.storage = inputs.storage(inputs.name)
         self.storage.definitions = self._mount_definitions
@@ -190,12 +190,12 @@ class Project:
 
 def _with_dependencies(services: dict[str, Field], names: Sequence[str]) -> set[str]:
     tasks = set(map(slug, names))
-    wanted = [name for name in services if slug(name) in tasks]
-    for name in wanted:
+    selected = [name for name in services if slug(name) in tasks]
+    for name in selected:
         for other, entry in services[name]["depends_on"].entries().items():
-            if other in services and other not in wanted and entry["required"].flag(True):
-                wanted.append(other)
-    return set(wanted)
+            if other in services and other not in selected and entry["required"].flag(True):
+                selected.append(other)
+    return set(selected)
 
 
 def _mounts_digest(document: Field) -> str:

@@ -132,13 +132,13 @@ def limit_memory(project: Project, workloads: dict[str, Workload]) -> None:
         else:
             container.memory_mb = container.memory_limit_mb = max(RESERVED_MB, container.memory_mb)
     if unlimited:
-        remark = (
+        note = (
             f"can use up to {borrow_mb} MiB, and is killed first if its node runs out of memory"
             if borrow_mb
             else f"reserves {RESERVED_MB} MiB and is limited to that"
         )
         names = ", ".join(container.name for container in unlimited)
-        project.root["services"].differs(f"a service without mem_limit {remark}: {names}")
+        project.root["services"].differs(f"a service without mem_limit {note}: {names}")
 
 
 def add_placement(project: Project, workload: Workload) -> None:

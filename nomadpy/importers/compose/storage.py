@@ -26,7 +26,7 @@ __all__ = ["MAX_CARRIED_BYTES", "MAX_COPIED_BYTES", "add_storage", "size_bytes"]
 
 _USES: WeakKeyDictionary[Project, list[Use]] = WeakKeyDictionary()
 _MODES = frozenset(("ro", "rw", "nocopy", "cached", "delegated", "consistent"))
-_FOLDERS = {"configs": "/", "secrets": "/run/secrets"}
+_DIRECTORIES = {"configs": "/", "secrets": "/run/secrets"}
 _SIZE = re.compile(r"(\d{1,15}(?:\.\d+)?) ?([kmgt]?)(?:i?b)?", re.IGNORECASE | re.ASCII)
 
 
@@ -44,7 +44,7 @@ def add_storage(project: Project, service: Field, container: Container) -> None:
     container.options["tmpfs"] = list(in_memory.values())
     files = {
         file.target: file
-        for section in _FOLDERS
+        for section in _DIRECTORIES
         for entry in _last_at_each_path(service, section)
         for file in [_file(project, section, entry)]
     }
@@ -96,7 +96,7 @@ def _target(section: str, entry: Field) -> str:
     if section == "volumes":
         return _short(entry)[1] if entry.is_text else entry["target"].required()
     name = entry.text() if entry.is_text else entry["target"].text(entry["source"].required())
-    return posixpath.join(_FOLDERS[section], name)
+    return posixpath.join(_DIRECTORIES[section], name)
 
 
 def _parse(entry: Field) -> tuple[str, Mount]:

@@ -12,7 +12,7 @@ MAX_NESTING = 20
 MAX_LENGTH = 1024 * 1024
 UNSET = "it has no value and the variable is not set, so it is omitted"
 _TOKEN = re.compile(r"\$\$|\$([A-Za-z_]\w*)|\$\{", re.ASCII)
-_INSIDE = re.compile(r"([A-Za-z_]\w*)(?:(:?)([-+?])(.*))?", re.ASCII | re.DOTALL)
+_EXPANSION = re.compile(r"([A-Za-z_]\w*)(?:(:?)([-+?])(.*))?", re.ASCII | re.DOTALL)
 _BRACE = re.compile(r"[{}]")
 _BLANK = re.compile(r"(?:\s|#.*)*+")
 _ENTRY = re.compile(
@@ -51,7 +51,7 @@ def _closing(text: str, start: int, where: Field) -> int:
 
 
 def _value(expression: str, known: Mapping[str, str], where: Field, depth: int) -> str:
-    match = _INSIDE.fullmatch(expression)
+    match = _EXPANSION.fullmatch(expression)
     if match is None:
         raise where.error("has a ${...} with no variable name; use $$ for a literal dollar sign")
     if depth > MAX_NESTING:

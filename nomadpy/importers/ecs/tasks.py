@@ -222,8 +222,8 @@ def _resources(task: Field, specs: dict[str, Field], containers: dict[str, Conta
 
 
 def _shares(total: float, explicit: list[float]) -> list[float]:
-    left = max(1, total - sum(explicit)) if total else 0
-    return [share or left / explicit.count(0) for share in explicit]
+    remaining = max(1, total - sum(explicit)) if total else 0
+    return [share or remaining / explicit.count(0) for share in explicit]
 
 
 def _in_order(specs: dict[str, Field], containers: dict[str, Container]) -> list[Container]:

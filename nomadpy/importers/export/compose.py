@@ -30,9 +30,9 @@ def documents(units: list[Unit]) -> list[Block]:
         for task in others:
             task.differs("the task shares the first task's network, which Swarm does not support")
             sidecar = _service(unit, task, project) | {"network_mode": f"service:{name}"}
-            its_name = slug(name, task["Name"].text())
-            taken.take("service", its_name, f"{unit.name}/{task['Name'].text()}", task)
-            project["services"][its_name] = sidecar
+            task_name = slug(name, task["Name"].text())
+            taken.take("service", task_name, f"{unit.name}/{task['Name'].text()}", task)
+            project["services"][task_name] = sidecar
         for task in unit.tasks:
             if task["Lifecycle"]:
                 task.skip("Compose services have no prestart, sidecar, or poststop tasks")

@@ -23,14 +23,14 @@ from nomadpy.runtime.units import SECOND
 
 FIRST_CHOSEN_PORT = 20000
 _STATE = "Name Region Status StatusDescription Stable Version SubmitTime CreateIndex ModifyIndex JobModifyIndex Update".split()
-_FOLDERS = {
+_DIRECTORIES = {
     "NOMAD_TASK_DIR": "/local",
     "NOMAD_ALLOC_DIR": "/alloc",
     "NOMAD_SECRETS_DIR": "/secrets",
 }
 _IMPLIED = ("attr.nomad.", "attr.nomadpy.features", "attr.plugins.cni.", "attr.os.signals")
 """Attributes of the implicit constraints that servers and imports add to require agent features."""
-_OF_NODES = ("NOMAD_", "attr.", "meta.", "node.", "secret.")
+_RUNTIME_PREFIXES = ("NOMAD_", "attr.", "meta.", "node.", "secret.")
 
 
 def job_fields(raw: dict[str, Any]) -> Field:
@@ -132,9 +132,9 @@ class Unit:
 
     def text(self, field: Field) -> str:
         """Return the string as the task sees it, resolving what is known before it runs."""
-        known = _FOLDERS | self._port_variables()
+        known = _DIRECTORIES | self._port_variables()
         if any(
-            reference.startswith(_OF_NODES) and reference not in known
+            reference.startswith(_RUNTIME_PREFIXES) and reference not in known
             for reference in references(field.text())
         ):
             field.differs("${...} references are not interpolated after export")

@@ -33,7 +33,7 @@ from nomadpy.models.nodes.node import (
     SEEDED_VOLUMES,
 )
 
-_USUAL_DISK_MB = 300
+_DEFAULT_DISK_MB = 300
 _LOGS_MB = 100
 """The disk space that one task's logs can use."""
 
@@ -162,7 +162,7 @@ def _storage(group: Group) -> Iterator[Block]:
     mounts = [mount for task in group.containers for mount in task.mounts]
     disk_mb = group.disk_mb + sum(mount.size_bytes for mount in mounts) / MIB
     size_mb = math.ceil(disk_mb) + _LOGS_MB * len(group.containers)
-    if disk_mb and size_mb > _USUAL_DISK_MB:
+    if disk_mb and size_mb > _DEFAULT_DISK_MB:
         yield Block("ephemeral_disk", size=size_mb)
     for name, kind in {
         mount.source: mount.kind for mount in mounts if mount.kind in VOLUME_KINDS

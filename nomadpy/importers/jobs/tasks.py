@@ -190,18 +190,18 @@ def _binds(container: Container, group: Group) -> list[str]:
 
 def _file_bind(file: File, number: int) -> tuple[str, str, bool]:
     if mount := file.copied_with:
-        return _copy_folder(mount), mount.target, mount.read_only
+        return _copy_directory(mount), mount.target, mount.read_only
     return _destination(file, number), file.target, True
 
 
-def _copy_folder(mount: Mount) -> str:
+def _copy_directory(mount: Mount) -> str:
     """The secrets directory is private, but too small to write to."""
     return f"{'secrets' if mount.read_only else 'local'}/{slug('dir', identifier(mount.target))}"
 
 
 def _destination(file: File, number: int) -> str:
     if mount := file.copied_with:
-        return f"{_copy_folder(mount)}/{posixpath.relpath(file.target, mount.target)}"
+        return f"{_copy_directory(mount)}/{posixpath.relpath(file.target, mount.target)}"
     directory = "secrets" if isinstance(file.content, Secret) else "local"
     return f"{directory}/{slug(number, posixpath.basename(file.target))}"
 

@@ -75,9 +75,9 @@ def existing_volume(source: Field) -> CsiVolume | None:
 
 def _bound(objects: Objects, claim: Field) -> CsiVolume | None:
     for manifest in objects.peek("PersistentVolume"):
-        spec, wanted = manifest["spec"], claim["spec"]["volumeName"].value
+        spec, requested = manifest["spec"], claim["spec"]["volumeName"].value
         holder = spec["claimRef"]
-        is_bound = name_of(manifest) == wanted or (
+        is_bound = name_of(manifest) == requested or (
             holder["name"].value == claim["metadata"]["name"].value
             and holder["namespace"].value in (None, objects.namespace(claim))
         )
@@ -90,11 +90,13 @@ def _bound(objects: Objects, claim: Field) -> CsiVolume | None:
 
 
 def _provisioned(objects: Objects, spec: Field) -> CsiVolume | None:
-    wanted = spec["storageClassName"]
+    requested = spec["storageClassName"]
     for storage_class in objects.peek("StorageClass"):
         is_default = storage_class["metadata"]["annotations"][_DEFAULT_CLASS].flag()
         plugin = storage_class["provisioner"].text()
-        if (name_of(storage_class) == wanted.value if wanted else is_default) and "/" not in plugin:
+        if (
+            name_of(storage_class) == requested.value if requested else is_default
+        ) and "/" not in plugin:
             objects.use(storage_class)
             storage_class.ignore("allowVolumeExpansion", "volumeBindingMode")
             storage_class.accept(reclaimPolicy="Retain")

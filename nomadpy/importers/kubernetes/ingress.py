@@ -11,7 +11,7 @@ from nomadpy.importers.source import Field
 from nomadpy.models.network.ingress import is_valid_host, is_valid_path
 
 _NGINX = "nginx.ingress.kubernetes.io/"
-_HARMLESS = re.compile(
+_IGNORED_ANNOTATIONS = re.compile(
     r"kubernetes\.io/(ingress\.class|tls-acme)|(.*\.)?(cert-manager\.io|helm\.sh|argoproj\.io)/.*"
     r"|kubectl\.kubernetes\.io/.*|external-dns\.alpha\.kubernetes\.io/.*"
     r"|traefik\.ingress\.kubernetes\.io/router\.(entrypoints|tls|tls\.certresolver)"
@@ -27,7 +27,7 @@ def add_ingress(ingress: Field, targets: Targets) -> None:
     unknown = [
         name
         for name, annotation in annotations.entries().items()
-        if not annotation.read and not _HARMLESS.fullmatch(name)
+        if not annotation.read and not _IGNORED_ANNOTATIONS.fullmatch(name)
     ]
     if unknown:
         ingress.skip(
@@ -80,12 +80,12 @@ def _add_path(path: Field, route: Ingress, targets: Targets) -> None:
     prefix, backend = path["path"].text() or "/", path["backend"]
     name = (backend["service"]["name"] or backend["serviceName"]).text()
     port = backend["service"]["port"]
-    wanted = (port["number"] or port["name"] or backend["servicePort"]).text()
+    requested = (port["number"] or port["name"] or backend["servicePort"]).text()
     endpoints = [
         endpoint
         for _, pod in targets
         for endpoint in pod.group.endpoints
-        if endpoint.original == name and _is_port(endpoint, wanted)
+        if endpoint.original == name and _is_port(endpoint, requested)
     ]
     if not endpoints:
         path.skip("its service port is not in the imported files")

@@ -87,18 +87,18 @@ def _alias_ports(pods: list[Pod]) -> set[Field]:
         }
         limit = len(taken) + MAX_PORT_ALIASES
         for service in sorted(pod.services, key=name_of):
-            wanted = {
+            requested = {
                 (_protocol(endpoint), endpoint.port): ports[endpoint.label].inside
                 for endpoint in _ports_of(service, pod)
             }
             if pod.group.network == "host":
                 proxied[service] = "its pods use the host's network"
-            elif any(taken.get(key, target) != target for key, target in wanted.items()):
+            elif any(taken.get(key, target) != target for key, target in requested.items()):
                 proxied[service] = "its pods use one of its port numbers for another target"
-            elif len(taken | wanted) > limit:
+            elif len(taken | requested) > limit:
                 proxied[service] = f"its pods have over {MAX_PORT_ALIASES} remapped ports"
             else:
-                taken |= wanted
+                taken |= requested
         aliases = [
             f"{kind}/{port}={to}" for (kind, port), to in sorted(taken.items()) if port != to
         ]

@@ -178,15 +178,15 @@ def _egress(rules: list[Field]) -> tuple[str, ...] | None:
 
 
 def _blocks(block: Field) -> list[ipaddress.IPv4Network]:
-    left = _ipv4(block["cidr"])
+    remaining = _ipv4(block["cidr"])
     for hole in (network for cidr in block["except"] for network in _ipv4(cidr)):
-        kept = [subnet for subnet in left if not subnet.subnet_of(hole)]
-        left = [
+        kept = [subnet for subnet in remaining if not subnet.subnet_of(hole)]
+        remaining = [
             part
             for subnet in kept
             for part in (subnet.address_exclude(hole) if hole.subnet_of(subnet) else [subnet])
         ]
-    return left
+    return remaining
 
 
 def _ipv4(cidr: Field) -> list[ipaddress.IPv4Network]:

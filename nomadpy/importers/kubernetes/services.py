@@ -164,9 +164,9 @@ def _with_links(word: str, links: dict[str, str]) -> str:
 def add_autoscaler(autoscaler: Field, targets: Targets) -> None:
     """Add a scaling policy to the autoscaler's target."""
     spec = autoscaler["spec"]
-    wanted = spec["scaleTargetRef"]
-    wanted.ignore("apiVersion")
-    key = wanted["kind"].required(), wanted["name"].required()
+    target = spec["scaleTargetRef"]
+    target.ignore("apiVersion")
+    key = target["kind"].required(), target["name"].required()
     groups = [
         pod.group for job, pod in targets if (job.origin["kind"].text(), name_of(job.origin)) == key
     ]

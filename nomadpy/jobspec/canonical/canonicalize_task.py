@@ -130,10 +130,10 @@ def services(raw: list[Block], job: Block, group: Block, one: Block | None) -> l
 def _service(raw: Block, job: Block, group: Block, task_block: Block | None) -> Block:
     service = without_empty(raw)
     parts = {"JOB": str(job["Name"]), "TASKGROUP": str(group["Name"]), "GROUP": str(group["Name"])}
-    of_group = f"{parts['JOB']}-{parts['TASKGROUP']}"
+    group_name = f"{parts['JOB']}-{parts['TASKGROUP']}"
     parts["TASK"] = "group" if task_block is None else str(task_block["Name"])
-    parts["BASE"] = f"{of_group}-{parts['TASK']}"
-    name = service.get("Name") or (of_group if task_block is None else parts["BASE"])
+    parts["BASE"] = f"{group_name}-{parts['TASK']}"
+    name = service.get("Name") or (group_name if task_block is None else parts["BASE"])
     service["Name"] = _INTERPOLATED.sub(lambda match: parts[match[1]], str(name))
     service["AddressMode"] = service.get("AddressMode") or "auto"
     service["OnUpdate"] = service.get("OnUpdate") or "require_healthy"

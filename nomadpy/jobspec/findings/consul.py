@@ -29,7 +29,7 @@ _MISSING_API = re.compile(
 )
 _ENVOY = re.compile(r"NOMAD_ENVOY_(?:ADMIN|READY)_ADDR")
 _HINT = re.compile("consul|envoy|:8|/v1/|fabio")
-_WITHOUT_EFFECT = {
+_IGNORED_FIELDS = {
     "UID": "uid",
     "OutboundPort": "outbound_port",
     "ExcludeInboundPorts": "exclude_inbound_ports",
@@ -115,7 +115,7 @@ def _in_connect(connect: Fields) -> Iterator[str]:
         yield "the Connect proxy's config has no effect because it configures Consul's Envoy sidecar; remove it"
     if any(((connect.get("Gateway") or {}).get("Proxy") or {}).values()):
         yield "the gateway's proxy block has no effect because it configures Envoy; remove it"
-    for wire, name in _WITHOUT_EFFECT.items():
+    for wire, name in _IGNORED_FIELDS.items():
         if (proxy.get("TransparentProxy") or {}).get(wire):
             yield (
                 f"transparent_proxy.{name} has no effect: only connections to NAME.virtual.consul go through "

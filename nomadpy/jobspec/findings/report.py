@@ -12,7 +12,7 @@ from nomadpy.jobspec.findings.vault import VaultFindings
 
 MAX_FINDINGS = 100
 
-_WITHOUT_SUPPORT = {
+_UNSUPPORTED = {
     "Schedule": "schedule has no effect, so the task runs all the time; use a periodic job",
 }
 """Group and task blocks that are stored but ignored."""
@@ -72,6 +72,6 @@ def _check_fields(block: Block, cluster: Cluster) -> Iterator[str]:
         case "secret":
             yield from variables.in_secret(block, cluster)
     yield from consul.in_consul_block(block)
-    for name, message in _WITHOUT_SUPPORT.items():
+    for name, message in _UNSUPPORTED.items():
         if block.fields.get(name) is not None:
             yield message

@@ -121,18 +121,18 @@ class VaultFindings:
         if query not in ("", "version=0"):
             yield from self._needs_vault(vault, f"{path}?{query}")
             return
-        place = vault_paths.builtin_path(unquote(path), self._versions(vault, path))
+        location = vault_paths.builtin_path(unquote(path), self._versions(vault, path))
         if vault_paths.is_other_engine(path) and not self._cluster.variable_exists(
-            "", place.variable
+            "", location.variable
         ):
             yield from self._needs_vault(vault, path)
         elif self._is_builtin(vault):
-            if expects_version_1 and place.endpoint == "data":
+            if expects_version_1 and location.endpoint == "data":
                 yield (
                     f"{quoted(path)} is in a KV version 2 mount, whose values are in .Data.data; use that, or add "
-                    f"mount {quoted(place.mount)} {{ version = 1 }} to the clients' vault block"
+                    f"mount {quoted(location.mount)} {{ version = 1 }} to the clients' vault block"
                 )
-            if message := unreadable(block, "", place.variable, self._cluster):
+            if message := unreadable(block, "", location.variable, self._cluster):
                 yield f"secret {quoted(path)}: {message}"
 
     def _needs_vault(self, vault: Fields, subject: str) -> Iterator[str]:

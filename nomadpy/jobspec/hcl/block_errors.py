@@ -11,8 +11,8 @@ from nomadpy.hcl.suggest import did_you_mean
 
 def label_errors(block: ast.Block, label: str) -> list[Diagnostic]:
     """Check that a block has one label, or none if `label` is ""."""
-    wanted = 1 if label else 0
-    if len(block.labels) < wanted:
+    expected = 1 if label else 0
+    if len(block.labels) < expected:
         return [
             Diagnostic(
                 block.opened,
@@ -21,8 +21,8 @@ def label_errors(block: ast.Block, label: str) -> list[Diagnostic]:
                 f"All {block.type} blocks must have 1 labels ({label}).",
             )
         ]
-    if len(block.labels) > wanted:
-        extra = block.labels[wanted]
+    if len(block.labels) > expected:
+        extra = block.labels[expected]
         detail = f"Only 1 labels ({label}) are expected" if label else "No labels are expected"
         return [
             Diagnostic(

@@ -32,7 +32,7 @@ from nomadpy.jobspec.hcl.schema import Field, Schema, schema
 MAX_BLOCKS = 10_000
 """The maximum number of blocks that one `dynamic` block can generate."""
 
-_ALSO_ATTRIBUTES = {("Job", "meta"), ("TaskGroup", "meta"), ("Task", "meta"), ("Task", "env")}
+_BLOCK_OR_ATTRIBUTE = {("Job", "meta"), ("TaskGroup", "meta"), ("Task", "meta"), ("Task", "env")}
 """Maps that may be written as a block or as an attribute."""
 
 
@@ -68,7 +68,7 @@ class BlockReader:
                 value = self.guarded(None, self.attribute, field, attribute, evaluator)
                 if value is not None:
                     fields[field.wire] = value
-            elif (name, attribute.name) in _ALSO_ATTRIBUTES:
+            elif (name, attribute.name) in _BLOCK_OR_ATTRIBUTE:
                 wire = block_schema.blocks[attribute.name].wire
                 fields[wire] = self.guarded(None, map_attribute, attribute, evaluator)
         self._blocks(block_schema, blocks, fields)
@@ -190,7 +190,7 @@ class BlockReader:
         for attribute in body.attributes.values():
             if (
                 attribute.name in block_schema.attributes
-                or (name, attribute.name) in _ALSO_ATTRIBUTES
+                or (name, attribute.name) in _BLOCK_OR_ATTRIBUTE
             ):
                 continue
             self.problems.append(
@@ -206,7 +206,7 @@ class BlockReader:
                 )
             elif field.is_block:
                 self.problems += label_errors(block, label_of(field))
-            elif (name, block.type) in _ALSO_ATTRIBUTES and block.type in body.attributes:
+            elif (name, block.type) in _BLOCK_OR_ATTRIBUTE and block.type in body.attributes:
                 detail = f"{block.type} is also set as an argument. Keep only one of them."
                 self.problems.append(
                     Diagnostic(block.start, block.end, f"Duplicate {block.type} block", detail)

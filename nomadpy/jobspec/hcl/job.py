@@ -57,7 +57,7 @@ def parse_job(
         raise HclError([(source, error.problem)]) from error
     except RecursionError as error:
         raise HclError([(source, _TOO_DEEP)]) from error
-    assignments = _given(environment or {}, files, flags or {}, diagnostics)
+    assignments = _assignments(environment or {}, files, flags or {}, diagnostics)
     reader = BlockReader(is_json=is_json)
     scope = Scope(
         source, functions, assignments, lambda text, problem: diagnostics.append((text, problem))
@@ -101,7 +101,7 @@ def _body(text: str, syntax: list[Diagnostic]) -> tuple[ast.Body, bool]:
     return result, True
 
 
-def _given(
+def _assignments(
     environment: Mapping[str, str],
     files: Sequence[NamedText],
     flags: Mapping[str, str],

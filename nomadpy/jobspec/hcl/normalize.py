@@ -18,10 +18,10 @@ CONSTRAINTS = ("version", "semver", "regexp", "set_contains", "distinct_hosts", 
 
 def missing_fields(name: str, its: Schema, body: ast.Body, block: ast.Block) -> list[Diagnostic]:
     """Return an error for each missing required argument."""
-    wanted = [field.name for field in its.attributes.values() if field.required]
+    required = [field.name for field in its.attributes.values() if field.required]
     # Labeled blocks belong to tasks.
     if name == "ScalingPolicy" and not block.labels:
-        wanted.append("max")
+        required.append("max")
     return [
         Diagnostic(
             block.opened,
@@ -29,7 +29,7 @@ def missing_fields(name: str, its: Schema, body: ast.Body, block: ast.Block) -> 
             "Missing required argument",
             f'The argument "{identity}" is required, but no definition was found.',
         )
-        for identity in wanted
+        for identity in required
         if identity not in body.attributes
     ]
 

@@ -75,12 +75,12 @@ class Scope:
         self.variables: dict[str, Variable] = {}
         self._source = source
         self._functions = functions
-        self._given = given
+        self._assignments = given
         self._report = report
         self._locals: dict[str, ast.Attribute] = {}
         self._values: dict[str, Any] = {}
         self._running: list[str] = []
-        self.evaluator = Evaluator(source.text, functions, {}, self.budget, self._look_up)
+        self.evaluator = Evaluator(source.text, functions, {}, self.budget, self._lookup)
 
     def add_variable(self, block: ast.Block) -> None:
         """Read `variable "name" { }`."""
@@ -125,15 +125,15 @@ class Scope:
     def settle(self) -> None:
         """Assign and validate the variables, and evaluate all locals."""
         for variable in self.variables.values():
-            if variable.name in self._given:
-                self._set(variable, self._given[variable.name])
+            if variable.name in self._assignments:
+                self._set(variable, self._assignments[variable.name])
             if variable.value is not _UNSET:
                 for block in variable.validations:
                     self._validate(variable, block)
         for name, attribute in self._locals.items():
-            place = ast.Node(attribute.start, attribute.end)
+            location = ast.Node(attribute.start, attribute.end)
             try:
-                self._local(name, place)
+                self._local(name, location)
             except DiagnosticError as error:
                 self._note(error.problem)
 
@@ -229,7 +229,7 @@ class Scope:
 
     # -- references
 
-    def _look_up(self, root: str, name: str, place: ast.Node) -> Any:
+    def _lookup(self, root: str, name: str, place: ast.Node) -> Any:
         if root == "local":
             if not name:
                 return {key: self._local(key, place) for key in self._locals}

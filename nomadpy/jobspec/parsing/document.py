@@ -76,7 +76,7 @@ def plain(node: Node) -> Any:
 _SPACE = re.compile(r"[ \t\r\n]*")
 _WORD = re.compile(r"[-+.\w]+")
 _JSON = JSONDecoder(strict=False)
-_WORDS: dict[str, bool | None] = {"true": True, "false": False, "null": None}
+_LITERALS: dict[str, bool | None] = {"true": True, "false": False, "null": None}
 
 
 def read_json(text: str, name: str) -> Node:
@@ -117,18 +117,20 @@ class _Json:
                 f"{self._name}: the document is too large or nested too deeply"
             )
         char = self._skip()
-        place = self._place()
+        location = self._place()
         if char == "{":
-            return Fields(_unique(self._entries(depth), self._name), place)
+            return Fields(_unique(self._entries(depth), self._name), location)
         if char == "[":
-            return Items(tuple(self._items(depth)), place)
+            return Items(tuple(self._items(depth)), location)
         if char == '"':
             text = self._string()
-            return Scalar(text, text, place)
+            return Scalar(text, text, location)
         word = _WORD.match(self._text, self._at)
         assert word is not None  # the text is valid JSON
         self._at = word.end()
-        return Scalar(word[0], _WORDS[word[0]] if word[0] in _WORDS else _number(word[0]), place)
+        return Scalar(
+            word[0], _LITERALS[word[0]] if word[0] in _LITERALS else _number(word[0]), location
+        )
 
     def _string(self) -> str:
         text, self._at = _JSON.raw_decode(self._text, self._at)
@@ -149,11 +151,11 @@ class _Json:
             if char == ",":
                 self._at += 1
                 continue
-            place = self._place()
+            location = self._place()
             key = self._string()
             self._skip()
             self._at += 1  # the colon
-            yield Entry(key, place, self._value(depth - 1))
+            yield Entry(key, location, self._value(depth - 1))
         self._at += 1
 
 
@@ -214,9 +216,11 @@ def read_yaml_documents(text: str, name: str, tags: Sequence[str] = ()) -> list[
         return [reader.node(document, MAX_DEPTH) for document in _documents(loader)]
     except yaml.MarkedYAMLError as cause:
         mark = cause.problem_mark
-        place = f":{mark.line + 1},{mark.column + 1}" if mark else ""
+        location = f":{mark.line + 1},{mark.column + 1}" if mark else ""
         hint = _yaml_hint(text, mark.line if mark else 0, str(cause.problem))
-        raise InvalidRequestError(f"{name}{place}: {cause.problem or 'not YAML'}{hint}") from cause
+        raise InvalidRequestError(
+            f"{name}{location}: {cause.problem or 'not YAML'}{hint}"
+        ) from cause
     except yaml.YAMLError as cause:
         raise InvalidRequestError(f"{name}: {cause}") from cause
     except (ValueError, RecursionError) as cause:
@@ -250,24 +254,24 @@ class _Yaml:
         self._tags = tags
         self._loader = loader
         self._name = name
-        self._left = MAX_ALIASED_NODES
+        self._remaining = MAX_ALIASED_NODES
 
     def node(self, raw: yaml.Node, depth: int) -> Node:
-        self._left -= 1
-        if depth == 0 or self._left < 0:
+        self._remaining -= 1
+        if depth == 0 or self._remaining < 0:
             raise InvalidRequestError(
                 f"{self._name}: the document is too large or nested too deeply"
             )
-        place = Place(raw.start_mark.line + 1, raw.start_mark.column + 1)
+        location = Place(raw.start_mark.line + 1, raw.start_mark.column + 1)
         if isinstance(raw, yaml.SequenceNode) and raw.tag == f"{_TAG}seq":
-            return Items(tuple(self.node(item, depth - 1) for item in raw.value), place)
+            return Items(tuple(self.node(item, depth - 1) for item in raw.value), location)
         if isinstance(raw, yaml.MappingNode) and raw.tag == f"{_TAG}map":
-            return Fields(self._entries(raw, depth), place)
+            return Fields(self._entries(raw, depth), location)
         value = self._loader.construct_object(raw, deep=True)
         if isinstance(raw, yaml.ScalarNode) and isinstance(value, str | int | float | None):
-            return Scalar(raw.value, value, place)
+            return Scalar(raw.value, value, location)
         raise InvalidRequestError(
-            f"{self._name}:{place.line},{place.column}: a job cannot contain a value of type {type(value).__name__}"
+            f"{self._name}:{location.line},{location.column}: a job cannot contain a value of type {type(value).__name__}"
         )
 
     def _entries(self, raw: yaml.MappingNode, depth: int) -> tuple[Entry, ...]:
@@ -279,9 +283,9 @@ class _Yaml:
                 for source in sources:
                     node = self.node(source, depth - 1)
                     if not isinstance(node, Fields):
-                        place = node.place
+                        location = node.place
                         raise InvalidRequestError(
-                            f"{self._name}:{place.line},{place.column}: << can only merge maps"
+                            f"{self._name}:{location.line},{location.column}: << can only merge maps"
                         )
                     merged += node.entries
                 continue

@@ -26,7 +26,7 @@ Schemas = Callable[[str], type[msgspec.Struct] | None]
 """Maps a driver name to its Config schema, or None for an unknown driver."""
 
 # Keys with no effect that current or older Nomad clients write.
-_WITHOUT_EFFECT: dict[type[msgspec.Struct], frozenset[str]] = {
+_IGNORED_FIELDS: dict[type[msgspec.Struct], frozenset[str]] = {
     VolumeRequest: frozenset(("extrakeyshcl",)),
     CSIMountOptions: frozenset(("extrakeyshcl",)),
     Service: frozenset(("id",)),
@@ -34,7 +34,7 @@ _WITHOUT_EFFECT: dict[type[msgspec.Struct], frozenset[str]] = {
 }
 _NOTES = ("x-", "x_", "_", "$", "//", "#")
 """Prefixes of keys that hold comments or YAML anchors."""
-_WANTED = {str: "text", int: "a whole number", float: "a number", bool: "true or false"}
+_TYPE_DESCRIPTIONS = {str: "text", int: "a whole number", float: "a number", bool: "true or false"}
 
 
 def job_fields(node: Fields, kind: type[msgspec.Struct], name: str, schemas: Schemas) -> Any:
@@ -65,7 +65,7 @@ class _Walk:
         for entry in node.entries:
             wire = names.get(entry.key.lower())
             if wire is None:
-                if entry.key.lower() not in _WITHOUT_EFFECT.get(kind, ()):
+                if entry.key.lower() not in _IGNORED_FIELDS.get(kind, ()):
                     self._unknown(entry, hints, owner)
                 continue
             if wire in seen_entries:
@@ -92,7 +92,7 @@ class _Walk:
             )
         if hint is bytes or hint is Any:
             return plain(node)
-        if hint in _WANTED:
+        if hint in _TYPE_DESCRIPTIONS:
             converted = _converted(node.value, hint) if isinstance(node, Scalar) else None
             return self._report_wrong_type(node, hint, key) if converted is None else converted
         if origin is list:
@@ -161,7 +161,7 @@ class _Walk:
         if hint is str and isinstance(node, Scalar):
             # An empty value means unset, but a null in a list of arguments can only mean the literal word.
             return node.text if node.text or node.value is not None else None
-        return plain(node) if hint in _WANTED else _lossless(node)
+        return plain(node) if hint in _TYPE_DESCRIPTIONS else _lossless(node)
 
     def _driver_struct(
         self, node: Fields, schema: type[msgspec.Struct], owner: str
@@ -192,7 +192,9 @@ class _Walk:
 
     def _report_wrong_type(self, node: Node, wanted: Any, key: str) -> None:
         actual = f'"{node.text[:40]}"' if isinstance(node, Scalar) else _kind(node)
-        self._problem(node.place, f"{key} must be {_WANTED.get(wanted, wanted)}, not {actual}")
+        self._problem(
+            node.place, f"{key} must be {_TYPE_DESCRIPTIONS.get(wanted, wanted)}, not {actual}"
+        )
 
     def _problem(self, place: Place, message: str) -> None:
         self.problems.append(f"{self._name}:{place.line},{place.column}: {message}")

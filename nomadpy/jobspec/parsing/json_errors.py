@@ -9,7 +9,7 @@ import re
 
 _STRING = re.compile(r'"(?:[^"\\\x00-\x1f]|\\(?:["\\/bfnrt]|u[0-9a-fA-F]{4}))*"')
 _NUMBER = re.compile(r"-?(?:0|[1-9][0-9]*)(?:\.[0-9]+)?(?:[eE][+-]?[0-9]+)?")
-_WORDS = ("true", "false", "null")
+_LITERALS = ("true", "false", "null")
 _SPACE = " \t\r\n"
 
 
@@ -80,7 +80,7 @@ def _scalar(text: str, position: int) -> tuple[int, str]:
         if number:
             return number.end(), ""
         return position, _invalid_character(text, position + 1, "in numeric literal")
-    for word in _WORDS:
+    for word in _LITERALS:
         if char == word[0]:
             for offset, expected in enumerate(word):
                 if text[position + offset : position + offset + 1] != expected:

@@ -44,7 +44,7 @@ _WEEKDAYS = {name.lower(): (number + 1) % 7 for number, name in enumerate(calend
 _FIRST_YEAR, _LAST_YEAR = 1970, 2099
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 # No time zone has ever shifted by more than this in one daylight saving transition.
-_LARGEST_SHIFT = timedelta(hours=3)
+_MAX_SHIFT = timedelta(hours=3)
 
 
 class CronError(ValueError):
@@ -297,7 +297,7 @@ def _next(schedule: Schedule, after: datetime, tz: ZoneInfo) -> datetime | None:
     # Shortly before the clock is set back, earlier wall times are still to come.
     start = min(
         (after + ahead).astimezone(tz).replace(tzinfo=None) - ahead
-        for ahead in (timedelta(), _LARGEST_SHIFT)
+        for ahead in (timedelta(), _MAX_SHIFT)
     )
     for day in _dates(schedule, start.date()):
         best: datetime | None = None

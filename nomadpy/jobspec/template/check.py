@@ -166,12 +166,12 @@ def _problem(name: str, line: int, denied: tuple[str, ...], *, suggest: bool) ->
 
 def _variable(function: str, argument: str, line: int) -> VariableRead:
     kind = VARIABLE_FUNCTIONS[function]
-    wanted = inputs.variable(argument, kind, "", region=None)
+    dependency = inputs.variable(argument, kind, "", region=None)
     return VariableRead(
         line=line,
         function=function,
-        path=wanted.name,
-        namespace=wanted.namespace,
+        path=dependency.name,
+        namespace=dependency.namespace,
         is_prefix=kind == "variables",
     )
 

@@ -53,7 +53,7 @@ def parse_query(kind: ConsulKind, text: str) -> Query:
         raise TemplateError(
             f"unsupported option in {text!r}: partitions, peers and sameness groups are not available"
         )
-    wanted = Input(
+    dependency = Input(
         kind=kind, name=parts.get("name", ""), namespace=namespace, datacenter=parts["dc"]
     )
-    return Query(wanted, parts.get("tag", ""))
+    return Query(dependency, parts.get("tag", ""))

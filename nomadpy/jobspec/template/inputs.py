@@ -25,7 +25,7 @@ _VARIABLE = re.compile(rf"([^@]*)(?:@({_NAMESPACE}|\*)(?:\.([\w-]+))?)?")
 _SERVICE = re.compile(rf"(?:([\w=:.-]+)\.)?([\w-]+)(?:\?ns=({_NAMESPACE}))?(?:@([\w.-]+))?")
 _SERVICES = re.compile(rf"(?:\?ns=({_NAMESPACE}))?(?:@([\w.-]+))?")
 
-_SHOWN = {
+_DISPLAY_NAMES = {
     "variable": "nomadVar",
     "variables": "nomadVarList",
     "service": "nomadService",
@@ -55,8 +55,8 @@ class Input(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, order
 
     def __str__(self) -> str:
         """The display form, for task events."""
-        place = f"{self.name}@{self.namespace}" if self.namespace else self.name
-        return f"{_SHOWN.get(self.kind, self.kind)} {place}".rstrip()
+        location = f"{self.name}@{self.namespace}" if self.namespace else self.name
+        return f"{_DISPLAY_NAMES.get(self.kind, self.kind)} {location}".rstrip()
 
 
 VAULT_TOKEN = Input(kind="secret")

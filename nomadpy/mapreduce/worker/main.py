@@ -44,11 +44,13 @@ def _serve(home: Path, *, lease_s: float) -> None:
     signal.signal(signal.SIGTERM, lambda *_: sys.exit())
     lease = home / "lease"
     lease.touch()
-    alone_s = 0.0
-    while alone_s < lease_s:
+    disconnected_s = 0.0
+    while disconnected_s < lease_s:
         renewed = lease.stat().st_mtime_ns
         time.sleep(HEARTBEAT_S)
-        alone_s = alone_s + HEARTBEAT_S if lease.stat().st_mtime_ns == renewed else 0.0
+        disconnected_s = (
+            disconnected_s + HEARTBEAT_S if lease.stat().st_mtime_ns == renewed else 0.0
+        )
     sys.stderr.write(f"no contact with the coordinator for {lease_s:g} s: exiting\n")
 
 

@@ -17,7 +17,7 @@ from typing import IO
 from .protocol import AttemptError, Recipe
 
 MAX_COUNTERS = 120
-_LOOK_S = 0.5
+_POLL_INTERVAL_S = 0.5
 _COUNTER = re.compile(r"reporter:counter:([^,]{1,128}),([^,]{1,128}),\s*([-+]?[0-9]{1,19})")
 
 
@@ -26,7 +26,7 @@ class Programs:
 
     def __init__(self, recipe: Recipe, folder: Path, environment: dict[str, str]) -> None:
         self._recipe = recipe
-        self._folder = folder
+        self._directory = folder
         self._environment = environment
         self._last_lines: deque[str] = deque(maxlen=20)
         self._reports = 0
@@ -44,13 +44,13 @@ class Programs:
                 stdin=stdin,
                 stdout=stdout,
                 stderr=subprocess.PIPE,
-                cwd=self._folder,
+                cwd=self._directory,
                 env=self._environment,
             )
-            ended = self._wait(
+            finished = self._wait(
                 process, lambda: (os.lseek(stdin.fileno(), 0, os.SEEK_CUR), target.stat().st_size)
             )
-        if problem := self._problem(process.returncode if ended else None):
+        if problem := self._problem(process.returncode if finished else None):
             raise AttemptError("\n".join([f"the {role} {problem}", *self._last_lines.copy()]))
         source.unlink()
         return target
@@ -80,10 +80,10 @@ class Programs:
         before, idle_s = None, 0.0
         while follower.is_alive():
             now = (position(), self._reports)
-            before, idle_s = now, idle_s + _LOOK_S if now == before else 0.0
+            before, idle_s = now, idle_s + _POLL_INTERVAL_S if now == before else 0.0
             if 0 < self._recipe.timeout_s <= idle_s:
                 return False
-            follower.join(_LOOK_S)
+            follower.join(_POLL_INTERVAL_S)
         return True
 
     def _read_reports(self, stderr: IO[bytes]) -> None:

@@ -74,7 +74,7 @@ class Sorter:
 
     def __init__(self, order: Callable[[bytes], Any], folder: Path, memory_bytes: int) -> None:
         self._order = order
-        self._folder = folder
+        self._directory = folder
         self._memory_bytes = memory_bytes
         self.spilled = 0
 
@@ -104,7 +104,7 @@ class Sorter:
             yield from heapq.merge(*files, key=self._order)
 
     def _spill(self, records: Iterable[bytes]) -> Path:
-        descriptor, name = tempfile.mkstemp(dir=self._folder)
+        descriptor, name = tempfile.mkstemp(dir=self._directory)
         with open(descriptor, "wb") as file:
             for record in records:
                 file.write(record)

@@ -40,9 +40,9 @@ def store(path: Path, records: Iterable[bytes], partition: Callable[[bytes], int
     """Write sorted records to a file, with an index of each partition's offset and length next to it."""
     index = {}
     with path.open("wb") as file:
-        for number, its_records in itertools.groupby(records, partition):
+        for number, partition_records in itertools.groupby(records, partition):
             start = file.tell()
-            file.writelines(its_records)
+            file.writelines(partition_records)
             index[number] = (start, file.tell() - start)
     path.with_suffix(".index").write_text(json.dumps(index))
 
@@ -75,7 +75,7 @@ class Server(socketserver.ThreadingTCPServer):
 
     def __init__(self, host: str, port: int, folder: Path) -> None:
         self.address_family = socket.AF_INET6 if ":" in host else socket.AF_INET
-        self._folder = folder
+        self._directory = folder
         super().__init__((host, port), socketserver.BaseRequestHandler)
 
     def verify_request(self, _request: Any, _client_address: Any) -> bool:
@@ -90,7 +90,7 @@ class Server(socketserver.ThreadingTCPServer):
                 connection.makefile("rb") as requests,
             ):
                 while match := _REQUEST.fullmatch(requests.readline(64)):
-                    self._send(connection, self._folder / match[1].decode(), match[2].decode())
+                    self._send(connection, self._directory / match[1].decode(), match[2].decode())
         except (OSError, EOFError) as error:
             sys.stderr.write(f"not served: {client_address[0]}: {error}\n")
 

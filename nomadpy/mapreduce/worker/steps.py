@@ -17,7 +17,7 @@ class Steps:
 
     def __init__(self, recipe: Recipe, folder: Path, programs: Programs) -> None:
         self._recipe = recipe
-        self._folder = folder
+        self._directory = folder
         self._programs = programs
         self._keys = Keys(recipe)
         self._sorter = Sorter(self._keys.order, folder, recipe.sort_bytes)
@@ -49,9 +49,9 @@ class Steps:
         addresses = sorted(sources)
         first = partition % max(len(addresses), 1)  # so that reducers begin at different workers
         for address in addresses[first:] + addresses[:first]:
-            shuffle.fetch(address, sources[address], partition, self._folder)
+            shuffle.fetch(address, sources[address], partition, self._directory)
         # A key's values stay in input order, regardless of which workers mapped them.
-        runs = sorted(self._folder / name for names in sources.values() for name in names)
+        runs = sorted(self._directory / name for names in sources.values() for name in names)
         self._counts["Shuffled bytes"] = sum(run.stat().st_size for run in runs)
         merged = self._file(self._sorter.merge(runs))
         return self._run("Reduce", "reducer", self._recipe.reducer, merged)
@@ -63,7 +63,7 @@ class Steps:
         return output
 
     def _file(self, records: Iterable[bytes]) -> Path:
-        path = self._folder / "sorted"
+        path = self._directory / "sorted"
         with path.open("wb") as file:
             file.writelines(records)
         return path

@@ -76,8 +76,8 @@ def agent_ports(node: Node) -> tuple[AgentPort, ...]:
 def _parse(text: str) -> tuple[AgentPort, ...]:
     ports = []
     for entry in text.split(","):
-        use, _, place = entry.partition("=")
-        address, _, port = place.rpartition(":")
+        use, _, endpoint = entry.partition("=")
+        address, _, port = endpoint.rpartition(":")
         if number := _port_number(port):
             ports.append(AgentPort(use, address, number))
     return tuple(ports)

@@ -107,7 +107,7 @@ def resources(quota: QuotaSpec) -> QuotaResources:
 def usage(quota: QuotaSpec, used: Use) -> QuotaUsage:
     """Return the usage in the limits' units, rounded up."""
     limit = quota.limits[0] if quota.limits else QuotaLimit()
-    variables = _whole(used.get(quota_use.VARIABLES, 0), MEBIBYTE)
+    variables = _ceil_div(used.get(quota_use.VARIABLES, 0), MEBIBYTE)
     consumed = QuotaResources(
         cpu=used.get(quota_use.CPU, 0),
         cores=used.get(quota_use.CORES, 0),
@@ -115,7 +115,8 @@ def usage(quota: QuotaSpec, used: Use) -> QuotaUsage:
         memory_max_mb=used.get(quota_use.MEMORY_MAX, 0),
         devices=[
             RequestedDevice(
-                name=device.name, count=_whole(quota_use.devices(used, device.name), WHOLE_DEVICE)
+                name=device.name,
+                count=_ceil_div(quota_use.devices(used, device.name), WHOLE_DEVICE),
             )
             for device in resources(quota).devices or ()
         ]
@@ -123,8 +124,8 @@ def usage(quota: QuotaSpec, used: Use) -> QuotaUsage:
         secrets_mb=0,
         storage=QuotaStorage(
             variables_mb=variables,
-            host_volumes_mb=_whole(used.get(quota_use.HOST_VOLUMES, 0), MEBIBYTE),
-            csi_volumes_mb=_whole(used.get(quota_use.CSI_VOLUMES, 0), MEBIBYTE),
+            host_volumes_mb=_ceil_div(used.get(quota_use.HOST_VOLUMES, 0), MEBIBYTE),
+            csi_volumes_mb=_ceil_div(used.get(quota_use.CSI_VOLUMES, 0), MEBIBYTE),
         ),
         allocations=used.get(quota_use.ALLOCATIONS, 0),
         external_services=used.get(quota_use.EXTERNAL_SERVICES, 0),
@@ -142,7 +143,7 @@ def usage(quota: QuotaSpec, used: Use) -> QuotaUsage:
     )
 
 
-def _whole(amount: int, unit: int) -> int:
+def _ceil_div(amount: int, unit: int) -> int:
     return -(-amount // unit)
 
 

@@ -65,13 +65,13 @@ def asked(group: TaskGroup, *, oversubscribe: bool) -> dict[str, int]:
     tasks: list[_Task] = []
     total = {ALLOCATIONS: 1}
     for task in group.tasks or ():
-        wanted = task.resources or Resources()
-        memory_max_mb = wanted.memory_max_mb if oversubscribe else 0
-        cpu = 0 if wanted.cores else wanted.cpu
-        tasks.append((task.lifecycle, _memory(wanted.memory_mb, memory_max_mb, cpu)))
-        _add(total, CORES, wanted.cores)
+        requested = task.resources or Resources()
+        memory_max_mb = requested.memory_max_mb if oversubscribe else 0
+        cpu = 0 if requested.cores else requested.cpu
+        tasks.append((task.lifecycle, _memory(requested.memory_mb, memory_max_mb, cpu)))
+        _add(total, CORES, requested.cores)
         _add(total, UNLIMITED, memory_max_mb < 0)
-        for device in wanted.devices or ():
+        for device in requested.devices or ():
             count = 1 if device.count is None else device.count
             _add(total, f"{DEVICE}{device.name}", count * (device.share or WHOLE_DEVICE))
     return total | _peak(tasks)
@@ -82,14 +82,16 @@ def devices(use: Use, name: str) -> int:
 
     A request counts if it could be assigned a matching device.
     """
-    wanted = _parts(name)
+    requested = _parts(name)
     return sum(
         amount
         for key, amount in use.items()
         if key.startswith(DEVICE)
         and all(
             not wanted_part or not used_part or wanted_part == used_part
-            for wanted_part, used_part in zip(wanted, _parts(key.removeprefix(DEVICE)), strict=True)
+            for wanted_part, used_part in zip(
+                requested, _parts(key.removeprefix(DEVICE)), strict=True
+            )
         )
     )
 

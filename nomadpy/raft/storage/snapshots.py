@@ -26,7 +26,7 @@ _FRAME = struct.Struct("<BII")
 _HEADER, _CHUNK, _END = 0, 1, 2
 _READ_BYTES = 1 << 20
 _MAX_FRAME_BYTES = 256 << 20
-_KEPT = 2
+_RETAINED_SNAPSHOTS = 2
 _PARTIAL = ".partial"
 
 
@@ -133,13 +133,13 @@ class SnapshotStore:
         self.headers = sorted(
             {h.index: h for h in [*self.headers, header]}.values(), key=lambda h: h.index
         )
-        for old in self.headers[:-_KEPT]:
+        for old in self.headers[:-_RETAINED_SNAPSHOTS]:
             self._files.remove(self.path(old))
         # Kept until now so that an operator can examine them; a new snapshot replaces them.
         for path in self._useless:
             self._files.remove(path)
         self._useless = []
-        self.headers = self.headers[-_KEPT:]
+        self.headers = self.headers[-_RETAINED_SNAPSHOTS:]
 
     # ---- received from a leader
 

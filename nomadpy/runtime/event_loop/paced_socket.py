@@ -20,7 +20,7 @@ LONGEST_PAUSE_S = 0.025
 class PacedSocket(socket.socket):
     """Use this only with the running event loop, which polls it again on the next iteration if connections are waiting."""
 
-    _refusals_left = 0
+    _rejections_left = 0
     _paused_until_s = 0.0
 
     def accept(self) -> tuple[socket.socket, Any]:
@@ -29,11 +29,11 @@ class PacedSocket(socket.socket):
         The connection is in the HANDSHAKES traffic class until its owner reassigns it.
         """
         now_s = asyncio.get_running_loop().time()
-        if self._refusals_left and now_s < self._paused_until_s:
-            self._refusals_left -= 1
+        if self._rejections_left and now_s < self._paused_until_s:
+            self._rejections_left -= 1
             raise BlockingIOError
         accepted = super().accept()
-        self._refusals_left, self._paused_until_s = ITERATIONS_BETWEEN, now_s + LONGEST_PAUSE_S
+        self._rejections_left, self._paused_until_s = ITERATIONS_BETWEEN, now_s + LONGEST_PAUSE_S
         fair_selector.assign(accepted[0], fair_selector.TrafficClass.HANDSHAKES)
         return accepted
 

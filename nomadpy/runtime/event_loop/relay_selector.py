@@ -29,7 +29,7 @@ class RelaySelector(selectors.EpollSelector):
         self._now = now
         self._epoll = select.epoll()
         self._handlers: dict[int, Handler] = {}
-        self._attend = False
+        self._needs_attention = False
         self.handle(self.fileno(), READ, lambda _: self.attend())
 
     def handle(self, fd: int, events: int, handler: Handler) -> None:
@@ -48,18 +48,18 @@ class RelaySelector(selectors.EpollSelector):
 
     def attend(self) -> None:
         """Let asyncio run before the next poll."""
-        self._attend = True
+        self._needs_attention = True
 
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
         """Run handlers until asyncio has something to do."""
         handlers, poll, now = self._handlers, self._epoll.poll, self._now
         ends_s = 0.0 if timeout is None else now() + timeout
-        self._attend = False
+        self._needs_attention = False
         while events := poll(timeout, MAX_EVENTS):
             for fd, mask in events:
                 if (handler := handlers.get(fd)) is not None:
                     handler(mask)
-            if self._attend or (timeout is not None and (timeout := ends_s - now()) <= 0):
+            if self._needs_attention or (timeout is not None and (timeout := ends_s - now()) <= 0):
                 break
         return super().select(0)
 

@@ -61,16 +61,16 @@ class OneForEach:
         self._group = group
         self._work = work
         self._name = name
-        self._under_way: dict[str, asyncio.Task[None]] = {}
+        self._in_flight: dict[str, asyncio.Task[None]] = {}
 
     def start(self, addresses: Iterable[str]) -> None:
         """Start the work for each address that has none in progress."""
         for address in addresses:
-            if address in self._under_way:
+            if address in self._in_flight:
                 continue
             task = self._group.create_task(self._work(address), name=f"{self._name}-{address}")
-            self._under_way[address] = task
+            self._in_flight[address] = task
             task.add_done_callback(functools.partial(self._ended, address))
 
     def _ended(self, address: str, _: asyncio.Task[None]) -> None:
-        del self._under_way[address]
+        del self._in_flight[address]

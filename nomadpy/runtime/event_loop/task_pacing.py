@@ -26,9 +26,9 @@ class Turns:
 
     async def take(self) -> None:
         """Wait for a turn. Returns immediately if there is no backlog."""
-        turn = asyncio.get_running_loop().create_future()
-        self.grant(turn)
-        await turn
+        waiter = asyncio.get_running_loop().create_future()
+        self.grant(waiter)
+        await waiter
 
     def grant(self, turn: asyncio.Future[None]) -> None:
         """Complete a future when its turn comes. A canceled future does not use a turn."""

@@ -33,8 +33,8 @@ FRAMES_SHOWN = 8
 UNKNOWN = "unknown: a single call held the GIL"
 WAITED = "none: the loop was waiting for the GIL or a CPU"
 
-_SELECTING = ("/selectors.py", "/fair_selector.py")
-_IDLE = ("/threading.py", "/concurrent/futures/thread.py", "/queue.py", *_SELECTING)
+_SELECTOR_FILES = ("/selectors.py", "/fair_selector.py")
+_IDLE = ("/threading.py", "/concurrent/futures/thread.py", "/queue.py", *_SELECTOR_FILES)
 """The files that contain an idle thread's innermost frame."""
 
 
@@ -71,34 +71,34 @@ class Watchdog:
 
     def _ping(self, loop: asyncio.AbstractEventLoop, thread_id: int) -> None:
         """Wait until the loop runs a timer. Raises RuntimeError when the loop is closed."""
-        answered = threading.Event()
-        answered_s = due_s = self._clock.monotonic() + ASK_EVERY_S
+        responded = threading.Event()
+        responded_s = due_s = self._clock.monotonic() + ASK_EVERY_S
         cpu_before_s = cpu_after_s = time.process_time()
 
-        def answer() -> None:
-            nonlocal answered_s, cpu_after_s
-            answered_s, cpu_after_s = self._clock.monotonic(), time.process_time()
-            answered.set()
+        def respond() -> None:
+            nonlocal responded_s, cpu_after_s
+            responded_s, cpu_after_s = self._clock.monotonic(), time.process_time()
+            responded.set()
 
         # Sleep on the loop itself, because a call that holds the GIL would go unnoticed while this thread
         # sleeps.
-        loop.call_soon_threadsafe(loop.call_later, ASK_EVERY_S, answer)
+        loop.call_soon_threadsafe(loop.call_later, ASK_EVERY_S, respond)
         task, work = "", UNKNOWN
-        if not answered.wait(ASK_EVERY_S + STALL_S):
+        if not responded.wait(ASK_EVERY_S + STALL_S):
             current = asyncio.current_task(loop)
             frames = other_frames()
-            if not answered.is_set():
+            if not responded.is_set():
                 task = current.get_name() if current is not None else ""
                 work = describe(frames.get(thread_id))
             if work in (UNKNOWN, WAITED):
                 work += beside(frames, thread_id)
             # Frames keep their local variables alive, which can include a whole state.
             frames.clear()
-            while not answered.wait(STALL_S):
+            while not responded.wait(STALL_S):
                 if self._ended.is_set():
                     return
-        if answered_s - due_s > STALL_S:
-            self._report(loop, answered_s - due_s, cpu_after_s - cpu_before_s, task, work)
+        if responded_s - due_s > STALL_S:
+            self._report(loop, responded_s - due_s, cpu_after_s - cpu_before_s, task, work)
 
     def _report(
         self, loop: asyncio.AbstractEventLoop, stalled_s: float, cpu_s: float, task: str, work: str
@@ -108,8 +108,8 @@ class Watchdog:
         loop.call_soon_threadsafe(self._metrics.observe, METRIC, stalled_ms)
         now_s = self._clock.monotonic()
         # Each kind has its own limit, so that the many stalls of a busy machine do not hide one of ours.
-        worked = cpu_s > STALL_S
-        last_s, last_stalled_s = self._logged.get(worked, (now_s, 0.0))
+        was_busy = cpu_s > STALL_S
+        last_s, last_stalled_s = self._logged.get(was_busy, (now_s, 0.0))
         if now_s - last_s < LOG_EVERY_S and stalled_s < LONGER * last_stalled_s:
             self._not_logged += 1
             return
@@ -121,7 +121,7 @@ class Watchdog:
             work=work,
             not_logged=self._not_logged,
         )
-        self._logged[worked], self._not_logged = (now_s, stalled_s), 0
+        self._logged[was_busy], self._not_logged = (now_s, stalled_s), 0
 
 
 def other_frames() -> dict[int, FrameType]:
@@ -145,7 +145,7 @@ def beside(frames: Mapping[int, FrameType], known: int) -> str:
 
 def describe(frame: FrameType | None) -> str:
     """Format a stack as `file:line function` entries, innermost first, omitting asyncio's frames."""
-    if frame is not None and frame.f_code.co_filename.endswith(_SELECTING):
+    if frame is not None and frame.f_code.co_filename.endswith(_SELECTOR_FILES):
         return WAITED
     entries: list[str] = []
     while frame is not None and len(entries) < FRAMES_SHOWN:

@@ -56,7 +56,7 @@ def assign(
 
     places: each core's NUMA node, which defaults to 0. pins: the required NUMA node of some tasks.
     """
-    left = sorted(free)
+    remaining = sorted(free)
     assigned: dict[str, list[int]] = {}
     pins = pins or {}
     # Tasks pinned to a NUMA node choose first, then those that need any single one, largest first. The rest take
@@ -71,11 +71,11 @@ def assign(
         ),
     )
     for request in order:
-        cores = _cores(request, left, places, pins.get(request.task))
+        cores = _cores(request, remaining, places, pins.get(request.task))
         if cores is None:
             return None
         reserved = set(cores)
-        left = [core for core in left if core not in reserved]
+        remaining = [core for core in remaining if core not in reserved]
         assigned[request.task] = cores
     return {request.task: assigned[request.task] for request in asked}
 
@@ -83,9 +83,9 @@ def assign(
 def count(taken: dict[int, int], cores: Iterable[int], by: int) -> None:
     """Add `by` (1 or -1) to each core's reference count."""
     for core in cores:
-        left = taken.get(core, 0) + by
-        if left:
-            taken[core] = left
+        remaining = taken.get(core, 0) + by
+        if remaining:
+            taken[core] = remaining
         else:
             taken.pop(core, None)
 

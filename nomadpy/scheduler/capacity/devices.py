@@ -144,13 +144,13 @@ def _numa_node(device: NodeDevice, buses: Mapping[str, int] | int) -> int:
 
 def accepts(request: DeviceRequest, group: DeviceGroup) -> bool:
     """Whether this device model matches the request, regardless of current usage."""
-    wanted = request.name.split("/", 2)
+    requested = request.name.split("/", 2)
     name_parts = {
         1: [group.type],
         2: [group.vendor, group.type],
         3: [group.vendor, group.type, group.name],
-    }[len(wanted)]
-    return wanted == name_parts and all(
+    }[len(requested)]
+    return requested == name_parts and all(
         _holds(constraint.operand, constraint.l_target, constraint.r_target, group)
         for constraint in request.constraints
     )
@@ -227,14 +227,14 @@ def _pick(
     if request.milli == WHOLE:
         free = [key for key in keys if not in_use.get(key)]
         return free[: request.count] if len(free) >= request.count else None
-    left = [
-        (WHOLE - in_use.get(key, 0), place)
-        for place, key in enumerate(keys)
+    remaining = [
+        (WHOLE - in_use.get(key, 0), position)
+        for position, key in enumerate(keys)
         if WHOLE - in_use.get(key, 0) >= request.milli
     ]
-    if len(left) < request.count:
+    if len(remaining) < request.count:
         return None
-    return [keys[place] for _, place in sorted(left)[: request.count]]
+    return [keys[position] for _, position in sorted(remaining)[: request.count]]
 
 
 def granted(
@@ -290,9 +290,9 @@ def devices_full(
 def count(taken: dict[DeviceKey, int], use: DeviceUse, by: int) -> None:
     """Add `use` to `taken` (by=1), or subtract it (by=-1)."""
     for key, milli in use:
-        left = taken.get(key, 0) + by * milli
-        if left:
-            taken[key] = left
+        remaining = taken.get(key, 0) + by * milli
+        if remaining:
+            taken[key] = remaining
         else:
             taken.pop(key, None)
 

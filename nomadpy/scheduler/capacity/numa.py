@@ -63,11 +63,11 @@ def assign(
             range(len(on)),
             key=lambda position: not (on[position].beside and on[position].task in pins),
         )
-        chosen = devices.assign(tuple(on[place] for place in order), groups, taken, pins)
+        chosen = devices.assign(tuple(on[position] for position in order), groups, taken, pins)
         if chosen is None:
             return None
         placed = dict(zip(order, chosen, strict=True))
-        return assigned_cores, [placed[place] for place in range(len(on))]
+        return assigned_cores, [placed[position] for position in range(len(on))]
 
     linked = {request.task: request.beside for request in asked_devices if request.beside}
     free_counts = {number: 0 for group in groups for number in group.nodes if number >= 0}
@@ -98,9 +98,9 @@ def assign(
 def _pins(tasks: Sequence[str], choices: Sequence[Sequence[int | None]]) -> Iterator[_Pins]:
     """Yield every assignment of tasks to NUMA nodes, starting with those that leave the fewest unassigned."""
     combinations = list(itertools.islice(itertools.product(*choices), _MAX_TRIALS))
-    without = tuple(None for _ in tasks)
+    unassigned = tuple(None for _ in tasks)
     if len(combinations) == _MAX_TRIALS and all(None in choice for choice in choices):
-        combinations.append(without)
+        combinations.append(unassigned)
     for combination in sorted(combinations, key=lambda candidate: candidate.count(None)):
         yield {
             task: number

@@ -27,11 +27,11 @@ def plan_by_node(plan: Plan) -> dict[str, NodePlan]:
     """Split a plan by node, in order of appearance."""
     nodes: dict[str, NodePlan] = {}
     for alloc in plan.placements:
-        wanted = nodes.get(alloc.node_id)
-        if wanted is None:
+        node_plan = nodes.get(alloc.node_id)
+        if node_plan is None:
             nodes[alloc.node_id] = NodePlan([alloc], [])
         else:
-            wanted.placements.append(alloc)
+            node_plan.placements.append(alloc)
     for stop in plan.stops:
         nodes.setdefault(stop.node_id, NodePlan([], [])).stops.append(stop)
     return nodes
@@ -42,11 +42,11 @@ def plan_fits_node(snapshot: Snapshot, plan: Plan, node_id: str) -> tuple[bool, 
 
     Each call reads the whole plan. To check every node of a large plan, use `plan_by_node` and `node_plan_fits`.
     """
-    wanted = NodePlan(
+    node_plan = NodePlan(
         [alloc for alloc in plan.placements if alloc.node_id == node_id],
         [stop for stop in plan.stops if stop.node_id == node_id],
     )
-    return node_plan_fits(snapshot.node(node_id), snapshot.allocs_by_node(node_id), wanted)
+    return node_plan_fits(snapshot.node(node_id), snapshot.allocs_by_node(node_id), node_plan)
 
 
 def node_plan_fits(
@@ -63,9 +63,9 @@ def node_plan_fits(
     existing = [alloc for alloc in allocs if not client_terminal(alloc)]
     present = {alloc.id: alloc for alloc in existing if not server_terminal(alloc)}
     leaving = {alloc.id: alloc for alloc in existing if server_terminal(alloc)}
-    refused = not_ready(node)
-    if refused and any(alloc.id not in present for alloc in wanted.placements):
-        return False, refused
+    rejection = not_ready(node)
+    if rejection and any(alloc.id not in present for alloc in wanted.placements):
+        return False, rejection
     for stop in wanted.stops:
         if stop.desired_status != "run" and stop.alloc_id in present:
             leaving[stop.alloc_id] = present.pop(stop.alloc_id)

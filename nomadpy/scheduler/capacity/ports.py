@@ -166,11 +166,11 @@ class NodePorts:
         )
 
     def _host(self, alias: str) -> HostAddress:
-        wanted = alias or DEFAULT_HOST_NETWORK
+        requested = alias or DEFAULT_HOST_NETWORK
         for host in self.addresses:
-            if host.alias == wanted:
+            if host.alias == requested:
                 return host
-        raise NoPortError(f'network: no addresses available for "{wanted}" network')
+        raise NoPortError(f'network: no addresses available for "{requested}" network')
 
     def _check_static(
         self, host: HostAddress, port: Port, chosen: list[tuple[HostAddress, int]]

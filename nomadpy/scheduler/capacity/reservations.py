@@ -49,12 +49,12 @@ class Reservations:
 
     def unused(self, node_id: str, allocs: Iterable[Allocation]) -> dict[str, Size]:
         """Return each role's reservation on a node, minus what these allocations use."""
-        left = dict(self.by_node.get(node_id, ()))
+        remaining = dict(self.by_node.get(node_id, ()))
         for alloc in allocs:
             role = role_of(self._snapshot, owner_of(alloc))
-            if role in left and not terminal(alloc):
-                left[role] = left[role].less(size_of(usage(alloc)))
-        return left
+            if role in remaining and not terminal(alloc):
+                remaining[role] = remaining[role].less(size_of(usage(alloc)))
+        return remaining
 
     def problem(
         self, node_id: str, have: Capacity, live: list[Allocation], owner: Owner, more: Size

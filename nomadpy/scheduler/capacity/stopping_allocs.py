@@ -21,14 +21,14 @@ def beyond(use: DeviceUse, successor: dict[DeviceKey, int]) -> DeviceUse:
 
     The two never run at the same time, so each device counts with the larger of their shares.
     """
-    left: list[tuple[DeviceKey, int]] = []
+    remaining: list[tuple[DeviceKey, int]] = []
     for key, milli in use:
         inherited = min(milli, successor.get(key, 0))
         if inherited:
             successor[key] -= inherited
         if milli > inherited:
-            left.append((key, milli - inherited))
-    return tuple(left)
+            remaining.append((key, milli - inherited))
+    return tuple(remaining)
 
 
 def taken_by_leaving(
@@ -49,15 +49,15 @@ def taken_by_leaving(
     devices_by_alloc: dict[str, dict[DeviceKey, int]] = {}
     for alloc in holders:
         successor = follows.get(alloc.id)
-        heir = successor.id if successor is not None else ""
+        successor_id = successor.id if successor is not None else ""
         for address, port, _, _ in ports_of(alloc):
-            ports.setdefault((address, port), set()).add(heir)
+            ports.setdefault((address, port), set()).add(successor_id)
         amount = usage(alloc)
         for core in amount.cores:
-            cores.setdefault(core, set()).add(heir)
-        left = beyond(amount.devices, passed.get(heir, {}))
-        count_devices(devices, left, 1)
-        count_devices(devices_by_alloc.setdefault(heir, {}), left, 1)
+            cores.setdefault(core, set()).add(successor_id)
+        remaining = beyond(amount.devices, passed.get(successor_id, {}))
+        count_devices(devices, remaining, 1)
+        count_devices(devices_by_alloc.setdefault(successor_id, {}), remaining, 1)
     if devices:
         for alloc in live:
             count_devices(devices, usage(alloc).devices, 1)

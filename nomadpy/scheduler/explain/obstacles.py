@@ -82,7 +82,7 @@ def explain_job(
     oversubscribe = effective_config(snapshot, job).memory_oversubscription_enabled
     quota = quota_room(job, snapshot, table, oversubscribe=oversubscribe)
     cluster = Cluster(snapshot, table, table.view(job), allocs, quota)
-    looker = _Inspector(job, snapshot, cluster, table, entropy, trial=trial)
+    inspector = _Inspector(job, snapshot, cluster, table, entropy, trial=trial)
     held = held_back(job, snapshot.allocs_by_job(job.namespace, job.id), snapshot)
     return JobExplanation(
         job_id=job.id,
@@ -93,7 +93,9 @@ def explain_job(
         groups=[
             _held(group, held.groups)
             for group in (
-                looker.group(group, [a for a in allocs if a.task_group == group.name], nodes_shown)
+                inspector.group(
+                    group, [a for a in allocs if a.task_group == group.name], nodes_shown
+                )
                 for group in job.task_groups or ()
             )
         ],
@@ -152,8 +154,8 @@ class _Inspector:
             self._cluster, self._job, group, self._config, self._entropy, index=index
         )
         placer.expect_newcomer()
-        wanted = requirements(self._job, group, index)
-        verdicts = [self._verdict(node, placer, wanted) for node in self._nodes]
+        required = requirements(self._job, group, index)
+        verdicts = [self._verdict(node, placer, required) for node in self._nodes]
         by_node: dict[str, list[str]] = {}
         for alloc in current:
             by_node.setdefault(alloc.node_id, []).append(alloc.id)
@@ -184,7 +186,7 @@ class _Inspector:
         facts = suggestions.Facts(
             job=self._job,
             group=group,
-            wanted=wanted,
+            wanted=required,
             nodes=self._nodes,
             rows=[row for row in map(self._row, self._nodes) if row is not None],
             verdicts=verdicts,
@@ -294,9 +296,9 @@ class _Inspector:
                 if not (lacks_devices and obstacle.kind == "devices")
             ]
         if state is not None and all(obstacle.kind != _VOLUME for obstacle in obstacles):
-            lacking = placer.volumes.why(state)
-            if lacking:
-                obstacles.append(Obstacle(kind=_VOLUME, text=lacking))
+            volume_problem = placer.volumes.why(state)
+            if volume_problem:
+                obstacles.append(Obstacle(kind=_VOLUME, text=volume_problem))
         if not obstacles and state is not None and state.index >= 0:
             problem = placer.forbidden(state)
             if problem.startswith(RESERVED):

@@ -125,10 +125,10 @@ class _Search:
         moves: list[Move] = []
         sign = 1 if self._goal == PACK else -1
         ordered = sorted(rows, key=lambda row: (sign * _load(row), row.node.id))
-        looked = 0
+        examined = 0
         for row in ordered:
             for alloc in self._movable(row):
-                if len(moves) >= self._request.max_moves or looked >= LOOKED_AT:
+                if len(moves) >= self._request.max_moves or examined >= LOOKED_AT:
                     return moves
                 key = (alloc.namespace, alloc.job_id)
                 if self._spent.get(key, 0) >= self._request.max_per_job:
@@ -136,7 +136,7 @@ class _Search:
                 budget = self._budget(alloc)
                 if budget is not None and not budget.allows(alloc):
                     continue
-                looked += 1
+                examined += 1
                 move = self._try(alloc, row)
                 if move is not None:
                     if budget is not None:
@@ -202,7 +202,7 @@ class _Search:
         target = self._table.row(choice.state.node.id)
         if target is None:
             return None
-        before = _worth(row) + _worth(target)
+        before = _squared_load(row) + _squared_load(target)
         new = new_allocation(
             Evaluation(), job, group.name, alloc.name, choice, alloc_id=self._entropy.uuid()
         )
@@ -225,7 +225,7 @@ class _Search:
         """Return how much the move improves the goal."""
         row.add(usage(old), -1)
         target.add(usage(new), 1)
-        after = _worth(row) + _worth(target)
+        after = _squared_load(row) + _squared_load(target)
         row.add(usage(old), 1)
         target.add(usage(new), -1)
         return after - before if self._goal == PACK else before - after
@@ -255,7 +255,7 @@ def _load(row: NodeRow) -> float:
     return sum(parts) / len(parts) if parts else 0.0
 
 
-def _worth(row: NodeRow) -> float:
+def _squared_load(row: NodeRow) -> float:
     return _load(row) ** 2
 
 

@@ -21,7 +21,7 @@ HAS_ITS_SHARE = (
 )
 STOPPING = "stopping"
 """The `has` value of a temporary obstacle: a stopping allocation holds the resource and has not exited yet."""
-_SHOWN = 6
+_MAX_LISTED = 6
 _KNOWN_DRIVERS = ("docker", "exec", "java", "podman", "qemu", "raw_exec")
 _SWITCH = {
     "service": "-preempt-service-scheduler",
@@ -141,8 +141,8 @@ def _capacity_text(fitting: int, total: int) -> str:
 def _listed(words: Iterable[str]) -> str:
     """List the first few words, and count the rest."""
     ordered = list(words)
-    suffix = f" and {len(ordered) - _SHOWN} more" if len(ordered) > _SHOWN else ""
-    return ", ".join(ordered[:_SHOWN]) + suffix
+    suffix = f" and {len(ordered) - _MAX_LISTED} more" if len(ordered) > _MAX_LISTED else ""
+    return ", ".join(ordered[:_MAX_LISTED]) + suffix
 
 
 def _pools(facts: Facts) -> list[str]:
@@ -250,9 +250,9 @@ def _volumes(facts: Facts) -> list[str]:
     for node in facts.nodes:
         for name in node.host_volumes or ():
             available.setdefault(name, []).append(node.name)
-    told_of = _listed(f"{name} ({_listed(sorted(available[name]))})" for name in sorted(available))
+    listing = _listed(f"{name} ({_listed(sorted(available[name]))})" for name in sorted(available))
     suggestions = [
-        f'no node has host volume "{source}"; available: {told_of or "none"}.{near(source, sorted(available))}'
+        f'no node has host volume "{source}"; available: {listing or "none"}.{near(source, sorted(available))}'
         for source, _ in facts.wanted.host_volumes
         if source not in available
     ]
@@ -273,7 +273,7 @@ def _volumes(facts: Facts) -> list[str]:
     ]
     return [
         *facts.held,
-        *([f"no usable volume: {'; '.join(descriptions[:_SHOWN])}"] if descriptions else []),
+        *([f"no usable volume: {'; '.join(descriptions[:_MAX_LISTED])}"] if descriptions else []),
     ]
 
 
@@ -309,8 +309,8 @@ def _sizes(facts: Facts) -> list[str]:
             # Something else rules out every node, so free capacity is irrelevant.
             continue
         else:
-            roomiest = max(free, key=lambda node: (free[node], node))
-            text = f"no node has {requested:,} {unit} of {setting} free: {roomiest} has the most, with {max(max_free, 0):,}"
+            emptiest = max(free, key=lambda node: (free[node], node))
+            text = f"no node has {requested:,} {unit} of {setting} free: {emptiest} has the most, with {max(max_free, 0):,}"
         suggestions.append(
             f"{text}. It would fit with {setting} <= {max(max_free, 0):,}" if max_free > 0 else text
         )
@@ -410,11 +410,13 @@ def _eligibility(facts: Facts) -> list[str]:
             "not eligible": "; to enable scheduling: nomadpy node eligibility -enable NODE",
             "draining": "; to cancel the drain: nomadpy node drain -disable NODE",
         }.get(state, "")
-        suggestions.append(f"{_listed(names)} could run the group but {_is(names)} {state}{help_}")
+        suggestions.append(
+            f"{_listed(names)} could run the group but {_is_or_are(names)} {state}{help_}"
+        )
     return suggestions
 
 
-def _is(names: Sequence[str]) -> str:
+def _is_or_are(names: Sequence[str]) -> str:
     return "is" if len(names) == 1 else "are"
 
 

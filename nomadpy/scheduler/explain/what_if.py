@@ -184,15 +184,15 @@ class World:
         stopped: list[Move] = []
         evicted: list[Move] = []
         for alloc in sorted(removed, key=_by_name):
-            ended = after.alloc(alloc.id)
-            if ended is not None and ended.desired_status == "evict":
+            finished = after.alloc(alloc.id)
+            if finished is not None and finished.desired_status == "evict":
                 evicted.append(move_of(alloc, self._name(alloc), ""))
             following = successor.get((alloc.namespace, alloc.job_id, alloc.name))
             if following:
                 to = following.pop(0)
                 del new[to.id]
                 moved.append(move_of(alloc, self._name(alloc), self._name(to)))
-            elif ended is None or ended.desired_status != "evict":
+            elif finished is None or finished.desired_status != "evict":
                 stopped.append(move_of(alloc, self._name(alloc), ""))
         return WhatIfResponse(
             moved=moved,

@@ -105,11 +105,11 @@ def _needed(pool: Pool, limit: int, entropy: Entropy) -> tuple[int, str]:
     """Return how many more nodes the pool needs, up to `limit`, and the reason."""
     return max(
         (min(limit, pool.rules.min - len(pool.present)), "the pool is below its minimum size"),
-        (_lacking(pool, limit, entropy), "allocations are waiting for capacity"),
+        (_missing_nodes(pool, limit, entropy), "allocations are waiting for capacity"),
     )
 
 
-def _lacking(pool: Pool, limit: int, entropy: Entropy) -> int:
+def _missing_nodes(pool: Pool, limit: int, entropy: Entropy) -> int:
     blocked = blocked_jobs(pool.snapshot, pool.rules.name)
     if not blocked:
         return 0

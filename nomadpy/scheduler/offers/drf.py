@@ -51,11 +51,11 @@ class Room(msgspec.Struct):
 
     def open_to(self, role: str) -> Size:
         """Return the resources available to a role."""
-        left = self.free
+        remaining = self.free
         for name, size in self.reserved.items():
             if name != role:
-                left = left.less(size)
-        return left
+                remaining = remaining.less(size)
+        return remaining
 
     def take(self, role: str, size: Size) -> None:
         """Allocate resources to a role, from its reservation first."""
@@ -155,13 +155,13 @@ def _steps(
     share: the maximum fraction of the total in one multi-unit grant.
     """
     unit = claimant.unit
-    at_once = max(1, int(share / (dominant_share(unit or total, total) or 1)))
+    batch_size = max(1, int(share / (dominant_share(unit or total, total) or 1)))
     for room in rooms:
         if claimant.node_pool not in (ALL_POOL, room.node.node_pool or DEFAULT_POOL):
             continue
-        refused = claimant.refused.get(room.node.id, ZERO)
-        while not refused.covers(size := room.open_to(claimant.role)):
-            count = min(units_in(size, unit or SMALLEST_OFFER), at_once)
+        rejected = claimant.refused.get(room.node.id, ZERO)
+        while not rejected.covers(size := room.open_to(claimant.role)):
+            count = min(units_in(size, unit or SMALLEST_OFFER), batch_size)
             if not count:
                 break
             granted = size if unit is None else ZERO.plus(unit, count)

@@ -67,10 +67,12 @@ def allowance(
         if room.node.id in reservations.by_node:
             room.reserved = reservations.unused(room.node.id, state.wanted())
     unit = size_of(placer.ask.amount(states[-1].have))
-    refused = {room.node.id: drf.EVERYTHING for room in rooms if room.node.id not in usable}
-    job_claimant = drf.Claimant(owner=owner_of(job), role=job.namespace, unit=unit, refused=refused)
+    rejected = {room.node.id: drf.EVERYTHING for room in rooms if room.node.id not in usable}
+    job_claimant = drf.Claimant(
+        owner=owner_of(job), role=job.namespace, unit=unit, refused=rejected
+    )
     uncontended_units = sum(
-        drf.units_in(room.open_to(job_claimant.role), unit) for room in rooms[len(refused) :]
+        drf.units_in(room.open_to(job_claimant.role), unit) for room in rooms[len(rejected) :]
     )
     used = drf.Usage(cluster.snapshot, contention.total, contention.used)
     for before, after in planned:

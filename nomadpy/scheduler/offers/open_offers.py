@@ -225,20 +225,20 @@ class OfferBook:
     def fit(self, node_id: str, room: drf.Room | None) -> list[OpenOffer]:
         """Withdraw a node's offers that no longer fit, keeping the oldest. `room` is None if the node accepts no work."""
         offers = self.by_node.get(node_id, {})
-        unfit = [
+        unusable = [
             key
             for key, open_offer in offers.items()
             if not _keep(room, open_offer) and not open_offer.accepted
         ]
-        return self.close(unfit)
+        return self.close(unusable)
 
     def close(self, offer_ids: Iterable[str]) -> list[OpenOffer]:
         """Remove offers, ignoring those that are not open."""
         closed = [self.open.pop(offer_id) for offer_id in offer_ids if offer_id in self.open]
         for open_offer in closed:
-            of_node = self.by_node[open_offer.offer.node_id]
-            del of_node[open_offer.offer.id]
-            if not of_node:
+            node_offers = self.by_node[open_offer.offer.node_id]
+            del node_offers[open_offer.offer.id]
+            if not node_offers:
                 del self.by_node[open_offer.offer.node_id]
         return closed
 

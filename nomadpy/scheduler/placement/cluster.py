@@ -190,7 +190,7 @@ class Cluster:
         self.log: list[Change] = []
         self._states: dict[int, NodeState] = {}
         self._removed: set[str] = set()
-        self._giving_way: list[tuple[NodeState, Allocation]] = []
+        self._yielding: list[tuple[NodeState, Allocation]] = []
         self.job_allocs: dict[str, tuple[Node, str]] = {}
         for alloc in job_allocs:
             state = self.get(alloc.node_id)
@@ -229,7 +229,7 @@ class Cluster:
         self.job_allocs[alloc.id] = (state.node, alloc.task_group)
         state.groups[alloc.task_group] = state.groups.get(alloc.task_group, 0) + 1
         self.log.append(Change(state.index, state.node, alloc.task_group, 1))
-        if self._giving_way:
+        if self._yielding:
             self._hold_again(state, dict(amount.devices))
 
     def remove(self, alloc: Allocation) -> None:
@@ -257,13 +257,13 @@ class Cluster:
             return False
         if not state.give_way(alloc, usage(alloc)):
             return False
-        self._giving_way.append((state, alloc))
+        self._yielding.append((state, alloc))
         self._changed(state)
         return True
 
     def end_turn(self) -> None:
         """No successor was placed: the allocation that gave way holds its resources again until it exits."""
-        if self._giving_way:
+        if self._yielding:
             self._hold_again(None, {})
 
     def evict(self, state: NodeState, alloc: Allocation) -> None:
@@ -299,10 +299,10 @@ class Cluster:
         self.log.append(Change(state.index if state else -1, node, alloc.task_group, 1))
 
     def _hold_again(self, chosen: NodeState | None, successor: dict[DeviceKey, int]) -> None:
-        for state, alloc in self._giving_way:
+        for state, alloc in self._yielding:
             state.hold_again(alloc, usage(alloc), successor if state is chosen else None)
             self._changed(state)
-        self._giving_way.clear()
+        self._yielding.clear()
 
     def _changed(self, state: NodeState) -> None:
         self.log.append(Change(state.index, state.node, "", 0))

@@ -92,12 +92,12 @@ class CSIRules:
         if not is_accessible(volume, info.accessible_topology):
             return f"CSI volume {volume.id} is not accessible from the node's topology"
         if info.max_volumes > 0:
-            wanted = {
+            requested = {
                 requested.key
                 for requested, _, _ in self._volumes
                 if requested.plugin_id == plugin.id
             }
-            if len(wanted | self._in_use(state.holders(), plugin.id)) > info.max_volumes:
+            if len(requested | self._in_use(state.holders(), plugin.id)) > info.max_volumes:
                 return f"CSI plugin {plugin.id} has the maximum number of volumes on the node"
         return ""
 

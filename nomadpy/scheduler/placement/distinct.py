@@ -142,9 +142,9 @@ class _SpreadRule:
             if not desired:
                 return -1.0
             return (desired - (self.counts.get(value, 0) + 1)) / desired
-        return self._even(value)
+        return self._even_score(value)
 
-    def _even(self, value: str) -> float:
+    def _even_score(self, value: str) -> float:
         """Without targets, spread evenly across all values."""
         used = [number for number in self.counts.values() if number > 0]
         if not used:

@@ -134,7 +134,7 @@ class Feasibility:
     """
 
     def __init__(self, wanted: Requirements) -> None:
-        self._wanted = wanted
+        self._requirements = wanted
         self._by_class: dict[str, str] = {}
         self.eligibility: dict[str, bool] = {}
         # Volumes differ between nodes of the same class, and change over time.
@@ -142,7 +142,7 @@ class Feasibility:
 
     def copy(self) -> Feasibility:
         """Return an independent copy with the results cached so far."""
-        twin = Feasibility(self._wanted)
+        twin = Feasibility(self._requirements)
         twin._by_class = dict(self._by_class)
         twin.eligibility = dict(self.eligibility)
         return twin
@@ -160,30 +160,30 @@ class Feasibility:
 
     def _constraint_problem(self, node: Node) -> str:
         key = node.computed_class
-        if self._wanted.escaped or not key:
-            return failed_constraint(self._wanted.constraints, node)
+        if self._requirements.escaped or not key:
+            return failed_constraint(self._requirements.constraints, node)
         known = self._by_class.get(key)
         if known is None:
-            known = self._by_class[key] = failed_constraint(self._wanted.constraints, node)
+            known = self._by_class[key] = failed_constraint(self._requirements.constraints, node)
         return known
 
     def _node_problem(self, node: Node) -> str:
         """Check what the node class does not cover: driver health, host volumes and networks."""
-        for driver in self._wanted.drivers:
+        for driver in self._requirements.drivers:
             if not has_driver(node, driver):
                 return "missing drivers"
-        for source, read_only in self._wanted.host_volumes:
+        for source, read_only in self._requirements.host_volumes:
             volume = (node.host_volumes or {}).get(source)
             if volume is None or (volume.read_only and not read_only):
                 return "missing compatible host volumes"
-        for mode in self._wanted.network_modes:
+        for mode in self._requirements.network_modes:
             if not has_network(node, mode):
                 return "missing network"
-        if self._wanted.proxied and PEER_ATTRIBUTE not in (node.attributes or {}):
+        if self._requirements.proxied and PEER_ATTRIBUTE not in (node.attributes or {}):
             return "missing service proxy"
-        if self._wanted.devices and node.node_resources is not None:
+        if self._requirements.devices and node.node_resources is not None:
             offered = devices.device_groups(node.node_resources.devices)
-            if not devices.has(self._wanted.devices, offered):
+            if not devices.has(self._requirements.devices, offered):
                 return devices.MISSING
         return ""
 

@@ -21,9 +21,9 @@ from nomadpy.scheduler.capacity.devices import WHOLE
 
 _STEPS = 4
 """Steps per doubling of typical usage. Coarse steps keep the value stable, so dependent scores can be cached."""
-_FULLNESS = 0.1
+_UTILIZATION_WEIGHT = 0.1
 """The weight of fullness, in stranded devices: the advantage of a node with full CPU, memory or devices over an empty one."""
-_NO_DEVICES_WANTED = 2.0
+_NO_DEVICES_REQUESTED = 2.0
 """How much emptier a node without devices may be and still come first for a task that wants none."""
 
 
@@ -83,15 +83,15 @@ def score(node: Node, cpu: int, memory_mb: int, devices: float, beside: PerDevic
     """
     free_cpu, free_memory = node.free_cpu - cpu, node.free_memory_mb - memory_mb
     empty = _share(free_cpu, node.cpu) + _share(free_memory, node.memory_mb)
-    harm = 0.0
+    penalty = 0.0
     if node.devices:
         free = max(0.0, node.free_devices - devices)
         before = stranded(node.free_devices, node.free_cpu, node.free_memory_mb, beside)
-        harm = stranded(free, free_cpu, free_memory, beside) - before
+        penalty = stranded(free, free_cpu, free_memory, beside) - before
         empty += free / node.devices
         if not devices:
-            empty += _NO_DEVICES_WANTED
-    return 1.0 / (1.0 + math.exp(harm + _FULLNESS * empty))
+            empty += _NO_DEVICES_REQUESTED
+    return 1.0 / (1.0 + math.exp(penalty + _UTILIZATION_WEIGHT * empty))
 
 
 def _share(free: int, total: int) -> float:

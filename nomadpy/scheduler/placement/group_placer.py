@@ -105,13 +105,13 @@ class GroupPlacer:
             wanted = msgspec.structs.replace(wanted, lane=None)
             known = node_ranking(cluster.view, wanted)
         self._packing = wanted.score_in_lane
-        self._wanted = wanted
+        self._requirements = wanted
         self.feasibility = known.feasibility.copy()
         self._filtered = known.filtered
         self._affinity = known.affinity
         self._packing_only = not (self._affinity or self._spreads or self.ask.prefers_devices)
         self._excluded = Refusals()
-        self._penalised: frozenset[int] = frozenset()
+        self._penalized: frozenset[int] = frozenset()
         # The cached ranking applies to nodes that are not in `_moved`, and `_rescored` to those that are.
         self._moved: set[int] = set()
         self._rescored = Order()
@@ -152,8 +152,8 @@ class GroupPlacer:
         """
         if not self._sticky:
             return self._select(penalties, preferred)
-        for aim in self._claims.aims(self._group, previous, index):
-            self.aim_at(aim)
+        for target in self._claims.aims(self._group, previous, index):
+            self.aim_at(target)
             choice = self._select(penalties, preferred)
             if choice is not None:
                 return choice
@@ -196,17 +196,17 @@ class GroupPlacer:
                 choice = self.try_node(state)
                 if choice is not None:
                     return choice
-        penalised = [
+        penalized = [
             state.index
             for state in map(self._cluster.get, sorted(penalties))
             if state is not None and not self._filtered.reason(state.index)
         ]
-        self._penalised = frozenset(penalised)
-        for index in penalised:
+        self._penalized = frozenset(penalized)
+        for index in penalized:
             self._refresh(index)
         choice = self._select_best()
-        self._penalised = frozenset()
-        for index in penalised:
+        self._penalized = frozenset()
+        for index in penalized:
             self._refresh(index)
         return choice
 
@@ -316,9 +316,9 @@ class GroupPlacer:
             return None
         state.forget_ports()
         parts = self._parts(state)
-        if self._wanted.lane is not None:
+        if self._requirements.lane is not None:
             # The choice of evictions must not depend on which server is planning.
-            parts[BINPACK] = self._wanted.score(state)
+            parts[BINPACK] = self._requirements.score(state)
         return parts
 
     def take(self, state: NodeState, scores: list[NodeScoreMeta]) -> Choice | None:
@@ -458,9 +458,9 @@ class GroupPlacer:
 
     def _score(self, state: NodeState) -> float:
         """Return the average of the score components from `_parts`, which are cached for `_metrics`."""
-        if self._packing_only and not self._penalised:
+        if self._packing_only and not self._penalized:
             allocatable, colocated = state.have, state.groups.get(self._group.name, 0)
-            if not allocatable.devices and self._wanted.lane is None:
+            if not allocatable.devices and self._requirements.lane is None:
                 # The common case. Nodes with the same size and usage share a score and its components.
                 use = (
                     allocatable.cpu,
@@ -489,7 +489,7 @@ class GroupPlacer:
                 state.groups.get(self._group.name, 0), self._group.count
             ),
             NODE_AFFINITY: self._affinity.get(index, 0.0),
-            RESCHEDULE_PENALTY: -1.0 if index in self._penalised else 0.0,
+            RESCHEDULE_PENALTY: -1.0 if index in self._penalized else 0.0,
         }
         if self.ask.prefers_devices:
             parts[DEVICES] = self.ask.device_affinity(state)
@@ -513,15 +513,15 @@ class GroupPlacer:
                     norm_score=-negative,
                 )
             scores.append(reported)
-        refused = (self._filtered.changes, self._excluded.changes, self._exhausted.changes)
-        if self._metric is None or self._metric[0] != refused:
+        rejected = (self._filtered.changes, self._excluded.changes, self._exhausted.changes)
+        if self._metric is None or self._metric[0] != rejected:
             metric = self._metric_of(
                 len(self._cluster.view.rows),
                 [self._filtered, self._excluded],
                 self._exhausted,
                 None,
             )
-            self._metric = (refused, metric)
+            self._metric = (rejected, metric)
         return msgspec.structs.replace(self._metric[1], score_meta_data=scores or None)
 
     def _metric_of(
@@ -534,12 +534,12 @@ class GroupPlacer:
         dimensions = summed([exhausted.by_reason])
         return AllocationMetric(
             nodes_evaluated=evaluated,
-            nodes_filtered=sum(refused.count for refused in filtered),
+            nodes_filtered=sum(rejection.count for rejection in filtered),
             nodes_in_pool=self._cluster.view.in_pool,
             node_pool=self._job.node_pool,
             nodes_available=self._cluster.view.by_datacenter,
-            class_filtered=summed([refused.by_class for refused in filtered]),
-            constraint_filtered=summed([refused.by_reason for refused in filtered]),
+            class_filtered=summed([rejection.by_class for rejection in filtered]),
+            constraint_filtered=summed([rejection.by_reason for rejection in filtered]),
             nodes_exhausted=exhausted.count,
             class_exhausted=summed([exhausted.by_class]),
             dimension_exhausted=dimensions,

@@ -117,14 +117,14 @@ class Able:
         self.filtered = Refusals()
         self.affinity: dict[int, float] = {}
         self.feasible: list[int] = []
-        for place, row in enumerate(view.rows):
+        for position, row in enumerate(view.rows):
             problem = self.feasibility.problem(row.node)
             if problem:
-                self.filtered.add(place, row.node, problem)
+                self.filtered.add(position, row.node, problem)
                 continue
-            self.feasible.append(place)
+            self.feasible.append(position)
             if wanted.affinities:
-                self.affinity[place] = affinity_score(wanted.affinities, row.node)
+                self.affinity[position] = affinity_score(wanted.affinities, row.node)
 
 
 class NodeRanking:
@@ -145,14 +145,14 @@ class NodeRanking:
         rows, shortage_of = view.rows, wanted.ask.shortage
         packing_only = not self.affinity and not wanted.ask.prefers_devices
         scores: list[tuple[int, float]] = []
-        for place in self.feasible:
-            row = rows[place]
+        for position in self.feasible:
+            row = rows[position]
             shortage = shortage_of(row)
             if shortage:
-                self.exhausted.add(place, row.node, shortage)
+                self.exhausted.add(position, row.node, shortage)
             else:
                 scores.append(
-                    (place, self._packing(row) if packing_only else self._score(place, row))
+                    (position, self._packing(row) if packing_only else self._score(position, row))
                 )
         self.order = Order(scores)
 
@@ -161,14 +161,14 @@ class NodeRanking:
         log = self._log
         if self._read == len(log):
             return
-        for place in set(log[self._read :]):
-            if self.filtered.reason(place):
+        for position in set(log[self._read :]):
+            if self.filtered.reason(position):
                 continue
-            row = self._rows[place]
-            if self._exhausted(place, row):
-                self.order.discard(place)
+            row = self._rows[position]
+            if self._exhausted(position, row):
+                self.order.discard(position)
             else:
-                self.order.put(place, self._score(place, row))
+                self.order.put(position, self._score(position, row))
         self._read = len(log)
 
     def lane_has(self, count: int) -> bool:

@@ -39,8 +39,8 @@ from nomadpy.state.engine.changes import Change, ChangeSet
 FEED_LIMIT = 20_000
 """The maximum number of change sets queued between passes. Beyond it, the table reloads the state."""
 _LOG_LIMIT = 50_000
-_VIEWS_KEPT = 32
-_RANKINGS_KEPT = 64
+_MAX_CACHED_VIEWS = 32
+_MAX_CACHED_RANKINGS = 64
 
 
 class NodeRow:
@@ -129,7 +129,7 @@ class NodeView:
 
     def keep(self, key: Hashable, ranking: object) -> None:
         """Cache a ranking, evicting the least recently used."""
-        while len(self._rankings) >= _RANKINGS_KEPT:
+        while len(self._rankings) >= _MAX_CACHED_RANKINGS:
             del self._rankings[next(iter(self._rankings))]
         self._rankings[key] = ranking
 
@@ -139,15 +139,15 @@ class NodeView:
 
     def changed(self, node_id: str, amount: Amount, by: int, *, live: bool) -> None:
         """Record that an amount was added to a node (by=1) or removed (by=-1). live: the allocation is not stopping."""
-        place = self.place.get(node_id)
-        if place is None:
+        position = self.place.get(node_id)
+        if position is None:
             return
         if live and amount.devices:
             self._held = _add_amount(self._held, amount, by)
         if len(self.log) >= _LOG_LIMIT:
             self._rankings.clear()
             self.log.clear()
-        self.log.append(place)
+        self.log.append(position)
 
 
 class NodeTable:
@@ -155,7 +155,7 @@ class NodeTable:
 
     def __init__(self) -> None:
         self._feed: collections.deque[tuple[int, list[Change]]] = collections.deque()
-        self._noted = -1
+        self._seen_index = -1
         self._gap = -1  # the newest change that was not kept
         self._index = -1
         self._snapshot: Snapshot | None = None
@@ -164,10 +164,10 @@ class NodeTable:
         self._proxied: tuple[int, frozenset[int]] = (-2, frozenset())
         self._assumed: list[tuple[Allocation | None, Allocation | None]] = []
         # Assumed allocations, by node ID and allocation ID.
-        self._instead: dict[str, dict[str, Allocation]] = {}
+        self._overrides: dict[str, dict[str, Allocation]] = {}
         # Cache the last lookup, because a plan's allocations often share one resources object.
         self._amount: tuple[AllocatedResources | None, Amount] = (None, Amount())
-        self._sums_do: tuple[AllocatedResources | None, bool] = (None, False)
+        self._individual_cache: tuple[AllocatedResources | None, bool] = (None, False)
 
     def note(self, changes: ChangeSet) -> None:
         """Record one log entry's changes. Every entry must be recorded in order, or a later pass reloads the state."""
@@ -177,7 +177,7 @@ class NodeTable:
             kept = [change for change in changes.changes if change.table in ("allocs", "nodes")]
             if kept:
                 self._feed.append((changes.index, kept))
-        self._noted = changes.index
+        self._seen_index = changes.index
 
     def clear(self) -> None:
         """Clear the table, keeping only the queued changes."""
@@ -191,8 +191,8 @@ class NodeTable:
         index = snapshot.index
         if index < self._index:
             return False
-        noted, gap = self._noted, self._gap
-        rebuild = gap > self._index or (index > self._index and noted < index)
+        seen_index, gap = self._seen_index, self._gap
+        rebuild = gap > self._index or (index > self._index and seen_index < index)
         if rebuild:
             self._rows.clear()
             self._views.clear()
@@ -223,7 +223,7 @@ class NodeTable:
             view = NodeView(
                 [self._row(node) for node in ready.nodes], ready.in_pool, ready.by_datacenter
             )
-            if len(self._views) >= _VIEWS_KEPT:
+            if len(self._views) >= _MAX_CACHED_VIEWS:
                 self._views.clear()
             self._views[key] = view
         return view
@@ -275,8 +275,8 @@ class NodeTable:
                 memory_mb -= amount.memory_mb
                 disk_mb -= amount.disk_mb
                 count -= 1
-        if new and (refused := not_ready(node)):
-            return False, refused
+        if new and (rejection := not_ready(node)):
+            return False, rejection
         shortage = first_shortage(row.have, cpu, memory_mb, disk_mb)
         if not shortage and row.have.max_allocs and count > row.have.max_allocs:
             shortage = "max allocations exceeded"
@@ -284,19 +284,19 @@ class NodeTable:
 
     def alloc(self, node_id: str, alloc_id: str) -> Allocation | None:
         """Return an allocation on a node, including assumed changes."""
-        instead = self._instead.get(node_id)
-        if instead is not None and alloc_id in instead:
-            return instead[alloc_id]
+        overrides = self._overrides.get(node_id)
+        if overrides is not None and alloc_id in overrides:
+            return overrides[alloc_id]
         return self._state.alloc(alloc_id)
 
     def allocs(self, node_id: str) -> list[Allocation]:
         """Return a node's allocations, including terminal ones and assumed changes."""
         present = list(self._state.allocs_by_node(node_id))
-        instead = self._instead.get(node_id)
-        if not instead:
+        overrides = self._overrides.get(node_id)
+        if not overrides:
             return present
-        kept = [alloc for alloc in present if alloc.id not in instead]
-        return [*kept, *instead.values()]
+        kept = [alloc for alloc in present if alloc.id not in overrides]
+        return [*kept, *overrides.values()]
 
     def assume(self, plan: Plan) -> None:
         """Count a plan as if it had been applied, until `forget_assumed`."""
@@ -319,7 +319,7 @@ class NodeTable:
 
     def forget_assumed(self) -> None:
         """Discard all assumed changes."""
-        self._instead.clear()
+        self._overrides.clear()
         for before, after in reversed(self._assumed):
             self._count(after, before)
         self._assumed.clear()
@@ -332,7 +332,7 @@ class NodeTable:
     def _assume(
         self, node_id: str, alloc_id: str, before: Allocation | None, after: Allocation
     ) -> None:
-        self._instead.setdefault(node_id, {})[alloc_id] = after
+        self._overrides.setdefault(node_id, {})[alloc_id] = after
         self._assumed.append((before, after))
         self._count(before, after)
 
@@ -388,10 +388,10 @@ class NodeTable:
         return amount
 
     def _individual(self, alloc: Allocation) -> bool:
-        resources, individual = self._sums_do
+        resources, individual = self._individual_cache
         if resources is None or alloc.allocated_resources is not resources:
             individual = holds_alone(alloc)
-            self._sums_do = (alloc.allocated_resources, individual)
+            self._individual_cache = (alloc.allocated_resources, individual)
         return individual
 
     def _row(self, node: Node) -> NodeRow:

@@ -104,20 +104,20 @@ def preemption_score(net: float) -> float:
 def harm(evicted: Sequence[Candidate], need: Amount, gone: dict[tuple[str, str, str], int]) -> Harm:
     """Return the harm of a set. gone: how many of each group the pass has evicted already."""
     groups: dict[tuple[str, str, str], int] = {}
-    beyond = 0
+    excess = 0
     for candidate in evicted:
         count = groups[candidate.group] = (
             groups.get(candidate.group, gone.get(candidate.group, 0)) + 1
         )
-        beyond += count > candidate.parallel
+        excess += count > candidate.parallel
     surplus = 0.0
-    for freed, wanted in (
+    for freed, requested in (
         (sum(candidate.amount.cpu for candidate in evicted), need.cpu),
         (sum(candidate.amount.memory_mb for candidate in evicted), need.memory_mb),
         (sum(candidate.amount.disk_mb for candidate in evicted), need.disk_mb),
     ):
-        surplus += (freed - wanted) / max(wanted, 1) if wanted else freed / 1e9
-    return Harm(net_priority(evicted), beyond, surplus)
+        surplus += (freed - requested) / max(requested, 1) if requested else freed / 1e9
+    return Harm(net_priority(evicted), excess, surplus)
 
 
 def least_harm(
@@ -235,7 +235,9 @@ def _distance(amount: Amount, need: Amount) -> float:
         (amount.memory_mb, need.memory_mb),
         (amount.disk_mb, need.disk_mb),
     )
-    return math.sqrt(sum(((wanted - freed) / wanted) ** 2 for freed, wanted in parts if wanted))
+    return math.sqrt(
+        sum(((requested - freed) / requested) ** 2 for freed, requested in parts if requested)
+    )
 
 
 def _parallel(alloc: Allocation) -> int:
@@ -268,10 +270,10 @@ class Preemptor:
         self._read = len(self._cluster.log)
         indexes = self._placer.without_room()
         if state is not None:
-            indexes = [place for place in indexes if place == state.index]
+            indexes = [position for position in indexes if position == state.index]
         offers = self._ranked_offers(indexes)
-        for place, offer in offers:
-            choice = self._evict(self._cluster.state(place), offer, offers)
+        for position, offer in offers:
+            choice = self._evict(self._cluster.state(position), offer, offers)
             if choice is not None:
                 return choice
         return None
@@ -284,15 +286,15 @@ class Preemptor:
         """Return these nodes' offers, best first."""
         offers: list[tuple[int, _Offer]] = []
         tried = 0
-        for place in indexes:
-            if place not in self._offers:
+        for position in indexes:
+            if position not in self._offers:
                 if tried >= _TRIED_NODES:
                     continue
-                self._offers[place], dear = self._offer(self._cluster.state(place))
-                tried += dear
-            offer = self._offers[place]
+                self._offers[position], expensive = self._offer(self._cluster.state(position))
+                tried += expensive
+            offer = self._offers[position]
             if offer is not None:
-                offers.append((place, offer))
+                offers.append((position, offer))
         offers.sort(
             key=lambda entry: (
                 harm(entry[1].evicted, entry[1].need, self._evicted_per_group),
@@ -304,8 +306,8 @@ class Preemptor:
 
     def _offer(self, state: NodeState) -> tuple[_Offer | None, bool]:
         """Return what a node would evict, and whether finding that out took many trials."""
-        among = candidates(self._job, state.wanted())
-        if not among:
+        pool = candidates(self._job, state.wanted())
+        if not pool:
             return None, False
         need, one_too_many = self._placer.lacks(state)
 
@@ -319,22 +321,22 @@ class Preemptor:
         def held(taken: Sequence[Candidate]) -> bool:
             return sums(taken) and self._trial(state, taken) is not None
 
-        if not sums(among):
+        if not sums(pool):
             return None, False
-        dear = False
-        victims = least_harm(among, need, sums, self._evicted_per_group)
+        expensive = False
+        victims = least_harm(pool, need, sums, self._evicted_per_group)
         scores = self._trial(state, victims) if victims else None
         if victims is None or scores is None:
             # Something other than totals is in the way: a port, a core, or a device.
-            dear = True
-            victims = least_harm(among, need, held, self._evicted_per_group)
+            expensive = True
+            victims = least_harm(pool, need, held, self._evicted_per_group)
             scores = self._trial(state, victims) if victims else None
         elif len(victims) == 1 and self._trial(state, []) is not None:
-            return None, dear
+            return None, expensive
         if victims is None or scores is None:
-            return None, dear
+            return None, expensive
         reported = {**scores, PREEMPTION: preemption_score(net_priority(victims))}
-        return _Offer(victims, need, reported), dear
+        return _Offer(victims, need, reported), expensive
 
     def _trial(self, state: NodeState, without: Sequence[Candidate]) -> dict[str, float] | None:
         """Score the node without some of its allocations, or return None if the new one does not fit. Has no side effects."""
@@ -358,11 +360,11 @@ class Preemptor:
             )
         reported = [
             NodeScoreMeta(
-                node_id=self._cluster.state(place).node.id,
+                node_id=self._cluster.state(position).node.id,
                 scores=other.scores,
                 norm_score=combine(other.scores),
             )
-            for place, other in offers[:_TOP_SCORES]
+            for position, other in offers[:_TOP_SCORES]
         ]
         choice = self._placer.take(state, reported)
         assert choice is not None, "what was tried holds"

@@ -57,8 +57,8 @@ def balanced_score(cpu: int, memory_mb: int, cpu_total: int, memory_total: int) 
     """
     free_cpu = 1 - cpu / cpu_total if cpu_total > 0 else 0.0
     free_memory = 1 - memory_mb / memory_total if memory_total > 0 else 0.0
-    left = free_cpu + free_memory + _IMBALANCE * abs(free_cpu - free_memory)
-    return max(0.0, 1 - left / (2 + _IMBALANCE))
+    remaining = free_cpu + free_memory + _IMBALANCE * abs(free_cpu - free_memory)
+    return max(0.0, 1 - remaining / (2 + _IMBALANCE))
 
 
 def with_devices(score: float, full: float, pack: PackScore) -> float:

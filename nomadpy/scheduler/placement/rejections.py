@@ -36,7 +36,9 @@ class Refusals:
             if self._base is None
             else [p for p in self._base.places() if p not in self._overrides]
         )
-        return sorted([*inherited, *(place for place, reason in self._overrides.items() if reason)])
+        return sorted(
+            [*inherited, *(position for position, reason in self._overrides.items() if reason)]
+        )
 
     def add(self, place: int, node: Node, reason: str) -> None:
         """Record a rejection, replacing any earlier one for the node."""

@@ -20,7 +20,7 @@ class Order:
 
     def __init__(self, scores: Iterable[tuple[int, float]] = ()) -> None:
         """scores: each node's index and initial score."""
-        self._key_of = {place: (-score, place) for place, score in scores}
+        self._key_of = {position: (-score, position) for position, score in scores}
         self.keys = sorted(self._key_of.values())
 
     def put(self, place: int, score: float) -> None:
@@ -70,6 +70,6 @@ class SpreadOrder:
         scores: list[tuple[int, float]] = []
         for (parts, values), order in self._kinds.items():
             boost = boost_of(values) if order.keys else 0.0
-            for negative, place in order.keys[:count]:
-                scores.append((place, (boost - negative) / (parts + bool(boost))))
+            for negative, position in order.keys[:count]:
+                scores.append((position, (boost - negative) / (parts + bool(boost))))
         return Order(scores)

@@ -305,7 +305,7 @@ class PlanVolumes:
             self._job,
             *{id(a.job): a.job for a in plan.placements if a.job is not None}.values(),
         ]
-        self._concerned = any(
+        self._uses_volumes = any(
             any(host_requests(group))
             for job in jobs
             if job is not None
@@ -316,7 +316,7 @@ class PlanVolumes:
         self, node_id: str, present: Callable[[str], Iterable[Allocation]], wanted: NodePlan
     ) -> str:
         """Return why the plan's changes on one node are not allowed, or "". present: returns a node's allocations."""
-        if not self._concerned or not wanted.placements:
+        if not self._uses_volumes or not wanted.placements:
             return ""
         node = self._snapshot.node(node_id)
         others = [alloc for alloc in present(node_id) if not client_terminal(alloc)]

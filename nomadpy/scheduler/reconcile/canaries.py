@@ -122,9 +122,9 @@ def names(
     occupied = {alloc_index(alloc) for alloc in used}
     preferred = sorted({alloc_index(alloc) for alloc in destructive} - {-1})
     free = [index for index in range(group.count) if index not in occupied]
-    beyond = range(group.count, group.count + number + len(canary_indexes))
+    extra_indexes = range(group.count, group.count + number + len(canary_indexes))
     chosen: list[int] = []
-    for index in (*preferred, *free, *beyond):
+    for index in (*preferred, *free, *extra_indexes):
         if len(chosen) == number:
             break
         if index not in canary_indexes and index not in chosen:

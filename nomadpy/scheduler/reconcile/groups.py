@@ -144,8 +144,8 @@ class GroupReconciler:
             # They join the new deployment, which reevaluates their health.
             in_place += [alloc for alloc in unchanged if not terminal(alloc)]
             unchanged = [alloc for alloc in unchanged if terminal(alloc)]
-        further = reconcile_canaries.missing(job, group, state, canaries, destructive)
-        canarying = canaries.canarying or bool(further)
+        missing_canaries = reconcile_canaries.missing(job, group, state, canaries, destructive)
+        canarying = canaries.canarying or bool(missing_canaries)
         if canarying:
             kept = [alloc for alloc in kept if alloc.id not in canaries.ids]
         slots = places_to_fill(job, group, sets, kept, migrating, downgrade=canarying)
@@ -162,16 +162,16 @@ class GroupReconciler:
             allocs,
             updating=bool(in_place or destructive),
             placing=bool(slots),
-            canarying=bool(further),
+            canarying=bool(missing_canaries),
         )
         if self._rollout.is_held(group):
             active = ready = False
             unchanged, in_place = [*unchanged, *in_place], []
         if not ready:
             slots = [
-                place
-                for place in after_taken(slots, allocs, downgrade=canarying)
-                if self._rollout.may_replace(place)
+                placement
+                for placement in after_taken(slots, allocs, downgrade=canarying)
+                if self._rollout.may_replace(placement)
             ]
         limit -= min(len(slots), limit)
         chosen, postponed = (
@@ -182,13 +182,13 @@ class GroupReconciler:
         result = self._result
         result.in_place += in_place
         result.placements += slots
-        if further and active:
+        if missing_canaries and active:
             used = [*kept, *migrating]
             result.placements += self._further_canaries(
-                further,
+                missing_canaries,
                 canaries,
                 group,
-                reconcile_canaries.names(job, group, further, canaries, destructive, used),
+                reconcile_canaries.names(job, group, missing_canaries, canaries, destructive, used),
             )
         result.destructive += [
             Placement(name=alloc.name, group=group, previous=alloc, replaces=True)
@@ -202,14 +202,14 @@ class GroupReconciler:
             stop=updates["stop"],
             in_place_update=len(in_place),
             destructive_update=len(chosen),
-            canary=further if active else 0,
+            canary=missing_canaries if active else 0,
             disconnect=updates.get("disconnect", 0),
             reschedule_now=len(sets.failed_now),
             reschedule_later=len(sets.failed_later),
         )
         # The deployment does not wait for a failed allocation whose slot is already filled.
         busy = slots or destructive or in_place or migrating or sets.failed_later
-        if busy or further or not self._rollout.is_complete(group):
+        if busy or missing_canaries or not self._rollout.is_complete(group):
             self._complete = False
 
     def _stop_unneeded_canaries(
@@ -300,7 +300,7 @@ class GroupReconciler:
             kept = sorted([*kept, *unpromoted], key=by_name)
             return kept, migrating
         promoted = set() if unpromoted else {alloc.name for alloc in canaries.present}
-        stood_in_for = {
+        replaced = {
             alloc.id for alloc in kept if alloc.name in promoted and alloc.id not in canaries.ids
         }
         moving = {alloc.id for alloc in migrating}
@@ -312,10 +312,10 @@ class GroupReconciler:
                 duplicates.add(alloc.id)
             seen.add(index)
 
-        def worth(alloc: Allocation) -> tuple[bool, bool, bool, bool, bool, int, str]:
+        def keep_priority(alloc: Allocation) -> tuple[bool, bool, bool, bool, bool, int, str]:
             status = alloc.deployment_status
             return (
-                alloc.id not in stood_in_for,
+                alloc.id not in replaced,
                 alloc.client_status not in ("failed", "unknown"),
                 alloc.id not in moving,
                 alloc_index(alloc) < count and alloc.id not in duplicates,
@@ -324,7 +324,9 @@ class GroupReconciler:
                 alloc.id,
             )
 
-        stopped = {alloc.id: alloc for alloc in sorted([*kept, *migrating], key=worth)[:excess]}
+        stopped = {
+            alloc.id: alloc for alloc in sorted([*kept, *migrating], key=keep_priority)[:excess]
+        }
         for alloc in stopped.values():
             self._stop(alloc, NOT_NEEDED)
         updates["stop"] += len(stopped)
@@ -342,7 +344,7 @@ class GroupReconciler:
         if self._job is None or self._job.type != "service":
             return kept
         best: dict[str, Allocation] = {}
-        for alloc in sorted((a for a in kept if not terminal(a)), key=_newness):
+        for alloc in sorted((a for a in kept if not terminal(a)), key=_recency):
             best[alloc.name] = alloc
         stay = [alloc for alloc in kept if terminal(alloc) or best[alloc.name] is alloc]
         for alloc in kept:
@@ -433,7 +435,7 @@ def _replace_exhausted(job: Job, group: TaskGroup, sets: AllocSets) -> None:
     sets.failed_now.extend(given_up.values())
 
 
-def _newness(alloc: Allocation) -> tuple[bool, bool, int, int, str]:
+def _recency(alloc: Allocation) -> tuple[bool, bool, int, int, str]:
     """The sort key for allocations with the same name. The last one is kept."""
     status = alloc.deployment_status
     return (

@@ -73,11 +73,11 @@ def reconcile_nodes(
     allocs = list(allocs)
     work = NodeWork(stops=lost_while_stopping(allocs, snapshot))
     live: dict[tuple[str, str], list[Allocation]] = {}
-    ended: dict[tuple[str, str], Allocation] = {}
+    finished: dict[tuple[str, str], Allocation] = {}
     for alloc in sorted(allocs, key=lambda alloc: (alloc.create_index, alloc.id)):
         key = (alloc.node_id, alloc.task_group)
         if terminal(alloc):
-            ended[key] = alloc
+            finished[key] = alloc
         else:
             live.setdefault(key, []).append(alloc)
     for (node_id, group), present in sorted(live.items()):
@@ -98,7 +98,7 @@ def reconcile_nodes(
                 # `alloc stop` on a node that stays eligible: there is nowhere else to move it.
                 work.places.append(NodePlace(task_group.name, node_id, present_alloc))
                 continue
-            before = ended.get(key)
+            before = finished.get(key)
             if before is not None and _done(before, job):
                 _add(work.ignored, task_group.name)
                 continue
@@ -126,14 +126,14 @@ def _reconcile_alloc(
     feasible: Callable[[Node, str], bool],
 ) -> None:
     """Decide what to do with one live allocation."""
-    wanted = find_group(job, group) if job is not None and not job.stop else None
+    job_group = find_group(job, group) if job is not None and not job.stop else None
     if (
         node is None
         or node.status == "down"
-        or (node.status == "disconnected" and disconnect_rules(wanted).lost_after_ns is None)
+        or (node.status == "disconnected" and disconnect_rules(job_group).lost_after_ns is None)
     ):
         _stop(work, alloc, LOST, client_status="lost")
-    elif job is None or wanted is None or wanted.count <= 0:
+    elif job is None or job_group is None or job_group.count <= 0:
         _stop(work, alloc, NOT_NEEDED)
     elif _is_migrating(alloc):
         _add(work.migrated, group)
@@ -141,7 +141,7 @@ def _reconcile_alloc(
     elif node.status == "disconnected":
         _add(work.ignored, group)
     elif not in_pool(job, node) or not (
-        feasible(node, group) or (same_version(alloc.job, job) and _driver_is_down(node, wanted))
+        feasible(node, group) or (same_version(alloc.job, job) and _driver_is_down(node, job_group))
     ):
         _stop(work, alloc, NOT_NEEDED)
     elif alloc.job is None or same_version(alloc.job, job):

@@ -20,7 +20,7 @@ from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.scheduling.plan import AllocStop
 
 # A replacement that is due within this window is placed now instead of by another evaluation.
-_NEARLY_NOW_NS = 1_000_000_000
+_IMMEDIATE_WINDOW_NS = 1_000_000_000
 # Failed allocations that are due within this of each other share one follow-up evaluation.
 _FOLLOW_UP_WINDOW_NS = 5_000_000_000
 # These job types have no policy of their own, so they use the service or batch defaults.
@@ -51,7 +51,10 @@ def next_attempt(
     reschedule = next_reschedule(alloc, policy)
     if not reschedule.eligible:
         return None
-    if alloc.followup_eval_id == evaluation_id or reschedule.when_ns - now_ns <= _NEARLY_NOW_NS:
+    if (
+        alloc.followup_eval_id == evaluation_id
+        or reschedule.when_ns - now_ns <= _IMMEDIATE_WINDOW_NS
+    ):
         return 0
     return reschedule.when_ns
 

@@ -85,10 +85,10 @@ def after_taken(
         )
     }
     return [
-        msgspec.structs.replace(place, previous=displaced[place.name], downgrade=downgrade)
-        if place.previous is None and place.name in displaced
-        else place
-        for place in places
+        msgspec.structs.replace(placement, previous=displaced[placement.name], downgrade=downgrade)
+        if placement.previous is None and placement.name in displaced
+        else placement
+        for placement in places
     ]
 
 

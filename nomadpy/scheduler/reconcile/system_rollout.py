@@ -128,8 +128,8 @@ class Rollout:
             and self.deployment is not None
             and alloc.deployment_id == self.deployment.id
         ]
-        unsure = [alloc for alloc in deployed if not _healthy(alloc)]
-        if placing or failed or in_place or destructive or unsure:
+        pending = [alloc for alloc in deployed if not _healthy(alloc)]
+        if placing or failed or in_place or destructive or pending:
             self._complete = False
         if self.deployment is None:
             return destructive[: update.max_parallel], False
@@ -143,7 +143,7 @@ class Rollout:
             placed = frozenset(state.placed_canaries or ())
             live_canaries = sum(alloc.id in placed for alloc in self._live)
             return destructive[: max(0, state.desired_canaries - live_canaries - placing)], True
-        return destructive[: max(0, update.max_parallel - len(unsure))], False
+        return destructive[: max(0, update.max_parallel - len(pending))], False
 
     def conclude(self, *, failed: bool) -> None:
         """Finish the deployment if no work remains. `failed` means that some node lacks capacity."""

@@ -15,7 +15,7 @@ import msgspec
 from nomadpy.scheduler.scaling.policy import Check, Policy
 from nomadpy.scheduler.scaling.strategies import Measurement
 
-_STAYS_LOW = "waiting to see if the load stays low"
+_STABILIZING_MESSAGE = "waiting to see if the load stays low"
 
 
 class Bounds(msgspec.Struct, frozen=True):
@@ -80,7 +80,7 @@ class Verdict(msgspec.Struct, frozen=True, kw_only=True):
     deciding: str = ""
 
 
-class _Advised(msgspec.Struct, frozen=True):
+class _CheckAdvice(msgspec.Struct, frozen=True):
     """A check's recommendation. `count` is -1 if it has none."""
 
     count: int
@@ -120,31 +120,31 @@ def decide(
         reason = f"the policy allows {bounds.min} to {bounds.max}"
         return Verdict(count=allowed, wanted=allowed, why=reason), seen
     followed = _highest(results, count)
-    wanted, reason = bounds.within(followed.count), followed.why
-    if wanted != followed.count:
-        bound = "maximum" if followed.count > wanted else "minimum"
-        reason += f"; {wanted} is the {bound}"
-    if count and not wanted and (use.connections or use.waiting):
-        wanted, reason = 1, "connections are open"
+    desired, reason = bounds.within(followed.count), followed.why
+    if desired != followed.count:
+        bound = "maximum" if followed.count > desired else "minimum"
+        reason += f"; {desired} is the {bound}"
+    if count and not desired and (use.connections or use.waiting):
+        desired, reason = 1, "connections are open"
     failed = [result for result in results if result.error]
-    unsure = any(r.check.on_error != "ignore" for r in failed) or not _measured(results)
-    if unsure:
+    incomplete = any(r.check.on_error != "ignore" for r in failed) or not _measured(results)
+    if incomplete:
         # A check that has no value might have wanted a higher count.
-        wanted = max(wanted, count)
-    seen = _remember(seen, policy, now_ns, wanted)
-    steady = Verdict(count=count, wanted=wanted, why=reason, deciding=followed.check)
+        desired = max(desired, count)
+    seen = _remember(seen, policy, now_ns, desired)
+    steady = Verdict(count=count, wanted=desired, why=reason, deciding=followed.check)
     if stops := next((r for r in failed if r.check.on_error == "fail"), None):
         return _held(steady, f'check "{stops.check.name}" failed, and its on_error is "fail"'), seen
-    if wanted == count:
-        if not unsure or not count:
+    if desired == count:
+        if not incomplete or not count:
             return steady, seen
-        lacks = f'check "{failed[0].check.name}" failed' if failed else "a check has no value yet"
-        return _held(steady, f"{lacks}, so the group is not scaled down"), seen
+        problem = f'check "{failed[0].check.name}" failed' if failed else "a check has no value yet"
+        return _held(steady, f"{problem}, so the group is not scaled down"), seen
     free_ns = _free_ns(policy, last)
     if now_ns < free_ns:
         return _held(steady, "cooling down", free_ns), seen
-    if wanted > count:
-        return msgspec.structs.replace(steady, count=wanted), seen
+    if desired > count:
+        return msgspec.structs.replace(steady, count=desired), seen
     return _scale_in(policy, steady, seen, now_ns), seen
 
 
@@ -153,11 +153,11 @@ def _scale_in(policy: Policy, steady: Verdict, seen: Seen, now_ns: int) -> Verdi
     full_ns = seen.since_ns + window_ns
     # Allow for jitter in evaluation times.
     if now_ns < full_ns - policy.interval_ns // 2:
-        return _held(steady, _STAYS_LOW, full_ns)
+        return _held(steady, _STABILIZING_MESSAGE, full_ns)
     highest = max(count for _, count in seen.wanted)
     if highest >= steady.count:
         latest_ns = max(at_ns for at_ns, count in seen.wanted if count >= steady.count)
-        return _held(steady, _STAYS_LOW, latest_ns + window_ns)
+        return _held(steady, _STABILIZING_MESSAGE, latest_ns + window_ns)
     reason = steady.why
     if highest > steady.wanted:
         reason += f"; the desired count peaked at {highest} during the cooldown"
@@ -183,25 +183,25 @@ def _measured(results: Sequence[Result]) -> bool:
     return all(r.found is not None and r.found.points for r in results if not r.error)
 
 
-def _highest(results: Sequence[Result], count: int) -> _Advised:
+def _highest(results: Sequence[Result], count: int) -> _CheckAdvice:
     """Return the recommendation with the highest count."""
-    groups: dict[str, list[_Advised]] = {}
+    groups: dict[str, list[_CheckAdvice]] = {}
     for number, result in enumerate(results):
         if result.error or result.found is None:
             continue
         advice = result.check.strategy.advise(result.found, count)
         advised = -1 if advice.count is None else advice.count
         name = result.check.group or f"\0{number}"
-        groups.setdefault(name, []).append(_Advised(advised, advice.why, result.check.name))
-    best = _Advised(-1, "no check has reported a value", "")
+        groups.setdefault(name, []).append(_CheckAdvice(advised, advice.why, result.check.name))
+    best = _CheckAdvice(-1, "no check has reported a value", "")
     for rows in groups.values():
         # Checks in a group are alternatives. If none has a recommendation, the group recommends the current count.
         highest = max(rows, key=lambda row: row.count)
         if highest.count < 0:
-            highest = _Advised(count, highest.why, highest.check)
+            highest = _CheckAdvice(count, highest.why, highest.check)
         if highest.count > best.count:
             best = highest
-    return best if best.count >= 0 else _Advised(count, best.why, "")
+    return best if best.count >= 0 else _CheckAdvice(count, best.why, "")
 
 
 def _remember(seen: Seen, policy: Policy, now_ns: int, wanted: int) -> Seen:

@@ -187,9 +187,9 @@ def _check(
 
 def unknown_settings(body: Mapping[str, Any], known: Collection[str], where: str) -> list[str]:
     """Return a message for each unknown setting in a block."""
-    place = f"{where}: " if where else ""
+    location = f"{where}: " if where else ""
     return [
-        f'{place}unknown setting "{name}". {did_you_mean(name, sorted(known))}'.rstrip()
+        f'{location}unknown setting "{name}". {did_you_mean(name, sorted(known))}'.rstrip()
         for name in body
         if name not in known and name != "schedule"
     ]

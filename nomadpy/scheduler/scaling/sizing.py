@@ -141,9 +141,11 @@ def recommend(
         return None
     used = max(mean(usage) if p is None else percentile(usage, p) for p in sizing.percents)
     value = min(max(math.ceil(max(used * HEADROOM, floor)), sizing.least), sizing.most)
-    if value == sizing.current or (not starved and _suffices(sizing.current, value, sizing)):
+    if value == sizing.current or (
+        not starved and _is_within_tolerance(sizing.current, value, sizing)
+    ):
         return None
-    if present is not None and _suffices(present.value, value, sizing):
+    if present is not None and _is_within_tolerance(present.value, value, sizing):
         return present
     if (
         present is None
@@ -154,7 +156,7 @@ def recommend(
     return _recommendation(sizing, usage, value, after_oom=floor > used * HEADROOM)
 
 
-def _suffices(amount: int, value: int, sizing: Sizing) -> bool:
+def _is_within_tolerance(amount: int, value: int, sizing: Sizing) -> bool:
     return abs(value - amount) <= TOLERANCE * amount and sizing.least <= amount <= sizing.most
 
 

@@ -13,7 +13,7 @@ from typing import Any
 
 import msgspec
 
-_MOST = 1e9
+_MAX_COUNT = 1e9
 _ROUNDING = 1e-9
 """The floating-point tolerance when rounding up a count times a factor such as 0.1."""
 
@@ -165,11 +165,11 @@ class PassThrough(Strategy, frozen=True, kw_only=True, tag="pass-through"):
     def wanted(self, found: Measurement, count: int) -> Advice:  # noqa: ARG002
         """See Strategy."""
         value = found.points[-1]
-        return Advice(int(max(-_MOST, min(value, _MOST))), f"measured {_number(value)}")
+        return Advice(int(max(-_MAX_COUNT, min(value, _MAX_COUNT))), f"measured {_number(value)}")
 
 
 def _up(value: float) -> int:
-    return math.ceil(max(-_MOST, min(value, _MOST)) - _ROUNDING)
+    return math.ceil(max(-_MAX_COUNT, min(value, _MAX_COUNT)) - _ROUNDING)
 
 
 def _number(value: float) -> str:

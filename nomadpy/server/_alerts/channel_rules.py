@@ -21,7 +21,7 @@ _APPRISE_HOSTS = ("hooks.slack.com", "discord.com", "discordapp.com", "chat.goog
 # Other services and options can read files, run programs or use sockets on the server.
 _TEAM_SCHEMES = "discord gchat gotify gotifys http https json jsons mailto mailtos mmost mmosts ntfy ntfys opsgenie pagerduty pover slack tgram workflows".split()
 _TEAM_OPTIONS = "auth bcc cc channel format from key mode name pass priority region smtp tags thread to token topic user verify".split()
-_EVERYWHERE = ("0.0.0.0/0", "::/0")
+_ALL_NETWORKS = ("0.0.0.0/0", "::/0")
 
 
 def classify(spec: AlertChannelSpec, *, restricted: bool) -> tuple[str, str]:
@@ -92,7 +92,7 @@ def _egress(state: Snapshot, name: str) -> Iterator[str]:
     ):
         return
     if not len(state.rows(JOB_POLICIES)):
-        yield from _EVERYWHERE
+        yield from _ALL_NETWORKS
         return
     for job in state.jobs(name):
         modes = [
@@ -100,4 +100,4 @@ def _egress(state: Snapshot, name: str) -> Iterator[str]:
         ]
         if any(mode != "none" for mode in modes):
             egress = job.network_policy.egress if job.network_policy else None
-            yield from _EVERYWHERE if egress is None else egress.allow or ()
+            yield from _ALL_NETWORKS if egress is None else egress.allow or ()

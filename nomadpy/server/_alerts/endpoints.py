@@ -102,10 +102,10 @@ class AlertEndpoints:
                     channel, Delivery(action="validate", url=spec.url)
                 ):
                     raise InvalidRequestError(error)
-        answer = await commit(
+        response = await commit(
             self._core, AlertChannelSet(key=channel.key, channel=channel), request.options
         )
-        return written(_without_url(channel), answer.index)
+        return written(_without_url(channel), response.index)
 
     async def send_test(self, _: CallContext, request: calls.Write) -> Answer:
         """Send a message now, and report whether it was accepted."""
@@ -163,12 +163,12 @@ class AlertEndpoints:
             comment=spec.comment,
             end_time=self._core.clock.now_ns() + spec.duration,
         )
-        answer = await commit(
+        response = await commit(
             self._core,
             AlertSilenceSet(key=(namespace, silence.id), silence=silence),
             request.options,
         )
-        return written(silence, answer.index)
+        return written(silence, response.index)
 
     async def delete_silence(self, _: CallContext, request: calls.Write) -> Answer:
         """End a silence."""
@@ -183,16 +183,16 @@ class AlertEndpoints:
         table: TableSpec[Any, Any],
         show: Callable[[list[Any]], Sequence[object]],
     ) -> Answer:
-        permissions, wanted = context.principal.rights, namespace_of(request)
+        permissions, requested = context.principal.rights, namespace_of(request)
 
         def is_visible(row: Any) -> bool:
             namespace = "" if row.namespace == ALL_NAMESPACES else row.namespace
             needed = "namespace:read-job" if namespace else "operator:read"
             if table is ALERTS:
                 needed = capability_for(row.kind, namespace)
-            return (not namespace or wanted in (ALL_NAMESPACES, namespace)) and permissions.allows(
-                needed, namespace
-            )
+            return (
+                not namespace or requested in (ALL_NAMESPACES, namespace)
+            ) and permissions.allows(needed, namespace)
 
         def read(snapshot: Snapshot) -> Found:
             self._require_format()

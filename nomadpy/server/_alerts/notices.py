@@ -34,29 +34,31 @@ def notice_changes(state: Snapshot, now_ns: int) -> Changes:
     for channel in values(state.rows(ALERT_CHANNELS)):
         if channel.type != "heartbeat":
             notices = select(state.rows(ALERT_NOTICES), "channel", channel.key)
-            yield from _of_channel(channel, by_scope.get(channel.namespace, ()), notices, now_ns)
+            yield from _channel_notices(
+                channel, by_scope.get(channel.namespace, ()), notices, now_ns
+            )
 
 
-def _of_channel(
+def _channel_notices(
     channel: StoredChannel, alerts: Sequence[Alert], notices: Sequence[Notice], now_ns: int
 ) -> Changes:
     incidents: dict[str, list[Alert]] = {}
     for alert in alerts:
-        if alert.kind not in channel.hidden_kinds and not _is_about(alert, channel):
+        if alert.kind not in channel.hidden_kinds and not _concerns_channel(alert, channel):
             # Alertmanager does its own grouping.
             incidents.setdefault(
                 alert.id if channel.type == "alertmanager" else alert.incident, []
             ).append(alert)
     known = {notice.incident: notice for notice in notices}
     for incident, members in incidents.items():
-        audible, previous = _audible(members, channel), known.get(incident)
-        if audible and _is_news(audible, previous, now_ns):
+        unsilenced, previous = _unsilenced(members, channel), known.get(incident)
+        if unsilenced and _has_changes(unsilenced, previous, now_ns):
             notice = Notice(
                 channel=channel.key,
                 incident=incident,
-                alerts=tuple(audible[:MAX_DESCRIBED]),
-                alert_ids=tuple(alert.id for alert in audible),
-                severity=audible[0].severity,
+                alerts=tuple(unsilenced[:MAX_DESCRIBED]),
+                alert_ids=tuple(alert.id for alert in unsilenced),
+                severity=unsilenced[0].severity,
                 time=now_ns,
                 revision=previous.revision + 1 if previous else 1,
             )
@@ -66,13 +68,13 @@ def _of_channel(
         if notice.incident in incidents or notice.end_time:
             continue
         # A problem that moved to an incident of its own is not resolved.
-        if ended := tuple(alert for alert in notice.alerts if alert.id not in current):
+        if finished := tuple(alert for alert in notice.alerts if alert.id not in current):
             ids = tuple(key for key in notice.alert_ids if key not in current)
             yield (
                 notice.key,
                 replace(
                     notice,
-                    alerts=ended,
+                    alerts=finished,
                     alert_ids=ids,
                     end_time=now_ns,
                     revision=notice.revision + 1,
@@ -83,14 +85,14 @@ def _of_channel(
         yield notice.key, None
 
 
-def _is_about(alert: Alert, channel: StoredChannel) -> bool:
+def _concerns_channel(alert: Alert, channel: StoredChannel) -> bool:
     return (alert.namespace or ALL_NAMESPACES, alert.subject) == (
         channel.namespace,
         f"channel/{channel.name}",
     )
 
 
-def _audible(members: Sequence[Alert], channel: StoredChannel) -> list[Alert]:
+def _unsilenced(members: Sequence[Alert], channel: StoredChannel) -> list[Alert]:
     hosts = [alert for alert in members if alert.kind in LOST_HOST]
     if hosts and all(alert.silenced_until for alert in hosts):
         return []
@@ -102,7 +104,7 @@ def _audible(members: Sequence[Alert], channel: StoredChannel) -> list[Alert]:
     ]
 
 
-def _is_news(alerts: Sequence[Alert], previous: Notice | None, now_ns: int) -> bool:
+def _has_changes(alerts: Sequence[Alert], previous: Notice | None, now_ns: int) -> bool:
     if (
         previous is None
         or previous.end_time

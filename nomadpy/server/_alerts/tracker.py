@@ -29,7 +29,7 @@ _CONSEQUENCES = (
 )
 
 
-class _Sighting(NamedTuple):
+class _Observation(NamedTuple):
     first_ns: int
     last_ns: int
     total_ns: int
@@ -39,8 +39,8 @@ class Tracker:
     """Remembers what is not worth storing. After an election, a problem that was not an alert yet starts its wait again."""
 
     def __init__(self) -> None:
-        self._sightings: dict[str, _Sighting] = {}
-        self._endings: dict[str, tuple[int, int]] = {}
+        self._observations: dict[str, _Observation] = {}
+        self._resolutions: dict[str, tuple[int, int]] = {}
         """How often each alert has ended, and when it last did."""
         self._orphaned_ns: dict[str, int] = {}
         self._previous_ns = 0
@@ -74,30 +74,30 @@ class Tracker:
     def _observe(self, present: Iterable[str], stored: Mapping[str, Alert], now_ns: int) -> None:
         """Add up how long each problem has been present, so that an intermittent one is reported too."""
         for alert_id in present:
-            first_ns, last_ns, total_ns = self._sightings.get(alert_id, (now_ns, now_ns, 0))
+            first_ns, last_ns, total_ns = self._observations.get(alert_id, (now_ns, now_ns, 0))
             if last_ns == self._previous_ns:
                 total_ns += max(0, now_ns - last_ns)
-            self._sightings[alert_id] = _Sighting(first_ns, now_ns, total_ns)
+            self._observations[alert_id] = _Observation(first_ns, now_ns, total_ns)
         self._previous_ns = now_ns
-        self._sightings = {
+        self._observations = {
             key: seen
-            for key, seen in self._sightings.items()
+            for key, seen in self._observations.items()
             if key not in stored and now_ns - seen.last_ns < MINUTE
         }
-        self._endings = {
+        self._resolutions = {
             key: (count, ended_ns)
-            for key, (count, ended_ns) in self._endings.items()
+            for key, (count, ended_ns) in self._resolutions.items()
             if now_ns - ended_ns < HOUR or key in stored
         }
 
     def _has_ended(self, alert: Alert, now_ns: int) -> bool:
-        count, _ = self._endings.get(alert.id, (0, 0))
+        count, _ = self._resolutions.get(alert.id, (0, 0))
         if (
             not alert.clear_time
             or now_ns - alert.clear_time < CLEAR_NS[min(count, len(CLEAR_NS) - 1)]
         ):
             return False
-        self._endings[alert.id] = (count + 1, now_ns)
+        self._resolutions[alert.id] = (count + 1, now_ns)
         return True
 
     def _raise_new(
@@ -114,7 +114,7 @@ class Tracker:
         ):
             alert = replace(
                 problem.alert,
-                start_time=self._sightings[problem.alert.id].first_ns,
+                start_time=self._observations[problem.alert.id].first_ns,
                 modify_time=now_ns,
             )
             host = next(
@@ -123,7 +123,7 @@ class Tracker:
             if host:
                 alert = replace(alert, incident=host.incident)
                 # Consequences skip their own wait, to be in the host's message.
-                is_due = self._is_due(problem) or host.id in self._sightings
+                is_due = self._is_due(problem) or host.id in self._observations
             else:
                 # A host that is about to be reported may explain this problem.
                 may_follow = (
@@ -139,7 +139,7 @@ class Tracker:
                 is_losing_host |= not is_due
 
     def _is_due(self, problem: Problem) -> bool:
-        return self._sightings[problem.alert.id].total_ns >= problem.wait_s * SECOND
+        return self._observations[problem.alert.id].total_ns >= problem.wait_s * SECOND
 
     def _detach_survivors(
         self, alerts: dict[str, Alert], problems: Mapping[str, Problem], now_ns: int

@@ -39,12 +39,12 @@ class Register(Protocol):
 def registration(services: Services) -> Register:
     """Return a function that registers handlers that respond with 400 when ACLs are disabled."""
 
-    async def refuse(_context: CallContext, _request: msgspec.Struct) -> msgspec.Struct:
+    async def reject(_context: CallContext, _request: msgspec.Struct) -> msgspec.Struct:
         raise InvalidRequestError("ACL support disabled")
 
     def register(method: Method[Q, R], handler: Handler[Q, R]) -> None:
         enabled = services.core.settings.acl_enabled
-        services.router.register(method, handler if enabled else refuse)  # type: ignore[arg-type]
+        services.router.register(method, handler if enabled else reject)  # type: ignore[arg-type]
 
     return register
 

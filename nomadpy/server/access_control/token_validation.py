@@ -136,17 +136,17 @@ def _expiry_errors(
         problems.append(f"token expiration TTL '{format_duration(ttl)}' should not be negative")
     if not expires_ns:
         return problems
-    life = expires_ns - created_ns
+    lifetime_ns = expires_ns - created_ns
     min_ttl_ns, max_ttl_ns = (
         int(s * 1e9) for s in (settings.token_min_ttl_s, settings.token_max_ttl_s)
     )
-    if life < 0:
+    if lifetime_ns < 0:
         problems.append("expiration time cannot be before create time")
-    if not min_ttl_ns <= life <= max_ttl_ns:
-        bound = f"more than {format_duration(max_ttl_ns)}" if life > max_ttl_ns else None
+    if not min_ttl_ns <= lifetime_ns <= max_ttl_ns:
+        bound = f"more than {format_duration(max_ttl_ns)}" if lifetime_ns > max_ttl_ns else None
         bound = bound or f"less than {format_duration(min_ttl_ns)}"
         problems.append(
-            f"expiration time cannot be {bound} in the future (was {format_duration(life)})"
+            f"expiration time cannot be {bound} in the future (was {format_duration(lifetime_ns)})"
         )
     return problems
 

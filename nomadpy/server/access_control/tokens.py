@@ -57,7 +57,7 @@ NEW_CLUSTER_S = 5.0
 RESET_FILE = "acl-bootstrap-reset"
 
 _UUID = re.compile(r"[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}")
-_Made = TypeVar("_Made", Token, OneTimeToken)
+_TokenT = TypeVar("_TokenT", Token, OneTimeToken)
 
 
 class Tokens:
@@ -173,14 +173,14 @@ class Tokens:
         """Create a token, or update the one with this accessor. A new client token can supply its
         own IDs.
         """
-        core, wanted = self._core, request.wanted
-        accessor_id, secret_id = wanted.accessor_id, wanted.secret_id
+        core, requested = self._core, request.wanted
+        accessor_id, secret_id = requested.accessor_id, requested.secret_id
         if not accessor_id:
             accessor_id, secret_id = core.entropy.uuid(), core.entropy.uuid()
         elif core.snapshot().acl_token(accessor_id) is None:
-            _check_uploaded(wanted)
+            _check_uploaded(requested)
         token = stored_token(
-            wanted,
+            requested,
             core.snapshot(),
             core.settings,
             accessor_id=accessor_id,
@@ -244,7 +244,7 @@ class Tokens:
         return written(shown_token(snapshot, token), index)
 
 
-def _created_at(tokens: Iterable[_Made], index: int) -> _Made:
+def _created_at(tokens: Iterable[_TokenT], index: int) -> _TokenT:
     """Return the token that an entry created. Raises NotFoundError if it has been deleted."""
     created = next((token for token in tokens if token.create_index == index), None)
     if created is None:

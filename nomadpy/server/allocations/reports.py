@@ -29,7 +29,7 @@ from nomadpy.state.engine.snapshot import Snapshot
 
 ENTRY_BYTES = 96 << 10
 """A larger report gets its own entry, so that its failure cannot affect others."""
-_ENDLESS = ("service", "system")
+_LONG_RUNNING_TYPES = ("service", "system")
 
 
 class _Report(msgspec.Struct, frozen=True):
@@ -121,7 +121,9 @@ def evaluations_after(
         job = snapshot.job(*key)
         if job is None or key in evaluations:
             continue
-        unexpected_statuses = ("failed", "complete") if job.type in _ENDLESS else ("failed",)
+        unexpected_statuses = (
+            ("failed", "complete") if job.type in _LONG_RUNNING_TYPES else ("failed",)
+        )
         failed = update.client_status in unexpected_statuses and alloc.desired_status == "run"
         if failed or alloc.client_status == "unknown":
             trigger = "alloc-failure" if failed else "reconnect"

@@ -69,7 +69,7 @@ GroupKey = tuple[str, str, str]
 """Namespace, job and group."""
 
 
-class _Watched(msgspec.Struct):
+class _TrackedGroup(msgspec.Struct):
     """A group with a scaling policy. `due_s` is its next evaluation; `again` requests one right
     after the current one.
 
@@ -109,7 +109,7 @@ class Autoscaler(Duty):
         self._sources = sources
         self._settings = settings
         self._drivers = drivers(settings)
-        self._groups: dict[GroupKey, _Watched] = {}
+        self._groups: dict[GroupKey, _TrackedGroup] = {}
         self._restored: Sequence[JobKey] = ()
         self._heap: list[tuple[float, GroupKey]] = []
         self._changed = asyncio.Event()
@@ -208,20 +208,20 @@ class Autoscaler(Duty):
             if known is not None and (known.policy, known.problems) == (policy, problems):
                 known.services = services
                 continue
-            watched = self._groups[key] = _Watched(policy, problems, services)
+            watched = self._groups[key] = _TrackedGroup(policy, problems, services)
             # Spread evaluations over the interval so that policies created together do not query all nodes at
             # once.
             share = 0.0 if problems else zlib.crc32("/".join(key).encode()) % 1000 / 1000
             self._plan(key, watched, share * policy.interval_ns / SECOND)
 
-    def _plan(self, key: GroupKey, watched: _Watched, wait_s: float) -> None:
+    def _plan(self, key: GroupKey, watched: _TrackedGroup, wait_s: float) -> None:
         watched.due_s = self._core.clock.monotonic() + wait_s
         heapq.heappush(self._heap, (watched.due_s, key))
         self._changed.set()
 
     # -- one evaluation -----------------------------------------------------------------------------------
 
-    async def _evaluate(self, key: GroupKey, watched: _Watched) -> None:
+    async def _evaluate(self, key: GroupKey, watched: _TrackedGroup) -> None:
         wait_s = watched.policy.interval_ns / SECOND
         try:
             if not await self._evaluated(key, watched):
@@ -238,7 +238,7 @@ class Autoscaler(Duty):
             watched.again = False
 
     @counted
-    async def _evaluated(self, key: GroupKey, watched: _Watched) -> bool:
+    async def _evaluated(self, key: GroupKey, watched: _TrackedGroup) -> bool:
         """Return False when connections wait for a change that could not be made."""
         snapshot = self._core.snapshot()
         job = snapshot.job(key[0], key[1])
@@ -349,7 +349,7 @@ class Autoscaler(Duty):
 
     def _show(
         self,
-        watched: _Watched,
+        watched: _TrackedGroup,
         group: TaskGroup,
         verdict: Verdict,
         results: Sequence[Result] = (),
@@ -377,7 +377,7 @@ class Autoscaler(Duty):
         )
 
     async def _report_failures(
-        self, watched: _Watched, job: Job, group: TaskGroup, results: Sequence[Result]
+        self, watched: _TrackedGroup, job: Job, group: TaskGroup, results: Sequence[Result]
     ) -> None:
         """Record one event for each source that starts failing, and no more until it recovers."""
         if self._core.clock.monotonic() - self._since_s < SETTLE_S:

@@ -49,7 +49,7 @@ class NodeScaler(Duty):
         self._long_work = long_work
         self._unneeded: dict[str, Unneeded] = {}
         # Each decision must see those of the other pools: they may serve the same jobs.
-        self._deciding = asyncio.Lock()
+        self._decision_lock = asyncio.Lock()
 
     def stop(self) -> None:
         """Discard observations. The next leader must determine for itself that a node is unneeded."""
@@ -84,10 +84,10 @@ class NodeScaler(Duty):
     @counted
     async def _round(self, rules: PoolRules) -> float:
         """Take one step; return how many seconds its decision took."""
-        async with self._deciding:
-            began_s = self._core.clock.monotonic()
+        async with self._decision_lock:
+            started_s = self._core.clock.monotonic()
             step = await self._decide(rules)
-            took_s = self._core.clock.monotonic() - began_s
+            took_s = self._core.clock.monotonic() - started_s
             await self._write(step)
         if step is not None and step.action in ("add", "remove"):
             variables = _variables(step, rules) | {"NOMADPY_REGION": self._core.settings.region}
@@ -126,8 +126,8 @@ class NodeScaler(Duty):
             )
         )
         event = step.scaling.events[0]
-        say = log.warning if event.error else log.info
-        say("scaling node pool", pool=step.scaling.pool, step=event.message)
+        log_event = log.warning if event.error else log.info
+        log_event("scaling node pool", pool=step.scaling.pool, step=event.message)
 
     def _drain(self, step: Step, node: Node) -> NodeDrain:
         core, details, removal = self._core, step.scaling.events[0], step.scaling.removal

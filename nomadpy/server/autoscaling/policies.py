@@ -43,7 +43,7 @@ class Scaling:
 
         listed: set[str] = set()
 
-        def wanted(row: OwnedPolicy) -> bool:
+        def matches(row: OwnedPolicy) -> bool:
             job, policy = row
             return (
                 job_id in ("", job.id)
@@ -58,7 +58,7 @@ class Scaling:
             return encode(_stub(row.shown()))
 
         def read(_: Snapshot) -> Listing[OwnedPolicy]:
-            rows = self._index.by_prefix(request.options.prefix).where(wanted)
+            rows = self._index.by_prefix(request.options.prefix).where(matches)
             return Listing(rows, request.options, token=lambda row: row.policy.id, row=stub)
 
         await self._index.prepare()

@@ -67,13 +67,13 @@ class Recommendations:
             )
         visible = visible_to(context, request.options)
 
-        def wanted(row: Recommendation) -> bool:
+        def matches(row: Recommendation) -> bool:
             return job in ("", row.job_id) and group in ("", row.group) and task in ("", row.task)
 
         def read(snapshot: Snapshot) -> Listing[Recommendation]:
             rows = visible.filter(prefixed(snapshot.rows(RECOMMENDATIONS), request.options.prefix))
             return Listing(
-                rows.where(wanted), request.options, token=lambda row: row.id, row=encode
+                rows.where(matches), request.options, token=lambda row: row.id, row=encode
             )
 
         return await self._queries.page(
@@ -97,25 +97,25 @@ class Recommendations:
     async def upsert(self, context: CallContext, request: RecommendationWrite) -> Answer:
         """Create or replace the recommendation for one resource of a task."""
         core, needs = self._core, recommendations.UPSERT.needs
-        wanted = replace(
+        desired = replace(
             request.recommendation, namespace=namespace_of(request), region=core.settings.region
         )
-        _check(wanted)
+        _check(desired)
         if (
-            wanted.id
-            and _find(core.snapshot(), wanted.id, context, needs, request).target != wanted.target
+            desired.id
+            and _find(core.snapshot(), desired.id, context, needs, request).target != desired.target
         ):
             raise InvalidRequestError(
-                f'recommendation "{wanted.id}" is for another task or resource; omit the ID'
+                f'recommendation "{desired.id}" is for another task or resource; omit the ID'
             )
-        meta = {key: value for key, value in (wanted.meta or {}).items() if key != MEASURED}
-        wanted = replace(wanted, id=core.entropy.uuid(), meta=meta)
+        meta = {key: value for key, value in (desired.meta or {}).items() if key != MEASURED}
+        desired = replace(desired, id=core.entropy.uuid(), meta=meta)
         applied = await core.propose(
-            commands.RecommendationUpsert(recommendation=wanted),
+            commands.RecommendationUpsert(recommendation=desired),
             request_id=request.options.request_id,
         )
         stored = core.snapshot().rows(RECOMMENDATIONS).get(applied.value)
-        return written(stored or replace(wanted, id=applied.value), applied.index)
+        return written(stored or replace(desired, id=applied.value), applied.index)
 
     async def apply(self, context: CallContext, request: RecommendationsApply) -> Answer:
         """Dismiss some and apply others. Each job gets one new version, or one error."""

@@ -161,17 +161,17 @@ class Recommender(Duty):
         core, usage = self._core, history.usages[target]
         now_ns = core.clock.now_ns()
         present = core.snapshot().recommendation_for(target)
-        wanted = recommend(
+        recommended = recommend(
             sizing, usage, present, evaluate_after_s=self._settings.evaluate_after_s, now_ns=now_ns
         )
-        if wanted is None:
+        if recommended is None:
             history.offered.discard(target)
             if present is not None:
                 await core.propose(RecommendationDelete(ids=[present.id]))
             return present is not None
-        if wanted is not present:
-            wanted = replace(wanted, id=core.entropy.uuid(), region=core.settings.region)
-            await core.propose(RecommendationUpsert(recommendation=wanted))
+        if recommended is not present:
+            recommended = replace(recommended, id=core.entropy.uuid(), region=core.settings.region)
+            await core.propose(RecommendationUpsert(recommendation=recommended))
         history.offered.add(target)
         history.usages[target] = replace(usage, offered_ns=now_ns)
-        return wanted is not present
+        return recommended is not present

@@ -147,7 +147,7 @@ class View:
         """Yield the instances of the service that a name refers to."""
         name = name.lower()
         if name in CLUSTER_SERVICES:
-            yield from self._of_agents(name, self._reads.nodes(), self._servers.values())
+            yield from self._agent_entries(name, self._reads.nodes(), self._servers.values())
         key = (claims.owner_of(self._reads, self._reader, name), name)
         rows = selected(self._reads.rows(schema.SERVICES), "lowercase_name", key)
         yield from filter(None, map(self.instance, rows))
@@ -161,7 +161,7 @@ class View:
     def agent_instances(self) -> Iterator[wire.ServiceHealth]:
         """Yield the instances of the agents' own services."""
         for name in CLUSTER_SERVICES:
-            yield from self._of_agents(name, self._reads.nodes(), self._servers.values())
+            yield from self._agent_entries(name, self._reads.nodes(), self._servers.values())
 
     def instances_on(self, host: Host) -> Iterator[wire.ServiceHealth]:
         """Yield the instances on one node."""
@@ -171,7 +171,7 @@ class View:
             # An external node can be registered with any ID.
             client = None
         for service in CLUSTER_SERVICES:
-            yield from self._of_agents(service, filter(None, [client]), filter(None, [server]))
+            yield from self._agent_entries(service, filter(None, [client]), filter(None, [server]))
         rows = reads.services_by_node(client.id) if client else []
         for namespace in self._namespaces:
             stored = nodes.external_services(reads, namespace, name)
@@ -220,7 +220,7 @@ class View:
             if owner(row.service_name) == row.namespace and (instance := self.instance(row)):
                 yield instance
 
-    def _of_agents(
+    def _agent_entries(
         self, name: str, clients: Iterable[Node], servers: Iterable[Server]
     ) -> Iterator[wire.ServiceHealth]:
         if name == "nomad-client":

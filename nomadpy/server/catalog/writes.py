@@ -179,7 +179,7 @@ class CatalogWrites:
         names = external.affected_names(snapshot, change)
         self._authorize(context, namespace, names)
         command = commands.CatalogRegister(change=change, permitted=names)
-        answer = await commit(self._core, command, request.options)
+        response = await commit(self._core, command, request.options)
         name = change.service.name if change.service else ""
         if name and (rival := claims.older_rival(self._core.snapshot(), namespace, name)):
             # Consul's response has no place for a warning.
@@ -189,7 +189,7 @@ class CatalogWrites:
                 namespace=namespace,
                 claimed_by=rival,
             )
-        return answer
+        return response
 
     async def _remove(
         self, context: CallContext, request: calls.CatalogWrite, change: Removal

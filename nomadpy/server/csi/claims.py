@@ -206,20 +206,20 @@ def _requested(snapshot: Snapshot, request: calls.CSIClaimRequest) -> tuple[Stor
     alloc = snapshot.alloc(request.alloc_id)
     if alloc is None or alloc.node_id != request.node_id or client_terminal(alloc):
         raise NotFoundError(f"allocation {request.alloc_id[:8]} is not running on this node")
-    wanted = _volume_request(alloc, request.name)
-    if wanted is None or wanted.type != "csi":
+    requested = _volume_request(alloc, request.name)
+    if requested is None or requested.type != "csi":
         raise InvalidRequestError(f'the group has no CSI volume "{request.name}"')
-    volume = existing_volume(snapshot, alloc.namespace, source_of(wanted, index_of(alloc.name)))
+    volume = existing_volume(snapshot, alloc.namespace, source_of(requested, index_of(alloc.name)))
     if volume.deleting:
         raise InvalidRequestError(f'volume "{volume.id}" is being deleted')
-    if problem := unsupported_mode(volume, wanted.access_mode, wanted.attachment_mode):
+    if problem := unsupported_mode(volume, requested.access_mode, requested.attachment_mode):
         raise InvalidRequestError(problem)
     return volume, Claim(
         alloc_id=alloc.id,
         name=request.name,
-        access_mode=wanted.access_mode,
-        attachment_mode=wanted.attachment_mode,
-        writes=not wanted.read_only,
+        access_mode=requested.access_mode,
+        attachment_mode=requested.attachment_mode,
+        writes=not requested.read_only,
     )
 
 

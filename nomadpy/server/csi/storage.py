@@ -107,8 +107,8 @@ class CSIStorage:
         options = request.options
         created = [
             # The request ID stays the same when the request is retried, so no second snapshot is created.
-            await self._create(options.namespace, wanted, f"{options.request_id[:8]}-{number}")
-            for number, wanted in enumerate(request.payload)
+            await self._create(options.namespace, requested, f"{options.request_id[:8]}-{number}")
+            for number, requested in enumerate(request.payload)
         ]
         return written(CSISnapshotListResponse(snapshots=created), self._core.snapshot().index)
 

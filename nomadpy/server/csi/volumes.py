@@ -133,19 +133,19 @@ class CSIVolumes:
                 f"missing volume definition: the body needs 1 to {rules.MAX_PER_REQUEST} Volumes"
             )
         namespace = request.options.namespace
-        for wanted in request.payload:
-            rules.check_volume(_with_external_id(wanted), registering=registering)
+        for requested in request.payload:
+            rules.check_volume(_with_external_id(requested), registering=registering)
         await self._queries.consistent()
         if self._core.snapshot().namespace(namespace) is None:
             raise InvalidRequestError(f'namespace "{namespace}" does not exist')
         results, index = [], 0
-        for wanted in request.payload:
+        for requested in request.payload:
             async with self._quota_locks.of(self._core.snapshot(), namespace):
                 index = await self._store(
-                    replace(wanted, namespace=namespace), registering=registering
+                    replace(requested, namespace=namespace), registering=registering
                 )
             snapshot = self._core.snapshot()
-            volume = views.existing_volume(snapshot, namespace, wanted.id)
+            volume = views.existing_volume(snapshot, namespace, requested.id)
             plugin = views.plugin_view(snapshot, plugin_of(volume))
             results.append(views.volume_view(snapshot, volume, plugin))
         return written(CSIVolumesBody(volumes=results), index)

@@ -91,10 +91,12 @@ def open_deadline(state: DeploymentState, allocs: list[Allocation], now_ns: int)
         if state.healthy_allocs >= state.desired_canaries:
             # All were healthy once and are awaiting promotion. One that was lost since then gets a fresh
             # deadline.
-            ended = [a.modify_time for a in allocs if _was_canary(state, a) and _ended_healthy(a)]
-            if healthy_canaries(state, allocs) >= state.desired_canaries or not ended:
+            finished = [
+                a.modify_time for a in allocs if _was_canary(state, a) and _ended_healthy(a)
+            ]
+            if healthy_canaries(state, allocs) >= state.desired_canaries or not finished:
                 return 0
-            return max(deadline_of(state, allocs, now_ns), max(ended) + state.progress_deadline)
+            return max(deadline_of(state, allocs, now_ns), max(finished) + state.progress_deadline)
     elif state.healthy_allocs >= state.desired_total:
         return 0
     return deadline_of(state, allocs, now_ns)

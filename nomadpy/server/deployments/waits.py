@@ -191,8 +191,8 @@ def _describe_allocs(
     before = snapshot.alloc(live[0].previous_allocation)
     if before is not None and stopping(before):
         return f"allocation {live[0].id[:SHORT]} will start after {before.id[:SHORT]} stops"
-    by = f" and must be healthy by {clock_text(deadline)}" if deadline else ""
-    return _alloc_phrase(live, f"is starting{by}", f"are starting{by}")
+    deadline_text = f" and must be healthy by {clock_text(deadline)}" if deadline else ""
+    return _alloc_phrase(live, f"is starting{deadline_text}", f"are starting{deadline_text}")
 
 
 def _alloc_phrase(allocs: Sequence[Allocation], singular: str, plural: str) -> str:

@@ -36,7 +36,7 @@ class Drainer(Duty):
     def __init__(self, core: Core) -> None:
         self._core = core
         self._draining: set[str] = set()
-        self._overruled: dict[str, set[str]] = {}
+        self._overridden: dict[str, set[str]] = {}
         """Groups that the deadline of a node's drain took below their availability, for the event at its end."""
         self._wake = asyncio.Event()
 
@@ -60,7 +60,7 @@ class Drainer(Duty):
                     self._wake.set()
                 else:
                     self._draining.discard(change.key)
-                    self._overruled.pop(change.key, None)
+                    self._overridden.pop(change.key, None)
         if allocs_changed and self._draining:
             self._wake.set()
 
@@ -103,7 +103,7 @@ class Drainer(Duty):
             # The operator may power the host off as soon as the drain is complete.
             if (handover_ns := handover_deadline_ns(snapshot, node)) > now_ns:
                 return handover_ns
-            overruled = self._overruled.get(node_id)
+            overruled = self._overridden.get(node_id)
             await core.propose(
                 NodeDrain(
                     node_id=node_id,
@@ -145,7 +145,7 @@ class Drainer(Duty):
                 count=len(step.migrate),
             )
         if step.overruled:
-            self._overruled.setdefault(node_id, set()).update(step.overruled)
+            self._overridden.setdefault(node_id, set()).update(step.overruled)
             log.warning(
                 "drain deadline takes groups below their minimum availability",
                 node_id=node_id,

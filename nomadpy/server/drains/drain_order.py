@@ -66,16 +66,20 @@ def decide(snapshot: Snapshot, node: Node, *, now_ns: int) -> DrainStep:
     """Return the next step for a node whose drain_strategy is set."""
     if node.drain_strategy is None:
         return DrainStep()
-    left = remaining(snapshot, node, now_ns=now_ns)
-    if not left:
+    pending = remaining(snapshot, node, now_ns=now_ns)
+    if not pending:
         return DrainStep(done=True)
     deadlines = [] if _forced(node, now_ns) else [to_ns(node.drain_strategy.force_deadline)]
-    deadlines += [entry.look_again_ns for entry in left]
+    deadlines += [entry.look_again_ns for entry in pending]
     return DrainStep(
-        migrate=[entry.alloc for entry in left if entry.leaves],
+        migrate=[entry.alloc for entry in pending if entry.leaves],
         deadline_ns=min((deadline for deadline in deadlines if deadline), default=0),
         overruled=sorted(
-            {f"{entry.alloc.job_id}/{entry.alloc.task_group}" for entry in left if entry.overrules}
+            {
+                f"{entry.alloc.job_id}/{entry.alloc.task_group}"
+                for entry in pending
+                if entry.overrules
+            }
         ),
     )
 
@@ -257,9 +261,11 @@ def _waiting(
     allowance = allowances[key]
     budget = allowance.budget
     kept = budget is not None and not budget.allows(alloc)
-    must = f"its group must keep {budget.least} available and has {budget.up}" if budget else ""
+    requirement = (
+        f"its group must keep {budget.least} available and has {budget.up}" if budget else ""
+    )
     if forced:
-        text = f"{_FORCED}, even though {must}" if kept else _FORCED
+        text = f"{_FORCED}, even though {requirement}" if kept else _FORCED
     elif allowance.left <= 0:
         return Remaining(
             alloc=alloc, reason="migrate", text=allowance.why, look_again_ns=allowance.opens_ns
@@ -268,7 +274,7 @@ def _waiting(
         return Remaining(
             alloc=alloc,
             reason="availability",
-            text=f"blocked: {must}",
+            text=f"blocked: {requirement}",
             look_again_ns=budget.opens_ns,
         )
     else:
@@ -300,8 +306,8 @@ def _allowance(snapshot: Snapshot, job: Job, group_name: str, *, now_ns: int) ->
     )
     # At most max_parallel can be unavailable, including those already migrating.
     budget = budget_of(group, allocs, now_ns=now_ns)
-    left = max(0, healthy - (group.count - parallel))
-    return _Allowance(left, reason, budget, min(opens, default=0))
+    remaining = max(0, healthy - (group.count - parallel))
+    return _Allowance(remaining, reason, budget, min(opens, default=0))
 
 
 def _healthy_at_ns(snapshot: Snapshot, group: TaskGroup, alloc: Allocation) -> int:

@@ -36,14 +36,14 @@ class Drains:
             if node is None:
                 return Found(index=index, missing="node not found")
             strategy = node.drain_strategy
-            left = remaining(snapshot, node, now_ns=self._core.clock.now_ns())
-            readable = [entry for entry in left if visible.shows(entry.alloc)]
+            pending = remaining(snapshot, node, now_ns=self._core.clock.now_ns())
+            readable = [entry for entry in pending if visible.shows(entry.alloc)]
             progress = DrainProgress(
                 node_id=node.id,
                 draining=strategy is not None,
                 deadline=strategy.force_deadline if strategy is not None else ZERO_TIME,
                 allocations=[shown(entry, node) for entry in readable],
-                hidden=len(left) - len(readable),
+                hidden=len(pending) - len(readable),
             )
             return Found(index=index, value=progress)
 

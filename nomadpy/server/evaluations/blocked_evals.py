@@ -69,7 +69,7 @@ class BlockedEvals:
             self._gained.clear()
             self._gained_any = index
         self._gained[computed_class] = index
-        return self._pop_matching(lambda evaluation: _helps(evaluation, computed_class))
+        return self._pop_matching(lambda evaluation: _is_class_eligible(evaluation, computed_class))
 
     def unblock_quota(
         self, quota: str, index: int, fits: Callable[[Evaluation], bool] = lambda _: True
@@ -84,11 +84,11 @@ class BlockedEvals:
             return []
         if index:
             self._freed[quota] = index
-        room_at = self._freed.get(quota, 0)
+        freed_index = self._freed.get(quota, 0)
         held = [
             evaluation
             for evaluation in self._by_job.values()
-            if evaluation.quota_limit_reached == quota and evaluation.snapshot_index < room_at
+            if evaluation.quota_limit_reached == quota and evaluation.snapshot_index < freed_index
         ]
         held.sort(
             key=lambda evaluation: (-evaluation.priority, evaluation.create_index, evaluation.id)
@@ -152,12 +152,12 @@ class BlockedEvals:
         if self._freed.get(evaluation.quota_limit_reached, 0) > evaluation.snapshot_index:
             return True
         return any(
-            index > evaluation.snapshot_index and _helps(evaluation, name)
+            index > evaluation.snapshot_index and _is_class_eligible(evaluation, name)
             for name, index in self._gained.items()
         )
 
 
-def _helps(evaluation: Evaluation, computed_class: str) -> bool:
+def _is_class_eligible(evaluation: Evaluation, computed_class: str) -> bool:
     if evaluation.escaped_computed_class:
         return True
     if evaluation.quota_limit_reached and not evaluation.class_eligibility:

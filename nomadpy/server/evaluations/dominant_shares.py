@@ -36,13 +36,13 @@ class Shares(Generic[K]):
         for node in snapshot.nodes():
             self._node(node, 1)
         # Most allocations share their resources with others, so those are counted first and added up once.
-        alike: dict[tuple[K, int], list[Allocation]] = {}
+        grouped: dict[tuple[K, int], list[Allocation]] = {}
         for _, alloc in snapshot.tables[ALLOCS.name].items():  # noqa: PERF102 - a table is no dict
             if not terminal(alloc):
-                alike.setdefault((self._owner_of(alloc), id(alloc.allocated_resources)), []).append(
-                    alloc
-                )
-        for (owner, _), allocs in alike.items():
+                grouped.setdefault(
+                    (self._owner_of(alloc), id(alloc.allocated_resources)), []
+                ).append(alloc)
+        for (owner, _), allocs in grouped.items():
             self._add(owner, usage(allocs[0]), len(allocs))
 
     def note(self, changes: ChangeSet) -> None:

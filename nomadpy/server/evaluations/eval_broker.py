@@ -140,7 +140,7 @@ class EvalBroker:
     def take_redundant(self, namespace: str, job_id: str) -> list[Evaluation]:
         """Remove and return a job's waiting evaluations for changed nodes, except the newest, which covers all nodes."""
         waiting = self._waiting.get((namespace, job_id), [])
-        of_nodes = sorted(
+        node_evals = sorted(
             (
                 evaluation
                 for *_, key in waiting
@@ -148,7 +148,7 @@ class EvalBroker:
             ),
             key=lambda candidate: (candidate.create_index, candidate.id),
         )
-        redundant = of_nodes[:-1]
+        redundant = node_evals[:-1]
         for evaluation in redundant:
             del self._evals[evaluation.id], self._known[evaluation.id], self._due[evaluation.id]
         waiting[:] = [entry for entry in waiting if entry[2] in self._evals]

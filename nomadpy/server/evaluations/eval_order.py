@@ -18,7 +18,7 @@ Entry = tuple[int, int, str]
 Cost = Callable[[str, int], float]
 """Maps a namespace and priority to how far one evaluation advances the namespace's clock."""
 
-_CLOCKS_KEPT = 10_000
+_MAX_CLOCKS = 10_000
 
 
 def weighted(weights: dict[str, float], share: Callable[[str], float] | None = None) -> Cost:
@@ -57,7 +57,7 @@ class FairQueue:
     def push(self, kind: str, namespace: str, entry: Entry) -> None:
         """Add an evaluation."""
         if not any(queues.get(namespace) for queues in self._heaps.values()):
-            if len(self._clocks) >= _CLOCKS_KEPT:
+            if len(self._clocks) >= _MAX_CLOCKS:
                 self._clocks = {n: at for n, at in self._clocks.items() if at > self._now}
             self._clocks[namespace] = max(self._clocks.get(namespace, 0.0), self._now)
         heapq.heappush(self._heaps.setdefault(kind, {}).setdefault(namespace, []), entry)

@@ -68,22 +68,22 @@ class JobWaits:
         """Remove and return the evaluations that one entry's changes release."""
         if not self._held:
             return []
-        concerned: dict[JobKey, None] = {}
+        affected: dict[JobKey, None] = {}
         touched: dict[JobKey, bool] = {}
         for change in changes.changes:
             for key in _jobs_of(change):
                 if change.table == "queued_children":
-                    concerned[key] = None
+                    affected[key] = None
                 if key in self._dependents:
                     touched[key] = touched.get(key, False) or change.table == "jobs"
         for key, job_changed in touched.items():
             busy = not job_changed and _is_busy(snapshot, key)
             for dependent, until_complete in self._dependents[key].items():
                 if not (busy and until_complete):
-                    concerned[dependent] = None
+                    affected[dependent] = None
         known = Dependencies(snapshot)
         released = []
-        for key in concerned:
+        for key in affected:
             evaluation = self._held.get(key)
             if evaluation is not None and _changed(evaluation, snapshot, known):
                 released.append(evaluation)

@@ -25,7 +25,7 @@ Need = tuple[tuple[str, int], ...]
 """One allocation's usage, by the resource names in models/quotas/usage.py."""
 Needs = dict[str, tuple[Job, list[tuple[str, Need]]]]
 """Maps an evaluation to its job and each group's usage per allocation."""
-_NEEDS_KEPT = 1_000
+_MAX_CACHED_NEEDS = 1_000
 
 
 class QuotaWaits:
@@ -59,9 +59,9 @@ class QuotaWaits:
             for change in changes.changes
             if change.table == "evals" and change.key in self._unblocked
         ]
-        roomy = quotas_with_room(snapshot, changes)
-        for quota in dict.fromkeys((*roomy, *decided)):
-            unblocked += self._wake(snapshot, quota, changes.index if quota in roomy else 0)
+        available = quotas_with_room(snapshot, changes)
+        for quota in dict.fromkeys((*available, *decided)):
+            unblocked += self._wake(snapshot, quota, changes.index if quota in available else 0)
         return unblocked
 
     def _wake(self, snapshot: Snapshot, name: str, index: int) -> list[Evaluation]:
@@ -69,7 +69,7 @@ class QuotaWaits:
         if quota is None:
             unblocked = self._blocked.unblock_quota(name, index)
         else:
-            if len(self._needs) > 2 * len(self._blocked) + _NEEDS_KEPT:
+            if len(self._needs) > 2 * len(self._blocked) + _MAX_CACHED_NEEDS:
                 self._needs.clear()
             chooser = _Chooser(snapshot, quota, self._needs)
             unblocked = self._blocked.unblock_quota(name, index, chooser.fits)

@@ -180,7 +180,7 @@ class Events:
         """
         forwarded = msgspec.structs.replace(request, whole=True)
         for address in self._members.other_addresses():
-            answered = False
+            responded = False
             try:
                 async with (
                     asyncio.timeout(OTHER_SERVER_S) as limit,
@@ -188,13 +188,13 @@ class Events:
                 ):
                     chunk = await remote.receive()
                     limit.reschedule(None)
-                    answered = True
+                    responded = True
                     while chunk is not None:
                         await stream.send(chunk)
                         chunk = await remote.receive()
                     return True
             except (NomadError, TimeoutError) as error:
-                if answered:
+                if responded:
                     raise
                 log.debug(
                     "events are not available on the other server", server=address, error=str(error)

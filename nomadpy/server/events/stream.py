@@ -38,7 +38,7 @@ KEPT_CHUNKS = 64
 WOKEN_TOGETHER = 16
 MAX_PAUSE_S = 1.0
 
-_RIGHTS = frozenset((ACL_TOKENS.name, ACL_POLICIES.name, ACL_ROLES.name))
+_ACL_TABLES = frozenset((ACL_TOKENS.name, ACL_POLICIES.name, ACL_ROLES.name))
 
 
 class Position(NamedTuple):
@@ -113,7 +113,7 @@ class EventStream:
             self._reset(changes)
         elif not changes.changes:
             return
-        elif not _RIGHTS.isdisjoint(change.table for change in changes.changes):
+        elif not _ACL_TABLES.isdisjoint(change.table for change in changes.changes):
             self.rights_changed = changes.index
         try:
             entry_events = events_of(changes, snapshot)

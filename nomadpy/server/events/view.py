@@ -21,12 +21,12 @@ def view_of(rights: Rights, request: EventsRead, *, restrict_services: bool = Tr
     """
     topics, namespace = request.topics, request.options.namespace
     all_namespaces = namespace == ALL_NAMESPACES
-    of_all = tuple(topics.get(ALL, ()))
+    wildcard_keys = tuple(topics.get(ALL, ()))
     open_services = _open_services(rights, request, restricted=restrict_services)
 
-    def shows(event: PendingEvent) -> bool:
+    def matches(event: PendingEvent) -> bool:
         return (
-            any(map(event.is_named, (*topics.get(event.topic, ()), *of_all)))
+            any(map(event.is_named, (*topics.get(event.topic, ()), *wildcard_keys)))
             and (all_namespaces or event.namespace in ("", namespace))
             and (
                 rights.management
@@ -36,7 +36,7 @@ def view_of(rights: Rights, request: EventsRead, *, restrict_services: bool = Tr
         )
 
     topics_key = tuple(sorted((topic, tuple(keys)) for topic, keys in topics.items()))
-    return View(name=(rights, namespace, topics_key), shows=shows)
+    return View(name=(rights, namespace, topics_key), shows=matches)
 
 
 def is_partial(request: EventsRead) -> bool:

@@ -40,9 +40,9 @@ DEFAULT_DISK_MB = 300
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]*")
 _TASK_ID = re.compile(r"(?:(?![/\\])[ -~]){1,255}")
 """Any ASCII task ID that Mesos accepts."""
-_LONGEST_ID, _LONGEST_ROLE = 48, 128
+_MAX_ID_LENGTH, _MAX_ROLE_LENGTH = 48, 128
 _WEIGHTS = (0.001, 1000)
-_LARGEST = Size(1 << 40, 1 << 40, 1 << 40)
+_MAX_SIZE = Size(1 << 40, 1 << 40, 1 << 40)
 _SCHEDULER_BLOCKS = (
     "ReschedulePolicy",
     "Update",
@@ -91,9 +91,9 @@ def _check_name(label: str, name: str, max_length: int) -> None:
 def admit_framework(sent: Framework, namespace: str, core: Core) -> Framework:
     """Return the framework with its defaults. Raises InvalidRequestError."""
     snapshot = core.snapshot()
-    _check_name("framework ID", sent.id, _LONGEST_ID)
+    _check_name("framework ID", sent.id, _MAX_ID_LENGTH)
     if sent.role:
-        _check_name("role", sent.role, _LONGEST_ROLE)
+        _check_name("role", sent.role, _MAX_ROLE_LENGTH)
     check_range("Weight", sent.weight, *_WEIGHTS)
     check_range("Priority", sent.priority, 1, core.settings.job_max_priority)
     if not 1 <= sent.failover_timeout / 1e9 <= YEAR_S:
@@ -103,7 +103,7 @@ def admit_framework(sent: Framework, namespace: str, core: Core) -> Framework:
     size = sent.task_size
     if size is not None:
         size = msgspec.structs.replace(size, disk_mb=size.disk_mb or DEFAULT_DISK_MB)
-        if not size.covers(SMALLEST_OFFER) or not _LARGEST.covers(size):
+        if not size.covers(SMALLEST_OFFER) or not _MAX_SIZE.covers(size):
             raise InvalidRequestError(
                 f"invalid TaskSize {size}: CPU must be at least 1 and MemoryMB at least 10"
             )
@@ -133,11 +133,11 @@ def _check_share(snapshot: Snapshot, namespace: str) -> None:
 
 def check_role(role: FrameworkRole, snapshot: Snapshot) -> None:
     """Raise InvalidRequestError for an invalid role."""
-    _check_name("role", role.name, _LONGEST_ROLE)
+    _check_name("role", role.name, _MAX_ROLE_LENGTH)
     check_range("Weight", role.weight, *_WEIGHTS)
     for name in role.namespaces:
         if name != "*":
-            _check_name("namespace", name, _LONGEST_ROLE)
+            _check_name("namespace", name, _MAX_ROLE_LENGTH)
     if len({reservation.node_id for reservation in role.reservations}) < len(role.reservations):
         raise InvalidRequestError(
             "a role can have only one reservation per node; combine the amounts"
@@ -153,12 +153,12 @@ def check_role(role: FrameworkRole, snapshot: Snapshot) -> None:
             raise InvalidRequestError(
                 f'node "{reservation.node_id}" not found; a reservation requires the full node ID'
             )
-        left = size_of(capacity(node))
+        remaining = size_of(capacity(node))
         for size in others.values():
-            left = left.less(size)
-        if not left.covers(reservation.resources) or not reservation.resources.covers(ZERO):
+            remaining = remaining.less(size)
+        if not remaining.covers(reservation.resources) or not reservation.resources.covers(ZERO):
             raise InvalidRequestError(
-                f'cannot reserve {reservation.resources} on node "{node.name}": only {left} is unreserved'
+                f'cannot reserve {reservation.resources} on node "{node.name}": only {remaining} is unreserved'
             )
 
 
@@ -177,7 +177,7 @@ def admit_tasks(framework: Framework, tasks: list[dict[str, Any]], core: Core) -
 
 
 def _admit_task(framework: Framework, sent: dict[str, Any], core: Core) -> Launch:
-    name = re.sub(r"[^A-Za-z0-9_.-]", "-", sent["ID"][:_LONGEST_ID])
+    name = re.sub(r"[^A-Za-z0-9_.-]", "-", sent["ID"][:_MAX_ID_LENGTH])
     parent_id, job_id = job_names(framework.id, name, core.entropy.uuid()[:8])
     raw = {
         "ID": job_id,

@@ -41,7 +41,7 @@ LOOK_S = 1.0
 """The interval for expiring filters and offers when nothing changes."""
 JOBS_FIRST_S = 1.0
 """How long a round waits for evaluations, so that waiting jobs take their share before the rest is offered."""
-_LATE = "the offer expired"
+_OFFER_EXPIRED = "the offer expired"
 
 
 class Allocator(Duty):
@@ -213,22 +213,22 @@ class Allocator(Duty):
             while self._queue.broker.busy() and clock.monotonic() < deadline_s:  # noqa: ASYNC110 - the broker is pure
                 await asyncio.sleep(PAUSE_S)
             self._wake.clear()
-            began_s = clock.monotonic()
+            started_s = clock.monotonic()
             with self.rounds.one(clock):
-                self._round(began_s)
+                self._round(started_s)
             await asyncio.sleep(
-                min(LONGEST_PAUSE_S, max(PAUSE_S, PAUSE_PER_WORK * (clock.monotonic() - began_s)))
+                min(LONGEST_PAUSE_S, max(PAUSE_S, PAUSE_PER_WORK * (clock.monotonic() - started_s)))
             )
 
     def _round(self, now_s: float) -> None:
-        self._rescind(self.book.expire(now_s), _LATE)
+        self._rescind(self.book.expire(now_s), _OFFER_EXPIRED)
         if all(demand.suppressed for demand in self.book.demands.values()):
             return
         capacities = self._free_capacities(node.id for node in self._core.snapshot().nodes())
         offers, displaced = self.book.make(
             list(capacities.values()), self.usage(), now_s, self._core.entropy.uuid
         )
-        self._rescind(displaced, _LATE)
+        self._rescind(displaced, _OFFER_EXPIRED)
         for offer in offers:
             self._sessions.send_event(offer.owner, FrameworkEvent(type="OFFER", offer=offer.offer))
 

@@ -7,7 +7,7 @@ import msgspec
 from nomadpy.fsm import commands
 from nomadpy.models import calls
 from nomadpy.models.envelope import Answer
-from nomadpy.models.frameworks import framework_calls as own
+from nomadpy.models.frameworks import framework_calls
 from nomadpy.models.frameworks.framework import (
     ZERO,
     Framework,
@@ -92,7 +92,7 @@ class Frameworks:
         _key, framework = await registered(self._services, request)
         return written(self._statuses([framework])[0], snapshot.index)
 
-    async def register(self, _: CallContext, request: own.RegisterCall) -> Answer:
+    async def register(self, _: CallContext, request: framework_calls.RegisterCall) -> Answer:
         """Register a framework, or replace its settings."""
         framework = admission.admit_framework(request.body, single(request.options), self._core)
         done = await self._propose(commands.FrameworkUpsert(framework=framework), request)
@@ -108,7 +108,7 @@ class Frameworks:
 
     # -- offers -------------------------------------------------------------------------------------
 
-    async def accept(self, context: CallContext, request: own.AcceptCall) -> Answer:
+    async def accept(self, context: CallContext, request: framework_calls.AcceptCall) -> Answer:
         """Launch tasks on offers. A retry returns the same tasks, and a rejected launch declines
         the offers.
         """
@@ -133,7 +133,7 @@ class Frameworks:
             raise
         return _states(self._core.snapshot(), key, task_ids)
 
-    async def decline(self, _: CallContext, request: own.DeclineCall) -> Answer:
+    async def decline(self, _: CallContext, request: framework_calls.DeclineCall) -> Answer:
         """Decline offers."""
         key, _framework = await registered(self._services, request)
         offer_ids, refuse_s = request.body.offer_ids, request.body.filters.refuse_seconds
@@ -164,7 +164,7 @@ class Frameworks:
 
     # -- tasks --------------------------------------------------------------------------------------
 
-    async def kill(self, _: CallContext, request: own.KillCall) -> Answer:
+    async def kill(self, _: CallContext, request: framework_calls.KillCall) -> Answer:
         """Stop a task."""
         key, _framework = await registered(self._services, request)
         admission.check_task_ids([request.body.task_id])
@@ -172,7 +172,7 @@ class Frameworks:
             commands.FrameworkKill(key=key, task_id=request.body.task_id), request
         )
 
-    async def acknowledge(self, _: CallContext, request: own.AcknowledgeCall) -> Answer:
+    async def acknowledge(self, _: CallContext, request: framework_calls.AcknowledgeCall) -> Answer:
         """Acknowledge updates so that they are not resent."""
         key, _framework = await registered(self._services, request)
         updates = sorted(request.body.updates, key=lambda update: update.sequence)
@@ -188,7 +188,7 @@ class Frameworks:
             commands.FrameworkAcknowledge(key=key, sequences=sequences), request
         )
 
-    async def reconcile(self, _: CallContext, request: own.ReconcileCall) -> Answer:
+    async def reconcile(self, _: CallContext, request: framework_calls.ReconcileCall) -> Answer:
         """Return the current task states."""
         snapshot = await leading(self._services)
         key, _framework = await registered(self._services, request)
@@ -200,7 +200,7 @@ class Frameworks:
             requested or [task.status.task_id for task in snapshot.framework_tasks(key)],
         )
 
-    async def launch(self, _: CallContext, request: own.LaunchCall) -> Answer:
+    async def launch(self, _: CallContext, request: framework_calls.LaunchCall) -> Answer:
         """Give tasks to an executor."""
         key, _framework = await registered(self._services, request)
         sent = request.body
@@ -229,7 +229,7 @@ class Frameworks:
             rows.append(FrameworkRoleStatus(**msgspec.structs.asdict(role), used=used, share=share))
         return written(rows, snapshot.index)
 
-    async def upsert_role(self, _: CallContext, request: own.RoleCall) -> Answer:
+    async def upsert_role(self, _: CallContext, request: framework_calls.RoleCall) -> Answer:
         """Create or replace a role."""
         if request.body.name not in ("", request.id):
             raise InvalidRequestError("Role name does not match request path")

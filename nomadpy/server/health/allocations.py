@@ -234,8 +234,8 @@ def _started_after(state: TaskState, moment_ns: int) -> bool:
 def _was_stable(state: TaskState, failed_ns: int) -> bool:
     """Whether the run that failed had lasted long enough not to be part of a crash loop."""
     starts = (event.time for event in state.events or () if event.type == "Started")
-    began_ns = max((time for time in starts if time <= failed_ns), default=failed_ns)
-    return failed_ns - began_ns >= STABLE_NS
+    started_ns = max((time for time in starts if time <= failed_ns), default=failed_ns)
+    return failed_ns - started_ns >= STABLE_NS
 
 
 def _healthy_after(alloc: Allocation, moment_ns: int) -> bool:

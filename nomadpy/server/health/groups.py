@@ -124,9 +124,9 @@ def _conditions(
             condition = Condition("dead", cause=end_of(alloc))
         else:
             continue
-        ended = condition.kind in ("dead", "finished")
+        finished = condition.kind in ("dead", "finished")
         # The result of an earlier version does not count while the job is being run again.
-        if not ended or job.status == "dead" or same_version(alloc.job, job):
+        if not finished or job.status == "dead" or same_version(alloc.job, job):
             conditions.append((alloc, condition))
     return conditions
 

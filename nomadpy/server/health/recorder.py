@@ -114,12 +114,12 @@ class HealthRecorder(Duty):
         while True:
             await asyncio.sleep(pause_s)
             self._wake.clear()
-            began_s = clock.monotonic()
+            started_s = clock.monotonic()
             try:
                 await self.flush()
             except NomadError as error:
                 log.warning("failed to record job health", error=error.message)
-            pause_s = min(max(BATCH_S, (clock.monotonic() - began_s) * PAUSE_FACTOR), MAX_PAUSE_S)
+            pause_s = min(max(BATCH_S, (clock.monotonic() - started_s) * PAUSE_FACTOR), MAX_PAUSE_S)
             if self._dirty:
                 continue
             due_ns = min(self._rechecks.values(), default=0)

@@ -252,7 +252,7 @@ class HostVolumes:
             volume, tried = await self._begin(volume, request, needs_plugin=not registering)
             if volume.state != PENDING:
                 # An earlier attempt of this request already did it.
-                return self._answer(volume, volume.modify_index)
+                return self._response(volume, volume.modify_index)
         else:
             check_change(before, volume)
             check_idle(before)
@@ -367,13 +367,13 @@ class HostVolumes:
             ) from error
         await self._core.raft.wait_applied(applied.index, timeout_s=5)
         stored = self._core.snapshot().host_volume(volume.namespace, volume.id)
-        return self._answer(stored or volume, applied.index)
+        return self._response(stored or volume, applied.index)
 
     async def _write(self, volume: HostVolume) -> None:
         applied = await self._core.propose(commands.HostVolumeUpsert(volumes=[volume]))
         await self._core.raft.wait_applied(applied.index, timeout_s=5)
 
-    def _answer(self, volume: HostVolume, index: int) -> Answer:
+    def _response(self, volume: HostVolume, index: int) -> Answer:
         return written(HostVolumeWritten(volume=volume, index=index), index)
 
 
@@ -481,9 +481,9 @@ def _check_growth(
 ) -> None:
     """Raise InvalidRequestError if the volume's possible growth would exceed the quota."""
     # Until its node responds, a volume being updated may grow to the requested size.
-    wanted = changed if registering else msgspec.structs.replace(changed, capacity_bytes=0)
-    if size_of(wanted) > size_of(before):
-        check_quota(snapshot, wanted, present=size_of(before))
+    desired = changed if registering else msgspec.structs.replace(changed, capacity_bytes=0)
+    if size_of(desired) > size_of(before):
+        check_quota(snapshot, desired, present=size_of(before))
 
 
 def _id_of(request_id: str) -> str:

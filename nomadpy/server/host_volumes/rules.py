@@ -220,9 +220,9 @@ def why_not(
     pool = node.node_pool or "default"
     if volume.node_pool not in ("", ALL_POOL, pool):
         return f'its node pool is "{pool}", not "{volume.node_pool}"'
-    refused = not_ready(node)
-    if refused:
-        return refused.removeprefix("node ")
+    rejection = not_ready(node)
+    if rejection:
+        return rejection.removeprefix("node ")
     attribute = PLUGIN_ATTRIBUTE.format(volume.plugin_id)
     if needs_plugin and attribute not in (node.attributes or {}):
         return f'it has no host volume plugin "{volume.plugin_id}"'
@@ -244,9 +244,9 @@ def why_not(
             and other.id != volume.id
         ):
             return f'it already has a volume "{volume.name}" in namespace "{volume.namespace}"'
-    wanted = volume.requested_capacity_min_bytes
-    if wanted and wanted > _free_bytes(node, others):
-        return f"it has less than {wanted} bytes of free disk space"
+    requested = volume.requested_capacity_min_bytes
+    if requested and requested > _free_bytes(node, others):
+        return f"it has less than {requested} bytes of free disk space"
     return ""
 
 

@@ -32,16 +32,16 @@ def sign_requested(
     """Return the requested tokens, omitting identities that do not exist. Raises NotFoundError for an unknown service."""
     settings = core.settings.identities
     if request.service is not None:
-        workload, wanted = _service_identities(core, subject, group, request.service)
+        workload, requested = _service_identities(core, subject, group, request.service)
     elif subject.task is not None:
         workload = subject.task.name
-        wanted = [
+        requested = [
             identity
             for identity in task_identities(subject.task, group, settings)
             if request.name in ("", identity.name or DEFAULT_IDENTITY)
         ]
     else:
-        workload, wanted = "", [_GROUP_IDENTITY]
+        workload, requested = "", [_GROUP_IDENTITY]
     return [
         sign_identity(
             key,
@@ -54,7 +54,7 @@ def sign_requested(
             issuer=settings.issuer,
             extra=additional_claims(subject, identity, settings),
         )
-        for identity in wanted
+        for identity in requested
     ]
 
 

@@ -33,7 +33,7 @@ _ROUTER_KEYS = re.compile(
 )
 _IGNORED = ("traefik.enable", "traefik.port")
 """Traefik 2 and later ignore `traefik.port`."""
-_WITHOUT_EFFECT = re.compile(
+_IGNORED_TAGS = re.compile(
     r"traefik\.(tcp\.|udp\.|frontend\.headers\.|docker\.network=|http\.services\.[^.=]+\.loadbalancer\.(sticky$|serverstransport=))",
     re.IGNORECASE,
 )
@@ -95,7 +95,7 @@ def traefik_routes(tags: list[str], context: TraefikContext | None = None) -> li
 
 def is_ignored(tag: str) -> bool:
     """Return whether a Traefik tag has no effect here, and cannot be what protects an HTTP route."""
-    return bool(_WITHOUT_EFFECT.match(tag))
+    return bool(_IGNORED_TAGS.match(tag))
 
 
 def _traefik_routes(tags: list[str], context: TraefikContext | None) -> list[Route]:

@@ -102,10 +102,10 @@ class _Parser:
         return str(self._tokens.pop()[1:-1])
 
     def _accept(self, token: str) -> bool:
-        found = self._tokens[-1] == token
-        if found and token:
+        matches = self._tokens[-1] == token
+        if matches and token:
             self._tokens.pop()
-        return bool(found)
+        return bool(matches)
 
 
 def _only(left: str, right: str) -> str:

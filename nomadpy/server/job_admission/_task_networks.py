@@ -42,12 +42,12 @@ def isolation_warnings(job: Job, reads: Reads, *, strict: bool) -> Iterator[str]
             "the servers do not set strict_network_policy"
         )
     # Only rules are consulted for other teams, so the warning reveals nothing about their jobs.
-    others_may = any(
+    others_allowed = any(
         _allows_host_mode(namespace)
         for namespace in reads.namespaces()
         if namespace.name not in (job.namespace, DEFAULT_NAMESPACE)
     )
-    if others_may or any(
+    if others_allowed or any(
         other.id != job.id and other.status != "dead" and any(_escapes(other))
         for other in reads.jobs(job.namespace)
     ):

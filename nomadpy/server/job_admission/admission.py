@@ -205,7 +205,7 @@ def _too_new(job: Job, snapshot: Snapshot, *, federated: bool) -> list[str]:
     """Return an error for each feature that must wait until the upgrade is finalized."""
     if snapshot.cluster_metadata() is None or snapshot.log_format() >= OWN[1]:
         return []
-    wanted = {
+    requested = {
         'ingress middleware, exact_paths or protocol "https"': MIDDLEWARE_FORMAT
         if has_newer_routes(job)
         else 0,
@@ -228,6 +228,6 @@ def _too_new(job: Job, snapshot: Snapshot, *, federated: bool) -> list[str]:
     }
     return [
         needs_finalization(feature, since, snapshot.log_format())
-        for feature, since in wanted.items()
+        for feature, since in requested.items()
         if snapshot.log_format() < since
     ]

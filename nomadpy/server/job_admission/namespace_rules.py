@@ -40,23 +40,25 @@ def rule_errors(job: Job, namespace: Namespace, *, restrict_privileged: bool = F
     restrict_privileged: the server setting `restrict_privileged_ports`.
     """
     errors: list[str] = []
-    may = namespace.capabilities
+    capabilities = namespace.capabilities
     groups = job.task_groups or []
-    if may is not None:
+    if capabilities is not None:
         drivers = [task.driver for group in groups for task in group.tasks or ()]
         modes = [network.mode or HOST for group in groups for network in group.networks or ()]
-        disabled = list(may.disabled_task_drivers or ())
-        if "exec" in disabled and not may.enabled_task_drivers:
+        disabled = list(capabilities.disabled_task_drivers or ())
+        if "exec" in disabled and not capabilities.enabled_task_drivers:
             # These can run any command in the same sandbox.
             disabled += ["java", "qemu"]
         errors += _not_allowed(
             "task driver",
-            _disallowed(drivers, may.enabled_task_drivers, disabled),
+            _disallowed(drivers, capabilities.enabled_task_drivers, disabled),
             namespace.name,
         )
         errors += _not_allowed(
             "group network mode",
-            _disallowed(modes, may.enabled_network_modes, may.disabled_network_modes),
+            _disallowed(
+                modes, capabilities.enabled_network_modes, capabilities.disabled_network_modes
+            ),
             namespace.name,
         )
     pools = namespace.node_pool_configuration

@@ -162,7 +162,7 @@ class FanOut:
             self._with_logs.discard(target.id)
             self._merge.release(target.id)
             self._changed.set()
-        await self._until_taken(node)
+        await self._wait_consumed(node)
         node.is_active = False
 
     async def _read(self, node: _Node, follow: bool) -> None:
@@ -177,7 +177,7 @@ class FanOut:
                 batch = await _receive(stream)
             while batch is not None:
                 self._accept(node, batch)
-                await self._until_taken(node)
+                await self._wait_consumed(node)
                 async with asyncio.timeout(NEXT_BATCH_S):
                     batch = await _receive(stream)
 
@@ -199,7 +199,7 @@ class FanOut:
         self._merge.put(target.id, batch)
         self._changed.set()
 
-    async def _until_taken(self, node: _Node) -> None:
+    async def _wait_consumed(self, node: _Node) -> None:
         while self._merge.holds(node.target.id):
             node.taken.clear()
             await node.taken.wait()

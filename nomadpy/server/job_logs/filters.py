@@ -51,8 +51,8 @@ def moment_ns(name: str, text: str, now_ns: int) -> int:
     """Parse a duration before now, such as `90m` or `2d`, or an ISO 8601 time, which defaults to UTC."""
     try:
         if re.match(r"[0-9]{4}-", text):
-            moment = datetime.fromisoformat(text)
-            elapsed = moment.replace(tzinfo=moment.tzinfo or UTC) - _EPOCH
+            timestamp = datetime.fromisoformat(text)
+            elapsed = timestamp.replace(tzinfo=timestamp.tzinfo or UTC) - _EPOCH
             found_ns = elapsed // timedelta(microseconds=1) * 1000
         else:
             days = _DAYS.fullmatch(text)

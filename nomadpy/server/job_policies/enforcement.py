@@ -63,7 +63,7 @@ class Enforcement:
         Raises ValidationError listing the policies that reject it, or PermissionDeniedError for
         an unauthorized override.
         """
-        warnings, refusals, overridden = [], [], []
+        warnings, rejections, overridden = [], [], []
         for policy, reason in await self._unmet(snapshot, job, who):
             level = policy.enforcement_level
             text = f'{level} policy "{policy.name}": {reason}'
@@ -73,7 +73,7 @@ class Enforcement:
                 warnings.append(f"{text} (overridden)")
                 overridden.append(policy.name)
             else:
-                refusals.append(
+                rejections.append(
                     text
                     + (
                         " (use -policy-override to bypass it; reverts cannot be overridden)"
@@ -81,8 +81,8 @@ class Enforcement:
                         else ""
                     )
                 )
-        if refusals:
-            raise ValidationError(format_errors(refusals))
+        if rejections:
+            raise ValidationError(format_errors(rejections))
         if overridden:
             _check_override(job, who, overridden)
         return warnings

@@ -43,7 +43,7 @@ class JobChildren:
         token = request.idempotency_token
         before = _dispatched_by(snapshot, parent, token)
         if before is not None:
-            return _answer(before, "", 0, snapshot.index)
+            return _response(before, "", 0, snapshot.index)
         self._check(snapshot, parent)
         if snapshot.count_queued_children(parent.namespace, parent.id) >= MAX_QUEUED:
             raise ValidationError(
@@ -80,7 +80,7 @@ class JobChildren:
             # The log remembers a dispatch whose job was collected since, or is not in the snapshot that was restored.
             dispatch_key = f"{dispatch_key}/{applied.index}"
         launched = stored or child
-        return _answer(
+        return _response(
             launched, evaluation_of(now, evaluation, applied.index), applied.index, applied.index
         )
 
@@ -124,8 +124,10 @@ def _created_at(snapshot: Snapshot, proposed: Job, index: int) -> Job | None:
     if stored is not None:
         return stored
     changed_since = snapshot.jobs_by_change().rows((index, ""))
-    wanted = (index, proposed.parent_id)
-    return next((job for job in changed_since if (job.create_index, job.parent_id) == wanted), None)
+    expected = (index, proposed.parent_id)
+    return next(
+        (job for job in changed_since if (job.create_index, job.parent_id) == expected), None
+    )
 
 
 def _dispatched_by(snapshot: Snapshot, parent: Job, token: str) -> Job | None:
@@ -133,7 +135,7 @@ def _dispatched_by(snapshot: Snapshot, parent: Job, token: str) -> Job | None:
     return matches[0] if matches else None
 
 
-def _answer(child: Job, eval_id: str, eval_index: int, index: int) -> Answer:
+def _response(child: Job, eval_id: str, eval_index: int, index: int) -> Answer:
     body = {
         "DispatchedJobID": child.id,
         "EvalCreateIndex": eval_index if eval_id else 0,

@@ -96,8 +96,8 @@ def _state(snapshot: Snapshot, job: Job | None, known: Dependencies) -> str:
     if job is None:
         return "absent"
     if job.status == "dead":
-        ended = known.ended(job)
-        return "stopped" if job.stop and ended != "complete" else ended
+        finished = known.ended(job)
+        return "stopped" if job.stop and finished != "complete" else finished
     evaluations = snapshot.evals_by_job(job.namespace, job.id)
     if job.status == "pending" and any(e.status == "blocked" and e.waits_for for e in evaluations):
         return "waiting"

@@ -43,8 +43,8 @@ class JobGraphs:
         def build_graph(snapshot: Snapshot) -> Found:
             index = snapshot.table_index(*_NAMES)
             if not job_id:
-                wanted = None if namespace == ALL_NAMESPACES else namespace
-                return Found(index=index, value=graph_of_jobs(snapshot, wanted, can_read))
+                requested = None if namespace == ALL_NAMESPACES else namespace
+                return Found(index=index, value=graph_of_jobs(snapshot, requested, can_read))
             graph = graph_of_job(snapshot, (namespace, job_id), can_read)
             if not graph.edges and snapshot.job(namespace, job_id) is None:
                 return Found(index=index, missing="job not found")
@@ -55,16 +55,16 @@ class JobGraphs:
 
         # Block like a read. A large graph is built off the event loop.
         snapshot = (await self._queries.find(request.options, _TABLES, reached)).value
-        answer = await self._long_work.do(lambda: build_graph(snapshot))
-        if answer.value is not None:
+        response = await self._long_work.do(lambda: build_graph(snapshot))
+        if response.value is not None:
             nodes = tuple(
-                [self._with_health(snapshot, node) async for node in in_steps(answer.value.nodes)]
+                [self._with_health(snapshot, node) async for node in in_steps(response.value.nodes)]
             )
-            answer = Found(
-                index=answer.index, value=msgspec.structs.replace(answer.value, nodes=nodes)
+            response = Found(
+                index=response.index, value=msgspec.structs.replace(response.value, nodes=nodes)
             )
         options = msgspec.structs.replace(request.options, min_index=0)
-        return await self._queries.answer(options, _TABLES, lambda _: answer)
+        return await self._queries.answer(options, _TABLES, lambda _: response)
 
     def _with_health(self, snapshot: Snapshot, node: GraphNode) -> GraphNode:
         # A job that the caller cannot read has no state.

@@ -93,8 +93,8 @@ class JobPlan:
             fields["failed_tg_allocs"] = decision.failed_tg_allocs or None
             fields["created_evals"] = decision.created or None
             fields["waits_for"] = decision.waits or None
-            ended = decision.evaluations[0]
-            fields["will_fail"] = ended.status_description if ended.status == "failed" else ""
+            finished = decision.evaluations[0]
+            fields["will_fail"] = finished.status_description if finished.status == "failed" else ""
         next_ns = launch_after(job, now_ns) if is_launched(job) else None
         if next_ns is not None:
             fields["next_periodic_launch"] = from_ns(next_ns)

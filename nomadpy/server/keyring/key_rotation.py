@@ -143,10 +143,10 @@ class KeyRotation(Duty):
         if any(key.state == "prepublished" for key in snapshot.root_keys()):
             return
         lead_s = min(LEAD_S, threshold_s / 2)
-        began_ns = max(active.create_time, active.publish_time)
-        if now_ns < began_ns + int((threshold_s - lead_s) * SECOND):
+        started_ns = max(active.create_time, active.publish_time)
+        if now_ns < started_ns + int((threshold_s - lead_s) * SECOND):
             return
-        publish_ns = max(now_ns + int(lead_s * SECOND), began_ns + int(threshold_s * SECOND))
+        publish_ns = max(now_ns + int(lead_s * SECOND), started_ns + int(threshold_s * SECOND))
         key = await self.new_key(state="prepublished", publish_time=publish_ns)
         log.info("root key rotation scheduled", key_id=key.key_id, publish_time=publish_ns)
         await self._core.propose(RootKeyUpsert(key=key))

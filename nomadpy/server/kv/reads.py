@@ -96,13 +96,13 @@ class KVReads:
         if summary.size <= LARGE_BYTES:
             return await self._encode_array(values, matches)
 
-        async def encode_in_turn() -> Body:
+        async def encode_serially() -> Body:
             async with self._encoding:
                 return Body(await self._encode_array(values, matches))
 
         # Callers who may see the same keys share the response, whatever their tokens and prefixes.
         versions = (snapshot.table_index(schema.RESTORED),)
-        return (await self._bodies.get(summary.digest.digest(), versions, encode_in_turn)).body
+        return (await self._bodies.get(summary.digest.digest(), versions, encode_serially)).body
 
     async def _encode_array(self, values: Values, matches: list[StoredEntry]) -> bytes:
         body = io.BytesIO()

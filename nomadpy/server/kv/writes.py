@@ -139,8 +139,8 @@ class KVWrites:
     def _excess(self, namespace: str, prefix: str) -> list[SealedOperation]:
         """Return a batch of deletes for the keys that one entry cannot delete."""
         subtree = entries.tree(self._core.snapshot(), namespace, prefix)
-        beyond = itertools.islice(subtree, MAX_DELETED_KEYS, MAX_DELETED_KEYS + DELETE_BATCH)
-        return [SealedOperation(verb="delete", key=entry.key) for entry in beyond]
+        overflow = itertools.islice(subtree, MAX_DELETED_KEYS, MAX_DELETED_KEYS + DELETE_BATCH)
+        return [SealedOperation(verb="delete", key=entry.key) for entry in overflow]
 
     async def _propose_once(
         self, request: calls.KVWrite | calls.KVTransaction, operations: Sequence[KVOperation]

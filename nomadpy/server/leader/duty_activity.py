@@ -19,16 +19,16 @@ class Rounds:
 
     def __init__(self) -> None:
         self._count = self._failures = 0
-        self._under_way = 0
+        self._in_flight = 0
         self._started_ns = self._duration_ns = 0
         self._error, self._error_ns = "", 0
 
     @contextmanager
     def one(self, clock: Clock) -> Iterator[None]:
         """Count the enclosed block as one round. Errors propagate."""
-        began_s = clock.monotonic()
+        started_s = clock.monotonic()
         self._count += 1
-        self._under_way += 1
+        self._in_flight += 1
         self._started_ns = clock.now_ns()
         try:
             yield
@@ -37,15 +37,15 @@ class Rounds:
             self._error, self._error_ns = error.message, clock.now_ns()
             raise
         finally:
-            self._under_way -= 1
-            self._duration_ns = int((clock.monotonic() - began_s) * 1e9)
+            self._in_flight -= 1
+            self._duration_ns = int((clock.monotonic() - started_s) * 1e9)
 
     def summary(self, name: str, *, running: bool) -> LeaderLoop:
         """Return the activity in API form."""
         return LeaderLoop(
             name=name,
             running=running,
-            working=self._under_way > 0,
+            working=self._in_flight > 0,
             rounds=self._count,
             failures=self._failures,
             last_start=gotime.from_ns(self._started_ns),

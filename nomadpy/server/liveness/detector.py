@@ -54,7 +54,7 @@ class FailureDetector(Duty):
         self._missed: dict[str, int] = {}
         """How many rounds ago any server heard from each ready node."""
         self._in_doubt: list[str] = []
-        self._answering: set[str] = set()
+        self._responsive: set[str] = set()
         services.router.register(servers.NODE_SILENCE, self._report)
         services.router.register(nodes.DECLARE_LOST, self._declare_lost)
 
@@ -73,7 +73,7 @@ class FailureDetector(Duty):
 
     def stop(self) -> None:
         """The next leader starts counting again."""
-        self._missed, self._answering = {}, set()
+        self._missed, self._responsive = {}, set()
 
     async def run(self) -> None:
         """Record changes in suspicion until canceled."""
@@ -113,9 +113,9 @@ class FailureDetector(Duty):
                 address, servers.NODE_SILENCE, request, timeout_s=_POLL_TIMEOUT_S
             )
         except NomadError:
-            self._answering.discard(address)
+            self._responsive.discard(address)
         else:
-            self._answering.add(address)
+            self._responsive.add(address)
             self._merge(reply.missed)
 
     def _merge(self, missed: Mapping[str, int]) -> None:
@@ -153,7 +153,7 @@ class FailureDetector(Duty):
         if not silent or settings.always_wait_for_failover_ttl:
             return
         others = self._other_servers()
-        has_quorum = 2 * (1 + len(self._answering.intersection(others))) > 1 + len(others)
+        has_quorum = 2 * (1 + len(self._responsive.intersection(others))) > 1 + len(others)
         most_are_connected = 2 * (len(self._missed) - len(silent)) > len(self._missed) - 1
         if has_quorum and most_are_connected:
             round_s = self._round_s()

@@ -25,7 +25,7 @@ MAX_STATE = 8192
 """The maximum length of the state parameter, in characters."""
 _NAMESPACE, _PATH = "", "oidc login"
 """No variable can have these values, so login states and variables cannot be confused."""
-_AGAIN = "log in again with `nomadpy login`"
+_LOGIN_HINT = "log in again with `nomadpy login`"
 
 
 class LoginState(msgspec.Struct, frozen=True):
@@ -57,7 +57,7 @@ def seal(state: LoginState, snapshot: Snapshot, keyring: Keyring, entropy: Entro
 
 def unseal(text: str, snapshot: Snapshot, keyring: Keyring) -> LoginState:
     """Decrypt a login state. Raises InvalidRequestError if this cluster did not issue it."""
-    unknown = InvalidRequestError(f"the login state was not issued by this cluster: {_AGAIN}")
+    unknown = InvalidRequestError(f"the login state was not issued by this cluster: {_LOGIN_HINT}")
     if len(text) > MAX_STATE:
         raise unknown
     try:
@@ -82,7 +82,7 @@ def check_state(
     """Raise InvalidRequestError if a login has expired or its parameters have changed."""
     if now_ns > state.expires_ns:
         raise InvalidRequestError(
-            f"the login took longer than {EXPIRY_NS // 1_000_000_000} seconds: {_AGAIN}"
+            f"the login took longer than {EXPIRY_NS // 1_000_000_000} seconds: {_LOGIN_HINT}"
         )
     if state.method != method:
         raise InvalidRequestError(

@@ -103,7 +103,7 @@ class Providers:
     def __init__(self, web: Web, clock: Clock) -> None:
         self.web = web
         self._clock = clock
-        self._kept: dict[tuple[str, str], _CachedDocument] = {}
+        self._cache: dict[tuple[str, str], _CachedDocument] = {}
         self._locks: dict[tuple[str, str], asyncio.Lock] = {}
 
     async def discovery(self, config: AuthMethodConfig) -> Discovery:
@@ -163,7 +163,7 @@ class Providers:
         name = (url, ca_pem)
         # Concurrent callers share the result of the fetch in progress.
         async with self._locks.setdefault(name, asyncio.Lock()):
-            kept, now_s = self._kept.get(name) or _CachedDocument(), self._clock.monotonic()
+            kept, now_s = self._cache.get(name) or _CachedDocument(), self._clock.monotonic()
             if (refresh or not kept.good(now_s)) and now_s - kept.tried_s >= REFETCH_S:
                 kept.tried_s, kept.error = now_s, ""
                 try:
@@ -178,11 +178,11 @@ class Providers:
         return value
 
     def _keep(self, name: tuple[str, str], kept: _CachedDocument) -> None:
-        self._kept.pop(name, None)
-        self._kept[name] = kept
-        while len(self._kept) > MAX_DOCUMENTS:
-            oldest = next(iter(self._kept))
-            del self._kept[oldest]
+        self._cache.pop(name, None)
+        self._cache[name] = kept
+        while len(self._cache) > MAX_DOCUMENTS:
+            oldest = next(iter(self._cache))
+            del self._cache[oldest]
             self._locks.pop(oldest, None)
 
     async def _fetch(self, url: str, ca_pem: str, read: Callable[[Any], T]) -> T:

@@ -61,8 +61,8 @@ class AllocationUse:
             raise DefiniteError(
                 f"{len(errors)} of {len(sampled)} allocations did not report their usage: {errors[0]}"
             )
-        answered = round(len(group.running) * len(values) / (len(sampled) or 1))
-        return over_allocations(query, values, answered)
+        reporting = round(len(group.running) * len(values) / (len(sampled) or 1))
+        return over_allocations(query, values, reporting)
 
     async def _value(self, alloc: Allocation, metric: str) -> float | str | None:
         """Return one allocation's usage, an error message, or None while it warms up."""
@@ -85,8 +85,8 @@ def _is_warming_up(alloc: Allocation, sampled_ns: int) -> bool:
 async def usage_of(nodes: NodeCaller, alloc: Allocation) -> AllocResourceUsage:
     """Query an allocation's client. Raises NomadError or msgspec.MsgspecError."""
     request = NodeRead(alloc_id=alloc.id, namespace=alloc.namespace)
-    answer = await nodes.call_node(alloc.node_id, client.ALLOC_STATS, request, timeout_s=ANSWER_S)
-    return msgspec.json.decode(answer.body, type=AllocResourceUsage)
+    response = await nodes.call_node(alloc.node_id, client.ALLOC_STATS, request, timeout_s=ANSWER_S)
+    return msgspec.json.decode(response.body, type=AllocResourceUsage)
 
 
 def value_of(usage: AllocResourceUsage, alloc: Allocation, metric: str) -> float:

@@ -61,14 +61,14 @@ class NetworkPolicies:
         def read(snapshot: Snapshot) -> Found:
             nonlocal since
             changes = self._journal.changes_for(snapshot, request.node_id, since, request.mark)
-            is_news = bool(changes.complete or changes.changed or changes.removed)
+            has_changes = bool(changes.complete or changes.changed or changes.removed)
             closed_mark, closed = self._closed_ports(snapshot)
             changes = replace(changes, closed_mark=closed_mark)
             if request.closed_mark not in (None, closed_mark):
-                changes, is_news = replace(changes, closed=closed), True
-            if not is_news:
+                changes, has_changes = replace(changes, closed=closed), True
+            if not has_changes:
                 since = changes.index
-            return Found(index=request.options.min_index + is_news, value=changes)
+            return Found(index=request.options.min_index + has_changes, value=changes)
 
         shared = [ISOLATED_ENDPOINTS] if self._closed else []
         result = await self._queries.find(

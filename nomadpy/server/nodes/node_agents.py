@@ -253,31 +253,31 @@ class NodeAgents:
 
         def read(snapshot: Snapshot) -> Found:
             known_node(snapshot, request.node_id, request.secret_id)
-            wanted: dict[str, int] = {}
+            desired: dict[str, int] = {}
             index = 0
             for alloc in snapshot.allocs_by_node(request.node_id):
-                wanted[alloc.id] = alloc.alloc_modify_index
+                desired[alloc.id] = alloc.alloc_modify_index
                 index = max(index, alloc.alloc_modify_index)
             # A restore may have lowered the versions, and blocking queries must be notified.
             restored = snapshot.table_index(RESTORED)
             # Removing an allocation does not raise the index of the remaining ones, so return the latest
             # index. Otherwise return at least the requested index, because the client treats a lower one as a
             # state rollback.
-            removed = request.held not in (-1, len(wanted))
+            removed = request.held not in (-1, len(desired))
             min_index = (
                 snapshot.index if removed else min(request.options.min_index, snapshot.index)
             )
             index = max(index, restored, min_index)
             # Never 0: index 0 does not block, so a client in a new cluster would spin.
             return Found(
-                index=index or snapshot.table_index("allocs") or 1, value=(wanted, restored)
+                index=index or snapshot.table_index("allocs") or 1, value=(desired, restored)
             )
 
         known_node(self._core.snapshot(), request.node_id, request.secret_id)
         keys: list[Key] = [("assigned", request.node_id)]
         result = await self._queries.find(request.options, keys, read)
-        wanted, restored = result.value
-        return calls.ClientAllocsReply(index=result.index, allocs=wanted, restored=restored)
+        desired, restored = result.value
+        return calls.ClientAllocsReply(index=result.index, allocs=desired, restored=restored)
 
     async def get_many(
         self, _: CallContext, request: calls.AllocsGetRequest

@@ -137,8 +137,8 @@ class Operators:
         def read(snapshot: Snapshot) -> Found:
             return Found(index=0, value=snapshot.autopilot_config())
 
-        answer = await self._queries.answer(request.options, [("table", "autopilot")], read)
-        return Answer(body=answer.body)
+        response = await self._queries.answer(request.options, [("table", "autopilot")], read)
+        return Answer(body=response.body)
 
     async def set_autopilot(self, _: CallContext, request: calls.AutopilotConfigWrite) -> Answer:
         """Store autopilot settings."""

@@ -57,5 +57,5 @@ def lacks_identity(job: Job) -> bool:
 def _lacks_identity(task: Task) -> bool:
     if task.vault is None:
         return False
-    wanted = f"vault_{task.vault.cluster or DEFAULT_CLUSTER}"
-    return all(identity.name != wanted for identity in task.identities or [])
+    target = f"vault_{task.vault.cluster or DEFAULT_CLUSTER}"
+    return all(identity.name != target for identity in task.identities or [])

@@ -131,8 +131,8 @@ class Autopilot(Duty):
     async def _promote(self, config: AutopilotConfiguration) -> bool:
         stable_s = _seconds(config.server_stabilization_time, DEFAULT_STABLE_S)
         for peer, votes in self._core.raft.peers():
-            well_s = self.healthy_for(peer.id)
-            if votes or well_s is None or well_s < stable_s:
+            healthy_s = self.healthy_for(peer.id)
+            if votes or healthy_s is None or healthy_s < stable_s:
                 continue
             return await self._try(
                 "server promoted to voter", peer, self._core.raft.add_server(peer)

@@ -82,7 +82,7 @@ class Members:
         self._clock = clock
         self._members: dict[str, Member] = {}
         self._configuration = configuration
-        self._warned_of: frozenset[str] = frozenset()
+        self._warned_ids: frozenset[str] = frozenset()
         self._leaving = False
         self._removed = False
         self._refused = ""
@@ -151,8 +151,8 @@ class Members:
 
     def all(self) -> list[Member]:
         """Every member, this server included, by name."""
-        me = Member(self.me(), self._clock.monotonic())
-        return sorted([me, *self._others()], key=lambda m: (m.hello.name, m.hello.id))
+        local = Member(self.me(), self._clock.monotonic())
+        return sorted([local, *self._others()], key=lambda m: (m.hello.name, m.hello.id))
 
     def _others(self) -> Iterable[Member]:
         """Return the other members, with their current status."""
@@ -365,6 +365,6 @@ class Members:
 
     def _warn_once(self, ids: frozenset[str], text: str, **fields: object) -> None:
         """Warn once for each set of servers."""
-        if ids != self._warned_of:
-            self._warned_of = ids
+        if ids != self._warned_ids:
+            self._warned_ids = ids
             log.error(text, **fields)

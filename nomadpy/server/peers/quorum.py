@@ -46,15 +46,15 @@ class Quorum:
     async def transfer_leadership(self, _: CallContext, request: calls.Write) -> Answer:
         """Hand leadership to the server named by `id` or by flags["address"]."""
         peer = self._find(request.id, request.flags.get("address", ""))
-        me = self._core.settings.id
+        local_id = self._core.settings.id
         raft = self._core.raft
-        before = next((p for p, _ in raft.peers() if p.id == me), peer)
-        if peer.id != me:
+        before = next((p for p, _ in raft.peers() if p.id == local_id), peer)
+        if peer.id != local_id:
             await raft.transfer_leadership(peer.id)
         body = {
             "From": {"ID": before.id, "Address": before.address},
             "To": {"ID": peer.id, "Address": peer.address},
-            "Noop": peer.id == me,
+            "Noop": peer.id == local_id,
             "Err": None,
         }
         return written(body)
@@ -79,8 +79,8 @@ class Quorum:
             alive = member is not None and member.status == "alive"
             hello = member.hello if member is not None else None
             progress = raft.progress(peer.id)
-            well_s = self._autopilot.healthy_for(peer.id)
-            healthy = well_s is not None if raft.is_leader else alive
+            healthy_s = self._autopilot.healthy_for(peer.id)
+            healthy = healthy_s is not None if raft.is_leader else alive
             # A server with a diverged state is unhealthy, however quickly it responds.
             healthy = healthy and peer.id not in self._check.verdict.odd
             silent_s = progress[1] if progress is not None else 0.0
@@ -99,7 +99,7 @@ class Quorum:
                     else (hello.raft_index if hello is not None else 0),
                     healthy=healthy,
                     voter=votes,
-                    stable_since=from_ns(core.clock.now_ns() - int((well_s or 0.0) * 1e9)),
+                    stable_since=from_ns(core.clock.now_ns() - int((healthy_s or 0.0) * 1e9)),
                 )
             )
         voters = [s for s in servers if s.voter]

@@ -146,14 +146,14 @@ class StateCheck:
             }
             group[self._core.settings.id] = local
             if len(group) > 1:
-                self._judge(index, group)
+                self._compare_checksums(index, group)
                 return
 
-    def _judge(self, index: int, group: dict[str, StateSums]) -> None:
+    def _compare_checksums(self, index: int, group: dict[str, StateSums]) -> None:
         if (index, len(group)) < (self.verdict.index, self.verdict.compared):
             return
         right = self._majority(group)
-        odd = {
+        diverged = {
             server_id: sorted(
                 name
                 for name in {*sums.sums, *right.sums}
@@ -162,10 +162,10 @@ class StateCheck:
             for server_id, sums in sorted(group.items())
             if sums.sums != right.sums
         }
-        before, self.verdict = self.verdict, Verdict(index, len(group), odd)
-        if odd and (before.index, before.odd) != (index, odd):
+        before, self.verdict = self.verdict, Verdict(index, len(group), diverged)
+        if diverged and (before.index, before.odd) != (index, diverged):
             self.on_difference(self.verdict)
-            for server_id, tables in odd.items():
+            for server_id, tables in diverged.items():
                 log.error(
                     "a server's state has diverged from the others: stop it, rename its raft "
                     "directory to keep a copy, and restart it; until then, do not trust its "
@@ -176,7 +176,7 @@ class StateCheck:
                     sums=",".join(group[server_id].sums.get(name, "none") for name in tables),
                     others=",".join(right.sums.get(name, "none") for name in tables),
                 )
-        elif before.odd and not odd:
+        elif before.odd and not diverged:
             log.info("server states are consistent again", index=index, servers=len(group))
 
     def _majority(self, group: dict[str, StateSums]) -> StateSums:

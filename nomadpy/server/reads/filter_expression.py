@@ -33,7 +33,7 @@ _TOKEN = re.compile(
 _PART = re.compile(r'([^.\[\]"]+)|\["((?:[^"\\]|\\.)*)"\]')
 _NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 _KEYWORDS = {"and", "or", "not", "in", "contains", "matches", "is", "empty"}
-_WHERE = "failed to create result paginator: failed to read filter expression: "
+_ERROR_PREFIX = "failed to create result paginator: failed to read filter expression: "
 _OPERATORS = '"!=", "==", "contains", "in", "is", "matches", "not" or [ \\t\\r\\n]'
 
 
@@ -69,7 +69,7 @@ def parse(text: str, any_item_of: str = "") -> Filter:
     `any_item_of` names a list whose items' fields can be selected directly, as in Consul's `Checks.Status == "passing"`.
     """
     if len(text) > MAX_LENGTH:
-        raise InvalidRequestError(f"{_WHERE}longer than {MAX_LENGTH} characters")
+        raise InvalidRequestError(f"{_ERROR_PREFIX}longer than {MAX_LENGTH} characters")
     return _parse_cached(text, any_item_of)
 
 
@@ -90,7 +90,7 @@ class _Parser:
         self._item_slot = 0
         self._tokens = list(_tokens(text))
         if problem := total_error(_patterns(self._tokens)):
-            raise InvalidRequestError(f"{_WHERE}{problem}")
+            raise InvalidRequestError(f"{_ERROR_PREFIX}{problem}")
         self._next = 0
         self._slots: dict[str, int] = {}
         self._comparisons = 0
@@ -98,7 +98,7 @@ class _Parser:
 
     def either(self, depth: int) -> Test:
         if depth > MAX_DEPTH:
-            raise InvalidRequestError(f"{_WHERE}nested deeper than {MAX_DEPTH}")
+            raise InvalidRequestError(f"{_ERROR_PREFIX}nested deeper than {MAX_DEPTH}")
         parts = [self.both(depth)]
         while self._take_word("or"):
             parts.append(self.both(depth))
@@ -112,7 +112,7 @@ class _Parser:
 
     def negated(self, depth: int) -> Test:
         if depth > MAX_DEPTH:
-            raise InvalidRequestError(f"{_WHERE}nested deeper than {MAX_DEPTH}")
+            raise InvalidRequestError(f"{_ERROR_PREFIX}nested deeper than {MAX_DEPTH}")
         if self._take_word("not"):
             inner = self.negated(depth + 1)
             return lambda scope: not inner(scope)
@@ -138,7 +138,9 @@ class _Parser:
         if self._take_op(","):
             names.append(self._name())
             if names[0] == names[1] != "_":
-                raise InvalidRequestError(f"{_WHERE}key and value are both named {names[0]!r}")
+                raise InvalidRequestError(
+                    f"{_ERROR_PREFIX}key and value are both named {names[0]!r}"
+                )
         self._expect_op("{")
         outside, before = self._slots, self._comparisons
         self._slots = dict(outside)
@@ -186,7 +188,7 @@ class _Parser:
             pattern = compile_pattern(text)
         except ValueError as error:
             raise InvalidRequestError(
-                f"{_WHERE}failed to compile regular expression {text!r}: {error}"
+                f"{_ERROR_PREFIX}failed to compile regular expression {text!r}: {error}"
             ) from error
         return filter_values.matches(self._selector(left), pattern)
 
@@ -267,7 +269,7 @@ class _Parser:
         token = self._peek()
         at = token.at if token is not None else len(self._text)
         raise InvalidRequestError(
-            f"{_WHERE}{_position(self._text, at)}: no match found, expected: {expected}"
+            f"{_ERROR_PREFIX}{_position(self._text, at)}: no match found, expected: {expected}"
         )
 
 
@@ -278,7 +280,7 @@ def _tokens(text: str) -> Iterator[_Token]:
         if match is None:
             at += len(text[at:]) - len(text[at:].lstrip())
             raise InvalidRequestError(
-                f"{_WHERE}{_position(text, at)}: no match found, expected: {_OPERATORS}"
+                f"{_ERROR_PREFIX}{_position(text, at)}: no match found, expected: {_OPERATORS}"
             )
         kind = match.lastgroup or ""
         start = match.start(kind)

@@ -32,7 +32,7 @@ MAX_MATCHING = 1_000_000_000
 """The per-object limit on regular expression steps, which takes at worst half a minute."""
 
 _PAGE = "failed to read result page: "
-_SHOWN = 60
+_MAX_DISPLAY_CHARS = 60
 
 
 class SlowMatchError(Exception):
@@ -195,18 +195,18 @@ def kind_of(value: Any) -> str:
 def _raise_type_error(selector: Selector, operator: str, value: Any, text: str) -> NoReturn:
     """Build an error that states the field's type and the operators it supports."""
     name, kind = selector.text, kind_of(value)
-    wanted = f'"{text[:_SHOWN]}"' if text else "VALUE"
+    expected = f'"{text[:_MAX_DISPLAY_CHARS]}"' if text else "VALUE"
     fits = {
         "a boolean": f"`{name} == true`",
         "a number": f"`{name} == NUMBER`",
-        "text": f"`{name} == {wanted}` or `{name} matches REGEXP`",
-        "a map": f'`KEY in {name}`, `{name}["KEY"] == {wanted}` or `any {name} as key, value {{ ... }}`',
-        "a list": f"`{wanted} in {name}` or `{name} is empty`",
+        "text": f"`{name} == {expected}` or `{name} matches REGEXP`",
+        "a map": f'`KEY in {name}`, `{name}["KEY"] == {expected}` or `any {name} as key, value {{ ... }}`',
+        "a list": f"`{expected} in {name}` or `{name} is empty`",
         "an object": f"one of its fields, as in `{name}.NAME`",
     }[kind]
     if _is_list(value) and value and isinstance(value[0], (msgspec.Struct, Mapping)):
         kind = "a list of objects"
-        fits = f"`any {name} as x {{ x.NAME == {wanted} }}`"
+        fits = f"`any {name} as x {{ x.NAME == {expected} }}`"
     raise InvalidRequestError(
         f"{_PAGE}{name} is {kind}, which does not support `{operator}`; use {fits}"
     )
@@ -249,20 +249,20 @@ _BOOLEANS = dict.fromkeys(("1", "t", "T", "true", "True", "TRUE"), True) | dict.
 
 def equals(selector: Selector, text: str) -> Test:
     """`SELECTOR == TEXT`."""
-    wanted, find = Text(text), selector.reader()
+    expected, find = Text(text), selector.reader()
 
     def test(scope: Scope) -> bool:
         value = find(scope)
         if type(value) is str:
             return value == text
-        is_equal = wanted.same(value)
+        is_equal = expected.same(value)
         if is_equal is not None:
             return is_equal
         if value is None or value is ABSENT:
             return False
         if isinstance(value, (int, float)):
             raise InvalidRequestError(
-                f'{_PAGE}{selector.text} is {kind_of(value)}, but "{text[:_SHOWN]}" is not'
+                f'{_PAGE}{selector.text} is {kind_of(value)}, but "{text[:_MAX_DISPLAY_CHARS]}" is not'
             )
         return _raise_type_error(selector, "==", value, text)
 
@@ -271,7 +271,7 @@ def equals(selector: Selector, text: str) -> Test:
 
 def contains(selector: Selector, text: str) -> Test:
     """`TEXT in SELECTOR`: a substring, a map key or a list item."""
-    wanted, find = Text(text), selector.reader()
+    expected, find = Text(text), selector.reader()
 
     def test(scope: Scope) -> bool:
         value = find(scope)
@@ -291,7 +291,7 @@ def contains(selector: Selector, text: str) -> Test:
         if not value or isinstance(value[0], str):
             return False
         scope.spend(len(value))
-        return any(wanted.same(item) for item in value)
+        return any(expected.same(item) for item in value)
 
     return test
 

@@ -71,7 +71,7 @@ class Pace:
     def _step(self, steps: Steps, stopped: asyncio.Future[Work | None]) -> None:
         if stopped.cancelled():
             return
-        began_s = self._clock.monotonic()
+        started_s = self._clock.monotonic()
         try:
             work = next(steps)
         except StopIteration:
@@ -83,4 +83,4 @@ class Pace:
                 self._in_progress.append((steps, stopped))
             else:
                 stopped.set_result(work)
-        self._spent_s += self._clock.monotonic() - began_s
+        self._spent_s += self._clock.monotonic() - started_s

@@ -65,7 +65,7 @@ class Listing(Generic[T]):
         self._row = row
         self._filter_view = shown
         self._step = step
-        self._falls = options.reverse is not descending
+        self._descending = options.reverse is not descending
         self.rows: list[Any] = []
         self.next_token = ""
 
@@ -106,8 +106,8 @@ class Listing(Generic[T]):
         """The objects from the token on."""
         text = self._options.next_token
         lowest = self._objects.first_place() if text else None
-        start = None if lowest is None else _parse_token(text, lowest, falls=self._falls)
-        return self._objects.rows(start, falling=self._falls)
+        start = None if lowest is None else _parse_token(text, lowest, falls=self._descending)
+        return self._objects.rows(start, falling=self._descending)
 
 
 def beside_the_loop(matches: Callable[[object], bool], obj: object) -> Generator[Work, None, bool]:

@@ -55,7 +55,13 @@ T = TypeVar("T")
 Watched = list[Key] | Callable[[Snapshot], list[Key]]
 """The keys whose change may change a result, or a function if they depend on the state."""
 
-_NO_ANSWER = (NotLeaderError, NoLeaderError, UnreachableError, ConnectionLostError, DeadlineError)
+_UNAVAILABLE_ERRORS = (
+    NotLeaderError,
+    NoLeaderError,
+    UnreachableError,
+    ConnectionLostError,
+    DeadlineError,
+)
 _encoder = msgspec.json.Encoder(order=None)
 
 
@@ -340,18 +346,20 @@ class Queries:
         deadline = loop.time() + CONSISTENT_TIMEOUT_S
         raft = self._core.raft
         while True:
-            left = deadline - loop.time()
-            if left <= 0:
+            remaining_s = deadline - loop.time()
+            if remaining_s <= 0:
                 raise NoLeaderError
             try:
                 if raft.is_leader:
-                    await raft.read_index(timeout_s=left)
+                    await raft.read_index(timeout_s=remaining_s)
                 else:
                     reply = await self._leader.call_leader(
-                        servers.READ_INDEX, IndexRequest(), timeout_s=min(left, ASK_TIMEOUT_S)
+                        servers.READ_INDEX,
+                        IndexRequest(),
+                        timeout_s=min(remaining_s, ASK_TIMEOUT_S),
                     )
-                    await raft.wait_applied(reply.index, timeout_s=left)
-            except _NO_ANSWER:
+                    await raft.wait_applied(reply.index, timeout_s=remaining_s)
+            except _UNAVAILABLE_ERRORS:
                 # The request has no side effects, so it is safe to retry whatever happened to it.
                 await asyncio.sleep(RETRY_S)
             else:

@@ -57,10 +57,10 @@ def failed_over(job: Job, contacts: Mapping[str, Contact], now_s: float) -> Job:
     if block is None or block.failover is None:
         return job
     after_s, taken_over = block.failover.after / 1e9, block.taken_over
-    lost, takers = [], []
+    lost, successors = [], []
     for name in block.names:
         if name == job.region:
-            takers.append(name)
+            successors.append(name)
             continue
         contact = contacts[name]
         copy = contact.copy(key_of(job), now_s)
@@ -73,5 +73,5 @@ def failed_over(job: Job, contacts: Mapping[str, Contact], now_s: float) -> Job:
         if not has_recovered:
             lost.append(name)
         elif copy.active if copy else (taken_over is None or name in taken_over.takers):
-            takers.append(name)
-    return taking_over(job, lost, takers)
+            successors.append(name)
+    return taking_over(job, lost, successors)

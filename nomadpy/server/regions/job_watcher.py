@@ -142,10 +142,10 @@ class MultiregionWatcher(Duty):
         if present is None or present.job_modify_index != job.job_modify_index:
             return
         deployment = _active_deployment(snapshot, job)
-        wanted = failed_over(job, self._contacts, self._core.clock.monotonic())
+        desired = failed_over(job, self._contacts, self._core.clock.monotonic())
         # A new version would resume a deployment that an operator paused.
-        if wanted is not job and (deployment is None or deployment.status != "paused"):
-            await self._scale(job, wanted)
+        if desired is not job and (deployment is None or deployment.status != "paused"):
+            await self._scale(job, desired)
         elif deployment is not None and deployment.is_multiregion:
             await self._advance(snapshot, job, deployment)
 

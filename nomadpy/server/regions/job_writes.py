@@ -69,15 +69,15 @@ class MultiregionWrites:
             )
             for name in names
         }
-        answers: dict[str, Answer] = {}
+        responses: dict[str, Answer] = {}
         for name, copy in _copies(request, checks).items():
             try:
-                answers[name] = await self._call_region(name, jobs.REGISTER, copy)
+                responses[name] = await self._call_region(name, jobs.REGISTER, copy)
             except NomadError as error:
-                if not answers:
+                if not responses:
                     raise
                 raise IndefiniteError(
-                    f"the job was registered only in {', '.join(answers)}, not in all of its "
+                    f"the job was registered only in {', '.join(responses)}, not in all of its "
                     f"regions; run it again. {error.message}"
                 ) from error
         dropped = sorted(
@@ -88,7 +88,7 @@ class MultiregionWrites:
             "with `job stop -region`. No other region takes over its count, even after a failover"
             for name in dropped
         ]
-        return _from_region(answers[home], home, [*notes, *count_warnings(request.job)])
+        return _from_region(responses[home], home, [*notes, *count_warnings(request.job)])
 
     async def check(self, context: CallContext, request: JobWrite) -> CheckedCopy:
         """Validate this region's copy, raising the same errors as a registration."""
@@ -138,8 +138,8 @@ class MultiregionWrites:
             return await here(context, request)
         if self._region not in names:
             return await self._call_region(self._home(names), method, request)
-        answer = await here(context, self._own_copy(request))
-        return _from_region(answer, self._region, count_warnings(request.job))
+        response = await here(context, self._own_copy(request))
+        return _from_region(response, self._region, count_warnings(request.job))
 
     async def deregister(
         self, here: Handler[JobDeregister, Answer], context: CallContext, request: JobDeregister

@@ -81,16 +81,16 @@ class Replication(Duty):
         self._run_blocking = run_blocking
         self._index = 0  # of the authoritative region's log
         self._advanced = asyncio.Event()
-        self._troubles: dict[str, str] = {}
+        self._errors: dict[str, str] = {}
 
     def stats(self) -> dict[str, str]:
         """Return statistics for `agent-info`. Only the leader has them."""
-        return {"replicated_index": str(self._index), **self._troubles} if self._troubles else {}
+        return {"replicated_index": str(self._index), **self._errors} if self._errors else {}
 
     def stop(self) -> None:
         """Make the next leadership term start with a non-blocking query."""
         self._index = 0
-        self._troubles.clear()
+        self._errors.clear()
 
     async def run(self) -> None:
         """Replicate until canceled."""
@@ -150,7 +150,7 @@ class Replication(Duty):
         settings = self._core.settings
         options = QueryOptions(
             token=settings.replication_token,
-            min_index=0 if self._troubles.get("replication_error") else self._index,
+            min_index=0 if self._errors.get("replication_error") else self._index,
             wait_ns=WAIT_S * 1_000_000_000,
         )
         return await self._peers.call(
@@ -162,9 +162,9 @@ class Replication(Duty):
         )
 
     def _report(self, name: str, text: str, message: str) -> None:
-        if text and text != self._troubles.get(name):
+        if text and text != self._errors.get(name):
             log.warning(message, source=self._core.settings.replicates_from, detail=text)
-        self._troubles[name] = text
+        self._errors[name] = text
 
 
 def _format_keys(keys: list[RowKey]) -> str:

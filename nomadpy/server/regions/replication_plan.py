@@ -50,12 +50,12 @@ def shared_rows(snapshot: Snapshot) -> SharedRows:
 def compare(snapshot: Snapshot, shared: Shared, region: str, now_ns: int) -> Difference:
     """Compare this region with the authoritative one."""
     difference, copies = Difference(), snapshot.rows(schema.COPIES)
-    wanted = dict(keyed(shared.rows))
+    desired = dict(keyed(shared.rows))
     for key in copies.keys():  # noqa: SIM118 - a table is no dict
-        if key not in wanted:
+        if key not in desired:
             kept = copies.get(key) == shared.cluster_id and in_use(snapshot, key)
             (difference.kept if kept else difference.drop).append(key)
-    for key, row in wanted.items():
+    for key, row in desired.items():
         if key[0] == "quotas":
             row = for_log_format(for_region(row, region), snapshot.log_format())
         elif key[0] == "namespaces" and snapshot.log_format() < CLAIMS_FORMAT:

@@ -32,10 +32,10 @@ def _locally_owned(table: str, field: str = "id") -> _IsLocal:
 
 
 def _local_token(snapshot: Snapshot, request: TokenWrite) -> bool:
-    wanted = request.wanted
-    if snapshot.acl_token(wanted.accessor_id) is None:
-        return not wanted.is_global
-    return is_own(snapshot, ("acl_tokens", wanted.accessor_id))
+    requested = request.wanted
+    if snapshot.acl_token(requested.accessor_id) is None:
+        return not requested.is_global
+    return is_own(snapshot, ("acl_tokens", requested.accessor_id))
 
 
 def _local_deletion(snapshot: Snapshot, request: Write) -> bool:
@@ -105,10 +105,10 @@ class SharedWrites:
     ) -> Answer:
         if _WRITES[method](self._core.snapshot(), request):
             return await local_handler(context, request)
-        answer = await self._source.call(method, request)
-        if not answer.index:
-            return answer
+        response = await self._source.call(method, request)
+        if not response.index:
+            return response
         # The caller's next request may need the object here, and may block on the index.
-        await self._replication.catch_up(answer.index)
+        await self._replication.catch_up(response.index)
         index = self._core.snapshot().table_index(*SHARED_TABLES)
-        return msgspec.structs.replace(answer, index=index)
+        return msgspec.structs.replace(response, index=index)

@@ -48,7 +48,7 @@ class Explain:
             explanation = explain_job(job, snapshot, self._core.entropy, nodes_shown=limit)
             return Found(index=index, value=_with_waiting(snapshot, explanation))
 
-        return await self._answer(request, explained)
+        return await self._respond(request, explained)
 
     async def evaluation(self, _: CallContext, request: Read) -> Answer:
         """Explain an evaluation's job in its current state, along with the evaluation's result."""
@@ -72,7 +72,7 @@ class Explain:
             )
             return Found(index=index, value=_with_waiting(snapshot, explanation))
 
-        return await self._answer(request, explained)
+        return await self._respond(request, explained)
 
     async def change(self, _: CallContext, request: JobWrite) -> Answer:
         """Explain a job without registering it."""
@@ -86,7 +86,7 @@ class Explain:
         present = trial.job(job.namespace, job.id) or job
         return written(explain_job(present, trial, core.entropy, trial=True), snapshot.index)
 
-    async def _answer(self, request: Read, explained: Callable[[Snapshot], Found]) -> Answer:
+    async def _respond(self, request: Read, explained: Callable[[Snapshot], Found]) -> Answer:
         """Block like a read, then explain the resulting state off the event loop."""
 
         def reached(snapshot: Snapshot) -> Found:

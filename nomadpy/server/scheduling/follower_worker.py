@@ -65,12 +65,12 @@ class FollowerWorker(Worker):
         except NomadError as error:
             self._failed(error)
             return
-        wanted = self._types()
-        batch = self._take([kind for kind in wanted if kind in offered])
+        types = self._types()
+        batch = self._dequeue_batch([kind for kind in types if kind in offered])
         if batch:
             self._parts.gate.helping.add(self._server_id)
             await self._finish(batch)
-        elif self._broker.has_ready(wanted):
+        elif self._broker.has_ready(types):
             self._parts.gate.helping.discard(self._server_id)
 
     def _types(self) -> list[str]:

@@ -277,7 +277,7 @@ class PlanApplier(Duty):
         """Write the plans' parts, the first ones in one entry. Return the last index and each
         rejection reason, or "".
         """
-        refused = [""] * len(plans)
+        rejected = [""] * len(plans)
         index = 0
         for number in range(max(map(len, plans))):
             present = [k for k, parts in enumerate(plans) if number < len(parts)]
@@ -290,11 +290,11 @@ class PlanApplier(Duty):
                 raise
             index = applied.index
             for k, reason in zip(present, applied.value or [""] * len(present), strict=True):
-                refused[k] = refused[k] or reason
-            if any(refused):
+                rejected[k] = rejected[k] or reason
+            if any(rejected):
                 # The rest of a rejected plan would be rejected too.
                 break
-        return index, refused
+        return index, rejected
 
 
 def split_plan(plan: Plan, limit: int = CHANGES_IN_ONE_ENTRY) -> list[Plan]:
@@ -376,13 +376,13 @@ def check_plan(
     known = {
         alloc.id for alloc in plan.placements if table.alloc(alloc.node_id, alloc.id) is not None
     }
-    for node_id, wanted in plan_by_node(plan).items():
-        fits, reason = table.plan_fits(node_id, wanted, known)
-        if not reason and (known or wanted.stops):
-            reason = _stale(snapshot, plan, table, node_id, wanted)
-        reason = reason or volumes.problem(node_id, table.allocs, wanted)
+    for node_id, node_plan in plan_by_node(plan).items():
+        fits, reason = table.plan_fits(node_id, node_plan, known)
+        if not reason and (known or node_plan.stops):
+            reason = _stale(snapshot, plan, table, node_id, node_plan)
+        reason = reason or volumes.problem(node_id, table.allocs, node_plan)
         if not reason and node_id in reservations.by_node:
-            reason = _reserved(reservations, table, node_id, wanted)
+            reason = _reserved(reservations, table, node_id, node_plan)
         if not fits or reason:
             rejected.append(node_id)
             log.debug("plan rejected for a node", node_id=node_id, reason=reason)
@@ -393,15 +393,15 @@ def check_plan(
     if plan.all_at_once:
         kept = []
     # A stop that makes room for a placement must not happen without that placement.
-    needless: set[str] = set()
+    redundant: set[str] = set()
     for alloc in plan.placements:
         if plan.all_at_once or alloc.node_id in left_out:
-            needless.update((alloc.previous_allocation, *(alloc.preempted_allocations or ())))
+            redundant.update((alloc.previous_allocation, *(alloc.preempted_allocations or ())))
     part = msgspec.structs.replace(
         plan,
         placements=kept,
         # Follow-up evaluation markers are deferred too. The next pass creates both.
-        stops=[s for s in plan.stops if s.alloc_id not in needless and not s.followup_eval_id],
+        stops=[s for s in plan.stops if s.alloc_id not in redundant and not s.followup_eval_id],
         deployment=None if plan.all_at_once else plan.deployment,
         evaluations=[],
         tasks=[],

@@ -44,9 +44,9 @@ def spans_of(changes: ChangeSet, snapshot: Snapshot, now_ns: int) -> Iterator[Sp
             elif _health(after) is not None and _health(before) is None:
                 yield _health_span(after, after.job)
         elif change.table == schema.EVALS.name:
-            if _became(before, after, EVAL_TERMINAL):
+            if _entered_status(before, after, EVAL_TERMINAL):
                 finished.append(after)
-        elif change.table == schema.DEPLOYMENTS.name and _became(
+        elif change.table == schema.DEPLOYMENTS.name and _entered_status(
             before, after, DEPLOYMENT_TERMINAL
         ):
             yield from _deployment(after, snapshot, now_ns)
@@ -60,7 +60,7 @@ def spans_of(changes: ChangeSet, snapshot: Snapshot, now_ns: int) -> Iterator[Sp
             yield _evaluation(JobTrace(job), evaluation, 0, changes.index, now_ns)
 
 
-def _became(
+def _entered_status(
     before: Evaluation | Deployment | None,
     after: Evaluation | Deployment,
     statuses: Collection[str],

@@ -112,7 +112,7 @@ class Worker(abc.ABC):
     def _backlog(self) -> bool:
         return self._broker.ready_count() >= self._core.settings.evaluations_at_once
 
-    def _take(self, types: list[str]) -> list[Held]:
+    def _dequeue_batch(self, types: list[str]) -> list[Held]:
         """Dequeue up to one batch. Each evaluation is for a different job, as the broker
         guarantees.
         """
@@ -329,7 +329,7 @@ class LocalWorker(Worker):
     async def run(self) -> None:
         """Work until canceled."""
         while True:
-            if batch := self._take(self._types()):
+            if batch := self._dequeue_batch(self._types()):
                 await self._finish(batch)
             else:
                 await self._wait_for_work()

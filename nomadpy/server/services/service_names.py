@@ -30,7 +30,7 @@ class ServiceNames:
         self._queries = services.queries
         self._run_blocking = run_blocking
         self._cached = calls.NameTable()
-        self._making = asyncio.Lock()
+        self._build_lock = asyncio.Lock()
         services.router.register(proxies.NAMES, self.names)
 
     async def names(self, _: CallContext, request: calls.ProxyTableRequest) -> calls.NameTable:
@@ -46,7 +46,7 @@ class ServiceNames:
         )
         if not result.value:
             return calls.NameTable(mark=request.mark)
-        async with self._making:
+        async with self._build_lock:
             snapshot = self._core.snapshot()
             index = snapshot.table_index(*_TABLES)
             if not is_good(_number(self._cached.mark), index, _number(request.mark)):

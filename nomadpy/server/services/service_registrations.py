@@ -83,8 +83,8 @@ class ServiceRegistrations:
     async def get_service(self, context: CallContext, request: calls.Read) -> Answer:
         """The instances of one service; flags: choose."""
         visible, name = self._visible(context, request), request.id
-        wanted = request.flags.get("choose", "")
-        choice = Choice(wanted) if wanted else None
+        requested = request.flags.get("choose", "")
+        choice = Choice(requested) if requested else None
         handle_row: Callable[[ServiceRegistration], object] = choice.add if choice else encode
 
         def instances(snapshot: Snapshot) -> Span[ServiceRegistration]:

@@ -143,8 +143,8 @@ class Snapshots:
         while self._core.raft.last_index <= meta.index:
             # The snapshot is from another cluster with a longer log. This log's index must exceed every index
             # in it.
-            answer = await self._send_step(calls.RestoreStep(reach=meta.index + 1))
-            if answer.index > meta.index:
+            response = await self._send_step(calls.RestoreStep(reach=meta.index + 1))
+            if response.index > meta.index:
                 break
         restore_id = self._core.entropy.uuid()
         parts = 0
@@ -153,17 +153,17 @@ class Snapshots:
                 calls.RestoreStep(restore_id=restore_id, number=parts, parts=parts + 1, data=data)
             )
             parts += 1
-        answer = await self._send_step(
+        response = await self._send_step(
             calls.RestoreStep(
                 restore_id=restore_id, number=parts, parts=parts, sha256=contents.sha256
             )
         )
-        log.warning("snapshot restored", of_index=meta.index, at_index=answer.index)
+        log.warning("snapshot restored", of_index=meta.index, at_index=response.index)
 
     async def _send_step(self, step: calls.RestoreStep) -> Answer:
-        answer = await self._router.call(servers.RESTORE_STEP, step, timeout_s=STEP_TIMEOUT_S)
-        assert isinstance(answer, Answer)
-        return answer
+        response = await self._router.call(servers.RESTORE_STEP, step, timeout_s=STEP_TIMEOUT_S)
+        assert isinstance(response, Answer)
+        return response
 
     async def step(self, _: CallContext, request: calls.RestoreStep) -> Answer:
         """On the leader: one step of a restore."""

@@ -118,7 +118,7 @@ class SnapshotAgent(Duty):
     @counted
     async def _save(self, destination: Destination) -> None:
         core = self._core
-        began_s = core.metrics.monotonic()
+        started_s = core.metrics.monotonic()
         # Confirm the leadership with a majority: a deposed leader must not save stale state.
         await core.raft.read_index()
         cluster_id, snapshot, now_ns = self._cluster_id(), core.snapshot(), core.clock.now_ns()
@@ -133,7 +133,7 @@ class SnapshotAgent(Duty):
             last_success_server=core.settings.name,
             last_snapshot=location,
         )
-        core.metrics.observe_since("nomad.nomad.snapshot_agent.save", began_s)
+        core.metrics.observe_since("nomad.nomad.snapshot_agent.save", started_s)
         removed = await destination.prune(cluster_id, self._settings.retain, location)
         log.info("scheduled snapshot saved", path=location, index=meta.index, removed=removed)
 

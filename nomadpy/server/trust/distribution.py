@@ -56,7 +56,7 @@ class TrustDistribution:
         self._version = 0
         self._pending: dict[str, AgentCertificate] = {}
         self._has_pending = asyncio.Event()
-        self._news = asyncio.Event()
+        self._changed = asyncio.Event()
         services.router.register(methods.SYNC, self.sync)
         services.router.register(methods.RECORD, self.record)
         services.router.surround(nodes.ATTACH, self._attach)
@@ -75,7 +75,7 @@ class TrustDistribution:
         if self._gate.bundle.version <= request.version and request.wait_s > 0:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(min(request.wait_s, MAX_WAIT_S)):
-                    await self._news.wait()
+                    await self._changed.wait()
         bundle = self._gate.bundle
         if bundle.version > request.version:
             if context.peer.role != "server":
@@ -104,8 +104,8 @@ class TrustDistribution:
             self._gate.update(bundle_of(snapshot))
 
     def _wake_callers(self) -> None:
-        news, self._news = self._news, asyncio.Event()
-        news.set()
+        changed, self._changed = self._changed, asyncio.Event()
+        changed.set()
 
     async def _watch_leader(self) -> None:
         while True:

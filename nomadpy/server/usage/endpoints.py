@@ -48,10 +48,10 @@ class Usage:
 
     async def history(self, context: CallContext, request: UsageRead) -> Answer:
         """Return the usage of tasks, jobs, namespaces or services."""
-        by = parameters.grouping(request)
-        if by == "node":
+        group_by = parameters.grouping(request)
+        if group_by == "node":
             raise InvalidRequestError(f"by=node requires {usage.NODE_HISTORY}")
-        return await self._history(context, request, by, self._namespaces(context, request))
+        return await self._history(context, request, group_by, self._namespaces(context, request))
 
     async def node_history(self, context: CallContext, request: UsageRead) -> Answer:
         """Return the usage of whole hosts."""

@@ -47,7 +47,7 @@ def history_window(flags: Mapping[str, str], now_s: int) -> Window:
             )
     else:
         wanted_s = max(1, until_s - since_s) / _points(flags)
-    fine_s = _FINE_STEPS_S if _is_fine(since_s, now_s) else ()
+    fine_s = _FINE_STEPS_S if _has_fine_resolution(since_s, now_s) else ()
     step_s = next(
         (step_s for step_s in fine_s if step_s >= wanted_s),
         math.ceil(wanted_s / COARSE_STEP_S) * COARSE_STEP_S,
@@ -58,20 +58,22 @@ def history_window(flags: Mapping[str, str], now_s: int) -> Window:
 def total_window(flags: Mapping[str, str], now_s: int) -> Window:
     """Return a single interval that covers `since` to `until`."""
     since_s, until_s = _range(flags, now_s, default="1d")
-    window = _aligned(since_s, until_s, FINE_STEP_S if _is_fine(since_s, now_s) else COARSE_STEP_S)
+    window = _aligned(
+        since_s, until_s, FINE_STEP_S if _has_fine_resolution(since_s, now_s) else COARSE_STEP_S
+    )
     return Window(window.start_s, window.end_s - window.start_s, 1)
 
 
 def grouping(request: UsageRead) -> str:
     """Return the `by` parameter, after checking that the filters apply to it."""
-    by = request.flags.get("by") or "task"
-    if by not in GROUPINGS:
-        raise InvalidRequestError(f'invalid by "{by}": use one of {", ".join(GROUPINGS)}')
-    if request.jobs and by in ("node", "service"):
-        raise InvalidRequestError(f"job cannot be combined with by={by}")
-    if request.services and by != "service":
+    group_by = request.flags.get("by") or "task"
+    if group_by not in GROUPINGS:
+        raise InvalidRequestError(f'invalid by "{group_by}": use one of {", ".join(GROUPINGS)}')
+    if request.jobs and group_by in ("node", "service"):
+        raise InvalidRequestError(f"job cannot be combined with by={group_by}")
+    if request.services and group_by != "service":
         raise InvalidRequestError("service requires by=service")
-    return by
+    return group_by
 
 
 def names(given: tuple[str, ...], parameter: str) -> tuple[str, ...]:
@@ -132,14 +134,14 @@ def _time_s(name: str, text: str, now_s: int) -> int:
     if ago_s is not None and ago_s >= 0:
         return now_s - math.ceil(ago_s)
     try:
-        moment = datetime.fromisoformat(text)
+        timestamp = datetime.fromisoformat(text)
     except ValueError:
-        moment = None
-    if moment is None or moment.tzinfo is None:
+        timestamp = None
+    if timestamp is None or timestamp.tzinfo is None:
         raise InvalidRequestError(
             f'invalid {name} "{text}": use a duration such as 30m or 7d, or a time such as 2030-01-02T15:04:05Z'
         )
-    return int(moment.timestamp())
+    return int(timestamp.timestamp())
 
 
 def _duration_s(text: str) -> float | None:
@@ -151,7 +153,7 @@ def _duration_s(text: str) -> float | None:
         return None
 
 
-def _is_fine(since_s: int, now_s: int) -> bool:
+def _has_fine_resolution(since_s: int, now_s: int) -> bool:
     return since_s >= now_s - FINE_RETENTION_S - _SLACK_S
 
 

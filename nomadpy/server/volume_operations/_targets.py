@@ -38,8 +38,8 @@ def consumers(snapshot: Snapshot, volume: HostVolume) -> list[Consumer]:
 
 def choose_target(snapshot: Snapshot, volume: HostVolume, node_id: str = "") -> Node:
     """Return the requested node, or the best one in the volume's pool. Raises InvalidRequestError."""
-    wanted = replace(volume, node_id=node_id, node_pool="" if node_id else volume.node_pool)
-    fallback = place(snapshot, wanted, moving_from=volume.node_id)
+    desired = replace(volume, node_id=node_id, node_pool="" if node_id else volume.node_pool)
+    fallback = place(snapshot, desired, moving_from=volume.node_id)
     if node_id:
         return fallback
     names_by_node: dict[str, set[str]] = {}
@@ -60,7 +60,7 @@ def choose_target(snapshot: Snapshot, volume: HostVolume, node_id: str = "") -> 
     candidates = (
         node
         for node in snapshot.nodes()
-        if not why_not(snapshot, wanted, node, moving_from=volume.node_id)
+        if not why_not(snapshot, desired, node, moving_from=volume.node_id)
     )
     return min(candidates, key=rank)
 

@@ -67,8 +67,12 @@ def failed(volume: HostVolume, error: str, *, incomplete: bool) -> HostVolumeOpe
     assert volume.operation is not None
     operation = volume.operation
     if operation.step == "cleanup":
-        left = f"a copy of the data may remain on node {operation.node_id}: {error}"
-        error = f"{operation.error}; {left}" if operation.error else f"the volume moved, but {left}"
+        warning = f"a copy of the data may remain on node {operation.node_id}: {error}"
+        error = (
+            f"{operation.error}; {warning}"
+            if operation.error
+            else f"the volume moved, but {warning}"
+        )
     has_target = operation.kind in _NEXT and operation.step not in ("backup", "cleanup")
     after = replace(operation, step="cleanup" if has_target else "", waiting="", error=error)
     if incomplete and operation.kind == "restore":

@@ -77,7 +77,7 @@ class CertificateManager(Duty):
         self._keyring = keyring
         self._keys = PrivateKeys(core, keyring)
         self._settings = SettingsStore(core, keyring)
-        self._wanted = wanted
+        self._desired = wanted
         self._queue = orders.OrderQueue()
         self._ordering: set[CertificateKey] = set()
         self._ready_ns: dict[tuple[str, str], int] = {}
@@ -119,7 +119,7 @@ class CertificateManager(Duty):
             return None
         stored = {row.key: row for row in values(snapshot.rows(schema.WEB_CERTIFICATES))}
         issuers = self._issuers(snapshot)
-        planned = plan(stored, self._wanted(snapshot), issuers, now_ns, self._advised_ns)
+        planned = plan(stored, self._desired(snapshot), issuers, now_ns, self._advised_ns)
         # A row is issued once it is stored. Another namespace's unwritten rows must not hold it back.
         unwritten = {row.key for row in planned.rows}
         issuable = [row for row in planned.due if row.key not in unwritten]

@@ -56,8 +56,8 @@ def plan(
             (request.namespace, _kind(request, issuers), request.host_name), []
         ).append(request)
     rows, deleted, due, times = [], [], [], [now_ns + 3600 * SECOND]
-    for key, wanting in users.items():
-        first, before = wanting[0], stored.get(key)
+    for key, requesters in users.items():
+        first, before = requesters[0], stored.get(key)
         row = before or StoredCertificate(
             namespace=first.namespace,
             kind=_kind(first, issuers),
@@ -65,7 +65,7 @@ def plan(
             retry_ns=now_ns if key[1] == "acme" else 0,
         )
         row = msgspec.structs.replace(
-            row, jobs=tuple(dict.fromkeys(request.job_id for request in wanting))
+            row, jobs=tuple(dict.fromkeys(request.job_id for request in requesters))
         )
         renew_ns = min(
             renewal_ns(row, issuers), (advised_ns or {}).get(row.chain_pem, row.not_after_ns)

@@ -61,7 +61,7 @@ class _FencedScenario(_Scenario):
         cluster, loop = self._cluster, asyncio.get_running_loop()
         self._faults = _LongFaults(cluster, SeededEntropy(f"{seed}-faults"))
         for host in [s.name for s in cluster.servers] + [c.name for c in cluster.clients]:
-            rate = 1 + self._chance.choice((-_MAX_DRIFT, _MAX_DRIFT))
+            rate = 1 + self._rng.choice((-_MAX_DRIFT, _MAX_DRIFT))
             cluster.clocks[host] = virtual.SimClock(loop, rate=rate)
 
     def _next_job(self, name: str) -> dict[str, Any]:

@@ -85,7 +85,7 @@ class _Scenario:
     _capability = WRITER
 
     def __init__(self, seed: int, servers: int, clients: int) -> None:
-        self._chance = SeededEntropy(f"{seed}-csi")
+        self._rng = SeededEntropy(f"{seed}-csi")
         self._storage = Storage(SeededEntropy(f"{seed}-storage"))
         self._cluster = SimCluster(
             seed,
@@ -173,12 +173,12 @@ class _Scenario:
 
     async def _update(self, stop: asyncio.Event) -> None:
         while not stop.is_set():
-            await asyncio.sleep(self._chance.uniform(2.0, 12.0))
-            name = self._chance.choice(list(DATABASES))
-            if self._chance.uniform(0, 1) < 0.15:
-                await self._ask(jobs.DEREGISTER, calls.JobDeregister(job_id=name))
+            await asyncio.sleep(self._rng.uniform(2.0, 12.0))
+            name = self._rng.choice(list(DATABASES))
+            if self._rng.uniform(0, 1) < 0.15:
+                await self._request(jobs.DEREGISTER, calls.JobDeregister(job_id=name))
             else:
-                await self._ask(jobs.REGISTER, calls.JobWrite(job=self._next_job(name)))
+                await self._request(jobs.REGISTER, calls.JobWrite(job=self._next_job(name)))
 
     async def _operate(self) -> None:
         """Follow the advice of `volume status`, but only for a host that really cannot write."""
@@ -200,22 +200,22 @@ class _Scenario:
                 if is_off or retired:
                     host.held_off = is_off
                     flags = {"node": row.node_id, "force": "true"}
-                    await self._ask(csi.UNPUBLISH, calls.Write(id=row.volume_id, flags=flags))
+                    await self._request(csi.UNPUBLISH, calls.Write(id=row.volume_id, flags=flags))
                     if host.held_off:
                         await asyncio.sleep(CALL_TIMEOUT_S)
                         host.held_off = False
                         host.start()
 
-    async def _ask(self, method: Method[Q, R], request: Q) -> bool:
+    async def _request(self, method: Method[Q, R], request: Q) -> bool:
         with contextlib.suppress(NomadError, TimeoutError):
-            await self._cluster.ask(self._chance, method, request, within_s=CALL_TIMEOUT_S)
+            await self._cluster.ask(self._rng, method, request, within_s=CALL_TIMEOUT_S)
             self._verdict.acknowledged += 1
             return True
         return False
 
     async def _call_with_retries(self, method: Method[Q, R], request: Q) -> None:
         for _ in range(round(FORM_S)):
-            if await self._ask(method, request):
+            if await self._request(method, request):
                 return
             await asyncio.sleep(1.0)
         raise ViolationError(f"{method} never succeeded")

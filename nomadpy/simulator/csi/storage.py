@@ -98,8 +98,8 @@ class SimPluginHost(PluginHost):
         pending = volume if method.startswith("Controller") else f"{volume}@{self._name}"
         if pending in storage.busy:
             raise StatusError("ABORTED", "an operation is pending for the volume")
-        luck = 1.0 if storage.reliable else storage.chance.uniform(0, 1)
-        if luck < 0.05:
+        roll = 1.0 if storage.reliable else storage.chance.uniform(0, 1)
+        if roll < 0.05:
             raise StatusError("INTERNAL", "the provider is busy")
         loop = asyncio.get_running_loop()
         done: asyncio.Future[Message | StatusError] = loop.create_future()
@@ -114,11 +114,11 @@ class SimPluginHost(PluginHost):
                 done.set_result(error)
 
         storage.busy.add(pending)
-        loop.call_later(storage.chance.uniform(0.01, 6.0 if luck < 0.2 else 0.3), finish)
+        loop.call_later(storage.chance.uniform(0.01, 6.0 if roll < 0.2 else 0.3), finish)
         result = await asyncio.shield(done)
         if isinstance(result, StatusError):
             raise result
-        if luck < 0.1 or name in storage.failing:
+        if roll < 0.1 or name in storage.failing:
             raise StatusError("DEADLINE_EXCEEDED", "the response was lost")
         return result
 

@@ -221,15 +221,15 @@ class RealClient(SimClient):
         )
         if self.calm:
             return script
-        mishap = entropy.uniform(0, 1)
-        if mishap < 0.05:
+        roll = entropy.uniform(0, 1)
+        if roll < 0.05:
             script.start_error = "the runtime is busy"
-        elif mishap < 0.2:
+        elif roll < 0.2:
             script.runs_s = entropy.uniform(0.0, 15.0)
             script.exit_code = int(entropy.uniform(1, 120))
-        elif mishap < 0.3:
+        elif roll < 0.3:
             script.stop_s = None
-        elif mishap < 0.35:
+        elif roll < 0.35:
             script.refuses_stop = 2
         return script
 

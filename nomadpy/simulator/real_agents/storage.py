@@ -35,7 +35,7 @@ class ProcessStorage:
         self.full = self.refused = False
         self._entropy = entropy
         self._dead = False
-        self._under_way: deque[tuple[Coroutine[Any, Any, Any], asyncio.Future[Any]]] = deque()
+        self._in_flight: deque[tuple[Coroutine[Any, Any, Any], asyncio.Future[Any]]] = deque()
         self._last_s = 0.0
         self.state = cast(LocalState, _OrderedProxy(state, self, _full_disk))
         self.directories = cast(TaskDirectories, _OrderedProxy(directories, self, _full_directory))
@@ -43,13 +43,13 @@ class ProcessStorage:
     def end(self) -> None:
         """Decide which in-flight writes survive the crash."""
         self._dead = True
-        survive = int(self._entropy.uniform(0, len(self._under_way) + 0.999))
-        for number, (work, _) in enumerate(self._under_way):
+        survive = int(self._entropy.uniform(0, len(self._in_flight) + 0.999))
+        for number, (work, _) in enumerate(self._in_flight):
             if number < survive:
                 _run(work)
             else:
                 work.close()
-        self._under_way.clear()
+        self._in_flight.clear()
 
     async def do(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
         """Run an operation in order. If the caller is canceled, it still completes, as it would in the real client's thread."""
@@ -59,14 +59,14 @@ class ProcessStorage:
         # Strictly later than the previous operation, because simultaneous timers are unordered.
         self._last_s = max(self._last_s + 1e-6, loop.time() + self._entropy.uniform(*WRITE_S))
         done: asyncio.Future[T] = loop.create_future()
-        self._under_way.append((work(), done))
+        self._in_flight.append((work(), done))
         loop.call_at(self._last_s, self._next)
         return await done
 
     def _next(self) -> None:
-        if not self._under_way:
+        if not self._in_flight:
             return
-        work, done = self._under_way.popleft()
+        work, done = self._in_flight.popleft()
         try:
             result = _run(work)
         except OSError as error:

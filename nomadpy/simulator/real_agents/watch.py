@@ -52,7 +52,7 @@ class AgentWatch:
         """Check what is running on every host."""
         snapshot = self._snapshot()
         now_s = asyncio.get_running_loop().time()
-        if snapshot is not None and (twice := _wanted_twice(snapshot)):
+        if snapshot is not None and (twice := _duplicate_name(snapshot)):
             self.violations.append(f"servers want {twice} twice, on nodes that are both connected")
         unwanted: dict[str, None] = {}
         for host in self.hosts:
@@ -63,7 +63,9 @@ class AgentWatch:
                 if process.config.alloc_id not in known:
                     self.violations.append(f"{host.name}: {process.config.id} has no directory")
             if snapshot is not None and self._is_connected(host):
-                unwanted |= dict.fromkeys(i for i in host.running if not _wanted(snapshot, host, i))
+                unwanted |= dict.fromkeys(
+                    i for i in host.running if not _is_desired(snapshot, host, i)
+                )
         if snapshot is not None:
             self.violations += _services_left(snapshot)
         self._unwanted_since = {i: self._unwanted_since.get(i, now_s) for i in unwanted}
@@ -132,7 +134,7 @@ class AgentWatch:
                 }
                 job = alloc.job
                 assert job is not None
-                wanted = {
+                desired = {
                     service.name
                     for group in job.task_groups or ()
                     if group.name == alloc.task_group
@@ -142,8 +144,8 @@ class AgentWatch:
                     if task.lifecycle is None
                 }
                 registered = {row.service_name for row in snapshot.services_by_alloc(alloc.id)}
-                if registered != wanted:
-                    return f"{host.name}: {alloc.id} has the services {sorted(registered)}, not {sorted(wanted)}"
+                if registered != desired:
+                    return f"{host.name}: {alloc.id} has the services {sorted(registered)}, not {sorted(desired)}"
         return ""
 
     def _left_over(self) -> str:
@@ -161,24 +163,24 @@ class AgentWatch:
                 ("records", [r.alloc.id for r in host.state.records()], allocs.keys()),
                 ("directories", host.directories.ids(), allocs.keys()),
             ):
-                if left := _first_outside(actual, allowed):
-                    return f"{host.name} has {kind} of {left}"
+                if leftover := _first_outside(actual, allowed):
+                    return f"{host.name} has {kind} of {leftover}"
         return ""
 
 
 def _services_left(snapshot: Snapshot) -> list[str]:
     """Return the registrations of allocations that have stopped, or may have."""
-    left = []
+    leftovers = []
     for row in snapshot.services():
         alloc, node = snapshot.alloc(row.alloc_id), snapshot.node(row.node_id)
         if alloc is None or alloc.client_status in CLIENT_TERMINAL:
-            left.append(f"{row.id} is registered, and its allocation has ended")
+            leftovers.append(f"{row.id} is registered, and its allocation has ended")
         elif node is None or node.status in SILENT:
-            left.append(f"{row.id} is registered, and its node is silent")
-    return left
+            leftovers.append(f"{row.id} is registered, and its node is silent")
+    return leftovers
 
 
-def _wanted_twice(snapshot: Snapshot) -> str:
+def _duplicate_name(snapshot: Snapshot) -> str:
     """Return a name that two live allocations share in a service without a `disconnect` block, or ""."""
     seen: set[tuple[str, str, str]] = set()
     for alloc in snapshot.allocs():
@@ -192,7 +194,7 @@ def _wanted_twice(snapshot: Snapshot) -> str:
     return ""
 
 
-def _wanted(snapshot: Snapshot, host: RealClient, alloc_id: str) -> bool:
+def _is_desired(snapshot: Snapshot, host: RealClient, alloc_id: str) -> bool:
     alloc = snapshot.alloc(alloc_id)
     return (
         alloc is not None

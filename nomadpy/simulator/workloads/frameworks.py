@@ -11,7 +11,7 @@ import msgspec
 from nomadpy.models.allocations.terminal_status import client_terminal
 from nomadpy.models.calls import Read, Write
 from nomadpy.models.envelope import DEFAULT_NAMESPACE, Answer
-from nomadpy.models.frameworks import framework_calls as own
+from nomadpy.models.frameworks import framework_calls
 from nomadpy.models.frameworks.framework import (
     TASK_TERMINAL,
     Framework,
@@ -75,7 +75,9 @@ class SimFramework:
             with contextlib.suppress(NomadError, TimeoutError):
                 # The timeout simulates killing the process at an arbitrary step.
                 async with asyncio.timeout(self._entropy.uniform(2, 25)):
-                    await self._call(frameworks.REGISTER, own.RegisterCall(body=settings))
+                    await self._call(
+                        frameworks.REGISTER, framework_calls.RegisterCall(body=settings)
+                    )
                     await self._follow(stop)
             await asyncio.sleep(self._entropy.uniform(0.2, 4))
 
@@ -101,15 +103,15 @@ class SimFramework:
                     # An offer that is hoarded, or an update that is lost.
                     continue
                 elif event.offer is not None:
-                    await self._answer(event.offer)
+                    await self._respond(event.offer)
                 elif event.status is not None:
                     await self._updated(event.status)
 
-    async def _answer(self, offer: Offer) -> None:
+    async def _respond(self, offer: Offer) -> None:
         now_s = asyncio.get_running_loop().time()
         if now_s < self._next_launch_s:
             body = OfferDecline(offer_ids=[offer.id])
-            await self._call(frameworks.DECLINE, own.DeclineCall(id=self.id, body=body))
+            await self._call(frameworks.DECLINE, framework_calls.DeclineCall(id=self.id, body=body))
             return
         self._next_launch_s = now_s + LAUNCH_EVERY_S
         names = [f"t{self._count + number}" for number in range(min(4, offer.slots or 2))]
@@ -123,7 +125,8 @@ class SimFramework:
         ]
         try:
             response = await self._call(
-                frameworks.ACCEPT, own.AcceptCall(id=self.id, offer_ids=[offer.id], tasks=tasks)
+                frameworks.ACCEPT,
+                framework_calls.AcceptCall(id=self.id, offer_ids=[offer.id], tasks=tasks),
             )
         except DefiniteError:
             self.refused.update(names)
@@ -135,10 +138,13 @@ class SimFramework:
             self.ended.add(status.task_id)
         elif self._entropy.uniform(0, 1) < 0.1:
             await self._call(
-                frameworks.KILL, own.KillCall(id=self.id, body=TaskKill(task_id=status.task_id))
+                frameworks.KILL,
+                framework_calls.KillCall(id=self.id, body=TaskKill(task_id=status.task_id)),
             )
         body = TaskAcknowledge(updates=[status])
-        await self._call(frameworks.ACKNOWLEDGE, own.AcknowledgeCall(id=self.id, body=body))
+        await self._call(
+            frameworks.ACKNOWLEDGE, framework_calls.AcknowledgeCall(id=self.id, body=body)
+        )
 
     async def _call(self, method: Method[Q, Answer], request: Q) -> Answer:
         return await self._cluster.ask(self._entropy, method, request, within_s=CALL_TIMEOUT_S)
@@ -173,10 +179,10 @@ class FrameworkWorkload:
         for framework in self._frameworks.values():
             if reason := framework.unsettled(restored_at):
                 return reason
-            if left := leader.process.store.snapshot().framework_tasks(
+            if remaining := leader.process.store.snapshot().framework_tasks(
                 (DEFAULT_NAMESPACE, framework.id)
             ):
-                return f"{framework.id} still has {left[0].status}"
+                return f"{framework.id} still has {remaining[0].status}"
         return ""
 
     def problem(self, snapshot: Snapshot, changes: ChangeSet) -> str:

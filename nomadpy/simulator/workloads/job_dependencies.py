@@ -36,7 +36,7 @@ QUEUE = "queue"
 MOST = 2
 """The concurrency limit for each of two keys."""
 _KEYS = ("red", "blue")
-_FOR_EVER = {
+_UNLIMITED = {
     "Attempts": 0,
     "Delay": 5 * SECOND,
     "DelayFunction": "constant",
@@ -152,8 +152,8 @@ class GraphUser:
         for child in children:
             if not _complete(snapshot, child):
                 return f"{child.id} is {child.status} and has not run"
-        left = snapshot.queued_children(DEFAULT_NAMESPACE, QUEUE)
-        return f"{len(left)} ended dispatches keep their places" if left else ""
+        remaining = snapshot.queued_children(DEFAULT_NAMESPACE, QUEUE)
+        return f"{len(remaining)} ended dispatches keep their places" if remaining else ""
 
     async def _register(self, planned: Planned) -> bool:
         group: dict[str, Any] = {
@@ -161,7 +161,9 @@ class GraphUser:
             "Count": 1 + planned.number % 3,
             "RestartPolicy": {"Attempts": 0, "Mode": "fail"},
             # A task that a fault kills comes back, but one that fails on its own fails permanently.
-            "ReschedulePolicy": {"Attempts": 0, "Unlimited": False} if planned.fails else _FOR_EVER,
+            "ReschedulePolicy": {"Attempts": 0, "Unlimited": False}
+            if planned.fails
+            else _UNLIMITED,
             "Tasks": [
                 _task({} if planned.service else {"run_for": 2, "exit_code": int(planned.fails)})
             ],
@@ -180,7 +182,7 @@ class GraphUser:
         return await self._call(jobs.REGISTER, JobWrite(job=job, options=self._options()))
 
     async def _register_queue(self) -> bool:
-        group = {"Name": "group", "ReschedulePolicy": _FOR_EVER, "Tasks": [_task({"run_for": 1})]}
+        group = {"Name": "group", "ReschedulePolicy": _UNLIMITED, "Tasks": [_task({"run_for": 1})]}
         job = {
             "ID": QUEUE,
             "Type": "batch",
@@ -239,11 +241,11 @@ def _unsettled(snapshot: Snapshot, planned: Planned, expected: str) -> str:
 
 
 def _complete(snapshot: Snapshot, job: Job) -> bool:
-    done = {a.name for a in _of_version(snapshot, job) if a.client_status == "complete"}
+    done = {a.name for a in _current_version_allocs(snapshot, job) if a.client_status == "complete"}
     return len(done) >= sum(group.count for group in job.task_groups or [])
 
 
-def _of_version(snapshot: Snapshot, job: Job) -> Iterable[Allocation]:
+def _current_version_allocs(snapshot: Snapshot, job: Job) -> Iterable[Allocation]:
     for alloc in snapshot.allocs_by_job(job.namespace, job.id):
         if alloc.job is not None and alloc.job.version == job.version:
             yield alloc
@@ -278,7 +280,7 @@ class GraphWatch:
             other = snapshot.job(DEFAULT_NAMESPACE, name)
             if other is None:
                 return f"before {name} was there"
-            statuses = {alloc.client_status for alloc in _of_version(snapshot, other)}
+            statuses = {alloc.client_status for alloc in _current_version_allocs(snapshot, other)}
             is_finished = other.status == "dead" or "failed" in statuses
             if on_failure == "run" and is_finished and statuses <= CLIENT_TERMINAL:
                 continue

@@ -68,8 +68,8 @@ class KVWorkload:
         if leader is None or leader.process is None:
             return "no leader"
         snapshot = leader.process.store.snapshot()
-        left = len(snapshot.rows(schema.SESSIONS)) + len(snapshot.rows(schema.LOCK_DELAYS))
-        return f"{left} sessions and lock delays remain" if left else ""
+        remaining = len(snapshot.rows(schema.SESSIONS)) + len(snapshot.rows(schema.LOCK_DELAYS))
+        return f"{remaining} sessions and lock delays remain" if remaining else ""
 
     # -- clients --------------------------------------------------------------------------------------
 
@@ -87,16 +87,16 @@ class KVWorkload:
         if balances and sum(balances.values()) != BALANCE * len(ACCOUNTS):
             self._violations.append(f"a KV transaction was not atomic: {balances}")
         indexes = {pair.key: pair.modify_index for pair in pairs}
-        wanted = dict.fromkeys(ACCOUNTS, BALANCE)
+        expected = dict.fromkeys(ACCOUNTS, BALANCE)
         if balances:
             payer = self._entropy.choice(ACCOUNTS)
             payee = self._entropy.choice([key for key in ACCOUNTS if key != payer])
-            wanted = {payer: balances.get(payer, 0) - 1, payee: balances.get(payee, 0) + 1}
+            expected = {payer: balances.get(payer, 0) - 1, payee: balances.get(payee, 0) + 1}
         # A pause between the read and the write causes conflicts.
         await asyncio.sleep(self._entropy.uniform(0.0, 0.5))
         operations = [
             KVOperation(verb="cas", key=key, value=b"%d" % balance, index=indexes.get(key, 0))
-            for key, balance in wanted.items()
+            for key, balance in expected.items()
         ]
         request = calls.KVTransaction(operations=operations, options=self._options())
         self._acknowledged = max(
@@ -122,10 +122,10 @@ class KVWorkload:
                 sent_s = _now_s()
                 await self._call(kv.RENEW_SESSION, calls.Write(id=session))
                 self._leases[session] = sent_s + 2 * TTL_S
-            ending = self._entropy.choice(("release", "release", "destroy", "destroy", "abandon"))
-            if ending == "abandon":
+            action = self._entropy.choice(("release", "release", "destroy", "destroy", "abandon"))
+            if action == "abandon":
                 return
-            if ending == "release":
+            if action == "release":
                 await self._lock_operation("unlock", session)
         del self._leases[session]
         await self._call(kv.DESTROY_SESSION, calls.Write(id=session, options=self._options()))

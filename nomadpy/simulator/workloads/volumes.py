@@ -46,9 +46,9 @@ class VolumeUser:
         self._entropy = entropy
         self._requests: dict[tuple[str, int], str] = {}
         self._created: dict[tuple[str, int], str] = {}
-        self._unsure: set[str] = set()  # requests with at least one indeterminate attempt
+        self._indeterminate: set[str] = set()  # requests with at least one indeterminate attempt
         self._scratch = 0
-        self._left: str | None = None  # a volume that an error asked to delete
+        self._leftover: str | None = None  # a volume that an error asked to delete
         self._last = ""
 
     async def run(self, stop: asyncio.Event) -> None:
@@ -75,11 +75,11 @@ class VolumeUser:
                 raise ViolationError(f"volume {volume_key[0]} cannot be made: {self._last}")
 
     async def _create(self, name: str, number: int) -> None:
-        if self._left is not None:
-            response = await self._delete(self._left)
+        if self._leftover is not None:
+            response = await self._delete(self._leftover)
             if not isinstance(response, Answer) and "not found" not in self._last:
                 return
-            self._left = None
+            self._leftover = None
         key = (name, number)
         request_id = self._requests.setdefault(key, self._entropy.uuid())
         clients = self._cluster.clients
@@ -97,15 +97,15 @@ class VolumeUser:
         )
         if isinstance(response, NomadError):
             if not isinstance(response, DefiniteError):
-                self._unsure.add(request_id)
-            elif left := STILL_LISTED.search(response.message):
-                self._left = left[1]
+                self._indeterminate.add(request_id)
+            elif leftover := STILL_LISTED.search(response.message):
+                self._leftover = leftover[1]
                 self._requests[key] = self._entropy.uuid()
-            elif request_id not in self._unsure or TAKEN_BACK in response.message:
+            elif request_id not in self._indeterminate or TAKEN_BACK in response.message:
                 # Nothing was created, so the next attempt is a new request.
                 self._requests[key] = self._entropy.uuid()
         elif response is None:
-            self._unsure.add(request_id)
+            self._indeterminate.add(request_id)
         else:
             created = msgspec.json.decode(response.body, type=HostVolumeWritten)
             assert created.volume is not None

@@ -35,7 +35,7 @@ def follow(tx: Transaction, changes: list[Change], ended: Iterable[ServiceRegist
     """Update the derived rows. ended: registrations that were removed after `changes` were collected."""
     relevant = [change for change in changes if change.table in _HANDLERS]
     if (relevant or ended) and tx.log_format() >= CATALOG_FORMAT:
-        upkeep = _Upkeep(tx)
+        upkeep = _AffectedNames(tx)
         for change in relevant:
             _HANDLERS[change.table](upkeep, change)
         for row in ended:
@@ -43,7 +43,7 @@ def follow(tx: Transaction, changes: list[Change], ended: Iterable[ServiceRegist
         upkeep.write_claims()
 
 
-class _Upkeep:
+class _AffectedNames:
     """Collects the names that one transaction affects, each with the jobs that may hold it."""
 
     def __init__(self, tx: Transaction) -> None:
@@ -190,11 +190,11 @@ def _visible_fields(node: Node) -> tuple[object, ...]:
 
 
 _HANDLERS = {
-    schema.SERVICES.name: _Upkeep.service,
-    schema.SERVICE_DETAILS.name: _Upkeep.details,
-    schema.JOBS.name: _Upkeep.job,
-    schema.NODES.name: _Upkeep.node,
-    schema.CATALOG_NODES.name: _Upkeep.node_entry,
-    schema.NAMESPACES.name: _Upkeep.namespace,
-    schema.CLUSTER.name: _Upkeep.cluster,
+    schema.SERVICES.name: _AffectedNames.service,
+    schema.SERVICE_DETAILS.name: _AffectedNames.details,
+    schema.JOBS.name: _AffectedNames.job,
+    schema.NODES.name: _AffectedNames.node,
+    schema.CATALOG_NODES.name: _AffectedNames.node_entry,
+    schema.NAMESPACES.name: _AffectedNames.namespace,
+    schema.CLUSTER.name: _AffectedNames.cluster,
 }

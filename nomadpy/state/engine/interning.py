@@ -13,7 +13,7 @@ import msgspec
 from nomadpy.models.allocations.allocation import TaskEvent, TaskState
 from nomadpy.models.allocations.compact_event import compact, whole
 
-_LONGEST = 1_024
+_MAX_LENGTH = 1_024
 """Longer values seldom repeat, and would stay in a cache after their rows have gone."""
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -33,7 +33,7 @@ def _first_event(encoded: bytes) -> TaskEvent:
 
 def text(value: str) -> str:
     """Return an equal, interned string."""
-    return _first_text(value) if len(value) <= _LONGEST else value
+    return _first_text(value) if len(value) <= _MAX_LENGTH else value
 
 
 def task_states(states: dict[str, TaskState] | None) -> dict[str, TaskState] | None:
@@ -50,4 +50,4 @@ def task_states(states: dict[str, TaskState] | None) -> dict[str, TaskState] | N
 
 def _event(event: TaskEvent) -> TaskEvent:
     encoded = _encode(_replace(whole(event), time=0))
-    return compact(_first_event(encoded), event.time) if len(encoded) <= _LONGEST else event
+    return compact(_first_event(encoded), event.time) if len(encoded) <= _MAX_LENGTH else event

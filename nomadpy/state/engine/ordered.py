@@ -20,7 +20,7 @@ CHUNK = 512
 MAX_NOTED = 96
 
 
-class _Noted(msgspec.Struct, frozen=True, gc=False):
+class _PendingChunk(msgspec.Struct, frozen=True, gc=False):
     """A chunk with a pending insert or delete. `notes` counts the pending changes, and `size` is the resulting key count."""
 
     before: _Chunk
@@ -30,19 +30,19 @@ class _Noted(msgspec.Struct, frozen=True, gc=False):
     size: int
 
 
-_Chunk = list[Any] | _Noted
+_Chunk = list[Any] | _PendingChunk
 
 
 class SortedKeys(Generic[P]):
     """An immutable sorted set of keys. `changed` returns the next version."""
 
-    __slots__ = ("_chunks", "_firsts", "_length")
+    __slots__ = ("_chunks", "_first_keys", "_length")
 
     def __init__(self, chunks: list[list[P]]) -> None:
         """chunks: sorted, nonempty lists that must not be modified afterward."""
         self._chunks: list[_Chunk] = list(chunks)
         # Each chunk's lower bound, which may be a deleted key. Keys below all bounds belong to the first chunk.
-        self._firsts: list[Any] = [chunk[0] for chunk in chunks]
+        self._first_keys: list[Any] = [chunk[0] for chunk in chunks]
         self._length = sum(map(len, chunks))
 
     @staticmethod
@@ -82,7 +82,7 @@ class SortedKeys(Generic[P]):
         """
         after = SortedKeys[P]([])
         chunks = after._chunks = list(self._chunks)
-        firsts = after._firsts = list(self._firsts)
+        firsts = after._first_keys = list(self._first_keys)
         after._length = self._length
         by_chunk: dict[int, list[tuple[P, bool]]] = {}
         for change in changes:
@@ -91,9 +91,9 @@ class SortedKeys(Generic[P]):
         for at in sorted(by_chunk, reverse=True):
             chunk = chunks[at] if chunks else []
             # Chunks accumulate changes at the same rate, so with a single limit they would all be copied at the same time.
-            noted = _noted(chunk, by_chunk[at], MAX_NOTED - at % MAX_NOTED * 2 // 3)
-            if noted is not None:
-                chunks[at] = noted
+            pending = _with_pending(chunk, by_chunk[at], MAX_NOTED - at % MAX_NOTED * 2 // 3)
+            if pending is not None:
+                chunks[at] = pending
                 continue
             parts = _cut(_merged(_replayed(chunk), by_chunk[at]))
             chunks[at : at + 1] = parts
@@ -101,7 +101,7 @@ class SortedKeys(Generic[P]):
         return after
 
     def _chunk_of(self, key: Any) -> int:
-        return (bisect.bisect_right(self._firsts, key) or 1) - 1
+        return (bisect.bisect_right(self._first_keys, key) or 1) - 1
 
     def _keys(self, number: int) -> list[Any]:
         # Threads that do this at the same time store equal lists.
@@ -109,21 +109,21 @@ class SortedKeys(Generic[P]):
         return keys
 
 
-def _noted(chunk: _Chunk, changes: list[tuple[Any, bool]], limit: int) -> _Chunk | None:
+def _with_pending(chunk: _Chunk, changes: list[tuple[Any, bool]], limit: int) -> _Chunk | None:
     """Add pending changes to a chunk. Returns None if there would be too many, or if it may need to be split or dropped."""
-    notes, size = (chunk.notes, chunk.size) if isinstance(chunk, _Noted) else (0, len(chunk))
+    notes, size = (chunk.notes, chunk.size) if isinstance(chunk, _PendingChunk) else (0, len(chunk))
     if notes + len(changes) > limit or not len(changes) < size <= 2 * CHUNK:
         return None
     for key, present in changes:
         notes, size = notes + 1, size + (1 if present else -1)
-        chunk = _Noted(chunk, key, present, notes, size)
+        chunk = _PendingChunk(chunk, key, present, notes, size)
     return chunk
 
 
 def _replayed(chunk: _Chunk) -> list[Any]:
     """Return a chunk's keys. Callers must not modify them."""
     changes = []
-    while isinstance(chunk, _Noted):
+    while isinstance(chunk, _PendingChunk):
         changes.append((chunk.key, chunk.present))
         chunk = chunk.before
     return _merged(chunk, changes[::-1]) if changes else chunk
@@ -132,8 +132,8 @@ def _replayed(chunk: _Chunk) -> list[Any]:
 def _merged(keys: list[Any], changes: list[tuple[Any, bool]]) -> list[Any]:
     """Return a copy of sorted keys with changes applied. If there are more than MAX_NOTED, their keys must be distinct."""
     if len(changes) > MAX_NOTED:
-        went = {key for key, present in changes if not present}
-        kept = [key for key in keys if key not in went] if went else keys
+        removed = {key for key, present in changes if not present}
+        kept = [key for key in keys if key not in removed] if removed else keys
         return sorted(kept + [key for key, present in changes if present])
     merged = list(keys)
     for key, present in changes:
@@ -155,7 +155,7 @@ def _cut(keys: list[P]) -> list[list[P]]:
 class Span(Generic[V_co]):
     """A range of a table's rows, in order. Rows are fetched lazily during iteration."""
 
-    __slots__ = ("_high", "_keep", "_low", "_places", "_row")
+    __slots__ = ("_high", "_keep", "_low", "_row", "_sort_keys")
 
     def __init__(
         self,
@@ -167,7 +167,7 @@ class Span(Generic[V_co]):
         keep: Callable[[Any], bool] | None = None,
     ) -> None:
         """row: returns the row at a sort key. low: the inclusive start. high: the exclusive end. keep: filters the rows."""
-        self._places = places
+        self._sort_keys = places
         self._row = row
         self._low = low
         self._high = high
@@ -180,19 +180,19 @@ class Span(Generic[V_co]):
         """Only the rows for which `keep` is true."""
         before = self._keep
         combined = keep if before is None else lambda row: before(row) and keep(row)
-        return Span(self._places, self._row, low=self._low, high=self._high, keep=combined)
+        return Span(self._sort_keys, self._row, low=self._low, high=self._high, keep=combined)
 
     def unfiltered(self) -> tuple[Span[V_co], Callable[[Any], bool] | None]:
         """Return the unfiltered range and its predicate, for readers that need to yield while skipping rows."""
-        return Span(self._places, self._row, low=self._low, high=self._high), self._keep
+        return Span(self._sort_keys, self._row, low=self._low, high=self._high), self._keep
 
     def between(self, low: Any, high: Any) -> Span[V_co]:
         """Only the rows with low <= sort key < high."""
-        return Span(self._places, self._row, low=low, high=high, keep=self._keep)
+        return Span(self._sort_keys, self._row, low=low, high=high, keep=self._keep)
 
     def first_place(self) -> Any:
         """Return the table's lowest sort key, as a sample of the key type, or None if the table is empty."""
-        return next(iter(self._places), None)
+        return next(iter(self._sort_keys), None)
 
     def rows(self, start: Any = None, *, falling: bool = False) -> Iterator[V_co]:
         """Iterate from the sort key `start`, inclusive, in ascending or descending order."""
@@ -204,7 +204,7 @@ class Span(Generic[V_co]):
         low, high = self._low, self._high
         if low is None or (start is not None and start > low):
             low = start
-        sort_keys = iter(self._places) if low is None else self._places.rising(low)
+        sort_keys = iter(self._sort_keys) if low is None else self._sort_keys.rising(low)
         if high is None:
             return sort_keys
         return _until(sort_keys, lambda place: place >= high)
@@ -212,18 +212,18 @@ class Span(Generic[V_co]):
     def _falling(self, start: Any) -> Iterator[Any]:
         low, high = self._low, self._high
         if high is not None and (start is None or start >= high):
-            sort_keys = self._places.falling(high)
+            sort_keys = self._sort_keys.falling(high)
             # The end itself is excluded.
-            sort_keys = (place for place in sort_keys if place < high)
+            sort_keys = (sort_key for sort_key in sort_keys if sort_key < high)
         else:
-            sort_keys = self._places.falling(start)
+            sort_keys = self._sort_keys.falling(start)
         if low is None:
             return sort_keys
         return _until(sort_keys, lambda place: place < low)
 
 
 def _until(sort_keys: Iterator[Any], ended: Callable[[Any], bool]) -> Iterator[Any]:
-    for place in sort_keys:
-        if ended(place):
+    for sort_key in sort_keys:
+        if ended(sort_key):
             return
-        yield place
+        yield sort_key

@@ -192,17 +192,17 @@ class _Order(Generic[K]):
                 base = base.changed(delta.items())
             return _Order(base.changed(changes.items()), Map())
         mutation = delta.mutate()
-        for place, present in changes.items():
+        for sort_key, present in changes.items():
             # Two changes to the same sort key cancel out.
-            if place in mutation:
-                del mutation[place]
+            if sort_key in mutation:
+                del mutation[sort_key]
             else:
-                mutation[place] = present
+                mutation[sort_key] = present
         return _Order(base, mutation.finish())
 
 
 MAX_UNMERGED = 192
-_NO_PLACES: SortedKeys[Any] = SortedKeys([])
+_NO_KEYS: SortedKeys[Any] = SortedKeys([])
 _BY_KEY = ""
 """The name of the primary key order."""
 
@@ -243,13 +243,17 @@ class Table(Generic[K, V]):
                 for index_key in keys_of(row):
                     groups.setdefault(index_key, {})[key] = None
             indexes[name] = Map({k: Map(v) for k, v in groups.items()})
-        base = None if rows else _NO_PLACES
+        base = None if rows else _NO_KEYS
         orders = {name: _Order[Any](base, Map()) for name in (_BY_KEY, *spec.orders)}
         sums: dict[Any, dict[str, int]] = {}
         if spec.sums is not None:
             for group, amounts, count in _by_kind(spec.sums, rows.values()):
                 _add(sums.setdefault(group, {}), amounts, count)
-        totals = {group: left for group, total in sums.items() if (left := _without_zeros(total))}
+        totals = {
+            group: remaining
+            for group, total in sums.items()
+            if (remaining := _without_zeros(total))
+        }
         return Table(spec, Map(rows), indexes, orders, Map(totals))
 
     def get(self, key: K) -> V | None:
@@ -265,8 +269,8 @@ class Table(Generic[K, V]):
 
     def places(self, order: str) -> SortedKeys[Any]:
         """All sort keys of a secondary order."""
-        place = self.spec.orders[order].place
-        return self._orders[order].places(lambda: map(place, self._rows.values()))
+        sort_key = self.spec.orders[order].place
+        return self._orders[order].places(lambda: map(sort_key, self._rows.values()))
 
     def items(self) -> Iterator[tuple[K, V]]:
         """All keys and rows, unsorted."""
@@ -366,13 +370,13 @@ class TableWriter(Generic[K, V]):
         if self.spec.multi_indexes:
             self._update_multi_indexes(key, before, row)
         for name, order in self.spec.orders.items():
-            place = order.place(row)
+            sort_key = order.place(row)
             if before is not None:
-                left = order.place(before)
-                if left == place:
+                old_key = order.place(before)
+                if old_key == sort_key:
                     continue
-                _toggle(self._moved[name], left, present=False)
-            _toggle(self._moved[name], place, present=True)
+                _toggle(self._moved[name], old_key, present=False)
+            _toggle(self._moved[name], sort_key, present=True)
         if before is None:
             self._mark(key, present=True)
         if self.spec.sums is not None:
@@ -387,8 +391,8 @@ class TableWriter(Generic[K, V]):
             for key, row in rows.items():
                 self._update_multi_indexes(key, None, row)
         for name, order in self.spec.orders.items():
-            for place in map(order.place, rows.values()):
-                _toggle(self._moved[name], place, present=True)
+            for sort_key in map(order.place, rows.values()):
+                _toggle(self._moved[name], sort_key, present=True)
         if self.spec.sums is not None:
             for group, amounts, count in _by_kind(self.spec.sums, rows.values()):
                 _add(self._total(group), amounts, count)
@@ -469,9 +473,9 @@ class TableWriter(Generic[K, V]):
         if self._totals:
             changed_sums = sums.mutate()
             for group, total in self._totals.items():
-                left = _without_zeros(total)
-                if left:
-                    changed_sums[group] = left
+                remaining = _without_zeros(total)
+                if remaining:
+                    changed_sums[group] = remaining
                 elif group in changed_sums:
                     del changed_sums[group]
             sums = changed_sums.finish()
@@ -514,12 +518,12 @@ class TableWriter(Generic[K, V]):
         new = None if after is None else spec.kind(after)
         if old == new:
             return
-        for row, kind, by in ((before, old, -1), (after, new, 1)):
+        for row, kind, delta in ((before, old, -1), (after, new, 1)):
             if kind is not None:
                 if kind not in self._amounts:
                     self._amounts[kind] = (row, *spec.amounts(row))
                 _, group, amounts = self._amounts[kind]
-                _add(self._total(group), amounts, by)
+                _add(self._total(group), amounts, delta)
 
     def _total(self, group: Hashable) -> dict[str, int]:
         total = self._totals.get(group)

@@ -54,10 +54,10 @@ class Transaction(Reads):
         self._writer(spec).insert(rows)
         name, changes = spec.name, self._changes
         for key, row in rows.items():
-            place = (name, key)
-            first = changes.get(place)
+            row_key = (name, key)
+            first = changes.get(row_key)
             before = None if first is None else first.before
-            changes[place] = Change(name, key, before, row)
+            changes[row_key] = Change(name, key, before, row)
 
     def delete(self, spec: TableSpec[K, V], key: K) -> V | None:
         """Remove a row and return it; None when there was none."""

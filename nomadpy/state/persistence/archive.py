@@ -146,9 +146,9 @@ def _read(source: IO[bytes], state: IO[bytes], present: Present | None) -> Conte
     except (tarfile.TarError, EOFError, zlib.error, OSError) as error:
         raise CorruptionError(f"not a snapshot, or a damaged one: {error}") from error
     lines = [line.partition("  ") for line in sums.decode("latin-1").splitlines()]
-    wanted = {name: digest for digest, _, name in lines}
+    expected = {name: digest for digest, _, name in lines}
     for name in (META, STATE):
-        if name not in digests or digests[name] != wanted.get(name):
+        if name not in digests or digests[name] != expected.get(name):
             raise CorruptionError(f"the snapshot is damaged: the checksum of {name} does not match")
     try:
         meta = msgspec.json.decode(meta_data, type=Meta)

@@ -26,7 +26,7 @@ from nomadpy.state.schema import ALLOCS, DEPLOYMENTS, EVALS
 PACKED_SINCE = 9
 """The first log format in which every server reads packs."""
 _TABLES = (ALLOCS.name, EVALS.name, DEPLOYMENTS.name)
-_FEWEST_KEPT = PIECE_ROWS // 2
+_MIN_REUSED_ROWS = PIECE_ROWS // 2
 """Smaller packs are repacked with their neighbors, so that packs do not shrink over time."""
 
 _SortKey = tuple[int, str]
@@ -85,7 +85,7 @@ class PackedRows:
 def _unchanged(packs: list[Pack], changed: list[int]) -> Iterator[Pack]:
     for pack in packs:
         at = bisect.bisect_left(changed, pack.first[0])
-        if pack.count >= _FEWEST_KEPT and (at == len(changed) or changed[at] > pack.last[0]):
+        if pack.count >= _MIN_REUSED_ROWS and (at == len(changed) or changed[at] > pack.last[0]):
             yield pack
 
 

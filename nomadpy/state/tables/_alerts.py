@@ -70,7 +70,7 @@ def set_channel(tx: Transaction, channel: StoredChannel, replaces: Sealed | None
         raise ConflictError("the root key was rotated at the same time; try again")
     if stored is None:
         count = tx.rows(ALERT_CHANNELS).count("namespace", channel.namespace)
-        _check_room(tx, channel.namespace, count, MAX_CHANNELS, "channels")
+        _check_limit(tx, channel.namespace, count, MAX_CHANNELS, "channels")
     elif (stored.type, stored.hidden_kinds) != (channel.type, channel.hidden_kinds):
         _delete_notices(tx, channel.key)
     tx.put(ALERT_CHANNELS, channel.key, channel)
@@ -94,7 +94,7 @@ def set_silence(tx: Transaction, key: ScopedName, silence: AlertSilence | None) 
             tx.delete(ALERT_SILENCES, (other.namespace, other.id))
     if silence:
         count = tx.rows(ALERT_SILENCES).count("namespace", key[0])
-        _check_room(tx, key[0], count, MAX_SILENCES, "silences")
+        _check_limit(tx, key[0], count, MAX_SILENCES, "silences")
         tx.put(ALERT_SILENCES, key, silence)
 
 
@@ -118,7 +118,7 @@ def _delete_notices(tx: Transaction, channel: ScopedName) -> None:
         tx.delete(ALERT_NOTICES, key)
 
 
-def _check_room(tx: Transaction, namespace: str, count: int, limit: int, noun: str) -> None:
+def _check_limit(tx: Transaction, namespace: str, count: int, limit: int, noun: str) -> None:
     if namespace != ALL_NAMESPACES and tx.namespace(namespace) is None:
         raise InvalidRequestError(f'namespace "{namespace}" does not exist')
     if count >= limit:

@@ -28,12 +28,12 @@ def names_in_use(reads: Reads, quota: str, names_of: NamesOf, skip: Job | None =
 def host_name_quota_errors(reads: Reads, job: Job, names_of: NamesOf = host_names) -> list[str]:
     """Return why a job exceeds its quota. A job that does not raise the count always fits."""
     quota = reads.quota_of(job.namespace)
-    if quota is None or not resources(quota).host_names or not (wanted := set(names_of(job))):
+    if quota is None or not resources(quota).host_names or not (requested := set(names_of(job))):
         return []
     others = names_in_use(reads, quota.name, names_of, skip=job)
     stored = reads.job(job.namespace, job.id)
     used = len(others.union(names_of(stored) if stored else ()))
-    added = len(others | wanted) - used
+    added = len(others | requested) - used
     return [
         f'job "{job.id}" exceeds quota "{quota.name}": {excess}. Remove host names, or ask an '
         "operator to raise the quota"

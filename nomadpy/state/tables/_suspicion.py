@@ -37,19 +37,19 @@ def follow(
     if not touched and not flipped:
         return []
     suspects = select(tx.rows(schema.NODES), "suspect", True)
-    doubtful = {row.id: _name(row) for node in suspects for row in _instances_on(tx, node)}
-    if not doubtful and not flipped:
+    suspect_names = {row.id: _name(row) for node in suspects for row in _instances_on(tx, node)}
+    if not suspect_names and not flipped:
         return []
-    names = set(map(_name, touched)).intersection(doubtful.values()).union(map(_name, flipped))
+    names = set(map(_name, touched)).intersection(suspect_names.values()).union(map(_name, flipped))
     updates = []
     for name in sorted(names):
         passing = [row for row in tx.services_by_name(*name) if row.status in ("", WITHHELD)]
-        reachable = [row for row in passing if row.id not in doubtful]
+        reachable = [row for row in passing if row.id not in suspect_names]
         groups = {_group(tx, row) for row in reachable} - {None}
         tag_sets = {frozenset(row.tags or ()) for row in reachable}
         for row in passing:
             # Tags can name a role: a replica is no substitute for the primary.
-            withheld = row.id in doubtful and (
+            withheld = row.id in suspect_names and (
                 _group(tx, row) in groups
                 or any(tags.issuperset(row.tags or ()) for tags in tag_sets)
             )

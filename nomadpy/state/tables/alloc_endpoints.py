@@ -117,8 +117,8 @@ def _put(tx: Transaction, row: AllocEndpoint) -> None:
 def _alloc_changed(tx: Transaction, change: Change) -> None:
     # A lost allocation may still run without its agent. It keeps its connections until its address is reused.
     status = change.after.client_status if change.after else ""
-    ended = not status or (status in CLIENT_TERMINAL and status != "lost")
-    if ended and (row := endpoint_of(tx, change.key)):
+    finished = not status or (status in CLIENT_TERMINAL and status != "lost")
+    if finished and (row := endpoint_of(tx, change.key)):
         tx.delete(ALLOC_ENDPOINTS, row.address)
 
 

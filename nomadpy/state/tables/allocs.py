@@ -121,12 +121,14 @@ def end_canary(tx: Transaction, alloc: Allocation) -> None:
 
 def transition(tx: Transaction, transitions: Mapping[str, DesiredTransition]) -> None:
     """Merge desired transitions into allocations. None fields keep their current value, and unknown IDs are ignored."""
-    for alloc_id, wish in transitions.items():
+    for alloc_id, transition in transitions.items():
         alloc = tx.alloc(alloc_id)
         if alloc is None:
             continue
         updates: dict[str, Any] = {
-            name: value for name, value in msgspec.structs.asdict(wish).items() if value is not None
+            name: value
+            for name, value in msgspec.structs.asdict(transition).items()
+            if value is not None
         }
         tx.put(
             schema.ALLOCS,

@@ -38,13 +38,13 @@ def upsert_from_plan(tx: Transaction, deployment: Deployment) -> None:
             create_time=tx.now_ns,
         )
     else:
-        ended = existing.status in DEPLOYMENT_TERMINAL
+        finished = existing.status in DEPLOYMENT_TERMINAL
         known = existing.task_groups or {}
         deployment = msgspec.structs.replace(
             deployment,
-            status=existing.status if ended else deployment.status,
+            status=existing.status if finished else deployment.status,
             status_description=(
-                existing.status_description if ended else deployment.status_description
+                existing.status_description if finished else deployment.status_description
             ),
             task_groups={
                 **known,
@@ -158,10 +158,10 @@ def promote(tx: Transaction, deployment_id: str, groups: list[str] | None) -> No
     states = dict(deployment.task_groups or {})
     chosen = [name for name, state in states.items() if state.desired_canaries > 0]
     if groups is not None:
-        strangers = [name for name in groups if name not in chosen]
-        if strangers:
+        unknown = [name for name in groups if name not in chosen]
+        if unknown:
             raise InvalidRequestError(
-                f"task group {strangers[0]!r} has no canaries to promote", status=500
+                f"task group {unknown[0]!r} has no canaries to promote", status=500
             )
         chosen = [name for name in chosen if name in groups]
     if not chosen:

@@ -14,12 +14,12 @@ from nomadpy.state.tables.instance_addresses import for_dns
 def names_of(reads: Reads) -> list[ProxiedService]:
     """Return every service with a registration or virtual address, by namespace and name. Failing instances are marked."""
     by_service: dict[tuple[str, str], list[ProxiedInstance]] = {}
-    open_to: dict[tuple[str, str], set[str]] = {}
+    allowed_sources: dict[tuple[str, str], set[str]] = {}
     for row in reads.services():
         alloc = reads.alloc(row.alloc_id)
         endpoint = endpoint_of(reads, row.alloc_id)
         if endpoint is not None and endpoint.profile.allow_from:
-            entries = open_to.setdefault((row.namespace, row.service_name.lower()), set())
+            entries = allowed_sources.setdefault((row.namespace, row.service_name.lower()), set())
             entries.update(endpoint.profile.allow_from)
         instance = ProxiedInstance(
             # DNS does not need it, and it is the longest field in the row.
@@ -44,7 +44,7 @@ def names_of(reads: Reads) -> list[ProxiedService]:
             name=key[1],
             instances=by_service.get(key, []),
             virtual_address=virtual.get(key, ""),
-            open_to=sorted(open_to.get((key[0], key[1].lower()), ())),
+            open_to=sorted(allowed_sources.get((key[0], key[1].lower()), ())),
         )
         for key in sorted(by_service.keys() | virtual.keys())
     ]

@@ -41,7 +41,7 @@ CLAIMS_SINCE = 3
 """The first log format in which placements create claims."""
 
 _OPERATION = ("operation", "last_backup_time", "last_scheduled_time", "restore_incomplete")
-_GONE = ("down", "disconnected")
+_UNREACHABLE_STATUSES = ("down", "disconnected")
 _NODE_RETURNED = "the volume's node has returned, so the volume stays there with all of its writes"
 
 
@@ -135,7 +135,7 @@ def put_changed(tx: Transaction, volume: HostVolume) -> None:
 
 def is_reachable(node: Node | None, volume: HostVolume) -> bool:
     """Whether the node is connected and reports the volume."""
-    if node is None or node.status in _GONE:
+    if node is None or node.status in _UNREACHABLE_STATUSES:
         return False
     reported = (node.host_volumes or {}).get(volume.name)
     return reported is not None and reported.id == volume.id
@@ -211,7 +211,7 @@ def follow(tx: Transaction, node_id: str) -> None:
         state, path = volume.state, volume.host_path
         reported = (node.host_volumes or {}).get(volume.name) if node is not None else None
         is_reported = reported is not None and reported.id == volume.id
-        if node is None or node.status in _GONE or not is_reported:
+        if node is None or node.status in _UNREACHABLE_STATUSES or not is_reported:
             state = UNAVAILABLE if state == READY else state
         elif not volume.is_withheld:
             assert reported is not None
@@ -295,8 +295,8 @@ def claim(tx: Transaction, placements: Iterable[Allocation], planned: Job | None
 
 def _claim(tx: Transaction, alloc: Allocation) -> None:
     group = find_group(alloc.job, alloc.task_group)
-    wanted = [request for request in host_requests(group) if request.sticky]
-    node = tx.node(alloc.node_id) if wanted else None
+    requested = [request for request in host_requests(group) if request.sticky]
+    node = tx.node(alloc.node_id) if requested else None
     if node is None:
         return
     held = {
@@ -304,7 +304,7 @@ def _claim(tx: Transaction, alloc: Allocation) -> None:
         for existing in tx.volume_claims_by_job(alloc.namespace, alloc.job_id)
         if existing.task_group_name == alloc.task_group
     }
-    for request in wanted:
+    for request in requested:
         volume_id = _volume_at(node, request, alloc)
         if not volume_id:
             continue

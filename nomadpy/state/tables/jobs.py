@@ -55,10 +55,10 @@ def register(
     _check_namespace_and_pool(tx, job)
     if clashes := port_claims.enforced_conflicts(tx, job) or host_name_quota_errors(tx, job):
         raise ValidationError("; ".join(clashes))
-    circle = cycle_error(job, tx.job)
-    if circle:
+    cycle = cycle_error(job, tx.job)
+    if cycle:
         # Concurrent registrations could not see each other.
-        raise ValidationError(circle[0])
+        raise ValidationError(cycle[0])
     if existing is not None and same_spec(existing, job):
         stored = msgspec.structs.replace(existing, modify_index=tx.index)
         tx.put(schema.JOBS, key, stored)

@@ -97,13 +97,13 @@ def _claims(job: Job | None) -> _Claims:
 
 
 def _new_claims(reads: Reads, job: Job) -> _Claims:
-    wanted = _claims(job)
+    requested = _claims(job)
     held = _claims(reads.job(job.namespace, job.id))
     inherited = _claims(reads.job(job.namespace, job.parent_id) if job.parent_id else None).static
     return _Claims(
-        [port for port in wanted.static if port not in held.static and port not in inherited],
-        [port for port in wanted.proxied if port not in held.proxied],
-        ingress=wanted.ingress - held.ingress,
+        [port for port in requested.static if port not in held.static and port not in inherited],
+        [port for port in requested.proxied if port not in held.proxied],
+        ingress=requested.ingress - held.ingress,
     )
 
 

@@ -56,8 +56,8 @@ def claims_of(proxy: ServiceProxy) -> list[Claim]:
 
 def problems(reads: Reads, job: Job, may_read: MayRead = no_other_namespace) -> list[str]:
     """Return the conflicts of a job's proxy blocks with other proxy blocks. Part of the check in port_claims.py."""
-    wanted = proxied_services_of(job)
-    if not wanted:
+    requested = proxied_services_of(job)
+    if not requested:
         return []
 
     def named(owner: Job, service: Service) -> str:

@@ -77,7 +77,7 @@ def over(tx: Reads, plan: Plan) -> str:
 def _change(tx: Reads, plan: Plan, members: set[str]) -> dict[str, int]:
     """Return a plan's net change in usage in these namespaces."""
     counted: dict[int, tuple[AllocatedResources | None, int]] = {}
-    ended: set[str] = set()
+    finished: set[str] = set()
 
     def move(alloc: Allocation, by: int) -> None:
         if alloc.namespace in members:
@@ -87,15 +87,15 @@ def _change(tx: Reads, plan: Plan, members: set[str]) -> dict[str, int]:
 
     for stop in plan.stops:
         alloc = tx.alloc(stop.alloc_id)
-        if alloc is not None and alloc.id not in ended and not terminal(alloc) and _ends(stop):
-            ended.add(alloc.id)
+        if alloc is not None and alloc.id not in finished and not terminal(alloc) and _ends(stop):
+            finished.add(alloc.id)
             move(alloc, -1)
     for alloc in plan.placements:
         existing = tx.alloc(alloc.id)
         if existing is not None:
             if client_terminal(existing):
                 continue
-            if not server_terminal(existing) and existing.id not in ended:
+            if not server_terminal(existing) and existing.id not in finished:
                 move(existing, -1)
         if not terminal(alloc):
             move(alloc, 1)

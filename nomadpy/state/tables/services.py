@@ -30,7 +30,7 @@ NOT_STORED = "not stored"
 Reported = Mapping[str, Sequence[ServiceRegistration]]
 """All registrations of allocations, by allocation id."""
 
-_Detailed = tuple[ServiceRegistration, ServiceDetails | None]
+_RegistrationWithDetails = tuple[ServiceRegistration, ServiceDetails | None]
 
 
 def report(tx: Transaction, node_id: str, reported: Reported, *, whole: bool) -> None:
@@ -70,28 +70,28 @@ def details_of(state: Reads, row: ServiceRegistration) -> ServiceDetails | None:
 
 def differences(
     state: Reads, node_id: str, reported: Reported, *, whole: bool
-) -> tuple[list[ServiceRegistration], list[_Detailed]]:
+) -> tuple[list[ServiceRegistration], list[_RegistrationWithDetails]]:
     """Return the rows that a report removes, and those that it writes.
 
     A registration's owner always comes from the allocation, not from the report.
     """
     node = state.node(node_id)
-    wanted: dict[str, _Detailed] = {}
+    desired: dict[str, _RegistrationWithDetails] = {}
     detailed = state.log_format() >= CATALOG_FORMAT
     if node is not None and node.status not in SILENT:
         for alloc_id, rows in reported.items():
             alloc = state.alloc(alloc_id)
-            if alloc is not None and _may_have(alloc, node_id):
+            if alloc is not None and _may_register(alloc, node_id):
                 for row in rows:
                     details = row.details if detailed and isinstance(row, ReportedService) else None
-                    wanted[row.id] = (_owned(row, alloc, node), details)
+                    desired[row.id] = (_owned(row, alloc, node), details)
     known = {
         row.id: row for row in state.services_by_node(node_id) if whole or row.alloc_id in reported
     }
-    removed = [row for row in known.values() if row.id not in wanted]
+    removed = [row for row in known.values() if row.id not in desired]
     new = [
         (row, details)
-        for row, details in wanted.values()
+        for row, details in desired.values()
         if not _same(known.get(row.id), row) or details != details_of(state, row)
     ]
     return removed, new
@@ -122,20 +122,20 @@ def follow(tx: Transaction, changes: Iterable[Change]) -> list[ServiceRegistrati
     """Remove and return the registrations whose allocation stopped or whose node went down in this transaction."""
     if not len(tx.rows(schema.SERVICES)):
         return []
-    ended: list[ServiceRegistration] = []
+    finished: list[ServiceRegistration] = []
     for change in changes:
         after = change.after
         if change.table == schema.ALLOCS.name:
             if after is None or after.client_status in CLIENT_TERMINAL:
-                ended += tx.services_by_alloc(change.key)
+                finished += tx.services_by_alloc(change.key)
         elif change.table == schema.NODES.name and (after is None or after.status in SILENT):
-            ended += tx.services_by_node(change.key)
-    for row in ended:
+            finished += tx.services_by_node(change.key)
+    for row in finished:
         tx.delete(schema.SERVICES, (row.namespace, row.id))
-    return ended
+    return finished
 
 
-def _may_have(alloc: Allocation, node_id: str) -> bool:
+def _may_register(alloc: Allocation, node_id: str) -> bool:
     return alloc.node_id == node_id and alloc.client_status not in CLIENT_TERMINAL
 
 

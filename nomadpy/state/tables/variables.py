@@ -52,7 +52,7 @@ def delete(tx: Transaction, namespace: str, path: str, *, cas: int | None = None
     if conflict is not None:
         return conflict
     tx.delete(schema.VARIABLES, (namespace, path))
-    return _answer(None)
+    return _result(None)
 
 
 def lock(
@@ -73,7 +73,7 @@ def lock(
     before = tx.variable(namespace, path)
     held = None if before is None else before.lock
     if held is not None and (held.expired or held.id != held_id):
-        return _answer(None, conflict="lock")
+        return _result(None, conflict="lock")
     if before is not None and keep:
         sealed = before.sealed
     else:
@@ -95,13 +95,13 @@ def unlock(tx: Transaction, namespace: str, path: str, lock_id: str, reason: str
         or held.id != lock_id
         or held.expired is not (reason == "delayed")
     ):
-        return _answer(None, conflict="lock")
-    left = None
+        return _result(None, conflict="lock")
+    remaining = None
     if reason == "expired" and held.delay > 0:
-        left = msgspec.structs.replace(held, expired=True)
-    after = msgspec.structs.replace(before, lock=left, modify_index=tx.index)
+        remaining = msgspec.structs.replace(held, expired=True)
+    after = msgspec.structs.replace(before, lock=remaining, modify_index=tx.index)
     tx.put(schema.VARIABLES, (namespace, path), after)
-    return _answer(after)
+    return _result(after)
 
 
 def reseal(tx: Transaction, namespace: str, path: str, *, was: bytes, sealed: Sealed) -> None:
@@ -117,11 +117,11 @@ def _conflict(
     before: StoredVariable | None, *, cas: int | None, lock_id: str
 ) -> dict[str, Any] | None:
     if cas is not None and cas != (0 if before is None else before.modify_index):
-        return _answer(before, conflict="cas")
+        return _result(before, conflict="cas")
     # A missing variable has no lock, whatever ID the caller presents.
     if not lock_id if before is None else before.open_to(lock_id):
         return None
-    return _answer(None, conflict="lock")
+    return _result(None, conflict="lock")
 
 
 def _check(tx: Transaction, namespace: str, path: str, sealed: Sealed) -> None:
@@ -156,10 +156,10 @@ def _put(
         lock=held,
     )
     tx.put(schema.VARIABLES, (namespace, path), after)
-    return _answer(after)
+    return _result(after)
 
 
-def _answer(variable: StoredVariable | None, *, conflict: str = "") -> dict[str, Any]:
+def _result(variable: StoredVariable | None, *, conflict: str = "") -> dict[str, Any]:
     """Use built-in types, because results are kept for deduplication and stored in snapshots."""
     if variable is None:
         written = Written(conflict=conflict)

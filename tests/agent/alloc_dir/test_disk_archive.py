@@ -57,8 +57,8 @@ def sealed(*chunks: bytes) -> list[bytes]:
     return [*chunks, b"Z" + total]
 
 
-def entry(path: str, kind: str = "f", **more: Any) -> bytes:
-    fields = {"mode": 0o644, "uid": 0, "gid": 0, "mtime_ns": 0, **more}
+def entry(path: str, kind: str = "f", **kwargs: Any) -> bytes:
+    fields = {"mode": 0o644, "uid": 0, "gid": 0, "mtime_ns": 0, **kwargs}
     return b"E" + msgspec.msgpack.encode(Entry(kind=kind, path=path.encode(), **fields))
 
 
@@ -108,9 +108,9 @@ def test_any_flipped_bit_is_detected(tmp_path: Path) -> None:
     (root / "alloc/data/db").write_text("precious rows")
     chunks = list(pack(root, []))
     for number, chunk in enumerate(chunks):
-        for place in range(len(chunk)):
+        for position in range(len(chunk)):
             broken = bytearray(chunk)
-            broken[place] ^= 1
+            broken[position] ^= 1
             with pytest.raises(ArchiveError):
                 unpacked(
                     [*chunks[:number], bytes(broken), *chunks[number + 1 :]], tmp_path / "new", []

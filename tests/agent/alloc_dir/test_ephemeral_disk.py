@@ -98,19 +98,23 @@ class Neighbors(FakeServers):
             await serving
 
 
-def node(folder: Path, *, servers: FakeServers | None = None) -> World:
+def node(directory: Path, *, servers: FakeServers | None = None) -> World:
     """A node with a disk and plain processes."""
     world = World()
     if servers is not None:
         world.servers = servers
-    world.directories = HostDirectories(folder / "allocs", mount_secrets=False)  # type: ignore[assignment]
+    world.directories = HostDirectories(directory / "allocs", mount_secrets=False)  # type: ignore[assignment]
     world.driver = RawExecDriver(SystemClock(), RawExecPolicy(enabled=True))  # type: ignore[assignment]
     return world
 
 
-def shell(script: str, *, number: int = 1, disk: EphemeralDisk = STICKY, **more: Any) -> Allocation:
-    it = task(config={"command": "/bin/sh", "args": ["-c", script]})
-    return allocation(it, number=number, kind="batch", group={"ephemeral_disk": disk}, **more)
+def shell(
+    script: str, *, number: int = 1, disk: EphemeralDisk = STICKY, **kwargs: Any
+) -> Allocation:
+    task_spec = task(config={"command": "/bin/sh", "args": ["-c", script]})
+    return allocation(
+        task_spec, number=number, kind="batch", group={"ephemeral_disk": disk}, **kwargs
+    )
 
 
 WRITE = """
@@ -150,10 +154,10 @@ async def test_a_local_replacement_inherits_only_the_data(
 @pytest.mark.real_time
 async def test_data_moves_only_after_the_previous_allocation_stops(tmp_path: Path) -> None:
     world = node(tmp_path)
-    ending = (
+    stopping = (
         f"trap 'sleep 0.5; echo last >> ../alloc/data/db; exit 0' INT; {WRITE} sleep 600 & wait"
     )
-    first = shell(ending)
+    first = shell(stopping)
     second = shell("grep -q last ../alloc/data/db", number=2, previous_allocation=first.id)
     async with world.running() as agent:
         world.servers.want(first)
@@ -206,10 +210,10 @@ async def test_waiting_for_the_previous_allocation_survives_an_agent_restart() -
 class NodePair:
     """Two nodes: `old` has a stopped allocation with data, and `new` runs its replacement."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, directory: Path) -> None:
         self.servers = Neighbors()
-        self.old = node(folder / "old")
-        self.new = node(folder / "new", servers=self.servers)
+        self.old = node(directory / "old")
+        self.new = node(directory / "new", servers=self.servers)
         self.first = shell(WRITE, disk=MIGRATE)
 
     @asynccontextmanager
@@ -260,10 +264,10 @@ async def test_migration_waits_for_the_previous_allocation_to_stop(tmp_path: Pat
     async with nodes.running(
         f"trap 'echo last > local/last; exit 0' INT; {WRITE} sleep 600 & wait"
     ):
-        ending = msgspec.structs.replace(
+        stopping = msgspec.structs.replace(
             nodes.first, desired_status="stop", client_status="running"
         )
-        nodes.servers.others[nodes.first.id] = ending
+        nodes.servers.others[nodes.first.id] = stopping
         async with asyncio.TaskGroup() as group:
             following = group.create_task(nodes.follow("test -e local/last"))
             second_id = nodes.first.id.replace("00000001", "00000002")
@@ -282,14 +286,14 @@ async def test_migration_waits_for_the_previous_allocation_to_stop(tmp_path: Pat
                 lambda: nodes.old.servers.status(nodes.first.id) == "complete"
             )
             nodes.servers.others[nodes.first.id] = msgspec.structs.replace(
-                ending, client_status="complete"
+                stopping, client_status="complete"
             )
             await following
 
 
 @pytest.mark.real_time
 @pytest.mark.parametrize(
-    ("trouble", "complaint"),
+    ("failure", "message"),
     [
         ("cut", "connection reset"),
         ("unreachable", "no path to the node"),
@@ -301,33 +305,33 @@ async def test_migration_waits_for_the_previous_allocation_to_stop(tmp_path: Pat
     ],
 )
 async def test_a_failed_migration_emits_an_event_and_the_task_starts(
-    tmp_path: Path, trouble: str, complaint: str
+    tmp_path: Path, failure: str, message: str
 ) -> None:
     nodes = NodePair(tmp_path)
-    script = f"{WRITE} sleep 600" if trouble == "running" else WRITE
+    script = f"{WRITE} sleep 600" if failure == "running" else WRITE
     async with nodes.running(script) as old:
         first_id = nodes.first.id
         known = nodes.servers.others[first_id]
-        if trouble == "cut":
+        if failure == "cut":
             nodes.servers.cut = 3
-        elif trouble == "unreachable":
+        elif failure == "unreachable":
             nodes.servers.neighbor = None
-        elif trouble == "lost":
+        elif failure == "lost":
             nodes.servers.others[first_id] = msgspec.structs.replace(known, client_status="lost")
-        elif trouble == "collected":
+        elif failure == "collected":
             await old.sync.remove(first_id)
-        elif trouble == "forgotten":
+        elif failure == "forgotten":
             del nodes.servers.others[first_id]
-        elif trouble == "running":
+        elif failure == "running":
             nodes.servers.others[first_id] = msgspec.structs.replace(
                 known, client_status="complete"
             )
-        disk = EphemeralDisk(sticky=True, migrate=True) if trouble == "large" else MIGRATE
+        disk = EphemeralDisk(sticky=True, migrate=True) if failure == "large" else MIGRATE
         reported = await nodes.follow(NOTHING, disk)
-        if trouble == "running":
+        if failure == "running":
             await old.sync.remove(first_id)
-    assert any("Failed to migrate" in line and complaint in line for line in lines(reported)), (
-        lines(reported)
+    assert any("Failed to migrate" in line and message in line for line in lines(reported)), lines(
+        reported
     )
     root = Path(nodes.new.directories.root(reported.id))
     assert not (root / ".migrating").exists()

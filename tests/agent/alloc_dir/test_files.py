@@ -114,9 +114,9 @@ async def test_symlinks_are_followed_only_within_the_allocation(root: Path) -> N
 
 
 async def test_only_the_agents_artifact_directory_is_hidden(root: Path) -> None:
-    for folder in (root / ".artifacts", root / "task/local/.artifacts"):
-        folder.mkdir()
-        (folder / "key").write_text("key")
+    for directory in (root / ".artifacts", root / "task/local/.artifacts"):
+        directory.mkdir()
+        (directory / "key").write_text("key")
     files = AllocFiles(str(root))
     assert [entry.name for entry in await files.entries("/")] == ["alloc", "task"]
     with pytest.raises(NomadError, match="no such file"):

@@ -27,8 +27,8 @@ def member(
     return info
 
 
-def tar_of(folder: Path, *members: tarfile.TarInfo, mode: str = "w:gz") -> Path:
-    path = folder / "x.tar.gz"
+def tar_of(directory: Path, *members: tarfile.TarInfo, mode: str = "w:gz") -> Path:
+    path = directory / "x.tar.gz"
     with tarfile.open(path, mode) as tar:
         for entry in members:
             tar.addfile(entry, io.BytesIO(b"x" * entry.size))
@@ -113,7 +113,7 @@ def test_a_single_compressed_file_loses_its_extension(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("name", "wanted", "kind"),
+    ("name", "requested", "kind"),
     [
         ("x.tar.gz", "", "tar.gz"),
         ("X.TGZ", "", "tgz"),
@@ -124,14 +124,14 @@ def test_a_single_compressed_file_loses_its_extension(tmp_path: Path) -> None:
         ("x.zip", "true", "zip"),
     ],
 )
-def test_the_archive_type_comes_from_the_name_or_the_job(name, wanted, kind) -> None:
-    assert kind_of(name, wanted) == kind
+def test_the_archive_type_comes_from_the_name_or_the_job(name, requested, kind) -> None:
+    assert kind_of(name, requested) == kind
 
 
-@pytest.mark.parametrize(("name", "wanted"), [("x.tar.zst", ""), ("x", "rar")])
-def test_unsupported_archive_types_are_reported(name, wanted) -> None:
+@pytest.mark.parametrize(("name", "requested"), [("x.tar.zst", ""), ("x", "rar")])
+def test_unsupported_archive_types_are_reported(name, requested) -> None:
     with pytest.raises(ArtifactError, match=r"tar\.xz|invalid archive ="):
-        kind_of(name, wanted)
+        kind_of(name, requested)
 
 
 @settings(max_examples=150, deadline=None)
@@ -141,8 +141,8 @@ def test_unsupported_archive_types_are_reported(name, wanted) -> None:
     flipped=st.lists(st.tuples(st.integers(0, 2000), st.integers(0, 255)), max_size=4),
 )
 def test_damaged_archives_are_unpacked_or_refused(tmp_path_factory, kind, cut, flipped) -> None:
-    folder = tmp_path_factory.mktemp("damaged")
-    path = folder / f"x.{kind}"
+    directory = tmp_path_factory.mktemp("damaged")
+    path = directory / f"x.{kind}"
     if kind == "zip":
         with zipfile.ZipFile(path, "w", zipfile.ZIP_DEFLATED) as packed:
             packed.writestr("a/b", "text" * 50)
@@ -152,8 +152,8 @@ def test_damaged_archives_are_unpacked_or_refused(tmp_path_factory, kind, cut, f
         with tarfile.open(path, f"w:{kind[4:]}") as tar:
             tar.addfile(member("a/b", size=200), io.BytesIO(b"text" * 50))
     data = bytearray(path.read_bytes())
-    for place, value in flipped:
-        data[place % len(data)] = value
+    for position, value in flipped:
+        data[position % len(data)] = value
     path.write_bytes(data[: max(0, len(data) - cut)])
     with contextlib.suppress(ArtifactError):
         assert os.listdir(unpacked(path, kind))

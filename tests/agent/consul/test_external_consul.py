@@ -55,8 +55,8 @@ def wait_for_deployment(cluster, job_id):
 @pytest.fixture(scope="module")
 def secured(tmp_path_factory):
     """A mock that requires a client certificate, and a cluster that logs in to it."""
-    folder = tmp_path_factory.mktemp("consul")
-    cert, key = folder / "cert.pem", folder / "key.pem"
+    directory = tmp_path_factory.mktemp("consul")
+    cert, key = directory / "cert.pem", directory / "key.pem"
     request = (
         "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=consul"
     )

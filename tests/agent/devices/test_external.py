@@ -61,8 +61,8 @@ def program(tmp_path: Path) -> Callable[[str], Path]:
 class Host:
     """One plugin under its manager."""
 
-    def __init__(self, said: ExternalSettings) -> None:
-        self.plugin = ExternalPlugin(said, LoopClock(), SeededEntropy(1))
+    def __init__(self, plugin_settings: ExternalSettings) -> None:
+        self.plugin = ExternalPlugin(plugin_settings, LoopClock(), SeededEntropy(1))
         self.devices = Devices([self.plugin], LoopClock())
         self.changes = 0
 
@@ -227,11 +227,11 @@ async def test_a_missing_or_misconfigured_plugin_has_no_devices(
         settings(SAMPLE, command="/nonexistent/program"), LoopClock(), SeededEntropy(1)
     )
     assert await missing._live(lambda: None) == "failed to start: No such file or directory"
-    refused = ExternalPlugin(
+    rejected = ExternalPlugin(
         settings(SAMPLE, config={"folder": f"{tmp_path}/none"}), LoopClock(), SeededEntropy(1)
     )
     async with asyncio.timeout(30):
-        reason = await refused._live(lambda: None)
+        reason = await rejected._live(lambda: None)
     assert reason == f"configuration failed: {tmp_path}/none is no folder"
 
 
@@ -295,9 +295,9 @@ for line in sys.stdin:
 )
 def test_arbitrary_plugin_output_never_crashes_the_parser(line: bytes) -> None:
     try:
-        answer = wire.read(line)
+        response = wire.read(line)
         for kind in (wire.Fingerprint, wire.Reserved, wire.Stats):
-            result = msgspec.convert(answer.result, kind)
+            result = msgspec.convert(response.result, kind)
             if isinstance(result, wire.Fingerprint) and not wire.problem(result):
                 msgspec.msgpack.encode([wire.node_device(device) for device in result.devices])
     except ValueError:

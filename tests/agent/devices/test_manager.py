@@ -97,12 +97,12 @@ class FlakyPlugin(ScriptedPlugin):
 
 
 async def test_a_failed_plugin_loop_is_restarted() -> None:
-    lively = FlakyPlugin("X", "a")
-    devices = Devices([lively, ScriptedPlugin("Y", "b")], LoopClock())
+    flaky = FlakyPlugin("X", "a")
+    devices = Devices([flaky, ScriptedPlugin("Y", "b")], LoopClock())
     async with running(devices):
         assert health(devices) == {"a": True, "b": True}
         await asyncio.sleep(BROKEN_PAUSE_S + 1)
-        assert lively.attempts == 2
+        assert flaky.attempts == 2
 
 
 async def test_a_slow_plugin_delays_the_node_only_until_a_timeout() -> None:

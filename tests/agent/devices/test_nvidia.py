@@ -37,9 +37,9 @@ FACTS = {
 class Host:
     """Fake kernel directories and a fake nvidia-smi."""
 
-    def __init__(self, folder: Path) -> None:
-        self.proc, self.sys = folder / "proc", folder / "sys"
-        self.smi = folder / "nvidia-smi"
+    def __init__(self, directory: Path) -> None:
+        self.proc, self.sys = directory / "proc", directory / "sys"
+        self.smi = directory / "nvidia-smi"
 
     def card(self, bus: str, *, vendor: str = "0x10de", kind: str = "0x030200") -> None:
         path = self.sys / "bus/pci/devices" / bus

@@ -12,7 +12,7 @@ SILENT = (3600, GOOD)
 
 
 @pytest.mark.parametrize(
-    ("servers", "answer", "after_s"),
+    ("servers", "response", "after_s"),
     [
         ([(4, GOOD)], GOOD, 4),
         ([SILENT], b"", 5),
@@ -23,7 +23,7 @@ SILENT = (3600, GOOD)
     ],
 )
 async def test_the_first_good_answer_within_five_seconds_wins(
-    monkeypatch, servers, answer, after_s
+    monkeypatch, servers, response, after_s
 ):
     async def respond(_query, server):
         delay_s, response = servers[server[1]]
@@ -34,5 +34,5 @@ async def test_the_first_good_answer_within_five_seconds_wins(
     forwarder, started_s = Forwarder(loop), loop.time()
     forwarder.chosen = tuple(("127.0.0.1", number) for number in range(len(servers)))
     monkeypatch.setattr(forwarder, "_by_udp", respond)
-    assert await forwarder.ask(QUERY, stream=False) == answer
+    assert await forwarder.ask(QUERY, stream=False) == response
     assert loop.time() - started_s == pytest.approx(after_s, abs=0.01)

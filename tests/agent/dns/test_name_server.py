@@ -127,11 +127,11 @@ async def test_records_follow_the_table_across_a_process_replacement(
     assert (await world.query("1.db.service.nomad")).rcode() == dns.rcode.NXDOMAIN
     assert (await world.query("example.org")).rcode() == dns.rcode.REFUSED
     before = await world.client.ask(Request(op="status"))
-    real_ask = world.client.ask
+    real_request = world.client.ask
 
     async def fake_request(request: Request) -> Status:
         """Make the first process look like one from an earlier release."""
-        status = await real_ask(request)
+        status = await real_request(request)
         return Status(version="earlier", pid=status.pid) if status.pid == before.pid else status
 
     monkeypatch.setattr(world.client, "ask", fake_request)

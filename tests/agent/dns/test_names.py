@@ -22,8 +22,8 @@ from nomadpy.models.nodes.proxy import ProxiedInstance, ProxiedService
 GATEWAY = "172.26.64.1"
 
 
-def instance(number: int, **more: object) -> ProxiedInstance:
-    fields = {"address": f"10.0.0.{number}", "port": 5000 + number, "index": number, **more}
+def instance(number: int, **kwargs: object) -> ProxiedInstance:
+    fields = {"address": f"10.0.0.{number}", "port": 5000 + number, "index": number, **kwargs}
     return ProxiedInstance(id=str(number), **fields)  # type: ignore[arg-type]
 
 
@@ -233,9 +233,9 @@ def test_listen_addresses_are_configurable() -> None:
     assert settings is not None
     assert settings.listen == (("127.0.0.1", 5300), ("::1", 53), ("::1", 54))
     assert settings.forward == (("10.0.0.2", 53),)
-    refusing = dns_settings({"dns.forward": "none"}, ())
-    assert refusing is not None
-    assert refusing.forward is None
+    no_forwarding = dns_settings({"dns.forward": "none"}, ())
+    assert no_forwarding is not None
+    assert no_forwarding.forward is None
     served = with_gateways(DnsSettings(), ["127.0.0.1", GATEWAY])
     assert served.listen == ((GATEWAY, 53),)
 

@@ -45,10 +45,10 @@ def assert_reserved(task: TaskConfig, root: Path, size: int) -> None:
 def limit_file(task: TaskConfig, *names: str) -> Path:
     """Return a file in the task's cgroup, by its v1 or v2 name."""
     scope = f"nomad.slice/{task.alloc_id}.{task.task}.{task.attempt}.scope"
-    for folder in cgroups.container_folders(cgroups.detect(), scope):
+    for directory in cgroups.container_folders(cgroups.detect(), scope):
         for name in names:
-            if os.path.exists(f"{folder}/{name}"):
-                return Path(folder, name)
+            if os.path.exists(f"{directory}/{name}"):
+                return Path(directory, name)
     raise AssertionError(f"{names} in no group of {scope}")
 
 

@@ -146,20 +146,20 @@ async def test_a_docker_restart_that_no_agent_saw_interrupted_the_container(
     assert (result.exit_code, result.interrupted) == (0, True)
 
 
-@pytest.mark.parametrize("trouble", [ConnectionResetError, TimeoutError])
+@pytest.mark.parametrize("failure", [ConnectionResetError, TimeoutError])
 async def test_a_dropped_or_slow_docker_request_does_not_rerun_finished_work(
-    tmp_path, monkeypatch, docker_host, trouble
+    tmp_path, monkeypatch, docker_host, failure
 ):
     wait, calls = DockerEngine.wait, []
 
     async def failing_once(engine, container):
         calls.append(container)
-        if len(calls) == 1 and trouble is ConnectionResetError:
-            raise EngineUnreachableError("reset") from trouble()
+        if len(calls) == 1 and failure is ConnectionResetError:
+            raise EngineUnreachableError("reset") from failure()
         (tmp_path / "a1/web/local/go").touch()
         code = await wait(engine, container)
         if len(calls) == 1:
-            raise EngineUnreachableError("timed out") from trouble()
+            raise EngineUnreachableError("timed out") from failure()
         return code
 
     node = Node("docker", tmp_path, docker_host)

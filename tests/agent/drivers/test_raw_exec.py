@@ -78,13 +78,13 @@ async def test_the_supervisor_is_small_and_exits_when_idle(
 
 async def test_stop_kills_a_task_that_ignores_the_signal(tmp_path: Path) -> None:
     driver = make_driver()
-    polite = make_task(
+    graceful = make_task(
         tmp_path, "trap 'echo bye; exit 3' INT; echo up; while :; do sleep 0.05; done"
     )
-    await driver.start(polite)
+    await driver.start(graceful)
     await until(lambda: "up" in log_text(tmp_path), "started")
-    await driver.stop(polite.id, signal="SIGINT", timeout_s=5)
-    assert (await driver.wait(polite.id)).exit_code == 3
+    await driver.stop(graceful.id, signal="SIGINT", timeout_s=5)
+    assert (await driver.wait(graceful.id)).exit_code == 3
     assert "bye" in log_text(tmp_path)
     stubborn = make_task(
         tmp_path, "trap '' INT; echo deaf; while :; do sleep 0.05; done", attempt=1
@@ -109,8 +109,8 @@ async def test_children_that_left_the_session_die_with_their_task(
     )
     await driver.start(task)
     await driver.wait(task.id)
-    left = int((tmp_path / f"{ALLOC}/web/pid").read_text())
-    await until(lambda: not process.read_stat_alive(left), "child died")
+    leftover = int((tmp_path / f"{ALLOC}/web/pid").read_text())
+    await until(lambda: not process.read_stat_alive(leftover), "child died")
     await driver.destroy(task.id)
 
 
@@ -147,8 +147,8 @@ async def test_a_process_in_a_nested_cgroup_dies_with_the_task(tmp_path: Path) -
     task = make_task(tmp_path, script)
     await driver.start(task)
     assert (await driver.wait(task.id)).successful, log_text(tmp_path, "stderr")
-    left = int((tmp_path / f"{ALLOC}/web/pid").read_text())
-    await until(lambda: not process.read_stat_alive(left), "the process ended")
+    leftover = int((tmp_path / f"{ALLOC}/web/pid").read_text())
+    await until(lambda: not process.read_stat_alive(leftover), "the process ended")
     await driver.destroy(task.id)
     assert not Path((tmp_path / f"{ALLOC}/web/group").read_text().strip()).exists()
 
@@ -307,12 +307,17 @@ async def test_all_config_errors_are_reported() -> None:
 async def test_a_task_runs_as_its_user_and_without_denied_variables(tmp_path: Path) -> None:
     if os.getuid() != 0:
         pytest.fail("needs root to change the user")
-    for folder in (tmp_path, *tmp_path.parents):
-        if folder.stat().st_uid == os.getuid() and folder != Path("/"):
-            folder.chmod(folder.stat().st_mode | 0o055)
-    of_root = {"HOME": "/root", "USER": "root", "LOGNAME": "root", "XDG_RUNTIME_DIR": "/run/user/0"}
+    for directory in (tmp_path, *tmp_path.parents):
+        if directory.stat().st_uid == os.getuid() and directory != Path("/"):
+            directory.chmod(directory.stat().st_mode | 0o055)
+    root_env = {
+        "HOME": "/root",
+        "USER": "root",
+        "LOGNAME": "root",
+        "XDG_RUNTIME_DIR": "/run/user/0",
+    }
     driver = make_driver(
-        host_env={"MY_TOKEN": "x", "LANG": "C", "PATH": os.environ["PATH"], **of_root}
+        host_env={"MY_TOKEN": "x", "LANG": "C", "PATH": os.environ["PATH"], **root_env}
     )
     config = {
         "command": "sh",
@@ -476,11 +481,11 @@ async def test_many_tasks_share_one_supervisor(tmp_path: Path) -> None:
     await asyncio.gather(*(driver.start(t) for t in tasks))
     results = await asyncio.gather(*(driver.wait(t.id) for t in tasks))
     assert [r.exit_code for r in results] == list(range(8))
-    answer = await driver._client(tasks[0]).request("ping")
-    assert len(answer["tasks"]) == 8
+    response = await driver._client(tasks[0]).request("ping")
+    assert len(response["tasks"]) == 8
     for task in tasks:
         await driver.destroy(task.id)
-    os.kill(answer["pid"], signal.SIGTERM)
+    os.kill(response["pid"], signal.SIGTERM)
 
 
 async def test_a_task_without_logs_writes_none(tmp_path: Path) -> None:

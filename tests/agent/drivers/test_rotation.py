@@ -12,8 +12,8 @@ from hypothesis import strategies as st
 from nomadpy.agent.drivers.supervisor.rotation import PENDING_LIMIT, RotatingLog, indexes
 
 
-def contents(folder: Path) -> bytes:
-    prefix = str(folder / "t.stdout")
+def contents(directory: Path) -> bytes:
+    prefix = str(directory / "t.stdout")
     return b"".join(Path(f"{prefix}.{n}").read_bytes() for n in indexes(prefix))
 
 
@@ -24,26 +24,26 @@ def contents(folder: Path) -> bytes:
 def test_every_byte_is_kept_in_order_and_no_file_is_too_long(
     tmp_path_factory: pytest.TempPathFactory, chunks: list[bytes], max_bytes: int
 ) -> None:
-    folder = tmp_path_factory.mktemp("logs")
+    directory = tmp_path_factory.mktemp("logs")
     for part in range(0, len(chunks), 7):
-        log = RotatingLog(str(folder / "t.stdout"), max_files=10_000, max_bytes=max_bytes)
+        log = RotatingLog(str(directory / "t.stdout"), max_files=10_000, max_bytes=max_bytes)
         for chunk in chunks[part : part + 7]:
             log.write(chunk)
         log.close()
-    assert contents(folder) == b"".join(chunks)
-    assert all(file.stat().st_size <= max_bytes for file in folder.iterdir())
+    assert contents(directory) == b"".join(chunks)
+    assert all(file.stat().st_size <= max_bytes for file in directory.iterdir())
 
 
 @given(lines=st.lists(st.text("ab", max_size=9), min_size=1, max_size=40))
 def test_lines_that_fit_a_file_are_never_cut(
     tmp_path_factory: pytest.TempPathFactory, lines: list[str]
 ) -> None:
-    folder = tmp_path_factory.mktemp("logs")
-    log = RotatingLog(str(folder / "t.stdout"), max_files=1000, max_bytes=10)
+    directory = tmp_path_factory.mktemp("logs")
+    log = RotatingLog(str(directory / "t.stdout"), max_files=1000, max_bytes=10)
     for line in lines:
         log.write(f"{line}\n".encode())
     log.close()
-    assert all(f.read_bytes().endswith(b"\n") for f in folder.iterdir())
+    assert all(f.read_bytes().endswith(b"\n") for f in directory.iterdir())
 
 
 def test_only_the_newest_files_stay(tmp_path: Path) -> None:
@@ -57,18 +57,18 @@ def test_only_the_newest_files_stay(tmp_path: Path) -> None:
 
 
 def test_output_is_buffered_during_a_disk_outage_and_loss_is_noted_once(tmp_path: Path) -> None:
-    folder = tmp_path / "gone"
-    folder.write_text("a file where the folder should be")
-    log = RotatingLog(str(folder / "t.stdout"), max_files=3, max_bytes=1 << 20)
+    directory = tmp_path / "gone"
+    directory.write_text("a file where the folder should be")
+    log = RotatingLog(str(directory / "t.stdout"), max_files=3, max_bytes=1 << 20)
     log.write(b"first\n")
     assert log.has_pending
     log.write(b"x" * PENDING_LIMIT)
     log.write(b"lost too\n")
     assert log.lost_bytes == PENDING_LIMIT + 9
-    folder.unlink()
+    directory.unlink()
     log.write(b"after\n")
     log.close()
-    text = contents(folder)
+    text = contents(directory)
     assert text.startswith(b"first\n[log: ")
     assert b"bytes lost: " in text
     assert text.endswith(b"after\n")

@@ -47,7 +47,7 @@ async def test_a_slow_driver_is_probed_again_soon_and_with_more_time():
     assert registration.node.drivers["slow"].health_description == PROBE_TIMED_OUT
     with pytest.raises(TimeoutError):
         # Virtual time, and less than the usual interval of 60 seconds.
-        await asyncio.wait_for(registration._look_again(), 30)
+        await asyncio.wait_for(registration._refresh_periodically(), 30)
     assert registration.node.drivers["slow"].healthy
 
 

@@ -28,11 +28,13 @@ pytestmark = pytest.mark.real_time
 ROOT = "/allocs/a1"
 
 
-def make_task(root: Path, config: dict[str, Any], *volumes: TaskVolume, **more: Any) -> TaskConfig:
+def make_task(
+    root: Path, config: dict[str, Any], *volumes: TaskVolume, **kwargs: Any
+) -> TaskConfig:
     alloc_id = SystemEntropy().uuid()
-    folder = root / alloc_id
+    directory = root / alloc_id
     for part in ("alloc/logs", "web/local", "web/secrets"):
-        (folder / part).mkdir(parents=True)
+        (directory / part).mkdir(parents=True)
     return TaskConfig(
         id=f"{alloc_id}/web",
         alloc_id=alloc_id,
@@ -41,9 +43,9 @@ def make_task(root: Path, config: dict[str, Any], *volumes: TaskVolume, **more: 
         job_id="j",
         group="g",
         config=config,
-        paths=paths_of(str(folder)),
+        paths=paths_of(str(directory)),
         volumes=list(volumes),
-        **more,
+        **kwargs,
     )
 
 
@@ -57,8 +59,8 @@ def paths_of(root: str) -> TaskPaths:
     )
 
 
-def volume(path: Path | str, target: str = "/data", **more: Any) -> TaskVolume:
-    return TaskVolume(name="data", path=str(path), target=target, **more)
+def volume(path: Path | str, target: str = "/data", **kwargs: Any) -> TaskVolume:
+    return TaskVolume(name="data", path=str(path), target=target, **kwargs)
 
 
 def contained(script: str) -> dict[str, Any]:
@@ -101,8 +103,8 @@ async def test_a_container_user_can_write_to_a_volume_it_owns(
     shared = tmp_path / "volume"
     shared.mkdir(mode=0o700)
     script = contained("echo rows > /data/db")
-    refused = make_task(tmp_path, script, volume(shared), user="4242")
-    assert await exit_code(driver, refused) != 0
+    rejected = make_task(tmp_path, script, volume(shared), user="4242")
+    assert await exit_code(driver, rejected) != 0
     os.chown(shared, 4242, 4242)
     assert await exit_code(driver, make_task(tmp_path, script, volume(shared), user="4242")) == 0
     assert (shared / "db").stat().st_uid == 4242
@@ -199,14 +201,14 @@ async def test_raw_exec_rejects_read_only_volumes_and_host_destinations(
     tmp_path: Path,
 ) -> None:
     driver = RawExecDriver(SystemClock(), RawExecPolicy(enabled=True))
-    for wrong, complaint in (
+    for wrong, message in (
         (volume(tmp_path, "data", read_only=True), "'data'.*read-only"),
         (volume(tmp_path, "/data"), "'data'.*is outside the task directory"),
         (volume(tmp_path, "../other"), "'data'.*is outside"),
         (volume(tmp_path, "."), "'data'.*is outside"),
         (volume(tmp_path, "local"), "'data'.*File exists"),
     ):
-        with pytest.raises(DriverError, match=complaint) as caught:
+        with pytest.raises(DriverError, match=message) as caught:
             await driver.start(make_task(tmp_path, plain("true"), wrong))
         assert not caught.value.recoverable
     await driver.close()
@@ -214,12 +216,12 @@ async def test_raw_exec_rejects_read_only_volumes_and_host_destinations(
 
 def test_a_stale_symlink_is_replaced(tmp_path: Path) -> None:
     task = make_task(tmp_path, {}, volume("/srv/new", "a/b/data"))
-    place = Path(task.paths.task, "a/b/data")
-    place.parent.mkdir(parents=True)
-    place.symlink_to("/srv/old")
+    path = Path(task.paths.task, "a/b/data")
+    path.parent.mkdir(parents=True)
+    path.symlink_to("/srv/old")
     link_volumes(task)
     link_volumes(task)
-    assert os.readlink(place) == "/srv/new"
+    assert os.readlink(path) == "/srv/new"
 
 
 def test_a_tasks_symlink_cannot_redirect_the_volume(tmp_path: Path) -> None:

@@ -177,10 +177,10 @@ def test_core_speed_is_the_stable_rated_or_maximum_frequency(
     monkeypatch.setattr(cpu, "_SYSTEM", str(tmp_path))
     monkeypatch.setattr("os.sched_getaffinity", lambda _: {0, 1})
     for core in (0, 1):
-        folder = tmp_path / f"cpu/cpu{core}/cpufreq"
-        folder.mkdir(parents=True)
+        directory = tmp_path / f"cpu/cpu{core}/cpufreq"
+        directory.mkdir(parents=True)
         for name, khz in files.items():
-            (folder / name).write_text(f"{khz}\n")
+            (directory / name).write_text(f"{khz}\n")
     read = cpu.file_text
     clocks = iter([(400, 3100), (4491, 800), (1, 1)])
 

@@ -46,10 +46,10 @@ URI = "spiffe://global.nomad/ns/default/job/web/group/g/task/task"
 class FakeCA:
     """A CA that signs any request, using the loop's clock."""
 
-    def __init__(self, clock: LoopClock, life_s: int = LIFETIME_S) -> None:
+    def __init__(self, clock: LoopClock, lifetime_s: int = LIFETIME_S) -> None:
         self._clock = clock
         self._key = ec.generate_private_key(ec.SECP256R1())
-        self._lifetime_s = life_s
+        self._lifetime_s = lifetime_s
         self.requests: list[calls.TaskCertificateRequest] = []
 
     def __call__(self, request: calls.TaskCertificateRequest) -> calls.TaskCertificateReply:
@@ -79,7 +79,7 @@ class FakeCA:
 
 
 def credentials(
-    servers: FakeServers, directories: TaskDirectories, **more: float | bool
+    servers: FakeServers, directories: TaskDirectories, **kwargs: float | bool
 ) -> ServerCredentials:
     return ServerCredentials(
         servers,
@@ -87,7 +87,7 @@ def credentials(
         directories,
         LoopClock(),
         SeededEntropy(4),
-        **more,
+        **kwargs,
     )  # type: ignore[arg-type]
 
 
@@ -206,8 +206,8 @@ async def test_a_cluster_without_a_ca_starts_tasks_without_certificates() -> Non
         raise UnsupportedError("no certificate authority")
 
     servers.sign = refuse
-    it = credentials(servers, directories)
-    assert await it.prepare(allocation(), task(), lambda _: None) == {}
+    manager = credentials(servers, directories)
+    assert await manager.prepare(allocation(), task(), lambda _: None) == {}
 
 
 async def test_a_permanent_rejection_fails_immediately() -> None:
@@ -233,10 +233,10 @@ async def test_tokens_are_exposed_only_as_configured() -> None:
         calls.SignedIdentity(name="aws", jwt="a"),
         calls.SignedIdentity(name="unasked", jwt="u"),
     ]
-    it = credentials(servers, directories, certificates=False)
+    manager = credentials(servers, directories, certificates=False)
     alloc = allocation()
     quiet = task(identity=WorkloadIdentity(name="default"))
-    assert await it.prepare(alloc, quiet, lambda _: None) == {}
+    assert await manager.prepare(alloc, quiet, lambda _: None) == {}
     assert await directories.known() == []
     exposed = task(
         identity=WorkloadIdentity(name="default", env=True, file=True),
@@ -245,7 +245,7 @@ async def test_tokens_are_exposed_only_as_configured() -> None:
             WorkloadIdentity(name="aws", env=True, file=True, filepath="local/aws.jwt"),
         ],
     )
-    env = await it.prepare(alloc, exposed, lambda _: None)
+    env = await manager.prepare(alloc, exposed, lambda _: None)
     assert env == {"NOMAD_TOKEN": "d", "NOMAD_TOKEN_aws": "a"}
     files = {
         name: await directories.read(alloc.id, "task", name)
@@ -329,14 +329,14 @@ async def test_credential_files_are_private_to_the_task(tmp_path: Path) -> None:
     alloc = allocation()
     await directories.build(alloc.id, "task", "")
     await credentials(servers, directories).prepare(alloc, task(), lambda _: None)
-    folder = Path(directories.paths(alloc.id, "task").secrets)
-    assert {p.name: p.stat().st_mode & 0o777 for p in folder.iterdir()} == {
+    directory = Path(directories.paths(alloc.id, "task").secrets)
+    assert {p.name: p.stat().st_mode & 0o777 for p in directory.iterdir()} == {
         "task-ca.pem": 0o644,
         "task-cert.pem": 0o644,
         "task-key.pem": 0o600,
     }
-    assert folder.stat().st_mode & 0o077 == 0
-    assert spiffe_id((folder / "task-cert.pem").read_bytes()) == URI
+    assert directory.stat().st_mode & 0o077 == 0
+    assert spiffe_id((directory / "task-cert.pem").read_bytes()) == URI
     assert spiffe_id(b"nothing") == ""
 
 
@@ -361,8 +361,8 @@ class ColorHook(TaskHook):
 
     async def prepare(self, subject: HookedTask, state: HookState) -> Prepared:
         request = calls.Read(id="colour", options=QueryOptions(token="of someone else"))
-        answer = await subject.read(variables.GET, request)
-        return Prepared(env={"COLOUR": answer.body.decode()})
+        response = await subject.read(variables.GET, request)
+        return Prepared(env={"COLOUR": response.body.decode()})
 
 
 async def test_a_hook_reads_the_cluster_with_the_identity_of_its_task() -> None:

@@ -57,9 +57,9 @@ async def nothing(_state: bytes) -> None:
     """Discard the hook's state."""
 
 
-async def watch(subject: Any, disk: Disk, seconds: float, **more: Any) -> None:
+async def watch(subject: Any, disk: Disk, seconds: float, **kwargs: Any) -> None:
     """Let the hook run for a time."""
-    hook = DiskLimitHook(disk, LoopClock(), **more)
+    hook = DiskLimitHook(disk, LoopClock(), **kwargs)
     try:
         async with asyncio.timeout(seconds):
             await hook.run(subject, HookState(b"", nothing))

@@ -43,11 +43,11 @@ def signed(world: World) -> ServerCredentials:
 
 async def test_a_task_gets_the_values_that_its_definition_names() -> None:
     world = make_world()
-    wanted = task(
+    task_spec = task(
         secrets=[Secret(name="db", provider="nomad", path="app/${NOMAD_TASK_NAME}")],
         env={"URL": "db://${secret.db.user}:${secret.db.password}@host"},
     )
-    alloc = allocation(wanted)
+    alloc = allocation(task_spec)
     async with world.running(credentials=signed(world)):
         world.servers.want(alloc)
         await world.servers.until(lambda: world.driver.configs)
@@ -59,14 +59,16 @@ async def test_a_task_gets_the_values_that_its_definition_names() -> None:
 
 
 @pytest.mark.parametrize(
-    ("provider", "said"),
+    ("provider", "expected_message"),
     [
         ("aws", 'provider = "nomad"'),
         ("vault", "no vault block"),
         ("nomad", "does not support workload identities"),
     ],
 )
-async def test_a_secret_that_cannot_be_read_fails_the_task_and_says_why(provider, said) -> None:
+async def test_a_secret_that_cannot_be_read_fails_the_task_and_says_why(
+    provider, expected_message
+) -> None:
     world = make_world()
     alloc = allocation(task(secrets=[Secret(name="db", provider=provider, path="app/db")]))
     async with world.running():
@@ -74,7 +76,7 @@ async def test_a_secret_that_cannot_be_read_fails_the_task_and_says_why(provider
         await world.servers.until(lambda: world.servers.status(alloc.id) == "failed")
     states = world.servers.reported[alloc.id].task_states or {}
     messages = [event.display_message for event in states["task"].events or []]
-    assert any(said in message for message in messages), messages
+    assert any(expected_message in message for message in messages), messages
 
 
 async def test_a_task_does_not_start_with_a_placeholder_for_a_secret() -> None:
@@ -94,10 +96,10 @@ async def test_a_secret_is_read_again_after_an_election(monkeypatch: pytest.Monk
     world = make_world()
     call, errors = world.servers.call, [NoLeaderError()]
 
-    async def without_leader_once(method, *more, **options):
+    async def without_leader_once(method, *extra_args, **options):
         if method is variables.GET and errors:
             raise errors.pop()
-        return await call(method, *more, **options)
+        return await call(method, *extra_args, **options)
 
     monkeypatch.setattr(world.servers, "call", without_leader_once)
     policy = RestartPolicy(attempts=1, delay=10**9, interval=10**12, mode="fail")

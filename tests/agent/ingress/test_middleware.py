@@ -44,9 +44,9 @@ SPECIAL_CHARACTERS = "a \"b\" 'c' \\ # $PATH ${PATH} %[src] 100%  é { if }"
 
 
 @contextlib.asynccontextmanager
-async def serving(folder, *blocks, **settings):
+async def serving(directory, *blocks, **settings):
     assert not list(middleware_errors(blocks))
-    async with ingress_node(folder, **settings) as node:
+    async with ingress_node(directory, **settings) as node:
         await node.serve(route("web", await node.instance("web"), middleware=blocks))
         yield node
 

@@ -67,9 +67,9 @@ class Site:
             head, _, body = tls.makefile().read().partition("\n\n")
             return (body, serial) if " 200 " in head else None
 
-    def deploy(self, wanted):
+    def deploy(self, job_spec):
         api = self.cluster.any_api
-        api.put("/v1/jobs", {"Job": wanted})
+        api.put("/v1/jobs", {"Job": job_spec})
         until(lambda: api.get("/v1/job/shop")["Stable"], seconds=120, what="the deployment")
 
 
@@ -129,10 +129,10 @@ def test_tags_route_a_job_unless_their_protection_is_missing():
                 return requests.get(url, headers={"Host": host}, timeout=10).status_code == status
 
         def run(*tags):
-            wanted = shop(1)
-            service = wanted["TaskGroups"][0]["Services"][0]
+            job_spec = shop(1)
+            service = job_spec["TaskGroups"][0]["Services"][0]
             service |= {"Ingress": None, "Tags": list(tags)}
-            cluster.run(wanted)
+            cluster.run(job_spec)
 
         tags = ["traefik.enable=true", f"traefik.http.routers.shop.rule=Host(`{HOST}`)"]
         run(*tags, "urlprefix-/shop strip=/shop")

@@ -123,16 +123,16 @@ async def test_a_bridge_can_have_ipv6_too(settings: NetworkSettings) -> None:
     status = prepared.network.status
     assert (status.address[:7], status.address_ipv6[:9]) == ("172.26.", "fd00:99::")
     # Duplicate address detection takes a second or two.
-    refused = False
+    rejected = False
     for _ in range(10):
         try:
             socket.create_connection((status.address_ipv6, 80), timeout=1)
         except ConnectionRefusedError:
-            refused = True
+            rejected = True
             break
         except OSError:
             continue
-    assert refused
+    assert rejected
     await hook.stop(subject, state)
     assert not [rule for rule in firewall.rules() if status.address_ipv6 in rule]
 

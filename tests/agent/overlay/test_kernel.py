@@ -42,8 +42,8 @@ def entered(path):
             libc.setns(before.fileno(), libc.CLONE_NEWNET)
 
 
-def join(folder, number, member=None):
-    kernel, row = Kernel(str(folder), Firewall(str(folder))), ROWS[number]
+def join(directory, number, member=None):
+    kernel, row = Kernel(str(directory), Firewall(str(directory))), ROWS[number]
     kernel.acquire(row.node_id)
     configure(kernel, number, member)
     return kernel

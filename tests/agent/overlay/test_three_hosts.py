@@ -155,8 +155,8 @@ def test_traffic_flows_without_agents_and_a_client_restores_its_tunnel_without_s
 def test_cleanup_removes_the_interfaces_routes_and_rules(cluster):
     for host in cluster.hosts:
         host.nomadpy("node", "cleanup", "-force", "-config", host.config_dir)
-        left = in_netns(
+        leftovers = in_netns(
             host.namespace, "sh", "-c", "ip link; ip route; nft list ruleset; iptables-save"
         )
-        assert "nomadpy" not in left
-        assert "10.160." not in left
+        assert "nomadpy" not in leftovers
+        assert "10.160." not in leftovers

@@ -126,8 +126,8 @@ def running(cluster, name, namespace="default", count=1):
     ]
 
 
-def in_netns(place, *command):
-    words = ["nsenter", f"--net={place.namespace}", *command]
+def in_netns(namespace, *command):
+    words = ["nsenter", f"--net={namespace.namespace}", *command]
     return subprocess.run(words, capture_output=True, text=True, timeout=60).stdout.strip()
 
 
@@ -270,7 +270,7 @@ def test_a_task_that_reconfigures_its_network_gains_nothing(cluster):
 def test_allow_from_opens_a_running_job_to_one_other_job(cluster):
     submit_db(cluster, NetworkPolicy={"AllowFrom": ["other/guest"]})
     for db in (cluster.db2, cluster.db3):
-        wait(lambda one=db: try_connect(cluster.guest, one.address), "the policy to apply")
+        wait(lambda target=db: try_connect(cluster.guest, target.address), "the policy to apply")
     wait(lambda: try_connect(cluster.guest, "db.default.virtual.nomad"), "the virtual address")
     assert not resolve(cluster.locked, "db.default.virtual.nomad")
     assert not try_connect(cluster.locked, cluster.db3.address)

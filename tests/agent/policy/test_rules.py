@@ -150,9 +150,9 @@ def test_standby_instances_serve_only_while_none_is_healthy():
     ["flush ruleset", "flush table ip nomadpy_policy", "delete table bridge nomadpy_policy"],
 )
 def test_removed_rules_are_detected_and_restored(damage):
-    wanted, kernel = ruleset([port(2)], [endpoint("10.160.0.2")]), PolicyKernel()
+    desired, kernel = ruleset([port(2)], [endpoint("10.160.0.2")]), PolicyKernel()
     with own_network():
-        kernel.load(wanted)
+        kernel.load(desired)
         expected = contents()
         assert kernel.verify()
         with open_events() as events:
@@ -163,7 +163,7 @@ def test_removed_rules_are_detected_and_restored(damage):
                     received.append(events.recv(1 << 16))
         assert any(map(deletes_table, received)) == (not damage.startswith("flush table"))
         assert not kernel.verify()
-        kernel.load(wanted)
+        kernel.load(desired)
         assert contents() == expected
 
 

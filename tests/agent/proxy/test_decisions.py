@@ -41,33 +41,44 @@ def instances(names: str) -> list[ProxiedInstance]:
     return [ProxiedInstance(id=name, address="10.0.0.1", port=80) for name in names]
 
 
-def service(name: str, port: int, **more: object) -> ProxiedService:
-    return ProxiedService(namespace="default", name=name, port=port, **more)  # type: ignore[arg-type]
+def service(name: str, port: int, **kwargs: object) -> ProxiedService:
+    return ProxiedService(namespace="default", name=name, port=port, **kwargs)  # type: ignore[arg-type]
 
 
-def chosen(names: str, balance: str, turn: int, **more: object) -> str:
-    instance = choose(instances(names), balance, turn, {}, **more)  # type: ignore[arg-type]
+def chosen(names: str, balance: str, iteration: int, **kwargs: object) -> str:
+    instance = choose(instances(names), balance, iteration, {}, **kwargs)  # type: ignore[arg-type]
     return instance.id if instance else ""
 
 
 def test_round_robin_rotates_through_instances() -> None:
-    assert [chosen("abc", "round_robin", turn) for turn in range(5)] == ["a", "b", "c", "a", "b"]
+    assert [chosen("abc", "round_robin", iteration) for iteration in range(5)] == [
+        "a",
+        "b",
+        "c",
+        "a",
+        "b",
+    ]
 
 
 def test_least_connections_breaks_ties_by_round_robin() -> None:
     open_now = {"a": 2, "b": 1, "c": 1}
     counts = collections.Counter(
         instance.id
-        for turn in range(30)
-        if (instance := choose(instances("abc"), "least_connections", turn, open_now))
+        for iteration in range(30)
+        if (instance := choose(instances("abc"), "least_connections", iteration, open_now))
     )
     assert set(counts) == {"b", "c"}
     assert min(counts.values()) >= 10
 
 
 def test_each_instance_is_tried_once_and_those_in_backoff_come_last() -> None:
-    assert {chosen("abc", "round_robin", turn, tried={"a"}) for turn in range(9)} == {"b", "c"}
-    assert {chosen("abc", "round_robin", turn, resting={"a", "b"}) for turn in range(9)} == {"c"}
+    assert {chosen("abc", "round_robin", iteration, tried={"a"}) for iteration in range(9)} == {
+        "b",
+        "c",
+    }
+    assert {
+        chosen("abc", "round_robin", iteration, resting={"a", "b"}) for iteration in range(9)
+    } == {"c"}
     assert chosen("ab", "round_robin", 0, tried={"b"}, resting={"a"}) == "a"
     assert chosen("ab", "round_robin", 0, tried={"a", "b"}) == ""
     assert chosen("", "least_connections", 7) == ""

@@ -33,14 +33,14 @@ pytestmark = pytest.mark.real_time
 class Jobs:
     """Allocations whose task certificates come from one CA."""
 
-    def __init__(self, folder: Path) -> None:
-        self._folder = folder
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
         self._now_ns = SystemClock().now_ns()
         self._ca = create_workload_ca("global.nomad", now_ns=self._now_ns)
 
     def resident(self, job: str, port: int = 0) -> Resident:
         """An allocation of the job with the job's name as its id."""
-        home = self._folder / job
+        home = self._directory / job
         (home / "secrets").mkdir(parents=True)
         key, request = key_and_request(job)
         name = spiffe_id("global", "default", job, "group", "task")
@@ -96,7 +96,7 @@ async def node(
 class ProxiedClient:
     """A client whose connection goes through both proxies."""
 
-    def __init__(self, selector: RelaySelector, there: ssl.SSLSocket) -> None:
+    def __init__(self, selector: RelaySelector, remote: ssl.SSLSocket) -> None:
         self.closed = asyncio.Event()
         self._selector = selector
         self.retries: list[bytes] = []
@@ -104,7 +104,7 @@ class ProxiedClient:
         proxy_side.setblocking(False)
         Relay(
             proxy_side,
-            there,
+            remote,
             selector,
             ServiceStats(),
             self._end,
@@ -191,15 +191,15 @@ def test_an_unanswered_request_can_be_retried_on_another_instance(tmp_path: Path
 
 @contextlib.asynccontextmanager
 async def proxied_client(
-    selector: RelaySelector, folder: Path, serve: Any
+    selector: RelaySelector, directory: Path, serve: Any
 ) -> AsyncIterator[ProxiedClient]:
     """Yield a client connected to an instance that runs `serve`."""
-    jobs = Jobs(folder)
+    jobs = Jobs(directory)
     instance = await asyncio.start_server(serve, "127.0.0.1", 0)
     server = jobs.resident("server", instance.sockets[0].getsockname()[1])
-    friend = jobs.resident("friend")
-    async with asyncio.timeout(20), node(selector, server, [friend.identity]) as remote:
-        secure = await peers.call(Certificates(), friend, SERVICE, remote, server.identity)
+    allowed = jobs.resident("friend")
+    async with asyncio.timeout(20), node(selector, server, [allowed.identity]) as remote:
+        secure = await peers.call(Certificates(), allowed, SERVICE, remote, server.identity)
         yield ProxiedClient(selector, secure)
     instance.close()
 
@@ -209,20 +209,20 @@ def test_unauthorized_and_forged_identities_are_rejected(tmp_path: Path) -> None
         jobs = Jobs(tmp_path)
         instance = await asyncio.start_server(handle, "127.0.0.1", 0)
         server = jobs.resident("server", instance.sockets[0].getsockname()[1])
-        friend, outsider = jobs.resident("friend"), jobs.resident("stranger")
+        allowed, outsider = jobs.resident("friend"), jobs.resident("stranger")
         foreign = Jobs(tmp_path / "other").resident("friend")
         certificates = Certificates()
-        async with asyncio.timeout(20), node(selector, server, [friend.identity]) as remote:
+        async with asyncio.timeout(20), node(selector, server, [allowed.identity]) as remote:
             with pytest.raises(PeerError, match="refused the connection"):
                 await peers.call(certificates, outsider, SERVICE, remote, server.identity)
             with pytest.raises(PeerError, match="not the expected instance"):
-                await peers.call(certificates, friend, SERVICE, remote, outsider.identity)
+                await peers.call(certificates, allowed, SERVICE, remote, outsider.identity)
             # The name is correct, but the certificate is from another cluster.
             with pytest.raises(OSError):
                 await peers.call(certificates, foreign, SERVICE, remote, server.identity)
             other = ProxiedService(namespace="default", name="other")
             with pytest.raises(PeerError, match="refused the connection"):
-                await peers.call(certificates, friend, other, remote, server.identity)
+                await peers.call(certificates, allowed, other, remote, server.identity)
         instance.close()
 
     run(test)

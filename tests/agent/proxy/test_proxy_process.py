@@ -63,7 +63,7 @@ class EchoBackend(Backend):
 
 
 @pytest.mark.parametrize(
-    ("request_", "leaving", "answered"),
+    ("request_", "leaving", "responds"),
     [
         (b"GET / HTTP/1.1\r\nHost: web\r\n\r\n", 1, True),
         # A request that may have taken effect must not be repeated.
@@ -75,7 +75,7 @@ class EchoBackend(Backend):
     ],
 )
 async def test_an_unanswered_request_is_retried_once(
-    world: World, request_: bytes, leaving: int, answered: bool
+    world: World, request_: bytes, leaving: int, responds: bool
 ) -> None:
     instances = [DroppingBackend(f"leaving {i}") for i in range(leaving)]
     instances.append(EchoBackend("answering"))
@@ -86,8 +86,8 @@ async def test_an_unanswered_request_is_retried_once(
         received = b""
         with contextlib.suppress(OSError):
             received = await reader.read(1000)
-        assert received == (request_ if answered else b"")
-        if answered:
+        assert received == (request_ if responds else b"")
+        if responds:
             # The connection continues with the other instance.
             writer.write(b"and more")
             assert await reader.readexactly(8) == b"and more"
@@ -250,7 +250,7 @@ async def test_a_new_version_takes_over_without_refusing_a_connection(
     old = await world.client.ask(Request(op="status"))
     kept_reader, kept_writer = await world.connect()
     await kept_reader.readexactly(1)
-    refused: list[BaseException] = []
+    rejected: list[BaseException] = []
     stop = asyncio.Event()
 
     async def keep_connecting() -> int:
@@ -259,16 +259,16 @@ async def test_a_new_version_takes_over_without_refusing_a_connection(
             try:
                 await world.greeting()
             except (OSError, asyncio.IncompleteReadError) as error:
-                refused.append(error)
+                rejected.append(error)
             count += 1
         return count
 
     # Make the process look like one from an earlier release.
     newer = ProxyClient(world.directory)
-    real_ask = newer.ask
+    real_request = newer.ask
 
     async def fake_request(request: Request) -> Status:
-        status = await real_ask(request)
+        status = await real_request(request)
         if status.pid != old.pid:
             return status
         return Status(version="earlier", pid=status.pid)
@@ -281,7 +281,7 @@ async def test_a_new_version_takes_over_without_refusing_a_connection(
         await asyncio.sleep(0.1)
         stop.set()
     assert new.pid != old.pid
-    assert not refused
+    assert not rejected
     assert sum(client.result() for client in clients) > 20
     kept_writer.write(b"old")
     assert await kept_reader.readexactly(3) == b"old"
@@ -352,14 +352,14 @@ async def test_a_udp_client_sticks_to_one_instance(world: World, publish: bool) 
         port = transport.get_extra_info("sockname")[1]
         instances.append(ProxiedInstance(id=name, address="127.0.0.1", port=port))
 
-    async def serve(*these: ProxiedInstance) -> None:
+    async def serve(*instances: ProxiedInstance) -> None:
         service = ProxiedService(
             namespace="default",
             name="web",
             port=world.port,
             protocol="udp",
             publish=publish,
-            instances=list(these),
+            instances=list(instances),
         )
         table = Table(services=[service], addresses=("127.0.0.1",))
         assert (await world.client.ask(Request(op="table", table=table))).problems == []
@@ -389,9 +389,9 @@ async def test_a_udp_client_sticks_to_one_instance(world: World, publish: bool) 
         sock.close()
 
 
-def certificate(folder: Any, name: str) -> str:
+def certificate(directory: Any, name: str) -> str:
     """Create a PEM file with a self-signed certificate and its key."""
-    path = folder / f"{name}.pem"
+    path = directory / f"{name}.pem"
     line = ["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256"]
     line += [
         "-nodes",
@@ -403,9 +403,9 @@ def certificate(folder: Any, name: str) -> str:
         f"subjectAltName=DNS:{name}",
     ]
     subprocess.run(
-        [*line, "-keyout", path, "-out", folder / "own"], check=True, capture_output=True
+        [*line, "-keyout", path, "-out", directory / "own"], check=True, capture_output=True
     )
-    path.write_bytes(path.read_bytes() + (folder / "own").read_bytes())
+    path.write_bytes(path.read_bytes() + (directory / "own").read_bytes())
     return str(path)
 
 

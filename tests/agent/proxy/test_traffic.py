@@ -12,8 +12,8 @@ from nomadpy.agent.services.certificates import NodeProof
 from nomadpy.models.calls import ServiceTraffic, TrafficReport
 
 
-def service_stats(name: str = "web", **more: int) -> ServiceFigures:
-    return ServiceFigures(namespace="default", name=name, **more)
+def service_stats(name: str = "web", **kwargs: int) -> ServiceFigures:
+    return ServiceFigures(namespace="default", name=name, **kwargs)
 
 
 def test_rates_use_deltas_and_are_never_negative() -> None:

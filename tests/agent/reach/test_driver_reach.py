@@ -41,8 +41,8 @@ class Confined(NamedTuple):
     changes: str = ""
 
 
-def bind(source, **more):
-    return [{"type": "bind", "source": source, "target": "/x", **more}]
+def bind(source, **kwargs):
+    return [{"type": "bind", "source": source, "target": "/x", **kwargs}]
 
 
 NETWORK, NO_VOLUMES = "allowed_modes { network }", "volumes are not enabled"
@@ -167,7 +167,7 @@ def row_id(row) -> str:
 
 
 def docker_request(
-    root: Path, config: dict[str, Any], policy: DockerPolicy, **more
+    root: Path, config: dict[str, Any], policy: DockerPolicy, **kwargs
 ) -> dict[str, Any]:
     """Pass the checks of a start; return the request, flattened."""
     ports = [PortMapping(label="http", value=20000)]
@@ -178,7 +178,7 @@ def docker_request(
         raise DriverError(errors[0])
     task = with_profiles(task, policy)
     body = container_spec(task, policy, image="id", core_mhz=1000, resolve=os.path.realpath).body
-    body = BindSources(task, PrivatePaths(**more)).secure(body)
+    body = BindSources(task, PrivatePaths(**kwargs)).secure(body)
     return body.pop("HostConfig") | body
 
 

@@ -111,7 +111,7 @@ def test_every_artifact_option_and_kind_of_source_has_a_row():
     fields = [row[1] for row in ARTIFACTS]
     assert_covered(options_of(TaskArtifact), {"getter_source"}.union(*fields))
     options = set().union(*(row_fields.get("getter_options", ()) for row_fields in fields))
-    assert_covered(set().union(*source._OWN.values()), options)
+    assert_covered(set().union(*source._RESERVED_OPTIONS.values()), options)
     words = {word for row in ARTIFACTS for word in row[0].partition("://")[0].split("::")}
     assert_covered({*source._KINDS}, {word for word in words if "/" not in word})
 

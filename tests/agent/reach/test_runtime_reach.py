@@ -167,11 +167,11 @@ async def test_qemu_has_its_allowlists_and_the_restrictions_of_exec(tmp_path, co
 
 
 @pytest.mark.real_time
-@pytest.mark.parametrize("way", ["args", "symlink"])
-async def test_without_allowlists_qemu_still_cannot_open_a_host_file(tmp_path, way):
+@pytest.mark.parametrize("method", ["args", "symlink"])
+async def test_without_allowlists_qemu_still_cannot_open_a_host_file(tmp_path, method):
     outside = write_disk(tmp_path / "outside.img")
-    task = vm_task(tmp_path, {"args": ["-hdb", str(outside)] if way == "args" else []})
+    task = vm_task(tmp_path, {"args": ["-hdb", str(outside)] if method == "args" else []})
     disk = tmp_path / plain_tasks.ALLOC / "web/local/disk.img"
-    write_disk(disk) if way == "args" else disk.symlink_to(outside)
+    write_disk(disk) if method == "args" else disk.symlink_to(outside)
     assert await exec_tasks.run(build({}, SystemClock())["qemu"], task) == 1
     assert "No such file or directory" in plain_tasks.log_text(tmp_path, "stderr")

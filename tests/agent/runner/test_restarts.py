@@ -18,14 +18,14 @@ NOW = 1_795_000_000 * SECOND
 
 
 def restart_verdict(
-    policy: RestartPolicy, history: RestartHistory, now_ns: int, **more: Any
+    policy: RestartPolicy, history: RestartHistory, now_ns: int, **kwargs: Any
 ) -> Verdict:
     chosen: dict[str, Any] = {
         "successful": False,
         "recoverable": True,
         "restart_on_success": True,
         "entropy": SeededEntropy(3),
-        **more,
+        **kwargs,
     }
     return decide(policy, history, now_ns=now_ns, **chosen)
 

@@ -124,9 +124,9 @@ async def test_device_stats_appear_in_node_and_task_stats() -> None:
         await world.servers.until(lambda: world.servers.status(alloc.id) == "running")
         endpoints = agent._endpoints
         host = json.loads((await endpoints.stats(None, NodeRead())).body)
-        answer = await endpoints.alloc_stats(None, NodeRead(alloc_id=alloc.id))
+        response = await endpoints.alloc_stats(None, NodeRead(alloc_id=alloc.id))
     assert list(host["DeviceStats"][0]["InstanceStats"]) == ["a", "b"]
-    alloc_stats = json.loads(answer.body)
+    alloc_stats = json.loads(response.body)
     assert list(alloc_stats["ResourceUsage"]["DeviceStats"][0]["InstanceStats"]) == ["b"]
     tasks = {
         name: task_stats["ResourceUsage"]["DeviceStats"]

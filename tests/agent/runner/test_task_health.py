@@ -30,7 +30,7 @@ class HealthCheckDriver(ScriptedDriver):
 
 
 @pytest.mark.parametrize(
-    ("asks", "passes_s", "healthy_after_s", "reason"),
+    ("health_check", "passes_s", "healthy_after_s", "reason"),
     [
         ("checks", 30, 40, ""),
         (
@@ -43,12 +43,12 @@ class HealthCheckDriver(ScriptedDriver):
     ],
 )
 async def test_the_check_applies_only_if_the_job_uses_checks(
-    asks: str, passes_s: float, healthy_after_s: float, reason: str
+    health_check: str, passes_s: float, healthy_after_s: float, reason: str
 ) -> None:
     world = World()
     world.driver = HealthCheckDriver(passes_s)
     update = UpdateStrategy(
-        health_check=asks, min_healthy_time=10 * SECOND, healthy_deadline=60 * SECOND
+        health_check=health_check, min_healthy_time=10 * SECOND, healthy_deadline=60 * SECOND
     )
     async with world.running():
         alloc = allocation(task(), group={"update": update}, deployment_id="d")

@@ -28,44 +28,44 @@ def new(attempts: int = 0, mode: str = "fail", **spec: Any) -> TaskMachine:
 
 
 def running(**spec: Any) -> TaskMachine:
-    it = new(**spec)
+    machine = new(**spec)
     for event in (messages.Allowed(), messages.Prepared(), messages.Launched(handle=HANDLE)):
-        it.handle(event, NOW)
-    return it
+        machine.handle(event, NOW)
+    return machine
 
 
 def exited(code: int = 0, signal: int = 0) -> messages.Exited:
     return messages.Exited(result=ExitResult(exit_code=code, signal=signal))
 
 
-def leave(it: TaskMachine, event: messages.Event) -> list[messages.Instruction]:
+def leave(machine: TaskMachine, event: messages.Event) -> list[messages.Instruction]:
     """Return the instructions that follow a stop request once the hooks are ready."""
-    assert it.handle(event, NOW) == [messages.BeforeStop()]
-    return it.handle(messages.ReadyToStop(), NOW)
+    assert machine.handle(event, NOW) == [messages.BeforeStop()]
+    return machine.handle(messages.ReadyToStop(), NOW)
 
 
-def shape(it: TaskMachine) -> list[str]:
-    return [event.type for event in it.state.events or []]
+def shape(machine: TaskMachine) -> list[str]:
+    return [event.type for event in machine.state.events or []]
 
 
 def test_a_start_goes_through_preparing_and_launching() -> None:
-    it = new()
-    assert it.handle(messages.Allowed(), NOW) == [messages.Prepare()]
-    assert it.handle(messages.Prepared(), NOW) == [messages.Launch()]
-    assert it.record.launching
-    assert it.record.attempt == 1
-    assert it.handle(messages.Launched(handle=HANDLE), NOW) == [messages.Watch()]
-    assert it.state.state == "running"
-    assert it.state.started_at == "2026-11-23T00:22:04.245142842Z"
-    assert not it.record.launching
+    machine = new()
+    assert machine.handle(messages.Allowed(), NOW) == [messages.Prepare()]
+    assert machine.handle(messages.Prepared(), NOW) == [messages.Launch()]
+    assert machine.record.launching
+    assert machine.record.attempt == 1
+    assert machine.handle(messages.Launched(handle=HANDLE), NOW) == [messages.Watch()]
+    assert machine.state.state == "running"
+    assert machine.state.started_at == "2026-11-23T00:22:04.245142842Z"
+    assert not machine.record.launching
 
 
 def test_an_exit_without_restarts_fails_with_the_recorded_messages() -> None:
-    it = running()
-    assert it.handle(exited(3), NOW) == [messages.Discard()]
-    assert it.state.state == "dead"
-    assert it.state.failed
-    terminated, last = (it.state.events or [])[-2:]
+    machine = running()
+    assert machine.handle(exited(3), NOW) == [messages.Discard()]
+    assert machine.state.state == "dead"
+    assert machine.state.failed
+    terminated, last = (machine.state.events or [])[-2:]
     assert terminated.display_message == "Exit Code: 3"
     assert terminated.details == {"exit_code": "3", "oom_killed": "false", "signal": "0"}
     assert last.display_message == "Policy allows no restarts"
@@ -74,120 +74,124 @@ def test_an_exit_without_restarts_fails_with_the_recorded_messages() -> None:
 
 
 def test_a_successful_batch_task_is_dead_but_not_failed() -> None:
-    it = running(restart_on_success=False)
-    it.handle(exited(0), NOW)
-    assert (it.state.state, it.state.failed) == ("dead", False)
-    assert shape(it)[-1] == "Terminated"
+    machine = running(restart_on_success=False)
+    machine.handle(exited(0), NOW)
+    assert (machine.state.state, machine.state.failed) == ("dead", False)
+    assert shape(machine)[-1] == "Terminated"
 
 
 def test_restart_jitter_is_at_most_a_quarter_of_the_delay() -> None:
-    it = running(attempts=2)
-    discard, timer = it.handle(exited(1), NOW)
+    machine = running(attempts=2)
+    discard, timer = machine.handle(exited(1), NOW)
     assert discard == messages.Discard()
     assert isinstance(timer, messages.StartTimer)
     assert 15 * SECOND <= timer.delay_ns <= 18.75 * SECOND
-    assert (it.state.state, it.state.restarts) == ("pending", 1)
-    assert it.handle(messages.TimerFired(), NOW) == [messages.Prepare()]
+    assert (machine.state.state, machine.state.restarts) == ("pending", 1)
+    assert machine.handle(messages.TimerFired(), NOW) == [messages.Prepare()]
 
 
 def test_a_failed_stop_is_reported_once_while_the_task_still_runs():
-    it = running()
-    leave(it, messages.Kill())
+    machine = running()
+    leave(machine, messages.Kill())
     for _ in range(3):
-        it.handle(messages.StopFailed(message="Docker is down"), NOW)
-    assert (it.state.state, shape(it)[-2:]) == ("running", ["Killing", "Driver"])
-    assert "may still be running; retrying: Docker is down" in it.state.events[-1].display_message
+        machine.handle(messages.StopFailed(message="Docker is down"), NOW)
+    assert (machine.state.state, shape(machine)[-2:]) == ("running", ["Killing", "Driver"])
+    assert (
+        "may still be running; retrying: Docker is down" in machine.state.events[-1].display_message
+    )
 
 
 def test_a_user_restart_emits_the_recorded_events() -> None:
-    it = running()
-    stop = leave(it, messages.Restart(reason="User requested task to restart"))
+    machine = running()
+    stop = leave(machine, messages.Restart(reason="User requested task to restart"))
     assert stop == [messages.Stop(signal="SIGINT", timeout_ns=5 * SECOND)]
-    assert it.handle(exited(130, 2), NOW) == [messages.Discard(), messages.Prepare()]
-    it.handle(messages.Prepared(), NOW)
-    it.handle(messages.Launched(handle=HANDLE), NOW)
-    tail = (it.state.events or [])[-4:]
+    assert machine.handle(exited(130, 2), NOW) == [messages.Discard(), messages.Prepare()]
+    machine.handle(messages.Prepared(), NOW)
+    machine.handle(messages.Launched(handle=HANDLE), NOW)
+    tail = (machine.state.events or [])[-4:]
     assert [e.type for e in tail] == ["Restart Signaled", "Terminated", "Restarting", "Started"]
     assert tail[1].display_message == "Exit Code: 130, Signal: 2"
     assert tail[2].display_message == "Task restarting in 0s"
     assert tail[2].details == {"restart_reason": "", "start_delay": "0"}
-    assert it.state.restarts == 1
+    assert machine.state.restarts == 1
 
 
 def test_a_kill_emits_the_recorded_events() -> None:
-    it = running()
-    assert leave(it, messages.Kill()) == [messages.Stop(signal="SIGINT", timeout_ns=5 * SECOND)]
-    it.handle(exited(130, 2), NOW)
-    killing, _, killed = (it.state.events or [])[-3:]
+    machine = running()
+    assert leave(machine, messages.Kill()) == [
+        messages.Stop(signal="SIGINT", timeout_ns=5 * SECOND)
+    ]
+    machine.handle(exited(130, 2), NOW)
+    killing, _, killed = (machine.state.events or [])[-3:]
     assert killing.display_message == "Sent interrupt. Waiting 5s before force killing"
     assert killing.details == {"kill_timeout": "5s"}
     assert killed.display_message == "Task successfully killed"
-    assert (it.state.state, it.state.failed) == ("dead", False)
+    assert (machine.state.state, machine.state.failed) == ("dead", False)
 
 
 def test_a_kill_during_launch_is_deferred_until_the_task_runs() -> None:
-    it = new()
-    it.handle(messages.Allowed(), NOW)
-    it.handle(messages.Prepared(), NOW)
-    assert it.handle(messages.Kill(), NOW) == []
-    out = it.handle(messages.Launched(handle=HANDLE), NOW)
+    machine = new()
+    machine.handle(messages.Allowed(), NOW)
+    machine.handle(messages.Prepared(), NOW)
+    assert machine.handle(messages.Kill(), NOW) == []
+    out = machine.handle(messages.Launched(handle=HANDLE), NOW)
     assert out == [messages.Watch(), messages.BeforeStop()]
-    (stop,) = it.handle(messages.ReadyToStop(), NOW)
+    (stop,) = machine.handle(messages.ReadyToStop(), NOW)
     assert isinstance(stop, messages.Stop)
 
 
 def test_a_kill_while_preparing_cancels_it() -> None:
-    it = new()
-    it.handle(messages.Allowed(), NOW)
-    assert it.handle(messages.Kill(), NOW) == [messages.CancelPrepare()]
-    assert it.phase is Phase.DEAD
-    assert it.handle(messages.Prepared(), NOW) == []
+    machine = new()
+    machine.handle(messages.Allowed(), NOW)
+    assert machine.handle(messages.Kill(), NOW) == [messages.CancelPrepare()]
+    assert machine.phase is Phase.DEAD
+    assert machine.handle(messages.Prepared(), NOW) == []
 
 
 def test_a_kill_during_a_restart_ends_the_task() -> None:
     for ready in (False, True):
-        it = running()
-        it.handle(messages.Restart(reason="r"), NOW)
+        machine = running()
+        machine.handle(messages.Restart(reason="r"), NOW)
         if ready:
-            it.handle(messages.ReadyToStop(), NOW)
-        assert it.handle(messages.Kill(), NOW) == []
-        it.handle(exited(130, 2), NOW)
-        assert it.phase is Phase.DEAD
+            machine.handle(messages.ReadyToStop(), NOW)
+        assert machine.handle(messages.Kill(), NOW) == []
+        machine.handle(exited(130, 2), NOW)
+        assert machine.phase is Phase.DEAD
 
 
 def test_a_task_that_exits_during_pre_stop_hooks_is_not_stopped_again() -> None:
-    it = running()
-    it.handle(messages.Kill(), NOW)
-    assert it.handle(exited(0), NOW) == [messages.Discard()]
-    assert it.handle(messages.ReadyToStop(), NOW) == []
-    assert it.phase is Phase.DEAD
+    machine = running()
+    machine.handle(messages.Kill(), NOW)
+    assert machine.handle(exited(0), NOW) == [messages.Discard()]
+    assert machine.handle(messages.ReadyToStop(), NOW) == []
+    assert machine.phase is Phase.DEAD
 
 
 def test_a_no_delay_kill_during_pre_stop_hooks_skips_shutdown_delay() -> None:
-    it = running(shutdown_delay_ns=30 * SECOND)
-    it.handle(messages.Kill(), NOW)
-    assert it.handle(messages.Kill(no_delay=True), NOW) == []
-    (stop,) = it.handle(messages.ReadyToStop(), NOW)
+    machine = running(shutdown_delay_ns=30 * SECOND)
+    machine.handle(messages.Kill(), NOW)
+    assert machine.handle(messages.Kill(no_delay=True), NOW) == []
+    (stop,) = machine.handle(messages.ReadyToStop(), NOW)
     assert isinstance(stop, messages.Stop)
 
 
 def test_only_a_running_task_is_signaled_and_records_an_event() -> None:
-    it = new()
-    assert it.handle(messages.Signal(signal="SIGHUP"), NOW) == []
-    it = running()
-    assert it.handle(messages.Signal(signal="SIGHUP"), NOW) == [
+    machine = new()
+    assert machine.handle(messages.Signal(signal="SIGHUP"), NOW) == []
+    machine = running()
+    assert machine.handle(messages.Signal(signal="SIGHUP"), NOW) == [
         messages.SendSignal(signal="SIGHUP")
     ]
-    assert shape(it)[-1] == "Signaling"
+    assert shape(machine)[-1] == "Signaling"
 
 
 def test_the_network_that_a_driver_reports_is_known_while_the_task_runs() -> None:
-    it = new()
-    it.handle(messages.Allowed(), NOW)
-    it.handle(messages.Prepared(), NOW)
+    machine = new()
+    machine.handle(messages.Allowed(), NOW)
+    machine.handle(messages.Prepared(), NOW)
     network = DriverNetwork(ip="172.17.0.2", ports={"http": 80})
-    it.handle(messages.Launched(handle=HANDLE, network=network), NOW)
-    restored = TaskMachine(it.spec, it.record, SeededEntropy(1))
+    machine.handle(messages.Launched(handle=HANDLE, network=network), NOW)
+    restored = TaskMachine(machine.spec, machine.record, SeededEntropy(1))
     restored.begin()
     restored.handle(messages.Recovered(handle=HANDLE), NOW)
     assert restored.record.network == network
@@ -196,55 +200,59 @@ def test_the_network_that_a_driver_reports_is_known_while_the_task_runs() -> Non
 
 
 def test_shutdown_delay_holds_the_signal_back_until_it_is_skipped() -> None:
-    it = running(shutdown_delay_ns=30 * SECOND)
-    assert leave(it, messages.Kill()) == [messages.StartTimer(delay_ns=30 * SECOND)]
-    assert it.phase is Phase.DRAINING
-    cancel, stop = it.handle(messages.Kill(no_delay=True), NOW)
+    machine = running(shutdown_delay_ns=30 * SECOND)
+    assert leave(machine, messages.Kill()) == [messages.StartTimer(delay_ns=30 * SECOND)]
+    assert machine.phase is Phase.DRAINING
+    cancel, stop = machine.handle(messages.Kill(no_delay=True), NOW)
     assert cancel == messages.CancelTimer()
     assert isinstance(stop, messages.Stop)
-    assert "Skipping shutdown delay" in shape(it)
+    assert "Skipping shutdown delay" in shape(machine)
 
 
 def test_only_recoverable_start_errors_are_retried() -> None:
     for recoverable, phase in ((False, Phase.DEAD), (True, Phase.BACKOFF)):
-        it = new(attempts=2)
-        it.handle(messages.Allowed(), NOW)
-        it.handle(messages.Prepared(), NOW)
-        it.handle(messages.LaunchFailed(message="no such image", recoverable=recoverable), NOW)
-        assert it.phase is phase
-        assert "Driver Failure" in shape(it)
-        assert it.state.failed is not recoverable
-    reasons = [e.restart_reason for e in it.state.events or []]
+        machine = new(attempts=2)
+        machine.handle(messages.Allowed(), NOW)
+        machine.handle(messages.Prepared(), NOW)
+        machine.handle(messages.LaunchFailed(message="no such image", recoverable=recoverable), NOW)
+        assert machine.phase is phase
+        assert "Driver Failure" in shape(machine)
+        assert machine.state.failed is not recoverable
+    reasons = [e.restart_reason for e in machine.state.events or []]
     assert "Restart within policy" in reasons
 
 
 def test_a_restored_task_is_recovered_and_keeps_its_start_time() -> None:
     before = running()
-    it = TaskMachine(before.spec, before.record, SeededEntropy(1))
-    assert it.begin() == [messages.Recover(handle=HANDLE)]
-    assert it.handle(messages.Recovered(handle=HANDLE), NOW + SECOND) == [messages.Watch()]
-    assert it.state.started_at == before.state.started_at
+    machine = TaskMachine(before.spec, before.record, SeededEntropy(1))
+    assert machine.begin() == [messages.Recover(handle=HANDLE)]
+    assert machine.handle(messages.Recovered(handle=HANDLE), NOW + SECOND) == [messages.Watch()]
+    assert machine.state.started_at == before.state.started_at
 
 
 def test_a_restored_task_that_is_gone_waits_for_its_turn_again() -> None:
     before = running()
-    it = TaskMachine(before.spec, before.record, SeededEntropy(1))
-    it.begin()
-    assert it.handle(messages.RecoverFailed(message="gone"), NOW) == [messages.Discard()]
-    assert it.phase is Phase.WAITING
-    assert it.record.handle is None
-    assert it.state.restarts == 0
+    machine = TaskMachine(before.spec, before.record, SeededEntropy(1))
+    machine.begin()
+    assert machine.handle(messages.RecoverFailed(message="gone"), NOW) == [messages.Discard()]
+    assert machine.phase is Phase.WAITING
+    assert machine.record.handle is None
+    assert machine.state.restarts == 0
 
 
 def test_an_unconfirmed_start_is_recovered_by_id() -> None:
     before = new()
     before.handle(messages.Allowed(), NOW)
     before.handle(messages.Prepared(), NOW)
-    it = TaskMachine(before.spec, before.record, SeededEntropy(1))
-    assert it.begin() == [messages.Recover(handle=None)]
-    assert it.handle(messages.Recovered(handle=HANDLE), NOW) == [messages.Watch()]
-    assert (it.state.state, it.record.handle, it.record.launching) == ("running", HANDLE, False)
-    assert shape(it)[-1] == "Started"
+    machine = TaskMachine(before.spec, before.record, SeededEntropy(1))
+    assert machine.begin() == [messages.Recover(handle=None)]
+    assert machine.handle(messages.Recovered(handle=HANDLE), NOW) == [messages.Watch()]
+    assert (machine.state.state, machine.record.handle, machine.record.launching) == (
+        "running",
+        HANDLE,
+        False,
+    )
+    assert shape(machine)[-1] == "Started"
     lost = TaskMachine(before.spec, before.record, SeededEntropy(1))
     lost.begin()
     assert lost.handle(messages.RecoverFailed(message="unknown"), NOW) == []
@@ -253,21 +261,21 @@ def test_an_unconfirmed_start_is_recovered_by_id() -> None:
 
 
 def test_a_dead_task_is_revived_only_when_all_are_restarted() -> None:
-    it = running(restart_on_success=False)
-    it.handle(exited(0), NOW)
-    it.handle(messages.Restart(reason="one"), NOW)
-    assert it.phase is Phase.DEAD
-    it.handle(messages.Restart(reason="all", revive=True), NOW)
-    assert it.phase is Phase.WAITING
-    assert it.state.state == "pending"
-    assert it.state.finished_at is None
+    machine = running(restart_on_success=False)
+    machine.handle(exited(0), NOW)
+    machine.handle(messages.Restart(reason="one"), NOW)
+    assert machine.phase is Phase.DEAD
+    machine.handle(messages.Restart(reason="all", revive=True), NOW)
+    assert machine.phase is Phase.WAITING
+    assert machine.state.state == "pending"
+    assert machine.state.finished_at is None
 
 
 def test_only_the_newest_ten_events_are_kept() -> None:
-    it = running()
+    machine = running()
     for number in range(30):
-        it.handle(messages.Note(event=events.setup(NOW + number, str(number))), NOW)
-    assert [e.message for e in it.state.events or []] == [str(n) for n in range(20, 30)]
+        machine.handle(messages.Note(event=events.setup(NOW + number, str(number))), NOW)
+    assert [e.message for e in machine.state.events or []] == [str(n) for n in range(20, 30)]
 
 
 @pytest.mark.parametrize(
@@ -317,50 +325,52 @@ ANY_EVENT = st.one_of(
 def test_invariants_hold_for_any_event_sequence(
     sequence: list[messages.Event], attempts: int, mode: str, on_success: bool, delay: int
 ) -> None:
-    it = new(attempts, mode, restart_on_success=on_success, shutdown_delay_ns=delay)
+    machine = new(attempts, mode, restart_on_success=on_success, shutdown_delay_ns=delay)
     now = NOW
     for event in sequence:
         now += SECOND
-        previous: TaskState = it.state
-        phase = it.phase
-        out = it.handle(event, now)
+        previous: TaskState = machine.state
+        phase = machine.phase
+        out = machine.handle(event, now)
         # A task launches only from the preparing phase, so never twice concurrently.
         assert (messages.Launch() in out) == (
-            phase is Phase.PREPARING and it.phase is Phase.LAUNCHING
+            phase is Phase.PREPARING and machine.phase is Phase.LAUNCHING
         )
         # Hooks always run before a stop.
         if any(isinstance(instruction, messages.Stop) for instruction in out):
             assert phase in (Phase.LEAVING, Phase.DRAINING)
         # The reported state matches the phase.
-        live = it.phase in LIVE
-        assert (it.state.state == "running") == live
-        assert (it.state.state == "dead") == (it.phase is Phase.DEAD)
-        assert live == (it.record.handle is not None)
-        assert it.record.launching == (it.phase is Phase.LAUNCHING)
+        live = machine.phase in LIVE
+        assert (machine.state.state == "running") == live
+        assert (machine.state.state == "dead") == (machine.phase is Phase.DEAD)
+        assert live == (machine.record.handle is not None)
+        assert machine.record.launching == (machine.phase is Phase.LAUNCHING)
         # A dead task stays dead unless it is revived.
-        if previous.state == "dead" and it.state.state != "dead":
+        if previous.state == "dead" and machine.state.state != "dead":
             assert isinstance(event, messages.Restart)
             assert event.revive
-        assert len(it.state.events or []) <= events.MAX_EVENTS
+        assert len(machine.state.events or []) <= events.MAX_EVENTS
         # A restarted agent can restore any stored record.
-        restored = TaskMachine(it.spec, it.record, SeededEntropy(2))
+        restored = TaskMachine(machine.spec, machine.record, SeededEntropy(2))
         assert restored.phase in (Phase.WAITING, Phase.RECOVERING, Phase.DEAD)
 
 
 def test_a_restart_waits_for_the_shutdown_delay_unless_the_task_failed() -> None:
-    it = running(shutdown_delay_ns=SECOND)
-    assert leave(it, messages.Restart(reason="asked")) == [messages.StartTimer(delay_ns=SECOND)]
-    (stop,) = it.handle(messages.TimerFired(), NOW)
+    machine = running(shutdown_delay_ns=SECOND)
+    assert leave(machine, messages.Restart(reason="asked")) == [
+        messages.StartTimer(delay_ns=SECOND)
+    ]
+    (stop,) = machine.handle(messages.TimerFired(), NOW)
     assert isinstance(stop, messages.Stop)
-    assert it.handle(exited(), NOW)[-1] == messages.Prepare()
+    assert machine.handle(exited(), NOW)[-1] == messages.Prepare()
     failed = running(shutdown_delay_ns=SECOND)
     assert leave(failed, messages.Restart(reason="check", failed=True)) == [stop]
 
 
 def test_a_task_that_exits_during_shutdown_delay_restarts_immediately() -> None:
-    it = running(shutdown_delay_ns=SECOND)
-    leave(it, messages.Restart(reason="asked"))
-    assert it.handle(exited(), NOW) == [
+    machine = running(shutdown_delay_ns=SECOND)
+    leave(machine, messages.Restart(reason="asked"))
+    assert machine.handle(exited(), NOW) == [
         messages.CancelTimer(),
         messages.Discard(),
         messages.Prepare(),
@@ -369,10 +379,14 @@ def test_a_task_that_exits_during_shutdown_delay_restarts_immediately() -> None:
 
 @pytest.mark.parametrize("code", [0, 143])
 def test_interrupted_work_runs_again_without_using_up_the_restart_policy(code):
-    it = running(attempts=0, restart_on_success=False)
-    history = it.record.history
+    machine = running(attempts=0, restart_on_success=False)
+    history = machine.record.history
     result = ExitResult(exit_code=code, interrupted=True)
-    assert it.handle(messages.Exited(result=result), NOW) == [messages.Discard()]
-    assert (it.state.state, it.state.failed, it.record.history) == ("pending", False, history)
-    assert shape(it)[-2:] == ["Terminated", "Restarting"]
-    assert it.handle(messages.Allowed(), NOW) == [messages.Prepare()]
+    assert machine.handle(messages.Exited(result=result), NOW) == [messages.Discard()]
+    assert (machine.state.state, machine.state.failed, machine.record.history) == (
+        "pending",
+        False,
+        history,
+    )
+    assert shape(machine)[-2:] == ["Terminated", "Restarting"]
+    assert machine.handle(messages.Allowed(), NOW) == [messages.Prepare()]

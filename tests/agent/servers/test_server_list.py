@@ -24,8 +24,8 @@ from nomadpy.runtime.errors import (
 class FakeServer:
     """A server that answers with its address, or fails."""
 
-    def __init__(self, address: str, asked: list[str], error: NomadError | None) -> None:
-        self.address, self.asked, self.error = address, asked, error
+    def __init__(self, address: str, contacted: list[str], error: NomadError | None) -> None:
+        self.address, self.asked, self.error = address, contacted, error
 
     async def call(
         self, method: Method[Any, Any], request: msgspec.Struct, *, timeout_s: float | None = None
@@ -80,38 +80,42 @@ def test_configured_servers_are_restored_when_a_discovered_one_fails() -> None:
 async def test_a_definite_failure_is_retried_on_the_next_server() -> None:
     known = servers("a", "b", "c")
     first, second, third = known.ordered()
-    it, contacted = caller({first: UnreachableError("down"), second: NoLeaderError()}, known)
-    assert await it.call(status.LEADER, Empty()) == third
+    server_caller, contacted = caller(
+        {first: UnreachableError("down"), second: NoLeaderError()}, known
+    )
+    assert await server_caller.call(status.LEADER, Empty()) == third
     assert contacted == [first, second, third]
     # The server that responded is now tried first.
-    assert await it.call(status.LEADER, Empty()) == third
+    assert await server_caller.call(status.LEADER, Empty()) == third
     assert len(contacted) == 4
 
 
 async def test_a_request_that_may_have_happened_is_not_repeated() -> None:
     known = servers("a", "b")
     first, second = known.ordered()
-    it, contacted = caller({first: ConnectionLostError("cut")}, known)
+    server_caller, contacted = caller({first: ConnectionLostError("cut")}, known)
     with pytest.raises(ConnectionLostError):
-        await it.call(nodes.REGISTER, Empty())
+        await server_caller.call(nodes.REGISTER, Empty())
     assert contacted == [first]
-    assert await it.call(nodes.REGISTER, Empty()) == second
+    assert await server_caller.call(nodes.REGISTER, Empty()) == second
 
 
 async def test_an_error_response_is_not_retried() -> None:
     known = servers("a", "b")
     first = known.ordered()[0]
-    it, contacted = caller({first: NotFoundError("node not found")}, known)
+    server_caller, contacted = caller({first: NotFoundError("node not found")}, known)
     with pytest.raises(NotFoundError):
-        await it.call(nodes.HEARTBEAT, Empty())
+        await server_caller.call(nodes.HEARTBEAT, Empty())
     assert contacted == [first]
 
 
 async def test_the_last_error_is_raised_if_all_servers_fail() -> None:
     known = servers("a", "b")
-    it, _ = caller({"a": UnreachableError("a down"), "b": UnreachableError("b down")}, known)
+    server_caller, _ = caller(
+        {"a": UnreachableError("a down"), "b": UnreachableError("b down")}, known
+    )
     with pytest.raises(UnreachableError):
-        await it.call(status.LEADER, Empty())
+        await server_caller.call(status.LEADER, Empty())
     with pytest.raises(UnreachableError, match="no known servers"):
         await caller({}, servers())[0].call(status.LEADER, Empty())
 

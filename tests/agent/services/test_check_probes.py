@@ -55,10 +55,10 @@ def spec(port: int = 0, **check: Any) -> CheckSpec:
     )
 
 
-async def probe(one: CheckSpec, script: Any = None) -> Outcome:
+async def probe(check_spec: CheckSpec, script: Any = None) -> Outcome:
     probes = Probes()
     try:
-        return await probes.run(one, script)
+        return await probes.run(check_spec, script)
     finally:
         await probes.close()
 
@@ -114,9 +114,9 @@ async def test_tcp_checks_connect_and_failures_say_why(web: int) -> None:
         silent.bind(("127.0.0.1", 0))
         port = silent.getsockname()[1]
         for kind in ("tcp", "http", "grpc"):
-            refused = await probe(spec(port, type=kind))
-            assert (refused.status, refused.code) == ("failure", 0)
-            assert "connection refused" in refused.output
+            rejected = await probe(spec(port, type=kind))
+            assert (rejected.status, rejected.code) == ("failure", 0)
+            assert "connection refused" in rejected.output
         silent.listen()
         timed_out = await probe(spec(port, timeout=SECOND // 5))
         assert timed_out.output == "nomad: timed out after 0.2s"
@@ -186,7 +186,7 @@ IN_BRIDGE = Place(
 
 
 @pytest.mark.parametrize(
-    ("place", "asked", "expected"),
+    ("location", "fields", "expected"),
     [
         (ON_HOST, {"port": "http"}, ("10.0.0.9", 21000)),
         (ON_HOST, {"port": "9000"}, ("10.0.0.9", 9000)),
@@ -199,9 +199,9 @@ IN_BRIDGE = Place(
     ],
 )
 def test_the_service_address_follows_address_mode(
-    place: Place, asked: dict[str, str], expected: tuple[str, int]
+    location: Place, fields: dict[str, str], expected: tuple[str, int]
 ) -> None:
-    assert address_of(place, **asked) == expected
+    assert address_of(location, **fields) == expected
 
 
 def test_an_unresolvable_address_reports_what_is_missing() -> None:
@@ -233,11 +233,11 @@ def test_checks_reach_their_own_allocation_and_what_the_operator_allows() -> Non
 # -- aggregating results -----------------------------------------------------------------------------------
 
 
-def statuses(one: CheckSpec, *found: str) -> list[str]:
-    record, seen = first_record(one, 0), []
-    for status in found:
+def statuses(check_spec: CheckSpec, *results: str) -> list[str]:
+    record, seen = first_record(check_spec, 0), []
+    for status in results:
         outcome = Outcome(status=status, output="")  # type: ignore[arg-type]
-        record = after(one, record, outcome, now_s=0, age_s=100.0)
+        record = after(check_spec, record, outcome, now_s=0, age_s=100.0)
         seen.append(record.status)
     return seen
 
@@ -245,17 +245,17 @@ def statuses(one: CheckSpec, *found: str) -> list[str]:
 def test_a_status_changes_after_enough_runs_in_a_row() -> None:
     assert first_record(spec(), 0).status == "pending"
     assert first_record(spec(initial_status="passing"), 0).status == "success"
-    patient = spec(success_before_passing=2, failures_before_critical=3)
-    history = statuses(patient, "success", "success", "failure", "failure", "success", "failure")
+    tolerant = spec(success_before_passing=2, failures_before_critical=3)
+    history = statuses(tolerant, "success", "success", "failure", "failure", "success", "failure")
     assert history == ["pending", "success", "success", "success", "success", "success"]
-    assert statuses(patient, "failure", "failure", "failure")[-1] == "failure"
+    assert statuses(tolerant, "failure", "failure", "failure")[-1] == "failure"
 
 
 def test_restarts_follow_failures_after_the_grace() -> None:
-    def restarts(age_s: float, *found: str, **rule: Any) -> bool:
+    def restarts(age_s: float, *results: str, **rule: Any) -> bool:
         check = spec(check_restart=CheckRestart(limit=2, grace=10 * SECOND, **rule))
         record = first_record(check, 0)
-        for status in found:
+        for status in results:
             outcome = Outcome(status=status, output="")  # type: ignore[arg-type]
             record = after(check, record, outcome, now_s=0, age_s=age_s)
         return must_restart(check, record)
@@ -287,7 +287,7 @@ async def test_a_space_in_the_path_of_a_check_is_escaped(web: int) -> None:
 
 
 @pytest.mark.parametrize(
-    ("http_status", "ending", "output"),
+    ("http_status", "suffix", "output"),
     [
         ("200", "ok", "grpc ok"),
         ("200", "error", "grpc status 14 Zürich is 100% full"),
@@ -297,7 +297,7 @@ async def test_a_space_in_the_path_of_a_check_is_escaped(web: int) -> None:
     ],
 )
 async def test_a_grpc_check_passes_only_with_the_status_ok(
-    http_status: str, ending: str, output: str
+    http_status: str, suffix: str, output: str
 ) -> None:
     trailers = {
         "ok": [("grpc-status", "0")],
@@ -310,10 +310,10 @@ async def test_a_grpc_check_passes_only_with_the_status_ok(
         while data := await reader.read(65536):
             if any(isinstance(event, StreamEnded) for event in connection.receive_data(data)):
                 connection.send_headers(1, [(":status", http_status)])
-                connection.send_data(1, b"\0\0\0\0\2\x08\1", end_stream=ending == "no trailers")
-                if ending in trailers:
-                    connection.send_headers(1, trailers[ending], end_stream=True)
-                elif ending == "reset":
+                connection.send_data(1, b"\0\0\0\0\2\x08\1", end_stream=suffix == "no trailers")
+                if suffix in trailers:
+                    connection.send_headers(1, trailers[suffix], end_stream=True)
+                elif suffix == "reset":
                     connection.reset_stream(1, error_code=2)
                 writer.write(connection.data_to_send())
         writer.close()
@@ -325,4 +325,4 @@ async def test_a_grpc_check_passes_only_with_the_status_ok(
         outcome = await probe(spec(port, type="grpc", timeout=5 * SECOND))
         await served.wait()
     assert outcome.output == f"nomad: {output}"
-    assert outcome.status == ("success" if ending == "ok" else "failure")
+    assert outcome.status == ("success" if suffix == "ok" else "failure")

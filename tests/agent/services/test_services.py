@@ -21,18 +21,18 @@ from nomadpy.simulator.real_agents.scripted_tasks import Script
 from tests.support.agent.agent_world import SECOND, World, allocation, kinds, task
 
 
-def check(name: str = "alive", **more: Any) -> ServiceCheck:
-    fields = {"type": "tcp", "interval": 10 * SECOND, "timeout": SECOND, **more}
+def check(name: str = "alive", **kwargs: Any) -> ServiceCheck:
+    fields = {"type": "tcp", "interval": 10 * SECOND, "timeout": SECOND, **kwargs}
     return ServiceCheck(name=name, **fields)
 
 
-def service(name: str = "web", **more: Any) -> Service:
-    return Service(**{"name": name, "port_label": "http", "provider": "nomad", **more})
+def service(name: str = "web", **kwargs: Any) -> Service:
+    return Service(**{"name": name, "port_label": "http", "provider": "nomad", **kwargs})
 
 
-def placed(*tasks: Any, **more: Any) -> Allocation:
+def placed(*tasks: Any, **kwargs: Any) -> Allocation:
     """An allocation with the port http."""
-    alloc = allocation(*tasks, **more)
+    alloc = allocation(*tasks, **kwargs)
     ports = [PortMapping(label="http", value=21000, to=80, host_ip="10.0.0.9")]
     assert alloc.allocated_resources is not None
     return msgspec.structs.replace(

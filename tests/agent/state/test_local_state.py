@@ -183,21 +183,21 @@ async def test_a_damaged_file_is_moved_aside_and_the_agent_starts_empty(
 @pytest.fixture
 def small_disk(tmp_path: Path) -> Iterator[Path]:
     """A file system of half a megabyte."""
-    folder = tmp_path / "small"
-    folder.mkdir()
-    command = ["mount", "-t", "tmpfs", "-o", "size=512k", "tmpfs", str(folder)]
+    directory = tmp_path / "small"
+    directory.mkdir()
+    command = ["mount", "-t", "tmpfs", "-o", "size=512k", "tmpfs", str(directory)]
     if (done := subprocess.run(command, capture_output=True)).returncode:
         pytest.fail(f"needs a small file system: {done.stderr!r}")
-    yield folder
-    subprocess.run(["umount", "-l", str(folder)], check=True)
+    yield directory
+    subprocess.run(["umount", "-l", str(directory)], check=True)
 
 
-def contents(folder: Path) -> dict[str, bytes]:
-    return {p.name: p.read_bytes() for p in folder.iterdir() if p.name != "filler"}
+def contents(directory: Path) -> dict[str, bytes]:
+    return {p.name: p.read_bytes() for p in directory.iterdir() if p.name != "filler"}
 
 
-def fill(folder: Path) -> Path:
-    filler = folder / "filler"
+def fill(directory: Path) -> Path:
+    filler = directory / "filler"
     with open(filler, "wb", buffering=0) as file, pytest.raises(OSError, match="No space"):
         while True:
             file.write(bytes(4096))
@@ -239,9 +239,9 @@ async def test_a_disk_that_is_full_in_the_middle_of_opening_changes_nothing(
     await populate(path)
     before = contents(small_disk)
     filler = fill(small_disk)
-    with monkeypatch.context() as blind:
+    with monkeypatch.context() as patch:
         # The disk fills after the free-space check.
-        blind.setattr("nomadpy.agent.state.local_database._MIN_ROOM", 0)
+        patch.setattr("nomadpy.agent.state.local_database._MIN_FREE_BYTES", 0)
         with pytest.raises(OSError, match="cannot be opened: disk I/O error"):
             SQLiteState(path)
     assert contents(small_disk) == before
@@ -299,7 +299,7 @@ async def populate(path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("statement", "said"),
+    ("statement", "message"),
     [
         ("UPDATE allocs SET alloc = flipped(alloc)", "checksum mismatch for alloc"),
         ("UPDATE allocs SET since_ns = since_ns + 1", "checksum mismatch for alloc"),
@@ -313,7 +313,7 @@ async def populate(path: Path) -> None:
     ],
 )
 async def test_a_flipped_bit_is_detected_and_reported(
-    tmp_path: Path, statement: str, said: str, caplog: pytest.LogCaptureFixture
+    tmp_path: Path, statement: str, message: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     path = tmp_path / "state.db"
     await populate(path)
@@ -334,7 +334,7 @@ async def test_a_flipped_bit_is_detected_and_reported(
         database.close()
         caplog.clear()
         records = {r.alloc.id: r for r in await reopened(path)}
-        assert said in " ".join(str(r.__dict__) for r in caplog.records)
+        assert message in " ".join(str(r.__dict__) for r in caplog.records)
         for alloc_id, record in records.items():
             # The surviving records are unchanged.
             assert record.alloc == intact[alloc_id].alloc
@@ -378,13 +378,13 @@ async def test_corruption_never_returns_wrong_data(tmp_path: Path, seed: int) ->
     intact = {r.alloc.id: r for r in await reopened(path)}
     rng = random.Random(seed)
     data = bytearray(path.read_bytes())
-    place = rng.randrange(len(data))
+    position = rng.randrange(len(data))
     if seed % 3 == 0:
-        data = data[:place]
+        data = data[:position]
     elif seed % 3 == 1:
-        data[place] ^= 1 << rng.randrange(8)
+        data[position] ^= 1 << rng.randrange(8)
     else:
-        data[place : place + 512] = bytes(len(data[place : place + 512]))
+        data[position : position + 512] = bytes(len(data[position : position + 512]))
     path.write_bytes(data)
     state = SQLiteState(path)
     identity = await state.node()

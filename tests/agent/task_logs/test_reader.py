@@ -15,14 +15,14 @@ from nomadpy.models.nodes.stats import StreamFrame
 from nomadpy.runtime.errors import InvalidRequestError, NotFoundError
 
 
-def write(folder: Path, *parts: bytes, first: int = 0) -> None:
+def write(directory: Path, *parts: bytes, first: int = 0) -> None:
     for number, part in enumerate(parts, first):
-        (folder / f"t.stdout.{number}").write_bytes(part)
+        (directory / f"t.stdout.{number}").write_bytes(part)
 
 
-async def read(folder: Path, origin: str = "start", offset: int = 0) -> list[StreamFrame]:
+async def read(directory: Path, origin: str = "start", offset: int = 0) -> list[StreamFrame]:
     frames = RotatedLogs().frames(
-        str(folder), "t", "stdout", offset=offset, origin=origin, follow=False
+        str(directory), "t", "stdout", offset=offset, origin=origin, follow=False
     )
     return [frame async for frame in frames]
 
@@ -40,9 +40,9 @@ def test_an_offset_counts_over_all_files_from_either_end(
     origin: str,
     first: int,
 ) -> None:
-    folder = tmp_path_factory.mktemp("logs")
-    write(folder, *parts, first=first)
-    frames = asyncio.run(read(folder, origin, offset))
+    directory = tmp_path_factory.mktemp("logs")
+    write(directory, *parts, first=first)
+    frames = asyncio.run(read(directory, origin, offset))
     combined = b"".join(parts)
     expected = (
         combined[offset:] if origin == "start" else combined[max(0, len(combined) - offset) :]

@@ -93,8 +93,8 @@ def test_a_line_has_the_time_of_its_first_byte_however_writes_and_files_cut_it(
         if window[0] <= seconds[line.start()] <= window[1]
         and re.search(grep, line[0].removesuffix("\n"))
     ]
-    with tempfile.TemporaryDirectory() as folder:
-        node = LogNode(Path(folder))
+    with tempfile.TemporaryDirectory() as directory:
+        node = LogNode(Path(directory))
         source = node.place()
         for second, text in enumerate(writes, 1):
             node.write(source, text.encode(), second, max_bytes=max_bytes, max_files=1000)

@@ -154,8 +154,8 @@ def seed(consul):
 
 
 def render(consul, template):
-    with tempfile.TemporaryDirectory() as folder:
-        source, target = Path(folder, "in"), Path(folder, "out")
+    with tempfile.TemporaryDirectory() as directory:
+        source, target = Path(directory, "in"), Path(directory, "out")
         source.write_text(template)
         command = [partner("consul-template"), "-once", "-consul-addr", consul.address]
         done = subprocess.run(

@@ -83,11 +83,13 @@ def test_random_queries_are_parsed_or_rejected():
         text = "".join(rng.choices(["a", ".", "@", "?", "~", "/", "ns=", "&", "\n", "é"], k=5))
         for kind in ("key", "health", "node", "nodes", "catalog"):
             try:
-                wanted = parse_query(kind, text).input
+                dependency = parse_query(kind, text).input
             except TemplateError:
                 continue
             accepted += 1
-            assert not set(wanted.name + wanted.namespace + wanted.datacenter) & set("@?\n")
+            assert not set(dependency.name + dependency.namespace + dependency.datacenter) & set(
+                "@?\n"
+            )
     assert accepted > 100
 
 

@@ -72,14 +72,14 @@ KNOWN: list[tuple[Input, Any]] = [
 ]
 
 
-def rendered(text: str, **more: Any) -> Rendered:
-    source = Source(text=text, **more.pop("source", {}))
-    fields = {"known": KNOWN, "environment": {"CT_X": "env x"}, "seed": b"seed", **more}
+def rendered(text: str, **kwargs: Any) -> Rendered:
+    source = Source(text=text, **kwargs.pop("source", {}))
+    fields = {"known": KNOWN, "environment": {"CT_X": "env x"}, "seed": b"seed", **kwargs}
     return render(RenderRequest(source=source, now_ns=1_800_000_000 * SECOND, **fields))
 
 
-def output(text: str, **more: Any) -> str:
-    result = rendered(text, **more)
+def output(text: str, **kwargs: Any) -> str:
+    result = rendered(text, **kwargs)
     assert (result.error, result.missing) == ("", [])
     return result.output.decode()
 

@@ -264,8 +264,8 @@ async def test_tasks_keep_their_files_during_a_server_outage() -> None:
         assert await world.file(alloc, "local/out") == "red"
 
 
-@pytest.mark.parametrize("away", [False, True])
-async def test_a_new_agent_does_not_restart_tasks_with_unchanged_inputs(away: bool) -> None:
+@pytest.mark.parametrize("offline", [False, True])
+async def test_a_new_agent_does_not_restart_tasks_with_unchanged_inputs(offline: bool) -> None:
     world = TemplateWorld()
     world.catalog.put(color="blue")
     text = COLOR + '{{ timestamp }}{{ sprig_randInt 1 99999 }}{{ env "FROM_HOOK" }}'
@@ -273,7 +273,7 @@ async def test_a_new_agent_does_not_restart_tasks_with_unchanged_inputs(away: bo
     async with world.running():
         await wait_started(world, alloc)
         written = await world.file(alloc, "local/out")
-    world.servers.stop(not away)
+    world.servers.stop(not offline)
     async with world.running():
         await asyncio.sleep(100)
         assert (world.starts(), await world.file(alloc, "local/out")) == (1, written)
@@ -338,7 +338,7 @@ async def test_services_are_rendered_as_they_come_and_go() -> None:
 
 
 @pytest.mark.parametrize(
-    ("place", "written"),
+    ("location", "written"),
     [
         ("local/../secrets/x", ("task", "secrets/x")),
         ("/local/x", ("task", "local/x")),
@@ -352,10 +352,10 @@ async def test_services_are_rendered_as_they_come_and_go() -> None:
     ],
 )
 async def test_destinations_stay_inside_the_tasks_directories(
-    place: str, written: tuple[str, str] | None
+    location: str, written: tuple[str, str] | None
 ) -> None:
     world = TemplateWorld()
-    alloc = templated(template("text", place), meta={"up": "../.."})
+    alloc = templated(template("text", location), meta={"up": "../.."})
     async with world.running():
         world.servers.want(alloc)
         if written is None:

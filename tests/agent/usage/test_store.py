@@ -26,9 +26,9 @@ def record(store, time_s, sources, *, seconds=15, mhz=100, restarts=0):
     store.append([(time_s, points)], time_s + seconds)
 
 
-def query(store, window, metric="CPUMHz", by="job", namespaces=None, **more):
+def query(store, window, metric="CPUMHz", by="job", namespaces=None, **kwargs):
     request = NodeUsageRequest(
-        window=Window(*window), by=by, metrics=(metric,), namespaces=namespaces, **more
+        window=Window(*window), by=by, metrics=(metric,), namespaces=namespaces, **kwargs
     )
     return {
         series.key.job_id or series.key.namespace: series.columns[0]

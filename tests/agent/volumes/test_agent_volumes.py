@@ -22,14 +22,14 @@ from tests.support.agent.agent_world import World, allocation, task
 VOLUME_ID = "11111111-2222-4333-8444-555555555555"
 
 
-def alloc_with_volume(script: str = "", *, source: str = "data", **more: Any) -> Allocation:
+def alloc_with_volume(script: str = "", *, source: str = "data", **kwargs: Any) -> Allocation:
     """An allocation of one task with the volume at `data` of its directory."""
-    it = task(volume_mounts=[VolumeMount(volume="v", destination="data")])
+    task_spec = task(volume_mounts=[VolumeMount(volume="v", destination="data")])
     if script:
         config = {"command": "/bin/sh", "args": ["-c", script]}
-        it = msgspec.structs.replace(it, config=config)
-    wanted = VolumeRequest(name="v", type="host", source=source)
-    return allocation(it, group={"volumes": {"v": wanted}}, **more)
+        task_spec = msgspec.structs.replace(task_spec, config=config)
+    request = VolumeRequest(name="v", type="host", source=source)
+    return allocation(task_spec, group={"volumes": {"v": request}}, **kwargs)
 
 
 def create(volume_id: str = VOLUME_ID, name: str = "data") -> calls.ClientHostVolumeCreateRequest:

@@ -42,14 +42,14 @@ esac
 """
 
 
-def volume(**more: object) -> VolumeRecord:
+def volume(**kwargs: object) -> VolumeRecord:
     fields: dict[str, object] = {"id": ID, "name": "data", "plugin_id": "mkdir"}
-    return VolumeRecord(**{**fields, **more})  # type: ignore[arg-type]
+    return VolumeRecord(**{**fields, **kwargs})  # type: ignore[arg-type]
 
 
-def script(folder: Path, text: str, name: str = "plug") -> Path:
-    folder.mkdir(parents=True, exist_ok=True)
-    path = folder / name
+def script(directory: Path, text: str, name: str = "plug") -> Path:
+    directory.mkdir(parents=True, exist_ok=True)
+    path = directory / name
     path.write_text(f"#!/bin/sh\n{text}\n")
     path.chmod(0o755)
     return path
@@ -77,8 +77,8 @@ async def test_mode_and_owner_follow_the_parameters_despite_the_umask(
 ) -> None:
     old = os.umask(0o077)
     try:
-        wanted = volume(parameters={"mode": text, "uid": "12345", "gid": "23456"})
-        created = await MkdirPlugin(tmp_path).create(wanted, "n", is_new=True)
+        requested = volume(parameters={"mode": text, "uid": "12345", "gid": "23456"})
+        created = await MkdirPlugin(tmp_path).create(requested, "n", is_new=True)
     finally:
         os.umask(old)
     status = os.stat(created.path)
@@ -137,7 +137,7 @@ async def test_an_interrupted_delete_is_cleaned_up(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("parameters", "complaint"),
+    ("parameters", "message"),
     [
         ({"mode": "rwx"}, "octal"),
         ({"mode": "0888"}, "octal"),
@@ -149,21 +149,21 @@ async def test_an_interrupted_delete_is_cleaned_up(tmp_path: Path) -> None:
     ],
 )
 def test_parameters_that_mkdir_cannot_use_are_refused(
-    parameters: dict[str, str], complaint: str
+    parameters: dict[str, str], message: str
 ) -> None:
-    with pytest.raises(InvalidRequestError, match=complaint):
+    with pytest.raises(InvalidRequestError, match=message):
         MkdirParameters.parse(parameters)
 
 
 @given(st.dictionaries(st.sampled_from(["mode", "uid", "gid"]), st.text(max_size=8)))
 def test_accepted_parameters_are_in_range(parameters: dict[str, str]) -> None:
     try:
-        wanted = MkdirParameters.parse(parameters)
+        parsed = MkdirParameters.parse(parameters)
     except InvalidRequestError:
         return
-    assert 0 <= wanted.mode <= 0o7777
+    assert 0 <= parsed.mode <= 0o7777
     assert all(
-        owner_id is None or 0 <= owner_id < 2**32 - 1 for owner_id in (wanted.uid, wanted.gid)
+        owner_id is None or 0 <= owner_id < 2**32 - 1 for owner_id in (parsed.uid, parsed.gid)
     )
 
 
@@ -172,10 +172,10 @@ def test_accepted_parameters_are_in_range(parameters: dict[str, str]) -> None:
 
 async def test_a_plugin_gets_all_parameters_and_its_response_is_used(tmp_path: Path) -> None:
     plugin = external(tmp_path, WORKING_PLUGIN)
-    wanted = volume(
+    requested = volume(
         namespace="prod", capacity_min_bytes=5, capacity_max_bytes=10, parameters={"key": "val"}
     )
-    created = await plugin.create(wanted, "node-1", is_new=True)
+    created = await plugin.create(requested, "node-1", is_new=True)
     assert created.path == f"{tmp_path}/volumes/{ID}"
     assert created.capacity_bytes == 4096
     seen = (tmp_path / "plugins/seen").read_text().splitlines()
@@ -192,7 +192,7 @@ async def test_a_plugin_gets_all_parameters_and_its_response_is_used(tmp_path: P
         f"DHV_VOLUME_ID={ID}",
         "DHV_VOLUME_NAME=data",
     ]
-    await plugin.delete(msgspec.structs.replace(wanted, path=created.path), "node-1")
+    await plugin.delete(msgspec.structs.replace(requested, path=created.path), "node-1")
     seen = (tmp_path / "plugins/seen").read_text().splitlines()
     assert f"DHV_CREATED_PATH={created.path}" in seen
     assert "DHV_CAPACITY_MIN_BYTES=5" not in seen
@@ -209,7 +209,7 @@ async def test_a_plugin_does_not_get_the_agents_secrets(
 
 
 @pytest.mark.parametrize(
-    ("text", "complaint"),
+    ("text", "message"),
     [
         ("echo no disk left >&2; exit 3", "code 3: no disk left"),
         ("""echo '{"error": "quota is used up"}'; echo noise >&2; exit 1""", "quota is used up"),
@@ -225,9 +225,9 @@ async def test_a_plugin_does_not_get_the_agents_secrets(
     ],
 )
 async def test_a_plugin_failure_includes_its_message(
-    tmp_path: Path, text: str, complaint: str
+    tmp_path: Path, text: str, message: str
 ) -> None:
-    with pytest.raises(VolumePluginError, match=complaint):
+    with pytest.raises(VolumePluginError, match=message):
         await external(tmp_path, text).create(volume(), "n", is_new=True)
 
 
@@ -262,16 +262,16 @@ async def test_plugins_are_the_executables_that_answer_with_a_version(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(host_volume_plugins, "FINGERPRINT_TIMEOUT_S", 2.0)
-    folder = tmp_path / "plugins"
-    script(folder, WORKING_PLUGIN, "good")
-    script(folder, """echo '{"version": "no"}'""", "odd-version")
-    script(folder, "exit 1", "broken")
-    script(folder, "exec sleep 60", "slow")
-    script(folder, WORKING_PLUGIN, "mkdir")
-    script(folder, WORKING_PLUGIN, ".hidden")
-    (folder / "notes.txt").write_text("not executable")
-    (folder / "directory").mkdir()
-    discovered = await find_plugins(tmp_path / "volumes", folder, "default")
+    directory = tmp_path / "plugins"
+    script(directory, WORKING_PLUGIN, "good")
+    script(directory, """echo '{"version": "no"}'""", "odd-version")
+    script(directory, "exit 1", "broken")
+    script(directory, "exec sleep 60", "slow")
+    script(directory, WORKING_PLUGIN, "mkdir")
+    script(directory, WORKING_PLUGIN, ".hidden")
+    (directory / "notes.txt").write_text("not executable")
+    (directory / "directory").mkdir()
+    discovered = await find_plugins(tmp_path / "volumes", directory, "default")
     assert {name: plugin.version for name, plugin in discovered.items()} == {
         "mkdir": "0.0.1",
         "good": "0.1.2",

@@ -46,14 +46,14 @@ esac
 class Node:
     """The disk and local state that persist across agent restarts."""
 
-    def __init__(self, folder: Path, state: LocalState | None = None) -> None:
-        self.folder = folder
+    def __init__(self, directory: Path, state: LocalState | None = None) -> None:
+        self.folder = directory
         self.state = state or MemoryState()
         self.static: dict[str, HostVolumeInfo] = {}
         self.users: dict[str, list[str]] = {}
         self.changes = 0
-        (folder / "plugins").mkdir(exist_ok=True)
-        plugin = folder / "plugins/plug"
+        (directory / "plugins").mkdir(exist_ok=True)
+        plugin = directory / "plugins/plug"
         plugin.write_text(PLUGIN)
         plugin.chmod(0o755)
 
@@ -84,14 +84,14 @@ class Node:
         return path.read_text().split() if path.exists() else []
 
 
-def create(volume_id: str = VOLUME_ID, name: str = "data", **more: Any) -> Any:
-    fields = {"id": volume_id, "name": name, "node_id": "node", "plugin_id": "mkdir", **more}
+def create(volume_id: str = VOLUME_ID, name: str = "data", **kwargs: Any) -> Any:
+    fields = {"id": volume_id, "name": name, "node_id": "node", "plugin_id": "mkdir", **kwargs}
     return calls.ClientHostVolumeCreateRequest(**fields)
 
 
-def register(path: str, volume_id: str = VOLUME_ID, name: str = "data", **more: Any) -> Any:
+def register(path: str, volume_id: str = VOLUME_ID, name: str = "data", **kwargs: Any) -> Any:
     return calls.ClientHostVolumeRegisterRequest(
-        id=volume_id, name=name, node_id="node", host_path=path, **more
+        id=volume_id, name=name, node_id="node", host_path=path, **kwargs
     )
 
 
@@ -119,10 +119,10 @@ async def test_a_created_volume_is_offered_and_reported_immediately(tmp_path: Pa
 async def test_a_repeated_create_does_not_call_the_plugin(tmp_path: Path) -> None:
     node = Node(tmp_path)
     async with node.agent() as volumes:
-        wanted = create(plugin_id="plug", requested_capacity_min_bytes=7)
-        first = await volumes.create(None, wanted)
+        request = create(plugin_id="plug", requested_capacity_min_bytes=7)
+        first = await volumes.create(None, request)
         assert first.capacity_bytes == 7
-        assert await volumes.create(None, wanted) == first
+        assert await volumes.create(None, request) == first
         assert node.calls() == ["create"]
         larger = create(plugin_id="plug", requested_capacity_min_bytes=9)
         assert (await volumes.create(None, larger)).capacity_bytes == 9
@@ -441,20 +441,20 @@ async def test_acknowledged_operations_survive_agent_crashes(tmp_path: Path) -> 
         {name for word, name in words if word == stage} for stage in ("begin", "made", "deleted")
     )
     # A volume whose deletion may have started can be in either state.
-    unsure = {name for name in created if int(name[1:]) % 2} - deleted
+    indeterminate = {name for name in created if int(name[1:]) % 2} - deleted
     assert len(created) > 12
     state = SQLiteState(tmp_path / "client.db")
     async with Node(tmp_path, state).agent() as volumes:
         offered = volumes.offered()
-        assert created - deleted - unsure <= set(offered) <= started - deleted
+        assert created - deleted - indeterminate <= set(offered) <= started - deleted
         assert all(Path(volume.path).is_dir() for volume in offered.values())
         for record in await state.volumes():
             await volumes.delete(None, delete(record.id, record.name))
         assert volumes.offered() == {}
     await state.close()
     # Each crash leaves at most one directory from an unacknowledged create.
-    left = [path for path in (tmp_path / "volumes").iterdir() if path.name != ".removed"]
-    assert len(left) <= 6
+    leftovers = [path for path in (tmp_path / "volumes").iterdir() if path.name != ".removed"]
+    assert len(leftovers) <= 6
 
 
 async def change_copy(volumes, action, target=VOLUME_ID, reason="replaced", time=10):
@@ -466,8 +466,8 @@ def copies(volumes):
     return copies_on(ReportedNode(attributes=volumes.attributes()))
 
 
-async def create_with_data(volumes, **more):
-    path = Path((await volumes.create(None, create(**more))).host_path)
+async def create_with_data(volumes, **kwargs):
+    path = Path((await volumes.create(None, create(**kwargs))).host_path)
     (path / "ledger").write_text("last write")
     return path
 

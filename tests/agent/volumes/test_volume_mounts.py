@@ -22,11 +22,11 @@ NODE = {
 
 
 def resolve_volume(request: dict[str, Any] | None = None, **mount: Any) -> TaskVolume:
-    wanted = {"name": "v", "type": "host", "source": "data", **(request or {})}
+    spec = {"name": "v", "type": "host", "source": "data", **(request or {})}
     volume_mount = VolumeMount(**{"volume": "v", "destination": "/data", **mount})
-    it = task(volume_mounts=[volume_mount])
-    alloc = allocation(it, number=3, group={"volumes": {"v": VolumeRequest(**wanted)}})
-    (volume,) = task_volumes(alloc, it, NODE, lambda text: text.replace("${X}", "x"))
+    task_spec = task(volume_mounts=[volume_mount])
+    alloc = allocation(task_spec, number=3, group={"volumes": {"v": VolumeRequest(**spec)}})
+    (volume,) = task_volumes(alloc, task_spec, NODE, lambda text: text.replace("${X}", "x"))
     return volume
 
 
@@ -59,7 +59,7 @@ def test_names_are_interpolated_and_propagation_is_kept() -> None:
 
 
 @pytest.mark.parametrize(
-    ("request_", "mount", "complaint"),
+    ("request_", "mount", "message"),
     [
         ({"source": "gone"}, {}, "volume 'gone' is not on this node"),
         ({"per_alloc": True, "source": "fixed"}, {}, r"volume 'fixed\[2\]' is not on this node"),
@@ -70,9 +70,9 @@ def test_names_are_interpolated_and_propagation_is_kept() -> None:
     ],
 )
 def test_invalid_mounts_are_reported(
-    request_: dict[str, Any], mount: dict[str, Any], complaint: str
+    request_: dict[str, Any], mount: dict[str, Any], message: str
 ) -> None:
-    with pytest.raises(SetupError, match=complaint):
+    with pytest.raises(SetupError, match=message):
         resolve_volume(request_, **mount)
 
 

@@ -217,8 +217,8 @@ async def test_malformed_requests_are_not_logged_and_long_filters_are_accepted(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     async with server() as api:
-        refused, _ = await both_responses(api, get("/v1/echo/a", "X-Nomad-Token hunter2"))
-        assert "400 Bad Request" in str(refused)
+        rejected, _ = await both_responses(api, get("/v1/echo/a", "X-Nomad-Token hunter2"))
+        assert "400 Bad Request" in str(rejected)
         assert "hunter2" not in caplog.text
         accepted, _ = await both_responses(api, get("/v1/echo/a?filter=" + "%22" * 4096))
         assert "200 OK" in str(accepted)
@@ -309,10 +309,10 @@ async def test_a_connection_returns_to_the_fast_path_after_a_complete_request() 
         client = await api.connect()
         body = json.dumps({"Job": {"ID": "a"}}).encode()
         write = b"PUT /v1/jobs HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n" % len(body)
-        for turn in range(1, 4):
+        for iteration in range(1, 4):
             assert b" 200 " in await client.exchange(write + body)
             assert b"leader" in await client.exchange(get("/v1/status/leader"))
-            assert api.short == turn
+            assert api.short == iteration
         head = b"PUT /v1/none HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n"
         read = get("/v1/status/leader")
         # The body arrives after the response, and can look like a request.
@@ -396,9 +396,9 @@ async def test_the_idle_timeout_starts_after_the_last_response_on_either_path(la
         await client.exchange(requests[0])
         await asyncio.sleep(0.25)
         await client.exchange(requests[1])
-        answered = time.monotonic()
+        responded_at = time.monotonic()
         assert await client.is_closed()
-        assert 0.3 < time.monotonic() - answered < 3
+        assert 0.3 < time.monotonic() - responded_at < 3
 
 
 @pytest.mark.parametrize("only_aiohttp", [False, True])
@@ -518,9 +518,9 @@ async def test_every_client_gets_its_own_answers_in_order(seed: int) -> None:
 
     async def run_client(number: int) -> None:
         client = await api.connect()
-        for turn in range(30):
+        for iteration in range(30):
             parts = range(rng.choice([1, 1, 2, 3]) if number % 3 == 0 else 1)
-            names = [f"job-{number}-{turn}-{part}" for part in parts]
+            names = [f"job-{number}-{iteration}-{part}" for part in parts]
             for name in names:
                 if rng.random() < 0.3:
                     length = rng.choice([0, 9, 90])

@@ -47,11 +47,11 @@ def write(line, body, *fields):
 async def test_a_write_gets_the_same_answer_with_and_without_aiohttp(data, status, is_fast):
     async with server(EchoCaller(), max_body_bytes=100) as api:
         assert (api.entry.plain_write(data, "127.0.0.1") is not None) == is_fast
-        answers = []
+        responses = []
         for _ in range(2):
             client = await api.connect()
-            answers.append(await client.exchange(data))
+            responses.append(await client.exchange(data))
             client.writer.close()
             api.entry.plain_write = lambda *_: None
-        assert answers[0] == answers[1]
-        assert answers[0].startswith(b"HTTP/1.1 %d" % status)
+        assert responses[0] == responses[1]
+        assert responses[0].startswith(b"HTTP/1.1 %d" % status)

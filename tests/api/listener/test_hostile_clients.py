@@ -183,10 +183,10 @@ async def test_dns_rebinding_is_rejected() -> None:
 
 
 async def test_cross_origin_node_reads_require_a_token() -> None:
-    asks = {"Origin": "http://ui.example", "Access-Control-Request-Method": "GET"}
+    preflight = {"Origin": "http://ui.example", "Access-Control-Request-Method": "GET"}
     for required in (True, False):
         async with serving(caller(), guard=SimpleNamespace(required=required)) as api:
             for path, allowed in (("/v1/client/stats", required), ("/v1/jobs", False)):
-                async with api.session.options(path, headers=asks) as reply:
+                async with api.session.options(path, headers=preflight) as reply:
                     assert reply.status == (204 if allowed else 405)
                     assert ("Access-Control-Allow-Origin" in reply.headers) is allowed

@@ -215,7 +215,7 @@ async def test_stopping_does_not_wait_for_a_blocking_query() -> None:
     writer.close()
 
 
-def _certificates(folder: pathlib.Path) -> tuple[pathlib.Path, pathlib.Path]:
+def _certificates(directory: pathlib.Path) -> tuple[pathlib.Path, pathlib.Path]:
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "localhost")])
     now = datetime.datetime.now(datetime.UTC)
@@ -230,7 +230,7 @@ def _certificates(folder: pathlib.Path) -> tuple[pathlib.Path, pathlib.Path]:
         .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
         .sign(key, hashes.SHA256())
     )
-    cert_file, key_file = folder / "cert.pem", folder / "key.pem"
+    cert_file, key_file = directory / "cert.pem", directory / "key.pem"
     cert_file.write_bytes(certificate.public_bytes(serialization.Encoding.PEM))
     key_file.write_bytes(
         key.private_bytes(
@@ -289,7 +289,7 @@ async def test_a_burst_of_tls_clients_is_accepted_a_few_at_a_time(tmp_path: path
 
 async def test_handshakes_proceed_a_few_at_a_time(tmp_path: pathlib.Path, monkeypatch) -> None:
     context, client_context = _contexts(tmp_path)
-    ended = record_calls(monkeypatch, sslproto.SSLProtocol, "connection_lost")
+    finished = record_calls(monkeypatch, sslproto.SSLProtocol, "connection_lost")
     steps = record_calls(monkeypatch, sslproto.SSLProtocol, "buffer_updated")
     async with serving(caller(), tls=context) as api:
         with contextlib.ExitStack() as stack:
@@ -308,7 +308,7 @@ async def test_handshakes_proceed_a_few_at_a_time(tmp_path: pathlib.Path, monkey
             for sock in burst:
                 sock.sendall(rest)
             assert await per_iteration(steps, len(burst)) == TrafficClass.HANDSHAKES.value
-        await per_iteration(ended, len(burst))
+        await per_iteration(finished, len(burst))
         # Let asyncio's handshake tasks finish.
         await asyncio.sleep(0)
 
@@ -381,6 +381,6 @@ async def test_a_tls_connection_that_was_closed_twice_causes_no_error_later(
                 while not broken.calls or api.server._runner.server.connections[0]._task_handler:
                     await asyncio.sleep(0.01)
             (connection,) = api.server._connections.open
-            connection._look()  # what its timer calls
+            connection._check_timeouts()  # what its timer calls
         finally:
             writer.transport.abort()

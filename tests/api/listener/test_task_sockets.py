@@ -20,10 +20,10 @@ from tests.support.api.serving import FakeCaller, FakeLocal, json_answer
 pytestmark = pytest.mark.real_time
 
 
-async def get_regions(folder: Path, token: str = "t") -> tuple[int, str]:
+async def get_regions(directory: Path, token: str = "t") -> tuple[int, str]:
     """GET /v1/regions through the socket."""
     link = Path(tempfile.mkdtemp()) / "s"
-    link.symlink_to(folder)
+    link.symlink_to(directory)
     headers = {"X-Nomad-Token": token} if token else {}
     try:
         async with (
@@ -55,17 +55,17 @@ async def serving(**config: object) -> AsyncIterator[TaskSockets]:
 
 
 async def test_a_directory_with_a_long_name_is_served_until_it_is_closed(tmp_path: Path) -> None:
-    folder = tmp_path / ("x" * 120) / "secrets"
-    folder.mkdir(parents=True)
+    directory = tmp_path / ("x" * 120) / "secrets"
+    directory.mkdir(parents=True)
     async with serving() as sockets:
         for _ in range(2):
-            await sockets.open(str(folder), "api.sock")
-            await sockets.open(str(folder), "api.sock")
-            assert (await get_regions(folder))[0] == 200
-            assert await get_regions(folder, token="") == (401, "Unauthorized")
-            sockets.close(str(folder))
-            sockets.close(str(folder))
-            assert list(folder.iterdir()) == []
+            await sockets.open(str(directory), "api.sock")
+            await sockets.open(str(directory), "api.sock")
+            assert (await get_regions(directory))[0] == 200
+            assert await get_regions(directory, token="") == (401, "Unauthorized")
+            sockets.close(str(directory))
+            sockets.close(str(directory))
+            assert list(directory.iterdir()) == []
 
 
 async def test_a_socket_that_a_killed_agent_left_is_served_again(tmp_path: Path) -> None:
@@ -91,20 +91,20 @@ async def test_a_link_that_replaces_the_new_socket_does_not_open_a_file_of_the_h
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A running task can write to the directory while a restarted agent creates the socket."""
-    private, folder = tmp_path / "private", tmp_path / "secrets"
+    private, directory = tmp_path / "private", tmp_path / "secrets"
     private.touch(0o600)
-    folder.mkdir()
+    directory.mkdir()
     bind = socket.socket.bind
 
     def bind_and_replace(listening: socket.socket, address: str) -> None:
         bind(listening, address)
-        (folder / "api.sock").unlink()
-        (folder / "api.sock").symlink_to(private)
+        (directory / "api.sock").unlink()
+        (directory / "api.sock").symlink_to(private)
 
     monkeypatch.setattr(socket.socket, "bind", bind_and_replace)
     async with serving() as sockets:
         with pytest.raises(OSError, match=r"api\.sock was replaced"):
-            await sockets.open(str(folder), "api.sock")
+            await sockets.open(str(directory), "api.sock")
     assert stat.S_IMODE(private.stat().st_mode) == 0o600
 
 
@@ -113,9 +113,9 @@ async def test_a_directory_that_became_a_link_leaves_the_socket_of_another_task_
 ) -> None:
     own, other = tmp_path / "own", tmp_path / "other"
     async with serving() as sockets:
-        for folder in (own, other):
-            folder.mkdir()
-            await sockets.open(str(folder), "api.sock")
+        for directory in (own, other):
+            directory.mkdir()
+            await sockets.open(str(directory), "api.sock")
         own.rename(tmp_path / "moved")
         own.symlink_to(other)
         sockets.close(str(own))

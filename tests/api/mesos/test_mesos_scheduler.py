@@ -21,9 +21,9 @@ FINAL = ("TASK_FINISHED", "TASK_FAILED", "TASK_KILLED", "TASK_LOST", "TASK_ERROR
 
 
 @contextlib.contextmanager
-def running_cluster(folder, servers):
+def running_cluster(directory, servers):
     options = {"server_extra": ACL, "client_extra": ACL, "plain_http": free_ports(1)[0]}
-    with LocalCluster(folder, servers=servers, clients=1, forked=True, **options) as cluster:
+    with LocalCluster(directory, servers=servers, clients=1, forked=True, **options) as cluster:
         cluster.prepare()
         cluster.start()
         api = cluster.api(cluster.wait_leader(seconds=60))
@@ -31,8 +31,8 @@ def running_cluster(folder, servers):
         cluster.token = bootstrap["SecretID"]
         cluster.wait_nodes(1, seconds=60)
         yield cluster
-    end_processes_of(folder)
-    remove_folder(folder)
+    end_processes_of(directory)
+    remove_folder(directory)
 
 
 @pytest.fixture(scope="module")
@@ -108,7 +108,7 @@ def framework(cluster):
         api.delete(f"/v1/framework/{registered['ID']}")
 
 
-def task(name, command, *resources, **more):
+def task(name, command, *resources, **kwargs):
     amounts = [("cpus", 0.05), ("mem", 32)]
     scalars = [{"name": n, "type": "SCALAR", "scalar": {"value": v}} for n, v in amounts]
     return {
@@ -116,7 +116,7 @@ def task(name, command, *resources, **more):
         "task_id": {"value": name},
         "command": {"value": command} if isinstance(command, str) else command,
         "resources": [*scalars, *resources],
-        **more,
+        **kwargs,
     }
 
 
@@ -136,14 +136,14 @@ def test_command_tasks_run_and_unsupported_ones_fail_by_name(cluster, framework)
         task("argv", {"shell": False, "value": "/bin/sh", "arguments": ["sh", "-c", "exit 7"]}),
         task("checked", "true", health_check={"type": "TCP"}),
     )
-    ended = framework.updates(3)
-    assert {name: status["state"] for name, status in ended.items()} == {
+    finished = framework.updates(3)
+    assert {name: status["state"] for name, status in finished.items()} == {
         marathon_id: "TASK_FINISHED",
         "argv": "TASK_FAILED",
         "checked": "TASK_ERROR",
     }
-    assert "Exit Code: 7" in ended["argv"]["message"]
-    assert "health_check" in ended["checked"]["message"]
+    assert "Exit Code: 7" in finished["argv"]["message"]
+    assert "health_check" in finished["checked"]["message"]
     api = cluster.api(cluster.clients[0])
     assert api.get(f"/v1/framework/{framework.id['value']}")["Tasks"] == 0
 

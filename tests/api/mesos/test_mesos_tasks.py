@@ -15,8 +15,8 @@ OFFER = Offer(id="o", node_id="n", resources=Size(8000, 1024, 1024), attributes=
 DOCKER = {"type": "DOCKER", "docker": {"image": "redis"}}
 
 
-def converted(command, **more):
-    sent = {"task_id": {"value": "t"}, "command": command, **more}
+def converted(command, **kwargs):
+    sent = {"task_id": {"value": "t"}, "command": command, **kwargs}
     return task_of(sent, OFFER)["Group"]["Tasks"][0]
 
 
@@ -41,7 +41,7 @@ def test_cpus_are_cores_of_the_offered_node():
 
 def test_malformed_tasks_are_rejected_and_never_crash():
     rng, rejected = random.Random(1), 0
-    odd = [None, -1, 1e308, "NaN", "x", [], {}, [{}], True, 10**30]
+    invalid_values = [None, -1, 1e308, "NaN", "x", [], {}, [{}], True, 10**30]
     for _ in range(500):
         scalar, span = {"value": 1}, {"begin": 1, "end": 2}
         resources = [
@@ -50,7 +50,7 @@ def test_malformed_tasks_are_rejected_and_never_crash():
         ]
         command = {"value": "x", "uris": [{"value": "u"}]}
         target = rng.choice([scalar, span, command, *resources])
-        target[rng.choice(sorted(target))] = rng.choice(odd)
+        target[rng.choice(sorted(target))] = rng.choice(invalid_values)
         try:
             converted(command, resources=resources)
         except InvalidRequestError:

@@ -79,8 +79,8 @@ async def test_server_sent_events_resume_after_the_last_event() -> None:
     stream = FakeStream([b"{}\n", FRAME + FRAME[:20], FRAME[20:], EventsGoneError("too slow")])
     headers = {"Accept": "text/event-stream", "Last-Event-ID": "6"}
     async with serving(FakeCaller(Event__Stream=stream)) as api:
-        status, answered, body = await api.get("/v1/event/stream?index=3", headers=headers)
-        assert (status, answered["Content-Type"]) == (200, "text/event-stream")
+        status, response_headers, body = await api.get("/v1/event/stream?index=3", headers=headers)
+        assert (status, response_headers["Content-Type"]) == (200, "text/event-stream")
         event = b"id: 7\ndata: " + FRAME + b"\n"
         assert body == b": {}\n\n" + event + event + b"event: end\ndata: too slow\n\n"
         assert api.caller.last.index == 7

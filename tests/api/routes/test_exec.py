@@ -108,9 +108,9 @@ async def test_a_bad_request_is_refused_before_the_upgrade(path: str, status: in
 
 async def test_cross_origin_exec_is_rejected() -> None:
     async with serving() as api:
-        with pytest.raises(aiohttp.WSServerHandshakeError) as refused:
+        with pytest.raises(aiohttp.WSServerHandshakeError) as caught:
             await api.session.ws_connect(PATH, headers={"Origin": "http://evil.example"})
-        assert refused.value.status == 403
+        assert caught.value.status == 403
         host, port = api.host_port
         api.caller.replies["ClientAlloc.Exec"] = FakeStream([])
         async with api.session.ws_connect(PATH, origin=f"http://{host}:{port}") as socket:
@@ -172,9 +172,9 @@ async def test_a_command_that_takes_no_input_for_a_while_keeps_its_session(
         assert socket.close_code == 1000
 
 
-@pytest.mark.parametrize("answers", [True, False])
+@pytest.mark.parametrize("responds", [True, False])
 async def test_a_quiet_client_keeps_its_session_only_if_it_answers_pings(
-    answers: bool, monkeypatch: pytest.MonkeyPatch
+    responds: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("nomadpy.api.routes.exec.PING_S", 0.05)
     monkeypatch.setattr("nomadpy.api.routes.exec._SILENT_PINGS", 10)
@@ -186,7 +186,7 @@ async def test_a_quiet_client_keeps_its_session_only_if_it_answers_pings(
         pings = 0
         while pings < 14 and (await socket.receive()).type is aiohttp.WSMsgType.PING:
             pings += 1
-            if answers:
+            if responds:
                 await socket.pong()
-        assert (pings == 14) is answers
+        assert (pings == 14) is responds
         assert socket.close_code != 1000

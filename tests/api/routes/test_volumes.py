@@ -90,7 +90,7 @@ async def test_the_query_namespace_overrides_the_volumes() -> None:
 
 
 @pytest.mark.parametrize(
-    ("body", "said"),
+    ("body", "message"),
     [
         (b"", "Request body is empty"),
         (b"{}", "missing volume definition"),
@@ -102,11 +102,11 @@ async def test_the_query_namespace_overrides_the_volumes() -> None:
         (b"{", "unexpected EOF"),
     ],
 )
-async def test_a_body_without_a_volume_is_rejected(body: bytes, said: str) -> None:
+async def test_a_body_without_a_volume_is_rejected(body: bytes, message: str) -> None:
     async with serving(FakeCaller()) as api:
         for path in ("create", "register"):
             status, _, data = await api.request("PUT", f"/v1/volume/host/{path}", data=body)
-            assert (status, said in data.decode()) == (400, True), data
+            assert (status, message in data.decode()) == (400, True), data
 
 
 async def test_a_non_boolean_force_is_rejected() -> None:

@@ -71,11 +71,11 @@ def test_events_show_the_time_of_their_change_or_none(
     noon = 1_766_059_200
     registered = event("Job", 9, JobModifyIndex=9, SubmitTime=noon * 10**9)
     job_ended = event("Job", 9, JobModifyIndex=5, SubmitTime=noon * 10**9)
-    node_came = event("Node", 9, CreateIndex=9, StatusUpdatedAt=noon)
+    node_registered = event("Node", 9, CreateIndex=9, StatusUpdatedAt=noon)
     node_again = event("Node", 9, CreateIndex=1, StatusUpdatedAt=noon)
     deleted = event("Evaluation", 8, ModifyTime=noon * 10**9)
     policy = event("ACLAuthMethod", 9, ModifyTime="2025-12-18T12:00:00.5Z")
-    frames = [[registered], [job_ended], [node_came], [node_again], [deleted], [policy]]
+    frames = [[registered], [job_ended], [node_registered], [node_again], [deleted], [policy]]
     frames.append([job_ended, registered])  # One Raft entry has one timestamp.
     body = b"".join(json.dumps({"Index": 9, "Events": batch}).encode() + b"\n" for batch in frames)
     with fake_agent({"GET /v1/event/stream": (200, body + OVERFLOW_MESSAGE)}, monkeypatch):

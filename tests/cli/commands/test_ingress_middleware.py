@@ -7,8 +7,8 @@ from nomadpy.cli.commands.ingress._definitions import read_definitions
 from nomadpy.models.network._middleware import Middleware
 
 
-def read(folder, suffix, text):
-    path = folder / f"middleware.{suffix}"
+def read(directory, suffix, text):
+    path = directory / f"middleware.{suffix}"
     path.write_text(text, encoding="utf-8-sig", newline="\r\n")
     return read_definitions(str(path))
 

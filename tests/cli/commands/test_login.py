@@ -62,10 +62,10 @@ RULE = {
 }
 
 
-def visit(redirect_uri: str, **answer: str) -> int:
+def visit(redirect_uri: str, **reply: str) -> int:
     """Simulate the browser following the provider's redirect."""
     try:
-        with urllib.request.urlopen(f"{redirect_uri}?{urlencode(answer)}", timeout=5) as response:
+        with urllib.request.urlopen(f"{redirect_uri}?{urlencode(reply)}", timeout=5) as response:
             return response.status
     except urllib.error.HTTPError as error:
         return error.code

@@ -44,8 +44,8 @@ POOL: dict[str, Any] = {
 }
 
 
-def write_file(folder: pathlib.Path, text: str) -> str:
-    path = folder / "spec.hcl"
+def write_file(directory: pathlib.Path, text: str) -> str:
+    path = directory / "spec.hcl"
     path.write_text(text)
     return str(path)
 

@@ -14,8 +14,8 @@ NODE = recorded("nodes", "read")
 def test_the_servers_of_an_agent_are_shown_and_replaced(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    answers = {"GET /v1/agent/servers": ["10.0.0.1:4647"], "PUT /v1/agent/servers": (200, "")}
-    with fake_agent(answers, monkeypatch) as agent:
+    responses = {"GET /v1/agent/servers": ["10.0.0.1:4647"], "PUT /v1/agent/servers": (200, "")}
+    with fake_agent(responses, monkeypatch) as agent:
         assert run(capsys, "node", "config", "-servers")[1] == "10.0.0.1:4647\n"
         status, out, _ = run(capsys, "client-config", "-update-servers", "10.0.0.2:4647")
         assert (status, out) == (0, "Updated the server list\n")
@@ -28,12 +28,12 @@ def test_metadata_is_read_and_changed(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     metadata = {"Meta": {"rack": "r1"}, "Dynamic": {"rack": "r1", "zone": None}, "Static": None}
-    answers = {
+    responses = {
         "GET /v1/nodes": [NODE],
         "GET /v1/client/metadata": metadata,
         "POST /v1/client/metadata": metadata,
     }
-    with fake_agent(answers, monkeypatch) as agent:
+    with fake_agent(responses, monkeypatch) as agent:
         out = run(capsys, "node", "meta", "read", "-node-id", NODE["ID"][:8])[1]
         assert [word in out for word in ("rack", "zone", "<unset>", "<none>")] == [True] * 4
         assert agent.requests[-1][1]["node_id"] == NODE["ID"]

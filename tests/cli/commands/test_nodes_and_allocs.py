@@ -564,8 +564,8 @@ def test_a_rejected_exec_has_a_short_error() -> None:
 def test_a_denied_exec_names_the_missing_capability() -> None:
     from nomadpy.acl.missing_permission import refusal
 
-    refused = refusal(("namespace:alloc-node-exec",), "shop")
-    with real_api(exec_caller(ClientAlloc__Exec=refused)) as address:
+    rejection = refusal(("namespace:alloc-node-exec",), "shop")
+    with real_api(exec_caller(ClientAlloc__Exec=rejection)) as address:
         done = run_exec(address, b"", "-token=secret", AID, "ls")
     assert done.returncode == 1
     assert done.stderr.startswith(

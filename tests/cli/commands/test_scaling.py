@@ -36,10 +36,10 @@ EVALUATION = {
 }
 
 
-def routes(**more: Any) -> dict[str, Any]:
+def routes(**kwargs: Any) -> dict[str, Any]:
     return {
         "GET /v1/scaling/policies": [POLICY],
-        f"GET /v1/scaling/policy/{POLICY['ID']}": POLICY | more,
+        f"GET /v1/scaling/policy/{POLICY['ID']}": POLICY | kwargs,
     }
 
 

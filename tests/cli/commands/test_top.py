@@ -17,9 +17,15 @@ from tests.support.cli.screen import TerminalProcess
 MIB = 1 << 20
 
 
-def node(identity: str, **more: Any) -> dict[str, Any]:
+def node(identity: str, **kwargs: Any) -> dict[str, Any]:
     capacity = {"Cpu": {"CpuShares": 1000}, "Memory": {"MemoryMB": 100}}
-    return {"ID": identity, "Name": identity, "Status": "ready", "NodeResources": capacity, **more}
+    return {
+        "ID": identity,
+        "Name": identity,
+        "Status": "ready",
+        "NodeResources": capacity,
+        **kwargs,
+    }
 
 
 def alloc(identity: str, job: str, node_id: str) -> dict[str, Any]:
@@ -60,7 +66,7 @@ ROUTES = {
 
 @pytest.fixture(autouse=True)
 def _no_delay(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("nomadpy.cli.commands.top.commands._BETWEEN_S", 0)
+    monkeypatch.setattr("nomadpy.cli.commands.top.commands._SAMPLE_GAP_S", 0)
 
 
 def test_one_table_is_printed_without_a_terminal(

@@ -15,7 +15,7 @@ def jobs(*names: str) -> list[dict[str, str]]:
 
 
 @pytest.mark.parametrize(
-    ("name", "found", "matches", "page"),
+    ("name", "expected", "matches", "page"),
     [
         ("web", jobs("web", "web-2"), {}, "jobs/web@shop"),
         ("a/b", jobs("a/b"), {}, "jobs/a%2Fb@shop"),
@@ -25,13 +25,13 @@ def jobs(*names: str) -> list[dict[str, str]]:
 )
 def test_an_identifier_leads_to_its_page(
     name: str,
-    found: list[dict[str, str]],
+    expected: list[dict[str, str]],
     matches: dict[str, list[str] | None],
     page: str,
     monkeypatch: pytest.MonkeyPatch,
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    routes = {"GET /v1/jobs": found, "PUT /v1/search": {"Matches": matches}}
+    routes = {"GET /v1/jobs": expected, "PUT /v1/search": {"Matches": matches}}
     with fake_agent(routes, monkeypatch) as agent:
         status, out, _ = run(capsys, "ui", "-show-url", name)
         assert (status, out) == (0, f"URL for web UI: {agent.address}/ui/{page}\n")

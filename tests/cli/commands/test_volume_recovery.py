@@ -16,9 +16,9 @@ ROUTES = {
 }
 
 
-@pytest.mark.parametrize(("given", "missing"), [("-yes", "-force"), ("-force", "-yes")])
+@pytest.mark.parametrize(("provided", "missing"), [("-yes", "-force"), ("-force", "-yes")])
 def test_a_recovery_shows_the_backups_age_and_needs_both_confirmations(
-    capsys, monkeypatch, given, missing
+    capsys, monkeypatch, provided, missing
 ):
     backup = {"ID": "4f2a9c1e", "Time": time.time_ns() - 7500 * 10**9}
     plan = {
@@ -29,7 +29,7 @@ def test_a_recovery_shows_the_backups_age_and_needs_both_confirmations(
         "Warnings": [],
     }
     with fake_agent({**ROUTES, "GET /v1/volume/host/v/recover": plan}, monkeypatch):
-        status, out, err = run(capsys, "volume", "recover", given, "db")
+        status, out, err = run(capsys, "volume", "recover", provided, "db")
     assert "4f2a9c1e, started 2h" in out
     assert (status, f"rerun with {missing}" in err) == (1, True)
 

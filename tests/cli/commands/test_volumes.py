@@ -111,7 +111,7 @@ def test_sizes_are_decimal_unless_they_say_otherwise(text: str, bytes_: int) -> 
 
 
 @pytest.mark.parametrize(
-    ("text", "said"),
+    ("text", "message"),
     [
         ('nam = "x"', 'Did you mean "name"?'),
         ("capability = 3", "capability must be a block"),
@@ -129,10 +129,10 @@ def test_sizes_are_decimal_unless_they_say_otherwise(text: str, bytes_: int) -> 
         ('{"Volume": 3}', "unknown host volume field 'Volume'"),
     ],
 )
-def test_specification_errors_include_their_position(text: str, said: str) -> None:
+def test_specification_errors_include_their_position(text: str, message: str) -> None:
     with pytest.raises(CliError) as caught:
         read_spec(text, name="spec")
-    assert said in str(caught.value)
+    assert message in str(caught.value)
     assert str(caught.value).startswith("spec")
 
 
@@ -235,8 +235,8 @@ def test_status_lists_volumes_and_shows_one(
         ]
         assert agent.requests_to(LIST)[0][0] == {"type": "host", "node_pool": "default"}
         assert json.loads(run(capsys, "volume", "status", "-json")[1]) == [STUB, OTHER]
-        for wanted in (ID, "80b4a", "data"):
-            out = run(capsys, "volume", "status", wanted)[1]
+        for target in (ID, "80b4a", "data"):
+            out = run(capsys, "volume", "status", target)[1]
             assert f"ID        = {ID}" in out
             assert "Capacity  = 0 B" in out
             assert "Capabilities\nAccess Mode         Attachment Mode\nsingle-node-writer" in out
@@ -342,15 +342,15 @@ def test_creating_a_csi_volume_warns_about_an_external_id(capsys, monkeypatch, t
 
 
 @pytest.mark.parametrize(
-    ("enforcement", "shown"),
+    ("enforcement", "expected"),
     [("project-quota", "yes, by a project quota"), ("pressure", "only under disk"), ("", "no\n")],
 )
 def test_status_shows_usage_and_whether_the_size_is_enforced(
-    capsys, monkeypatch, enforcement, shown
+    capsys, monkeypatch, enforcement, expected
 ):
     sizes = {"RequestedCapacityMaxBytes": 1 << 20, "UsedBytes": 2 << 20}
     volume = {**VOLUME, **sizes, "SizeEnforcement": enforcement}
     with fake_agent({LIST: hosts(STUB), READ: volume}, monkeypatch):
         out = run(capsys, "volume", "status", "data")[1]
-    assert f"Max Size  = 1.0 MiB\nEnforced  = {shown}" in out
+    assert f"Max Size  = 1.0 MiB\nEnforced  = {expected}" in out
     assert "Used      = 2.0 MiB (over the limit)" in out

@@ -38,7 +38,7 @@ def after(line: str) -> list[str]:
 
 
 @pytest.mark.parametrize(
-    ("line", "found"),
+    ("line", "expected"),
     [
         ("depl", ["deployment"]),
         ("job st", ["start", "status", "stop"]),
@@ -63,8 +63,8 @@ def after(line: str) -> list[str]:
         ("-", []),
     ],
 )
-def test_completion_candidates(line: str, found: list[str]) -> None:
-    assert after(line) == found
+def test_completion_candidates(line: str, expected: list[str]) -> None:
+    assert after(line) == expected
 
 
 def test_an_unfinished_line_is_split_as_a_shell_does() -> None:
@@ -92,7 +92,7 @@ def test_a_slow_server_is_not_waited_for(
 
 
 @pytest.mark.parametrize(
-    ("text", "typed", "given"),
+    ("text", "typed", "expected"),
     [
         ("a;b $c", "nomadpy x ", "a\\;b\\ \\$c"),
         ("a@b:c", "nomadpy x a@", "b:c"),
@@ -101,8 +101,8 @@ def test_a_slow_server_is_not_waited_for(
         ("é", "nomadpy ", "é"),
     ],
 )
-def test_names_are_quoted_for_bash(text: str, typed: str, given: str) -> None:
-    assert for_bash(text, typed) == given
+def test_names_are_quoted_for_bash(text: str, typed: str, expected: str) -> None:
+    assert for_bash(text, typed) == expected
 
 
 def test_bash_gets_only_the_text_after_the_equals_sign(

@@ -15,7 +15,7 @@ WRITTEN = b"\x1b]0;owned\x07\x1b[2J\x1b[31mred\r\n\xff"
 
 
 @pytest.mark.parametrize(
-    ("written", "shown"),
+    ("written", "expected"),
     [
         ("grüße\tand\n".encode(), "grüße\tand\n"),
         (b"\x1b[1;38:5:2mgreen\x1b[m", "\x1b[1;38:5:2mgreen\x1b[m"),
@@ -25,8 +25,8 @@ WRITTEN = b"\x1b]0;owned\x07\x1b[2J\x1b[31mred\r\n\xff"
         (b"cut \x1b[3", "cut \\u001b[3"),
     ],
 )
-def test_only_newlines_tabs_and_colors_are_kept(written, shown):
-    assert "".join(for_terminal([written])) == shown
+def test_only_newlines_tabs_and_colors_are_kept(written, expected):
+    assert "".join(for_terminal([written])) == expected
 
 
 @given(st.lists(st.sampled_from(b"\x1b[3;mJ\r\n\xc3\xbcx")).map(bytes))

@@ -33,10 +33,10 @@ def multiline(text: str) -> str:
     return text.replace("{ ", "{\n").replace(" }", "\n}").replace("; ", "\n") + "\n"
 
 
-def in_parallel(observe: Callable[[str, str], Any], found: dict[str, str]) -> dict[str, Any]:
+def in_parallel(observe: Callable[[str, str], Any], cases: dict[str, str]) -> dict[str, Any]:
     """Return `observe(name, text)` of each case by its name."""
     with ThreadPoolExecutor(4) as pool:
-        return dict(zip(found, pool.map(observe, found, found.values()), strict=True))
+        return dict(zip(cases, pool.map(observe, cases, cases.values()), strict=True))
 
 
 def _expanded(name: str, text: str) -> Iterator[tuple[str, str]]:

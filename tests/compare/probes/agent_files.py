@@ -65,8 +65,11 @@ _REPORTED = re.compile(
 
 def accepted(agent, text):
     """Return whether `config validate` accepts the text after the base file."""
-    folder = Path(tempfile.mkdtemp(dir=agent.folder))
-    base, file = folder / "base.hcl", folder / ("case.json" if text.startswith("{") else "case.hcl")
+    directory = Path(tempfile.mkdtemp(dir=agent.folder))
+    base, file = (
+        directory / "base.hcl",
+        directory / ("case.json" if text.startswith("{") else "case.hcl"),
+    )
     base.write_text(_BASE)
     file.write_text(text)
     if agent.program != NOMADPY:

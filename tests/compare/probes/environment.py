@@ -57,16 +57,16 @@ REFERENCES = {
 """One reference of every kind. Each probe of `scope` puts them into one field."""
 
 
-def run_in_scope(agent, job_id, one, *, kind="batch", **group_fields):
+def run_in_scope(agent, job_id, task_spec, *, kind="batch", **group_fields):
     """Run a task for which every name in REFERENCES is defined somewhere."""
     agent.call(f"/v1/var/nomad/jobs/{job_id}", {"Items": {"password": "hunter2"}})
-    one["Env"] = {"PLAIN": "plain", "with-dash": "dash"} | one.get("Env", {})
-    one["Templates"] = [
+    task_spec["Env"] = {"PLAIN": "plain", "with-dash": "dash"} | task_spec.get("Env", {})
+    task_spec["Templates"] = [
         template("FROM_TEMPLATE=rendered", "local/env", Envvars=True),
-        *one.get("Templates", ()),
+        *task_spec.get("Templates", ()),
     ]
-    one["Secrets"] = [{"Name": "s", "Provider": "nomad", "Path": f"nomad/jobs/{job_id}"}]
-    task_group = group(one, Networks=ports("web", "http-api"), **group_fields)
+    task_spec["Secrets"] = [{"Name": "s", "Provider": "nomad", "Path": f"nomad/jobs/{job_id}"}]
+    task_group = group(task_spec, Networks=ports("web", "http-api"), **group_fields)
     return run(agent, job_id, task_group, kind=kind, Meta={"color": "blue", "a-b": "dash"})
 
 

@@ -32,14 +32,17 @@ def registered(alloc, count):
 def scope_of_tags(agent):
     tags = [f"{name}={text}" for name, text in REFERENCES.items()]
     probe_task = daemon(Services=[service("in-task", Tags=tags)])
-    of_group = [service("in-group", Tags=tags), service("names-task", Tags=tags, TaskName="t")]
-    alloc = run_in_scope(agent, "scope-tags", probe_task, Services=of_group)
+    group_services = [
+        service("in-group", Tags=tags),
+        service("names-task", Tags=tags, TaskName="t"),
+    ]
+    alloc = run_in_scope(agent, "scope-tags", probe_task, Services=group_services)
     return {name: pairs("\n".join(row["Tags"])) for name, row in registered(alloc, 3).items()}
 
 
 @probe
 def names_and_addresses(agent):
-    of_group = [
+    group_services = [
         service("", PortLabel="web"),
         service("${JOB}-${TASKGROUP}-${NOMAD_ALLOC_INDEX}-${meta.rack}", PortLabel="web"),
         service("own-address", PortLabel="web", Address="${meta.rack}.example"),
@@ -47,12 +50,14 @@ def names_and_addresses(agent):
         service("no-port"),
         service("repeated-tags", Tags=["b", "a", "b", ""]),
     ]
-    of_task = [
+    task_services = [
         service("", PortLabel="web"),
         service("${BASE}-${TASK}-x", PortLabel="web", Tags=["${JOB}"]),
     ]
-    task_group = group(daemon(Services=of_task), Services=of_group, Networks=ports("web"))
-    return registered(run(agent, "addresses", task_group), len(of_group) + len(of_task))
+    task_group = group(
+        daemon(Services=task_services), Services=group_services, Networks=ports("web")
+    )
+    return registered(run(agent, "addresses", task_group), len(group_services) + len(task_services))
 
 
 @probe
@@ -78,7 +83,7 @@ def address_modes(agent):
 
 @probe
 def checks(agent):
-    of_task = [
+    task_services = [
         check(),
         check("http", Name="path-${meta.rack}", Path="/${node.datacenter}"),
         check("http", Name="env", Path="/${PAGE}", Method="GET", Header={"X-Dc": ["${NOMAD_DC}"]}),
@@ -87,11 +92,13 @@ def checks(agent):
         check(Name="closed", PortLabel="closed"),
     ]
     probe_task = daemon(
-        SERVE, Env={"PAGE": "dc1"}, Services=[service("checked", PortLabel="web", Checks=of_task)]
+        SERVE,
+        Env={"PAGE": "dc1"},
+        Services=[service("checked", PortLabel="web", Checks=task_services)],
     )
-    of_group = [service("checked-group", PortLabel="web", Checks=[check(Name="group")])]
+    group_services = [service("checked-group", PortLabel="web", Checks=[check(Name="group")])]
     alloc = run(
-        agent, "checks", group(probe_task, Services=of_group, Networks=ports("web", "closed"))
+        agent, "checks", group(probe_task, Services=group_services, Networks=ports("web", "closed"))
     )
     alloc.output()
 

@@ -38,8 +38,8 @@ def test_a_certificate_is_renewed_at_two_thirds_of_its_life() -> None:
 class Signer:
     """A fake cluster that signs with this CA."""
 
-    def __init__(self, authority: tuple[bytes, bytes]) -> None:
-        self.authority = authority
+    def __init__(self, ca: tuple[bytes, bytes]) -> None:
+        self.authority = ca
 
     async def call(self, method: Any, request: Renewal, *, timeout_s: float | None = None) -> Any:
         csr = request.signing_request

@@ -51,16 +51,16 @@ def test_an_agent_is_inspected_and_changed_over_http(tmp_path: Path) -> None:
         assert worker["status"] == "Started"
 
         batch = {**config, "enabled_schedulers": ["batch", "_core", "unknown"]}
-        answer = agent.put("/v1/agent/schedulers/config", batch)
-        assert answer["enabled_schedulers"] == ["batch", "_core"]
+        response = agent.put("/v1/agent/schedulers/config", batch)
+        assert response["enabled_schedulers"] == ["batch", "_core"]
         later, now = register(agent, "later", "service"), register(agent, "now", "batch")
         agent.until(lambda: agent.get(now)["Status"] == "complete", "the batch job's evaluation")
         assert agent.get(later)["Status"] == "pending"
         agent.put("/v1/agent/schedulers/config", {**config, "num_schedulers": 0})
         assert agent.get("/v1/agent/schedulers")["schedulers"][0]["status"] == "Paused"
         # The response can be sent back as a request. There is never more than one worker.
-        answer = agent.put("/v1/agent/schedulers/config", {**config, "num_schedulers": 8})
-        assert answer == config
+        response = agent.put("/v1/agent/schedulers/config", {**config, "num_schedulers": 8})
+        assert response == config
         agent.until(lambda: agent.get(later)["Status"] == "complete", "the other evaluation")
         for wrong in (
             {**config, "num_schedulers": -1},

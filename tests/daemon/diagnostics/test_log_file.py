@@ -28,13 +28,13 @@ def test_an_agent_writes_and_exports_its_log_file(tmp_path: Path) -> None:
             assert path.read_bytes().startswith(sent)
         for line in path.read_text().splitlines():
             assert line in agent.output
-        refused = (
+        rejected = (
             "",
             "?on_disk=true&follow=true",
             "?service_name=nomad",
             f"?on_disk=true&node_id={node_id}&server_id=leader",
         )
-        for query in refused:
+        for query in rejected:
             assert agent.get(f"/v1/agent/monitor/export{query}") is None
 
 
@@ -85,13 +85,13 @@ def test_a_full_disk_is_reported_once_and_affects_only_the_file(
     assert file.lines[0].endswith(b"x: hello\n")
 
 
-@pytest.mark.parametrize(("keep", "left"), [(0, 4), (2, 3), (-1, 1)])
-def test_old_files_are_retained_as_configured(tmp_path: Path, keep: int, left: int) -> None:
+@pytest.mark.parametrize(("keep", "remaining"), [(0, 4), (2, 3), (-1, 1)])
+def test_old_files_are_retained_as_configured(tmp_path: Path, keep: int, remaining: int) -> None:
     file = RotatingFile(tmp_path / "a.log", SystemClock(), max_bytes=3, keep=keep)
     for _ in range(4):
         file.write(b"xyz")
     file.close()
-    assert len(list(tmp_path.iterdir())) == left
+    assert len(list(tmp_path.iterdir())) == remaining
 
 
 def test_rotation_leaves_the_log_of_another_agent_alone(tmp_path: Path) -> None:

@@ -7,12 +7,12 @@ import socket
 from tests.support.agent_process import AgentProcess, free_port
 
 
-def server(folder, serf, expect):
-    folder.mkdir()
-    config = folder / "serf.hcl"
+def server(directory, serf, expect):
+    directory.mkdir()
+    config = directory / "serf.hcl"
     config.write_text(f"ports {{ serf = {serf} }}")
-    flags = ["-server", f"-bootstrap-expect={expect}", f"-node={folder.name}", "-bind=127.0.0.1"]
-    return AgentProcess(folder, "", *flags, f"-data-dir={folder}/data", f"-config={config}")
+    flags = ["-server", f"-bootstrap-expect={expect}", f"-node={directory.name}", "-bind=127.0.0.1"]
+    return AgentProcess(directory, "", *flags, f"-data-dir={directory}/data", f"-config={config}")
 
 
 def test_a_server_is_joined_by_its_serf_port_and_one_in_use_is_only_a_warning(tmp_path):
@@ -23,7 +23,7 @@ def test_a_server_is_joined_by_its_serf_port_and_one_in_use_is_only_a_warning(tm
             server(tmp_path / "b", serf, 0) as second,
         ):
             for agent in (first, second):
-                agent.until(lambda one=agent: one.get("/v1/agent/self"), "the API")
+                agent.until(lambda daemon=agent: daemon.get("/v1/agent/self"), "the API")
             assert "cannot listen on ports.serf" in first.output
             joined = first.put(f"/v1/agent/join?address=127.0.0.1:{serf}", None)
             assert joined == {"num_joined": 1, "error": ""}

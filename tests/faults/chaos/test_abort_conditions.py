@@ -9,7 +9,7 @@ from tests.support.faults.requests_made import make_call
 
 
 @pytest.mark.parametrize(
-    ("text", "quantile", "most", "window_s"),
+    ("text", "quantile", "maximum", "window_s"),
     [
         ("errors > 5 %", None, 0.05, 10.0),
         ("errors>0.5% over 1m", None, 0.005, 60.0),
@@ -18,11 +18,11 @@ from tests.support.faults.requests_made import make_call
     ],
 )
 def test_condition_is_parsed(
-    text: str, quantile: float | None, most: float, window_s: float
+    text: str, quantile: float | None, maximum: float, window_s: float
 ) -> None:
     condition = parse_condition(text)
     assert condition.quantile == (None if quantile is None else pytest.approx(quantile))
-    assert condition.most == pytest.approx(most)
+    assert condition.most == pytest.approx(maximum)
     assert condition.window_s == window_s
 
 

@@ -143,7 +143,7 @@ def test_the_fault_is_undone_when_a_process_is_killed(
 
 
 @pytest.mark.parametrize(
-    ("options", "why"),
+    ("options", "reason"),
     [
         ([], "Specify a URL to probe"),
         (["-probe", "ftp://x/"], "is not a valid URL; use one such as http://"),
@@ -168,9 +168,9 @@ def test_the_fault_is_undone_when_a_process_is_killed(
     ],
 )
 def test_invalid_options_are_rejected_before_any_fault_starts(
-    options: list[str], why: str, service: Service, capfd: pytest.CaptureFixture[str]
+    options: list[str], reason: str, service: Service, capfd: pytest.CaptureFixture[str]
 ) -> None:
     assert main(["chaos", *(word.replace("URL", service.url) for word in options)]) == 3
     out, err = capfd.readouterr()
-    assert why in err
+    assert reason in err
     assert "secret" not in out + err

@@ -32,8 +32,8 @@ CHAOS = f"exec nomadpy chaos -json -probe {TARGET} -probe {OTHER}"
 class Operator:
     """A shell in the cluster's directory."""
 
-    def __init__(self, folder: Path) -> None:
-        self.folder = folder
+    def __init__(self, directory: Path) -> None:
+        self.folder = directory
 
     def start(self, line: str) -> subprocess.Popen[str]:
         path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
@@ -100,8 +100,8 @@ def started(
     (operator.folder / "server-3").symlink_to(small_disk)
     try:
         operator.run(f". {FUNCTIONS}; start_cluster")
-        refused = operator.run(f"{CHAOS} -schedule kill-leader@1s 2>&1", 2)
-        assert "set chaos { enabled = true }" in refused
+        rejected = operator.run(f"{CHAOS} -schedule kill-leader@1s 2>&1", 2)
+        assert "set chaos { enabled = true }" in rejected
         settings = first_block("docs/how-to/resilience.md", "Inject faults into nodes")
         (operator.folder / "chaos.hcl").write_text(settings)
         operator.run(f". {FUNCTIONS}; configure_cluster chaos.hcl")

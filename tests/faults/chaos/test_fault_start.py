@@ -37,8 +37,8 @@ def test_node_fault_starts_at_the_request_time(tmp_path: Path) -> None:
 
     async def first_event() -> FaultEvent:
         events: asyncio.Queue[FaultEvent] = asyncio.Queue()
-        async with GuardianClient(SystemClock(), events.put_nowait, lambda: None) as keeping:
-            keeping.begin(Fault("kill", command, own_timer=True), 1)
+        async with GuardianClient(SystemClock(), events.put_nowait, lambda: None) as guardian:
+            guardian.begin(Fault("kill", command, own_timer=True), 1)
             return await asyncio.wait_for(events.get(), 60)
 
     event = asyncio.run(first_event())

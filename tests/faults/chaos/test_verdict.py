@@ -115,8 +115,8 @@ def test_the_service_is_not_blamed_for_a_fault_whose_stop_command_failed() -> No
     first = strike("db", 1000, 2000)
 
     def verdict(*strikes: Strike) -> tuple[int, str]:
-        nothing = {"left_behind": "", "checks": [], "interrupted": False, "given_up": ""}
-        outcome = SimpleNamespace(calls=calls, strikes=strikes, **nothing)
+        defaults = {"left_behind": "", "checks": [], "interrupted": False, "given_up": ""}
+        outcome = SimpleNamespace(calls=calls, strikes=strikes, **defaults)
         return judged(outcome, rows(calls, strikes, ["web"]))
 
     assert verdict(first)[0] == 1

@@ -46,7 +46,7 @@ def test_list_in_chronological_order_is_valid() -> None:
 
 
 @pytest.mark.parametrize(
-    ("found", "reason"),
+    ("observed", "reason"),
     [
         ([1, 3], "2 was acknowledged and is lost"),
         ([1, 2, 2, 3], "2 appears twice"),
@@ -55,17 +55,19 @@ def test_list_in_chronological_order_is_valid() -> None:
     ],
 )
 def test_list_with_lost_duplicate_or_reordered_elements_is_invalid(
-    found: list[int], reason: str
+    observed: list[int], reason: str
 ) -> None:
-    result = check_append(history(*appended(1, 2, 3), call(9, 50, 51, "read", key="l", got=found)))
+    result = check_append(
+        history(*appended(1, 2, 3), call(9, 50, 51, "read", key="l", got=observed))
+    )
     assert result.valid is False
     assert reason in result.summary or reason.replace("2", "3", 1) in result.summary
 
 
 def test_rejected_element_must_be_absent_and_indeterminate_one_may_appear() -> None:
     last = call(9, 50, 51, "read", key="l", got=[1, 7])
-    refused = call(7, 20, 22, "append", "fail", key="l", value=7)
-    assert check_append(history(*appended(1), refused, last)).valid is False
+    rejected = call(7, 20, 22, "append", "fail", key="l", value=7)
+    assert check_append(history(*appended(1), rejected, last)).valid is False
     unknown = call(7, 20, 22, "append", "info", key="l", value=7)
     assert check_append(history(*appended(1), unknown, last)).valid
 

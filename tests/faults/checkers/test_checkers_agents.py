@@ -30,8 +30,8 @@ def live(alloc: str, pid: int, *, name: str = "j-a.g[0]", started: int = 1) -> L
     return Live(alloc=alloc, name=name, job="j-a", task="task", pid=pid, started=started)
 
 
-def observe(at: int, rows: list[Row], lives: list[Live], nodes: dict[str, str] = READY, f: str = "look", **more: Any) -> Ops:  # fmt: skip
-    value = Look(nodes=nodes, allocs=rows, live=lives, **more)
+def observe(at: int, rows: list[Row], processes: list[Live], nodes: dict[str, str] = READY, f: str = "look", **kwargs: Any) -> Ops:  # fmt: skip
+    value = Look(nodes=nodes, allocs=rows, live=processes, **kwargs)
     return call(0, at, at + 10, f, got=msgspec.to_builtins(value))
 
 
@@ -39,8 +39,8 @@ def run(at: int, count: int, outcome: str = "ok") -> Ops:
     return call(1, at, at + 10, "run", outcome, key="a", value={"count": count})
 
 
-def settle(at: int, rows: list[Row], lives: list[Live], counts: dict[str, int]) -> Ops:
-    return observe(at, rows, lives, f="settle", counts=counts, seconds=1.0)
+def settle(at: int, rows: list[Row], processes: list[Live], counts: dict[str, int]) -> Ops:
+    return observe(at, rows, processes, f="settle", counts=counts, seconds=1.0)
 
 
 ONE_TASK = (row("x"), live("x", 100))
@@ -75,12 +75,14 @@ def test_duplicate_allocation_name_is_invalid_while_both_nodes_are_up() -> None:
 
 
 def test_a_name_that_runs_twice_is_invalid_unless_one_was_told_to_stop() -> None:
-    lives = [live("x", 100), live("y", 200)]
-    before = observe(1_000, [row("x")], lives)
+    processes = [live("x", 100), live("y", 200)]
+    before = observe(1_000, [row("x")], processes)
     both = [row("x"), row("y", node="n2")]
-    assert "twice" in check_placement(history(before, observe(1_500, both, lives), END)).summary
+    assert "twice" in check_placement(history(before, observe(1_500, both, processes), END)).summary
     stopping = [row("x"), row("y", node="n2", desired="stop")]
-    assert check_placement(history(run(0, 1), before, observe(1_500, stopping, lives), END)).valid
+    assert check_placement(
+        history(run(0, 1), before, observe(1_500, stopping, processes), END)
+    ).valid
 
 
 def test_two_processes_of_one_task_are_invalid_unless_one_replaces_the_other() -> None:
@@ -269,7 +271,7 @@ def test_start_failure_during_a_daemon_fault_is_valid_unless_the_task_ran() -> N
 def test_log_may_be_truncated_only_if_the_task_exited_while_its_daemon_was_down(
     begins: int, ends: int, lines: list[str], valid: bool
 ) -> None:
-    looked = (
+    observations = (
         observe(10_000, [row("e")], [live("e", 7), live("t", 100)]),
         observe(15_000, [row("e")], [live("e", 7), live("t", 100)]),
         observe(30_000, [row("e")], [live("t", 100)]),
@@ -278,8 +280,10 @@ def test_log_may_be_truncated_only_if_the_task_exited_while_its_daemon_was_down(
         Op(time=at * 1_000_000, type="info", process=NEMESIS, f=f, key="docker-kill-daemon")
         for f, at in (("start", begins), ("stop", ends))
     ]
-    ended = end("e", client="failed", exit_code=7, lines=lines)
-    result = check_survive(history(*VALID_HISTORY, *looked, fault_ops, still_running(), ended))
+    finished = end("e", client="failed", exit_code=7, lines=lines)
+    result = check_survive(
+        history(*VALID_HISTORY, *observations, fault_ops, still_running(), finished)
+    )
     assert result.valid is valid, result
 
 
@@ -301,17 +305,18 @@ def test_a_task_in_a_new_process_is_invalid() -> None:
     ],
 )
 def test_long_running_task_that_exited_is_invalid(fields: dict[str, Any], reason: str) -> None:
-    ended = end("e", client="failed", exit_code=7)
-    result = check_survive(history(*VALID_HISTORY, still_running(**fields), ended))
+    finished = end("e", client="failed", exit_code=7)
+    result = check_survive(history(*VALID_HISTORY, still_running(**fields), finished))
     assert result.valid is False
     assert reason in result.summary
 
 
 def test_tasks_on_a_down_node_may_be_replaced() -> None:
-    away = observe(20_000, [row("t")], [live("t", 100)], nodes={"n1": "down", "n2": "ready"})
-    ended = end("e", client="failed", exit_code=7)
+    node_down = observe(20_000, [row("t")], [live("t", 100)], nodes={"n1": "down", "n2": "ready"})
+    finished = end("e", client="failed", exit_code=7)
     assert (
-        check_survive(history(*VALID_HISTORY, away, still_running(allocs=2), ended)).valid is True
+        check_survive(history(*VALID_HISTORY, node_down, still_running(allocs=2), finished)).valid
+        is True
     )
 
 

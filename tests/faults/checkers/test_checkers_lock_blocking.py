@@ -63,9 +63,9 @@ def test_verdict_is_unknown_if_no_lock_was_acquired() -> None:
     assert check_history(lock_conflict(1, 0)).valid is False
 
 
-@pytest.mark.parametrize("moment", [500, 9_900, 10_800])
-def test_a_second_holder_within_a_lease_or_its_delay_is_invalid(moment: int) -> None:
-    result = check_history(acquire(1, 0, "a", 5), acquire(2, moment, "b", 9))
+@pytest.mark.parametrize("timestamp", [500, 9_900, 10_800])
+def test_a_second_holder_within_a_lease_or_its_delay_is_invalid(timestamp: int) -> None:
+    result = check_history(acquire(1, 0, "a", 5), acquire(2, timestamp, "b", 9))
     assert result.valid is False
     assert "second holder" in result.summary
     assert len(result.offending) == 2
@@ -139,8 +139,10 @@ def test_faults_and_indeterminate_acquisitions_may_keep_a_lock_held() -> None:
     disturbed = event(5_000, "start", "kill-leader", "n1")
     assert check_history(acquire(1, 0, "a", 5), disturbed, lock_conflict(2, 18_000)).valid is True
     assert check_history(acquire(1, 0, "a", 5), disturbed, lock_conflict(2, 20_000)).valid is False
-    perhaps = acquire(3, 9_000, "", 0, "info")
-    assert check_history(acquire(1, 0, "a", 5), perhaps, lock_conflict(2, 25_000)).valid is True
+    indeterminate = acquire(3, 9_000, "", 0, "info")
+    assert (
+        check_history(acquire(1, 0, "a", 5), indeterminate, lock_conflict(2, 25_000)).valid is True
+    )
 
 
 def test_a_lock_must_be_free_in_the_end() -> None:
@@ -208,12 +210,12 @@ def test_query_may_miss_a_change_during_a_fault() -> None:
     fault = (event(50, "start", "pause-one", "n1"), event(900, "stop", "pause-one"))
     later = write(4_250, 9, 3)
     assert check_blocking(history(*FIRST, *slept, later, *fault)).valid is True
-    nodes_say = [
+    node_reports = [
         Op(time=at * MS, type="info", process=OBSERVER, f="leader", node="n1", value=value)
         for at, value in ((0, "n1"), (500, "n2"))
     ]
-    assert check_blocking(history(*FIRST, *slept, later, nodes_say)).valid is True
-    assert check_blocking(history(*FIRST, *slept, later, nodes_say[:1])).valid is False
+    assert check_blocking(history(*FIRST, *slept, later, node_reports)).valid is True
+    assert check_blocking(history(*FIRST, *slept, later, node_reports[:1])).valid is False
 
 
 # -- secrets ----------------------------------------------------------------------------------------------------

@@ -13,8 +13,10 @@ def test_an_outage_starts_with_its_fault_and_ends_with_the_next_write() -> None:
     def write_ops(at: int, phase: str = "safety") -> list[Op]:
         return call(1, at - 1, at, "cas", key="x", cas=0, value=str(at), version=at, phase=phase)
 
-    def leader_report(at: int, who: str) -> list[Op]:
-        return [Op(time=at * MS, type="info", process=OBSERVER, f="leader", node="n1", value=who)]
+    def leader_report(at: int, leader: str) -> list[Op]:
+        return [
+            Op(time=at * MS, type="info", process=OBSERVER, f="leader", node="n1", value=leader)
+        ]
 
     ops = history(
         write_ops(900),
@@ -66,8 +68,10 @@ def test_client_idle_time_does_not_violate_the_recovery_bound(
 
 
 def test_outage_is_not_attributed_to_a_fault_that_starts_during_it() -> None:
-    def leader_report(at: int, who: str) -> list[Op]:
-        return [Op(time=at * MS, type="info", process=OBSERVER, f="leader", node="n1", value=who)]
+    def leader_report(at: int, leader: str) -> list[Op]:
+        return [
+            Op(time=at * MS, type="info", process=OBSERVER, f="leader", node="n1", value=leader)
+        ]
 
     ops = history(
         call(1, 0, 1, "cas", key="x", cas=0, value="a", version=1),

@@ -63,7 +63,7 @@ def test_a_read_must_show_what_was_acknowledged(
 
 
 @pytest.mark.parametrize(
-    ("job", "cluster", "told"),
+    ("job", "cluster", "message"),
     [
         ({}, {}, ""),
         ({"count": 2}, {}, "should run 2"),
@@ -78,30 +78,30 @@ def test_a_read_must_show_what_was_acknowledged(
     ],
 )
 def test_convergence_requires_exactly_the_desired_tasks(
-    job: dict[str, Any], cluster: dict[str, Any], told: str
+    job: dict[str, Any], cluster: dict[str, Any], message: str
 ) -> None:
     converged = JobState(id="web", kind="service", count=1, version=3, running={"a": 3})
     state = ClusterState(agents=2, jobs=[msgspec.structs.replace(converged, **job)], tasks=["a"])
     value = msgspec.to_builtins(state) | cluster
     result = check_convergence(history(call(0, 0, 1, "settle", got=value)))
-    assert result.valid is (not told)
-    assert told in "".join(result.offending)
+    assert result.valid is (not message)
+    assert message in "".join(result.offending)
 
 
-def trend(figure: str, value: Callable[[int], float], samples: int = 60) -> bool | None:
+def trend(metric: str, value: Callable[[int], float], samples: int = 60) -> bool | None:
     steady = dict.fromkeys(("pid", *ALLOWED), 1.0)
     calls = [
-        call(0, 2 * n, 2 * n + 1, "sample", got={"server": steady | {figure: value(n)}})
+        call(0, 2 * n, 2 * n + 1, "sample", got={"server": steady | {metric: value(n)}})
         for n in range(samples)
     ]
     return check_trend(history(*calls), ["server"]).valid
 
 
-@pytest.mark.parametrize("figure", ALLOWED)
-def test_steady_growth_is_a_leak_and_warming_up_or_a_burst_is_not(figure: str) -> None:
-    assert trend(figure, lambda n: n * ALLOWED[figure] / 15) is False
-    assert trend(figure, lambda n: min(n, 20) * 100) is True
-    assert trend(figure, lambda n: 1000 if n > 50 else 1) is True
+@pytest.mark.parametrize("metric", ALLOWED)
+def test_steady_growth_is_a_leak_and_warming_up_or_a_burst_is_not(metric: str) -> None:
+    assert trend(metric, lambda n: n * ALLOWED[metric] / 15) is False
+    assert trend(metric, lambda n: min(n, 20) * 100) is True
+    assert trend(metric, lambda n: 1000 if n > 50 else 1) is True
 
 
 def test_a_restart_or_a_short_run_has_no_trend() -> None:
@@ -118,10 +118,10 @@ def test_footprint_separates_the_log_from_other_files(tmp_path: Path) -> None:
     assert (usage["raft_log_mb"], usage["disk_mb"]) == (0.3, 0.1)
 
 
-@pytest.mark.parametrize("left", [0, 1])
-def test_a_row_that_outlives_its_job_is_a_leak(left: int) -> None:
-    ops = history(call(0, 0, 1, "rows", got={"nodes": 2, "scaling_events": left}))
-    assert check_rows(ops).valid is (not left)
+@pytest.mark.parametrize("leftover", [0, 1])
+def test_a_row_that_outlives_its_job_is_a_leak(leftover: int) -> None:
+    ops = history(call(0, 0, 1, "rows", got={"nodes": 2, "scaling_events": leftover}))
+    assert check_rows(ops).valid is (not leftover)
 
 
 def test_an_empty_history_proves_nothing() -> None:

@@ -75,11 +75,11 @@ def test_the_request_is_not_changed() -> None:
 
 
 @pytest.mark.parametrize(
-    ("said", "count"),
+    ("fields", "count"),
     [({}, 1), ({"Count": 0}, 0), ({"Count": 7}, 7), ({"Scaling": {"Min": 3, "Max": 5}}, 3)],
 )
-def test_a_missing_count_is_one_and_zero_stays_zero(said: dict[str, Any], count: int) -> None:
-    groups = complete(small_job(group=said)).task_groups
+def test_a_missing_count_is_one_and_zero_stays_zero(fields: dict[str, Any], count: int) -> None:
+    groups = complete(small_job(group=fields)).task_groups
     assert groups is not None
     assert groups[0].count == count
 

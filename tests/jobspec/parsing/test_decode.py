@@ -30,10 +30,10 @@ def test_unparsable_body_is_rejected_with_nomads_message(name: str) -> None:
     exchange = exchanges("job_errors")[name]
     body = exchange["request"]["body"]
     text = body if isinstance(body, str) else json.dumps(body)
-    with pytest.raises(InvalidRequestError) as refused:
+    with pytest.raises(InvalidRequestError) as caught:
         decode_body(text.encode(), Register)
-    assert refused.value.message == exchange["response"]["body"]
-    assert refused.value.status == exchange["response"]["status"]
+    assert caught.value.message == exchange["response"]["body"]
+    assert caught.value.status == exchange["response"]["status"]
 
 
 def test_keys_match_in_any_case_and_unknown_ones_are_dropped() -> None:
@@ -56,10 +56,10 @@ def test_null_is_absent_but_zero_and_empty_are_not() -> None:
 
 
 @pytest.mark.parametrize(
-    ("said", "ns"), [("1m30s", 90_000_000_000), (5, 5), ("0", 0), ("1.5h", 5_400_000_000_000)]
+    ("value", "ns"), [("1m30s", 90_000_000_000), (5, 5), ("0", 0), ("1.5h", 5_400_000_000_000)]
 )
-def test_durations_are_nanoseconds_or_go_text(said: Any, ns: int) -> None:
-    raw = {"TaskGroups": [{"Tasks": [{"KillTimeout": said}], "ShutdownDelay": said}]}
+def test_durations_are_nanoseconds_or_go_text(value: Any, ns: int) -> None:
+    raw = {"TaskGroups": [{"Tasks": [{"KillTimeout": value}], "ShutdownDelay": value}]}
     group = decode(raw, Job)["TaskGroups"][0]
     assert group["Tasks"][0]["KillTimeout"] == ns
     assert group["ShutdownDelay"] == ns
@@ -117,9 +117,9 @@ def test_free_form_maps_are_unchanged() -> None:
     ],
 )
 def test_type_error_names_the_field(raw: Any, text: str) -> None:
-    with pytest.raises(InvalidRequestError) as refused:
+    with pytest.raises(InvalidRequestError) as caught:
         decode(raw, Job)
-    assert refused.value.message == text
+    assert caught.value.message == text
 
 
 @pytest.mark.parametrize(
@@ -159,17 +159,17 @@ def test_recursive_structs_can_be_decoded() -> None:
     ],
 )
 def test_broken_json_reports_which_character_is_wrong(body: bytes, text: str) -> None:
-    with pytest.raises(InvalidRequestError) as refused:
+    with pytest.raises(InvalidRequestError) as caught:
         decode_body(body, Register)
-    assert refused.value.message == text
+    assert caught.value.message == text
 
 
 @given(st.text(alphabet='{}[]:,"\\u0123456789abcdeftrulns.-+E \n', max_size=40))
 def test_any_text_is_read_or_rejected_with_400(text: str) -> None:
-    refused = error_from(lambda: decode_body(text.encode(), Register))
-    if refused is not None:
-        assert refused.status == 400
-        assert refused.message
+    error = error_from(lambda: decode_body(text.encode(), Register))
+    if error is not None:
+        assert error.status == 400
+        assert error.message
 
 
 def error_from(call: Callable[[], object]) -> InvalidRequestError | None:
@@ -192,24 +192,24 @@ JSON = st.recursive(
 
 @given(JSON)
 def test_decoding_any_json_gives_plain_values_or_a_400(raw: Any) -> None:
-    refused = error_from(lambda: decode(raw, Job))
-    if refused is not None:
-        assert refused.status == 400
+    error = error_from(lambda: decode(raw, Job))
+    if error is not None:
+        assert error.status == 400
     else:
         msgspec.msgpack.encode(decode(raw, Job))
 
 
-def structs_in(hint, found):
+def structs_in(hint, seen):
     if isinstance(hint, type) and issubclass(hint, msgspec.Struct):
-        if hint in found:
-            return found
-        found.add(hint)
+        if hint in seen:
+            return seen
+        seen.add(hint)
         inner = typing.get_type_hints(hint).values()
     else:
         inner = typing.get_args(hint)
     for inner_hint in inner:
-        structs_in(inner_hint, found)
-    return found
+        structs_in(inner_hint, seen)
+    return seen
 
 
 def test_every_struct_in_a_request_body_can_be_decoded():

@@ -59,9 +59,9 @@ def test_go_durations_parse(text: str, ns: int) -> None:
     ],
 )
 def test_invalid_duration_is_rejected_with_the_go_message(text: str, fault: str) -> None:
-    with pytest.raises(ValueError) as refused:
+    with pytest.raises(ValueError) as caught:
         parse_duration(text)
-    assert str(refused.value) == fault
+    assert str(caught.value) == fault
 
 
 @given(st.text(max_size=12))

@@ -31,9 +31,9 @@ def task_of(lines: str) -> Any:
 
 
 def error_of(text: str, name: str = "a.yaml") -> str:
-    with pytest.raises(InvalidRequestError) as refused:
+    with pytest.raises(InvalidRequestError) as caught:
         parse(text, name=name, schemas=SCHEMAS.get)
-    return refused.value.message
+    return caught.value.message
 
 
 TYPED = [
@@ -240,9 +240,9 @@ def test_every_detectable_encoding_is_read(encoding: str, newline: str) -> None:
 
 
 def test_legacy_code_page_error_has_a_position_but_no_content() -> None:
-    with pytest.raises(ValueError, match="0xe9 at line 2, column 10; save it as UTF-8") as refused:
+    with pytest.raises(ValueError, match="0xe9 at line 2, column 10; save it as UTF-8") as caught:
         read_text(b"ID: a\nName: caf\xe9\n")
-    assert "caf" not in str(refused.value)
+    assert "caf" not in str(caught.value)
 
 
 def test_the_api_reads_a_body_that_windows_saved() -> None:

@@ -112,9 +112,9 @@ def test_both_shapes_in_both_languages_are_the_same_job(text: str) -> None:
     ],
 )
 def test_invalid_source_error_has_a_cause_and_position(text: str, name: str, fault: str) -> None:
-    with pytest.raises(InvalidRequestError) as refused:
+    with pytest.raises(InvalidRequestError) as caught:
         parse(text, name=name)
-    assert fault in refused.value.message
+    assert fault in caught.value.message
 
 
 def test_aliases_cannot_grow_without_bound() -> None:

@@ -25,8 +25,8 @@ def errors_of(*devices: dict[str, Any], **resources: Any) -> str:
     return format_errors(validate(job(*devices, **resources)))
 
 
-def device_of(made: Job) -> RequestedDevice:
-    (group,) = made.task_groups or []
+def device_of(source_job: Job) -> RequestedDevice:
+    (group,) = source_job.task_groups or []
     (task,) = group.tasks or []
     assert task.resources is not None
     (device,) = task.resources.devices or []

@@ -23,10 +23,10 @@ REFUSED = [
 
 @pytest.mark.parametrize("name", REFUSED)
 def test_invalid_job_errors_match_nomad_exactly(name: str) -> None:
-    with pytest.raises(ValidationError) as refused:
+    with pytest.raises(ValidationError) as caught:
         check(complete(sent("job_errors", name)["Job"]))
-    assert refused.value.message == response_body("job_errors", name)
-    assert refused.value.status == 500
+    assert caught.value.message == response_body("job_errors", name)
+    assert caught.value.status == 500
 
 
 @pytest.mark.parametrize(
@@ -49,12 +49,12 @@ def proxied(**proxy: Any) -> dict[str, Any]:
     return {"group": {"Services": [{"Name": "web", "PortLabel": "80", "Proxy": proxy}]}}
 
 
-def errors_of(**over: Any) -> str:
-    return format_errors(validate(complete(small_job(**over))))
+def errors_of(**overrides: Any) -> str:
+    return format_errors(validate(complete(small_job(**overrides))))
 
 
 @pytest.mark.parametrize(
-    ("over", "fault"),
+    ("overrides", "fault"),
     [
         ({"Name": ""}, "Missing job name"),
         ({"ID": "a\0b"}, "Job ID contains a null character"),
@@ -120,8 +120,8 @@ def errors_of(**over: Any) -> str:
         ({"group": {"MaxClientDisconnect": 1, "StopAfterClientDisconnect": 1}}, "Task group cannot be configured with both"),
     ],
 )  # fmt: skip
-def test_each_broken_rule_is_named(over: dict[str, Any], fault: str) -> None:
-    assert fault in errors_of(**over)
+def test_each_broken_rule_is_named(overrides: dict[str, Any], fault: str) -> None:
+    assert fault in errors_of(**overrides)
 
 
 def test_all_errors_are_reported_together() -> None:

@@ -42,12 +42,12 @@ def segments(files: MemoryFiles) -> list[str]:
     return [path for path in files.paths() if "segment-" in path]
 
 
-def copy_of(files: MemoryFiles, *, knows_how_far: bool = False) -> MemoryFiles:
+def copy_of(files: MemoryFiles, *, with_sync_marker: bool = False) -> MemoryFiles:
     """Copy the disk, optionally without the durability marker, as if a power cut had lost it."""
     copy = MemoryFiles()
     copy.make_directory(DIRECTORY)
     for path in files.paths():
-        if path == SYNCED and not knows_how_far:
+        if path == SYNCED and not with_sync_marker:
             continue
         file = copy.append(path)
         file.write(files.read(path))
@@ -60,9 +60,9 @@ def test_a_journal_reads_back_what_it_synced() -> None:
     files = MemoryFiles()
     journal, states = populated_journal(files, segment_bytes=200)
     assert len(segments(files)) > 1
-    again = Journal(files.killed(), DIRECTORY)
-    assert again.entries == states[-1] == journal.entries
-    assert (again.term, again.vote) == (3, "s1")
+    reopened = Journal(files.killed(), DIRECTORY)
+    assert reopened.entries == states[-1] == journal.entries
+    assert (reopened.term, reopened.vote) == (3, "s1")
 
 
 def test_truncating_the_last_segment_anywhere_leaves_a_prefix() -> None:
@@ -74,15 +74,15 @@ def test_truncating_the_last_segment_anywhere_leaves_a_prefix() -> None:
     for size in range(full_size + 1):
         copy = copy_of(files)
         copy.truncate(path, size)
-        again = Journal(copy, DIRECTORY)
-        assert again.entries in states
-        seen.add(states.index(again.entries))
+        reopened = Journal(copy, DIRECTORY)
+        assert reopened.entries in states
+        seen.add(states.index(reopened.entries))
         # Truncated entries must not reappear, and the journal continues from there.
-        again.append(b"next", again.last_index + 1, 9)
-        again.set_hard_state(9, None)
-        again.sync()
+        reopened.append(b"next", reopened.last_index + 1, 9)
+        reopened.set_hard_state(9, None)
+        reopened.sync()
         third = Journal(copy, DIRECTORY)
-        assert third.entries == again.entries
+        assert third.entries == reopened.entries
     assert seen == set(range(len(states)))
 
 
@@ -129,9 +129,9 @@ def test_corruption_in_the_last_batch_is_a_torn_write() -> None:
     _, states = populated_journal(files)
     (path,) = segments(files)
     files.damage(path, files.size(path) - 3, b"\xff")
-    again = Journal(copy_of(files), DIRECTORY)
-    assert again.entries == states[-2]
-    assert again.torn_bytes > 0
+    reopened = Journal(copy_of(files), DIRECTORY)
+    assert reopened.entries == states[-2]
+    assert reopened.torn_bytes > 0
 
 
 def test_corruption_in_a_durable_last_batch_prevents_startup() -> None:
@@ -152,11 +152,11 @@ def test_truncation_below_the_durability_marker_prevents_startup() -> None:
     (path,) = segments(files)
     full_size = files.size(path)
     for size in range(full_size):
-        copy = copy_of(files, knows_how_far=True)
+        copy = copy_of(files, with_sync_marker=True)
         copy.truncate(path, size)
         with pytest.raises(CorruptionError, match=r"had been synced|valid record follows"):
             Journal(copy, DIRECTORY)
-    copy = copy_of(files, knows_how_far=True)
+    copy = copy_of(files, with_sync_marker=True)
     assert Journal(copy, DIRECTORY).entries == states[-1]
     files.remove(path)
     with pytest.raises(CorruptionError, match="newest segment is missing"):
@@ -168,8 +168,8 @@ def test_corrupt_durability_marker_is_ignored_and_rewritten(offset: int) -> None
     files = MemoryFiles()
     _, states = populated_journal(files)
     files.damage(SYNCED, offset, bytes([files.read(SYNCED)[offset] ^ 1]))
-    again = Journal(files, DIRECTORY)
-    assert again.entries == states[-1]
+    reopened = Journal(files, DIRECTORY)
+    assert reopened.entries == states[-1]
     files = files.power_cut(SeededEntropy(offset))
     (path,) = segments(files)
     files.truncate(path, files.size(path) - 1)
@@ -182,10 +182,10 @@ def test_first_index_in_a_segment_header_is_not_trusted() -> None:
     journal, _ = populated_journal(files, segment_bytes=200)
     path = segments(files)[1]
     files.damage(path, 8, (1).to_bytes(8, "little"))
-    again = Journal(files, DIRECTORY, segment_bytes=200)
+    reopened = Journal(files, DIRECTORY, segment_bytes=200)
     # Part of the first segment is still needed, regardless of the second one's header.
-    again.compact(2, 2)
-    again.sync()
+    reopened.compact(2, 2)
+    reopened.sync()
     third = Journal(files, DIRECTORY)
     assert third.entries == journal.entries
 
@@ -197,8 +197,8 @@ def test_header_only_segment_is_recreated() -> None:
     number = int(newest[-16:-4]) + 1
     file = files.append(f"{DIRECTORY}/segment-{number:012d}.log")
     file.write(b"NRSG\x01\x00\x00\x00" + (5).to_bytes(8, "little"))
-    again = Journal(files, DIRECTORY, segment_bytes=200)
-    assert again.entries == states[-1]
+    reopened = Journal(files, DIRECTORY, segment_bytes=200)
+    assert reopened.entries == states[-1]
     assert segments(files)[-1] == newest
 
 
@@ -280,9 +280,9 @@ def test_compaction_keeps_a_tail_and_removes_old_segments() -> None:
     journal.sync()
     assert journal.first_index == 80
     assert len(segments(files)) < before
-    again = Journal(files, DIRECTORY)
-    assert again.first_index <= 60
-    assert again.entries[-21:] == journal.entries
+    reopened = Journal(files, DIRECTORY)
+    assert reopened.first_index <= 60
+    assert reopened.entries[-21:] == journal.entries
 
 
 def test_a_tail_is_bounded_by_entries_and_by_bytes() -> None:
@@ -329,8 +329,8 @@ def test_a_failed_sync_is_raised_and_acknowledged_entries_survive(operation: str
         files.fail(operation, errno.ENOSPC)
         with pytest.raises(OSError, match="No space"):
             journal.sync()
-        again = Journal(files.power_cut(SeededEntropy(seed)), DIRECTORY)
-        assert again.entries in (states[-1], journal.entries)
+        reopened = Journal(files.power_cut(SeededEntropy(seed)), DIRECTORY)
+        assert reopened.entries in (states[-1], journal.entries)
 
 
 def test_unsynced_entries_of_a_killed_process_become_durable_when_read() -> None:
@@ -344,10 +344,10 @@ def test_unsynced_entries_of_a_killed_process_become_durable_when_read() -> None
             with pytest.raises(OSError, match="error"):
                 journal.sync()
             files = files.killed()
-            again = Journal(files, DIRECTORY)
+            reopened = Journal(files, DIRECTORY)
             third = Journal(files.power_cut(SeededEntropy(seed)), DIRECTORY)
-            assert third.entries == again.entries
-            assert (third.term, third.vote) == (again.term, again.vote)
+            assert third.entries == reopened.entries
+            assert (third.term, third.vote) == (reopened.term, reopened.vote)
 
 
 def test_the_real_disk_behaves_like_the_one_in_memory(tmp_path) -> None:  # type: ignore[no-untyped-def]
@@ -360,10 +360,10 @@ def test_the_real_disk_behaves_like_the_one_in_memory(tmp_path) -> None:  # type
     journal.compact(15, 10)
     journal.sync()
     journal.close()
-    again = Journal(RealFiles(), directory)
-    assert again.entries[-6:] == journal.entries
-    assert (again.term, again.vote) == (2, "me")
-    again.close()
+    reopened = Journal(RealFiles(), directory)
+    assert reopened.entries[-6:] == journal.entries
+    assert (reopened.term, reopened.vote) == (2, "me")
+    reopened.close()
 
 
 STEPS = st.lists(

@@ -41,19 +41,19 @@ def store_with_snapshot(files: MemoryFiles, index: int, chunks: list[bytes]) -> 
 def test_a_snapshot_reads_back_chunk_by_chunk(chunks: list[bytes]) -> None:
     files = MemoryFiles()
     store_with_snapshot(files, 7, chunks)
-    again, damaged = store(files.power_cut(SeededEntropy(1)))
+    reopened, damaged = store(files.power_cut(SeededEntropy(1)))
     assert not damaged
-    assert again.latest == header(7)
-    assert list(again.chunks(header(7))) == chunks
+    assert reopened.latest == header(7)
+    assert list(reopened.chunks(header(7))) == chunks
 
 
 def test_the_two_newest_are_kept() -> None:
     files = MemoryFiles()
     for index in (5, 9, 12):
         store_with_snapshot(files, index, [b"%d" % index])
-    again, _ = store(files)
-    assert [h.index for h in again.headers] == [9, 12]
-    assert list(again.chunks(header(9))) == [b"9"]
+    reopened, _ = store(files)
+    assert [h.index for h in reopened.headers] == [9, 12]
+    assert list(reopened.chunks(header(9))) == [b"9"]
 
 
 def test_truncation_or_corruption_anywhere_is_detected() -> None:
@@ -66,8 +66,8 @@ def test_truncation_or_corruption_anywhere_is_detected() -> None:
         opened, _ = store(copy)
         file = copy.append(path)
         file.write(data[:offset] + bytes([data[offset] ^ 0x21]) + data[offset + 1 :])
-        again, damaged = store(copy)
-        assert again.latest is None
+        reopened, damaged = store(copy)
+        assert reopened.latest is None
         assert len(damaged) == 1
         copy = MemoryFiles()
         opened, _ = store(copy)
@@ -90,10 +90,10 @@ def test_a_crash_while_writing_leaves_the_older_snapshot() -> None:
 
         with pytest.raises(OSError, match="full"):
             opened.write(header(9), chunks)
-        again, damaged = store(files.power_cut(SeededEntropy(seed)))
-        assert again.latest == header(7)
+        reopened, damaged = store(files.power_cut(SeededEntropy(seed)))
+        assert reopened.latest == header(7)
         assert not damaged
-        assert not [p for p in again._files.list(DIRECTORY) if "partial" in p]
+        assert not [p for p in reopened._files.list(DIRECTORY) if "partial" in p]
 
 
 def test_received_snapshot_counts_only_when_complete_and_verified() -> None:
@@ -156,10 +156,10 @@ def test_corrupt_snapshot_is_removed_after_a_new_one_is_saved() -> None:
         opened.write(header(index), lambda: iter([b"x"]))
     path = opened.path(header(2))
     files.damage(path, 40, b"?")
-    again = SnapshotStore(files, DIRECTORY)
-    (message,) = again.load()
+    reopened = SnapshotStore(files, DIRECTORY)
+    (message,) = reopened.load()
     assert path in message
     assert path in files.paths()
-    again.write(header(3), lambda: iter([b"x"]))
-    again.adopt(header(3))
+    reopened.write(header(3), lambda: iter([b"x"]))
+    reopened.adopt(header(3))
     assert path not in files.paths()

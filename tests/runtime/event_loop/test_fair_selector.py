@@ -30,7 +30,7 @@ async def served(sockets, iterations, *, before_serving=lambda: None):
     """The sockets that each iteration of the event loop reports."""
     loop, batches = asyncio.get_running_loop(), [[]]
     for sock in sockets:
-        loop.add_reader(sock, lambda one=sock: batches[-1].append(one))
+        loop.add_reader(sock, lambda ready_socket=sock: batches[-1].append(ready_socket))
     before_serving()
     for _ in range(iterations + 1):
         await asyncio.sleep(0)
@@ -45,19 +45,21 @@ async def test_each_socket_of_a_busy_class_gets_its_turn_and_others_do_not_wait(
     for sock in burst:
         assign(sock, TrafficClass.CLIENTS)
     batches = await served([*burst, other], 3)
-    assert [(some[0], len(some)) for some in batches] == [(other, 1 + BATCH_SIZE)] * 3
-    assert {sock for some in batches for sock in some} == {*burst, other}
+    assert [(batch[0], len(batch)) for batch in batches] == [(other, 1 + BATCH_SIZE)] * 3
+    assert {sock for batch in batches for sock in batch} == {*burst, other}
 
 
-@pytest.mark.parametrize(("traffic", "at_once"), [(TrafficClass.CLIENTS, BATCH_SIZE), (None, 50)])
-async def test_a_socket_changes_its_class_while_it_is_watched(readable, traffic, at_once):
+@pytest.mark.parametrize(
+    ("traffic", "batch_size"), [(TrafficClass.CLIENTS, BATCH_SIZE), (None, 50)]
+)
+async def test_a_socket_changes_its_class_while_it_is_watched(readable, traffic, batch_size):
     burst = [readable() for _ in range(50)]
     for sock in burst:
         assign(sock, TrafficClass.HANDSHAKES)
     (batches,) = await served(
         burst, 1, before_serving=lambda: [assign(sock, traffic) for sock in burst]
     )
-    assert len(batches) == at_once
+    assert len(batches) == batch_size
 
 
 async def test_closed_descriptor_has_no_class(readable):

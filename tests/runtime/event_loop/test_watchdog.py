@@ -120,19 +120,19 @@ def test_a_loop_that_waits_for_its_sockets_is_not_described_as_work() -> None:
 
 
 def test_only_busy_threads_are_reported() -> None:
-    busy, ended = threading.Event(), threading.Event()
+    busy, finished = threading.Event(), threading.Event()
 
     def hold_gil() -> None:
         busy.set()
-        while not ended.is_set():
+        while not finished.is_set():
             keep_busy(0.001)
 
-    threads = [threading.Thread(target=work) for work in (hold_gil, ended.wait)]
+    threads = [threading.Thread(target=work) for work in (hold_gil, finished.wait)]
     for thread in threads:
         thread.start()
     busy.wait()
     description = watchdog.beside(watchdog.other_frames(), 0)
-    ended.set()
+    finished.set()
     for thread in threads:
         thread.join()
     assert "holds_the_interpreter" in description

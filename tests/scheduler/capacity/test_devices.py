@@ -24,8 +24,8 @@ from tests.support.scheduler.scheduling_world import (
 )
 
 
-def device_job(name: str, count: int = 1, *asked: RequestedDevice) -> object:
-    task = make_task(resources=Resources(cpu=10, memory_mb=10, devices=list(asked)))
+def device_job(name: str, count: int = 1, *requested: RequestedDevice) -> object:
+    task = make_task(resources=Resources(cpu=10, memory_mb=10, devices=list(requested)))
     return make_job(name, make_group(count=count, tasks=[task]))
 
 
@@ -107,19 +107,19 @@ def test_constraints_and_affinities_choose_the_model() -> None:
     large = RequestedDevice(
         name="gpu", count=1, constraints=[constraint("${device.attr.memory}", ">=", "20 GiB")]
     )
-    liked = RequestedDevice(
+    preferred = RequestedDevice(
         name="gpu",
         count=1,
         affinities=[Affinity(l_target="${device.model}", operand="=", r_target="V100", weight=50)],
     )
-    for name, request, wanted in (
+    for name, request, expected in (
         ("a", large, "V100-0"),
-        ("b", liked, "V100-1"),
-        ("c", liked, "T4-0"),
+        ("b", preferred, "V100-1"),
+        ("c", preferred, "T4-0"),
     ):
         job = device_job(name, 1, request)
         world.deploy(job)  # type: ignore[arg-type]
-        assert assigned_ids(world, job) == [[wanted]]
+        assert assigned_ids(world, job) == [[expected]]
 
 
 def test_earlier_request_leaves_devices_that_a_later_one_requires() -> None:
@@ -132,13 +132,16 @@ def test_earlier_request_leaves_devices_that_a_later_one_requires() -> None:
 
 def test_request_without_affinity_leaves_devices_that_a_later_one_prefers() -> None:
     groups = device_groups([gpus("V100", 1), gpus("T4", 1)])
-    likes = (Affinity(l_target="${device.model}", operand="=", r_target="V100", weight=50),)
-    requests = (DeviceRequest("a", "gpu", 1, 300), DeviceRequest("b", "gpu", 1, 800, (), likes))
+    affinities = (Affinity(l_target="${device.model}", operand="=", r_target="V100", weight=50),)
+    requests = (
+        DeviceRequest("a", "gpu", 1, 300),
+        DeviceRequest("b", "gpu", 1, 800, (), affinities),
+    )
     chosen = assign(requests, groups, {})
     assert chosen is not None
     assert [keys[0][3] for _, _, keys in chosen] == ["T4-0", "V100-0"]
     # Its own affinity takes precedence.
-    greedy = (DeviceRequest("a", "gpu", 1, 300, (), likes), requests[1])
+    greedy = (DeviceRequest("a", "gpu", 1, 300, (), affinities), requests[1])
     chosen = assign(greedy, groups, {})
     assert chosen is not None
     assert [keys[0][3] for _, _, keys in chosen] == ["V100-0", "T4-0"]
@@ -168,7 +171,7 @@ NUMA_NODES = {0: 0, 1: 0, 2: 1, 3: 1, 4: 1}
 
 
 @pytest.mark.parametrize(
-    ("affinity", "count", "free", "wanted"),
+    ("affinity", "count", "free", "expected"),
     [
         ("none", 2, [1, 2, 3], [1, 2]),
         ("prefer", 2, [1, 2, 3], [2, 3]),
@@ -179,7 +182,7 @@ NUMA_NODES = {0: 0, 1: 0, 2: 1, 3: 1, 4: 1}
     ],
 )
 def test_cores_come_from_one_numa_node_on_request(
-    affinity: str, count: int, free: list[int], wanted: list[int] | None
+    affinity: str, count: int, free: list[int], expected: list[int] | None
 ) -> None:
     given_cores = cores.assign([CoreRequest("task", count, affinity)], free, NUMA_NODES)
-    assert given_cores == (None if wanted is None else {"task": wanted})
+    assert given_cores == (None if expected is None else {"task": expected})

@@ -83,10 +83,11 @@ def test_first_exhausted_dimension_is_reported(allocs: list[Allocation], dimensi
 
 
 @pytest.mark.parametrize(
-    "ended", [{"client_status": "complete"}, {"client_status": "lost"}, {"desired_status": "stop"}]
+    "finished",
+    [{"client_status": "complete"}, {"client_status": "lost"}, {"desired_status": "stop"}],
 )
-def test_terminal_allocations_do_not_count(ended: dict[str, str]) -> None:
-    old = msgspec.structs.replace(given_alloc("a", cpu=4000, port=80), **ended)
+def test_terminal_allocations_do_not_count(finished: dict[str, str]) -> None:
+    old = msgspec.structs.replace(given_alloc("a", cpu=4000, port=80), **finished)
     assert allocs_fit(make_node("n1"), [old, given_alloc("b", cpu=4000, port=80)]).ok
 
 
@@ -166,19 +167,19 @@ def test_dynamic_ports_run_out_only_when_all_are_taken() -> None:
         node.node_resources, min_dynamic_port=20_000, max_dynamic_port=20_002
     )
     ports = NodePorts(msgspec.structs.replace(node, node_resources=narrow))
-    ask = NetworkResource(dynamic_ports=[Port(label="p")])
-    chosen = {ports.assign_group(ask, SeededEntropy(3)).ports[0].value for _ in range(3)}
+    request = NetworkResource(dynamic_ports=[Port(label="p")])
+    chosen = {ports.assign_group(request, SeededEntropy(3)).ports[0].value for _ in range(3)}
     assert chosen == {20_000, 20_001, 20_002}
     with pytest.raises(NoPortError, match="dynamic port selection failed"):
-        ports.assign_group(ask, SeededEntropy(3))
+        ports.assign_group(request, SeededEntropy(3))
 
 
 def test_a_port_that_may_collide_is_shared() -> None:
     ports = NodePorts(make_node("n1"))
-    ask = NetworkResource(reserved_ports=[Port(label="http", value=80, ignore_collision=True)])
+    request = NetworkResource(reserved_ports=[Port(label="http", value=80, ignore_collision=True)])
     assert (
-        ports.assign_group(ask, SeededEntropy(1)).ports
-        == ports.assign_group(ask, SeededEntropy(1)).ports
+        ports.assign_group(request, SeededEntropy(1)).ports
+        == ports.assign_group(request, SeededEntropy(1)).ports
     )
 
 
@@ -220,11 +221,11 @@ def plan_for(*placements: Allocation, stops: list[AllocStop] | None = None) -> P
 def test_stale_plan_is_rejected() -> None:
     world = World()
     world.add_nodes(make_node("n1"))
-    wanted = plan_for(given_alloc("new", cpu=3000))
-    assert plan_fits_node(world.snapshot, wanted, "n1") == (True, "")
+    plan = plan_for(given_alloc("new", cpu=3000))
+    assert plan_fits_node(world.snapshot, plan, "n1") == (True, "")
     job = make_job("web", make_group(tasks=[make_task(cpu=2000)]))
     world.deploy(job)
-    assert plan_fits_node(world.snapshot, wanted, "n1") == (False, "cpu")
+    assert plan_fits_node(world.snapshot, plan, "n1") == (False, "cpu")
     (present,) = world.live(job)
     freeing = plan_for(
         given_alloc("new", cpu=3000), stops=[AllocStop(alloc_id=present.id, node_id="n1")]
@@ -241,8 +242,8 @@ def test_stale_plan_is_rejected() -> None:
     assert plan_fits_node(world.snapshot, plan_for(present), "n1") == (True, "")
     stopping = plan_for(stops=[AllocStop(alloc_id=present.id, node_id="n1")])
     assert plan_fits_node(world.snapshot, stopping, "n1") == (True, "")
-    nowhere = msgspec.structs.replace(given_alloc("new"), node_id="gone")
-    assert plan_fits_node(world.snapshot, plan_for(nowhere), "gone") == (
+    orphan = msgspec.structs.replace(given_alloc("new"), node_id="gone")
+    assert plan_fits_node(world.snapshot, plan_for(orphan), "gone") == (
         False,
         "node does not exist",
     )
@@ -255,8 +256,8 @@ def test_per_node_plan_checks_match_the_full_check() -> None:
     plan = plan_for(given_alloc("a"), other, stops=[AllocStop(alloc_id="x", node_id="n1")])
     cut = plan_by_node(plan)
     assert list(cut) == ["n1", "n2"]
-    for node_id, wanted in cut.items():
+    for node_id, node_plan in cut.items():
         assert node_plan_fits(
-            world.snapshot.node(node_id), world.snapshot.allocs_by_node(node_id), wanted
+            world.snapshot.node(node_id), world.snapshot.allocs_by_node(node_id), node_plan
         ) == plan_fits_node(world.snapshot, plan, node_id)
     assert plan_fits_node(world.snapshot, plan, "n2") == (False, "cpu")

@@ -117,17 +117,17 @@ def test_a_requirement_that_no_numa_node_meets_waits_and_a_preference_does_not()
     world = World()
     world.add_nodes(two_sockets(buses=("0000:3b:00.0", "0000:5e:00.0")))
     # The cores on the GPUs' NUMA node are in use.
-    taker = make_job(
+    competitor = make_job(
         "taker", make_group(tasks=[make_task(resources=Resources(cores=1, memory_mb=1))])
     )
-    world.deploy(taker)
+    world.deploy(competitor)
     job = device_job("job")
     decision = world.deploy(job)
     assert decision.failed_tg_allocs["group"].dimension_exhausted == {numa.APART: 1}
-    liked = device_job("liked", "prefer")
-    world.deploy(liked)
-    assert places(world, liked) == [([2, 3], ["gpu0"])]
-    world.stop(taker)
+    preferred = device_job("liked", "prefer")
+    world.deploy(preferred)
+    assert places(world, preferred) == [([2, 3], ["gpu0"])]
+    world.stop(competitor)
     world.check()
 
 
@@ -204,21 +204,22 @@ def valid_assignments(
     """Return every choice of NUMA nodes that satisfies all requests."""
     choices = []
     options = {"": [None], "require": list(range(len(stock))), "prefer": [None, *range(len(stock))]}
-    for way in itertools.product(*(options[wish.affinity] for wish in asked)):  # type: ignore[arg-type]
+    for assignment in itertools.product(*(options[demand.affinity] for demand in asked)):  # type: ignore[arg-type]
         cores: Counter[int | None] = Counter()
         devices: Counter[int | None] = Counter()
-        for wish, place in zip(asked, way, strict=True):
-            cores[place] += wish.cores
-            devices[place] += wish.devices
+        for demand, numa_node in zip(asked, assignment, strict=True):
+            cores[numa_node] += demand.cores
+            devices[numa_node] += demand.devices
         if (
             all(
-                cores[place] <= stock[place][0] and devices[place] <= stock[place][1]
-                for place in range(len(stock))
+                cores[numa_node] <= stock[numa_node][0]
+                and devices[numa_node] <= stock[numa_node][1]
+                for numa_node in range(len(stock))
             )
             and cores.total() <= sum(free_cores for free_cores, _ in stock)
             and devices.total() <= sum(free_cores for _, free_cores in stock)
         ):
-            choices.append(way)
+            choices.append(assignment)
     return choices
 
 
@@ -238,11 +239,11 @@ def test_feasible_assignment_is_found_and_maximizes_preferences(
         tuple(device_places),
     )
     core_requests = [
-        CoreRequest(str(n), wish.cores, "none") for n, wish in enumerate(asked) if wish.cores
+        CoreRequest(str(n), demand.cores, "none") for n, demand in enumerate(asked) if demand.cores
     ]
     device_requests = tuple(
-        DeviceRequest(str(n), "gpu", wish.devices, 1000, beside=wish.affinity)
-        for n, wish in enumerate(asked)
+        DeviceRequest(str(n), "gpu", demand.devices, 1000, beside=demand.affinity)
+        for n, demand in enumerate(asked)
     )
     assignment = numa.assign(
         core_requests,
@@ -259,21 +260,21 @@ def test_feasible_assignment_is_found_and_maximizes_preferences(
     cores, chosen = assignment
     used = [core for task_cores in cores.values() for core in task_cores]
     held = [key for _, _, keys in chosen for key in keys]
-    assert len(set(used)) == len(used) == sum(wish.cores for wish in asked)
-    assert len(set(held)) == len(held) == sum(wish.devices for wish in asked)
+    assert len(set(used)) == len(used) == sum(demand.cores for demand in asked)
+    assert len(set(held)) == len(held) == sum(demand.devices for demand in asked)
     assert [request for request, _, _ in chosen] == list(device_requests)
     local = 0
-    for n, wish in enumerate(asked):
+    for n, demand in enumerate(asked):
         nodes = {core_places[core] for core in cores.get(str(n), [])}
         nodes |= {device_places[int(key[3])] for key in chosen[n][2]}
-        assert wish.affinity != "require" or len(nodes) == 1
-        local += wish.affinity == "prefer" and len(nodes) == 1
+        assert demand.affinity != "require" or len(nodes) == 1
+        local += demand.affinity == "prefer" and len(nodes) == 1
     best = max(
         sum(
-            wish.affinity == "prefer" and place is not None
-            for wish, place in zip(asked, way, strict=True)
+            demand.affinity == "prefer" and numa_node is not None
+            for demand, numa_node in zip(asked, assignment, strict=True)
         )
-        for way in possible
+        for assignment in possible
     )
     assert local >= best
 
@@ -300,12 +301,12 @@ parts = st.tuples(st.sampled_from(["gpu0", "gpu1"]), st.sampled_from([100, 300, 
 def test_the_plan_applier_takes_shares_up_to_a_whole_device_and_no_more(
     allocs: list[list[tuple[str, int]]],
 ) -> None:
-    taken: Counter[str] = Counter()
+    used: Counter[str] = Counter()
     for shares in allocs:
         for device, share in shares:
-            taken[device] += share
+            used[device] += share
     result = allocs_fit(two_sockets(), [alloc_with(n, *shares) for n, shares in enumerate(allocs)])
-    assert result.ok == all(share <= 1000 for share in taken.values())
+    assert result.ok == all(share <= 1000 for share in used.values())
     assert result.ok or result.dimension == "device oversubscribed"
 
 
@@ -318,16 +319,16 @@ def test_allocated_shares_never_exceed_a_device(shares: list[int | None]) -> Non
         request = RequestedDevice(name="gpu", count=1, share=share)
         task = make_task(resources=Resources(cpu=1, memory_mb=1, devices=[request]))
         world.deploy(make_job(f"job{number}", make_group(tasks=[task])))
-    taken: Counter[str] = Counter()
+    used: Counter[str] = Counter()
     live = [alloc for alloc in world.snapshot.allocs() if alloc.desired_status == "run"]
     for alloc in live:
         assert alloc.allocated_resources is not None
         for task_given in (alloc.allocated_resources.tasks or {}).values():
             for device_group in task_given.devices or []:
                 for device in device_group.device_ids or []:
-                    taken[device] += device_group.share or 1000
-    assert all(share <= 1000 for share in taken.values())
+                    used[device] += device_group.share or 1000
+    assert all(share <= 1000 for share in used.values())
     # No request waits while a single device could satisfy it.
     smallest = min((share or 1000 for share in shares), default=1000)
     if len(live) < len(shares) and len({share or 1000 for share in shares}) == 1:
-        assert all(1000 - taken[device] < smallest for device in ("gpu0", "gpu1"))
+        assert all(1000 - used[device] < smallest for device in ("gpu0", "gpu1"))

@@ -171,8 +171,8 @@ def test_a_stopping_allocation_of_a_node_that_goes_down_is_lost(kind: str) -> No
     assert [alloc for alloc in world.allocs(job) if stopping(alloc)]
     world.change_node("n1", status="down")
     world.run(job, "node-update")
-    (ended,) = world.allocs(job)
-    assert (ended.desired_status, ended.client_status) == ("stop", "lost")
+    (finished,) = world.allocs(job)
+    assert (finished.desired_status, finished.client_status) == ("stop", "lost")
     assert world.run(job).plan is None
 
 

@@ -99,9 +99,9 @@ def test_missing_unhealthy_and_busy_devices_are_distinguished() -> None:
         explanation = unplaced(world, job)
         return {node.node_name: [o.text for o in node.obstacles] for node in explanation.nodes}
 
-    nothing = "devices: needs 2 gpu, but the node has none"
+    reason = "devices: needs 2 gpu, but the node has none"
     assert obstacles_by_node(device_job("two", 2)) == {
-        "none": [nothing],
+        "none": [reason],
         "some": ["devices: needs 2 gpu; healthy on this node: 1 of 2 nvidia/gpu/T4"],
     }
     world.deploy(device_job("one", 1))

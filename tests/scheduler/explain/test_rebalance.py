@@ -50,11 +50,11 @@ def run_rebalance(world: World, **fields) -> RebalanceResponse:
     return result
 
 
-def apply_moves(world: World, found: RebalanceResponse) -> None:
-    ids = {move.alloc_id for move in found.moves}
+def apply_moves(world: World, result: RebalanceResponse) -> None:
+    ids = {move.alloc_id for move in result.moves}
     chosen = [alloc for alloc in world.snapshot.allocs() if alloc.id in ids]
     world.transition(chosen, migrate=True)
-    for name in dict.fromkeys(move.job_id for move in found.moves):
+    for name in dict.fromkeys(move.job_id for move in result.moves):
         world.run(world.snapshot.job("default", name), "alloc-stop")
 
 
@@ -126,16 +126,16 @@ def test_balanced_cluster_is_unchanged() -> None:
     assert run_rebalance(world).moves == []
 
 
-@pytest.mark.parametrize("why", ["batch", "sticky", "deploying", "other job"])
-def test_unsettled_and_unselected_allocations_do_not_move(why: str) -> None:
+@pytest.mark.parametrize("reason", ["batch", "sticky", "deploying", "other job"])
+def test_unsettled_and_unselected_allocations_do_not_move(reason: str) -> None:
     world, _ = scattered(500, 500)
     fields = {}
-    if why == "batch":
+    if reason == "batch":
         fields = {"type": "batch"}
     group = make_group(
         tasks=[make_task(cpu=200)],
-        ephemeral_disk=EphemeralDisk(size_mb=300, sticky=why == "sticky"),
-        update=rolling() if why == "deploying" else None,
+        ephemeral_disk=EphemeralDisk(size_mb=300, sticky=reason == "sticky"),
+        update=rolling() if reason == "deploying" else None,
     )
     job = make_job("kept", group, **fields)
     world.add_nodes(make_node("n9"))
@@ -145,7 +145,7 @@ def test_unsettled_and_unselected_allocations_do_not_move(why: str) -> None:
     world.report(*world.live(job))
     for name in ("n0", "n1"):
         world.change_node(name, scheduling_eligibility="eligible")
-    selection = {"job_id": "j0"} if why == "other job" else {}
+    selection = {"job_id": "j0"} if reason == "other job" else {}
     assert all(move.job_id != "kept" for move in run_rebalance(world, **selection).moves)
 
 

@@ -164,9 +164,9 @@ def test_node_failure_predictions_are_accurate(
     for job in sorted(deployed, key=lambda job: (-job.priority, job.id)):
         if any(a.node_id in down for a in world.live(job)):
             world.run(job, "node-update")
-    foretold = sorted((m.name, m.to_node) for m in result.moved)
+    predicted = sorted((m.name, m.to_node) for m in result.moved)
     actual = sorted(
         (a.name, a.node_name) for job in deployed for a in world.live(job) if a.previous_allocation
     )
-    assert foretold == actual
+    assert predicted == actual
     world.check()

@@ -86,7 +86,7 @@ def test_a_driver_must_be_detected_and_healthy() -> None:
 
 
 @pytest.mark.parametrize(
-    "wanted",
+    "rule",
     [
         constraint("${node.unique.id}", "=", "b"),
         constraint("${node.unique.name}", "=", "b"),
@@ -105,7 +105,7 @@ def test_a_driver_must_be_detected_and_healthy() -> None:
         constraint("${meta.gone}", "is_not_set"),
     ],
 )
-def test_constraints_choose_the_node(wanted: Any) -> None:
+def test_constraints_choose_the_node(rule: Any) -> None:
     world = World()
     world.add_nodes(
         make_node(
@@ -122,11 +122,11 @@ def test_constraints_choose_the_node(wanted: Any) -> None:
     for level in ("job", "group", "task"):
         group, fields = make_group(), {}
         if level == "job":
-            fields = {"constraints": [wanted]}
+            fields = {"constraints": [rule]}
         elif level == "group":
-            group = make_group(constraints=[wanted])
+            group = make_group(constraints=[rule])
         else:
-            group = make_group(tasks=[make_task(constraints=[wanted])])
+            group = make_group(tasks=[make_task(constraints=[rule])])
         job = make_job(f"at-{level}", group, **fields)
         world.deploy(job)
         assert nodes_of(world, job) == ["b"]
@@ -207,8 +207,8 @@ def test_service_rule_needs_an_agent_that_enforces_it() -> None:
     world.add_nodes(make_node("n1"))
     ruled = Service(name="db", port_label="80", proxy=ServiceProxy(port=80, allow=["web"]))
     job = make_job("db", make_group(services=[ruled]))
-    refused = {"missing service proxy": 1}
-    assert world.deploy(job).failed_tg_allocs["group"].constraint_filtered == refused
+    rejected = {"missing service proxy": 1}
+    assert world.deploy(job).failed_tg_allocs["group"].constraint_filtered == rejected
     world.add_nodes(make_node("n2", attributes={"unique.proxy.address": "10.0.0.2:4649"}))
     world.deploy(job)
     assert [alloc.node_id for alloc in world.live(job)] == ["n2"]
@@ -294,7 +294,7 @@ def test_a_placement_is_scored_and_summed_as_recorded() -> None:
     ],
 )
 def test_an_unplaceable_job_blocks_as_recorded(recording: str, fields: dict[str, Any]) -> None:
-    blocked_there, ended_there = recorded("batch", recording)
+    blocked_there, recorded_final = recorded("batch", recording)
     cpu = fields.pop("cpu", 20)
     world = World()
     world.add_nodes(recorded_node())
@@ -309,12 +309,12 @@ def test_an_unplaceable_job_blocks_as_recorded(recording: str, fields: dict[str,
     world.register(job)
     decision = world.run(job, job_modify_index=1)
     assert decision.plan is None
-    ended, blocked = (msgspec.to_builtins(evaluation) for evaluation in decision.evaluations)
+    finished, blocked = (msgspec.to_builtins(evaluation) for evaluation in decision.evaluations)
     (eligible,) = blocked["ClassEligibility"].values()
     assert [eligible] == list(blocked_there["ClassEligibility"].values())
-    assert blocked["PreviousEval"] == ended["ID"]
-    assert ended["BlockedEval"] == blocked["ID"]
-    for actual, theirs in ((ended, ended_there), (blocked, blocked_there)):
+    assert blocked["PreviousEval"] == finished["ID"]
+    assert finished["BlockedEval"] == blocked["ID"]
+    for actual, theirs in ((finished, recorded_final), (blocked, blocked_there)):
         indexes = {"CreateIndex", "ModifyIndex"}
         assert actual.keys() == theirs.keys() - indexes
         theirs["FailedTGAllocs"]["group"]["AllocationTime"] = 0

@@ -50,7 +50,7 @@ def test_devices_without_free_cpu_or_memory_are_stranded() -> None:
 
 
 @pytest.mark.parametrize(
-    ("held", "there", "expected"),
+    ("held", "capacity", "expected"),
     [
         (Beside(), Beside(), (1, 1)),
         (Beside(), Beside(8000, 4096, 8000), (1024, 512)),
@@ -59,9 +59,9 @@ def test_devices_without_free_cpu_or_memory_are_stranded() -> None:
     ],
 )
 def test_typical_demand_comes_from_device_users_or_else_node_capacity(
-    held: Beside, there: Beside, expected: tuple[float, float]
+    held: Beside, capacity: Beside, expected: tuple[float, float]
 ) -> None:
-    assert usual(held, there) == expected
+    assert usual(held, capacity) == expected
 
 
 @given(cpu=st.integers(1, 10**6), more=st.integers(0, 100))

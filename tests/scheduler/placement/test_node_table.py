@@ -141,31 +141,31 @@ def test_cached_nodes_never_change_a_decision(
 @given(nodes=clusters(), made=st.lists(groups("group"), min_size=1, max_size=5))
 def test_batch_matches_sequential_evaluation(nodes: list[Node], made: list[TaskGroup]) -> None:
     jobs = [make_job(f"job-{n}", group, type="batch") for n, group in enumerate(made)]
-    together, apart = World(1), World(1)
-    for world in (together, apart):
+    batched, sequential = World(1), World(1)
+    for world in (batched, sequential):
         world.add_nodes(*nodes)
         for job in jobs:
             world.register(job)
-    evaluations = [together.evaluation(job) for job in jobs]
+    evaluations = [batched.evaluation(job) for job in jobs]
     decisions = schedule_batch(
         evaluations,
-        together.snapshot,
-        now_ns=together.now,
+        batched.snapshot,
+        now_ns=batched.now,
         entropy=SeededEntropy(5),
-        table=together.table,
+        table=batched.table,
     )
     entropy = SeededEntropy(5)
     for evaluation, decision in zip(evaluations, decisions, strict=True):
         assert isinstance(decision, Decision)
-        alone = schedule(evaluation, apart.snapshot, now_ns=apart.now, entropy=entropy)
-        apart.apply(alone)
-        assert _places(decision) == _places(alone)
-        assert decision.queued == alone.queued
+        single = schedule(evaluation, sequential.snapshot, now_ns=sequential.now, entropy=entropy)
+        sequential.apply(single)
+        assert _places(decision) == _places(single)
+        assert decision.queued == single.queued
     for decision in decisions:
         assert isinstance(decision, Decision)
-        together.apply(decision)
-    together.check()
-    assert decide_and_compare(together, jobs[0], 1).plan is None
+        batched.apply(decision)
+    batched.check()
+    assert decide_and_compare(batched, jobs[0], 1).plan is None
 
 
 def _places(decision: Decision) -> list[Any]:
@@ -178,9 +178,9 @@ def test_failing_job_does_not_affect_its_batch() -> None:
     world.add_nodes(make_node("a"))
     good = make_job("good", make_group("group", count=1))
     world.register(good)
-    odd = msgspec.structs.replace(world.evaluation(good), type="no such")
+    invalid = msgspec.structs.replace(world.evaluation(good), type="no such")
     first, second = schedule_batch(
-        [odd, world.evaluation(good)],
+        [invalid, world.evaluation(good)],
         world.snapshot,
         now_ns=world.now,
         entropy=world.entropy,
@@ -195,15 +195,15 @@ def test_a_table_that_missed_changes_reads_the_state_again() -> None:
     world = World()
     world.add_nodes(make_node("a", cpu=1000, memory=1000))
     job = make_job("one", make_group("group", count=2))
-    deaf = NodeTable()
-    assert deaf.catch_up(world.snapshot)
-    before = deaf.view(job)
+    unsubscribed = NodeTable()
+    assert unsubscribed.catch_up(world.snapshot)
+    before = unsubscribed.view(job)
     world.deploy(job)
-    assert deaf.catch_up(world.snapshot)
-    row = deaf.row("a")
+    assert unsubscribed.catch_up(world.snapshot)
+    row = unsubscribed.row("a")
     assert row is not None
     assert row.count == 2
-    assert deaf.view(job) is not before
+    assert unsubscribed.view(job) is not before
 
 
 def test_table_never_reverts_to_an_older_snapshot() -> None:
@@ -264,9 +264,9 @@ def test_fast_plan_check_matches_the_full_check(
         return
     assert world.table.catch_up(world.snapshot)
     known = {a.id for a in early.plan.placements if world.snapshot.alloc(a.id) is not None}
-    for node_id, wanted in plan_by_node(early.plan).items():
-        assert world.table.plan_fits(node_id, wanted, known) == node_plan_fits(
-            world.snapshot.node(node_id), world.snapshot.allocs_by_node(node_id), wanted
+    for node_id, node_plan in plan_by_node(early.plan).items():
+        assert world.table.plan_fits(node_id, node_plan, known) == node_plan_fits(
+            world.snapshot.node(node_id), world.snapshot.allocs_by_node(node_id), node_plan
         )
 
 

@@ -60,13 +60,13 @@ def test_dry_run_shows_the_victims() -> None:
 
 
 @pytest.mark.parametrize(
-    ("priority", "happens"), [(60, False), (61, False), (50, True), (10, True)]
+    ("priority", "preempts"), [(60, False), (61, False), (50, True), (10, True)]
 )
-def test_victim_priority_is_at_least_ten_lower(priority: int, happens: bool) -> None:
+def test_victim_priority_is_at_least_ten_lower(priority: int, preempts: bool) -> None:
     world = make_world("n1")
     world.deploy(sized("low", priority, 3000))
     world.deploy(sized("high", 60, 3000))
-    assert bool(evicted(world)) == happens
+    assert bool(evicted(world)) == preempts
 
 
 def test_nothing_is_evicted_while_a_node_has_capacity() -> None:
@@ -116,9 +116,9 @@ def test_node_with_the_lowest_cost_is_chosen() -> None:
 
 def test_preemption_respects_the_migrate_limit_if_possible() -> None:
     world = make_world("n1")
-    shy = MigrateStrategy(max_parallel=1)
-    world.deploy(sized("shy", 20, 1000, count=2, migrate=shy))
-    world.deploy(sized("bold", 20, 1000, count=2, migrate=shy))
+    one_at_a_time = MigrateStrategy(max_parallel=1)
+    world.deploy(sized("shy", 20, 1000, count=2, migrate=one_at_a_time))
+    world.deploy(sized("bold", 20, 1000, count=2, migrate=one_at_a_time))
     world.deploy(sized("high", 90, 1900))
     gone = evicted(world)
     assert sorted(name.split(".")[0] for name in gone) == ["bold", "shy"]

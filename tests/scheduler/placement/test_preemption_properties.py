@@ -53,33 +53,33 @@ def pools(draw: st.DrawFn, largest: int = 10) -> list[Candidate]:
     return sorted(pool, key=lambda candidate: candidate.priority)
 
 
-def frees_enough(taken: Sequence[Candidate], need: Amount) -> bool:
+def frees_enough(evicted: Sequence[Candidate], need: Amount) -> bool:
     return (
-        sum(candidate.amount.cpu for candidate in taken) >= need.cpu
-        and sum(candidate.amount.memory_mb for candidate in taken) >= need.memory_mb
-        and sum(candidate.amount.disk_mb for candidate in taken) >= need.disk_mb
+        sum(candidate.amount.cpu for candidate in evicted) >= need.cpu
+        and sum(candidate.amount.memory_mb for candidate in evicted) >= need.memory_mb
+        and sum(candidate.amount.disk_mb for candidate in evicted) >= need.disk_mb
     )
 
 
 def reference(pool: list[Candidate], need: Amount) -> list[Candidate] | None:
     """The published algorithm: by priority, pick the closest in size to the shortfall, then drop unneeded victims."""
-    rest, taken = list(pool), []
+    rest, evicted = list(pool), []
     missing = need
     for priority in sorted({candidate.priority for candidate in pool}):
         tier = [candidate for candidate in rest if candidate.priority == priority]
-        while tier and not frees_enough(taken, need):
+        while tier and not frees_enough(evicted, need):
             nearest = min(tier, key=lambda candidate: distance(candidate.amount, missing))
             tier.remove(nearest)
-            taken.append(nearest)
+            evicted.append(nearest)
             missing = Amount(
                 max(0, missing.cpu - nearest.amount.cpu),
                 max(0, missing.memory_mb - nearest.amount.memory_mb),
                 max(0, missing.disk_mb - nearest.amount.disk_mb),
             )
-    if not frees_enough(taken, need):
+    if not frees_enough(evicted, need):
         return None
     kept: list[Candidate] = []
-    for candidate in sorted(taken, key=lambda candidate: -distance(candidate.amount, need)):
+    for candidate in sorted(evicted, key=lambda candidate: -distance(candidate.amount, need)):
         kept.append(candidate)
         if frees_enough(kept, need):
             break
@@ -93,7 +93,11 @@ def distance(amount: Amount, need: Amount) -> float:
         (amount.disk_mb, need.disk_mb),
     )
     return math.sqrt(
-        sum(((wanted - available) / wanted) ** 2 for available, wanted in parts if wanted)
+        sum(
+            ((requested - available) / requested) ** 2
+            for available, requested in parts
+            if requested
+        )
     )
 
 
@@ -101,7 +105,9 @@ def distance(amount: Amount, need: Amount) -> float:
 def test_minimal_victim_set_is_found_whenever_one_exists(
     pool: list[Candidate], need: Amount
 ) -> None:
-    victims = least_harm(pool, need, lambda taken: bool(taken) and frees_enough(taken, need), {})
+    victims = least_harm(
+        pool, need, lambda evicted: bool(evicted) and frees_enough(evicted, need), {}
+    )
     assert (victims is None) == (not pool or not frees_enough(pool, need))
     for victim in victims or ():
         rest = [other for other in victims if other is not victim]
@@ -110,7 +116,9 @@ def test_minimal_victim_set_is_found_whenever_one_exists(
 
 @given(pool=pools(), need=needs)
 def test_cost_never_exceeds_the_published_algorithm(pool: list[Candidate], need: Amount) -> None:
-    victims = least_harm(pool, need, lambda taken: bool(taken) and frees_enough(taken, need), {})
+    victims = least_harm(
+        pool, need, lambda evicted: bool(evicted) and frees_enough(evicted, need), {}
+    )
     other = reference(pool, need)
     if victims is not None and other:
         assert net_priority(victims) <= net_priority(other) + 1e-9
@@ -119,7 +127,9 @@ def test_cost_never_exceeds_the_published_algorithm(pool: list[Candidate], need:
 @given(pool=pools(largest=6), need=needs)
 @settings(max_examples=60)
 def test_small_pool_has_no_better_set_of_at_most_two(pool: list[Candidate], need: Amount) -> None:
-    victims = least_harm(pool, need, lambda taken: bool(taken) and frees_enough(taken, need), {})
+    victims = least_harm(
+        pool, need, lambda evicted: bool(evicted) and frees_enough(evicted, need), {}
+    )
     small = [
         list(taken)
         for size in (1, 2)
@@ -127,9 +137,9 @@ def test_small_pool_has_no_better_set_of_at_most_two(pool: list[Candidate], need
         if frees_enough(taken, need)
     ]
     if small:
-        least = min(harm(taken, need, {}) for taken in small)
+        minimum = min(harm(taken, need, {}) for taken in small)
         assert victims is not None
-        assert harm(victims, need, {}).net_priority <= least.net_priority + 1e-9
+        assert harm(victims, need, {}).net_priority <= minimum.net_priority + 1e-9
 
 
 jobs = st.lists(

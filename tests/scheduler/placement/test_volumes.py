@@ -38,7 +38,7 @@ ALL = (
 
 
 def volume(
-    node: str, name: str = "data", *, modes: tuple[str, ...] = ALL, **more: Any
+    node: str, name: str = "data", *, modes: tuple[str, ...] = ALL, **kwargs: Any
 ) -> HostVolume:
     capabilities = [
         HostVolumeCapability(attachment_mode="file-system", access_mode=mode) for mode in modes
@@ -51,7 +51,7 @@ def volume(
             "name": name,
             "node_id": node,
             "requested_capabilities": capabilities,
-            **more,
+            **kwargs,
         }
     )
 
@@ -64,18 +64,18 @@ def holder(name: str, *volumes: str, **fields: Any) -> Node:
     return make_node(name, host_volumes=infos, **fields)
 
 
-def user(name: str = "db", count: int = 1, **more: Any) -> Job:
-    group = {k: more.pop(k) for k in ("update", "ephemeral_disk") if k in more}
-    request = VolumeRequest(**{"name": "v", "type": "host", "source": "data", **more})
+def user(name: str = "db", count: int = 1, **kwargs: Any) -> Job:
+    group = {k: kwargs.pop(k) for k in ("update", "ephemeral_disk") if k in kwargs}
+    request = VolumeRequest(**{"name": "v", "type": "host", "source": "data", **kwargs})
     return make_job(name, make_group(count=count, volumes={"v": request}, **group))
 
 
-def world_of(*nodes: str, **more: Any) -> World:
+def world_of(*nodes: str, **kwargs: Any) -> World:
     """Return a cluster that supports claims, with a `data` volume on each node."""
     world = World()
     world.claim_volumes()
     world.add_nodes(*(holder(node, "data") for node in nodes))
-    world.add_volumes(*(volume(node, **more) for node in nodes))
+    world.add_volumes(*(volume(node, **kwargs) for node in nodes))
     return world
 
 
@@ -114,7 +114,7 @@ def test_missing_volume_suggests_similar_names() -> None:
 
 
 @pytest.mark.parametrize(
-    ("wrong", "asked", "said"),
+    ("wrong", "requested", "message"),
     [
         ({"state": "pending"}, {}, 'its volume "data" is pending'),
         ({"state": "unavailable"}, {}, 'its volume "data" is unavailable'),
@@ -137,17 +137,17 @@ def test_missing_volume_suggests_similar_names() -> None:
     ],
 )
 def test_unready_or_incompatible_volume_is_infeasible(
-    wrong: dict[str, Any], asked: dict[str, Any], said: str
+    wrong: dict[str, Any], requested: dict[str, Any], message: str
 ) -> None:
     world = world_of("n1", **wrong)
-    job = world.register(user(**asked))
+    job = world.register(user(**requested))
     assert waits(world, job) == {"missing compatible host volumes": 1}
     explanation = explained(world, job)
     (verdict,) = explanation.nodes or []
     (obstacle,) = verdict.obstacles or []
     assert obstacle.kind == "host volume"
-    assert said in obstacle.text
-    assert any(said in suggestion for suggestion in explanation.suggestions or [])
+    assert message in obstacle.text
+    assert any(message in suggestion for suggestion in explanation.suggestions or [])
 
 
 def test_volume_missing_from_the_state_is_infeasible() -> None:

@@ -52,11 +52,11 @@ def deployed(canary: int = 1, count: int = 3) -> tuple[World, Job]:
 def settle(world: World, job: Job, rounds: int = 20) -> None:
     """Mark everything healthy and evaluate the job until nothing changes."""
     for _ in range(rounds):
-        unsaid = [a for a in world.live(job) if not _healthy(a) and a.client_status != "unknown"]
-        if unsaid:
-            world.healthy(*unsaid)
+        pending = [a for a in world.live(job) if not _healthy(a) and a.client_status != "unknown"]
+        if pending:
+            world.healthy(*pending)
         decision = world.run(job, "deployment-watcher")
-        if decision.plan is None and not unsaid:
+        if decision.plan is None and not pending:
             return
 
 
@@ -200,9 +200,9 @@ def test_allocation_lost_before_promotion_is_replaced_with_the_old_version() -> 
     for alloc in decision.plan.placements:
         if not alloc.deployment_status:
             assert alloc.job.version == 0
-    again = [a for a in world.live(job) if a.previous_allocation in {s.id for s in stranded}]
-    assert {a.job.version for a in again} == {0}
-    assert {a.deployment_id for a in again} == {lost.deployment_id}
+    replacements = [a for a in world.live(job) if a.previous_allocation in {s.id for s in stranded}]
+    assert {a.job.version for a in replacements} == {0}
+    assert {a.deployment_id for a in replacements} == {lost.deployment_id}
 
 
 def test_lost_canary_is_replaced_by_a_canary() -> None:
@@ -212,9 +212,9 @@ def test_lost_canary_is_replaced_by_a_canary() -> None:
     (canary,) = [a for a in world.live(job) if a.job.version == 1]
     world.change_node(canary.node_id, status="down")
     world.run(job, "node-update")
-    (again,) = [a for a in world.live(job) if a.job.version == 1]
-    assert again.id != canary.id
-    assert again.deployment_status.canary
+    (replacement,) = [a for a in world.live(job) if a.job.version == 1]
+    assert replacement.id != canary.id
+    assert replacement.deployment_status.canary
     assert versions(world, job) == [0, 0, 0, 1]
 
 
@@ -226,8 +226,8 @@ def test_migrating_canary_is_stopped_and_recreated() -> None:
     world.transition([canary], migrate=True)
     world.run(job, "node-drain")
     assert versions(world, job) == [0, 0, 0, 1]
-    (again,) = [a for a in world.live(job) if a.job.version == 1]
-    assert again.id != canary.id
+    (replacement,) = [a for a in world.live(job) if a.job.version == 1]
+    assert replacement.id != canary.id
 
 
 def test_failed_canarys_replacement_counts_the_attempt() -> None:
@@ -240,10 +240,10 @@ def test_failed_canarys_replacement_counts_the_attempt() -> None:
     world.now += 60 * SECOND
     world.transition([canary], reschedule=True)
     world.run(job, "deployment-watcher")
-    (again,) = [a for a in world.live(job) if a.job.version == 1]
-    assert again.previous_allocation == canary.id
-    assert len(again.reschedule_tracker.events) == 1
-    assert again.deployment_status.canary
+    (replacement,) = [a for a in world.live(job) if a.job.version == 1]
+    assert replacement.previous_allocation == canary.id
+    assert len(replacement.reschedule_tracker.events) == 1
+    assert replacement.deployment_status.canary
 
 
 def test_scaling_down_while_canaries_run_stops_none_of_them() -> None:

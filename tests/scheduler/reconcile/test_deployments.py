@@ -234,9 +234,9 @@ def test_a_job_that_is_run_again_after_its_deployment_failed_gets_a_new_one(
 ) -> None:
     world = World()
     world.add_nodes(*(make_node(name) for name in "abc"))
-    never = ReschedulePolicy() if kind == "service" else None
+    no_reschedule = ReschedulePolicy() if kind == "service" else None
     group = make_group(
-        count=3 if kind == "service" else 1, update=rolling(3), reschedule_policy=never
+        count=3 if kind == "service" else 1, update=rolling(3), reschedule_policy=no_reschedule
     )
     job = make_job("web", group, type=kind)
     world.deploy(job)
@@ -269,18 +269,18 @@ def test_a_job_that_is_run_again_after_its_deployment_failed_gets_a_new_one(
 def test_new_version_with_the_same_tasks_replaces_exhausted_allocations(kind: str) -> None:
     world = World()
     world.add_nodes(make_node("a"))
-    never = ReschedulePolicy() if kind == "service" else None
-    group = make_group(count=1, update=rolling(1), reschedule_policy=never)
+    no_reschedule = ReschedulePolicy() if kind == "service" else None
+    group = make_group(count=1, update=rolling(1), reschedule_policy=no_reschedule)
     job = make_job("web", group, type=kind)
     world.deploy(job)
     finish(world, job)
     world.report(*world.live(job), status="failed")
     world.run(job, "alloc-failure")
     assert world.live(job) == []
-    again = make_job("web", group, type=kind, priority=60)
-    world.deploy(again)
-    assert versions(world, again) == [1]
-    finish(world, again)
+    updated = make_job("web", group, type=kind, priority=60)
+    world.deploy(updated)
+    assert versions(world, updated) == [1]
+    finish(world, updated)
     assert (latest(world).job_version, latest(world).status) == (1, "successful")
 
 

@@ -52,14 +52,14 @@ def test_a_failure_is_replaced_after_its_delay_by_a_follow_up() -> None:
     world.deploy(job)
     broken = fail(world, job)
     decision = world.run(job, "alloc-failure")
-    ended, later = decision.evaluations
+    finished, later = decision.evaluations
     assert decision.annotations.desired_tg_updates == {
         "group": DesiredUpdates(ignore=1, reschedule_later=1)
     }
     assert (later.triggered_by, later.status) == ("alloc-reschedule", "pending")
     assert later.status_description == "created for delayed rescheduling"
     assert later.wait_until == from_ns(world.now + 5 * SECOND)
-    assert (ended.next_eval, later.previous_eval) == (later.id, ended.id)
+    assert (finished.next_eval, later.previous_eval) == (later.id, finished.id)
     waiting = world.snapshot.alloc(broken.id)
     assert waiting is not None
     assert (waiting.followup_eval_id, waiting.desired_status) == (later.id, "run")
@@ -224,7 +224,7 @@ def test_a_malformed_time_from_a_client_counts_as_none() -> None:
     alloc = failing([], 5)
     raw = json.loads(msgspec.json.encode(alloc))
     raw["TaskStates"] = {"task": {"State": "dead", "FinishedAt": "yesterday"}}
-    spoilt = msgspec.convert(raw, Allocation)
+    modified = msgspec.convert(raw, Allocation)
     policy = ReschedulePolicy(delay=SECOND, delay_function="constant", unlimited=True)
-    assert next_reschedule(spoilt, policy).when_ns == START + 6 * SECOND
+    assert next_reschedule(modified, policy).when_ns == START + 6 * SECOND
     assert to_ns(from_ns(START)) == START

@@ -229,8 +229,8 @@ def test_rollout_respects_max_parallel_and_reaches_every_node(
             for stop in (decision.plan.stops if decision.plan else [])
             if stop.alloc_id in before and "updated" in stop.description
         ]
-        most = max(parallel, -(-count * canary // 100))
-        assert len(replaced) <= most
+        maximum = max(parallel, -(-count * canary // 100))
+        assert len(replaced) <= maximum
         nodes = [a.node_id for a in world.live(job)]
         assert len(set(nodes)) == len(nodes)
         world.check()

@@ -94,11 +94,11 @@ def test_the_highest_check_wins_and_reports_why() -> None:
 def test_grouped_checks_can_scale_in() -> None:
     busy = Threshold(lower=70, delta=1)
     idle = Threshold(upper=30, delta=-1)
-    alone = verdict(measured(10, "busy", busy), measured(10, "idle", idle))
-    assert (alone.wanted, alone.count) == (5, 5)
-    together = [measured(10, "busy", busy, group="g"), measured(10, "idle", idle, group="g")]
-    assert verdict(*together).count == 4
-    assert verdict(*together, measured(5, "other")).count == 5
+    ungrouped = verdict(measured(10, "busy", busy), measured(10, "idle", idle))
+    assert (ungrouped.wanted, ungrouped.count) == (5, 5)
+    grouped = [measured(10, "busy", busy, group="g"), measured(10, "idle", idle, group="g")]
+    assert verdict(*grouped).count == 4
+    assert verdict(*grouped, measured(5, "other")).count == 5
 
 
 def test_cooldown_follows_every_scaling_and_is_shorter_after_scale_out() -> None:
@@ -263,10 +263,10 @@ def test_group_converges_and_is_stable_under_constant_load(seed: int) -> None:
         now += 20 * service.interval + 3 * service.cooldown
         assert service.changes == [], "it was scaled under constant load"
         needed = load / service.target
-        least = min(math.ceil(needed), math.ceil(needed / (1 + service.tolerance)))
-        most = max(math.ceil(needed), math.floor(needed / (1 - service.tolerance)))
+        minimum = min(math.ceil(needed), math.ceil(needed / (1 + service.tolerance)))
+        maximum = max(math.ceil(needed), math.floor(needed / (1 - service.tolerance)))
         low, high = max(service.low, 1), service.high
-        assert min(high, max(low, least)) <= service.count <= min(high, max(low, most))
+        assert min(high, max(low, minimum)) <= service.count <= min(high, max(low, maximum))
 
 
 @pytest.mark.parametrize("seed", range(20))

@@ -191,8 +191,8 @@ def test_thresholds_count_the_points_within_bounds() -> None:
 
 
 def test_a_step_may_be_limited() -> None:
-    through = PassThrough(max_up=3, max_down=1)
-    assert [through.advise(Measurement(points=(n,)), 5).count for n in (50, 5.9, 0, -4)] == [
+    strategy = PassThrough(max_up=3, max_down=1)
+    assert [strategy.advise(Measurement(points=(n,)), 5).count for n in (50, 5.9, 0, -4)] == [
         8,
         5,
         4,

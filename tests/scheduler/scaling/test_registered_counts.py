@@ -44,8 +44,8 @@ def count_of(counted: Counted) -> int:
     return group.count
 
 
-def file_count(one: Job) -> int | None:
-    (group,) = one.task_groups or []
+def file_count(source_job: Job) -> int | None:
+    (group,) = source_job.task_groups or []
     assert group.scaling is not None
     return group.scaling.file_count
 
@@ -53,11 +53,15 @@ def file_count(one: Job) -> int | None:
 def test_running_the_same_file_again_keeps_the_scaled_count_however_often() -> None:
     running = scaled(job(6), 19)
     for _ in range(3):
-        again = register(job(6), running)
-        assert (count_of(again), file_count(again.job), again.lost) == (19, 6, [])
-        assert "keeping the scaled count of 19" in again.kept[0]
-        assert again.job == running
-        running = again.job
+        reregistered = register(job(6), running)
+        assert (count_of(reregistered), file_count(reregistered.job), reregistered.lost) == (
+            19,
+            6,
+            [],
+        )
+        assert "keeping the scaled count of 19" in reregistered.kept[0]
+        assert reregistered.job == running
+        running = reregistered.job
 
 
 def test_changed_count_in_the_file_wins_and_is_reported() -> None:
@@ -82,9 +86,11 @@ def test_removing_the_count_from_the_file_keeps_the_current_one() -> None:
 
 def test_the_kept_count_stays_within_the_bounds() -> None:
     running = scaled(job(6), 19)
-    less = register(job(6, high=10), running)
-    assert count_of(less) == 10
-    assert less.lost == ['group "api": count 19 -> 10 because the scaling policy\'s maximum is 10']
+    lowered = register(job(6, high=10), running)
+    assert count_of(lowered) == 10
+    assert lowered.lost == [
+        'group "api": count 19 -> 10 because the scaling policy\'s maximum is 10'
+    ]
     assert count_of(register(job(25, low=25), running, preserve=True)) == 25
 
 
@@ -115,8 +121,8 @@ def test_unscaled_counts_change_without_a_warning() -> None:
 def test_a_stopped_job_starts_with_the_count_of_its_file() -> None:
     (group,) = scaled(job(6), 19).task_groups or []
     stopped = Job(id="web", stop=True, task_groups=[group])
-    again = register(job(6), stopped)
-    assert (count_of(again), again.lost) == (6, [])
+    reregistered = register(job(6), stopped)
+    assert (count_of(reregistered), reregistered.lost) == (6, [])
 
 
 def test_resubmitting_a_stored_job_keeps_the_recorded_file_count() -> None:

@@ -39,14 +39,14 @@ class Access:
     async def policy(self, name: str, rules: str) -> None:
         await self.propose(commands.ACLPolicyUpsert(policies=[Policy(name=name, rules=rules)]))
 
-    async def token(self, *policies: str, **more: Any) -> str:
+    async def token(self, *policies: str, **kwargs: Any) -> str:
         self.created += 1
         secret = f"00000000-0000-4000-8000-{self.created:012d}"
         token = Token(
             accessor_id=f"10000000-0000-4000-8000-{self.created:012d}",
             secret_id=secret,
             policies=list(policies),
-            **more,
+            **kwargs,
         )
         await self.propose(commands.ACLTokenUpsert(tokens=[token]))
         return secret
@@ -67,8 +67,8 @@ async def controlled(servers: int = 1, **changes: Any) -> AsyncIterator[tuple[Wo
         yield world, access
 
 
-async def ids(world: World, token: str, namespace: str = "default", **more: Any) -> list[str]:
-    rows = await world.get(jobs.LIST, token=token, namespace=namespace, **more)
+async def ids(world: World, token: str, namespace: str = "default", **kwargs: Any) -> list[str]:
+    rows = await world.get(jobs.LIST, token=token, namespace=namespace, **kwargs)
     return [row["ID"] for row in rows]
 
 
@@ -113,9 +113,9 @@ async def test_expired_token_is_denied_with_a_reason() -> None:
             lambda: world.leader.server.core.clock.now_ns() > now_ns + 61 * SECOND, seconds=90
         )
         for secret, reason in ((token, EXPIRED), ("garbage", UNKNOWN)):
-            with pytest.raises(PermissionDeniedError, match=r"^Permission denied$") as refused:
+            with pytest.raises(PermissionDeniedError, match=r"^Permission denied$") as caught:
                 await ids(world, secret)
-            assert refused.value.details == {"reason": reason}
+            assert caught.value.details == {"reason": reason}
 
 
 async def test_lists_are_filtered_and_shared_between_equal_permissions() -> None:

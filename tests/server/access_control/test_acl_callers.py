@@ -55,23 +55,23 @@ async def test_a_reader_sees_its_own_token_policies_and_roles_and_writes_nothing
 
 async def test_callers_without_a_token_see_the_anonymous_one() -> None:
     async with managed() as operator:
-        nobody = Operator(operator.world)
-        token = await nobody.get(acl.SELF)
+        anonymous = Operator(operator.world)
+        token = await anonymous.get(acl.SELF)
         assert (token["AccessorID"], token["Policies"]) == ("anonymous", ["anonymous"])
         assert (token["SecretID"], token["CreateTime"]) == ("", "0001-01-01T00:00:00Z")
-        assert await nobody.get(acl.LIST_POLICIES) == []
+        assert await anonymous.get(acl.LIST_POLICIES) == []
         await operator.policy("anonymous")
         await operator.policy("others")
-        assert [row["Name"] for row in await nobody.get(acl.LIST_POLICIES)] == ["anonymous"]
-        assert (await nobody.get(acl.GET_POLICY, "anonymous"))["Rules"] == READ
+        assert [row["Name"] for row in await anonymous.get(acl.LIST_POLICIES)] == ["anonymous"]
+        assert (await anonymous.get(acl.GET_POLICY, "anonymous"))["Rules"] == READ
         with pytest.raises(PermissionDeniedError):
-            await nobody.write_by_id(acl.UPSERT_ONE_TIME_TOKEN)
+            await anonymous.write_by_id(acl.UPSERT_ONE_TIME_TOKEN)
 
 
 async def test_one_time_token_is_exchanged_once_for_its_creators_token() -> None:
     async with managed() as operator:
         token = await operator.token("a")
-        reader, nobody = Operator(operator.world, token["SecretID"]), Operator(operator.world)
+        reader, anonymous = Operator(operator.world, token["SecretID"]), Operator(operator.world)
         new_token = (await reader.write_by_id(acl.UPSERT_ONE_TIME_TOKEN))["OneTimeToken"]
         assert new_token["AccessorID"] == token["AccessorID"]
 
@@ -81,10 +81,12 @@ async def test_one_time_token_is_exchanged_once_for_its_creators_token() -> None
             )
 
         exchange_request = exchange(new_token["OneTimeSecretID"])
-        assert (await nobody.write(acl.EXCHANGE_ONE_TIME_TOKEN, exchange_request))["Token"] == token
+        assert (await anonymous.write(acl.EXCHANGE_ONE_TIME_TOKEN, exchange_request))[
+            "Token"
+        ] == token
         for request in (exchange_request, exchange(""), exchange(token["SecretID"])):
             with pytest.raises(PermissionDeniedError):
-                await nobody.write(acl.EXCHANGE_ONE_TIME_TOKEN, request)
+                await anonymous.write(acl.EXCHANGE_ONE_TIME_TOKEN, request)
 
 
 async def test_token_creation_and_revocation_apply_on_all_servers_immediately() -> None:

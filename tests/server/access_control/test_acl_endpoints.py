@@ -50,34 +50,34 @@ async def test_acl_methods_are_rejected_when_acls_are_disabled() -> None:
         acl_methods.remove(acl.INTRODUCE)
         assert len(acl_methods) == 17
         for method in acl_methods:
-            with pytest.raises(InvalidRequestError, match=r"^ACL support disabled$") as refused:
+            with pytest.raises(InvalidRequestError, match=r"^ACL support disabled$") as caught:
                 await world.call(method, requests.get(method) or method.request())
-            assert refused.value.status == 400
+            assert caught.value.status == 400
 
 
 async def test_bootstrap_works_once_and_accepts_a_secret() -> None:
     async with running(acl_enabled=True) as world:
-        nobody = Operator(world)
+        anonymous = Operator(world)
         with pytest.raises(InvalidRequestError, match=r"^invalid acl token$"):
-            await nobody.write(
+            await anonymous.write(
                 acl.BOOTSTRAP, BootstrapWrite(request=BootstrapRequest(bootstrap_secret="easy"))
             )
         with_secret = BootstrapWrite(request=BootstrapRequest(bootstrap_secret=UUID))
-        token = await nobody.write(acl.BOOTSTRAP, with_secret, request_id="r1")
+        token = await anonymous.write(acl.BOOTSTRAP, with_secret, request_id="r1")
         assert (token["SecretID"], token["Type"], token["Global"]) == (UUID, "management", True)
         assert (token["Name"], token["Policies"], token["Roles"]) == ("Bootstrap Token", None, None)
-        assert await nobody.write(acl.BOOTSTRAP, with_secret, request_id="r1") == token
+        assert await anonymous.write(acl.BOOTSTRAP, with_secret, request_id="r1") == token
         done = f"ACL bootstrap already done \\(reset index: {token['CreateIndex']}\\)"
         with pytest.raises(InvalidRequestError, match=done):
-            await nobody.write(acl.BOOTSTRAP, BootstrapWrite())
+            await anonymous.write(acl.BOOTSTRAP, BootstrapWrite())
 
 
 async def test_a_file_on_the_leader_permits_another_bootstrap_once(tmp_path: pathlib.Path) -> None:
     async with managed(data_dir=str(tmp_path)) as operator:
         (first,) = await operator.get(acl.LIST_TOKENS)
         reset = tmp_path / "acl-bootstrap-reset"
-        for useless in ("", "soon", str(first["CreateIndex"] - 1)):
-            reset.write_text(useless)
+        for invalid in ("", "soon", str(first["CreateIndex"] - 1)):
+            reset.write_text(invalid)
             with pytest.raises(InvalidRequestError, match="already done"):
                 await operator.write(acl.BOOTSTRAP, BootstrapWrite())
         reset.write_text(f"{first['CreateIndex']}\n")
@@ -137,20 +137,20 @@ async def test_policy_includes_its_parsed_rules() -> None:
 )
 async def test_invalid_policy_is_rejected_with_a_reason(policy: Policy, fault: str) -> None:
     async with managed() as operator:
-        with pytest.raises(InvalidRequestError) as refused:
+        with pytest.raises(InvalidRequestError) as caught:
             await operator.write(acl.UPSERT_POLICY, PolicyWrite(policy=policy))
-        text = refused.value.message
+        text = caught.value.message
         assert text.startswith(f"policy 0 invalid: 1 error occurred:\n\t* {fault}")
-        assert refused.value.status == 400
+        assert caught.value.status == 400
 
 
 async def test_a_name_without_effect_is_rejected_unless_it_is_stored_already() -> None:
     mistyped = 'namespace "shop" {\n  policy = "write"\n  capabilites = ["deny"]\n}'
     async with managed() as operator:
-        with pytest.raises(InvalidRequestError) as refused:
+        with pytest.raises(InvalidRequestError) as caught:
             await operator.policy("dev", mistyped)
         assert 'rules:3,3: Invalid or duplicate policy keys: capabilites: Did you mean "cap' in (
-            refused.value.message
+            caught.value.message
         )
         # As stored by an earlier release.
         stored = Policy(name="dev", rules=mistyped)
@@ -195,7 +195,7 @@ async def test_a_token_has_its_times_as_text_and_its_roles_by_name() -> None:
 
 
 @pytest.mark.parametrize(
-    ("wanted", "faults"),
+    ("requested", "faults"),
     [
         ({"policies": []}, ["client token missing policies or roles"]),
         ({"type": ""}, ["token type must be client or management"]),
@@ -225,12 +225,12 @@ async def test_a_token_has_its_times_as_text_and_its_roles_by_name() -> None:
     ],
 )
 async def test_invalid_token_is_rejected_with_a_reason(
-    wanted: dict[str, Any], faults: list[str]
+    requested: dict[str, Any], faults: list[str]
 ) -> None:
     async with managed() as operator:
-        with pytest.raises(InvalidRequestError) as refused:
-            await operator.token(**{"policies": ["readers"], **wanted})
-        head, *rest = refused.value.message.split("\n\t* ")
+        with pytest.raises(InvalidRequestError) as caught:
+            await operator.token(**{"policies": ["readers"], **requested})
+        head, *rest = caught.value.message.split("\n\t* ")
         plural = "errors" if len(faults) > 1 else "error"
         assert head == f"token 0 invalid: {len(faults)} {plural} occurred:"
         assert "\n\t* ".join(rest).strip() == "\n\t* ".join(faults)
@@ -260,10 +260,10 @@ async def test_token_secret_lifetime_and_locality_are_immutable() -> None:
         assert changed["Hash"] != token["Hash"]
         everything = await operator.token(type="management", name="bob", **same)
         assert (everything["Type"], everything["Policies"]) == ("management", None)
-        with pytest.raises(InvalidRequestError) as refused:
+        with pytest.raises(InvalidRequestError) as caught:
             await operator.token("b", accessor_id=token["AccessorID"], is_global=True)
         for fault in ("toggle global mode", "update expiration TTL", "update expiration time"):
-            assert f"* cannot {fault}" in refused.value.message
+            assert f"* cannot {fault}" in caught.value.message
 
 
 async def test_an_update_that_repeats_the_ttl_without_the_time_keeps_the_expiry() -> None:

@@ -28,7 +28,9 @@ def check(query: str, strategy: str = "target-value", source: str = "", **config
     return [{"load": [body | ({"source": source} if source else {})]}]
 
 
-def scaled(checks: Any = None, *, count: int = 1, low: int = 0, high: int = 9, **more: Any) -> Any:
+def scaled(
+    checks: Any = None, *, count: int = 1, low: int = 0, high: int = 9, **kwargs: Any
+) -> Any:
     policy = {"evaluation_interval": "2s", "cooldown": "20s", "cooldown_on_scale_up": "4s"}
     if checks:
         policy["check"] = checks
@@ -36,7 +38,7 @@ def scaled(checks: Any = None, *, count: int = 1, low: int = 0, high: int = 9, *
         "Scaling": {"Min": low, "Max": high, "Enabled": True, "Policy": policy},
         "Services": [{"Name": "web", "Provider": "nomad", "PortLabel": "8080"}],
     }
-    return job(count=count, group=group, **more)
+    return job(count=count, group=group, **kwargs)
 
 
 def count(world: World) -> int:
@@ -223,8 +225,8 @@ class Prometheus:
         self.down = False
         self.requests: list[tuple[str, dict[str, str]]] = []
 
-    async def __call__(self, url: str, **more: Any) -> WebReply:
-        self.requests.append((url, more["headers"]))
+    async def __call__(self, url: str, **kwargs: Any) -> WebReply:
+        self.requests.append((url, kwargs["headers"]))
         if self.down:
             raise ProviderError("metrics:9090 cannot be reached")
         series = {"metric": {}, "values": [[1, "1"], [2, self.value]]}

@@ -33,8 +33,8 @@ TIMES = {
 class Provider:
     """machines: nodes by name, None until joined. fails: the actions that fail. obeys: whether agents start and stop tasks."""
 
-    def __init__(self, world, most):
-        self.world, self.most = world, most
+    def __init__(self, world, maximum):
+        self.world, self.most = world, maximum
         self.machines, self.calls, self.faults = {}, [], []
         self.fails, self.boots, self.complies = (), True, True
 
@@ -162,7 +162,7 @@ async def test_work_that_would_not_fit_a_new_node_adds_none(scaled):
 
 
 @pytest.mark.parametrize(
-    ("fields", "left"),
+    ("fields", "remaining"),
     [
         ({}, 1),
         ({"Type": "batch", "Update": None}, 2),
@@ -170,12 +170,14 @@ async def test_work_that_would_not_fit_a_new_node_adds_none(scaled):
         ({"Constraints": [{"Operand": "distinct_hosts", "RTarget": "true"}]}, 2),
     ],
 )
-async def test_underused_node_is_removed_only_if_its_work_can_move(scaled, fields, left):
+async def test_underused_node_is_removed_only_if_its_work_can_move(scaled, fields, remaining):
     async with scaled(present=2) as (world, provider):
         await world.register(job(count=2, **fields))
         await asyncio.sleep(40)
-        await provider.reaches(nodes=left, allocs=2)
-        assert sum("draining" in event.message for event in provider.scaling.events) == 2 - left
+        await provider.reaches(nodes=remaining, allocs=2)
+        assert (
+            sum("draining" in event.message for event in provider.scaling.events) == 2 - remaining
+        )
 
 
 async def test_servers_marked_nodes_and_those_that_an_operator_drained_stay(scaled):
@@ -189,18 +191,18 @@ async def test_servers_marked_nodes_and_those_that_an_operator_drained_stay(scal
         assert sorted(provider.machines) == ["k7", "n0", "s0"]
 
 
-@pytest.mark.parametrize("why", ["drain_timeout", "blocked allocations", "an operator"])
-async def test_a_node_whose_tasks_still_run_is_not_removed_and_can_return(scaled, why):
+@pytest.mark.parametrize("reason", ["drain_timeout", "blocked allocations", "an operator"])
+async def test_a_node_whose_tasks_still_run_is_not_removed_and_can_return(scaled, reason):
     async with scaled(present=2) as (world, provider):
         await world.register(job(count=2))
         await provider.reaches(nodes=2, allocs=2)
         provider.complies = False
         node_id = (await world.until(lambda: provider.scaling.removal)).node_id
-        if why == "blocked allocations":
+        if reason == "blocked allocations":
             await world.register(job("more", count=2, cpu=1500))
-        elif why == "an operator":
+        elif reason == "an operator":
             await world.call(nodes.DRAIN, NodeDrainWrite(node_id=node_id, mark_eligible=True))
-        await provider.event(why)
+        await provider.event(reason)
         assert world.state.node(node_id).scheduling_eligibility == "eligible"
         assert not provider.calls
 
@@ -230,18 +232,18 @@ async def test_partially_failed_call_does_not_order_machines_twice(scaled):
         await provider.reaches(nodes=3, allocs=0)
 
 
-@pytest.mark.parametrize(("most", "ordered"), [(3, 3), (4, 4), (9, 5)])
-async def test_machines_that_never_join_are_replaced_only_within_max(scaled, most, ordered):
-    async with scaled(min=3, max=most) as (_, provider):
+@pytest.mark.parametrize(("maximum", "ordered"), [(3, 3), (4, 4), (9, 5)])
+async def test_machines_that_never_join_are_replaced_only_within_max(scaled, maximum, ordered):
+    async with scaled(min=3, max=maximum) as (_, provider):
         provider.boots = False
         await provider.event("to join")
         first, *broken = provider.machines
         await provider.join(first)
-        await provider.event("only 1 of 3" if most == 3 else "2 did not join")
+        await provider.event("only 1 of 3" if maximum == 3 else "2 did not join")
         await asyncio.sleep(10)
         assert len(provider.machines) == ordered
         await asyncio.sleep(100)
-        assert len(provider.machines) == most
+        assert len(provider.machines) == maximum
         for name in broken:
             del provider.machines[name]
         provider.boots = True

@@ -250,12 +250,12 @@ async def test_recommendation_is_authorized_in_its_namespace():
         assert (
             await root.world.get(recommendations.LIST, namespace="*", token=outsider.secret) == []
         )
-        elsewhere = WriteOptions(namespace="other", token=outsider.secret)
+        other_namespace = WriteOptions(namespace="other", token=outsider.secret)
         with pytest.raises(NotFoundError):
             await root.world.call(
                 recommendations.APPLY,
                 RecommendationsApply(
-                    body=RecommendationApplyRequest(apply=[submitted]), options=elsewhere
+                    body=RecommendationApplyRequest(apply=[submitted]), options=other_namespace
                 ),
             )
         await settle(adviser, dismiss=[submitted])

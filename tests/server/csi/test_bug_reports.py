@@ -14,8 +14,8 @@ from tests.support.server.csi_world import csi_world
 ATTACH, DETACH = "ControllerPublishVolume", "ControllerUnpublishVolume"
 
 
-async def stop(w, job_id="db", **more):
-    await w.world.call(jobs.DEREGISTER, calls.JobDeregister(job_id=job_id, **more))
+async def stop(w, job_id="db", **kwargs):
+    await w.world.call(jobs.DEREGISTER, calls.JobDeregister(job_id=job_id, **kwargs))
 
 
 async def test_a_volume_follows_its_job_from_a_terminated_node():

@@ -100,17 +100,17 @@ async def test_invalid_volumes_are_rejected_by_name():
 
 
 @pytest.mark.parametrize(
-    ("job", "enough"),
+    ("job", "sufficient"),
     [
         (plugin_job(BLOCK), 'capabilities = ["csi-register-plugin"] }'),
         (database_job("db"), '} plugin { policy = "read" }'),
     ],
 )
-async def test_the_write_policy_alone_does_not_allow_csi_jobs(job, enough):
+async def test_the_write_policy_alone_does_not_allow_csi_jobs(job, sufficient):
     async with managed() as root:
         start = 'namespace "default" {\n policy = "write"\n'
         await root.policy("lacking", start + "}")
-        await root.policy("enough", start + enough.replace("} ", "}\n"))
+        await root.policy("enough", start + sufficient.replace("} ", "}\n"))
         denied, allowed = [
             Operator(root.world, (await root.token(name))["SecretID"])
             for name in ("lacking", "enough")

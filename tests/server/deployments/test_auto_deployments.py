@@ -41,8 +41,8 @@ def latest(world: World) -> Deployment:
 
 
 def deployment_for_version(world: World, version: int) -> Deployment | None:
-    every = world.state.deployments_by_job("default", "web")
-    return next((candidate for candidate in every if candidate.job_version == version), None)
+    candidates = world.state.deployments_by_job("default", "web")
+    return next((candidate for candidate in candidates if candidate.job_version == version), None)
 
 
 def spec(style: str, count: int = 3, policy: Any = None, **update: Any) -> dict[str, Any]:
@@ -51,21 +51,21 @@ def spec(style: str, count: int = 3, policy: Any = None, **update: Any) -> dict[
     return job("web", count=count, config={"style": style}, Update=strategy, group=group)
 
 
-async def stable(world: World, node: FakeNode, made: dict[str, Any]) -> None:
-    await world.register(made)
+async def stable(world: World, node: FakeNode, spec: dict[str, Any]) -> None:
+    await world.register(spec)
     await world.sync_until([node], lambda: latest(world).status == "successful")
 
 
-async def sync_except(world: World, node: FakeNode, bad: str, look: Any) -> None:
+async def sync_except(world: World, node: FakeNode, bad: str, condition: Any) -> None:
     """Make the node run every style except `bad`, which fails immediately."""
     for _ in range(400):
-        if look():
+        if condition():
             return
         failing = [a for a in node.wanted() if a.client_status == "pending" and style_of(a) == bad]
         await node.report(*failing, status="failed", healthy=False)
         await node.obey()
         await asyncio.sleep(0.25)
-    raise AssertionError(f"waited for {look}: {latest(world)}")
+    raise AssertionError(f"waited for {condition}: {latest(world)}")
 
 
 def style_of(alloc: Allocation) -> str:
@@ -153,9 +153,9 @@ async def test_manual_failure_returns_the_rollback_version(
             response = await world.write(deployments.FAIL, identity)
             reason = "Deployment marked as failed"
         assert response["RevertedJobVersion"] == 0
-        ended = world.state.deployment(identity)
-        assert ended is not None
-        assert ended.status_description == f"{reason} - rolling back to job version 0"
+        finished = world.state.deployment(identity)
+        assert finished is not None
+        assert finished.status_description == f"{reason} - rolling back to job version 0"
         await world.sync_until([node], lambda: latest(world).status == "successful")
         assert [style_of(a) for a in node.wanted()] == ["a"] * 3
 
@@ -229,20 +229,22 @@ def test_groups_without_canaries_do_not_affect_promotion() -> None:
 def test_replacement_of_a_healthy_canary_does_not_count_twice() -> None:
     state = waiting(desired_canaries=2, placed_canaries=["a", "b", "c"], healthy_allocs=2)
     deployment = Deployment(task_groups={"g": state})
-    ended = canary("a", client_status="complete", desired_status="stop", modify_time=NOW)
-    assert not promotes_itself(deployment, {"g": [ended, canary("b"), canary("c", healthy=None)]})
-    assert promotes_itself(deployment, {"g": [ended, canary("b"), canary("c")]})
+    finished = canary("a", client_status="complete", desired_status="stop", modify_time=NOW)
+    assert not promotes_itself(
+        deployment, {"g": [finished, canary("b"), canary("c", healthy=None)]}
+    )
+    assert promotes_itself(deployment, {"g": [finished, canary("b"), canary("c")]})
 
 
 def test_lost_canarys_replacement_gets_a_new_deadline() -> None:
     deployment = Deployment(
         status="running", task_groups={"g": waiting(placed_canaries=["a", "b"])}
     )
-    ended = canary("a", client_status="lost", desired_status="stop", modify_time=NOW)
+    finished = canary("a", client_status="lost", desired_status="stop", modify_time=NOW)
     fresh = canary("b", healthy=None)
-    verdict = review(deployment, [ended, fresh], now_ns=NOW, seen=(1, 0))
+    verdict = review(deployment, [finished, fresh], now_ns=NOW, seen=(1, 0))
     assert (verdict.fail, verdict.deadline_ns) == ("", NOW + 60 * SECOND)
-    late = review(deployment, [ended, fresh], now_ns=NOW + 60 * SECOND, seen=(1, 0))
+    late = review(deployment, [finished, fresh], now_ns=NOW + 60 * SECOND, seen=(1, 0))
     assert late.fail == "Failed due to progress deadline"
 
 
@@ -300,9 +302,9 @@ async def test_system_job_promotes_canaries_and_reverts_a_bad_version() -> None:
     async with running() as world:
         nodes = [await world.node(f"n{number}") for number in range(3)]
 
-        async def sync_until(look: Any) -> None:
+        async def sync_until(condition: Any) -> None:
             for _ in range(800):
-                if look():
+                if condition():
                     return
                 for node in nodes:
                     for alloc in node.wanted():

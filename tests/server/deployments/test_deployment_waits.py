@@ -89,8 +89,8 @@ async def test_canaries_report_manual_or_automatic_promotion() -> None:
         await world.until(
             lambda: world.state.latest_deployment("default", "web").status == "successful"  # type: ignore[union-attr]
         )
-        ended = await world.get(jobs.LATEST_DEPLOYMENT, "web")
-        assert "WaitsFor" not in ended, "clients of Nomad see its own fields only"
+        finished = await world.get(jobs.LATEST_DEPLOYMENT, "web")
+        assert "WaitsFor" not in finished, "clients of Nomad see its own fields only"
 
 
 def test_every_placement_failure_has_a_description() -> None:

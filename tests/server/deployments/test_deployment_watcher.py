@@ -209,9 +209,9 @@ async def test_a_newer_version_cancels_the_deployment_before_it() -> None:
         first = latest(world)
         await world.register(job(count=2, Update=rolling(), Meta={"v": "1"}))
         await world.settled()
-        ended = world.state.deployment(first.id)
-        assert ended is not None
-        assert (ended.status, ended.status_description) == (
+        finished = world.state.deployment(first.id)
+        assert finished is not None
+        assert (finished.status, finished.status_description) == (
             "cancelled",
             "Cancelled due to newer version of job",
         )
@@ -245,14 +245,14 @@ async def test_watcher_survives_a_failed_write() -> None:
         propose = core.propose
         failures = 0
 
-        async def fails(command: Any, **named: Any) -> Any:
+        async def fails(command: Any, **kwargs: Any) -> Any:
             nonlocal failures
             kind = type(command).__name__
             watched = kind == "EvalUpsert" and command.evals[0].triggered_by == "deployment-watcher"
             if watched and failures < 2 and command.evals[0].status == "pending":
                 failures += 1
                 raise NotFoundError("made up")
-            return await propose(command, **named)
+            return await propose(command, **kwargs)
 
         core.propose = fails  # type: ignore[method-assign]
         await world.register(job(count=2, Update=rolling()))
@@ -311,7 +311,7 @@ async def test_deployment_awaiting_completion_is_reevaluated() -> None:
         propose = core.propose
         swallowed = 0
 
-        async def without_effect(command: Any, **named: Any) -> Any:
+        async def without_effect(command: Any, **kwargs: Any) -> Any:
             """Simulate a scheduler pass that does something else."""
             nonlocal swallowed
             watched = (
@@ -322,7 +322,7 @@ async def test_deployment_awaiting_completion_is_reevaluated() -> None:
             if watched and not swallowed:
                 swallowed += 1
                 return None
-            return await propose(command, **named)
+            return await propose(command, **kwargs)
 
         core.propose = without_effect  # type: ignore[method-assign]
         await world.register(job(Update=rolling()))

@@ -57,14 +57,14 @@ async def test_an_allocation_that_is_set_unhealthy_fails_the_deployment() -> Non
         first, second = node.wanted()
         await node.report(first, second, status="running")
         response = await set_health(world, healthy=[first.id], unhealthy=[second.id])
-        ended = latest(world)
-        assert (ended.status, ended.status_description) == (
+        finished = latest(world)
+        assert (finished.status, finished.status_description) == (
             "failed",
             "Failed due to unhealthy allocations",
         )
-        (group,) = (ended.task_groups or {}).values()
+        (group,) = (finished.task_groups or {}).values()
         assert (group.healthy_allocs, group.unhealthy_allocs) == (1, 1)
-        assert response["DeploymentModifyIndex"] == ended.modify_index
+        assert response["DeploymentModifyIndex"] == finished.modify_index
         with pytest.raises(NomadError, match="allocations for a terminal deployment"):
             await set_health(world, healthy=[second.id])
 

@@ -225,8 +225,8 @@ def test_drain_never_takes_a_group_below_its_minimum(
     for _ in range(pending):
         state.alloc(web, "other", status="pending")
     step = decide(state.snapshot(), draining(), now_ns=NOW)
-    left = running_here + running_elsewhere - len(step.migrate)
-    assert not step.migrate or left >= count - parallel
+    remaining = running_here + running_elsewhere - len(step.migrate)
+    assert not step.migrate or remaining >= count - parallel
 
 
 def reasons(state: State, node: Node) -> dict[str, str]:
@@ -470,8 +470,12 @@ async def test_drain_waits_for_tasks_to_exit_and_reports_why() -> None:
         progress = msgspec.json.decode(
             (await world.read(node_methods.DRAIN_PROGRESS, node.id)).body, type=DrainProgress
         )
-        (left,) = progress.allocations or []
-        assert (progress.draining, left.reason, left.client_status) == (True, "stopping", "running")
+        (remaining,) = progress.allocations or []
+        assert (progress.draining, remaining.reason, remaining.client_status) == (
+            True,
+            "stopping",
+            "running",
+        )
         await node.obey()
         await world.until(lambda: done(world, node), "the end of the drain")
         response = await world.read(node_methods.DRAIN_PROGRESS, node.id)
@@ -523,12 +527,12 @@ async def test_failed_step_is_retried() -> None:
         propose = core.propose
         failures = 0
 
-        async def fails_twice(command: Any, **named: Any) -> Any:
+        async def fails_twice(command: Any, **kwargs: Any) -> Any:
             nonlocal failures
             if isinstance(command, AllocTransition) and failures < 2:
                 failures += 1
                 raise ProposalTimeoutError("no answer in time")
-            return await propose(command, **named)
+            return await propose(command, **kwargs)
 
         core.propose = fails_twice  # type: ignore[method-assign]
         drained = next(n for n in nodes if n.wanted())

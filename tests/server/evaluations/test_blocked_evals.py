@@ -7,7 +7,7 @@ from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.server.evaluations.blocked_evals import BlockedEvals
 
 
-def blocked(job: str, classes: dict[str, bool] | None = None, **more: object) -> Evaluation:
+def blocked(job: str, classes: dict[str, bool] | None = None, **kwargs: object) -> Evaluation:
     return Evaluation(
         id=f"eval-{job}",
         namespace="default",
@@ -16,7 +16,7 @@ def blocked(job: str, classes: dict[str, bool] | None = None, **more: object) ->
         status="blocked",
         class_eligibility=classes,
         snapshot_index=10,
-        **more,  # type: ignore[arg-type]
+        **kwargs,  # type: ignore[arg-type]
     )
 
 
@@ -94,7 +94,7 @@ def test_change_unblocks_exactly_the_evaluations_it_may_help(
 ) -> None:
     blocked = BlockedEvals()
     blocked.set_enabled(True)
-    asleep = {}
+    blocked_by_id = {}
     for number, (eligible, escaped, quota) in enumerate(waiting):
         evaluation = Evaluation(
             id=f"e{number}",
@@ -106,22 +106,24 @@ def test_change_unblocks_exactly_the_evaluations_it_may_help(
             quota_limit_reached=quota,
         )
         assert blocked.block(evaluation) is None
-        asleep[evaluation.id] = (eligible, escaped, quota)
+        blocked_by_id[evaluation.id] = (eligible, escaped, quota)
     for index, (is_quota, name) in enumerate(news, 11):
         if is_quota:
             woken = blocked.unblock_quota("q1", index)
-            helped = {eval_id for eval_id, (_, _, quota) in asleep.items() if quota == "q1"}
+            unblocked = {
+                eval_id for eval_id, (_, _, quota) in blocked_by_id.items() if quota == "q1"
+            }
         else:
             woken = blocked.unblock(name, index)
-            helped = {
+            unblocked = {
                 eval_id
-                for eval_id, (eligible, escaped, quota) in asleep.items()
+                for eval_id, (eligible, escaped, quota) in blocked_by_id.items()
                 if by_node(eligible, escaped=escaped, quota=quota, name=name)
             }
-        assert {unblocked.id for unblocked in woken} == helped
-        for evaluation in helped:
-            del asleep[evaluation]
-    assert len(blocked) == len(asleep)
+        assert {unblocked.id for unblocked in woken} == unblocked
+        for evaluation in unblocked:
+            del blocked_by_id[evaluation]
+    assert len(blocked) == len(blocked_by_id)
 
 
 @given(waiting=blocked_eval_lists, name=classes)
@@ -141,8 +143,8 @@ def test_changes_before_blocking_are_not_missed(
             escaped_computed_class=escaped,
             quota_limit_reached=quota,
         )
-        helped = quota == "q1" or by_node(eligible, escaped=escaped, quota=quota, name=name)
-        assert (blocked.block(evaluation) is evaluation) == helped
+        unblocked = quota == "q1" or by_node(eligible, escaped=escaped, quota=quota, name=name)
+        assert (blocked.block(evaluation) is evaluation) == unblocked
 
 
 def test_rule_change_unblocks_everything() -> None:

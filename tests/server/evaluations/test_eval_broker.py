@@ -12,7 +12,7 @@ from nomadpy.server.evaluations.eval_broker import EvalBroker
 TYPES = ["service", "batch"]
 
 
-def evaluation(number: int, job: str = "", *, priority: int = 50, **more: object) -> Evaluation:
+def evaluation(number: int, job: str = "", *, priority: int = 50, **kwargs: object) -> Evaluation:
     return Evaluation(
         id=f"eval-{number}",
         namespace="default",
@@ -21,7 +21,7 @@ def evaluation(number: int, job: str = "", *, priority: int = 50, **more: object
         status="pending",
         priority=priority,
         create_index=number,
-        **more,  # type: ignore[arg-type]
+        **kwargs,  # type: ignore[arg-type]
     )
 
 
@@ -58,10 +58,10 @@ def test_one_evaluation_per_job_is_in_flight() -> None:
 def test_an_acknowledgement_with_an_old_token_is_rejected() -> None:
     queue = broker()
     put(queue, evaluation(1))
-    taken = queue.dequeue(TYPES, "mine", now=0.0)
-    assert taken is not None
-    assert not queue.ack(taken.id, "theirs", now=0.0, now_ns=0)
-    assert queue.is_outstanding(taken.id, "mine")
+    dequeued = queue.dequeue(TYPES, "mine", now=0.0)
+    assert dequeued is not None
+    assert not queue.ack(dequeued.id, "theirs", now=0.0, now_ns=0)
+    assert queue.is_outstanding(dequeued.id, "mine")
 
 
 def test_a_silent_worker_loses_its_evaluation_after_the_timeout() -> None:
@@ -73,9 +73,9 @@ def test_a_silent_worker_loses_its_evaluation_after_the_timeout() -> None:
     queue.tick(now=60.0)
     queue.tick(now=61.0)
     assert not queue.is_outstanding("eval-1", "a")
-    again = queue.dequeue(TYPES, "b", now=61.0)
-    assert again is not None
-    assert again.id == "eval-1"
+    redelivered = queue.dequeue(TYPES, "b", now=61.0)
+    assert redelivered is not None
+    assert redelivered.id == "eval-1"
 
 
 def test_after_the_delivery_limit_an_evaluation_fails_and_frees_its_job() -> None:
@@ -83,10 +83,10 @@ def test_after_the_delivery_limit_an_evaluation_fails_and_frees_its_job() -> Non
     put(queue, evaluation(1, "web"), evaluation(2, "web"))
     now = 0.0
     for _ in range(2):
-        taken = queue.dequeue(TYPES, "t", now=now)
-        assert taken is not None
-        assert taken.id == "eval-1"
-        assert queue.nack(taken.id, "t", now=now)
+        dequeued = queue.dequeue(TYPES, "t", now=now)
+        assert dequeued is not None
+        assert dequeued.id == "eval-1"
+        assert queue.nack(dequeued.id, "t", now=now)
         now += 30.0
         queue.tick(now=now)
     assert [e.id for e in queue.take_failed()] == ["eval-1"]
@@ -107,10 +107,10 @@ def test_delayed_evaluation_waits_until_due() -> None:
 def test_evaluation_enqueued_while_in_flight_runs_again() -> None:
     queue = broker()
     put(queue, evaluation(1))
-    taken = queue.dequeue(TYPES, "t", now=0.0)
-    assert taken is not None
+    dequeued = queue.dequeue(TYPES, "t", now=0.0)
+    assert dequeued is not None
     put(queue, evaluation(1))
-    assert queue.ack(taken.id, "t", now=0.0, now_ns=0)
+    assert queue.ack(dequeued.id, "t", now=0.0, now_ns=0)
     assert queue.dequeue(TYPES, "t", now=0.0) is not None
 
 
@@ -143,10 +143,10 @@ def test_full_broker_rejects_and_signals_free_capacity_once() -> None:
     assert not queue.knows("eval-5")
     assert not queue.take_overflow()
     for number in range(3):
-        taken = queue.dequeue(TYPES, "t", now=0.0)
-        assert taken is not None
-        assert taken.create_index == number
-        queue.ack(taken.id, "t", now=0.0, now_ns=0)
+        dequeued = queue.dequeue(TYPES, "t", now=0.0)
+        assert dequeued is not None
+        assert dequeued.create_index == number
+        queue.ack(dequeued.id, "t", now=0.0, now_ns=0)
     assert queue.take_overflow()
     assert not queue.take_overflow()
     put(queue, evaluation(5))
@@ -176,10 +176,10 @@ def test_no_job_is_worked_on_twice_and_nothing_is_lost(steps: list[tuple[int, st
         now += 1.0
         queue.tick(now=now)
         if action == "d":
-            taken = queue.dequeue(TYPES, f"t{number}", now=now)
-            if taken is not None:
-                assert taken.job_id not in {e.job_id for e, _ in held}
-                held.append((taken, f"t{number}"))
+            dequeued = queue.dequeue(TYPES, f"t{number}", now=now)
+            if dequeued is not None:
+                assert dequeued.job_id not in {e.job_id for e, _ in held}
+                held.append((dequeued, f"t{number}"))
         elif held:
             oldest, token = held.pop(0)
             if action == "a":
@@ -190,9 +190,9 @@ def test_no_job_is_worked_on_twice_and_nothing_is_lost(steps: list[tuple[int, st
     while len(done) < len(offered):
         now += 61.0
         queue.tick(now=now)
-        taken = queue.dequeue(TYPES, "end", now=now)
-        if taken is not None and queue.ack(taken.id, "end", now=now, now_ns=0):
-            done.add(taken.id)
+        dequeued = queue.dequeue(TYPES, "end", now=now)
+        if dequeued is not None and queue.ack(dequeued.id, "end", now=now, now_ns=0):
+            done.add(dequeued.id)
         for oldest, token in held:
             if queue.ack(oldest.id, token, now=now, now_ns=0):
                 done.add(oldest.id)

@@ -14,13 +14,13 @@ from nomadpy.server.garbage_collection.collector import collect
 from tests.support.server.server_world import World, body, job, running
 
 
-async def pause(world: World, *, on: bool = True) -> None:
-    config = msgspec.structs.replace(world.state.scheduler_config(), pause_eval_broker=on)
+async def pause(world: World, *, paused: bool = True) -> None:
+    config = msgspec.structs.replace(world.state.scheduler_config(), pause_eval_broker=paused)
     await world.call(operator.SET_SCHEDULER_CONFIGURATION, SchedulerConfigWrite(config=config))
 
 
-async def delete(world: World, *eval_ids: str, **more: Any) -> Any:
-    call = EvalDeleteWrite(eval_ids=list(eval_ids), **more)
+async def delete(world: World, *eval_ids: str, **kwargs: Any) -> Any:
+    call = EvalDeleteWrite(eval_ids=list(eval_ids), **kwargs)
     return body(await world.call(evals.DELETE, call))
 
 
@@ -33,7 +33,7 @@ async def test_deleted_evaluations_are_not_scheduled_after_resume() -> None:
         assert (await delete(world, *dropped[:2]))["Count"] == 2
         result = await delete(world, filter='JobID == "j2"')
         assert (result["Count"], result["Index"]) == (1, world.state.index)
-        await pause(world, on=False)
+        await pause(world, paused=False)
         await world.evaluated(kept)
         await world.settled()
         assert [a.job_id for a in node.wanted()] == ["kept"]
@@ -52,7 +52,7 @@ async def test_deleted_evaluation_is_no_longer_blocked() -> None:
         blocked = (await world.evaluated(response["EvalID"])).blocked_eval
         await pause(world)
         await delete(world, blocked)
-        await pause(world, on=False)
+        await pause(world, paused=False)
         assert len(world.leader.server.duties.blocked) == 0
         node = await world.node()
         await world.settled()

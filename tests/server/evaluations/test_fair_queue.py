@@ -42,11 +42,11 @@ def served(broker: EvalBroker, count: int) -> list[str]:
     """Dequeue and acknowledge `count` evaluations, and return their namespaces."""
     namespaces = []
     for number in range(count):
-        taken = broker.dequeue(KINDS, f"t{number}", now=0.0)
-        if taken is None:
+        dequeued = broker.dequeue(KINDS, f"t{number}", now=0.0)
+        if dequeued is None:
             break
-        namespaces.append(taken.namespace)
-        broker.ack(taken.id, f"t{number}", now=0.0, now_ns=0)
+        namespaces.append(dequeued.namespace)
+        broker.ack(dequeued.id, f"t{number}", now=0.0, now_ns=0)
     return namespaces
 
 
@@ -102,10 +102,10 @@ def test_job_with_many_evaluations_does_not_starve_another() -> None:
     enqueue(broker, evaluation(200, job="quiet"))
     jobs = []
     for number in range(3):
-        taken = broker.dequeue(KINDS, f"t{number}", now=0.0)
-        assert taken is not None
-        jobs.append(taken.job_id)
-        broker.ack(taken.id, f"t{number}", now=0.0, now_ns=0)
+        dequeued = broker.dequeue(KINDS, f"t{number}", now=0.0)
+        assert dequeued is not None
+        jobs.append(dequeued.job_id)
+        broker.ack(dequeued.id, f"t{number}", now=0.0, now_ns=0)
     assert jobs == ["busy", "quiet", "busy"]
 
 

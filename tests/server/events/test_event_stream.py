@@ -189,9 +189,9 @@ async def test_a_thousand_readers_get_everything_while_a_hundred_of_them_do_not_
         for number in range(1, 31):
             done = evaluation(f"e{number}", status="complete", status_description=text)
             await server.core.propose(c.EvalUpsert(evals=[done]))
-            for place, stream in enumerate(quick):
-                while got[place] < number:
-                    got[place] += (await stream.receive() or b"").count(b"]}\n")
+            for position, stream in enumerate(quick):
+                while got[position] < number:
+                    got[position] += (await stream.receive() or b"").count(b"]}\n")
         assert got == [30] * len(quick)
         assert server.events.events <= 10
         held = []
@@ -276,10 +276,10 @@ namespace "default" { policy = "read"
 """
 
 
-async def status_of(world: World, *topics: str, **more: Any) -> str:
+async def status_of(world: World, *topics: str, **kwargs: Any) -> str:
     """Return the initial response to a reader."""
     try:
-        async with reading(world.leader, *topics, **more) as reader:
+        async with reading(world.leader, *topics, **kwargs) as reader:
             return "open" if await reader.line() == {} else "strange"
     except PermissionDeniedError as error:
         return error.message
@@ -291,12 +291,12 @@ async def test_each_topic_requires_its_own_capability() -> None:
         await root.policy("nodes", 'node { policy = "read" }\noperator { policy = "read" }')
         jobs = (await root.token("jobs"))["SecretID"]
         nodes = (await root.token("nodes"))["SecretID"]
-        of_jobs = ("Job", "Evaluation", "Allocation", "Deployment", "HostVolume", "Variable")
-        of_nodes = ("Node", "Operator")
+        job_topics = ("Job", "Evaluation", "Allocation", "Deployment", "HostVolume", "Variable")
+        node_topics = ("Node", "Operator")
         others = ("*", "NodePool", "ACLToken", "ACLPolicy", "ACLRole", "ACLAuthMethod")
-        for topic in (*of_jobs, *of_nodes, *others):
+        for topic in (*job_topics, *node_topics, *others):
             statuses = [await status_of(root.world, topic, token=t) for t in (jobs, nodes, "")]
-            expected = [topic in of_jobs, topic in of_nodes, False]
+            expected = [topic in job_topics, topic in node_topics, False]
             assert statuses == [
                 "open" if allowed else "Permission denied" for allowed in expected
             ], topic

@@ -51,8 +51,8 @@ async def test_an_update_outlives_leader_framework_and_allocation_until_it_is_ac
         await world.leading.crash(power=True)
         await world.has_leader()
         await framework.subscribe()
-        again = await framework.accept(offer, *tasks)
-        assert [task["AllocID"] for task in again] == [task["AllocID"] for task in launched]
+        retried = await framework.accept(offer, *tasks)
+        assert [task["AllocID"] for task in retried] == [task["AllocID"] for task in launched]
         end = await framework.wait_for_state("finished")
         assert await framework.wait_for_state("finished") == end
         await framework.call(frameworks.ACKNOWLEDGE, updates=[end])
@@ -74,9 +74,9 @@ async def test_disconnected_framework_loses_its_tasks_and_can_register_again() -
         await world.until(lambda: not framework.live(), seconds=3)
         with pytest.raises(NotFoundError, match="FailoverTimeout"):
             await framework.call(frameworks.RECONCILE)
-        again = await subscribed(world)
-        assert await again.call(frameworks.RECONCILE) == []
-        assert (await again.launch())[0]["TaskID"] == "t0"
+        resubscribed = await subscribed(world)
+        assert await resubscribed.call(frameworks.RECONCILE) == []
+        assert (await resubscribed.launch())[0]["TaskID"] == "t0"
 
 
 async def test_a_second_subscriber_replaces_the_first_whose_offers_end() -> None:
@@ -153,9 +153,9 @@ async def test_one_bad_task_rejects_the_whole_accept(
     async with running() as world:
         await world.node()
         framework = await subscribed(world)
-        with pytest.raises(NomadError, match=text) as refused:
+        with pytest.raises(NomadError, match=text) as caught:
             await framework.launch(_PORT, task)
-        assert refused.value.status == status
+        assert caught.value.status == status
         assert not list(world.state.jobs())
         assert await framework.launch(_PORT)
 

@@ -220,12 +220,12 @@ async def test_a_job_that_was_registered_again_in_the_meantime_is_not_collected(
         propose = core.propose
         proposed: list[str] = []
 
-        async def delayed_propose(command: Any, **named: Any) -> Any:
+        async def delayed_propose(command: Any, **kwargs: Any) -> Any:
             if isinstance(command, JobBatchPurge) and not proposed:
                 # The job is re-registered between the decision and its log entry.
                 proposed.append("purge")
                 await world.register(job())
-            return await propose(command, **named)
+            return await propose(command, **kwargs)
 
         core.propose = delayed_propose  # type: ignore[method-assign]
         await sweep(world)
@@ -307,12 +307,12 @@ async def test_collector_survives_a_failed_sweep() -> None:
         propose = core.propose
         failures = 0
 
-        async def fails(command: Any, **named: Any) -> Any:
+        async def fails(command: Any, **kwargs: Any) -> Any:
             nonlocal failures
             if type(command).__name__ in ("EvalDelete", "JobBatchPurge") and failures < 3:
                 failures += 1
                 raise ProposalTimeoutError("no answer in time")
-            return await propose(command, **named)
+            return await propose(command, **kwargs)
 
         core.propose = fails  # type: ignore[method-assign]
         await stop(world)
@@ -355,8 +355,8 @@ async def test_a_node_that_returns_during_a_sweep_stays() -> None:
         await world.write(nodes.EVALUATE, node.id)
         await world.settled()
 
-        async def scan_during_return(look):
-            garbage = look()
+        async def scan_during_return(scan):
+            garbage = scan()
             assert garbage.nodes == [node.id]
             await core.propose(NodeStatus(node_id=node.id, status="ready"))
             return garbage

@@ -36,9 +36,9 @@ MKDIR = {"plugins.host_volume.mkdir.version": "0.0.1"}
 WRITER = HostVolumeCapability(attachment_mode="file-system", access_mode="single-node-writer")
 
 
-def volume_request(name: str = "data", **more: Any) -> HostVolume:
+def volume_request(name: str = "data", **kwargs: Any) -> HostVolume:
     fields: dict[str, Any] = {"plugin_id": "mkdir", "requested_capabilities": [WRITER]}
-    return HostVolume(**{**fields, "name": name, **more})
+    return HostVolume(**{**fields, "name": name, **kwargs})
 
 
 class VolumeNode:
@@ -178,10 +178,10 @@ async def test_failed_creation_leaves_no_record() -> None:
         with pytest.raises(IndefiniteError, match=r"no answer.*delete volume"):
             await create(world, volume_request())
         # The volume may exist, and could never be deleted without its record.
-        (left,) = stored(world)
-        assert left.state == "pending"
+        (remaining,) = stored(world)
+        assert remaining.state == "pending"
         node.failure = None
-        await delete(world, left)
+        await delete(world, remaining)
         assert (await create(world, volume_request())).state == "ready"
 
 
@@ -197,8 +197,8 @@ async def test_creation_on_a_disconnected_node_fails_with_a_reason() -> None:
 async def test_retried_request_creates_one_volume() -> None:
     async with running() as world, volume_node(world) as node:
         first = await create(world, volume_request(), request_id="r1")
-        again = await create(world, volume_request(), request_id="r1")
-        assert again == first
+        retried = await create(world, volume_request(), request_id="r1")
+        assert retried == first
         assert len(node.calls) == 1
 
 
@@ -218,10 +218,10 @@ async def test_plugin_can_take_a_minute_through_any_server() -> None:
 async def test_creation_survives_leader_loss(power: bool) -> None:
     async with running(3) as world, volume_node(world) as node:
         node.hold = asyncio.Event()
-        old, asked_of = world.leading, world.followers[0]
+        old, follower = world.leading, world.followers[0]
         request = calls.HostVolumeWrite(volume=volume_request(), options=WriteOptions())
         async with asyncio.TaskGroup() as group:
-            response = group.create_task(world.call(host_volumes.CREATE, request, at=asked_of))
+            response = group.create_task(world.call(host_volumes.CREATE, request, at=follower))
             while not node.calls:
                 await asyncio.sleep(0.01)
             await old.crash(power=power)
@@ -293,7 +293,7 @@ async def test_node_selection_uses_constraints_pool_capacity_and_plugin() -> Non
 
 
 @pytest.mark.parametrize(
-    ("wrong", "said"),
+    ("wrong", "message"),
     [
         ({"name": ""}, "missing name"),
         ({"id": "nothing"}, 'invalid ID "nothing"'),
@@ -322,9 +322,11 @@ async def test_node_selection_uses_constraints_pool_capacity_and_plugin() -> Non
         ({"id": "f" * 36}, f"volume {'f' * 36} not found in namespace"),
     ],
 )
-async def test_invalid_volume_is_rejected_with_a_reason(wrong: dict[str, Any], said: str) -> None:
+async def test_invalid_volume_is_rejected_with_a_reason(
+    wrong: dict[str, Any], message: str
+) -> None:
     async with running() as world, volume_node(world) as node:
-        assert said in await rejection(world, volume_request(**wrong))
+        assert message in await rejection(world, volume_request(**wrong))
         assert node.calls == []
         assert stored(world) == []
 
@@ -428,8 +430,8 @@ async def test_a_volume_whose_node_does_not_remove_it_stays_unless_forced() -> N
             NomadError, match=r"failed to delete .* device is busy.* force the deletion"
         ):
             await delete(world, created)
-        (left,) = stored(world)
-        assert left.state == "ready"
+        (remaining,) = stored(world)
+        assert remaining.state == "ready"
         await delete(world, created, force=True)
         assert stored(world) == []
 
@@ -477,8 +479,8 @@ async def test_only_the_capacity_of_a_volume_in_use_can_change() -> None:
 # -- effects on jobs and reads ---------------------------------------------------------------------
 
 
-def job_with_volume(name: str = "db", **more: Any) -> dict[str, Any]:
-    volume = {"Name": "v", "Type": "host", "Source": "data", **more}
+def job_with_volume(name: str = "db", **kwargs: Any) -> dict[str, Any]:
+    volume = {"Name": "v", "Type": "host", "Source": "data", **kwargs}
     actual_job: dict[str, Any] = job(name)
     actual_job["TaskGroups"][0]["Volumes"] = {"v": volume}
     actual_job["TaskGroups"][0]["Count"] = 1
@@ -500,9 +502,9 @@ async def test_blocked_job_is_placed_once_its_volume_exists() -> None:
 
 async def test_system_job_is_placed_when_a_node_gets_its_volume() -> None:
     async with running() as world, volume_node(world) as first, volume_node(world) as other:
-        wanted = {**job_with_volume(), "Type": "system"}
+        job_spec = {**job_with_volume(), "Type": "system"}
         await first.report_volumes(await create(world, volume_request(node_id=first.node.id)))
-        await world.register(wanted)
+        await world.register(job_spec)
         await world.settled()
         assert (len(first.node.wanted()), len(other.node.wanted())) == (1, 0)
         await other.report_volumes(await create(world, volume_request(node_id=other.node.id)))

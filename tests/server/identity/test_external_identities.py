@@ -50,10 +50,10 @@ def job_with(services=(), **task):
     return new_job
 
 
-async def placed(world, made):
+async def placed(world, spec):
     node = await world.node()
     await node.register(attributes={**node.node.attributes, "vault.accessible": "true"})
-    await world.register(made)
+    await world.register(spec)
     await world.settled()
     return node, node.wanted()[0].id
 
@@ -123,8 +123,8 @@ async def test_default_identities_have_nomads_claims():
             "nomad_service": "ts",
             "sub": "global:default:j:g:ts:consul-service_t-ts-",
         }
-        of_group = calls.ServiceRef(name="gs-${NOMAD_GROUP_NAME}", interpolated_name="gs-g")
-        (token,) = (await tokens(world, node, alloc_id, task="", service=of_group)).values()
+        group_service = calls.ServiceRef(name="gs-${NOMAD_GROUP_NAME}", interpolated_name="gs-g")
+        (token,) = (await tokens(world, node, alloc_id, task="", service=group_service)).values()
         assert (await verified(world, token, "consul.io"))["nomad_service"] == "gs-g"
         with pytest.raises(NotFoundError, match='no service "db"'):
             await tokens(world, node, alloc_id, service=calls.ServiceRef(name="db"))

@@ -285,7 +285,7 @@ class TaskCredentials(msgspec.Struct):
 async def test_old_and_new_tasks_trust_each_other_throughout_a_rotation(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    life_s = 800.0
+    lifetime_s = 800.0
     virtual = SimClock(asyncio.get_running_loop())
 
     def with_ca(key: RootKey, entropy: SeededEntropy) -> RootKey:
@@ -297,7 +297,7 @@ async def test_old_and_new_tasks_trust_each_other_throughout_a_rotation(
 
     monkeypatch.setattr(server_world, "with_new_id", with_ca)
     async with running(
-        task_certificate_ttl_s=life_s, root_key_gc_s=60.0, root_key_gc_interval_s=60.0
+        task_certificate_ttl_s=lifetime_s, root_key_gc_s=60.0, root_key_gc_interval_s=60.0
     ) as world:
         node, alloc_id = await holder(world)
         clock = world.leader.server.core.clock
@@ -323,7 +323,7 @@ async def test_old_and_new_tasks_trust_each_other_throughout_a_rotation(
                 ).value
                 if identifier.key_identifier not in signers:
                     signers.append(identifier.key_identifier)
-                await asyncio.sleep(life_s / 8)
+                await asyncio.sleep(lifetime_s / 8)
 
         await pass_time(12)
         await world.write(keyring.ROTATE)
@@ -354,8 +354,8 @@ async def test_agent_is_told_to_retry_before_the_first_root_key_exists() -> None
         await world.cluster.start()
         await world.has_leader()
         node, alloc_id = await holder(world)
-        with pytest.raises(NomadError, match="no root key yet") as refused:
+        with pytest.raises(NomadError, match="no root key yet") as caught:
             await world.call(
                 allocs.SIGN_CERTIFICATE, make_request(node, alloc_id, signing_request()[0])
             )
-        assert _may_pass(refused.value)
+        assert _may_pass(caught.value)

@@ -20,8 +20,8 @@ from tests.support.server.server_world import World, body, running
 SECOND = 1_000_000_000
 
 
-async def introduction(world: World, **more: Any) -> str:
-    return str(body(await world.call(acl.INTRODUCE, NodeIntroduction(**more)))["JWT"])
+async def introduction(world: World, **kwargs: Any) -> str:
+    return str(body(await world.call(acl.INTRODUCE, NodeIntroduction(**kwargs)))["JWT"])
 
 
 def other_node(world: World, name: str = "new", **changes: Any) -> Node:

@@ -92,8 +92,8 @@ async def test_policies_bound_to_a_job_are_those_of_its_tasks_until_they_end() -
         assert await ids(world, web) == ["db", "web"]
         with pytest.raises(PermissionDeniedError):
             await ids(world, db)
-        everybody = Policy(name="all", rules=rules, job_acl=JobACL(namespace="default"))
-        await access.propose(commands.ACLPolicyUpsert(policies=[everybody]))
+        namespace_policy = Policy(name="all", rules=rules, job_acl=JobACL(namespace="default"))
+        await access.propose(commands.ACLPolicyUpsert(policies=[namespace_policy]))
         assert await ids(world, db) == ["db", "web"]
         for token, names in ((web, ["all", "bound"]), (db, ["all"])):
             listed = await world.get(acl.LIST_POLICIES, token=token)

@@ -41,9 +41,11 @@ class Environment:
 
 def registrations(alloc, network=None):
     ports = alloc.allocated_resources.shared.ports
-    place = Place(host_ip=ports[0].host_ip, ports=ports, network=network)
+    location = Place(host_ip=ports[0].host_ip, ports=ports, network=network)
     services = alloc.job.task_groups[0].services or ()
-    return [registration_of(alloc, "group-group", block, Environment, place) for block in services]
+    return [
+        registration_of(alloc, "group-group", block, Environment, location) for block in services
+    ]
 
 
 async def start(world, node, definition):
@@ -61,45 +63,45 @@ def reached(routing):
     }
 
 
-@pytest.mark.parametrize("way", EXPOSED)
+@pytest.mark.parametrize("method", EXPOSED)
 @pytest.mark.parametrize(
     "other",
     [{}, {"Name": "${NOMAD_JOB_NAME}"}, {"PortLabel": "${NOMAD_META_port}"}, {"Tags": ADMIN_TAGS}],
     ids=str,
 )
-async def test_another_block_with_the_same_name_gets_no_traffic(way, other):
+async def test_another_block_with_the_same_name_gets_no_traffic(method, other):
     services = [
-        {"Name": "web", "Provider": "nomad", "PortLabel": "http", **EXPOSED[way]},
+        {"Name": "web", "Provider": "nomad", "PortLabel": "http", **EXPOSED[method]},
         {"Name": "web", "Provider": "nomad", "PortLabel": "admin", **other},
     ]
-    async with running(ingress_tags=() if way == "proxy" else BOTH) as world:
+    async with running(ingress_tags=() if method == "proxy" else BOTH) as world:
         node = await world.node()
         await start(world, node, job(group={"Networks": PORTS, "Services": services}))
         assert len(list(world.state.services())) == 2
         assert reached(await table(world, node)) == {8080}
 
 
-@pytest.mark.parametrize("way", EXPOSED)
-async def test_old_instances_keep_serving_while_a_renamed_port_rolls_out(way):
+@pytest.mark.parametrize("method", EXPOSED)
+async def test_old_instances_keep_serving_while_a_renamed_port_rolls_out(method):
     async with running(ingress_tags=BOTH) as world:
         node = await world.node()
-        await start(world, node, service_job("web", EXPOSED[way], group={"Networks": PORTS}))
+        await start(world, node, service_job("web", EXPOSED[method], group={"Networks": PORTS}))
         renamed = {
             "Networks": [{"DynamicPorts": [{"Label": "www"}]}],
             "Update": {"Canary": 1, "MaxParallel": 1},
         }
         await world.register(
-            service_job("web", {**EXPOSED[way], "PortLabel": "www"}, group=renamed)
+            service_job("web", {**EXPOSED[method], "PortLabel": "www"}, group=renamed)
         )
         await world.settled()
         assert reached(await table(world, node)) == {8080}
 
 
-@pytest.mark.parametrize("way", EXPOSED)
-async def test_a_host_port_is_cut_off_as_soon_as_another_allocation_has_it(way):
+@pytest.mark.parametrize("method", EXPOSED)
+async def test_a_host_port_is_cut_off_as_soon_as_another_allocation_has_it(method):
     async with running(ingress_tags=BOTH) as world:
         node = await world.node()
-        await start(world, node, service_job("web", {**EXPOSED[way], "PortLabel": "8080"}))
+        await start(world, node, service_job("web", {**EXPOSED[method], "PortLabel": "8080"}))
         before = await table(world, node)
         assert reached(before) == {8080}
         async with asyncio.timeout(10), asyncio.TaskGroup() as group:
@@ -108,11 +110,11 @@ async def test_a_host_port_is_cut_off_as_soon_as_another_allocation_has_it(way):
         assert reached(change.result()) == set()
 
 
-@pytest.mark.parametrize("way", EXPOSED)
-async def test_the_agents_own_port_cannot_be_published(way):
+@pytest.mark.parametrize("method", EXPOSED)
+async def test_the_agents_own_port_cannot_be_published(method):
     async with running(ingress_tags=BOTH) as world:
         node = await world.node()
-        await start(world, node, service_job("web", {**EXPOSED[way], "PortLabel": "4646"}))
+        await start(world, node, service_job("web", {**EXPOSED[method], "PortLabel": "4646"}))
         assert [row.port for row in world.state.services()] == [4646]
         assert reached(await table(world, node)) == set()
 
@@ -133,9 +135,9 @@ async def test_a_number_in_a_bridge_group_means_the_allocations_own_port(monkeyp
     assert at_own_port(state, from_older_client, meshed=False).address == BRIDGE_STATUS.address
 
 
-@pytest.mark.parametrize("way", EXPOSED)
-async def test_the_setting_turns_the_warning_into_an_error_for_teams(way):
-    service = {**EXPOSED[way], "PortLabel": "22"}
+@pytest.mark.parametrize("method", EXPOSED)
+async def test_the_setting_turns_the_warning_into_an_error_for_teams(method):
+    service = {**EXPOSED[method], "PortLabel": "22"}
     async with running(ingress_tags=BOTH, require_declared_ports=True) as world:
         await create_namespace(world, "team")
         await rejected(

@@ -30,8 +30,8 @@ async def scale(world: World, count: int) -> None:
     await world.call(jobs.SCALE, calls.JobScale(job_id="web", group="group", count=count))
 
 
-async def plan(world: World, raw: dict[str, Any], **more: Any) -> Any:
-    return body(await world.call(jobs.PLAN, calls.JobWrite(job=raw, diff=True, **more)))
+async def plan(world: World, raw: dict[str, Any], **kwargs: Any) -> Any:
+    return body(await world.call(jobs.PLAN, calls.JobWrite(job=raw, diff=True, **kwargs)))
 
 
 async def test_a_new_image_does_not_undo_the_scaled_count_and_a_new_count_does() -> None:

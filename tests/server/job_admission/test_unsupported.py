@@ -55,9 +55,9 @@ def test_unsupported_connect_features_are_rejected_by_name() -> None:
     assert "requires destination_name and local_bind_port" in reason
 
 
-def ingress(*services: dict[str, Any], **more: Any) -> dict[str, Any]:
+def ingress(*services: dict[str, Any], **kwargs: Any) -> dict[str, Any]:
     return {
-        "Gateway": {"Ingress": {"Listeners": [{"Port": 80, "Services": list(services)}], **more}}
+        "Gateway": {"Ingress": {"Listeners": [{"Port": 80, "Services": list(services)}], **kwargs}}
     }
 
 

@@ -28,10 +28,10 @@ async def slow_evaluate(question):
     return evaluate(question)
 
 
-async def apply(operator, source, level=HARD, name="small", **more):
+async def apply(operator, source, level=HARD, name="small", **kwargs):
     for process in (operator.world.leader, *operator.world.followers):
         process.server.enforcement.evaluate = slow_evaluate
-    policy = SentinelPolicy(name=name, policy=source, enforcement_level=level, **more)
+    policy = SentinelPolicy(name=name, policy=source, enforcement_level=level, **kwargs)
     await operator.write(job_policies.UPSERT, calls.JobPolicyWrite(policy=policy))
 
 

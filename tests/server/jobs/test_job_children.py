@@ -19,8 +19,8 @@ from tests.support.server.server_world import World, body, job, running
 SECOND = 1_000_000_000
 
 
-async def dispatch(world: World, job_id: str = "etl", **more: Any) -> dict[str, Any]:
-    return body(await world.call(jobs.DISPATCH, JobDispatch(job_id=job_id, **more)))
+async def dispatch(world: World, job_id: str = "etl", **kwargs: Any) -> dict[str, Any]:
+    return body(await world.call(jobs.DISPATCH, JobDispatch(job_id=job_id, **kwargs)))
 
 
 def parameterized(**rules: Any) -> dict[str, Any]:
@@ -84,9 +84,9 @@ async def test_a_dispatch_that_the_job_does_not_permit_is_rejected(
     async with running() as world:
         await world.register(parameterized(**rules))
         await world.register(job("web"))
-        with pytest.raises(DefiniteError) as refused:
+        with pytest.raises(DefiniteError) as caught:
             await dispatch(world, **request_)
-        assert fault in refused.value.message
+        assert fault in caught.value.message
         assert not children(world, "etl")
 
 
@@ -95,9 +95,9 @@ async def test_repeated_token_returns_the_first_dispatch() -> None:
         await world.register(parameterized())
         await world.register(parameterized() | {"ID": "other", "Name": "other"})
         first = await dispatch(world, idempotency_token="t1")
-        again = await dispatch(world, idempotency_token="t1")
-        assert again["DispatchedJobID"] == first["DispatchedJobID"]
-        assert again["EvalID"] == ""
+        retried = await dispatch(world, idempotency_token="t1")
+        assert retried["DispatchedJobID"] == first["DispatchedJobID"]
+        assert retried["EvalID"] == ""
         await dispatch(world, "other", idempotency_token="t1")
         await dispatch(world, idempotency_token="t2")
         assert len(children(world, "etl")) == 2
@@ -138,7 +138,7 @@ async def test_periodic_job_launches_on_time_across_leader_changes() -> None:
         await pass_time(world, 60)
         times = launches(world)
         assert len(times) in (4, 5)
-        assert all(moment.second == 0 for moment in times)
+        assert all(timestamp.second == 0 for timestamp in times)
         assert len({(b - a).total_seconds() for a, b in itertools.pairwise(times)}) == 1
         child = children(world, "nightly")[0]
         assert child.periodic is None
@@ -185,6 +185,6 @@ async def test_concurrent_dispatches_create_one_job_per_token() -> None:
             response = await world.call(jobs.DISPATCH, request, at=servers[number % 3])
             return str(body(response)["DispatchedJobID"])
 
-        answered = await asyncio.gather(*(dispatch_one(number) for number in range(200)))
-        assert {child.id for child in children(world, "etl")} == set(answered)
-        assert len(set(answered)) == 100
+        responses = await asyncio.gather(*(dispatch_one(number) for number in range(200)))
+        assert {child.id for child in children(world, "etl")} == set(responses)
+        assert len(set(responses)) == 100

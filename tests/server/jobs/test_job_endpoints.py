@@ -34,9 +34,9 @@ def stored(world: World, name: str = "web") -> Job:
 async def test_unchanged_job_is_reevaluated_and_keeps_its_version() -> None:
     async with running() as world:
         first = await world.register(job())
-        again = await world.register(job())
-        assert again["JobModifyIndex"] == first["JobModifyIndex"]
-        assert again["EvalID"] != first["EvalID"]
+        reregistered = await world.register(job())
+        assert reregistered["JobModifyIndex"] == first["JobModifyIndex"]
+        assert reregistered["EvalID"] != first["EvalID"]
         assert stored(world).version == 0
         changed = await world.register(job(Priority=70))
         assert changed["JobModifyIndex"] == changed["Index"] > first["JobModifyIndex"]
@@ -186,10 +186,10 @@ async def test_a_stopped_job_stays_and_its_allocations_stop() -> None:
 
 
 async def test_permanently_failed_allocation_is_replaced_only_by_force() -> None:
-    never = {"Attempts": 0, "Interval": 10**9, "Unlimited": False}
+    no_reschedule = {"Attempts": 0, "Interval": 10**9, "Unlimited": False}
     async with running() as world:
         node = await world.node()
-        await world.register(job(group={"ReschedulePolicy": never}))
+        await world.register(job(group={"ReschedulePolicy": no_reschedule}))
         await world.settled()
         (alloc,) = node.wanted()
         await node.report(alloc, status="failed")
@@ -216,9 +216,9 @@ async def test_stopping_an_allocation_moves_it() -> None:
         assert (await world.evaluated(response["EvalID"])).triggered_by == "alloc-stop"
         (moved,) = node.wanted()
         assert moved.previous_allocation == alloc.id
-        wish = world.state.alloc(alloc.id).desired_transition  # type: ignore[union-attr]
-        assert wish is not None
-        assert wish.no_shutdown_delay
+        transition = world.state.alloc(alloc.id).desired_transition  # type: ignore[union-attr]
+        assert transition is not None
+        assert transition.no_shutdown_delay
         with pytest.raises(NotFoundError, match="alloc not found"):
             await world.write(allocs.STOP, "0" * 36)
         with pytest.raises(InvalidRequestError, match="UUID must be 36 characters"):

@@ -20,8 +20,8 @@ def batch(name: str, *needs: str, **fields: Any) -> dict[str, Any]:
     return new_job | {"DependsOn": [{"Job": need} for need in needs]}
 
 
-def states(found: Any) -> dict[str, str]:
-    return {node["JobID"]: node["State"] for node in found["Nodes"]}
+def states(graph: Any) -> dict[str, str]:
+    return {node["JobID"]: node["State"] for node in graph["Nodes"]}
 
 
 async def chain(world: World) -> None:
@@ -65,8 +65,8 @@ async def test_a_caller_sees_no_state_of_a_namespace_that_it_may_not_read(
     async with running() as world:
         await chain(world)
 
-        def states_by_job(found: JobGraph) -> dict[str, str]:
-            return {node.job_id: node.state for node in found.nodes}
+        def states_by_job(graph: JobGraph) -> dict[str, str]:
+            return {node.job_id: node.state for node in graph.nodes}
 
         assert states_by_job(graph_of_jobs(world.state, None, lambda _: False)) == {}
         hidden = graph_of_job(world.state, ("default", "b"), lambda _: False)

@@ -82,10 +82,12 @@ async def test_a_task_can_use_its_own_namespace_until_a_policy_narrows_that():
         await put(world, ROOT, "web")
         token = await identity_of(world, node, "web")
         await (await root.namespace("infra", shared_with=["default"])).put("shared")
-        task, abroad = KVClient(world, token=token), KVClient(world, "infra", token)
+        task, other_namespace = KVClient(world, token=token), KVClient(world, "infra", token)
         assert await task.apply("lock", "leader", session=await task.session())
         assert await task.keys() == ["leader", "shared"]
-        await assert_denied(abroad.get("shared"), abroad.put("shared"), abroad.session())
+        await assert_denied(
+            other_namespace.get("shared"), other_namespace.put("shared"), other_namespace.session()
+        )
         narrowed = rules({"*": "deny", "web/*": "write"})
         bound = JobACL(namespace="default", job_id="web")
         await Operator(world, ROOT).policy("web", narrowed, job_acl=bound)

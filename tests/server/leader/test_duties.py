@@ -152,14 +152,14 @@ async def test_duty_follows_the_log_throughout_a_leadership() -> None:
             server.process.server.duties.add(duties[server.process])
         await change_leader(world)
         assert world.leading.process is not None
-        noted = duties[world.leading.process]
+        duty = duties[world.leading.process]
         await world.register(job())
-        assert noted.calls == ["restore", "run"]
-        assert "JobRegister" in noted.commands
+        assert duty.calls == ["restore", "run"]
+        assert "JobRegister" in duty.commands
         world.cluster.network.partition(
             [world.leading.name], [s.name for s in world.servers if s is not world.leading]
         )
-        await world.until(lambda: noted.calls == ["restore", "run", "stop"], "the end of the duty")
+        await world.until(lambda: duty.calls == ["restore", "run", "stop"], "the end of the duty")
 
 
 async def test_restarted_single_server_resumes_its_duties() -> None:

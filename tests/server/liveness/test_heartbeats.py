@@ -63,9 +63,9 @@ async def test_node_expires_once_after_its_ttl_and_grace_period() -> None:
         assert world.reported == []
         await asyncio.sleep(100.0)
         task.cancel()
-    ((moment, nodes),) = world.reported
+    ((timestamp, nodes),) = world.reported
     assert nodes == ["n"]
-    assert moment == pytest.approx(ttl + 5.0)
+    assert timestamp == pytest.approx(ttl + 5.0)
 
 
 async def test_outdated_deadlines_are_dropped_in_steps() -> None:
@@ -105,7 +105,7 @@ async def test_new_leader_uses_the_failover_ttl_until_the_first_heartbeat() -> N
         ttl = world.heartbeats.reset("a")
         await asyncio.sleep(200.0)
         task.cancel()
-    expired_at = {nodes[0]: moment for moment, nodes in world.reported}
+    expired_at = {nodes[0]: timestamp for timestamp, nodes in world.reported}
     assert expired_at == {"a": pytest.approx(260.0 + ttl), "b": pytest.approx(300.0)}
 
 

@@ -58,11 +58,11 @@ def expressions() -> st.SearchStrategy[tuple[str, Any]]:
             "empty": (f"list.{name} is empty", lambda _, x: not x.get(name)),
         }[form]
 
-    def combine(one: Any, other: Any, word: str) -> tuple[str, Any]:
-        text = f"({one[0]}) {word} ({other[0]})"
+    def combine(first: Any, other: Any, word: str) -> tuple[str, Any]:
+        text = f"({first[0]}) {word} ({other[0]})"
         if word == "and":
-            return text, lambda v, x: one[1](v, x) and other[1](v, x)
-        return text, lambda v, x: one[1](v, x) or other[1](v, x)
+            return text, lambda v, x: first[1](v, x) and other[1](v, x)
+        return text, lambda v, x: first[1](v, x) or other[1](v, x)
 
     forms = st.sampled_from(["==", "!=", "in", "not in", "empty"])
     leaves = st.builds(compare, NAMES, TEXTS, forms)

@@ -87,8 +87,8 @@ class Cluster:
 
     def signed(self, signer: Signer = SIGNER, **claims: Any) -> str:
         now_s = self.now_s
-        usual = {"iss": ISSUER, "sub": "alice", "aud": "nomad", "iat": now_s, "exp": now_s + 300}
-        return signer.sign({k: v for k, v in {**usual, **claims}.items() if v is not None})
+        defaults = {"iss": ISSUER, "sub": "alice", "aud": "nomad", "iat": now_s, "exp": now_s + 300}
+        return signer.sign({k: v for k, v in {**defaults, **claims}.items() if v is not None})
 
 
 @asynccontextmanager
@@ -161,7 +161,7 @@ async def test_login_without_a_matching_rule_gets_nothing() -> None:
 
 
 @pytest.mark.parametrize(
-    ("claims", "said"),
+    ("claims", "message"),
     [
         ({"aud": "other"}, "invalid audience"),
         ({"aud": None}, "invalid audience"),
@@ -176,11 +176,11 @@ async def test_login_without_a_matching_rule_gets_nothing() -> None:
         ({"sub": {"name": "alice"}}, "error converting claim 'sub'"),
     ],
 )
-async def test_jwt_with_invalid_claims_is_rejected(claims: dict[str, Any], said: str) -> None:
+async def test_jwt_with_invalid_claims_is_rejected(claims: dict[str, Any], message: str) -> None:
     async with cluster() as c:
         await c.method()
         await c.rule(bind_name="deploy")
-        with pytest.raises((LoginDeniedError, InvalidRequestError), match=said):
+        with pytest.raises((LoginDeniedError, InvalidRequestError), match=message):
             await c.log_in(**claims)
 
 

@@ -41,10 +41,10 @@ DISCOVERY = {
 class Provider(FakeWeb):
     user_info = '{"sub": "alice"}'
 
-    async def __call__(self, url, **more):
+    async def __call__(self, url, **kwargs):
         if url == f"{ISSUER}/user":
             return WebReply(200, self.user_info.encode())
-        return await super().__call__(url, **more)
+        return await super().__call__(url, **kwargs)
 
 
 @asynccontextmanager

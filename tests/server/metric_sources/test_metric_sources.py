@@ -86,8 +86,8 @@ def test_usage_is_relative_to_allocated_resources() -> None:
     alloc_usage = AllocResourceUsage(resource_usage=usage)
     metrics = KINDS["nomad-apm"].metrics
     assert [value_of(alloc_usage, alloc, metric) for metric in metrics] == [50, 150, 32 << 20, 25]
-    nothing = [value_of(AllocResourceUsage(), Allocation(), metric) for metric in metrics]
-    assert nothing == [0, 0, 0, 0]
+    values = [value_of(AllocResourceUsage(), Allocation(), metric) for metric in metrics]
+    assert values == [0, 0, 0, 0]
 
 
 def test_page_cache_is_not_load() -> None:

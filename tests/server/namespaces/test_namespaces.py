@@ -39,18 +39,18 @@ async def test_job_and_variable_names_are_scoped_by_namespace() -> None:
     async with running() as world:
         node = await world.node()
         await make(world)
-        for place in ("default", "team"):
-            await world.register(job(), namespace=place)
-            options = WriteOptions(namespace=place)
+        for namespace in ("default", "team"):
+            await world.register(job(), namespace=namespace)
+            options = WriteOptions(namespace=namespace)
             await world.call(
                 variables.APPLY,
-                VariableApply(path="a", op="set", items={"in": place}, options=options),
+                VariableApply(path="a", op="set", items={"in": namespace}, options=options),
             )
         await world.until(lambda: len(node.wanted()) == 2, "both to be placed")
-        for place in ("default", "team"):
-            assert [row["ID"] for row in await world.get(jobs.LIST, namespace=place)] == ["web"]
-            variable = await world.get(variables.GET, "a", namespace=place)
-            assert variable["Items"] == {"in": place}
+        for namespace in ("default", "team"):
+            assert [row["ID"] for row in await world.get(jobs.LIST, namespace=namespace)] == ["web"]
+            variable = await world.get(variables.GET, "a", namespace=namespace)
+            assert variable["Items"] == {"in": namespace}
         with pytest.raises(ValidationError, match="has variables associated with it"):
             await world.write(namespaces.DELETE, "team")
         await world.call(variables.APPLY, VariableApply(path="a", op="delete", options=IN_TEAM))
@@ -75,10 +75,10 @@ async def test_drivers_and_network_modes_are_rejected_at_registration_plan_and_r
         await make(world)
         await world.register(job(), namespace="team")
         await world.register(job(cpu=200), namespace="team")
-        may = NamespaceCapabilities(
+        capabilities = NamespaceCapabilities(
             disabled_task_drivers=["mock_driver"], enabled_network_modes=["bridge"]
         )
-        await make(world, capabilities=may)
+        await make(world, capabilities=capabilities)
         text = 'used task driver "mock_driver" is not allowed in namespace "team"'
         assert await registration_error(world, job()) == text
         with pytest.raises(ValidationError, match="used task driver"):

@@ -57,8 +57,8 @@ async def test_concurrent_plans_do_not_exceed_a_quota() -> None:
         await limit(world, cpu=150)
         node_a, node_b = await world.node("n0"), await world.node("n1")
         plans = []
-        for place in ("team", "twin"):
-            response = await world.register(job(), namespace=place)
+        for namespace in ("team", "twin"):
+            response = await world.register(job(), namespace=namespace)
             evaluation = world.state.eval(response["EvalID"])
             assert evaluation is not None
             plan = schedule(evaluation, world.state, now_ns=1, entropy=world.entropy).plan
@@ -198,7 +198,7 @@ async def test_writing_quotas_and_namespaces_requires_permission() -> None:
         for name, level in (("reads", "read"), ("writes", "write")):
             await operator.policy(name, f'quota {{ policy = "{level}" }}')
         await operator.policy("other")
-        nobody, reader, writer = [
+        anonymous, reader, writer = [
             Operator(operator.world, (await operator.token(name))["SecretID"])
             for name in ("other", "reads", "writes")
         ]
@@ -206,8 +206,8 @@ async def test_writing_quotas_and_namespaces_requires_permission() -> None:
             assert (await caller.get(quotas.GET_USAGE, "small"))["Name"] == "small"
         await writer.write(quotas.UPSERT, write)
         for caller, method, request in (
-            (nobody, quotas.LIST, Read()),
-            (nobody, quotas.GET, Read(id="small")),
+            (anonymous, quotas.LIST, Read()),
+            (anonymous, quotas.GET, Read(id="small")),
             (reader, quotas.UPSERT, write),
             (reader, quotas.DELETE, Write(id="small")),
             (writer, namespaces.UPSERT, space),

@@ -29,8 +29,8 @@ def with_key(number):
     return Endpoint(address="192.0.2.1", public_key=f"{number:042}A=")
 
 
-async def claim(world, node, endpoint=VXLAN_ONLY, **more):
-    proof = {"node_id": node.id, "secret_id": node.node.secret_id, **more}
+async def claim(world, node, endpoint=VXLAN_ONLY, **kwargs):
+    proof = {"node_id": node.id, "secret_id": node.node.secret_id, **kwargs}
     await world.call(overlay.CLAIM, calls.SubnetClaimRequest(endpoint=endpoint, **proof))
     return node_subnets.node_subnet(world.state, node.id).subnet
 

@@ -17,8 +17,8 @@ def test_only_nodes_that_are_ready_have_capacity() -> None:
         make_node("c", scheduling_eligibility="ineligible", cpu=1000, memory=1000),
         msgspec.structs.replace(make_node("d"), status="down"),
     ]
-    taken = {usage.CPU: 1500, usage.MEMORY: 900, usage.ALLOCATIONS: 3}
-    capacity = cluster_capacity(nodes, taken)
+    used = {usage.CPU: 1500, usage.MEMORY: 900, usage.ALLOCATIONS: 3}
+    capacity = cluster_capacity(nodes, used)
     assert (capacity.nodes, capacity.ready, capacity.eligible, capacity.draining) == (4, 3, 2, 1)
     assert (capacity.cpu, capacity.memory_mb) == (7000, 13000)
     assert (capacity.cpu_allocated, capacity.memory_allocated_mb, capacity.allocations) == (

@@ -207,8 +207,8 @@ async def test_reads_of_one_job_show_what_belongs_to_it() -> None:
         assert summary["Summary"]["group"]["Starting"] == 2
         (row,) = (r for r in await world.get(jobs.STATUSES) if r["ID"] == "web")
         assert (row["GroupCountSum"], len(row["Allocs"])) == (2, 2)
-        of_deployment = await world.get(deployments.ALLOCATIONS, deployment["ID"])
-        assert sorted(a["ID"] for a in of_deployment) == sorted(a["ID"] for a in allocs)
+        deployment_allocs = await world.get(deployments.ALLOCATIONS, deployment["ID"])
+        assert sorted(a["ID"] for a in deployment_allocs) == sorted(a["ID"] for a in allocs)
         evaluation = world.state.alloc(allocs[0]["ID"]).eval_id  # type: ignore[union-attr]
         assert len(await world.get(evals.ALLOCATIONS, evaluation)) == 2
         assert len(await world.get(nodes.ALLOCATIONS, node.id)) == 3

@@ -73,9 +73,9 @@ async def test_too_few_servers_do_not_bootstrap() -> None:
 
 async def test_mismatched_bootstrap_expect_prevents_bootstrap() -> None:
     async with running(3, form=False) as world:
-        odd = world.servers[2]
-        assert isinstance(odd, WorldServer)
-        odd.changes = {**odd.changes, "bootstrap_expect": 5}
+        outlier = world.servers[2]
+        assert isinstance(outlier, WorldServer)
+        outlier.changes = {**outlier.changes, "bootstrap_expect": 5}
         for server in world.servers:
             await server.start()
         await asyncio.sleep(20)
@@ -292,11 +292,11 @@ class SingleServer:
 
 
 async def test_all_servers_bootstrap_from_the_same_ordered_list() -> None:
-    lone = SingleServer()
-    lone.receive_hello("c")
-    lone.receive_hello("b")
-    await lone.live(2)
-    assert lone.started == [["a", "b", "c"]]
+    single = SingleServer()
+    single.receive_hello("c")
+    single.receive_hello("b")
+    await single.live(2)
+    assert single.started == [["a", "b", "c"]]
 
 
 @pytest.mark.parametrize(
@@ -309,36 +309,36 @@ async def test_all_servers_bootstrap_from_the_same_ordered_list() -> None:
     ],
 )
 async def test_no_server_bootstraps_while_views_differ(other: dict[str, Any]) -> None:
-    lone = SingleServer()
-    lone.receive_hello("b")
-    lone.receive_hello("c", **other)
-    await lone.live(10)
-    assert lone.started == []
+    single = SingleServer()
+    single.receive_hello("b")
+    single.receive_hello("c", **other)
+    await single.live(10)
+    assert single.started == []
 
 
 async def test_server_that_expects_peers_never_bootstraps_alone() -> None:
-    lone = SingleServer(expect=0)
-    await lone.live(10)
-    assert lone.started == []
+    single = SingleServer(expect=0)
+    await single.live(10)
+    assert single.started == []
 
 
 async def test_concurrently_received_configuration_is_not_an_error() -> None:
-    lone = SingleServer()
-    lone.fails = True
-    lone.receive_hello("b")
-    lone.receive_hello("c")
-    await lone.live(5)
-    assert lone.core.raft.initialized
+    single = SingleServer()
+    single.fails = True
+    single.receive_hello("b")
+    single.receive_hello("c")
+    await single.live(5)
+    assert single.core.raft.initialized
 
 
 async def test_server_with_a_mistyped_join_address_waits_and_logs_once(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    lone = SingleServer(
+    single = SingleServer(
         expect=1, join="node-b..example:4647", error=AddressError("not a valid host name")
     )
-    await lone.live(10)
-    assert lone.started == []
+    await single.live(10)
+    assert single.started == []
     assert len([r for r in caplog.records if "is not responding" in r.getMessage()]) == 1
     # An address that is only down or unusable from here does not block the first server.
     for error in (NoLeaderError("nobody there"), ConfigError("not a loopback address")):
@@ -349,11 +349,11 @@ async def test_server_with_a_mistyped_join_address_waits_and_logs_once(
 
 async def test_servers_with_the_same_address_do_not_bootstrap() -> None:
     for claimed in ("b:1", "a:1"):
-        lone = SingleServer()
-        lone.receive_hello("b", rpc="b:1")
-        lone.receive_hello("c", rpc=claimed)
-        await lone.live(10)
-        assert lone.started == []
+        single = SingleServer()
+        single.receive_hello("b", rpc="b:1")
+        single.receive_hello("c", rpc=claimed)
+        await single.live(10)
+        assert single.started == []
 
 
 def test_one_lost_hello_is_not_a_failure() -> None:

@@ -241,19 +241,19 @@ async def test_min_quorum_keeps_dead_servers() -> None:
 async def test_server_that_leaves_can_rejoin_with_the_same_id() -> None:
     async with running(3) as world:
         await settings(world)
-        leaver = next(s for s in world.servers if s is not world.leading)
-        assert leaver.process is not None
-        await leaver.process.server.leave()
-        assert leaver.name not in voters(world)
-        await leaver.crash(power=False)
-        await leaver.start()
+        departing = next(s for s in world.servers if s is not world.leading)
+        assert departing.process is not None
+        await departing.process.server.leave()
+        assert departing.name not in voters(world)
+        await departing.crash(power=False)
+        await departing.start()
         await wait_for_voters(world, {"s0", "s1", "s2"})
 
 
 async def test_a_leader_that_leaves_hands_over_first() -> None:
     async with running(3) as world:
-        leaver = world.leading
-        assert leaver.process is not None
-        await leaver.process.server.leave()
-        await world.has_leader(not_=leaver.process)
-        assert voters(world) == {"s0", "s1", "s2"} - {leaver.name}
+        departing = world.leading
+        assert departing.process is not None
+        await departing.process.server.leave()
+        await world.has_leader(not_=departing.process)
+        assert voters(world) == {"s0", "s1", "s2"} - {departing.name}

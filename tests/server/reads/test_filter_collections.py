@@ -62,7 +62,7 @@ def test_expression_matches(text: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "says"),
+    ("text", "message"),
     [
         ("Datacenters == dc1", 'Datacenters is a list, which does not support `==`; use `"dc1" in Dat'),
         ("Datacenters != dc1", "Datacenters is a list"),
@@ -85,8 +85,8 @@ def test_expression_matches(text: str) -> None:
         ("any TaskGroups as g { g.None == g }", 'at part 1: couldn\'t find key: struct field with name "None"'),
     ],
 )  # fmt: skip
-def test_mismatched_comparison_suggests_a_valid_one(text: str, says: str) -> None:
-    with pytest.raises(InvalidRequestError, match=re.escape(says)) as caught:
+def test_mismatched_comparison_suggests_a_valid_one(text: str, message: str) -> None:
+    with pytest.raises(InvalidRequestError, match=re.escape(message)) as caught:
         parse(text)(JOB)
     assert caught.value.status == 400
 

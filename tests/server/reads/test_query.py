@@ -184,13 +184,13 @@ async def test_the_node_wakes_for_its_own_allocations_only() -> None:
         await world.settled()
         result = await world.read(node_methods.ALLOCATIONS, node_a.id)
         assert len(body(result)) == 1
-        asleep = await asyncio.gather(
+        waiters = await asyncio.gather(
             timed(_client_allocs(world, node_b, 10**6, 3)),
             timed(_client_allocs(world, node_a, 1, 3)),
         )
-        assert asleep[0][0] >= 3.0
-        assert asleep[1][0] < 0.1
-        assert list(asleep[1][1].allocs) == [node_a.allocs()[0].id]
+        assert waiters[0][0] >= 3.0
+        assert waiters[1][0] < 0.1
+        assert list(waiters[1][1].allocs) == [node_a.allocs()[0].id]
 
 
 async def _client_allocs(world: World, node: FakeNode, index: int, wait_s: int) -> Any:
@@ -373,7 +373,7 @@ async def test_filter_applies_before_pagination() -> None:
 def numbered(numbers: list[int]) -> Span[Row]:
     """Rows by number and id."""
     places = SortedKeys.of((number, f"id-{number}") for number in numbers)
-    return Span(places, lambda place: Row(*place))
+    return Span(places, lambda sort_key: Row(*sort_key))
 
 
 def page(rows: Span[Row], options: QueryOptions) -> Listing[Row]:

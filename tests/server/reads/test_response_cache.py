@@ -31,20 +31,20 @@ def test_oldest_rows_are_evicted_over_the_memory_limit() -> None:
 
 
 async def test_concurrent_readers_share_a_body_even_if_too_large_to_cache() -> None:
-    bodies, made, tables = SharedBodies(max_bytes=100), 0, (1,)
+    bodies, builds, tables = SharedBodies(max_bytes=100), 0, (1,)
 
     async def make() -> Body:
-        nonlocal made
-        made += 1
+        nonlocal builds
+        builds += 1
         await asyncio.sleep(1)
         return Body(b"x" * 90)
 
     async with asyncio.TaskGroup() as group:
         readers = [group.create_task(bodies.get("list", tables, make)) for _ in range(20)]
     assert len({id(task.result()) for task in readers}) == 1
-    assert made == 1
+    assert builds == 1
     await bodies.get("list", tables, make)
-    assert made == 2
+    assert builds == 2
 
 
 async def test_new_table_version_replaces_the_cached_body() -> None:

@@ -43,8 +43,8 @@ def reads(monkeypatch: pytest.MonkeyPatch) -> Reads:
     return counted
 
 
-async def dispatch(world: World, **more: Any) -> Any:
-    return body(await world.call(jobs.DISPATCH, JobDispatch(job_id="etl", **more)))
+async def dispatch(world: World, **kwargs: Any) -> Any:
+    return body(await world.call(jobs.DISPATCH, JobDispatch(job_id="etl", **kwargs)))
 
 
 async def finished_dispatches(world: World) -> None:
@@ -56,8 +56,8 @@ async def finished_dispatches(world: World) -> None:
     await world.settled()
 
 
-def scaled(name: str, most: int = 5, **more: Any) -> dict[str, Any]:
-    return job(name, count=0, group={"Scaling": {"Min": 0, "Max": most}}, **more)
+def scaled(name: str, maximum: int = 5, **kwargs: Any) -> dict[str, Any]:
+    return job(name, count=0, group={"Scaling": {"Min": 0, "Max": maximum}}, **kwargs)
 
 
 async def test_a_dispatch_and_its_repetition_read_no_earlier_ones(reads: Reads) -> None:
@@ -123,11 +123,13 @@ async def test_a_scaling_policy_is_found_without_reading_others(reads: Reads) ->
         ids = [row["ID"] for row in await world.get(scaling.LIST_POLICIES)]
         reads.clear()
         assert (await world.get(scaling.GET_POLICY, ids[7]))["ID"] == ids[7]
-        for reverse, wanted in ((False, (7, 8, 9)), (True, (7, 6, 5))):
+        for reverse, expected in ((False, (7, 8, 9)), (True, (7, 6, 5))):
             page = await world.read(
                 scaling.LIST_POLICIES, per_page=2, next_token=ids[7], reverse=reverse
             )
-            assert [*(row["ID"] for row in body(page)), page.next_token] == [ids[n] for n in wanted]
+            assert [*(row["ID"] for row in body(page)), page.next_token] == [
+                ids[n] for n in expected
+            ]
         assert reads["jobs"] + reads["scaling_index"] < SMALL_COUNT
 
 
@@ -136,7 +138,7 @@ async def test_scaling_policies_follow_changes_purges_and_restores() -> None:
         assert await world.get(scaling.LIST_POLICIES) == []
         await world.register(scaled("web"))
         (row,) = await world.get(scaling.LIST_POLICIES)
-        await world.register(scaled("web", most=9))
+        await world.register(scaled("web", maximum=9))
         assert (await world.get(scaling.GET_POLICY, row["ID"]))["Max"] == 9
         saved = world.state
         await world.call(jobs.DEREGISTER, JobDeregister(job_id="web", purge=True))
@@ -157,7 +159,7 @@ async def test_the_index_of_policies_takes_changes_while_it_is_built(
         next(steps)
         for name in "ac":
             await world.call(jobs.DEREGISTER, JobDeregister(job_id=name, purge=True))
-        await world.register(scaled("d", most=9))
+        await world.register(scaled("d", maximum=9))
         assert len(list(steps)) == 3
         actual = sorted((row.job.id, row.policy.max) for row in index.by_prefix(""))
         assert actual == [("b", 5), ("d", 9)]
@@ -192,9 +194,9 @@ async def test_a_full_key_rotation_does_not_read_all_variables_for_each_batch(
 
 
 # Two steps are offloaded: admission and the check for unsupported features.
-@pytest.mark.parametrize(("groups", "beside"), [(1, 0), (LARGE_COUNT, 2)])
+@pytest.mark.parametrize(("groups", "other_jobs"), [(1, 0), (LARGE_COUNT, 2)])
 async def test_only_large_jobs_are_admitted_off_the_event_loop(
-    groups: int, beside: int, monkeypatch: pytest.MonkeyPatch
+    groups: int, other_jobs: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     handed_over = []
 
@@ -208,7 +210,7 @@ async def test_only_large_jobs_are_admitted_off_the_event_loop(
     async with running() as world:
         await world.register(spec)
         assert len(world.state.job("default", "web").task_groups) == groups
-    assert len(handed_over) == beside
+    assert len(handed_over) == other_jobs
 
 
 def test_list_yields_between_skipped_rows() -> None:

@@ -39,8 +39,8 @@ async def test_unplaced_update_is_reported_while_the_old_version_runs(kind: str)
         await node.obey()
         healthy = (await world.get(jobs.EXPLAIN, "web"))["Groups"][0]
         assert (healthy["Missing"], healthy["Suggestions"]) == (0, None)
-        nowhere = [{"LTarget": "${attr.kernel.name}", "RTarget": "windows", "Operand": "="}]
-        await world.register(job(Type=kind, Constraints=nowhere))
+        unsatisfiable = [{"LTarget": "${attr.kernel.name}", "RTarget": "windows", "Operand": "="}]
+        await world.register(job(Type=kind, Constraints=unsatisfiable))
         await world.settled()
         (group,) = (await world.get(jobs.EXPLAIN, "web"))["Groups"]
         if kind == "system":

@@ -35,8 +35,8 @@ class DelayedPasses:
 def passes(monkeypatch: pytest.MonkeyPatch) -> DelayedPasses:
     seen, decide = DelayedPasses(), Planner.decide
 
-    async def delayed_pass(planner: Planner, *values: Any, **named: Any) -> Decisions:
-        decisions = await decide(planner, *values, **named)
+    async def delayed_pass(planner: Planner, *values: Any, **kwargs: Any) -> Decisions:
+        decisions = await decide(planner, *values, **kwargs)
         leads = planner._core.raft.is_leader
         if not leads:
             seen.on_followers.append(planner._core.settings.name)
@@ -107,8 +107,8 @@ async def test_lanes_prevent_conflicts_and_keep_nodes_packed(
 
 async def test_an_affinity_outweighs_the_lane() -> None:
     async with planning_cluster(6) as world:
-        liked = {"LTarget": "${node.unique.name}", "RTarget": "n4", "Operand": "=", "Weight": 50}
-        await burst(world, Affinities=[liked])
+        affinity = {"LTarget": "${node.unique.name}", "RTarget": "n4", "Operand": "=", "Weight": 50}
+        await burst(world, Affinities=[affinity])
         await placed_once(world)
         assert {alloc.node_name for alloc in world.state.allocs()} == {"n4"}
 
@@ -197,7 +197,7 @@ async def test_followers_that_lag_or_lack_the_method_get_nothing(
         del old.server.router._dispatcher._handlers[servers.CHECK_PLANNER]
         wait = lagging.raft.wait_applied
         monkeypatch.setattr(
-            lagging.raft, "wait_applied", lambda index, **named: wait(index + 1000, **named)
+            lagging.raft, "wait_applied", lambda index, **kwargs: wait(index + 1000, **kwargs)
         )
         await burst(world, 16)
         await placed_once(world, 16, within_s=3)
@@ -254,5 +254,5 @@ async def test_a_small_lane_does_not_put_the_instances_of_a_service_on_one_node(
         await world.settled()
         await burst(world, count=10, cpu=20, memory=16)
         await world.settled()
-        apart = {(alloc.job_id, alloc.node_id) for alloc in world.state.allocs()}
-        assert (len(apart) == 9 * 10) == checked
+        placements = {(alloc.job_id, alloc.node_id) for alloc in world.state.allocs()}
+        assert (len(placements) == 9 * 10) == checked

@@ -30,9 +30,9 @@ async def test_a_job_with_a_huge_count_fails_its_evaluation_and_can_be_stopped()
         await core.propose(
             JobRegister(job=huge, submission=None, evaluation=evaluation, enforce_index=None)
         )
-        ended = await world.evaluated(evaluation.id)
-        assert ended.status == "failed"
-        assert "requests 10000000 allocations" in ended.status_description
+        finished = await world.evaluated(evaluation.id)
+        assert finished.status == "failed"
+        assert "requests 10000000 allocations" in finished.status_description
         assert len(node.wanted()) == 2
         await world.call(jobs.DEREGISTER, JobDeregister(job_id="web"))
         await world.settled()

@@ -299,8 +299,8 @@ async def test_split_plans_keep_stops_with_their_replacements() -> None:
         assert [bool(p.evaluations) for p in parts] == [False, False, False, False, True]
         gang = msgspec.structs.replace(plan, all_at_once=True)
         assert split_plan(gang, 4) == [gang]
-        ended = msgspec.structs.replace(gang, placements=[])
-        assert [len(p.stops) for p in split_plan(ended, 4)] == [4, 4, 1]
+        finished = msgspec.structs.replace(gang, placements=[])
+        assert [len(p.stops) for p in split_plan(finished, 4)] == [4, 4, 1]
 
 
 async def test_a_large_job_is_stopped_in_parts(monkeypatch: pytest.MonkeyPatch) -> None:

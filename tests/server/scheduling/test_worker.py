@@ -40,21 +40,24 @@ async def test_exhausted_evaluation_fails_and_creates_a_blocked_one(
     async with running() as world:
         node = await world.node()
         applier = world.leader.server.duties.applier
-        refused: list[Plan] = []
+        rejected: list[Plan] = []
 
         async def refuse(plan: Plan) -> PlanOutcome:
-            refused.append(plan)
+            rejected.append(plan)
             nodes = sorted({a.node_id for a in plan.placements})
             return PlanOutcome(complete=False, index=1, refresh_index=1, rejected_nodes=nodes)
 
         monkeypatch.setattr(applier, "submit", refuse)
         response = await world.register(job())
-        ended = await world.evaluated(response["EvalID"])
-        assert len(refused) == 5
-        assert (ended.status, ended.status_description) == ("failed", "maximum attempts reached")
+        finished = await world.evaluated(response["EvalID"])
+        assert len(rejected) == 5
+        assert (finished.status, finished.status_description) == (
+            "failed",
+            "maximum attempts reached",
+        )
         (waiting,) = by_trigger(world, "web", "max-plan-attempts")
-        assert (waiting.id, waiting.status) == (ended.blocked_eval, "blocked")
-        assert waiting.previous_eval == ended.id
+        assert (waiting.id, waiting.status) == (finished.blocked_eval, "blocked")
+        assert waiting.previous_eval == finished.id
         # Capacity has not changed, so the timer wakes it.
         monkeypatch.undo()
         await world.until(lambda: node.wanted(), "the second chance", seconds=70)
@@ -85,9 +88,9 @@ async def test_partial_commit_resets_the_attempts() -> None:
 
         applier.submit = one_at_a_time  # type: ignore[method-assign]
         response = await world.register(job(count=9, cpu=1500))
-        ended = await world.evaluated(response["EvalID"])
+        finished = await world.evaluated(response["EvalID"])
         assert sizes == [9, 8, 7, 6, 5, 4, 3, 2, 1]
-        assert ended.status == "complete"
+        assert finished.status == "complete"
         assert all(len(node.wanted()) == 1 for node in nodes)
 
 
@@ -96,11 +99,11 @@ async def test_scheduler_error_fails_only_its_evaluation(
 ) -> None:
     tries: list[float] = []
 
-    def faulty(evaluation: Evaluation, *arguments: Any, **named: Any) -> Any:
+    def faulty(evaluation: Evaluation, *arguments: Any, **kwargs: Any) -> Any:
         if evaluation.job_id == "bad" and evaluation.triggered_by == "job-register":
             tries.append(asyncio.get_running_loop().time())
             raise ValueError("a bug")
-        return original(evaluation, *arguments, **named)
+        return original(evaluation, *arguments, **kwargs)
 
     original = scheduling.schedule
     monkeypatch.setattr(scheduling, "schedule", faulty)
@@ -109,7 +112,7 @@ async def test_scheduler_error_fails_only_its_evaluation(
         bad = await world.register(job("bad"))
         good = await world.register(job("good"))
         assert (await world.evaluated(good["EvalID"])).status == "complete"
-        ended = await world.until(
+        finished = await world.until(
             lambda: (e := world.state.eval(bad["EvalID"])) and e.status == "failed" and e,
             "the delivery limit",
             seconds=60,
@@ -117,12 +120,12 @@ async def test_scheduler_error_fails_only_its_evaluation(
         assert len(tries) == 3
         assert 1.0 <= tries[1] - tries[0] < 3.0
         assert 20.0 <= tries[2] - tries[1] < 22.0
-        assert ended.status_description == "evaluation reached delivery limit (3)"
-        (again,) = by_trigger(world, "bad", "failed-follow-up")
-        assert again.id == ended.next_eval
-        assert 60e9 <= again.wait <= 360e9
+        assert finished.status_description == "evaluation reached delivery limit (3)"
+        (follow_up,) = by_trigger(world, "bad", "failed-follow-up")
+        assert follow_up.id == finished.next_eval
+        assert 60e9 <= follow_up.wait <= 360e9
         await world.until(lambda: len(node.wanted()) == 2, "the follow-up", seconds=400)
-        assert world.state.eval(again.id).status == "complete"  # type: ignore[union-attr]
+        assert world.state.eval(follow_up.id).status == "complete"  # type: ignore[union-attr]
 
 
 async def test_plan_with_a_lost_response_is_not_applied_twice() -> None:
@@ -132,8 +135,8 @@ async def test_plan_with_a_lost_response_is_not_applied_twice() -> None:
         propose = core.propose
         lost: list[str] = []
 
-        async def loses_one(command: Any, **named: Any) -> Any:
-            applied = await propose(command, **named)
+        async def loses_one(command: Any, **kwargs: Any) -> Any:
+            applied = await propose(command, **kwargs)
             if isinstance(command, PlanResults) and not lost:
                 lost.append(command.plans[0].eval_id)
                 raise ProposalTimeoutError("no answer in time")
@@ -178,11 +181,11 @@ async def test_evaluations_rejected_by_a_full_broker_are_requeued() -> None:
             False,
         ]
         for _ in range(2):
-            taken = duties.broker.dequeue(["service"], "t", now=0.0)
-            assert taken is not None
-            done = msgspec.structs.replace(taken, status="complete")
+            dequeued = duties.broker.dequeue(["service"], "t", now=0.0)
+            assert dequeued is not None
+            done = msgspec.structs.replace(dequeued, status="complete")
             await world.leader.server.core.propose(EvalUpsert(evals=[done]))
-            duties.broker.ack(taken.id, "t", now=0.0, now_ns=0)
+            duties.broker.ack(dequeued.id, "t", now=0.0, now_ns=0)
         await asyncio.sleep(61)
         assert [duties.broker.knows(identity) for identity in eval_ids[2:]] == [True, True]
 
@@ -190,10 +193,10 @@ async def test_evaluations_rejected_by_a_full_broker_are_requeued() -> None:
 async def test_unknown_evaluation_type_does_not_block_workers() -> None:
     async with running() as world:
         await world.node()
-        odd = Evaluation(
+        invalid = Evaluation(
             id=world.entropy.uuid(), type="odd", status="pending", namespace="default", job_id="x"
         )
-        await world.leader.server.core.propose(EvalUpsert(evals=[odd]))
+        await world.leader.server.core.propose(EvalUpsert(evals=[invalid]))
         response = await world.register(job())
         assert (await world.evaluated(response["EvalID"])).status == "complete"
 
@@ -201,11 +204,11 @@ async def test_unknown_evaluation_type_does_not_block_workers() -> None:
 async def test_blocked_job_is_placed_when_a_node_joins() -> None:
     async with running() as world:
         response = await world.register(job())
-        ended = await world.evaluated(response["EvalID"])
-        assert ended.status == "complete"
-        assert ended.queued_allocations == {"group": 1}
+        finished = await world.evaluated(response["EvalID"])
+        assert finished.status == "complete"
+        assert finished.queued_allocations == {"group": 1}
         (waiting,) = by_trigger(world, "web", "queued-allocs")
-        assert (waiting.status, waiting.id) == ("blocked", ended.blocked_eval)
+        assert (waiting.status, waiting.id) == ("blocked", finished.blocked_eval)
         node = await world.node()
         await world.until(lambda: node.wanted(), "the placement")
         assert world.state.eval(waiting.id).status == "complete"  # type: ignore[union-attr]

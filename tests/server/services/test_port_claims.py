@@ -28,13 +28,13 @@ from tests.support.server.server_world import job, running
 DEFAULT_LISTENERS = "http=0.0.0.0:4646,proxy=0.0.0.0:4649,ingress=0.0.0.0:443,dns=bridge:53"
 
 
-def static(name, port, **more):
+def static(name, port, **kwargs):
     networks = [{"ReservedPorts": [{"Label": "p", "Value": port}]}]
-    return job(name, group={"Networks": networks}, **more)
+    return job(name, group={"Networks": networks}, **kwargs)
 
 
-def dynamic(name, **more):
-    return job(name, group={"Networks": [{"DynamicPorts": [{"Label": "p"}]}]}, **more)
+def dynamic(name, **kwargs):
+    return job(name, group={"Networks": [{"DynamicPorts": [{"Label": "p"}]}]}, **kwargs)
 
 
 def named(name, host=""):
@@ -80,8 +80,8 @@ async def test_a_new_host_name_is_checked_without_reading_unrelated_jobs_or_allo
 ):
     async with running() as world:
         await node_with(world)
-        for wanted in (named("shop"), named("blog"), static("db", 5432), proxied("cache", 6379)):
-            await world.register(wanted)
+        for job_spec in (named("shop"), named("blog"), static("db", 5432), proxied("cache", 6379)):
+            await world.register(job_spec)
         await world.settled()
         shop = world.state.job("default", "shop")
         rival = msgspec.structs.replace(shop, namespace="team")
@@ -101,8 +101,8 @@ async def test_a_new_host_name_is_checked_without_reading_unrelated_jobs_or_allo
 
 async def test_one_of_several_concurrent_claims_wins():
     async with running(3) as world:
-        wanted = [make(name) for name, make in CLAIMS.items()]
-        results = await asyncio.gather(*map(world.register, wanted), return_exceptions=True)
+        job_specs = [make(name) for name, make in CLAIMS.items()]
+        results = await asyncio.gather(*map(world.register, job_specs), return_exceptions=True)
         assert sum(isinstance(result, ValidationError) for result in results) == 2
 
 
@@ -211,7 +211,7 @@ async def test_no_revert_or_rollback_takes_back_a_port_that_another_job_has_now(
 
 
 @pytest.mark.parametrize(
-    ("held", "wanted"),
+    ("held", "job_spec"),
     [
         (static("secret", 7000), proxied("web", 7000)),
         (proxied("secret", 7000), static("web", 7000)),
@@ -220,7 +220,7 @@ async def test_no_revert_or_rollback_takes_back_a_port_that_another_job_has_now(
         (static("secret", 443), named("web")),
     ],
 )
-async def test_an_error_names_the_holder_only_to_those_who_may_read_it(held, wanted):
+async def test_an_error_names_the_holder_only_to_those_who_may_read_it(held, job_spec):
     async with controlled() as (world, access):
         await apply(world, "hidden", ROOT)
         await access.policy("tenant", 'namespace "default" { policy = "write" }')
@@ -233,9 +233,9 @@ async def test_an_error_names_the_holder_only_to_those_who_may_read_it(held, wan
         await submit(jobs.REGISTER, held, ROOT, "hidden")
         for method in (jobs.REGISTER, jobs.PLAN):
             with pytest.raises(ValidationError, match='job "secret" in namespace "hidden"'):
-                await submit(method, wanted, ROOT)
+                await submit(method, job_spec, ROOT)
             with pytest.raises(ValidationError, match="a job in another namespace") as caught:
-                await submit(method, wanted, tenant)
+                await submit(method, job_spec, tenant)
             assert "secret" not in caught.value.message
             assert "hidden" not in caught.value.message
 

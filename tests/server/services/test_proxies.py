@@ -19,13 +19,13 @@ from tests.support.server.server_world import FakeNode, World, job, running
 SECOND = 1_000_000_000
 
 
-def proxied(name: str, port: int, service: str = "", **more: Any) -> dict[str, Any]:
+def proxied(name: str, port: int, service: str = "", **kwargs: Any) -> dict[str, Any]:
     """A job with one proxied service."""
-    wanted = job(name)
-    wanted["TaskGroups"][0]["Services"] = [
-        {"Name": service or name, "PortLabel": "80", "Proxy": {"Port": port, **more}}
+    job_spec = job(name)
+    job_spec["TaskGroups"][0]["Services"] = [
+        {"Name": service or name, "PortLabel": "80", "Proxy": {"Port": port, **kwargs}}
     ]
-    return wanted
+    return job_spec
 
 
 async def table(world: World, node: FakeNode, mark: str = "") -> calls.ProxyTable:
@@ -62,10 +62,10 @@ async def test_two_services_cannot_have_one_port_or_name_and_both_are_named() ->
 
 async def test_one_of_two_concurrent_jobs_gets_the_port() -> None:
     async with running() as world:
-        wanted = [proxied(name, 8080) for name in ("a", "b", "c")]
-        results = await asyncio.gather(*map(world.register, wanted), return_exceptions=True)
-        refused = [result for result in results if isinstance(result, ValidationError)]
-        assert len(refused) == 2
+        job_specs = [proxied(name, 8080) for name in ("a", "b", "c")]
+        results = await asyncio.gather(*map(world.register, job_specs), return_exceptions=True)
+        rejected = [result for result in results if isinstance(result, ValidationError)]
+        assert len(rejected) == 2
 
 
 async def test_the_port_of_a_stopped_job_is_free() -> None:
@@ -193,9 +193,9 @@ async def test_proxy_port_is_not_assigned_dynamically() -> None:
         narrow = msgspec.structs.replace(resources, min_dynamic_port=20000, max_dynamic_port=20002)
         await node.register(node_resources=narrow)
         await world.register(proxied("web", 20001))
-        wanted = job("busy", count=2)
-        wanted["TaskGroups"][0]["Networks"] = [{"DynamicPorts": [{"Label": "http"}]}]
-        await world.register(wanted)
+        job_spec = job("busy", count=2)
+        job_spec["TaskGroups"][0]["Networks"] = [{"DynamicPorts": [{"Label": "http"}]}]
+        await world.register(job_spec)
         await world.settled()
         ports = [
             candidate.allocated_resources.shared.ports[0].value
@@ -212,9 +212,9 @@ async def test_only_redirected_upstreams_share_a_port() -> None:
             for address in addresses
         ]
         service = {"Name": "b", "Connect": {"SidecarService": {"Proxy": {"Upstreams": upstreams}}}}
-        wanted = job("b")
-        wanted["TaskGroups"][0].update(Networks=[{"Mode": "bridge"}], Services=[service])
-        return wanted
+        job_spec = job("b")
+        job_spec["TaskGroups"][0].update(Networks=[{"Mode": "bridge"}], Services=[service])
+        return job_spec
 
     async with running() as world:
         await world.register(job_with_addresses("127.77.0.1", "127.77.0.2", ""))

@@ -16,9 +16,9 @@ from nomadpy.server.services.service_registrations import Choice, _Names
 from tests.support.server.server_world import FakeNode, World, job, running
 
 
-def service(name: str, number: int = 1, **more: Any) -> ServiceRegistration:
+def service(name: str, number: int = 1, **kwargs: Any) -> ServiceRegistration:
     fields = {"service_name": name, "address": "10.0.0.1", "port": 8000 + number, "tags": []}
-    return ServiceRegistration(id=f"_{name}-{number}", **{**fields, **more})
+    return ServiceRegistration(id=f"_{name}-{number}", **{**fields, **kwargs})
 
 
 async def report(
@@ -40,10 +40,10 @@ async def report(
     return str(reply.mark)
 
 
-async def placed(world: World, name: str = "web", **more: Any) -> tuple[FakeNode, str]:
+async def placed(world: World, name: str = "web", **kwargs: Any) -> tuple[FakeNode, str]:
     """A node, and the id of an allocation on it."""
     node = await world.node()
-    await world.register(job(name, **more))
+    await world.register(job(name, **kwargs))
     await world.settled()
     return node, node.wanted()[0].id
 
@@ -164,8 +164,8 @@ def test_a_key_always_gets_the_same_instances_and_loses_only_those_that_end() ->
     assert len({row.id for part in chosen.values() for row in part}) == 20
     for key, part in chosen.items():
         assert choose(rows[::-1], f"3|{key}") == part
-        left = choose([row for row in rows if row is not part[1]], f"3|{key}")
-        assert (left[0], left[1]) == (part[0], part[2])
+        remaining = choose([row for row in rows if row is not part[1]], f"3|{key}")
+        assert (remaining[0], remaining[1]) == (part[0], part[2])
 
 
 def test_selection_is_stable_across_releases() -> None:

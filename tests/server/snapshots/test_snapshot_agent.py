@@ -21,12 +21,12 @@ from nomadpy.state.persistence import archive, persist
 from tests.support.server.server_world import World, job, running
 
 
-def files(folder: Path) -> list[Path]:
-    return sorted(folder.glob("*.snap"))
+def files(directory: Path) -> list[Path]:
+    return sorted(directory.glob("*.snap"))
 
 
-def scheduled(folder: Path, *, interval_s: float = 60.0, retain: int = 3) -> SnapshotSettings:
-    return SnapshotSettings(path=str(folder), interval_s=interval_s, retain=retain)
+def scheduled(directory: Path, *, interval_s: float = 60.0, retain: int = 3) -> SnapshotSettings:
+    return SnapshotSettings(path=str(directory), interval_s=interval_s, retain=retain)
 
 
 def agent_of(world: World) -> SnapshotAgent:

@@ -53,11 +53,11 @@ async def token(world: World, **fields: Any) -> JoinText:
     return decode(json.loads(response.body)["Token"])
 
 
-async def joined(world: World, said: JoinText, names: Names = Names(), **fields: Any) -> Any:  # noqa: B008
+async def joined(world: World, join_text: JoinText, names: Names = Names(), **fields: Any) -> Any:  # noqa: B008
     defaults = {
-        "id": said.id,
-        "secret": said.secret.hex(),
-        "role": said.role,
+        "id": join_text.id,
+        "secret": join_text.secret.hex(),
+        "role": join_text.role,
         "signing_request": signing_request(KEY, names).decode(),
         **fields,
     }
@@ -95,12 +95,14 @@ async def test_only_servers_get_server_names_in_their_certificates() -> None:
         await bootstrap_ca(world)
         server = world.leader.server.settings
         host = server.rpc_address.rpartition(":")[0]
-        wanted = Names(dns=("web-1", host, "server.global.nomad", "*.example"), ips=("10.0.0.9",))
-        got = await joined(world, await token(world), wanted)
+        requested = Names(
+            dns=("web-1", host, "server.global.nomad", "*.example"), ips=("10.0.0.9",)
+        )
+        got = await joined(world, await token(world), requested)
         names, ips = alternatives(got["Certificate"].encode())
         assert names == ["client.global.nomad", "localhost", "web-1"]
         assert ips == ["127.0.0.1", "10.0.0.9"]
-        got = await joined(world, await token(world, role="server"), wanted)
+        got = await joined(world, await token(world, role="server"), requested)
         assert host in alternatives(got["Certificate"].encode())[0]
 
 

@@ -62,10 +62,10 @@ def add_node(tmp_path):
         store.close()
 
 
-async def get(world, method=usage.HISTORY, *, at=None, token="", namespace="default", **more):
-    lists = {name: more.pop(name) for name in ("jobs", "services", "metrics") if name in more}
+async def get(world, method=usage.HISTORY, *, at=None, token="", namespace="default", **kwargs):
+    lists = {name: kwargs.pop(name) for name in ("jobs", "services", "metrics") if name in kwargs}
     options = QueryOptions(token=token, namespace=namespace)
-    return body(await world.call(method, UsageRead(options=options, flags=more, **lists), at=at))
+    return body(await world.call(method, UsageRead(options=options, flags=kwargs, **lists), at=at))
 
 
 def values(history, metric, *keys):
@@ -143,9 +143,9 @@ async def test_a_token_sees_only_its_namespaces_even_though_the_jobs_are_gone(ad
             history = await get(world, token=token, namespace="*", by=by)
             return {series["Namespace"] for series in history["Series"]}
 
-        for by in ("task", "job", "namespace", "service"):
-            assert await seen(red, by) == {"red"}
-            assert await seen(nodes, by) == await seen("", by) == set()
+        for group_by in ("task", "job", "namespace", "service"):
+            assert await seen(red, group_by) == {"red"}
+            assert await seen(nodes, group_by) == await seen("", group_by) == set()
         assert await seen(admin.secret, "job") == {"red", "blue", "deleted"}
         report = await get(world, usage.WASTE, token=red, namespace="*")
         assert report["Total"]["CPU"]["Reserved"] == 1

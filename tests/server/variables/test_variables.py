@@ -45,43 +45,45 @@ class Client:
         self.path = path
         self.at = at
 
-    async def raw(self, op: str, **more: Any) -> VariableReply:
+    async def raw(self, op: str, **kwargs: Any) -> VariableReply:
         options = WriteOptions(
-            namespace=more.pop("namespace", "default"), request_id=more.pop("request_id", "")
+            namespace=kwargs.pop("namespace", "default"), request_id=kwargs.pop("request_id", "")
         )
-        request = VariableApply(path=self.path, op=op, options=options, **more)
+        request = VariableApply(path=self.path, op=op, options=options, **kwargs)
         reply = await self.world.call(variables.APPLY, request, at=self.at)
         assert isinstance(reply, VariableReply)
         return reply
 
-    async def do(self, op: str, **more: Any) -> Any:
+    async def do(self, op: str, **kwargs: Any) -> Any:
         """Return the decoded response of a write that must succeed."""
-        reply = await self.raw(op, **more)
+        reply = await self.raw(op, **kwargs)
         assert not reply.conflict, reply.body
         return msgspec.json.decode(reply.body) if reply.body else None
 
-    async def conflict(self, op: str, **more: Any) -> Any:
+    async def conflict(self, op: str, **kwargs: Any) -> Any:
         """Return the decoded body of a write that must fail with a CAS or lock conflict."""
-        reply = await self.raw(op, **more)
+        reply = await self.raw(op, **kwargs)
         assert reply.conflict, reply.body
         return msgspec.json.decode(reply.body)
 
     async def get(self, **options: Any) -> Any:
         return await self.world.get(variables.GET, self.path, at=self.at, **options)
 
-    async def lock(self, ttl_s: int = 10, delay_s: int = 1, **more: Any) -> str:
-        more.setdefault("items", {"who": "a"})
-        response = await self.do("lock-acquire", ttl=ttl_s * SECOND, delay=delay_s * SECOND, **more)
+    async def lock(self, ttl_s: int = 10, delay_s: int = 1, **kwargs: Any) -> str:
+        kwargs.setdefault("items", {"who": "a"})
+        response = await self.do(
+            "lock-acquire", ttl=ttl_s * SECOND, delay=delay_s * SECOND, **kwargs
+        )
         lock_id = response["Lock"]["ID"]
         assert isinstance(lock_id, str)
         return lock_id
 
 
-async def until(look: Any, *, seconds: float = 60.0) -> float:
-    """Wait until `look` returns a true value, and return the elapsed time."""
+async def until(condition: Any, *, seconds: float = 60.0) -> float:
+    """Wait until `condition` returns a true value, and return the elapsed time."""
     loop = asyncio.get_running_loop()
     started = loop.time()
-    while not await look():
+    while not await condition():
         assert loop.time() < started + seconds, f"waited {seconds} virtual seconds"
         await asyncio.sleep(0.1)
     return loop.time() - started
@@ -243,8 +245,8 @@ async def test_a_repeated_request_is_one_write() -> None:
         first = await client.do("set", items={"a": "b"}, request_id="same")
         second = await client.do("set", items={"a": "b"}, request_id="same")
         assert first == second
-        taken = await client.lock(request_id="lock")
-        assert await client.lock(request_id="lock") == taken
+        acquired = await client.lock(request_id="lock")
+        assert await client.lock(request_id="lock") == acquired
 
 
 @pytest.mark.parametrize(
@@ -398,10 +400,10 @@ async def test_moved_ciphertext_is_reported_as_an_error() -> None:
 async def test_lock_is_acquired_renewed_and_released() -> None:
     async with running() as world:
         client = Client(world)
-        taken = await client.do(
+        acquired = await client.do(
             "lock-acquire", items={"who": "a"}, ttl=15 * SECOND, delay=1 * SECOND
         )
-        lock = taken["Lock"]
+        lock = acquired["Lock"]
         assert (lock["TTL"], lock["LockDelay"]) == ("15s", "1s")
         assert await client.conflict("lock-acquire", items={"who": "b"}) == ZERO
         assert await client.conflict("set", items={"who": "c"}) == ZERO
@@ -409,10 +411,10 @@ async def test_lock_is_acquired_renewed_and_released() -> None:
         assert await client.conflict("lock-renew", lock_id="other") == ZERO
         assert await client.conflict("lock-release", lock_id="other") == ZERO
         renewed = await client.do("lock-renew", lock_id=lock["ID"])
-        assert renewed == {k: v for k, v in taken.items() if k != "Items"}
+        assert renewed == {k: v for k, v in acquired.items() if k != "Items"}
         released = await client.do("lock-release", lock_id=lock["ID"])
-        assert released["ModifyIndex"] > taken["ModifyIndex"]
-        assert (released["ModifyTime"], "Lock" in released) == (taken["ModifyTime"], False)
+        assert released["ModifyIndex"] > acquired["ModifyIndex"]
+        assert (released["ModifyTime"], "Lock" in released) == (acquired["ModifyTime"], False)
         assert (await client.get())["Items"] == {"who": "a"}
         assert await client.conflict("lock-renew", lock_id=lock["ID"]) == ZERO
         # No delay follows a release.
@@ -423,9 +425,9 @@ async def test_lock_has_default_timings_and_keeps_existing_items() -> None:
     async with running() as world:
         client = Client(world)
         await client.do("set", items={"a": "b"})
-        taken = await client.do("lock-acquire")
-        assert taken["Items"] == {"a": "b"}
-        assert (taken["Lock"]["TTL"], taken["Lock"]["LockDelay"]) == ("15s", "15s")
+        acquired = await client.do("lock-acquire")
+        assert acquired["Items"] == {"a": "b"}
+        assert (acquired["Lock"]["TTL"], acquired["Lock"]["LockDelay"]) == ("15s", "15s")
         assert "Items" not in await Client(world, "q").do("lock-acquire")
         assert "Items" not in await Client(world, "q").get()
 

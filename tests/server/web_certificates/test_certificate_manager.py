@@ -119,9 +119,9 @@ async def test_a_certificate_is_ordered_once_and_renewed_by_the_next_leader(ca):
         await world.leading.crash(power=True)
         await world.has_leader(not_=old)
         await world.until(lambda: row(world).chain_pem != first, seconds=80)
-        (began_s, account, _), (renewed_s, same_account, _) = ca.orders
+        (started_s, account, _), (renewed_s, same_account, _) = ca.orders
         assert account == same_account
-        assert 60 <= renewed_s - began_s < 70
+        assert 60 <= renewed_s - started_s < 70
 
 
 async def test_failures_back_off_and_show_in_the_jobs_health(ca):
@@ -180,10 +180,12 @@ def test_a_configuration_error_is_cleared_without_waiting_for_a_renewal():
         issuer=ACME.directory,
         not_after_ns=90 * HOUR_S * SECOND,
     )
-    wanted = [WantedCertificate(namespace="default", job_id="web", host_name=HOST, source="acme")]
-    (blocked,) = plan({valid.key: valid}, wanted, Issuers("", ""), 0).rows
+    requested = [
+        WantedCertificate(namespace="default", job_id="web", host_name=HOST, source="acme")
+    ]
+    (blocked,) = plan({valid.key: valid}, requested, Issuers("", ""), 0).rows
     assert "ACME is not configured" in blocked.error
-    (fixed,) = plan({valid.key: blocked}, wanted, Issuers(ACME.directory, ""), 0).rows
+    (fixed,) = plan({valid.key: blocked}, requested, Issuers(ACME.directory, ""), 0).rows
     assert fixed.error == ""
 
 

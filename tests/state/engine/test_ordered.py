@@ -74,11 +74,11 @@ def test_small_changes_merge_correctly_on_every_read(steps) -> None:
             keys = keys.changed([(change, change not in model) for change in changes])
             model ^= changes
             assert len(keys) == len(model)
-            for place in changes if read else ():
-                assert next(keys.rising(place), None) == min(
-                    (item for item in model if item >= place), default=None
+            for sort_key in changes if read else ():
+                assert next(keys.rising(sort_key), None) == min(
+                    (item for item in model if item >= sort_key), default=None
                 )
-                assert next(keys.falling(place), None) == max(
-                    (item for item in model if item <= place), default=None
+                assert next(keys.falling(sort_key), None) == max(
+                    (item for item in model if item <= sort_key), default=None
                 )
         assert list(keys) == sorted(model)

@@ -14,7 +14,7 @@ from tests.support.fsm.fsm_samples import Machine, alloc, evaluation, job, node,
 @pytest.fixture(autouse=True)
 def packs_of_four(monkeypatch):
     monkeypatch.setattr(row_encoder, "PIECE_ROWS", 4)
-    monkeypatch.setattr(packed_rows, "_FEWEST_KEPT", 2)
+    monkeypatch.setattr(packed_rows, "_MIN_REUSED_ROWS", 2)
 
 
 def populated_machine(log_format=packed_rows.PACKED_SINCE):

@@ -179,8 +179,8 @@ def claimed(m: Machine) -> None:
     volume = HostVolume(namespace="default", id="v1", name="data", node_id="n1", state="ready")
     m.run(NodeRegister(node=node(node_pool="gpu", host_volumes=infos)))
     m.run(HostVolumeUpsert(volumes=[volume]))
-    wanted = {"data": VolumeRequest(name="data", type="host", source="data", sticky=True)}
-    m.run(JobRegister(job=job("db", task_groups=[TaskGroup(name="group", volumes=wanted)])))
+    requested = {"data": VolumeRequest(name="data", type="host", source="data", sticky=True)}
+    m.run(JobRegister(job=job("db", task_groups=[TaskGroup(name="group", volumes=requested)])))
     m.run(PlanResults(plans=[plan(alloc("b1", "db"), job_id="db")]))
 
 
@@ -236,21 +236,21 @@ def _add_framework(m: Machine) -> None:
     m.run(PlanResults(plans=[plan(alloc("f1", "t1", job=job("t1")), tasks=[task])]))
 
 
-def assert_same(one: Snapshot, other: Snapshot) -> None:
-    assert other.index == one.index
-    assert other.table_indexes == one.table_indexes
+def assert_same(first: Snapshot, other: Snapshot) -> None:
+    assert other.index == first.index
+    assert other.table_indexes == first.table_indexes
     for name, spec in TABLES.items():
-        keys = list(one.tables[name].keys())
+        keys = list(first.tables[name].keys())
         assert list(other.tables[name].keys()) == keys
         assert [other.tables[name].get(key) for key in keys] == [
-            one.tables[name].get(key) for key in keys
+            first.tables[name].get(key) for key in keys
         ]
         for index, index_of in spec.indexes.items():
-            for key in {index_of(one.tables[name].get(key)) for key in keys} - {None}:
-                assert other.tables[name].members(index, key) == one.tables[name].members(
+            for key in {index_of(first.tables[name].get(key)) for key in keys} - {None}:
+                assert other.tables[name].members(index, key) == first.tables[name].members(
                     index, key
                 )
-    assert checksum(other) == checksum(one)
+    assert checksum(other) == checksum(first)
 
 
 def test_a_state_survives_with_every_table_index_and_secondary_index() -> None:
@@ -324,11 +324,11 @@ def test_extras_come_back_in_order() -> None:
 def test_stream_can_be_split_anywhere(cuts: list[int]) -> None:
     state = _STATE
     stream = b"".join(persist.write(state))
-    chunks, start, turn = [], 0, 0
+    chunks, start, iteration = [], 0, 0
     while start < len(stream):
-        size = cuts[turn % len(cuts)]
+        size = cuts[iteration % len(cuts)]
         chunks.append(stream[start : start + size])
-        start, turn = start + size, turn + 1
+        start, iteration = start + size, iteration + 1
     assert persist.read(chunks).snapshot.table_indexes == state.table_indexes
 
 
@@ -387,9 +387,9 @@ def test_the_checksum_does_not_depend_on_which_jobs_are_shared() -> None:
     alloc = state.alloc("a2")
     assert alloc is not None
     assert alloc.job is not None
-    apart = msgspec.structs.replace(alloc, job=msgspec.structs.replace(alloc.job))
+    unshared = msgspec.structs.replace(alloc, job=msgspec.structs.replace(alloc.job))
     writer = state.tables["allocs"].writer()
-    writer.put("a2", apart)
+    writer.put("a2", unshared)
     tables = {**state.tables, "allocs": writer.commit()}
     assert checksum(Snapshot(state.index, tables, state.table_indexes)) == checksum(state)
 

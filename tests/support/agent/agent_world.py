@@ -201,11 +201,11 @@ class FakeServers:
         end = asyncio.get_running_loop().time() + request.options.wait_ns / SECOND
         while self.index <= request.options.min_index:
             moved = self._moved
-            left = end - asyncio.get_running_loop().time()
-            if left <= 0:
+            remaining_s = end - asyncio.get_running_loop().time()
+            if remaining_s <= 0:
                 break
             try:
-                async with asyncio.timeout(left):
+                async with asyncio.timeout(remaining_s):
                     await moved.wait()
             except TimeoutError:
                 break
@@ -236,12 +236,12 @@ def task(
     delay_s: float = 1.0,
     interval_s: float = 600.0,
     mode: str = "fail",
-    **more: Any,
+    **kwargs: Any,
 ) -> Task:
     return Task(
         name=name,
-        driver=more.pop("driver", "scripted"),
-        kill_timeout=more.pop("kill_timeout", 5 * SECOND),
+        driver=kwargs.pop("driver", "scripted"),
+        kill_timeout=kwargs.pop("kill_timeout", 5 * SECOND),
         lifecycle=TaskLifecycle(hook=hook, sidecar=sidecar) if hook else None,
         restart_policy=RestartPolicy(
             attempts=attempts,
@@ -249,7 +249,7 @@ def task(
             interval=int(interval_s * SECOND),
             mode=mode,
         ),
-        **more,
+        **kwargs,
     )
 
 
@@ -258,7 +258,7 @@ def allocation(
     number: int = 1,
     kind: str = "service",
     group: dict[str, Any] | None = None,
-    **more: Any,
+    **kwargs: Any,
 ) -> Allocation:
     """An allocation of job `web`, group `g`; `group` are fields of the group."""
     chosen = list(tasks) or [task()]
@@ -270,7 +270,7 @@ def allocation(
         type=kind,
         task_groups=[TaskGroup(name="g", count=1, tasks=chosen, **(group or {}))],
     )
-    job = msgspec.structs.replace(job, **more.pop("job", {}))
+    job = msgspec.structs.replace(job, **kwargs.pop("job", {}))
     resources = AllocatedResources(
         tasks={
             t.name: AllocatedTaskResources(
@@ -293,7 +293,7 @@ def allocation(
         "client_status": "pending",
         "allocated_resources": resources,
     }
-    return Allocation(**{**fields, **more})
+    return Allocation(**{**fields, **kwargs})
 
 
 class World:

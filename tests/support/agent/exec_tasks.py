@@ -13,8 +13,8 @@ from nomadpy.runtime.clock import SystemClock
 from tests.support.agent import plain_tasks
 
 
-def make_driver(policy: dict[str, Any] | None = None, **more: Any) -> ExecDriver:
-    return ExecDriver(SystemClock(), decode(policy or {}, ExecPolicy), core_mhz=2000, **more)
+def make_driver(policy: dict[str, Any] | None = None, **kwargs: Any) -> ExecDriver:
+    return ExecDriver(SystemClock(), decode(policy or {}, ExecPolicy), core_mhz=2000, **kwargs)
 
 
 def make_task(root: Path, script: str, **changes: Any) -> TaskConfig:

@@ -15,8 +15,8 @@ from nomadpy.agent.hooks.base import AllocHook, Hook, HookState, Prepared, Setup
 class Recording(Hook[Any]):
     """A hook with an undoable side effect (`created`) that fails or hangs in the configured steps."""
 
-    def __init__(self, name: str, trail: list[str], **more: Any) -> None:
-        """Options in `more`:
+    def __init__(self, name: str, trail: list[str], **kwargs: Any) -> None:
+        """Options in `kwargs`:
 
         fails, hangs: step names.
         passing: how many times `prepare` fails with a transient error.
@@ -26,11 +26,11 @@ class Recording(Hook[Any]):
         self.name = name
         self.trail = trail
         self.created: set[str] = set()
-        self.fails: set[str] = more.get("fails", set())
-        self.hangs: set[str] = more.get("hangs", set())
-        self.passing: int = more.get("passing", 0)
-        self.prepared: Prepared = more.get("prepared", Prepared())
-        self.works: Callable[[Any], None] | None = more.get("works")
+        self.fails: set[str] = kwargs.get("fails", set())
+        self.hangs: set[str] = kwargs.get("hangs", set())
+        self.passing: int = kwargs.get("passing", 0)
+        self.prepared: Prepared = kwargs.get("prepared", Prepared())
+        self.works: Callable[[Any], None] | None = kwargs.get("works")
         self.seen_states: list[bytes] = []
 
     async def _step(self, step: str) -> None:
@@ -71,9 +71,9 @@ class CrashingHook(TaskHook):
 
     name = "deadly"
 
-    def __init__(self, base: Path, moment: str) -> None:
+    def __init__(self, base: Path, crash_point: str) -> None:
         self._file = base / "made"
-        self._crash_point = moment
+        self._crash_point = crash_point
 
     def _at(self, moment: str) -> None:
         if moment == self._crash_point:

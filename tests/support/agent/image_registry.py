@@ -88,8 +88,8 @@ class Registry:
 
     def admits(self, authorization: str) -> bool:
         """Whether a request with this header may read."""
-        wanted = f"Basic {base64.b64encode(self.login.encode()).decode()}"
-        return not self.login or authorization == wanted
+        expected = f"Basic {base64.b64encode(self.login.encode()).decode()}"
+        return not self.login or authorization == expected
 
     def send(self, data: bytes, connection: socket.socket) -> None:
         """Send a layer. While stalled, trickle bytes to detect a daemon that has given up."""

@@ -57,10 +57,10 @@ def instance_at(name, port, **fields):
     return ProxiedInstance(id=name, alloc_id=name, address="127.0.0.1", port=port, **fields)
 
 
-async def until(look, seconds=30):
-    """Return the first true result of the coroutine function `look`."""
+async def until(condition, seconds=30):
+    """Return the first true result of the coroutine function `condition`."""
     async with asyncio.timeout(seconds):
-        while not (result := await look()):
+        while not (result := await condition()):
             await asyncio.sleep(0.03)
     return result
 
@@ -78,18 +78,18 @@ async def output(*command, stdin=b""):
 
 
 class IngressNode:
-    def __init__(self, folder, stack, settings):
-        self.folder, self._stack = folder, stack
+    def __init__(self, directory, stack, settings):
+        self.folder, self._stack = directory, stack
         self.http, self.https = free_ports(2)
         self._settings = IngressSettings(http_port=self.http, **settings)
         self._ca = create_ca("test", 365, now_ns=SystemClock().now_ns())
-        self.ca_file = folder / "ca.pem"
+        self.ca_file = directory / "ca.pem"
         self.ca_file.write_bytes(self._ca[0])
         self.tls = ssl.create_default_context(cafile=self.ca_file)
         self.bundles = asyncio.Queue()
         self.attributes = {}
-        self.haproxy = Haproxy(folder / "ingress")
-        self._proxy = ProxyClient(str(folder / "proxy"))
+        self.haproxy = Haproxy(directory / "ingress")
+        self._proxy = ProxyClient(str(directory / "proxy"))
 
     def start_agent(self, **settings):
         async def call(*_, **__):
@@ -129,14 +129,14 @@ class IngressNode:
         if services:
             await self._proxy.ensure()
             await self._proxy.ask(Request(op="table", table=table))
-        wanted = {(route.service, at.alloc_id) for route in routes for at in route.instances}
+        expected = {(route.service, at.alloc_id) for route in routes for at in route.instances}
 
         async def applied():
             if await self.haproxy.api.worker() is None:
                 return False
             text = await self.haproxy.api.command("show servers state")
             rows = [line.split() for line in text.splitlines() if " route:" in line]
-            return wanted == {
+            return expected == {
                 (row[1].split(":")[2], row[3].split(":")[0])
                 for row in rows
                 if row[3] != "builtin" and row[6] == "0"
@@ -228,13 +228,13 @@ class IngressNode:
 
 
 @contextlib.asynccontextmanager
-async def ingress_node(folder, **settings):
+async def ingress_node(directory, **settings):
     async with contextlib.AsyncExitStack() as stack:
-        node = IngressNode(folder, stack, settings)
+        node = IngressNode(directory, stack, settings)
         node.start_agent()
         try:
             yield node
         finally:
             await node.stop_agent()
-            await asyncio.to_thread(end_processes_of, folder)
+            await asyncio.to_thread(end_processes_of, directory)
             node.haproxy.reap()

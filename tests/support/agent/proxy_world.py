@@ -56,10 +56,10 @@ class World:
         self.client = ProxyClient(directory)
         (self.port,) = free_ports(1)
 
-    async def serve(self, *backends: Backend, **more: Any) -> Status:
+    async def serve(self, *backends: Backend, **kwargs: Any) -> Status:
         """Configure one service with these instances."""
         instances = [backend.instance for backend in backends]
-        fields = {"namespace": "default", "name": "web", "port": self.port, **more}
+        fields = {"namespace": "default", "name": "web", "port": self.port, **kwargs}
         table = Table(
             services=[ProxiedService(instances=instances, **fields)], addresses=("127.0.0.1",)
         )

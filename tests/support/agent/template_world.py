@@ -95,12 +95,12 @@ class TemplateServers(FakeServers):
             index = (
                 response.index if isinstance(response, Answer) else response.details.get("index", 0)
             )
-            left = end - asyncio.get_running_loop().time()
-            if index > request.options.min_index or left <= 0:
+            remaining_s = end - asyncio.get_running_loop().time()
+            if index > request.options.min_index or remaining_s <= 0:
                 break
             self.waiting += 1
             try:
-                async with asyncio.timeout(left):
+                async with asyncio.timeout(remaining_s):
                     await changed.wait()
             except TimeoutError:
                 pass
@@ -139,8 +139,8 @@ class TemplateWorld(World):
         self.catalog = self.servers = TemplateServers()
         self.settings = NO_WAIT
 
-    def agent(self, **more: Any) -> Agent:
-        return super().agent(**{"credentials": Signed(), "templates": self.settings, **more})
+    def agent(self, **kwargs: Any) -> Agent:
+        return super().agent(**{"credentials": Signed(), "templates": self.settings, **kwargs})
 
     async def file(self, alloc: Allocation, name: str, folder: str = "task") -> str | None:
         data = await self.directories.read(alloc.id, folder, name)
@@ -155,13 +155,13 @@ class TemplateWorld(World):
         return self.driver.started.count(name)
 
 
-def template(text: str, to: str = "local/out", **more: Any) -> Template:
-    return Template(embedded_tmpl=text, dest_path=to, splay=more.pop("splay", 0), **more)
+def template(text: str, to: str = "local/out", **kwargs: Any) -> Template:
+    return Template(embedded_tmpl=text, dest_path=to, splay=kwargs.pop("splay", 0), **kwargs)
 
 
-def templated(*templates: Template, number: int = 1, **more: Any) -> Allocation:
+def templated(*templates: Template, number: int = 1, **kwargs: Any) -> Allocation:
     """An allocation with one task that has these templates."""
-    return allocation(task(templates=list(templates), **more), number=number)
+    return allocation(task(templates=list(templates), **kwargs), number=number)
 
 
 def event_messages(world: World, alloc: Allocation, name: str = "task") -> list[str]:

@@ -33,8 +33,8 @@ def recorded(scenario: str, name: str) -> Any:
     raise LookupError(f"{scenario}/{name}")
 
 
-def json_answer(value: Any, **more: Any) -> Answer:
-    return Answer(body=msgspec.json.encode(value), **more)
+def json_answer(value: Any, **kwargs: Any) -> Answer:
+    return Answer(body=msgspec.json.encode(value), **kwargs)
 
 
 Reply = Answer | NomadError | Callable[[msgspec.Struct], Any]
@@ -178,13 +178,13 @@ class ServedApi:
         return host, int(port)
 
     async def request(
-        self, method: str, path: str, **more: Any
+        self, method: str, path: str, **kwargs: Any
     ) -> tuple[int, dict[str, str], bytes]:
-        async with self.session.request(method, path, allow_redirects=False, **more) as response:
+        async with self.session.request(method, path, allow_redirects=False, **kwargs) as response:
             return response.status, dict(response.headers), await response.read()
 
-    async def get(self, path: str, **more: Any) -> tuple[int, dict[str, str], bytes]:
-        return await self.request("GET", path, **more)
+    async def get(self, path: str, **kwargs: Any) -> tuple[int, dict[str, str], bytes]:
+        return await self.request("GET", path, **kwargs)
 
 
 @asynccontextmanager

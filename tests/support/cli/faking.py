@@ -116,5 +116,5 @@ def run(capsys: pytest.CaptureFixture[str], *line: str) -> tuple[int, str, str]:
 
 def sequence(*replies: Reply) -> Callable[[Any, Any], Reply]:
     """Return the replies in order, repeating the last one."""
-    left = list(replies)
-    return lambda query, body: left.pop(0) if len(left) > 1 else left[0]
+    remaining = list(replies)
+    return lambda query, body: remaining.pop(0) if len(remaining) > 1 else remaining[0]

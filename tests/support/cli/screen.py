@@ -103,8 +103,8 @@ class TerminalProcess:
         """Read until the screen shows something; "" reads to the end. Returns the screen."""
         end = time.monotonic() + limit_s
         while not words or words not in self.screen.text:
-            left = end - time.monotonic()
-            if left <= 0 or not select.select([self._master], [], [], left)[0]:
+            remaining_s = end - time.monotonic()
+            if remaining_s <= 0 or not select.select([self._master], [], [], remaining_s)[0]:
                 raise AssertionError(f"no {words!r} on the screen:\n{self.screen.text}")
             try:
                 data = os.read(self._master, 65536)

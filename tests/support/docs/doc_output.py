@@ -41,11 +41,11 @@ def _pattern(line: str) -> tuple[re.Pattern[str], list[str]]:
     return re.compile("".join(parts) + re.escape(line[end:])), values
 
 
-def match(shown: list[str], output: str) -> tuple[list[str], dict[str, str]]:
-    """Return the lines of `shown` that `output` lacks, and the real value behind each ID and port."""
+def match(expected: list[str], output: str) -> tuple[list[str], dict[str, str]]:
+    """Return the lines of `expected` that `output` lacks, and the real value behind each ID and port."""
     unused = [line.strip() for line in output.splitlines()]
     missing, values = [], {}
-    for line in (line.strip() for line in shown):
+    for line in (line.strip() for line in expected):
         if line in ("", "..."):
             continue
         pattern, names = _pattern(line)

@@ -102,14 +102,14 @@ def volume_errors(site):
 def leaks(site):
     """Return what the hosts still have of tasks and allocations that are not reported as running."""
     allocs = [a for a in site.allocations() if a["ClientStatus"] in ("pending", "running")]
-    ended = site.known_allocations - {alloc["ID"] for alloc in allocs}
+    finished = site.known_allocations - {alloc["ID"] for alloc in allocs}
     running = {
         (alloc["ID"], task)
         for alloc in allocs
         for task, state in (alloc["TaskStates"] or {}).items()
         if state["State"] == "running"
     }
-    leaked = [f"cgroup {group}" for group in control_groups(ended)]
+    leaked = [f"cgroup {group}" for group in control_groups(finished)]
     tasks = live_tasks("")
     for host in site.running_hosts():
         pids = {process.pid for process in host.processes()}
@@ -120,7 +120,9 @@ def leaks(site):
         ]
         for kind, command in _LISTINGS.items():
             lines = host.run(command).splitlines()
-            leaked += [f"{host.name}: {kind} {x}" for x in lines if any(id_ in x for id_ in ended)]
+            leaked += [
+                f"{host.name}: {kind} {x}" for x in lines if any(id_ in x for id_ in finished)
+            ]
         bridged = [a for a in allocs if a["NodeName"] == host.name and a["JobID"] != "journal"]
         if len(names := interfaces(host.pid)) > len(bridged):
             leaked.append(f"{host.name}: interfaces {names} for {len(bridged)} allocations")

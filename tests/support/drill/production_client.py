@@ -54,9 +54,9 @@ class Client(Stream):
         """Return the requests that ended after `moment`."""
         return [sent for sent in self.requests if sent.ended > moment]
 
-    def replies_since(self, moment):
-        requests = self.since(moment)
-        return [self.ledger[r.number] for r in requests if r.started > moment and not r.error]
+    def replies_since(self, timestamp):
+        requests = self.since(timestamp)
+        return [self.ledger[r.number] for r in requests if r.started > timestamp and not r.error]
 
     def stored(self):
         """Return the numbers in the database."""

@@ -32,19 +32,23 @@ def call(
     ]
 
 
-def write(process: int, start: int, end: int, cas: int, version: int | None, value: str, **more: Any) -> list[Op]:  # fmt: skip
+def write(process: int, start: int, end: int, cas: int, version: int | None, value: str, **kwargs: Any) -> list[Op]:  # fmt: skip
     """A check-and-set of the key x."""
-    return call(process, start, end, "cas", key="x", value=value, cas=cas, version=version, **more)
+    return call(
+        process, start, end, "cas", key="x", value=value, cas=cas, version=version, **kwargs
+    )
 
 
-def cas_conflict(process: int, start: int, end: int, cas: int, there: int, value: str) -> list[Op]:
-    """A check-and-set that conflicted with version `there` and this value."""
-    return call(process, start, end, "cas", "fail", key="x", value=f"new-{start}", cas=cas, version=there, got=value)  # fmt: skip
+def cas_conflict(
+    process: int, start: int, end: int, cas: int, version: int, value: str
+) -> list[Op]:
+    """A check-and-set that conflicted with this version and value."""
+    return call(process, start, end, "cas", "fail", key="x", value=f"new-{start}", cas=cas, version=version, got=value)  # fmt: skip
 
 
-def read(process: int, start: int, end: int, version: int, value: str | None, **more: Any) -> list[Op]:  # fmt: skip
+def read(process: int, start: int, end: int, version: int, value: str | None, **kwargs: Any) -> list[Op]:  # fmt: skip
     """A read of the key x."""
-    return call(process, start, end, "read", key="x", version=version, got=value, **more)
+    return call(process, start, end, "read", key="x", version=version, got=value, **kwargs)
 
 
 def event(at: int, f: str, key: str = "", node: str = "") -> list[Op]:

@@ -46,7 +46,7 @@ def locks(source: random.Random) -> list[Entry]:
     leader = _Leader(source)
     now, number = 100, 0
     # The client that believes it holds the lock, and when its last request finished.
-    held_id, free_at, forgetful = "", 0, False
+    held_id, free_at, loses_state = "", 0, False
     entries: list[Entry] = []
     for _ in range(source.randint(10, 40)):
         now += source.choice((5, 40, 300, 2_500))
@@ -54,7 +54,7 @@ def locks(source: random.Random) -> list[Entry]:
         start, end = now - source.randint(0, 20), now + source.randint(0, 20)
         if held_id and start > free_at and source.random() < 0.7:
             f = source.choice(("write", "write", "renew", "release"))
-            if forgetful:
+            if loses_state:
                 f = "write"
             entry = Entry(f, start, end, value={"lock": held_id})
             if leader.holder != held_id:
@@ -77,7 +77,7 @@ def locks(source: random.Random) -> list[Entry]:
             if source.random() < 0.1:
                 entry.outcome, entry.version, entry.got = "info", None, None
             else:
-                held_id, free_at, forgetful = leader.holder, end, source.random() < 0.2
+                held_id, free_at, loses_state = leader.holder, end, source.random() < 0.2
         entries.append(entry)
     return entries
 

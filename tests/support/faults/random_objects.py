@@ -135,7 +135,7 @@ def _node_regresses(source: random.Random, entries: list[Entry]) -> str:
 def counter(source: random.Random) -> list[Entry]:
     """Additions and reads; some histories have no versions, some no unknown outcomes."""
     moments = Timeline(source)
-    versions, doubts = source.random() < 0.7, source.random() < 0.6
+    versions, indeterminate = source.random() < 0.7, source.random() < 0.6
     version = rank = total = 0
     entries: list[Entry] = []
     for _ in range(source.randint(8, 40)):
@@ -146,13 +146,13 @@ def counter(source: random.Random) -> list[Entry]:
         entry = Entry("add", start, end, rank, value=source.choice((1, 2, 3)))
         if source.random() < 0.1:
             entry = dataclasses.replace(entry, outcome="fail", shows=False)
-        elif doubts and source.random() < 0.1:
+        elif indeterminate and source.random() < 0.1:
             entry = make_indeterminate(source, entry)
         else:
             version += source.randint(1, 5)
             rank, total = rank + 1, total + entry.value
             entry.rank, entry.version, entry.got = rank, version, entry.value
-            if doubts and source.random() < 0.15:
+            if indeterminate and source.random() < 0.15:
                 entry = make_indeterminate(source, entry)
         entries.append(entry)
     if not versions:
@@ -252,21 +252,21 @@ def _swapped(source: random.Random, entries: list[Entry]) -> str:
     if len(reads) < 2:
         return ""
     entry = source.choice(reads)
-    place = source.randrange(len(min((r.got for r in reads), key=len)) - 1)
+    position = source.randrange(len(min((r.got for r in reads), key=len)) - 1)
     got = list(entry.got)
-    got[place], got[place + 1] = got[place + 1], got[place]
+    got[position], got[position + 1] = got[position + 1], got[position]
     entry.got = got
-    return f"the read at {entry.start} has another order at {place}"
+    return f"the read at {entry.start} has another order at {position}"
 
 
 def _hole(source: random.Random, entries: list[Entry]) -> str:
     entry = _long_read(source, entries)
     if entry is None:
         return ""
-    place = source.randrange(len(entry.got) - 1)
-    lost = entry.got[place]
+    position = source.randrange(len(entry.got) - 1)
+    lost = entry.got[position]
     others = [e for e in entries if e is not entry and e.f == "read" and lost in e.got]
-    if not any(set(entry.got[place:]) & set(e.got[place + 1 :]) for e in others):
+    if not any(set(entry.got[position:]) & set(e.got[position + 1 :]) for e in others):
         return ""
     entry.got = [e for e in entry.got if e != lost]
     return f"{lost} is missing in the read at {entry.start}"

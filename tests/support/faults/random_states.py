@@ -71,8 +71,8 @@ def _change_alloc(source: random.Random, entries: list[Entry], change: str) -> s
     elif change == "node":
         alloc["node"] = "node-z"
     else:
-        left = NODES[alloc["node"]][change] - sum(a[change] for a in neighbors)
-        alloc[change] += left + source.randint(1, 50)
+        remaining = NODES[alloc["node"]][change] - sum(a[change] for a in neighbors)
+        alloc[change] += remaining + source.randint(1, 50)
     entry.got = {**entry.got, "allocs": allocs}
     return f"{change} of {alloc['id']} at {entry.start}"
 
@@ -124,8 +124,8 @@ def rollouts(source: random.Random) -> list[Entry]:
         for name, row in rows.items():
             if row["status"] == "running" and source.random() < 0.4:
                 row["status"] = "successful" if good[name] else "failed"
-        looked = {"rows": [dict(row) for row in rows.values()]}
-        entries.append(Entry("look", start, end, got=looked))
+        observed = {"rows": [dict(row) for row in rows.values()]}
+        entries.append(Entry("look", start, end, got=observed))
     for name, row in rows.items():
         if row["status"] == "running":
             row["status"] = "successful" if good[name] else "failed"

@@ -63,13 +63,13 @@ class _Cluster:
         """Give every job one allocation per name on a ready node."""
         for job, count in self.counts.items():
             names = [f"{job}.group[{n}]" for n in range(count)]
-            wanted = [a for a in self.allocs if a.job == job and a.desired == "run"]
-            for alloc in wanted:
+            desired = [a for a in self.allocs if a.job == job and a.desired == "run"]
+            for alloc in desired:
                 if alloc.name not in names or alloc.node == self.down:
                     alloc.desired = "stop"
                     alloc.client = "lost" if alloc.node == self.down else alloc.client
                     alloc.exits_at = self.source.randint(1, 4)
-            running_names = {a.name for a in wanted if a.desired == "run"}
+            running_names = {a.name for a in desired if a.desired == "run"}
             ready = [n for n in NODES if n != self.down]
             for name in names:
                 if name not in running_names:
@@ -106,11 +106,11 @@ def placements(source: random.Random) -> list[Entry]:
     now = 100
     entries: list[Entry] = []
 
-    def observe(f: str = "look", **more: Any) -> None:
+    def observe(f: str = "look", **kwargs: Any) -> None:
         nonlocal now
         now += POLL_MS
         cluster.step()
-        entries.append(Entry(f, now, now + 20, key="", got={**cluster.observe(), **more}))
+        entries.append(Entry(f, now, now + 20, key="", got={**cluster.observe(), **kwargs}))
 
     fails = source.random() < 0.4
     for number in range(source.choice((8, 20, 60))):
@@ -205,10 +205,10 @@ def _resurrected(source: random.Random, entries: list[Entry]) -> str:
     observations = _observations(entries)
     choices = [
         (first, row, other)
-        for place, first in enumerate(observations)
+        for position, first in enumerate(observations)
         for row in first.got["allocs"]
         if row["desired"] == "run"
-        for other in observations[:place]
+        for other in observations[:position]
         if any(r["id"] == row["id"] for r in other.got["allocs"])
     ]
     if not choices:
@@ -271,10 +271,10 @@ def _wrong_end(source: random.Random, entries: list[Entry]) -> str:
     end = entry.got
     change = source.choice(("exit_code", "restarts", "allocs", "client", "hole", "twice"))
     if change in ("hole", "twice"):
-        place = source.randrange(len(end["lines"]) - 1)
-        line = end["lines"].pop(place)
+        position = source.randrange(len(end["lines"]) - 1)
+        line = end["lines"].pop(position)
         if change == "twice":
-            end["lines"][place:place] = [line, line]
+            end["lines"][position:position] = [line, line]
     elif change == "client":
         end["client"] = "lost"
     else:

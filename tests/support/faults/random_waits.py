@@ -35,14 +35,14 @@ def waits(source: random.Random) -> list[Entry]:
         start = source.randint(50, now + 500)
         rank = bisect.bisect_right(times, start) - 1
         known = source.choice((0, rank, rank, source.randint(0, rank)))
-        answered = start + source.randint(0, 10)
+        responded_at = start + source.randint(0, 10)
         if known == rank and versions[rank]:
             following = times[rank + 1] if rank + 1 < len(times) else start + 2 * WAIT_MS
-            answered = min(following + source.randint(0, 15), start + WAIT_MS)
-        rank = bisect.bisect_right(times, answered) - 1
+            responded_at = min(following + source.randint(0, 15), start + WAIT_MS)
+        rank = bisect.bisect_right(times, responded_at) - 1
         request = {"index": versions[known], "wait_s": WAIT_MS / 1e3}
         got = {**request, **_body(versions, elements, rank)}
-        end = answered + source.randint(0, 20)
+        end = responded_at + source.randint(0, 20)
         if got["found"] <= request["index"]:
             end = max(end, start + WAIT_MS)
         entries.append(Entry("wait", start, end, rank, value=request, got=got))

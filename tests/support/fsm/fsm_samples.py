@@ -23,7 +23,7 @@ START_NS = 1_795_393_293_000_000_000
 
 
 def job(
-    job_id: str = "web", *, count: int = 2, groups: tuple[str, ...] = ("group",), **more: Any
+    job_id: str = "web", *, count: int = 2, groups: tuple[str, ...] = ("group",), **kwargs: Any
 ) -> Job:
     fields: dict[str, Any] = {
         "region": "global",
@@ -39,10 +39,10 @@ def job(
             for name in groups
         ],
     }
-    return Job(**{**fields, **more})
+    return Job(**{**fields, **kwargs})
 
 
-def evaluation(eval_id: str, job_id: str = "web", **more: Any) -> Evaluation:
+def evaluation(eval_id: str, job_id: str = "web", **kwargs: Any) -> Evaluation:
     fields: dict[str, Any] = {
         "namespace": "default",
         "priority": 50,
@@ -50,10 +50,10 @@ def evaluation(eval_id: str, job_id: str = "web", **more: Any) -> Evaluation:
         "triggered_by": "job-register",
         "status": "pending",
     }
-    return Evaluation(**{**fields, "id": eval_id, "job_id": job_id, **more})
+    return Evaluation(**{**fields, "id": eval_id, "job_id": job_id, **kwargs})
 
 
-def alloc(alloc_id: str, job_id: str = "web", **more: Any) -> Allocation:
+def alloc(alloc_id: str, job_id: str = "web", **kwargs: Any) -> Allocation:
     fields: dict[str, Any] = {
         "namespace": "default",
         "eval_id": "e1",
@@ -64,10 +64,10 @@ def alloc(alloc_id: str, job_id: str = "web", **more: Any) -> Allocation:
         "desired_status": "run",
         "client_status": "pending",
     }
-    return Allocation(**{**fields, "id": alloc_id, **more})
+    return Allocation(**{**fields, "id": alloc_id, **kwargs})
 
 
-def node(node_id: str = "n1", **more: Any) -> Node:
+def node(node_id: str = "n1", **kwargs: Any) -> Node:
     fields: dict[str, Any] = {
         "name": node_id,
         "datacenter": "dc1",
@@ -76,10 +76,10 @@ def node(node_id: str = "n1", **more: Any) -> Node:
         "secret_id": f"secret of {node_id}",
         "attributes": {"kernel.name": "linux", "unique.hostname": node_id},
     }
-    return Node(**{**fields, "id": node_id, **more})
+    return Node(**{**fields, "id": node_id, **kwargs})
 
 
-def deployment(deployment_id: str = "d1", job_id: str = "web", **more: Any) -> Deployment:
+def deployment(deployment_id: str = "d1", job_id: str = "web", **kwargs: Any) -> Deployment:
     fields: dict[str, Any] = {
         "namespace": "default",
         "job_id": job_id,
@@ -87,16 +87,16 @@ def deployment(deployment_id: str = "d1", job_id: str = "web", **more: Any) -> D
         "status_description": "Deployment is running",
         "task_groups": {"group": DeploymentState(desired_total=2, progress_deadline=40 * SECOND)},
     }
-    return Deployment(**{**fields, "id": deployment_id, **more})
+    return Deployment(**{**fields, "id": deployment_id, **kwargs})
 
 
-def plan(*placements: Allocation, job_id: str = "web", version: int = 0, **more: Any) -> Plan:
+def plan(*placements: Allocation, job_id: str = "web", version: int = 0, **kwargs: Any) -> Plan:
     return Plan(
         **{
             "eval_id": "e1",
             "job": JobRef(namespace="default", job_id=job_id, version=version),
             "placements": list(placements),
-            **more,
+            **kwargs,
         }
     )
 

@@ -253,12 +253,12 @@ class Reference:
         ]
 
     def _forbidden_by_others(self, node: Node, group: TaskGroup) -> str:
-        of_group = [*(group.constraints or [])]
+        group_constraints = [*(group.constraints or [])]
         for task in group.tasks or []:
-            of_group += task.constraints or []
+            group_constraints += task.constraints or []
         for constraints, others in (
             (self.job.constraints or [], self._job_allocs()),
-            (of_group, self._job_allocs(group)),
+            (group_constraints, self._job_allocs(group)),
         ):
             for constraint in constraints:
                 hosts = constraint.operand == "distinct_hosts" and constraint.r_target != "false"
@@ -296,16 +296,16 @@ class Reference:
         cpu = memory = disk = 0
         for alloc in self._allocs_on(node):
             assert alloc.allocated_resources is not None
-            of_tasks = taken_by(alloc)
-            cpu, memory = cpu + of_tasks[0], memory + of_tasks[1]
+            task_usage = taken_by(alloc)
+            cpu, memory = cpu + task_usage[0], memory + task_usage[1]
             disk += alloc.allocated_resources.shared.disk_mb
         return cpu, memory, disk
 
     def usable(self, node: Node) -> tuple[int, int, int]:
         """Return the node's allocatable CPU (MHz), memory and disk (MiB)."""
-        have, keep = node.node_resources, node.reserved_resources
-        assert have is not None
-        total = have.cpu.cpu_shares, have.memory.memory_mb, have.disk.disk_mb
+        capacity, keep = node.node_resources, node.reserved_resources
+        assert capacity is not None
+        total = capacity.cpu.cpu_shares, capacity.memory.memory_mb, capacity.disk.disk_mb
         if keep is None:
             return total
         kept = keep.cpu.cpu_shares, keep.memory.memory_mb, keep.disk.disk_mb
@@ -314,11 +314,11 @@ class Reference:
     def requested(self, node: Node, group: TaskGroup) -> tuple[int, int, int]:
         """Return one allocation's CPU (MHz), memory and disk (MiB). A core counts as its share of the node's MHz."""
         assert node.node_resources is not None
-        have = node.node_resources.cpu
+        capacity = node.node_resources.cpu
         cpu = memory = 0
         for resources in _resources(group):
             if resources.cores:
-                cpu += resources.cores * (have.cpu_shares // have.total_cpu_cores)
+                cpu += resources.cores * (capacity.cpu_shares // capacity.total_cpu_cores)
             else:
                 cpu += resources.cpu
             memory += resources.memory_mb
@@ -349,28 +349,28 @@ class Reference:
         for alloc in self._holders(node):
             for task in (alloc.allocated_resources.tasks or {}).values():  # type: ignore[union-attr]
                 free -= set(task.cpu.reserved_cores or [])
-        wanted = sum(resources.cores for resources in _resources(group))
-        return "cores" if wanted > len(free) else ""
+        requested = sum(resources.cores for resources in _resources(group))
+        return "cores" if requested > len(free) else ""
 
     def _no_ports(self, node: Node, group: TaskGroup) -> str:
         """Every node of these tests has one address, so a port is a number."""
         assert node.node_resources is not None
-        taken: set[int] = set()
+        used: set[int] = set()
         for alloc in self._holders(node):
             for port in alloc.allocated_resources.shared.ports or []:  # type: ignore[union-attr]
-                taken.add(port.value)
+                used.add(port.value)
         dynamic = 0
         for network in group.networks or []:
             for port in network.reserved_ports or []:
-                if port.value in taken:
+                if port.value in used:
                     return "port"
-                taken.add(port.value)
+                used.add(port.value)
             dynamic += len(network.dynamic_ports or [])
         low, high = (
             node.node_resources.min_dynamic_port,
             node.node_resources.max_dynamic_port,
         )
-        free = high - low + 1 - sum(low <= port <= high for port in taken)
+        free = high - low + 1 - sum(low <= port <= high for port in used)
         return "dynamic ports" if dynamic > free else ""
 
     # -- devices ------------------------------------------------------------------------------------------
@@ -378,16 +378,16 @@ class Reference:
     def free_devices(self, node: Node) -> dict[Device, int]:
         """Return the free thousandths of each healthy device."""
         assert node.node_resources is not None
-        left = {
+        remaining = {
             (device.vendor, device.type, device.name, instance.id): 1000
             for device in node.node_resources.devices or []
             for instance in device.instances or []
             if instance.healthy
         }
         for device, share in self._taken_devices(node):
-            if device in left:
-                left[device] -= share
-        return left
+            if device in remaining:
+                remaining[device] -= share
+        return remaining
 
     def _taken_devices(self, node: Node) -> Iterable[tuple[Device, int]]:
         for alloc in self._holders(node):
@@ -397,16 +397,16 @@ class Reference:
                 # The two never run at the same time.
                 yield device, max(0, share - passed.get(device, 0))
 
-    def accepts(self, asked: RequestedDevice, device: Device, node: Node) -> bool:
+    def accepts(self, requested: RequestedDevice, device: Device, node: Node) -> bool:
         """Whether a device matches the request."""
-        parts = asked.name.split("/")
+        parts = requested.name.split("/")
         if parts != {1: [device[1]], 2: [*device[:2]], 3: [*device[:3]]}[len(parts)]:
             return False
         return all(
             self._device_fact(constraint.l_target, device, node) >= int(constraint.r_target)
             if constraint.operand == ">="
             else self._device_fact(constraint.l_target, device, node) == constraint.r_target
-            for constraint in asked.constraints or []
+            for constraint in requested.constraints or []
         )
 
     def _device_fact(self, target: str, device: Device, node: Node) -> Any:
@@ -448,7 +448,7 @@ class Reference:
         total = sum(abs(a.weight or 0) for request in requests for a in request.affinities or [])
         if not total:
             return 0.0
-        liked = [
+        preferred = [
             [
                 sum(
                     affinity.weight or 0
@@ -459,13 +459,13 @@ class Reference:
             ]
             for choice in self._device_choices(node, group)
         ]
-        return sum(max(liked)) / total
+        return sum(max(preferred)) / total
 
     def collides(self, alloc: Allocation) -> bool:
         """Whether something on its node already holds a port, a core or a device of the allocation."""
         node = self.nodes[alloc.node_id]
-        left = self.free_devices(node)
-        if any(left.get(device, 0) < share for device, share in devices_of(alloc)):
+        remaining = self.free_devices(node)
+        if any(remaining.get(device, 0) < share for device, share in devices_of(alloc)):
             return True
         others = self._holders(node)
         return any(_held(alloc) & _held(other) for other in others if other.id != alloc.id)
@@ -493,12 +493,12 @@ class Reference:
 
     def _packing(self, node: Node, group: TaskGroup) -> float:
         assert node.node_resources is not None
-        left = []
+        remaining = []
         for used, requested, usable in zip(
             self.used(node), self.requested(node, group), self.usable(node), strict=True
         ):
-            left.append(1 - (used + requested) / usable if usable else 0.0)
-        cpu, memory, _ = left
+            remaining.append(1 - (used + requested) / usable if usable else 0.0)
+        cpu, memory, _ = remaining
         if self.algorithm == "gpu-aware":
             return self._stranding_score(node, group, cpu + memory)
         if self.algorithm == "balanced":
@@ -515,8 +515,8 @@ class Reference:
     def _devices_full(self, node: Node, group: TaskGroup) -> float:
         """Return the fraction of healthy devices in use after one more allocation."""
         healthy = _healthy(node)
-        taken = sum(share for _, share in self._taken_devices(node)) / 1000
-        return min(1.0, (taken + _devices_requested(group)) / healthy) if healthy else 0.0
+        used = sum(share for _, share in self._taken_devices(node)) / 1000
+        return min(1.0, (used + _devices_requested(group)) / healthy) if healthy else 0.0
 
     def _per_device(self) -> tuple[float, float]:
         """Return the MHz and MiB per device at the start of the pass, in quarter steps on a log2 scale."""
@@ -535,14 +535,14 @@ class Reference:
     def _stranding_score(self, node: Node, group: TaskGroup, empty: float) -> float:
         """Score higher when one more allocation strands fewer free devices without CPU or memory."""
         devices = _healthy(node)
-        taken = sum(share for _, share in self._taken_devices(node)) / 1000
-        wanted = _devices_requested(group)
+        used = sum(share for _, share in self._taken_devices(node)) / 1000
+        requested = _devices_requested(group)
         lost = []
         for more in (0, 1):
-            free = max(0.0, devices - taken - more * wanted)
+            free = max(0.0, devices - used - more * requested)
             cpu, memory = (
-                (have - used - more * ask) / per_device
-                for have, used, ask, per_device in zip(
+                (capacity - used - more * requested) / per_device
+                for capacity, used, requested, per_device in zip(
                     self.usable(node),
                     self.used(node),
                     self.requested(node, group),
@@ -552,7 +552,7 @@ class Reference:
             )
             lost.append(max(0.0, free - cpu, free - memory))
         if devices:
-            empty += free / devices + (0 if wanted else 2)
+            empty += free / devices + (0 if requested else 2)
         return 1 / (1 + math.exp(lost[1] - lost[0] + empty / 10))
 
     def _affinity(self, node: Node, group: TaskGroup) -> float:
@@ -592,12 +592,12 @@ class Reference:
             return (desired - (counts[actual] + 1)) / desired if desired else -1.0
         if not counts:
             return 0.0
-        least, most = min(counts.values()), max(counts.values())
-        if counts[actual] != least:
-            return (least - counts[actual]) / least
-        if least == most:
+        minimum, maximum = min(counts.values()), max(counts.values())
+        if counts[actual] != minimum:
+            return (minimum - counts[actual]) / minimum
+        if minimum == maximum:
             return -1.0
-        return (most - least) / least
+        return (maximum - minimum) / minimum
 
 
 def _healthy(node: Node) -> int:

@@ -282,9 +282,9 @@ class World:
 
     def report(self, *reported: Allocation, status: str = "running", **fields: Any) -> None:
         """Report a client status. Complete and failed allocations finish at the current time."""
-        ended = gotime.from_ns(self.now) if status in ("complete", "failed") else None
+        finished = gotime.from_ns(self.now) if status in ("complete", "failed") else None
         state = TaskState(
-            state="dead" if ended else "running", failed=status == "failed", finished_at=ended
+            state="dead" if finished else "running", failed=status == "failed", finished_at=finished
         )
         with self.transaction() as tx:
             alloc_writes.update_from_clients(

@@ -48,17 +48,17 @@ class Operator:
         request = msgspec.structs.replace(request, options=options)
         return body(await self.world.call(method, request, at=self.at))
 
-    async def policy(self, name: str, rules: str = READ, **more: Any) -> Any:
-        policy = Policy(name=name, rules=rules, **more)
+    async def policy(self, name: str, rules: str = READ, **kwargs: Any) -> Any:
+        policy = Policy(name=name, rules=rules, **kwargs)
         return await self.write(acl.UPSERT_POLICY, PolicyWrite(policy=policy))
 
-    async def token(self, *policies: str, **more: Any) -> Any:
-        wanted = ACLToken(**{"type": "client", "policies": list(policies), **more})
-        return await self.write(acl.UPSERT_TOKEN, TokenWrite(wanted=wanted))
+    async def token(self, *policies: str, **kwargs: Any) -> Any:
+        requested = ACLToken(**{"type": "client", "policies": list(policies), **kwargs})
+        return await self.write(acl.UPSERT_TOKEN, TokenWrite(wanted=requested))
 
-    async def role(self, name: str, *policies: str, **more: Any) -> Any:
+    async def role(self, name: str, *policies: str, **kwargs: Any) -> Any:
         links = [RolePolicy(name=policy) for policy in policies]
-        role = Role(name=name, policies=links, **more)
+        role = Role(name=name, policies=links, **kwargs)
         return await self.write(acl.UPSERT_ROLE, RoleWrite(role=role))
 
 

@@ -49,7 +49,7 @@ class Reader:
 
 @asynccontextmanager
 async def reading(
-    server: ServerProcess, *topics: str, token: str = "", namespace: str = "default", **more: Any
+    server: ServerProcess, *topics: str, token: str = "", namespace: str = "default", **kwargs: Any
 ) -> AsyncIterator[Reader]:
     """Subscribe to topics such as `Job:web` or `Job` on a server. The default is all topics."""
     keys_by_topic: dict[str, list[str]] = {}
@@ -57,6 +57,6 @@ async def reading(
         topic, _, key = selector.partition(":")
         keys_by_topic.setdefault(topic, []).append(key or "*")
     options = QueryOptions(token=token, namespace=namespace)
-    request = EventsRead(topics=keys_by_topic, options=options, **more)
+    request = EventsRead(topics=keys_by_topic, options=options, **kwargs)
     async with server.server.open(events.STREAM, request) as stream:
         yield Reader(stream)

@@ -80,6 +80,6 @@ class KVClient:
 
     async def namespace(self, name, **fields):
         """Create or replace a namespace, and return a client in it with the same token."""
-        wanted = Namespace(name=name, **fields)
-        await self.call(namespaces.UPSERT, calls.NamespaceWrite, namespace=wanted)
+        namespace = Namespace(name=name, **fields)
+        await self.call(namespaces.UPSERT, calls.NamespaceWrite, namespace=namespace)
         return KVClient(self.world, name, self.scope["token"])

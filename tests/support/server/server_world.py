@@ -56,14 +56,14 @@ class WorldServer(SimServer):
         self.changes = changes
 
     def _build(self, *parts: Any) -> ServerProcess:
-        settings, *more, _make_key = parts
+        settings, *extra_args, _make_key = parts
         entropy = SeededEntropy(f"keys-{self.name}-{self.boots}")
 
         async def make_root_key() -> RootKey:
             return with_new_id(root_key_material(), entropy)
 
         settings = msgspec.structs.replace(settings, **self.changes)
-        return super()._build(*[settings, *more, make_root_key])
+        return super()._build(*[settings, *extra_args, make_root_key])
 
 
 class FakeNode:
@@ -119,8 +119,10 @@ class FakeNode:
         for alloc in self.allocs():
             final = alloc.client_status in ("complete", "failed", "lost")
             health = alloc.deployment_status
-            unsaid = bool(alloc.deployment_id) and (health is None or health.healthy is None)
-            starts = alloc.client_status == "pending" or (unsaid and not final)
+            health_pending = bool(alloc.deployment_id) and (
+                health is None or health.healthy is None
+            )
+            starts = alloc.client_status == "pending" or (health_pending and not final)
             if alloc.desired_status == "run" and starts:
                 await self.report(alloc, status="running", healthy=True)
             elif alloc.desired_status != "run" and not final:
@@ -200,9 +202,9 @@ class World:
         assert isinstance(response, Answer)
         return response
 
-    async def get(self, method: Method[Any, Any], identity: str = "", **more: Any) -> Any:
+    async def get(self, method: Method[Any, Any], identity: str = "", **kwargs: Any) -> Any:
         """The decoded body of a read."""
-        return body(await self.read(method, identity, **more))
+        return body(await self.read(method, identity, **kwargs))
 
     async def write(
         self, method: Method[Any, Any], identity: str = "", *, flags: dict[str, str] | None = None
@@ -211,14 +213,14 @@ class World:
         return body(response)
 
     async def register(
-        self, spec: dict[str, Any], *, at: ServerProcess | None = None, **more: Any
+        self, spec: dict[str, Any], *, at: ServerProcess | None = None, **kwargs: Any
     ) -> Any:
         """Register a job and return the decoded response."""
         options = WriteOptions(
-            request_id=more.pop("request_id", ""), namespace=more.pop("namespace", "default")
+            request_id=kwargs.pop("request_id", ""), namespace=kwargs.pop("namespace", "default")
         )
         return body(
-            await self.call(jobs.REGISTER, JobWrite(job=spec, options=options, **more), at=at)
+            await self.call(jobs.REGISTER, JobWrite(job=spec, options=options, **kwargs), at=at)
         )
 
     async def node(self, name: str = "n0", *, status: str = "ready", **changes: Any) -> FakeNode:
@@ -281,13 +283,13 @@ class World:
             await server.process.raft.wait_applied(index, timeout_s=20)
 
     async def sync_until(
-        self, nodes: list[FakeNode], look: Callable[[], Any], what: str = ""
+        self, nodes: list[FakeNode], condition: Callable[[], Any], what: str = ""
     ) -> None:
-        """Have the nodes call `obey` until `look` is true."""
+        """Have the nodes call `obey` until `condition` is true."""
         loop = asyncio.get_running_loop()
         deadline = loop.time() + 120.0
-        while not _tried(look):
-            assert loop.time() < deadline, f"waited for {what or look}"
+        while not _tried(condition):
+            assert loop.time() < deadline, f"waited for {what or condition}"
             for node in nodes:
                 await node.obey()
             await asyncio.sleep(0.25)
@@ -331,10 +333,10 @@ def _tried(check: Callable[[], Any]) -> Any:
         return None
 
 
-def body(answer: Any) -> Any:
+def body(response: Any) -> Any:
     """Return a response's decoded JSON, or None if it is empty."""
-    assert isinstance(answer, Answer)
-    return msgspec.json.decode(answer.body) if answer.body else None
+    assert isinstance(response, Answer)
+    return msgspec.json.decode(response.body) if response.body else None
 
 
 def job(name: str = "web", *, count: int = 1, **fields: Any) -> dict[str, Any]:

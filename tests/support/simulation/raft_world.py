@@ -113,9 +113,9 @@ class World:
     ) -> None:
         self.rng = SeededEntropy(f"world-{seed}")
         self.loop = asyncio.get_running_loop()
-        most = self.rng.choice([0.002, 0.02, 0.15])
+        max_delay = self.rng.choice([0.002, 0.02, 0.15])
         self.net = SimNetwork(
-            SeededEntropy(f"network-{seed}"), delay_s=(0.0003, most), dial_s=1.0, give_up_s=4.0
+            SeededEntropy(f"network-{seed}"), delay_s=(0.0003, max_delay), dial_s=1.0, give_up_s=4.0
         )
         self.seed = seed
         self.settings = settings or {}
@@ -281,16 +281,16 @@ class World:
 
     def watch_promises(self, node: WatchedNode) -> None:
         flush = node.transport.flush_late
-        me = node.config.server_id
+        local_id = node.config.server_id
 
         def watched() -> None:
             if self.check_order and node.journal.dirty:
-                self.violate(f"{me} sends promises before they are on disk")
+                self.violate(f"{local_id} sends promises before they are on disk")
             for target, message in node.transport._late:
                 if isinstance(message, wire.VoteReply):
-                    self.saw_vote(me, message.term, target)
+                    self.saw_vote(local_id, message.term, target)
                 elif isinstance(message, wire.VoteRequest):
-                    self.saw_vote(me, message.term, me)
+                    self.saw_vote(local_id, message.term, local_id)
             flush()
 
         node.transport.flush_late = watched  # type: ignore[method-assign]
@@ -359,7 +359,7 @@ class World:
             )
 
     async def read(self, server: Server, node: WatchedNode) -> None:
-        wanted = self.highest_acked
+        minimum = self.highest_acked
         try:
             index = await node.read_index(timeout_s=3)
         except NomadError:
@@ -367,8 +367,8 @@ class World:
         if server.node is not node:
             return  # the response was lost with the process
         self.stats["reads"] += 1
-        if index < wanted or node.applied_index < wanted:
-            self.violate(f"a read at {index} (applied {node.applied_index}) misses write {wanted}")
+        if index < minimum or node.applied_index < minimum:
+            self.violate(f"a read at {index} (applied {node.applied_index}) misses write {minimum}")
 
     async def transfer(self, node: WatchedNode) -> None:
         with contextlib.suppress(NomadError):
@@ -448,14 +448,14 @@ class World:
                 self.loop.call_later(3.5, self.start, server)
         deadline = self.loop.time() + 40
         await asyncio.sleep(3.6)
-        while (trouble := self.disagreement()) and self.loop.time() < deadline:
+        while (problem := self.disagreement()) and self.loop.time() < deadline:
             if self.violations:
                 break
             await asyncio.sleep(0.25)
         if self.violations:
             raise BrokenPromiseError("; ".join(self.violations))
-        if trouble:
-            self.violate(f"after healing: {trouble}")
+        if problem:
+            self.violate(f"after healing: {problem}")
         _, node = self.current_leaders()[0]
         values = self.servers[node.config.server_id].machine.values
         count = collections.Counter(values)

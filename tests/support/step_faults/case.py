@@ -166,8 +166,8 @@ class Case:
             "firewall rules": lambda: self._mentioned_by("iptables-save"),
         }
         for kind, check in checks.items():
-            if left := check():
-                return f"leftover {kind}: {str(left)[:200]}"
+            if leftovers := check():
+                return f"leftover {kind}: {str(leftovers)[:200]}"
         return ""
 
     def _mentioned_by(self, *command):

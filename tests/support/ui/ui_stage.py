@@ -60,9 +60,9 @@ def fill(api: ApiClient) -> dict[str, str]:
         return states == ["running", "running"] and allocs
 
     alloc = until(placed, seconds=20, what="the job to run")[0]
-    ways = [{"AccessMode": "single-node-writer", "AttachmentMode": "file-system"}]
-    wanted = {"Name": "data", "PluginID": "mkdir", "RequestedCapabilities": ways}
-    volume = api.put("/v1/volume/host/create", {"Volume": wanted})["Volume"]
+    capabilities = [{"AccessMode": "single-node-writer", "AttachmentMode": "file-system"}]
+    request = {"Name": "data", "PluginID": "mkdir", "RequestedCapabilities": capabilities}
+    volume = api.put("/v1/volume/host/create", {"Volume": request})["Volume"]
     return {
         "alloc": alloc["ID"],
         "node": alloc["NodeID"],

@@ -61,8 +61,8 @@ class Host:
 
     def set_up(self, *words, **variables) -> None:
         """Run `cluster init` or `cluster join`."""
-        place = ("-data-dir", self.data_dir, "-bind", self.address, "-node", self.name)
-        self.run("cluster", *words, *place, "-no-service", "-raw-exec", **variables)
+        flags = ("-data-dir", self.data_dir, "-bind", self.address, "-node", self.name)
+        self.run("cluster", *words, *flags, "-no-service", "-raw-exec", **variables)
         if (admin := self.config_dir / "admin.env").exists():
             self.token = admin.read_text().split("NOMAD_TOKEN=")[1].strip()
 

@@ -31,14 +31,14 @@ def send(url, method="GET", body=None, headers=None):
 class RealVault:
     """A Vault with file storage, so that it survives `kill` and `start`. It has a KV v2 mount `secret` and a v1 mount `old`."""
 
-    def __init__(self, folder):
+    def __init__(self, directory):
         (port,) = free_ports(1)
         self.address = f"http://127.0.0.1:{port}"
         self.token = self._unseal_key = ""
-        self._config = folder / "vault.json"
+        self._config = directory / "vault.json"
         listener = {"address": f"127.0.0.1:{port}", "tls_disable": True}
         config = {
-            "storage": {"file": {"path": str(folder / "vault")}},
+            "storage": {"file": {"path": str(directory / "vault")}},
             "listener": {"tcp": listener},
             "disable_mlock": True,
             "disable_clustering": True,
@@ -145,7 +145,7 @@ class Postgres:
         paths = glob.glob("/usr/lib/postgresql/*/bin/initdb")
         self.programs = Path(paths[0] if paths else partner("initdb", "postgresql")).parent
         (self.port,) = free_ports(1)
-        self._folder = directory = Path(tempfile.mkdtemp(prefix="nomadpy-postgres-"))
+        self._directory = directory = Path(tempfile.mkdtemp(prefix="nomadpy-postgres-"))
         directory.chmod(0o777)
         (directory / "password").write_text("admin")
         options = {"user": "nobody" if os.geteuid() == 0 else None, "cwd": directory}
@@ -160,7 +160,7 @@ class Postgres:
     def __exit__(self, *_):
         self._process.send_signal(3)
         self._process.wait()
-        shutil.rmtree(self._folder)
+        shutil.rmtree(self._directory)
 
     def accepts(self, user, password):
         url = f"postgresql://{user}:{password}@127.0.0.1:{self.port}/postgres"

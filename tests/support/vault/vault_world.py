@@ -175,12 +175,12 @@ class VaultWorld(TemplateWorld):
         super().__init__()
         self.cluster, self.vault = cluster, vault or FakeVault()
 
-    def agent(self, **more):
+    def agent(self, **kwargs):
         return super().agent(
             credentials=_VaultIdentities(),
             vault={self.cluster.name: self.cluster},
             connect_vault=lambda _: self.vault,
-            **more,
+            **kwargs,
         )
 
     async def run(self, alloc):
@@ -197,7 +197,7 @@ class VaultWorld(TemplateWorld):
                 await asyncio.sleep(0.5)
 
 
-def using_vault(*texts, block=None, change_mode="restart", **more):
+def using_vault(*texts, block=None, change_mode="restart", **kwargs):
     """An allocation whose task has a vault block, and templates that write local/0, local/1 and so on."""
     templates = [template(t, f"local/{n}", change_mode=change_mode) for n, t in enumerate(texts)]
-    return templated(*templates, vault=block or Vault(), **more)
+    return templated(*templates, vault=block or Vault(), **kwargs)

@@ -160,8 +160,8 @@ def stable(item: dict) -> str:
     )
 
 
-def load(folder: pathlib.Path, name: str) -> dict[str, dict]:
-    path = folder / f"{name}.jsonl"
+def load(directory: pathlib.Path, name: str) -> dict[str, dict]:
+    path = directory / f"{name}.jsonl"
     if not path.exists():
         return {}
     return {e["name"]: e for e in map(json.loads, path.read_text(encoding="utf-8").splitlines())}
@@ -214,10 +214,10 @@ def compare_scenarios(reference: pathlib.Path, candidate: pathlib.Path) -> dict[
     """Compare each scenario in `candidate` with the same scenario in `reference`."""
     results: dict[str, Counts] = {}
     for path in sorted(candidate.glob("*.jsonl")):
-        wanted, recorded = load(reference, path.stem), load(candidate, path.stem)
+        expected, recorded = load(reference, path.stem), load(candidate, path.stem)
         passed = exact = 0
         failures: list[str] = []
-        for step, want in wanted.items():
+        for step, want in expected.items():
             problems = find_problems(want, recorded.get(step))
             hard = [f for f in problems if f[0] not in SOFT]
             passed += not hard
@@ -226,7 +226,7 @@ def compare_scenarios(reference: pathlib.Path, candidate: pathlib.Path) -> dict[
                 failures.append(
                     f"{step}: " + "; ".join(f"{problem}: {where}" for problem, where in hard[:4])
                 )
-        results[path.stem] = Counts(len(wanted), passed, exact, failures)
+        results[path.stem] = Counts(len(expected), passed, exact, failures)
     return results
 
 

@@ -52,16 +52,24 @@ def wait_until(
 
 @contextlib.contextmanager
 def running(
-    folder: pathlib.Path, config: dict[str, Any], ready: Callable[[str], bool] = is_ready
+    directory: pathlib.Path, config: dict[str, Any], ready: Callable[[str], bool] = is_ready
 ) -> Iterator[str]:
-    """Run an agent with this configuration, including ports, and yield its address. Removes `folder` on exit."""
-    (folder / "agent.json").write_text(json.dumps(config))
-    log = folder / "agent.log"
+    """Run an agent with this configuration, including ports, and yield its address. Removes `directory` on exit."""
+    (directory / "agent.json").write_text(json.dumps(config))
+    log = directory / "agent.log"
     environment = {k: v for k, v in os.environ.items() if not k.startswith("NOMAD_")}
-    line = [sys.executable, "-m", "nomadpy", "agent", "-dev", "-config", str(folder / "agent.json")]
+    line = [
+        sys.executable,
+        "-m",
+        "nomadpy",
+        "agent",
+        "-dev",
+        "-config",
+        str(directory / "agent.json"),
+    ]
     with log.open("wb") as out:
         process = subprocess.Popen(
-            line, stdout=out, stderr=subprocess.STDOUT, cwd=folder, env=environment
+            line, stdout=out, stderr=subprocess.STDOUT, cwd=directory, env=environment
         )
     try:
         address = f"http://127.0.0.1:{config['ports']['http']}"
@@ -74,4 +82,4 @@ def running(
         except subprocess.TimeoutExpired:
             process.kill()
             process.wait()
-        shutil.rmtree(folder, ignore_errors=True)
+        shutil.rmtree(directory, ignore_errors=True)

@@ -340,9 +340,9 @@ def strict(document: dict[str, Any]) -> dict[str, Any]:
 
 def operation_for(method: str, path: str) -> tuple[str, str]:
     """Return the documented path template and method for a request."""
-    for wanted, facts in documented():
-        same = method == wanted or (method == "POST" and wanted == "PUT")
+    for route, facts in documented():
+        same = method == route or (method == "POST" and route == "PUT")
         same = same and same_shape(facts.path, path)
         if same and served_by(method, path) is served_by(method, facts.path):
-            return facts.path, wanted
+            return facts.path, route
     raise LookupError(f"{method} {path} is in no line of routes.tsv")

@@ -73,10 +73,10 @@ def _capabilities(config: DockerTaskConfig, policy: DockerPolicy) -> tuple[list[
     allowed = {_cap(name) for name in policy.allow_caps}
     added = [_cap(name) for name in config.cap_add]
     dropped = {_cap(name) for name in config.cap_drop}
-    refused = sorted(name for name in added if name not in allowed and "all" not in allowed)
-    if refused:
+    rejected = sorted(name for name in added if name not in allowed and "all" not in allowed)
+    if rejected:
         raise ConfigRefusedError(
-            f"driver does not have the following capabilities configured: [{', '.join(refused)}]"
+            f"driver does not have the following capabilities configured: [{', '.join(rejected)}]"
         )
     if "all" in added:
         # Docker knows the full set, and removes the ones that are also dropped.
@@ -101,12 +101,12 @@ def resource_limits(
     if task.resources is None:
         return result
     memory, cpu = task.resources.memory, task.resources.cpu
-    most_mb = max(config.memory_hard_limit, memory.memory_max_mb, 0)
-    if memory.memory_max_mb < 0 and most_mb == 0:
+    max_mb = max(config.memory_hard_limit, memory.memory_max_mb, 0)
+    if memory.memory_max_mb < 0 and max_mb == 0:
         # No hard limit: memory above the reservation is reclaimed only when the host needs it.
         result["MemoryReservation"] = memory.memory_mb * _MEGABYTE
-    elif most_mb > memory.memory_mb:
-        result["Memory"] = most_mb * _MEGABYTE
+    elif max_mb > memory.memory_mb:
+        result["Memory"] = max_mb * _MEGABYTE
         result["MemoryReservation"] = memory.memory_mb * _MEGABYTE
     else:
         result["Memory"] = memory.memory_mb * _MEGABYTE

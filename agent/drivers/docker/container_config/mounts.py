@@ -124,10 +124,10 @@ def container_mounts(
     policy: DockerPolicy,
     resolve: Callable[[str], str],
 ) -> list[dict[str, Any]]:
-    labelled = bool(policy.volumes.selinuxlabel)
+    labeled = bool(policy.volumes.selinuxlabel)
     return [
         *(_mount(m, task, policy, resolve) for m in (*config.mount, *config.mounts)),
-        *(_volume_mount(v, task) for v in task.volumes if not (v.selinux_label or labelled)),
+        *(_volume_mount(v, task) for v in task.volumes if not (v.selinux_label or labeled)),
         *(
             _device_mount(m, task)
             for m in task.mounts

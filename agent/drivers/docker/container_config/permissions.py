@@ -9,7 +9,7 @@ from nomadpy.agent.drivers.base import DriverError, TaskConfig
 from nomadpy.agent.drivers.docker.policy import DockerPolicy, DockerTaskConfig
 
 _DEFAULT_NETWORKS = ("", "default", "bridge", "none")
-_TIGHTENING = ("no-new-privileges", "no-new-privileges[=:]true")
+_RESTRICTIVE_OPTIONS = ("no-new-privileges", "no-new-privileges[=:]true")
 
 
 class ConfigRefusedError(DriverError):
@@ -31,7 +31,7 @@ def check_permissions(config: DockerTaskConfig, task: TaskConfig, policy: Docker
             raise denied(policy, f"logging type {driver!r}", "allow_log_drivers")
     if policy.allow_security_opts is not None:
         for option in config.security_opt:
-            if not _matches(option, (*_TIGHTENING, *policy.allow_security_opts)):
+            if not _matches(option, (*_RESTRICTIVE_OPTIONS, *policy.allow_security_opts)):
                 raise denied(policy, f"security_opt {option[:60]!r}", "allow_security_opts")
 
 

@@ -16,7 +16,7 @@ from nomadpy.hcl.text_files import read_text
 
 MAX_BYTES = 1 << 20
 _PREFIXES = ("seccomp=", "seccomp:")
-_REFUSING = ("SCMP_ACT_ERRNO", "SCMP_ACT_KILL", "SCMP_ACT_KILL_PROCESS", "SCMP_ACT_KILL_THREAD")
+_DENY_ACTIONS = ("SCMP_ACT_ERRNO", "SCMP_ACT_KILL", "SCMP_ACT_KILL_PROCESS", "SCMP_ACT_KILL_THREAD")
 
 
 def with_profiles(task: TaskConfig, policy: DockerPolicy) -> TaskConfig:
@@ -43,7 +43,7 @@ def _read(option: str, task: TaskConfig, policy: DockerPolicy) -> str:
         raise DriverError(
             f"security_opt: {value[:100]!r} is not a valid seccomp profile"
         ) from error
-    if default not in _REFUSING and not policy.allow_privileged:
+    if default not in _DENY_ACTIONS and not policy.allow_privileged:
         raise DriverError(
             f"security_opt: a seccomp profile with defaultAction {default!r} allows unlisted system "
             f"calls, which requires allow_privileged in the {policy.plugin} plugin"

@@ -75,7 +75,7 @@ class Images:
         self._pulls = Pulls(self._fetch, idle_s)
         # By image name and credentials, the namespaces that wait for a pull with a job's credentials.
         self._private_pulls: list[tuple[str, str, str]] = []
-        self._kept: set[asyncio.TimerHandle] = set()
+        self._timers: set[asyncio.TimerHandle] = set()
         # Held while an image is looked up for a task, and while one is removed.
         self._guard = asyncio.Lock()
         self._changed = asyncio.Event()
@@ -132,11 +132,11 @@ class Images:
         """Release the image after a delay long enough for its task to start."""
 
         def end() -> None:
-            self._kept.discard(timer)
+            self._timers.discard(timer)
             self.release(image)
 
         timer = asyncio.get_running_loop().call_later(START_WITHIN_S, end)
-        self._kept.add(timer)
+        self._timers.add(timer)
 
     def hold(self, image: str) -> None:
         """Add a reference to the image."""
@@ -162,9 +162,9 @@ class Images:
 
     async def close(self) -> None:
         """Stop pulling and removing."""
-        for timer in self._kept:
+        for timer in self._timers:
             timer.cancel()
-        self._kept.clear()
+        self._timers.clear()
         await self._pulls.close()
         if self._collector is not None:
             self._collector.cancel()
@@ -376,8 +376,8 @@ class Images:
             # The tag may now point to a newer image.
             if details is not None and details["Id"] == image:
                 await self._engine.remove_image(name)
-        left = await self._engine.image(image)
-        if left is not None and not left.get("RepoTags"):
+        remaining = await self._engine.image(image)
+        if remaining is not None and not remaining.get("RepoTags"):
             await self._engine.remove_image(image)
         return True
 

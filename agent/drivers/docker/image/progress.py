@@ -14,8 +14,8 @@ from nomadpy.runtime.units import SECOND
 _UNITS = ("B", "KiB", "MiB", "GiB")
 # The statuses that the daemon reports for a layer, in order.
 _DOWNLOADED = ("Verifying Checksum", "Download complete", "Extracting", "Pull complete")
-_HERE = ("Already exists", "Pull complete")
-_BEGUN = ("Pulling fs layer", "Waiting", "Downloading", *_DOWNLOADED)
+_COMPLETE_STATUSES = ("Already exists", "Pull complete")
+_STARTED_STATUSES = ("Pulling fs layer", "Waiting", "Downloading", *_DOWNLOADED)
 
 
 class _Layer:
@@ -32,7 +32,7 @@ class PullProgress:
     """One pull. Times are monotonic seconds."""
 
     def __init__(self, now_s: float) -> None:
-        self._began_s = now_s
+        self._started_s = now_s
         self._layers: dict[str, _Layer] = {}
 
     @property
@@ -48,7 +48,7 @@ class PullProgress:
     def take(self, message: dict[str, Any]) -> None:
         """Apply one progress message from the daemon."""
         status, name = str(message.get("status", "")), str(message.get("id", ""))
-        if status not in _BEGUN or not name:
+        if status not in _STARTED_STATUSES or not name:
             return
         layer = self._layers.setdefault(name, _Layer())
         if status == "Downloading":
@@ -57,7 +57,7 @@ class PullProgress:
             layer.total = max(int(detail.get("total") or 0), layer.current)
         elif status in _DOWNLOADED:
             layer.downloaded, layer.current = True, layer.total
-            layer.done = layer.done or status in _HERE
+            layer.done = layer.done or status in _COMPLETE_STATUSES
 
     def text(self, now_s: float) -> str:
         """Format the progress, such as `120 MiB of 480 MiB, 9.0 MiB/s, about 40s left`."""
@@ -71,7 +71,7 @@ class PullProgress:
         bounded = all(layer.total or layer.downloaded for layer in layers)
         at_least = "" if bounded else "at least "
         text = f"{size_text(current)} of {at_least}{size_text(self.total)}"
-        elapsed_s = now_s - self._began_s
+        elapsed_s = now_s - self._started_s
         if current and elapsed_s > 0:
             left_s = max(1, round((self.total - current) * elapsed_s / current))
             rate = f"{size_text(round(current / elapsed_s))}/s"

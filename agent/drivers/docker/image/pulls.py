@@ -21,7 +21,7 @@ log = logs.get(__name__)
 
 PROGRESS_S = 10.0
 """The delay before the first progress event. Each later delay triples, because a task keeps only ten events."""
-_LONGER = 3
+_TIMEOUT_FACTOR = 3
 
 Report = Callable[[str], None]
 """Emits a task event with the given message."""
@@ -98,11 +98,11 @@ class _Listener:
     def __init__(self, tell: Report, *, quiet: bool) -> None:
         self._report_progress = tell
         self._quiet = quiet
-        self._began_s = self._due_s = 0.0
+        self._started_s = self._due_s = 0.0
         self._pause_s = PROGRESS_S
 
     def begin(self, name: str, now_s: float) -> None:
-        self._began_s, self._due_s = now_s, now_s + PROGRESS_S
+        self._started_s, self._due_s = now_s, now_s + PROGRESS_S
         if not self._quiet:
             self._report_progress(f"Downloading image {name}")
 
@@ -112,13 +112,13 @@ class _Listener:
             self._report_progress(f"Downloading image {name}")
         elif now_s >= self._due_s:
             self._quiet = False
-            self._pause_s *= _LONGER
+            self._pause_s *= _TIMEOUT_FACTOR
             self._due_s = now_s + self._pause_s
             self._report_progress(f"Downloading image {name}: {progress.text(now_s)}")
 
     def end(self, name: str, now_s: float) -> None:
-        if now_s - self._began_s >= PROGRESS_S:
-            elapsed = format_duration(round(now_s - self._began_s) * SECOND)
+        if now_s - self._started_s >= PROGRESS_S:
+            elapsed = format_duration(round(now_s - self._started_s) * SECOND)
             self._report_progress(f"Downloaded image {name} in {elapsed}")
 
 

@@ -100,8 +100,8 @@ def _variable(name: str) -> str:
 def restore_time(value: str) -> str:
     """Return -to in UTC, as PostgreSQL writes it. Raises UsageError."""
     try:
-        moment = datetime.fromisoformat(value)
-        in_utc = moment.astimezone(UTC) if moment.tzinfo else None
+        timestamp = datetime.fromisoformat(value)
+        in_utc = timestamp.astimezone(UTC) if timestamp.tzinfo else None
     except (ValueError, OverflowError):
         in_utc = None
     if in_utc is None:

@@ -164,10 +164,10 @@ def _path(call: Call) -> str:
 def _workload(call: Call) -> dict[str, str] | None:
     """Return the workload to attach the policy to. NOMAD_NAMESPACE alone does not attach it."""
     names = {"JobID": "job", "Group": "group", "Task": "task"}
-    given = {wire: call.options.text(flag) for wire, flag in names.items()}
-    if not any(given.values()) and "namespace" not in call.options.given:
+    values = {wire: call.options.text(flag) for wire, flag in names.items()}
+    if not any(values.values()) and "namespace" not in call.options.given:
         return None
-    return {"Namespace": call.client.settings.namespace or "default", **given}
+    return {"Namespace": call.client.settings.namespace or "default", **values}
 
 
 def _own_row(policy: dict[str, Any]) -> list[str]:

@@ -12,7 +12,7 @@ from nomadpy.cli.core.id_lookup import find_by_prefix
 from nomadpy.cli.core.output import pairs, parse_duration, say, stamp, stamp_text, table, warn
 from nomadpy.cli.files.text_input import read_file
 
-_WHOLE_ID = 36
+_FULL_ID_LENGTH = 36
 _NAME = text("name", "A human-readable name for the token.", "name")
 _TYPE = text("type", "The token type: client (the default) or management (full access).", "type")
 _POLICY = many("policy", "A policy to attach to the token. Can be repeated.", "name")
@@ -195,7 +195,7 @@ def _path(accessor: str) -> str:
 def _read(call: Call) -> dict[str, Any]:
     """Return the token whose accessor ID matches or starts with the operand."""
     accessor = call.operand()
-    if len(accessor) < _WHOLE_ID:
+    if len(accessor) < _FULL_ID_LENGTH:
         accessor = find_by_prefix(
             call.client,
             "/v1/acl/tokens",

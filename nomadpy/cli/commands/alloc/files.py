@@ -17,7 +17,7 @@ from nomadpy.cli.core.id_lookup import find_alloc, find_job, in_namespace
 from nomadpy.cli.core.output import say, size, stamp_text, table, warn
 from nomadpy.cli.progress.task_failure import reason
 
-_BYTES_A_LINE = 120  # estimated line length, used to seek back for -n
+_BYTES_PER_LINE = 120  # estimated line length, used to seek back for -n
 _FOLLOW = (
     Flag("f", "Follow the output as it is written."),
     Flag("tail", "Start at the end of the file instead of the beginning."),
@@ -175,7 +175,7 @@ def _show(
     query |= {"follow": options.on("f"), "origin": "end" if tail else "start", "offset": 0}
     if tail:
         lines = 10 if lines is None and count is None else lines
-        query["offset"] = count if lines is None else lines * _BYTES_A_LINE
+        query["offset"] = count if lines is None else lines * _BYTES_PER_LINE
     chunks = _read(call.client, path, query, doing, is_finished)
     task_output.write(_begin_with_last_lines(chunks, lines if tail else None))
 
@@ -184,16 +184,16 @@ def _read(
     client: Client, path: str, query: dict[str, Any], doing: str, is_finished: Callable[[], bool]
 ) -> Iterator[bytes]:
     """Yield data as it arrives. A followed stream stops two heartbeats after its source finishes."""
-    ended = False
+    finished = False
     with client.stream(path, query, doing=doing) as chunks:
         for data in frames(chunks):
             if data:
-                ended = False
+                finished = False
                 yield data
-            elif ended:
+            elif finished:
                 return
             elif query["follow"]:
-                ended = is_finished()
+                finished = is_finished()
 
 
 def _begin_with_last_lines(parts: Iterator[bytes], lines: int | None) -> Iterator[bytes]:

@@ -251,8 +251,8 @@ def _machine(call: Call, *, server: bool, client: bool, region: str, founding: b
         raise UsageError(
             "-adopt sets the configuration directory, so it cannot be combined with -config-dir"
         )
-    usual = Path("/var/lib/nomadpy") if root else Path.home() / ".nomadpy"
-    data_dir = Path(os.path.abspath(data)) if data else usual
+    default = Path("/var/lib/nomadpy") if root else Path.home() / ".nomadpy"
+    data_dir = Path(os.path.abspath(data)) if data else default
     if config := adopted or options.text("config-dir"):
         config_dir = Path(os.path.abspath(config))
     else:

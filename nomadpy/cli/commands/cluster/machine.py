@@ -51,7 +51,9 @@ class Machine(NamedTuple):
     @property
     def what(self) -> str:
         """The host's roles, for messages."""
-        roles = [name for name, on in (("server", self.server), ("client", self.client)) if on]
+        roles = [
+            name for name, enabled in (("server", self.server), ("client", self.client)) if enabled
+        ]
         return " and ".join(roles)
 
     @property

@@ -49,9 +49,9 @@ def job(call: Call) -> int:
 
 
 def _explain_file(call: Call, name: str) -> int:
-    wanted, settings = job_file.read(name).job, call.client.settings
-    query = job_file.place(wanted, settings.namespace, settings.region)
-    path, body = f"/v1/job/{escaped(wanted['ID'])}", {"Job": wanted}
+    job_spec, settings = job_file.read(name).job, call.client.settings
+    query = job_file.place(job_spec, settings.namespace, settings.region)
+    path, body = f"/v1/job/{escaped(job_spec['ID'])}", {"Job": job_spec}
     explanation = call.client.put(f"{path}/explain", body, query, doing="explaining job")
     status = _show(call, explanation)
     stuck = any(group["Missing"] and group["Suggestions"] for group in explanation["Groups"] or [])
@@ -85,8 +85,8 @@ def evaluation(call: Call) -> int:
 
 
 def _node_limit(call: Call) -> int:
-    wanted = call.options.number("nodes")
-    return 5 if wanted is None else max(0, wanted)
+    requested = call.options.number("nodes")
+    return 5 if requested is None else max(0, requested)
 
 
 def _show_failures(call: Call, stub: Row) -> None:

@@ -79,8 +79,8 @@ def drawn(found: Row) -> list[str]:
             lines[-1] += "  (see above)"
             continue
         printed.add(key)
-        below_it = sorted(dependents.get(key, {}).items(), reverse=True)
-        ahead += [(below, depth + 1, edges) for below, edges in below_it if below in nodes]
+        children = sorted(dependents.get(key, {}).items(), reverse=True)
+        ahead += [(below, depth + 1, edges) for below, edges in children if below in nodes]
     return lines
 
 

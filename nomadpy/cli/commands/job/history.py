@@ -53,10 +53,10 @@ def history(call: Call) -> int:
     # The oldest version has no predecessor, so there may be one fewer diff than versions.
     diffs = [*(response.get("Diffs") or []), *[None] * len(versions)]
     entries = list(zip(versions, diffs, strict=False))
-    if wanted := options.text("version"):
-        entries = [entry for entry in entries if str(entry[0]["Version"]) == wanted]
+    if requested := options.text("version"):
+        entries = [entry for entry in entries if str(entry[0]["Version"]) == requested]
         if not entries:
-            raise CliError(f'Job "{stub["ID"]}" has no version {wanted}')
+            raise CliError(f'Job "{stub["ID"]}" has no version {requested}')
     if call.formatted([version for version, _ in entries]):
         return 0
     listed = call.client.get(

@@ -104,9 +104,9 @@ def _show(call: Call, plan: dict[str, Any], file: job_file.JobFile, query: dict[
     if failed:
         say("- WARNING: Failed to place all allocations.")
         say(each_line(failed))
-        ways = advice(call.client, file.job["ID"], query, file.job)
-        if ways:
-            say(each_line(f"  Suggested fix: {text}" for text in ways))
+        suggestions = advice(call.client, file.job["ID"], query, file.job)
+        if suggestions:
+            say(each_line(f"  Suggested fix: {text}" for text in suggestions))
     elif not (plan.get("WaitsFor") or plan.get("WillFail")):
         say("- All tasks successfully allocated.")
     if plan.get("WillFail"):

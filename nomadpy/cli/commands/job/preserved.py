@@ -27,5 +27,9 @@ def preserved(options: Options) -> dict[str, Any]:
 
 def repeated(options: Options) -> list[str]:
     """Return the flags as given, for use in a suggested command."""
-    given = ((flag.name, options.given.get(flag.name)) for flag in PRESERVE)
-    return [f"-{name}" + ("" if on else "=false") for name, on in given if on is not None]
+    values = ((flag.name, options.given.get(flag.name)) for flag in PRESERVE)
+    return [
+        f"-{name}" + ("" if enabled else "=false")
+        for name, enabled in values
+        if enabled is not None
+    ]

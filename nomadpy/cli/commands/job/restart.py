@@ -141,10 +141,10 @@ def _select_allocs(call: Call, stub: Row) -> list[Row]:
             raise CliError(
                 f'Job "{job["ID"]}" has no group "{name}". Available groups: {", ".join(tasks_by_group)}'
             )
-    of_groups = [task for name in groups or tasks_by_group for task in tasks_by_group[name]]
+    group_tasks = [task for name in groups or tasks_by_group for task in tasks_by_group[name]]
     for name in tasks:
-        if name not in of_groups:
-            raise CliError(f'Task "{name}" not found. Available tasks: {", ".join(of_groups)}')
+        if name not in group_tasks:
+            raise CliError(f'Task "{name}" not found. Available tasks: {", ".join(group_tasks)}')
     rows: list[Row] = call.client.get(
         f"{path}/allocations", scope, doing="querying job allocations"
     )
@@ -181,11 +181,11 @@ def _restart(call: Call, row: Row) -> Callable[[], None]:
     client, all_tasks = call.client, call.options.on("all-tasks")
     path = f"/v1/allocation/{row['ID']}"
     before = client.get(path, doing="querying allocation")["TaskStates"] or {}
-    wanted = call.options.many("task")
-    meant = [name for name in wanted if name in before] or [
+    requested = call.options.many("task")
+    selected = [name for name in requested if name in before] or [
         name for name, state in before.items() if state["State"] == "running"
     ]
-    for task in (name for name in wanted if name in before) if wanted else ("",):
+    for task in (name for name in requested if name in before) if requested else ("",):
         client.put(
             f"/v1/client/allocation/{row['ID']}/restart",
             {"TaskName": task, "AllTasks": all_tasks},
@@ -198,7 +198,7 @@ def _restart(call: Call, row: Row) -> Callable[[], None]:
             query = {"index": index, "wait": _WAIT} if index else None
             now, index = client.get_indexed(path, query, doing="querying allocation")
             states = now["TaskStates"] or {}
-            if all(_has_restarted(before[name], states[name]) for name in meant):
+            if all(_has_restarted(before[name], states[name]) for name in selected):
                 return
             if now["ClientStatus"] in CLIENT_TERMINAL:
                 raise CliError(
@@ -213,8 +213,8 @@ def _restart(call: Call, row: Row) -> Callable[[], None]:
 
 def _has_restarted(before: Row, now: Row) -> bool:
     """Return whether a task has restarted. A short-lived task may have already exited successfully."""
-    ended_well = now["State"] == "dead" and not now["Failed"]
-    return now["StartedAt"] != before["StartedAt"] and (now["State"] == "running" or ended_well)
+    succeeded = now["State"] == "dead" and not now["Failed"]
+    return now["StartedAt"] != before["StartedAt"] and (now["State"] == "running" or succeeded)
 
 
 def _replace(call: Call, stub: Row, row: Row) -> Callable[[], None]:

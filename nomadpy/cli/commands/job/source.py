@@ -102,9 +102,9 @@ def _template(call: Call, name: str) -> str:
 )
 def format_files(call: Call) -> int:
     """Format HCL files."""
-    given = call.options.given
+    values = call.options.given
     check = call.options.on("check")
-    writes = bool(given.get("write", True)) and not check
+    writes = bool(values.get("write", True)) and not check
     status = 0
     for path in _files(call.operands or ["."], deep=call.options.on("recursive")):
         try:
@@ -121,7 +121,7 @@ def format_files(call: Call) -> int:
         if formatted == text:
             continue
         status = max(status, int(check))
-        if given.get("list", True):
+        if values.get("list", True):
             say(path)
         if writes:
             _write(path, formatted)

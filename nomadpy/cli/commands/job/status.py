@@ -156,20 +156,20 @@ def _all_with_parts(call: Call, rows: list[Row]) -> list[Row]:
         for item in objects:
             by_job.setdefault((item["Namespace"], item["JobID"]), []).append(item)
 
-    def of(kind: str, row: Row) -> list[Row]:
+    def rows_for(kind: str, row: Row) -> list[Row]:
         return parts[kind].get((row["Namespace"], row["ID"]), [])
 
     return [
         {
             **row,
             "Summary": row.get("JobSummary"),
-            "Allocations": of("allocations", row),
+            "Allocations": rows_for("allocations", row),
             "LatestDeployment": max(
-                of("deployments", row),
+                rows_for("deployments", row),
                 key=lambda deployment: int(deployment["CreateIndex"]),
                 default=None,
             ),
-            "Evaluations": of("evaluations", row),
+            "Evaluations": rows_for("evaluations", row),
         }
         for row in rows
     ]
@@ -212,25 +212,25 @@ def inspect(call: Call) -> int:
     """Print a job as JSON."""
     stub = find_job(call.client, call.operand())
     path = f"/v1/job/{escaped(stub['ID'])}"
-    wanted = call.options.text("version")
+    requested = call.options.text("version")
     if call.options.on("with-vars") and not call.options.on("hcl"):
         raise CliError("-with-vars can only be used with -hcl")
     if call.options.on("hcl"):
-        say(_source(call, stub, wanted))
+        say(_source(call, stub, requested))
         return 0
-    if not wanted:
+    if not requested:
         _print_job(call, call.client.get(path, in_namespace(stub), doing="inspecting job"))
         return 0
     response = call.client.get(f"{path}/versions", in_namespace(stub), doing="inspecting job")
     for version in response["Versions"] or []:
-        if str(version["Version"]) == wanted:
+        if str(version["Version"]) == requested:
             _print_job(call, version)
             return 0
     history_of = proposed(
         call.client.settings, "job history", [stub["ID"]], namespace=stub["Namespace"]
     )
     raise CliError(
-        f'Job "{stub["ID"]}" has no version {wanted}. To list its versions, run: {history_of}'
+        f'Job "{stub["ID"]}" has no version {requested}. To list its versions, run: {history_of}'
     )
 
 
@@ -253,11 +253,11 @@ def _source(call: Call, stub: Row, version: str) -> str:
     source = str(submission["Source"]).removesuffix("\n")
     from nomadpy.cli.files.hcl_job import run_with
 
-    given = run_with(submission)
-    if given and not call.options.on("with-vars"):
+    arguments = run_with(submission)
+    if arguments and not call.options.on("with-vars"):
         warn("This version was submitted with variables. Use -with-vars to show them.")
         return source
-    return "\n".join([source, *given])
+    return "\n".join([source, *arguments])
 
 
 def _print_job(call: Call, job: Row) -> None:

@@ -100,5 +100,9 @@ def _show(call: Call, job_id: str, counters: dict[str, int], output: Path) -> No
         groups.setdefault(group, {})[name] = value
     if not call.formatted({"JobID": job_id, "Output": str(output), "Counters": groups}):
         say(f"Output written to {output}.")
-        rows = [(group, *counter) for group, its in groups.items() for counter in its.items()]
+        rows = [
+            (group, *counter)
+            for group, group_counters in groups.items()
+            for counter in group_counters.items()
+        ]
         section("Counters", table("Group|Counter|Value", rows))

@@ -187,7 +187,7 @@ def _files(options: Options) -> list[Path]:
 
 
 def _environment(options: Options) -> dict[str, str]:
-    pairs = [given.partition("=") for given in options.many("cmdenv")]
+    pairs = [value.partition("=") for value in options.many("cmdenv")]
     if not all(name and equals for name, equals, _ in pairs):
         raise UsageError("invalid value for flag -cmdenv: use NAME=VALUE")
     return {name: value for name, _, value in pairs}

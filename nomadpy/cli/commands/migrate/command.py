@@ -120,12 +120,12 @@ def migrate_from(call: Call) -> int:
     options = call.options
     if options.on("consul-kv"):
         return _copy(call, _consul_keys(call), [])
-    only = [name for given in options.many("only") for name in given.split(",")]
+    only = [name for value in options.many("only") for name in value.split(",")]
     if unknown := [name for name in only if name not in _KIND_NAMES]:
         raise UsageError(
             f'invalid value "{unknown[0]}" for flag -only: use {", ".join(_KIND_NAMES)}'
         )
-    nodes = dict(given.partition("=")[::2] for given in options.many("node"))
+    nodes = dict(value.partition("=")[::2] for value in options.many("node"))
     if not all(nodes.values()):
         raise UsageError("invalid value for flag -node: use OLD=NEW, where both are node names")
     namespace = options.text("source-namespace").strip("*")
@@ -181,13 +181,15 @@ def _copy(call: Call, steps: Iterator[Outcome], outcomes: list[Outcome]) -> int:
 
 
 def _open_vault(call: Call, only: list[str]) -> VaultSource | None:
-    folders = list(call.options.many("vault-path"))
-    if not (folders or call.options.on("vault") or any(kind.startswith("vault-") for kind in only)):
+    directories = list(call.options.many("vault-path"))
+    if not (
+        directories or call.options.on("vault") or any(kind.startswith("vault-") for kind in only)
+    ):
         return None
     from nomadpy.agent.vault.operator_client import OperatorClient
 
     try:
-        return VaultSource(OperatorClient.from_environment(), folders)
+        return VaultSource(OperatorClient.from_environment(), directories)
     except ConfigError as error:
         raise CliError(error.message) from error
 

@@ -89,14 +89,14 @@ def drain(call: Call) -> int:
         meta["message"] = note
     node = _node(call)
     # An ID prefix may match a different node than the user intended. Scripts cannot be prompted.
-    unsure = bool(call.operands) and call.operand() != node["ID"] and sys.stdin.isatty()
-    if unsure and not call.options.on("yes"):
+    needs_confirmation = bool(call.operands) and call.operand() != node["ID"] and sys.stdin.isatty()
+    if needs_confirmation and not call.options.on("yes"):
         verb = "enable" if enable else "disable"
         name = f"{node['ID']} ({node.get('Name', '')})"
         if not agreed(f"Are you sure you want to {verb} drain mode for node {name}?"):
             say("Canceling drain toggle")
             return 0
-    if enable and not _prepare_volumes(call, node["ID"], may_prompt=unsure):
+    if enable and not _prepare_volumes(call, node["ID"], may_prompt=needs_confirmation):
         say("Canceling drain toggle")
         return 0
     body: dict[str, Any] = {
@@ -149,10 +149,10 @@ def _spec(call: Call) -> dict[str, Any]:
         deadline = -1
     elif options.on("no-deadline"):
         deadline = 0
-    elif given := options.text("deadline"):
-        parsed = parse_duration(given)
+    elif value := options.text("deadline"):
+        parsed = parse_duration(value)
         if parsed is None or parsed <= 0:
-            raise UsageError(f'-deadline must be a duration such as 30m or 1h, not "{given}"')
+            raise UsageError(f'-deadline must be a duration such as 30m or 1h, not "{value}"')
         deadline = parsed
     return {"Deadline": deadline, "IgnoreSystemJobs": options.on("ignore-system")}
 

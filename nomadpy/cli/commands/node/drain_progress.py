@@ -98,8 +98,8 @@ class _Lines:
             self._seen[alloc["ID"]] = state
             if known not in (None, state):
                 say(f"    {stamp()}: {_alloc_label(alloc)}: {known} -> {state}")
-        left = _remaining_count(allocs, progress)
-        text = f"{left} allocation{'' if left == 1 else 's'} left"
+        remaining = _remaining_count(allocs, progress)
+        text = f"{remaining} allocation{'' if remaining == 1 else 's'} left"
         if text != self._before and (progress or not self._printed):
             say(f"    {stamp()}: {text}")
             self._before = text
@@ -134,10 +134,10 @@ class _Live:
         """Do nothing, because the display has already started."""
 
     def show(self, allocs: list[Row], progress: Row) -> None:
-        left = _remaining_count(allocs, progress)
-        self._peak_count = max(self._peak_count, left)
+        remaining = _remaining_count(allocs, progress)
+        self._peak_count = max(self._peak_count, remaining)
         self._count = (
-            f"{self._peak_count - left} of {self._peak_count} allocations moved or stopped"
+            f"{self._peak_count - remaining} of {self._peak_count} allocations moved or stopped"
         )
         waiting = progress.get("Allocations") or []
         overflow = [f"and {len(waiting) - _MAX_LISTED} more"] if len(waiting) > _MAX_LISTED else []

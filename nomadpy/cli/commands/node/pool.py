@@ -14,7 +14,7 @@ from nomadpy.cli.core.flags import Flag, UsageError, number, text
 from nomadpy.cli.core.output import duration, pairs, say, section, stamp, table
 from nomadpy.cli.files.spec_file import Field, Part, Schema, read_spec, truth
 from nomadpy.cli.files.spec_file import pairs as map_of_texts
-from nomadpy.cli.files.spec_file import text as a_text
+from nomadpy.cli.files.spec_file import text as text_field
 from nomadpy.cli.files.text_input import write_new
 
 Row = dict[str, Any]
@@ -23,13 +23,13 @@ SCHEMA: Schema = {
     "node_pool": Part(
         "NodePool",
         {
-            "description": Field("Description", a_text),
+            "description": Field("Description", text_field),
             "meta": Field("Meta", map_of_texts),
-            "node_identity_ttl": Field("NodeIdentityTTL", a_text),
+            "node_identity_ttl": Field("NodeIdentityTTL", text_field),
             "scheduler_config": Part(
                 "SchedulerConfiguration",
                 {
-                    "scheduler_algorithm": Field("SchedulerAlgorithm", a_text),
+                    "scheduler_algorithm": Field("SchedulerAlgorithm", text_field),
                     "memory_oversubscription_enabled": Field(
                         "MemoryOversubscriptionEnabled", truth
                     ),

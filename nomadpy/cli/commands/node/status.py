@@ -213,8 +213,8 @@ def why_it_stays(alloc: Row) -> str:
     text, limit = one_line(alloc["Description"]), format_duration(alloc["StopsWithin"])
     if alloc["Reason"] == "stopping":
         return text
-    by = stamp_text(alloc["ToldBy"])
-    return text if by == "N/A" else f"{text}; deadline {by}, plus up to {limit} to stop"
+    deadline = stamp_text(alloc["ToldBy"])
+    return text if deadline == "N/A" else f"{text}; deadline {deadline}, plus up to {limit} to stop"
 
 
 def _draining(client: Client, node: Row, id_length: int) -> None:

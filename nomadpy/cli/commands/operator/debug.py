@@ -177,12 +177,12 @@ class Bundle:
 
     def _targets(self, members: list[dict[str, Any]], nodes: list[dict[str, Any]]) -> list[Target]:
         options = self._call.options
-        servers, wanted = _list(options.text("server-id")), _list(options.text("node-id"))
+        servers, requested = _list(options.text("server-id")), _list(options.text("node-id"))
         kind = options.text("node-class")
         chosen = [
             node["ID"]
             for node in nodes
-            if (not wanted or any(node["ID"].startswith(prefix) for prefix in wanted))
+            if (not requested or any(node["ID"].startswith(prefix) for prefix in requested))
             and (not kind or node["NodeClass"] == kind)
             and node["Status"] == "ready"
         ]
@@ -263,12 +263,12 @@ class Bundle:
 
 
 def _seconds(call: Call, flag: str, default: float) -> float:
-    given = call.options.text(flag)
-    if not given:
+    value = call.options.text(flag)
+    if not value:
         return default
-    duration_ns = parse_duration(given)
+    duration_ns = parse_duration(value)
     if duration_ns is None or duration_ns < 0:
-        raise UsageError(f'-{flag} must be a duration such as 30s, not "{given}"')
+        raise UsageError(f'-{flag} must be a duration such as 30s, not "{value}"')
     return duration_ns / 1e9
 
 

@@ -42,8 +42,8 @@ _STOPS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 )
 def fault(call: Call) -> int:
     """Inject a temporary fault on a node."""
-    wanted = parse_fault(call.operand())
-    if wanted is None:
+    fault = parse_fault(call.operand())
+    if fault is None:
         raise UsageError(f'Unknown fault "{call.operand()}". Use {FORMS}')
     words = call.options.text("for") or f"{os.environ.get(LENGTH, '5')}s"
     duration_ns = parse_duration(words)
@@ -54,10 +54,10 @@ def fault(call: Call) -> int:
         for number in _STOPS:
             signal.signal(number, lambda received, _: signals.append(received))
     settings, fallbacks = call.client.settings, call.options.many("fallback")
-    asked_at = SystemClock().monotonic()
-    injected = FaultApi(settings, fallbacks).begin(wanted, duration_ns)
+    requested_at = SystemClock().monotonic()
+    injected = FaultApi(settings, fallbacks).begin(fault, duration_ns)
     # A fault can take effect before the node responds, so `nomadpy chaos` measures from the request.
-    say(_describe(injected) + (f", asked at {asked_at:.6f}" if LENGTH in os.environ else ""))
+    say(_describe(injected) + (f", asked at {requested_at:.6f}" if LENGTH in os.environ else ""))
     if call.options.on("wait"):
         _await_end(FaultApi(settings, fallbacks, LOOK_S), injected, duration_ns / 1e9, signals)
         if LENGTH in os.environ:

@@ -68,14 +68,14 @@ def rotate(call: Call) -> int:
 )
 def remove(call: Call) -> int:
     """Remove a root key."""
-    wanted = call.operand()
+    requested = call.operand()
     rows = call.client.get(_KEYS, doing="listing keys")
-    matches = [row["KeyID"] for row in rows if row["KeyID"].startswith(wanted)]
+    matches = [row["KeyID"] for row in rows if row["KeyID"].startswith(requested)]
     if len(matches) != 1:
         raise CliError(
-            f'No root key matches the ID prefix "{wanted}"'
+            f'No root key matches the ID prefix "{requested}"'
             if not matches
-            else f'Multiple root keys match the ID prefix "{wanted}": {", ".join(matches)}'
+            else f'Multiple root keys match the ID prefix "{requested}": {", ".join(matches)}'
         )
     query = {"force": "true"} if call.options.on("force") else None
     call.client.delete(

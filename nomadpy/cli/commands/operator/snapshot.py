@@ -148,13 +148,13 @@ def inspect(call: Call) -> int:
 def state(call: Call) -> int:
     """Print a snapshot's state."""
     expression = call.options.text("filter")
-    wanted = _filter(expression) if expression else None
+    row_filter = _filter(expression) if expression else None
     snapshot = archive.without_secrets(archive.state_of(source_of(call).read()))
     dump: dict[str, Any] = {"Index": snapshot.index}
     for name, rows in sorted(snapshot.tables.items()):
         values = [rows.get(key) for key in rows.keys()]  # noqa: SIM118 - in order, by name
-        if wanted is not None:
-            values = [row for row in values if wanted(row)]
+        if row_filter is not None:
+            values = [row for row in values if row_filter(row)]
         dump[wire_name(name)] = values
     say(msgspec.json.format(msgspec.json.encode(dump), indent=4).decode())
     return 0

@@ -30,7 +30,7 @@ INTERVAL_S = 2
 _KEYS = "j jobs  a allocs  t tasks  n nodes | c CPU  m memory  i name | / filter  q quit"
 _VIEW_KEYS = {"j": "jobs", "a": "allocs", "t": "tasks", "n": "nodes"}
 _ORDER_KEYS = {"c": "cpu", "m": "memory", "i": "name"}
-_BETWEEN_S = 1.0
+_SAMPLE_GAP_S = 1.0
 """Agents measure CPU usage between requests, so a single table needs two samples."""
 
 
@@ -61,16 +61,16 @@ def top(call: Call) -> int:
         raise UsageError(f'Unknown view "{view}". Use one of: {", ".join(VIEWS)}')
     if order not in ORDERS:
         raise UsageError(f'-sort must be one of {", ".join(ORDERS)}, not "{order}"')
-    gatherer, wanted = Gatherer(call.client), call.options.text("filter")
+    gatherer, row_filter = Gatherer(call.client), call.options.text("filter")
     live = is_terminal(sys.stdout) and sys.stdin.isatty()
     if live and not call.options.on("once") and not call.wants_data:
         interval_s = max(call.options.number("interval") or INTERVAL_S, 1)
         color = wants_color(call.options, sys.stdout)
-        _Live(gatherer, view, order, wanted, color=color).run(interval_s)
+        _Live(gatherer, view, order, row_filter, color=color).run(interval_s)
         return 0
     gatherer.round()
-    threading.Event().wait(_BETWEEN_S)
-    rows = chosen(rows_of(gatherer.round(), view), order, wanted)
+    threading.Event().wait(_SAMPLE_GAP_S)
+    rows = chosen(rows_of(gatherer.round(), view), order, row_filter)
     if not call.formatted([as_json(row, view) for row in rows]):
         say(table(header_of(view), map(cells, rows)))
     return 0
@@ -85,11 +85,11 @@ class _Live:
         self._gatherer = gatherer
         self._view = view
         self._order = order
-        self._wanted = wanted
+        self._filter = wanted
         self._typing = False
         self._color = color
         self._sample: Sample | None = None
-        self._trouble = ""
+        self._error = ""
         self._ended = threading.Event()
 
     def run(self, interval_s: float) -> None:
@@ -111,30 +111,30 @@ class _Live:
         self._ended.set()
 
     def _gather(self, interval_s: float) -> None:
-        wait_s = min(interval_s, _BETWEEN_S)
+        wait_s = min(interval_s, _SAMPLE_GAP_S)
         while not self._ended.wait(wait_s):
             wait_s = interval_s
             try:
-                self._sample, self._trouble = self._gatherer.round(), ""
+                self._sample, self._error = self._gatherer.round(), ""
             except CliError as error:
-                self._trouble = str(error).splitlines()[0]
+                self._error = str(error).splitlines()[0]
 
     def _press(self, key: str) -> None:
         if self._typing:
             if key in ("\r", "\n"):
                 self._typing = False
             elif key == "\x1b":
-                self._typing, self._wanted = False, ""
+                self._typing, self._filter = False, ""
             elif key in ("\x7f", "\b"):
-                self._wanted = self._wanted[:-1]
+                self._filter = self._filter[:-1]
             elif key.isprintable():
-                self._wanted += key
+                self._filter += key
         elif key == "q":
             self._ended.set()
         elif key == "/":
             self._typing = True
         elif key == "\x1b":
-            self._wanted = ""
+            self._filter = ""
         else:
             self._view = _VIEW_KEYS.get(key, self._view)
             self._order = _ORDER_KEYS.get(key, self._order)
@@ -150,15 +150,15 @@ class _Live:
     def _lines(self, height: int) -> list[Line]:
         sample = self._sample
         assert sample is not None
-        matches = chosen(rows_of(sample, self._view), self._order, self._wanted)
+        matches = chosen(rows_of(sample, self._view), self._order, self._filter)
         body = table(header_of(self._view), map(cells, matches[: max(height - 4, 1)])).splitlines()
         last = Span(_KEYS, "dim")
-        if self._typing or self._wanted:
+        if self._typing or self._filter:
             last = Span(
-                f"filter: {self._wanted}{'_' if self._typing else '  (Esc to clear)'}", "cyan"
+                f"filter: {self._filter}{'_' if self._typing else '  (Esc to clear)'}", "cyan"
             )
-        if self._trouble:
-            last = Span(self._trouble, "red")
+        if self._error:
+            last = Span(self._error, "red")
         return [
             [Span(summary(sample), "bold")],
             [Span(f"{self._view} by {self._order}", "dim")],

@@ -63,16 +63,16 @@ class Gatherer:
 
     def round(self) -> Sample:
         """Query the clients that are due. Raises CliError if no list can be read."""
-        began_s = self._clock.monotonic()
-        if began_s >= self._lists_due_s:
+        started_s = self._clock.monotonic()
+        if started_s >= self._lists_due_s:
             self._read_lists()
-            took_s = self._clock.monotonic() - began_s
-            self._lists_due_s = began_s + took_s / LIST_SHARE
+            took_s = self._clock.monotonic() - started_s
+            self._lists_due_s = started_s + took_s / LIST_SHARE
         rows = [node for node in self._nodes if node["Status"] == "ready"] or self._allocs
         poll = self._poll_node if self._nodes else self._poll_alloc
-        began_s = self._clock.monotonic()
+        started_s = self._clock.monotonic()
         for row in sorted(rows, key=lambda item: self._queried_s.get(item["ID"], 0))[:MAX_ASKED]:
-            if self._clock.monotonic() - began_s > ROUND_S:
+            if self._clock.monotonic() - started_s > ROUND_S:
                 break
             self._queried_s[row["ID"]] = self._clock.monotonic()
             poll(row)

@@ -15,7 +15,7 @@ _HEADERS = {
     "tasks": "ID|Job|Group|Task|Node",
     "nodes": "ID|Name|Allocs|Status",
 }
-_FIGURES = "CPU|CPU %|Memory|Memory %"
+_USAGE_COLUMNS = "CPU|CPU %|Memory|Memory %"
 _UNHEALTHY = ("failed", "failing", "blocked", "degraded")
 
 
@@ -68,7 +68,7 @@ def chosen(rows: list[TopRow], order: str, wanted: str = "") -> list[TopRow]:
 
 def header_of(view: str) -> str:
     """Return the header in the format that `output.table` expects."""
-    return f"{_HEADERS[view]}|{_FIGURES}" + ("|Health" if view == "jobs" else "")
+    return f"{_HEADERS[view]}|{_USAGE_COLUMNS}" + ("|Health" if view == "jobs" else "")
 
 
 def cells(row: TopRow) -> tuple[str, ...]:

@@ -38,11 +38,11 @@ def differences(state: ClusterState) -> list[str]:
     """Return the differences from the desired state."""
     problems = list(state.unfinished)
     for job in state.jobs:
-        wanted = {"service": job.count, "system": state.agents}.get(job.kind, 0)
+        expected = {"service": job.count, "system": state.agents}.get(job.kind, 0)
         versions = sorted(job.running.values())
-        if versions != [job.version] * wanted:
+        if versions != [job.version] * expected:
             problems.append(
-                f"{job.id} should run {wanted} of version {job.version}, but runs {versions}"
+                f"{job.id} should run {expected} of version {job.version}, but runs {versions}"
             )
         to_complete = {"batch": job.count, "sysbatch": state.agents}.get(job.kind, 0)
         if job.completed < to_complete:

@@ -50,11 +50,11 @@ def check_fault_effects(
         ]
         return Result(checker="faults", valid=None, summary="; ".join(reasons), facts=facts)
     details = ", ".join(f"{nemesis} {count}x" for nemesis, count in sorted(injected.items()))
-    without = f"; unavailable: {', '.join(sorted(off))}" if off else ""
+    suffix = f"; unavailable: {', '.join(sorted(off))}" if off else ""
     return Result(
         checker="faults",
         valid=True,
-        summary=f"injected: {details}{without}" if requested else "no faults were requested",
+        summary=f"injected: {details}{suffix}" if requested else "no faults were requested",
         facts=facts,
     )
 

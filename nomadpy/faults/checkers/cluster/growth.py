@@ -88,11 +88,11 @@ def check_rows(history: History) -> Result:
     counted = [call.done.value for call in history.calls("rows") if call.done.type == "ok"]
     if not counted:
         return Result(checker="rows", valid=None, summary="the tables were not read")
-    left = rows_left(counted[-1])
+    remaining = rows_left(counted[-1])
     return Result(
         checker="rows",
-        valid=not left,
-        summary=f"{len(left)} tables have rows left after garbage collection",
-        offending=left,
+        valid=not remaining,
+        summary=f"{len(remaining)} tables have rows left after garbage collection",
+        offending=remaining,
         facts=counted[-1],
     )

@@ -22,9 +22,9 @@ def check_job_writes(history: History) -> Result:
     """A `read` has None for an absent job, else its mark, count, stop and children."""
     calls = [call for call in history.calls("read", *WRITES) if call.done.type != "fail"]
     facts = {f: len(_acknowledged(calls, f)) for f in (*WRITES, "read")}
-    for key, of_job in by_key(calls):
+    for key, job_calls in by_key(calls):
         writes: list[Call] = []
-        for call in of_job:
+        for call in job_calls:
             if call.invoke.f != "read":
                 writes.append(call)
             elif call.done.type == "ok" and (fault := _find_violation(writes, call)):

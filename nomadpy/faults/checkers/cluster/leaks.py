@@ -74,18 +74,18 @@ def check_leaks(history: History) -> Result:
     before = msgspec.convert(started[0].done.value, Remains)
     after = msgspec.convert(last.done.value, Remains)
     facts |= {"files_before": before.files, "files_after": after.files}
-    by_kind = [[f"{kind}: {leak}" for leak in all_of] for kind, all_of in after.kinds.items()]
+    by_kind = [[f"{kind}: {leak}" for leak in leaks] for kind, leaks in after.kinds.items()]
     files = [
         f"{agent} has {count} open files, up from {before.files.get(agent, 0)} at the start"
         for agent, count in after.files.items()
         if count > before.files.get(agent, 0) + MORE_FILES
     ]
     by_kind.append(files)
-    if left := sum(map(len, by_kind)):
+    if leftovers := sum(map(len, by_kind)):
         return Result(
             checker="leaks",
             valid=False,
-            summary=f"{left} resources remained {after.seconds:.0f} s after all jobs were purged",
+            summary=f"{leftovers} resources remained {after.seconds:.0f} s after all jobs were purged",
             offending=[line for lines in by_kind for line in lines[:SHOWN]],
             moments=moments,
             facts=facts,

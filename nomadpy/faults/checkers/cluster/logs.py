@@ -73,4 +73,4 @@ def _is_accept_race(after: Sequence[str]) -> bool:
 def _is_resource_exhaustion(after: Sequence[str]) -> bool:
     """Whether an indented traceback ends with a resource exhaustion error."""
     end = next((line for line in after if line and not line.startswith(" ")), "")
-    return any(refused in end for refused in REFUSED)
+    return any(rejected in end for rejected in REFUSED)

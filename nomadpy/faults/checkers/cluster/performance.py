@@ -62,26 +62,26 @@ def longest_outage(calls: Sequence[Call]) -> tuple[int, int]:
 def check_perf(history: History) -> Result:
     """Compute statistics. The result is valid unless nothing succeeded."""
     calls = history.calls()
-    worked = [c for c in calls if c.invoke.phase == "safety"]
+    safety_calls = [c for c in calls if c.invoke.phase == "safety"]
     facts: dict[str, object] = {}
-    for f in sorted({c.invoke.f for c in worked}):
-        matching = [c for c in worked if c.invoke.f == f]
+    for f in sorted({c.invoke.f for c in safety_calls}):
+        matching = [c for c in safety_calls if c.invoke.f == f]
         latencies = sorted(
             (c.done.time - c.start_ns) / 1e6 for c in matching if c.done.type == "ok"
         )
         stats: dict[str, float] = {o: sum(c.outcome == o for c in matching) for o in OUTCOMES}
         stats |= {f"p{q * 100:g}_ms": round(quantile(latencies, q), 1) for q in QUANTILES}
         facts[f] = stats
-    start, end = longest_outage(worked)
-    seconds = max((c.done.time for c in worked), default=0) / 1e9
-    answered = sum(c.done.type == "ok" for c in worked)
-    facts["ok_per_s"] = round(answered / seconds, 1) if seconds else 0.0
+    start, end = longest_outage(safety_calls)
+    seconds = max((c.done.time for c in safety_calls), default=0) / 1e9
+    succeeded = sum(c.done.type == "ok" for c in safety_calls)
+    facts["ok_per_s"] = round(succeeded / seconds, 1) if seconds else 0.0
     facts["longest_write_outage_s"] = round((end - start) / 1e9, 2)
     return Result(
         checker="perf",
-        valid=True if answered else None,
+        valid=True if succeeded else None,
         summary=f"{facts['ok_per_s']} ok/s; longest write outage {facts['longest_write_outage_s']} s",
-        moments=[start, end] if answered else [],
+        moments=[start, end] if succeeded else [],
         facts=facts,
     )
 

@@ -91,7 +91,7 @@ def check_placement(history: History) -> Result:
             or _runs_twice(observation, later)
             or _check_duplicate_processes(observation, later)
         )
-    fault = fault or _wanted_again(seen) or _goes_on(seen) or _unsettled(history, seen)
+    fault = fault or _resurrected_alloc(seen) or _lingering_task(seen) or _unsettled(history, seen)
     peak_tasks = max((len(observation.look.live) for observation in seen), default=0)
     facts: dict[str, Any] = {"looks": len(seen), "most_tasks": peak_tasks}
     if fault is not None:
@@ -184,7 +184,7 @@ def _check_duplicate_processes(seen: Seen, later: Seen) -> Fault | None:
     return None
 
 
-def _wanted_again(seen: list[Seen]) -> Fault | None:
+def _resurrected_alloc(seen: list[Seen]) -> Fault | None:
     """Detect stopped allocations that become desired again. Concurrent observations are unordered."""
     stopped: dict[str, Seen] = {}
     for observation in seen:
@@ -207,7 +207,7 @@ def _wanted_again(seen: list[Seen]) -> Fault | None:
     return None
 
 
-def _goes_on(seen: list[Seen]) -> Fault | None:
+def _lingering_task(seen: list[Seen]) -> Fault | None:
     since: dict[tuple[str, int, int], Seen] = {}
     nodes: dict[str, str] = {}
     before: Seen | None = None
@@ -221,12 +221,12 @@ def _goes_on(seen: list[Seen]) -> Fault | None:
             if row is not None:
                 nodes[live.alloc] = row.node
             node = nodes.get(live.alloc)
-            in_touch = (
+            connected = (
                 _ready(observation, node)
                 if node is not None
                 else all(status == "ready" for status in observation.look.nodes.values())
             )
-            if in_touch and not (row is not None and row.is_wanted):
+            if connected and not (row is not None and row.is_wanted):
                 unwanted.add((live.alloc, *live.identity))
         for key in unwanted:
             first = since.setdefault(key, observation)

@@ -69,7 +69,9 @@ def outages(history: History) -> list[Outage]:
     faults_end_ns = (
         healed[0] if healed else max(history.ops[-1].time, fault_spans[-1][1] if fault_spans else 0)
     )
-    baseline_gap = _usual_pause(acknowledged, fault_spans[0][0] if fault_spans else faults_end_ns)
+    baseline_gap = _baseline_pause(
+        acknowledged, fault_spans[0][0] if fault_spans else faults_end_ns
+    )
     rest = _idle_time_ns(history.calls())
     results = []
     for number, (begin, end, description) in enumerate(fault_spans):
@@ -102,7 +104,7 @@ def outages(history: History) -> list[Outage]:
     return results
 
 
-def _usual_pause(acknowledged: list[int], first_fault: int) -> int:
+def _baseline_pause(acknowledged: list[int], first_fault: int) -> int:
     """Twice the longest time between two writes before the first fault."""
     early = [*acknowledged[: bisect.bisect_left(acknowledged, first_fault)], first_fault]
     return max(MIN_PAUSE_NS, 2 * max((b - a for a, b in itertools.pairwise(early)), default=0))
@@ -110,16 +112,16 @@ def _usual_pause(acknowledged: list[int], first_fault: int) -> int:
 
 def _idle_time_ns(calls: Iterable[Call]) -> int:
     """Return a worker's typical total idle time between two writes, or 0 if it never pauses."""
-    answered: dict[int, int] = {}
+    succeeded: dict[int, int] = {}
     idle_ns: Counter[int] = Counter()
     rests = []
     for call in calls:
         client = call.invoke.process
-        if client in answered:
-            idle_ns[client] += call.start_ns - answered[client]
+        if client in succeeded:
+            idle_ns[client] += call.start_ns - succeeded[client]
             if is_write(call):
                 rests.append(idle_ns.pop(client))
-        answered[client] = call.done.time
+        succeeded[client] = call.done.time
     rest = statistics.median_low(rests) if rests else 0
     return rest if rest > MIN_PAUSE_NS else 0
 

@@ -42,11 +42,11 @@ def check_stalls(logs: Mapping[str, str]) -> Result:
     waiting = [stall for stall in stalls if stall.cpu_ms <= STALL_S * 1000]
     worked = sorted(_by_cause(working), key=max, reverse=True)
     waited = sorted(_by_cause(waiting), key=len, reverse=True)
-    most_ms = max((stall.cpu_ms for stall in stalls), default=0)
+    max_ms = max((stall.cpu_ms for stall in stalls), default=0)
     return Result(
         checker="stalls",
-        valid=most_ms <= MAX_CPU_MS,
-        summary=f"{len(working)} while working, with at most {most_ms} ms of CPU time; {len(waiting)} while "
+        valid=max_ms <= MAX_CPU_MS,
+        summary=f"{len(working)} while working, with at most {max_ms} ms of CPU time; {len(waiting)} while "
         f"paused or waiting; {sum(stall.not_logged for stall in stalls)} more were not logged",
         offending=[
             *(f"working: {_describe(group)}" for group in worked[:SHOWN]),

@@ -50,7 +50,7 @@ def check_survive(history: History) -> Result:
     }
     without_daemon = [f[:2] for f in faults(history) if f[2].split(" ")[0] == "docker-kill-daemon"]
     fault = _changed(seen)
-    ended = lasting = 0
+    finished = running = 0
     for _, calls in by_key(history.calls("run", "end")):
         registrations = [c for c in calls if c.invoke.f == "run" and c.done.type == "ok"]
         known = [c for c in calls if c.invoke.f == "end"]
@@ -59,12 +59,12 @@ def check_survive(history: History) -> Result:
         end_call = known[0]
         fault = fault or _check_job(registrations[0], end_call, seen, lost_by, without_daemon)
         if registrations[0].invoke.value["ticks"]:
-            ended += 1
+            finished += 1
         else:
-            lasting += 1
+            running += 1
     facts: dict[str, Any] = {
-        "ended": ended,
-        "lasting": lasting,
+        "ended": finished,
+        "lasting": running,
         "looks": len(seen),
         "on_down_nodes": len(lost_by),
     }
@@ -73,7 +73,7 @@ def check_survive(history: History) -> Result:
         return Result(
             checker="survive", valid=False, summary=reason, offending=offending, moments=moments, facts=facts
         )  # fmt: skip
-    if not (ended and lasting):
+    if not (finished and running):
         return Result(
             checker="survive",
             valid=None,
@@ -83,7 +83,7 @@ def check_survive(history: History) -> Result:
     return Result(
         checker="survive",
         valid=True,
-        summary=f"{lasting} tasks kept their PIDs, {ended} exited with the expected code; all logs are complete",
+        summary=f"{running} tasks kept their PIDs, {finished} exited with the expected code; all logs are complete",
         facts=facts,
     )
 
@@ -165,10 +165,10 @@ def _check_job(
             return fault(f"is {end.client}, but should have exited")
         if end.exit_code != spec["code"]:
             return fault(f"exited with {spec['code']}, but the servers report {end.exit_code}")
-        wanted = [*(str(n) for n in range(1, spec["ticks"] + 1)), LAST]
+        expected = [*(str(n) for n in range(1, spec["ticks"] + 1)), LAST]
         if _may_have_exited_during(end.alloc, registration, seen, without_daemon):
-            wanted = wanted[: len(end.lines)]
-        return _compare_lines(fault, wanted, end.lines)
+            expected = expected[: len(end.lines)]
+        return _compare_lines(fault, expected, end.lines)
     if end.client != "running" or end.exit_code is not None:
         return fault(f"is {end.client}, but should be running")
     last = seen[-1] if seen else None

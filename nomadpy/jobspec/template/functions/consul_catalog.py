@@ -52,10 +52,10 @@ class CatalogLookups:
         text, _, statuses = "|".join(arguments).partition("|")
         if not text:
             return []
-        wanted = {status.strip() for status in statuses.split(",")} - {""} or {"passing"}
-        if "pending" in wanted:  # Consul reports a check without a result as critical.
-            wanted = wanted - {"pending"} | {"critical"}
-        if not wanted.issubset(_FILTERS):
+        requested = {status.strip() for status in statuses.split(",")} - {""} or {"passing"}
+        if "pending" in requested:  # Consul reports a check without a result as critical.
+            requested = requested - {"pending"} | {"critical"}
+        if not requested.issubset(_FILTERS):
             raise TemplateError(f"invalid filter {statuses!r}; use {', '.join(_FILTERS)}")
         query = parse_query("health", text)
         rows = [
@@ -65,7 +65,8 @@ class CatalogLookups:
             (
                 row
                 for row in rows
-                if wanted & {"any", row["Status"]} and (not query.tag or query.tag in row["Tags"])
+                if requested & {"any", row["Status"]}
+                and (not query.tag or query.tag in row["Tags"])
             ),
             key=lambda row: (row["Node"], row["ID"]),
         )
@@ -76,9 +77,9 @@ class CatalogLookups:
 
     def node(self, *arguments: str) -> Fields | None:
         """Return a node with its services; the task's own node without a name."""
-        wanted = parse_query("node", "".join(arguments)).input
-        response = self._lookups.get(wanted)
-        if wanted in self._lookups.missing:
+        dependency = parse_query("node", "".join(arguments)).input
+        response = self._lookups.get(dependency)
+        if dependency in self._lookups.missing:
             return None
         if not response:
             return Fields(Node=None, Services=[])
@@ -122,11 +123,11 @@ class CatalogLookups:
 
     def _registration(self, source: Input, service_id: str) -> Mapping[str, Any]:
         namespace = source.namespace or self._lookups.namespace
-        wanted = Input(kind="service", name=source.name, namespace=namespace)
-        if wanted not in self._registrations:
-            rows = self._lookups.get(wanted) or ()
-            self._registrations[wanted] = {_unprefixed(row["ID"]): row for row in rows}
-        return self._registrations[wanted].get(_unprefixed(service_id), {})
+        dependency = Input(kind="service", name=source.name, namespace=namespace)
+        if dependency not in self._registrations:
+            rows = self._lookups.get(dependency) or ()
+            self._registrations[dependency] = {_unprefixed(row["ID"]): row for row in rows}
+        return self._registrations[dependency].get(_unprefixed(service_id), {})
 
 
 def by_meta(keys: str, instances: Any) -> dict[str, list[Any]]:

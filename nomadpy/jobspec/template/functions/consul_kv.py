@@ -62,12 +62,12 @@ class KVLookups:
     def _value(self, path: str, *, required: bool = False) -> str | None:
         if not path:
             return None
-        wanted = parse_query("key", path).input
-        if not wanted.name:
+        dependency = parse_query("key", path).input
+        if not dependency.name:
             raise TemplateError(f"{path!r} does not name a key")
-        rows = self._lookups.get(wanted)
+        rows = self._lookups.get(dependency)
         if not rows and required:
-            self._lookups.missing[wanted] = None
+            self._lookups.missing[dependency] = None
         return _decoded(rows[0]) if rows else None
 
     def _pairs(
@@ -75,11 +75,11 @@ class KVLookups:
     ) -> list[Fields]:
         if not prefix:
             return []
-        wanted = parse_query("tree", prefix).input
-        pairs = [_pair(row, wanted.name) for row in self._lookups.get(wanted) or ()]
+        dependency = parse_query("tree", prefix).input
+        pairs = [_pair(row, dependency.name) for row in self._lookups.get(dependency) or ()]
         pairs = [pair for pair in pairs if keep(pair["Key"])]
         if not pairs and required:
-            self._lookups.missing[wanted] = None
+            self._lookups.missing[dependency] = None
         return pairs
 
 

@@ -236,13 +236,13 @@ def nest(function: str, pairs: Iterable[tuple[Any, Any]]) -> dict[str, Any]:
     nested: dict[str, Any] = {}
     for key, item in pairs:
         *parents, last = str(key).split("/")
-        place = nested
+        current = nested
         for part in parents:
-            place = place.setdefault(part, {})
-            if not isinstance(place, dict):
+            current = current.setdefault(part, {})
+            if not isinstance(current, dict):
                 raise TemplateError(f"{function}: one key is a path prefix of another")
         if last:
-            place[last] = item
+            current[last] = item
     return nested
 
 

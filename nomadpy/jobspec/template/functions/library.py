@@ -43,12 +43,12 @@ class Randomness:
     def __init__(self, seed: bytes) -> None:
         """seed: 16 random bytes or more."""
         self._seed = seed
-        self._drawn = 0
+        self._random_calls = 0
 
     def bytes(self, count: int) -> bytes:
         """Return the next random bytes."""
-        self._drawn += 1
-        return hashlib.shake_256(self._seed + self._drawn.to_bytes(8, "big")).digest(count)
+        self._random_calls += 1
+        return hashlib.shake_256(self._seed + self._random_calls.to_bytes(8, "big")).digest(count)
 
     def below(self, limit: int) -> int:
         """Return an integer from 0 to `limit`, exclusive."""
@@ -136,7 +136,7 @@ def _execute_template(context: RenderContext, name: str, *values: Any) -> str:
 
 
 def _failing_function(name: str, reason: str) -> Callable[..., Any]:
-    def refuse(*_: Any) -> Any:
+    def reject(*_: Any) -> Any:
         raise TemplateError(f"{name}: {reason}")
 
-    return refuse
+    return reject

@@ -168,10 +168,10 @@ class Lookups:
     def variable(self, path: str) -> Items:
         if not path:
             return Items({})
-        wanted = inputs.variable(path, "variable", self.namespace, self._region)
-        result = self.get(wanted)
+        dependency = inputs.variable(path, "variable", self.namespace, self._region)
+        result = self.get(dependency)
         if result is None:
-            self.missing[wanted] = None
+            self.missing[dependency] = None
         return Items(result or {}, strict=self._strict and result is not None)
 
     def variable_exists(self, path: str) -> bool:
@@ -184,9 +184,9 @@ class Lookups:
 
     def some_variables(self, *prefix: str) -> list[Metadata]:
         """Like `variables`, but wait while the list is empty."""
-        wanted, variables = self._list_variables(prefix)
+        dependency, variables = self._list_variables(prefix)
         if not variables:
-            self.missing[wanted] = None
+            self.missing[dependency] = None
         return variables
 
     def _list_variables(self, prefix: Sequence[str]) -> tuple[Input, list[Metadata]]:
@@ -194,16 +194,16 @@ class Lookups:
             raise TemplateError(
                 "nomadVarList: expected one prefix, or no arguments to list all variables"
             )
-        wanted = inputs.variable("".join(prefix), "variables", self.namespace, self._region)
-        return wanted, [Metadata(row) for row in self.get(wanted) or ()]
+        dependency = inputs.variable("".join(prefix), "variables", self.namespace, self._region)
+        return dependency, [Metadata(row) for row in self.get(dependency) or ()]
 
     def file(self, path: str) -> str:
         if not path:
             return ""
-        wanted = Input(kind="file", name=path)
-        content = self.get(wanted)
+        dependency = Input(kind="file", name=path)
+        content = self.get(dependency)
         if content is None:
-            self.missing[wanted] = None
+            self.missing[dependency] = None
         return content or ""
 
     # -- services ---------------------------------------------------------------------------------
@@ -220,8 +220,8 @@ class Lookups:
         )
 
     def _instances(self, text: str, choose: str) -> list[dict[str, Any]]:
-        wanted, tag, place = inputs.service(text, self.namespace, choose)
-        rows = [_instance(row) for row in self.get(wanted) or ()]
+        dependency, tag, place = inputs.service(text, self.namespace, choose)
+        rows = [_instance(row) for row in self.get(dependency) or ()]
         return [
             row
             for row in rows

@@ -122,11 +122,11 @@ def _functions(all_addresses: Addresses) -> dict[str, Callable[..., Any]]:
     by_size = _sort("type,size", forwardable)
     private, public = _include("rfc", "6890", usable), _exclude("rfc", "6890", usable)
 
-    def of_interface(pattern: str) -> Addresses:
+    def interface_addresses(pattern: str) -> Addresses:
         return _sort("type,size", _include("name", pattern, all_addresses))
 
     def interface_ip(pattern: str) -> str:
-        return _first_address(_include("flags", "forwardable", of_interface(pattern)))
+        return _first_address(_include("flags", "forwardable", interface_addresses(pattern)))
 
     return {
         "GetAllInterfaces": lambda: all_addresses,
@@ -140,7 +140,7 @@ def _functions(all_addresses: Addresses) -> dict[str, Callable[..., Any]]:
         "GetPrivateIPs": lambda: _join("address", " ", _include("rfc", "6890", by_size)),
         "GetPublicIPs": lambda: _join("address", " ", _exclude("rfc", "6890", by_size)),
         "GetInterfaceIP": interface_ip,
-        "GetInterfaceIPs": lambda pattern: _join("address", " ", of_interface(pattern)),
+        "GetInterfaceIPs": lambda pattern: _join("address", " ", interface_addresses(pattern)),
         "include": _include,
         "exclude": _exclude,
         "sort": _sort,
@@ -164,11 +164,11 @@ def _selector(name: str, value: str) -> Callable[[Address], bool]:
         case "flag" | "flags":
             tests = {flag: _choose("flag", flag, _FLAGS) for flag in options}
             # go-sockaddr needs all of the interface's flags, or any one of the address's.
-            of_interface = [test for flag, test in tests.items() if flag not in _ADDRESS_FLAGS]
-            of_address = [test for flag, test in tests.items() if flag in _ADDRESS_FLAGS]
+            interface_tests = [test for flag, test in tests.items() if flag not in _ADDRESS_FLAGS]
+            address_tests = [test for flag, test in tests.items() if flag in _ADDRESS_FLAGS]
             return lambda a: (
-                any(test(a) for test in of_address)
-                or (bool(of_interface) and all(test(a) for test in of_interface))
+                any(test(a) for test in address_tests)
+                or (bool(interface_tests) and all(test(a) for test in interface_tests))
             )
         case "network":
             try:
@@ -202,8 +202,8 @@ def _exclude(name: str, value: str, addresses: Addresses) -> Addresses:
 
 def _sort(keys: str, addresses: Addresses) -> Addresses:
     for key in reversed([part.strip().lower() for part in keys.split(",")]):
-        by = _choose("sort key", key.lstrip("+-"), _SORT_KEYS)
-        addresses = sorted(addresses, key=by, reverse=key.startswith("-"))
+        sort_key = _choose("sort key", key.lstrip("+-"), _SORT_KEYS)
+        addresses = sorted(addresses, key=sort_key, reverse=key.startswith("-"))
     return addresses
 
 

@@ -52,9 +52,9 @@ class Moment(str):
     def __new__(cls, nanoseconds: int) -> Moment:
         """nanoseconds: the time since the Unix epoch."""
         time = Time.from_unix(*divmod(nanoseconds, SECOND)).utc()
-        moment = super().__new__(cls, time.format("2006-01-02 15:04:05.999999999 -0700 MST"))
-        moment._time = time
-        return moment
+        timestamp = super().__new__(cls, time.format("2006-01-02 15:04:05.999999999 -0700 MST"))
+        timestamp._time = time
+        return timestamp
 
     def __gotemplate_lookup__(self, name: str) -> Any:
         time = self._time

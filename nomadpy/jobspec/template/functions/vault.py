@@ -67,10 +67,10 @@ class VaultLookups:
         return Fields(fields, Data=fields)
 
     def _response(self, kind: VaultKind, arguments: Sequence[str]) -> Mapping[str, Any] | None:
-        wanted = vault_input(kind, arguments[0], arguments[1:])
-        text = self._lookups.get(wanted)
+        dependency = vault_input(kind, arguments[0], arguments[1:])
+        text = self._lookups.get(dependency)
         if text is None:
-            self._lookups.missing[wanted] = None
+            self._lookups.missing[dependency] = None
             return None
         response: Mapping[str, Any] = json.loads(text, parse_int=JsonNumber, parse_float=JsonNumber)
         return response

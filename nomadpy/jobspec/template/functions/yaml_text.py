@@ -10,7 +10,7 @@ import yaml
 
 from nomadpy.jobspec.template.inputs import TemplateError
 
-_WORDS: dict[str, Any] = {
+_LITERALS: dict[str, Any] = {
     **dict.fromkeys("y Y yes Yes YES on On ON true True TRUE".split(), True),
     **dict.fromkeys("n N no No NO off Off OFF false False FALSE".split(), False),
     **dict.fromkeys(("", "~", "null", "Null", "NULL"), None),
@@ -35,8 +35,8 @@ _MAX_DEPTH = 200
 
 def scalar(text: str) -> Any:
     """The value of an unquoted scalar."""
-    if text in _WORDS:
-        return _WORDS[text]
+    if text in _LITERALS:
+        return _LITERALS[text]
     if text[0] not in "+-.0123456789":
         return text
     bare = text.replace("_", "")
@@ -79,8 +79,8 @@ def load(text: str) -> Any:
         return next(yaml.load_all(text, Loader=_Loader), None)
     except (yaml.YAMLError, ValueError, RecursionError) as cause:
         mark = getattr(cause, "problem_mark", None)
-        place = f" at line {mark.line + 1}, column {mark.column + 1}" if mark else ""
-        raise TemplateError(f"parseYAML: invalid YAML{place}") from cause
+        location = f" at line {mark.line + 1}, column {mark.column + 1}" if mark else ""
+        raise TemplateError(f"parseYAML: invalid YAML{location}") from cause
 
 
 class _Dumper(yaml.SafeDumper):

@@ -116,25 +116,27 @@ async def test_the_daemon_is_fingerprinted_or_undetected_if_absent(docker_host: 
 
 async def test_stop_signals_then_kills(docker_host: str, tmp_path: Path) -> None:
     driver = make_driver(docker_host)
-    polite = make_task(
+    graceful = make_task(
         tmp_path, "trap 'echo bye; exit 3' INT; echo up; while :; do sleep 0.1; done"
     )
-    await driver.start(polite)
+    await driver.start(graceful)
     await until(lambda: "up" in log_text(tmp_path))
-    await driver.stop(polite.id, signal="SIGINT", timeout_s=10)
-    assert (await driver.wait(polite.id)).exit_code == 3
+    await driver.stop(graceful.id, signal="SIGINT", timeout_s=10)
+    assert (await driver.wait(graceful.id)).exit_code == 3
     assert "bye" in log_text(tmp_path)
-    await driver.stop(polite.id, signal="SIGINT", timeout_s=10)
-    await driver.destroy(polite.id)
-    deaf = make_task(tmp_path, "trap '' INT; echo deaf; while :; do sleep 0.1; done", attempt=1)
-    await driver.start(deaf)
+    await driver.stop(graceful.id, signal="SIGINT", timeout_s=10)
+    await driver.destroy(graceful.id)
+    ignores_signal = make_task(
+        tmp_path, "trap '' INT; echo deaf; while :; do sleep 0.1; done", attempt=1
+    )
+    await driver.start(ignores_signal)
     await until(lambda: "deaf" in log_text(tmp_path))
     with pytest.raises(DriverError, match=r"[Ii]nvalid signal"):
-        await driver.signal(deaf.id, "SIGNONSENSE")
-    await driver.stop(deaf.id, signal="SIGINT", timeout_s=0.3)
-    result = await driver.wait(deaf.id)
+        await driver.signal(ignores_signal.id, "SIGNONSENSE")
+    await driver.stop(ignores_signal.id, signal="SIGINT", timeout_s=0.3)
+    result = await driver.wait(ignores_signal.id)
     assert (result.exit_code, result.signal) == (137, 9)
-    await driver.destroy(deaf.id)
+    await driver.destroy(ignores_signal.id)
     await driver.close()
 
 

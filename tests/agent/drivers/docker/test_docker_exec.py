@@ -83,11 +83,11 @@ def daemon(
             thread.join()
 
 
-def certificates(folder: Path) -> tuple[ssl.SSLContext, TLSPolicy]:
+def certificates(directory: Path) -> tuple[ssl.SSLContext, TLSPolicy]:
     """The context of a daemon that requires a client certificate, and the files of its client."""
-    folder.mkdir(exist_ok=True)
-    ca, ca_key = write_ca(folder, now_ns=time.time_ns())
-    cert, key = write_certificate(folder, ca, ca_key, "server", now_ns=time.time_ns())
+    directory.mkdir(exist_ok=True)
+    ca, ca_key = write_ca(directory, now_ns=time.time_ns())
+    cert, key = write_certificate(directory, ca, ca_key, "server", now_ns=time.time_ns())
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=ca)
     context.verify_mode = ssl.CERT_REQUIRED
     context.load_cert_chain(cert, key)

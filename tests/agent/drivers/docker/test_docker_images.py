@@ -32,11 +32,11 @@ def images() -> Iterator[Registry]:
 
 
 async def run_image(
-    driver: DockerDriver, root: Path, image: str, **more: Any
+    driver: DockerDriver, root: Path, image: str, **kwargs: Any
 ) -> tuple[str, list[str]]:
     """Return the output and startup warnings of a task with this image."""
     before = log_text(root) if (root / "alloc/logs").exists() else ""
-    task = make_task(root, "cat /says", more={"image": image, **more})
+    task = make_task(root, "cat /says", more={"image": image, **kwargs})
     started = await driver.start(task)
     assert (await driver.wait(task.id)).successful
     await driver.destroy(task.id)
@@ -118,9 +118,9 @@ async def test_tasks_that_start_together_share_one_pull(
     await driver.close()
 
 
-def driver_with_gc(endpoint: str, folder: Path, delay: str = "1s") -> DockerDriver:
+def driver_with_gc(endpoint: str, directory: Path, delay: str = "1s") -> DockerDriver:
     policy = DockerPolicy(endpoint=endpoint, gc=GCPolicy(image_delay=delay))
-    return DockerDriver(SystemClock(), policy, state_dir=str(folder))
+    return DockerDriver(SystemClock(), policy, state_dir=str(directory))
 
 
 async def present(driver: DockerDriver, name: str) -> bool:
@@ -171,11 +171,11 @@ async def test_a_task_that_starts_while_its_image_is_removed_gets_it_again(
     engine = driver._engine
     inspect_image, removed = engine.image, []
 
-    async def seen_then_removed(wanted: str) -> dict[str, Any] | None:
-        info = await inspect_image(wanted)
+    async def seen_then_removed(requested: str) -> dict[str, Any] | None:
+        info = await inspect_image(requested)
         if info is not None and not removed:
-            removed.append(wanted)
-            await engine.remove_image(wanted)
+            removed.append(requested)
+            await engine.remove_image(requested)
         return info
 
     monkeypatch.setattr(engine, "image", seen_then_removed)
@@ -290,9 +290,9 @@ async def test_credentials_come_from_a_variable_and_are_shown_nowhere(
         empty={"user": "robot"},
     )
 
-    def task(variable: str, **more: Any) -> TaskConfig:
+    def task(variable: str, **kwargs: Any) -> TaskConfig:
         auth = [{"variable": variable}]
-        return make_task(tmp_path, "cat /says", more={"image": name, "auth": auth, **more})
+        return make_task(tmp_path, "cat /says", more={"image": name, "auth": auth, **kwargs})
 
     messages = []
     for variable, reason in (
@@ -355,11 +355,13 @@ async def test_a_private_image_runs_only_in_namespaces_that_can_pull_it(
     images.login = "robot:hunter2"
     login = {"auth": [{"username": "robot", "password": "hunter2"}]}
 
-    async def fetch(namespace: str, image: str = name, *, private: bool = True, **more: Any) -> str:
+    async def fetch(
+        namespace: str, image: str = name, *, private: bool = True, **kwargs: Any
+    ) -> str:
         """With a new agent process each time."""
         policy = DockerPolicy(endpoint=docker_host, private_images=private)
         driver = DockerDriver(SystemClock(), policy, state_dir=str(tmp_path))
-        task = make_task(tmp_path, "true", namespace=namespace, more={"image": image, **more})
+        task = make_task(tmp_path, "true", namespace=namespace, more={"image": image, **kwargs})
         try:
             return (await driver.make_ready(task, Preparation())).fetched["image"]
         finally:

@@ -20,13 +20,13 @@ async def test_containers_without_an_allocation_directory_are_removed(
     docker_host: str, tmp_path: Path, dry_run: bool
 ) -> None:
     first = make_driver(docker_host)
-    folders = {name: tmp_path / name for name in ("mine/lost", "mine/kept", "other/lost")}
+    directories = {name: tmp_path / name for name in ("mine/lost", "mine/kept", "other/lost")}
     containers = {}
-    for name, folder in folders.items():
-        handle = (await first.start(make_task(folder, "sleep 300"))).handle
+    for name, directory in directories.items():
+        handle = (await first.start(make_task(directory, "sleep 300"))).handle
         containers[name] = handle.state["container_id"]
     for name in ("mine/lost", "other/lost"):
-        shutil.rmtree(folders[name])
+        shutil.rmtree(directories[name])
     await first.close()
     policy = DanglingPolicy(period="1s", creation_grace="0s", dry_run=dry_run)
     driver = DockerDriver(
@@ -41,7 +41,7 @@ async def test_containers_without_an_allocation_directory_are_removed(
         return {name for name, container in containers.items() if container in ids}
 
     await driver._dangling.collect()
-    assert await remaining() == set(folders) - ({"mine/lost"} if not dry_run else set())
+    assert await remaining() == set(directories) - ({"mine/lost"} if not dry_run else set())
     for container in containers.values():
         await driver._engine.remove(container)
     await driver.close()

@@ -43,8 +43,8 @@ class KilledError(BaseException):
     """Simulates an agent crash."""
 
 
-def text(folder: Path, stream: str) -> str:
-    prefix = str(folder / f"t.{stream}")
+def text(directory: Path, stream: str) -> str:
+    prefix = str(directory / f"t.{stream}")
     return "".join(Path(f"{prefix}.{n}").read_text() for n in indexes(prefix))
 
 
@@ -125,14 +125,14 @@ def test_agent_crashes_never_lose_or_duplicate_messages(
     deaths: list[tuple[int, int, bool]],
     max_bytes: int,
 ) -> None:
-    folder = tmp_path_factory.mktemp("logs")
+    directory = tmp_path_factory.mktemp("logs")
     stamp, frames = BASE_NS, []
     for number, (stream, pause, width) in enumerate(steps):
         stamp += pause
         frames.append(LogFrame(stream, stamp, f"{number}{'x' * width}\n".encode()))
-    position = str(folder / "state/position")
-    (folder / "t.stdout.0").write_text("earlier\n")
-    LogFollower.begin(str(folder / "t"), position)
+    position = str(directory / "state/position")
+    (directory / "t.stdout.0").write_text("earlier\n")
+    LogFollower.begin(str(directory / "t"), position)
 
     def follow(batch: int, dies_after: int | None, forgetful: bool) -> None:
         follower = LogFollower(
@@ -140,26 +140,26 @@ def test_agent_crashes_never_lose_or_duplicate_messages(
             SystemClock(),
             container="c",
             tty=False,
-            prefix=str(folder / "t"),
+            prefix=str(directory / "t"),
             max_files=1000,
             max_bytes=max_bytes,
             position_path=position,
         )
         saved = Path(position).read_bytes()
-        before = len(list(folder.iterdir()))
+        before = len(list(directory.iterdir()))
         try:
             asyncio.run(follower.run())
         except KilledError:
             # SIGKILL leaves the last saved position, which lags behind unless a file was rotated.
-            if forgetful and len(list(folder.iterdir())) == before:
+            if forgetful and len(list(directory.iterdir())) == before:
                 Path(position).write_bytes(saved)
 
-    for batch, dies_after, forgetful in deaths:
-        follow(batch, dies_after, forgetful)
+    for batch, dies_after, loses_state in deaths:
+        follow(batch, dies_after, loses_state)
     follow(3, None, False)
     for stream in ("stdout", "stderr"):
         expected = "".join(f.data.decode() for f in frames if f.stream == stream)
-        assert text(folder, stream) == ("earlier\n" if stream == "stdout" else "") + expected
+        assert text(directory, stream) == ("earlier\n" if stream == "stdout" else "") + expected
 
 
 @given(st.binary(max_size=30), st.lists(st.integers(1, 9), max_size=20))

@@ -18,9 +18,9 @@ from tests.support.agent.image_registry import registry
 pytestmark = pytest.mark.real_time
 
 
-@pytest.mark.parametrize(("stop_signal", "heard"), [("SIGUSR1", "usr1"), ("", "term")])
+@pytest.mark.parametrize(("stop_signal", "expected"), [("SIGUSR1", "usr1"), ("", "term")])
 async def test_a_container_gets_its_images_stop_signal(
-    docker_host: str, tmp_path: Path, stop_signal: str, heard: str
+    docker_host: str, tmp_path: Path, stop_signal: str, expected: str
 ) -> None:
     driver = make_driver(docker_host)
     script = "trap 'echo usr1; exit' USR1; trap 'echo term; exit' TERM; echo up; while :; do sleep 0.1; done"
@@ -31,7 +31,7 @@ async def test_a_container_gets_its_images_stop_signal(
     await until(lambda: "up" in log_text(tmp_path))
     await driver.stop(task.id, signal="", timeout_s=10)
     assert (await driver.wait(task.id)).successful
-    assert log_text(tmp_path) == f"up\n{heard}\n"
+    assert log_text(tmp_path) == f"up\n{expected}\n"
     await driver.destroy(task.id)
     await driver.close()
 
@@ -57,12 +57,12 @@ async def test_cap_drop_applies_with_cap_add_all(docker_host: str, tmp_path: Pat
     # Some virtual machines withhold sys_resource. Docker 20.10 needs it dropped there, and later versions reject that.
     version = (await driver._engine._json("GET", "/version"))["Version"]
     withheld = ["sys_resource"] if version.startswith("20.") else []
-    for drop, may in ((["chown", *withheld], "no"), (withheld, "yes")):
+    for drop, allowed in ((["chown", *withheld], "no"), (withheld, "yes")):
         script = "echo > /tmp/f; busybox chown 5 /tmp/f 2>/dev/null && echo yes || echo no"
-        task = make_task(tmp_path / may, script, more={"cap_add": ["all"], "cap_drop": drop})
+        task = make_task(tmp_path / allowed, script, more={"cap_add": ["all"], "cap_drop": drop})
         await driver.start(task)
         await driver.wait(task.id)
-        assert log_text(tmp_path / may) == f"{may}\n"
+        assert log_text(tmp_path / allowed) == f"{allowed}\n"
         await driver.destroy(task.id)
     await driver.close()
 
@@ -197,9 +197,9 @@ async def test_a_seccomp_profile_is_read_from_a_file_of_the_task(
     await driver.close()
     profile.write_text(text)
     driver = make_driver(docker_host, allow_privileged=True)
-    refused = task("/local/profile.json")
-    await driver.start(refused)
-    assert not (await driver.wait(refused.id)).successful
+    rejected = task("/local/profile.json")
+    await driver.start(rejected)
+    assert not (await driver.wait(rejected.id)).successful
     assert "not permitted" in log_text(tmp_path, "stderr")
-    await driver.destroy(refused.id)
+    await driver.destroy(rejected.id)
     await driver.close()

@@ -16,10 +16,10 @@ from nomadpy.agent.drivers.isolation.cgroups import (
 )
 
 
-def tables(folder: Path, mounts: str, membership: str) -> Hierarchies:
-    (folder / "mounts").write_text(mounts)
-    (folder / "cgroup").write_text(membership)
-    return detect(str(folder / "mounts"), str(folder / "cgroup"))
+def tables(directory: Path, mounts: str, membership: str) -> Hierarchies:
+    (directory / "mounts").write_text(mounts)
+    (directory / "cgroup").write_text(membership)
+    return detect(str(directory / "mounts"), str(directory / "cgroup"))
 
 
 def test_v1_hybrid_and_v2_are_detected(tmp_path: Path) -> None:

@@ -41,10 +41,10 @@ def pid_of(task):
 
 
 def weight_file(task):
-    for folder in cgroups.folders_of(cgroups.detect(), pid_of(task), "nomad.slice/"):
+    for directory in cgroups.folders_of(cgroups.detect(), pid_of(task), "nomad.slice/"):
         for name in ("cpu.weight", "cpu.shares"):
-            if Path(folder, name).exists():
-                return Path(folder, name)
+            if Path(directory, name).exists():
+                return Path(directory, name)
     raise AssertionError(f"{task.id} has no CPU cgroup below nomad.slice")
 
 
@@ -84,27 +84,27 @@ async def test_tasks_of_all_drivers_are_weighted_siblings_and_avoid_reserved_cor
 
 def v2_cgroup(parent, name, cpus):
     (parent / "cpuset.cpus.effective").write_text("0-3\n")
-    folder = parent / name
-    folder.mkdir()
+    directory = parent / name
+    directory.mkdir()
     for file, text in (("cpuset.cpus.effective", cpus), ("cpuset.cpus", ""), ("cpu.weight", "1")):
-        (folder / file).write_text(text)
-    return folder
+        (directory / file).write_text(text)
+    return directory
 
 
 async def test_a_recovered_task_stays_off_a_core_whose_owner_is_not_recovered_yet(tmp_path):
-    folder, control = v2_cgroup(tmp_path, "task", "0-2"), CpuControl()
-    await control.add(make_task(tmp_path, "exec", 400), [str(folder)])
-    assert (folder / "cpuset.cpus").read_text() == ""
-    assert (folder / "cpu.weight").read_text() == "16\n"
+    directory, control = v2_cgroup(tmp_path, "task", "0-2"), CpuControl()
+    await control.add(make_task(tmp_path, "exec", 400), [str(directory)])
+    assert (directory / "cpuset.cpus").read_text() == ""
+    assert (directory / "cpu.weight").read_text() == "16\n"
     await control.refresh()
-    assert (folder / "cpuset.cpus").read_text() == "0-3\n"
+    assert (directory / "cpuset.cpus").read_text() == "0-3\n"
 
 
 async def test_a_container_cannot_pin_itself_to_a_reserved_core(tmp_path):
-    folder, control = v2_cgroup(tmp_path, "task", "2-3"), CpuControl()
+    directory, control = v2_cgroup(tmp_path, "task", "2-3"), CpuControl()
     await control.add(make_task(tmp_path, "holder", 1000, [3]), [])
-    await control.add(make_task(tmp_path, "docker", 100), [str(folder)], pinned=[2, 3])
-    assert (folder / "cpuset.cpus").read_text() == "2\n"
+    await control.add(make_task(tmp_path, "docker", 100), [str(directory)], pinned=[2, 3])
+    assert (directory / "cpuset.cpus").read_text() == "2\n"
 
 
 def test_weights_stay_within_the_kernels_range():

@@ -47,8 +47,8 @@ def any_kernel(request, monkeypatch):
         monkeypatch.setattr(os, "walk", lambda top: [] if top.startswith("/usr") else walk(top))
 
 
-def driver_for(host: Path, **more):
-    return make_driver(chroot={**DEFAULT_CHROOT, str(host): "/host"}, **more)
+def driver_for(host: Path, **kwargs):
+    return make_driver(chroot={**DEFAULT_CHROOT, str(host): "/host"}, **kwargs)
 
 
 def agent_files(host: Path):

@@ -123,7 +123,7 @@ async def test_kvm_is_given_to_the_tasks_user_and_qemu_gets_memory_of_its_own(
 async def test_a_guest_that_ignores_the_power_button_is_stopped_anyway(tmp_path, graceful, signal):
     """The image is read-only, has a comma in its name, and is in one of the operator's directories."""
     (tmp_path / "images").mkdir()
-    disk = write_disk(tmp_path / "images/a,b.img", obeys=False)
+    disk = write_disk(tmp_path / "images/a,b.img", handles_shutdown=False)
     disk.chmod(0o644)
     driver = build({"qemu": {"image_paths": [str(disk.parent)]}}, SystemClock())["qemu"]
     config = {"image_path": str(disk), "args": ["-snapshot"], "graceful_shutdown": graceful}

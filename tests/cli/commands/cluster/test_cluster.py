@@ -19,9 +19,9 @@ CONFIG = Path(__file__).parents[4] / "config"
 JOIN_TEXT = JoinText("a1b2c3d4", b"s" * 16, "client", "global", b"h" * 32, ["10.0.0.11:4646"])
 
 
-def machine(**more: object) -> Machine:
+def machine(**kwargs: object) -> Machine:
     directories = {"config_dir": Path("/etc/nomadpy"), "data_dir": Path("/var/lib/nomadpy")}
-    return Machine(**{**directories, "server": True, "client": False, **more})  # type: ignore[arg-type]
+    return Machine(**{**directories, "server": True, "client": False, **kwargs})  # type: ignore[arg-type]
 
 
 @pytest.mark.parametrize(
@@ -61,9 +61,9 @@ def test_the_advertised_address_applies_to_http_and_rpc() -> None:
 
 
 def test_unusual_paths_are_quoted() -> None:
-    odd = Path('/srv/a "${b}" %{c} d')
-    config = load_text(configuration(machine(data_dir=odd)))
-    assert config.data_dir == str(odd)
+    tricky_path = Path('/srv/a "${b}" %{c} d')
+    config = load_text(configuration(machine(data_dir=tricky_path)))
+    assert config.data_dir == str(tricky_path)
     assert "export NOMAD_CACERT='/srv/a b'\n" in admin_text("x:1", Path("/srv/a b"), "token")
 
 
@@ -82,20 +82,20 @@ def test_a_join_token_round_trips_and_a_corrupt_one_is_rejected() -> None:
     token = encode(JOIN_TEXT)
     assert decode(f"  {token}\n") == JOIN_TEXT
     assert "ssss" not in repr(JOIN_TEXT)
-    for place in range(9, len(token)):
-        other = "A" if token[place] != "A" else "B"
+    for position in range(9, len(token)):
+        other = "A" if token[position] != "A" else "B"
         with pytest.raises(InvalidRequestError, match="is corrupt"):
-            decode(token[:place] + other + token[place + 1 :])
+            decode(token[:position] + other + token[position + 1 :])
     for text in ("", "nomadpy1_", token[:-1], token + "A", "nomadpy1_é", "nomadpy1_" + "A" * 5000):
         with pytest.raises(InvalidRequestError):
             decode(text)
 
 
 def test_a_dry_run_writes_nothing(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
-    place = ("-dry-run", "-data-dir", str(tmp_path / "new"))
-    status, out, _ = run(capsys, "cluster", "init", *place)
+    flags = ("-dry-run", "-data-dir", str(tmp_path / "new"))
+    status, out, _ = run(capsys, "cluster", "init", *flags)
     assert (status, "auto_renew = true" in out) == (0, True)
-    status, out, _ = run(capsys, "join", *place, encode(JOIN_TEXT))
+    status, out, _ = run(capsys, "join", *flags, encode(JOIN_TEXT))
     assert (status, "client {" in out, "server {" in out) == (0, True, False)
     assert list(tmp_path.iterdir()) == []
 

@@ -14,12 +14,12 @@ RESPONSE = recorded("dispatch", "dispatch")
 CHILD = RESPONSE["DispatchedJobID"]
 
 
-def routes(**more: Any) -> dict[str, Any]:
+def routes(**kwargs: Any) -> dict[str, Any]:
     return {
         "GET /v1/jobs": [STUB],
         "PUT /v1/job/etl/dispatch": RESPONSE,
         "PUT /v1/job/etl/periodic/force": recorded("dispatch", "periodic-force"),
-        **more,
+        **kwargs,
     }
 
 

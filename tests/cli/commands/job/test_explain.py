@@ -98,7 +98,7 @@ def test_the_evaluation_is_shown_first() -> None:
 
 
 @pytest.mark.parametrize(
-    ("plan", "status", "said"),
+    ("plan", "status", "message"),
     [
         ({"FailedTGAllocs": None}, 0, "All allocations would be placed"),
         ({"FailedTGAllocs": {"web": {}}}, 2, "Some allocations would not be placed"),
@@ -108,7 +108,7 @@ def test_the_evaluation_is_shown_first() -> None:
 def test_the_plan_decides_the_exit_code_for_a_file_of_which_one_allocation_fits(
     plan: Any,
     status: int,
-    said: str,
+    message: str,
     capsys: pytest.CaptureFixture[str],
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -120,4 +120,4 @@ def test_the_plan_decides_the_exit_code_for_a_file_of_which_one_allocation_fits(
     with fake_agent(routes, monkeypatch):
         code, out, err = run(capsys, "job", "explain", str(file))
     assert code == status
-    assert said in out + err
+    assert message in out + err

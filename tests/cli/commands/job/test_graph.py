@@ -7,13 +7,13 @@ from typing import Any
 from nomadpy.cli.commands.job.graph import drawn, queue_table
 
 
-def edge(job: str, on: str, **more: str) -> dict[str, Any]:
-    fields = {"Group": "", "OnGroup": "", "Condition": "complete", "State": "waits", **more}
+def edge(job: str, dependency: str, **kwargs: str) -> dict[str, Any]:
+    fields = {"Group": "", "OnGroup": "", "Condition": "complete", "State": "waits", **kwargs}
     return {
         "Namespace": "default",
         "JobID": job,
         "OnNamespace": "default",
-        "DependsOn": on,
+        "DependsOn": dependency,
         **fields,
     }
 

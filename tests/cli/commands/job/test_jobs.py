@@ -41,11 +41,13 @@ def status_routes() -> dict[str, Any]:
     }
 
 
-def follow_routes(**over: Any) -> dict[str, Any]:
+def follow_routes(**overrides: Any) -> dict[str, Any]:
     done = recorded("jobs", "eval-read")
     return {
         "PUT /v1/jobs": recorded("jobs", "register"),
-        f"GET /v1/evaluation/{EVAL}": sequence({**done, "Status": "pending"}, {**done, **over}),
+        f"GET /v1/evaluation/{EVAL}": sequence(
+            {**done, "Status": "pending"}, {**done, **overrides}
+        ),
         f"GET /v1/evaluation/{EVAL}/allocations": recorded("jobs", "eval-allocations"),
         f"GET /v1/deployment/{done['DeploymentID']}": recorded("jobs", "deployment"),
     }

@@ -18,10 +18,10 @@ UNKNOWN = {"Summary": {"JobExists": False, "Allocations": 0, "Tasks": []}}
 LABELS = "2026-01-01T12:00:00.123Z 5f3a9c1e main stdout  "
 
 
-def line(message, **more):
+def line(message, **kwargs):
     source = {"JobID": "web", "Task": "main", "AllocID": ALLOC, "NodeName": "n1"}
     time = "2026-01-01T12:00:00.123456Z"
-    return {"Time": time, **source, "Stream": "stdout", **more, "Message": message}
+    return {"Time": time, **source, "Stream": "stdout", **kwargs, "Message": message}
 
 
 def unreachable(name):

@@ -16,13 +16,13 @@ from tests.support.cli.faking import fake_agent, recorded, run
 NOON = 1_766_059_200 * 1_000_000_000  # 2025-12-18T12:00:00Z
 
 
-def routes(name: str, read: str, children: str, **more: Any) -> dict[str, Any]:
+def routes(name: str, read: str, children: str, **kwargs: Any) -> dict[str, Any]:
     launched = recorded("dispatch", children)
     parent = {**launched[0], "ID": name, "ParentID": "", "Status": "running"}
     counts = {**recorded("dispatch", "summary")["Children"]}
     return {
         "GET /v1/jobs": lambda query, _: launched if query["prefix"].endswith("/") else [parent],
-        f"GET /v1/job/{name}": {**recorded("dispatch", read), **more},
+        f"GET /v1/job/{name}": {**recorded("dispatch", read), **kwargs},
         f"GET /v1/job/{name}/summary": {"Summary": {}, "Children": counts},
         f"GET /v1/job/{name}/evaluations": [],
     }
@@ -64,9 +64,9 @@ def test_a_parameterized_job_shows_what_a_dispatch_needs_and_the_dispatched_jobs
 def test_a_dispatched_job_is_not_parameterized_and_shows_its_allocations(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    answers = routes("etl", "read", "children", Dispatched=True)
-    answers |= {"GET /v1/job/etl/deployment": None, "GET /v1/job/etl/allocations": []}
-    with fake_agent(answers, monkeypatch):
+    responses = routes("etl", "read", "children", Dispatched=True)
+    responses |= {"GET /v1/job/etl/deployment": None, "GET /v1/job/etl/allocations": []}
+    with fake_agent(responses, monkeypatch):
         out = run(capsys, "job", "status", "etl")[1]
     assert "Parameterized = false\n" in out
     assert "No allocations placed" in out
@@ -91,11 +91,11 @@ def test_running_a_periodic_job_says_when_it_is_launched(
 ) -> None:
     path = tmp_path / "nightly.json"
     path.write_text(json.dumps({"ID": "nightly", "Periodic": {"Spec": "0 3 * * *"}}))
-    answers = {
+    responses = {
         "PUT /v1/jobs": recorded("dispatch", "periodic-register"),
         "GET /v1/job/nightly": recorded("dispatch", "periodic-read"),
     }
-    with fake_agent(answers, monkeypatch) as agent:
+    with fake_agent(responses, monkeypatch) as agent:
         status, out, _ = run(capsys, "job", "run", str(path))
         assert status == 0
         assert "Approximate next launch time: 2025-12-19T02:00:00Z (14h from now)\n" in out
@@ -105,7 +105,7 @@ def test_running_a_periodic_job_says_when_it_is_launched(
 
 
 @pytest.mark.parametrize(
-    ("kind", "counts", "shown"),
+    ("kind", "counts", "expected"),
     [
         ("service", {"Queued": 1}, "pending"),
         ("service", {"Queued": 1, "Running": 1}, "running"),
@@ -113,6 +113,6 @@ def test_running_a_periodic_job_says_when_it_is_launched(
         ("system", {"Queued": 1}, "running"),
     ],
 )
-def test_an_unplaced_service_is_pending(kind: str, counts: dict[str, int], shown: str) -> None:
+def test_an_unplaced_service_is_pending(kind: str, counts: dict[str, int], expected: str) -> None:
     stub = {"Type": kind, "Status": "running", "Stop": False}
-    assert status_of({**stub, "JobSummary": {"Summary": {"web": counts}}}) == shown
+    assert status_of({**stub, "JobSummary": {"Summary": {"web": counts}}}) == expected

@@ -75,8 +75,8 @@ def test_a_failed_allocation_aborts_the_restart(
         f"GET /v1/allocation/{alloc(1)['ID']}": sequence(alloc(1), alloc(1, ClientStatus="failed"))
     }
     for flags, tried in ((("-on-error=fail",), [1]), (("-yes",), [1, 2])):
-        answers = routes(alloc(1), alloc(2)) | broken
-        with fake_agent(answers, monkeypatch) as agent:
+        responses = routes(alloc(1), alloc(2)) | broken
+        with fake_agent(responses, monkeypatch) as agent:
             status, _, err = run(capsys, "job", "restart", *flags, "web")
         assert (status, restarted(agent)) == (1, tried)
         assert "did not come back up (status: failed)" in err
@@ -87,13 +87,15 @@ def test_replacing_waits_for_the_successor(
 ) -> None:
     old, new = alloc(1), alloc(5, Name="web.group[1]")
     stop = f"PUT /v1/allocation/{old['ID']}/stop"
-    answers = routes(old) | {stop: {"EvalID": EVAL}}
-    left = {**old, "NextAllocation": new["ID"]}
+    responses = routes(old) | {stop: {"EvalID": EVAL}}
+    replaced = {**old, "NextAllocation": new["ID"]}
     other = alloc(6, Name="web.group[1]")  # a canary has the same name
-    listed = sequence([old], [old, other], [left, {**new, "ClientStatus": "pending"}], [left, new])
-    answers["GET /v1/job/web/allocations"] = listed
-    answers[f"GET /v1/evaluation/{EVAL}"] = {"FailedTGAllocs": None}
-    with fake_agent(answers, monkeypatch) as agent:
+    listed = sequence(
+        [old], [old, other], [replaced, {**new, "ClientStatus": "pending"}], [replaced, new]
+    )
+    responses["GET /v1/job/web/allocations"] = listed
+    responses[f"GET /v1/evaluation/{EVAL}"] = {"FailedTGAllocs": None}
+    with fake_agent(responses, monkeypatch) as agent:
         line = ("job", "restart", "-reschedule", "-no-shutdown-delay", "web")
         assert run(capsys, *line)[0] == 0
         assert agent.requests_to(stop)[0][0] == {"no_shutdown_delay": "true"}
@@ -108,17 +110,19 @@ def test_a_system_job_is_evaluated_again_when_its_allocation_has_ended(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     old, on_other_node = alloc(0), alloc(8, Name="web.group[0]", NodeID="other")
-    ended, new = alloc(0, ClientStatus="complete"), alloc(9, Name="web.group[0]")
+    finished, new = alloc(0, ClientStatus="complete"), alloc(9, Name="web.group[0]")
     evaluate = "PUT /v1/job/web/evaluate"
-    answers = routes(old) | {
+    responses = routes(old) | {
         "GET /v1/jobs": [{**STUB, "Type": "system"}],
         f"PUT /v1/allocation/{old['ID']}/stop": {"EvalID": EVAL},
         f"GET /v1/evaluation/{EVAL}": {"FailedTGAllocs": None},
         evaluate: {"EvalID": EVAL},
     }
-    listed = sequence([old], [old], [old, on_other_node], [ended, on_other_node], [ended, new])
-    answers["GET /v1/job/web/allocations"] = listed
-    with fake_agent(answers, monkeypatch) as agent:
+    listed = sequence(
+        [old], [old], [old, on_other_node], [finished, on_other_node], [finished, new]
+    )
+    responses["GET /v1/job/web/allocations"] = listed
+    with fake_agent(responses, monkeypatch) as agent:
         assert run(capsys, "job", "restart", "-reschedule", "web")[0] == 0
         names = [name for name, _, _ in agent.requests]
     assert names.count(evaluate) == 1
@@ -160,12 +164,12 @@ def test_history_shows_how_versions_differ(
     diff = {"Type": "Edited", "ID": "web", "Fields": [field], "Objects": None, "TaskGroups": None}
     versions = [{**JOB, "Version": number} for number in (1, 0)]
     path = "GET /v1/job/web/versions"
-    answers = {
+    responses = {
         "GET /v1/jobs": [STUB],
         "GET /v1/job/web/deployments": [],
         path: {"Versions": versions, "Diffs": [diff]},
     }
-    with fake_agent(answers, monkeypatch) as agent:
+    with fake_agent(responses, monkeypatch) as agent:
         newer, older = run(capsys, "job", "history", "-p", "web")[1].split("\n\n")
         assert newer.endswith('Diff:\n+/- Job: "web"\n+/- Count: "1" => "2"')
         assert "Diff" not in older

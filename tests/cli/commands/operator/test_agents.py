@@ -22,12 +22,12 @@ def test_gossip_keys_are_listed_and_changed_or_the_refusal_is_shown(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     rejection = "1/1 nodes reported failure: there is no gossip"
-    answers = {
+    responses = {
         "GET /v1/agent/keyring/list": {"Keys": {KEY: 3}, "NumNodes": 3, "Messages": {}},
         "PUT /v1/agent/keyring/use": {"Keys": {}, "NumNodes": 3, "Messages": {}},
         "PUT /v1/agent/keyring/install": (500, rejection),
     }
-    with fake_agent(answers, monkeypatch) as agent:
+    with fake_agent(responses, monkeypatch) as agent:
         assert f"{KEY}  3/3" in run(capsys, "operator", "gossip", "keyring", "list")[1]
         assert "in use" in run(capsys, "operator", "gossip", "keyring", "use", KEY)[1]
         assert agent.requests[-1][2] == {"Key": KEY}
@@ -40,8 +40,8 @@ def test_setup_vault_checks_jobs_without_a_vault_and_needs_one_for_the_rest(
 ) -> None:
     row = {"ID": "web", "Namespace": "default", "Type": "service", "Status": "running"}
     report = {"JobsWithoutVaultIdentity": [row], "OutdatedNodes": [], "VaultTokens": []}
-    answers = {"GET /v1/operator/upgrade-check/vault-workload-identity": report}
-    with fake_agent(answers, monkeypatch) as agent:
+    responses = {"GET /v1/operator/upgrade-check/vault-workload-identity": report}
+    with fake_agent(responses, monkeypatch) as agent:
         assert "web" in run(capsys, "setup", "vault", "-check")[1]
         monkeypatch.delenv("VAULT_ADDR", raising=False)
         status, _, error = run(capsys, "setup", "vault")
@@ -53,13 +53,13 @@ def test_alloc_pause_sends_the_state_and_shows_the_refusal(
 ) -> None:
     alloc = recorded("allocations", "read")
     path = f"/v1/client/allocation/{alloc['ID']}/pause"
-    answers = {
+    responses = {
         "GET /v1/allocations": [alloc],
         f"GET /v1/allocation/{alloc['ID']}": alloc,
         f"PUT {path}": (500, "Enterprise only"),
         f"GET {path}": {"ScheduleState": "run"},
     }
-    with fake_agent(answers, monkeypatch) as agent:
+    with fake_agent(responses, monkeypatch) as agent:
         status, _, error = run(capsys, "alloc", "pause", "-state", "run", alloc["ID"], "task")
         assert (status, "Enterprise only" in error) == (1, True)
         assert agent.requests[-1][2] == {"Task": "task", "ScheduleState": "run"}

@@ -24,10 +24,10 @@ CONFIG = {
 }
 
 
-def snapshot_file(folder: Path) -> Path:
+def snapshot_file(directory: Path) -> Path:
     store = StateStore()
     store.advance(41)
-    path = folder / "state.snap"
+    path = directory / "state.snap"
     with path.open("wb") as file:
         meta = archive.Meta(id="2-41-0", index=41, term=2, by="s1.global")
         archive.write(file, meta, persist.write(store.snapshot()))

@@ -41,7 +41,7 @@ def key() -> RootKey:
     return root_key()
 
 
-def saved(folder: Path, key: RootKey, *more: commands.Command) -> Path:
+def saved(directory: Path, key: RootKey, *extra_args: commands.Command) -> Path:
     store = StateStore()
     machine = StateMachine(store)
     for number, name in enumerate(("web", "db"), 1):
@@ -58,11 +58,11 @@ def saved(folder: Path, key: RootKey, *more: commands.Command) -> Path:
         entry = commands.Entry(command=commands.JobRegister(job=job))
         machine.apply(number, encode_entry(entry))
     machine.apply(3, encode_entry(commands.Entry(command=commands.RootKeyUpsert(key=key))))
-    for number, command in enumerate(more, 4):
+    for number, command in enumerate(extra_args, 4):
         machine.apply(number, encode_entry(commands.Entry(command=command)))
-    path = folder / "state.snap"
+    path = directory / "state.snap"
     with path.open("wb") as file:
-        meta = archive.Meta(id="2-3-0", index=3 + len(more), term=2, by="s1.global")
+        meta = archive.Meta(id="2-3-0", index=3 + len(extra_args), term=2, by="s1.global")
         archive.write(file, meta, persist.write(store.snapshot()))
     return path
 

@@ -89,7 +89,7 @@ class Connections(ExitStack):
 
     def open(self, login: Login) -> Host:
         """Connect to a host and inspect it. Raises CliError."""
-        host = Host(login.destination, self._options or login.options, _say)
+        host = Host(login.destination, self._options or login.options, _print_line)
         self.callback(host.close)
         host.inspect()
         return host
@@ -182,6 +182,6 @@ def lasting_problem(find_problem: Callable[[], str], timeout_s: float) -> str:
         time.sleep(_POLL_S)  # noqa: TID251
 
 
-def _say(line: str) -> None:
+def _print_line(line: str) -> None:
     with _output_lock:
         say(line)
