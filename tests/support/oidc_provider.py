@@ -90,7 +90,7 @@ class Access(SimpleNamespace, TokenMixin):
 
 
 class Provider:
-    """State that tests can change at runtime. users: claims by name. life_s: ID token TTL. client_keys: for assertions."""
+    """State that tests can change at runtime. users: claims by name. lifetime_s: ID token TTL. client_keys: for assertions."""
 
     def __init__(self) -> None:
         self.users: dict[str, dict[str, Any]] = {}

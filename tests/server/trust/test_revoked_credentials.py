@@ -63,4 +63,4 @@ async def test_node_secrets_and_signatures_that_a_stolen_server_knows_are_reject
         migration = DiskMigration(
             world.leader.server, None, lambda: NodeIdentity(id=node.id, secret=node.node.secret_id)
         )
-        assert (await migration._look(alloc.id)).id == alloc.id
+        assert (await migration._fetch_alloc(alloc.id)).id == alloc.id
