@@ -26,7 +26,7 @@ from nomadpy.api.response import compressed
 from nomadpy.api.routing import Found, Router
 from nomadpy.runtime import logs
 from nomadpy.runtime._response_budget import LARGE_BYTES, RESPONSES
-from nomadpy.runtime.errors import NomadError
+from nomadpy.runtime.errors import ERROR_HEADER, DefiniteError, NomadError
 
 log = logs.get(__name__)
 
@@ -91,7 +91,11 @@ class Entry:
             return await handler(await self.admit(request), request)
         except NomadError as error:
             self._metrics.count(f"{self.metric_prefix}.errors", code=str(error.status))
-            return await compressed(request, self.error_response(error))
+            reply = self.error_response(error)
+            if ERROR_HEADER in request.headers:
+                outcome = "definite" if isinstance(error, DefiniteError) else "indefinite"
+                reply.headers[ERROR_HEADER] = f"{outcome} {error.code}"
+            return await compressed(request, reply)
         except (ConnectionResetError, BrokenPipeError):
             # The client disconnected.
             raise

@@ -5,6 +5,7 @@ from __future__ import annotations
 import functools
 import http.client
 import json
+import os
 import selectors
 import socket
 import sys
@@ -23,6 +24,7 @@ CONNECT_S = 10.0
 ANSWER_S = 330.0  # the longest blocking query plus jitter
 _SSH_LOGIN_S = 120.0  # The user may have to answer a prompt.
 _READ_ONLY_PUTS = ("/v1/search", "/v1/validate/", "/v1/jobs/parse", "/v1/jobs/statuses")
+_MAX_SOCKET_PATH_BYTES = 107
 _IN_TARGETS = "%/?&=:@!$'()*+,;~[]"
 
 Query = dict[str, Any]
@@ -409,7 +411,15 @@ class _UnixConnection(http.client.HTTPConnection):
     def connect(self) -> None:
         self.sock = socket.socket(socket.AF_UNIX)
         self.sock.settimeout(CONNECT_S)
-        self.sock.connect(self._path)
+        if sys.platform == "linux" and len(os.fsencode(self._path)) > _MAX_SOCKET_PATH_BYTES:
+            # A raw_exec task's socket is deep in the data directory.
+            descriptor = os.open(self._path, os.O_PATH)
+            try:
+                self.sock.connect(f"/proc/self/fd/{descriptor}")
+            finally:
+                os.close(descriptor)
+        else:
+            self.sock.connect(self._path)
         self.sock.settimeout(self._read_timeout_s)
 
 

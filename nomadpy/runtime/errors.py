@@ -12,6 +12,9 @@ from typing import Any, ClassVar
 LOCAL_FAILURES = (MemoryError, OSError)
 """Failures that can differ between servers. They are never a command's result, which must be the same everywhere."""
 
+ERROR_HEADER = "X-Nomadpy-Error"
+"""If an HTTP request has this header, its error response has it too: `definite` or `indefinite`, and the error's code."""
+
 
 class NomadError(Exception):
     """The base class of all errors that a caller can see. `status` is the HTTP status."""

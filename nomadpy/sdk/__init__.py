@@ -1,0 +1,70 @@
+"""A typed client for nomadpy clusters. docs/how-to/python-sdk.md is its manual.
+
+It reads settings and job files with the CLI's code, so that the two cannot disagree. That code loads on first use.
+"""
+
+from msgspec.structs import replace
+
+from nomadpy.models.allocations.allocation import AllocationListStub
+from nomadpy.models.event import Event
+from nomadpy.models.jobs.health import JobHealth
+from nomadpy.models.jobs.job import Job, TaskGroup
+from nomadpy.models.jobs.task import Task
+from nomadpy.runtime.errors import (
+    ConflictError,
+    DefiniteError,
+    EventsGoneError,
+    IndefiniteError,
+    NomadError,
+    NotFoundError,
+    PermissionDeniedError,
+    UnreachableError,
+    ValidationError,
+)
+from nomadpy.sdk._async_client import AsyncClient
+from nomadpy.sdk._client import Client
+from nomadpy.sdk._constructors import file, group, job, service, task, template, update
+from nomadpy.sdk._errors import JobFailedError, LockLostError, NomadWarning, WaitTimeoutError
+from nomadpy.sdk._job_files import load_job, validate
+from nomadpy.sdk._lock import Lock
+from nomadpy.sdk._results import KeyEdit, LogLine, Output, Plan, Submission
+
+__all__ = [
+    "AllocationListStub",
+    "AsyncClient",
+    "Client",
+    "ConflictError",
+    "DefiniteError",
+    "Event",
+    "EventsGoneError",
+    "IndefiniteError",
+    "Job",
+    "JobFailedError",
+    "JobHealth",
+    "KeyEdit",
+    "Lock",
+    "LockLostError",
+    "LogLine",
+    "NomadError",
+    "NomadWarning",
+    "NotFoundError",
+    "Output",
+    "PermissionDeniedError",
+    "Plan",
+    "Submission",
+    "Task",
+    "TaskGroup",
+    "UnreachableError",
+    "ValidationError",
+    "WaitTimeoutError",
+    "file",
+    "group",
+    "job",
+    "load_job",
+    "replace",
+    "service",
+    "task",
+    "template",
+    "update",
+    "validate",
+]

@@ -1,0 +1,376 @@
+"""The synchronous client."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+from collections.abc import Generator, Iterator, Mapping
+from datetime import datetime, timedelta
+from typing import Any, Literal, Self
+
+from nomadpy.api_client.client import ANSWER_S, Settings, escaped
+from nomadpy.api_client.errors import CliError
+from nomadpy.models import replies
+from nomadpy.models.access.variable import Variable, VariableMetadata
+from nomadpy.models.allocations.allocation import AllocationListStub
+from nomadpy.models.event import Event
+from nomadpy.models.jobs._stack_meta import STACK_KEY
+from nomadpy.models.jobs.health import JobHealth
+from nomadpy.models.jobs.job import Job, JobListStub
+from nomadpy.models.jobs.service import ServiceRegistration
+from nomadpy.models.nodes.node import NodeListStub
+from nomadpy.runtime.errors import ConflictError, NotFoundError, ValidationError
+from nomadpy.sdk import _lock, _storage, _streams, _task_output, _waiting
+from nomadpy.sdk._cancellation import Deadline
+from nomadpy.sdk._constructors import Strings, string_list
+from nomadpy.sdk._errors import JobFailedError, warn
+from nomadpy.sdk._job_files import validate
+from nomadpy.sdk._results import KeyEdit, LogLine, Output, Plan, Submission
+from nomadpy.sdk._transport import Transport, decode, discover_settings
+from nomadpy.sdk._waiting import Progress, job_path
+
+DEFAULT_TIMEOUT = timedelta(minutes=15)
+"""Longer than a deployment's default progress deadline, so that the deployment's own failure is reported."""
+
+
+class BaseClient:
+    """The configuration that the synchronous and asyncio clients have in common."""
+
+    def __init__(
+        self,
+        address: str | None = None,
+        *,
+        context: str | None = None,
+        token: str | None = None,
+        namespace: str | None = None,
+        region: str | None = None,
+        ca_cert: str | None = None,
+        retry_for: timedelta = timedelta(minutes=1),
+        settings: Settings | None = None,
+    ) -> None:
+        """The arguments work like the CLI's flags. `settings` replaces them, the environment and the contexts."""
+        flags = {
+            "address": address,
+            "context": context,
+            "token": token,
+            "namespace": namespace,
+            "region": region,
+            "ca-cert": ca_cert,
+        }
+        if settings and any(flags.values()):
+            raise ValidationError("Pass either settings or the other connection arguments.")
+        try:
+            settings, token_file = (settings, "") if settings else discover_settings(flags)
+            self._transport = Transport(settings, token_file, retry_for)
+        except CliError as error:
+            raise ValidationError(str(error)) from None
+
+    @property
+    def settings(self) -> Settings:
+        """The address, namespace and credentials in use."""
+        return self._transport.settings
+
+
+class Client(BaseClient):
+    """A client for one namespace of a cluster. Threads can share it. Every method raises NomadError."""
+
+    def close(self) -> None:
+        """Close idle connections."""
+        self._transport.close()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    # -- changing jobs --
+
+    def plan(self, job: Job) -> Plan:
+        """Validate a job, and return what running it would change."""
+        from nomadpy.cli.commands.job.diff import diff_lines
+        from nomadpy.cli.progress.placement import failures
+
+        self._check(job)
+        transport, path = self._transport, f"{job_path(job.id)}/plan"
+        response = transport.retry(
+            lambda: transport.send_once("PUT", path, {"Job": job, "Diff": True})
+        )
+        plan = decode(response, dict[str, Any])
+        warn(plan["Warnings"])
+        with transport.connection() as connection:
+            problems = [
+                "\n".join(failures(connection, {group: metrics}))
+                for group, metrics in (plan["FailedTGAllocs"] or {}).items()
+            ]
+        problems += filter(None, [plan.get("WillFail")])
+        diff = plan["Diff"]
+        return Plan(
+            diff["Type"] != "None", "\n".join(diff_lines(diff)), problems, plan["JobModifyIndex"]
+        )
+
+    def run(self, job: Job, *, check_index: int | None = None) -> Submission:
+        """Validate and submit a job, without waiting. Raises ConflictError if `check_index` is out of date."""
+        self._check(job)
+        body = {"Job": job, "EnforceIndex": check_index is not None, "JobModifyIndex": check_index}
+        return self._submit(job.id, "/v1/jobs", body)
+
+    def scale(self, job_id: str, group: str, count: int) -> Submission:
+        """Set a group's count. The servers reject this during a deployment."""
+        body = {"Target": {"Group": group}, "Count": count}
+        return self._submit(job_id, f"{job_path(job_id)}/scale", body)
+
+    def rollback(self, job_id: str) -> Submission:
+        """Submit the previous release that deployed successfully, with the current counts."""
+        job = self.job(job_id)
+        if STACK_KEY in (job.meta or {}):
+            raise ValidationError(
+                f'Job "{job_id}" was deployed by `nomadpy up`. '
+                "Use `nomadpy job rollback`, which checks that no stored data is lost."
+            )
+        return self._submit(
+            job_id, f"{job_path(job_id)}/rollback", {"EnforcePriorVersion": job.version}
+        )
+
+    def stop(self, job_id: str, *, purge: bool = False) -> Submission:
+        """Stop a job. `purge` also deletes it and its history. Raises NotFoundError."""
+        # The API reports success for a misspelled ID.
+        job = self.job(job_id)
+        response = self._transport.write("DELETE", job_path(job_id), query={"purge": purge})
+        index = decode(response, replies.JobDeregisterResponse).job_modify_index
+        return Submission(job.id, index, is_stop=True)
+
+    def dispatch(
+        self,
+        job_id: str,
+        *,
+        meta: Mapping[str, str] | None = None,
+        payload: bytes | str = b"",
+        idempotency_token: str = "",
+    ) -> Submission:
+        """Start a run of a parameterized job. A repeated `idempotency_token` returns the earlier run."""
+        body = {
+            "Meta": dict(meta or {}),
+            "Payload": payload.encode() if isinstance(payload, str) else payload,
+        }
+        query = {"idempotency_token": idempotency_token} if idempotency_token else None
+        response = self._transport.write("PUT", f"{job_path(job_id)}/dispatch", body, query)
+        child = decode(response, replies.JobDispatchResponse)
+        return Submission(child.dispatched_job_id, child.job_create_index)
+
+    def _check(self, job: Job) -> None:
+        validate(job)
+        # Later calls name the job only by its ID, so they would reach a different job.
+        for name, requested, allowed in (
+            ("namespace", job.namespace, ("", self.settings.namespace or "default")),
+            ("region", job.region, ("", "global", self.settings.region)),
+        ):
+            if requested not in allowed:
+                raise ValidationError(
+                    f'Job "{job.id}" sets the {name} "{requested}". '
+                    f'Use Client({name}="{requested}"), or sdk.replace(job, {name}="").'
+                )
+
+    def _submit(self, job_id: str, path: str, body: object) -> Submission:
+        response = decode(self._transport.write("PUT", path, body), replies.JobRegisterResponse)
+        warn(response.warnings)
+        return Submission(job_id, response.job_modify_index)
+
+    # -- waiting --
+
+    def wait(
+        self,
+        job: Submission | str,
+        *,
+        timeout: timedelta | None = DEFAULT_TIMEOUT,
+        progress: Progress | None = None,
+    ) -> JobHealth:
+        """Wait until a service is deployed and healthy, a batch job has succeeded, or a stop is complete.
+
+        A job ID means its current version. `progress` receives a line whenever the status changes. Raises
+        JobFailedError, even if the job reverted automatically, or WaitTimeoutError.
+        """
+        return _waiting.wait(self._transport, job, timeout, progress)
+
+    def result(
+        self,
+        job: Submission | str,
+        *,
+        task: str = "",
+        check: bool = True,
+        timeout: timedelta | None = DEFAULT_TIMEOUT,
+        progress: Progress | None = None,
+    ) -> Output:
+        """Wait for a batch job, and return a task's output.
+
+        Raises JobFailedError, unless `check` is false and the task's exit code shows the failure.
+        """
+        job_id, failure = job.job_id if isinstance(job, Submission) else job, None
+        try:
+            self.wait(job, timeout=timeout, progress=progress)
+        except JobFailedError as error:
+            if check:
+                raise
+            failure = error
+        output = _task_output.finished_output(self._transport, self.allocations(job_id), task)
+        if output is None or (failure and not output.exit_code):
+            raise failure or NotFoundError(
+                f'Job "{job_id}" has no finished task. If it is a service or was garbage collected, use logs().'
+            )
+        if check and output.exit_code:
+            raise JobFailedError(f'The task of job "{job_id}" exited with code {output.exit_code}.')
+        return output
+
+    # -- reading --
+
+    def job(self, job_id: str) -> Job:
+        """Return a job's current version."""
+        return self._transport.read(Job, job_path(job_id))
+
+    def health(self, job_id: str) -> JobHealth:
+        """Return whether a job works, and why not."""
+        return self._transport.read(JobHealth, f"{job_path(job_id)}/health")
+
+    def allocations(self, job_id: str) -> list[AllocationListStub]:
+        """Return a job's allocations, including finished ones, oldest first."""
+        allocs = self._transport.read(list[AllocationListStub], f"{job_path(job_id)}/allocations")
+        return sorted(allocs, key=lambda alloc: (alloc.create_index, alloc.name))
+
+    def instances(self, service: str) -> list[ServiceRegistration]:
+        """Return the instances of a service that pass their checks."""
+        instances = self._transport.read(
+            list[ServiceRegistration], f"/v1/service/{escaped(service)}"
+        )
+        return [instance for instance in instances if not instance.status]
+
+    def jobs(self, *, prefix: str = "", filter: str = "") -> Generator[JobListStub, None, None]:
+        """Iterate over the jobs."""
+        return self._transport.pages(list[JobListStub], "/v1/jobs", prefix=prefix, filter=filter)
+
+    def nodes(self, *, filter: str = "") -> Generator[NodeListStub, None, None]:
+        """Iterate over the nodes."""
+        return self._transport.pages(list[NodeListStub], "/v1/nodes", filter=filter)
+
+    def logs(
+        self,
+        job_id: str,
+        *,
+        follow: bool = False,
+        since: datetime | timedelta | None = None,
+        task: str = "",
+        alloc_id: str = "",
+        grep: str = "",
+    ) -> Generator[LogLine, None, None]:
+        """Iterate over the output of all of a job's allocations in time order. With `follow`, it never ends."""
+        # This rejects a Job, whose repr would put its environment in the URL.
+        job_path(job_id)
+        query = {"job": job_id, "follow": follow, "task": task, "alloc": alloc_id, "grep": grep}
+        return _streams.logs(self._transport, query, since)
+
+    def events(self, *topics: str, index: int = 0) -> Generator[Event, None, None]:
+        """Iterate over events, from `index` or the oldest buffered one. Raises EventsGoneError at a gap."""
+        return _streams.events(self._transport, topics, index)
+
+    def exec(
+        self,
+        target: str | AllocationListStub,
+        command: Strings,
+        *,
+        task: str = "",
+        stdin: bytes = b"",
+        timeout: timedelta | None = DEFAULT_TIMEOUT,
+    ) -> Output:
+        """Run a command in an allocation, or in the newest running allocation of a job, given its ID."""
+        words, deadline = string_list(command, "command"), Deadline(timeout)
+        if isinstance(target, AllocationListStub):
+            allocs = [target]
+        else:
+            allocs = [
+                alloc for alloc in self.allocations(target) if alloc.client_status == "running"
+            ]
+            if not allocs:
+                raise NotFoundError(f'Job "{target}" has no running allocation.')
+        allocs, task = _task_output.with_task(allocs, task)
+        return _task_output.execute(self._transport, allocs[-1].id, task, words, stdin, deadline)
+
+    # -- variables, KV and locks --
+
+    def variables(self, *, prefix: str = "") -> Generator[VariableMetadata, None, None]:
+        """Iterate over the variables, without their items."""
+        return self._transport.pages(list[VariableMetadata], "/v1/vars", prefix=prefix)
+
+    def get_variable(self, path: str) -> dict[str, str]:
+        """Return a variable's items. Raises NotFoundError."""
+        return self._transport.read(Variable, _storage.variable_path(path)).items or {}
+
+    def put_variable(self, path: str, items: Mapping[str, str]) -> None:
+        """Create a variable, or replace all of its items."""
+        _storage.write_variable(self._transport, path, dict(items))
+
+    def delete_variable(self, path: str) -> None:
+        """Delete a variable if it exists."""
+        _storage.write_variable(self._transport, path, None)
+
+    @contextlib.contextmanager
+    def edit_variable(self, path: str) -> Iterator[dict[str, str]]:
+        """Yield a variable's items, and save any changes. Raises ConflictError if someone else wrote first."""
+        variable = _storage.read_variable(self._transport, path)
+        items = dict(variable.items or {})
+        yield items
+        if items != (variable.items or {}):
+            _storage.write_variable(self._transport, path, items or None, variable.modify_index)
+
+    def keys(self, *, prefix: str = "") -> list[str]:
+        """Return the KV store's keys."""
+        return self._transport.read(list[str], "/v1/kv/keys", {"prefix": prefix})
+
+    def get_key(self, key: str) -> bytes:
+        """Return a key's value. Raises NotFoundError."""
+        value, _ = _storage.read_key(self._transport, key)
+        if value is None:
+            raise NotFoundError(f'Key "{key}" not found.')
+        return value
+
+    def put_key(self, key: str, value: bytes | str) -> None:
+        """Set a key. A string is stored as UTF-8."""
+        _storage.write_key(self._transport, key, value)
+
+    def delete_key(self, key: str) -> None:
+        """Delete a key if it exists."""
+        _storage.write_key(self._transport, key, None)
+
+    @contextlib.contextmanager
+    def edit_key(self, key: str) -> Iterator[KeyEdit]:
+        """Yield an entry, and save its `value` if that changes. Raises ConflictError if someone else wrote first."""
+        value, previous = _storage.read_key(self._transport, key)
+        entry = KeyEdit(value)
+        yield entry
+        if entry.value != value:
+            _storage.write_key(self._transport, key, entry.value, previous)
+
+    def lock(
+        self, path: str, *, ttl: timedelta = timedelta(seconds=15), timeout: timedelta | None = None
+    ) -> contextlib.AbstractContextManager[_lock.Lock]:
+        """Hold a variable's lock during the block, renewing it in a thread.
+
+        Raises ConflictError if it is not free within `timeout`, and LockLostError after a block that lost it.
+        """
+        return _lock.hold(self._transport, path, ttl, timeout)
+
+    def request(
+        self,
+        method: Literal["GET", "PUT", "POST", "DELETE"],
+        path: str,
+        body: object = None,
+        *,
+        query: Mapping[str, object] | None = None,
+    ) -> Any:
+        """Call any JSON route. A write that may have happened is not retried, because not all routes deduplicate."""
+        attempt = functools.partial(
+            self._transport.send_once, method, path, body, dict(query or {}), timeout_s=ANSWER_S
+        )
+        response = self._transport.retry(attempt, is_write=method != "GET", is_idempotent=False)
+        result = decode(response, object)
+        if response.status == 409:
+            raise ConflictError(f"Error in {method} {path}: conflict.", response=result)
+        return result
