@@ -211,7 +211,7 @@ def main() -> None:
                 api, Journal(directory / "queue"), options.dispatches, options.at_once
             )
             print(
-                f"{options.dispatches} dispatches, {options.at_once} at once: exact, {elapsed_s:.1f} s"
+                f"{options.dispatches} dispatches, {options.at_once} at a time: exact, {elapsed_s:.1f} s"
             )
         finally:
             agent.stop()

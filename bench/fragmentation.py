@@ -111,7 +111,7 @@ def fill(algorithm: str, trace: Path, jobs: str, seed: int) -> Run:
     marks, allocated = list(MARKS), {}
     requested = used = placed = 0
     for number, request in enumerate(arrivals(read_jobs(trace / jobs), seed)):
-        wanted = request.gpus * request.milli
+        requested_milli = request.gpus * request.milli
         job = one_group(
             f"job-{number:05}",
             1,
@@ -120,9 +120,9 @@ def fill(algorithm: str, trace: Path, jobs: str, seed: int) -> Run:
             kind="batch",
             devices=request.devices(),
         )
-        requested += wanted
+        requested += requested_milli
         if not cluster.run(job).failed_tg_allocs:
-            used += wanted
+            used += requested_milli
             placed += 1
         while marks and requested >= marks[0] * total:
             allocated[marks.pop(0)] = used / total

@@ -85,7 +85,7 @@ def measure(agent: DevAgent, driver: str, options: argparse.Namespace, image: st
     burst_jobs = [job(f"many-{driver}-{number}", driver, image) for number in range(options.burst)]
     with ThreadPoolExecutor(len(burst_jobs)) as pool:
         durations = list(pool.map(lambda spec: seconds_to_run(agent, spec), burst_jobs))
-    print(row(f"{driver}, {options.burst} jobs at once", durations), flush=True)
+    print(row(f"{driver}, {options.burst} concurrent jobs", durations), flush=True)
     for spec in (*jobs, *burst_jobs):
         url = f"http://{agent.address}/v1/job/{spec['ID']}?purge=true"
         urllib.request.urlopen(urllib.request.Request(url, method="DELETE")).read()

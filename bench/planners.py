@@ -88,7 +88,7 @@ class Bench:
         self._wait_evaluated()
         return results
 
-    def _place(self, wanted: int) -> Results:
+    def _place(self, expected: int) -> Results:
         leader = Target("leader", "", [self.leader.pid], None)
         before = self._counters()
         cpu_s, started_s = leader.cpu_s(), time.perf_counter()
@@ -99,11 +99,11 @@ class Bench:
             b - a for a, b in zip(before, self._counters(), strict=True)
         )
         allocs = self._api.get("/v1/allocations", filter='DesiredStatus == "run"')
-        if len(allocs) != wanted:
-            raise RuntimeError(f"{len(allocs)} allocations instead of {wanted}: too few nodes?")
+        if len(allocs) != expected:
+            raise RuntimeError(f"{len(allocs)} allocations instead of {expected}: too few nodes?")
         return {
-            "placements/s": wanted / took_s,
-            "leader CPU µs a placement": used_s / wanted * 1e6,
+            "placements/s": expected / took_s,
+            "leader CPU µs a placement": used_s / expected * 1e6,
             "plans by followers %": 100 * follower_plans / plans,
             "conflicts %": 100 * conflicts / plans,
             "nodes used": len({alloc["NodeID"] for alloc in allocs}),

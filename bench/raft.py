@@ -62,13 +62,13 @@ class Table:
 # ---- one server
 
 
-async def serve(number: int, ports: list[int], folder: Path, *, fsync: bool) -> None:
+async def serve(number: int, ports: list[int], directory: Path, *, fsync: bool) -> None:
     peers = [PeerSpec(f"id-{n}", f"server-{n}", f"127.0.0.1:{p}") for n, p in enumerate(ports)]
     local = peers[number]
     material = load_material(
-        folder / "nomad-agent-ca.pem",
-        folder / "global-server-nomad.pem",
-        folder / "global-server-nomad-key.pem",
+        directory / "nomad-agent-ca.pem",
+        directory / "global-server-nomad.pem",
+        directory / "global-server-nomad-key.pem",
     )
     network = TLSNetwork(material)
     node = RaftNode(
@@ -76,7 +76,7 @@ async def serve(number: int, ports: list[int], folder: Path, *, fsync: bool) -> 
             server_id=local.id,
             name=local.name,
             address=local.address,
-            data_dir=str(folder / local.name),
+            data_dir=str(directory / local.name),
             fsync=fsync,
         ),
         Table(),
@@ -194,7 +194,7 @@ def _percentile(values: list[float], share: float) -> float:
 class Server:
     """A child process."""
 
-    def __init__(self, number: int, ports: list[int], folder: Path, *, fsync: bool) -> None:
+    def __init__(self, number: int, ports: list[int], directory: Path, *, fsync: bool) -> None:
         self.process = subprocess.Popen(
             [
                 sys.executable,
@@ -205,7 +205,7 @@ class Server:
                 "--ports",
                 ",".join(map(str, ports)),
                 "--data",
-                str(folder),
+                str(directory),
                 *([] if fsync else ["--no-fsync"]),
             ],
             stdin=subprocess.PIPE,
@@ -252,11 +252,11 @@ def leader_of(servers: list[Server]) -> Server:
     raise SystemExit("no leader within 20 s")
 
 
-def measure(arguments: argparse.Namespace, folder: Path) -> None:
+def measure(arguments: argparse.Namespace, directory: Path) -> None:
     now_ns = SystemClock().now_ns()
-    write_certificate(folder, *write_ca(folder, now_ns=now_ns), "server", now_ns=now_ns)
+    write_certificate(directory, *write_ca(directory, now_ns=now_ns), "server", now_ns=now_ns)
     ports = free_ports(SERVERS)
-    servers = [Server(n, ports, folder, fsync=arguments.fsync) for n in range(SERVERS)]
+    servers = [Server(n, ports, directory, fsync=arguments.fsync) for n in range(SERVERS)]
     try:
         leader = leader_of(servers)
         follower = next(s for s in servers if s is not leader)

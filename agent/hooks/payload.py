@@ -17,10 +17,15 @@ class PayloadHook(TaskHook):
     async def prepare(self, subject: HookedTask, state: HookState) -> Prepared:  # noqa: ARG002
         """See Hook."""
         alloc, task = subject.alloc, subject.task
-        wanted = task.dispatch_payload
+        payload_config = task.dispatch_payload
         payload = alloc.job.payload if alloc.job is not None else None
-        if wanted is not None and wanted.file and payload:
+        if payload_config is not None and payload_config.file and payload:
             await self._directories.write(
-                alloc.id, task.name, f"local/{wanted.file}", payload, mode=0o755, user=task.user
+                alloc.id,
+                task.name,
+                f"local/{payload_config.file}",
+                payload,
+                mode=0o755,
+                user=task.user,
             )
         return Prepared()

@@ -248,9 +248,9 @@ def _listed_layers(config: bytes) -> list[str]:
 
     def unambiguous(pairs: list[tuple[str, object]]) -> dict[str, object]:
         # Go matches keys without regard to case and merges duplicates, so Docker could see another list.
-        for wanted in ("rootfs", "diff_ids"):
-            keys = [key for key, _ in pairs if key.casefold() == wanted]
-            if len(keys) > 1 or (keys and keys != [wanted] and wanted == "diff_ids"):
+        for field in ("rootfs", "diff_ids"):
+            keys = [key for key, _ in pairs if key.casefold() == field]
+            if len(keys) > 1 or (keys and keys != [field] and field == "diff_ids"):
                 raise ValueError(f"ambiguous key {keys[-1]!r}")
         return dict(pairs)
 

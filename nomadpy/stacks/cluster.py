@@ -130,8 +130,8 @@ def unmet(wanted: list[tuple[str, list[Need]]], nodes: list[dict[str, str]]) -> 
     """Return the error for the jobs whose needs no node meets, or "". nodes: their Docker attributes."""
     missing: list[tuple[str, Need]] = []
     for job, needs in wanted:
-        lacking = ([need for need in needs if not need.is_met(node)] for node in nodes)
-        missing += [(job, need) for need in min(lacking, key=len, default=[])]
+        unmet = ([need for need in needs if not need.is_met(node)] for node in nodes)
+        missing += [(job, need) for need in min(unmet, key=len, default=[])]
     if not missing:
         return ""
     jobs: dict[str, dict[str, None]] = {}

@@ -115,7 +115,7 @@ async def test_tokens_expire_without_servers() -> None:
     assert (await tokens.identify("root", newest=False, live=True)).expired
 
 
-async def test_an_agent_tells_an_expired_token_from_an_unknown_one() -> None:
+async def test_an_agent_distinguishes_expired_and_unknown_tokens() -> None:
     tokens = check(Servers(old=AccessReply(expired=True)))
     for token, expired in (("old", True), ("garbage", False)):
         principal = await tokens.identify(token, newest=False, live=True)

@@ -201,13 +201,13 @@ async def test_dynamic_metadata_reregisters_the_node_and_survives_a_restart() ->
     world = World()
     async with world.running(meta={"rack": "r1", "tier": "gold"}) as agent:
         await world.servers.until(lambda: world.servers.heartbeats)
-        await agent.metadata.apply({"colour": "green", "rack": None})
+        await agent.metadata.apply({"color": "green", "rack": None})
         await world.servers.until(lambda: len(world.servers.registrations) == 2)
-    assert world.servers.registrations[1].meta == {"tier": "gold", "colour": "green"}
+    assert world.servers.registrations[1].meta == {"tier": "gold", "color": "green"}
     async with world.running(meta={"rack": "r1", "tier": "gold"}) as agent:
         await world.servers.until(lambda: len(world.servers.registrations) == 3)
-        assert agent.metadata.dynamic == {"colour": "green", "rack": None}
-    assert world.servers.registrations[2].meta == {"tier": "gold", "colour": "green"}
+        assert agent.metadata.dynamic == {"color": "green", "rack": None}
+    assert world.servers.registrations[2].meta == {"tier": "gold", "color": "green"}
 
 
 async def test_a_replacement_waits_for_the_allocation_that_it_replaces() -> None:

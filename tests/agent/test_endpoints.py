@@ -94,13 +94,13 @@ async def test_metadata_matches_the_recording() -> None:
             "Meta": static,
             "Static": static,
         }
-        change = calls.ClientMetaApply(meta={"colour": "green", "rack": None})
+        change = calls.ClientMetaApply(meta={"color": "green", "rack": None})
         assert await node.call(client.META_APPLY, change) == {
-            "Dynamic": {"colour": "green", "rack": None},
-            "Meta": {"colour": "green", "tier": "gold"},
+            "Dynamic": {"color": "green", "rack": None},
+            "Meta": {"color": "green", "tier": "gold"},
             "Static": static,
         }
-        revert = calls.ClientMetaApply(meta={"colour": None, "rack": "r2"})
+        revert = calls.ClientMetaApply(meta={"color": None, "rack": "r2"})
         assert (await node.call(client.META_APPLY, revert))["Dynamic"] == {"rack": "r2"}
         for bad in ({}, {"": "x"}, {"a..b": "x"}):
             status, _ = await node.rejection(client.META_APPLY, calls.ClientMetaApply(meta=bad))

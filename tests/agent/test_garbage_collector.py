@@ -48,12 +48,14 @@ def test_failed_allocations_are_collected_last() -> None:
 @given(
     ages=st.lists(st.integers(0, 1000), max_size=20),
     live=st.integers(0, 20),
-    most=st.integers(0, 20),
+    maximum=st.integers(0, 20),
 )
-def test_only_the_excess_is_collected_oldest_first(ages: list[int], live: int, most: int) -> None:
+def test_only_the_excess_is_collected_oldest_first(
+    ages: list[int], live: int, maximum: int
+) -> None:
     allocs = finished_allocs(*ages)
-    collected = select_garbage(allocs, GarbageLimits(max_allocs=most), total=len(allocs) + live)
-    assert len(collected) == min(max(len(allocs) + live - most, 0), len(allocs))
+    collected = select_garbage(allocs, GarbageLimits(max_allocs=maximum), total=len(allocs) + live)
+    assert len(collected) == min(max(len(allocs) + live - maximum, 0), len(allocs))
     times = {e.alloc_id: e.finished_ns for e in allocs}
     kept = [t for i, t in times.items() if i not in collected]
     assert all(times[i] <= min(kept, default=NOW) for i in collected)

@@ -176,12 +176,14 @@ async def cluster(directory: Path) -> AsyncIterator[Cluster]:
             stack.callback(tasks.create_task(node.run(), name=f"n{number}").cancel)
         apis = [f"http://127.0.0.1:{port}" for port in ports]
 
-        async def until(path: str, look: Any, token: str = "", method: str = "GET") -> Any:
+        async def until(path: str, condition: Any, token: str = "", method: str = "GET") -> Any:
             async with asyncio.timeout(60):
                 while True:
                     try:
                         response = await send_request(session, method, apis[2] + path, token)
-                        value = look(json.loads(response.body)) if response.status == 200 else None
+                        value = (
+                            condition(json.loads(response.body)) if response.status == 200 else None
+                        )
                     except (aiohttp.ClientError, ValueError):
                         value = None
                     if value:

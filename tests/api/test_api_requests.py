@@ -63,9 +63,7 @@ async def test_the_bearer_token_is_used_without_a_token_header() -> None:
         ("stale=maybe", 400, "Expect `true` or `false` for `stale` query string parameter"),
     ],
 )
-async def test_a_bad_option_is_answered_with_nomads_text(
-    query: str, status: int, text: str
-) -> None:
+async def test_a_bad_option_returns_nomads_text(query: str, status: int, text: str) -> None:
     async with serving() as api:
         actual_status, headers, body = await api.get(f"/v1/jobs?{query}")
         assert (actual_status, body.decode()) == (status, text)
@@ -410,7 +408,7 @@ DIGITS = "9" * 5000
         "/v1/job/web/submission?version=%D9%A3",
     ],
 )
-async def test_a_number_of_any_length_or_script_is_refused_as_a_bad_request(path: str) -> None:
+async def test_a_number_of_any_length_or_script_is_rejected_as_a_bad_request(path: str) -> None:
     async with serving() as api:
         assert (await api.get(path))[0] == 400
         assert api.caller.calls == []

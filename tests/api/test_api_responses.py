@@ -62,7 +62,7 @@ async def test_an_empty_answer_has_no_content_type() -> None:
         assert "Content-Type" not in headers
 
 
-async def test_revert_alone_among_writes_has_read_headers() -> None:
+async def test_revert_is_the_only_write_with_read_headers() -> None:
     async with serving(FakeCaller(Job__Revert=json_answer({}, index=49))) as api:
         _, headers, _ = await api.request("PUT", "/v1/job/web/revert", json={"JobID": "web"})
         assert headers["X-Nomad-Index"] == "49"
@@ -82,7 +82,7 @@ async def test_pretty_indents_unless_it_is_0(query: str, pretty: bool) -> None:
 
 
 @pytest.mark.parametrize("size", [10, 300_000])
-async def test_gzip_only_when_asked_for(size: int) -> None:
+async def test_gzip_only_when_requested(size: int) -> None:
     value = "x" * size
     async with serving(FakeCaller(Status__Leader=json_answer(value))) as api:
         _, headers, body = await api.get("/v1/status/leader", headers={"Accept-Encoding": "gzip"})
@@ -95,7 +95,7 @@ async def test_gzip_only_when_asked_for(size: int) -> None:
         assert json.loads(body) == value
 
 
-async def test_an_error_is_compressed_when_asked_for() -> None:
+async def test_an_error_is_compressed_when_requested() -> None:
     async with serving(FakeCaller(Job__Get=NotFoundError("job not found"))) as api:
         _, headers, body = await api.get("/v1/job/x", headers={"Accept-Encoding": "gzip"})
         assert headers["Content-Encoding"] == "gzip"
@@ -123,7 +123,7 @@ async def test_a_disconnect_cancels_its_blocking_call() -> None:
         assert caller.cancelled == ["Job.List"]
 
 
-async def test_logs_are_passed_on_as_they_come() -> None:
+async def test_logs_are_forwarded_as_they_arrive() -> None:
     frame = msgspec.json.encode(recorded("batch", "logs-framed"))
     async with serving(FakeCaller(FS__Logs=FakeStream([frame, b"{}"]))) as api:
         status, headers, body = await api.get("/v1/client/fs/logs/a1?task=task&type=stderr")
@@ -225,7 +225,7 @@ async def test_a_monitor_sees_requests_without_their_query(caplog, monkeypatch) 
     assert record.fields == {"method": "GET", "path": "/v1/agent/self"}
 
 
-async def test_a_join_that_reaches_nobody_returns_200_with_the_error() -> None:
+async def test_a_join_that_reaches_no_server_returns_200_with_the_error() -> None:
     class IsolatedNode(FakeLocal):
         async def join(self, addresses: list[str]) -> int:
             raise UnreachableError(f"{addresses[0]}: connection refused")
@@ -403,7 +403,7 @@ async def test_content_encoding_does_not_leak_between_profiles(path: str) -> Non
 
 
 @pytest.mark.parametrize("path", PROFILES)
-async def test_pretty_leaves_a_profile_as_it_is(path: str) -> None:
+async def test_pretty_leaves_a_profile_unchanged(path: str) -> None:
     async with serving(profiling(), DebugNode()) as api:
         status, _, body = await api.get(f"{path}?pretty")
         assert (status, body) == (200, b"process 7")
@@ -457,7 +457,7 @@ async def test_an_internal_error_in_a_stream_closes_the_connection() -> None:
         assert sent.partition(b"\r\n\r\n")[2] == b"3\r\n{}\n\r\n"
 
 
-async def test_an_error_after_100_continue_is_answered() -> None:
+async def test_an_error_after_100_continue_gets_a_response() -> None:
     async with serving() as api:
         status, _, body = await api.request("PUT", "/v1/jobs", json={}, expect100=True)
         assert (status, body) == (400, b"Job must be specified")

@@ -54,7 +54,7 @@ def test_any_name_round_trips_through_a_path(name: str) -> None:
 
 
 @given(st.text())
-def test_any_path_is_answered(path: str) -> None:
+def test_any_path_gets_a_response(path: str) -> None:
     match = ROUTES.find("/" + path)
     assert match is None or match.by_method
 

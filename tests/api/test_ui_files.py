@@ -84,7 +84,7 @@ async def test_a_rebuilt_ui_is_served_immediately(built: Path) -> None:
         assert (await api.get("/ui/"))[2] == b"<h1>new</h1>"
 
 
-async def test_without_files_the_page_says_how_to_get_them(built: Path) -> None:
+async def test_without_files_the_page_explains_how_to_get_them(built: Path) -> None:
     (built / "index.html").unlink()
     async with serving() as api:
         status, headers, body = await api.get("/ui/jobs")

@@ -86,7 +86,7 @@ def test_an_unknown_command_suggests_the_closest_match(
         (["operator", "raft", "info"], "use a different format"),
     ],
 )
-def test_a_command_that_only_nomad_has_says_why(
+def test_a_command_that_only_nomad_has_explains_why(
     line: list[str], reason: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     status, out, err = run(capsys, *line)
@@ -145,7 +145,7 @@ def test_an_unreachable_agent_has_a_short_error(
         assert words in err
 
 
-def test_a_shell_that_has_not_logged_in_is_told_about_admin_env(capsys):
+def test_a_shell_without_a_login_gets_a_hint_about_admin_env(capsys):
     # An agent with TLS closes a plain HTTP connection.
     with socket.create_server(("127.0.0.1", 0)) as listener:
         threading.Thread(target=lambda: listener.accept()[0].close(), daemon=True).start()
@@ -296,7 +296,7 @@ def test_tls_certificates_are_created_shown_and_never_overwritten(
     assert "not a PEM certificate" in run(capsys, "tls", "cert", "info", "bad.pem")[2]
 
 
-def test_a_certificate_that_is_not_trusted_says_what_to_set(
+def test_a_certificate_that_is_not_trusted_explains_what_to_set(
     tmp_path: pathlib.Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     import ssl

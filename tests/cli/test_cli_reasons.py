@@ -33,7 +33,7 @@ FAILED = {
 
 
 @pytest.mark.parametrize(
-    ("state", "why"),
+    ("state", "expected"),
     [
         (FAILED, FAILURE_REASON),
         (
@@ -80,8 +80,10 @@ FAILED = {
         ({}, ""),
     ],
 )
-def test_the_event_with_the_failure_reason_is_selected(state: dict[str, Any], why: str) -> None:
-    assert reason(state) == why
+def test_the_event_with_the_failure_reason_is_selected(
+    state: dict[str, Any], expected: str
+) -> None:
+    assert reason(state) == expected
 
 
 @pytest.fixture
@@ -114,7 +116,7 @@ def follow_routes() -> dict[str, Any]:
     }
 
 
-def test_run_explain_and_logs_say_why_a_task_does_not_start(
+def test_run_explain_and_logs_explain_why_a_task_does_not_start(
     job_file: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with fake_agent(follow_routes(), monkeypatch):

@@ -212,13 +212,13 @@ def test_a_variable_is_kept_as_a_directory(tool: Tool, tmp_path: Path) -> None:
     (tmp_path / "site.conf").write_text("listen 80;\n")
     flags = ("vardir", "nomad/jobs/site")
     tool(*flags, "put", "site.conf")
-    tool(*flags, "set", "colour", "blue")
+    tool(*flags, "set", "color", "blue")
     # A heading, then each key with its size.
     rows = tool(*flags, "ls").stdout.splitlines()[1:]
-    assert sorted(r.split() for r in rows) == [["colour", "4"], ["site.conf", "11"]]
+    assert sorted(r.split() for r in rows) == [["color", "4"], ["site.conf", "11"]]
     assert tool(*flags, "cat", "site.conf").stdout.rstrip("\n") == "listen 80;"
     (tmp_path / "site.conf").unlink()
     tool(*flags, "get", "site.conf")
     assert (tmp_path / "site.conf").read_text() == "listen 80;\n"
-    tool(*flags, "rm", "colour")
+    tool(*flags, "rm", "color")
     assert tool(*flags, "ls").stdout.split()[2:] == ["site.conf", "11"]

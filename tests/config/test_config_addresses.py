@@ -85,7 +85,7 @@ def test_host_and_port_are_split_and_joined(text: str, parts: tuple[str, int]) -
 
 
 @pytest.mark.parametrize("text", ["a:0", "a:x", "a:70000", "a:"])
-def test_a_bad_port_is_refused(text: str) -> None:
+def test_a_bad_port_is_rejected(text: str) -> None:
     with pytest.raises(ConfigError, match="invalid port; it must be between 1 and 65535"):
         split_host_port(text)
 

@@ -276,7 +276,7 @@ def test_public_listeners_without_certificates_are_rejected_with_instructions(
     assert "nomadpy tls cert create -server -region global" in fault.value.message
 
 
-def test_tls_without_its_files_is_refused() -> None:
+def test_tls_without_its_files_is_rejected() -> None:
     with pytest.raises(ConfigError, match=r"tls\.key_file is required"):
         tls(SERVER + 'tls { rpc = true\n ca_file = "/c"\n cert_file = "/d" }')
 
@@ -315,7 +315,7 @@ def test_any_text_is_a_configuration_or_a_config_error(text: str) -> None:
         (['prefix = "a/b"', 'local_storage { path = "/a" }'], "valid file name prefix"),
     ],
 )
-def test_a_snapshot_agent_that_could_not_work_is_refused_at_the_start(
+def test_a_snapshot_agent_that_could_not_work_is_rejected_at_the_start(
     lines: list[str], fault: str
 ) -> None:
     block = "\n".join(["snapshot_agent {", *lines, "}"])

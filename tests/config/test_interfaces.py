@@ -32,8 +32,8 @@ def test_the_default_route_wins_and_bridges_come_last(interfaces, default_route,
 
 @pytest.fixture
 def host(monkeypatch, tmp_path):
-    def inspect(found, default_route, **flags):
-        monkeypatch.setattr(interfaces, "network_interfaces", lambda: found)
+    def inspect(available, default_route, **flags):
+        monkeypatch.setattr(interfaces, "network_interfaces", lambda: available)
         monkeypatch.setattr(interfaces, "default_interface", lambda: default_route)
         return host_network(load([], {"server": True, "data_dir": str(tmp_path), **flags}))
 

@@ -87,7 +87,7 @@ def test_an_invalid_configuration_exits_1_without_creating_a_directory(
         assert list(agent.temporary.iterdir()) == []
 
 
-def test_a_second_agent_on_one_data_dir_is_refused(tmp_path: Path) -> None:
+def test_a_second_agent_on_one_data_dir_is_rejected(tmp_path: Path) -> None:
     home = tmp_path / "home"
     (tmp_path / "second").mkdir()
     with AgentProcess(tmp_path, "", "-dev", "-data-dir", str(home)) as first:

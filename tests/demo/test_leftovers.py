@@ -52,7 +52,7 @@ def test_empty_allocation_cgroups_are_removed_with_their_cluster(
         remove_cgroups([*groups[own_id], *groups[other_id]])
 
 
-def test_containers_of_another_folder_with_the_same_name_are_left_alone(tmp_path: Path) -> None:
+def test_containers_of_another_directory_with_the_same_name_are_left_alone(tmp_path: Path) -> None:
     clusters = [tmp_path / "one/client-1", tmp_path / "another one/client-1"]
     running = []
     try:

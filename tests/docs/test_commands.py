@@ -79,7 +79,7 @@ def test_every_command_of_the_document_works(document: Path, runs: Runs, tmp_pat
     assert not failure, f"{transcript[-6000:]}\n{failure}"
 
 
-def test_few_blocks_are_left_out_and_each_says_why() -> None:
+def test_few_blocks_are_left_out_and_each_explains_why() -> None:
     left_out: dict[str, int] = {}
     for document in DOCUMENTS:
         for block in blocks_of(document):

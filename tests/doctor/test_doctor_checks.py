@@ -37,7 +37,7 @@ def test_missing_programs_come_with_their_package(tmp_path, monkeypatch):
     assert "apt-get install iptables" in runtimes.check_cni(config, str(tmp_path)).fix
 
 
-def test_a_docker_socket_that_nobody_serves_is_reported(tmp_path, monkeypatch):
+def test_a_docker_socket_without_a_listener_is_reported(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     with socket.socket(socket.AF_UNIX) as dead:
         dead.bind("docker.sock")

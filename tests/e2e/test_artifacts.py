@@ -49,7 +49,9 @@ def test_a_task_starts_with_its_files_and_a_restart_leaves_them_alone(
     assert kinds.count("Downloading Artifacts") == 1
 
 
-def test_a_task_without_its_file_fails_and_says_why(cluster: RealCluster, web: WebFiles) -> None:
+def test_a_task_without_its_file_fails_and_explains_why(
+    cluster: RealCluster, web: WebFiles
+) -> None:
     no_retries = {
         "ReschedulePolicy": {"Attempts": 0, "Unlimited": False},
         "RestartPolicy": {"Attempts": 0, "Interval": 600_000_000_000, "Mode": "fail"},

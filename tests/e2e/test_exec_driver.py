@@ -127,14 +127,14 @@ def wait_event(cluster: RealCluster, alloc: Json, text: str, *, seconds: float =
 
 def assert_nothing_left(cluster: RealCluster, alloc: Json) -> None:
     """Check that no process, cgroup, mount or runtime state of the allocation's containers remains."""
-    until(lambda: not control_groups({alloc["ID"]}), seconds=10, what="its control groups to go")
+    until(lambda: not control_groups({alloc["ID"]}), seconds=10, what="its cgroups to be removed")
     mounts = [m for m in Path("/proc/self/mounts").read_text().splitlines() if alloc["ID"] in m]
     # The secrets stay until the allocation is collected, as for every driver.
     assert all("/secrets" in mount for mount in mounts), mounts
     assert not list(cluster.shared(alloc).parent.glob(".nomadpy/*.oci"))
 
 
-def test_a_task_has_namespaces_of_its_own_and_the_hosts_network(cluster: RealCluster) -> None:
+def test_a_task_has_its_own_namespaces_and_the_hosts_network(cluster: RealCluster) -> None:
     (alloc,) = cluster.run(job("spaces", group(isolated("ps ax; exec sleep 600"))))
     pid, agent = main_process(alloc), cluster.clients[0].pid
 
@@ -240,7 +240,7 @@ def test_the_jobs_limits_are_applied(cluster: RealCluster) -> None:
 
 
 def test_an_oom_kill_reports_the_limit_and_the_peak(cluster: RealCluster) -> None:
-    (neighbor,) = cluster.run(job("beside-memory", group(isolated("exec sleep 600"))))
+    (neighbor,) = cluster.run(job("neighbor-memory", group(isolated("exec sleep 600"))))
     pid, agent = main_process(neighbor), cluster.clients[0].pid
     eat = "x=0123456789abcdef; while true; do x=$x$x; done"
     task = isolated(eat, Resources={"CPU": 20, "MemoryMB": 24})
@@ -253,13 +253,13 @@ def test_an_oom_kill_reports_the_limit_and_the_peak(cluster: RealCluster) -> Non
     assert is_alive(pid)
     assert cluster.clients[0].pid == agent
     assert_nothing_left(cluster, alloc)
-    cluster.stop_job("beside-memory")
+    cluster.stop_job("neighbor-memory")
 
 
 def test_hitting_the_pid_limit_emits_an_event_while_the_task_runs(
     cluster: RealCluster,
 ) -> None:
-    (neighbor,) = cluster.run(job("beside-forks", group(isolated("exec sleep 600"))))
+    (neighbor,) = cluster.run(job("neighbor-forks", group(isolated("exec sleep 600"))))
     pid = main_process(neighbor)
     bomb = "f() { f | f & }; trap '' TERM INT; while true; do f 2>/dev/null; sleep 0.01; done"
     (alloc,) = cluster.run(job("forks", group(isolated(f"bash -c '{bomb}' & wait"))))
@@ -269,7 +269,7 @@ def test_hitting_the_pid_limit_emits_an_event_while_the_task_runs(
     assert is_alive(pid)
     cluster.stop_job("forks")
     assert_nothing_left(cluster, alloc)
-    cluster.stop_job("beside-forks")
+    cluster.stop_job("neighbor-forks")
 
 
 @pytest.mark.parametrize("task", [isolated, shell])

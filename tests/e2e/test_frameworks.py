@@ -65,18 +65,18 @@ class User:
         self.wait(lambda: self.api.get(f"/v1/framework/{name}")["Connected"], "its stream")
         return self.started[-1]
 
-    def running(self, name: str, count: int, without: str = "") -> list[dict[str, Any]]:
-        """Wait until a framework has `count` running tasks, excluding the allocation `without`."""
+    def running(self, name: str, count: int, exclude: str = "") -> list[dict[str, Any]]:
+        """Wait until a framework has `count` running tasks, excluding the allocation `exclude`."""
 
         def poll() -> Any:
             tasks = self.api.put(f"/v1/framework/{name}/reconcile")
-            matches = [t for t in tasks if t["State"] == "running" and t["AllocID"] != without]
+            matches = [t for t in tasks if t["State"] == "running" and t["AllocID"] != exclude]
             return len(matches) == count and matches
 
         return self.wait(poll, f"{count} tasks of {name}")
 
-    def wait(self, look: Any, what: str) -> Any:
-        return until(look, seconds=TIMEOUT_S, what=what, every_s=0.2)
+    def wait(self, condition: Any, what: str) -> Any:
+        return until(condition, seconds=TIMEOUT_S, what=what, every_s=0.2)
 
     def eligible(self, word: str) -> None:
         for node in self.api.get("/v1/nodes"):
@@ -216,7 +216,7 @@ def test_the_python_framework_keeps_its_tasks_when_it_and_the_leader_are_killed(
     assert user.running("keeper", 3)[:2] == before
     user.nomadpy("node", "drain", "-enable", "-force", "-yes", before[0]["NodeID"])
     assert before[0]["NodeID"] not in {
-        task["NodeID"] for task in user.running("keeper", 3, without=first)
+        task["NodeID"] for task in user.running("keeper", 3, exclude=first)
     }
     assert "copy-2  running" in user.nomadpy("framework", "status", "keeper")
     user.nomadpy("framework", "teardown", "keeper")

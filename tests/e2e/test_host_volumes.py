@@ -142,7 +142,7 @@ def test_a_replacement_follows_its_sticky_volume(cluster: RealCluster, tmp_path:
     assert cluster.any_api.get("/v1/volumes/claims") == []
 
 
-def test_each_allocation_has_a_volume_of_its_own(cluster: RealCluster, tmp_path: Path) -> None:
+def test_each_allocation_has_its_own_volume(cluster: RealCluster, tmp_path: Path) -> None:
     first, second = cluster.clients
     create(cluster, tmp_path, "part[0]", second.name, "single-node-single-writer")
     create(cluster, tmp_path, "part[1]", first.name, "single-node-single-writer")

@@ -138,7 +138,7 @@ def test_a_pushed_image_runs_after_the_node_that_received_it_is_lost(laptop, tmp
         assert "Deleted" in cluster.command(cluster.servers[0], "image", "delete", reference)
 
 
-def test_podman_runs_a_pushed_image_and_both_layouts_give_the_same_one(laptop, tmp_path):
+def test_podman_runs_a_pushed_image_and_both_layouts_produce_the_same_one(laptop, tmp_path):
     with private_podman() as podman:
         plugin = f'plugin "podman" {{\n  config {{\n    socket_path = "unix://{podman.socket}"\n  }}\n}}\n'
         hosts = [f"unix://{tmp_path}/no-docker.sock"]

@@ -208,7 +208,7 @@ def test_a_stack_is_updated_and_pruned_and_keeps_its_data(
     assert cli("stack", "ls").split()[4:7] == ["kept", "default", "kept-b"]
 
 
-def test_a_stack_that_is_refused_changes_nothing(
+def test_a_stack_that_is_rejected_changes_nothing(
     cluster: RealCluster, cli: Cli, tmp_path: Path
 ) -> None:
     file = compose_file(tmp_path, "a", "1", replicas=0)

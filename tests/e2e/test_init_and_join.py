@@ -212,7 +212,7 @@ def test_clock_skew_is_reported_before_anything_is_sent(machines: Machines) -> N
         find_authority(decoded, now=now + 3600)
 
 
-@pytest.mark.parametrize("copies", [False, True], ids=["its own authority", "a copied certificate"])
+@pytest.mark.parametrize("copies", [False, True], ids=["its own CA", "a copied certificate"])
 def test_a_man_in_the_middle_gets_neither_secret_nor_request(
     machines: Machines, tmp_path: Path, copies: bool
 ) -> None:

@@ -33,10 +33,10 @@ def cluster(docker):
         yield running
 
 
-def start_logs(cluster, *words, through="server-1"):
+def start_logs(cluster, *words, via="server-1"):
     return subprocess.Popen(
         [sys.executable, "-m", "nomadpy", "job", "logs", *words],
-        env={**os.environ, **cluster.environment(cluster.daemon(through))},
+        env={**os.environ, **cluster.environment(cluster.daemon(via))},
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
         text=True,
@@ -149,7 +149,7 @@ def test_access_to_a_purged_jobs_logs_follows_its_namespace(cluster):
 
     def read(token, namespace):
         words = ("-token", tokens[token], "-namespace", namespace, "payroll")
-        status, out, err = job_logs(cluster, *words, through="client-2")
+        status, out, err = job_logs(cluster, *words, via="client-2")
         return status, "salaries" in out, "Permission denied" in err
 
     assert read("red", "red") == (0, True, False)

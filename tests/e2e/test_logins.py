@@ -93,8 +93,8 @@ class Site:
             "Code": params["code"],
         }
 
-    def complete(self, answer: dict[str, str], daemon: Daemon | None = None) -> dict[str, Any]:
-        token: dict[str, Any] = self.client(daemon).put(COMPLETE, answer, doing="completing")
+    def complete(self, response: dict[str, str], daemon: Daemon | None = None) -> dict[str, Any]:
+        token: dict[str, Any] = self.client(daemon).put(COMPLETE, response, doing="completing")
         return token
 
     def login_error(self, response: dict[str, str]) -> str:

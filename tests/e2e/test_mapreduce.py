@@ -120,7 +120,7 @@ def test_a_missing_exec_capability_is_reported(run: Command) -> None:
 
 
 @pytest.mark.rotating(4)
-def test_empty_input_gives_empty_parts(run: Command) -> None:
+def test_empty_input_produces_empty_parts(run: Command) -> None:
     (run.folder / "in").write_text("")
     run.start(*RAW, "-numReduceTasks=2", "-workers=1", "-reducer", "cat").counters()
     assert run.parts() == ["", ""]
@@ -174,7 +174,7 @@ def test_a_silent_program_is_retried_and_one_reporting_progress_continues(run: C
 
 
 @pytest.mark.long
-def test_workers_that_cannot_start_say_why(run: Command) -> None:
+def test_workers_that_cannot_start_explain_why(run: Command) -> None:
     assert "no-python" in run.start("-python=no-python", "-wait=12s").failure().splitlines()[-1]
 
 

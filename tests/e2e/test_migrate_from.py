@@ -194,9 +194,9 @@ class Recorded(HTTPServer):
             "/v1/volumes": None,  # an empty body, as from Nomad 1.3
         }
 
-    def add(self, one: Json) -> None:
-        self.responses["/v1/jobs"].append(one)
-        self.responses[f"/v1/job/{one['ID']}"] = one
+    def add(self, spec: Json) -> None:
+        self.responses["/v1/jobs"].append(spec)
+        self.responses[f"/v1/job/{spec['ID']}"] = spec
 
 
 class Replay(BaseHTTPRequestHandler):

@@ -53,7 +53,7 @@ def command(*words: str) -> str:
 def neighbor() -> Iterator[Neighbor]:
     """A private network with two addresses, and a neighboring machine."""
     with own_network(), tempfile.TemporaryDirectory(prefix="nomadpy-net-") as directory:
-        machine = Neighbor(Path(directory) / "neighbour", "outside", f"{HOST}/24", "10.99.0.2/24")
+        machine = Neighbor(Path(directory) / "neighbor", "outside", f"{HOST}/24", "10.99.0.2/24")
         command("ip", "address", "add", f"{SECOND_HOST}/24", "dev", "outside")
         yield machine
         machine.close()

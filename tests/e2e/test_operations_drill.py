@@ -313,9 +313,9 @@ def versions(cluster: ExpandableCluster) -> dict[str, tuple[str, str]]:
 def wait_caught_up(cluster: ExpandableCluster, daemon: Daemon) -> None:
     """Wait until the server has everything that the others had committed when this was called."""
 
-    def raft(one: Daemon) -> dict[str, str]:
+    def raft(member: Daemon) -> dict[str, str]:
         try:
-            stats: dict[str, str] = cluster.api(one).get("/v1/agent/self")["stats"]["raft"]
+            stats: dict[str, str] = cluster.api(member).get("/v1/agent/self")["stats"]["raft"]
         except ApiError:
             return {}
         return stats

@@ -117,12 +117,12 @@ def test_only_tasks_of_the_named_jobs_reach_a_service(cluster: RealCluster) -> N
     assert {alloc["NodeName"] for alloc in allowed_allocs} == {"client-1", "client-2"}
     for allowed in allowed_allocs:
         cluster.wait_log(allowed, "upstream: treasure")
-    for stranger in denied_allocs:
-        cluster.wait_log(stranger, "direct: ")
+    for denied_alloc in denied_allocs:
+        cluster.wait_log(denied_alloc, "direct: ")
     for caller in (*allowed_allocs, *denied_allocs):
         assert "direct: treasure" not in cluster.logs(caller)
-    for stranger in denied_allocs:
-        assert "treasure" not in cluster.logs(stranger)
+    for denied_alloc in denied_allocs:
+        assert "treasure" not in cluster.logs(denied_alloc)
     gauges = cluster.api(cluster.daemon("client-1")).get("/v1/metrics")["Gauges"]
     denied = [gauge["Value"] for gauge in gauges if gauge["Name"] == "nomad.client.proxy.denied"]
     assert sum(denied) > 0

@@ -95,10 +95,10 @@ class Cluster:
         except (ApiError, OSError):
             return 0
 
-    def wait(self, look, what):
+    def wait(self, condition, what):
         def attempt():
             with contextlib.suppress(ApiError):
-                return look()
+                return condition()
 
         return until(attempt, seconds=TIMEOUT_S, what=what, every_s=0.2)
 

@@ -234,7 +234,7 @@ def test_a_quota_counts_all_the_memory_of_a_service_without_a_limit(site):
     )
 
 
-def test_without_the_cluster_network_up_uses_upstreams_and_says_so(site):
+def test_without_the_cluster_network_up_uses_upstreams_and_reports_it(site):
     shutil.copytree(APPLICATIONS / "shop", site.folder / "fallback")
     nomadpy(site, "fallback", "down", "-name=shop")
     nomadpy(site, "fallback", "network", "disable")

@@ -515,7 +515,7 @@ def test_injected_errors_reach_the_process_until_cleared(mount: Mount) -> None:
 
 
 @needs_fuse
-def test_a_full_disk_is_full_until_there_is_space(mount: Mount) -> None:
+def test_a_full_disk_stays_full_until_space_is_freed(mount: Mount) -> None:
     file = mount.mounted_at / "a"
     file.write_bytes(b"x" * 1000)
     mount.ask("space", free=500)

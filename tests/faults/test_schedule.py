@@ -54,7 +54,7 @@ PIECES = st.sampled_from(
 
 @settings(max_examples=60)
 @given(st.lists(PIECES, max_size=12).map("".join) | st.text(max_size=40))
-def test_any_text_gives_a_valid_schedule_or_a_one_line_error(text: str) -> None:
+def test_any_text_produces_a_valid_schedule_or_a_one_line_error(text: str) -> None:
     try:
         steps = parse_schedule(text, NAMES)
     except ValueError as error:

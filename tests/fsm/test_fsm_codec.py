@@ -35,7 +35,7 @@ def prepared(codec: EntryCodec | None) -> StateMachine:
 
 
 @pytest.mark.parametrize("packed", [False, True])
-def test_locally_encoded_plan_gives_the_same_state_as_on_other_servers(
+def test_locally_encoded_plan_produces_the_same_state_as_on_other_servers(
     packed: bool,
 ) -> None:
     codec = EntryCodec()

@@ -29,7 +29,7 @@ def test_command_round_trips_through_the_log(command: Command) -> None:
     assert decode_entry(encode_entry(entry_of(command))) == entry_of(command)
 
 
-def test_every_command_has_a_case_a_handler_and_a_tag_of_its_own() -> None:
+def test_every_command_has_a_case_a_handler_and_a_unique_tag() -> None:
     assert [type(command) for command in COMMANDS] == list(KINDS) == list(_in_tag_order())
     assert set(_HANDLERS) | set(_WHOLE_STATE) == set(KINDS)
     tags = [kind.__struct_config__.tag for kind in KINDS]
@@ -89,11 +89,11 @@ def test_arbitrary_bytes_do_not_stop_the_log(data: bytes) -> None:
     assert m.index == 1
 
 
-@given(position=st.integers(0, 400), byte=st.integers(0, 255), which=st.sampled_from(COMMANDS))
+@given(position=st.integers(0, 400), byte=st.integers(0, 255), command=st.sampled_from(COMMANDS))
 def test_corrupt_entry_is_applied_rejected_or_treated_as_a_newer_format(
-    position: int, byte: int, which: Command
+    position: int, byte: int, command: Command
 ) -> None:
-    data = bytearray(encode_entry(entry_of(which)))
+    data = bytearray(encode_entry(entry_of(command)))
     data[position % len(data)] = byte
     m = Machine()
     try:

@@ -119,7 +119,7 @@ def test_rollback_yields_to_a_concurrent_job_update() -> None:
     assert m.state.job_submission("default", "web", 3) == text
 
 
-def test_an_ended_or_unknown_deployment_cannot_be_changed() -> None:
+def test_a_finished_or_unknown_deployment_cannot_be_changed() -> None:
     m = machine_with_deployment()
     assert isinstance(
         m.apply_rejected(DeploymentUpdate(deployment_id="d9", status="paused")), NotFoundError

@@ -141,7 +141,7 @@ def test_node_report_does_not_revive_a_volume_being_deleted() -> None:
     assert [v.state for v in m.state.host_volumes_by_node("n1")] == ["ready"]
 
 
-def test_a_volume_that_is_used_is_not_deleted_until_its_allocations_have_ended() -> None:
+def test_a_volume_that_is_used_is_not_deleted_until_its_allocations_have_finished() -> None:
     m = with_volume()
     place(m, "a1")
     error = m.apply_rejected(c.HostVolumeDelete(namespace="default", ids=["v1"]))

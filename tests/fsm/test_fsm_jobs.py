@@ -438,7 +438,7 @@ def test_a_finished_job_stays_dead_when_its_last_evaluation_is_collected() -> No
 # -- summaries ------------------------------------------------------------------------------------------
 
 
-def test_a_summary_follows_the_life_of_an_allocation() -> None:
+def test_a_summary_tracks_the_allocation_lifecycle() -> None:
     m = Machine()
     m.run(JobRegister(job=job(groups=("group", "other"))))
     assert summary_of(m) == summary_of(m, "other") == TaskGroupSummary()
@@ -542,7 +542,7 @@ def test_reconcile_recounts_allocations_and_keeps_the_queued_count() -> None:
     assert summary_of(m) == TaskGroupSummary(queued=1)
 
 
-def test_time_comes_from_the_entry_alone() -> None:
+def test_time_comes_only_from_the_entry() -> None:
     m = Machine()
     m.run(JobRegister(job=job(submit_time=5)))
     assert stored(m).submit_time == START_NS + 1_000_000_000

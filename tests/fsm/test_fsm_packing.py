@@ -142,7 +142,7 @@ def test_missing_score_component_changes_nothing() -> None:
     assert isinstance(m.apply_rejected(PackedPlans(plans=[damaged])), InvalidRequestError)
 
 
-def test_packed_and_unpacked_entries_give_the_same_state() -> None:
+def test_packed_and_unpacked_entries_produce_the_same_state() -> None:
     original = many(30)
     first, other = ready(), ready()
     assert first.run(PackedPlans(plans=[pack(original)])) == [""]

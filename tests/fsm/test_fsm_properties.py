@@ -421,7 +421,7 @@ def test_derived_state_always_matches_the_rows(
 
 @settings(max_examples=60, deadline=None)
 @given(sequence=SEQUENCES, half=st.integers(0, 40))
-def test_same_log_gives_the_same_state_despite_retries_and_restores(
+def test_same_log_produces_the_same_state_despite_retries_and_restores(
     sequence: list[Command], half: int
 ) -> None:
     """One server applies the log, one gets each request twice, and one is restored from a snapshot midway."""

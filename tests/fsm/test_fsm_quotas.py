@@ -112,8 +112,10 @@ def test_variables_count_with_their_size_in_the_log(m: Machine) -> None:
     m.run(RootKeyUpsert(key=RootKey(key_id="k", state="active")))
     m.run(quota(storage=QuotaStorage(variables_mb=1)))
 
-    def write(path: str, size: int, place: str = "default") -> Command:
-        return VariableSet(namespace=place, path=path, sealed=Sealed("k", b"n" * 12, b"x" * size))
+    def write(path: str, size: int, namespace: str = "default") -> Command:
+        return VariableSet(
+            namespace=namespace, path=path, sealed=Sealed("k", b"n" * 12, b"x" * size)
+        )
 
     m.run(write("a", MIB - 10))
     rejection = m.apply_rejected(write("b", 11, "other"))

@@ -277,7 +277,7 @@ def test_a_prepublished_key_is_not_active_and_survives_a_rotation() -> None:
     assert [_state_of(v, k) for k in ("k1", "k2", "k3")] == ["rekeying", "prepublished", "active"]
 
 
-def test_a_repeated_acquisition_gives_the_first_ones_lock() -> None:
+def test_a_repeated_acquisition_returns_the_original_lock() -> None:
     v = Vars()
     command = VariableLock(
         namespace="default", path="p", sealed=sealed(), lock_id="l1", ttl=10, delay=5

@@ -183,13 +183,13 @@ def balanced(value: Any) -> bool:
     ).filter(balanced),
     st.booleans(),
 )
-def test_any_json_object_is_read_as_it_is(value: dict[str, Any], ascii_only: bool) -> None:
+def test_any_json_object_is_read_unchanged(value: dict[str, Any], ascii_only: bool) -> None:
     document = read_json(json.dumps(value, ensure_ascii=ascii_only))
     assert plain(document.body) == value
 
 
 @given(st.text(alphabet='ab=1."\\${}[]<-EOF\n\t #/*,:%é', max_size=40))
-def test_any_text_gives_a_tree_or_an_error_with_a_position(text: str) -> None:
+def test_any_text_produces_a_tree_or_an_error_with_a_position(text: str) -> None:
     try:
         read(text)
     except HclError as refused:

@@ -79,12 +79,12 @@ def start_work(guest, name, drivers=DRIVERS):
 
 def wait_for_logs(guest, allocs, expected):
     """Wait until the tasks have logged exactly this; anything else fails immediately."""
-    wanted = {name: text.split() for name, text in expected.items()}
+    expected_lines = {name: text.split() for name, text in expected.items()}
 
     def check():
         now = task_logs(guest, allocs)
-        assert now == {name: wanted[name][: len(entries)] for name, entries in now.items()}
-        return now == wanted
+        assert now == {name: expected_lines[name][: len(entries)] for name, entries in now.items()}
+        return now == expected_lines
 
     guest.until(check, f"the tasks have logged {expected}")
 
@@ -193,8 +193,10 @@ def test_cpu_weights_hold_across_drivers_and_reserved_cores_are_exclusive(guest)
     holder = cgroup_of(guest, "raw_exec", until_status(guest, "cores", "running", 1)["raw_exec"])
     others = [cgroup_of(guest, name, alloc) for name, alloc in spinners.items()]
 
-    def read(name, folders):
-        return guest.run(f"for d in {' '.join(folders)}; do head -n 1 $d/{name}; done").splitlines()
+    def read(name, directories):
+        return guest.run(
+            f"for d in {' '.join(directories)}; do head -n 1 $d/{name}; done"
+        ).splitlines()
 
     (core,) = read("cpuset.cpus.effective", [holder])
     shared = [{"0": "1", "1": "0"}[core]] * len(others)

@@ -242,7 +242,7 @@ def test_duplicate_entries_across_files_are_merged() -> None:
 
 @pytest.mark.parametrize("earlier", ["['x:10.0.0.1', y=10.0.0.2]", "{x: 10.0.0.1, y: 10.0.0.2}"])
 @pytest.mark.parametrize("later", ["[x=10.0.0.3, 'x:[::3]']", "{x: [10.0.0.3, '::3']}"])
-def test_a_later_file_gives_a_host_other_addresses(earlier: str, later: str) -> None:
+def test_a_later_file_overrides_a_hosts_addresses(earlier: str, later: str) -> None:
     hosts = config(overridden(f"extra_hosts: {earlier}", f"extra_hosts: {later}"))["extra_hosts"]
     assert [host for host in hosts if host[0] in "xy"] == ["y:10.0.0.2", "x:10.0.0.3", "x:::3"]
 

@@ -157,7 +157,7 @@ def damaged(name: str, chance: random.Random) -> str:
 
 
 @pytest.mark.parametrize("name", SAMPLES)
-def test_corrupt_file_gives_jobs_or_an_error_with_a_position(name: str) -> None:
+def test_corrupt_file_produces_jobs_or_an_error_with_a_position(name: str) -> None:
     rng = random.Random(name)
     messages = []
     for _ in range(ROUNDS):

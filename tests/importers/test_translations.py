@@ -156,7 +156,7 @@ def test_a_job_whose_schedule_is_switched_off_keeps_its_count() -> None:
 
 
 @pytest.mark.parametrize("word", ["Caf\u00e9", "Cafe\u0301"])
-def test_a_name_gives_one_job_however_its_accents_are_encoded(word: str) -> None:
+def test_a_name_produces_one_job_however_its_accents_are_encoded(word: str) -> None:
     assert changed("chronos/repeat.json", "Hourly", word).job().id == "cafe-report"
 
 

@@ -88,8 +88,8 @@ def test_a_missing_certificate_is_named_by_its_variable(
 def test_interrupted_run_explains_how_to_analyze_its_history(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:
-    def interrupted(_: object, _say: object, folder: Path) -> None:
-        (folder / "history.jsonl").write_text("")
+    def interrupted(_: object, _say: object, directory: Path) -> None:
+        (directory / "history.jsonl").write_text("")
         raise KeyboardInterrupt
 
     monkeypatch.setattr(cli, "own_cluster", interrupted)
@@ -110,7 +110,7 @@ def _written_run(directory: Path) -> None:
     recorder.close()
 
 
-def test_analyzing_a_run_writes_into_its_directory_alone(
+def test_analyzing_a_run_writes_only_to_its_directory(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     directory = tmp_path / "store" / "register" / "one"

@@ -46,7 +46,7 @@ def test_faults_follow_one_another_and_end_before_the_limit(
     assert len(first) == len(set(first))
 
 
-def test_different_seeds_give_different_schedules() -> None:
+def test_different_seeds_produce_different_schedules() -> None:
     schedules = {tuple(schedule(seed, list(NEMESES), 60)) for seed in range(10)}
     assert len(schedules) == 10
 

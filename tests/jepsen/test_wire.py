@@ -278,7 +278,7 @@ def test_receiver_accepts_a_forged_payload(tmp_path: Path) -> None:
 
 @needs_wire
 @pytest.mark.real_time
-def test_nothing_stays_when_the_wire_goes_down(tmp_path: Path) -> None:
+def test_nothing_is_left_after_the_wire_is_torn_down(tmp_path: Path) -> None:
     with wire(tmp_path, "a", "b") as network:
         host, kit = (
             Path("/run/netns") / network.namespace("a"),

@@ -53,7 +53,7 @@ SAVED = {
 
 
 @pytest.mark.parametrize("name", SAVED)
-def test_differently_saved_files_give_the_same_lines(name: str, tmp_path: Path) -> None:
+def test_differently_saved_files_produce_the_same_lines(name: str, tmp_path: Path) -> None:
     assert b"".join(texts(saved(tmp_path / name, SAVED[name]), 16)) == TEXT.encode()
 
 

@@ -28,7 +28,7 @@ def compacted(event):
 
 
 @given(EVENTS)
-def test_every_encoder_gives_identical_output(event):
+def test_every_encoder_produces_identical_output(event):
     # Servers of two releases compare checksums of these bytes.
     for encode in (msgspec.json.encode, msgspec.msgpack.encode, msgspec.to_builtins):
         for order in (None, "deterministic", "sorted"):

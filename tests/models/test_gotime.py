@@ -29,5 +29,5 @@ def test_invalid_time_is_rejected() -> None:
 
 
 @given(st.integers(1, 4_000_000_000_000_000_000))
-def test_every_time_round_trips(moment: int) -> None:
-    assert to_ns(from_ns(moment)) == moment
+def test_every_time_round_trips(timestamp: int) -> None:
+    assert to_ns(from_ns(timestamp)) == timestamp

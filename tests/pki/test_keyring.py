@@ -23,9 +23,9 @@ ROOT = RootKey(
     data_key=b"d" * 32,
     signing_key_pem=b"the signing key",
     ca_certificate_pem=b"public",
-    ca_key_pem=b"the authority's key",
+    ca_key_pem=b"the CA's key",
 )
-SECRETS = (b"d" * 32, b"the signing key", b"the authority's key")
+SECRETS = (b"d" * 32, b"the signing key", b"the CA's key")
 
 texts = st.text(st.characters(codec="utf-8"), max_size=40)
 items = st.dictionaries(texts, texts, max_size=8)
@@ -41,28 +41,28 @@ def test_items_survive_encryption(items: dict[str, str], namespace: str, path: s
 
 
 @given(
-    one=st.tuples(names, names),
+    first=st.tuples(names, names),
     other=st.tuples(names, names),
     items=items,
 )
 def test_ciphertext_moved_to_another_place_is_rejected(
-    one: tuple[str, str], other: tuple[str, str], items: dict[str, str]
+    first: tuple[str, str], other: tuple[str, str], items: dict[str, str]
 ) -> None:
     ring = Keyring()
-    sealed = ring.encrypt(ROOT, *one, items, ENTROPY)
-    if one == other:
+    sealed = ring.encrypt(ROOT, *first, items, ENTROPY)
+    if first == other:
         assert ring.decrypt(ROOT, *other, sealed) == items
     else:
         with pytest.raises(CorruptionError, match="modified or moved"):
             ring.decrypt(ROOT, *other, sealed)
 
 
-@given(items=items, place=st.integers(0, 10_000), bit=st.integers(0, 7))
-def test_a_single_changed_bit_is_noticed(items: dict[str, str], place: int, bit: int) -> None:
+@given(items=items, position=st.integers(0, 10_000), bit=st.integers(0, 7))
+def test_a_single_changed_bit_is_noticed(items: dict[str, str], position: int, bit: int) -> None:
     ring = Keyring()
     sealed = ring.encrypt(ROOT, "default", "p", items, ENTROPY)
     blob = bytearray(sealed.nonce + sealed.data)
-    blob[place % len(blob)] ^= 1 << bit
+    blob[position % len(blob)] ^= 1 << bit
     changed = Sealed("k1", bytes(blob[:12]), bytes(blob[12:]))
     with pytest.raises(CorruptionError):
         ring.decrypt(ROOT, "default", "p", changed)

@@ -403,7 +403,7 @@ async def test_a_server_that_was_cut_off_does_not_disturb_the_others_when_it_ret
         await asyncio.sleep(60)
         assert follower.node.term == term, "pre-votes change nothing"
         assert follower.node.leader is None
-        index, _ = await leader.node.propose(b"meanwhile")
+        index, _ = await leader.node.propose(b"interim")
         c.net.heal()
         await follower.node.wait_applied(index, timeout_s=10)
         assert leader.node.is_leader

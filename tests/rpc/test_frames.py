@@ -83,7 +83,7 @@ def test_a_stream_of_single_bytes_is_understood() -> None:
 
 @given(garbage=st.binary(min_size=1, max_size=400))
 @settings(max_examples=300)
-def test_garbage_gives_frames_or_a_protocol_error_and_nothing_else(garbage: bytes) -> None:
+def test_garbage_produces_frames_or_a_protocol_error_and_nothing_else(garbage: bytes) -> None:
     mux = Multiplexer(dialer=False)
     with contextlib.suppress(ProtocolError):
         mux.receive(garbage)
@@ -92,7 +92,7 @@ def test_garbage_gives_frames_or_a_protocol_error_and_nothing_else(garbage: byte
 
 @given(body=st.binary(min_size=1, max_size=200))
 @settings(max_examples=300)
-def test_a_well_sized_frame_of_garbage_gives_a_protocol_error_or_a_frame(body: bytes) -> None:
+def test_a_well_sized_frame_of_garbage_produces_a_protocol_error_or_a_frame(body: bytes) -> None:
     with contextlib.suppress(ProtocolError):
         Multiplexer(dialer=False).receive(len(body).to_bytes(4, "big") + body)
 

@@ -6,7 +6,7 @@ import uuid
 from nomadpy.runtime.entropy import SystemEntropy
 
 
-def test_each_id_is_the_uuid_of_sixteen_random_bytes_of_its_own(monkeypatch):
+def test_each_id_is_a_uuid_of_sixteen_fresh_random_bytes(monkeypatch):
     drawn = os.urandom(16 * 1024)
     monkeypatch.setattr(os, "urandom", lambda _count: drawn)
     entropy, starts = SystemEntropy(), range(0, len(drawn), 16)

@@ -41,10 +41,10 @@ def test_grants_stay_within_unreserved_capacity_and_leave_none_for_another_task(
 
 @given(st.lists(st.tuples(sizes(20, 30), st.integers(1, 5)), min_size=2, max_size=4))
 def test_dominant_shares_per_weight_differ_by_less_than_a_percent(
-    wanted: list[tuple[Size, int]],
+    requested: list[tuple[Size, int]],
 ) -> None:
     total = Size(10_000, 10_000, 10_000)
-    claimants = [claimant(n, *demand) for n, demand in enumerate(wanted)]
+    claimants = [claimant(n, *demand) for n, demand in enumerate(requested)]
     grants = fill(claimants, [Room(Node(id="n"), total)], Usage(EMPTY, total, {}))
     shares = [
         dominant_share(grants[claimant.owner, "n"], total) / claimant.weight

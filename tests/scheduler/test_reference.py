@@ -385,30 +385,30 @@ def exit_all(world: World) -> None:
 @settings(max_examples=150, deadline=None)
 @given(
     nodes=clusters(with_devices=True),
-    made=st.lists(jobs(with_devices=True), min_size=1, max_size=5),
+    job_specs=st.lists(jobs(with_devices=True), min_size=1, max_size=5),
     algorithm=st.sampled_from(SCHEDULER_ALGORITHMS),
-    then=st.lists(st.sampled_from(["stop", "exit", "update", ""]), min_size=5, max_size=5),
+    actions=st.lists(st.sampled_from(["stop", "exit", "update", ""]), min_size=5, max_size=5),
 )
 def test_device_placements_match_the_reference(
-    nodes: list[Node], made: list[Job], algorithm: str, then: list[str]
+    nodes: list[Node], job_specs: list[Job], algorithm: str, actions: list[str]
 ) -> None:
     world = World()
     world.configure(scheduler_algorithm=algorithm)
     world.add_nodes(*nodes)
-    for number, spec in enumerate(made):
+    for number, spec in enumerate(job_specs):
         job = msgspec.structs.replace(spec, id=f"job{number}", constraints=None, datacenters=["*"])
         world.register(job)
         decide(world, job)
         if number == 1 and (live := world.live(job)):
             event("an allocation with devices ends")
             world.report(live[0], status="complete")
-        elif then[number] == "stop":
+        elif actions[number] == "stop":
             world.stop(job)
             world.run(job)
-        elif then[number] == "exit":
+        elif actions[number] == "exit":
             exit_all(world)
-        elif then[number] == "update":
-            job = msgspec.structs.replace(made[0], id=job.id, type=job.type, constraints=None)
+        elif actions[number] == "update":
+            job = msgspec.structs.replace(job_specs[0], id=job.id, type=job.type, constraints=None)
             world.register(job)
             decide(world, job)
 
@@ -416,20 +416,20 @@ def test_device_placements_match_the_reference(
 @settings(max_examples=200, deadline=None)
 @given(
     nodes=clusters(with_volumes=True),
-    made=st.lists(jobs(with_volumes=True), min_size=1, max_size=4),
+    job_specs=st.lists(jobs(with_volumes=True), min_size=1, max_size=4),
     picks=st.lists(
         st.tuples(st.sampled_from(["failed", "complete", "stop", "exit"]), st.integers(0, 9)),
         max_size=5,
     ),
 )
 def test_volume_placements_match_the_reference(
-    nodes: list[Node], made: list[Job], picks: list[tuple[str, int]]
+    nodes: list[Node], job_specs: list[Job], picks: list[tuple[str, int]]
 ) -> None:
     world = World()
     world.add_nodes(*nodes)
     world.add_volumes(*dynamic_volumes(nodes))
     registered: list[Job] = []
-    for number, spec in enumerate(made):
+    for number, spec in enumerate(job_specs):
         job = msgspec.structs.replace(
             spec, id=f"job{number}", type="service", constraints=None, datacenters=["*"]
         )
@@ -479,9 +479,9 @@ def decide(world: World, job: Job) -> Decision:
 
 
 @settings(max_examples=100, deadline=None)
-@given(nodes=clusters(), job=jobs(), other=jobs("other"), away=st.sets(st.integers(0, 7)))
+@given(nodes=clusters(), job=jobs(), other=jobs("other"), down=st.sets(st.integers(0, 7)))
 def test_stale_plan_places_only_what_still_fits(
-    nodes: list[Node], job: Job, other: Job, away: set[int]
+    nodes: list[Node], job: Job, other: Job, down: set[int]
 ) -> None:
     """With two plans from one snapshot and node losses in between, everything that passes the recheck fits."""
     world = World()
@@ -490,7 +490,7 @@ def test_stale_plan_places_only_what_still_fits(
     world.register(other)
     first, late = (world.decide(world.evaluation(spec)) for spec in (other, job))
     world.apply(first)
-    for number in away:
+    for number in down:
         if number < len(nodes):
             world.change_node(nodes[number].id, status="down")
     if late.plan is None:

@@ -464,7 +464,7 @@ def test_without_a_disconnect_block_a_disconnected_node_is_lost() -> None:
     assert lost.client_status == "lost"
 
 
-def test_dry_run_gives_the_same_result_without_a_snapshot_index() -> None:
+def test_dry_run_produces_the_same_result_without_a_snapshot_index() -> None:
     world = cluster()
     job = make_job("web", make_group(count=2))
     world.deploy(job)

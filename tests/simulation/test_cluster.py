@@ -46,7 +46,7 @@ def test_every_invariant_holds_under_every_kind_of_fault() -> None:
     pytest.fail(f"{restores} restores, and these faults never occurred: {missing}")
 
 
-def test_same_seed_gives_the_same_run() -> None:
+def test_same_seed_produces_the_same_run() -> None:
     first, second = run_seed(7, trouble_s=15.0), run_seed(7, trouble_s=15.0)
     assert first == second
     assert run_seed(8, trouble_s=15.0) != first

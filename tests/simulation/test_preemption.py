@@ -35,7 +35,7 @@ def test_no_placeable_job_waits_and_no_node_is_overcommitted() -> None:
 
 
 @pytest.mark.rotating(3)
-def test_same_crowded_seed_gives_the_same_run() -> None:
+def test_same_crowded_seed_produces_the_same_run() -> None:
     first, second = (run_seed(3, trouble_s=10.0, crowded=True) for _ in range(2))
     assert first == second
     assert first.violation == ""

@@ -38,7 +38,7 @@ def test_tasks_run_once_where_servers_want_them_and_leave_nothing_behind() -> No
     assert sum(v.acknowledged for v in verdicts) > 15 * len(SEEDS)
 
 
-def test_same_seed_with_real_agents_gives_the_same_run() -> None:
+def test_same_seed_with_real_agents_produces_the_same_run() -> None:
     def history() -> tuple[list[Any], object]:
         seen: list[Any] = []
 

@@ -77,11 +77,11 @@ class AgentProcess:
         """Every gauge of /v1/metrics by its name."""
         return {row["Name"]: row["Value"] for row in self.get("/v1/metrics")["Gauges"]}
 
-    def until(self, happened: Callable[[], Any], what: str) -> Any:
-        """Return the first true result of `happened`. Fail if the agent exits or the wait times out."""
+    def until(self, condition: Callable[[], Any], what: str) -> Any:
+        """Return the first true result of `condition`. Fail if the agent exits or the wait times out."""
         deadline = time.monotonic() + TIMEOUT_S
         while time.monotonic() < deadline:
-            result = happened()
+            result = condition()
             if result:
                 return result
             assert self.process.poll() is None, f"the agent ended before {what}:\n{self.output}"

@@ -147,13 +147,13 @@ class RealCluster(LocalCluster):
         return next(d for d in (*self.servers, *self.clients) if d.name == name)
 
     def run(
-        self, wanted: Json, *, api: ApiClient | None = None, count: int | None = None
+        self, job_spec: Json, *, api: ApiClient | None = None, count: int | None = None
     ) -> list[Json]:
         """Register a job and wait until every group reaches its count."""
-        (api or self.any_api).put("/v1/jobs", {"Job": wanted})
+        (api or self.any_api).put("/v1/jobs", {"Job": job_spec})
         if count is None:
-            count = sum(g["Count"] for g in wanted["TaskGroups"])
-        return self.wait_allocs(wanted["ID"], "running", count)
+            count = sum(g["Count"] for g in job_spec["TaskGroups"])
+        return self.wait_allocs(job_spec["ID"], "running", count)
 
     def allocs(self, job_id: str, *, status: str = "") -> list[Json]:
         """Return a job's allocations, optionally filtered by client status."""

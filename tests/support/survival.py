@@ -79,7 +79,7 @@ def host(*, disk_mb: int = 0) -> Iterator[Host]:
     with own_network(), contextlib.ExitStack() as undo:
         directory = Path(tempfile.mkdtemp(prefix="nomadpy-survive-"))
         undo.callback(remove_folder, directory)
-        neighbor = Neighbor(directory / "neighbour", "outside", "10.98.0.1/24", "10.98.0.2/24")
+        neighbor = Neighbor(directory / "neighbor", "outside", "10.98.0.1/24", "10.98.0.2/24")
         undo.callback(neighbor.close)
         docker = start_private(directory / "docker")
         undo.callback(docker.close)
@@ -168,13 +168,15 @@ class Survival:
         self.check(description)
         return description
 
-    def check(self, told: str) -> None:
+    def check(self, description: str) -> None:
         """Wait for the desired tasks to run. Existing tasks must keep their PIDs."""
-        now = self._settled(told)
+        now = self._settled(description)
         restarted = {
             key: (pid, now[key]) for key, pid in self.pids.items() if now.get(key, pid) != pid
         }
-        assert not restarted, f"{told}: tasks that should have survived started anew: {restarted}"
+        assert not restarted, (
+            f"{description}: tasks that should have survived were restarted: {restarted}"
+        )
         self.pids = now
 
     def expect_new_processes(self, *tasks: str) -> None:

@@ -29,7 +29,7 @@ async def test_with_vault_the_requests_and_the_files_are_nomads():
     assert world.vault.unexpected == []
 
 
-async def test_the_built_in_mode_gives_the_same_files_for_kv_secrets():
+async def test_the_built_in_mode_produces_the_same_files_for_kv_secrets():
     world = VaultWorld(BUILTIN)
     for mount, secrets in (("secret", comparison.VERSION_2), ("old", comparison.VERSION_1)):
         for key, data in secrets.items():

@@ -54,7 +54,7 @@ def holds(actual: Any, expected: Any) -> bool:
     return bool(actual == expected)
 
 
-def test_every_request_of_nomads_command_line_is_answered(tmp_path: pathlib.Path) -> None:
+def test_every_request_of_nomads_command_line_gets_a_response(tmp_path: pathlib.Path) -> None:
     http, rpc, serf = free_ports(3)
     with running(tmp_path, {"ports": {"http": http, "rpc": rpc, "serf": serf}}) as address:
         names = {"alloc": finished_alloc(address)}

@@ -1,7 +1,7 @@
 """Batch allocation updates from many clients into one log entry.
 
 One entry is in flight at a time, and updates that arrive in the meantime form the next batch. A
-single update is written immediately, and thousands of them do not crowd user writes out of the
+single update is written immediately, and thousands of them do not starve user writes in the
 log.
 
 A node keeps its queue position when its client times out and retries. Otherwise, once the

@@ -229,8 +229,12 @@ def _unsettled(snapshot: Snapshot, planned: Planned, expected: str) -> str:
     allocs = snapshot.allocs_by_job(DEFAULT_NAMESPACE, planned.job_id)
     if expected == "done" and planned.service:
         running = sum(a.client_status == "running" and a.desired_status == "run" for a in allocs)
-        wanted = (job.task_groups or [])[0].count
-        return "" if running == wanted else f"has {running} running allocations, wants {wanted}"
+        group_count = (job.task_groups or [])[0].count
+        return (
+            ""
+            if running == group_count
+            else f"has {running} running allocations, wants {group_count}"
+        )
     if expected == "done":
         return "" if _complete(snapshot, job) else f"is {job.status} and not complete"
     if expected == "waits":

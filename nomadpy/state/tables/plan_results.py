@@ -194,17 +194,17 @@ def _shared(tx: Transaction, alloc: Allocation, planned: Job | None) -> Job | No
     """Return the shared object for the job version, because a plan can carry its own copy of an older one."""
     if alloc.job is None:
         return planned
-    wanted = alloc.job
-    candidates = [planned, tx.job_version(wanted.namespace, wanted.id, wanted.version)]
+    alloc_job = alloc.job
+    candidates = [planned, tx.job_version(alloc_job.namespace, alloc_job.id, alloc_job.version)]
     candidates += [
         known.job
         for known in (tx.alloc(alloc.id), tx.alloc(alloc.previous_allocation))
         if known is not None
     ]
     for job in candidates:
-        if job is not None and _version(job) == _version(wanted):
+        if job is not None and _version(job) == _version(alloc_job):
             return job
-    return wanted
+    return alloc_job
 
 
 def _version(job: Job) -> tuple[str, str, int, int]:

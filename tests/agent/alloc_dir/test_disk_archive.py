@@ -185,7 +185,7 @@ def test_an_invalid_archive_is_rejected_and_cleaned_up(tmp_path: Path, chunks: l
     assert os.listdir(tmp_path / "new") == []
 
 
-def test_too_many_entries_are_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_too_many_entries_are_rejected(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(disk_archive, "MAX_ENTRIES", 3)
     files = [entry(f"alloc/data/{n}") for n in range(3)]
     with pytest.raises(ArchiveError, match="more than 3"):

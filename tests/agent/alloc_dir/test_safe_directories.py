@@ -34,13 +34,13 @@ def test_links_inside_and_a_linked_root_are_followed(root: Path) -> None:
 
 
 @pytest.mark.parametrize("name", ["private", "missing", "alloc-other/file"])
-def test_the_error_does_not_tell_whether_a_file_outside_exists(root: Path, name: str) -> None:
+def test_the_error_does_not_reveal_whether_an_outside_file_exists(root: Path, name: str) -> None:
     (root / "link").symlink_to(root.parent / name)
     with pytest.raises(OutsideError), pinned_file(f"{root}/link", str(root)):
         pass
 
 
-def test_a_link_that_appears_just_before_the_file_is_opened_is_refused(
+def test_a_link_that_appears_just_before_the_file_is_opened_is_rejected(
     root: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     real_open = os.open

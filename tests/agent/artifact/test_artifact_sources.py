@@ -69,7 +69,7 @@ def test_sources_are_read_as_nomads_getter_does(text, kind, url, part, options) 
 @pytest.mark.parametrize(
     "text", ["", "ftp://h/x", "hg::https://h/x", "x.zip", "s3::ftp://h/x", "http://[::1/x", "git::"]
 )
-def test_other_sources_are_refused(text) -> None:
+def test_other_sources_are_rejected(text) -> None:
     with pytest.raises(ArtifactError):
         source.parse(text, {})
 
@@ -97,7 +97,7 @@ def test_the_checksum_type_is_optional(text) -> None:
 
 
 @pytest.mark.parametrize("text", ["sha256:ab", "crc:" + "ab" * 16, "zz" * 32, "md5:" + "ab" * 32])
-def test_other_checksums_are_refused(text) -> None:
+def test_other_checksums_are_rejected(text) -> None:
     with pytest.raises(ArtifactError, match="invalid checksum"):
         checksum.parse(text)
 

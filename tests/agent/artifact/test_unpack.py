@@ -42,7 +42,7 @@ def unpacked(archive: Path, kind: str = "tar.gz", **limits: int) -> Path:
     return into
 
 
-def test_files_folders_and_links_are_unpacked_without_setuid_bits(tmp_path: Path) -> None:
+def test_files_directories_and_links_are_unpacked_without_setuid_bits(tmp_path: Path) -> None:
     archive = tar_of(
         tmp_path,
         member("./bin", kind=tarfile.DIRTYPE),
@@ -140,7 +140,7 @@ def test_unsupported_archive_types_are_reported(name, requested) -> None:
     cut=st.integers(0, 600),
     flipped=st.lists(st.tuples(st.integers(0, 2000), st.integers(0, 255)), max_size=4),
 )
-def test_damaged_archives_are_unpacked_or_refused(tmp_path_factory, kind, cut, flipped) -> None:
+def test_damaged_archives_are_unpacked_or_rejected(tmp_path_factory, kind, cut, flipped) -> None:
     directory = tmp_path_factory.mktemp("damaged")
     path = directory / f"x.{kind}"
     if kind == "zip":
@@ -159,12 +159,12 @@ def test_damaged_archives_are_unpacked_or_refused(tmp_path_factory, kind, cut, f
         assert os.listdir(unpacked(path, kind))
 
 
-def test_a_hard_link_without_its_file_is_refused(tmp_path: Path) -> None:
+def test_a_hard_link_without_its_file_is_rejected(tmp_path: Path) -> None:
     with pytest.raises(ArtifactError, match="gone"):
         unpacked(tar_of(tmp_path, member("link", kind=tarfile.LNKTYPE, to="gone")))
 
 
-def test_backslashes_separate_folders_in_a_zip_from_windows(tmp_path: Path) -> None:
+def test_backslashes_separate_directories_in_a_zip_from_windows(tmp_path: Path) -> None:
     info = zipfile.ZipInfo("bin\\run")
     info.create_system = 0
     with zipfile.ZipFile(tmp_path / "x.zip", "w") as packed:

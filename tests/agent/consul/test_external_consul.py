@@ -151,7 +151,7 @@ def test_a_job_cannot_read_another_jobs_key(secured):
     cluster.stop_job("spy")
 
 
-def test_a_deployment_waits_for_consul_and_says_why(secured):
+def test_a_deployment_waits_for_consul_and_explains_why(secured):
     cluster, consul = secured
     consul.is_down = True
     (alloc,) = cluster.run(

@@ -55,26 +55,28 @@ DIRECTORY = Directory(
 )
 
 
-def reply(data: bytes, *, came_to: str = GATEWAY, seed: int = 1, stream: bool = False) -> bytes:
+def reply(
+    data: bytes, *, local_address: str = GATEWAY, seed: int = 1, stream: bool = False
+) -> bytes:
     question = answers.read(data)
     if isinstance(question, bytes):
         return question
     shuffle = random.Random(seed).shuffle
-    return answers.answer(question, DIRECTORY, came_to, shuffle, stream=stream)
+    return answers.answer(question, DIRECTORY, local_address, shuffle, stream=stream)
 
 
-def query(name: str, kind: str = "A", *, came_to: str = GATEWAY) -> dns.message.Message:
+def query(name: str, kind: str = "A", *, local_address: str = GATEWAY) -> dns.message.Message:
     """Return the response as parsed by dnspython."""
     query = dns.message.make_query(name, kind)
-    response = dns.message.from_wire(reply(query.to_wire(), came_to=came_to))
+    response = dns.message.from_wire(reply(query.to_wire(), local_address=local_address))
     assert query.is_response(response)
     assert response.flags & dns.flags.AA
     assert len(response.authority) == (0 if response.answer else 1)
     return response
 
 
-def lookup(name: str, kind: str = "A", *, came_to: str = GATEWAY) -> list[str]:
-    response = query(name, kind, came_to=came_to)
+def lookup(name: str, kind: str = "A", *, local_address: str = GATEWAY) -> list[str]:
+    response = query(name, kind, local_address=local_address)
     assert response.rcode() == dns.rcode.NOERROR
     return sorted(str(record) for rrset in response.answer for record in rrset)
 
@@ -150,8 +152,8 @@ def test_a_proxy_name_resolves_to_its_listen_address() -> None:
     (port,) = query("_web._tcp.proxy.nomad", "SRV").answer[0]
     assert port.port == 8080
     assert lookup(str(port.target)) == [GATEWAY]
-    assert lookup("web.proxy.nomad", came_to="192.168.7.4") == []
-    assert lookup("open.proxy.nomad", came_to="192.168.7.4") == ["192.168.7.4"]
+    assert lookup("web.proxy.nomad", local_address="192.168.7.4") == []
+    assert lookup("open.proxy.nomad", local_address="192.168.7.4") == ["192.168.7.4"]
 
 
 def test_records_are_shuffled() -> None:

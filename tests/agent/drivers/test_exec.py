@@ -122,7 +122,7 @@ async def test_a_downloaded_program_becomes_executable_and_is_found_by_name(
 
 
 @pytest.mark.real_time
-async def test_denied_users_are_refused(tmp_path: Path) -> None:
+async def test_denied_users_are_rejected(tmp_path: Path) -> None:
     driver = make_driver({"denied_host_uids": "0-10"})
     with pytest.raises(DriverError, match="user id 0 is denied"):
         await driver.start(make_task(tmp_path, "true", user="root"))

@@ -32,7 +32,7 @@ from tests.support.agent.plain_tasks import ALLOC, log_text, make_driver, make_t
 pytestmark = pytest.mark.real_time
 
 
-async def test_a_task_runs_with_its_arguments_environment_and_folder(tmp_path: Path) -> None:
+async def test_a_task_runs_with_its_arguments_environment_and_directory(tmp_path: Path) -> None:
     driver = make_driver()
     task = make_task(tmp_path, 'echo "$NOMAD_TASK_NAME $PWD"; echo oops >&2; exit 7')
     started = await driver.start(task)
@@ -114,7 +114,7 @@ async def test_children_that_left_the_session_die_with_their_task(
     await driver.destroy(task.id)
 
 
-async def test_the_stop_signal_reaches_the_main_process_alone(tmp_path: Path) -> None:
+async def test_the_stop_signal_reaches_only_the_main_process(tmp_path: Path) -> None:
     driver = make_driver()
     child = "trap 'echo child' TERM; echo up; i=0; while [ $i -lt 20 ]; do sleep 0.05; i=$((i+1)); done; echo finished"
     task = make_task(tmp_path, f"trap 'echo main; wait; exit 3' TERM; ({child}) & wait")
@@ -128,7 +128,7 @@ async def test_the_stop_signal_reaches_the_main_process_alone(tmp_path: Path) ->
 
 async def test_a_process_in_a_nested_cgroup_dies_with_the_task(tmp_path: Path) -> None:
     if os.getuid() != 0:
-        pytest.fail("needs root to make control groups")
+        pytest.fail("needs root to create cgroups")
     hierarchies = cgroups.detect()
     # The task's first cgroup is in the hierarchy that tracks it.
     line, mount = (

@@ -48,7 +48,7 @@ def service() -> Iterator[list[str]]:
     hierarchies = cgroups.detect()
     mounts = [mount for mount in (hierarchies.unified, hierarchies.named) if mount]
     if os.getuid() != 0 or not mounts:
-        pytest.fail("needs root and control groups")
+        pytest.fail("needs root and cgroups")
     name = f"nomadpy-test-{SystemEntropy().uuid()[:8]}.service"
     groups = [f"{mount}/{name}" for mount in mounts]
     process.make_cgroups(groups)

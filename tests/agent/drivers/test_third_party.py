@@ -141,8 +141,8 @@ async def test_driver_exceptions_and_invalid_results_become_task_errors(
 
 @pytest.mark.usefixtures("module")
 async def test_known_errors_pass_through_unchanged() -> None:
-    driver = load({"start": DriverError("no room", recoverable=True)})
-    with pytest.raises(DriverError, match=r"^no room$") as caught:
+    driver = load({"start": DriverError("no capacity", recoverable=True)})
+    with pytest.raises(DriverError, match=r"^no capacity$") as caught:
         await driver.start(TASK)
     assert caught.value.recoverable
     with pytest.raises(TaskNotFoundError, match="it is gone"):

@@ -122,7 +122,7 @@ def test_configuration_overrides_detected_values() -> None:
     assert fingerprint.reserved.networks.reserved_host_ports == "22"
 
 
-def test_a_host_volume_without_its_folder_is_not_offered(tmp_path: Path) -> None:
+def test_a_host_volume_without_its_directory_is_not_offered(tmp_path: Path) -> None:
     config = FingerprintConfig(
         host_volumes={
             "here": HostVolumeInfo(name="here", path=str(tmp_path)),
@@ -208,7 +208,7 @@ def test_pci_buses_report_their_numa_node_if_known(tmp_path: Path) -> None:
     assert cpu._buses(f"{tmp_path}/none") == {}
 
 
-def test_a_node_without_known_buses_looks_as_nomads_does() -> None:
+def test_a_node_without_known_buses_matches_nomads_format() -> None:
     assert "BusAssociativity" not in msgspec.to_builtins(NodeTopology())
     with_buses = NodeTopology(bus_associativity={"0000:3b:00.0": 1})
     assert msgspec.to_builtins(with_buses)["BusAssociativity"] == {"0000:3b:00.0": 1}

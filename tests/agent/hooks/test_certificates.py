@@ -254,7 +254,7 @@ async def test_tokens_are_exposed_only_as_configured() -> None:
     assert list(files.values()) == [b"d", b"v", b"a"]
 
 
-async def test_a_renewed_token_restarts_the_task_when_its_identity_says_so() -> None:
+async def test_a_renewed_token_restarts_the_task_if_its_identity_requires_it() -> None:
     world = World()
     world.servers.identities = [calls.SignedIdentity(name="aws", jwt="a")]
     identity = WorkloadIdentity(name="aws", file=True, change_mode="restart", ttl=600 * SECOND)
@@ -357,12 +357,12 @@ def test_a_proofs_secret_is_redacted() -> None:
 class ColorHook(TaskHook):
     """Puts a variable of the cluster into the environment."""
 
-    name = "colour"
+    name = "color"
 
     async def prepare(self, subject: HookedTask, state: HookState) -> Prepared:
-        request = calls.Read(id="colour", options=QueryOptions(token="of someone else"))
+        request = calls.Read(id="color", options=QueryOptions(token="of someone else"))
         response = await subject.read(variables.GET, request)
-        return Prepared(env={"COLOUR": response.body.decode()})
+        return Prepared(env={"COLOR": response.body.decode()})
 
 
 async def test_a_hook_reads_the_cluster_with_the_identity_of_its_task() -> None:
@@ -376,7 +376,7 @@ async def test_a_hook_reads_the_cluster_with_the_identity_of_its_task() -> None:
     async with world.running(credentials=signed, hooks=hooks):
         world.servers.want(allocation())
         await world.servers.until(lambda: world.driver.configs)
-    assert world.driver.configs[0].env["COLOUR"] == '"blue"'
+    assert world.driver.configs[0].env["COLOR"] == '"blue"'
     assert [request.options.token for request in world.servers.read] == ["own"]
 
 

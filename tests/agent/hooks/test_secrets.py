@@ -66,7 +66,7 @@ async def test_a_task_gets_the_values_that_its_definition_names() -> None:
         ("nomad", "does not support workload identities"),
     ],
 )
-async def test_a_secret_that_cannot_be_read_fails_the_task_and_says_why(
+async def test_a_secret_that_cannot_be_read_fails_the_task_and_explains_why(
     provider, expected_message
 ) -> None:
     world = make_world()

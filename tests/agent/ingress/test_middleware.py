@@ -93,7 +93,7 @@ async def test_forward_auth_decides_each_request_and_fails_closed(tmp_path):
         assert await node.haproxy.api.worker() == worker
 
 
-async def test_a_public_route_is_no_way_around_a_protected_one(tmp_path):
+async def test_a_public_route_cannot_bypass_a_protected_one(tmp_path):
     async with ingress_node(tmp_path) as node:
         app = await node.instance("app")
         await node.serve(

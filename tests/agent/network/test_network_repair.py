@@ -66,7 +66,7 @@ def test_a_node_offers_a_bridge_when_the_whole_chain_works(settings: NetworkSett
     assert os.listdir(settings.run_dir) == ["firewall.lock"]
 
 
-def test_a_node_without_a_bridge_says_why(settings: NetworkSettings, tmp_path: Path) -> None:
+def test_a_node_without_a_bridge_explains_why(settings: NetworkSettings, tmp_path: Path) -> None:
     no_plugins = msgspec.structs.replace(settings, plugin_dirs=(str(tmp_path),))
     modes, reason = fingerprint_modes(no_plugins)
     assert modes == []

@@ -14,7 +14,7 @@ from nomadpy.models.jobs.resources import PortMapping
 
 @pytest.mark.parametrize("kind", [socket.SOCK_STREAM, socket.SOCK_DGRAM])
 @pytest.mark.parametrize("host_ip", ["", "127.0.0.1"])
-def test_a_port_with_a_listener_is_refused_and_a_free_one_is_not(kind: int, host_ip: str) -> None:
+def test_a_port_with_a_listener_is_rejected_and_a_free_one_is_not(kind: int, host_ip: str) -> None:
     with socket.socket(socket.AF_INET, kind) as listener:
         listener.bind(("127.0.0.1", *free_ports(1)))
         if kind == socket.SOCK_STREAM:

@@ -61,7 +61,7 @@ def test_allocated_cpu_matches_the_schedulers_count() -> None:
             init=(900, "prestart", False),
             log=(50, "prestart", True),
             main=(500, "", False),
-            beside=(100, "poststart", True),
+            sidecar=(100, "poststart", True),
             end=(10, "poststop", False),
         ),
         alloc_with(main=(5, "", False), end=(10, "poststop", False)),

@@ -79,7 +79,7 @@ def all_connected(cluster):
     return all(source_seen(a, b) == a.address for a in tasks for b in tasks if a is not b)
 
 
-def test_without_wireguard_or_consent_nodes_use_their_local_bridge_and_say_why(cluster):
+def test_without_wireguard_or_consent_nodes_use_their_local_bridge_and_explain_why(cluster):
     wait(
         lambda: (
             [("-allow-unencrypted" in n["Problem"]) for n in nodes(cluster).values()] == [True] * 3

@@ -316,7 +316,7 @@ async def test_the_proxy_restarts_if_killed_and_exits_without_its_directory(
     await until(gone)
 
 
-async def test_a_process_that_cannot_start_says_why(
+async def test_a_process_that_cannot_start_explains_why(
     tmp_path: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     script = tmp_path / "broken.py"

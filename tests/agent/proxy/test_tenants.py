@@ -77,7 +77,7 @@ async def first_byte(world, source, request=b""):
 
 
 @pytest.mark.parametrize("transport", [dns.query.udp, dns.query.tcp])
-async def test_dns_answers_depend_on_who_asks(world, transport):
+async def test_dns_answers_depend_on_the_client(world, transport):
     common = {**names(world), "residents": [WEB], "unattributed": ("default",)}
     await send(world, **common)
     assert await visible_namespaces(world, TASK, transport) == ["a", "b", "default"]

@@ -31,7 +31,7 @@ def test_one_connection_at_a_time_tests_an_instance_that_timed_out():
     assert "lost" not in cooldowns
 
 
-def test_a_refusal_shows_that_the_host_is_back():
+def test_a_refused_connection_shows_that_the_host_is_up():
     now_s = 0.0
     cooldowns = Cooldowns(lambda: now_s)
     cooldowns.failed("a", timed_out=True)

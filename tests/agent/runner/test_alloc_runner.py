@@ -285,9 +285,9 @@ async def test_config_and_env_are_interpolated() -> None:
         task(
             config={
                 "command": "${attr.kernel.name}",
-                "args": ["${NOMAD_TASK_NAME}", '${env["COLOUR"]}'],
+                "args": ["${NOMAD_TASK_NAME}", '${env["COLOR"]}'],
             },
-            env={"COLOUR": "green", "WHERE": "${node.datacenter}/${meta.rack}"},
+            env={"COLOR": "green", "WHERE": "${node.datacenter}/${meta.rack}"},
             meta={"owner": "team-${NOMAD_GROUP_NAME}"},
         )
     )

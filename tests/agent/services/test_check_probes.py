@@ -108,7 +108,7 @@ async def test_http_checks_send_the_configured_request_and_ignore_redirects(web:
 
 
 @pytest.mark.real_time
-async def test_tcp_checks_connect_and_failures_say_why(web: int) -> None:
+async def test_tcp_checks_connect_and_failures_explain_why(web: int) -> None:
     assert (await probe(spec(web, type="tcp"))).status == "success"
     with socket.socket() as silent:
         silent.bind(("127.0.0.1", 0))

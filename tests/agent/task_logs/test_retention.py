@@ -96,7 +96,7 @@ async def test_a_huge_sparse_file_does_not_hold_up_garbage_collection(tmp_path):
     assert zipfile.ZipFile(archives(node)[0]).getinfo("logs/main.stdout.0").file_size == 1 << 18
 
 
-async def test_logs_give_way_when_the_disk_runs_low(tmp_path, monkeypatch):
+async def test_logs_are_evicted_when_the_disk_runs_low(tmp_path, monkeypatch):
     node = LogNode(tmp_path, Retention())
     usage = shutil.disk_usage(tmp_path)._replace(total=10**9, used=5 * 10**8, free=5 * 10**8)
     monkeypatch.setattr(shutil, "disk_usage", lambda _: usage)

@@ -154,7 +154,7 @@ def test_following_continues_through_rotation_without_losing_or_repeating_lines(
     assert len(os.listdir(node.logs(source).parents[1] / ".nomadpy" / "log-times")) == 4
 
 
-def test_a_follower_that_falls_behind_rotation_is_told_so(node):
+def test_a_follower_that_falls_behind_rotation_is_notified(node):
     source, reading = node.place(), node.search(follow=True)
     node.write(source, b"first\n", max_bytes=64, max_files=2)
     assert reading.messages() == ["first"]

@@ -311,7 +311,7 @@ async def test_a_pending_notification_survives_an_agent_crash() -> None:
         await world.servers.until(lambda: world.starts() == 2, within_s=1100)
 
 
-async def test_a_variable_that_is_deleted_leaves_file_and_task_as_they_are() -> None:
+async def test_deleting_a_variable_leaves_the_file_and_task_unchanged() -> None:
     world = TemplateWorld()
     world.catalog.put(color="blue")
     alloc = templated(template(COLOR))

@@ -77,8 +77,8 @@ def test_template_wait_is_clamped_to_the_operators_bounds() -> None:
     settings = TemplateSettings(bounds=Wait(least_s=2.0, most_s=60.0))
     assert wait_of(Template(), settings) == Wait(least_s=5.0, most_s=240.0)
 
-    def effective_wait(least_s: int, most_s: int) -> Wait:
-        wait = WaitConfig(min=least_s * SECOND, max=most_s * SECOND)
+    def effective_wait(min_s: int, max_s: int) -> Wait:
+        wait = WaitConfig(min=min_s * SECOND, max=max_s * SECOND)
         return wait_of(Template(wait=wait), settings)
 
     assert effective_wait(10, 20) == Wait(least_s=10.0, most_s=20.0)

@@ -148,7 +148,7 @@ async def test_an_interrupted_delete_is_cleaned_up(tmp_path: Path) -> None:
         ({"owner": "1"}, "owner"),
     ],
 )
-def test_parameters_that_mkdir_cannot_use_are_refused(
+def test_parameters_that_mkdir_cannot_use_are_rejected(
     parameters: dict[str, str], message: str
 ) -> None:
     with pytest.raises(InvalidRequestError, match=message):

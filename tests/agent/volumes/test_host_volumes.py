@@ -312,7 +312,7 @@ async def test_volumes_and_their_data_survive_a_restart(tmp_path: Path) -> None:
     await node.state.close()
 
 
-async def test_a_directory_that_went_missing_is_not_offered_until_it_is_back(
+async def test_a_missing_directory_is_not_offered_until_it_is_restored(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(host_volumes, "LOOK_INTERVAL_S", 0.05)

@@ -76,7 +76,7 @@ def test_invalid_mounts_are_reported(
         resolve_volume(request_, **mount)
 
 
-def test_a_volume_is_used_by_the_groups_that_ask_for_it() -> None:
+def test_a_volume_is_used_by_the_groups_that_request_it() -> None:
     per_alloc = VolumeRequest(name="v", type="host", source="data", per_alloc=True)
     alloc = allocation(number=3, group={"volumes": {"v": per_alloc}})
     assert uses(alloc, "data[2]")

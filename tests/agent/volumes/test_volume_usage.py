@@ -127,7 +127,7 @@ async def test_pressure_stops_only_its_cause(disk, sizes, volume_mb, neighbor_mb
     assert (disk / "data/file").stat().st_size == volume_mb * MIB
 
 
-async def test_without_enforcement_a_volume_that_just_filled_the_disk_stops_nobody(disk):
+async def test_without_enforcement_a_volume_that_just_filled_the_disk_stops_no_task(disk):
     write(disk / "data", 1)
     write(disk / "neighbor", 12)
     async with metered(disk / "data", capacity_max_bytes=10 * MIB) as meter:

@@ -141,7 +141,7 @@ NEXT = b"GET /v1/status/leader HTTP/1.1\r\nHost: a\r\n\r\n"
     ],
     ids=["two kinds", "two lengths", "unknown", "space before colon", "sign", "bare line feed"],
 )
-async def test_a_request_that_two_servers_could_read_differently_is_refused(fields: bytes) -> None:
+async def test_a_request_that_two_servers_could_read_differently_is_rejected(fields: bytes) -> None:
     async with serving(caller()) as api:
         head = b"PUT /v1/jobs HTTP/1.1\r\nHost: a\r\n" + fields + b"\r\n"
         reply, closed = await sent(api, head + b"0\r\n\r\n" + NEXT)

@@ -38,7 +38,7 @@ def caller() -> FakeCaller:
     return FakeCaller(Status__Leader=json_answer(LEADER))
 
 
-async def test_more_connections_than_allowed_are_answered_429() -> None:
+async def test_more_connections_than_allowed_get_429() -> None:
     async with serving(caller(), max_connections_per_client=2) as api:
         host, port = api.host_port
         held = [await asyncio.open_connection(host, port) for _ in range(2)]

@@ -56,7 +56,7 @@ async def test_topics_index_namespace_and_token_are_forwarded() -> None:
         (f"index={1 << 64}", "Unable to parse index: "),
     ],
 )
-async def test_a_bad_query_is_refused(query: str, text: str) -> None:
+async def test_a_bad_query_is_rejected(query: str, text: str) -> None:
     async with serving() as api:
         status, _, body = await api.get(f"/v1/event/stream?{query}")
         assert status == 400

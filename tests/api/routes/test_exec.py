@@ -46,7 +46,7 @@ async def test_the_handshake_message_carries_the_token() -> None:
 
 
 @pytest.mark.parametrize("hello", ["nonsense", '{"version":2}', "[]"])
-async def test_a_bad_handshake_is_refused(hello: str) -> None:
+async def test_a_bad_handshake_is_rejected(hello: str) -> None:
     async with (
         serving() as api,
         api.session.ws_connect(PATH + "&ws_handshake=true") as socket,
@@ -101,7 +101,7 @@ async def test_a_disconnect_closes_the_stream() -> None:
         (PATH, 400),
     ],
 )
-async def test_a_bad_request_is_refused_before_the_upgrade(path: str, status: int) -> None:
+async def test_a_bad_request_is_rejected_before_the_upgrade(path: str, status: int) -> None:
     async with serving() as api:
         assert (await api.get(path))[0] == status
 

@@ -56,7 +56,7 @@ def test_bootstrap_shows_the_token_and_how_to_use_it(
         ),
     ],
 )
-def test_a_refusal_says_what_to_do(
+def test_a_denial_suggests_the_next_step(
     capsys: pytest.CaptureFixture[str],
     monkeypatch: pytest.MonkeyPatch,
     reply: tuple[int, str],

@@ -111,7 +111,7 @@ def test_a_namespace_is_shown_with_its_rules(
         assert run(capsys, "namespace", "inspect", "-t", "{{.Name}}", "team-a")[1] == "team-a\n"
 
 
-def test_an_unknown_namespace_is_an_error_that_says_what_to_do(
+def test_an_unknown_namespace_is_an_error_that_explains_what_to_do(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     with fake_agent({"GET /v1/namespaces": []}, monkeypatch):

@@ -188,7 +188,7 @@ def test_frames_survive_any_chunking_and_error_text_raises() -> None:
         list(frames([b'{"Data":"YQ=']))
 
 
-def test_fs_lists_folders_and_prints_files(
+def test_fs_lists_directories_and_prints_files(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def stat(query: dict[str, str], _body: object) -> Any:
@@ -254,7 +254,7 @@ def test_drain_sends_the_deadline_and_follows_to_the_end(
         assert agent.requests_to(f"PUT /v1/node/{NID}/drain")[2][1]["DrainSpec"]["Deadline"] == -1
 
 
-def test_a_full_node_says_that_it_takes_no_new_work(
+def test_a_full_node_reports_that_it_takes_no_new_work(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     full = {**NODE, "Attributes": {"unique.pressure": "disk at least 95% full"}}
@@ -290,7 +290,7 @@ def test_a_node_shows_what_its_drain_waits_for(
         assert (status, "Waits For" in out) == (0, False)
 
 
-def test_the_end_of_a_drain_says_which_groups_fell_below_their_availability(
+def test_the_end_of_a_drain_reports_which_groups_fell_below_their_availability(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     event = {"Message": "Node drain complete", "Details": {"below_availability": "web/front"}}
@@ -574,7 +574,7 @@ def test_a_denied_exec_names_the_missing_capability() -> None:
     assert b'requires capabilities = ["alloc-node-exec"]' in done.stderr
 
 
-def test_exec_without_a_command_is_refused(
+def test_exec_without_a_command_is_rejected(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with fake_agent(routes(), monkeypatch) as agent:

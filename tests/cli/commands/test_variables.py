@@ -237,7 +237,7 @@ def test_a_conflict_is_explained(
         'items { a = "1"\n a = "2" }',
     ],
 )
-def test_a_wrong_hcl_specification_is_refused(text: str) -> None:
+def test_an_invalid_hcl_specification_is_rejected(text: str) -> None:
     with pytest.raises(CliError):
         read_spec(text, "hcl", name="spec.hcl")
 
@@ -266,7 +266,7 @@ def test_numbers_in_a_specification_keep_their_literal_text(text: str, form: str
         "{",
     ],
 )
-def test_a_wrong_json_specification_is_refused(text: str) -> None:
+def test_an_invalid_json_specification_is_rejected(text: str) -> None:
     with pytest.raises(CliError):
         read_spec(text, "json", name="spec.json")
 
@@ -449,7 +449,7 @@ def test_a_signal_stops_the_command_and_releases_the_lock(
         assert server.requests == ["lock-acquire", "lock-release"]
 
 
-def test_a_wrong_duration_is_refused(
+def test_an_invalid_duration_is_rejected(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with fake_agent({}, monkeypatch) as agent:

@@ -106,7 +106,7 @@ def test_a_specification_may_be_json_or_the_body_of_a_request() -> None:
     ("text", "bytes_"),
     [("7", 7), ('"7"', 7), ('"1k"', 1000), ('"1KiB"', 1024), ('"1.5 GB"', 1_500_000_000)],
 )
-def test_sizes_are_decimal_unless_they_say_otherwise(text: str, bytes_: int) -> None:
+def test_sizes_are_decimal_by_default(text: str, bytes_: int) -> None:
     assert read_spec(f"capacity = {text}", name="x") == {"CapacityBytes": bytes_}
 
 

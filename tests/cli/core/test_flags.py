@@ -74,7 +74,7 @@ def test_an_invalid_flag_is_reported(line: list[str], words: str) -> None:
 
 
 @given(st.lists(st.text(max_size=12), max_size=8))
-def test_any_line_is_parsed_or_refused(line: list[str]) -> None:
+def test_any_line_is_parsed_or_rejected(line: list[str]) -> None:
     try:
         _, operands = parse(FLAGS, line)
     except UsageError:

@@ -29,7 +29,7 @@ DAY = 86_400
 NS = 1_000_000_000
 
 
-def test_a_certificate_is_renewed_at_two_thirds_of_its_life() -> None:
+def test_a_certificate_is_renewed_at_two_thirds_of_its_lifetime() -> None:
     expires_ns = 90 * DAY * NS
     assert due_in_s(0, expires_ns, 0) == 60 * DAY
     assert due_in_s(0, expires_ns, 61 * DAY * NS) == -DAY
@@ -39,14 +39,14 @@ class Signer:
     """A fake cluster that signs with this CA."""
 
     def __init__(self, ca: tuple[bytes, bytes]) -> None:
-        self.authority = ca
+        self.ca = ca
 
     async def call(self, method: Any, request: Renewal, *, timeout_s: float | None = None) -> Any:
         csr = request.signing_request
         names = names_of_request(csr)
         return Renewed(
             certificate=certify(
-                *self.authority,
+                *self.ca,
                 key_of_request(csr),
                 "client",
                 "global",
@@ -70,11 +70,11 @@ async def test_a_renewed_certificate_keeps_its_names_and_is_verified(tmp_path: P
         file.write_bytes(text)
     reloaded: list[int] = []
 
-    def renewal(authority: tuple[bytes, bytes]) -> CertificateRenewal:
+    def renewal(ca_pair: tuple[bytes, bytes]) -> CertificateRenewal:
         def material() -> Any:
             return load_material(ca, certificate, key)
 
-        return CertificateRenewal(Signer(authority), material, lambda: reloaded.append(1), clock)
+        return CertificateRenewal(Signer(ca_pair), material, lambda: reloaded.append(1), clock)
 
     with pytest.raises(ConfigError, match="not issued by the CA"):
         await renewal(other_ca).renew()
@@ -115,7 +115,7 @@ def test_a_node_cannot_request_a_role_name_or_another_nodes_name() -> None:
     assert names_granted(requested, {"db", "10.0.0.1"}) == Names(dns=("web",), ips=("::1",))
 
 
-def test_a_request_for_very_many_names_is_refused() -> None:
+def test_a_request_for_very_many_names_is_rejected() -> None:
     from nomadpy.pki.requests import new_key
 
     many = Names(dns=tuple(f"n{number}" for number in range(65)))

@@ -132,10 +132,10 @@ def test_a_full_table_drops_rows_and_reports_it() -> None:
 class FakeTask:
     """A task whose driver responds immediately, fails or hangs."""
 
-    def __init__(self, *, answers: bool = True, fails: bool = False) -> None:
+    def __init__(self, *, responds: bool = True, fails: bool = False) -> None:
         self.is_running = True
         self.call_count = 0
-        self._responses, self._fails = answers, fails
+        self._responses, self._fails = responds, fails
 
     async def stats(self) -> TaskResourceUsage:
         self.call_count += 1
@@ -228,7 +228,7 @@ async def test_a_driver_that_fails_or_hangs_hides_no_other_task(
     monkeypatch.setattr(task_gauges, "LIMIT_S", 0.05)
     registry, _ = measured(
         {
-            "a": FakeRunner("hangs", FakeTask(answers=False)),
+            "a": FakeRunner("hangs", FakeTask(responds=False)),
             "b": FakeRunner("fails", FakeTask(fails=True)),
             "c": FakeRunner("web", FakeTask()),
         }

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from nomadpy.faults.chaos.abort_conditions import FEWEST, Watch, parse_condition
-from tests.support.faults.requests_made import make_call
+from tests.support.faults.probe_calls import make_call
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,7 @@ import msgspec
 from nomadpy.cli.commands.chaos import judged
 from nomadpy.faults.chaos.report import cells
 from nomadpy.faults.chaos.verdict import STEADY, Strike, rows
-from tests.support.faults.requests_made import MS, make_call
+from tests.support.faults.probe_calls import MS, make_call
 
 
 def strike(fault: str, begin_ms: int, end_ms: int) -> Strike:
@@ -72,7 +72,7 @@ def test_in_flight_request_is_attributed_only_to_the_fault_that_broke_it() -> No
     assert baseline.failed == 0
 
 
-def test_each_probe_has_rows_of_its_own() -> None:
+def test_each_probe_has_its_own_rows() -> None:
     calls = [make_call(at, error="refused", probe="a") for at in range(1000, 1500, 100)]
     calls += [make_call(at, probe="b") for at in range(1000, 1500, 100)]
     actual_rows = rows(calls, [strike("db", 1000, 2000)], ["a", "b"])

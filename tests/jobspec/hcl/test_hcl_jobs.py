@@ -228,7 +228,7 @@ TaskGroups:
 """
 
 
-def test_all_formats_of_a_job_give_the_same_job() -> None:
+def test_all_formats_of_a_job_produce_the_same_job() -> None:
     jobs = [decode(parse(text), Job, path="Job") for text in (HCL, JSON_FORM)]
     jobs += [parse_plain(text) for text in (API, API[len('{"Job": ') : -1], YAML)]
     complete = [canonicalize(job) for job in jobs]

@@ -37,7 +37,7 @@ def test_unparsable_body_is_rejected_with_nomads_message(name: str) -> None:
 
 
 def test_keys_match_in_any_case_and_unknown_ones_are_dropped() -> None:
-    body = b'{"jOB": {"id": "a", "TASKGROUPS": [{"name": "g", "count": 0}], "Colour": 1}, "Enforceindex": true}'
+    body = b'{"jOB": {"id": "a", "TASKGROUPS": [{"name": "g", "count": 0}], "Color": 1}, "Enforceindex": true}'
     assert decode_body(body, Register) == {
         "Job": {"ID": "a", "TaskGroups": [{"Name": "g", "Count": 0}]},
         "EnforceIndex": True,
@@ -191,7 +191,7 @@ JSON = st.recursive(
 
 
 @given(JSON)
-def test_decoding_any_json_gives_plain_values_or_a_400(raw: Any) -> None:
+def test_decoding_any_json_produces_plain_values_or_a_400(raw: Any) -> None:
     error = error_from(lambda: decode(raw, Job))
     if error is not None:
         assert error.status == 400

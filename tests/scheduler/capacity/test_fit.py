@@ -111,7 +111,7 @@ def test_node_allocation_limit_is_enforced() -> None:
 def test_tasks_that_do_not_run_at_the_same_time_share_capacity() -> None:
     hooks = {
         "before": TaskLifecycle(hook="prestart"),
-        "beside": TaskLifecycle(hook="prestart", sidecar=True),
+        "sidecar": TaskLifecycle(hook="prestart", sidecar=True),
         "after": TaskLifecycle(hook="poststop"),
     }
     tasks = [make_task(name, cpu=1000, lifecycle=hook) for name, hook in hooks.items()]

@@ -199,15 +199,15 @@ inventories = st.lists(st.tuples(st.integers(0, 3), st.integers(0, 2)), min_size
 
 
 def valid_assignments(
-    asked: list[DeviceDemand], stock: list[tuple[int, int]]
+    requested: list[DeviceDemand], stock: list[tuple[int, int]]
 ) -> list[tuple[int | None, ...]]:
     """Return every choice of NUMA nodes that satisfies all requests."""
     choices = []
     options = {"": [None], "require": list(range(len(stock))), "prefer": [None, *range(len(stock))]}
-    for assignment in itertools.product(*(options[demand.affinity] for demand in asked)):  # type: ignore[arg-type]
+    for assignment in itertools.product(*(options[demand.affinity] for demand in requested)):  # type: ignore[arg-type]
         cores: Counter[int | None] = Counter()
         devices: Counter[int | None] = Counter()
-        for demand, numa_node in zip(asked, assignment, strict=True):
+        for demand, numa_node in zip(requested, assignment, strict=True):
             cores[numa_node] += demand.cores
             devices[numa_node] += demand.devices
         if (
@@ -224,9 +224,9 @@ def valid_assignments(
 
 
 @settings(max_examples=300, deadline=None)
-@given(asked=demands, stock=inventories)
+@given(requested=demands, stock=inventories)
 def test_feasible_assignment_is_found_and_maximizes_preferences(
-    asked: list[DeviceDemand], stock: list[tuple[int, int]]
+    requested: list[DeviceDemand], stock: list[tuple[int, int]]
 ) -> None:
     core_places = [node for node, (cores, _) in enumerate(stock) for _ in range(cores)]
     device_places = [node for node, (_, devices) in enumerate(stock) for _ in range(devices)]
@@ -239,11 +239,13 @@ def test_feasible_assignment_is_found_and_maximizes_preferences(
         tuple(device_places),
     )
     core_requests = [
-        CoreRequest(str(n), demand.cores, "none") for n, demand in enumerate(asked) if demand.cores
+        CoreRequest(str(n), demand.cores, "none")
+        for n, demand in enumerate(requested)
+        if demand.cores
     ]
     device_requests = tuple(
         DeviceRequest(str(n), "gpu", demand.devices, 1000, beside=demand.affinity)
-        for n, demand in enumerate(asked)
+        for n, demand in enumerate(requested)
     )
     assignment = numa.assign(
         core_requests,
@@ -253,18 +255,18 @@ def test_feasible_assignment_is_found_and_maximizes_preferences(
         groups=(group,),
         taken={},
     )
-    possible = valid_assignments(asked, stock)
+    possible = valid_assignments(requested, stock)
     assert (assignment is not None) == bool(possible)
     if assignment is None:
         return
     cores, chosen = assignment
     used = [core for task_cores in cores.values() for core in task_cores]
     held = [key for _, _, keys in chosen for key in keys]
-    assert len(set(used)) == len(used) == sum(demand.cores for demand in asked)
-    assert len(set(held)) == len(held) == sum(demand.devices for demand in asked)
+    assert len(set(used)) == len(used) == sum(demand.cores for demand in requested)
+    assert len(set(held)) == len(held) == sum(demand.devices for demand in requested)
     assert [request for request, _, _ in chosen] == list(device_requests)
     local = 0
-    for n, demand in enumerate(asked):
+    for n, demand in enumerate(requested):
         nodes = {core_places[core] for core in cores.get(str(n), [])}
         nodes |= {device_places[int(key[3])] for key in chosen[n][2]}
         assert demand.affinity != "require" or len(nodes) == 1
@@ -272,7 +274,7 @@ def test_feasible_assignment_is_found_and_maximizes_preferences(
     best = max(
         sum(
             demand.affinity == "prefer" and numa_node is not None
-            for demand, numa_node in zip(asked, assignment, strict=True)
+            for demand, numa_node in zip(requested, assignment, strict=True)
         )
         for assignment in possible
     )

@@ -76,13 +76,13 @@ def test_small_changes_rarely_affect_typical_demand(cpu: int, more: int) -> None
     devices=st.integers(0, 16),
     total=st.tuples(st.integers(0, 10**6), st.integers(0, 10**6)),
     parts=st.tuples(*[st.integers(0, 100)] * 5),
-    beside=st.tuples(st.integers(1, 10**5), st.integers(1, 10**5)),
+    demand=st.tuples(st.integers(1, 10**5), st.integers(1, 10**5)),
 )
 def test_score_is_between_0_and_1(
     devices: int,
     total: tuple[int, int],
     parts: tuple[int, int, int, int, int],
-    beside: tuple[int, int],
+    demand: tuple[int, int],
 ) -> None:
     free_cpu, free_memory = total[0] * parts[0] // 100, total[1] * parts[1] // 100
     free_devices = devices * parts[2] / 100
@@ -92,7 +92,7 @@ def test_score_is_between_0_and_1(
         free_cpu * parts[3] // 100,
         free_memory * parts[4] // 100,
         free_devices * parts[3] / 100,
-        PerDevice(*beside),
+        PerDevice(*demand),
     )
     assert 0 < actual_score < 1
 

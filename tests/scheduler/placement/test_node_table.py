@@ -138,9 +138,11 @@ def test_cached_nodes_never_change_a_decision(
 
 
 @settings(max_examples=60, deadline=None)
-@given(nodes=clusters(), made=st.lists(groups("group"), min_size=1, max_size=5))
-def test_batch_matches_sequential_evaluation(nodes: list[Node], made: list[TaskGroup]) -> None:
-    jobs = [make_job(f"job-{n}", group, type="batch") for n, group in enumerate(made)]
+@given(nodes=clusters(), task_groups=st.lists(groups("group"), min_size=1, max_size=5))
+def test_batch_matches_sequential_evaluation(
+    nodes: list[Node], task_groups: list[TaskGroup]
+) -> None:
+    jobs = [make_job(f"job-{n}", group, type="batch") for n, group in enumerate(task_groups)]
     batched, sequential = World(1), World(1)
     for world in (batched, sequential):
         world.add_nodes(*nodes)

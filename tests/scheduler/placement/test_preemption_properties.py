@@ -164,14 +164,14 @@ _UNNECESSARY_EVICTIONS = [
 ]
 
 
-@given(asked=jobs, nodes=st.integers(1, 4))
-@example(asked=_UNNECESSARY_EVICTIONS, nodes=1)
+@given(requested=jobs, nodes=st.integers(1, 4))
+@example(requested=_UNNECESSARY_EVICTIONS, nodes=1)
 @settings(max_examples=80, deadline=None)
 def test_every_victim_is_necessary_and_has_much_lower_priority(
-    asked: list[tuple[str, int, int, int, int, bool]], nodes: int
+    requested: list[tuple[str, int, int, int, int, bool]], nodes: int
 ) -> None:
     world = make_world(*(f"n{number}" for number in range(nodes)))
-    for number, (kind, priority, cpu, memory, count, port) in enumerate(asked):
+    for number, (kind, priority, cpu, memory, count, port) in enumerate(requested):
         job = sized(
             f"j{number}",
             priority,

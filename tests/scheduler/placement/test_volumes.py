@@ -516,19 +516,19 @@ def test_replacement_is_placed_only_on_its_predecessors_volume(
 @settings(max_examples=60, deadline=None)
 @given(
     nodes=st.integers(1, 3),
-    made=st.lists(
+    volume_specs=st.lists(
         st.tuples(st.sampled_from(ALL[1:]), st.booleans(), st.integers(1, 3)),
         min_size=2,
         max_size=5,
     ),
 )
 def test_concurrent_plans_never_violate_single_writer_access(
-    nodes: int, made: list[tuple[str, bool, int]]
+    nodes: int, volume_specs: list[tuple[str, bool, int]]
 ) -> None:
     world = world_of(*(f"n{number}" for number in range(nodes)))
     jobs = [
         world.register(user(f"job{number}", count=count, access_mode=mode, sticky=held))
-        for number, (mode, held, count) in enumerate(made)
+        for number, (mode, held, count) in enumerate(volume_specs)
     ]
     plans = [world.decide(world.evaluation(job)).plan for job in jobs]
     for plan in plans:

@@ -117,7 +117,7 @@ async def test_service_scales_out_immediately_and_in_after_a_cooldown() -> None:
         reporting.cancel()
 
 
-@pytest.mark.parametrize("update", [{"MaxParallel": 0}, rolling()], ids=["at once", "deployed"])
+@pytest.mark.parametrize("update", [{"MaxParallel": 0}, rolling()], ids=["immediate", "deployed"])
 async def test_idle_group_scales_to_zero_and_wakes_on_a_connection(
     update: dict[str, Any],
 ) -> None:

@@ -45,7 +45,7 @@ async def report(world: World, node: FakeNode, *rows: ReportedService) -> None:
     await world.call(service_registrations.REPORT, request)
 
 
-async def test_a_job_service_looks_as_it_does_when_nomad_registers_it_in_consul() -> None:
+async def test_a_job_service_matches_nomads_consul_registration() -> None:
     async with running() as world:
         await report(world, await client(world), service("web"))
         (row,) = await world.get(catalog.HEALTH_SERVICE, "WEB")

@@ -134,7 +134,7 @@ async def test_a_token_changes_only_the_names_that_its_policy_lists() -> None:
             await world.get(catalog.SERVICES, token=token)
 
 
-async def test_errors_tell_another_namespace_nothing_about_services_and_checks() -> None:
+async def test_errors_reveal_no_services_or_checks_to_another_namespace() -> None:
     async with managed() as operator:
         world = operator.world
         await client(world)

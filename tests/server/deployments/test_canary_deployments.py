@@ -129,5 +129,5 @@ async def test_a_service_with_a_static_port_on_one_node_can_be_updated_again_and
             await world.register(new_job)
             await world.sync_until(
                 [node],
-                lambda: (latest(world).job_version, latest(world).status) == (number, "successful"),  # noqa: B023 - awaited at once
+                lambda: (latest(world).job_version, latest(world).status) == (number, "successful"),  # noqa: B023 - awaited immediately
             )

@@ -225,7 +225,7 @@ async def test_a_newer_version_cancels_the_deployment_before_it() -> None:
         (deployments.PAUSE, {"pause": "false"}, "can't resume terminal deployment"),
     ],
 )
-async def test_a_deployment_that_ended_cannot_be_changed(
+async def test_a_finished_deployment_cannot_be_changed(
     method: Method[Any, Any], flags: dict[str, str], text: str
 ) -> None:
     async with running() as world:

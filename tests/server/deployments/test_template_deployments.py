@@ -49,7 +49,7 @@ async def deployed(world: World, node: FakeNode, **update: Any) -> None:
     await world.sync_until([node], lambda: latest(world).status == "successful")
 
 
-async def test_reports_of_all_instances_give_one_rolling_deployment() -> None:
+async def test_reports_of_all_instances_produce_one_rolling_deployment() -> None:
     async with running() as world:
         node = await world.node()
         await deployed(world, node)

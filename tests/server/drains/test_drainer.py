@@ -483,7 +483,7 @@ async def test_drain_waits_for_tasks_to_exit_and_reports_why() -> None:
         assert (progress.draining, progress.allocations) == (False, [])
 
 
-async def test_a_canceled_drain_leaves_the_rest_where_it_is() -> None:
+async def test_a_canceled_drain_does_not_move_the_remaining_allocations() -> None:
     async with running() as world:
         nodes = await full_cluster(world, 6)
         drained = max(nodes, key=lambda n: len(n.wanted()))

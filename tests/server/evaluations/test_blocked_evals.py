@@ -47,7 +47,7 @@ def test_escaped_constraints_unblock_on_any_capacity() -> None:
     assert jobs(waiting.unblock("big", 11)) == ["a"]
 
 
-def test_capacity_that_came_between_snapshot_and_blocking_is_not_missed() -> None:
+def test_capacity_freed_between_snapshot_and_blocking_is_not_missed() -> None:
     waiting = parked()
     waiting.unblock("big", 12)
     late = blocked("a", {"big": True})
@@ -88,9 +88,9 @@ def by_node(eligible: dict[str, bool], *, escaped: bool, quota: str, name: str) 
     return escaped or ((not quota or bool(eligible)) and eligible.get(name, True))
 
 
-@given(waiting=blocked_eval_lists, news=st.lists(st.tuples(st.booleans(), classes), max_size=6))
+@given(waiting=blocked_eval_lists, changes=st.lists(st.tuples(st.booleans(), classes), max_size=6))
 def test_change_unblocks_exactly_the_evaluations_it_may_help(
-    waiting: list[tuple[dict[str, bool], bool, str]], news: list[tuple[bool, str]]
+    waiting: list[tuple[dict[str, bool], bool, str]], changes: list[tuple[bool, str]]
 ) -> None:
     blocked = BlockedEvals()
     blocked.set_enabled(True)
@@ -107,7 +107,7 @@ def test_change_unblocks_exactly_the_evaluations_it_may_help(
         )
         assert blocked.block(evaluation) is None
         blocked_by_id[evaluation.id] = (eligible, escaped, quota)
-    for index, (is_quota, name) in enumerate(news, 11):
+    for index, (is_quota, name) in enumerate(changes, 11):
         if is_quota:
             woken = blocked.unblock_quota("q1", index)
             unblocked = {

@@ -124,7 +124,7 @@ async def test_dispatches_beyond_the_limit_wait_in_order() -> None:
         assert not len(world.state.queued_children("default", "etl"))
 
 
-async def test_each_value_of_the_key_has_a_queue_of_its_own() -> None:
+async def test_each_value_of_the_key_has_its_own_queue() -> None:
     async with running() as world:
         node = await world.node()
         await world.register(queued(MaxRunning=1, MetaRequired=["who"], ConcurrencyKey="who"))
@@ -138,7 +138,7 @@ async def test_each_value_of_the_key_has_a_queue_of_its_own() -> None:
         await world.until(lambda: second in placed(node))
 
 
-async def test_a_stopped_dispatch_keeps_its_place_until_its_tasks_have_ended() -> None:
+async def test_a_stopped_dispatch_keeps_its_place_until_its_tasks_have_finished() -> None:
     async with running() as world:
         node = await world.node()
         await world.register(queued(MaxRunning=1))

@@ -235,7 +235,7 @@ async def test_a_job_that_was_registered_again_in_the_meantime_is_not_collected(
         assert len(node.wanted()) == 1
 
 
-async def test_a_purged_job_leaves_nothing_once_its_tasks_have_ended() -> None:
+async def test_a_purged_job_leaves_nothing_once_its_tasks_have_finished() -> None:
     async with running() as world:
         node = await run_to_status(world, job(count=3, Update={"MaxParallel": 1}))
         await stop(world, purge=True)

@@ -120,10 +120,10 @@ class Cluster:
         namespace = decide.in_namespace(self.world.state, "default")
         return next((row for row in namespace if row.reference == image.reference), None)
 
-    async def copies(self, image: FakeImage, *, without: str = "") -> tuple[str, ...]:
+    async def copies(self, image: FakeImage, *, exclude: str = "") -> tuple[str, ...]:
         def poll():
             nodes = self.row(image).nodes
-            return len(nodes) == 2 and without not in nodes and nodes
+            return len(nodes) == 2 and exclude not in nodes and nodes
 
         return await self.world.until(poll, "two copies", seconds=VERIFY_S + 60)
 
@@ -173,7 +173,7 @@ async def test_a_new_leader_replaces_the_copy_of_a_lost_node(tmp_path):
         first, _ = await cluster.copies(image)
         await cluster.lose(first)
         await world.leading.crash(power=True)
-        for node in await cluster.copies(image, without=first):
+        for node in await cluster.copies(image, exclude=first):
             assert cluster.files(node) == set(image.data.values())
         (alloc,) = await world.until(
             lambda: [a for a in world.state.allocs_by_job("default", "web") if a.node_id != first]
@@ -195,7 +195,7 @@ async def test_an_upload_moves_on_when_its_node_disconnects(tmp_path):
         gone = cluster.row(image).upload_node
         await cluster.links[gone].aclose()
         await cluster.push(image)
-        await cluster.copies(image, without=gone)
+        await cluster.copies(image, exclude=gone)
 
 
 async def test_a_corrupt_copy_is_never_passed_on_and_is_repaired(tmp_path):
@@ -241,7 +241,7 @@ async def test_an_image_is_kept_for_old_job_versions_and_collected_afterwards(tm
         assert not cluster.files()
 
 
-async def test_a_digest_gives_another_namespace_nothing(tmp_path):
+async def test_a_digest_grants_another_namespace_no_access(tmp_path):
     async with cluster_of(tmp_path, nodes=1) as cluster:
         secret, own = FakeImage(b"secret"), FakeImage(b"own")
         await cluster.push(secret)

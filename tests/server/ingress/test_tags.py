@@ -94,7 +94,7 @@ def test_fabio_tags_become_plain_http_routes():
             fabio_routes(["urlprefix-a.org/", f"urlprefix-/x {option}"])
 
 
-def test_mutated_tags_give_valid_prefixes_or_a_tag_error():
+def test_mutated_tags_produce_valid_prefixes_or_a_tag_error():
     rng, accepted = random.Random(1), 0
     pieces = [*'`"()&|,! \n\0#%$*/.\\é', "Host", "PathPrefix", "||", ".."]
     for _ in range(8000):
@@ -161,7 +161,7 @@ def test_a_priority_that_hides_a_longer_path_blocks_the_route():
         translated(*tags, f"{ROUTER}.priority=100")
 
 
-def test_mutated_middleware_tags_give_routes_or_a_tag_error():
+def test_mutated_middleware_tags_produce_routes_or_a_tag_error():
     rng, accepted = random.Random(1), 0
     settings = """forwardauth.address=http://a:1/b ratelimit.period=1m ratelimit.average=1 headers.stsseconds=1
         redirectregex.regex=^(a)[b-c] ipallowlist.sourcerange=::1/64 replacepath.path=/a chain.middlewares=a,b""".split()

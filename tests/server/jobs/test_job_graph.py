@@ -50,7 +50,7 @@ async def test_a_graph_has_every_job_that_waits_or_is_waited_for() -> None:
 async def test_graph_of_one_job_omits_unrelated_jobs() -> None:
     async with running() as world:
         await chain(world)
-        await world.register(batch("beside", "a"))
+        await world.register(batch("branch", "a"))
         assert set(states(await world.get(jobs.GRAPH, flags={"job": "b"}))) == {"a", "b", "c"}
         assert set(states(await world.get(jobs.GRAPH, flags={"job": "alone"}))) == {"alone"}
         # Not registered, but waited for.

@@ -308,14 +308,14 @@ def is_object(value: Any) -> bool:
 
 @given(expressions(), item_strategy())
 def test_every_expression_matches_the_reference_evaluator(
-    tree: tuple[Any, ...], thing: Item
+    tree: tuple[Any, ...], item: Item
 ) -> None:
     try:
-        expected: bool | None = reference_result(tree, msgspec.to_builtins(thing))
+        expected: bool | None = reference_result(tree, msgspec.to_builtins(item))
     except ComparisonError:
         expected = None
     try:
-        actual: bool | None = parse(to_expression(tree))(thing)
+        actual: bool | None = parse(to_expression(tree))(item)
     except InvalidRequestError:
         actual = None
     assert actual is expected, to_expression(tree)

@@ -26,7 +26,7 @@ async def report(
     node: FakeNode,
     services: dict[str, list[ServiceRegistration]],
     *,
-    whole: bool = False,
+    full: bool = False,
     secret: str | None = None,
 ) -> str:
     """The mark that the node gets."""
@@ -34,7 +34,7 @@ async def report(
         node_id=node.id,
         secret_id=node.node.secret_id if secret is None else secret,
         services=services,
-        whole=whole,
+        whole=full,
     )
     reply = await world.call(service_registrations.REPORT, request)
     return str(reply.mark)
@@ -95,7 +95,7 @@ async def test_a_service_is_read_in_pages_and_filtered() -> None:
         assert "Status" not in passing[0]
 
 
-async def test_a_reader_of_one_service_waits_for_its_changes_alone() -> None:
+async def test_a_reader_of_one_service_waits_only_for_its_changes() -> None:
     async with running() as world:
         node, alloc_id = await placed(world)
         await report(world, node, {alloc_id: [service("web")]})
@@ -115,7 +115,7 @@ async def test_unchanged_report_is_not_written() -> None:
         node, alloc_id = await placed(world)
         mark = await report(world, node, {alloc_id: [service("web")]})
         index = world.state.table_index("services")
-        assert await report(world, node, {alloc_id: [service("web")]}, whole=True) == mark
+        assert await report(world, node, {alloc_id: [service("web")]}, full=True) == mark
         assert world.state.table_index("services") == index
         beat = calls.NodeHeartbeat(node_id=node.id, secret_id=node.node.secret_id, status="ready")
         assert (await world.call(nodes.HEARTBEAT, beat)).services == mark

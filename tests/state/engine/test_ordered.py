@@ -13,9 +13,9 @@ from nomadpy.state.engine.ordered import SortedKeys, Span
 _KEYS = st.sets(st.integers(0, 60))
 
 
-@given(start=_KEYS, later=st.lists(_KEYS, max_size=6), place=st.integers(-1, 61))
+@given(start=_KEYS, later=st.lists(_KEYS, max_size=6), position=st.integers(-1, 61))
 def test_sorted_keys_match_a_sorted_list_under_inserts_and_deletes(
-    start: set[int], later: list[set[int]], place: int
+    start: set[int], later: list[set[int]], position: int
 ) -> None:
     chunk, ordered.CHUNK = ordered.CHUNK, 3
     try:
@@ -30,9 +30,9 @@ def test_sorted_keys_match_a_sorted_list_under_inserts_and_deletes(
     for version, expected in versions:
         assert list(version) == expected
         assert len(version) == len(expected)
-        assert list(version.rising(place)) == [item for item in expected if item >= place]
-        assert list(version.falling(place)) == [
-            item for item in reversed(expected) if item <= place
+        assert list(version.rising(position)) == [item for item in expected if item >= position]
+        assert list(version.falling(position)) == [
+            item for item in reversed(expected) if item <= position
         ]
         assert list(version.falling()) == expected[::-1]
 

@@ -26,7 +26,7 @@ SPEC: TableSpec[str, Row] = TableSpec(
     "rows",
     key_type=str,
     row_type=Row,
-    indexes={"colour": lambda row: row[0] or None, "odd": lambda row: row[1] % 2 or None},
+    indexes={"color": lambda row: row[0] or None, "odd": lambda row: row[1] % 2 or None},
     sums=SumSpec(
         kind=lambda row: row if row[0] else None,
         amounts=lambda row: (row[0], {"rows": 1, "number": row[1]}),
@@ -49,22 +49,22 @@ def test_rows_are_found_by_key_and_by_index() -> None:
     assert table.get("a") == ("red", 2)
     assert table.get("z") is None
     assert list(values(table)) == [("red", 2), ("red", 1), ("", 3)]
-    assert select(table, "colour", "red") == [("red", 2), ("red", 1)]
-    assert table.members("colour", "blue") == []
+    assert select(table, "color", "red") == [("red", 2), ("red", 1)]
+    assert table.members("color", "blue") == []
     assert table.count("odd", 1) == 2
 
 
 def test_row_without_an_index_key_is_not_indexed() -> None:
-    assert make_table(c=("", 3)).members("colour", "") == []
+    assert make_table(c=("", 3)).members("color", "") == []
 
 
 def test_the_keys_of_an_index_are_those_that_have_rows() -> None:
     table = make_table(b=("red", 1), a=("red", 2), c=("", 3))
-    assert sorted(table.index_keys("colour")) == ["red"]
+    assert sorted(table.index_keys("color")) == ["red"]
     writer = table.writer()
     writer.delete("a")
     writer.delete("b")
-    assert list(writer.commit().index_keys("colour")) == []
+    assert list(writer.commit().index_keys("color")) == []
 
 
 def test_writer_does_not_change_its_base_version() -> None:
@@ -74,10 +74,10 @@ def test_writer_does_not_change_its_base_version() -> None:
     writer.put("a", ("blue", 1))
     after = writer.commit()
     assert list(table.keys()) == ["a"]
-    assert table.members("colour", "red") == ["a"]
+    assert table.members("color", "red") == ["a"]
     assert list(after.keys()) == ["a", "b"]
-    assert after.members("colour", "red") == ["b"]
-    assert after.members("colour", "blue") == ["a"]
+    assert after.members("color", "red") == ["b"]
+    assert after.members("color", "blue") == ["a"]
 
 
 def test_a_writer_reads_its_own_writes() -> None:
@@ -87,7 +87,7 @@ def test_a_writer_reads_its_own_writes() -> None:
     assert writer.delete("a") is None
     writer.put("b", ("red", 2))
     assert list(writer.keys()) == ["b", "c"]
-    assert writer.members("colour", "red") == ["b", "c"]
+    assert writer.members("color", "red") == ["b", "c"]
     assert (writer.get("a"), len(writer)) == (None, 2)
 
 
@@ -97,7 +97,7 @@ def test_committed_version_does_not_see_later_writes() -> None:
     first = writer.commit()
     writer.put("b", ("red", 2))
     assert list(first.keys()) == ["a"]
-    assert first.members("colour", "red") == ["a"]
+    assert first.members("color", "red") == ["a"]
     assert list(writer.commit().keys()) == ["a", "b"]
 
 
@@ -224,12 +224,12 @@ def test_indexes_share_the_set_of_rows_that_were_inserted_together() -> None:
     writer = make_table().writer()
     writer.insert({"a": ("red", 1), "b": ("red", 3), "c": ("blue", 2), "d": ("blue", 4)})
     table = writer.commit()
-    assert table._indexes["colour"]["red"] is table._indexes["odd"][1]
+    assert table._indexes["color"]["red"] is table._indexes["odd"][1]
     writer.put("a", ("red", 2))
     writer.insert({"e": ("blue", 1), "f": ("blue", 3)})
     after = writer.commit()
-    assert after.members("colour", "red") == ["a", "b"]
-    assert after.members("colour", "blue") == ["c", "d", "e", "f"]
+    assert after.members("color", "red") == ["a", "b"]
+    assert after.members("color", "blue") == ["c", "d", "e", "f"]
     assert after.members("odd", 1) == ["b", "e", "f"]
     assert table.members("odd", 1) == ["a", "b"]
 

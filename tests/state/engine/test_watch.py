@@ -36,7 +36,7 @@ def test_a_watch_of_one_row_does_not_wake_for_others() -> None:
     assert fired == [2]
 
 
-def test_a_watch_of_an_index_key_wakes_for_rows_under_it_alone() -> None:
+def test_a_watch_of_an_index_key_wakes_only_for_its_rows() -> None:
     m = Machine()
     m.run(JobRegister(job=job()))
     fired: list[tuple[str, int]] = []
@@ -97,7 +97,7 @@ def test_every_watch_fires_when_the_state_is_replaced() -> None:
 
 @pytest.mark.parametrize(
     "key",
-    [(), ("table",), ("table", "nonsense"), ("by", "allocs", "colour", 1), ("jobs",), ("index", 1)],
+    [(), ("table",), ("table", "nonsense"), ("by", "allocs", "color", 1), ("jobs",), ("index", 1)],
 )
 def test_watch_on_an_unknown_target_is_rejected(key: tuple[str, ...]) -> None:
     with pytest.raises(KeyError):

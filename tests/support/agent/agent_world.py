@@ -98,11 +98,11 @@ class FakeServers:
         del self.desired[alloc_id]
         self._advance_index()
 
-    def restore(self, wanted: dict[str, Allocation], reported: dict[str, Allocation]) -> None:
+    def restore(self, desired: dict[str, Allocation], reported: dict[str, Allocation]) -> None:
         """Restore an earlier state at a new index, with the allocations' earlier versions."""
         self.index += 1
         self.restored = self.index
-        self.desired, self.reported = dict(wanted), dict(reported)
+        self.desired, self.reported = dict(desired), dict(reported)
         self._advance_index()
 
     def stop(self, up: bool) -> None:

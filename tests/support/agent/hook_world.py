@@ -75,8 +75,8 @@ class CrashingHook(TaskHook):
         self._file = base / "made"
         self._crash_point = crash_point
 
-    def _at(self, moment: str) -> None:
-        if moment == self._crash_point:
+    def _at(self, crash_point: str) -> None:
+        if crash_point == self._crash_point:
             os.kill(os.getpid(), signal.SIGKILL)
 
     async def prepare(self, subject: Any, state: HookState) -> Prepared:

@@ -142,8 +142,8 @@ class TemplateWorld(World):
     def agent(self, **kwargs: Any) -> Agent:
         return super().agent(**{"credentials": Signed(), "templates": self.settings, **kwargs})
 
-    async def file(self, alloc: Allocation, name: str, folder: str = "task") -> str | None:
-        data = await self.directories.read(alloc.id, folder, name)
+    async def file(self, alloc: Allocation, name: str, directory: str = "task") -> str | None:
+        data = await self.directories.read(alloc.id, directory, name)
         return None if data is None else data.decode()
 
     async def until_file(self, alloc: Allocation, name: str, text: str) -> None:

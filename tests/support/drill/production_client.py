@@ -50,9 +50,9 @@ class Client(Stream):
     def _write(self, host, number):
         self.ledger[number] = request(host, self._tls, "POST", number)
 
-    def since(self, moment):
-        """Return the requests that ended after `moment`."""
-        return [sent for sent in self.requests if sent.ended > moment]
+    def since(self, timestamp):
+        """Return the requests that ended after `timestamp`."""
+        return [sent for sent in self.requests if sent.ended > timestamp]
 
     def replies_since(self, timestamp):
         requests = self.since(timestamp)

@@ -426,17 +426,19 @@ class Reference:
         choices: list[list[Device]] = []
 
         def search(
-            rest: list[RequestedDevice], left: dict[Device, int], chosen: list[Device]
+            rest: list[RequestedDevice], remaining: dict[Device, int], chosen: list[Device]
         ) -> None:
             if not rest:
                 choices.append(chosen)
                 return
             request, *others = rest
             share = request.share or 1000
-            free = [d for d in left if left[d] >= share and self.accepts(request, d, node)]
+            free = [
+                d for d in remaining if remaining[d] >= share and self.accepts(request, d, node)
+            ]
             for picked in combinations(free, request.count or 1):
                 if len({device[:3] for device in picked}) == 1:
-                    after = {d: n - share * (d in picked) for d, n in left.items()}
+                    after = {d: n - share * (d in picked) for d, n in remaining.items()}
                     search(others, after, [*chosen, picked[0]])
 
         search(requests, self.free_devices(node), [])
@@ -586,9 +588,9 @@ class Reference:
         del counts[None]
         targets = spread.spread_target or []
         if targets:
-            wanted = {target.value: target.percent / 100 * group.count for target in targets}
+            target_counts = {target.value: target.percent / 100 * group.count for target in targets}
             rest = 100 - sum(target.percent for target in targets)
-            desired = wanted.get(actual, rest / 100 * group.count if rest > 0 else 0.0)
+            desired = target_counts.get(actual, rest / 100 * group.count if rest > 0 else 0.0)
             return (desired - (counts[actual] + 1)) / desired if desired else -1.0
         if not counts:
             return 0.0

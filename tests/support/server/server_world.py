@@ -230,12 +230,16 @@ class World:
         await node.register(status)
         return node
 
-    async def until(self, look: Callable[[], Any], what: str = "", *, seconds: float = 30.0) -> Any:
-        """Wait for `look` to return a true value, and return it."""
+    async def until(
+        self, condition: Callable[[], Any], what: str = "", *, seconds: float = 30.0
+    ) -> Any:
+        """Wait for `condition` to return a true value, and return it."""
         loop = asyncio.get_running_loop()
         deadline = loop.time() + seconds
-        while not (result := _tried(look)):
-            assert loop.time() < deadline, f"waited {seconds} virtual seconds for {what or look}"
+        while not (result := _tried(condition)):
+            assert loop.time() < deadline, (
+                f"waited {seconds} virtual seconds for {what or condition}"
+            )
             await asyncio.sleep(0.05)
         return result
 

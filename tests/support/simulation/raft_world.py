@@ -325,9 +325,9 @@ class World:
         self.tasks = [task for task in self.tasks if not task.done()]
         self.tasks.append(self.loop.create_task(work, name=name))  # type: ignore[arg-type]
 
-    async def clients(self, until: float, a_second: float = 30.0) -> None:
+    async def clients(self, until: float, per_second: float = 30.0) -> None:
         while self.loop.time() < until:
-            await asyncio.sleep(self.rng.uniform(0, 2 / a_second))
+            await asyncio.sleep(self.rng.uniform(0, 2 / per_second))
             leading = self.current_leaders()
             if not leading:
                 continue

@@ -113,9 +113,9 @@ class Task:
     def events(self):
         return [event["DisplayMessage"] for event in self.state["Events"] or ()]
 
-    def until(self, look, what, seconds=60):
+    def until(self, condition, what, seconds=60):
         try:
-            return until(look, seconds=seconds, what=what, every_s=0.2)
+            return until(condition, seconds=seconds, what=what, every_s=0.2)
         except TimeoutError as error:
             raise AssertionError(f"{error}\n{self.events()}") from None
 

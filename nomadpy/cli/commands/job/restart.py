@@ -287,10 +287,10 @@ def _pause(wait_s: float | None) -> float | None:
             reply = "n"
         if reply.lower() in ("", "y", "yes"):
             return None
-        given = parse_duration(reply)
-        if given is None or given < 0:
+        parsed = parse_duration(reply)
+        if parsed is None or parsed < 0:
             raise CliError("Restart stopped. The remaining allocations are still running.")
-        wait_s = given / 1e9
+        wait_s = parsed / 1e9
     if wait_s:
         _headline(f"Waiting {duration(int(wait_s * 1e9))} before the next batch")
         threading.Event().wait(wait_s)

@@ -31,7 +31,7 @@ from tests.support.docker_daemon import IMAGE, PrivateDocker
 pytestmark = pytest.mark.real_time
 
 
-async def test_a_container_runs_with_its_folders_environment_and_labels(
+async def test_a_container_runs_with_its_directories_environment_and_labels(
     docker_host: str, tmp_path: Path
 ) -> None:
     driver = make_driver(docker_host)

@@ -305,9 +305,7 @@ def test_memory_without_a_hard_limit_is_only_reserved() -> None:
         (["job_name", "task*"], {"alloc_id", "job_name", "task_group_name", "task_name"}),
     ],
 )  # fmt: skip
-def test_containers_have_the_labels_that_the_operator_wants(
-    extra: list[str] | None, names: set[str]
-) -> None:
+def test_containers_have_the_configured_labels(extra: list[str] | None, names: set[str]) -> None:
     body = spec({"labels": {"own": "1"}}, DockerPolicy(extra_labels=extra)).body
     prefix = "com.hashicorp.nomad."
     assert set(body["Labels"]) == {"own", *(prefix + name for name in names)}

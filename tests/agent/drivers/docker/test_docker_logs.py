@@ -134,7 +134,7 @@ def test_agent_crashes_never_lose_or_duplicate_messages(
     (directory / "t.stdout.0").write_text("earlier\n")
     LogFollower.begin(str(directory / "t"), position)
 
-    def follow(batch: int, dies_after: int | None, forgetful: bool) -> None:
+    def follow(batch: int, dies_after: int | None, loses_state: bool) -> None:
         follower = LogFollower(
             FakeLogSource(frames, batch, dies_after),  # type: ignore[arg-type]
             SystemClock(),
@@ -151,7 +151,7 @@ def test_agent_crashes_never_lose_or_duplicate_messages(
             asyncio.run(follower.run())
         except KilledError:
             # SIGKILL leaves the last saved position, which lags behind unless a file was rotated.
-            if forgetful and len(list(directory.iterdir())) == before:
+            if loses_state and len(list(directory.iterdir())) == before:
                 Path(position).write_bytes(saved)
 
     for batch, dies_after, loses_state in deaths:

@@ -34,7 +34,7 @@ def test_non_bridge_addresses_are_advertised(
     assert network == DriverNetwork(ip=ip, auto_advertise=advertise, ports=PORTS)
 
 
-def test_a_container_in_the_hosts_network_has_no_address_of_its_own() -> None:
+def test_a_container_in_the_hosts_network_has_no_its_own_address() -> None:
     facts = {"NetworkSettings": {"Networks": {"host": {"IPAddress": ""}}}}
     assert driver_network(DockerTaskConfig(image="app", network_mode="host"), facts, PORTS) is None
 

@@ -136,7 +136,7 @@ async def test_running_out_of_memory_is_reported(podman, tmp_path):
         assert (await run(driver, task)).oom_killed
 
 
-async def test_a_start_that_fails_says_why_and_leaves_no_container(podman, tmp_path):
+async def test_a_start_that_fails_explains_why_and_leaves_no_container(podman, tmp_path):
     task = make_task(tmp_path, "", more={"command": "no-such-program"})
     async with driver_of(podman) as driver:
         with pytest.raises(DriverError, match="no-such-program"):

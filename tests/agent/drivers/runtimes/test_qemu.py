@@ -97,9 +97,7 @@ async def test_the_fingerprint_lists_the_allowed_emulators(tmp_path, monkeypatch
 
 
 @pytest.mark.real_time
-async def test_kvm_is_given_to_the_tasks_user_and_qemu_gets_memory_of_its_own(
-    tmp_path, monkeypatch
-):
+async def test_kvm_is_given_to_the_tasks_user_and_qemu_gets_its_own_memory(tmp_path, monkeypatch):
     # A stand-in for both QEMU and the device, because test hosts may have no KVM.
     (tmp_path / "qemu/bin").mkdir(parents=True)
     program = tmp_path / "qemu/bin/qemu-system-x86_64"

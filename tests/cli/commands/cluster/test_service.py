@@ -15,7 +15,7 @@ SERVICE = 4321
 @pytest.mark.parametrize(
     ("key", "owner"), [("etc/ring.key", SERVICE), ("outside.key", 0), ("etc/link.key", 0)]
 )
-def test_a_new_server_can_read_its_private_settings_and_only_the_keys_beside_them(
+def test_a_new_server_can_read_its_private_settings_and_only_the_keys_next_to_them(
     tmp_path, key, owner
 ):
     config = tmp_path / "etc"

@@ -81,12 +81,12 @@ def test_a_dispatched_job_is_not_parameterized_and_shows_its_allocations(
         ({"Periodic": {"Enabled": True, "Spec": "@never"}}, "unknown: "),
     ],
 )
-def test_a_schedule_without_a_next_launch_says_why(fields: dict[str, Any], words: str) -> None:
+def test_a_schedule_without_a_next_launch_explains_why(fields: dict[str, Any], words: str) -> None:
     job = {"Periodic": {"Enabled": True, "Spec": "@daily"}, **fields}
     assert job_parent.next_launch(job).startswith(words)
 
 
-def test_running_a_periodic_job_says_when_it_is_launched(
+def test_running_a_periodic_job_reports_when_it_is_launched(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp_path: pathlib.Path
 ) -> None:
     path = tmp_path / "nightly.json"

@@ -106,7 +106,7 @@ def test_replacing_waits_for_the_successor(
     assert "For details, run: nomadpy job explain web\n" in err
 
 
-def test_a_system_job_is_evaluated_again_when_its_allocation_has_ended(
+def test_a_system_job_is_evaluated_again_when_its_allocation_has_finished(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     old, on_other_node = alloc(0), alloc(8, Name="web.group[0]", NodeID="other")

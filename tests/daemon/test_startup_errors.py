@@ -34,7 +34,7 @@ async def test_an_open_address_without_tls_names_the_two_commands(
 
 
 @pytest.mark.real_time
-async def test_a_data_dir_below_a_file_is_refused(tmp_path: Path) -> None:
+async def test_a_data_dir_below_a_file_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     text = startup_error(f'{SERVER}data_dir = "{tmp_path}/file/home"\n')
     assert f"{tmp_path}/file/home" in text
@@ -44,13 +44,13 @@ async def test_a_data_dir_below_a_file_is_refused(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("data_dir", "reason"), [("", 'Must specify "data_dir"'), ("relative/home", "absolute path")]
 )
-def test_a_data_dir_that_is_missing_or_relative_is_refused(data_dir: str, reason: str) -> None:
+def test_a_data_dir_that_is_missing_or_relative_is_rejected(data_dir: str, reason: str) -> None:
     with pytest.raises(ConfigError, match=reason):
         load_text(f'{SERVER}data_dir = "{data_dir}"\n')
 
 
 @pytest.mark.real_time
-async def test_a_client_without_servers_is_refused(tmp_path: Path) -> None:
+async def test_a_client_without_servers_is_rejected(tmp_path: Path) -> None:
     text = startup_error(
         f'bind_addr = "127.0.0.1"\ndata_dir = "{tmp_path}"\nclient {{\n  enabled = true\n}}\n'
     )
@@ -58,7 +58,7 @@ async def test_a_client_without_servers_is_refused(tmp_path: Path) -> None:
 
 
 @pytest.mark.real_time
-async def test_tls_without_its_files_is_refused(tmp_path: Path) -> None:
+async def test_tls_without_its_files_is_rejected(tmp_path: Path) -> None:
     text = startup_error(
         f'{SERVER}data_dir = "{tmp_path}"\ntls {{\n  rpc = true\n  ca_file = "/nowhere/ca.pem"\n}}\n'
     )

@@ -244,6 +244,6 @@ def test_a_seed_repeats_the_faults_of_nodes(operator: Operator) -> None:
 
 
 @pytest.mark.parametrize("workload", API_WORKLOADS)
-def test_every_workload_gives_a_verdict(operator: Operator, workload: str) -> None:
+def test_every_workload_produces_a_verdict(operator: Operator, workload: str) -> None:
     result = json.loads(operator.run(f"{CHAOS} -workload {workload} -time-limit 4s"))
     assert {check["Valid"] for check in result["Checks"]} == {True}
