@@ -262,7 +262,7 @@ def _job_unsettled(snapshot: Snapshot, promise: Promise, running: set[str]) -> s
     names = {a.name for a in live_allocs}
     if len(names) != len(live_allocs) and promise.may_revert:
         present = sorted((a.name, a.job.version if a.job else -1) for a in live_allocs)
-        return f"{promise.job_id} has canaries beside an old version: {present}"
+        return f"{promise.job_id} has canaries alongside an old version: {present}"
     if len(names) != len(live_allocs):
         raise ViolationError(f"{promise.job_id}: an allocation name is live twice: {sorted(names)}")
     return ""

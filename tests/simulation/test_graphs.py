@@ -46,5 +46,5 @@ def test_control_a_scheduler_that_does_not_wait_is_caught(
 
     monkeypatch.setattr(service_scheduler, "holds", ignore_holds)
     violation = run_seed(1, graphs=True, trouble_s=12.0).violation
-    expected = "run at once" if condition == waiting_groups.PLACE else "was placed before"
+    expected = "run concurrently" if condition == waiting_groups.PLACE else "was placed before"
     assert expected in violation

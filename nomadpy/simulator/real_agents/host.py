@@ -143,7 +143,7 @@ class RealClient(SimClient):
                     Attachments(pool, servers, agent.credentials).run(), name="attachments"
                 )
         except Exception as error:
-            self._cluster.broken.append(f"the agent of {self.name} ended by itself: {error!r}")
+            self._cluster.broken.append(f"the agent of {self.name} exited unexpectedly: {error!r}")
             raise
         finally:
             await pool.close()

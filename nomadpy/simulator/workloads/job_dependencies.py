@@ -306,5 +306,5 @@ def _too_many(snapshot: Snapshot) -> str:
             running[key] = running.get(key, 0) + 1
     for key, number in running.items():
         if number > MOST:
-            return f"{number} dispatches of {key} run at once, and {MOST} may"
+            return f"{number} dispatches of {key} run concurrently, but the limit is {MOST}"
     return ""

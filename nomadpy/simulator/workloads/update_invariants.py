@@ -60,7 +60,7 @@ def _step_problem(snapshot: Snapshot, alloc: Allocation, stopped: int) -> str:
         return ""
     name = f"{job.id} version {job.version}"
     if stopped > update.max_parallel:
-        return f"{name}: {stopped} replaced at once, max_parallel is {update.max_parallel}"
+        return f"{name}: {stopped} replaced concurrently, max_parallel is {update.max_parallel}"
     count = group.count
     if update.canary and not _is_promoted(snapshot, job, group.name):
         # A lower count waits for the promotion. Older allocations may have been updated in place since.
