@@ -182,7 +182,7 @@ class Endpoints:
         register_stream(client.DISK, known(self.files_disk))
 
     def _after_restore(self, handler: Callable[P, Awaitable[T]]) -> Callable[P, Awaitable[T]]:
-        async def wrapper(*args: P.args, **more: P.kwargs) -> T:
+        async def wrapper(*args: P.args, **kwargs: P.kwargs) -> T:
             try:
                 async with asyncio.timeout(RESTORE_WAIT_S):
                     await self._sync.restored.wait()
@@ -191,7 +191,7 @@ class Endpoints:
                     "the client just started and has not loaded its allocations yet: try again",
                     status=503,
                 ) from cause
-            return await handler(*args, **more)
+            return await handler(*args, **kwargs)
 
         return wrapper
 

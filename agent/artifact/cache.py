@@ -28,10 +28,10 @@ class ArtifactCache:
 
     def take(self, key: str, target: Path) -> bool:
         """Copy a cached file to `target`. Returns False on a cache miss."""
-        kept = self._directory / key
+        cached = self._directory / key
         try:
-            shutil.copyfile(kept, target)
-            os.utime(kept)
+            shutil.copyfile(cached, target)
+            os.utime(cached)
         except OSError:
             target.unlink(missing_ok=True)
             return False

@@ -161,8 +161,8 @@ class Fetcher:
         if not self._cache.take(key, file):
             return False
         counted = expected.new()
-        with file.open("rb") as kept:
-            while data := kept.read(1 << 20):
+        with file.open("rb") as source:
+            while data := source.read(1 << 20):
                 counted.update(data)
         if counted.hexdigest() == expected.digest:
             return True

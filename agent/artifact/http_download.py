@@ -182,7 +182,7 @@ async def _write(
     response: aiohttp.ClientResponse,
     target: Path,
     settings: ArtifactSettings,
-    counted: Sequence[hashlib._Hash],
+    hashes: Sequence[hashlib._Hash],
     *,
     decode: bool,
 ) -> None:
@@ -204,7 +204,7 @@ async def _write(
             if total > max_bytes:
                 raise too_large
             file.write(piece)
-            for hasher in counted:
+            for hasher in hashes:
                 hasher.update(piece)
 
     with target.open("xb") as file:

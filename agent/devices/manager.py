@@ -258,10 +258,10 @@ async def _wait_with_timeout(seconds: float, event: asyncio.Event) -> None:
         return
 
 
-def _all_known(wanted: Sequence[AllocatedDeviceResource], owners: dict[_Key, str]) -> bool:
+def _all_known(requested: Sequence[AllocatedDeviceResource], owners: dict[_Key, str]) -> bool:
     return all(
         (assigned.vendor, assigned.type, assigned.name, device) in owners
-        for assigned in wanted
+        for assigned in requested
         for device in assigned.device_ids or ()
     )
 

@@ -126,7 +126,7 @@ class NameServer:
         return self._directories[access]
 
     def _find_consul(
-        self, owner: Resident | None, came_to: str, labels: tuple[str, ...]
+        self, owner: Resident | None, local_address: str, labels: tuple[str, ...]
     ) -> Entry | None:
         """owner: the allocation whose listener got the query. A source address is never trusted to choose the namespace."""
         table, names = self._table, self._table.consul or ConsulNames()
@@ -140,7 +140,7 @@ class NameServer:
             address, port = self._settings.consul_api
             # A container cannot reach a dev agent's address, which is loopback.
             usable = address and not ipaddress.ip_address(address).is_loopback
-            api = Place(address if usable else came_to, port)
+            api = Place(address if usable else local_address, port)
         virtual = {}
         if owner is not None and owner.transparent and "virtual" in labels:
             addresses = virtual_addresses(table.services, owner.namespace)

@@ -103,9 +103,9 @@ def _guard(method: Callable[..., Any], name: str) -> Callable[..., Any]:
     if inspect.iscoroutinefunction(method):
 
         @functools.wraps(method)
-        async def guarded(self: TaskDriver, *arguments: Any, **more: Any) -> Any:
+        async def guarded(self: TaskDriver, *arguments: Any, **kwargs: Any) -> Any:
             try:
-                return _checked(name, await method(self, *arguments, **more))
+                return _checked(name, await method(self, *arguments, **kwargs))
             except NomadError:
                 raise
             except _ERRORS as error:
@@ -114,9 +114,9 @@ def _guard(method: Callable[..., Any], name: str) -> Callable[..., Any]:
         return guarded
 
     @functools.wraps(method)
-    def guarded_call(self: TaskDriver, *arguments: Any, **more: Any) -> Any:
+    def guarded_call(self: TaskDriver, *arguments: Any, **kwargs: Any) -> Any:
         try:
-            return _checked(name, method(self, *arguments, **more))
+            return _checked(name, method(self, *arguments, **kwargs))
         except NomadError:
             raise
         except _ERRORS as error:
@@ -127,9 +127,9 @@ def _guard(method: Callable[..., Any], name: str) -> Callable[..., Any]:
 
 def _guard_stream(method: Callable[..., AsyncIterator[Any]]) -> Callable[..., AsyncIterator[Any]]:
     @functools.wraps(method)
-    async def guarded(self: TaskDriver, *arguments: Any, **more: Any) -> AsyncIterator[Any]:
+    async def guarded(self: TaskDriver, *arguments: Any, **kwargs: Any) -> AsyncIterator[Any]:
         try:
-            async for item in method(self, *arguments, **more):
+            async for item in method(self, *arguments, **kwargs):
                 yield item
         except NomadError:
             raise

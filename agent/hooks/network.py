@@ -240,17 +240,17 @@ class NetworkHook(AllocHook):
         return repaired
 
     async def _create_network(
-        self, subject: HookedAlloc, wanted: NetworkResource, state: HookState
+        self, subject: HookedAlloc, requested: NetworkResource, state: HookState
     ) -> Record:
         """Save each step before the next, so that everything can be undone after an agent crash."""
         alloc = subject.alloc
-        member = await self._cluster_network(subject) if wanted.mode == "bridge" else None
-        if wanted.mode == "bridge" and member is None and alloc.job and alloc.job.network_policy:
+        member = await self._cluster_network(subject) if requested.mode == "bridge" else None
+        if requested.mode == "bridge" and member is None and alloc.job and alloc.job.network_policy:
             raise SetupError(
                 "the job has a network_policy, but this node is not in the cluster network: see "
                 "`nomadpy network status`"
             )
-        record = self._record(alloc, wanted, member)
+        record = self._record(alloc, requested, member)
         if "portMappings" in record.runtime:
             await asyncio.to_thread(check_free, task_env.ports_of(alloc, ""))
         await self._save_record(record, state)
@@ -318,10 +318,12 @@ class NetworkHook(AllocHook):
         await state.save(msgspec.json.encode(record))
         await asyncio.to_thread(self._networks.note, record)
 
-    def _record(self, alloc: Allocation, wanted: NetworkResource, member: Member | None) -> Record:
+    def _record(
+        self, alloc: Allocation, requested: NetworkResource, member: Member | None
+    ) -> Record:
         settings = self._settings
-        record = Record(container=alloc.id, isolated=wanted.mode not in HOST_MODES)
-        if wanted.mode in (*HOST_MODES, "none"):
+        record = Record(container=alloc.id, isolated=requested.mode not in HOST_MODES)
+        if requested.mode in (*HOST_MODES, "none"):
             return record
         ports = task_env.ports_of(alloc, "")
         mappings = chains.port_mappings(
@@ -340,7 +342,7 @@ class NetworkHook(AllocHook):
                 subnets=[member.subnet],
                 routed=member.config.cidr,
             )
-        if wanted.mode == "bridge":
+        if requested.mode == "bridge":
             return msgspec.structs.replace(
                 record,
                 chain=chains.bridge(settings),
@@ -348,7 +350,7 @@ class NetworkHook(AllocHook):
                 bridge=settings.bridge,
                 subnets=[subnet for subnet in (settings.subnet, settings.subnet_ipv6) if subnet],
             )
-        name = wanted.mode.removeprefix("cni/")
+        name = requested.mode.removeprefix("cni/")
         chain = chains.load(settings.config_dir).get(name)
         if chain is None:
             raise SetupError(f"CNI network {name!r} not found in {settings.config_dir}")
@@ -357,7 +359,7 @@ class NetworkHook(AllocHook):
             "NOMAD_GROUP_NAME": alloc.task_group,
             "NOMAD_JOB_ID": alloc.job_id,
             "NOMAD_NAMESPACE": alloc.namespace,
-            **((wanted.cni.args if wanted.cni else None) or {}),
+            **((requested.cni.args if requested.cni else None) or {}),
         }
         return msgspec.structs.replace(record, chain=chain, runtime=runtime, arguments=arguments)
 
@@ -367,26 +369,28 @@ class NetworkHook(AllocHook):
 
     # -- task files and variables ------------------------------------------------------------------
 
-    def _describe(self, subject: HookedAlloc, wanted: NetworkResource, record: Record) -> Prepared:
+    def _describe(
+        self, subject: HookedAlloc, requested: NetworkResource, record: Record
+    ) -> Prepared:
         """Write the tasks' network files and return the hook's result. Raises OSError."""
         alloc = subject.alloc
-        path, resolv_conf = self._write_resolv_conf(alloc, wanted, record)
+        path, resolv_conf = self._write_resolv_conf(alloc, requested, record)
         mounts = [TaskMount(host_path=path, task_path=names.RESOLV_CONF)]
-        if wanted.mode in HOST_MODES:
+        if requested.mode in HOST_MODES:
             return Prepared(mounts=mounts)
-        if wanted.mode != "none" and not names.servers(resolv_conf):
+        if requested.mode != "none" and not names.servers(resolv_conf):
             subject.say(
                 "No DNS server is reachable from the allocation's network: set one in network { dns "
                 "{ servers } }"
             )
-        hostname = self._hostname(alloc, wanted)
+        hostname = self._hostname(alloc, requested)
         hosts = names.hosts_file(hostname, addresses(record) or ["127.0.1.1"])
         mounts.append(
             TaskMount(
                 host_path=self._networks.write(alloc.id, "hosts", hosts), task_path=names.HOSTS
             ),
         )
-        status = chains.status(record.result, wanted.dns)
+        status = chains.status(record.result, requested.dns)
         network = HookNetwork(
             namespace=self._networks.namespace(alloc.id), status=status, hostname=hostname
         )
@@ -396,20 +400,20 @@ class NetworkHook(AllocHook):
         return Prepared(env=env, mounts=mounts, network=network)
 
     def _write_resolv_conf(
-        self, alloc: Allocation, wanted: NetworkResource, record: Record
+        self, alloc: Allocation, requested: NetworkResource, record: Record
     ) -> tuple[str, str]:
         """Returns its path and its contents. Raises OSError."""
         node_dns = record.name_server if self._residents.names else ""
         # Without a dns block in the job, the CNI plugins' result applies.
-        dns = chains.status(record.result, wanted.dns).dns
+        dns = chains.status(record.result, requested.dns).dns
         search = names.virtual_domain(alloc.namespace) if record.bridge == BRIDGE else ""
         text = names.resolv_conf(dns, names.host_resolv_conf(), node_dns, search)
         return self._networks.write(record.container, "resolv.conf", text), text
 
-    def _hostname(self, alloc: Allocation, wanted: NetworkResource) -> str:
+    def _hostname(self, alloc: Allocation, requested: NetworkResource) -> str:
         """Return the job's hostname, or else the short allocation ID. Raises SetupError for an invalid hostname."""
         known = task_env.names_of(alloc, self._node(), self._region)
-        hostname = interpolate(wanted.hostname, known) or alloc.id[:8]
+        hostname = interpolate(requested.hostname, known) or alloc.id[:8]
         if not valid_hostname(hostname) or len(hostname) > HOSTNAME_LENGTH:
             raise SetupError(f"{hostname!r} is not a valid hostname: change network {{ hostname }}")
         return hostname

@@ -220,10 +220,10 @@ class IngressController:
             self._installed = ""
             log.info("HAProxy stopped")
 
-    async def _apply(self, program: Program, wanted: _DesiredState, problems: list[str]) -> None:
+    async def _apply(self, program: Program, desired: _DesiredState, problems: list[str]) -> None:
         haproxy = self.haproxy
         worker = await haproxy.api.worker()
-        site = await asyncio.to_thread(self._site, wanted, problems, is_running=worker is not None)
+        site = await asyncio.to_thread(self._site, desired, problems, is_running=worker is not None)
         if not site.http and not site.https:
             await self._stop()
             return
@@ -271,17 +271,17 @@ class IngressController:
             "HAProxy started" if worker is None else "HAProxy reloaded", version=program.version
         )
 
-    def _site(self, wanted: _DesiredState, problems: list[str], *, is_running: bool) -> Site:
+    def _site(self, desired: _DesiredState, problems: list[str], *, is_running: bool) -> Site:
         """Blocking."""
         self.haproxy.create_directories()
-        proxy, operator_bundles = wanted.proxy, []
-        if proxy.web_certificate and wanted.named:
+        proxy, operator_bundles = desired.proxy, []
+        if proxy.web_certificate and desired.named:
             try:
                 pem = plain_pem(Path(proxy.web_certificate).read_bytes()).decode("ascii", "ignore")
                 operator_bundles.append(
                     Bundle(
                         host_names=[
-                            name for service in wanted.named for name in service.host_names
+                            name for service in desired.named for name in service.host_names
                         ],
                         pem=pem,
                     )
@@ -290,14 +290,14 @@ class IngressController:
                 problems.append(f"failed to read proxy.web_certificate: {error}")
         bundles, unusable = self._certificates.usable(operator_bundles)
         problems += unusable
-        public = wanted.routes or any(service.publish for service in wanted.named)
+        public = desired.routes or any(service.publish for service in desired.named)
         addresses = ANYWHERE if public else proxy.addresses
         held = self.haproxy.bound() if is_running else set()
-        http = [(address, self._settings.http_port) for address in ANYWHERE if wanted.routes]
+        http = [(address, self._settings.http_port) for address in ANYWHERE if desired.routes]
         https = [(address, proxy.web_port) for address in addresses]
         return Site(
-            routes=wanted.routes,
-            named=wanted.named,
+            routes=desired.routes,
+            named=desired.named,
             bundles=bundles,
             terminates_named=bool(proxy.web_certificate),
             reject_plain_http=proxy.reject_plain_http,

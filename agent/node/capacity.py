@@ -22,8 +22,8 @@ def with_compute_for(node: Node, running: Iterable[Allocation]) -> Node:
         return node
     if resources.processors.topology.override_total_compute:
         return node
-    kept = node.reserved_resources.cpu.cpu_shares if node.reserved_resources else 0
-    missing = sum(map(held_mhz, running)) + kept - resources.cpu.cpu_shares
+    reserved = node.reserved_resources.cpu.cpu_shares if node.reserved_resources else 0
+    missing = sum(map(held_mhz, running)) + reserved - resources.cpu.cpu_shares
     if missing <= 0:
         return node
     attributes = dict(node.attributes or {})

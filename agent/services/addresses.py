@@ -113,22 +113,22 @@ def allowed_networks(text: str) -> list[Network]:
     return [ipaddress.ip_network(part, strict=False) for part in parts if part]
 
 
-def _is_host_only(place: Place) -> bool:
+def _is_host_only(location: Place) -> bool:
     """Whether only the node itself can reach its address, as with a dev agent."""
     try:
-        return ipaddress.ip_address(place.host_ip).is_loopback
+        return ipaddress.ip_address(location.host_ip).is_loopback
     except ValueError:
         return False
 
 
-def _mapping(place: Place, port: str) -> PortMapping | None:
-    return next((mapping for mapping in place.ports if port and mapping.label == port), None)
+def _mapping(location: Place, port: str) -> PortMapping | None:
+    return next((mapping for mapping in location.ports if port and mapping.label == port), None)
 
 
-def _port(place: Place, mode: str, port: str) -> int:
+def _port(location: Place, mode: str, port: str) -> int:
     if not port:
         return 0
-    mapping = _mapping(place, port)
+    mapping = _mapping(location, port)
     if mapping is None:
         if port.isascii() and port.isdigit() and 0 < int(port) < 65536:
             return int(port)
@@ -137,5 +137,5 @@ def _port(place: Place, mode: str, port: str) -> int:
         )
     if mode == "host":
         return mapping.value
-    driver_port = place.driver.ports.get(port, 0) if mode == "driver" and place.driver else 0
+    driver_port = location.driver.ports.get(port, 0) if mode == "driver" and location.driver else 0
     return driver_port or (mapping.to if mapping.to > 0 else mapping.value)

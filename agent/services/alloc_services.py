@@ -297,9 +297,11 @@ class AllocServices:
     def _place(self, task: HookedTask) -> Place:
         return place_of(task, self._host_ip())
 
-    def _check(self, subject: HookedAlloc, wanted: dict[str, tuple[CheckSpec, Place, str]]) -> None:
+    def _check(
+        self, subject: HookedAlloc, desired: dict[str, tuple[CheckSpec, Place, str]]
+    ) -> None:
         for identity, check in list(self._checks.items()):
-            if identity not in wanted or wanted[identity][0] != check.spec:
+            if identity not in desired or desired[identity][0] != check.spec:
                 check.wanted = False
                 del self._checks[identity]
         new = {
@@ -315,7 +317,7 @@ class AllocServices:
                 started_s=functools.partial(self._started_s, spec.task),
                 read=functools.partial(self._image_outcome, spec) if spec.from_image else None,
             )
-            for identity, (spec, location, _) in wanted.items()
+            for identity, (spec, location, _) in desired.items()
             if identity not in self._checks
         }
         self._checks.update(new)

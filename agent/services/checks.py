@@ -168,11 +168,15 @@ class Checks:
         no_network = Place(host_ip="", ports=[], driver=None, network=None)
         return any(self._may_connect(location, address, port) for location in (no_network, *places))
 
-    def _may_connect(self, place: Place, address: str, port: int) -> bool:
-        if self._confine and place.inside and not (place.network and place.network.address):
+    def _may_connect(self, location: Place, address: str, port: int) -> bool:
+        if (
+            self._confine
+            and location.inside
+            and not (location.network and location.network.address)
+        ):
             # A group in `none` mode has no address, but is not in the host's network either.
-            place = Place(host_ip="", driver=place.driver)
-        return may_connect(place, address, port, self._allowed)
+            location = Place(host_ip="", driver=location.driver)
+        return may_connect(location, address, port, self._allowed)
 
     def is_reachable_from_host(self, check: Check) -> bool:
         """Whether another program on this host could run the check, and the job may have it connect to the target."""

@@ -77,7 +77,7 @@ def registration_of(
     )
 
 
-def _address_mode(service: Service, port: str, place: Place) -> str:
+def _address_mode(service: Service, port: str, location: Place) -> str:
     """In a group network, an exposed port that is not mapped exists only at the allocation's own address."""
     is_exposed = service.ingress or service.proxy or has_routing_tags(service.tags)
     if (
@@ -87,10 +87,10 @@ def _address_mode(service: Service, port: str, place: Place) -> str:
         or service.address_mode not in ("", "auto")
     ):
         return service.address_mode
-    is_mapped = any(port in (mapping.label, str(mapping.value)) for mapping in place.ports)
+    is_mapped = any(port in (mapping.label, str(mapping.value)) for mapping in location.ports)
     return (
         "alloc"
-        if port and not is_mapped and place.network and place.network.address
+        if port and not is_mapped and location.network and location.network.address
         else service.address_mode
     )
 

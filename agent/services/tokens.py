@@ -107,13 +107,13 @@ class TaskTokens:
                 changed(due)
 
     async def _put(
-        self, alloc: Allocation, task: Task, wanted: Sequence[WorkloadIdentity], due_times: Lives
+        self, alloc: Allocation, task: Task, requested: Sequence[WorkloadIdentity], due_times: Lives
     ) -> dict[str, str]:
         signed = {issued.name: issued for issued in await self._sign(alloc, task)}
         now_ns = self._clock.now_ns()
         variables: dict[str, str] = {}
         due: dict[str, int] = {}
-        for identity in wanted:
+        for identity in requested:
             token = signed.get(identity.name)
             if token is None:
                 continue
@@ -140,8 +140,8 @@ class TaskTokens:
             )
         return variables
 
-    def _due_ns(self, now_ns: int, life_ns: int) -> int:
-        return now_ns + round(life_ns * self._entropy.uniform(0.6, 2 / 3))
+    def _due_ns(self, now_ns: int, lifetime_ns: int) -> int:
+        return now_ns + round(lifetime_ns * self._entropy.uniform(0.6, 2 / 3))
 
 
 def exposed(task: Task) -> list[WorkloadIdentity]:

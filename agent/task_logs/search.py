@@ -93,9 +93,11 @@ class Search:
         for key in removed:
             for reader in self._unfinished.pop(key):
                 reader.final = reader.complete = True
-        for kept in retained:
-            if self._belongs_to_job(kept.source):
-                self._add(kept.source, kept.first_ns, wanted=kept.last_ns >= request.since_ns)
+        for archived in retained:
+            if self._belongs_to_job(archived.source):
+                self._add(
+                    archived.source, archived.first_ns, wanted=archived.last_ns >= request.since_ns
+                )
         for reader in self._at_end:
             self._push(0, reader)
         self._at_end.clear()

@@ -148,10 +148,10 @@ class Shipper:
     def _refresh(self) -> None:
         """Track new allocations and archives, forget finished ones, and give every idle stream a turn."""
         state, live = self._state, {entry.source.key: entry for entry in self._store.live()}
-        for kept in self._store.retained(state.retained_ns):
-            state.retained_ns = kept.retained_ns
-            state.positions.setdefault(kept.source.key, {})
-            self._archives[kept.source.key] = kept.source
+        for archived in self._store.retained(state.retained_ns):
+            state.retained_ns = archived.retained_ns
+            state.positions.setdefault(archived.source.key, {})
+            self._archives[archived.source.key] = archived.source
         for key in [key for key in state.positions if key not in live]:
             tails = self._tails.get(key)
             if key not in self._archives or (tails and all(tail.drained for tail in tails)):

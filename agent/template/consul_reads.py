@@ -59,16 +59,16 @@ class BuiltinConsulReads:
         return Reading(value=msgspec.json.decode(reply.body), index=reply.index)
 
     async def _from_older_server(
-        self, wanted: Input, namespace: str, datacenter: str, index: int
+        self, dependency: Input, namespace: str, datacenter: str, index: int
     ) -> Reading:
         """`service` and `services` keep working during an upgrade, while some servers have only Nomad's view."""
         value: Any
-        if wanted.kind == "catalog":
+        if dependency.kind == "catalog":
             reading = await self._nomad_view(Input(kind="services", namespace=namespace), index)
             rows = [row for entry in reading.value or () for row in entry.get("Services") or ()]
             value = {row["ServiceName"]: row["Tags"] for row in rows}
         else:
-            service = Input(kind="service", name=wanted.name, namespace=namespace)
+            service = Input(kind="service", name=dependency.name, namespace=namespace)
             reading = await self._nomad_view(service, index)
             rows = [row for row in reading.value or () if datacenter in ("", row["Datacenter"])]
             value = list(map(_health_entry, rows))

@@ -107,10 +107,10 @@ class TaskReads:
             return Reading(value=None, index=int(cause.details["index"]))
         return Reading(value=msgspec.json.decode(reply.body), index=reply.index)
 
-    async def _file(self, wanted: Input, index: int) -> Reading:
+    async def _file(self, dependency: Input, index: int) -> Reading:
         if index:
             await asyncio.sleep(FILES_S)
-        data = await self.file(wanted.name)
+        data = await self.file(dependency.name)
         text = None if data is None else data.decode("utf-8", "surrogateescape")
         return Reading(value=text, index=1)
 

@@ -113,8 +113,8 @@ class TaskTemplates:
                 seed=parts.entropy.token_bytes(16), started_ns=parts.clock.now_ns()
             )
         before = parts.written[self._key]
-        kept = Memory(seed=before.seed, started_ns=before.started_ns)
-        rendered = await self._complete(defined, kept)
+        memory = Memory(seed=before.seed, started_ns=before.started_ns)
+        rendered = await self._complete(defined, memory)
         variables: dict[str, str] = {}
         for template, result in zip(defined, rendered, strict=True):
             if template.env:
@@ -123,12 +123,12 @@ class TaskTemplates:
         known = self._rendered_from
         await self._save(
             msgspec.structs.replace(
-                kept,
+                memory,
                 environment={k: v for k, v in self._environment.items() if k in names},
                 inputs=sorted(known),
-                read=kept.digest_of(known),
+                read=memory.digest_of(known),
                 outputs={
-                    template.name: kept.digest(result.output)
+                    template.name: memory.digest(result.output)
                     for template, result in zip(defined, rendered, strict=True)
                 },
             )
@@ -206,33 +206,33 @@ class TaskTemplates:
 
     async def keep(self) -> None:
         """Write changed files and notify the task. Returns when nothing can change anymore or the task restarts."""
-        kept = saved_state.decode(self._state.saved)
-        if kept is None:
+        memory = saved_state.decode(self._state.saved)
+        if memory is None:
             return
-        self._parts.written.setdefault(self._key, kept)
+        self._parts.written.setdefault(self._key, memory)
         environment = await self._subject.environment()
         self._environment = self._names(environment)
         defined = await definitions(self._subject, environment, self._reads, self._parts.settings)
         defined = [template for template in defined if not template.once]
-        kept = await self._run_first_render_scripts(defined, kept)
-        if not defined or not kept.inputs:
+        memory = await self._run_first_render_scripts(defined, memory)
+        if not defined or not memory.inputs:
             return
-        self._followed.follow(kept.inputs)
+        self._followed.follow(memory.inputs)
         while True:
             upcoming = self._followed.changes.upcoming
             known = self._followed.known()
-            if len(known) < len(kept.inputs) or kept.digest_of(known) == kept.read:
+            if len(known) < len(memory.inputs) or memory.digest_of(known) == memory.read:
                 await upcoming.wait()
                 continue
             try:
-                changed = await self._update(defined, kept)
+                changed = await self._update(defined, memory)
             except SetupError as cause:
                 self._emit_event(f"Templates were not updated: {cause.message}")
                 await asyncio.sleep(AGAIN_S)
                 continue
             if changed is None:
                 return
-            kept = changed
+            memory = changed
 
     async def _update(self, defined: Sequence[Definition], saved: Memory) -> Memory | None:
         """Render with changed inputs, and react. None when the task is restarted."""

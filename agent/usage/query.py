@@ -111,16 +111,16 @@ def _select_sources(database: sqlite3.Connection, request: NodeUsageRequest) -> 
     return list(numbers)
 
 
-def _key(source: Source, by: str, requested_jobs: frozenset[str]) -> SeriesKey:
-    if by == "task":
+def _key(source: Source, group_by: str, requested_jobs: frozenset[str]) -> SeriesKey:
+    if group_by == "task":
         return SeriesKey(
             source.namespace, source.job_id, source.task_group, source.name, source.alloc_id
         )
-    if by == "job":
+    if group_by == "job":
         # Periodic and dispatched runs count toward their parent, unless requested by name.
         is_separate = source.job_id in requested_jobs or not source.parent_id
         return SeriesKey(source.namespace, source.job_id if is_separate else source.parent_id)
-    return SeriesKey(source.namespace, service=source.name if by == "service" else "")
+    return SeriesKey(source.namespace, service=source.name if group_by == "service" else "")
 
 
 def _series(

@@ -59,17 +59,17 @@ class BuiltinSecrets:
             return listing
         return _reading(_data(location, listing.value), listing.index)
 
-    def _report_missing(self, wanted: Input, place: KvPath) -> None:
-        if place.variable in self._reported:
+    def _report_missing(self, dependency: Input, location: KvPath) -> None:
+        if location.variable in self._reported:
             return
-        self._reported.add(place.variable)
+        self._reported.add(location.variable)
         hint = (
             f"a secrets engine other than KV {_NEEDS_VAULT}"
-            if vault_paths.is_other_engine(wanted.name)
+            if vault_paths.is_other_engine(dependency.name)
             else "create it with `nomadpy var set`"
         )
         self._subject.say(
-            f"Secret {wanted.name} is read from variable {place.variable}, which does not exist; {hint}"
+            f"Secret {dependency.name} is read from variable {location.variable}, which does not exist; {hint}"
         )
 
 
@@ -82,7 +82,7 @@ def _keys(variables: Any, prefix: str) -> list[str]:
     return sorted({vault_paths.unescape(name) + slash for name, slash, _ in below})
 
 
-def _data(place: KvPath, variable: Mapping[str, Any]) -> dict[str, Any]:
+def _data(location: KvPath, variable: Mapping[str, Any]) -> dict[str, Any]:
     """Variables keep no history, so the modify index stands in for the version."""
     data = vault_paths.from_items(variable.get("Items") or {})
     version, modified = variable["ModifyIndex"], _timestamp(variable["ModifyTime"])
@@ -93,7 +93,7 @@ def _data(place: KvPath, variable: Mapping[str, Any]) -> dict[str, Any]:
         "destroyed": False,
         "version": version,
     }
-    match place.endpoint:
+    match location.endpoint:
         case "data":
             return {"data": data, "metadata": metadata}
         case "subkeys":

@@ -55,12 +55,12 @@ def parse_items(secret: Secret, text: str, path: str = "") -> dict[str, str]:
 
 
 async def _read_when_available(
-    subject: HookedTask, label: str, wanted: Input, read: Read, entropy: Entropy
+    subject: HookedTask, label: str, dependency: Input, read: Read, entropy: Entropy
 ) -> str | None:
     events, backoff = ProblemEvents(subject), Backoff(entropy, first_s=1.0, most_s=MAX_BACKOFF_S)
     while True:
         try:
-            text: str | None = (await read(wanted, 0)).value
+            text: str | None = (await read(dependency, 0)).value
         except (InvalidRequestError, PermissionDeniedError):
             raise
         except NomadError as cause:

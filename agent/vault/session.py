@@ -167,23 +167,23 @@ class VaultSession:
         self._events.succeeded(f"Cannot refresh {wanted}")
         return Reading(value=secret.text, index=1)
 
-    async def _fetch(self, wanted: Input) -> Secret:
+    async def _fetch(self, dependency: Input) -> Secret:
         token, started_ns = self.token, self._now_ns()
         if started_ns >= self._term.expires_ns and not self._may_expire:
             # `maintain` reports why it cannot log in.
             raise VaultUnavailableError("the task's Vault token has expired")
-        response = await self._requests.fetch(wanted, token)
+        response = await self._requests.fetch(dependency, token)
         if token != self.token:
             # A lease would end with the old token.
-            return await self._fetch(wanted)
-        secret = self._scheduled(wanted, response, started_ns)
-        others = (cached.text or "" for key, cached in self._secrets.items() if key != wanted)
+            return await self._fetch(dependency)
+        secret = self._scheduled(dependency, response, started_ns)
+        others = (cached.text or "" for key, cached in self._secrets.items() if key != dependency)
         if sum(map(len, others)) + len(secret.text or "") > MAX_HELD:
             raise VaultRejectedError(
                 f"the task's secrets are larger than {MAX_HELD >> 20} MiB in total"
             )
-        self._secrets.pop(wanted, None)
-        self._secrets[wanted] = secret
+        self._secrets.pop(dependency, None)
+        self._secrets[dependency] = secret
         while len(self._secrets) > MAX_INPUTS:
             del self._secrets[next(iter(self._secrets))]
         if secret.is_issued:
@@ -191,15 +191,15 @@ class VaultSession:
             await self._save()
         return secret
 
-    def _scheduled(self, wanted: Input, response: Response | None, now_ns: int) -> Secret:
-        parts, before = self._parts, self._secrets.get(wanted)
+    def _scheduled(self, dependency: Input, response: Response | None, now_ns: int) -> Secret:
+        parts, before = self._parts, self._secrets.get(dependency)
         if response is None:
             # Poll quickly at first, because someone may be creating the secret right now.
             waited_s = before.term.duration_s if before and before.text is None else 0
             wait_s = min(max(2 * waited_s, 1), MAX_BACKOFF_S, max(parts.poll_s, 1))
             term = msgspec.structs.replace(leases.polled(now_ns, wait_s), duration_s=int(wait_s))
             return Secret(text=None, term=term)
-        is_issued = bool(wanted.body or response.lease_id or response.auth)
+        is_issued = bool(dependency.body or response.lease_id or response.auth)
         text = response.text
         # Each response has a new request ID, which must not count as a change.
         if not is_issued and before and before.text and Response(before.text).data == response.data:
@@ -239,11 +239,11 @@ class VaultSession:
             else:
                 await self._sleep_until(min(renew_ns, replace_ns, lease_ns), upcoming)
 
-    async def _renew_secret(self, wanted: Input) -> None:
-        held = self._secrets[wanted]
+    async def _renew_secret(self, dependency: Input) -> None:
+        held = self._secrets[dependency]
         term = await self._renewed(held.term, held.token or self.token, held.lease_id)
-        if self._secrets.get(wanted) is held:
-            self._secrets[wanted] = msgspec.structs.replace(held, term=term)
+        if self._secrets.get(dependency) is held:
+            self._secrets[dependency] = msgspec.structs.replace(held, term=term)
             self.changes.beat()
             await self._save()
 

@@ -207,7 +207,7 @@ async def execute(
     path: Path, operation: str, variables: Mapping[str, str], timeout_s: float
 ) -> bytes:
     """Run a plugin and return its stdout. Raises VolumePluginError with the plugin's error message."""
-    kept = {name: os.environ[name] for name in _KEPT_ENVIRONMENT if name in os.environ}
+    inherited = {name: os.environ[name] for name in _KEPT_ENVIRONMENT if name in os.environ}
     try:
         process = await asyncio.create_subprocess_exec(
             str(path),
@@ -215,7 +215,7 @@ async def execute(
             stdin=asyncio.subprocess.DEVNULL,
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.PIPE,
-            env={**kept, **variables, "DHV_OPERATION": operation},
+            env={**inherited, **variables, "DHV_OPERATION": operation},
             start_new_session=True,
         )
     except (OSError, ValueError) as cause:
@@ -341,7 +341,7 @@ def _owner(parameters: Mapping[str, str], name: str) -> int | None:
     return int(text)
 
 
-def _create_directory(path: Path, wanted: MkdirParameters) -> None:
+def _create_directory(path: Path, parameters: MkdirParameters) -> None:
     new = True
     try:
         path.mkdir(mode=0o700)
@@ -352,10 +352,10 @@ def _create_directory(path: Path, wanted: MkdirParameters) -> None:
         # Set the owner first, because chown clears setuid and setgid. Then set the mode, ignoring the umask.
         os.fchown(
             dir_fd,
-            -1 if wanted.uid is None else wanted.uid,
-            -1 if wanted.gid is None else wanted.gid,
+            -1 if parameters.uid is None else parameters.uid,
+            -1 if parameters.gid is None else parameters.gid,
         )
-        os.fchmod(dir_fd, wanted.mode)
+        os.fchmod(dir_fd, parameters.mode)
     except OSError:
         if new:
             path.rmdir()
@@ -364,7 +364,7 @@ def _create_directory(path: Path, wanted: MkdirParameters) -> None:
         os.close(dir_fd)
 
 
-def _find(path: Path, _wanted: MkdirParameters) -> None:
+def _find(path: Path, _parameters: MkdirParameters) -> None:
     os.close(os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW))
 
 

@@ -179,19 +179,19 @@ class CompiledRights:
             known = self._known[cache_key] = self._decide(capability, place)
         return known
 
-    def _decide(self, capability: str, place: str) -> bool:
+    def _decide(self, capability: str, scope: str) -> bool:
         kind, _, requested = capability.partition(":")
         if kind == "service":
-            denied = DENY in self._scopes["namespace"].find(place.partition(_SEPARATOR)[0])
+            denied = DENY in self._scopes["namespace"].find(scope.partition(_SEPARATOR)[0])
             if requested == "write-some":
                 return not denied and any(
-                    "write" in granted and glob_matches(rule.partition(_SEPARATOR)[0], place)
+                    "write" in granted and glob_matches(rule.partition(_SEPARATOR)[0], scope)
                     for rule, granted in self._services.rules()
                 )
-            return not denied and requested in self._services.find(place)
+            return not denied and requested in self._services.find(scope)
         scopes = self._scopes.get(kind)
         if scopes is not None:
-            return requested in scopes.find(place)
+            return requested in scopes.find(scope)
         granted = self._levels.get(kind, _NOTHING)
         return requested in granted or any(
             broader in granted for broader in _IMPLIED_BY.get(requested, ())

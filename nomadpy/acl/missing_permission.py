@@ -52,7 +52,7 @@ def service_refusal(namespace: str, name: str) -> PermissionDeniedError:
     return PermissionDeniedError(reason=f"{LACKS}{rule} in namespace {namespace[:MAX_PLACE]}")
 
 
-def _describe_capability(needs: Sequence[str], place: str) -> str:
+def _describe_capability(needs: Sequence[str], scope: str) -> str:
     kinds = [need.partition(":")[::2] for need in needs]
     if not kinds or kinds[0][0] == "management":
         return "management permissions"
@@ -60,10 +60,10 @@ def _describe_capability(needs: Sequence[str], place: str) -> str:
     if where is None:
         return " or ".join(_rule(kind, requested) for kind, requested in kinds)
     words = " or ".join(requested for _, requested in kinds)
-    return f"{words} {where} {place}"
+    return f"{words} {where} {scope}"
 
 
-def _rule(kind: str, wanted: str) -> str:
-    if wanted in _LEVELS:
-        return f'{kind} {{ policy = "{wanted}" }}'
-    return f'{kind} {{ capabilities = ["{wanted}"] }}'
+def _rule(kind: str, capabilities: str) -> str:
+    if capabilities in _LEVELS:
+        return f'{kind} {{ policy = "{capabilities}" }}'
+    return f'{kind} {{ capabilities = ["{capabilities}"] }}'

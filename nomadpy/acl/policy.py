@@ -477,10 +477,10 @@ class _Reader:
         self._problem(value, "the value must be a double-quoted string")
         return default
 
-    def _check_name(self, allowed: re.Pattern[str], name: str, place: Place, label: str) -> None:
+    def _check_name(self, allowed: re.Pattern[str], name: str, location: Place, label: str) -> None:
         if allowed.fullmatch(name) is None:
             hint = f"It must match {allowed.pattern}; * is a wildcard."
-            self._problem(place, f'Invalid {label} name: "{name}"', hint)
+            self._problem(location, f'Invalid {label} name: "{name}"', hint)
 
     def _blocks(self, entry: Entry) -> list[Part] | None:
         """Record an error and return None if the entry is not a block."""
@@ -497,14 +497,14 @@ class _Reader:
             self.problems += error.problems
             return []
 
-    def _problem(self, place: Place, message: str, hint: str = "") -> None:
+    def _problem(self, location: Place, message: str, hint: str = "") -> None:
         """Record an error, raising HclError once there are too many to show so that bad input stays cheap."""
-        self.problems.append(self._make_problem(place, message, hint))
+        self.problems.append(self._make_problem(location, message, hint))
         if len(self.problems) >= MAX_SHOWN:
             raise HclError(_sort_by_position(self.problems))
 
-    def _make_problem(self, place: Place, message: str, hint: str) -> Found:
-        return self._document.text, Diagnostic(place.start, place.end, message, hint)
+    def _make_problem(self, location: Place, message: str, hint: str) -> Found:
+        return self._document.text, Diagnostic(location.start, location.end, message, hint)
 
 
 def _variable_capabilities(explicit: list[str] | None) -> list[str] | None:

@@ -75,14 +75,14 @@ class Files:
             changed_ns = (self._directory / name).stat().st_mtime_ns
         except (OSError, ValueError):
             return None
-        kept = self._cache.get(name)
-        if kept is None or kept[0] != changed_ns:
+        cached = self._cache.get(name)
+        if cached is None or cached[0] != changed_ns:
             try:
-                kept = (changed_ns, *await asyncio.to_thread(_load, self._directory / name))
+                cached = (changed_ns, *await asyncio.to_thread(_load, self._directory / name))
             except OSError:
                 return None
-            self._cache[name] = kept
-        return kept[1:]
+            self._cache[name] = cached
+        return cached[1:]
 
 
 def _load(path: Path) -> tuple[bytes, bytes]:

@@ -103,7 +103,7 @@ def parse_schedule(text: str, names: Collection[str]) -> list[Step]:
     return steps
 
 
-def _step(entry: str, names: Collection[str], place: int) -> Step:
+def _step(entry: str, names: Collection[str], position: int) -> Step:
     excerpt = entry[:80]
     name, at, times = entry.rpartition("@")
     if not at:
@@ -119,7 +119,7 @@ def _step(entry: str, names: Collection[str], place: int) -> Step:
         raise ValueError(f'"{excerpt}": the duration must be greater than zero')
     if start_s + length_s > MAX_S:
         raise ValueError(f'"{excerpt}" ends more than 24 hours after the run starts')
-    return Step(name, start_s, start_s + length_s, str(place))
+    return Step(name, start_s, start_s + length_s, str(position))
 
 
 def _seconds(text: str, excerpt: str) -> float:

@@ -96,7 +96,7 @@ def _runs(allocs: Iterable[Allocation]) -> Iterator[tuple[Allocation, list[Alloc
         yield template, run
 
 
-def _pack_run(like: Allocation, allocs: list[Allocation]) -> Placed:
+def _pack_run(template: Allocation, allocs: list[Allocation]) -> Placed:
     nodes: dict[tuple[str, str], int] = {}
     metrics: list[AllocationMetric] = []
     metric_at: list[int] = []
@@ -125,7 +125,7 @@ def _pack_run(like: Allocation, allocs: list[Allocation]) -> Placed:
     distinct = dict(zip(identities, scored, strict=True))
     positions = dict(zip(distinct, range(len(distinct)), strict=True))
     return Placed(
-        like,
+        template,
         at=[nodes.setdefault((alloc.node_id, alloc.node_name), len(nodes)) for alloc in allocs],
         nodes=list(nodes),
         metrics=metrics,

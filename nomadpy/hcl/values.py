@@ -166,39 +166,40 @@ def _number(text: str) -> Decimal | None:
     return NUMBERS.plus(number) if number.is_finite() else None
 
 
-def _sequence(value: tuple[Any, ...], wanted: Type) -> Any:
-    if wanted.kind == "tuple":
-        if len(value) != len(wanted.items):
+def _sequence(value: tuple[Any, ...], target_type: Type) -> Any:
+    if target_type.kind == "tuple":
+        if len(value) != len(target_type.items):
             raise ConversionError("tuple required")
         return tuple(
-            convert(item, item_type) for item, item_type in zip(value, wanted.items, strict=True)
+            convert(item, item_type)
+            for item, item_type in zip(value, target_type.items, strict=True)
         )
-    if wanted.kind not in ("list", "set"):
-        raise ConversionError(f"{_ARTICLES.get(wanted.kind, wanted.kind)} is required")
-    element = wanted.element or ANY
+    if target_type.kind not in ("list", "set"):
+        raise ConversionError(f"{_ARTICLES.get(target_type.kind, target_type.kind)} is required")
+    element = target_type.element or ANY
     if element == ANY:
         common_type = unified([type_of(item) for item in value])
         if common_type is None:
             raise ConversionError("all elements must have the same type")
         element = common_type
     items = [convert(item, element) for item in value]
-    return ListOf(items) if wanted.kind == "list" else set_of(items)
+    return ListOf(items) if target_type.kind == "list" else set_of(items)
 
 
-def _mapping(value: dict[str, Any], wanted: Type) -> Any:
-    if wanted.kind == "object":
+def _mapping(value: dict[str, Any], target_type: Type) -> Any:
+    if target_type.kind == "object":
         out = {}
-        for name, field_type in wanted.fields:
+        for name, field_type in target_type.fields:
             if name in value:
                 out[name] = convert(value[name], field_type)
-            elif name in wanted.optional:
+            elif name in target_type.optional:
                 out[name] = None
             else:
                 raise ConversionError(f'attribute "{name}" is required')
         return out
-    if wanted.kind != "map":
-        raise ConversionError(f"{_ARTICLES.get(wanted.kind, wanted.kind)} is required")
-    element = wanted.element or ANY
+    if target_type.kind != "map":
+        raise ConversionError(f"{_ARTICLES.get(target_type.kind, target_type.kind)} is required")
+    element = target_type.element or ANY
     if element == ANY:
         common_type = unified([type_of(item) for item in value.values()])
         if common_type is None:

@@ -107,12 +107,14 @@ def _workload(app: _App, paths: list[str]) -> Workload:
             )
         group.waits += [Wait(slug(path), "healthy") for path in within or [needed]]
     strategy = spec["upgradeStrategy"]
-    kept = math.ceil(round(group.count * strategy["minimumHealthCapacity"].number(1, most=1), 6))
+    min_healthy = math.ceil(
+        round(group.count * strategy["minimumHealthCapacity"].number(1, most=1), 6)
+    )
     extra = math.ceil(round(group.count * strategy["maximumOverCapacity"].number(1, most=1), 6))
     mesos.add_constraints(spec["constraints"], group)
     # There may be no node for new instances while the old ones are running.
     has_distinct_rule = any("distinct" in rule.operator for rule in group.rules)
-    group.update = Update(group.count - kept, 0 if has_distinct_rule else extra)
+    group.update = Update(group.count - min_healthy, 0 if has_distinct_rule else extra)
     labels = _ports(app, group)
     container.checks = [_health(check, group, labels) for check in spec["healthChecks"]]
     container.checks += [_readiness(check, group) for check in spec["readinessChecks"]]

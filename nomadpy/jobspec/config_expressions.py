@@ -51,11 +51,11 @@ def _value(expression: str, names: Mapping[str, str]) -> str | None:
     # Names such as `attr.driver.docker` and `attr.driver.docker.version` form no tree, so each gets a placeholder.
     scope: dict[str, str | None] = {}
 
-    def placeholder(found: re.Match[str]) -> str:
-        if found[1] in (None, "true", "false", "null"):
-            return found[0]
+    def placeholder(match: re.Match[str]) -> str:
+        if match[1] in (None, "true", "false", "null"):
+            return match[0]
         name = f"v{len(scope)}"
-        scope[name] = lookup(found[1], names)
+        scope[name] = lookup(match[1], names)
         return name
 
     text = _NAME.sub(placeholder, expression)

@@ -22,11 +22,11 @@ def interpolate(text: str, env: Mapping[str, str]) -> str:
     if "${" not in text:
         return text
 
-    def value(found: re.Match[str]) -> str:
-        if found[1] is None:
+    def value(match: re.Match[str]) -> str:
+        if match[1] is None:
             return "${"
-        resolved = lookup(found[1], env)
-        return found[0] if resolved is None else resolved
+        resolved = lookup(match[1], env)
+        return match[0] if resolved is None else resolved
 
     return _REFERENCE.sub(value, text)
 

@@ -95,12 +95,14 @@ class Schedule:
         busy = Counter(attempt.task for attempt in self.running.values())
         waiting = [task for task in phase if not task.result and task not in busy]
         slow = [attempt for attempt in self._stragglers(phase, now_s) if busy[attempt.task] == 1]
-        wanted = [(task, task.avoided) for task in waiting]
-        wanted += [(attempt.task, [attempt.worker.node, *attempt.task.avoided]) for attempt in slow]
+        candidates = [(task, task.avoided) for task in waiting]
+        candidates += [
+            (attempt.task, [attempt.worker.node, *attempt.task.avoided]) for attempt in slow
+        ]
         idle = [worker for key, worker in self.workers.items() if key not in self.running]
         nodes = {worker.node for worker in self.workers.values()}
         started = []
-        for task, avoided in wanted:
+        for task, avoided in candidates:
             if not idle:
                 break
             suitable = nodes.difference(avoided) or nodes

@@ -94,8 +94,8 @@ class VaultSecrets(Variables):
         ]
 
 
-def _name(place: KvPath) -> str:
-    return place._replace(endpoint="").api_path
+def _name(location: KvPath) -> str:
+    return location._replace(endpoint="").api_path
 
 
 class VaultPolicies(Kind):

@@ -47,17 +47,21 @@ class VaultSource:
         with _translated_errors():
             return self._client.keys(folder._replace(endpoint=endpoint).api_path)
 
-    def _root(self, folder: str) -> KvPath:
+    def _root(self, directory: str) -> KvPath:
         mount = next(
-            (candidate for candidate in self.versions if f"{folder}/".startswith(f"{candidate}/")),
+            (
+                candidate
+                for candidate in self.versions
+                if f"{directory}/".startswith(f"{candidate}/")
+            ),
             None,
         )
         if mount is None:
             raise CliError(
-                f'Vault has no KV mount that contains "{folder}". Its KV mounts are: {", ".join(self.versions)}'
+                f'Vault has no KV mount that contains "{directory}". Its KV mounts are: {", ".join(self.versions)}'
             )
         endpoint = "data" if self.versions[mount] == 2 else ""
-        return KvPath(mount, endpoint, folder.removeprefix(mount).strip("/"))
+        return KvPath(mount, endpoint, directory.removeprefix(mount).strip("/"))
 
 
 @contextlib.contextmanager

@@ -431,8 +431,10 @@ class RaftCore(Replica):
     def _accept_append(self, peer: PeerSpec, index: int) -> None:
         self.outbox.send(peer.id, wire.AppendReply(self.term(), self._echo_round, True, index))
 
-    def _reject_append(self, peer: PeerSpec, wanted: int) -> None:
-        self.outbox.send(peer.id, wire.AppendReply(self.term(), self._echo_round, False, wanted))
+    def _reject_append(self, peer: PeerSpec, next_index: int) -> None:
+        self.outbox.send(
+            peer.id, wire.AppendReply(self.term(), self._echo_round, False, next_index)
+        )
 
     def _on_append_reply(self, peer: PeerSpec, message: wire.AppendReply) -> None:
         progress = self._check_reply(peer, message.term, message.round)

@@ -246,12 +246,12 @@ class _GroupPass:
         return len(copies)
 
     def _copy(
-        self, draft: Allocation, place: Placement, node: Node, metrics: AllocationMetric
+        self, draft: Allocation, placement: Placement, node: Node, metrics: AllocationMetric
     ) -> Allocation:
         return msgspec.structs.replace(
             draft,
             id=self._entropy.uuid(),
-            name=place.name,
+            name=placement.name,
             node_id=node.id,
             node_name=node.name,
             metrics=metrics,
@@ -284,28 +284,30 @@ class _GroupPass:
             self._claims[group.name] = claims
         return claims
 
-    def _version_for(self, place: Placement) -> _Version:
+    def _version_for(self, placement: Placement) -> _Version:
         """Return the version to place. Allocations that are lost while canaries run use the last promoted version."""
-        present = self._present.get(place.group.name)
+        present = self._present.get(placement.group.name)
         if present is None:
-            deployment_id = active_for(self._outcome.deployment, place.group.name)
-            present = _Version(self._job, place.group, deployment_id)
-            self._present[place.group.name] = present
-        if place.former:
-            return self._former_version(place) or present
-        if not place.downgrade:
+            deployment_id = active_for(self._outcome.deployment, placement.group.name)
+            present = _Version(self._job, placement.group, deployment_id)
+            self._present[placement.group.name] = present
+        if placement.former:
+            return self._former_version(placement) or present
+        if not placement.downgrade:
             return present
-        return self._promoted_version(place) or present
+        return self._promoted_version(placement) or present
 
-    def _former_version(self, place: Placement) -> _Version | None:
-        older = place.previous.job if place.previous else None
-        group = find_group(older, place.group.name) if older else None
+    def _former_version(self, placement: Placement) -> _Version | None:
+        older = placement.previous.job if placement.previous else None
+        group = find_group(older, placement.group.name) if older else None
         return None if older is None or group is None else _Version(older, group, "")
 
-    def _promoted_version(self, place: Placement) -> _Version | None:
+    def _promoted_version(self, placement: Placement) -> _Version | None:
         """Source: downgradedJobForPlacement, scheduler/generic_sched.go of Nomad."""
-        job, name, snapshot = self._job, place.group.name, self._snapshot
-        min_version = place.previous.job.version if place.previous and place.previous.job else 0
+        job, name, snapshot = self._job, placement.group.name, self._snapshot
+        min_version = (
+            placement.previous.job.version if placement.previous and placement.previous.job else 0
+        )
         for deployment in snapshot.deployments_by_job(job.namespace, job.id):
             state = (deployment.task_groups or {}).get(name)
             if state is None or deployment.job_create_index != job.create_index:
@@ -317,7 +319,7 @@ class _GroupPass:
                 group = find_group(older, name) if older else None
                 if older is not None and group is not None:
                     return _Version(older, group, deployment.id)
-        return self._former_version(place)
+        return self._former_version(placement)
 
     def _place(self, cluster: Cluster, version: _Version, place: Placement) -> None:
         name, group = place.group.name, version.group
@@ -426,14 +428,14 @@ class _GroupPass:
         return preemptor.choose()
 
     def _record_failure(
-        self, name: str, placer: GroupPlacer, beyond: list[str] | None = None, *, reason: str = ""
+        self, name: str, placer: GroupPlacer, exceeded: list[str] | None = None, *, reason: str = ""
     ) -> None:
         """Record an unfilled slot.
 
-        beyond: the exceeded quota limits, or None if no node is suitable. reason: the cause when nodes do have
+        exceeded: the exceeded quota limits, or None if no node is suitable. reason: the cause when nodes do have
         capacity.
         """
-        if beyond is None:
+        if exceeded is None:
             self._outcome.no_node.add(name)
         elif self._quota is not None:
             self._outcome.quota = self._quota.name
@@ -443,42 +445,42 @@ class _GroupPass:
         if known is None and reason:
             failed[name] = placer.withheld(reason)
         elif known is None:
-            failed[name] = placer.failure() if beyond is None else placer.over_quota(beyond)
+            failed[name] = placer.failure() if exceeded is None else placer.over_quota(exceeded)
         else:
             failed[name] = msgspec.structs.replace(
                 known, coalesced_failures=known.coalesced_failures + 1
             )
 
-    def _build(self, place: Placement, version: _Version, choice: Choice) -> Allocation:
-        previous, group = place.previous, version.group
+    def _build(self, placement: Placement, version: _Version, choice: Choice) -> Allocation:
+        previous, group = placement.previous, version.group
         is_simple = (
             previous is None
-            and not place.canary
+            and not placement.canary
             and not choice.evicted
             and version.job is self._job
         )
         draft = self._draft
         if is_simple and draft is not None and draft[0] is version and draft[1] is choice.grant:
-            return self._copy(draft[2], place, choice.state.node, choice.metrics)
+            return self._copy(draft[2], placement, choice.state.node, choice.metrics)
         tracker: RescheduleTracker | None = None
         if previous is not None:
             tracker = previous.reschedule_tracker
-            if place.rescheduled:
+            if placement.rescheduled:
                 tracker = extended_tracker(previous, group.reschedule_policy, self._now_ns)
-            elif place.replaces:
+            elif placement.replaces:
                 tracker = None
         alloc = new_allocation(
             self._evaluation,
             version.job,
             group.name,
-            place.name,
+            placement.name,
             choice,
             alloc_id=self._entropy.uuid(),
             deployment_id=version.deployment_id,
             previous_id=previous.id if previous is not None else "",
             tracker=tracker,
         )
-        if place.canary:
+        if placement.canary:
             alloc = msgspec.structs.replace(
                 alloc, deployment_status=AllocDeploymentStatus(canary=True)
             )
@@ -509,15 +511,20 @@ class _GroupPass:
         self._outcome.deployment = msgspec.structs.replace(deployment, task_groups=groups)
 
 
-def _new_in_group(place: Placement) -> str:
+def _new_in_group(placement: Placement) -> str:
     """Return the group name for an ordinary slot with no previous allocation, and otherwise ""."""
-    special = place.previous is not None or place.canary or place.downgrade or place.former
-    return "" if special else place.group.name
+    special = (
+        placement.previous is not None
+        or placement.canary
+        or placement.downgrade
+        or placement.former
+    )
+    return "" if special else placement.group.name
 
 
-def _preferred_node(place: Placement) -> str:
+def _preferred_node(placement: Placement) -> str:
     """Return the previous allocation's node if the ephemeral disk is sticky."""
-    previous, disk = place.previous, place.group.ephemeral_disk
-    if previous is None or disk is None or not disk.sticky or place.rescheduled:
+    previous, disk = placement.previous, placement.group.ephemeral_disk
+    if previous is None or disk is None or not disk.sticky or placement.rescheduled:
         return ""
     return previous.node_id

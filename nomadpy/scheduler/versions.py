@@ -81,10 +81,10 @@ def compare(left: Version, right: Version) -> int:
 def satisfies(version: str, constraints: str, *, strict: bool = False) -> bool:
     """Whether `version` meets every constraint; False when either text is malformed."""
     parsed = parse_version(version, strict=strict)
-    wanted = parse_constraints(constraints, strict=strict)
-    if parsed is None or wanted is None:
+    parsed_constraints = parse_constraints(constraints, strict=strict)
+    if parsed is None or parsed_constraints is None:
         return False
-    return all(_meets(parsed, constraint, strict=strict) for constraint in wanted)
+    return all(_meets(parsed, constraint, strict=strict) for constraint in parsed_constraints)
 
 
 def _meets(version: Version, constraint: VersionConstraint, *, strict: bool) -> bool:
@@ -107,21 +107,21 @@ def _meets(version: Version, constraint: VersionConstraint, *, strict: bool) -> 
     return _pessimistic(version, bound, order)
 
 
-def _prerelease_allowed(version: Version, wanted: Version) -> bool:
+def _prerelease_allowed(version: Version, bound: Version) -> bool:
     """A pre-release is only compared with a constraint on a pre-release of the same numbers."""
     if not version.prerelease:
         return True
-    return bool(wanted.prerelease) and version.segments == wanted.segments
+    return bool(bound.prerelease) and version.segments == bound.segments
 
 
-def _pessimistic(version: Version, wanted: Version, order: int) -> bool:
+def _pessimistic(version: Version, bound: Version, order: int) -> bool:
     """`~> 1.2.3` is `>= 1.2.3, < 1.3`; `~> 1.2` is `>= 1.2, < 2`."""
-    if order < 0 or (wanted.prerelease and not version.prerelease):
+    if order < 0 or (bound.prerelease and not version.prerelease):
         return False
-    if len(wanted.segments) > len(version.segments):
+    if len(bound.segments) > len(version.segments):
         return False
-    fixed = wanted.given - 1
-    return version.segments[:fixed] == wanted.segments[:fixed]
+    fixed = bound.given - 1
+    return version.segments[:fixed] == bound.segments[:fixed]
 
 
 def _compare_prerelease(left: str, right: str) -> int:

@@ -417,8 +417,8 @@ class Splice:
 
     async def _upstream(self, remote: Stream) -> None:
         try:
-            for kept in list(self._buffered):
-                await remote.send(kept)
+            for buffered in list(self._buffered):
+                await remote.send(buffered)
             while (chunk := await self._local_stream.receive()) is not None:
                 self._keep(chunk)
                 await remote.send(chunk)

@@ -128,10 +128,10 @@ class SimServer:
             await asyncio.sleep(entropy.uniform(0.0002, 0.004))
             work()
 
-        async def run_scheduler(work: Callable[..., Any], *args: Any, **named: Any) -> Any:
+        async def run_scheduler(work: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
             slow = cluster.planners and work is schedule_batch
             await asyncio.sleep(entropy.uniform(0.0005, 0.8 if slow else 0.003))
-            return work(*args, **named)
+            return work(*args, **kwargs)
 
         async def make_root_key() -> RootKey:
             return RootKey(

@@ -108,7 +108,7 @@ def run_seed(
             seed,
             servers=servers,
             clients=clients or (4 if real_agents else 5),
-            trouble_s=trouble_s or (30.0 if real_agents else 45.0),
+            fault_s=trouble_s or (30.0 if real_agents else 45.0),
             lying_disks=lying_disks,
             crowded=crowded,
             updates=updates,
@@ -130,7 +130,7 @@ async def _run(
     *,
     servers: int,
     clients: int,
-    trouble_s: float,
+    fault_s: float,
     lying_disks: bool,
     crowded: bool,
     updates: bool,
@@ -218,7 +218,7 @@ async def _run(
                 group.create_task(virtual.run(stop), name="virtual-addresses")
             if keys is not None:
                 group.create_task(keys.run(stop), name="kv")
-            await asyncio.sleep(trouble_s)
+            await asyncio.sleep(fault_s)
             stop.set()
         await faults.heal()
         health.reliable = True

@@ -173,8 +173,8 @@ def _build_server(files: MemoryFiles, keyring: Keyring) -> ServerProcess:
     clock = virtual.SimClock(asyncio.get_running_loop())
     clock.skew_ns = SystemClock().now_ns() - clock.now_ns()
 
-    async def run_inline(work: Callable[..., Any], *args: Any, **named: Any) -> Any:
-        return work(*args, **named)
+    async def run_inline(work: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
+        return work(*args, **kwargs)
 
     async def make_root_key() -> RootKey:
         return create_root_key("global", entropy, clock)

@@ -141,17 +141,17 @@ def delete_unused_variables(client: Client, job: Row, now_ns: int) -> None:
             client.delete(f"/v1/var/{variable['Path']}", query, doing="removing old secrets")
 
 
-def _choose(client: Client, wanted: Variables, new_id: Callable[[], str]) -> Variables:
-    versions = job_versions(client, wanted.namespace, wanted.job)
-    fresh = dataclasses.replace(wanted, suffix=f"/~{new_id()}")
+def _choose(client: Client, requested: Variables, new_id: Callable[[], str]) -> Variables:
+    versions = job_versions(client, requested.namespace, requested.job)
+    fresh = dataclasses.replace(requested, suffix=f"/~{new_id()}")
     # Reading the new path as well shows whether the token has access to it.
     paths = [*(path for job in versions for path in imported_paths(job)), fresh.imported_path]
     for path in dict.fromkeys(paths):
-        if RELEASE_SUFFIX.sub("", path) == wanted.imported_path:
-            variable = find(client, f"/v1/var/{path}", wanted.namespace)
-            if variable and variable["Items"] == wanted.imported:
-                suffix = path.removeprefix(wanted.imported_path)
-                return dataclasses.replace(wanted, suffix=suffix, imported={})
+        if RELEASE_SUFFIX.sub("", path) == requested.imported_path:
+            variable = find(client, f"/v1/var/{path}", requested.namespace)
+            if variable and variable["Items"] == requested.imported:
+                suffix = path.removeprefix(requested.imported_path)
+                return dataclasses.replace(requested, suffix=suffix, imported={})
     return fresh
 
 

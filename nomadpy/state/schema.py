@@ -209,9 +209,9 @@ _CREATED = OrderSpec(place=attrgetter("create_index", "id"), key=itemgetter(1))
 """Oldest first. Rows that one entry created are in order of their ids."""
 
 
-def _job_of(place: tuple[int, str]) -> JobKey:
+def _job_of(sort_key: tuple[int, str]) -> JobKey:
     # A namespace has no dots.
-    namespace, _, job_id = place[1].partition(".")
+    namespace, _, job_id = sort_key[1].partition(".")
     return namespace, job_id
 
 

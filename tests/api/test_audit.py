@@ -196,7 +196,7 @@ def test_the_configuration_opens_the_log(tmp_path: pathlib.Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "fault"),
+    ("text", "message"),
     [
         ('sink "a" { type = "syslog" }', "a.hcl:4: audit.sink.a.type 'syslog' is not one of file"),
         ('sink "a" { delivery_guarantee = "maybe" }', "enforced, best-effort"),
@@ -207,9 +207,9 @@ def test_the_configuration_opens_the_log(tmp_path: pathlib.Path) -> None:
         ('filter "a" { stages = ["Never"] }', "'Never' is not one of"),
     ],
 )
-def test_invalid_settings_are_reported(tmp_path: pathlib.Path, text: str, fault: str) -> None:
+def test_invalid_settings_are_reported(tmp_path: pathlib.Path, text: str, message: str) -> None:
     file = tmp_path / "a.hcl"
     file.write_text(SERVER % tmp_path + f"audit {{ {text} }}\n")
     with pytest.raises(ConfigError) as caught:
         load([str(file)], {})
-    assert fault in caught.value.message
+    assert message in caught.value.message

@@ -51,11 +51,11 @@ def suite(tmp_path):
 
 def run(suite, turn, *arguments, **env):
     """Return the tests that passed, and the output."""
-    kept = {k: v for k, v in os.environ.items() if not k.startswith(("NOMADPY_", "PYTEST_"))}
+    inherited = {k: v for k, v in os.environ.items() if not k.startswith(("NOMADPY_", "PYTEST_"))}
     printed = subprocess.run(
         [sys.executable, "-m", "pytest", *arguments],
         cwd=suite,
-        env={**kept, **env, "NOMADPY_TURN": str(turn), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"},
+        env={**inherited, **env, "NOMADPY_TURN": str(turn), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"},
         capture_output=True,
         text=True,
         check=True,

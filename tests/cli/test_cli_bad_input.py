@@ -78,8 +78,8 @@ def check_error_output(capsys: pytest.CaptureFixture[str], *line: str) -> str:
 
 def errors_of(capsys: pytest.CaptureFixture[str], lines: list[tuple[str, ...]]) -> str:
     """Return one line per problem."""
-    faults = [fault for line in lines if (fault := check_error_output(capsys, *line))]
-    return "\n".join(fault.replace("x" * 5000, "xxx...") for fault in faults)
+    errors = [problem for line in lines if (problem := check_error_output(capsys, *line))]
+    return "\n".join(problem.replace("x" * 5000, "xxx...") for problem in errors)
 
 
 def test_unknown_flags_and_values_of_the_wrong_kind(capsys: pytest.CaptureFixture[str]) -> None:
@@ -88,9 +88,9 @@ def test_unknown_flags_and_values_of_the_wrong_kind(capsys: pytest.CaptureFixtur
         words = name.split()
         lines += [(*words, "-nonsense"), (*words, "-nonsense=1"), (*words, "---"), (*words, "-=")]
         for flag in command.flags:
-            wrong = {"number": "x", "switch": "maybe"}.get(flag.kind)
-            if wrong:
-                lines.append((*words, f"-{flag.name}={wrong}"))
+            invalid = {"number": "x", "switch": "maybe"}.get(flag.kind)
+            if invalid:
+                lines.append((*words, f"-{flag.name}={invalid}"))
             if flag.kind != "switch":
                 lines.append((*words, f"-{flag.name}"))
     assert errors_of(capsys, lines) == ""

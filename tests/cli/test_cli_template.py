@@ -46,7 +46,7 @@ def test_template_output_matches_go(template: str, text: str | None) -> None:
 
 
 @pytest.mark.parametrize(
-    ("template", "fault"),
+    ("template", "message"),
     [
         ("{{.ID", "unclosed action"),
         ("{{range .}}", "unexpected EOF"),
@@ -56,8 +56,8 @@ def test_template_output_matches_go(template: str, text: str | None) -> None:
         ("{{" + "(" * 5000 + "1" + ")" * 5000 + "}}", "nesting limit"),
     ],
 )
-def test_an_invalid_template_has_a_short_error(template: str, fault: str) -> None:
+def test_an_invalid_template_has_a_short_error(template: str, message: str) -> None:
     with pytest.raises(TemplateError) as caught:
         render(template, JOBS)
-    assert fault in str(caught.value)
+    assert message in str(caught.value)
     assert "\n" not in str(caught.value)

@@ -36,8 +36,8 @@ def test_every_nomad_command_and_flag_is_implemented_or_has_a_reason() -> None:
                 missing.append(name)
         else:
             supported = {flag.name for flag in command_of(name).all_flags}
-            wanted = [flag for flag in rest.split() if flag not in supported]
-            missing += [f"{name} -{flag}" for flag in wanted if not flag_reason(name, flag)]
+            unsupported = [flag for flag in rest.split() if flag not in supported]
+            missing += [f"{name} -{flag}" for flag in unsupported if not flag_reason(name, flag)]
     assert missing == []
 
 

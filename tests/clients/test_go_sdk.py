@@ -58,10 +58,10 @@ RESULTS = {
 
 def run(program: Path, *parts: str, **environment: str) -> dict[str, str]:
     """What each part printed."""
-    kept = {k: v for k, v in os.environ.items() if not k.startswith("NOMAD_")}
+    inherited = {k: v for k, v in os.environ.items() if not k.startswith("NOMAD_")}
     done = subprocess.run(
         [program, *parts],
-        env={**kept, **environment},
+        env={**inherited, **environment},
         capture_output=True,
         text=True,
         timeout=90 * len(parts),

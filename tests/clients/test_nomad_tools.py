@@ -28,8 +28,8 @@ def environment(tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
     command.parent.mkdir()
     command.write_text(f'#!/bin/sh\nexec {sys.executable} -m nomadpy "$@"\n')
     command.chmod(0o755)
-    kept = {k: v for k, v in os.environ.items() if not k.startswith("NOMAD_")}
-    return {**kept, "HOME": str(home), "PATH": f"{command.parent}:{os.environ['PATH']}"}
+    inherited = {k: v for k, v in os.environ.items() if not k.startswith("NOMAD_")}
+    return {**inherited, "HOME": str(home), "PATH": f"{command.parent}:{os.environ['PATH']}"}
 
 
 def tool_of(environment: dict[str, str], directory: Path) -> Tool:

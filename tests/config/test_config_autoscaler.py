@@ -75,7 +75,7 @@ def test_the_autoscaler_can_be_switched_off() -> None:
 
 
 @pytest.mark.parametrize(
-    ("inner", "fault"),
+    ("inner", "message"),
     [
         ('apm "prom" {}', "driver must be one of prometheus, url, not 'prom'"),
         ('apm "prometheus" {}', "requires config.address"),
@@ -90,14 +90,14 @@ def test_the_autoscaler_can_be_switched_off() -> None:
         ('default_evaluation_interval = "10ms"', "must be at least 1s"),
     ],
 )
-def test_invalid_settings_are_rejected_with_their_position(inner: str, fault: str) -> None:
+def test_invalid_settings_are_rejected_with_their_position(inner: str, message: str) -> None:
     with pytest.raises(ConfigError, match=r"server\.autoscaler") as caught:
         load_text(text(inner), name="a.hcl")
-    assert fault in caught.value.message
+    assert message in caught.value.message
 
 
 @pytest.mark.parametrize(
-    ("name", "inner", "fault"),
+    ("name", "inner", "message"),
     [
         ("a", 'command = "scale.sh"\nmax = 1', "absolute path"),
         ("a", 'command = "/s"', "max is required"),
@@ -106,6 +106,6 @@ def test_invalid_settings_are_rejected_with_their_position(inner: str, fault: st
         ("all", 'command = "/s"\nmax = 1', "nodes can join"),
     ],
 )
-def test_an_invalid_node_pool_is_rejected(name: str, inner: str, fault: str) -> None:
-    with pytest.raises(ConfigError, match=fault):
+def test_an_invalid_node_pool_is_rejected(name: str, inner: str, message: str) -> None:
+    with pytest.raises(ConfigError, match=message):
         load_text(text(f'node_pool "{name}" {{\n{inner}\n}}'))

@@ -46,8 +46,8 @@ FULL = """
 """
 
 
-def load(blocks: str, more: str = "") -> Config:
-    return load_text(f"{BASE}{CLIENT}{blocks}}}\n{more}")
+def load(blocks: str, extra: str = "") -> Config:
+    return load_text(f"{BASE}{CLIENT}{blocks}}}\n{extra}")
 
 
 def test_declared_devices_reach_the_agent_as_they_are_written() -> None:
@@ -114,7 +114,7 @@ def test_an_invalid_nvidia_setting_is_reported(setting: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("block", "fault"),
+    ("block", "message"),
     [
         ('device "gpu" { ids = ["a"] }', "must be named VENDOR/TYPE/MODEL"),
         ('device "a//b" { ids = ["a"] }', "must be named VENDOR/TYPE/MODEL"),
@@ -137,10 +137,10 @@ def test_an_invalid_nvidia_setting_is_reported(setting: str) -> None:
         ('device_plugin "x" { comand = "/x" }', "unknown setting 'comand'"),
     ],
 )
-def test_invalid_settings_are_rejected_by_name(block: str, fault: str) -> None:
+def test_invalid_settings_are_rejected_by_name(block: str, message: str) -> None:
     with pytest.raises(ConfigError) as caught:
         load(block + "\n")
-    assert fault in str(caught.value)
+    assert message in str(caught.value)
 
 
 @pytest.mark.parametrize("name", ["nvidia", "declared"])

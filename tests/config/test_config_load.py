@@ -17,9 +17,9 @@ SERVER = 'data_dir = "/srv/nomadpy"\nbind_addr = "127.0.0.1"\nserver { enabled =
 
 
 def load_error(text: str, name: str = "a.hcl", **flags: Any) -> str:
-    with pytest.raises(ConfigError) as fault:
+    with pytest.raises(ConfigError) as caught:
         load_text(text, name=name, flags=flags)
-    return fault.value.message
+    return caught.value.message
 
 
 @pytest.mark.parametrize("name", ["server.hcl", "client.hcl", "server.json"])
@@ -221,14 +221,14 @@ def test_ignored_settings_are_listed_with_position_and_reason() -> None:
 
 
 @pytest.mark.parametrize(
-    ("setting", "fault"),
+    ("setting", "message"),
     [
         ('host_network "a" { cidr = "here" }', "host_network.a.cidr must be a CIDR block"),
         ('host_network "a" { reserved_ports = "x" }', "'x' is not a port or a range"),
     ],
 )
-def test_invalid_networks_are_rejected(setting: str, fault: str) -> None:
-    with pytest.raises(ConfigError, match=fault):
+def test_invalid_networks_are_rejected(setting: str, message: str) -> None:
+    with pytest.raises(ConfigError, match=message):
         load_text(f'data_dir = "/d"\nclient {{\n enabled = true\n {setting}\n}}\n')
 
 
@@ -270,10 +270,10 @@ def test_local_listeners_need_no_certificates(text: str) -> None:
 def test_public_listeners_without_certificates_are_rejected_with_instructions(
     text: str,
 ) -> None:
-    with pytest.raises(ConfigError) as fault:
+    with pytest.raises(ConfigError) as caught:
         tls(text)
-    assert "nomadpy tls ca create" in fault.value.message
-    assert "nomadpy tls cert create -server -region global" in fault.value.message
+    assert "nomadpy tls ca create" in caught.value.message
+    assert "nomadpy tls cert create -server -region global" in caught.value.message
 
 
 def test_tls_without_its_files_is_rejected() -> None:
@@ -306,7 +306,7 @@ def test_any_text_is_a_configuration_or_a_config_error(text: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("lines", "fault"),
+    ("lines", "message"),
     [
         ([], "has no destination"),
         (['local_storage { path = "here" }'], "must be an absolute path"),
@@ -316,10 +316,10 @@ def test_any_text_is_a_configuration_or_a_config_error(text: str) -> None:
     ],
 )
 def test_a_snapshot_agent_that_could_not_work_is_rejected_at_the_start(
-    lines: list[str], fault: str
+    lines: list[str], message: str
 ) -> None:
     block = "\n".join(["snapshot_agent {", *lines, "}"])
-    assert fault in load_error(f"{SERVER}{block}\n")
+    assert message in load_error(f"{SERVER}{block}\n")
 
 
 def test_false_in_a_file_does_not_override_dev_mode() -> None:

@@ -163,8 +163,10 @@ def _kill(pid: int) -> None:
 
 def _environment() -> dict[str, str]:
     # This runs in a thread, while pytest sets and deletes a variable of its own.
-    kept = {k: os.environ[k] for k in list(os.environ) if not k.startswith(("NOMAD_", "PYTEST_"))}
-    return {**kept, "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
+    inherited = {
+        k: os.environ[k] for k in list(os.environ) if not k.startswith(("NOMAD_", "PYTEST_"))
+    }
+    return {**inherited, "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
 
 
 @functools.cache

@@ -82,12 +82,12 @@ def test_the_readme_leads_to_a_running_agent_with_a_web_ui(tmp_path: Path) -> No
     checkout(clone)
     before = {path.name for path in clone.iterdir()}
     pasted = [*pasted_text(), f"echo {END.replace(' ', '_')} | tr _ ' '\n"]
-    kept = {
+    inherited = {
         k: v
         for k, v in os.environ.items()
         if not k.startswith(("NOMAD", "PYTEST", "VIRTUAL_ENV", "PYTHON"))
     }
-    environment = kept | {
+    environment = inherited | {
         "HOME": str(home),
         "PATH": minimal_debian_path(tmp_path / "bin"),
         "TERM": "dumb",

@@ -192,8 +192,8 @@ def test_a_machine_that_has_joined_is_left_alone(machines: Machines) -> None:
 
 def test_an_invalid_token_is_rejected_with_the_reason(machines: Machines) -> None:
     good = decode(machines.new_token())
-    wrong = type(good)(good.id, b"x" * 16, good.role, good.region, good.authority, good.servers)
-    assert "unknown join token" in join_error(machines, encode(wrong))
+    invalid = type(good)(good.id, b"x" * 16, good.role, good.region, good.authority, good.servers)
+    assert "unknown join token" in join_error(machines, encode(invalid))
     assert "copy the entire token" in join_error(machines, encode(good)[:-3])
     assert "for clients, not for servers" in join_error(machines, encode(good), "-server")
     short = machines.new_token(TTL="1s")

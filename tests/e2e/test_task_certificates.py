@@ -326,7 +326,7 @@ async def test_a_certificate_is_signed_only_for_the_agent_that_holds_the_allocat
         names = issued.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         assert names.get_values_for_type(x509.UniformResourceIdentifier) == [SHOP]
         for name, change in rejected.items():
-            with pytest.raises(NomadError) as fault:
+            with pytest.raises(NomadError) as caught:
                 await pool.call(
                     server,
                     allocs.SIGN_CERTIFICATE,
@@ -334,7 +334,7 @@ async def test_a_certificate_is_signed_only_for_the_agent_that_holds_the_allocat
                     timeout_s=10,
                 )
             if "node" in name or "secret" in name:
-                assert isinstance(fault.value, PermissionDeniedError), name
+                assert isinstance(caught.value, PermissionDeniedError), name
     finally:
         await pool.close()
     # An operator certificate grants API access, but not access to internal RPCs.

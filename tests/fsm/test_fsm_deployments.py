@@ -41,7 +41,7 @@ def group(m: Machine) -> DeploymentState:
 def machine_with_deployment(**state: object) -> Machine:
     m = Machine()
     m.run(JobRegister(job=job()))
-    more = {"desired_total": 2, "progress_deadline": 40 * SECOND, **state}
+    fields = {"desired_total": 2, "progress_deadline": 40 * SECOND, **state}
     status = CANARY if state.get("desired_canaries") else None
     placements = [alloc(i, deployment_id="d1", deployment_status=status) for i in ("a1", "a2")]
     m.run(
@@ -49,7 +49,7 @@ def machine_with_deployment(**state: object) -> Machine:
             plans=[
                 plan(
                     *placements,
-                    deployment=deployment(task_groups={"group": DeploymentState(**more)}),
+                    deployment=deployment(task_groups={"group": DeploymentState(**fields)}),
                 )
             ]
         )

@@ -198,16 +198,16 @@ def test_claim_of_a_terminal_allocation_passes_to_the_next_user() -> None:
 
 
 @pytest.mark.parametrize(
-    ("log_format", "more"),
+    ("log_format", "fields"),
     [(2, {"sticky": True}), (3, {}), (3, {"sticky": True, "source": "elsewhere"})],
 )
 def test_no_claim_for_old_servers_or_non_sticky_or_missing_volumes(
-    log_format: int, more: dict[str, Any]
+    log_format: int, fields: dict[str, Any]
 ) -> None:
     m = Machine()
     m.run(c.ClusterMetadataSet(cluster_id="c1", log_format=log_format))
     m.run(c.NodeRegister(node=holder(data="v1")))
-    m.run(c.JobRegister(job=user(**more)))
+    m.run(c.JobRegister(job=user(**fields)))
     place(m, "a1")
     assert claims(m) == []
 

@@ -399,16 +399,16 @@ def test_a_blocked_evaluation_keeps_a_job_pending_and_a_deployment_keeps_it_runn
 
 
 @pytest.mark.parametrize(
-    "more",
+    "fields",
     [
         {"type": "system"},
         {"type": "batch", "periodic": PeriodicConfig(enabled=True)},
         {"type": "batch", "parameterized_job": ParameterizedJobConfig()},
     ],
 )
-def test_jobs_that_wait_for_work_run_until_they_are_stopped(more: dict[str, object]) -> None:
+def test_jobs_that_wait_for_work_run_until_they_are_stopped(fields: dict[str, object]) -> None:
     m = Machine()
-    m.run(JobRegister(job=job(**more)))
+    m.run(JobRegister(job=job(**fields)))
     assert stored(m).status == "running"
     m.run(JobDeregister(namespace="default", job_id="web"))
     assert stored(m).status == "dead"

@@ -281,7 +281,7 @@ def test_nodes_that_differ_only_in_unique_attributes_share_a_class() -> None:
 
 
 @pytest.mark.parametrize(
-    "more",
+    "fields",
     [
         {"datacenter": "dc2"},
         {"node_class": "big"},
@@ -295,8 +295,8 @@ def test_nodes_that_differ_only_in_unique_attributes_share_a_class() -> None:
         },
     ],
 )
-def test_feasibility_inputs_change_the_class(more: dict[str, object]) -> None:
-    assert computed_class(node(**more)) != computed_class(node())
+def test_feasibility_inputs_change_the_class(fields: dict[str, object]) -> None:
+    assert computed_class(node(**fields)) != computed_class(node())
 
 
 def test_class_ignores_attribute_order() -> None:

@@ -65,13 +65,13 @@ healths = sampled_from([None, True, False])
 @st.composite
 def jobs(draw: Any) -> Job:
     job_id = draw(job_ids)
-    more: dict[str, Any] = {"type": draw(sampled_from(["service", "batch", "system"]))}
+    fields: dict[str, Any] = {"type": draw(sampled_from(["service", "batch", "system"]))}
     if job_id == "etl":
-        more = {"type": "batch", "parameterized_job": ParameterizedJobConfig()}
+        fields = {"type": "batch", "parameterized_job": ParameterizedJobConfig()}
     elif job_id.startswith("etl/"):
-        more = {"type": "batch", "parent_id": "etl", "dispatched": True}
+        fields = {"type": "batch", "parent_id": "etl", "dispatched": True}
     groups = draw(sampled_from([("group",), ("group", "other")]))
-    return job(job_id, count=draw(st.integers(1, 3)), groups=groups, **more)
+    return job(job_id, count=draw(st.integers(1, 3)), groups=groups, **fields)
 
 
 @st.composite

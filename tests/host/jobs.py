@@ -19,11 +19,11 @@ _NO_RETRIES = """
     }"""
 
 
-def _group(name, script, *, cpu="cpu = 50", memory_mb=32, more=""):
+def _group(name, script, *, cpu="cpu = 50", memory_mb=32, extra=""):
     driver = name.partition("-")[0]
     image = f'image = "{IMAGE}"' if driver == "docker" else ""
     return f"""
-  group "{name}" {{{more}
+  group "{name}" {{{extra}
     task "t" {{
       driver       = "{driver}"
       kill_timeout = "25s"
@@ -66,7 +66,7 @@ def web():
         script = (
             f"echo {driver} > index.html; trap 'exit 0' TERM INT; busybox httpd -f -p 8000 & wait"
         )
-        return _group(driver, script, more=network)
+        return _group(driver, script, extra=network)
 
     return _job("web", "service", map(group, DRIVERS))
 
@@ -78,14 +78,14 @@ def work(name, drivers=DRIVERS):
         "trap 'read key < $NOMAD_SECRETS_DIR/key; echo term-$key >> life; exit 0' TERM; "
         "(read line < go) & echo start >> life; wait; echo finished >> life"
     )
-    return _job(name, "batch", (_group(driver, script, more=_NO_RETRIES) for driver in drivers))
+    return _job(name, "batch", (_group(driver, script, extra=_NO_RETRIES) for driver in drivers))
 
 
 def oom():
     """Tasks that allocate 150 MB with a limit of 32."""
     script = "exec busybox dd if=/dev/zero of=/dev/null bs=150M count=1"
     names = ("docker-1", "docker-2", "docker-3", "exec")
-    return _job("oom", "batch", (_group(name, script, more=_NO_RETRIES) for name in names))
+    return _job("oom", "batch", (_group(name, script, extra=_NO_RETRIES) for name in names))
 
 
 def spin():
@@ -103,4 +103,4 @@ def cores():
 def snoop(paths):
     """An exec task that logs which of `paths` it can read."""
     script = f"for f in {' '.join(paths)}; do if cat $f > /dev/null; then echo $f; fi; done > life"
-    return _job("snoop", "batch", [_group("exec", script, more=_NO_RETRIES)])
+    return _job("snoop", "batch", [_group("exec", script, extra=_NO_RETRIES)])

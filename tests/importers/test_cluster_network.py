@@ -28,9 +28,9 @@ spec:
 """
 
 
-def service(name="web", target="http", more=""):
+def service(name="web", target="http", extra=""):
     ports = f"[{{name: www, port: 80, targetPort: {target}}}]"
-    return f"kind: Service\nmetadata: {{name: {name}}}\nspec: {{selector: {{app: web}}, ports: {ports}, {more}}}"
+    return f"kind: Service\nmetadata: {{name: {name}}}\nspec: {{selector: {{app: web}}, ports: {ports}, {extra}}}"
 
 
 def convert(*texts):
@@ -107,7 +107,7 @@ def test_a_network_policy_can_admit_other_imports(peer, allowed):
     ],
 )
 def test_services_have_the_dns_records_of_kubernetes(spec, name, expected):
-    [block] = convert(service(more=spec)).group().services
+    [block] = convert(service(extra=spec)).group().services
     instances = [
         ProxiedInstance(
             id=at, address=at, alloc_address=at, port=1, tags=block.tags, failing=failing

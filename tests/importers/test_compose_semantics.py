@@ -21,8 +21,8 @@ def project(text, files=None, **options):
     return imported("compose", text, files=files, options={"compose_semantics": True, **options})
 
 
-def service(fields, more="", **options):
-    return project(f"services:\n  a: {{image: i, {fields}}}\n  {more}", **options)
+def service(fields, extra="", **options):
+    return project(f"services:\n  a: {{image: i, {fields}}}\n  {extra}", **options)
 
 
 def report(result):
@@ -122,15 +122,15 @@ def test_traefik_labels_become_a_route_and_replace_traefik():
 
 
 @pytest.mark.parametrize(
-    ("label", "more"),
+    ("label", "extra"),
     [
         ("traefik.http.routers.r.middlewares=m, traefik.http.middlewares.m.plugin.x=y", ""),
         ("traefik.http.routers.r.entrypoints=internal", ""),
         ("x=y", f"{TRAEFIK}, command: --entrypoints.web.http.middlewares=auth}}"),
     ],
 )
-def test_protection_that_cannot_be_honored_blocks_the_route(label, more):
-    result = service(f"expose: [80], labels: [{ROUTE}, {label}]", more)
+def test_protection_that_cannot_be_honored_blocks_the_route(label, extra):
+    result = service(f"expose: [80], labels: [{ROUTE}, {label}]", extra)
     assert not routes(result)
     assert "services.a.labels: not imported: the route is blocked" in report(result)
 

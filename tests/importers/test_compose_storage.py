@@ -22,11 +22,11 @@ class Uploads:
         return f"image-of-{path}"
 
 
-def convert(volumes, deployed=None, more="", **options):
+def convert(volumes, deployed=None, extra="", **options):
     storage = StackStorage(
         deployed or Deployed(), uploader=Uploads(), mounts_images=True, **options
     )
-    text = f"services:\n  a: {{image: i, ports: [80], volumes: {volumes}}}\n  {more}"
+    text = f"services:\n  a: {{image: i, ports: [80], volumes: {volumes}}}\n  {extra}"
     result = imported(
         "compose",
         text,
@@ -51,7 +51,7 @@ def test_a_large_read_only_directory_is_uploaded_and_reserves_its_disk_space():
 
 def test_a_reader_shares_the_volume_of_a_writer_even_if_that_is_inactive():
     mounts, storage, _ = convert(
-        ["./d:/d:ro"], more="b: {image: i, profiles: [x], volumes: ['./d/:/e']}"
+        ["./d:/d:ro"], extra="b: {image: i, profiles: [x], volumes: ['./d/:/e']}"
     )
     assert (mounts["/d"], list(storage.seeds)) == (VOLUME._replace(read_only=True), ["s-dir-d"])
 

@@ -93,7 +93,7 @@ def job(name: str = "x", *needs: Dependency, groups: int = 1, **fields: Any) -> 
 
 
 @pytest.mark.parametrize(
-    ("needs", "fault"),
+    ("needs", "message"),
     [
         (Dependency(job="a", condition="done"), 'condition "done" must be "complete"'),
         (Dependency(job="a", on_failure="no"), 'on_failure "no" must be "fail"'),
@@ -102,12 +102,12 @@ def job(name: str = "x", *needs: Dependency, groups: int = 1, **fields: Any) -> 
         (Dependency(group="g0"), "specify another job"),
     ],
 )
-def test_invalid_dependency_is_rejected(needs: Dependency, fault: str) -> None:
-    assert any(fault in text for text in validate(job("x", needs)))
+def test_invalid_dependency_is_rejected(needs: Dependency, message: str) -> None:
+    assert any(message in text for text in validate(job("x", needs)))
 
 
 @pytest.mark.parametrize(
-    ("needs", "fault"),
+    ("needs", "message"),
     [
         (Dependency(group="g0"), "a group cannot depend on itself"),
         (Dependency(group="other"), 'this job has no group "other"'),
@@ -115,9 +115,9 @@ def test_invalid_dependency_is_rejected(needs: Dependency, fault: str) -> None:
         (Dependency(group="g1", condition="complete"), "groups in a service job never complete"),
     ],
 )
-def test_group_can_depend_on_another_group(needs: Dependency, fault: str) -> None:
+def test_group_can_depend_on_another_group(needs: Dependency, message: str) -> None:
     groups = [TaskGroup(name="g0", depends_on=[needs]), TaskGroup(name="g1")]
-    assert any(fault in text for text in validate(job(task_groups=groups, type="service")))
+    assert any(message in text for text in validate(job(task_groups=groups, type="service")))
 
 
 def test_dependencies_are_limited_and_unique() -> None:
@@ -128,7 +128,7 @@ def test_dependencies_are_limited_and_unique() -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "fault"),
+    ("text", "message"),
     [
         ("parameterized { max_running = -1 }", "max_running must be at least 1"),
         ('parameterized { concurrency_key = "a" }', "concurrency_key requires max_running"),
@@ -142,9 +142,9 @@ def test_dependencies_are_limited_and_unique() -> None:
         ),
     ],
 )
-def test_invalid_queue_is_rejected(text: str, fault: str) -> None:
+def test_invalid_queue_is_rejected(text: str, message: str) -> None:
     file = f'job "x" {{\n type = "batch"\n {text}\n group "g" {{\n TASK\n }}\n}}'
-    assert any(fault in error for error in validate(read(file)))
+    assert any(message in error for error in validate(read(file)))
 
 
 def test_plan_shows_a_new_dependency() -> None:

@@ -34,10 +34,10 @@ def test_a_slow_task_gets_one_more_attempt_on_another_node(speculative: bool) ->
     quick, slow = schedule.assign(0)
     schedule.succeeded(quick, {}, 10)
     assert schedule.assign(19) == []
-    more = [
+    extra = [
         (attempt.task, attempt.worker.node) for attempt in schedule.assign(21) + schedule.assign(99)
     ]
-    assert more == [(slow.task, "b")] * speculative
+    assert extra == [(slow.task, "b")] * speculative
 
 
 def test_stale_fetch_failure_does_not_discard_regenerated_output() -> None:

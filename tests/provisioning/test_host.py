@@ -83,8 +83,8 @@ def test_uninstalling_keeps_the_operators_files(root):
 def test_a_package_that_would_remove_or_upgrade_another_is_omitted(tmp_path, monkeypatch):
     """The real apt-get simulates installations on a private package database."""
 
-    def stanza(name, version, more):
-        return f"Package: {name}\nVersion: {version}\nArchitecture: all\nFilename: ./{name}.deb\nSize: 1\n{more}\n"
+    def stanza(name, version, extra):
+        return f"Package: {name}\nVersion: {version}\nArchitecture: all\nFilename: ./{name}.deb\nSize: 1\n{extra}\n"
 
     available = {
         "plain": "",
@@ -101,7 +101,7 @@ def test_a_package_that_would_remove_or_upgrade_another_is_omitted(tmp_path, mon
         (tmp_path / directory).mkdir(parents=True)
     for file, text in {
         "status": stanza("proxy", 1, "Status: install ok installed\n"),
-        "Packages": "".join(stanza(name, 2, more) for name, more in available.items()),
+        "Packages": "".join(stanza(name, 2, extra) for name, extra in available.items()),
         "etc/apt/sources.list": f"deb [trusted=yes] file:{tmp_path} ./\n",
         "apt.conf": f'Dir "{tmp_path}";\nDir::State::status "{tmp_path}/status";\n',
     }.items():

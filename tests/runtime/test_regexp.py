@@ -16,7 +16,7 @@ def test_go_patterns_compile(text: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "fault"),
+    ("text", "message"),
     [
         ("([", "missing closing ]: `[`"),
         ("(a", "missing closing ): `(a`"),
@@ -27,8 +27,8 @@ def test_go_patterns_compile(text: str) -> None:
         ("[z-a]", "invalid character class range: `z-a`"),
     ],
 )
-def test_patterns_invalid_in_go_are_rejected(text: str, fault: str) -> None:
-    assert pattern_error(text) == f"error parsing regexp: {fault}"
+def test_patterns_invalid_in_go_are_rejected(text: str, message: str) -> None:
+    assert pattern_error(text) == f"error parsing regexp: {message}"
 
 
 @given(st.text(max_size=20))

@@ -284,8 +284,8 @@ def everything(name: str, image: str, artifact: str, *, tag: int = 0, env: int =
     check = {"Type": "tcp", "Interval": SECOND, "Timeout": SECOND}
     service = {"Name": name, "PortLabel": "http", "Tags": [f"v{tag}"], "Checks": [check]}
     network = {"Mode": "bridge", "DynamicPorts": [{"Label": "http", "To": 80}]}
-    more = {"Networks": [network], "Services": [service], "RestartPolicy": RESTARTS}
-    return job(name, group(*tasks, **more))
+    fields = {"Networks": [network], "Services": [service], "RestartPolicy": RESTARTS}
+    return job(name, group(*tasks, **fields))
 
 
 def collect(host: Host) -> None:

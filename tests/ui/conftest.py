@@ -62,36 +62,36 @@ def _opened(browser: Browser, token: str = "") -> Iterator[tuple[Page, list[str]
         script = f"sessionStorage.setItem('nomadpy.token', {json.dumps(token)})"
         context.add_init_script(script)
     tab = context.new_page()
-    faults: list[str] = []
-    tab.on("pageerror", lambda error: faults.append(str(error)))
-    tab.on("dialog", lambda dialog: faults.append(f"dialog: {dialog.message}"))
+    errors: list[str] = []
+    tab.on("pageerror", lambda error: errors.append(str(error)))
+    tab.on("dialog", lambda dialog: errors.append(f"dialog: {dialog.message}"))
     tab.on(
         "console",
         # A rejected request is a normal response that pages display.
         lambda message: (
-            faults.append(message.text)
+            errors.append(message.text)
             if message.type == "error" and "Failed to load resource" not in message.text
             else None
         ),
     )
-    yield tab, faults
+    yield tab, errors
     context.close()
 
 
 @pytest.fixture
 def anonymous_page(browser: Browser) -> Iterator[Page]:
     """A tab without a token. Page errors fail the test."""
-    with _opened(browser) as (tab, faults):
+    with _opened(browser) as (tab, errors):
         yield tab
-        assert faults == []
+        assert errors == []
 
 
 @pytest.fixture
 def page(stage: Stage, browser: Browser) -> Iterator[Page]:
     """A signed-in tab."""
-    with _opened(browser, stage.api.token) as (tab, faults):
+    with _opened(browser, stage.api.token) as (tab, errors):
         yield tab
-        assert faults == []
+        assert errors == []
 
 
 @pytest.fixture(scope="module")
@@ -103,8 +103,8 @@ def _shared_page(stage: Stage, browser: Browser) -> Iterator[tuple[Page, list[st
 @pytest.fixture
 def reader(_shared_page: tuple[Page, list[str]]) -> Iterator[Page]:
     """A signed-in tab that read-only tests share for speed."""
-    tab, faults = _shared_page
-    faults.clear()
+    tab, errors = _shared_page
+    errors.clear()
     tab.set_viewport_size(WIDE)
     yield tab
-    assert faults == []
+    assert errors == []

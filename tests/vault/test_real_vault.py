@@ -187,8 +187,8 @@ def test_a_snapshot_needs_the_transit_key_and_survives_its_rotation(vault):
     created = time.monotonic()
     settings = f'address = "{vault.address}"\ntoken = "{token}"\nmount_path = "transit/"\nkey_name = "cluster"'
 
-    def block(more):
-        return f'keyring "transit" {{\n{settings}\n{more}\n}}\n'
+    def block(extra):
+        return f'keyring "transit" {{\n{settings}\n{extra}\n}}\n'
 
     def verify(status):
         agent.cli("operator", "snapshot", "save", "now.snap")

@@ -59,7 +59,7 @@ def recorded() -> list[Any]:
 
 def test_real_nomad_responses_match_the_document() -> None:
     document = strict(openapi())
-    checked, faults = 0, list[str]()
+    checked, errors = 0, list[str]()
     for exchange in recorded():
         request = exchange["request"]
         path, method = operation_for(request["method"], request["path"].partition("?")[0])
@@ -71,9 +71,9 @@ def test_real_nomad_responses_match_the_document() -> None:
         checker = jsonschema_rs.Draft202012Validator(
             {**schema, "components": document["components"]}
         )
-        faults += [
-            f"{request['method']} {path} {fault.instance_path}: {fault.message}"
-            for fault in checker.iter_errors(exchange["response"]["body"])
+        errors += [
+            f"{request['method']} {path} {problem.instance_path}: {problem.message}"
+            for problem in checker.iter_errors(exchange["response"]["body"])
         ]
-    assert faults == []
+    assert errors == []
     assert checked > 180

@@ -82,7 +82,7 @@ def test_routes_outside_the_matrix_are_tested_elsewhere() -> None:
 def test_every_route_of_ours_is_in_the_table() -> None:
     described = {id(served_by(method, facts.path)) for facts in FACTS for method in facts.methods}
     # A path without its required name, a redirect, and the catch-all for other methods.
-    more = [
+    extra = [
         route for route in ROUTES if not route.path.endswith(("/", "/ui")) and route.methods != "*"
     ]
-    assert [(route.methods, route.path) for route in more if id(route) not in described] == []
+    assert [(route.methods, route.path) for route in extra if id(route) not in described] == []

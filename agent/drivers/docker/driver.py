@@ -436,7 +436,7 @@ class DockerDriver:
         if task is None:
             # An earlier agent process may have died in the middle of this.
             alloc_id, _, name = task_id.partition("/")
-            await self._remove_named(alloc_id, name, task_too=self._policy.gc.container)
+            await self._remove_named(alloc_id, name, include_task=self._policy.gc.container)
             return
         await _cancel(task.follower)
         await self._cpu.remove(task_id)
@@ -458,7 +458,7 @@ class DockerDriver:
         if task_id in self._tasks:
             await self.destroy(task_id)
         alloc_id, _, name = task_id.partition("/")
-        await self._remove_named(alloc_id, name, task_too=self._policy.gc.container)
+        await self._remove_named(alloc_id, name, include_task=self._policy.gc.container)
         for purpose in ("", NETWORK_HELPER):
             await asyncio.to_thread(MountStage(paths.task, purpose).release)
 
@@ -543,7 +543,7 @@ class DockerDriver:
         tasks = await asyncio.to_thread(_directories_in, root)
         return sum([await self._remove_named(alloc_id, task) for task in tasks])
 
-    async def _remove_named(self, alloc_id: str, task: str, *, task_too: bool = True) -> bool:
+    async def _remove_named(self, alloc_id: str, task: str, *, include_task: bool = True) -> bool:
         """Remove a task's container and its network helper by name.
 
         Returns whether the task's container was running.
@@ -561,7 +561,7 @@ class DockerDriver:
                 was_running = was_running or (
                     container == name and bool(facts["State"].get("Running"))
                 )
-                if container != name or task_too or was_running:
+                if container != name or include_task or was_running:
                     await self._engine.remove(str(facts["Id"]))
         return was_running
 

@@ -127,7 +127,7 @@ async def close_network(engine: DockerEngine, task: TaskConfig) -> None:
 
 async def _wait_until_joined(engine: DockerEngine, container: str, namespace: str) -> None:
     """Return when the helper's process is in the namespace."""
-    wanted = await asyncio.to_thread(os.stat, namespace)
+    target_stat = await asyncio.to_thread(os.stat, namespace)
     while True:
         state = (await engine.inspect(container))["State"]
         if not state["Running"]:
@@ -137,7 +137,7 @@ async def _wait_until_joined(engine: DockerEngine, container: str, namespace: st
             actual = await asyncio.to_thread(os.stat, f"/proc/{state['Pid']}/ns/net")
         except FileNotFoundError:
             actual = None
-        if actual is not None and actual.st_ino == wanted.st_ino:
+        if actual is not None and actual.st_ino == target_stat.st_ino:
             return
         await asyncio.sleep(_POLL_S)
 

@@ -85,11 +85,11 @@ async def admit_task(api: Api, request: Request) -> None:
         raise PermissionDeniedError("Forbidden")
 
 
-def _bind(folder: str, name: str) -> socket.socket:
+def _bind(directory: str, name: str) -> socket.socket:
     """Create a listening socket without following symlinks, because the task can write to the directory."""
     listening = socket.socket(socket.AF_UNIX)
     try:
-        with _pinned(folder, os.O_DIRECTORY) as pinned_dir:
+        with _pinned(directory, os.O_DIRECTORY) as pinned_dir:
             path = f"{pinned_dir}/{name}"
             with contextlib.suppress(FileNotFoundError):
                 os.unlink(path)

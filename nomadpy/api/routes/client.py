@@ -224,10 +224,10 @@ def node_id_of(api: Api, request: Request) -> str:
     return node_id
 
 
-def _file(api: Api, request: Request, *, path: str, **more: Any) -> calls.FileRead:
+def _file(api: Api, request: Request, *, path: str, **kwargs: Any) -> calls.FileRead:
     query_options(api, request)
     call = calls.FileRead(alloc_id=request.match_info["id"], path=path, **_caller(request))
-    return msgspec.structs.replace(call, **more)
+    return msgspec.structs.replace(call, **kwargs)
 
 
 def _path(request: Request) -> str:

@@ -183,12 +183,12 @@ def role_delete(call: Call) -> int:
     return 0
 
 
-def _reservation(client: Client, given: str) -> Row:
-    node, _, amounts = given.rpartition(":")
+def _reservation(client: Client, text: str) -> Row:
+    node, _, amounts = text.rpartition(":")
     matches = [_AMOUNT.fullmatch(part.strip().lower()) for part in amounts.split(",")]
     if not node or not all(matches):
         raise CliError(
-            f'-reserve must be a node and resource amounts, such as node-1:cpu=500,memory=256, not "{given}"'
+            f'-reserve must be a node and resource amounts, such as node-1:cpu=500,memory=256, not "{text}"'
         )
     resources = {_RESOURCES[match[1]]: int(match[2]) for match in matches if match}
     return {"NodeID": find_node(client, node)["ID"], "Resources": resources}

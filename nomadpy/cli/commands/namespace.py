@@ -233,15 +233,15 @@ def _known(client: Client, name: str) -> Row | None:
     return namespace
 
 
-def _find(client: Client, wanted: str) -> Row:
+def _find(client: Client, prefix: str) -> Row:
     """Return the namespace with this name or unique prefix. Raises CliError."""
     rows: list[Row] = client.get(
-        "/v1/namespaces", {"prefix": wanted}, doing="retrieving namespaces"
+        "/v1/namespaces", {"prefix": prefix}, doing="retrieving namespaces"
     )
-    matches = [row for row in rows if row["Name"] == wanted] or rows
+    matches = [row for row in rows if row["Name"] == prefix] or rows
     if not matches:
         raise CliError(
-            f'Namespace "{wanted}" not found. To list namespaces, run: nomadpy namespace list'
+            f'Namespace "{prefix}" not found. To list namespaces, run: nomadpy namespace list'
         )
     if len(matches) > 1:
         raise CliError(f"Prefix matched multiple namespaces\n\n{_table(matches)}")

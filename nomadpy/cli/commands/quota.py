@@ -241,12 +241,12 @@ def _table(rows: list[Row]) -> str:
     return table("Name|Description", [[row["Name"], row["Description"]] for row in rows])
 
 
-def _find(client: Client, wanted: str) -> Row:
+def _find(client: Client, prefix: str) -> Row:
     """Return the quota with this name or unique prefix. Raises CliError."""
-    rows: list[Row] = client.get("/v1/quotas", {"prefix": wanted}, doing="retrieving quotas")
-    matches = [row for row in rows if row["Name"] == wanted] or rows
+    rows: list[Row] = client.get("/v1/quotas", {"prefix": prefix}, doing="retrieving quotas")
+    matches = [row for row in rows if row["Name"] == prefix] or rows
     if not matches:
-        raise CliError(f'Quota "{wanted}" not found. To list quotas, run: nomadpy quota list')
+        raise CliError(f'Quota "{prefix}" not found. To list quotas, run: nomadpy quota list')
     if len(matches) > 1:
         raise CliError(f"Prefix matched multiple quotas\n\n{_table(matches)}")
     return matches[0]

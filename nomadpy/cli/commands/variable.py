@@ -391,6 +391,6 @@ def _form(call: Call, forms: tuple[str, ...], default: str) -> str:
     return form
 
 
-def _default_format(on_a_terminal: str) -> str:
+def _default_format(is_tty: str) -> str:
     """Return the default format: human-readable on a terminal, and JSON otherwise."""
-    return on_a_terminal if sys.stdout.isatty() else "json"
+    return is_tty if sys.stdout.isatty() else "json"

@@ -38,9 +38,9 @@ def keep_authority(process: ServerProcess, folder: Path) -> None:
         log.warning("cannot read the local copy of the CA", error=str(error))
 
     def follow(changes: ChangeSet) -> None:
-        kept = process.server.core.kept_authority
+        stored_ca = process.server.core.kept_authority
         # Replaying the log after a restart passes through CAs that were rotated out.
-        if kept is None or changes.index > kept.modify_index:
+        if stored_ca is None or changes.index > stored_ca.modify_index:
             _write(file, process.store.snapshot().node_authority())
 
     process.store.subscribe(follow, [NODE_AUTHORITY.name])

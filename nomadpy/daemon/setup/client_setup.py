@@ -163,8 +163,8 @@ class ClientParts:
         networks = NodeNetworks(config, self._clock)
         try:
             chosen = addresses_of(config.client.options)
-            kept = (config.ports.http, config.ports.rpc)
-            node_settings = settings_of(config.client.options, kept)
+            reserved = (config.ports.http, config.ports.rpc)
+            node_settings = settings_of(config.client.options, reserved)
             deny_local = is_on(config.client.options, DENY_LOCAL)
             manage_firewall = is_on(config.client.options, MANAGE, default=True)
             protects_logs = is_on(config.client.options, _read_only_logs.OPTION)

@@ -159,9 +159,9 @@ class ChaosRun:
             guardian.begin(self._settings.faults[step.nemesis], step.end_s - step.start_s)
         await self._wait_until(self._settings.time_limit_s)
 
-    async def _wait_until(self, moment_s: float) -> bool:
+    async def _wait_until(self, time_s: float) -> bool:
         """Wait until a time in the run. Return False if the run ends first."""
-        remaining_s = self._started_at + moment_s - self._clock.monotonic()
+        remaining_s = self._started_at + time_s - self._clock.monotonic()
         with contextlib.suppress(TimeoutError):
             await asyncio.wait_for(self._halt.wait(), max(0.0, remaining_s))
         return not self._halt.is_set()

@@ -94,10 +94,10 @@ def _check_real_time(
     placed += [
         timeline.change(position, appends[element]) for element, position in positions.items()
     ]
-    wrong = timeline.contradiction(placed)
-    if wrong is None:
+    contradiction = timeline.contradiction(placed)
+    if contradiction is None:
         return None
-    earlier, later = (item.call for item in wrong)
+    earlier, later = (item.call for item in contradiction)
     involved = [earlier, later]
     if earlier.invoke.f == "read":
         if later.invoke.f == "read":

@@ -92,9 +92,9 @@ def _wait(call: Call) -> Wait:
     return msgspec.convert(call.done.value, Wait)
 
 
-def _check_monotonic(answered: list[Call]) -> Fault | None:
+def _check_monotonic(succeeded: list[Call]) -> Fault | None:
     newest: dict[tuple[int, str], Call] = {}
-    for call in answered:
+    for call in succeeded:
         session = (call.done.process, call.done.node)
         before = newest.get(session)
         if before is not None and _wait(call).found < _wait(before).found:
@@ -104,8 +104,8 @@ def _check_monotonic(answered: list[Call]) -> Fault | None:
     return None
 
 
-def _indexes(answered: list[Call]) -> Fault | None:
-    for call in answered:
+def _indexes(succeeded: list[Call]) -> Fault | None:
+    for call in succeeded:
         result = _wait(call)
         early = (call.end_ns - call.start_ns) / S < result.wait_s
         if result.index and early and result.found <= result.index:
@@ -115,14 +115,14 @@ def _indexes(answered: list[Call]) -> Fault | None:
     return None
 
 
-def _bodies(writes: list[Call], answered: list[Call]) -> Fault | None:
+def _bodies(writes: list[Call], succeeded: list[Call]) -> Fault | None:
     """Check each body against its version, its index and real time."""
     writers = {c.invoke.value["element"]: c for c in writes}
     versions: dict[int, tuple[int, Call]] = {}
     elements: dict[int, tuple[int, Call]] = {}
     observed = [(c.done.version or 0, c.invoke.value["element"], c) for c in writes if c.done.type == "ok"]  # fmt: skip
     observed += [
-        (w.version, w.element, c) for w, c in ((_wait(c), c) for c in answered) if w.version
+        (w.version, w.element, c) for w, c in ((_wait(c), c) for c in succeeded) if w.version
     ]
     for version, element, call in observed:
         known = versions.setdefault(version, (element, call))
@@ -136,7 +136,7 @@ def _bodies(writes: list[Call], answered: list[Call]) -> Fault | None:
             rejected = [writer] if writer is not None else []
             return f"{element} is present but was never written", [*rejected, call]
     ordered = sorted(versions)
-    for call in answered:
+    for call in succeeded:
         result = _wait(call)
         position = bisect.bisect_right(ordered, result.version)
         if position < len(ordered) and ordered[position] <= result.found:
@@ -144,24 +144,24 @@ def _bodies(writes: list[Call], answered: list[Call]) -> Fault | None:
                 f"the body of index {result.found} lacks the write of version {ordered[position]}"
             )
             return reason, [versions[ordered[position]][1], call]
-    wrong = timeline.contradiction(
+    contradiction = timeline.contradiction(
         [
             *(timeline.change(elements[e][0], c) for e, c in writers.items() if e in elements),
-            *(timeline.state(_wait(c).version, c) for c in answered),
+            *(timeline.state(_wait(c).version, c) for c in succeeded),
         ]
     )
-    if wrong is None:
+    if contradiction is None:
         return None
-    earlier, later = (item.call for item in wrong)
+    earlier, later = (item.call for item in contradiction)
     if later.invoke.f == "wait":
         return "the body is older than what was known before the query", [earlier, later]
     return "a write has an older version than what was known before it", [earlier, later]
 
 
 def _check_wakeups(
-    answered: list[Call], writes: _Writes, quiet_periods: _QuietPeriods
+    succeeded: list[Call], writes: _Writes, quiet_periods: _QuietPeriods
 ) -> Fault | None:
-    for call in answered:
+    for call in succeeded:
         result = _wait(call)
         if not result.index or (call.end_ns - call.start_ns) / S < result.wait_s:
             continue

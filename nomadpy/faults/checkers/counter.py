@@ -65,14 +65,16 @@ def _out_of_bounds(adds: list[Call], reads: list[Call]) -> Fault | None:
 
 
 def _check_monotonic(reads: list[Call]) -> Fault | None:
-    wrong = timeline.contradiction(timeline.state(int(read.done.value), read) for read in reads)
-    if wrong is None:
+    contradiction = timeline.contradiction(
+        timeline.state(int(read.done.value), read) for read in reads
+    )
+    if contradiction is None:
         return None
-    earlier, later = (item.call for item in wrong)
+    earlier, later = (item.call for item in contradiction)
     return f"{later.done.value} was read after {earlier.done.value}", [earlier, later]
 
 
-def _too_low(certain: list[Call], reads: list[Call]) -> Fault | None:
+def _too_low(acknowledged: list[Call], reads: list[Call]) -> Fault | None:
     """Check that a read includes an earlier read's value plus all additions made entirely between the two."""
     finished = sorted(reads, key=lambda c: c.end_ns)
     end_times = [c.end_ns for c in finished]
@@ -80,11 +82,11 @@ def _too_low(certain: list[Call], reads: list[Call]) -> Fault | None:
     # Starts sort before ends at the same time, so touching operations are concurrent.
     events = [(c.start_ns, 0, -1, c) for c in reads]
     events += [(c.end_ns, 1, position, c) for position, c in enumerate(finished)]
-    events += [(c.end_ns, 1, -1, c) for c in certain]
+    events += [(c.end_ns, 1, -1, c) for c in acknowledged]
     for _, is_end, position, call in sorted(events, key=lambda e: e[:2]):
         if not is_end:
             if int(call.done.value) < lower_bound.most:
-                return _explained(finished, certain, call)
+                return _explained(finished, acknowledged, call)
         elif position >= 0:
             lower_bound.hold(position, int(call.done.value))
         else:
@@ -94,11 +96,11 @@ def _too_low(certain: list[Call], reads: list[Call]) -> Fault | None:
     return None
 
 
-def _explained(ended: list[Call], certain: list[Call], read: Call) -> Fault:
+def _explained(finished: list[Call], acknowledged: list[Call], read: Call) -> Fault:
     def since(earlier: Call) -> list[Call]:
-        return [c for c in certain if c.start_ns > earlier.end_ns and c.end_ns < read.start_ns]
+        return [c for c in acknowledged if c.start_ns > earlier.end_ns and c.end_ns < read.start_ns]
 
-    before = [c for c in ended if c.end_ns < read.start_ns]
+    before = [c for c in finished if c.end_ns < read.start_ns]
     sums = [int(c.done.value) + sum(int(a.invoke.value) for a in since(c)) for c in before]
     position = sums.index(max(sums))
     reason = f"{read.done.value} was read, but an earlier read and later additions total {sums[position]}"
@@ -148,16 +150,16 @@ def _version(call: Call) -> int:
     return call.done.version or 0
 
 
-def _check_real_time(certain: list[Call], reads: list[Call]) -> Fault | None:
-    wrong = timeline.contradiction(
+def _check_real_time(acknowledged: list[Call], reads: list[Call]) -> Fault | None:
+    contradiction = timeline.contradiction(
         [
-            *(timeline.change(_version(c), c) for c in certain),
+            *(timeline.change(_version(c), c) for c in acknowledged),
             *(timeline.state(_version(c), c) for c in reads),
         ]
     )
-    if wrong is None:
+    if contradiction is None:
         return None
-    earlier, later = (item.call for item in wrong)
+    earlier, later = (item.call for item in contradiction)
     reason = f"version {_version(later)} was returned to a request that began after version {_version(earlier)} was known"
     return reason, [earlier, later]
 

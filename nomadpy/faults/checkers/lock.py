@@ -121,10 +121,12 @@ def _acquisitions(calls: Iterable[Call]) -> list[Call]:
     return [c for c in calls if c.invoke.f == "take" and c.done.type == "ok"]
 
 
-def _two_holders(leases: list[Lease], takes: list[Call], ttl: int, delay: int) -> Fault | None:
+def _two_holders(
+    leases: list[Lease], acquisitions: list[Call], ttl: int, delay: int
+) -> Fault | None:
     """Check, from the newest token backward, that no one acquires the lock during a guaranteed lease."""
     known = [(lease.token, lease.acquired, lease) for lease in leases if lease.token]
-    others = [(c.done.version or 0, c, None) for c in takes]
+    others = [(c.done.version or 0, c, None) for c in acquisitions]
     # The earliest grant among the newer tokens.
     following: Call | None = None
     for _, acquired, lease in sorted([*known, *others], key=lambda k: k[0], reverse=True):
@@ -186,10 +188,10 @@ def _order(calls: list[Call]) -> Fault | None:
         other = versions.setdefault(call.done.version or 0, call)
         if other is not call:
             return f"two requests produced version {call.done.version}", [other, call]
-    wrong = timeline.contradiction(timeline.change(c.done.version or 0, c) for c in changes)
-    if wrong is None:
+    contradiction = timeline.contradiction(timeline.change(c.done.version or 0, c) for c in changes)
+    if contradiction is None:
         return None
-    earlier, later = (item.call for item in wrong)
+    earlier, later = (item.call for item in contradiction)
     reason = (
         f"version {later.done.version} was created after version {earlier.done.version} was known"
     )

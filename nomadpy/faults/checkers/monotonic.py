@@ -32,9 +32,11 @@ def check_monotonic(history: History) -> Result:
         if generation == bisect.bisect_right(times, call.end_ns):
             reads_by_lifetime.setdefault((done.node, generation, done.key), []).append(call)
     for (node, _, key), calls in reads_by_lifetime.items():
-        wrong = timeline.contradiction(timeline.state(c.done.version or 0, c) for c in calls)
-        if wrong is not None:
-            earlier, later = (item.call for item in wrong)
+        contradiction = timeline.contradiction(
+            timeline.state(c.done.version or 0, c) for c in calls
+        )
+        if contradiction is not None:
+            earlier, later = (item.call for item in contradiction)
             reason = (
                 f"went back from version {earlier.done.version} to {later.done.version} at {node}"
             )

@@ -142,10 +142,10 @@ def _check_real_time(ops: list[Operation]) -> Fault | None:
         else timeline.change(op.version, op.call)
         for op in ops
     ]
-    wrong = timeline.contradiction(placed)
-    if wrong is None:
+    contradiction = timeline.contradiction(placed)
+    if contradiction is None:
         return None
-    earlier, later = wrong
+    earlier, later = contradiction
     new, old = earlier.position // 2, later.position // 2
     if new == old:
         return "a value was read before it was written", [earlier.call, later.call]

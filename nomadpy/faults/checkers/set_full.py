@@ -125,11 +125,11 @@ def _order(reads: Sequence[Call], adds: dict[str, Call], removes: dict[str, Call
         placed.append(timeline.state(size, read))
         placed += [timeline.change(size, adds[element]) for element in elements - known]
         known, before = elements, read
-    wrong = timeline.contradiction(placed)
-    if wrong is None:
+    contradiction = timeline.contradiction(placed)
+    if contradiction is None:
         return None
     return "two requests contradict the order in which elements were added", [
-        item.call for item in wrong
+        item.call for item in contradiction
     ]
 
 

@@ -86,10 +86,10 @@ class NodeClient:
         return urllib.parse.quote(path) + (f"?{urllib.parse.urlencode(query)}" if query else "")
 
     def _connect(self, timeout_s: float) -> http.client.HTTPConnection:
-        kept = self._connection
-        if kept is not None and kept.sock is not None:
-            kept.sock.settimeout(timeout_s)
-            return kept
+        connection = self._connection
+        if connection is not None and connection.sock is not None:
+            connection.sock.settimeout(timeout_s)
+            return connection
         self._connection = self._open(timeout_s)
         return self._connection
 

@@ -88,8 +88,8 @@ def _index(value: Any, key: Any) -> Any:
     return value[at]
 
 
-def _contains(value: Any, wanted: Any) -> bool:
-    return any(equal(item, wanted) for item in _require_list(value))
+def _contains(value: Any, needle: Any) -> bool:
+    return any(equal(item, needle) for item in _require_list(value))
 
 
 def _keys(value: Any) -> tuple[str, ...]:

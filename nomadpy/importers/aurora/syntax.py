@@ -153,15 +153,15 @@ class _File:
             zip(reversed(names), reversed(self._items(head.defaults, scope)), strict=False)
         )
 
-        def call(*given: Any, **named: Any) -> Any:
+        def call(*args: Any, **kwargs: Any) -> Any:
             self._budget.spend(len(names))
             extra_kwargs = {
-                key: named.pop(key) for key in list(named) if head.kwarg and key not in names
+                key: kwargs.pop(key) for key in list(kwargs) if head.kwarg and key not in names
             }
-            known = defaults | dict(zip(names, given, strict=False)) | named
-            if (len(given) > len(names) and not head.vararg) or set(known) != set(names):
+            known = defaults | dict(zip(names, args, strict=False)) | kwargs
+            if (len(args) > len(names) and not head.vararg) or set(known) != set(names):
                 raise TypeError(f"{node.name} takes the arguments {', '.join(names)}")
-            for rest, value in ((head.vararg, given[len(names) :]), (head.kwarg, extra_kwargs)):
+            for rest, value in ((head.vararg, args[len(names) :]), (head.kwarg, extra_kwargs)):
                 known |= {rest.arg: value} if rest else {}
             return next(self._statements(node.body, scope.new_child(known)), None)
 

@@ -60,10 +60,10 @@ class Filler:
         if depth > MAX_DEPTH:
             raise where.error("has a {{...}} that refers to itself")
 
-        def substitute(found: re.Match[str]) -> str:
-            name = found[2].strip()
-            if found[1]:
-                return f"{{{{{found[2]}}}}}"
+        def substitute(match: re.Match[str]) -> str:
+            name = match[2].strip()
+            if match[1]:
+                return f"{{{{{match[2]}}}}}"
             if port := _PORT.fullmatch(name):
                 self.ports.append(identifier(port[1]))
                 return reference(f"NOMAD_PORT_{self.ports[-1]}")
@@ -77,7 +77,7 @@ class Filler:
                 # `name = '{{name}}'` means the name of an outer scope.
                 if bound is not None and bound is not value:
                     return self._text(bound, scopes, where, depth + 1)
-            raise where.error(f"uses {found[0]}, which is not bound; set it with .bind()")
+            raise where.error(f"uses {match[0]}, which is not bound; set it with .bind()")
 
         checked = Field(self._budget.text(value), where.file, where.line, where.path)
         return _TEMPLATE.sub(substitute, checked.text())

@@ -99,14 +99,14 @@ def calculate(kind: ast.operator, left: Any, right: Any, budget: Budget) -> Any:
 def _percent(template: str, operand: Any, budget: Budget) -> str:
     waiting = list(operand) if isinstance(operand, tuple) else [operand]
 
-    def substitute(found: re.Match[str]) -> str:
-        if found[2] is None:
+    def substitute(match: re.Match[str]) -> str:
+        if match[2] is None:
             raise ValueError("only the %s, %d, and %f format specifiers are supported")
-        if found[2] == "%":
+        if match[2] == "%":
             return "%"
-        value = operand[found[1]] if found[1] else waiting.pop(0)
+        value = operand[match[1]] if match[1] else waiting.pop(0)
         budget.text(value)
-        return budget.text(f"%{found[2]}" % value)
+        return budget.text(f"%{match[2]}" % value)
 
     return _PERCENT.sub(substitute, template)
 
@@ -150,10 +150,10 @@ def _join(separator: str, parts: list[str], budget: Budget) -> str:
 def _format(template: str, args: tuple[Any, ...], kwargs: dict[str, Any], budget: Budget) -> str:
     waiting = list(args)
 
-    def substitute(found: re.Match[str]) -> str:
-        key = found[1]
+    def substitute(match: re.Match[str]) -> str:
+        key = match[1]
         if key is None:
-            return found[0][0]
+            return match[0][0]
         if not key:
             return budget.text(waiting.pop(0))
         return budget.text(args[int(key)] if key.isdecimal() else kwargs[key])

@@ -85,11 +85,11 @@ def _revision(name: Field) -> str:
     return name.text().rpartition("/")[2].partition(":")[2]
 
 
-def _check_revision(wanted: Field, task: Field) -> None:
+def _check_revision(reference: Field, task: Field) -> None:
     """An unregistered definition has no revision, so it matches any."""
     held = task["revision"].text() or _revision(task["taskDefinitionArn"])
-    if held and _revision(wanted) not in ("", held):
-        wanted.skip(
+    if held and _revision(reference) not in ("", held):
+        reference.skip(
             f"this revision is not in the imported files, so the job runs revision {held} from {task.place}"
         )
 
@@ -151,12 +151,14 @@ def _service(service: Field, tasks: dict[str, Field]) -> Workload:
 
 
 def _update(config: Field, group: Group) -> Update:
-    kept = math.ceil(group.count * config["minimumHealthyPercent"].integer(100) / 100)
+    min_healthy = math.ceil(group.count * config["minimumHealthyPercent"].integer(100) / 100)
     max_count = group.count * config["maximumPercent"].integer(200, least=100) // 100
     breaker = config["deploymentCircuitBreaker"]
     extra = 0 if DISTINCT_HOSTS in group.rules else max_count - group.count
     return Update(
-        group.count - kept, extra, revert=breaker["enable"].flag() & breaker["rollback"].flag()
+        group.count - min_healthy,
+        extra,
+        revert=breaker["enable"].flag() & breaker["rollback"].flag(),
     )
 
 

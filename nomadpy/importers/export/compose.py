@@ -52,13 +52,16 @@ def _host_names(names: dict[Unit, str]) -> dict[Unit, set[str]]:
     host_names = {unit: set(own_names(unit)) for unit in names}
     namespaces: dict[str, str] = {}
 
-    def keep(one: Address) -> bool:
-        if any(task["Config"]["network_mode"] for task in one.target.tasks):
+    def keep(address: Address) -> bool:
+        if any(task["Config"]["network_mode"] for task in address.target.tasks):
             return False
-        if namespaces.setdefault(one.host, one.target.namespace) != one.target.namespace:
+        if (
+            namespaces.setdefault(address.host, address.target.namespace)
+            != address.target.namespace
+        ):
             return False
-        host_names[one.target].add(one.host)
-        return one.port == one.inside
+        host_names[address.target].add(address.host)
+        return address.port == address.inside
 
     carry_addresses(list(names), keep)
     return host_names

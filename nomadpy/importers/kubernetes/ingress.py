@@ -98,5 +98,9 @@ def _add_path(path: Field, route: Ingress, targets: Targets) -> None:
             endpoint.routes.append(route._replace(paths=() if prefix == "/" else (prefix,)))
 
 
-def _is_port(endpoint: Endpoint, wanted: str) -> bool:
-    return not endpoint.udp and bool(wanted) and wanted in (str(endpoint.port), endpoint.port_name)
+def _is_port(endpoint: Endpoint, reference: str) -> bool:
+    return (
+        not endpoint.udp
+        and bool(reference)
+        and reference in (str(endpoint.port), endpoint.port_name)
+    )

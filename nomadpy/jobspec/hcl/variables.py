@@ -229,11 +229,11 @@ class Scope:
 
     # -- references
 
-    def _lookup(self, root: str, name: str, place: ast.Node) -> Any:
+    def _lookup(self, root: str, name: str, location: ast.Node) -> Any:
         if root == "local":
             if not name:
-                return {key: self._local(key, place) for key in self._locals}
-            return self._local(name, place)
+                return {key: self._local(key, location) for key in self._locals}
+            return self._local(name, location)
         if not name:
             return {
                 key: variable.value
@@ -242,7 +242,7 @@ class Scope:
             }
         variable = self.variables.get(name)
         if variable is None:
-            raise unsupported_attribute(name, place.start, place.end)
+            raise unsupported_attribute(name, location.start, location.end)
         if variable.value is _UNSET:
             raise DiagnosticError(
                 -1,
@@ -252,12 +252,12 @@ class Scope:
             )
         return variable.value
 
-    def _local(self, name: str, place: ast.Node) -> Any:
+    def _local(self, name: str, location: ast.Node) -> Any:
         if name in self._values:
             return self._values[name]
         attribute = self._locals.get(name)
         if attribute is None:
-            raise unsupported_attribute(name, place.start, place.end)
+            raise unsupported_attribute(name, location.start, location.end)
         if name in self._running:
             cycle = " -> ".join([*self._running[self._running.index(name) :], name])
             raise DiagnosticError(
@@ -268,8 +268,8 @@ class Scope:
             )
         if len(self._running) > 100:
             raise DiagnosticError(
-                place.start,
-                place.end,
+                location.start,
+                location.end,
                 "Nested too deeply",
                 "A chain of dependent local values must not be longer than 100.",
             )

@@ -202,14 +202,14 @@ def _free_map(value: Any, holder: str, path: str) -> dict[str, Any]:
     return {key: _free(item, MAX_DEPTH - 1) for key, item in value.items()}
 
 
-def _free(value: Any, left: int) -> Any:
+def _free(value: Any, remaining: int) -> Any:
     """Decode any value. Numbers beyond 64 bits are preserved as strings."""
-    if left == 0:
+    if remaining == 0:
         raise InvalidRequestError("json: exceeded max depth")
     if type(value) is dict:
-        return {key: _free(item, left - 1) for key, item in value.items()}
+        return {key: _free(item, remaining - 1) for key, item in value.items()}
     if type(value) is list:
-        return [_free(item, left - 1) for item in value]
+        return [_free(item, remaining - 1) for item in value]
     if type(value) is int and not _INT_MIN <= value <= _INT_MAX:
         return str(value)
     return value

@@ -190,14 +190,14 @@ class _Walk:
         )
         self._problem(entry.place, f'{owner} has no key "{entry.key}". {hint}')
 
-    def _report_wrong_type(self, node: Node, wanted: Any, key: str) -> None:
+    def _report_wrong_type(self, node: Node, expected: Any, key: str) -> None:
         actual = f'"{node.text[:40]}"' if isinstance(node, Scalar) else _kind(node)
         self._problem(
-            node.place, f"{key} must be {_TYPE_DESCRIPTIONS.get(wanted, wanted)}, not {actual}"
+            node.place, f"{key} must be {_TYPE_DESCRIPTIONS.get(expected, expected)}, not {actual}"
         )
 
-    def _problem(self, place: Place, message: str) -> None:
-        self.problems.append(f"{self._name}:{place.line},{place.column}: {message}")
+    def _problem(self, location: Place, message: str) -> None:
+        self.problems.append(f"{self._name}:{location.line},{location.column}: {message}")
 
 
 def _converted(value: Any, kind: Any) -> Any:

@@ -51,13 +51,13 @@ class Lookups:
         loop = asyncio.get_running_loop()
         future: asyncio.Future[Addresses] = loop.create_future()
 
-        def finish(answer: Addresses | Exception) -> None:
-            if isinstance(answer, Exception):
+        def finish(addresses: Addresses | Exception) -> None:
+            if isinstance(addresses, Exception):
                 self._known.pop(key, None)
-                future.set_exception(answer)
+                future.set_exception(addresses)
                 future.exception()  # there may be no waiters left
             else:
-                future.set_result(answer)
+                future.set_result(addresses)
                 loop.call_later(KEPT_S, self._known.pop, key, None)
 
         def look_up() -> None:

@@ -53,9 +53,9 @@ def assign(
     """
 
     def attempt(
-        wanted: Sequence[CoreRequest], on: tuple[DeviceRequest, ...], pins: _Pins
+        requested: Sequence[CoreRequest], on: tuple[DeviceRequest, ...], pins: _Pins
     ) -> tuple[dict[str, list[int]], Chosen] | None:
-        assigned_cores = cores.assign(wanted, free, places, pins)
+        assigned_cores = cores.assign(requested, free, places, pins)
         if assigned_cores is None:
             return None
         # Pinned tasks choose first, but the result keeps the input order.

@@ -83,8 +83,12 @@ def units_in(size: Size, unit: Size) -> int:
     return min((available // need for available, need in _pairs(size, unit) if need > 0), default=0)
 
 
-def _pairs(left: Size, right: Size) -> tuple[tuple[int, int], ...]:
-    return (left.cpu, right.cpu), (left.memory_mb, right.memory_mb), (left.disk_mb, right.disk_mb)
+def _pairs(remaining: Size, right: Size) -> tuple[tuple[int, int], ...]:
+    return (
+        (remaining.cpu, right.cpu),
+        (remaining.memory_mb, right.memory_mb),
+        (remaining.disk_mb, right.disk_mb),
+    )
 
 
 class Usage:

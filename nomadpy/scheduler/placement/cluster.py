@@ -162,13 +162,13 @@ class NodeState:
         self.disk_mb += by * amount.disk_mb
         self.count += by
 
-    def _hold(self, cores: Collection[int], devices: DeviceUse, by: int) -> None:
+    def _hold(self, cores: Collection[int], devices: DeviceUse, delta: int) -> None:
         if cores:
             self.cores = dict(self.cores)
-            count_cores(self.cores, cores, by)
+            count_cores(self.cores, cores, delta)
         if devices:
             self.devices = dict(self.devices)
-            count_devices(self.devices, devices, by)
+            count_devices(self.devices, devices, delta)
 
 
 class Cluster:

@@ -90,7 +90,7 @@ class GroupPlacer:
         affinities = [*(job.affinities or ()), *(group.affinities or ())]
         for task in group.tasks or ():
             affinities.extend(task.affinities or ())
-        wanted = Wanted(
+        request = Wanted(
             requirements(job, group, index),
             tuple(affinities),
             config.scheduler_algorithm,
@@ -99,13 +99,13 @@ class GroupPlacer:
             # A lane must not outweigh the job's own preferences, nor fragment devices.
             None if affinities or self.ask.devices else lane,
         )
-        known = node_ranking(cluster.view, wanted)
-        if wanted.lane and job.type == "service" and not known.lane_has(group.count):
+        known = node_ranking(cluster.view, request)
+        if request.lane and job.type == "service" and not known.lane_has(group.count):
             # In so small a lane, the instances of the service would share nodes.
-            wanted = msgspec.structs.replace(wanted, lane=None)
-            known = node_ranking(cluster.view, wanted)
-        self._packing = wanted.score_in_lane
-        self._requirements = wanted
+            request = msgspec.structs.replace(request, lane=None)
+            known = node_ranking(cluster.view, request)
+        self._packing = request.score_in_lane
+        self._requirements = request
         self.feasibility = known.feasibility.copy()
         self._filtered = known.filtered
         self._affinity = known.affinity
@@ -378,13 +378,13 @@ class GroupPlacer:
         top = self._rescored.keys[:_TOP_SCORES]
         if passed == end or (len(top) == _TOP_SCORES and top[-1] < base[passed]):
             return top
-        wanted = _TOP_SCORES
-        while wanted and passed < end:
+        limit = _TOP_SCORES
+        while limit and passed < end:
             key = base[passed]
             passed += 1
             if key[1] not in moved:
                 top.append(key)
-                wanted -= 1
+                limit -= 1
         top.sort()
         return top[:_TOP_SCORES]
 

@@ -176,29 +176,29 @@ class NodeRanking:
         keys = self.order.keys
         return 0 < count <= len(keys) and -keys[count - 1][0] > OUTSIDE
 
-    def _exhausted(self, place: int, row: NodeRow) -> bool:
+    def _exhausted(self, position: int, row: NodeRow) -> bool:
         shortage = self._ask.shortage(row)
         if shortage:
-            self.exhausted.add(place, row.node, shortage)
+            self.exhausted.add(position, row.node, shortage)
         else:
-            self.exhausted.discard(place, row.node)
+            self.exhausted.discard(position, row.node)
         return bool(shortage)
 
-    def _score(self, place: int, row: NodeRow) -> float:
+    def _score(self, position: int, row: NodeRow) -> float:
         """Packing, averaged with the affinities where there are any."""
         score = self._packing(row)
-        affinity = self.affinity.get(place, 0.0)
+        affinity = self.affinity.get(position, 0.0)
         devices = self._ask.device_affinity(row) if self._ask.prefers_devices else 0.0
         if not affinity and not devices:
             return score
         return (score + affinity + devices) / (1 + bool(affinity) + bool(devices))
 
 
-def _feasible_nodes(view: NodeView, wanted: Wanted) -> Able:
-    key = msgspec.msgpack.encode((wanted.requirements, wanted.affinities))
+def _feasible_nodes(view: NodeView, required: Wanted) -> Able:
+    key = msgspec.msgpack.encode((required.requirements, required.affinities))
     cached = view.ranking(key)
     if not isinstance(cached, Able):
-        cached = Able(view, wanted)
+        cached = Able(view, required)
         view.keep(key, cached)
     return cached
 

@@ -401,9 +401,9 @@ class NodeTable:
         return row
 
 
-def _add_amount(totals: Beside, amount: Amount, by: int) -> Beside:
+def _add_amount(totals: Beside, amount: Amount, delta: int) -> Beside:
     milli = sum(milli for _, milli in amount.devices)
-    return totals.plus(by * amount.cpu, by * amount.memory_mb, by * milli)
+    return totals.plus(delta * amount.cpu, delta * amount.memory_mb, delta * milli)
 
 
 def _summed(amounts: Iterable[Beside]) -> Beside:

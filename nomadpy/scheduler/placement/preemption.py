@@ -147,57 +147,57 @@ def least_harm(
     return best[1] if best else None
 
 
-def _tiers(among: Sequence[Candidate]) -> list[int]:
+def _tiers(pool: Sequence[Candidate]) -> list[int]:
     """Return the lengths of the prefixes that end at a priority boundary."""
     return [
         number
-        for number in range(1, len(among) + 1)
-        if number == len(among) or among[number].priority > among[number - 1].priority
+        for number in range(1, len(pool) + 1)
+        if number == len(pool) or pool[number].priority > pool[number - 1].priority
     ]
 
 
 def _sets(
-    pool: list[Candidate], need: Amount, enough: Callable[[Sequence[Candidate]], bool]
+    pool: list[Candidate], need: Amount, is_sufficient: Callable[[Sequence[Candidate]], bool]
 ) -> Iterable[list[Candidate]]:
     """Yield minimal sets that free enough capacity: singletons, pairs, and a few greedy sets."""
-    single = [[candidate] for candidate in pool if enough([candidate])]
+    single = [[candidate] for candidate in pool if is_sufficient([candidate])]
     yield from single
     if len(pool) <= _FEW:
         singleton_ids = {singleton[0].alloc.id for singleton in single}
         rest = [candidate for candidate in pool if candidate.alloc.id not in singleton_ids]
-        yield from (list(pair) for pair in combinations(rest, 2) if enough(pair))
+        yield from (list(pair) for pair in combinations(rest, 2) if is_sufficient(pair))
     # Lowest priority first, then closest in size.
     victims: list[Candidate] = []
     for candidate in sorted(
         pool, key=lambda candidate: (candidate.priority, _distance(candidate.amount, need))
     ):
         victims.append(candidate)
-        if enough(victims):
+        if is_sufficient(victims):
             break
-    yield _pruned(victims, enough)
-    yield _pruned(pool, enough)
+    yield _pruned(victims, is_sufficient)
+    yield _pruned(pool, is_sufficient)
     if len(pool) > _FEW:
         return
     # Also try the set that Nomad's published algorithm picks, so that the result is never worse.
-    victims = _closest_to_shortfall(pool, need, enough)
-    yield _pruned(victims, enough)
+    victims = _closest_to_shortfall(pool, need, is_sufficient)
+    yield _pruned(victims, is_sufficient)
     kept: list[Candidate] = []
     for candidate in sorted(victims, key=lambda candidate: -_distance(candidate.amount, need)):
         kept.append(candidate)
-        if enough(kept):
+        if is_sufficient(kept):
             break
-    yield _pruned(kept, enough)
+    yield _pruned(kept, is_sufficient)
 
 
 def _closest_to_shortfall(
-    pool: Sequence[Candidate], need: Amount, enough: Callable[[Sequence[Candidate]], bool]
+    pool: Sequence[Candidate], need: Amount, is_sufficient: Callable[[Sequence[Candidate]], bool]
 ) -> list[Candidate]:
     """Pick the lowest priority first and, within it, the candidate closest in size to the remaining shortfall."""
     victims: list[Candidate] = []
     missing = need
     for _, tier in groupby(pool, key=lambda candidate: candidate.priority):
         rest = list(tier)
-        while rest and not enough(victims):
+        while rest and not is_sufficient(victims):
             nearest = min(rest, key=lambda candidate: _distance(candidate.amount, missing))
             rest.remove(nearest)
             victims.append(nearest)
@@ -210,7 +210,7 @@ def _closest_to_shortfall(
 
 
 def _pruned(
-    victims: Sequence[Candidate], enough: Callable[[Sequence[Candidate]], bool]
+    victims: Sequence[Candidate], is_sufficient: Callable[[Sequence[Candidate]], bool]
 ) -> list[Candidate]:
     """Drop unnecessary victims, highest priority first."""
     kept = sorted(
@@ -223,7 +223,7 @@ def _pruned(
     )
     for candidate in list(kept):
         rest = [other for other in kept if other is not candidate]
-        if rest and enough(rest):
+        if rest and is_sufficient(rest):
             kept = rest
     return kept
 

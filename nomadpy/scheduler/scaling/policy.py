@@ -109,8 +109,8 @@ def read_policy(
         check_blocks = []
     known = tuple(sources)
     for name, body in check_blocks:
-        check, wrong = _check(name, body, on_error, known)
-        problems += [f'check "{name}": {problem}' for problem in wrong]
+        check, errors = _check(name, body, on_error, known)
+        problems += [f'check "{name}": {problem}' for problem in errors]
         ignored += unknown_settings(body, _CHECK, f'check "{name}"')
         for strategy, settings in labelled(body.get("strategy")):
             ignored += unknown_settings(
@@ -157,8 +157,8 @@ def _check(
     if len(strategies) != 1:
         problems.append(f"requires exactly one strategy block; found {len(strategies)}")
         return None, problems
-    strategy, wrong = read_strategy(*strategies[0])
-    problems += wrong
+    strategy, errors = read_strategy(*strategies[0])
+    problems += errors
     if not body.get("query") and strategy is not None and strategy.measures:
         problems.append("requires a query")
     window_ns = (

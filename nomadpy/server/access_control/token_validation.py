@@ -113,14 +113,14 @@ def _api_fields(snapshot: Snapshot, token: Token) -> dict[str, Any]:
     }
 
 
-def _link_errors(wanted: ACLToken) -> list[str]:
+def _link_errors(requested: ACLToken) -> list[str]:
     """Validate the name, and the policies and roles allowed for the token type."""
-    problems = ["token name too long"] if len(wanted.name) > MAX_TEXT else []
-    policies, roles = wanted.policies or [], wanted.roles or []
-    if wanted.type == MANAGEMENT:
+    problems = ["token name too long"] if len(requested.name) > MAX_TEXT else []
+    policies, roles = requested.policies or [], requested.roles or []
+    if requested.type == MANAGEMENT:
         if policies or roles:
             problems.append("management token cannot be associated with policies or roles")
-    elif wanted.type != "client":
+    elif requested.type != "client":
         problems.append("token type must be client or management")
     elif not policies and not roles:
         problems.append("client token missing policies or roles")
@@ -151,19 +151,19 @@ def _expiry_errors(
     return problems
 
 
-def _update_errors(wanted: ACLToken, expires_ns: int, before: Token) -> list[str]:
+def _update_errors(requested: ACLToken, expires_ns: int, before: Token) -> list[str]:
     """Validate that an update leaves the immutable fields unchanged."""
     unchanged = {
-        "cannot toggle global mode": wanted.is_global == before.is_global,
-        "cannot update expiration TTL": wanted.expiration_ttl == before.ttl,
+        "cannot toggle global mode": requested.is_global == before.is_global,
+        "cannot update expiration TTL": requested.expiration_ttl == before.ttl,
         "cannot update expiration time": expires_ns == before.expires_ns,
     }
     return [problem for problem, is_valid in unchanged.items() if not is_valid]
 
 
-def _role_ids(wanted: ACLToken, snapshot: Snapshot) -> list[str]:
+def _role_ids(requested: ACLToken, snapshot: Snapshot) -> list[str]:
     ids: list[str] = []
-    for link in wanted.roles or []:
+    for link in requested.roles or []:
         role = snapshot.acl_role(link.id) if link.id else snapshot.acl_role_by_name(link.name)
         if role is None:
             raise InvalidRequestError(f"cannot find role {link.id or link.name}")

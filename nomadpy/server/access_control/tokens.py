@@ -252,13 +252,13 @@ def _created_at(tokens: Iterable[_TokenT], index: int) -> _TokenT:
     return created
 
 
-def _check_uploaded(wanted: ACLToken) -> None:
+def _check_uploaded(requested: ACLToken) -> None:
     """Raise InvalidRequestError unless an uploaded token has every field needed to recreate it with
     its original IDs.
     """
-    ids = (wanted.accessor_id, wanted.secret_id)
-    if wanted.type != "client" or not all(map(_UUID.fullmatch, ids)):
-        raise InvalidRequestError(f"cannot find token {wanted.accessor_id[:36]}")
+    ids = (requested.accessor_id, requested.secret_id)
+    if requested.type != "client" or not all(map(_UUID.fullmatch, ids)):
+        raise InvalidRequestError(f"cannot find token {requested.accessor_id[:36]}")
 
 
 def _reset_index(data_dir: str) -> int:

@@ -221,21 +221,23 @@ def _find(
     )
 
 
-def _check(wanted: Recommendation) -> None:
-    encoded = msgspec.json.encode(wanted)
+def _check(requested: Recommendation) -> None:
+    encoded = msgspec.json.encode(requested)
     if len(encoded) > MAX_BYTES or encoded.count(b"[") + encoded.count(b"{") > MAX_CONTAINERS:
         raise InvalidRequestError(
             f"a recommendation is limited to {MAX_BYTES} bytes and {MAX_CONTAINERS} opening "
             "brackets; shorten Meta and Stats"
         )
-    if not (wanted.job_id and wanted.group and wanted.task):
+    if not (requested.job_id and requested.group and requested.task):
         raise InvalidRequestError("a recommendation requires JobID, Group and Task")
-    if wanted.resource not in FIELDS:
-        raise InvalidRequestError(f'Resource must be "CPU" or "MemoryMB", not "{wanted.resource}"')
-    minimum = LEAST[wanted.resource]
-    if not minimum <= wanted.value <= MOST:
+    if requested.resource not in FIELDS:
         raise InvalidRequestError(
-            f"Value for {wanted.resource} must be between {minimum} and {MOST}, not {wanted.value}"
+            f'Resource must be "CPU" or "MemoryMB", not "{requested.resource}"'
+        )
+    minimum = LEAST[requested.resource]
+    if not minimum <= requested.value <= MOST:
+        raise InvalidRequestError(
+            f"Value for {requested.resource} must be between {minimum} and {MOST}, not {requested.value}"
         )
 
 

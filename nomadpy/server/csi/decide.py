@@ -50,9 +50,9 @@ def decide(snapshot: Snapshot, row: Attachment) -> Step:
     """Return the attachment's next step. Every step is idempotent."""
     volume = snapshot.csi_volume(row.namespace, row.volume_id)
     assert volume is not None
-    wanted = tuple(c for c in row.claims if c.granted or not is_finished(snapshot, c))
-    if wanted != row.claims:
-        return _write(replace(row, claims=wanted))
+    active_claims = tuple(c for c in row.claims if c.granted or not is_finished(snapshot, c))
+    if active_claims != row.claims:
+        return _write(replace(row, claims=active_claims))
     if row.state == "waiting":
         return _begin(snapshot, volume, row)
     if row.state == "detaching":

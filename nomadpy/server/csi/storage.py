@@ -125,17 +125,19 @@ class CSIStorage:
         await self._controllers.call(plugin, "DeleteSnapshot", message, dict)
         return Answer(index=self._core.snapshot().index)
 
-    async def _create(self, namespace: str, wanted: CSISnapshotRequest, suffix: str) -> CSISnapshot:
-        volume = views.existing_volume(self._core.snapshot(), namespace, wanted.source_volume_id)
+    async def _create(
+        self, namespace: str, requested: CSISnapshotRequest, suffix: str
+    ) -> CSISnapshot:
+        volume = views.existing_volume(self._core.snapshot(), namespace, requested.source_volume_id)
         plugin = plugin_of(volume)
         if not self._controllers.abilities(plugin).supports_create_delete_snapshot:
             raise unsupported(plugin, "snapshots", "use the storage provider's tools")
-        name = wanted.name or f"{volume.id}-{suffix}"
+        name = requested.name or f"{volume.id}-{suffix}"
         message = {
             "source_volume_id": volume.external_id,
             "name": name,
-            "parameters": wanted.parameters or {},
-            "secrets": {**self._secrets.read(volume).secrets, **(wanted.secrets or {})},
+            "parameters": requested.parameters or {},
+            "secrets": {**self._secrets.read(volume).secrets, **(requested.secrets or {})},
         }
         entry = await self._controllers.call(plugin, "CreateSnapshot", message, _SnapshotEntry)
         return self._api_snapshot(plugin, entry.snapshot, name)

@@ -150,27 +150,27 @@ class CSIVolumes:
             results.append(views.volume_view(snapshot, volume, plugin))
         return written(CSIVolumesBody(volumes=results), index)
 
-    async def _store(self, wanted: CSIVolume, *, registering: bool) -> int:
+    async def _store(self, requested: CSIVolume, *, registering: bool) -> int:
         snapshot = self._core.snapshot()
-        before = snapshot.csi_volume(wanted.namespace, wanted.id)
-        check_quota(snapshot, wanted, before, registering=registering)
-        credentials = self._credentials(wanted, before)
-        volume = _stored(wanted, credentials)
+        before = snapshot.csi_volume(requested.namespace, requested.id)
+        check_quota(snapshot, requested, before, registering=registering)
+        credentials = self._credentials(requested, before)
+        volume = _stored(requested, credentials)
         if before is not None:
             if before.deleting:
                 raise InvalidRequestError(
                     f'volume "{before.id}" is being deleted: run `nomadpy volume delete` again'
                 )
-            rules.check_update(snapshot, before, wanted)
+            rules.check_update(snapshot, before, requested)
             volume = _updated(before, volume)
             if volume.requested_capabilities != before.requested_capabilities:
                 await self._validate(volume, credentials)
             volume = await self._expand(volume, credentials)
         else:
-            plugin = views.find_plugin(snapshot, wanted.plugin_id)
+            plugin = views.find_plugin(snapshot, requested.plugin_id)
             volume = replace(volume, plugin_namespace=plugin.namespace)
             if registering:
-                volume = replace(volume, external_id=_with_external_id(wanted).external_id)
+                volume = replace(volume, external_id=_with_external_id(requested).external_id)
                 volume = replace(volume, node_only=_is_node_only(snapshot, volume))
                 check_unique(snapshot, volume)
                 await self._validate(volume, credentials)
@@ -180,15 +180,15 @@ class CSIVolumes:
         cas = before.modify_index if before else 0
         return (await self._core.propose(CSIVolumeSet(volume=sealed, cas=cas))).index
 
-    def _credentials(self, wanted: CSIVolume, before: StoredVolume | None) -> Credentials:
+    def _credentials(self, requested: CSIVolume, before: StoredVolume | None) -> Credentials:
         """Reads never return credentials, so an update keeps omitted secrets and redacted mount flags."""
-        flags = (wanted.mount_options.mount_flags if wanted.mount_options else None) or []
+        flags = (requested.mount_options.mount_flags if requested.mount_options else None) or []
         redacted = flags == [REDACTED]
         kept = Credentials()
-        if before is not None and (redacted or wanted.secrets is None):
+        if before is not None and (redacted or requested.secrets is None):
             kept = self._secrets.read(before)
         return Credentials(
-            secrets=kept.secrets if wanted.secrets is None else wanted.secrets,
+            secrets=kept.secrets if requested.secrets is None else requested.secrets,
             mount_flags=kept.mount_flags if redacted else flags,
         )
 
@@ -296,25 +296,25 @@ def _is_node_only(snapshot: Snapshot, volume: StoredVolume) -> bool:
     return False
 
 
-def _with_external_id(wanted: CSIVolume) -> CSIVolume:
+def _with_external_id(requested: CSIVolume) -> CSIVolume:
     """Plugins that locate storage by `context` or `parameters` are often registered without an external ID."""
-    return replace(wanted, external_id=wanted.external_id or wanted.id)
+    return replace(requested, external_id=requested.external_id or requested.id)
 
 
-def _stored(wanted: CSIVolume, credentials: Credentials) -> StoredVolume:
+def _stored(requested: CSIVolume, credentials: Credentials) -> StoredVolume:
     """Return a request's volume without its credentials."""
-    volume = StoredVolume(**spec_fields(wanted))
-    options = wanted.mount_options and CSIMountOptions(
-        fs_type=wanted.mount_options.fs_type,
+    volume = StoredVolume(**spec_fields(requested))
+    options = requested.mount_options and CSIMountOptions(
+        fs_type=requested.mount_options.fs_type,
         mount_flags=[REDACTED] if credentials.mount_flags else None,
     )
-    required = wanted.requested_topologies.required if wanted.requested_topologies else None
+    required = requested.requested_topologies.required if requested.requested_topologies else None
     return replace(
         volume,
-        name=wanted.name or wanted.id,
+        name=requested.name or requested.id,
         mount_options=options,
-        topologies=wanted.topologies or required,
-        capacity=wanted.capacity or wanted.requested_capacity_min,
+        topologies=requested.topologies or required,
+        capacity=requested.capacity or requested.requested_capacity_min,
     )
 
 

@@ -260,17 +260,17 @@ def _waiting(
         allowances[key] = _allowance(snapshot, current, alloc.task_group, now_ns=now_ns)
     allowance = allowances[key]
     budget = allowance.budget
-    kept = budget is not None and not budget.allows(alloc)
+    is_protected = budget is not None and not budget.allows(alloc)
     requirement = (
         f"its group must keep {budget.least} available and has {budget.up}" if budget else ""
     )
     if forced:
-        text = f"{_FORCED}, even though {requirement}" if kept else _FORCED
+        text = f"{_FORCED}, even though {requirement}" if is_protected else _FORCED
     elif allowance.left <= 0:
         return Remaining(
             alloc=alloc, reason="migrate", text=allowance.why, look_again_ns=allowance.opens_ns
         )
-    elif kept and budget is not None:
+    elif is_protected and budget is not None:
         return Remaining(
             alloc=alloc,
             reason="availability",
@@ -282,7 +282,7 @@ def _waiting(
     allowance.left -= 1
     if budget is not None:
         budget.take(alloc)
-    return Remaining(alloc=alloc, leaves=True, reason="migrate", text=text, overrules=kept)
+    return Remaining(alloc=alloc, leaves=True, reason="migrate", text=text, overrules=is_protected)
 
 
 def _allowance(snapshot: Snapshot, job: Job, group_name: str, *, now_ns: int) -> _Allowance:

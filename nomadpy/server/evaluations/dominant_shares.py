@@ -73,10 +73,10 @@ class Shares(Generic[K]):
         """The resources of each owner's live allocations."""
         return {owner: Size(*amounts) for owner, amounts in self._used.items()}
 
-    def _alloc(self, alloc: Allocation | None, by: int) -> None:
+    def _alloc(self, alloc: Allocation | None, delta: int) -> None:
         if alloc is None or terminal(alloc):
             return
-        self._add(self._owner_of(alloc), usage(alloc), by)
+        self._add(self._owner_of(alloc), usage(alloc), delta)
 
     def _add(self, owner: K, amount: Amount, by: int) -> None:
         used = self._used.setdefault(owner, [0, 0, 0])

@@ -65,25 +65,25 @@ class Events:
 
     async def stream(self, context: CallContext, request: EventsRead, stream: Stream) -> None:
         """Raises EventsGoneError when the reader is too slow, or the state was replaced by a snapshot."""
-        kept = self._stream
-        if not kept.enabled:
+        event_stream = self._stream
+        if not event_stream.enabled:
             raise UnsupportedError(
                 "the event stream is disabled on this server (enable_event_broker = false)"
             )
-        acl_index = kept.rights_changed
+        acl_index = event_stream.rights_changed
         principal, view = await self._admit(context.principal, request)
-        if not kept.has_all_from(request.index):
+        if not event_stream.has_all_from(request.index):
             if request.whole:
                 raise EventsGoneError(
-                    f"events up to index {kept.gone} are no longer available on this server"
+                    f"events up to index {event_stream.gone} are no longer available on this server"
                 )
-            if request.index > kept.replaced and await self._try_proxy(request, stream):
+            if request.index > event_stream.replaced and await self._try_proxy(request, stream):
                 return
         # The buffer can change during any await, so fix the position before sending the first line.
-        start = _Start(kept.begin(request.index), kept.resets, acl_index)
+        start = _Start(event_stream.begin(request.index), event_stream.resets, acl_index)
         first = HEARTBEAT
-        if not kept.has_all_from(request.index):
-            until = max(kept.gone, kept.replaced)
+        if not event_stream.has_all_from(request.index):
+            until = max(event_stream.gone, event_stream.replaced)
             first += b'{"Index":%d,"Events":[],"MissedUntil":%d}\n' % (until, until)
         await stream.send(first)
         await self._follow(principal, view, request, stream, start)
@@ -104,24 +104,24 @@ class Events:
     async def _follow(
         self, principal: Principal, view: View, request: EventsRead, stream: Stream, start: _Start
     ) -> None:
-        kept = self._stream
+        event_stream = self._stream
         at, resets, checked = start
         loop = asyncio.get_running_loop()
         heartbeat_s = loop.time() + HEARTBEAT_S
         while True:
-            if kept.resets != resets:
+            if event_stream.resets != resets:
                 resumed = msgspec.structs.replace(request, index=at.entry)
                 if (
-                    kept.replaced >= at.entry
+                    event_stream.replaced >= at.entry
                     or at.begun
                     or not await self._try_proxy(resumed, stream)
                 ):
                     raise self._restart_error(at.entry)
                 return
-            if kept.rights_changed != checked:
-                checked = kept.rights_changed
+            if event_stream.rights_changed != checked:
+                checked = event_stream.rights_changed
                 view = self._view_now(principal, request, view)
-            chunk = kept.take(view, at)
+            chunk = event_stream.take(view, at)
             at = chunk.after
             if chunk.data:
                 for offset in range(0, len(chunk.data), WINDOW):
@@ -161,14 +161,14 @@ class Events:
         return self._view(permissions, request)
 
     def _restart_error(self, index: int) -> EventsGoneError:
-        kept = self._stream
-        if kept.replaced >= index:
+        event_stream = self._stream
+        if event_stream.replaced >= index:
             return EventsGoneError(
-                f"the state was restored from a snapshot at index {kept.replaced}; reload it, "
-                f"then resume with index={kept.replaced + 1}"
+                f"the state was restored from a snapshot at index {event_stream.replaced}; reload it, "
+                f"then resume with index={event_stream.replaced + 1}"
             )
         return EventsGoneError(
-            f"this server skipped events up to index {kept.gone}; resume with index={index} on "
+            f"this server skipped events up to index {event_stream.gone}; resume with index={index} on "
             "another server"
         )
 

@@ -84,8 +84,8 @@ def collect(
     ones with `force`.
     """
 
-    def old(moment_ns: int, threshold_s: float) -> bool:
-        return force or moment_ns <= now_ns - int(threshold_s * 1e9)
+    def old(time_ns: int, threshold_s: float) -> bool:
+        return force or time_ns <= now_ns - int(threshold_s * 1e9)
 
     needed = _needed(snapshot)
     jobs = [

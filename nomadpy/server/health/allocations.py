@@ -188,12 +188,12 @@ class Inspector:
         deployment = self._snapshot.deployment(alloc.deployment_id)
         return deployment is not None and deployment.status in DEPLOYMENT_ACTIVE
 
-    def _has_recovered(self, alloc: Allocation, began_ns: int) -> bool:
-        return _healthy_after(alloc, began_ns) or self._has_passed(alloc, began_ns, STABLE_NS)
+    def _has_recovered(self, alloc: Allocation, started_ns: int) -> bool:
+        return _healthy_after(alloc, started_ns) or self._has_passed(alloc, started_ns, STABLE_NS)
 
-    def _has_passed(self, alloc: Allocation, began_ns: int, duration_ns: int) -> bool:
+    def _has_passed(self, alloc: Allocation, started_ns: int, duration_ns: int) -> bool:
         # The client's clock may be ahead, but the task started before the servers heard about it.
-        due_ns = min(began_ns, alloc.modify_time) + duration_ns
+        due_ns = min(started_ns, alloc.modify_time) + duration_ns
         if due_ns > self._now_ns:
             self.recheck_ns = min(self.recheck_ns or due_ns, due_ns)
         return due_ns <= self._now_ns
@@ -226,9 +226,9 @@ def started_ns(alloc: Allocation) -> int:
     return max((gotime.to_ns(state.started_at) for state in states), default=0)
 
 
-def _started_after(state: TaskState, moment_ns: int) -> bool:
+def _started_after(state: TaskState, time_ns: int) -> bool:
     """Whether a pending task has run since its last failure, and is now being restarted for another reason."""
-    return any(event.type == "Started" and event.time > moment_ns for event in state.events or ())
+    return any(event.type == "Started" and event.time > time_ns for event in state.events or ())
 
 
 def _was_stable(state: TaskState, failed_ns: int) -> bool:
@@ -238,9 +238,9 @@ def _was_stable(state: TaskState, failed_ns: int) -> bool:
     return failed_ns - started_ns >= STABLE_NS
 
 
-def _healthy_after(alloc: Allocation, moment_ns: int) -> bool:
+def _healthy_after(alloc: Allocation, time_ns: int) -> bool:
     verdict = alloc.deployment_status
-    return bool(verdict and verdict.healthy and gotime.to_ns(verdict.timestamp) >= moment_ns)
+    return bool(verdict and verdict.healthy and gotime.to_ns(verdict.timestamp) >= time_ns)
 
 
 def _has_pending_main_task(alloc: Allocation, group: TaskGroup) -> bool:

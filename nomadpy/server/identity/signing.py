@@ -59,15 +59,15 @@ def sign_requested(
 
 
 def _service_identities(
-    core: Core, subject: Subject, group: TaskGroup, wanted: calls.ServiceRef
+    core: Core, subject: Subject, group: TaskGroup, requested: calls.ServiceRef
 ) -> tuple[str, list[WorkloadIdentity]]:
     for service in (subject.task or group).services or ():
-        if (service.name, service.port_label) != (wanted.name, wanted.port_label):
+        if (service.name, service.port_label) != (requested.name, requested.port_label):
             continue
         identity = service_identity(service, subject.task, core.settings.identities)
         if identity is None:
             return service.name, []
         # Only the client can interpolate a name, but it may not replace a literal one.
-        name = wanted.interpolated_name if "${" in service.name else service.name
+        name = requested.interpolated_name if "${" in service.name else service.name
         return service.name, [msgspec.structs.replace(identity, service_name=name or service.name)]
-    raise NotFoundError(f'allocation {subject.alloc.id} has no service "{wanted.name}"')
+    raise NotFoundError(f'allocation {subject.alloc.id} has no service "{requested.name}"')

@@ -142,12 +142,14 @@ def _has_taken_over(route: Route, earlier: Route, declared: list[tuple[BlockKey,
     )
 
 
-def _working_routes(job: Job, group: str, like: Route) -> list[tuple[BlockKey, Route]]:
+def _working_routes(job: Job, group: str, template: Route) -> list[tuple[BlockKey, Route]]:
     definition = find_group(job, group)
-    dialects = [] if like.source == "ingress" else [like.source]
-    routes = _group_routes(job, definition, dialects, like.service) if definition else ()
+    dialects = [] if template.source == "ingress" else [template.source]
+    routes = _group_routes(job, definition, dialects, template.service) if definition else ()
     return [
-        (key, route) for key, route in routes if route.service == like.service and not route.problem
+        (key, route)
+        for key, route in routes
+        if route.service == template.service and not route.problem
     ]
 
 

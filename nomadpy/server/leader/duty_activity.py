@@ -73,8 +73,8 @@ def counted(
     """Make each call of a duty's method one round."""
 
     @functools.wraps(work)
-    async def call(duty: _Self, /, *values: _Values.args, **named: _Values.kwargs) -> _Result:
+    async def call(duty: _Self, /, *values: _Values.args, **kwargs: _Values.kwargs) -> _Result:
         with duty.rounds.one(duty._core.clock):
-            return await work(duty, *values, **named)
+            return await work(duty, *values, **kwargs)
 
     return call

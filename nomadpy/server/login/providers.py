@@ -163,18 +163,18 @@ class Providers:
         name = (url, ca_pem)
         # Concurrent callers share the result of the fetch in progress.
         async with self._locks.setdefault(name, asyncio.Lock()):
-            kept, now_s = self._cache.get(name) or _CachedDocument(), self._clock.monotonic()
-            if (refresh or not kept.good(now_s)) and now_s - kept.tried_s >= REFETCH_S:
-                kept.tried_s, kept.error = now_s, ""
+            cached, now_s = self._cache.get(name) or _CachedDocument(), self._clock.monotonic()
+            if (refresh or not cached.good(now_s)) and now_s - cached.tried_s >= REFETCH_S:
+                cached.tried_s, cached.error = now_s, ""
                 try:
-                    kept.value = await self._fetch(url, ca_pem, read)
-                    kept.fetched_s = now_s
+                    cached.value = await self._fetch(url, ca_pem, read)
+                    cached.fetched_s = now_s
                 except ProviderError as error:
-                    kept.error = error.message
-                self._keep(name, kept)
-        if kept.error and (refresh or not kept.good(now_s)):
-            raise ProviderError(kept.error)
-        value: T = kept.value
+                    cached.error = error.message
+                self._keep(name, cached)
+        if cached.error and (refresh or not cached.good(now_s)):
+            raise ProviderError(cached.error)
+        value: T = cached.value
         return value
 
     def _keep(self, name: tuple[str, str], kept: _CachedDocument) -> None:

@@ -117,15 +117,15 @@ def beside_the_loop(matches: Callable[[object], bool], obj: object) -> Generator
     return result[0]
 
 
-def _parse_token(text: str, like: Any, *, falls: bool) -> Any:
-    """Parse a page token into a sort key. like: an example key from the same list."""
-    if isinstance(like, str):
+def _parse_token(text: str, example: Any, *, falls: bool) -> Any:
+    """Parse a page token into a sort key. example: an example key from the same list."""
+    if isinstance(example, str):
         return text
     head, dot, rest = text.partition(".")
     if not dot and falls:
         # A bare index starts at the first object with that index.
         rest = _LAST
-    if not isinstance(like[0], int):
+    if not isinstance(example[0], int):
         return head, rest
     if not (head.isascii() and head.isdigit() and len(head) <= 20):
         raise InvalidRequestError(f"next_token {text!r} is not valid for this list")

@@ -66,17 +66,17 @@ class ScalingIndex:
             self._built(IN_ONE_STEP)
             await asyncio.sleep(0)
 
-    def _built(self, most_jobs: int | None = None) -> Table[_Key, OwnedPolicy]:
+    def _built(self, max_jobs: int | None = None) -> Table[_Key, OwnedPolicy]:
         """Index up to this many missing jobs (None for all), and return the table."""
         jobs = self._store.snapshot().rows(JOBS)
         if self._table is None:
             self._table, self._missing = table_of(_SPEC), list(jobs.members("scaled", True))
         if self._missing:
             writer = self._table.writer()
-            for job_key in self._missing[:most_jobs]:
+            for job_key in self._missing[:max_jobs]:
                 for key, row in _rows(jobs.get(job_key)):
                     writer.put(key, row)
-            del self._missing[:most_jobs]
+            del self._missing[:max_jobs]
             self._table = writer.commit()
         return self._table
 

@@ -220,9 +220,9 @@ def _copies(request: JobWrite, checks: dict[str, CheckedCopy]) -> dict[str, JobW
     return copies
 
 
-def _from_region(answer: Answer, region: str, notes: list[str]) -> Answer:
+def _from_region(response: Answer, region: str, notes: list[str]) -> Answer:
     """Add the region that the IDs and indexes of an answer belong to."""
-    body: dict[str, Any] = {**msgspec.json.decode(answer.body), "Region": region}
+    body: dict[str, Any] = {**msgspec.json.decode(response.body), "Region": region}
     if notes and "Warnings" in body:
         body["Warnings"] = f"{body['Warnings']}\n{format_warnings(notes)}".lstrip()
-    return written(body, answer.index)
+    return written(body, response.index)

@@ -454,25 +454,29 @@ def _without_needless_evictions(plan: Plan, table: NodeTable) -> Plan:
     )
 
 
-def _stale(snapshot: Snapshot, plan: Plan, table: NodeTable, node_id: str, wanted: NodePlan) -> str:
+def _stale(
+    snapshot: Snapshot, plan: Plan, table: NodeTable, node_id: str, node_plan: NodePlan
+) -> str:
     """Return why a state change has made the plan stale for a node, or ""."""
-    for alloc in wanted.placements:
+    for alloc in node_plan.placements:
         present = table.alloc(node_id, alloc.id)
         if present is not None and server_terminal(present) and not server_terminal(alloc):
             return "allocation has already been evicted"
-    for stop in wanted.stops:
+    for stop in node_plan.stops:
         if stop.desired_status == "evict" and not _may_evict(snapshot, plan, table, stop):
             return "allocation can no longer be evicted"
     return ""
 
 
-def _reserved(reservations: Reservations, table: NodeTable, node_id: str, wanted: NodePlan) -> str:
+def _reserved(
+    reservations: Reservations, table: NodeTable, node_id: str, node_plan: NodePlan
+) -> str:
     """Return whose reservation the plan's new allocations would use on a node, or ""."""
     row = table.row(node_id)
-    new = [alloc for alloc in wanted.placements if table.alloc(node_id, alloc.id) is None]
+    new = [alloc for alloc in node_plan.placements if table.alloc(node_id, alloc.id) is None]
     if row is None or not new:
         return ""
-    stopped = {stop.alloc_id for stop in wanted.stops if stop.desired_status != "run"}
+    stopped = {stop.alloc_id for stop in node_plan.stops if stop.desired_status != "run"}
     live = [
         alloc for alloc in table.allocs(node_id) if not terminal(alloc) and alloc.id not in stopped
     ]

@@ -110,11 +110,11 @@ class Joining:
         return done()
 
     def _signer(self) -> RootKey:
-        snapshot, kept = self._core.snapshot(), self._core.kept_authority
+        snapshot, stored_ca = self._core.snapshot(), self._core.kept_authority
         ca = snapshot.node_authority()
         # After a restart, the state may still be from before the last rotation.
-        if ca is None or (kept is not None and kept.modify_index > snapshot.index):
-            ca = kept
+        if ca is None or (stored_ca is not None and stored_ca.modify_index > snapshot.index):
+            ca = stored_ca
         if ca is None:
             raise NotFoundError(_NONE)
         return self._keyring.open(ca)

@@ -94,9 +94,9 @@ def _reject_shared(targets: list[Agent], users: list[Agent]) -> None:
     )
 
 
-def _matches(wanted: str, agent_id: str, name: str, region: str) -> bool:
-    by_id = len(wanted) >= MIN_PREFIX and agent_id.startswith(wanted.lower())
-    return by_id or wanted in (name, f"{name}.{region}")
+def _matches(prefix: str, agent_id: str, name: str, region: str) -> bool:
+    by_id = len(prefix) >= MIN_PREFIX and agent_id.startswith(prefix.lower())
+    return by_id or prefix in (name, f"{name}.{region}")
 
 
 def _key(agent: Agent) -> str:

@@ -92,13 +92,17 @@ class Usage:
         return Answer(body=await self._long_work.do(encode))
 
     async def _history(
-        self, context: CallContext, request: UsageRead, by: str, namespaces: tuple[str, ...] | None
+        self,
+        context: CallContext,
+        request: UsageRead,
+        group_by: str,
+        namespaces: tuple[str, ...] | None,
     ) -> Answer:
         window = parameters.history_window(request.flags, self._core.clock.now_ns() // SECOND)
         query = NodeUsageRequest(
             window=window,
-            by=by,
-            metrics=parameters.metrics(request, by),
+            by=group_by,
+            metrics=parameters.metrics(request, group_by),
             namespaces=namespaces,
             jobs=parameters.names(request.jobs, "job"),
             services=parameters.names(request.services, "service"),

@@ -110,10 +110,10 @@ def attempting(row: StoredCertificate, now_ns: int) -> StoredCertificate:
     )
 
 
-def _kind(wanted: WantedCertificate, issuers: Issuers) -> Kind:
-    if wanted.source == "acme" or (not wanted.source and issuers.acme):
+def _kind(requested: WantedCertificate, issuers: Issuers) -> Kind:
+    if requested.source == "acme" or (not requested.source and issuers.acme):
         return "acme"
-    return "cluster" if wanted.source in ("", "cluster") else "reference"
+    return "cluster" if requested.source in ("", "cluster") else "reference"
 
 
 def _obstacle(row: StoredCertificate, issuers: Issuers) -> str:
@@ -127,12 +127,12 @@ def _obstacle(row: StoredCertificate, issuers: Issuers) -> str:
 
 
 def _upload_error(
-    uploaded: StoredCertificate | None, wanted: WantedCertificate, now_ns: int
+    uploaded: StoredCertificate | None, requested: WantedCertificate, now_ns: int
 ) -> str:
-    name = f'certificate "{wanted.source}"'
+    name = f'certificate "{requested.source}"'
     if uploaded is None:
         return f"{name} does not exist; add it with `nomadpy ingress certificate upload`"
-    if not uploaded.covers(wanted.host_name):
+    if not uploaded.covers(requested.host_name):
         return f"{name} is not valid for this host name"
     if uploaded.not_after_ns <= now_ns:
         return f"{name} has expired; upload a new one"

@@ -133,13 +133,13 @@ class _Scenario:
             await self._call_with_retries(jobs.REGISTER, calls.JobWrite(job=self._next_job(name)))
         await until(self._on_leader(self._not_running), SETTLE_S, "the databases to start")
 
-    async def _inject_faults(self, trouble_s: float) -> None:
+    async def _inject_faults(self, fault_s: float) -> None:
         self._storage.reliable = False
         stop = asyncio.Event()
         async with asyncio.TaskGroup() as group:
             group.create_task(self._faults.run(stop), name="faults")
             group.create_task(self._update(stop), name="updates")
-            await asyncio.sleep(trouble_s)
+            await asyncio.sleep(fault_s)
             stop.set()
         self._storage.reliable = True
         await self._faults.heal()

@@ -228,9 +228,9 @@ class ScriptedDriver:
         if script.runs_s is not None:
             loop.call_later(script.runs_s, process.end, ExitResult(exit_code=script.exit_code))
 
-    def _note_end(self, task_id: str, ended: asyncio.Future[ExitResult]) -> None:
-        if not ended.cancelled():
-            self.exits.setdefault(task_id, []).append(ended.result())
+    def _note_end(self, task_id: str, finished: asyncio.Future[ExitResult]) -> None:
+        if not finished.cancelled():
+            self.exits.setdefault(task_id, []).append(finished.result())
 
     def _find(self, task_id: str) -> Process:
         process = self.processes.get(task_id)

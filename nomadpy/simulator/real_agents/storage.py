@@ -93,11 +93,11 @@ class _OrderedProxy:
         if not inspect.iscoroutinefunction(method):
             return method
 
-        async def call(*values: Any, **named: Any) -> Any:
+        async def call(*values: Any, **kwargs: Any) -> Any:
             if self._storage.full and name.startswith(_NEED_SPACE):
                 self._storage.refused = True
                 raise self._disk_full_error()
-            return await self._storage.do(lambda: method(*values, **named))
+            return await self._storage.do(lambda: method(*values, **kwargs))
 
         return call
 

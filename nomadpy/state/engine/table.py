@@ -577,12 +577,12 @@ def _without_zeros(total: Amounts) -> Amounts:
     return {name: amount for name, amount in total.items() if amount}
 
 
-def _toggle(changes: dict[Any, bool], place: Any, *, present: bool) -> bool:
+def _toggle(changes: dict[Any, bool], sort_key: Any, *, present: bool) -> bool:
     """Record a change and return True, or return False if it cancels an earlier change in the transaction."""
-    if place in changes:
-        del changes[place]
+    if sort_key in changes:
+        del changes[sort_key]
         return False
-    changes[place] = present
+    changes[sort_key] = present
     return True
 
 

@@ -134,10 +134,10 @@ class Watches:
             except Exception:
                 log.exception("watch callback failed", index=index)
 
-    def _count_prefix(self, key: tuple[Any, ...], by: int) -> None:
+    def _count_prefix(self, key: tuple[Any, ...], delta: int) -> None:
         _, table, (_, prefix) = key
         lengths = self._prefix_lengths.setdefault(table, {})
-        lengths[len(prefix)] = lengths.get(len(prefix), 0) + by
+        lengths[len(prefix)] = lengths.get(len(prefix), 0) + delta
         if not lengths[len(prefix)]:
             del lengths[len(prefix)]
 

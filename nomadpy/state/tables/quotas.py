@@ -79,11 +79,11 @@ def _change(tx: Reads, plan: Plan, members: set[str]) -> dict[str, int]:
     counted: dict[int, tuple[AllocatedResources | None, int]] = {}
     finished: set[str] = set()
 
-    def move(alloc: Allocation, by: int) -> None:
+    def move(alloc: Allocation, delta: int) -> None:
         if alloc.namespace in members:
             # Most of a plan's allocations share one resources object.
             resources = alloc.allocated_resources
-            counted[id(resources)] = (resources, counted.get(id(resources), (None, 0))[1] + by)
+            counted[id(resources)] = (resources, counted.get(id(resources), (None, 0))[1] + delta)
 
     for stop in plan.stops:
         alloc = tx.alloc(stop.alloc_id)

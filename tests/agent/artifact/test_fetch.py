@@ -138,8 +138,8 @@ async def test_a_damaged_cache_is_not_used(sandbox: Sandbox) -> None:
     sandbox.web.files["/x"] = b"content"
     path = "x?checksum=" + hashlib.md5(b"content").hexdigest()
     await sandbox.fetch(path)
-    (kept,) = (sandbox.root / "cache").iterdir()
-    kept.write_bytes(b"other")
+    (cached,) = (sandbox.root / "cache").iterdir()
+    cached.write_bytes(b"other")
     await sandbox.fetch(path)
     assert (sandbox.local / "x").read_bytes() == b"content"
 

@@ -171,8 +171,8 @@ async def test_a_busy_port_is_reported_and_retried(world: World) -> None:
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as blocker:
         blocker.bind((LOCALHOST, world.port))
         status = await world.serve(1)
-        (fault,) = status.name_errors
-        assert (fault.listener.protocol, fault.reason) == (
+        (problem,) = status.name_errors
+        assert (problem.listener.protocol, problem.reason) == (
             "udp",
             "another process on the node is using this port",
         )

@@ -243,7 +243,7 @@ def test_listen_addresses_are_configurable() -> None:
 
 
 @pytest.mark.parametrize(
-    ("options", "fault"),
+    ("options", "message"),
     [
         ({"dns.enabled": "no"}, 'write "true" or "false"'),
         ({"dns.addresses": "localhost"}, "'localhost': expected ADDRESS"),
@@ -253,8 +253,8 @@ def test_listen_addresses_are_configurable() -> None:
         ({"dns.forward": "no"}, "'no': expected ADDRESS"),
     ],
 )
-def test_invalid_settings_are_rejected(options: dict[str, str], fault: str) -> None:
-    with pytest.raises(ValueError, match=fault):
+def test_invalid_settings_are_rejected(options: dict[str, str], message: str) -> None:
+    with pytest.raises(ValueError, match=message):
         dns_settings(options, (4646,))
 
 

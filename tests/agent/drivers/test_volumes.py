@@ -201,7 +201,7 @@ async def test_raw_exec_rejects_read_only_volumes_and_host_destinations(
     tmp_path: Path,
 ) -> None:
     driver = RawExecDriver(SystemClock(), RawExecPolicy(enabled=True))
-    for wrong, message in (
+    for invalid, message in (
         (volume(tmp_path, "data", read_only=True), "'data'.*read-only"),
         (volume(tmp_path, "/data"), "'data'.*is outside the task directory"),
         (volume(tmp_path, "../other"), "'data'.*is outside"),
@@ -209,7 +209,7 @@ async def test_raw_exec_rejects_read_only_volumes_and_host_destinations(
         (volume(tmp_path, "local"), "'data'.*File exists"),
     ):
         with pytest.raises(DriverError, match=message) as caught:
-            await driver.start(make_task(tmp_path, plain("true"), wrong))
+            await driver.start(make_task(tmp_path, plain("true"), invalid))
         assert not caught.value.recoverable
     await driver.close()
 

@@ -136,10 +136,10 @@ def test_an_address_that_names_no_interface_is_the_allocations() -> None:
     assert chains.status(result, None).address == "10.1.0.2"
 
 
-@pytest.mark.parametrize("more", [{"cniVersion": "0.3.1"}, {"disableCheck": True}])
-def test_a_network_that_cannot_be_checked_is_left_alone(tmp_path: Path, more: dict) -> None:
+@pytest.mark.parametrize("extra", [{"cniVersion": "0.3.1"}, {"disableCheck": True}])
+def test_a_network_that_cannot_be_checked_is_left_alone(tmp_path: Path, extra: dict) -> None:
     chain = chains.parse(
-        json.dumps({"name": "n", "plugins": [{"type": "absent"}], **more}).encode()
+        json.dumps({"name": "n", "plugins": [{"type": "absent"}], **extra}).encode()
     )
     networks = AllocNetworks(str(tmp_path), Plugins([]), Firewall(str(tmp_path)), SystemClock())
     record = Record(container="a", isolated=False, chain=chain, result={})

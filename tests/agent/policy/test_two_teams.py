@@ -185,8 +185,10 @@ def test_connections_match_the_model(cluster, apps):
     while allowed and time.monotonic() < deadline:
         working = connected(allowed)
         allowed = [case for case in allowed if case not in working]
-    wrong = [f"blocked: {case}" for case in allowed] + [f"open: {c}" for c in connected(blocked)]
-    assert not wrong, "\n".join(wrong)
+    violations = [f"blocked: {case}" for case in allowed] + [
+        f"open: {c}" for c in connected(blocked)
+    ]
+    assert not violations, "\n".join(violations)
 
 
 def submit(cluster, name, task, *, team="a", node="h1", policy=None, **fields):

@@ -219,8 +219,8 @@ async def test_a_busy_port_is_reported_and_bound_once_it_is_free(
     world: World, backends: list[Backend]
 ) -> None:
     with socket.create_server(("127.0.0.1", world.port)):
-        (fault,) = (await world.serve(backends[0])).problems
-        assert (fault.listener.port, fault.reason) == (
+        (problem,) = (await world.serve(backends[0])).problems
+        assert (problem.listener.port, problem.reason) == (
             world.port,
             "another process on the node is using this port",
         )
@@ -237,8 +237,8 @@ async def test_the_agents_ports_are_not_bound(world: World, backends: list[Backe
         namespace="default", name="web", port=world.port, instances=[backends[0].instance]
     )
     table = Table(services=[service], addresses=("127.0.0.1",), kept=(world.port,))
-    (fault,) = (await world.client.ask(Request(op="table", table=table))).problems
-    assert fault.reason == "the agent is already using this port"
+    (problem,) = (await world.client.ask(Request(op="table", table=table))).problems
+    assert problem.reason == "the agent is already using this port"
     with socket.create_server(("127.0.0.1", world.port)):
         pass
 

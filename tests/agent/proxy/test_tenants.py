@@ -125,7 +125,7 @@ async def test_a_service_on_the_ingress_port_does_not_get_other_host_names(world
     )
     status = await send(world, services=[thief, shop], web_port=world.port)
     assert await first_byte(world, LOCALHOST, b"GET / HTTP/1.1\r\nHost: shop\r\n\r\n") == b"b"
-    assert {fault.listener.port for fault in status.problems} == {world.port}
+    assert {problem.listener.port for problem in status.problems} == {world.port}
 
 
 async def test_running_tasks_keep_their_names_while_the_agent_restores_them(world):

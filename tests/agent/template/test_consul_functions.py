@@ -18,8 +18,8 @@ RECORDED = json.loads(Path(__file__).with_name("consul_functions.json").read_tex
 KNOWN = [(Input(kind=kind, name=name), value) for kind, name, value in RECORDED["inputs"]]
 
 
-def rendered(text, more=()):
-    return render(RenderRequest(source=Source(text=text), known=[*KNOWN, *more]))
+def rendered(text, extra=()):
+    return render(RenderRequest(source=Source(text=text), known=[*KNOWN, *extra]))
 
 
 def key(name, value):

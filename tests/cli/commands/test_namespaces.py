@@ -68,7 +68,7 @@ def test_a_namespace_specification_is_sent_in_api_form(
 
 
 @pytest.mark.parametrize(
-    ("text", "fault"),
+    ("text", "message"),
     [
         ('nam = "x"', 'unknown key "nam": Did you mean "name"?\n  1 | nam = "x"\n    | ^^^'),
         ("name = 3", "name must be a quoted string"),
@@ -80,11 +80,11 @@ def test_a_namespace_specification_is_sent_in_api_form(
     ],
 )
 def test_specification_errors_include_their_position(
-    tmp_path: pathlib.Path, text: str, fault: str
+    tmp_path: pathlib.Path, text: str, message: str
 ) -> None:
     with pytest.raises(CliError, match=r"spec\.hcl") as caught:
         read_spec(write_file(tmp_path, text), namespace.SCHEMA)
-    assert fault in str(caught.value)
+    assert message in str(caught.value)
 
 
 def test_flags_update_only_their_own_fields(

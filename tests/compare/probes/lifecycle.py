@@ -71,14 +71,14 @@ def leader_ends(agent):
 
 @probe
 def order(agent):
-    def logging_task(name, hook=None, more=""):
-        script = f"echo {name} >>$NOMAD_ALLOC_DIR/data/order; {more}"
+    def logging_task(name, hook=None, extra=""):
+        script = f"echo {name} >>$NOMAD_ALLOC_DIR/data/order; {extra}"
         return task(script, name, Lifecycle=hook and {"Hook": hook})
 
     sidecar = daemon(name="sidecar", Lifecycle={"Hook": "prestart", "Sidecar": True})
     task_group = group(
         logging_task("after", "poststop"),
-        logging_task("t", more="sleep 1"),
+        logging_task("t", extra="sleep 1"),
         logging_task("before", "prestart"),
         sidecar,
     )

@@ -62,12 +62,12 @@ def test_an_agent_is_inspected_and_changed_over_http(tmp_path: Path) -> None:
         response = agent.put("/v1/agent/schedulers/config", {**config, "num_schedulers": 8})
         assert response == config
         agent.until(lambda: agent.get(later)["Status"] == "complete", "the other evaluation")
-        for wrong in (
+        for invalid in (
             {**config, "num_schedulers": -1},
             {"num_schedulers": 1},
             {"num_schedulers": "x"},
         ):
-            status, text = send_request(agent, "PUT", "/v1/agent/schedulers/config", wrong)
+            status, text = send_request(agent, "PUT", "/v1/agent/schedulers/config", invalid)
             assert (status, text[:15]) == (400, "Invalid request")
 
         node_id = agent.get("/v1/agent/self")["stats"]["client"]["node_id"]

@@ -271,6 +271,6 @@ def test_an_old_disconnect_field_does_not_contradict_a_default() -> None:
     assert validate(complete(raw)) == []
     group["Disconnect"]["Replace"] = True
     assert any(
-        "prevent_reschedule_on_lost" in fault
-        for fault in "\n".join(validate(complete(raw))).split("*")
+        "prevent_reschedule_on_lost" in problem
+        for problem in "\n".join(validate(complete(raw))).split("*")
     )

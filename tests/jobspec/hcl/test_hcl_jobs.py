@@ -91,11 +91,11 @@ def test_all_syntax_errors_are_reported_together() -> None:
     text = 'job "x" {\n  a = 1 2\n  b "c" = 3\n  group "g" {\n    count = (1 +)\n    x y z\n  }\n  d = [1, 2\n}\n'
     with pytest.raises(HclError) as caught:
         parse(text)
-    positions = [source.place(fault.start)[0] for source, fault in caught.value.problems]
+    positions = [source.place(problem.start)[0] for source, problem in caught.value.problems]
     assert positions == [2, 3, 5, 6, 9]
     with pytest.raises(HclError) as caught:
         parse("a = 1 2\n}\n) 3\nb = 1 2\nc {\n")
-    positions = [source.place(fault.start)[0] for source, fault in caught.value.problems]
+    positions = [source.place(problem.start)[0] for source, problem in caught.value.problems]
     assert positions == [1, 2, 3, 4, 5]
 
 

@@ -47,7 +47,7 @@ def test_go_durations_parse(text: str, ns: int) -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "fault"),
+    ("text", "message"),
     [
         ("5", 'time: missing unit in duration "5"'),
         ("", 'time: invalid duration ""'),
@@ -58,10 +58,10 @@ def test_go_durations_parse(text: str, ns: int) -> None:
         ("-", 'time: invalid duration "-"'),
     ],
 )
-def test_invalid_duration_is_rejected_with_the_go_message(text: str, fault: str) -> None:
+def test_invalid_duration_is_rejected_with_the_go_message(text: str, message: str) -> None:
     with pytest.raises(ValueError) as caught:
         parse_duration(text)
-    assert str(caught.value) == fault
+    assert str(caught.value) == message
 
 
 @given(st.text(max_size=12))

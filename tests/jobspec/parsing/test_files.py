@@ -162,7 +162,7 @@ def test_a_key_in_another_spelling_is_recognized(word: str, key: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "name", "fault"),
+    ("text", "name", "message"),
     [
         ("ID: a\nCount: 1\nID: b", "a.yaml", 'a.yaml:3,1: duplicate key "ID" (also on line 1)'),
         ("ID: a\nid: b", "a.yaml", 'a.yaml:2,1: duplicate key "id" (also on line 1)'),
@@ -173,8 +173,8 @@ def test_a_key_in_another_spelling_is_recognized(word: str, key: str) -> None:
         ),
     ],
 )
-def test_duplicate_key_is_rejected_with_both_lines(text: str, name: str, fault: str) -> None:
-    assert fault in error_of(text, name)
+def test_duplicate_key_is_rejected_with_both_lines(text: str, name: str, message: str) -> None:
+    assert message in error_of(text, name)
 
 
 def test_notes_and_merges_are_not_unknown_keys() -> None:

@@ -91,7 +91,7 @@ def test_both_shapes_in_both_languages_are_the_same_job(text: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "name", "fault"),
+    ("text", "name", "message"),
     [
         ("", "job", "job: the job is empty"),
         ("[1]", "job", "a job must be a map of fields, not a list"),
@@ -111,10 +111,10 @@ def test_both_shapes_in_both_languages_are_the_same_job(text: str) -> None:
         ("{", "a.json", "a.json:1,2: unexpected EOF"),
     ],
 )
-def test_invalid_source_error_has_a_cause_and_position(text: str, name: str, fault: str) -> None:
+def test_invalid_source_error_has_a_cause_and_position(text: str, name: str, message: str) -> None:
     with pytest.raises(InvalidRequestError) as caught:
         parse(text, name=name)
-    assert fault in caught.value.message
+    assert message in caught.value.message
 
 
 def test_aliases_cannot_grow_without_bound() -> None:

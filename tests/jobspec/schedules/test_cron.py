@@ -128,7 +128,7 @@ def test_an_expression_without_a_future_has_no_next_launch() -> None:
 
 
 @pytest.mark.parametrize(
-    ("spec", "fault"),
+    ("spec", "message"),
     [
         ("nope", "missing field(s)"),
         ("", "missing field(s)"),
@@ -144,8 +144,8 @@ def test_an_expression_without_a_future_has_no_next_launch() -> None:
         ("@fortnightly", "missing field(s)"),
     ],
 )
-def test_a_bad_expression_names_its_field(spec: str, fault: str) -> None:
-    assert error_of(spec) == fault
+def test_a_bad_expression_names_its_field(spec: str, message: str) -> None:
+    assert error_of(spec) == message
 
 
 def test_an_unknown_zone_is_rejected() -> None:

@@ -41,14 +41,14 @@ def test_a_share_is_thousandths_of_one_device(share: int) -> None:
 
 @pytest.mark.parametrize("share", [0, -1, -500, 1001, 2**40])
 def test_share_out_of_range_is_rejected(share: int) -> None:
-    fault = "device share must be between 1 and 1000 (thousandths of a device)"
-    assert fault in errors_of({"Name": "gpu", "Share": share})
+    message = "device share must be between 1 and 1000 (thousandths of a device)"
+    assert message in errors_of({"Name": "gpu", "Share": share})
 
 
 @pytest.mark.parametrize("count", [0, 2, 5])
 def test_share_requires_a_single_device(count: int) -> None:
-    fault = "device count must be 1 when share is set"
-    assert fault in errors_of({"Name": "gpu", "Share": 1000, "Count": count})
+    message = "device count must be 1 when share is set"
+    assert message in errors_of({"Name": "gpu", "Share": 1000, "Count": count})
 
 
 @pytest.mark.parametrize("share", ["half", 0.5, True, [500]])
@@ -100,7 +100,7 @@ def test_devices_can_request_the_numa_node_of_the_cores(affinity: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("numa", "fault"),
+    ("numa", "message"),
     [
         ({"Affinity": "always"}, "numa affinity must be one of none, prefer, or require"),
         (
@@ -121,5 +121,5 @@ def test_devices_can_request_the_numa_node_of_the_cores(affinity: str) -> None:
         ),
     ],
 )
-def test_invalid_numa_devices_are_rejected(numa: dict[str, Any], fault: str) -> None:
-    assert fault in errors_of({"Name": "gpu"}, Cores=1, NUMA=numa)
+def test_invalid_numa_devices_are_rejected(numa: dict[str, Any], message: str) -> None:
+    assert message in errors_of({"Name": "gpu"}, Cores=1, NUMA=numa)

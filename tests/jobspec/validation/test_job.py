@@ -54,7 +54,7 @@ def errors_of(**overrides: Any) -> str:
 
 
 @pytest.mark.parametrize(
-    ("overrides", "fault"),
+    ("overrides", "message"),
     [
         ({"Name": ""}, "Missing job name"),
         ({"ID": "a\0b"}, "Job ID contains a null character"),
@@ -120,19 +120,19 @@ def errors_of(**overrides: Any) -> str:
         ({"group": {"MaxClientDisconnect": 1, "StopAfterClientDisconnect": 1}}, "Task group cannot be configured with both"),
     ],
 )  # fmt: skip
-def test_each_broken_rule_is_named(overrides: dict[str, Any], fault: str) -> None:
-    assert fault in errors_of(**overrides)
+def test_each_broken_rule_is_named(overrides: dict[str, Any], message: str) -> None:
+    assert message in errors_of(**overrides)
 
 
 def test_all_errors_are_reported_together() -> None:
-    faults = validate(
+    errors = validate(
         complete(
             small_job(ID="a b", Priority=500, task={"Driver": "", "Resources": {"MemoryMB": 1}})
         )
     )
-    assert len(faults) == 3
-    assert "Missing task driver" in faults[1]
-    assert "minimum MemoryMB value is 10; got 1" in faults[1]
+    assert len(errors) == 3
+    assert "Missing task driver" in errors[1]
+    assert "minimum MemoryMB value is 10; got 1" in errors[1]
 
 
 def test_many_reschedule_attempts_are_validated_in_constant_time() -> None:

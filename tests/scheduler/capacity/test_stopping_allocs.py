@@ -27,15 +27,15 @@ from tests.support.scheduler.scheduling_world import (
 def exclusive_job(name: str, what: str, **fields: Any) -> Job:
     """Return a job whose allocation uses all of one resource on the node."""
     resources = Resources(cpu=100, memory_mb=50)
-    more: dict[str, Any] = {}
+    overrides: dict[str, Any] = {}
     if what == "port":
-        more["networks"] = [static_port("http", 8080)]
+        overrides["networks"] = [static_port("http", 8080)]
     elif what == "cores":
         resources = Resources(cores=4, memory_mb=50)
     else:
         resources = Resources(cpu=100, memory_mb=50, devices=[RequestedDevice(name="gpu", count=1)])
     task = make_task(resources=resources, env=fields.pop("env", None))
-    return make_job(name, make_group(tasks=[task], **more), **fields)
+    return make_job(name, make_group(tasks=[task], **overrides), **fields)
 
 
 RESOURCE_KINDS = ("port", "cores", "device")

@@ -64,10 +64,10 @@ def test_typical_demand_comes_from_device_users_or_else_node_capacity(
     assert usual(held, capacity) == expected
 
 
-@given(cpu=st.integers(1, 10**6), more=st.integers(0, 100))
-def test_small_changes_rarely_affect_typical_demand(cpu: int, more: int) -> None:
+@given(cpu=st.integers(1, 10**6), extra=st.integers(0, 100))
+def test_small_changes_rarely_affect_typical_demand(cpu: int, extra: int) -> None:
     before = usual(Beside(cpu, cpu, 1000), Beside()).cpu
-    after = usual(Beside(cpu + cpu * more // 1000, cpu, 1000), Beside()).cpu
+    after = usual(Beside(cpu + cpu * extra // 1000, cpu, 1000), Beside()).cpu
     assert before <= after <= before * 1.2
     assert 0.9 <= before / cpu <= 1.1
 

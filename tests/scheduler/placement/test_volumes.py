@@ -114,7 +114,7 @@ def test_missing_volume_suggests_similar_names() -> None:
 
 
 @pytest.mark.parametrize(
-    ("wrong", "requested", "message"),
+    ("invalid", "requested", "message"),
     [
         ({"state": "pending"}, {}, 'its volume "data" is pending'),
         ({"state": "unavailable"}, {}, 'its volume "data" is unavailable'),
@@ -137,9 +137,9 @@ def test_missing_volume_suggests_similar_names() -> None:
     ],
 )
 def test_unready_or_incompatible_volume_is_infeasible(
-    wrong: dict[str, Any], requested: dict[str, Any], message: str
+    invalid: dict[str, Any], requested: dict[str, Any], message: str
 ) -> None:
-    world = world_of("n1", **wrong)
+    world = world_of("n1", **invalid)
     job = world.register(user(**requested))
     assert waits(world, job) == {"missing compatible host volumes": 1}
     explanation = explained(world, job)

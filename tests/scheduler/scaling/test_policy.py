@@ -76,7 +76,7 @@ def test_defaults_match_the_nomad_autoscaler() -> None:
 
 
 @pytest.mark.parametrize(
-    ("block", "fault"),
+    ("block", "message"),
     [
         ({"cooldown": 5}, "cooldown must be a duration such as \"30s\", not '5'"),
         ({"cooldown": "-5s"}, "cooldown must be between 0s and one year"),
@@ -93,9 +93,9 @@ def test_defaults_match_the_nomad_autoscaler() -> None:
         ({"check": [check(str(n)) for n in range(21)]}, "has 21 checks, but the limit is 20"),
     ],
 )
-def test_every_error_includes_its_location(block: dict[str, Any], fault: str) -> None:
+def test_every_error_includes_its_location(block: dict[str, Any], message: str) -> None:
     (problem,) = read_policy(block, Defaults(), sources=["nomad-apm"]).problems
-    assert fault in problem
+    assert message in problem
 
 
 def test_unknown_settings_are_reported_and_ignored() -> None:
@@ -118,7 +118,7 @@ def test_unknown_settings_are_reported_and_ignored() -> None:
 
 
 @pytest.mark.parametrize(
-    ("name", "body", "fault"),
+    ("name", "body", "message"),
     [
         ("target-value", {}, "requires a non-negative target"),
         ("target-value", {"target": True}, "target must be a number"),
@@ -129,8 +129,8 @@ def test_unknown_settings_are_reported_and_ignored() -> None:
         ("pass-through", {"max_scale_up": "no"}, "max_scale_up must be a number"),
     ],
 )
-def test_strategies_report_missing_settings(name: str, body: dict[str, Any], fault: str) -> None:
-    assert fault in " ".join(read_strategy(name, body)[1])
+def test_strategies_report_missing_settings(name: str, body: dict[str, Any], message: str) -> None:
+    assert message in " ".join(read_strategy(name, body)[1])
 
 
 def test_no_block_crashes_the_parser() -> None:

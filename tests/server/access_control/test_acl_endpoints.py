@@ -111,7 +111,7 @@ async def test_policy_includes_its_parsed_rules() -> None:
 
 
 @pytest.mark.parametrize(
-    ("policy", "fault"),
+    ("policy", "message"),
     [
         (Policy(name="a b", rules=READ), "invalid name 'a b'"),
         (Policy(name="a" * 129, rules=READ), "invalid name"),
@@ -135,12 +135,12 @@ async def test_policy_includes_its_parsed_rules() -> None:
         ),
     ],
 )
-async def test_invalid_policy_is_rejected_with_a_reason(policy: Policy, fault: str) -> None:
+async def test_invalid_policy_is_rejected_with_a_reason(policy: Policy, message: str) -> None:
     async with managed() as operator:
         with pytest.raises(InvalidRequestError) as caught:
             await operator.write(acl.UPSERT_POLICY, PolicyWrite(policy=policy))
         text = caught.value.message
-        assert text.startswith(f"policy 0 invalid: 1 error occurred:\n\t* {fault}")
+        assert text.startswith(f"policy 0 invalid: 1 error occurred:\n\t* {message}")
         assert caught.value.status == 400
 
 
@@ -195,7 +195,7 @@ async def test_a_token_has_its_times_as_text_and_its_roles_by_name() -> None:
 
 
 @pytest.mark.parametrize(
-    ("requested", "faults"),
+    ("requested", "errors"),
     [
         ({"policies": []}, ["client token missing policies or roles"]),
         ({"type": ""}, ["token type must be client or management"]),
@@ -225,15 +225,15 @@ async def test_a_token_has_its_times_as_text_and_its_roles_by_name() -> None:
     ],
 )
 async def test_invalid_token_is_rejected_with_a_reason(
-    requested: dict[str, Any], faults: list[str]
+    requested: dict[str, Any], errors: list[str]
 ) -> None:
     async with managed() as operator:
         with pytest.raises(InvalidRequestError) as caught:
             await operator.token(**{"policies": ["readers"], **requested})
         head, *rest = caught.value.message.split("\n\t* ")
-        plural = "errors" if len(faults) > 1 else "error"
-        assert head == f"token 0 invalid: {len(faults)} {plural} occurred:"
-        assert "\n\t* ".join(rest).strip() == "\n\t* ".join(faults)
+        plural = "errors" if len(errors) > 1 else "error"
+        assert head == f"token 0 invalid: {len(errors)} {plural} occurred:"
+        assert "\n\t* ".join(rest).strip() == "\n\t* ".join(errors)
 
 
 async def test_token_expiration_time_must_be_a_valid_timestamp() -> None:
@@ -262,8 +262,8 @@ async def test_token_secret_lifetime_and_locality_are_immutable() -> None:
         assert (everything["Type"], everything["Policies"]) == ("management", None)
         with pytest.raises(InvalidRequestError) as caught:
             await operator.token("b", accessor_id=token["AccessorID"], is_global=True)
-        for fault in ("toggle global mode", "update expiration TTL", "update expiration time"):
-            assert f"* cannot {fault}" in caught.value.message
+        for message in ("toggle global mode", "update expiration TTL", "update expiration time"):
+            assert f"* cannot {message}" in caught.value.message
 
 
 async def test_an_update_that_repeats_the_ttl_without_the_time_keeps_the_expiry() -> None:
@@ -282,9 +282,9 @@ async def test_lost_client_token_can_be_recreated_with_the_same_ids() -> None:
         await operator.write_by_id(acl.DELETE_TOKEN, lost["AccessorID"])
         unknown = rf"^cannot find token {lost['AccessorID']}$"
         ids = {"accessor_id": lost["AccessorID"], "secret_id": lost["SecretID"]}
-        for wrong in ({"secret_id": ""}, {"secret_id": "easy"}, {"type": "management"}):
+        for invalid in ({"secret_id": ""}, {"secret_id": "easy"}, {"type": "management"}):
             with pytest.raises(InvalidRequestError, match=unknown):
-                await operator.token("a", **{**ids, **wrong})
+                await operator.token("a", **{**ids, **invalid})
         again = await operator.token("a", **ids)
         assert (again["AccessorID"], again["SecretID"]) == tuple(ids.values())
 
@@ -321,14 +321,14 @@ async def test_role_needs_a_unique_name_and_existing_policies() -> None:
         assert await operator.get(acl.GET_ROLE_BY_NAME, "team") == role
         renamed = await operator.role("crew", "readers", id=role["ID"])
         assert (renamed["ID"], renamed["Name"], renamed["Description"]) == (role["ID"], "crew", "")
-        for change, fault in (
+        for change, message in (
             ({"name": "crew"}, "^role with name crew already exists$"),
             ({"name": "x", "id": UUID}, f"^cannot find role {UUID}$"),
             ({"name": "a_b"}, "role 0 invalid: 1 error occurred:\n\t\\* invalid name 'a_b'"),
             ({"name": "a", "description": "d" * 257}, "description longer than 256"),
             ({"name": "n" * 9999}, "invalid name 'n{256}'\n"),
         ):
-            with pytest.raises(InvalidRequestError, match=fault):
+            with pytest.raises(InvalidRequestError, match=message):
                 await operator.role(change.pop("name"), "readers", **change)
         with pytest.raises(InvalidRequestError, match="at least one policy should be specified"):
             await operator.role("x")

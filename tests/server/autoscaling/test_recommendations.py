@@ -183,14 +183,14 @@ async def test_bad_requests_change_nothing():
         user = Operator(world)
         await world.register(sized(resources={"MemoryMaxMB": 450}))
         submitted = await submit(user, resource="MemoryMB", value=451)
-        for fields, fault in [
+        for fields, message in [
             ({"resource": "cpu"}, "Resource must be"),
             ({"value": 0}, "must be between 1 and"),
             ({"task": "other"}, 'no task "other"'),
             ({"id": submitted}, "another task or resource"),
             ({"meta": {"text": "x" * 20_000}}, "is limited to"),
         ]:
-            with pytest.raises(InvalidRequestError, match=fault):
+            with pytest.raises(InvalidRequestError, match=message):
                 await submit(user, **fields)
         with pytest.raises(InvalidRequestError, match="both"):
             await settle(user, apply=[submitted], dismiss=[submitted])
@@ -266,13 +266,13 @@ async def test_a_registration_warns_of_a_policy_that_cannot_be_used():
     percent = {"app-sizing-percentile": {"percentile": "nan"}}
     async with running() as world:
         assert not (await world.register(sized()))["Warnings"]
-        for spec, fault in [
+        for spec, message in [
             (sized(policy={"cooldwn": "1h"}), '"cooldown"'),
             (sized(policy={"check": {"a": {"strategy": 7}}}), "requires exactly one strategy"),
             (sized(policy={"check": {"a": {"strategy": percent}}}), "percentile must be"),
             (sized(resources={"CPU": 0, "Cores": 1}), "whole cores"),
         ]:
-            assert fault in (await world.register(spec))["Warnings"]
+            assert message in (await world.register(spec))["Warnings"]
 
 
 def test_a_summary_is_within_five_percent_and_keeps_a_peak_for_a_week():

@@ -27,15 +27,15 @@ def make_traffic(
 
 
 def test_the_newest_report_of_each_node_counts_until_it_is_too_old() -> None:
-    kept = Traffic()
-    kept.report("a", [make_traffic("web", 9.0, 9), make_traffic("db", 1.0, 1)], now_s=0.0)
-    kept.report("a", [make_traffic("web", 2.0, 3)], now_s=5.0)
-    kept.report("b", [make_traffic("web", 1.5, 1, 1)], now_s=10.0)
-    assert kept.total(WEB, now_s=12.0) == make_traffic("web", 3.5, 4, 1)
-    assert kept.total(("default", "db"), now_s=12.0) == make_traffic("db")
-    assert kept.total(WEB, now_s=5.1 + traffic.KEPT_S) == make_traffic("web", 1.5, 1, 1)
-    kept.report("b", [], now_s=21.0)
-    assert kept.total(WEB, now_s=21.0) == make_traffic("web")
+    tracker = Traffic()
+    tracker.report("a", [make_traffic("web", 9.0, 9), make_traffic("db", 1.0, 1)], now_s=0.0)
+    tracker.report("a", [make_traffic("web", 2.0, 3)], now_s=5.0)
+    tracker.report("b", [make_traffic("web", 1.5, 1, 1)], now_s=10.0)
+    assert tracker.total(WEB, now_s=12.0) == make_traffic("web", 3.5, 4, 1)
+    assert tracker.total(("default", "db"), now_s=12.0) == make_traffic("db")
+    assert tracker.total(WEB, now_s=5.1 + traffic.KEPT_S) == make_traffic("web", 1.5, 1, 1)
+    tracker.report("b", [], now_s=21.0)
+    assert tracker.total(WEB, now_s=21.0) == make_traffic("web")
 
 
 @pytest.mark.parametrize(
@@ -60,11 +60,11 @@ def test_invalid_and_oversized_reports_are_rejected(
 
 def test_total_report_size_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(traffic, "MAX_ROWS", 3)
-    kept = Traffic()
-    kept.report("a", [make_traffic("x"), make_traffic("y")], now_s=0.0)
+    tracker = Traffic()
+    tracker.report("a", [make_traffic("x"), make_traffic("y")], now_s=0.0)
     with pytest.raises(InvalidRequestError, match="more than 3 services in total"):
-        kept.report("b", [make_traffic("x"), make_traffic("y")], now_s=0.0)
-    kept.report("a", [make_traffic("x"), make_traffic("y"), make_traffic("z")], now_s=0.0)
+        tracker.report("b", [make_traffic("x"), make_traffic("y")], now_s=0.0)
+    tracker.report("a", [make_traffic("x"), make_traffic("y"), make_traffic("z")], now_s=0.0)
 
 
 async def test_node_reports_its_own_traffic_through_any_server() -> None:

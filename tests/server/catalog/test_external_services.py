@@ -126,10 +126,10 @@ async def test_a_token_changes_only_the_names_that_its_policy_lists() -> None:
             (catalog.SERVICE_MAINTENANCE, None, {"identity": "db", "enable": "true"}),
             (catalog.NODE_MAINTENANCE, None, {"enable": "true"}),
         ]
-        for method, body, more in denied:
+        for method, body, kwargs in denied:
             for secret in (token, ""):
                 with pytest.raises(PermissionDeniedError):
-                    await put(world, method, body, token=secret, **more)
+                    await put(world, method, body, token=secret, **kwargs)
         with pytest.raises(PermissionDeniedError):
             await world.get(catalog.SERVICES, token=token)
 
@@ -151,9 +151,9 @@ async def test_errors_reveal_no_services_or_checks_to_another_namespace() -> Non
                 (catalog.DEREGISTER, {"Node": "n0", "ServiceID": "one"}, {}),
             ]
             messages = []
-            for method, body, more in requests:
+            for method, body, kwargs in requests:
                 with pytest.raises(PermissionDeniedError) as denied:
-                    await put(world, method, body, token=token, **more)
+                    await put(world, method, body, token=token, **kwargs)
                 messages.append(str(denied.value))
             return messages
 

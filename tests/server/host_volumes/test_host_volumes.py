@@ -293,7 +293,7 @@ async def test_node_selection_uses_constraints_pool_capacity_and_plugin() -> Non
 
 
 @pytest.mark.parametrize(
-    ("wrong", "message"),
+    ("invalid", "message"),
     [
         ({"name": ""}, "missing name"),
         ({"id": "nothing"}, 'invalid ID "nothing"'),
@@ -323,10 +323,10 @@ async def test_node_selection_uses_constraints_pool_capacity_and_plugin() -> Non
     ],
 )
 async def test_invalid_volume_is_rejected_with_a_reason(
-    wrong: dict[str, Any], message: str
+    invalid: dict[str, Any], message: str
 ) -> None:
     async with running() as world, volume_node(world) as node:
-        assert message in await rejection(world, volume_request(**wrong))
+        assert message in await rejection(world, volume_request(**invalid))
         assert node.calls == []
         assert stored(world) == []
 
@@ -371,8 +371,8 @@ async def test_volumes_wait_until_every_server_can_read_them() -> None:
 
 async def test_request_cannot_set_server_owned_fields() -> None:
     async with running() as world, volume_node(world):
-        more = {"deleting": True, "state": "unavailable", "create_index": 7, "modify_time": 7}
-        created = await create(world, volume_request(**more))
+        fields = {"deleting": True, "state": "unavailable", "create_index": 7, "modify_time": 7}
+        created = await create(world, volume_request(**fields))
         assert (created.deleting, created.state) == (False, "ready")
         assert created.create_index != 7
         assert created.modify_time > 7

@@ -48,9 +48,9 @@ async def test_node_identity_names_the_node_and_works_as_a_credential() -> None:
         assert await world.get(nodes.LIST, token=reply.jwt)
         assert await ids(world, reply.jwt) == []
         assert reply.jwt not in repr(reply)
-        wrong = msgspec.structs.replace(request, secret_id="other")
+        invalid = msgspec.structs.replace(request, secret_id="other")
         with pytest.raises(PermissionDeniedError):
-            await world.call(nodes.SIGN_IDENTITY, wrong)
+            await world.call(nodes.SIGN_IDENTITY, invalid)
 
 
 async def test_enforcement_requires_a_matching_token_from_new_nodes() -> None:

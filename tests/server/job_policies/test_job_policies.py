@@ -73,7 +73,7 @@ def test_failure_has_a_reason_but_no_job_values(source, reason):
 
 
 @pytest.mark.parametrize(
-    ("wrong", "message"),
+    ("invalid", "message"),
     [
         ({"source": "\nmain = rule { true }"}, "line 2, column 6.*CEL expression"),
         ({"source": "jbo.ID == ''"}, 'unknown variable "jbo"'),
@@ -84,10 +84,10 @@ def test_failure_has_a_reason_but_no_job_values(source, reason):
         ({"name": "a b"}, "name must be"),
     ],
 )
-async def test_invalid_policy_is_not_stored(wrong, message):
+async def test_invalid_policy_is_not_stored(invalid, message):
     async with running() as world:
         with pytest.raises(InvalidRequestError, match=message):
-            await apply(Operator(world), **{"source": "true", **wrong})
+            await apply(Operator(world), **{"source": "true", **invalid})
         assert await world.get(job_policies.LIST) == []
 
 

@@ -67,7 +67,7 @@ async def test_a_dispatch_runs_the_job_with_its_payload_and_metadata() -> None:
 
 
 @pytest.mark.parametrize(
-    ("rules", "request_", "fault"),
+    ("rules", "request_", "message"),
     [
         ({"MetaRequired": ["b", "a"]}, {}, "did not provide required meta keys: [a b]"),
         ({}, {"meta": {"b": "1"}}, "included unpermitted metadata keys: [b]"),
@@ -79,14 +79,14 @@ async def test_a_dispatch_runs_the_job_with_its_payload_and_metadata() -> None:
     ],
 )
 async def test_a_dispatch_that_the_job_does_not_permit_is_rejected(
-    rules: dict[str, Any], request_: dict[str, Any], fault: str
+    rules: dict[str, Any], request_: dict[str, Any], message: str
 ) -> None:
     async with running() as world:
         await world.register(parameterized(**rules))
         await world.register(job("web"))
         with pytest.raises(DefiniteError) as caught:
             await dispatch(world, **request_)
-        assert fault in caught.value.message
+        assert message in caught.value.message
         assert not children(world, "etl")
 
 

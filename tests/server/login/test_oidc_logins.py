@@ -83,13 +83,13 @@ async def test_signed_user_info_is_verified_and_its_claims_are_used():
         await c.rule(bind_name="${value.team}")
         web.user_info = c.signed(team="deploy", iat=None, exp=None) + "\n"
         assert (await log_in())["Policies"] == ["deploy"]
-        for wrong, reason in (
+        for invalid, reason in (
             ({"signer": Signer()}, "not signed by any key"),
             ({"aud": "other"}, "for another client"),
             ({"iss": "https://other.example"}, "from another provider"),
             ({"sub": "bob"}, "for different users"),
         ):
-            web.user_info = c.signed(team="deploy", **wrong)
+            web.user_info = c.signed(team="deploy", **invalid)
             with pytest.raises(LoginDeniedError, match=reason):
                 await log_in()
 

@@ -44,7 +44,7 @@ SECOND = 1_000_000_000
 
 
 @pytest.mark.parametrize(
-    ("driver", "query", "fault"),
+    ("driver", "query", "message"),
     [
         ("nomad-apm", "avg_cpus", r"avg\|min\|max\|sum_cpu"),
         ("nomad-apm", "avg_cpu/web", "is not one of"),
@@ -58,8 +58,8 @@ SECOND = 1_000_000_000
         ("url", "value", "is not one of"),
     ],
 )
-def test_unknown_query_lists_the_valid_ones(driver: str, query: str, fault: str) -> None:
-    with pytest.raises(ValueError, match=fault):
+def test_unknown_query_lists_the_valid_ones(driver: str, query: str, message: str) -> None:
+    with pytest.raises(ValueError, match=message):
         read_query(driver, query)
 
 

@@ -140,7 +140,7 @@ def test_a_pool_is_allowed_by_its_name_or_a_pattern(
 
 
 @pytest.mark.parametrize(
-    ("fields", "fault"),
+    ("fields", "message"),
     [
         ({"name": "bad name"}, 'invalid name "bad name". Must match regex'),
         ({"description": "x" * 257}, "description longer than 256"),
@@ -151,10 +151,10 @@ def test_a_pool_is_allowed_by_its_name_or_a_pattern(
     ],
 )
 async def test_invalid_namespace_is_rejected_with_a_reason(
-    fields: dict[str, Any], fault: str
+    fields: dict[str, Any], message: str
 ) -> None:
     async with running() as world:
         with pytest.raises(NomadError) as caught:
             await make(world, **fields)
-        assert fault in caught.value.message
+        assert message in caught.value.message
         assert caught.value.status == 500

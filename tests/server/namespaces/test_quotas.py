@@ -161,7 +161,7 @@ async def test_volume_over_the_quota_is_not_created() -> None:
 
 
 @pytest.mark.parametrize(
-    ("changes", "fault"),
+    ("changes", "message"),
     [
         ({"name": "a b"}, 'invalid name "a b"'),
         (
@@ -176,10 +176,10 @@ async def test_volume_over_the_quota_is_not_created() -> None:
         ({"limits": spec(devices=[RequestedDevice(name="a", share=5)]).limits}, "only a count"),
     ],
 )
-def test_invalid_quota_is_rejected_with_a_reason(changes: dict[str, Any], fault: str) -> None:
+def test_invalid_quota_is_rejected_with_a_reason(changes: dict[str, Any], message: str) -> None:
     assert errors_of(spec(), "global") == []
     (error,) = errors_of(msgspec.structs.replace(spec(), **changes), "global")
-    assert fault in error
+    assert message in error
 
 
 async def test_an_unknown_quota_is_not_found() -> None:

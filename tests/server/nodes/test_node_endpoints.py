@@ -327,9 +327,9 @@ async def test_node_gets_only_its_own_allocations_and_needs_its_secret() -> None
             )
             reply = await world.call(allocs.GET_MANY, request)
             assert [a.id for a in reply.allocs] == expected
-        wrong = calls.AllocsGetRequest(node_id=first.id, secret_id="x", ids=[alloc.id])
+        invalid = calls.AllocsGetRequest(node_id=first.id, secret_id="x", ids=[alloc.id])
         with pytest.raises(PermissionDeniedError):
-            await world.call(allocs.GET_MANY, wrong)
+            await world.call(allocs.GET_MANY, invalid)
         with pytest.raises(PermissionDeniedError):
             await world.call(
                 nodes.CLIENT_ALLOCS, calls.ClientAllocsRequest(node_id=first.id, secret_id="")

@@ -208,8 +208,8 @@ def expressions(draw: Any, names: tuple[str, ...] = (), depth: int = 3) -> tuple
     if kind in ("and", "or"):
         return kind, draw(expressions(names, depth - 1)), draw(expressions(names, depth - 1))
     first = draw(st.sampled_from([*FIELDS, *names, *names]))
-    more = draw(st.lists(st.sampled_from([*FIELDS, "a", "0"]), max_size=1))
-    path = (first, *more)
+    extra = draw(st.lists(st.sampled_from([*FIELDS, "a", "0"]), max_size=1))
+    path = (first, *extra)
     if kind == "match":
         operator = draw(st.sampled_from(["==", "in", "matches", "is empty"]))
         return operator, path, draw(st.sampled_from(WORDS))

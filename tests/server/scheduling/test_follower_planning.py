@@ -208,8 +208,8 @@ async def test_followers_that_lag_or_lack_the_method_get_nothing(
 async def test_only_the_leader_plans_while_frameworks_want_offers(
     passes: DelayedPasses, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    wanted = Contention([], Size(6000, 6144, 60_000), {})
-    monkeypatch.setattr(Allocator, "contention", lambda _: wanted)
+    contention = Contention([], Size(6000, 6144, 60_000), {})
+    monkeypatch.setattr(Allocator, "contention", lambda _: contention)
     async with planning_cluster() as world:
         await burst(world)
         await placed_once(world)

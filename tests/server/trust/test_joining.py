@@ -178,7 +178,7 @@ async def test_any_server_signs_after_the_loss_of_the_first() -> None:
 async def test_a_server_without_a_state_signs_its_own_next_certificate() -> None:
     async with running() as world:
         await bootstrap_ca(world)
-        kept = world.state.node_authority()
+        stored_ca = world.state.node_authority()
     # All servers were down until their certificates expired, so they cannot connect or elect a leader.
     async with running(3, form=False) as world:
         server = world.servers[0]
@@ -187,7 +187,7 @@ async def test_a_server_without_a_state_signs_its_own_next_certificate() -> None
         request = Renewal(signing_request=signing_request(KEY, Names()))
         with pytest.raises(NotFoundError):
             await world.call(joining.RENEW, request, at=server.process)
-        server.process.server.core.kept_authority = kept
+        server.process.server.core.kept_authority = stored_ca
         reply = await world.call(joining.RENEW, request, at=server.process)
         assert name_of(reply.certificate) == "CN=server.global.nomad"
 

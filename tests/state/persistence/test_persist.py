@@ -362,14 +362,14 @@ def test_a_section_of_a_newer_server_is_rejected_with_a_reason() -> None:
 
 def test_frames_that_are_missing_or_repeated_are_noticed() -> None:
     chunks = list(persist.write(_STATE))
-    for wrong in (
+    for invalid in (
         chunks[:3] + chunks[4:],
         [*chunks, chunks[-1]],
         [*chunks[:-1], chunks[1], chunks[-1]],
         chunks[1:],
     ):
         with pytest.raises(CorruptionError):
-            persist.read(wrong)
+            persist.read(invalid)
 
 
 def test_the_checksum_reports_states_apart() -> None:

@@ -32,7 +32,7 @@ def make_task(root: Path, script: str, **changes: Any) -> TaskConfig:
     alloc_id = file.read_text()
     for part in ("alloc/logs", "web/local", "web/secrets"):
         (root / part).mkdir(parents=True, exist_ok=True)
-    more = changes.pop("more", {})
+    extra = changes.pop("more", {})
     values: dict[str, Any] = {
         "id": f"{alloc_id}/web",
         "alloc_id": alloc_id,
@@ -40,7 +40,7 @@ def make_task(root: Path, script: str, **changes: Any) -> TaskConfig:
         "namespace": "default",
         "job_id": "j",
         "group": "g",
-        "config": {"image": IMAGE, "command": "sh", "args": ["-c", script], **more},
+        "config": {"image": IMAGE, "command": "sh", "args": ["-c", script], **extra},
         "env": {"NOMAD_TASK_DIR": "/local", "GREETING": "hi"},
         "resources": AllocatedTaskResources(
             cpu=AllocatedCpuResources(cpu_shares=100), memory=AllocatedMemoryResources(memory_mb=32)

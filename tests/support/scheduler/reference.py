@@ -308,8 +308,8 @@ class Reference:
         total = capacity.cpu.cpu_shares, capacity.memory.memory_mb, capacity.disk.disk_mb
         if keep is None:
             return total
-        kept = keep.cpu.cpu_shares, keep.memory.memory_mb, keep.disk.disk_mb
-        return total[0] - kept[0], total[1] - kept[1], total[2] - kept[2]
+        reserved = keep.cpu.cpu_shares, keep.memory.memory_mb, keep.disk.disk_mb
+        return total[0] - reserved[0], total[1] - reserved[1], total[2] - reserved[2]
 
     def requested(self, node: Node, group: TaskGroup) -> tuple[int, int, int]:
         """Return one allocation's CPU (MHz), memory and disk (MiB). A core counts as its share of the node's MHz."""
@@ -540,10 +540,10 @@ class Reference:
         used = sum(share for _, share in self._taken_devices(node)) / 1000
         requested = _devices_requested(group)
         lost = []
-        for more in (0, 1):
-            free = max(0.0, devices - used - more * requested)
+        for extra in (0, 1):
+            free = max(0.0, devices - used - extra * requested)
             cpu, memory = (
-                (capacity - used - more * requested) / per_device
+                (capacity - used - extra * requested) / per_device
                 for capacity, used, requested, per_device in zip(
                     self.usable(node),
                     self.used(node),

@@ -93,8 +93,8 @@ def rendered_files(agent, vault, postgres):
     vault.put("rotated", v="first")
     vault.put("rotated", v="second")
     script = 'printf %s "$FROM_BLOCKS" > secrets/tmp; mv secrets/tmp secrets/env'
-    more = {"Vault": {"Role": "all"}, "Secrets": SECRET_BLOCKS, "Env": ENV}
-    task = agent.run(job("all", TEMPLATES, script=script, **more)).until_running()
+    fields = {"Vault": {"Role": "all"}, "Secrets": SECRET_BLOCKS, "Env": ENV}
+    task = agent.run(job("all", TEMPLATES, script=script, **fields)).until_running()
     task.until(lambda: task.file("env"), "the task's script")
     return {name: task.file(name) for name in (*TEMPLATES, "env", "vault_token")}
 

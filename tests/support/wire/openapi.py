@@ -114,8 +114,8 @@ def schema_of(text: str, known: dict[str, type[msgspec.Struct]]) -> Schema:
 def components(facts: list[RouteFacts]) -> dict[str, Schema]:
     """Return the schemas of all structs that the routes use, including nested ones."""
     known = structs()
-    more = [reply for by_status in _EXTRA_RESPONSES.values() for reply, _ in by_status.values()]
-    texts = [*(route.body for route in facts), *(route.reply for route in facts), *more]
+    extra = [reply for by_status in _EXTRA_RESPONSES.values() for reply, _ in by_status.values()]
+    texts = [*(route.body for route in facts), *(route.reply for route in facts), *extra]
     names = sorted({name for text in texts for name in re.findall(r"\w+", text)} & known.keys())
     _, schemas = msgspec.json.schema_components(
         [known[name] for name in names], ref_template="#/components/schemas/{name}"

@@ -233,13 +233,13 @@ def _install_packages(call: Call, machine: Machine) -> None:
 
 
 @contextmanager
-def _explained(doing: str) -> Iterator[None]:
+def _explained(operation: str) -> Iterator[None]:
     try:
         yield
     except NomadError as error:
-        raise CliError(f"Error {doing}: {error.message}") from error
+        raise CliError(f"Error {operation}: {error.message}") from error
     except OSError as error:
-        raise CliError(f"Error {doing}: {error.filename}: {error.strerror}") from error
+        raise CliError(f"Error {operation}: {error.filename}: {error.strerror}") from error
 
 
 def _machine(call: Call, *, server: bool, client: bool, region: str, founding: bool) -> Machine:

@@ -110,21 +110,21 @@ def _check(call: Call) -> None:
     _batch_size(options.text("batch-size") or "1", 1)
 
 
-def _batch_size(given: str, count: int) -> int:
+def _batch_size(text: str, count: int) -> int:
     """Parse a number, or a percentage of `count` rounded up. Raises UsageError."""
-    number = re.fullmatch(r"(\d{1,9})(%?)", given)
+    number = re.fullmatch(r"(\d{1,9})(%?)", text)
     if number is None or not int(number[1]):
-        raise UsageError(f'-batch-size must be a positive number or a percentage, not "{given}"')
+        raise UsageError(f'-batch-size must be a positive number or a percentage, not "{text}"')
     return -(-count * int(number[1]) // 100) if number[2] else int(number[1])
 
 
-def _seconds(given: str) -> float | None:
+def _seconds(text: str) -> float | None:
     """Parse a duration into seconds, or None for `ask`. Raises UsageError."""
-    if given == "ask":
+    if text == "ask":
         return None
-    wait_ns = parse_duration(given)
+    wait_ns = parse_duration(text)
     if wait_ns is None or wait_ns < 0:
-        raise UsageError(f'-batch-wait must be ask or a duration such as 10s, not "{given}"')
+        raise UsageError(f'-batch-wait must be ask or a duration such as 10s, not "{text}"')
     return wait_ns / 1e9
 
 

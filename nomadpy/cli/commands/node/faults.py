@@ -75,11 +75,11 @@ class FaultApi:
         path = f"/v1/agent/faults/{escaped(fault_id)}"
         return self._try_agents(lambda c: c.delete(path, doing="stopping the fault"))
 
-    def _put(self, path: str, wanted: Wanted, duration_ns: int) -> Any:
-        body = {"Fault": wanted.kind, "Amount": wanted.amount, "Duration": duration_ns}
-        if wanted.kind == "kill-task":
-            body["Job"] = wanted.target
-        target_query = self._try_agents(lambda client: _target_query(client, wanted))
+    def _put(self, path: str, fault: Wanted, duration_ns: int) -> Any:
+        body = {"Fault": fault.kind, "Amount": fault.amount, "Duration": duration_ns}
+        if fault.kind == "kill-task":
+            body["Job"] = fault.target
+        target_query = self._try_agents(lambda client: _target_query(client, fault))
         return self._clients[0].put(path, body, target_query, doing="injecting the fault")
 
     def _try_agents(self, send: Callable[[Client], T]) -> T:
@@ -93,17 +93,17 @@ class FaultApi:
         return send(self._clients[0])
 
 
-def _target_query(client: Client, wanted: Wanted) -> Query:
-    if wanted.kind == "kill-task":
-        return {"node_id": _node_of_job(client, wanted.target)}
-    if not wanted.target:
+def _target_query(client: Client, fault: Wanted) -> Query:
+    if fault.kind == "kill-task":
+        return {"node_id": _node_of_job(client, fault.target)}
+    if not fault.target:
         client.get("/v1/status/leader", doing="finding the leader")
         return {"server_id": LEADER}
     nodes = client.get("/v1/nodes", doing="listing nodes") or []
-    matches = [node for node in nodes if wanted.target in (node["Name"], node["ID"])]
+    matches = [node for node in nodes if fault.target in (node["Name"], node["ID"])]
     # A reinstalled machine leaves behind a down node with the same name.
     matches.sort(key=lambda node: node["Status"] == "down")
-    return {"node_id": matches[0]["ID"]} if matches else {"server_id": wanted.target}
+    return {"node_id": matches[0]["ID"]} if matches else {"server_id": fault.target}
 
 
 def _node_of_job(client: Client, job: str) -> str:

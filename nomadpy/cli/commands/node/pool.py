@@ -240,15 +240,15 @@ def _table(rows: list[Row]) -> str:
     return table("Name|Description", [[row["Name"], row["Description"]] for row in rows])
 
 
-def _find(client: Client, wanted: str) -> Row:
+def _find(client: Client, prefix: str) -> Row:
     """Return the node pool with this name or unique prefix. Raises CliError."""
     rows: list[Row] = client.get(
-        "/v1/node/pools", {"prefix": wanted}, doing="retrieving node pools"
+        "/v1/node/pools", {"prefix": prefix}, doing="retrieving node pools"
     )
-    matches = [row for row in rows if row["Name"] == wanted] or rows
+    matches = [row for row in rows if row["Name"] == prefix] or rows
     if not matches:
         raise CliError(
-            f'Node pool "{wanted}" not found. To list node pools, run: nomadpy node pool list'
+            f'Node pool "{prefix}" not found. To list node pools, run: nomadpy node pool list'
         )
     if len(matches) > 1:
         raise CliError(f"Prefix matched multiple node pools\n\n{_table(matches)}")

@@ -272,8 +272,8 @@ def _seconds(call: Call, flag: str, default: float) -> float:
     return duration_ns / 1e9
 
 
-def _list(given: str) -> list[str]:
-    return [item.strip() for item in given.split(",") if item.strip() not in ("", "all")]
+def _list(text: str) -> list[str]:
+    return [item.strip() for item in text.split(",") if item.strip() not in ("", "all")]
 
 
 def _file_name(name: str) -> str:

@@ -161,5 +161,5 @@ def _sum(uses: list[Use]) -> Use:
     )
 
 
-def _share(used: float, given: float) -> str:
-    return f"{100 * used / given:.0f}%" if used >= 0 and given else "-"
+def _share(used: float, allocated: float) -> str:
+    return f"{100 * used / allocated:.0f}%" if used >= 0 and allocated else "-"

@@ -66,9 +66,11 @@ def check_capacity(history: History) -> Result:
                 offending=[_describe(call, alloc) for alloc in allocs],
                 moments=[call.start_ns],
             )
-    wrong = timeline.contradiction(timeline.state(index, call) for index, call in _indexed(seen))
-    if wrong is not None:
-        earlier, later = (item.call for item in wrong)
+    contradiction = timeline.contradiction(
+        timeline.state(index, call) for index, call in _indexed(seen)
+    )
+    if contradiction is not None:
+        earlier, later = (item.call for item in contradiction)
         return refuted("capacity", "", ("a later read returned an older state", [earlier, later]))
     facts: dict[str, Any] = {
         "states": len(indexes),

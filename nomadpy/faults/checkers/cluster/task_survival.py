@@ -179,12 +179,12 @@ def _check_job(
     return _compare_lines(fault, [str(n) for n in range(1, len(end.lines) + 1)], end.lines)
 
 
-def _compare_lines(fault: Any, wanted: list[str], lines: list[str]) -> Fault | None:
-    for number, (want, line) in enumerate(zip(wanted, lines, strict=False), 1):
+def _compare_lines(fault: Any, expected: list[str], lines: list[str]) -> Fault | None:
+    for number, (want, line) in enumerate(zip(expected, lines, strict=False), 1):
         if want != line:
             mismatch: Fault = fault(f"line {number} of its log is {line!r}, expected {want!r}")
             return mismatch
-    if len(wanted) != len(lines):
-        short: Fault = fault(f"its log has {len(lines)} lines, expected {len(wanted)}")
+    if len(expected) != len(lines):
+        short: Fault = fault(f"its log has {len(lines)} lines, expected {len(expected)}")
         return short
     return None

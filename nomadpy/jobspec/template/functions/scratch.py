@@ -58,7 +58,7 @@ def in_parentheses(source: str, left: str, right: str) -> str:
         return source
     action = re.compile(rf"{re.escape(left)}(?:{_TEXT}|(?!{re.escape(right)})[^\"`])*", re.DOTALL)
 
-    def replaced(found: re.Match[str]) -> str:
-        return "(scratch)" if found[0] == "scratch" else found[0]
+    def replaced(match: re.Match[str]) -> str:
+        return "(scratch)" if match[0] == "scratch" else match[0]
 
     return action.sub(lambda match: _USE.sub(replaced, match[0]), source)

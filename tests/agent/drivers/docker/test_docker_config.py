@@ -341,7 +341,7 @@ def test_all_config_errors_are_reported() -> None:
 
 
 @pytest.mark.parametrize(
-    ("config", "fault"),
+    ("config", "message"),
     [
         ({"isolation": "hyperv"}, "isolation is only supported on Windows"),
         ({"oom_score_adj": -500}, "oom_score_adj must be between 0 and 1000, not -500"),
@@ -350,9 +350,9 @@ def test_all_config_errors_are_reported() -> None:
         ({"auth": [{"variable": "v", "password": "p"}]}, "only one of password and variable"),
     ],
 )
-def test_invalid_options_are_rejected_by_name(config: dict[str, Any], fault: str) -> None:
+def test_invalid_options_are_rejected_by_name(config: dict[str, Any], message: str) -> None:
     (error,) = config_errors({"image": "i", **config})
-    assert fault in error
+    assert message in error
 
 
 def test_the_plugin_block_of_nomads_documentation_is_understood() -> None:
