@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
-import msgspec
 import pytest
 
 from nomadpy.fsm.commands import (
@@ -323,8 +322,25 @@ async def test_collector_survives_a_failed_sweep() -> None:
         assert failures == 3
 
 
-def test_collected_compares_by_value() -> None:
-    assert Collected() == msgspec.structs.replace(Collected(evals=["x"]), evals=[])
+async def test_sweep_calls_before_deleting_only_if_there_is_garbage() -> None:
+    async with running() as world:
+        job_existed: list[bool] = []
+
+        async def run_inline(scan):
+            return scan()
+
+        async def before_deleting() -> None:
+            job_existed.append(world.state.job("default", "web") is not None)
+
+        garbage = Garbage(world.leader.server.core, run_inline, before_deleting)
+        await garbage.sweep(force=True)
+        assert job_existed == []
+
+        await world.register(job())
+        await stop(world)
+        await garbage.sweep(force=True)
+        assert job_existed == [True]
+        assert world.state.job("default", "web") is None
 
 
 async def test_only_long_expired_tokens_are_collected() -> None:
