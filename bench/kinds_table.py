@@ -29,7 +29,7 @@ NODE = replace(make_node("n0", _chance.uuid(), _chance.uuid(), _chance), status=
 
 
 class Kind(NamedTuple):
-    """usual: the count in a large cluster. write: creates the nth object, through the API if possible.
+    """default_size: the count in a large cluster. write: creates the nth object, through the API if possible.
 
     copy: derives the nth key and row from an existing row. None writes every object, for kinds that span several
     tables. one: the API path of row {0}. many: the path of the list.

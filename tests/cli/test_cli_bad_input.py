@@ -97,7 +97,7 @@ def test_unknown_flags_and_values_of_the_wrong_kind(capsys: pytest.CaptureFixtur
 
 
 def lines_with_words(*, exhaustive: bool) -> list[tuple[str, ...]]:
-    """all_of_them: try every word and file as an operand and flag value, instead of just one."""
+    """exhaustive: try every word and file as an operand and flag value, instead of just one."""
     lines: list[tuple[str, ...]] = []
     for name, command in commands().items():
         if name in NOT_RUN:

@@ -22,7 +22,7 @@ HOUR_S = 3600.0
 @pytest.mark.slow
 @pytest.mark.parametrize("keeps_running", [True, pytest.param(False, marks=pytest.mark.long)])
 def test_after_an_hour_without_servers_every_task_runs_once(keeps_running: bool) -> None:
-    """keeps: whether the group tolerates a longer disconnect. If not, the task is replaced when its node returns."""
+    """keeps_running: whether the group tolerates a longer disconnect. If not, the task is replaced when its node returns."""
 
     async def main() -> None:
         cluster = SimCluster(1, servers=1, clients=1, make_client=RealClient)

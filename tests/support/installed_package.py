@@ -66,7 +66,7 @@ def check_license_notices(built_ui: Path) -> None:
 
 
 def check_package(package: str, home: Path, folder: Path, release: str) -> None:
-    """home: the repository that it was built from. folder: an empty directory."""
+    """home: the repository that it was built from. directory: an empty directory."""
     directory = folder / "environment"
     run(uv(), "venv", "-q", "--python", sys.executable, directory, cwd=folder)
     locked = folder / "requirements.txt"

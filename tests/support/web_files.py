@@ -11,7 +11,7 @@ from pathlib import Path
 
 
 class WebFiles:
-    """base: the URL. files: bodies by path. headers: sent with files and statuses. asked: each request's path and headers."""
+    """base: the URL. files: bodies by path. headers: sent with files and statuses. requests: each request's path and headers."""
 
     def __init__(self) -> None:
         self.base = ""

@@ -118,7 +118,7 @@ def beside_the_loop(matches: Callable[[object], bool], obj: object) -> Generator
 
 
 def _parse_token(text: str, example: Any, *, falls: bool) -> Any:
-    """Parse a page token into a sort key. example: an example key from the same list."""
+    """Parse a page token into a sort key. example: a key from the same list."""
     if isinstance(example, str):
         return text
     head, dot, rest = text.partition(".")

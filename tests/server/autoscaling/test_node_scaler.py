@@ -31,7 +31,7 @@ TIMES = {
 
 
 class Provider:
-    """machines: nodes by name, None until joined. fails: the actions that fail. obeys: whether agents start and stop tasks."""
+    """machines: nodes by name, None until joined. fails: the actions that fail. complies: whether agents start and stop tasks."""
 
     def __init__(self, world, maximum):
         self.world, self.most = world, maximum

@@ -50,7 +50,7 @@ def build_jar(directory: Path) -> Path:
 
 
 def write_disk(path: Path, *, handles_shutdown: bool = True) -> Path:
-    """obeys: whether the guest reacts to the power button."""
+    """handles_shutdown: whether the guest reacts to the power button."""
     code = _BOOT_SECTOR if handles_shutdown else _BOOT_SECTOR.replace(b"\x74\xf6", b"\xeb\xf6")
     path.write_bytes((code.ljust(510, b"\0") + b"\x55\xaa").ljust(1 << 20, b"\0"))
     path.chmod(0o666)

@@ -18,7 +18,7 @@ POLL_MS = 500
 
 @dataclasses.dataclass
 class Alloc:
-    """An allocation and its process. pid: 0 if there is none. ends: the observations until the process exits."""
+    """An allocation and its process. pid: 0 if there is none. exits_at: the observations until the process exits."""
 
     id: str
     name: str
