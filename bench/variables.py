@@ -181,7 +181,7 @@ def main() -> None:
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args()
     results: list[Result] = []
-    for where in options.setup.split(","):
+    for where in options.where.split(","):
         with (
             tempfile.TemporaryDirectory() as directory,
             SETUPS[where](Path(directory) / "") as target,
