@@ -48,9 +48,9 @@ class Target(msgspec.Struct):
 class Result(msgspec.Struct):
     """Times in milliseconds. cpu_us: total server CPU time per response. client_share: a fraction of one core."""
 
-    setup: str
+    where: str
     clients: int
-    response_s: float
+    answers_s: float
     p50_ms: float
     p99_ms: float
     max_ms: float
@@ -99,9 +99,9 @@ async def measure(target: Target, clients: int, seconds: float) -> Result:
             client_share = (time.process_time() - client_cpu_s) / seconds
     latencies.sort()
     return Result(
-        setup=target.name,
+        where=target.name,
         clients=clients,
-        response_s=len(latencies) / seconds,
+        answers_s=len(latencies) / seconds,
         p50_ms=latencies[len(latencies) // 2] * 1000,
         p99_ms=latencies[int(len(latencies) * 0.99)] * 1000,
         max_ms=latencies[-1] * 1000,
@@ -198,7 +198,7 @@ def main() -> None:
 
 def _show(r: Result) -> None:
     print(
-        f"{r.setup:8} {r.clients:3} clients: {r.response_s:6.0f} answers/s  p50 {r.p50_ms:6.2f} ms  "
+        f"{r.where:8} {r.clients:3} clients: {r.answers_s:6.0f} answers/s  p50 {r.p50_ms:6.2f} ms  "
         f"p99 {r.p99_ms:6.2f} ms  max {r.max_ms:6.1f} ms  {r.cpu_us:5.0f} us of server CPU per response  "
         f"client {r.client_share:.0%}  errors {r.errors}",
         flush=True,

@@ -26,7 +26,7 @@ def free_port() -> int:
 
 
 class AgentProcess:
-    """An agent with a config file and temporary directories under `folder`. Killed when the block exits."""
+    """An agent with a config file and temporary directories under `directory`. Killed when the block exits."""
 
     def __init__(self, directory: Path, config: str = "", *flags: str) -> None:
         self.http, self.rpc = free_port(), free_port()
