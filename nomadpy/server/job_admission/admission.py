@@ -52,6 +52,7 @@ from nomadpy.server.job_admission._newer_settings import (
     without_newer_routes,
     without_newer_settings,
 )
+from nomadpy.server.job_admission._parents import with_verified_parent
 from nomadpy.server.job_admission._task_networks import isolation_warnings, network_escapes
 from nomadpy.server.job_admission.default_provider import with_consul_provider
 from nomadpy.server.job_admission.namespace_rules import rule_errors, with_default_pool
@@ -105,6 +106,7 @@ def admit(
     job = canonicalize(
         raw, region=settings.region, namespace=namespace, previous=previous, new_policy_id=new_id
     )
+    job, parent_warnings = with_verified_parent(snapshot, job, rights)
     job = with_exposed_defaults(job, settings.identities)
     problems = validate(
         job, max_priority=settings.job_max_priority, max_count=settings.job_max_count
@@ -163,6 +165,7 @@ def admit(
     notes = (
         *dropped,
         *blocked,
+        *parent_warnings,
         *warnings(job),
         *without_effect(job, federated=federated),
         *undefined_claims(job, namespace_row),

@@ -29,6 +29,7 @@ from nomadpy.rpc.methods import jobs
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import InvalidRequestError, NomadError, NotFoundError, ValidationError
 from nomadpy.server.endpoint_base import Services, evaluation_of, written
+from nomadpy.server.job_admission._parents import stored_parent
 from nomadpy.server.job_admission.admission import Admitted, admit, check_registration_enabled
 from nomadpy.server.job_admission.findings import NODES_NOT_CHECKED, job_findings
 from nomadpy.server.job_admission.namespace_rules import rule_errors
@@ -370,6 +371,7 @@ class JobWrites:
         """Prepare a stored version for registration. Raises ValidationError if its namespace forbids it now."""
         revived = msgspec.structs.replace(
             earlier,
+            parent_id=stored_parent(snapshot, earlier),
             stop=False,
             stable=False,
             version_tag=None,
