@@ -130,26 +130,34 @@ def _records(
     if kind == messages.SRV:
         endpoints = [endpoint for endpoint in endpoints if endpoint.port or entry.with_ports]
         top = CONSUL if is_consul(question) else _TOP
-        targets = {location.address: _target(location, top) for location in endpoints}
-        return (
-            [
-                messages.service_record(endpoint.port, targets[endpoint.address], endpoint.weight)
-                for endpoint in endpoints
-            ],
-            [messages.address_record(target, address) for address, target in targets.items()],
+        targets = [(_target(place, top), place) for place in endpoints]
+        services = (
+            messages.service_record(place.port, name, place.weight) for name, place in targets
         )
+        hosts = dict.fromkeys((name, place.address) for name, place in targets if place.address)
+        return list(dict.fromkeys(services)), [messages.address_record(*host) for host in hosts]
     if entry.ports_only:
         return [], []
-    records = [
-        messages.address_record(b"", address)
-        for address in dict.fromkeys(endpoint.address for endpoint in endpoints)
-    ]
+    # A name with a CNAME can have no other records, so host names among IP addresses are returned resolved.
+    if endpoints and all(endpoint.host_name for endpoint in endpoints):
+        chosen = max(endpoints, key=lambda endpoint: bool(endpoint.address))
+        target = _target(chosen, CONSUL)
+        endpoints = [endpoint for endpoint in endpoints if endpoint.host_name == chosen.host_name]
+        return [Record(b"", messages.CNAME, target), *_address_records(target, endpoints, kind)], []
+    return _address_records(b"", endpoints, kind), []
+
+
+def _address_records(owner: bytes, endpoints: list[Place], kind: int) -> list[Record]:
+    addresses = dict.fromkeys(endpoint.address for endpoint in endpoints if endpoint.address)
+    records = [messages.address_record(owner, address) for address in addresses]
     if kind == messages.ANY and records:
         # For ANY, returning one of the available types is enough (RFC 8482).
         kind = records[0].kind
-    return [record for record in records if record.kind == kind], []
+    return [record for record in records if record.kind == kind]
 
 
 def _target(place: Place, top: str) -> bytes:
+    if place.host_name:
+        return messages.wire_name(*place.host_name.split("."))
     datacenter = [place.datacenter] if _LABEL.fullmatch(place.datacenter) else []
     return messages.wire_name(hexadecimal(place.address), ADDRESS, *datacenter, top)

@@ -11,10 +11,13 @@
 
 from __future__ import annotations
 
+import contextlib
+import functools
 import re
 from collections.abc import Mapping
 
 from nomadpy.agent.dns.directory import ADDRESS, SERVICE, Entry, Place, address_of
+from nomadpy.models.network.addresses import destination_of
 from nomadpy.models.nodes.proxy import (
     DEFAULT_DATACENTER,
     ConsulNames,
@@ -28,6 +31,11 @@ TOP = "consul"
 _NODE, _VIRTUAL = "node", "virtual"
 _ZONES = (SERVICE, _NODE, ADDRESS, _VIRTUAL)
 _HEX = re.compile(r"[0-9a-f]{8}|[0-9a-f]{32}")
+_HOST_NAME = re.compile(r"(?=.{1,253}\Z)[a-z0-9_-]{1,63}(\.[a-z0-9_-]{1,63})*")
+_MAX_ALIASES = 8
+"""How many host names in this domain one query follows. They can form loops."""
+_MAX_PLACES = 2000
+"""Bounds the work for many aliases of a large service."""
 _NOTHING = Entry([])
 
 
@@ -41,6 +49,7 @@ class ConsulDirectory:
     def __init__(self, names: ConsulNames, reader: str | None) -> None:
         """reader: None for callers that may see only the agents."""
         self._datacenters = {node.datacenter.lower() for node in names.nodes if not node.namespace}
+        self._resolved = names.resolved
         self._services: dict[str, list[ProxiedInstance]] = {}
         self._nodes: dict[str, ConsulNode] = {}
         # The agents' rows have the namespace "".
@@ -66,6 +75,40 @@ class ConsulDirectory:
 
         api: where the caller reaches Consul's HTTP API, if its node serves it. virtual: see `virtual_addresses`.
         """
+        entry = self._find(labels, api, virtual)
+        if entry is None:
+            return None
+        places, aliases = [], dict[str, list[str]]()
+        for place in entry.places:
+            if _is_ip(place.address):
+                places.append(place)
+                continue
+            name = place.address.lower().removesuffix(".")
+            name = name if _HOST_NAME.fullmatch(name) else ""
+            addresses = self._addresses(place.address, aliases) or ([""] if name else [])
+            places += [place._replace(address=address, host_name=name) for address in addresses]
+            if len(places) > _MAX_PLACES:
+                break
+        return entry._replace(places=places)
+
+    def _addresses(self, host: str, aliases: dict[str, list[str]]) -> list[str]:
+        """Return a host's known IP addresses. aliases: those of the names that this query has followed."""
+        if _is_ip(address := self._resolved.get(host, host)):
+            return [address]
+        *labels, top = host.lower().removesuffix(".").split(".")
+        if top == TOP and all(labels) and host not in aliases and len(aliases) < _MAX_ALIASES:
+            aliases[host] = []
+            with contextlib.suppress(UnknownDatacenterError):
+                entry = self._find(tuple(labels), None, {}) or _NOTHING
+                targets = dict.fromkeys(place.address for place in entry.places)
+                addresses = (ip for target in targets for ip in self._addresses(target, aliases))
+                aliases[host] = list(dict.fromkeys(addresses))
+        return aliases.get(host, [])
+
+    def _find(
+        self, labels: tuple[str, ...], api: Place | None, virtual: Mapping[str, str]
+    ) -> Entry | None:
+        """Like `find`, with the addresses as they were registered."""
         if len(labels) in (2, 3) and labels[0][0] == labels[1][0] == "_" and SERVICE not in labels:
             labels = (*labels[:2], SERVICE, *labels[2:])
         datacenter = ""
@@ -110,6 +153,11 @@ class ConsulDirectory:
         if label == DEFAULT_DATACENTER:
             return ""
         raise UnknownDatacenterError(label)
+
+
+@functools.lru_cache(maxsize=16384)
+def _is_ip(address: str) -> bool:
+    return destination_of(address) is not None
 
 
 def _shared_with(names: ConsulNames, reader: str) -> list[str]:

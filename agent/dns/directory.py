@@ -46,12 +46,16 @@ _PROTOCOLS = ("_tcp", "_udp")
 
 
 class Place(NamedTuple):
-    """An instance's address. port: 0 if unknown. Only Consul's names have a weight and a datacenter."""
+    """An instance's address. port: 0 if unknown. Only Consul's names have the other fields.
+
+    host_name: the name that it was registered with instead of an address. `address` is "" if that does not resolve.
+    """
 
     address: str
     port: int
     weight: int = 1
     datacenter: str = ""
+    host_name: str = ""
 
 
 class Entry(NamedTuple):

@@ -11,7 +11,7 @@ import struct
 from collections.abc import Iterable
 from typing import NamedTuple
 
-A, SOA, AAAA, SRV, OPT, ANY = 1, 6, 28, 33, 41, 255
+A, CNAME, SOA, AAAA, SRV, OPT, ANY = 1, 5, 6, 28, 33, 41, 255
 INTERNET = 1
 NO_ERROR, FORMAT_ERROR, SERVER_FAILURE, NO_NAME, NOT_IMPLEMENTED, REFUSED, BAD_VERSION = (
     *range(6),

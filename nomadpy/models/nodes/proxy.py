@@ -115,8 +115,10 @@ class ConsulNames(_Part, frozen=True, kw_only=True, omit_defaults=True):
 
     services: every claimed name in lowercase, with its healthy instances; the agents' own have the namespace "". shares: for
     each shared namespace, the index at which it was shared with each reader or with "*". restricted: see ProxyTable.lookups.
+    resolved: the IP address of each host name that is used as an address; the node fills it in.
     """
 
+    resolved: dict[str, str] = {}
     services: list[ProxiedService] = []
     nodes: list[ConsulNode] = []
     shares: dict[str, dict[str, int]] = {}

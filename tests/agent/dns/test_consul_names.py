@@ -36,8 +36,21 @@ def service(namespace: str, name: str, *numbers: int, claimed_at: int = 0) -> Pr
     )
 
 
+def hosted(name: str, *hosts: str) -> ProxiedService:
+    instances = [ProxiedInstance(id="", address=host, port=5432) for host in hosts]
+    return ProxiedService(namespace="default", name=name, instances=instances)
+
+
 FIELDS: dict[str, Any] = {
+    "resolved": {"db.example.org": "192.0.2.1"},
     "services": [
+        hosted("managed", "db.example.org"),
+        hosted("unresolved", "gone.example.org"),
+        hosted("mixed", "db.example.org", "gone.example.org", "192.0.2.2"),
+        hosted("alias", "web.service.consul"),
+        hosted("loop", "loop.service.consul"),
+        hosted("foreign", "secret.service.consul"),
+        hosted("invalid", "a..consul", "x" * 64, "é.example.org"),
         service("", "nomad", 9),
         service("default", "web", 1, 2),
         service("team", "web", 3),
@@ -47,6 +60,7 @@ FIELDS: dict[str, Any] = {
         service("infra", "cache", 6, claimed_at=10),
     ],
     "nodes": [
+        ConsulNode(namespace="default", name="hosted", address="db.example.org"),
         ConsulNode(name="N1", address="10.0.0.1", datacenter="east"),
         ConsulNode(name="n2.example.org", address="10.0.0.2", datacenter="west"),
         ConsulNode(namespace="default", name="n1", address="10.6.6.6"),
@@ -146,3 +160,22 @@ async def test_any_name_in_the_domain_gets_a_response() -> None:
     for _ in range(300):
         name = ".".join([*rng.choices(labels, k=rng.randrange(5)), "consul"])
         await lookup(name, rng.choice(["A", "SRV", "ANY", "SOA", "AAAA"]))
+
+
+@pytest.mark.parametrize(
+    ("name", "kind", "expected"),
+    [
+        ("managed.service", "A", ["192.0.2.1", "db.example.org."]),
+        ("managed.service", "AAAA", ["db.example.org."]),
+        ("hosted.node", "A", ["192.0.2.1", "db.example.org."]),
+        ("unresolved.service", "A", ["gone.example.org."]),
+        ("unresolved.service", "SRV", ["1 1 5432 gone.example.org."]),
+        ("mixed.service", "A", ["192.0.2.1", "192.0.2.2"]),
+        ("alias.service", "A", ["10.0.0.1", "10.0.0.2", "web.service.consul."]),
+        ("loop.service", "A", ["loop.service.consul."]),
+        ("foreign.service", "A", ["secret.service.consul."]),
+        ("invalid.service", "A", []),
+    ],
+)
+async def test_an_address_that_is_a_host_name_becomes_a_cname(name, kind, expected) -> None:
+    assert await lookup(f"{name}.consul", kind) == expected
