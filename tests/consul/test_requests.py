@@ -168,7 +168,7 @@ async def test_a_valid_token_permits_any_host_name():
         (f"{NODES}?partition=west", 400, b"partitions are not supported"),
         (f"{NODES}?ns=*", 400, b"single namespace"),
         ("/v1/agent/service/web?hash=1", 400, b"'hash' is not supported"),
-        ("/v1/acl/tokens", 501, b"nomadpy acl"),
+        ("/v1/operator/keyring", 501, b"nomadpy operator"),
         ("/v1/health/connect/web", 501, b"is not supported"),
         ("/v1/jobs", 404, b"is not supported"),
     ],
@@ -178,6 +178,12 @@ async def test_unsupported_input_is_rejected_by_name(path, status, text):
         actual_status, _, body = await api.get(path)
         assert (actual_status, text in body) == (status, True)
         assert not api.caller.calls
+
+
+async def test_acl_routes_name_the_alternative_if_acls_are_enabled():
+    async with serving(guard=guard_of({"secret": ALICE})) as api:
+        status, _, body = await api.get("/v1/acl/tokens")
+        assert (status, b"nomadpy acl" in body) == (501, True)
 
 
 async def test_clients_recognize_a_missing_leader():

@@ -140,8 +140,16 @@ def _fallbacks(routes: Iterable[ConsulRoute]) -> list[Route]:
 
         return Route("*", path, handle)
 
-    async def unsupported(_: Api, request: Request) -> Reply:
+    async def unsupported(api: Api, request: Request) -> Reply:
+        has_acls = api.guard is not None and api.guard.required
+        if not has_acls and request.path.startswith(("/v1/acl/", "/v1/agent/token/")):
+            # Clients conclude from this that they need no token.
+            return text_response(401, "ACL support disabled")
         return unsupported_route(request)
+
+    async def banner(_: Api, _request: Request) -> Reply:
+        # Scripts and health checks poll this to find out whether the agent is up.
+        return text_response(200, "Consul Agent")
 
     async def add_slash(_: Api, request: Request) -> Reply:
         # Clients read 404 as "no keys". Only reads are redirected, so that no typo deletes every key.
@@ -150,6 +158,7 @@ def _fallbacks(routes: Iterable[ConsulRoute]) -> list[Route]:
 
     return [
         *map(wrong_method, methods),
+        Route("GET HEAD", "/", banner),
         Route("GET", "/v1/kv", add_slash),
         Route("*", "/{path:.*}", unsupported),
     ]

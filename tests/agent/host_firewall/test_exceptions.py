@@ -161,7 +161,11 @@ def test_a_restarted_agent_repairs_reloads_without_servers_until_the_operator_op
     async def scenario():
         sh(reload)
         taken = {Listener("tcp", GATEWAY, DATABASE)}
-        await agent().allow(Table(services=services, addresses=(GATEWAY,)), taken)
+        first = agent()
+        await first.allow(Table(services=services, addresses=(GATEWAY,)), taken)
+        await first.allow_task_ports({("tcp", DATABASE)})
+        assert connects(net.task, GATEWAY, DATABASE, 10)
+        await first.allow_task_ports(set())
         assert connects(net.task, GATEWAY, PROXY, 10)
         assert not connects(net.task, GATEWAY, DATABASE)
         running = asyncio.create_task(agent().run())

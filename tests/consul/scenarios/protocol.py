@@ -24,3 +24,10 @@ def scenario_errors(consul):
     consul.get("/v1/health/state/")
     consul.get("/v1/health/service/web?passing=maybe")
     consul.get("/v1/nothing", status_only=True)
+
+
+def scenario_probes(consul):
+    consul.get("/v1/acl/token/self")
+    consul.put("/v1/agent/token/default", {"Token": "x"})
+    # Consul redirects to its UI if that is enabled.
+    assert consul.raw.get("/").status in (200, 301)
