@@ -37,7 +37,7 @@ from nomadpy.agent.drivers.isolation.cpu_control import CpuControl
 from nomadpy.agent.drivers.supervisor import process
 from nomadpy.agent.drivers.supervisor.client import SupervisorClient, SupervisorGoneError
 from nomadpy.agent.drivers.supervisor.fork_client import ForkServer
-from nomadpy.agent.usage.counters import page_cache_bytes
+from nomadpy.agent.usage.counters import kernel_memory_bytes, page_cache_bytes, throttling
 from nomadpy.agent.usage.stats import ProcessSampler
 from nomadpy.models.allocations.reserved_directories import STATE_DIR
 from nomadpy.models.nodes.stats import ResourceUsage, TaskResourceUsage
@@ -417,7 +417,22 @@ def _sample(task: SupervisedTask, pids: list[int]) -> TaskResourceUsage:
         max_usage=task.peak_memory,
         measured=[*(total.memory_stats.measured or ()), "Cache", "Usage", "Max Usage"],
     )
-    total = msgspec.structs.replace(total, memory_stats=memory)
+    if kernel := kernel_memory_bytes(task.cgroups):
+        memory = msgspec.structs.replace(
+            memory,
+            kernel_usage=kernel[0],
+            kernel_max_usage=kernel[1],
+            measured=[*(memory.measured or ()), "Kernel Usage", "Kernel Max Usage"],
+        )
+    cpu = total.cpu_stats
+    if cpu is not None and (throttled := throttling(task.cgroups)):
+        cpu = msgspec.structs.replace(
+            cpu,
+            throttled_periods=throttled[0],
+            throttled_time=throttled[1],
+            measured=[*(cpu.measured or ()), "Throttled Periods", "Throttled Time"],
+        )
+    total = msgspec.structs.replace(total, memory_stats=memory, cpu_stats=cpu)
     return msgspec.structs.replace(sample, resource_usage=total)
 
 

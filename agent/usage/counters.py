@@ -97,6 +97,25 @@ def page_cache_bytes(directories: Sequence[str]) -> int:
     return 0
 
 
+def throttling(directories: Sequence[str]) -> tuple[int, int] | None:
+    """Return a task's throttled periods and nanoseconds, or None if none of its cgroups reports them."""
+    for directory in directories:
+        with contextlib.suppress(OSError, ValueError, KeyError):
+            stat = _keyed(f"{directory}/cpu.stat")
+            time_ns = stat.get(b"throttled_time") or int(stat[b"throttled_usec"]) * 1000
+            return int(stat[b"nr_throttled"]), int(time_ns)
+    return None
+
+
+def kernel_memory_bytes(directories: Sequence[str]) -> tuple[int, int] | None:
+    """Return a task's current and peak kernel memory, or None on cgroup v2, which has no peak."""
+    for directory in directories:
+        with contextlib.suppress(OSError, ValueError):
+            usage = int(_read(f"{directory}/memory.kmem.usage_in_bytes"))
+            return usage, int(_read(f"{directory}/memory.kmem.max_usage_in_bytes"))
+    return None
+
+
 def read_host() -> Reading:
     """Return the host's busy CPU time, and its memory other than what is available. Blocking."""
     cpu, memory = psutil.cpu_times(), psutil.virtual_memory()
@@ -106,7 +125,11 @@ def read_host() -> Reading:
 
 
 def _memory_stat(directory: str) -> dict[bytes, bytes]:
-    words = _read(f"{directory}/memory.stat").split()
+    return _keyed(f"{directory}/memory.stat")
+
+
+def _keyed(path: str) -> dict[bytes, bytes]:
+    words = _read(path).split()
     return dict(zip(words[::2], words[1::2], strict=True))
 
 

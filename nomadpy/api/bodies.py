@@ -95,6 +95,7 @@ class JobStabilityRequest(Wire, frozen=True, kw_only=True):
 
 class TagVersionRequest(Wire, frozen=True, kw_only=True):
     version: int | None = None
+    latest: bool = False
     description: str = ""
 
 

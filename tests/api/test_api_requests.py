@@ -227,6 +227,13 @@ async def test_a_job_called_like_a_subresource_is_still_a_job() -> None:
             "Job.Tag",
             {"job_id": "a/b", "name": "v1", "version": 0, "unset": False},
         ),
+        (
+            "PUT",
+            "/v1/job/web/versions/v1/tag",
+            {"Version": 0, "Latest": True},
+            "Job.Tag",
+            {"version": None},
+        ),
         ("DELETE", "/v1/job/web/versions/v1/tag", None, "Job.Tag", {"unset": True}),
         (
             "PUT",

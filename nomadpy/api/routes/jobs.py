@@ -306,7 +306,7 @@ async def _tag(api: Api, request: Request, rest: str) -> Reply:
         job_id=job_id,
         name=tag,
         options=write_options(api, request),
-        version=body.version,
+        version=None if body.latest else body.version,
         description=body.description,
         unset=request.method == "DELETE",
     )

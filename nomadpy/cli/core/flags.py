@@ -110,6 +110,9 @@ def parse(
             if _NUMBER.fullmatch(word):
                 operands.append(word)
                 continue
+            if word in ("-it", "-ti") and known.keys() >= {"i", "t"}:
+                rest[:0] = ["-i", "-t"]
+                continue
             raise UnknownFlagError(name, _suggestion(name, known))
         if flag.kind == "switch":
             values[name] = _switch(name, value) if equals else True

@@ -54,8 +54,9 @@ def variables(options: Options) -> Variables:
 
 
 def as_given(options: Options) -> list[str]:
-    """Return the -var and -var-file flags as given, for use in a suggested command."""
-    return [f"-{name}={value}" for name in ("var-file", "var") for value in options.many(name)]
+    """Return the flags for HCL variables as given, for use in a suggested command."""
+    flags = [f"-{name}={value}" for name in ("var-file", "var") for value in options.many(name)]
+    return flags if options.given.get("hcl2-strict", True) else [*flags, "-hcl2-strict=false"]
 
 
 def is_hcl(path: str, text: str) -> bool:

@@ -319,6 +319,15 @@ class JobSubmission(Wire, frozen=True, kw_only=True):
     variables: str = ""
 
 
+class VersionSubmission(JobSubmission, frozen=True, kw_only=True):
+    """A job's source, and the version that it belongs to."""
+
+    namespace: str
+    job_id: str
+    version: int
+    job_modify_index: int
+
+
 class TaskGroupScaleStatus(Wire, frozen=True, kw_only=True):
     desired: int = 0
     placed: int = 0

@@ -132,6 +132,7 @@ class PendingEvent(msgspec.Struct, gc=False):
     shown: Any
     size: int = 0
     body: bytes = b""
+    purged: bool = False
 
     def encoded(self) -> bytes:
         """The event as JSON."""
@@ -144,7 +145,7 @@ class PendingEvent(msgspec.Struct, gc=False):
                     namespace=self.namespace,
                     filter_keys=self.filter_keys,
                     index=self.index,
-                    payload={self.payload: self.shown},
+                    payload={self.payload: self.shown} | ({"Deleted": True} if self.purged else {}),
                 )
             )
             self.shown = None
@@ -204,7 +205,9 @@ class EntryEvents:
                 type_ = "" if kind.types is None else kind.types[change.after is None]
                 if self._type == _BY_ROW:
                     type_ = kind.topic + ("Deleted" if change.after is None else "Upserted")
-                self.append(self._build_event(kind, row, snapshot, type_))
+                pending = self._build_event(kind, row, snapshot, type_)
+                pending.purged = change.after is None and change.table == schema.JOBS.name
+                self.append(pending)
             else:
                 self._items.append((kind, row))
                 self.size += kind.weigh(row)

@@ -14,7 +14,7 @@ from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.terminal_status import terminal
 from nomadpy.models.calls import Read
 from nomadpy.models.envelope import DEFAULT_NAMESPACE, Answer
-from nomadpy.models.jobs.job import Job, TaskGroupScaleStatus
+from nomadpy.models.jobs.job import Job, TaskGroupScaleStatus, VersionSubmission
 from nomadpy.models.replies import JobRollbackPlan, JobScaleStatusResponse, JobVersionsResponse
 from nomadpy.models.scheduling.deployment import Deployment
 from nomadpy.models.statuses import DEPLOYMENT_ACTIVE
@@ -263,7 +263,15 @@ class JobReads:
             if stored is None:
                 index = snapshot.table_index("job_submissions")
                 return Found(index=index, missing="job source not found")
-            return Found(index=snapshot.table_index("job_submissions"), value=stored)
+            job = snapshot.job_version(request.options.namespace, request.id, version)
+            source = VersionSubmission(
+                **msgspec.structs.asdict(stored),
+                namespace=request.options.namespace,
+                job_id=request.id,
+                version=version,
+                job_modify_index=job.job_modify_index if job else 0,
+            )
+            return Found(index=snapshot.table_index("job_submissions"), value=source)
 
         return await self._queries.answer(
             request.options, [("table", "job_submissions", (*job_key(request), version))], read

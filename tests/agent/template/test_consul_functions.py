@@ -62,7 +62,7 @@ def test_errors_do_not_show_values():
 def test_job_and_allocation_ids_are_read_only_when_they_are_used():
     registrations = Input(kind="service", name="web", namespace="default")
     assert registrations not in rendered('{{ range service "web" }}{{ .ID }}{{ end }}').used
-    template = '{{ range service "v2.web" }}{{ .JobID }}/{{ .AllocID }}{{ end }}'
+    template = '{{ range service "V2.web" }}{{ .JobID }}/{{ .AllocID }}{{ end }}'
     assert rendered(template).missing == [registrations]
     rows = [{"ID": "web-2", "JobID": "shop", "AllocID": "a2"}]
     assert rendered(template, [(registrations, rows)]).output == b"shop/a2"

@@ -2,7 +2,13 @@
 
 import pytest
 
-from nomadpy.agent.usage.counters import CgroupCounters, Reading, page_cache_bytes
+from nomadpy.agent.usage.counters import (
+    CgroupCounters,
+    Reading,
+    kernel_memory_bytes,
+    page_cache_bytes,
+    throttling,
+)
 
 MIB = 1 << 20
 # 10 MiB of heap, 3 MiB in tmpfs, 2 MiB in swap, 500 MiB of cached files and 90 MiB of dentries.
@@ -72,3 +78,16 @@ def test_a_removed_cgroup_has_no_reading(tmp_path):
     counters = CgroupCounters.find(cgroups(tmp_path, V1_CPUACCT | V1_MEMORY))
     (tmp_path / "0" / "cpuacct.usage").unlink()
     assert counters.read() is None
+
+
+def test_throttled_time_is_in_nanoseconds_on_both_cgroup_versions(tmp_path) -> None:
+    for line in ("throttled_time 7000", "throttled_usec 7"):
+        (tmp_path / "cpu.stat").write_text(f"nr_periods 9\nnr_throttled 2\n{line}\n")
+        assert throttling([str(tmp_path / "memory"), str(tmp_path)]) == (2, 7000)
+
+
+def test_kernel_memory_is_reported_only_where_it_is_measured(tmp_path) -> None:
+    assert kernel_memory_bytes([str(tmp_path)]) is None
+    (tmp_path / "memory.kmem.usage_in_bytes").write_text("143360\n")
+    (tmp_path / "memory.kmem.max_usage_in_bytes").write_text("704512\n")
+    assert kernel_memory_bytes([str(tmp_path)]) == (143360, 704512)

@@ -80,3 +80,9 @@ def test_any_line_is_parsed_or_rejected(line: list[str]) -> None:
     except UsageError:
         return
     assert len(operands) <= len(line)
+
+
+def test_it_means_i_and_t_only_before_the_command_to_run() -> None:
+    flags = (Flag("i", ""), Flag("t", ""))
+    options, operands = parse(flags, ["-it", "5f3a", "ls", "-it"], flags_end_after=1)
+    assert (options.given, operands) == ({"i": True, "t": True}, ["5f3a", "ls", "-it"])

@@ -380,3 +380,12 @@ def test_no_event_shows_a_secret() -> None:
         assert [secret for secret in SECRETS if f'"{secret}"' in text] == [], text
         assert "ciphertext" not in text
         assert b64encode(b"ciphertext").decode() not in text
+
+
+@pytest.mark.parametrize("purge", [False, True])
+def test_only_a_purged_job_is_marked_as_deleted(purge: bool) -> None:
+    machine, emitted = initial_machine()
+    emitted.clear()
+    machine.run(c.JobDeregister(namespace="default", job_id="web", purge=purge))
+    (body,) = [event.encoded() for event in emitted if event.topic == "Job"]
+    assert (b'"Deleted":true' in body) == purge

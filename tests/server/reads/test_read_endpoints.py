@@ -62,6 +62,14 @@ async def test_submitted_source_is_kept_for_each_version() -> None:
         for number in range(2):
             response = await world.get(jobs.SUBMISSION, "web", flags={"version": str(number)})
             assert (response["Source"], response["Format"]) == (f"job v{number}", "hcl2")
+            index = world.state.job_version("default", "web", number).job_modify_index
+            owner = {
+                "Namespace": "default",
+                "JobID": "web",
+                "Version": number,
+                "JobModifyIndex": index,
+            }
+            assert response.items() >= owner.items()
 
 
 async def test_deployments_are_listed_oldest_first_and_by_prefix() -> None:

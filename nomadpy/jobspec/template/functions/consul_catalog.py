@@ -66,7 +66,7 @@ class CatalogLookups:
                 row
                 for row in rows
                 if requested & {"any", row["Status"]}
-                and (not query.tag or query.tag in row["Tags"])
+                and (not query.tag or query.tag.lower() in map(str.lower, row["Tags"]))
             ),
             key=lambda row: (row["Node"], row["ID"]),
         )

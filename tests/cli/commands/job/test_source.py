@@ -9,7 +9,8 @@ from typing import Any
 
 import pytest
 
-from nomadpy.cli.files.hcl_job import Variables, parse
+from nomadpy.cli.core.flags import Options
+from nomadpy.cli.files.hcl_job import Variables, as_given, parse
 from nomadpy.hcl.format import format_text
 from nomadpy.jobspec.canonical.canonicalize import canonicalize
 from nomadpy.jobspec.parsing.decode import decode
@@ -111,3 +112,8 @@ def test_the_variables_of_a_job_are_shown_so_that_it_can_be_run_again(
     monkeypatch.delenv("NOMAD_VAR_where")
     assert parse(with_vars, "b.hcl", Variables(reparsed, (str(values),)))[0] == job
     assert "#   count = 3\n" in with_vars
+
+
+def test_a_suggested_command_keeps_hcl2_strict_off() -> None:
+    options = Options({"var": ["a=1"], "hcl2-strict": False})
+    assert as_given(options) == ["-var=a=1", "-hcl2-strict=false"]
