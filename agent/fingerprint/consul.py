@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from nomadpy.config.integrations.consul import consul_of
 from nomadpy.config.model import Config
-from nomadpy.models.consul.catalog import CONSUL_VERSION
+from nomadpy.models.consul.catalog import AUTO_ADVERTISE, CONSUL_VERSION
 
 
 def consul_attributes(config: Config, *, serves_dns: bool) -> dict[str, str]:
@@ -24,6 +24,8 @@ def consul_attributes(config: Config, *, serves_dns: bool) -> dict[str, str]:
         "consul.version": CONSUL_VERSION,
         "unique.consul.name": config.name,
     }
+    if not block.auto_advertise:
+        attributes[AUTO_ADVERTISE] = "false"
     if block.builtin:
         attributes |= {"consul.builtin": "true", "consul.dns.port": str(block.dns_port)}
     if block.resolve_dns and serves_dns:

@@ -106,6 +106,7 @@ def server_settings(config: Config, server_id: str, rpc: str, http: str) -> Serv
         state_check_interval_s=server.state_check_interval / 1e9,
         acme=server.acme if "server.acme" in config.origins else None,
         identities=identity_settings(config),
+        auto_advertise=consul_of(config).auto_advertise,
         external_consul=consul_of(config).external,
         inherited_settings=inherited_settings(config),
         snapshots=_snapshots(config),

@@ -187,6 +187,8 @@ class ServerSettings(msgspec.Struct, frozen=True, kw_only=True):
     data_dir: str = ""
     acme: AcmeBlock | None = None
     identities: IdentitySettings = IdentitySettings()
+    auto_advertise: bool = True
+    """Whether Consul's catalog lists this server as the service `nomad`."""
     external_consul: bool = False
     """Whether a service without a `provider` is registered in an external Consul, as on Nomad."""
     inherited_settings: dict[str, object] = {}

@@ -147,6 +147,7 @@ def test_a_service_on_loopback_is_reached_through_each_connect_feature(
     cluster.run(mesh_job("api", serve, api, {"Label": "health", "Value": 9101}))
     until(lambda: fetch(9101, "/health?full") == (200, "up"), seconds=20, what="the exposed path")
     assert fetch(9101, "/index.html") == fetch(9101, "/health/../index.html") == (404, "")
+    until(lambda: fetch(8500, "/v1/health/connect/api")[0] == 501, seconds=20, what="the catalog")
 
     call = "while sleep 0.3; do busybox wget -qO- http://$(getent ahostsv4 api.virtual.consul | head -1 | cut -d' ' -f1)/; done"
     transparent = {"Connect": {"SidecarService": {"Proxy": {"TransparentProxy": {}}}}}

@@ -169,7 +169,7 @@ async def test_a_valid_token_permits_any_host_name():
         (f"{NODES}?ns=*", 400, b"single namespace"),
         ("/v1/agent/service/web?hash=1", 400, b"'hash' is not supported"),
         ("/v1/operator/keyring", 501, b"nomadpy operator"),
-        ("/v1/health/connect/web", 501, b"is not supported"),
+        ("/v1/health/ingress/web", 501, b"is not supported"),
         ("/v1/jobs", 404, b"is not supported"),
     ],
 )

@@ -7,6 +7,7 @@ import pytest
 from nomadpy.config.integrations.consul import anonymous_access, consul_errors
 from nomadpy.config.model import Config
 from tests.support.agent_process import AgentProcess, free_port
+from tests.support.consul.agents import dev_agent
 
 READS, WRITES = {"catalog:read", "kv:read"}, {"catalog:write", "kv:write"}
 MUTUAL_TLS = {"http": True, "verify_https_client": True}
@@ -54,3 +55,11 @@ def test_a_port_in_use_stops_a_dev_agent_only_if_the_api_was_requested(tmp_path,
                 agent.process.terminate()
                 agent.exit_code()
             assert f"cannot serve the Consul API on 127.0.0.1:{port}" in agent.output
+
+
+@pytest.mark.real_time
+def test_an_agent_without_auto_advertise_is_a_member_but_not_a_nomad_service():
+    with dev_agent(consul="auto_advertise = false") as (consul, _, _):
+        assert consul.get("/v1/catalog/services").json == {"consul": []}
+        assert consul.get("/v1/agent/checks").json == {}
+        assert [row["Name"] for row in consul.get("/v1/agent/members?wan=1").json] == ["node1.dc1"]

@@ -5,6 +5,7 @@ Consul keeps these in the local agent. Ours are in the replicated catalog, so th
 
 from __future__ import annotations
 
+import asyncio
 from typing import Any
 
 import msgspec
@@ -23,8 +24,11 @@ from nomadpy.models.consul.catalog import (
 from nomadpy.models.envelope import Answer, QueryOptions
 from nomadpy.rpc.method import Method
 from nomadpy.rpc.methods import catalog
+from nomadpy.rpc.methods.status import LEADER
+from nomadpy.runtime.errors import NomadError
 
 _ALIVE, _FAILED = 1, 4  # Serf's member statuses
+_LEADER_TIMEOUT_S = 0.5
 _SEVERITY = ("passing", "warning", "critical", "maintenance")
 _HEALTH_STATUS_CODES = {"passing": 200, "warning": 429, "critical": 503, "maintenance": 503}
 _MAINTENANCE_CHECKS = (NODE_MAINTENANCE, SERVICE_MAINTENANCE)
@@ -52,17 +56,33 @@ async def describe(call: Call) -> Reply:
             "DebugConfig": config | {"HTTPPort": settings.http_port, "DNSPort": settings.dns_port},
             "Coord": None,
             "Member": _member(call, node, is_server=local.is_server, is_alive=True),
-            "Stats": {"consul": {"server": str(local.is_server).lower()}},
+            "Stats": {
+                "consul": {
+                    "server": str(local.is_server).lower(),
+                    "leader_addr": await _leader_address(call),
+                }
+            },
             "Meta": {},
         }
     )
+
+
+async def _leader_address(call: Call) -> str:
+    """Return the leader's RPC address, or "". An agent describes itself even without servers."""
+    request = calls.Read(options=QueryOptions(allow_stale=True))
+    try:
+        async with asyncio.timeout(_LEADER_TIMEOUT_S):
+            answer = await call.api.caller.call(LEADER, request)
+    except (NomadError, TimeoutError):
+        return ""
+    return msgspec.json.decode(answer.body, type=str)
 
 
 async def members(call: Call) -> Reply:
     """GET /v1/agent/members: the catalog's nodes that run an agent."""
     checks = await _fetch(call, catalog.HEALTH_STATE, "any", f'CheckID == "{SERF_HEALTH}"')
     is_alive = {check["Node"]: check["Status"] == "passing" for check in checks}
-    servers = {instance["Node"] for instance in await _fetch(call, catalog.SERVICE, "nomad")}
+    servers = {instance["Node"] for instance in await _fetch(call, catalog.SERVICE, "consul")}
     return await call.reply(
         [
             _member(call, node, is_server=node["Node"] in servers, is_alive=is_alive[node["Node"]])
@@ -74,13 +94,14 @@ async def members(call: Call) -> Reply:
 
 
 def _member(call: Call, node: Json, *, is_server: bool, is_alive: bool) -> Json:
+    datacenter = node.get("Datacenter") or call.api.settings.datacenter
     return {
-        "Name": node["Node"],
+        "Name": node["Node"] + (f".{datacenter}" if "wan" in call.request.query else ""),
         "Addr": node["Address"],
         "Port": 0,  # there is no gossip
         "Tags": {
             "build": f"{CONSUL_VERSION}:nomadpy",
-            "dc": node.get("Datacenter") or call.api.settings.datacenter,
+            "dc": datacenter,
             "id": node["ID"],
             "role": "consul" if is_server else "node",
             "segment": "",

@@ -96,6 +96,8 @@ ROUTES = (
         (*_INSTANCES, "passing"),
         _NO_SERVICE,
     ),
+    _get("/v1/catalog/connect/{name:.*}", catalog.CONNECT, _INSTANCES, _NO_SERVICE),
+    _get("/v1/health/connect/{name:.*}", catalog.CONNECT, (*_INSTANCES, "passing"), _NO_SERVICE),
     _get("/v1/health/checks/{name:.*}", catalog.HEALTH_CHECKS, _LISTS, _NO_SERVICE),
     _get("/v1/health/node/{name:.*}", catalog.HEALTH_NODE, ("filter",), _NO_NODE),
     _get("/v1/health/state/{state:.*}", catalog.HEALTH_STATE, _LISTS, "Missing check state"),

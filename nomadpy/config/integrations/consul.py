@@ -25,13 +25,14 @@ class Consul(msgspec.Struct, frozen=True, kw_only=True):
     Built in: `builtin` serves Consul's HTTP API on `http_port` and its DNS on `dns_port`, on the node's own addresses and on
     `bind_addresses`. `resolve_dns` makes the node's DNS server answer `.consul` names instead of forwarding them. `anonymous_access`
     lists what API callers without a token may do. The two limits apply to each caller; 0 is unlimited. `builtin_by_default` turns
-    `builtin` on for a client, unless `external` is set or the port is in use.
+    `builtin` on for a client, unless `external` is set or the port is in use. `auto_advertise` lists the agent in the catalog as `nomad` or `nomad-client`.
 
     External: `external` registers services in the Consul agent at `address` and reads templates from it.
     """
 
     builtin: bool | None = None
     builtin_by_default: bool = False
+    auto_advertise: bool = True
     resolve_dns: bool | None = None
     bind_addresses: list[str] = []
     http_port: int = 8500
@@ -176,7 +177,11 @@ def consul_warnings(config: Config) -> list[str]:
             for name in names
             if name in _IGNORED_SETTINGS
         ]
-    elif ignored := [name for name in names if name not in {*_BUILT_IN, *_IDENTITIES, "external"}]:
+    elif ignored := [
+        name
+        for name in names
+        if name not in {*_BUILT_IN, *_IDENTITIES, "external", "auto_advertise"}
+    ]:
         name = "address" if "address" in ignored else ignored[0]
         lines.append(
             f"{_origin(config, name)}consul.{name} has no effect: set consul.external = true to "
@@ -232,4 +237,10 @@ def _decoded(config: Config) -> tuple[Consul, list[str]]:
         for name, value in raw.items()
         if name.lower() not in {*_IGNORED_SETTINGS, *_IDENTITIES}
     }
-    return decode_block(Consul, used, "consul", partial(_origin, config))
+    block, problems = decode_block(Consul, used, "consul", partial(_origin, config))
+    # Released versions accepted any value for this.
+    hidden = any(
+        name.lower() == "auto_advertise" and value in (False, "false")
+        for name, value in raw.items()
+    )
+    return msgspec.structs.replace(block, auto_advertise=not hidden), problems

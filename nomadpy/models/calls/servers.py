@@ -33,6 +33,7 @@ class ServerHello(Call, frozen=True, kw_only=True, omit_defaults=True):
     - upgraded_since_ns: see server/peers/upgrade_timer.py.
     - expiry, backups: for `cluster status`.
     - has_acme_block: whether its files override the cluster-wide ACME settings.
+    - auto_advertise: whether Consul's catalog lists it as the service `nomad`.
     """
 
     id: str
@@ -58,6 +59,7 @@ class ServerHello(Call, frozen=True, kw_only=True, omit_defaults=True):
     expiry: CertificateExpiry | None = None
     backups: list[BackupStatus] = []
     has_acme_block: bool = False
+    auto_advertise: bool = True
 
 
 class RestoreStep(Call, frozen=True, kw_only=True, omit_defaults=True):

@@ -19,6 +19,8 @@ NODE_MAINTENANCE = "_node_maintenance"
 SERVICE_MAINTENANCE = "_service_maintenance:"
 """Followed by the service ID."""
 
+AUTO_ADVERTISE = "consul.auto_advertise"
+"""A node attribute that is "false" if the catalog must not list the node as `nomad-client`."""
 CLUSTER_SERVICES = ("consul", "nomad", "nomad-client")
 """The services of the agents themselves, which every namespace sees."""
 

@@ -31,6 +31,7 @@ NODE = _read("Node")  # /v1/catalog/node/ID
 NODE_SERVICES = _read("NodeServices")  # /v1/catalog/node-services/ID
 
 HEALTH_SERVICE = _read("HealthService")  # /v1/health/service/ID
+CONNECT = _read("Connect")  # /v1/health/connect/ID and /v1/catalog/connect/ID
 HEALTH_CHECKS = _read("HealthChecks")  # /v1/health/checks/ID
 HEALTH_NODE = _read("HealthNode")  # /v1/health/node/ID
 HEALTH_STATE = _read("HealthState")  # /v1/health/state/ID

@@ -239,6 +239,17 @@ def _healthy_instances(query: _Query) -> Iterator[wire.ServiceHealth]:
             yield instance
 
 
+def _connect_proxies(query: _Query) -> Iterable[wire.ServiceHealth]:
+    """A service outside the mesh has none. For one inside it, an empty list would look like an outage."""
+    if query.view.uses_connect(query.id):
+        raise InvalidRequestError(
+            f'service "{query.id[:128]}" has no Connect proxy that Consul clients can dial, because the '
+            "node's own proxy replaces Envoy; reach it through an upstream",
+            status=501,
+        )
+    return ()
+
+
 def _by_node(_: _Query, rows: list[wire.ServiceHealth]) -> list[wire.ServiceHealth]:
     return sorted(rows, key=lambda row: (row.node.node, row.service.id))
 
@@ -321,6 +332,7 @@ _ROUTES = (
         _by_check_id,
         scope="service",
     ),
+    _Route(catalog.CONNECT, _connect_proxies, scope="service"),
     _Route(catalog.HEALTH_NODE, lambda q: _node_checks(q, q.id), _by_check_id),
     _Route(catalog.HEALTH_STATE, _checks_in_state, _by_check_id),
     _Route(catalog.AGENT_SERVICES, _agent_services, lambda _, rows: {row.id: row for row in rows}),

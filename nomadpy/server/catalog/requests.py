@@ -34,7 +34,7 @@ MAX_TEXT = 1024
 """Characters of a check's output or notes. Longer text is truncated."""
 MAX_TAGS = 256
 MAX_META, MAX_META_KEY, MAX_META_VALUE = 64, 128, 512
-MIN_TTL_S = 1.0
+MIN_TTL_S = 0.001
 MIN_DEREGISTER_S = 60.0
 """As in Consul, a shorter DeregisterCriticalServiceAfter is raised to this."""
 
@@ -43,6 +43,7 @@ MIN_INTERVAL_S, MAX_TIMEOUT_S = 1.0, 10.0
 
 _METHOD = re.compile(r"[A-Za-z]{0,16}")
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*")
+_SERVICE_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._#:@-]*")
 _STATUSES = ("passing", "warning", "critical")
 _SCRIPTS = ("Args", "ScriptArgs", "Script", "Shell", "DockerContainerID", "OSService")
 _PROBES = ("HTTP", "TCP", "UDP", "GRPC", "H2PING", "AliasService", "AliasNode")
@@ -287,7 +288,7 @@ def _status(text: str) -> CheckStatus:
 def _name(name: str, label: str) -> str:
     if not name:
         fail(f"Missing {label} name")
-    if not _NAME.fullmatch(name):
+    if not (_SERVICE_NAME if label == "service" else _NAME).fullmatch(name):
         fail(
             f"invalid {label} name {go_quote(name)}: use letters, digits, dots, dashes and underscores"
         )

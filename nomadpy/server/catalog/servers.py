@@ -25,6 +25,7 @@ class ServerList:
                 http=member.hello.http,
                 rpc=member.hello.rpc,
                 alive=member.status == "alive",
+                advertised=member.hello.auto_advertise,
             )
             for member in self._members.all()
             if member.status != GOODBYE

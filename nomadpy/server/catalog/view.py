@@ -13,11 +13,13 @@ from typing import NamedTuple
 
 from nomadpy.models.consul.catalog import (
     ALL_TENANTS,
+    AUTO_ADVERTISE,
     CLUSTER_SERVICES,
     CheckState,
     NodeEntry,
     ServiceDetails,
 )
+from nomadpy.models.jobs.job import find_group
 from nomadpy.models.jobs.service import WITHHELD, ServiceRegistration
 from nomadpy.models.nodes.node import Node
 from nomadpy.server.catalog import wire
@@ -41,6 +43,7 @@ class Server(NamedTuple):
     http: str
     rpc: str
     alive: bool
+    advertised: bool = True
 
 
 class Host(NamedTuple):
@@ -148,9 +151,22 @@ class View:
         name = name.lower()
         if name in CLUSTER_SERVICES:
             yield from self._agent_entries(name, self._reads.nodes(), self._servers.values())
+        yield from filter(None, map(self.instance, self._registrations(name)))
+
+    def uses_connect(self, name: str) -> bool:
+        """Whether an instance of a service may have a `connect` block. An interpolated name could be any."""
+        name = name.lower()
+        for row in self._registrations(name):
+            alloc = self._reads.alloc(row.alloc_id)
+            group = find_group(alloc.job, alloc.task_group) if alloc else None
+            for service in (group.services if group else None) or ():
+                if service.connect and (service.name.lower() == name or "${" in service.name):
+                    return True
+        return False
+
+    def _registrations(self, name: str) -> Iterable[ServiceRegistration]:
         key = (claims.owner_of(self._reads, self._reader, name), name)
-        rows = selected(self._reads.rows(schema.SERVICES), "lowercase_name", key)
-        yield from filter(None, map(self.instance, rows))
+        return selected(self._reads.rows(schema.SERVICES), "lowercase_name", key)
 
     def all_instances(self) -> Iterator[wire.ServiceHealth]:
         """Yield the instances of every name."""
@@ -226,7 +242,8 @@ class View:
         if name == "nomad-client":
             for node in clients:
                 host = self._host(self._reader, node.name, node.id)
-                if host is not None and node.status != "down":
+                advertised = (node.attributes or {}).get(AUTO_ADVERTISE) != "false"
+                if host is not None and node.status != "down" and advertised:
                     yield _agent(host, name, "client", "http", node.http_addr, alive=True)
             return
         for server in servers:
@@ -234,7 +251,7 @@ class View:
             assert host is not None
             if name == "consul":
                 yield _agent(host, name, "", "", server.rpc, alive=server.alive)
-            else:
+            elif server.advertised:
                 for tag, address in (("http", server.http), ("rpc", server.rpc)):
                     yield _agent(host, name, "server", tag, address, alive=server.alive)
 

@@ -22,6 +22,7 @@ from nomadpy.models.consul.catalog import (
     Removal,
 )
 from nomadpy.models.envelope import Answer
+from nomadpy.models.nodes.proxy import DEFAULT_DATACENTER
 from nomadpy.rpc.authorization import namespace_of, require
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import catalog
@@ -66,6 +67,14 @@ class CatalogWrites:
         if nodes.client_node(snapshot, change.node) is not None or (skip_node and exists):
             change = replace(change, entry=None)
         await self._register(context, request, change)
+        if change.entry and not exists and not self._has_datacenter(change.entry.datacenter):
+            # Consul rejects this, but released versions accepted it.
+            log.warning(
+                "external node is in a datacenter without agents, so queries with that dc fail",
+                node=change.node,
+                namespace=namespace,
+                datacenter=change.entry.datacenter,
+            )
         return written(True)
 
     async def deregister(self, context: CallContext, request: calls.CatalogWrite) -> Answer:
@@ -206,6 +215,13 @@ class CatalogWrites:
         self._authorize(context, change.namespace, names)
         command = commands.CatalogDeregister(change=change, permitted=names)
         return await commit(self._core, command, request.options)
+
+    def _has_datacenter(self, name: str) -> bool:
+        return (
+            name == DEFAULT_DATACENTER
+            or any(member.hello.datacenter == name for member in self._members.all())
+            or any(node.datacenter == name for node in self._core.snapshot().nodes())
+        )
 
     def _server_entry(self, change: Registration) -> NodeEntry | None:
         """The state has no row for a server that is not a client, so its first registration adds one."""

@@ -131,6 +131,7 @@ class Members:
             upgraded_since_ns=self.upgraded_since_ns(),
             expiry=self.expiry,
             backups=self.backups(),
+            auto_advertise=settings.auto_advertise,
             has_acme_block=settings.acme is not None,
         )
 

@@ -13,6 +13,7 @@ def statuses(consul, name):
 
 def scenario_description(consul):
     described = consul.raw.get("/v1/agent/self").json
+    assert described["Stats"]["consul"]["leader_addr"] == consul.raw.get("/v1/status/leader").json
     config, member = described["Config"], described["Member"]
     assert (config["Datacenter"], config["NodeName"], config["Server"]) == ("dc1", "node1", True)
     (listed,) = consul.raw.get("/v1/agent/members").json
@@ -97,3 +98,12 @@ def scenario_invalid_registrations(consul):
     script = {"Name": "script", "Args": ["true"], "Interval": "1s"}
     assert consul.raw.put("/v1/agent/check/register", script).status >= 400
     assert consul.raw.put("/v1/agent/check/pass/missing").status >= 400
+
+
+def scenario_short_ttl_and_punctuation(consul):
+    name, check = "app%23host:80@a", {"TTL": "100ms", "Status": "passing"}
+    consul.put("/v1/agent/service/register", {"Name": "app#host:80@a", "Check": check})
+    until(lambda: statuses(consul, name) == ["critical"], seconds=20, what="the TTL to expire")
+    for route in ("health/checks", "health/connect", "catalog/connect"):
+        consul.get(f"/v1/{route}/{name}")
+    consul.put(f"/v1/agent/service/deregister/{name}")

@@ -171,7 +171,7 @@ async def test_errors_reveal_no_services_or_checks_to_another_namespace() -> Non
         ({"Check": {"TCP": "127.0.0.1:1"}}, "Interval must be"),
         ({"Check": {"TCP": "127.0.0.1:1", "Interval": "1s"}}, "only clients run"),
         ({"Checks": [{"GRPC": "db.test:1"}]}, "GRPC checks cannot"),
-        ({"Check": {"TTL": "1ms"}}, "TTL must be at least 1s"),
+        ({"Check": {"TTL": "1ns"}}, "TTL must be at least 0.001s"),
         ({"Check": {"TTL": "5s", "CheckID": "serfHealth"}}, "is reserved"),
         ({"Kind": "connect-proxy"}, '"Kind" is not supported'),
         ({"Connect": {"Native": True}}, '"Connect" is not supported'),
