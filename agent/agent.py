@@ -27,6 +27,7 @@ from nomadpy.agent.devices.manager import Devices
 from nomadpy.agent.drivers.base import Driver
 from nomadpy.agent.endpoints import Endpoints, Registry, TaskLogs
 from nomadpy.agent.garbage_collector import GarbageCollector
+from nomadpy.agent.hooks._vault_api import VaultApiHook, VaultListeners
 from nomadpy.agent.hooks.disk_limit import FULL_PERCENT
 from nomadpy.agent.hooks.order import HookOrder, standard_hooks
 from nomadpy.agent.hooks.services import NodeServices
@@ -116,6 +117,7 @@ class Agent:
         before_removal: Callable[[Allocation, int], Awaitable[None]] | None = None,
         on_reply: Callable[[NodeReply], None] = lambda _: None,
         watchdogs: Watchdogs | None = None,
+        vault_listeners: Callable[[], VaultListeners] | None = None,
     ) -> None:
         """state, directories, credentials, renderer, connect_vault, csi_host, watchdogs: None uses the real ones; the simulator passes its own.
 
@@ -152,6 +154,7 @@ class Agent:
         )
         self._init_services(signed, inside)
         self._init_templates(signed, renderer, connect_vault)
+        self._vault_listeners = vault_listeners
         hooks = self._standard_hooks(signed)
         hooks = hooks if more_hooks is None else hooks.then(more_hooks)
         self._events = NodeEvents(caller, self.credentials)
@@ -317,6 +320,15 @@ class Agent:
                 value=disk_rule,
             )
         full_percent = (config.pressure.disk if config.pressure else 0.0) or FULL_PERCENT
+        vault_api = None
+        if self._vault_listeners is not None and config.vault:
+            vault_api = VaultApiHook(
+                self._vault_listeners,
+                self._vaults,
+                self._templates,
+                signed,
+                lambda: self._identity.secret,
+            )
         return standard_hooks(
             credentials=signed,
             devices=self.devices,
@@ -337,6 +349,7 @@ class Agent:
             ),
             templates=self._templates,
             vaults=self._vaults,
+            vault_api=vault_api,
             consul=self._consul.hook if self._consul else None,
             csi=self.csi,
             drivers=self._drivers,

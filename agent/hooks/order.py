@@ -66,13 +66,14 @@ def standard_hooks(
     csi: NodeCSI,
     drivers: Mapping[str, Driver],
     consul: TaskHook | None = None,
+    vault_api: TaskHook | None = None,
     disk_enforced: bool = True,
     disk_evict_percent: float = 0.0,
     host_stats: Callable[[], Awaitable[HostStats]] | None = None,
     volumes: VolumeMeter | None = None,
     volume_stop_percent: float = 0.0,
 ) -> HookOrder:
-    """Return the hooks that every client runs. consul: the login to an external Consul.
+    """Return the hooks that every client runs. consul: the login to an external Consul. vault_api: the built-in Vault's API.
 
     For disk_enforced and the later arguments, see DiskLimitHook.
     """
@@ -98,6 +99,7 @@ def standard_hooks(
             IdentityHook(credentials),
             *([consul] if consul else []),
             VaultHook(vaults),
+            *([vault_api] if vault_api else []),
             SecretsHook(templates),
             PayloadHook(directories),
             DevicesHook(devices),

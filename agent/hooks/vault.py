@@ -31,7 +31,7 @@ class AllocVaultHook(AllocHook):
 
 
 class VaultHook(TaskHook):
-    """Its state is the key of the saved session. The built-in mode has no token, and so no session."""
+    """Its state is the key of the saved session. The built-in mode has no session; see _vault_api.py."""
 
     name = "vault"
 

@@ -59,6 +59,8 @@ class HostFirewall:
         self._allocs = allocs
         self._bridges = (bridge, BRIDGE)
         self._agent_ports = agent_ports
+        self._task_ports: set[Port] = set()
+        self._proxy: tuple[Table, Collection[Listener]] | None = None
         self._ingress_http_port = ingress_http_port
         self._manage = manage
         self._on_reload = on_reload
@@ -71,15 +73,23 @@ class HostFirewall:
         self._polls = False
         self._error = ""
 
+    async def allow_task_ports(self, ports: set[Port]) -> None:
+        """Replace the ports on which the agent serves individual tasks."""
+        if ports != self._task_ports:
+            self._task_ports = ports
+            if self._proxy is not None:
+                await self.allow(*self._proxy)
+
     async def allow(self, table: Table, failed: Collection[Listener]) -> None:
         """Let tasks reach the table's listeners. failed: those whose port belongs to another process."""
         if not self._manage or os.geteuid() != 0:
             return
+        self._proxy = table, failed
         ports, published = self._proxy_ports(table, failed)
         allocs = list(self._allocs())
         if not (self._access or allocs or ports or self._membership.member):
             return
-        ports.update(self._agent_ports)
+        ports.update(self._agent_ports, self._task_ports)
         for alloc in allocs:
             ports.update(itertools.product(("tcp", "udp"), _dynamic_ports(alloc)))
         if table.partial and self._access:

@@ -356,7 +356,9 @@ class TaskTemplates:
     def _names(self, environment: TaskEnvironment) -> dict[str, str]:
         """Return what the `env` function sees."""
         names, token = environment.template_names, self._subject.prepared.env.get("VAULT_TOKEN")
-        if token and names.get("VAULT_TOKEN") == token:
+        # The built-in Vault's token comes with an address, and is never replaced.
+        is_builtin = "VAULT_ADDR" in self._subject.prepared.env
+        if token and names.get("VAULT_TOKEN") == token and not is_builtin:
             return names | {"VAULT_TOKEN": CURRENT_TOKEN}
         return names
 

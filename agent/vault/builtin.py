@@ -41,23 +41,31 @@ class BuiltinSecrets:
             raise InvalidRequestError(f"reading a specific version {_NEEDS_VAULT}")
         is_list = wanted.kind == "secrets"
         location = vault_paths.builtin_path(unquote(path), self._versions, listing=is_list)
+        data, index = await self.fetch(location, index, listing=is_list)
+        if data is None:
+            self._report_missing(wanted, location)
+            return Reading(value=None, index=index)
+        return Reading(value=json.dumps({"data": data}, sort_keys=True), index=index)
+
+    async def fetch(
+        self, location: KvPath, index: int = 0, *, listing: bool
+    ) -> tuple[dict[str, Any] | None, int]:
+        """Return the `data` of Vault's response, or None for a missing secret, and its index. Raises NomadError."""
         if len(location.variable) > vault_paths.MAX_VARIABLE_PATH:
             raise InvalidRequestError(
                 f"the path of its variable is longer than {vault_paths.MAX_VARIABLE_PATH} characters"
             )
         namespace = self._subject.alloc.namespace
-        if is_list:
+        if listing:
             prefix = f"{location.variable}/"
-            listing = await self._read(
+            rows = await self._read(
                 Input(kind="variables", name=prefix, namespace=namespace), index
             )
-            return _reading({"keys": _keys(listing.value or (), prefix)}, listing.index)
-        variable = Input(kind="variable", name=location.variable, namespace=namespace)
-        listing = await self._read(variable, index)
-        if listing.value is None:
-            self._report_missing(wanted, location)
-            return listing
-        return _reading(_data(location, listing.value), listing.index)
+            return {"keys": _keys(rows.value or (), prefix)}, rows.index
+        row = await self._read(
+            Input(kind="variable", name=location.variable, namespace=namespace), index
+        )
+        return None if row.value is None else _data(location, row.value), row.index
 
     def _report_missing(self, dependency: Input, location: KvPath) -> None:
         if location.variable in self._reported:
@@ -71,10 +79,6 @@ class BuiltinSecrets:
         self._subject.say(
             f"Secret {dependency.name} is read from variable {location.variable}, which does not exist; {hint}"
         )
-
-
-def _reading(data: Mapping[str, Any], index: int) -> Reading:
-    return Reading(value=json.dumps({"data": data}, sort_keys=True), index=index)
 
 
 def _keys(variables: Any, prefix: str) -> list[str]:
@@ -97,15 +101,33 @@ def _data(location: KvPath, variable: Mapping[str, Any]) -> dict[str, Any]:
         case "data":
             return {"data": data, "metadata": metadata}
         case "subkeys":
-            return {"subkeys": dict.fromkeys(data), "metadata": metadata}
+            return {"subkeys": _subkeys(data), "metadata": metadata}
         case "metadata":
             return {
                 "created_time": _timestamp(variable["CreateTime"]),
                 "updated_time": modified,
                 "current_version": version,
                 "custom_metadata": None,
+                "cas_required": False,
+                "delete_version_after": "0s",
+                "max_versions": 0,
+                "oldest_version": 0,
+                "versions": {
+                    str(version): {
+                        "created_time": modified,
+                        "deletion_time": "",
+                        "destroyed": False,
+                    }
+                },
             }
     return data
+
+
+def _subkeys(data: Mapping[str, Any], depth: int = 100) -> dict[str, Any]:
+    return {
+        key: _subkeys(value, depth - 1) if value and depth and isinstance(value, dict) else None
+        for key, value in data.items()
+    }
 
 
 def _timestamp(nanoseconds: int) -> str:

@@ -72,6 +72,7 @@ from nomadpy.runtime.gc_tuning import collect_steadily, without_collections
 from nomadpy.runtime.metrics import Registry
 
 if TYPE_CHECKING:
+    from nomadpy.daemon.setup._vault_listeners import TaskVaultListeners
     from nomadpy.daemon.setup.client_setup import ClientParts
     from nomadpy.daemon.setup.consul_api import BuiltinConsul
     from nomadpy.daemon.setup.server_process import ServerProcess
@@ -120,6 +121,7 @@ class Node:
         # An API call handled by this agent's own client is counted at the API.
         self._agent_calls = Dispatcher(None if config.server.enabled else self.metrics)
         self._task_sockets = TaskSockets()
+        self._vault: TaskVaultListeners | None = None
         client = self._build_client() if config.client.enabled else None
         self.agent = client.agent if client else None
         self.drivers: Mapping[str, Driver] = client.drivers if client else {}
@@ -204,7 +206,7 @@ class Node:
     def _build_client(self) -> ClientParts:
         from nomadpy.daemon.setup.client_setup import ClientParts
 
-        return ClientParts(
+        client: ClientParts = ClientParts(
             self.config,
             server=self.server,
             http=self._http,
@@ -212,10 +214,21 @@ class Node:
             calls=self._agent_calls,
             task_sockets=self._task_sockets,
             consul_listeners=lambda: None if self._consul is None else self._consul.tasks,
+            vault_listeners=lambda: self._vault_listeners(client),
             spans=self._spans,
             clock=self._clock,
             entropy=self._entropy,
         )
+        return client
+
+    def _vault_listeners(self, client: ClientParts) -> TaskVaultListeners:
+        from nomadpy.daemon.setup._vault_listeners import TaskVaultListeners
+
+        if self._vault is None:
+            self._vault = TaskVaultListeners(
+                self.api.context, client.firewall, client.agent.host_ip
+            )
+        return self._vault
 
     def _build_consul(self, client: ClientParts | None) -> BuiltinConsul:
         from nomadpy.daemon.setup.consul_api import BuiltinConsul
@@ -400,6 +413,8 @@ class Node:
             self._runtime.close()
             if self._consul is not None:
                 await self._consul.stop()
+            if self._vault is not None:
+                await self._vault.stop()
             await self._task_sockets.stop()
             await self.api.stop()
             if self._pool is not None:

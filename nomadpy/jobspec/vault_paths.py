@@ -107,3 +107,12 @@ def _json_or_text(text: str) -> Any:
 def attribute(cluster: str, name: str) -> str:
     """Return the name of a node attribute that describes a Vault cluster."""
     return f"vault.{name}" if cluster in ("", "default") else f"vault.{cluster}.{name}"
+
+
+def own_variables(env: Mapping[str, Any] | None) -> list[str]:
+    """Return which of VAULT_ADDR and VAULT_TOKEN a task's `env` sets. With either, it does not use the built-in API."""
+    return [
+        name
+        for name in ("VAULT_ADDR", "VAULT_TOKEN")
+        if env and name in env and env[name] != f"${{{name}}}"
+    ]

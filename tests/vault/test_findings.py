@@ -35,7 +35,8 @@ def job_findings(vault, text="", **block):
         ('{{ secret "pki/issue/web" "ttl=1h" }}', '"pki/issue/web" requires a real Vault'),
         ('{{ pkiCert (print "a") }}', '"pkiCert" requires a real Vault'),
         ('{{ secret "kv/app?version=2" }}', "requires a real Vault"),
-        ('{{ env "VAULT_TOKEN" }}', "issues no tokens"),
+        ("vault kv put kv/app a=b", '"vault kv put" requires a real Vault'),
+        ("VAULT_ADDR=http://127.0.0.1:8200", "sets its own VAULT_ADDR"),
         ('{{ "kv/data/a.b" | secret }}', 'variable "vault/kv/a~2Eb" does not exist'),
         ('{{ (secret "kv/app").Data.password }}', 'mount "kv" { version = 1 }'),
     ],
@@ -47,10 +48,18 @@ def test_built_in_mode_reports_features_that_need_a_real_vault(text, words):
 
 
 def test_kv_reads_that_work_are_not_reported():
+    assert job_findings(BUILTIN, 'vault kv get kv/app {{ env "VAULT_TOKEN" }} ${VAULT_ADDR}') == []
     assert job_findings(BUILTIN, '{{ (secret "kv/app").Data.data.a }}{{ secrets "kv" }}') == []
     assert (
         job_findings(BUILTIN, '{{ (secret "old/app").Data.a }}{{ secret "old/creds/app" }}') == []
     )
+
+
+def test_an_address_in_env_is_reported_unless_it_comes_with_a_token():
+    for token, count in (({}, 1), ({"VAULT_TOKEN": "own"}, 0)):
+        task = {"Name": "t", "Vault": {}, "Env": {"VAULT_ADDR": "http://127.0.0.1:8200", **token}}
+        reported = findings({"TaskGroups": [{"Name": "g", "Tasks": [task]}]}, OneNode(BUILTIN))
+        assert ["sets its own VAULT_ADDR" in finding for finding in reported] == [True] * count
 
 
 def test_the_advice_for_a_vault_block_depends_on_the_nodes():

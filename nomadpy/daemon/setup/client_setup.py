@@ -19,6 +19,7 @@ from nomadpy.agent.fingerprint.consul import consul_attributes
 from nomadpy.agent.fingerprint.cpu import core_mhz
 from nomadpy.agent.fingerprint.run import HostFingerprint
 from nomadpy.agent.hooks import _read_only_logs
+from nomadpy.agent.hooks._vault_api import VaultListeners
 from nomadpy.agent.hooks.consul_api import ConsulListeners
 from nomadpy.agent.hooks.container_dns import ContainerDnsHook
 from nomadpy.agent.hooks.order import HookOrder
@@ -104,6 +105,7 @@ class ClientParts:
         entropy: Entropy,
         spans: SpanExporter | None = None,
         consul_listeners: Callable[[], ConsulListeners | None] = lambda: None,
+        vault_listeners: Callable[[], VaultListeners] | None = None,
     ) -> None:
         """Nothing is started. The agent's endpoints are registered with `calls`. Raises ConfigError."""
         self._config = config
@@ -116,6 +118,7 @@ class ClientParts:
         self._entropy = entropy
         self._spans = spans
         self._consul_listeners = consul_listeners
+        self._vault_listeners = vault_listeners
         self.servers: ServerList | None = None
         self.pool: Pool | None = None
         self.attachments: Attachments | None = None
@@ -224,6 +227,7 @@ class ClientParts:
             inside=residents.inside_of,
             local_addresses=host_ip_addresses,
             observers=observers,
+            vault_listeners=self._vault_listeners,
             before_removal=self.task_logs.retain,
             on_reply=lambda reply: self.overlay.hear(exists=reply.cluster_network),
             more_hooks=HookOrder(
@@ -258,6 +262,17 @@ class ClientParts:
         self._calls.guard = Guard(agent.tokens, self._held_allocations)
         bridge = network_settings(config).bridge
         haproxy = Haproxy(Path(settings.data_dir) / "ingress")
+        self.firewall = HostFirewall(
+            Path(settings.data_dir),
+            networks.membership,
+            lambda: (r.alloc for r in agent.sync.runners.values() if not r.finished.is_set()),
+            bridge=bridge,
+            agent_ports=consul_ports(config),
+            ingress_http_port=ingress.http_port,
+            manage=manage_firewall,
+            on_reload=networks.check_rules,
+            end_with_agent=settings.destroy_on_exit,
+        )
         self.proxy = NodeProxy(
             ProxyClient(str(Path(settings.data_dir) / "proxy")),
             caller,
@@ -295,17 +310,7 @@ class ClientParts:
             on_stats=(lambda _: None) if usage is None else usage.traffic.update,
             on_ingress_counts=(lambda _: None) if usage is None else usage.traffic.add_ingress,
             deny_local=deny_local,
-            firewall=HostFirewall(
-                Path(settings.data_dir),
-                networks.membership,
-                lambda: (r.alloc for r in agent.sync.runners.values() if not r.finished.is_set()),
-                bridge=bridge,
-                agent_ports=consul_ports(config),
-                ingress_http_port=ingress.http_port,
-                manage=manage_firewall,
-                on_reload=networks.check_rules,
-                end_with_agent=settings.destroy_on_exit,
-            ),
+            firewall=self.firewall,
         )
         if self.pool is not None and self.servers is not None:
             self.attachments = Attachments(

@@ -16,7 +16,8 @@ if TYPE_CHECKING:
     from nomadpy.jobspec.template.check import TemplateCheck
 
 _TOKEN = re.compile(r"""(?:\b(?:env|mustEnv) +["`]|\$\{?)(VAULT_TOKEN)\b""")
-_API = re.compile(r"\bVAULT_ADDR\b|(?<![\w-])vault (?:kv|read|write|token)(?= )|/vault_token\b")
+_WRITE = re.compile(r"(?<![\w-])vault (?:kv (?:put|patch|delete)|write|token create)(?= )")
+_OWN_ADDRESS = re.compile(r"""\bVAULT_ADDR *= *["']?https?://""")
 _VERSION_1_FIELD = re.compile(r"\.Data\.(?!data\b|metadata\b)\w")
 _NO_BLOCK = "but the task has no vault block; add `vault {}`"
 _MAX_MOUNT_DEPTH = 3
@@ -101,17 +102,20 @@ class VaultFindings:
 
     def _in_text(self, block: Block, text: str) -> str:
         vault, token = self._vault_of(block), _TOKEN.search(text)
-        if "VAULT_TOKEN" in (self._tasks[block.group, block.task].get("Env") or ()):
+        own = vault_paths.own_variables(self._tasks[block.group, block.task].get("Env"))
+        if "VAULT_TOKEN" in own:
             return ""
         if vault is None:
             return f'"VAULT_TOKEN" is used, {_NO_BLOCK}' if token else ""
-        api = _API.search(text)
-        if (token or api) and self._is_builtin(vault):
-            word = token[1] if token else api[0].lstrip("/") if api else ""
+        if not self._is_builtin(vault):
+            return ""
+        if text in own or _OWN_ADDRESS.search(text):
             return (
-                f"{quoted(word)} suggests that the task calls Vault's API, which requires a real Vault; "
-                "the built-in mode issues no tokens, so read the secrets in a template"
+                "the task sets its own VAULT_ADDR, so it must also bring a token for that Vault; "
+                "remove it to get the address and token of the built-in Vault"
             )
+        if not own and (write := _WRITE.search(text)):
+            return f"{quoted(write[0])} requires a real Vault, because the built-in API only reads KV secrets"
         return ""
 
     def _in_read(
