@@ -27,7 +27,6 @@ from nomadpy.agent.devices.manager import Devices
 from nomadpy.agent.drivers.base import Driver
 from nomadpy.agent.endpoints import Endpoints, Registry, TaskLogs
 from nomadpy.agent.garbage_collector import GarbageCollector
-from nomadpy.agent.hooks._vault_api import VaultApiHook, VaultListeners
 from nomadpy.agent.hooks.disk_limit import FULL_PERCENT
 from nomadpy.agent.hooks.order import HookOrder, standard_hooks
 from nomadpy.agent.hooks.services import NodeServices
@@ -53,6 +52,7 @@ from nomadpy.agent.state.local_state import LocalState, NodeIdentity, SQLiteStat
 from nomadpy.agent.template.task_templates import TemplateParts
 from nomadpy.agent.template.watches import Watches
 from nomadpy.agent.template.worker_client import ProcessRenderer, Renderer
+from nomadpy.agent.vault._api_hook import VaultApiHook, VaultListeners
 from nomadpy.agent.vault.session import SessionParts
 from nomadpy.agent.vault.task_vaults import Connect, TaskVaults
 from nomadpy.agent.volumes.backups._cluster_settings import BackupSettings

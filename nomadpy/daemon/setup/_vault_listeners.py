@@ -8,10 +8,10 @@ import socket
 from collections.abc import Callable
 from typing import NamedTuple
 
-from nomadpy.agent.hooks._vault_api import LOOPBACK, Endpoint
 from nomadpy.agent.host_firewall.controller import HostFirewall
 from nomadpy.agent.proxy.listen_addresses import docker_gateways
 from nomadpy.agent.proxy.namespace_sockets import socket_in
+from nomadpy.agent.vault._api_hook import LOOPBACK, Endpoint
 from nomadpy.api._vault import Identify, Routes, VaultServer
 from nomadpy.api.consul.node_listener import local_interfaces
 from nomadpy.api.context import Api

@@ -19,7 +19,6 @@ from nomadpy.agent.fingerprint.consul import consul_attributes
 from nomadpy.agent.fingerprint.cpu import core_mhz
 from nomadpy.agent.fingerprint.run import HostFingerprint
 from nomadpy.agent.hooks import _read_only_logs
-from nomadpy.agent.hooks._vault_api import VaultListeners
 from nomadpy.agent.hooks.consul_api import ConsulListeners
 from nomadpy.agent.hooks.container_dns import ContainerDnsHook
 from nomadpy.agent.hooks.order import HookOrder
@@ -55,6 +54,7 @@ from nomadpy.agent.task_logs.reader import RotatedLogs
 from nomadpy.agent.task_logs.receiver import NodeLabels
 from nomadpy.agent.task_logs.service import TaskLogService, live_logs
 from nomadpy.agent.usage.stats import HostSampler
+from nomadpy.agent.vault._api_hook import VaultListeners
 from nomadpy.api.listener.task_sockets import TaskSockets
 from nomadpy.config.integrations.consul import consul_of
 from nomadpy.config.interfaces import host_ip_addresses
