@@ -29,7 +29,7 @@ NOT_RUN = {
     "README.md": 2,
     "CONTRIBUTING.md": 1,
     "config/README.md": 1,
-    "docs/how-to/data-jobs.md": 2,
+    "docs/how-to/data-jobs.md": 3,
     "docs/how-to/troubleshooting.md": 1,
     "docs/how-to/install.md": 6,
     "docs/how-to/recovery.md": 3,
