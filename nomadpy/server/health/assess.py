@@ -91,6 +91,9 @@ def _is_final(job: Job, record: HealthRecord) -> bool:
     """Whether the job's result is recorded. It must not change when the allocations are garbage collected."""
     if job.status != "dead" or job.stop or record.job_modify_index != job.job_modify_index:
         return False
+    if record.health.state == states.STOPPED:
+        # A job that is scaled to zero is dead before its last tasks exit.
+        return False
     # Running the job again changes its status, and with it its modify index.
     return record.health.state in states.FINISHED and record.modify_index > job.modify_index
 
