@@ -95,7 +95,8 @@ def hold(
 
 
 def _acquire(transport: Transport, path: str, ttl: timedelta, deadline: Deadline) -> Lock:
-    body = {"Lock": {"TTL": nanoseconds(ttl, "ttl")}}
+    # The servers would replace 0 with their default, instead of rejecting it as too short.
+    body = {"Lock": {"TTL": nanoseconds(ttl, "ttl") or 1}}
     while True:
         lease = Deadline(ttl)
         response = transport.write("PUT", variable_path(path), body, {"lock-acquire": ""})

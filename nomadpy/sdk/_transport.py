@@ -104,7 +104,7 @@ class Transport:
                 ):
                     error = PermissionDeniedError(
                         f"Permission denied: this task cannot read its workload identity in {self._token_file}. "
-                        "Add `identity { file = true }` to the task."
+                        "Add `identity { file = true }` to the task, and set its `user` if its image has one."
                     )
                 raise error from None
             if reuse and len(self._idle) < MAX_IDLE_CONNECTIONS:

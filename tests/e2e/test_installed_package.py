@@ -94,4 +94,4 @@ def check_sdk_manual(environment: Path, directory: Path) -> None:
             output = run(
                 python, *step.command.split()[1:], cwd=directory, NOMAD_ADDR=client.settings.address
             )
-            assert all(line.removesuffix("...") in output for line in step.shown), output
+            assert all(line.removesuffix("...") in output for line in step.expected_output), output

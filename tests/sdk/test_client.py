@@ -99,6 +99,14 @@ def test_an_automatic_revert_is_not_mistaken_for_success(client):
         client.wait(broken)
 
 
+def test_scaling_to_zero_completes_when_the_last_task_exits(client):
+    script, task = "trap '' INT; echo ready; exec sleep 600", {"kill_timeout": timedelta(seconds=1)}
+    client.wait(client.run(shell("zero", script, task, update=sdk.update(max_parallel=0))))
+    next(client.logs("zero", follow=True))
+    assert client.wait(client.scale("zero", "g", 0), timeout=timedelta(seconds=30)).running == 0
+    assert [alloc.client_status for alloc in client.allocations("zero")] == ["complete"]
+
+
 def unplaceable(name):
     return sdk.job(
         name, sdk.group("g", sdk.task("t", ["true"], driver="raw_exec", memory_mb=10**8))
@@ -197,6 +205,8 @@ def test_missing_objects_and_permissions_are_definite_errors(client, tail):
         client.run(sdk.replace(unplaceable("elsewhere"), namespace="other"))
     with pytest.raises(sdk.ValidationError, match="no topic"):
         next(client.events("Jobs"))
+    with pytest.raises(sdk.ValidationError, match="TTL"), client.lock("short", ttl=NOW):
+        pass
     anonymous = sdk.Client(settings=client.settings._replace(token=""))
     with pytest.raises(sdk.PermissionDeniedError, match="No token"):
         anonymous.put_key("k", "v")
