@@ -18,7 +18,7 @@ from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.jobs.job import TaskGroup
 from nomadpy.models.jobs.resources import AllocatedTaskResources, PortMapping
 from nomadpy.models.jobs.task import Task
-from nomadpy.models.nodes.node import Node
+from nomadpy.models.nodes.node import Node, node_variables
 
 _INVALID_CHARS = re.compile(r"[^A-Za-z0-9_]")
 _INVALID_META_CHARS = re.compile(r"[^A-Za-z0-9_.]")
@@ -190,6 +190,16 @@ def names_of(alloc: Allocation, node: Node, region: str) -> dict[str, str]:
     return names | _meta_variables(_merged_meta(alloc, group_of(alloc), None), names)
 
 
+def in_group_scope(alloc: Allocation, environment: TaskEnvironment) -> TaskEnvironment:
+    """Return a task's environment as a group's service sees it: the group's and the job's metadata override the task's."""
+    meta = _merged_meta(alloc, group_of(alloc), None)
+    if not meta:
+        return environment
+    overridden = _meta_variables(meta, environment.names).keys()
+    names = {key: value for key, value in environment.names.items() if key not in overridden}
+    return msgspec.structs.replace(environment, names=names | _meta_variables(meta, names))
+
+
 def _resolved(
     entries: Mapping[str, str], known: Mapping[str, str], prefix: str = ""
 ) -> dict[str, str]:
@@ -335,17 +345,7 @@ def _strings(value: object) -> Iterator[str]:
 
 
 def _node_names(node: Node, region: str) -> dict[str, str]:
-    names = {
-        "node.unique.id": node.id,
-        "node.unique.name": node.name,
-        "node.datacenter": node.datacenter,
-        "node.region": region,
-        "node.class": node.node_class,
-        "node.pool": node.node_pool,
-    }
-    names.update({f"attr.{key}": value for key, value in (node.attributes or {}).items()})
-    names.update({f"meta.{key}": value for key, value in (node.meta or {}).items()})
-    return names
+    return node_variables(node) | {"node.region": region}
 
 
 def variable_part(name: str) -> str:

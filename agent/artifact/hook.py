@@ -16,6 +16,7 @@ from nomadpy.agent.artifact.fetch import Fetcher
 from nomadpy.agent.artifact.settings import ArtifactError, TaskNetwork
 from nomadpy.agent.hooks.base import HookedTask, HookState, Prepared, SetupError, TaskHook
 from nomadpy.agent.task_env import TaskEnvironment
+from nomadpy.agent.template.paths import through_alloc_mount
 from nomadpy.models.allocations.reserved_directories import ARTIFACTS_DIR
 from nomadpy.models.jobs.task_blocks import TaskArtifact
 
@@ -41,6 +42,9 @@ class ArtifactHook(TaskHook):
         reported = False
         for number, raw in enumerate(artifacts):
             artifact = interpolated(raw, environment)
+            if path := artifact.relative_dest:
+                path = through_alloc_mount(path, subject.task.driver, subject.paths)
+                artifact = msgspec.structs.replace(artifact, relative_dest=path)
             done = staging_dir / f"{subject.task.name}.{key_of(artifact)}"
             if await asyncio.to_thread(done.exists):
                 continue

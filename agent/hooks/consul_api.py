@@ -107,7 +107,9 @@ def uses_port(alloc: Allocation, port: int) -> bool:
             (mapping.to if mapping.to > 0 else mapping.value) == port
             for mapping in task_env.ports_of(alloc, "")
         )
-        or any(service.port_label == str(port) for service in services)
+        or any(
+            service.port_label == str(port) or service.local_port == port for service in services
+        )
         or any(
             upstream.local_bind_port == port
             for service in services

@@ -52,6 +52,7 @@ from nomadpy.agent.proxy.controller.local_allocations import (
     is_transparent,
     redirects,
     upstream_variables,
+    with_resolved_services,
 )
 from nomadpy.jobspec.interpolate import interpolate, interpolate_value
 from nomadpy.jobspec.validation.patterns import valid_hostname
@@ -120,8 +121,9 @@ class NetworkHook(AllocHook):
             )
             await self._enforce_policy(record)
             if record.isolated:
-                await asyncio.to_thread(self._networks.guard, record, guarded_ports(subject.alloc))
-                await asyncio.to_thread(self._networks.redirect, record, redirects(subject.alloc))
+                resolved = self._with_resolved_services(subject.alloc)
+                await asyncio.to_thread(self._networks.guard, record, guarded_ports(resolved))
+                await asyncio.to_thread(self._networks.redirect, record, redirects(resolved))
                 if aliases := _port_aliases(subject.alloc):
                     await asyncio.to_thread(self._networks.alias_ports, record, aliases)
                 if is_transparent(subject.alloc):
@@ -129,7 +131,7 @@ class NetworkHook(AllocHook):
                     await asyncio.to_thread(self._networks.divert, record, "virtual", virtual)
                 namespace = self._networks.namespace(subject.alloc.id)
                 gateway = next(iter(gateways(record)), "") if record.bridge else ""
-                await self._residents.join(subject.alloc, namespace, addresses(record), gateway)
+                await self._residents.join(resolved, namespace, addresses(record), gateway)
                 if record.bridge and not record.name_server and not has_servers(requested):
                     await self._residents.until_names(subject.alloc.id)
                     record = await self._with_name_server(record, state)
@@ -212,6 +214,9 @@ class NetworkHook(AllocHook):
             if block is not None
         }
         return msgspec.structs.replace(requested, **blocks)
+
+    def _with_resolved_services(self, alloc: Allocation) -> Allocation:
+        return with_resolved_services(alloc, task_env.names_of(alloc, self._node(), self._region))
 
     async def _existing_network(self, state: HookState) -> Record | None:
         """Return the network that an earlier agent process created, if it still exists. Otherwise, clean up its remains."""
@@ -394,7 +399,10 @@ class NetworkHook(AllocHook):
         network = HookNetwork(
             namespace=self._networks.namespace(alloc.id), status=status, hostname=hostname
         )
-        env = {**variables(alloc, status), **upstream_variables(alloc)}
+        env = {
+            **variables(alloc, status),
+            **upstream_variables(self._with_resolved_services(alloc)),
+        }
         if record.bridge == BRIDGE:
             env["NOMAD_ALLOC_IP"] = status.address
         return Prepared(env=env, mounts=mounts, network=network)

@@ -266,7 +266,7 @@ class Peers:
         service = self._services((_namespace(resident.identity), name))
         if service is None or not may_connect(service, identity):
             raise PeerError("the caller is not allowed to connect")
-        return self._dial(resident, resident.ports[name])
+        return self._dial(resident.serving(name), resident.ports[name])
 
 
 async def _read_request_line(sock: ssl.SSLSocket) -> str:

@@ -402,7 +402,7 @@ def dial(address: str, port: int) -> socket.socket:
 def dial_inside(resident: Resident, port: int) -> socket.socket:
     """Connect to a port in an allocation's network from within, as its own tasks do. Raises OSError."""
     error = OSError(errno.ECONNREFUSED, os.strerror(errno.ECONNREFUSED))
-    for address in ("127.0.0.1", *resident.addresses):
+    for address in (resident.loopback, *resident.addresses):
         family = socket.AF_INET6 if ":" in address else socket.AF_INET
         kind = socket.SOCK_STREAM | socket.SOCK_NONBLOCK
         sock = socket_in(resident.inside, family, kind)

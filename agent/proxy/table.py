@@ -75,6 +75,7 @@ class Resident(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     directories, one of which has a certificate. namespace, job, group, tasks: what workload policies are bound to;
     job is the parent of a dispatched or periodic job. gateway: the address that its tasks send DNS queries to.
     transparent: whether it has a transparent proxy. mapped_ports: the internal port behind each host ADDRESS:PORT.
+    loopback: the address to try first inside the namespace. service_loopbacks: overrides it, by service name.
     """
 
     alloc_id: str
@@ -93,6 +94,13 @@ class Resident(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     transparent: bool = False
     exposed: list[ExposedPath] = []
     mapped_ports: dict[str, int] = {}
+    loopback: str = LOOPBACK[0]
+    service_loopbacks: dict[str, str] = {}
+
+    def serving(self, service: str) -> Resident:
+        """Return the allocation with the loopback address of one of its services."""
+        address = self.service_loopbacks.get(service)
+        return msgspec.structs.replace(self, loopback=address) if address else self
 
 
 class LocalInstance(msgspec.Struct, frozen=True):
@@ -294,4 +302,4 @@ def port_here(
     """Return the allocation and internal port of a local instance that is reached through its own network."""
     resident = residents.get(instance.alloc_id)
     port = resident.ports.get(service.name, 0) if resident is not None else 0
-    return (resident, port) if resident is not None and port else None
+    return (resident.serving(service.name), port) if resident is not None and port else None

@@ -227,6 +227,11 @@ class TaskSetup:
 
     def _with_user(self, task: Task) -> Task:
         """The task with the user that it will run as, who owns its files."""
+        if "${" in task.user:
+            node, region = self._context.node(), self._context.region
+            paths = self._context.directories.paths(self.alloc.id, task.name)
+            environment = task_env.build(self.alloc, task, node, paths, region=region, extra={})
+            return msgspec.structs.replace(task, user=environment.resolve(task.user))
         driver = self._context.drivers.get(task.driver)
         if task.user or not isinstance(driver, HasDefaultUser):
             return task

@@ -209,8 +209,11 @@ class AllocServices:
                 continue
             location = self._place(running.task)
             label = owner or f"group-{subject.alloc.task_group}"
+            environment = running.environment
+            if not owner:
+                environment = task_env.in_group_scope(subject.alloc, environment)
             try:
-                row = registration_of(subject.alloc, label, service, running.environment, location)
+                row = registration_of(subject.alloc, label, service, environment, location)
             except AddressError as error:
                 self._log_once(
                     subject, f"failed to register service {service.name!r}: {error.message}"
@@ -218,7 +221,15 @@ class AllocServices:
                 self._missing += self._awaited(owner, service)
                 continue
             specs = [
-                spec_of(subject.alloc, owner, service, check, running.environment, location)
+                spec_of(
+                    subject.alloc,
+                    owner,
+                    service,
+                    check,
+                    environment,
+                    location,
+                    self._seen.get(check.task_name, running).environment,
+                )
                 for check in service.checks or ()
             ]
             specs += [

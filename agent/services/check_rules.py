@@ -109,10 +109,17 @@ def spec_of(
     check: ServiceCheck,
     environment: TaskEnvironment,
     place: Place,
+    script_environment: TaskEnvironment | None = None,
 ) -> CheckSpec:
-    """Build the spec of one check. owner: the task name, or "" for a group service."""
+    """Build the spec of one check. owner: the task name, or "" for a group service.
+
+    script_environment: that of the task in which a script runs, for its command line.
+    """
     resolved = environment.resolve_all(msgspec.to_builtins(check))
     definition = msgspec.convert(resolved, ServiceCheck)
+    if check.type == "script" and script_environment is not None:
+        command, *args = map(script_environment.resolve, (check.command, *(check.args or ())))
+        definition = msgspec.structs.replace(definition, command=command, args=args or None)
     name = environment.resolve(service.name)
     address, port, problem = "", 0, ""
     if check.type != "script":
@@ -121,6 +128,10 @@ def spec_of(
             address, port = check_address(place, mode=definition.address_mode, port=label)
         except AddressError as error:
             problem = error.message
+    if definition.protocol != check.protocol:
+        definition = msgspec.structs.replace(definition, protocol=definition.protocol.lower())
+        if check.type == "http" and definition.protocol not in ("", "http", "https"):
+            problem = f'protocol "{check.protocol}" must resolve to http or https'
     netns = place.inside if check.expose and check.type != "script" and not problem else ""
     if netns:
         label = definition.port_label or environment.resolve(service.port_label)

@@ -9,7 +9,7 @@ import msgspec
 from nomadpy.agent.hooks.base import HookedTask, SetupError
 from nomadpy.agent.task_env import TaskEnvironment
 from nomadpy.agent.template.messages import Source
-from nomadpy.agent.template.paths import Place, place
+from nomadpy.agent.template.paths import Place, place, through_alloc_mount
 from nomadpy.agent.template.reads import TaskReads
 from nomadpy.agent.template.settings import TemplateSettings, Wait
 from nomadpy.models.jobs.task_blocks import ChangeScript, Template
@@ -55,7 +55,9 @@ async def _definition(
     settings: TemplateSettings,
 ) -> Definition:
     name = block.dest_path or ""
-    target = place(str(environment.resolve_on_host(name)), subject.task.name, subject.paths)
+    path = str(environment.resolve_on_host(name))
+    path = through_alloc_mount(path, subject.task.driver, subject.paths)
+    target = place(path, subject.task.name, subject.paths)
     if target is None:
         raise SetupError(f"template {name!r}: the destination is outside the task's directories")
     return Definition(

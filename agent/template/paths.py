@@ -14,6 +14,8 @@ import msgspec
 from nomadpy.agent.alloc_dir.task_dir import SHARED
 from nomadpy.agent.drivers.base import TaskPaths
 
+_CHROOT_DRIVERS = ("exec", "java", "qemu")
+
 
 class Place(msgspec.Struct, frozen=True, kw_only=True):
     """A file location. folder: the task name, or SHARED for the group's shared directory. name: relative to it."""
@@ -31,6 +33,15 @@ def place(path: str, task: str, paths: TaskPaths) -> Place | None:
     if path.startswith("/") and relative.split("/")[0] == SHARED:
         return _within(SHARED, relative.removeprefix(SHARED), task)
     return _within(task, relative, task)
+
+
+def through_alloc_mount(path: str, driver: str, paths: TaskPaths) -> str:
+    """Redirect `alloc/...` to the shared directory if the driver mounts that over the task directory's `alloc`."""
+    if driver not in _CHROOT_DRIVERS or f"{path}/".startswith(f"{paths.alloc}/"):
+        return path
+    relative = posixpath.normpath(path.removeprefix(f"{paths.task}/").lstrip("/"))
+    top, _, rest = relative.partition("/")
+    return f"{paths.alloc}/{rest}" if top == SHARED else path
 
 
 def _within(folder: str, name: str, task: str) -> Place | None:

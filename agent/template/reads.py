@@ -17,7 +17,7 @@ from nomadpy.agent.alloc_dir.task_dir import TaskDirectories
 from nomadpy.agent.hooks.base import HookedTask
 from nomadpy.agent.template.consul_reads import BuiltinConsulReads
 from nomadpy.agent.template.host_addresses import read_host_addresses
-from nomadpy.agent.template.paths import place
+from nomadpy.agent.template.paths import place, through_alloc_mount
 from nomadpy.agent.template.settings import TemplateSettings
 from nomadpy.agent.template.watches import Read, Reading
 from nomadpy.agent.variable_access import explain_denial
@@ -117,7 +117,8 @@ class TaskReads:
     async def file(self, path: str) -> bytes | None:
         """Return a file's contents, or None if it is missing. Raises InvalidRequestError if it is off limits or too large."""
         subject = self._subject
-        location = place(path, subject.task.name, subject.paths)
+        mounted = through_alloc_mount(path, subject.task.driver, subject.paths)
+        location = place(mounted, subject.task.name, subject.paths)
         outside = Path(path)
         is_own = location and is_within(path, os.path.dirname(subject.paths.task))
         on_host = self._settings.host_files and outside.is_absolute() and not is_own

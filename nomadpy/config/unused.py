@@ -27,6 +27,7 @@ _JOIN = "the agent retries servers until they respond, and the interval is not c
 _SEARCH = "search limits are not configurable"
 _UI = "the web UI uses a fixed policy that allows no other hosts"
 _SCHED = "set it with `nomadpy operator scheduler set-config` instead"
+_NO_INFRA = "group networks do not need a pause container"
 _METRICS = "all metrics are always exposed, with fixed names and labels"
 
 
@@ -65,6 +66,7 @@ REASONS: dict[str, str] = {
     "client.preferred_address_family": _TUNING,
     "client.server_join.retry_interval": _JOIN,
     "client.server_join.retry_max": _JOIN,
+    "client.server_join.start_join": "it applies only to servers; use retry_join",
     "client.stats": "it is deprecated in Nomad",
     "client.template.consul_retry": "nomad_retry also applies to reads from Consul",
     "client.template.max_stale": "templates always read the latest value",
@@ -74,10 +76,14 @@ REASONS: dict[str, str] = {
     "disable_update_check": "nomadpy never checks for updates",
     "enable_syslog": _LOGS,
     "eventlog": "it applies only to Windows",
+    "keyring.name": "there is only one provider of each type",
     "limits.https_handshake_timeout": _TUNING,
     "limits.rpc_handshake_timeout": _TUNING,
     "limits.rpc_max_conns_per_client": _TUNING,
     "log_include_location": _LOGS,
+    "plugin.docker.config.infra_image": _NO_INFRA,
+    "plugin.docker.config.infra_image_pull_timeout": _NO_INFRA,
+    "plugin.docker.config.windows_allow_insecure_container_admin": "it applies only to Windows",
     "plugin_dir": _PLUGINS,
     "reporting": _ENTERPRISE,
     "rpc": _TUNING,
@@ -155,7 +161,7 @@ def unused_settings(config: Config) -> list[str]:
     reason.
     """
     lines = list(config.warnings)
-    for path, origin in sorted(config.origins.items()):
+    for path, origin in sorted((config.origins | _inner_origins(config)).items()):
         reason = _reason(path)
         if path in _FEDERATION_SETTINGS and not config.other_regions:
             reason = "server.federated_regions lists no other regions"
@@ -164,9 +170,21 @@ def unused_settings(config: Config) -> list[str]:
     return lines + consul_warnings(config) + identity_warnings(config) + vault_warnings(config)
 
 
+def _inner_origins(config: Config) -> dict[str, str]:
+    """Locate the unused settings of free-form blocks, for which only the block's origin is recorded."""
+    blocks = {f"plugin.{name}.config": block for name, block in config.plugins.items()}
+    blocks["keyring"] = {name: None for block in config.keyring.values() for name in block}
+    return {
+        f"{path}.{name}": config.origins[path]
+        for path, block in blocks.items()
+        for name in block
+        if f"{path}.{name}" in REASONS and path in config.origins
+    }
+
+
 def _reason(path: str) -> str | None:
     names = path.split(".")
-    if names[0] == "plugin" and len(names) > 2 and names[-1] not in ("args", "config"):
+    if names[0] == "plugin" and len(names) > 2 and "config" not in names[2:]:
         return "driver settings belong in the config block"
     for count in range(len(names), 0, -1):
         reason = REASONS.get(".".join(names[:count]))

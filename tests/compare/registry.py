@@ -21,23 +21,25 @@ class Probe:
     function: Callable[..., Observations]
     config: str
     arguments: tuple[Any, ...] = ()
+    long: bool = False
 
 
 _PROBES: dict[str, Probe] = {}
 
 
-def probe(function=None, *, config="", each=None):
+def probe(function=None, *, config="", each=None, long=False):
     """Register a function that takes an `Agent` and returns its observations.
 
     config: HCL added to the agent's configuration. Probes with the same `config` share one agent and run in parallel.
     each: registers one probe per entry, named after the key, with the value as the function's further arguments.
+    long: too slow for `./run test`.
     """
 
     def register(function):
         name = f"{function.__module__.rpartition('.')[2]}.{function.__name__}"
         variants = {f"{name}.{key}": tuple(value) for key, value in (each or {}).items()}
         for full_name, arguments in (variants or {name: ()}).items():
-            _PROBES[full_name] = Probe(full_name, function, config, arguments)
+            _PROBES[full_name] = Probe(full_name, function, config, arguments, long)
         return function
 
     return register(function) if function else register

@@ -8,15 +8,17 @@ from tests.compare import differences
 from tests.compare.programs import NOMADPY, VARIABLE, NomadUnavailableError, find_nomad
 from tests.compare.registry import select
 from tests.compare.sandbox import CRASHED, observe
+from tests.support.selection import LONG
 
 NAMES = [probe.name for probe in select()]
+DUE = {probe.name: probe for probe in select() if LONG or not probe.long}
 TABLE = "| Subject | Why |\n|---|---|\n| one | because |\n"
 OBSERVATIONS = 'one = ["a.*/env/X", "b.one/[y]"]\n'
 
 
 @pytest.fixture(scope="module")
 def observed():
-    return observe(NOMADPY, select())
+    return observe(NOMADPY, list(DUE.values()))
 
 
 def differences_of(name, observed):
@@ -25,7 +27,7 @@ def differences_of(name, observed):
 
 
 @pytest.mark.real_time
-@pytest.mark.parametrize("name", NAMES)
+@pytest.mark.parametrize("name", DUE)
 def test_every_difference_from_nomad_is_in_the_manual(name, observed):
     unlisted = differences.unlisted(differences_of(name, observed), differences.listed())
     assert not unlisted, "\n".join(map(str, unlisted))
@@ -33,7 +35,7 @@ def test_every_difference_from_nomad_is_in_the_manual(name, observed):
 
 @pytest.mark.real_time
 def test_every_difference_in_the_manual_still_occurs(observed):
-    by_probe = {name: differences_of(name, observed) for name in NAMES}
+    by_probe = {name: differences_of(name, observed) for name in DUE}
     assert differences.stale(by_probe, differences.listed(), NAMES) == []
 
 

@@ -9,14 +9,16 @@ import asyncio
 import contextlib
 import os
 import re
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 
 import msgspec
 
 from nomadpy.agent import task_env
 from nomadpy.agent.proxy.table import ExposedPath, Resident, Upstream
+from nomadpy.jobspec._connect_variables import resolved_service
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.jobs.service import Service
+from nomadpy.models.jobs.task import Task
 from nomadpy.models.nodes.proxy import REDIRECTED_PREFIX
 from nomadpy.pki.workload import job_identity
 from nomadpy.runtime import logs
@@ -155,6 +157,20 @@ def _number(namespace: str) -> int:
 # -- pure -------------------------------------------------------------------------------------------------
 
 
+def with_resolved_services(alloc: Allocation, on_node: Mapping[str, str]) -> Allocation:
+    """Resolve `${...}` in the services, as the functions below expect. on_node: from `task_env.names_of`."""
+    job, group, replace = alloc.job, task_env.group_of(alloc), msgspec.structs.replace
+    assert job is not None
+
+    def services(task: Task | None) -> list[Service]:
+        blocks = (task or group).services or ()
+        return [resolved_service(job, group, task, block, on_node) for block in blocks]
+
+    tasks = [replace(task, services=services(task)) for task in group.tasks or ()]
+    groups = [replace(group, services=services(None), tasks=tasks)]
+    return replace(alloc, job=replace(job, task_groups=groups))
+
+
 def resident_of(
     alloc: Allocation, region: str, inside: str, addresses: list[str], secrets: list[str]
 ) -> Resident:
@@ -168,7 +184,11 @@ def resident_of(
         ports={
             service.name: port
             for task, service in services
-            if service.meshed and (port := _port(alloc, task, service.port_label))
+            if service.meshed
+            and (port := service.local_port or _port(alloc, task, service.port_label))
+        },
+        service_loopbacks={
+            service.name: service.local_address for _, service in services if service.local_address
         },
         mapped_ports={
             f"{port.host_ip}:{port.value}": port.to if port.to > 0 else port.value
@@ -233,9 +253,8 @@ def guarded_ports(alloc: Allocation) -> list[tuple[str, int]]:
     return [
         (service.proxy.protocol or "tcp", port)
         for task, service in _services(alloc)
-        if service.proxy is not None
-        and service.proxy.allow is not None
-        and (port := _port(alloc, task, service.port_label))
+        if service.proxy is not None and service.proxy.allow is not None
+        for port in sorted({service.local_port, _port(alloc, task, service.port_label)} - {0})
     ]
 
 

@@ -19,7 +19,15 @@ _TEXT_FIELDS = {
 _SIZES = {"capacity_min": "RequestedCapacityMin", "capacity_max": "RequestedCapacityMax"}
 _MAPS = {"secrets": "Secrets", "parameters": "Parameters", "context": "Context"}
 _CAPABILITY = {"access_mode": "AccessMode", "attachment_mode": "AttachmentMode"}
-_BLOCKS = ("capability", "mount_options", "topology_request")
+FIELDS = {
+    **_TEXT_FIELDS,
+    **_SIZES,
+    **_MAPS,
+    "capability": "RequestedCapabilities",
+    "mount_options": "MountOptions",
+    "topology_request": "RequestedTopologies",
+}
+"""The wire name of each field of a CSI volume file, except `type`."""
 
 EXAMPLE_HCL = """# A volume that a CSI plugin provides. Jobs refer to it by its ID.
 id        = "example"
@@ -78,17 +86,17 @@ def csi_volume(raw: Spec, name: str) -> Spec:
         elif key in _MAPS:
             volume[_MAPS[key]] = _strings(value, name, key)
         elif key == "capability":
-            volume["RequestedCapabilities"] = [
+            volume[FIELDS[key]] = [
                 named(block, _CAPABILITY, name, key) for block in as_blocks(value, name, key)
             ]
         elif key == "mount_options":
-            volume["MountOptions"] = _mount_options(_merged(value, name, key), name)
+            volume[FIELDS[key]] = _mount_options(_merged(value, name, key), name)
         elif key == "topology_request":
-            volume["RequestedTopologies"] = _topology_request(_merged(value, name, key), name)
+            volume[FIELDS[key]] = _topology_request(_merged(value, name, key), name)
         else:
             from nomadpy.hcl.suggest import did_you_mean
 
-            known = (*_TEXT_FIELDS, *_SIZES, *_MAPS, *_BLOCKS, "type")
+            known = (*FIELDS, "type")
             hint = did_you_mean(key, known) or f"Valid fields: {', '.join(known)}."
             raise CliError(f"{name}: unknown CSI volume field {key!r}. {hint.strip()}")
     # Files for Nomad 1.0 give their only capability at the top level.

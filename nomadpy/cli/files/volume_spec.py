@@ -34,6 +34,15 @@ _SIZES = {
 _CAPABILITY = {"access_mode": "AccessMode", "attachment_mode": "AttachmentMode"}
 _BACKUP = {"schedule": "Schedule", "time_zone": "TimeZone", "keep": "Keep"}
 _CONSTRAINT = {"attribute": "LTarget", "value": "RTarget", "operator": "Operand"}
+FIELDS = {
+    **_TEXT_FIELDS,
+    **_SIZES,
+    "capability": "RequestedCapabilities",
+    "constraint": "Constraints",
+    "parameters": "Parameters",
+    "backup": "Backup",
+}
+"""The wire name of each field of a host volume file, except `type`."""
 
 EXAMPLE_HCL = """# A directory on a node, created by the built-in mkdir plugin.
 name      = "example"
@@ -99,31 +108,23 @@ def read_spec(text: str, *, name: str) -> Spec:
         elif key in _SIZES:
             volume[_SIZES[key]] = as_bytes(value, name, key)
         elif key == "parameters":
-            volume["Parameters"] = {
+            volume[FIELDS[key]] = {
                 k: as_text(v, name, f"parameters.{k}") for k, v in as_map(value, name, key).items()
             }
         elif key == "capability":
-            volume["RequestedCapabilities"] = [
+            volume[FIELDS[key]] = [
                 named(block, _CAPABILITY, name, key) for block in as_blocks(value, name, key)
             ]
         elif key == "backup":
-            volume["Backup"] = _backup(value, name)
+            volume[FIELDS[key]] = _backup(value, name)
         elif key == "constraint":
-            volume["Constraints"] = [
+            volume[FIELDS[key]] = [
                 _constraint(block, name) for block in as_blocks(value, name, key)
             ]
         else:
             from nomadpy.hcl.suggest import did_you_mean
 
-            known = (
-                *_TEXT_FIELDS,
-                *_SIZES,
-                "type",
-                "capability",
-                "constraint",
-                "parameters",
-                "backup",
-            )
+            known = (*FIELDS, "type")
             hint = did_you_mean(key, known) or f"Valid fields: {', '.join(known)}."
             raise CliError(f"{name}: unknown host volume field {key!r}. {hint.strip()}")
     return volume

@@ -157,7 +157,8 @@ def _check(raw: Block, service: Block, inherited: Block | None) -> Block:
         check["Name"] = f'service: "{service["Name"]}" check'
     check["OnUpdate"] = check.get("OnUpdate") or service["OnUpdate"]
     for key in check.keys() & {"InitialStatus", "Type", "Protocol"}:
-        check[key] = str(check[key]).lower()
+        if "${" not in str(check[key]):
+            check[key] = str(check[key]).lower()
     restart = check.get("CheckRestart")
     if restart is not None or inherited is not None:
         check["CheckRestart"] = defaults.check_restart(inherited, restart)

@@ -29,15 +29,6 @@ _MISSING_API = re.compile(
 )
 _ENVOY = re.compile(r"NOMAD_ENVOY_(?:ADMIN|READY)_ADDR")
 _HINT = re.compile("consul|envoy|:8|/v1/|fabio")
-_IGNORED_FIELDS = {
-    "UID": "uid",
-    "OutboundPort": "outbound_port",
-    "ExcludeInboundPorts": "exclude_inbound_ports",
-    "ExcludeOutboundPorts": "exclude_outbound_ports",
-    "ExcludeOutboundCIDRs": "exclude_outbound_cidrs",
-    "ExcludeUIDs": "exclude_uids",
-}
-"""The settings of `transparent_proxy`."""
 _ENABLE_API = "set consul { builtin = true } on the clients, or external = true if they run Consul"
 
 
@@ -115,12 +106,6 @@ def _in_connect(connect: Fields) -> Iterator[str]:
         yield "the Connect proxy's config has no effect because it configures Consul's Envoy sidecar; remove it"
     if any(((connect.get("Gateway") or {}).get("Proxy") or {}).values()):
         yield "the gateway's proxy block has no effect because it configures Envoy; remove it"
-    for wire, name in _IGNORED_FIELDS.items():
-        if (proxy.get("TransparentProxy") or {}).get(wire):
-            yield (
-                f"transparent_proxy.{name} has no effect: only connections to NAME.virtual.consul go through "
-                "the proxy; remove it"
-            )
 
 
 def _has_external(cluster: Cluster) -> bool:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import itertools
 from collections.abc import Iterator, Sequence
 
-from nomadpy.jobspec.findings import consul, nodes, variables
+from nomadpy.jobspec.findings import _ignored, consul, nodes, variables
 from nomadpy.jobspec.findings.blocks import Block, Fields, blocks_of, maps
 from nomadpy.jobspec.findings.cluster import BlockCheck, Cluster
 from nomadpy.jobspec.findings.vault import VaultFindings
@@ -50,13 +50,19 @@ def _check_block(
     for check in extra_checks:
         yield from map(block.finding, check(block))
     reported: set[str] = set()
+    has_references = False
     for line, text in block.lines():
+        has_references = has_references or "${" in text
         for message in itertools.chain(
             consul.in_text(text, cluster), nodes.in_text(text, cluster, is_template=line > 0)
         ):
             if message not in reported:
                 reported.add(message)
                 yield block.finding(message, line)
+    if has_references:
+        from nomadpy.jobspec.findings import _references
+
+        yield from map(block.finding, _references.in_block(block))
 
 
 def _check_fields(block: Block, cluster: Cluster) -> Iterator[str]:
@@ -72,6 +78,7 @@ def _check_fields(block: Block, cluster: Cluster) -> Iterator[str]:
         case "secret":
             yield from variables.in_secret(block, cluster)
     yield from consul.in_consul_block(block)
+    yield from _ignored.in_block(block)
     for name, message in _UNSUPPORTED.items():
         if block.fields.get(name) is not None:
             yield message

@@ -144,7 +144,8 @@ def _check_errors(check: ServiceCheck, service: Service, labels: set[str]) -> li
         problems.append("relative http path is required, not a URL")
     if check.type == "script" and not check.command:
         problems.append("script type must have a valid script path")
-    if check.type == "http" and check.protocol not in ("", "http", "https"):
+    is_known = check.protocol in ("", "http", "https") or "${" in check.protocol
+    if check.type == "http" and not is_known:
         problems.append(f"check protocol must be http or https; not {go_quote(check.protocol)}")
     if check.address_mode not in ("", *ADDRESS_MODES):
         problems.append(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ipaddress
 from typing import Any
 
 import msgspec
@@ -304,6 +305,21 @@ class Service(Wire, frozen=True, kw_only=True, omit_defaults=True):
         """Return the HTTP paths that are reachable without the mesh, under any of their spellings."""
         blocks = filter(None, (self._sidecar_proxy.expose, self._sidecar_proxy.expose_config))
         return [path for block in blocks for path in block.paths or block.path or ()]
+
+    @property
+    def local_port(self) -> int:
+        """The port that the mesh delivers to in place of the service's own, or 0."""
+        port = self._sidecar_proxy.local_service_port
+        return port if 0 < port < 65536 else 0
+
+    @property
+    def local_address(self) -> str:
+        """The loopback address that the mesh delivers to, or "" if the job names none."""
+        try:
+            address = ipaddress.ip_address(self._sidecar_proxy.local_service_address)
+        except ValueError:
+            return ""
+        return str(address) if address.is_loopback and "%" not in str(address) else ""
 
     @property
     def _sidecar_proxy(self) -> ConsulProxy:

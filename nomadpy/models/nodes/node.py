@@ -359,3 +359,17 @@ class NodeMetaResponse(Wire, frozen=True, kw_only=True):
 def pressure_of(node: Node) -> str:
     """Return the resources that the node reports as exhausted, or ""."""
     return (node.attributes or {}).get(PRESSURE_ATTRIBUTE, "")
+
+
+def node_variables(node: Node) -> dict[str, str]:
+    """Return the values of `${node...}`, `${attr...}` and `${meta...}`, except the region."""
+    names = {
+        "node.unique.id": node.id,
+        "node.unique.name": node.name,
+        "node.datacenter": node.datacenter,
+        "node.class": node.node_class,
+        "node.pool": node.node_pool,
+    }
+    names.update({f"attr.{key}": value for key, value in (node.attributes or {}).items()})
+    names.update({f"meta.{key}": value for key, value in (node.meta or {}).items()})
+    return names

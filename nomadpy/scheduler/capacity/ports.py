@@ -10,11 +10,12 @@ from __future__ import annotations
 
 import msgspec
 
+from nomadpy.jobspec.interpolate import interpolate
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.exclusive_resources import ports_of
 from nomadpy.models.jobs.resources import NetworkResource, Port, PortMapping
 from nomadpy.models.nodes.host_ports import ON_DEMAND, agent_ports
-from nomadpy.models.nodes.node import Node
+from nomadpy.models.nodes.node import Node, node_variables
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.scheduler.capacity.errors import GrantError
 
@@ -85,11 +86,19 @@ def host_addresses(node: Node) -> list[HostAddress]:
     ]
 
 
+def host_network_on(node: Node, name: str) -> str:
+    """Resolve the node's attributes and metadata in a port's `host_network`."""
+    if "${" in name:
+        return interpolate(name, node_variables(node))
+    return name or DEFAULT_HOST_NETWORK
+
+
 class NodePorts:
     """The ports in use on one node during one scheduling pass. Not shared."""
 
     def __init__(self, node: Node, *, avoid: frozenset[int] = frozenset()) -> None:
         """avoid: ports that are never assigned dynamically."""
+        self._node = node
         self._avoid = avoid
         self._agent_ports = agent_ports(node)
         resources = node.node_resources
@@ -166,7 +175,7 @@ class NodePorts:
         )
 
     def _host(self, alias: str) -> HostAddress:
-        requested = alias or DEFAULT_HOST_NETWORK
+        requested = host_network_on(self._node, alias)
         for host in self.addresses:
             if host.alias == requested:
                 return host

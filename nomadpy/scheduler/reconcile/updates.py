@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import msgspec
 
+from nomadpy.jobspec._connect_variables import connect_services
 from nomadpy.models.jobs.job import Job, TaskGroup, find_group
 from nomadpy.models.jobs.service import Service, ServiceCheck
 from nomadpy.models.jobs.task import Task
@@ -34,6 +35,9 @@ def needs_replacement(old: Job, new: Job, group_name: str) -> bool:
         return True
     if _job_view(old) != _job_view(new) or _group_view(before) != _group_view(after):
         return True
+    has_new_meta = (old.meta, before.meta) != (new.meta, after.meta)
+    if has_new_meta and _connect_view(old, group_name) != _connect_view(new, group_name):
+        return True
     old_tasks = {task.name: task for task in before.tasks or ()}
     new_tasks = {task.name: task for task in after.tasks or ()}
     if old_tasks.keys() != new_tasks.keys() or _has_new_strict_probe(before, after):
@@ -42,6 +46,11 @@ def needs_replacement(old: Job, new: Job, group_name: str) -> bool:
         _task_view(old, before, task) != _task_view(new, after, new_tasks[name])
         for name, task in old_tasks.items()
     )
+
+
+def _connect_view(job: Job, group_name: str) -> list[Service]:
+    """A group's upstreams can depend on metadata that all of its tasks override."""
+    return [service for _, service in connect_services(job, group_name)]
 
 
 def _has_new_strict_probe(before: TaskGroup, after: TaskGroup) -> bool:

@@ -12,7 +12,7 @@ from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.exclusive_resources import ports_of
 from nomadpy.models.allocations.terminal_status import terminal
 from nomadpy.models.nodes.node import Node
-from nomadpy.scheduler.capacity.ports import DEFAULT_HOST_NETWORK, host_addresses
+from nomadpy.scheduler.capacity.ports import DEFAULT_HOST_NETWORK, host_addresses, host_network_on
 
 
 def stranded_allocs(
@@ -33,7 +33,7 @@ def stranded_allocs(
         return any(
             address
             and address not in local_addresses
-            and (_host_network(alloc, label), ":" in address) in successors
+            and (host_network_on(node, _host_network(alloc, label)), ":" in address) in successors
             for address, _, label, _ in ports_of(alloc)
         )
 

@@ -54,6 +54,7 @@ from nomadpy.server.job_admission._newer_settings import (
 )
 from nomadpy.server.job_admission._parents import with_verified_parent
 from nomadpy.server.job_admission._task_networks import isolation_warnings, network_escapes
+from nomadpy.server.job_admission.connect import check_datacenters
 from nomadpy.server.job_admission.default_provider import with_consul_provider
 from nomadpy.server.job_admission.namespace_rules import rule_errors, with_default_pool
 from nomadpy.server.job_admission.scaling_policies import policy_notes
@@ -111,7 +112,10 @@ def admit(
     problems = validate(
         job, max_priority=settings.job_max_priority, max_count=settings.job_max_count
     )
-    problems += refused(job)
+    datacenter_errors, datacenter_warnings = check_datacenters(
+        job, lambda: {settings.datacenter, *(node.datacenter for node in snapshot.nodes())}
+    )
+    problems += refused(job) + datacenter_errors
     federated = bool(settings.federated_regions)
     if job.multiregion is not None and federated:
         problems += region_errors(job.multiregion, job.type, settings)
@@ -169,6 +173,7 @@ def admit(
         *warnings(job),
         *without_effect(job, federated=federated),
         *undefined_claims(job, namespace_row),
+        *datacenter_warnings,
         *port_warnings,
         *network_warnings,
         *isolation_warnings(job, snapshot, strict=strict),

@@ -1,20 +1,27 @@
-"""Reject the parts of a `connect` block that the node's own proxy cannot provide, each by name."""
+"""Report the parts of a `connect` block that the node's own proxy cannot provide, each by name."""
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
-from nomadpy.models.jobs.job import TaskGroup
+from nomadpy.jobspec._connect_variables import connect_services
+from nomadpy.jobspec.findings.blocks import quoted
+from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.models.jobs.service import (
     ConsulGateway,
     ConsulIngressListener,
     ConsulUpstream,
     Service,
 )
-from nomadpy.models.nodes.proxy import REDIRECTED_PREFIX
+from nomadpy.models.nodes.proxy import DEFAULT_DATACENTER, REDIRECTED_PREFIX
 
 _ROUTE_BY_HOST = "to route by host name, give the services a proxy block with host_names"
+_OWN_DATACENTER = ("${node.datacenter}", "${NOMAD_DC}")
+_TRIED_ANYWAY = ("", "localhost", "0.0.0.0")  # noqa: S104 - values of local_service_address
+_JOB_VARIABLES = (
+    "use only the job's meta and names, such as ${NOMAD_META_key} and ${NOMAD_JOB_NAME}"
+)
 
 
 def connect_errors(service: Service, group: TaskGroup) -> list[str]:
@@ -38,6 +45,75 @@ def connect_errors(service: Service, group: TaskGroup) -> list[str]:
     return list(dict.fromkeys(errors))
 
 
+def check_datacenters(job: Job, datacenters: Callable[[], set[str]]) -> tuple[list[str], list[str]]:
+    """Return errors and warnings for the upstreams' `datacenter`. datacenters: returns those of this region."""
+    requested = {
+        (_location(group, service), upstream.datacenter): None
+        for group, service in connect_services(job)
+        for upstream in service.upstreams
+        if upstream.datacenter
+    }
+    known = datacenters() if requested else set()
+    errors, warnings = [], []
+    for location, name in requested:
+        subject = f"{location}upstream datacenter {quoted(name)}"
+        if name not in (*known, *_OWN_DATACENTER, DEFAULT_DATACENTER):
+            errors.append(
+                f"{subject} is not in this region, and only services in this cluster can be reached; "
+                "remove datacenter"
+            )
+        elif len(known) > 1:
+            warnings.append(
+                f"{subject} has no effect: an upstream uses the instances in all of the region's "
+                "datacenters; give the service a different name in each"
+            )
+    return errors, warnings
+
+
+def connect_warnings(job: Job) -> list[str]:
+    """Return a warning for each accepted Connect setting that cannot work as written."""
+    return [
+        _location(group, service) + warning
+        for group, service in connect_services(job)
+        for warning in (
+            *_name_warnings(service),
+            *_delivery_warnings(service, group),
+            *_expose_errors(service, group),
+        )
+    ]
+
+
+def _location(group: TaskGroup, service: Service) -> str:
+    return f"group {quoted(group.name)}: service {quoted(service.name)}: "
+
+
+def _name_warnings(service: Service) -> Iterator[str]:
+    if "${" in service.name and service.sidecar is not None:
+        yield f"servers cannot resolve the name, so upstreams reach the service without the mesh; {_JOB_VARIABLES}"
+    for upstream in service.upstreams:
+        for text in (upstream.destination_name, upstream.destination_namespace):
+            if "${" in text:
+                yield (
+                    f"servers cannot resolve {quoted(text)}, so the upstream works only if the node "
+                    f"resolves it to a service with a connect block; {_JOB_VARIABLES}"
+                )
+
+
+def _delivery_warnings(service: Service, group: TaskGroup) -> Iterator[str]:
+    proxy = service.sidecar.proxy if service.sidecar is not None else None
+    if proxy is None or not (proxy.local_service_port or proxy.local_service_address):
+        return
+    if all(network.mode in ("", "host") for network in group.networks or ()):
+        yield 'local_service_port and local_service_address have no effect without network { mode = "bridge" }'
+    if proxy.local_service_port != service.local_port:
+        yield f"local_service_port {proxy.local_service_port} is ignored; use a port between 1 and 65535"
+    if proxy.local_service_address not in _TRIED_ANYWAY and not service.local_address:
+        yield (
+            f"local_service_address {quoted(proxy.local_service_address)} is ignored unless it is a "
+            "loopback address: the proxy tries 127.0.0.1, and then the group's own address"
+        )
+
+
 def _unsupported(feature: str, advice: str) -> str:
     return f"connect uses {feature}, which is not supported; {advice}"
 
@@ -45,7 +121,7 @@ def _unsupported(feature: str, advice: str) -> str:
 def _upstream_errors(service: Service) -> Iterator[str]:
     bindings = Counter(map(_binding, service.upstreams))
     for upstream in service.upstreams:
-        remote = upstream.datacenter or upstream.destination_peer or upstream.destination_partition
+        remote = upstream.destination_peer or upstream.destination_partition
         if not upstream.destination_name or not 0 < upstream.local_bind_port < 65536:
             yield "an upstream requires destination_name and local_bind_port"
         elif bindings[_binding(upstream)] > 1:
@@ -57,7 +133,7 @@ def _upstream_errors(service: Service) -> Iterator[str]:
         ):
             yield (
                 f'upstream "{upstream.destination_name}": only services in this cluster can be '
-                "reached, and only through a port; remove datacenter, destination_peer, "
+                "reached, and only through a port; remove destination_peer, "
                 "destination_partition, destination_type and local_bind_socket_path"
             )
 
@@ -77,9 +153,9 @@ def _expose_errors(service: Service, group: TaskGroup) -> Iterator[str]:
     for exposed in service.exposed_paths:
         if exposed.protocol not in ("", "http"):
             yield _unsupported(f'expose with protocol "{exposed.protocol}"', 'use "http"')
-        if not exposed.path.startswith("/") or not 0 < exposed.local_path_port < 65536:
+        if not exposed.path.startswith(("/", "${")) or not 0 < exposed.local_path_port < 65536:
             yield "an expose path requires local_path_port, and a path that starts with /"
-        if exposed.listener_port not in labels:
+        if exposed.listener_port not in labels and "${" not in exposed.listener_port:
             yield f'expose listener_port "{exposed.listener_port}" is not a port label of the group'
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.models.jobs.task import Task
-from nomadpy.server.job_admission.connect import connect_errors
+from nomadpy.server.job_admission.connect import connect_errors, connect_warnings
 
 
 def refused(job: Job) -> list[str]:
@@ -24,7 +24,7 @@ def refused(job: Job) -> list[str]:
 
 def without_effect(job: Job, *, federated: bool = False) -> list[str]:
     """Return the warnings for a registration response, one for each setting that has no effect."""
-    notes: list[str] = []
+    notes = connect_warnings(job)
     if job.multiregion is not None and not federated:
         notes.append(
             "multiregion has no effect without server.federated_regions: the job runs in this region only"

@@ -11,7 +11,6 @@ import msgspec
 
 from nomadpy.acl.permission_cache import SharedRights
 from nomadpy.models import calls
-from nomadpy.models.jobs.job import proxied_services_of
 from nomadpy.models.network.ingress import without_middleware_support
 from nomadpy.models.nodes.proxy import LookupGrant
 from nomadpy.rpc.dispatch import CallContext
@@ -28,7 +27,7 @@ from nomadpy.server.reads.query import Found
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.watch import Key
 from nomadpy.state.tables._service_blocks import undeclared_host_port
-from nomadpy.state.tables.proxies import table_of, upstreams_of
+from nomadpy.state.tables.proxies import declared_services, table_of, upstreams_of
 
 MAX_WATCHED = 100
 """The maximum number of services to watch individually. Beyond it, any registration wakes the
@@ -160,7 +159,7 @@ def _contested_nodes(snapshot: Snapshot, services: set[tuple[str, str]]) -> list
 def watched(snapshot: Snapshot) -> list[Key]:
     """Return the state keys that the table depends on."""
     jobs = snapshot.proxied_jobs()
-    services = [(job.namespace, service) for job in jobs for service in proxied_services_of(job)]
+    services = declared_services(jobs)
     names = {(namespace, service.name): None for namespace, service in services}
     names.update(dict.fromkeys(upstreams_of(jobs)))
     keys: list[Key] = [("by", "jobs", "proxied", True)]

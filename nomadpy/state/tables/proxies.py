@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
+from nomadpy.jobspec._connect_variables import connect_services
 from nomadpy.models.jobs.job import Job, find_group, proxied_services_of
 from nomadpy.models.jobs.service import WITHHELD, Service, ServiceProxy, ServiceRegistration
 from nomadpy.models.network.policy import FALLBACK_TAG
@@ -95,16 +96,25 @@ def problems(reads: Reads, job: Job, may_read: MayRead = no_other_namespace) -> 
 def table_of(reads: Reads) -> list[ProxiedService]:
     """Every proxied service with its healthy instances, by namespace and name."""
     by_name: dict[tuple[str, str], ProxiedService] = {}
-    for job in reads.proxied_jobs():
-        for service in proxied_services_of(job):
-            if (job.namespace, service.name) not in by_name:
-                by_name[job.namespace, service.name] = _proxied(reads, job.namespace, service)
+    for namespace, service in declared_services(reads.proxied_jobs()):
+        if (namespace, service.name) not in by_name:
+            by_name[namespace, service.name] = _proxied(reads, namespace, service)
     for key in upstreams_of(reads.proxied_jobs()):
         if key not in by_name:
             by_name[key] = ProxiedService(
                 namespace=key[0], name=key[1], instances=_instances(reads, *key, meshed=False)
             )
     return [by_name[key] for key in sorted(by_name)]
+
+
+def declared_services(jobs: list[Job]) -> list[tuple[str, Service]]:
+    """Return the proxied services with their namespaces.
+
+    Resolved names come last: `problems` does not see them, so they must not displace a block with an `allow` list.
+    """
+    as_written = [(job.namespace, service) for job in jobs for service in proxied_services_of(job)]
+    resolved = [(job.namespace, service) for job in jobs for _, service in connect_services(job)]
+    return as_written + resolved
 
 
 def direct_instances(
@@ -119,7 +129,8 @@ def upstreams_of(jobs: Iterable[Job]) -> list[tuple[str, str]]:
     return [
         (upstream.destination_namespace or job.namespace, upstream.destination_name)
         for job in jobs
-        for service in proxied_services_of(job)
+        if not job.stop
+        for _, service in connect_services(job)
         for upstream in service.upstreams
     ]
 
@@ -189,8 +200,9 @@ def _instances(
         failing = row.status and not (none_healthy and FALLBACK_TAG in (row.tags or ()))
         if row.status == WITHHELD:
             failing = not (none_healthy or withheld)
+        has_port = row.port or (block is not None and block.local_port)
         # An external service has no proxy in front of it, so it cannot be part of the mesh.
-        if failing or not row.port or (meshed and not row.alloc_id) or is_borrowed(reads, row):
+        if failing or not has_port or (meshed and not row.alloc_id) or is_borrowed(reads, row):
             continue
         node = reads.node(row.node_id) if meshed else None
         instance = ProxiedInstance(

@@ -465,3 +465,18 @@ async def test_a_canary_reports_its_consul_fields_and_each_checks_status(
         "x": ("5.6.7.8", 21000),
         "six": ("fd00::1", 21000),
     }
+
+
+async def test_a_group_service_prefers_the_group_meta_to_the_task_meta() -> None:
+    tags = [f"${{NOMAD_META_{key}}}" for key in "abcd"]
+    alloc = placed(
+        task(meta=dict.fromkeys("abc", "task"), services=[service("own", tags=tags[:3])]),
+        group={"meta": {"a": "group", "d": "${NOMAD_META_a}"}, "services": [service(tags=tags)]},
+        job={"meta": dict.fromkeys("ab", "job")},
+    )
+    world = World()
+    async with world.running():
+        world.servers.want(alloc)
+        await world.servers.until(lambda: len(rows(world)) == 2)
+        assert rows(world)["web"].tags == ["group", "job", "task", "group"]
+        assert rows(world)["own"].tags == ["task"] * 3

@@ -12,7 +12,7 @@ from nomadpy.agent.drivers.base import TaskPaths
 from nomadpy.agent.template.changes import Reaction, reaction
 from nomadpy.agent.template.definitions import Definition, owner, wait_of
 from nomadpy.agent.template.messages import Source
-from nomadpy.agent.template.paths import Place, place
+from nomadpy.agent.template.paths import Place, place, through_alloc_mount
 from nomadpy.agent.template.settings import TemplateSettings, Wait
 from nomadpy.models.jobs.task_blocks import ChangeScript, Template, WaitConfig
 
@@ -109,3 +109,12 @@ def test_restarts_signals_and_scripts_are_deduplicated() -> None:
     assert reaction([*notifying, make_definition("restart")]) == Reaction(restart=True, splay_s=3.0)
     result = reaction([*notifying, make_definition("script")])
     assert (result.signals, len(result.scripts), result.restart) == (["SIGHUP"], 1, False)
+
+
+@pytest.mark.parametrize("path", ["alloc/x", "./alloc//x", f"{TOP}/web/local/../alloc/x"])
+def test_alloc_is_the_shared_directory_only_where_the_driver_mounts_it_there(path: str) -> None:
+    assert through_alloc_mount(path, "exec", PATHS) == f"{TOP}/alloc/x"
+    assert through_alloc_mount(path, "docker", PATHS) == path
+    assert (
+        place(through_alloc_mount(f"{path}/../../../other/x", "exec", PATHS), "web", PATHS) is None
+    )

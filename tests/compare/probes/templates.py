@@ -104,3 +104,20 @@ def delimiters_and_source(agent):
     alloc = run(agent, "delimiters", group(write, task(Templates=templates)))
     alloc.output()
     return {name: alloc.file(f"t/local/{name}") for name in ("out", "sourced")}
+
+
+@probe
+def files_under_alloc(agent):
+    """Whether a relative `alloc/` is the shared directory depends on the driver."""
+    drivers = ("docker", "exec", "raw_exec")
+    tasks = [
+        task(
+            f"cat $NOMAD_ALLOC_DIR/data/{driver} || echo missing",
+            driver,
+            driver,
+            Templates=[template("shared", f"alloc/data/{driver}")],
+        )
+        for driver in drivers
+    ]
+    alloc = run(agent, "files-under-alloc", group(*tasks))
+    return {driver: alloc.output(driver) for driver in drivers}
