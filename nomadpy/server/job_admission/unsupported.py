@@ -35,7 +35,11 @@ def without_effect(job: Job, *, federated: bool = False) -> list[str]:
 
 
 def _group(group: TaskGroup) -> list[str]:
-    notes: list[str] = []
+    notes = [
+        'network.cni has no effect without mode = "cni/NAME"; remove it'
+        for network in group.networks or ()
+        if network.cni and network.cni.args and not network.mode.startswith("cni/")
+    ]
     for task in group.tasks or []:
         notes += [f'task "{task.name}": {note}' for note in _task(task)]
     return notes
