@@ -322,3 +322,18 @@ def test_the_first_load_is_under_100_kb(stage, page, path):
         "performance.getEntries().filter(one => one.name.includes('/ui/')).map(one => one.encodedBodySize)"
     )
     assert 20_000 < sum(sizes) < 100_000
+
+
+def test_a_job_shows_the_description_and_links_of_its_ui_block(stage: Stage, page: Page) -> None:
+    ui = {
+        "Description": "Sells socks",
+        "Links": [{"Label": "Runbook", "URL": "http://localhost/a"}],
+    }
+    stage.api.put(
+        "/v1/jobs", {"Job": job("described", group(shell("true"))) | {"UI": ui, "Stop": True}}
+    )
+    page.goto(stage.at("/jobs/described@default"))
+    page.get_by_text("Sells socks").wait_for()
+    expect(page.get_by_role("link", name="Runbook")).to_have_attribute("href", "http://localhost/a")
+    page.goto("about:blank")
+    stage.api.delete("/v1/job/described", purge="true")

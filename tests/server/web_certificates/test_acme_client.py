@@ -109,6 +109,11 @@ def test_a_wildcard_is_validated_through_the_dns_hook(ca, tmp_path):
     [
         ("theirs.example.org", {}, "validation failed: .*404"),
         ("*.example.com", {"dns_hook": ["/bin/false"]}, "the DNS hook exited with code 1"),
+        (
+            "a.example.net",
+            {"challenge": "dns-01", "dns_hook": ["/bin/false"]},
+            "the DNS hook exited",
+        ),
         ("bad_name.example.org", {}, "the CA rejected the request"),
         ("ours.example.org", {"ca_file": ""}, "not trusted; check server.acme.ca_file"),
     ],
