@@ -142,7 +142,7 @@ def _exercise(alloc, case, job, requests, evidence):
     if path.endswith("kill_signal"):
         # Nomad cannot stop a task whose signal is invalid.
         alloc.post("signal", Signal="SIGKILL")
-        alloc.until_ended()
+        alloc.wait_finished()
     if path.endswith((".command", ".args")):
         if ".action." in path:
             alloc.agent.cli("action", f"-job={job['ID']}", "-group=g", "-task=t", "act")
