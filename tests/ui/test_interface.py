@@ -335,5 +335,5 @@ def test_a_job_shows_the_description_and_links_of_its_ui_block(stage: Stage, pag
     page.goto(stage.at("/jobs/described@default"))
     page.get_by_text("Sells socks").wait_for()
     expect(page.get_by_role("link", name="Runbook")).to_have_attribute("href", "http://localhost/a")
-    page.goto("about:blank")
+    page.goto(stage.at("/jobs"))
     stage.api.delete("/v1/job/described", purge="true")
