@@ -135,5 +135,5 @@ def test_only_busy_threads_are_reported() -> None:
     finished.set()
     for thread in threads:
         thread.join()
-    assert "holds_the_interpreter" in description
+    assert "hold_gil" in description
     assert " wait" not in description
