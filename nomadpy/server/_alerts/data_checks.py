@@ -75,7 +75,7 @@ def images(facts: Facts) -> Results:
         if error := facts.image_errors.get(image.key):
             next_step = f"{_CHECK_REPOSITORY}. The backup is retried every 5 minutes."
             yield condition.found(
-                "warning", f"The backup failed: {error}", next_step, wait_s=360, group=_REPOSITORY
+                "warning", error[0].upper() + error[1:], next_step, wait_s=360, group=_REPOSITORY
             )
         else:
             yield condition.unknown()

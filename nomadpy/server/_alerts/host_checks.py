@@ -91,7 +91,7 @@ def hosts(facts: Facts) -> Results:
         if host.skew_s > MAX_CLOCK_SKEW_S:
             yield clock.found(
                 "warning",
-                f"The clock differs from the leader's by {host.skew_s:.0f} seconds",
+                f"The clock differs from the leader's by at least {host.skew_s:.0f} seconds",
                 "Run `timedatectl set-ntp true` on both hosts.",
                 wait_s=45,
                 group="clocks",

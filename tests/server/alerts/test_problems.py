@@ -1,6 +1,6 @@
 """Cause each problem on simulated servers, and watch its alert appear and clear.
 
-A scenario breaks something, yields, and repairs it. tests/drill/test_alerts.py covers what needs real hosts.
+A scenario breaks something, yields, and repairs it. tests/drill/test_alert_kinds.py does the same on real hosts.
 """
 
 import asyncio
@@ -298,7 +298,7 @@ CASES = [
     (lost_node, "node-lost", "critical host/n0", "is down"),
     (lost_server, "server-lost", "critical host/", "not responding"),
     (lost_server, "no-failure-tolerance", "warning servers", "2 of 3"),
-    (skewed_clock, "clock-skew", "warning host/", "by 40 seconds"),
+    (skewed_clock, "clock-skew", "warning host/", "by at least 40 seconds"),
     (expiring_agent_certificate, "agent-certificate", "warning host/", "expires on"),
     (node_without_tunnel, "tunnel-broken", "warning host/n0", "no WireGuard"),
     (unwritable_snapshots, "snapshot-failed", "critical snapshots", "Not a directory"),
@@ -307,7 +307,7 @@ CASES = [
     (volume_without_backups, "volume-not-backed-up", "warning volume/data", "no backup"),
     (full_volume, "volume-full", "critical volume/data", "96 of 100 MiB"),
     (growing_volume, "volume-full", "warning volume/data", "full within 3h"),
-    (failed_image_backup, "image-backup-failed", "warning image/web", "wrong password"),
+    (failed_image_backup, "image-backup-failed", "warning image/web", "Wrong password"),
     (
         missing_ingress_certificate,
         "ingress-certificate",

@@ -178,6 +178,11 @@ class ProductionSite:
         address = wait(lambda: self.get("/v1/status/leader"), "a leader")
         return next(host for host in self.hosts if address == f"{host.address}:4647")
 
+    def make_leader(self, host):
+        if self.leader() is not host:
+            self.nomadpy(f"operator raft transfer-leadership -peer-address {host.address}:4647")
+            wait(lambda: self.leader() is host, "the leadership transfer")
+
     def host_of(self, node_id):
         name = self.get(f"/v1/node/{node_id}")["Name"]
         return next(host for host in self.hosts if host.name == name)
