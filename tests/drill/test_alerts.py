@@ -146,9 +146,7 @@ def test_losing_the_host_of_the_leader_and_a_volume_sends_one_message_within_a_m
     deployed, inbox
 ):
     host = deployed.storage
-    if deployed.leader() is not host:
-        deployed.nomadpy(f"operator raft transfer-leadership -peer-address {host.address}:4647")
-        wait(lambda: deployed.leader() is host, "the transfer")
+    deployed.make_leader(host)
     lost = time.monotonic()
     host.power_off()
     wait(inbox.titles, "a message")
