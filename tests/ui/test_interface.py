@@ -337,3 +337,31 @@ def test_a_job_shows_the_description_and_links_of_its_ui_block(stage: Stage, pag
     expect(page.get_by_role("link", name="Runbook")).to_have_attribute("href", "http://localhost/a")
     page.goto(stage.at("/jobs"))
     stage.api.delete("/v1/job/described", purge="true")
+
+
+@pytest.mark.parametrize("path", ["/jobs/run", "/jobs/{job}/definition"])
+def test_typing_replaces_a_selection_that_the_browser_reports_late(stage, page, path):
+    # On a busy machine, the editor's timers run before this event is delivered.
+    page.add_init_script("addEventListener('selectionchange', e => e.stopPropagation(), true)")
+    page.goto(stage.at(path))
+    if path.endswith("definition"):
+        page.get_by_role("button", name="Edit").click()
+    editor = page.get_by_label("Job file (HCL or JSON)")
+    editor.select_text()
+    page.locator(".cm-focused").wait_for()
+    page.keyboard.insert_text("# replaced")
+    expect(editor).to_contain_text("# replaced")
+    assert editor.inner_text() == "# replaced"
+
+
+def test_an_edit_survives_a_new_version_of_the_job(stage, page):
+    idle = job("edited", group(shell("true"), count=0))
+    stage.api.put("/v1/jobs", {"Job": idle})
+    page.goto(stage.at("/jobs/edited@default/definition"))
+    page.get_by_role("button", name="Edit").click()
+    editor = page.get_by_label("Job file (HCL or JSON)")
+    editor.fill("# my draft")
+    with page.expect_response("**/submission?*version=1*"):
+        stage.api.put("/v1/jobs", {"Job": idle | {"Priority": 60}})
+    assert editor.inner_text() == "# my draft"
+    page.get_by_text("The job changed from version 0 to 1").wait_for()

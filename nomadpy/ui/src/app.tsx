@@ -1,7 +1,7 @@
 /** The app shell: it finds and loads the current page, and handles its errors. */
 import { useComputed, useSignal } from "@preact/signals";
 import { Component, type ComponentChildren, type ComponentType } from "preact";
-import { useEffect } from "preact/hooks";
+import { useEffect, useLayoutEffect } from "preact/hooks";
 import { useAccess } from "./access.ts";
 import { Announcements } from "./components/announce.tsx";
 import { Head } from "./components/page.tsx";
@@ -86,7 +86,8 @@ function Shown({ page, params }: { page: Page; params: Record<string, string> })
       clearTimeout(timer);
     };
   }, [page]);
-  useEffect(() => {
+  // This runs before the page is painted, so it cannot take the focus from a field that the user is already typing in.
+  useLayoutEffect(() => {
     if (!view.value) return;
     // The focused link was removed with its page, so focus would otherwise reset to the top of the document.
     if (hasShown) document.getElementById("main")?.focus({ preventScroll: true });

@@ -4,7 +4,7 @@ import { defaultKeymap, history, historyKeymap } from "@codemirror/commands";
 import { bracketMatching, ensureSyntaxTree, foldGutter, HighlightStyle, indentOnInput, syntaxHighlighting, syntaxTree } from "@codemirror/language";
 import { type Diagnostic, forceLinting, linter, lintGutter } from "@codemirror/lint";
 import { highlightSelectionMatches, searchKeymap } from "@codemirror/search";
-import { EditorState, StateEffect } from "@codemirror/state";
+import { EditorState, StateEffect, type Transaction } from "@codemirror/state";
 import { EditorView, highlightActiveLine, highlightSpecialChars, keymap, lineNumbers } from "@codemirror/view";
 import { tags } from "@lezer/highlight";
 import { hcl } from "codemirror-lang-hcl";
@@ -22,6 +22,27 @@ const HIGHLIGHTS = HighlightStyle.define([
   { tag: [tags.function(tags.variableName), tags.function(tags.name), tags.special(tags.brace)], class: "token-function" },
 ]);
 const recheck = StateEffect.define();
+
+/**
+ * Browsers report a new selection some time after making it. CodeMirror overwrites it with the old one if anything updates the view in
+ * between, such as its focus timer or a lint result, and typing would then add to the selected text instead of replacing it.
+ */
+class SelectionKeepingView extends EditorView {
+  override update(transactions: readonly Transaction[]): void {
+    const selection = transactions.some((change) => change.docChanged || change.selection) ? undefined : this.unreportedSelection();
+    super.update(selection ? [...transactions, (transactions.at(-1)?.state ?? this.state).update({ selection })] : transactions);
+  }
+
+  private unreportedSelection(): { anchor: number; head: number } | undefined {
+    const range = getSelection();
+    if (!range || range.isCollapsed || this.compositionStarted) return undefined;
+    if (!this.contentDOM.contains(range.anchorNode) || !this.contentDOM.contains(range.focusNode)) return undefined;
+    const anchor = this.posAtDOM(range.anchorNode!, range.anchorOffset);
+    const head = this.posAtDOM(range.focusNode!, range.focusOffset);
+    const { main } = this.state.selection;
+    return this.hasFocus && (anchor !== main.anchor || head !== main.head) ? { anchor, head } : undefined;
+  }
+}
 
 interface CodeEditorProps {
   label: string;
@@ -69,7 +90,7 @@ export function CodeEditor(props: CodeEditorProps) {
       keymap.of([...defaultKeymap, ...searchKeymap]),
       EditorView.contentAttributes.of({ "aria-label": props.label, tabindex: "0" }),
     ];
-    const editor = (view.current = new EditorView({ doc: props.source, parent: place.current!, extensions }));
+    const editor = (view.current = new SelectionKeepingView({ doc: props.source, parent: place.current!, extensions }));
     return () => editor.destroy();
   }, []);
   useEffect(() => {

@@ -26,32 +26,36 @@ function variablesOf(submission: Submission | undefined): string {
 }
 
 export function Definition({ job }: JobPartProps) {
-  const editing = useSignal(false);
+  // A copy, so that the edit outlives a new version of the job or a failed request.
+  const draft = useSignal<{ source: string; variables: string; version: number } | undefined>(undefined);
   const format = useSignal("file");
   const query = { namespace: job.Namespace, version: job.Version };
   const live = useLive<Submission>(withQuery(path`/v1/job/${job.ID}/submission`, query), [topicOf("Job", job.ID)]);
   const { module, failure } = useModule(() => import("../../editor/job-editor.tsx"));
   if (failure) return failure;
-  if (live.error && live.error.status !== 404) return <Refusal error={live.error} retry={live.reload} />;
-  if (!module || (!live.data && !live.error)) return <p class="quiet loading">Loading…</p>;
-  const { CodeEditor, JobEditor } = module;
-  // A job submitted through the API has no source, so show its JSON instead.
-  const source = live.data?.Source || fileOf(job);
-  if (editing.value) {
+  if (module && draft.value) {
+    const { source, variables, version } = draft.value;
     return (
-      <JobEditor
-        source={source}
-        variables={variablesOf(live.data)}
-        namespace={job.Namespace}
-        cancel={() => (editing.value = false)}
-      />
+      <>
+        {version !== job.Version && (
+          <p class="stale">
+            The job changed from version {version} to {job.Version} while you were editing. The plan shows what your file would undo.
+          </p>
+        )}
+        <module.JobEditor source={source} variables={variables} namespace={job.Namespace} cancel={() => (draft.value = undefined)} />
+      </>
     );
   }
+  if (live.error && live.error.status !== 404) return <Refusal error={live.error} retry={live.reload} />;
+  if (!module || (!live.data && !live.error)) return <p class="quiet loading">Loading…</p>;
+  const { CodeEditor } = module;
+  // A job submitted through the API has no source, so show its JSON instead.
+  const source = live.data?.Source || fileOf(job);
   const shown = format.value === "json" ? fileOf(job) : source;
   return (
     <>
       <div class="table-tools">
-        <button type="button" class="primary" onClick={() => (editing.value = true)}>
+        <button type="button" class="primary" onClick={() => (draft.value = { source, variables: variablesOf(live.data), version: job.Version })}>
           Edit
         </button>
         {live.data?.Source && <Segments label="Format" options={FORMATS} value={format.value} choose={(value) => (format.value = value)} />}
