@@ -42,7 +42,7 @@ _SHARED_CHAINS = {
 
 
 class Diversion(NamedTuple):
-    """Sends what tasks address to an IPv4 network in CIDR notation to a port on their loopback. port: 0 for all."""
+    """Redirects task traffic bound for an IPv4 CIDR block to a loopback port. port: 0 for all."""
 
     network: str
     protocol: str
@@ -101,8 +101,8 @@ class Firewall:
                         ["-s", subnet, *outside, *comment, "-j", "MASQUERADE"],
                     ),
                 ):
-                    known = [program, "-w", "-t", table, "-C", chain, *rule]
-                    if self._run(known, inside, may_fail=True) is None:
+                    check_command = [program, "-w", "-t", table, "-C", chain, *rule]
+                    if self._run(check_command, inside, may_fail=True) is None:
                         self._run([program, "-w", "-t", table, "-A", chain, *rule], inside)
 
     def close_bridge(self, name: str) -> int:
@@ -212,12 +212,12 @@ class Firewall:
             if may_fail:
                 return None
             raise PluginError(f"{command[0]} is not installed; bridge networking requires it")
-        words = [program, *command[1:]]
+        argv = [program, *command[1:]]
         if inside:
-            words = ["nsenter", f"--net={inside}", *words]
+            argv = ["nsenter", f"--net={inside}", *argv]
         try:
             done = subprocess.run(
-                words,
+                argv,
                 capture_output=True,
                 text=True,
                 errors="replace",

@@ -38,7 +38,7 @@ class HomeCluster:
     def __init__(self, state: LocalState) -> None:
         self._state = state
         self.id = ""
-        """"" before a server has said it."""
+        """Empty until a server reports it."""
 
     async def load(self) -> None:
         """Load the cluster ID stored by the previous agent process."""

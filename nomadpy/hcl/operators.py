@@ -18,7 +18,7 @@ def _divide(left: Decimal, right: Decimal) -> Decimal:
     return NUMBERS.divide(left, right)
 
 
-def _rest(left: Decimal, right: Decimal) -> Decimal:
+def _remainder(left: Decimal, right: Decimal) -> Decimal:
     """Return the remainder. As in Nomad, modulo zero returns the dividend."""
     if right == 0:
         return left
@@ -33,7 +33,7 @@ OPERATORS: dict[str, Callable[[Any, Any], Any]] = {
     "-": NUMBERS.subtract,
     "*": NUMBERS.multiply,
     "/": _divide,
-    "%": _rest,
+    "%": _remainder,
     "<": lambda a, b: a < b,
     "<=": lambda a, b: a <= b,
     ">": lambda a, b: a > b,

@@ -90,13 +90,13 @@ def test_requests_are_evicted_by_count_and_age_oldest_first(
     ]
 
 
-def repeated_after(others: int, log_format: int) -> int:
+def priority_after_retry(intervening_writes: int, log_format: int) -> int:
     """Return the job's priority after retrying its first write, `others` writes later."""
     m = Machine()
     m.run(ClusterMetadataSet(cluster_id="c1", log_format=log_format))
     m.try_run(JobRegister(job=job(priority=10)), request_id="one")
     m.try_run(JobRegister(job=job(priority=90)), request_id="two")
-    for number in range(others):
+    for number in range(intervening_writes):
         m.machine._requests.remember(
             f"x{number}", 3, START_NS, Applied(index=3), most=m.machine._deduplication_limit()
         )
@@ -107,10 +107,10 @@ def repeated_after(others: int, log_format: int) -> int:
 
 
 def test_a_write_repeated_after_many_others_is_applied_once() -> None:
-    assert repeated_after(dedup.EARLY_FORMAT_MAX_REQUESTS, 4) == 90
-    assert repeated_after(dedup.MAX_REQUESTS - 2, 4) == 90
+    assert priority_after_retry(dedup.EARLY_FORMAT_MAX_REQUESTS, 4) == 90
+    assert priority_after_retry(dedup.MAX_REQUESTS - 2, 4) == 90
     # The previous version evicts the request here, and this one must match it in a mixed cluster.
-    assert repeated_after(dedup.EARLY_FORMAT_MAX_REQUESTS, 3) == 10
+    assert priority_after_retry(dedup.EARLY_FORMAT_MAX_REQUESTS, 3) == 10
 
 
 def test_lagging_clock_does_not_reset_request_age() -> None:
@@ -178,7 +178,7 @@ def test_out_of_memory_during_decompression_is_not_treated_as_corruption(
     assert isinstance(m.machine.apply(1, entry), Applied)
 
 
-def test_a_listener_that_fails_changes_no_result() -> None:
+def test_a_listener_that_fails_does_not_affect_the_result() -> None:
     def fails(index: int, sums: Any) -> None:
         raise KeyError("a bug")
 
@@ -196,7 +196,7 @@ def test_applying_an_index_twice_raises() -> None:
         m.machine.apply(1, m.log[0])
 
 
-def busy() -> Machine:
+def populated_machine() -> Machine:
     m = Machine()
     m.run(NodeRegister(node=node()), request_id="r1")
     m.run(JobRegister(job=job(), evaluation=evaluation("e1")), request_id="r2")
@@ -205,7 +205,7 @@ def busy() -> Machine:
 
 
 def test_restored_machine_is_equal_and_behaves_the_same() -> None:
-    source, target = busy(), Machine()
+    source, target = populated_machine(), Machine()
     target.machine.restore(source.machine.snapshot()())
     assert target.index == source.index
     assert target.machine.checksum() == source.machine.checksum()
@@ -224,7 +224,7 @@ def test_restored_machine_is_equal_and_behaves_the_same() -> None:
 
 
 def test_snapshot_is_unaffected_by_later_entries() -> None:
-    m = busy()
+    m = populated_machine()
     before = m.machine.checksum()
     capture = m.machine.snapshot()
     m.run(JobRegister(job=job("other")), request_id="r9")
@@ -249,7 +249,7 @@ def test_restore_replaces_everything_and_notifies_listeners() -> None:
     target.run(NodeRegister(node=node("other")), request_id="mine")
     change_sets: list[ChangeSet] = []
     target.store.subscribe(change_sets.append)
-    target.machine.restore(busy().machine.snapshot()())
+    target.machine.restore(populated_machine().machine.snapshot()())
     assert [n.id for n in target.state.nodes()] == ["n1"]
     assert change_sets == [ChangeSet(3, [], restored=True)]
     assert isinstance(target.try_run(NodeRegister(node=node("other")), request_id="mine"), Applied)
@@ -257,7 +257,7 @@ def test_restore_replaces_everything_and_notifies_listeners() -> None:
 
 
 def test_a_corrupt_snapshot_is_rejected_and_replaces_nothing() -> None:
-    chunks = list(busy().machine.snapshot()())
+    chunks = list(populated_machine().machine.snapshot()())
     target = Machine()
     before = target.state
     for damaged in (

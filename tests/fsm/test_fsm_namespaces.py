@@ -30,7 +30,7 @@ TASK = AllocatedTaskResources(
     cpu=AllocatedCpuResources(cpu_shares=500), memory=AllocatedMemoryResources(memory_mb=200)
 )
 RESOURCES = AllocatedResources(tasks={"task": TASK})
-USE = {"allocations": 1, "cpu": 500, "memory": 200, "memory_max": 200, "present": 1}
+ALLOC_USAGE = {"allocations": 1, "cpu": 500, "memory": 200, "memory_max": 200, "present": 1}
 
 
 @pytest.fixture
@@ -41,7 +41,7 @@ def m() -> Machine:
     return machine
 
 
-def placed(m: Machine, *ids: str) -> None:
+def place_allocs(m: Machine, *ids: str) -> None:
     """A job in team-a with these allocations."""
     m.run(JobRegister(job=job(namespace="team-a"), evaluation=evaluation("e1", namespace="team-a")))
     allocs = [
@@ -66,7 +66,7 @@ def test_a_changed_namespace_keeps_its_create_index(m: Machine) -> None:
 def test_deleting_a_nonempty_namespace_fails_and_lists_its_contents(
     m: Machine,
 ) -> None:
-    placed(m, "a1")
+    place_allocs(m, "a1")
     volume = HostVolume(namespace="team-a", id="v1", name="data", node_id="n1")
     m.run(HostVolumeUpsert(volumes=[volume]))
     assert m.apply_rejected(NamespaceDelete(names=["team-a"], region="eu")).message == (
@@ -78,7 +78,7 @@ def test_deleting_a_nonempty_namespace_fails_and_lists_its_contents(
 
 
 def test_a_namespace_stays_until_the_last_allocation_of_a_purged_job_has_exited(m: Machine) -> None:
-    placed(m, "a1")
+    place_allocs(m, "a1")
     m.run(JobDeregister(namespace="team-a", job_id="web", purge=True))
     stop = PlanResults(plans=[plan(job=None, stops=[AllocStop(alloc_id="a1", node_id="n1")])])
     m.run(stop)
@@ -96,8 +96,8 @@ def test_the_default_namespace_and_unknown_ones_are_not_deleted(m: Machine) -> N
 
 
 def test_namespace_usage_tracks_allocations_and_survives_a_snapshot(m: Machine) -> None:
-    placed(m, "a1", "a2", "a3")
-    three = {name: 3 * amount for name, amount in USE.items()}
+    place_allocs(m, "a1", "a2", "a3")
+    three = {name: 3 * amount for name, amount in ALLOC_USAGE.items()}
     assert m.state.use_of("team-a") == three
     restored = persist.read(persist.write(m.state)).snapshot
     assert restored.use_of("team-a") == three
@@ -108,5 +108,5 @@ def test_namespace_usage_tracks_allocations_and_survives_a_snapshot(m: Machine) 
             allocs=[alloc(alloc_id, client_status="complete") for alloc_id in ("a1", "a2")]
         )
     )
-    assert m.state.use_of("team-a") == USE
+    assert m.state.use_of("team-a") == ALLOC_USAGE
     assert m.state.use_of("default") == {}

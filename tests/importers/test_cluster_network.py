@@ -42,8 +42,8 @@ def convert(*texts):
 )
 def test_no_sample_gets_a_dynamic_host_port(name):
     result = imported(name.partition("/")[0], text_of(name), options=ROUTED)
-    for at in range(len(result.stack.jobs)):
-        assert not result.group(at).networks[0].dynamic_ports
+    for index in range(len(result.stack.jobs)):
+        assert not result.group(index).networks[0].dynamic_ports
 
 
 @pytest.mark.parametrize(
@@ -56,7 +56,7 @@ def test_only_the_hooks_of_an_install_or_upgrade_are_imported(hook, jobs):
         service(), f"kind: Pod\nmetadata: {metadata}\nspec: {{containers: [{{name: c, image: i}}]}}"
     )
     assert (len(result.stack.jobs), result.missing) == (jobs, [])
-    assert [at for at in range(jobs) if result.group(at).services] == [0]
+    assert [index for index in range(jobs) if result.group(index).services] == [0]
     assert result.group().shutdown_delay == 7e9
 
 
@@ -106,13 +106,13 @@ def test_a_network_policy_can_admit_other_imports(peer, allowed):
         ),
     ],
 )
-def test_services_have_the_dns_records_of_kubernetes(spec, name, expected):
+def test_services_have_kubernetes_dns_records(spec, name, expected):
     [block] = convert(service(extra=spec)).group().services
     instances = [
         ProxiedInstance(
-            id=at, address=at, alloc_address=at, port=1, tags=block.tags, failing=failing
+            id=ip, address=ip, alloc_address=ip, port=1, tags=block.tags, failing=failing
         )
-        for at, failing in (("10.160.0.2", False), ("10.160.0.3", True))
+        for ip, failing in (("10.160.0.2", False), ("10.160.0.3", True))
     ]
     registered = ProxiedService(
         namespace="default", name=block.name, virtual_address="10.159.0.1", instances=instances

@@ -93,8 +93,8 @@ def denied(method: AnyMethod[Any], rules: str, request: Any) -> bool:
     return False
 
 
-def read_in(namespace: str, identity: str = "") -> calls.Read:
-    return calls.Read(id=identity, options=QueryOptions(namespace=namespace))
+def read_in(namespace: str, object_id: str = "") -> calls.Read:
+    return calls.Read(id=object_id, options=QueryOptions(namespace=namespace))
 
 
 def test_allocation_namespace_overrides_the_request_namespace() -> None:
@@ -191,9 +191,9 @@ def test_a_job_needs_the_host_volumes_that_it_mounts(
 
 def test_exec_into_an_unisolated_task_needs_an_extra_capability() -> None:
     rules = 'namespace "dev" { capabilities = ["alloc-exec"%s] }'
-    for task, shares in (("t", True), ("d", False), ("", True)):
+    for task, needs_node_exec in (("t", True), ("d", False), ("", True)):
         request = calls.ExecStart(alloc_id=ALLOC, task=task, command=["sh"])
-        assert denied(client.ALLOC_EXEC, rules % "", request) is shares
+        assert denied(client.ALLOC_EXEC, rules % "", request) is needs_node_exec
         assert not denied(client.ALLOC_EXEC, rules % ', "alloc-node-exec"', request)
 
 
@@ -219,9 +219,9 @@ def guarded(authenticator: FakeAuthenticator) -> Dispatcher:
 
 
 async def read(
-    dispatcher: Dispatcher, method: Any, token: str, identity: str = "", namespace: str = "dev"
+    dispatcher: Dispatcher, method: Any, token: str, object_id: str = "", namespace: str = "dev"
 ) -> Answer:
-    request = calls.Read(id=identity, options=QueryOptions(token=token, namespace=namespace))
+    request = calls.Read(id=object_id, options=QueryOptions(token=token, namespace=namespace))
     response: Answer = await dispatcher.dispatch_local(method, request, CallContext(peer=CLIENT))
     return response
 
@@ -268,9 +268,9 @@ async def test_error_names_the_requested_id() -> None:
 
     dispatcher = guarded(FakeAuthenticator(reader='namespace "default" { policy = "read" }'))
     dispatcher.register(allocs.GET, missing)
-    for identity in (ALLOC, OTHER):
-        with pytest.raises(NotFoundError, match=f"^unknown allocation {identity}$"):
-            await read(dispatcher, allocs.GET, "reader", identity, "default")
+    for object_id in (ALLOC, OTHER):
+        with pytest.raises(NotFoundError, match=f"^unknown allocation {object_id}$"):
+            await read(dispatcher, allocs.GET, "reader", object_id, "default")
 
 
 async def test_blocking_query_is_authorized_when_it_returns() -> None:
@@ -358,7 +358,7 @@ def test_every_method_that_users_may_call_names_a_capability_unless_it_is_open_t
     assert missing == {
         "ACL.Bootstrap",  # possible once
         "ACL.ExchangeOneTimeToken",  # its body is the credential
-        "Cluster.Authority",  # a certificate, which each handshake shows as well
+        "Cluster.Authority",  # a certificate, which every TLS handshake already exposes
         "Cluster.Join",  # its join token is the credential
         "ACL.GetPolicy",  # these return the caller's own data
         "ACL.GetRoleByID",

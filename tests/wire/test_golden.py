@@ -1,6 +1,6 @@
 """A real dev agent's responses match the recorded scenarios.
 
-One agent serves all scenarios, each in a fresh recording. LEAST is the minimum number of exchanges per scenario with no
+One agent serves all scenarios, each in a fresh recording. MIN_MATCHING is the minimum number of exchanges per scenario with no
 hard difference (status, headers, missing fields, types or stable values).
 """
 
@@ -23,7 +23,7 @@ pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 REFERENCE = pathlib.Path(__file__).parent / "reference"
 
 # In the order of the recording. What is missing, and why, is in tests/wire/README.md.
-MIN_COMPARED = {
+MIN_MATCHING = {
     "agent": 26,  # of 27
     "nodes": 27,  # of 31
     "jobs": 45,  # of 45
@@ -72,11 +72,11 @@ def dev_agent(tmp_path_factory: pytest.TempPathFactory, docker_endpoint: str) ->
         yield address
 
 
-@pytest.mark.parametrize("scenario", MIN_COMPARED)
+@pytest.mark.parametrize("scenario", MIN_MATCHING)
 def test_dev_agent_matches_the_recording(
     scenario: str, dev_agent: str, tmp_path: pathlib.Path
 ) -> None:
-    check(scenario, dev_agent, tmp_path, MIN_COMPARED[scenario])
+    check(scenario, dev_agent, tmp_path, MIN_MATCHING[scenario])
 
 
 def test_agent_with_acls_matches_the_recording(tmp_path: pathlib.Path) -> None:

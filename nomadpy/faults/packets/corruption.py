@@ -37,9 +37,9 @@ def with_payload_forged(packet: bytes, source: Entropy) -> bytes:
         return packet
     changed = bytearray(packet)
     changed[source.choice(range(begin, len(packet)))] ^= 1 << source.choice(range(8))
-    at = _header_length(packet) + _HEADERS[packet[9]][1]
-    changed[at : at + 2] = b"\0\0"
-    changed[at : at + 2] = checksum(bytes(changed)).to_bytes(2, "big")
+    checksum_offset = _header_length(packet) + _HEADERS[packet[9]][1]
+    changed[checksum_offset : checksum_offset + 2] = b"\0\0"
+    changed[checksum_offset : checksum_offset + 2] = checksum(bytes(changed)).to_bytes(2, "big")
     return bytes(changed)
 
 
@@ -54,8 +54,8 @@ def checksum(packet: bytes) -> int:
     if len(data) % 2:
         data += b"\0"
     # The ones' complement sum of 16-bit words equals the whole number modulo 0xFFFF.
-    rest = int.from_bytes(data, "big") % 0xFFFF
-    return 0xFFFF - rest if rest else 0
+    remainder = int.from_bytes(data, "big") % 0xFFFF
+    return 0xFFFF - remainder if remainder else 0
 
 
 def _header_length(packet: bytes) -> int:

@@ -17,7 +17,7 @@ DEFAULT_WAIT_S = 30.0
 """The default time that a connection waits for an instance."""
 
 DEFAULT_DATACENTER = "dc1"
-"""Consul's default. Where no agent is in a datacenter of this name, it means the whole region."""
+"""Consul's default. If no agent is in this datacenter, it means the whole region."""
 
 PEER_ATTRIBUTE = "unique.proxy.address"
 """The node attribute with the endpoint at which its proxy accepts connections from other proxies."""
@@ -38,7 +38,7 @@ class ProxiedInstance(_Part, frozen=True, kw_only=True, omit_defaults=True):
     use `weight` and `datacenter`. Nodes outside the `scope` of its address use `host_address` and `host_port`, if it has them.
     `alloc_address` is the allocation's address in the cluster network, or "".
     If `address` is a host name, it must not resolve into the CIDR block `forbidden_cidr`. Only ingress routes set `canary`.
-    `maybe_local` marks an address that the cluster did not assign, and that may lead to the proxy's own host.
+    `maybe_local` marks an address that the cluster did not assign, and that may point to the proxy's own host.
     The resolved address must not be in `forbidden_hosts`, and must be in one of the CIDR blocks of `egress`, if that is set.
     `callers`, unless empty, has the `allow_from` entries of the allocations that may connect.
     """
@@ -113,7 +113,7 @@ class ConsulNode(_Part, frozen=True, kw_only=True, omit_defaults=True):
 class ConsulNames(_Part, frozen=True, kw_only=True, omit_defaults=True):
     """The names of the `consul` domain.
 
-    services: every claimed name in lowercase, with its healthy instances; the agents' own have the namespace "". shares: for
+    services: every claimed name in lowercase, with its healthy instances; agent services use the namespace "". shares: for
     each shared namespace, the index at which it was shared with each reader or with "*". restricted: see ProxyTable.lookups.
     resolved: the IP address of each host name that is used as an address; the node fills it in.
     """

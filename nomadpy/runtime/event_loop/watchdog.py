@@ -44,7 +44,7 @@ class Watchdog:
     def __init__(self, metrics: Registry, clock: Clock) -> None:
         self._metrics = metrics
         self._clock = clock
-        self._ended = threading.Event()
+        self._stop_event = threading.Event()
         self._thread: threading.Thread | None = None
         self._logged: dict[bool, tuple[float, float]] = {}
         self._not_logged = 0
@@ -59,11 +59,11 @@ class Watchdog:
 
     def stop(self) -> None:
         """Signal the thread to exit."""
-        self._ended.set()
+        self._stop_event.set()
 
     def _watch(self, loop: asyncio.AbstractEventLoop, thread_id: int) -> None:
         try:
-            while not self._ended.is_set():
+            while not self._stop_event.is_set():
                 self._ping(loop, thread_id)
         except RuntimeError:
             # The loop is closed.
@@ -92,10 +92,10 @@ class Watchdog:
                 work = describe(frames.get(thread_id))
             if work in (UNKNOWN, WAITED):
                 work += beside(frames, thread_id)
-            # Frames keep their local variables alive, which can include a whole state.
+            # Frames keep their local variables alive, which can include an entire state snapshot.
             frames.clear()
             while not responded.wait(STALL_S):
-                if self._ended.is_set():
+                if self._stop_event.is_set():
                     return
         if responded_s - due_s > STALL_S:
             self._report(loop, responded_s - due_s, cpu_after_s - cpu_before_s, task, work)

@@ -46,7 +46,7 @@ async def test_a_task_runs_with_its_arguments_environment_and_directory(tmp_path
         await driver.wait(task.id)
 
 
-async def test_the_driver_keeps_nothing_of_a_destroyed_task(tmp_path: Path) -> None:
+async def test_the_driver_releases_destroyed_task_state(tmp_path: Path) -> None:
     driver, task = make_driver(), make_task(tmp_path, "true")
     await driver.start(task)
     assert len(driver._clients) == 1
@@ -73,7 +73,7 @@ async def test_the_supervisor_is_small_and_exits_when_idle(
     await driver.stop(task.id, signal="SIGINT", timeout_s=5)
     await driver.destroy(task.id)
     os.kill(pid, signal.SIGTERM)
-    await until(lambda: not process.read_stat_alive(pid), "supervisor left")
+    await until(lambda: not process.read_stat_alive(pid), "supervisor exited")
 
 
 async def test_stop_kills_a_task_that_ignores_the_signal(tmp_path: Path) -> None:
@@ -97,11 +97,11 @@ async def test_stop_kills_a_task_that_ignores_the_signal(tmp_path: Path) -> None
     await driver.destroy(stubborn.id)
 
 
-@pytest.mark.parametrize("grouped", [True, False])
+@pytest.mark.parametrize("use_cgroups", [True, False])
 async def test_children_that_left_the_session_die_with_their_task(
-    tmp_path: Path, grouped: bool, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, use_cgroups: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    if not grouped:
+    if not use_cgroups:
         monkeypatch.setattr("nomadpy.agent.drivers.isolation.cgroups.task_folders", lambda *_: [])
     driver = make_driver()
     task = make_task(
@@ -215,11 +215,11 @@ async def test_an_exit_while_no_agent_ran_is_reported(tmp_path: Path) -> None:
     await driver.destroy(task.id)
 
 
-@pytest.mark.parametrize("grouped", [True, False])
+@pytest.mark.parametrize("use_cgroups", [True, False])
 async def test_a_task_whose_supervisor_was_killed_is_lost_and_leaves_no_process(
-    tmp_path: Path, grouped: bool, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, use_cgroups: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    if not grouped:
+    if not use_cgroups:
         monkeypatch.setattr("nomadpy.agent.drivers.isolation.cgroups.task_folders", lambda *_: [])
     first = make_driver()
     task = make_task(tmp_path, "setsid sleep 300 & sleep 300")

@@ -25,12 +25,12 @@ class FakeServer:
     """A server that answers with its address, or fails."""
 
     def __init__(self, address: str, contacted: list[str], error: NomadError | None) -> None:
-        self.address, self.asked, self.error = address, contacted, error
+        self.address, self.contacted, self.error = address, contacted, error
 
     async def call(
         self, method: Method[Any, Any], request: msgspec.Struct, *, timeout_s: float | None = None
     ) -> Any:
-        self.asked.append(self.address)
+        self.contacted.append(self.address)
         if self.error is not None:
             raise self.error
         return self.address
@@ -90,7 +90,7 @@ async def test_a_definite_failure_is_retried_on_the_next_server() -> None:
     assert len(contacted) == 4
 
 
-async def test_a_request_that_may_have_happened_is_not_repeated() -> None:
+async def test_a_request_that_may_have_been_applied_is_not_retried() -> None:
     known = servers("a", "b")
     first, second = known.ordered()
     server_caller, contacted = caller({first: ConnectionLostError("cut")}, known)

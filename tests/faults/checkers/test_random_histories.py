@@ -27,13 +27,13 @@ def check_histories(name: str, count: int) -> None:
         number += 1
         source = random.Random(f"{name}/{number}")
         entries = subject.make(source)
-        right = subject.check(recorded(entries))
-        assert right.valid is not False, (name, number, right)
-        for break_it in source.sample(subject.breaks, len(subject.breaks)):
-            description = break_it(source, entries)
+        valid_result = subject.check(recorded(entries))
+        assert valid_result.valid is not False, (name, number, valid_result)
+        for corrupt in source.sample(subject.breaks, len(subject.breaks)):
+            description = corrupt(source, entries)
             if description:
                 broken += 1
-                used.add(break_it)
+                used.add(corrupt)
                 result = subject.check(recorded(entries))
                 assert result.valid is False, (name, number, description, result)
                 assert result.offending, (name, number, description)

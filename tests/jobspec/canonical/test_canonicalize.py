@@ -186,7 +186,7 @@ def test_signals_that_tasks_need_become_a_constraint() -> None:
     assert (constraint.operand, constraint.r_target) == ("set_contains", "SIGHUP,SIGINT")
 
 
-def test_scaling_policies_keep_their_id_over_versions() -> None:
+def test_scaling_policies_keep_their_id_across_versions() -> None:
     raw = decode(small_job(group={"Scaling": {"Min": 1, "Max": 3}}), Job)
     ids = iter(["first", "second"])
     old = canonicalize(raw, new_policy_id=lambda: next(ids))
@@ -256,7 +256,7 @@ def test_the_canonical_form_is_a_fixed_point(blocks: dict[str, Any]) -> None:
     assert complete(wire(once)) == once
 
 
-def test_a_disk_size_of_a_task_has_no_effect() -> None:
+def test_task_disk_size_is_ignored() -> None:
     raw = small_job()
     raw["TaskGroups"][0]["Tasks"][0]["Resources"] = {"DiskMB": 300}
     job = complete(raw)

@@ -24,13 +24,13 @@ from tests.support.scheduler.scheduling_world import (
 )
 
 
-def exclusive_job(name: str, what: str, **fields: Any) -> Job:
+def exclusive_job(name: str, resource_kind: str, **fields: Any) -> Job:
     """Return a job whose allocation uses all of one resource on the node."""
     resources = Resources(cpu=100, memory_mb=50)
     overrides: dict[str, Any] = {}
-    if what == "port":
+    if resource_kind == "port":
         overrides["networks"] = [static_port("http", 8080)]
-    elif what == "cores":
+    elif resource_kind == "cores":
         resources = Resources(cores=4, memory_mb=50)
     else:
         resources = Resources(cpu=100, memory_mb=50, devices=[RequestedDevice(name="gpu", count=1)])
@@ -42,20 +42,20 @@ RESOURCE_KINDS = ("port", "cores", "device")
 
 
 @pytest.mark.parametrize("kind", ["service", "system"])
-@pytest.mark.parametrize("what", RESOURCE_KINDS)
-def test_restarted_job_waits_for_its_old_resources(what: str, kind: str) -> None:
+@pytest.mark.parametrize("resource_kind", RESOURCE_KINDS)
+def test_restarted_job_waits_for_its_old_resources(resource_kind: str, kind: str) -> None:
     world = World()
     world.add_nodes(node_with("n1", gpus("T4", 1)))
-    job = exclusive_job("web", what, type=kind)
+    job = exclusive_job("web", resource_kind, type=kind)
     world.deploy(job)
     (old,) = world.live(job)
     world.report(old)
     world.stop(job)
     world.run(job)
-    waits = world.deploy(job)
+    blocked_result = world.deploy(job)
     assert world.live(job) == []
-    assert waits.failed_tg_allocs["group"].nodes_exhausted == 1
-    assert [e.status for e in waits.created] == ["blocked"]
+    assert blocked_result.failed_tg_allocs["group"].nodes_exhausted == 1
+    assert [e.status for e in blocked_result.created] == ["blocked"]
     (explanation,) = explain_job(job, world.snapshot, world.entropy).groups or []
     (obstacle,) = (explanation.nodes or [])[0].obstacles or []
     assert obstacle.text.endswith(f'until allocation {old.id} of job "web" exits')
@@ -68,18 +68,20 @@ def test_restarted_job_waits_for_its_old_resources(what: str, kind: str) -> None
 
 
 @pytest.mark.parametrize("kind", ["service", "system"])
-@pytest.mark.parametrize("what", RESOURCE_KINDS)
-def test_replacement_is_placed_immediately_and_names_its_predecessor(what: str, kind: str) -> None:
+@pytest.mark.parametrize("resource_kind", RESOURCE_KINDS)
+def test_replacement_is_placed_immediately_and_names_its_predecessor(
+    resource_kind: str, kind: str
+) -> None:
     world = World()
     world.add_nodes(node_with("n1", gpus("T4", 1)))
-    job = exclusive_job("web", what, type=kind)
+    job = exclusive_job("web", resource_kind, type=kind)
     world.deploy(job)
     (old,) = world.live(job)
-    world.deploy(exclusive_job("web", what, type=kind, env={"V": "2"}))
+    world.deploy(exclusive_job("web", resource_kind, type=kind, env={"V": "2"}))
     (new,) = world.live(job)
     assert new.previous_allocation == old.id
     # The first is still running, so the second cannot be replaced yet.
-    world.deploy(exclusive_job("web", what, type=kind, env={"V": "3"}))
+    world.deploy(exclusive_job("web", resource_kind, type=kind, env={"V": "3"}))
     assert [alloc.id for alloc in world.live(job)] == [new.id]
     world.report(old, status="complete")
     world.run(job, "queued-allocs")
@@ -87,11 +89,11 @@ def test_replacement_is_placed_immediately_and_names_its_predecessor(what: str, 
     assert newest.previous_allocation == new.id
 
 
-@pytest.mark.parametrize("what", RESOURCE_KINDS)
-def test_other_placements_in_the_plan_cannot_reuse_the_resources(what: str) -> None:
+@pytest.mark.parametrize("resource_kind", RESOURCE_KINDS)
+def test_other_placements_in_the_plan_cannot_reuse_the_resources(resource_kind: str) -> None:
     world = World()
     world.add_nodes(node_with("n1", gpus("T4", 1)))
-    job = exclusive_job("web", what)
+    job = exclusive_job("web", resource_kind)
     world.deploy(job)
     (old,) = world.live(job)
     (group,) = job.task_groups or []

@@ -38,7 +38,7 @@ def rows_of(sample: Sample, view: str) -> list[TopRow]:
     allocs = [_alloc(sample, row) for row in sample.allocs]
     if view == "allocs":
         return allocs
-    # A job that is down has no running allocation, but is the one to notice.
+    # A job that is down has no running allocation, but must still be shown.
     jobs: dict[tuple[str, str], list[Use]] = {
         job: [] for job, state in sample.health.items() if state in _UNHEALTHY
     }
@@ -47,11 +47,11 @@ def rows_of(sample: Sample, view: str) -> list[TopRow]:
     return [
         TopRow(
             name,
-            (name, namespace, str(len(uses))),
-            _sum(uses),
+            (name, namespace, str(len(usages))),
+            _sum(usages),
             sample.health.get((name, namespace), "-"),
         )
-        for (name, namespace), uses in jobs.items()
+        for (name, namespace), usages in jobs.items()
     ]
 
 
@@ -150,14 +150,14 @@ def _tasks(sample: Sample, row: dict[str, Any]) -> list[TopRow]:
     ]
 
 
-def _sum(uses: list[Use]) -> Use:
+def _sum(usages: list[Use]) -> Use:
     """Sum the known values. The result is unknown if all of them are."""
-    known = [use for use in uses if use.cpu_mhz >= 0]
+    known = [use for use in usages if use.cpu_mhz >= 0]
     return Use(
         sum(use.cpu_mhz for use in known) if known else -1,
         sum(use.memory for use in known) if known else -1,
-        sum(use.cpu_given for use in uses),
-        sum(use.memory_given for use in uses),
+        sum(use.cpu_given for use in usages),
+        sum(use.memory_given for use in usages),
     )
 
 
