@@ -695,9 +695,10 @@ def dispatch(r: Recorder) -> None:
     r.call("periodic-register", "PUT", "/v1/jobs", body={"Job": cron})
     r.call("periodic-read", "GET", "/v1/job/nightly")
     r.call("periodic-force", "PUT", "/v1/job/nightly/periodic/force")
+    # The child's earlier states last only milliseconds.
     r.until(
         "/v1/jobs",
-        lambda j: any(x["ID"].startswith("nightly/") for x in j),
+        lambda children: any(child["Status"] == "dead" for child in children),
         query={"prefix": "nightly/"},
     )
     r.call("periodic-children", "GET", "/v1/jobs", query={"prefix": "nightly/"})
