@@ -76,7 +76,7 @@ def warnings(job: Job) -> list[str]:
         notes.append("auto_promote must be true for all groups to enable automatic promotion")
     for group in job.task_groups or []:
         notes += nested(f"Group {go_quote(group.name)} has warnings", group_warnings(group))
-    if job.type == "system" and any(map(_outpaces_stagger, updated)):
+    if job.type in ("service", "system") and any(map(_outpaces_stagger, updated)):
         notes.append(
             "stagger has no effect, so this job updates faster than it specifies. "
             "Set min_healthy_time to wait between batches"
@@ -85,7 +85,7 @@ def warnings(job: Job) -> list[str]:
 
 
 def _outpaces_stagger(group: TaskGroup) -> bool:
-    """Whether a system group sets a stagger that its deployment will not wait for."""
+    """Whether a group sets a stagger that its deployment will not wait for."""
     update = group.update
     if update is None or update.max_parallel <= 0 or update.stagger == DEFAULT_STAGGER:
         return False

@@ -190,8 +190,8 @@ def test_validation_never_crashes(value: Any) -> None:
 
 @pytest.mark.parametrize(
     ("kind", "stagger_s", "warns"),
-    [("system", 60, True), ("system", 30, False), ("system", 10, False), ("service", 60, False)],
+    [("system", 60, True), ("system", 30, False), ("system", 10, False), ("service", 60, True)],
 )
-def test_a_stagger_that_a_system_job_will_not_wait_for_produces_a_warning(kind, stagger_s, warns):
+def test_a_stagger_that_a_deployment_will_not_wait_for_produces_a_warning(kind, stagger_s, warns):
     job = complete(small_job() | {"Type": kind, "Update": {"Stagger": stagger_s * 10**9}})
     assert any("stagger has no effect" in warning for warning in warnings(job)) is warns

@@ -87,6 +87,18 @@ async def test_services_without_an_address_follow_their_external_node() -> None:
         assert await ports(world, "db") == []
 
 
+@pytest.mark.parametrize(("datacenter", "warnings"), [("dc1", 0), ("typo", 1)])
+async def test_a_node_in_an_unknown_datacenter_is_stored_with_one_warning(
+    caplog, datacenter, warnings
+):
+    async with running() as world:
+        body = {"Node": "rds", "Address": "10.1.1.1", "Datacenter": datacenter}
+        for _ in range(2):
+            await put(world, catalog.REGISTER, body)
+        assert (await world.get(catalog.NODE, "rds"))["Node"]["Datacenter"] == datacenter
+    assert caplog.text.count("datacenter without agents") == warnings
+
+
 async def test_a_registration_cannot_move_a_client_node_and_ends_with_it() -> None:
     async with running() as world:
         node = await client(world)
