@@ -6,23 +6,12 @@ import pytest
 
 from tests.support.lan_hosts import wait
 from tests.support.private_hosts import OUTSIDE, OUTSIDE_NAME, WebTask, private_lan
+from tests.support.socket_filter import without_sockets
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 
 # A seccomp filter makes socket(AF_INET6) fail as it does after booting with ipv6.disable=1.
-WITHOUT_IPV6_SOCKETS = """
-import ctypes, errno, os, socket, sys
-ALLOW, ERRNO, EQUAL, NO_NEW_PRIVS = 0x7FFF0000, 0x50000, 4, 3
-lib = ctypes.CDLL("libseccomp.so.2")
-lib.seccomp_init.restype = ctypes.c_void_p
-context = ctypes.c_void_p(lib.seccomp_init(ALLOW))
-family = (ctypes.c_uint64 * 3)(EQUAL << 32, socket.AF_INET6, 0)
-call = lib.seccomp_syscall_resolve_name(b"socket")
-assert not lib.seccomp_attr_set(context, NO_NEW_PRIVS, 0)
-assert not lib.seccomp_rule_add_array(context, ERRNO | errno.EAFNOSUPPORT, call, 1, family)
-assert not lib.seccomp_load(context)
-os.execvp(sys.argv[1], sys.argv[1:])
-"""
+WITHOUT_IPV6_SOCKETS = without_sockets("AF_INET6")
 
 
 @pytest.fixture

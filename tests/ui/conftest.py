@@ -17,6 +17,7 @@ from playwright.sync_api import Browser, Page, ViewportSize, expect, sync_playwr
 
 from nomadpy.demo.client import ApiClient
 from nomadpy.demo.cluster import free_ports
+from tests.support.ui.chromium import launch
 from tests.support.ui.ui_stage import Stage, fill
 from tests.support.wire.dev_agent import is_healthy, running
 
@@ -45,10 +46,7 @@ def stage() -> Iterator[Stage]:
 @pytest.fixture(scope="module")
 def browser() -> Iterator[Browser]:
     with sync_playwright() as driver:
-        # Chromium's own sandbox cannot be set up by root.
-        chromium = driver.chromium.launch(
-            executable_path="/usr/bin/chromium", args=["--no-sandbox"]
-        )
+        chromium = launch(driver)
         yield chromium
         chromium.close()
 
