@@ -23,6 +23,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator, Mapping
 
+from nomadpy.runtime._idleness import WINDOW_S, Idleness
 from nomadpy.runtime.clock import Clock
 
 NEW_OBJECTS = 5_000
@@ -117,9 +118,9 @@ def without_cycles() -> Iterator[None]:
 
 async def collect_steadily(clock: Clock) -> None:
     """Collect new objects in short pauses, until canceled. Does nothing without `collect_what_is_new`."""
-    spent_s = 0.0
+    spent_s, idleness = 0.0, Idleness(clock)
     while gc.get_threshold()[0] == NEW_OBJECTS:
-        await asyncio.sleep(YOUNG_EVERY_S)
+        await asyncio.sleep(WINDOW_S if idleness.check() else YOUNG_EVERY_S)
         if spent_s >= FULL_AFTER_S:
             gc.collect()
             spent_s = 0.0

@@ -132,7 +132,9 @@ class ServerProcess:
         """Serve until canceled; `open` must have been called."""
         try:
             async with asyncio.TaskGroup() as tasks:
-                tasks.create_task(self._clock.run(), name="loop-clock")
+                tasks.create_task(
+                    self._clock.run(lambda: len(self.configuration()) != 1), name="loop-clock"
+                )
                 tasks.create_task(self.server.run(), name="server")
         finally:
             await self.listener.close()

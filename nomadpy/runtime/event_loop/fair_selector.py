@@ -17,6 +17,8 @@ from collections.abc import Callable
 from concurrent.futures import Executor
 from typing import Any, TypeVar, TypeVarTuple
 
+from nomadpy.runtime.clock import SystemClock
+
 _T = TypeVar("_T")
 _Ts = TypeVarTuple("_Ts")
 
@@ -42,6 +44,10 @@ class FairSelector(selectors.SelectSelector):
             self._main.register(fd, select.EPOLLIN)
         self._assigned: dict[int, tuple[socket.socket, TrafficClass]] = {}
         self._registered: dict[int, select.epoll] = {}
+        self.busy_since_s: float | None = None
+        """When the current iteration began, or None while the loop waits for its sockets."""
+        self.on_iteration: Callable[[float], None] | None = None
+        """Receives the duration of each iteration in seconds."""
 
     def assign(self, connection: socket.socket, traffic: TrafficClass | None) -> None:
         """See the function `assign`."""
@@ -80,6 +86,9 @@ class FairSelector(selectors.SelectSelector):
         return key
 
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
+        if (observer := self.on_iteration) and self.busy_since_s is not None:
+            observer(SystemClock.monotonic() - self.busy_since_s)
+        self.busy_since_s = None
         polled, throttled = [], []
         for event in self._main.poll(
             None if timeout is None else max(timeout, 0), len(self._registered) + len(self._epolls)
@@ -88,6 +97,7 @@ class FairSelector(selectors.SelectSelector):
                 polled.append(event)
             else:
                 throttled += self._epolls[traffic].poll(0, traffic.value)
+        self.busy_since_s = SystemClock.monotonic()
         ready, keys = [], self.get_map()
         for fd, mask in polled + throttled:
             if (key := keys.get(fd)) is not None:

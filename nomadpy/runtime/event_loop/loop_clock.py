@@ -12,10 +12,13 @@ from __future__ import annotations
 
 import asyncio
 import math
+from collections.abc import Callable
 
 from nomadpy.runtime.clock import Clock
 
 TICK_S = 0.1
+_TICK_WITHOUT_PEERS_S = 0.5
+"""Up to one tick of a stall goes unnoticed. Only Raft has timeouts that need the shorter tick."""
 TOLERATED_S = 0.05
 """Ticks are often slightly late, which does not count as a stall."""
 
@@ -37,12 +40,13 @@ class LoopClock:
         now_s = self._clock.monotonic()
         return now_s - self._stalled_s - max(0.0, now_s - self._expected_s)
 
-    async def run(self) -> None:
+    async def run(self, has_peers: Callable[[], bool] = lambda: True) -> None:
         """Measure stalls until canceled."""
         try:
             while True:
-                self._expected_s = self._clock.monotonic() + TICK_S + TOLERATED_S
-                await asyncio.sleep(TICK_S)
+                tick_s = TICK_S if has_peers() else _TICK_WITHOUT_PEERS_S
+                self._expected_s = self._clock.monotonic() + tick_s + TOLERATED_S
+                await asyncio.sleep(tick_s)
                 self._stalled_s += max(0.0, self._clock.monotonic() - self._expected_s)
         finally:
             self._stalled_s += max(0.0, self._clock.monotonic() - self._expected_s)

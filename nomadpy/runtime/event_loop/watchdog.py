@@ -1,16 +1,19 @@
 """Report anything that blocks the event loop for more than 50 ms.
 
 A thread pings the event loop. If the reply is late, it captures the current task's name and the
-loop's stack, then logs both with the duration once the loop responds. This costs an idle agent
-about 0.1% of a core.
+loop's stack, then logs both with the duration once the loop responds. Pings would double an idle
+agent's CPU usage, so an idle loop times its own iterations instead. Its first stall may then have no
+stack if it is shorter than a second.
 
-`cpu_ms` is the process's CPU time during the stall and the preceding 50 ms. A value far below
-`stalled_ms` means that the process was waiting for a CPU or in a blocking call.
+`cpu_ms` is the process's CPU time during the stall and the preceding 50 ms, or idle second.
+A value far below `stalled_ms` means that the process was waiting for a CPU or in a blocking call.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import queue
 import sys
 import threading
 import time
@@ -18,7 +21,9 @@ from collections.abc import Mapping
 from types import FrameType
 
 from nomadpy.runtime import logs
-from nomadpy.runtime.clock import Clock
+from nomadpy.runtime._idleness import WINDOW_S, Idleness
+from nomadpy.runtime.clock import Clock, SystemClock
+from nomadpy.runtime.event_loop.fair_selector import FairLoop
 from nomadpy.runtime.metrics import Registry
 
 log = logs.get(__name__)
@@ -33,6 +38,7 @@ FRAMES_SHOWN = 8
 UNKNOWN = "unknown: a single call held the GIL"
 WAITED = "none: the loop was waiting for the GIL or a CPU"
 
+_NOT_CAPTURED = "unknown: the process had been idle"
 _SELECTOR_FILES = ("/selectors.py", "/fair_selector.py")
 _IDLE = ("/threading.py", "/concurrent/futures/thread.py", "/queue.py", *_SELECTOR_FILES)
 """The files that contain an idle thread's innermost frame."""
@@ -62,12 +68,40 @@ class Watchdog:
         self._stop_event.set()
 
     def _watch(self, loop: asyncio.AbstractEventLoop, thread_id: int) -> None:
+        idleness = Idleness(self._clock)
         try:
             while not self._stop_event.is_set():
-                self._ping(loop, thread_id)
+                if isinstance(loop, FairLoop) and idleness.check():
+                    self._watch_idle_loop(loop, thread_id)
+                else:
+                    self._ping(loop, thread_id)
         except RuntimeError:
             # The loop is closed.
             log.debug("watchdog stopped because the event loop closed")
+
+    def _watch_idle_loop(self, loop: FairLoop, thread_id: int) -> None:
+        """Return after one window or the first stall, without waking the loop."""
+        stalls: queue.SimpleQueue[float] = queue.SimpleQueue()
+        cpu_before_s, task, work = time.process_time(), "", _NOT_CAPTURED
+
+        def on_iteration(duration_s: float) -> None:
+            if duration_s > STALL_S:
+                stalls.put(duration_s)
+
+        loop.selector.on_iteration = on_iteration
+        try:
+            while not self._stop_event.is_set():
+                with contextlib.suppress(queue.Empty):
+                    stalled_s = stalls.get(timeout=WINDOW_S)
+                    self._report(loop, stalled_s, time.process_time() - cpu_before_s, task, work)
+                    return
+                since_s = loop.selector.busy_since_s
+                if since_s is not None and SystemClock.monotonic() - since_s > STALL_S:
+                    task, work = _task_name(loop), describe(other_frames().get(thread_id))
+                elif stalls.empty():
+                    return
+        finally:
+            loop.selector.on_iteration = None
 
     def _ping(self, loop: asyncio.AbstractEventLoop, thread_id: int) -> None:
         """Wait until the loop runs a timer. Raises RuntimeError when the loop is closed."""
@@ -85,11 +119,10 @@ class Watchdog:
         loop.call_soon_threadsafe(loop.call_later, ASK_EVERY_S, respond)
         task, work = "", UNKNOWN
         if not responded.wait(ASK_EVERY_S + STALL_S):
-            current = asyncio.current_task(loop)
+            current = _task_name(loop)
             frames = other_frames()
             if not responded.is_set():
-                task = current.get_name() if current is not None else ""
-                work = describe(frames.get(thread_id))
+                task, work = current, describe(frames.get(thread_id))
             if work in (UNKNOWN, WAITED):
                 work += beside(frames, thread_id)
             # Frames keep their local variables alive, which can include an entire state snapshot.
@@ -122,6 +155,11 @@ class Watchdog:
             not_logged=self._not_logged,
         )
         self._logged[was_busy], self._not_logged = (now_s, stalled_s), 0
+
+
+def _task_name(loop: asyncio.AbstractEventLoop) -> str:
+    task = asyncio.current_task(loop)
+    return "" if task is None else task.get_name()
 
 
 def other_frames() -> dict[int, FrameType]:

@@ -98,6 +98,31 @@ async def test_single_call_that_holds_the_gil_is_detected() -> None:
     assert "event_loop_stall" in metrics.prometheus_text()
 
 
+@pytest.mark.real_time
+@pytest.mark.parametrize("stall_s", [0.3, 2.2])
+def test_a_stall_of_an_idle_loop_is_reported_without_pings(monkeypatch, stall_s):
+    reports = []
+    watching = watchdog.Watchdog(Registry(SystemClock()), SystemClock())
+    monkeypatch.setattr(watchdog.Idleness, "check", lambda _: True)
+    monkeypatch.setattr(watching, "_ping", None)
+    monkeypatch.setattr(watching, "_report", lambda _loop, *report: reports.append(report))
+
+    async def block(stall=time.sleep):
+        watching.start()
+        await asyncio.sleep(0.1)
+        stall(stall_s)
+        async with asyncio.timeout(10):
+            while not reports or max(reports)[0] < stall_s:
+                await asyncio.sleep(0.05)
+        watching.stop()
+
+    with asyncio.Runner(loop_factory=new_loop) as runner:
+        runner.run(block())
+    stalled_s, cpu_s, _, work = max(reports)
+    assert stalled_s >= stall_s > cpu_s
+    assert stall_s < 1 or " block" in work
+
+
 def test_stack_is_listed_innermost_first() -> None:
     assert watchdog.describe(sys._getframe()).startswith("event_loop/test_watchdog.py:")
     assert watchdog.describe(None) == watchdog.UNKNOWN
