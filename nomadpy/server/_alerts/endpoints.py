@@ -145,7 +145,7 @@ class AlertEndpoints:
             ("host/", "servers", "snapshots")
         ):
             raise InvalidRequestError(
-                "this subject belongs to the whole cluster; use the namespace *"
+                "this subject belongs to the whole cluster; use the namespace *, with an operator's token"
             )
         if spec.kind not in ("", *KINDS):
             raise InvalidRequestError(f"the kind must be one of {', '.join(sorted(KINDS))}")

@@ -33,6 +33,8 @@ class _Observation(NamedTuple):
     first_ns: int
     last_ns: int
     total_ns: int
+    onset_ns: int
+    """When the problem last appeared. An intermittent one may have had another cause before."""
 
 
 class Tracker:
@@ -74,10 +76,12 @@ class Tracker:
     def _observe(self, present: Iterable[str], stored: Mapping[str, Alert], now_ns: int) -> None:
         """Add up how long each problem has been present, so that an intermittent one is reported too."""
         for alert_id in present:
-            first_ns, last_ns, total_ns = self._observations.get(alert_id, (now_ns, now_ns, 0))
-            if last_ns == self._previous_ns:
-                total_ns += max(0, now_ns - last_ns)
-            self._observations[alert_id] = _Observation(first_ns, now_ns, total_ns)
+            seen = self._observations.get(alert_id, _Observation(now_ns, now_ns, 0, now_ns))
+            if seen.last_ns == self._previous_ns:
+                seen = seen._replace(total_ns=seen.total_ns + max(0, now_ns - seen.last_ns))
+            else:
+                seen = seen._replace(onset_ns=now_ns)
+            self._observations[alert_id] = seen._replace(last_ns=now_ns)
         self._previous_ns = now_ns
         self._observations = {
             key: seen
@@ -117,8 +121,14 @@ class Tracker:
                 start_time=self._observations[problem.alert.id].first_ns,
                 modify_time=now_ns,
             )
+            onset_ns = self._observations[alert.id].onset_ns
             host = next(
-                (host for host in lost if _follows(alert, host, problems[host.id].affects)), None
+                (
+                    host
+                    for host in lost
+                    if _follows(alert, onset_ns, host, problems[host.id].affects)
+                ),
+                None,
             )
             if host:
                 alert = replace(alert, incident=host.incident)
@@ -127,9 +137,7 @@ class Tracker:
             else:
                 # A host that is about to be reported may explain this problem.
                 may_follow = (
-                    is_losing_host
-                    and alert.kind in _CONSEQUENCES
-                    and now_ns - alert.start_time < MINUTE
+                    is_losing_host and alert.kind in _CONSEQUENCES and now_ns - onset_ns < MINUTE
                 )
                 is_due = self._is_due(problem) and not may_follow
             if is_due:
@@ -171,7 +179,7 @@ def _refreshed(stored: Alert, current: Alert, now_ns: int) -> Alert:
     return stored
 
 
-def _follows(alert: Alert, host: Alert, namespaces: frozenset[str]) -> bool:
+def _follows(alert: Alert, onset_ns: int, host: Alert, namespaces: frozenset[str]) -> bool:
     """Whether an alert belongs to a lost host's incident. Timing decides, because jobs also fail when their database is lost."""
     delay_ns = alert.start_time - host.start_time
     if alert.kind in LOST_HOST:
@@ -181,7 +189,8 @@ def _follows(alert: Alert, host: Alert, namespaces: frozenset[str]) -> bool:
     return (
         alert.kind in _CONSEQUENCES
         and alert.namespace in namespaces
-        and -_DETECTION_NS <= delay_ns <= _AFTERMATH_NS
+        and onset_ns >= host.start_time - _DETECTION_NS
+        and delay_ns <= _AFTERMATH_NS
     )
 
 

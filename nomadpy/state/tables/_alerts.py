@@ -109,7 +109,7 @@ def delete_namespace(tx: Transaction, namespace: str) -> None:
 def not_found(noun: str, key: ScopedName) -> NotFoundError:
     """Return the error for a missing channel or silence."""
     return NotFoundError(
-        f'{noun} "{key[1]}" not found in namespace "{key[0]}"; see `nomadpy alerts {noun} list`'
+        f'{noun} "{key[1]}" not found in namespace "{key[0]}"; pass the -namespace that `nomadpy alerts {noun} list` shows'
     )
 
 
