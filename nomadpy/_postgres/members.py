@@ -72,6 +72,7 @@ def _member(client: Client, alloc: Row) -> Member:
             code = error.code if isinstance(error, ApiError) else 0
             if code == 403:
                 raise
-            status = {"state": "starting" if code == 404 else "unreachable"}
+            lacks_file = code == 404 and "No path to node" not in str(error)
+            status = {"state": "starting" if lacks_file else "unreachable"}
     place = {"alloc_id": alloc["ID"], "node_id": alloc["NodeID"], "node": alloc["NodeName"]}
     return msgspec.convert(status | place, Member)

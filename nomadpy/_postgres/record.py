@@ -127,6 +127,15 @@ def save(client: Client, database: Database) -> None:
     database.index = put_variable(client, path, items, database.index)
 
 
+def remove_urls(client: Client, database: Database, job_id: str) -> None:
+    """Remove the items that `postgres attach` stored in a job's variable."""
+    path, urls = f"/v1/var/nomad/jobs/{job_id}", (database.url(), database.url(replica=True))
+    if variable := find(client, path):
+        items = {key: value for key, value in variable["Items"].items() if value not in urls}
+        if items != variable["Items"]:
+            put_variable(client, path, items, variable["ModifyIndex"])
+
+
 def put_variable(client: Client, path: str, items: dict[str, str], index: int) -> int:
     """Write with check-and-set, or delete the variable if it has no items. Returns the new index."""
     try:

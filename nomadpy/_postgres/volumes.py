@@ -14,6 +14,7 @@ from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.volumes import wait_until_offered
 
 _UID = "5432"
+_NO_VOLUME = "00000000-0000-0000-0000-000000000000"
 _REQUIREMENTS = (
     {"LTarget": "${attr.driver.docker}", "Operand": "is_set"},
     {"LTarget": "${attr.unique.network.cluster.backend}", "Operand": "is_set"},
@@ -25,6 +26,15 @@ def named(client: Client, name: str) -> list[Row]:
     """Return the dynamic host volumes with a name, oldest first."""
     volumes = find(client, "/v1/volumes", type="host") or []
     return sorted((v for v in volumes if v["Name"] == name), key=lambda v: v["CreateIndex"])
+
+
+def require_delete_permission(client: Client) -> None:
+    """Raise ApiError if the token cannot delete volumes. Servers check that before they look a volume up."""
+    try:
+        client.delete(f"/v1/volume/host/{_NO_VOLUME}/delete", doing="deleting the database")
+    except ApiError as error:
+        if error.code == 403:
+            raise
 
 
 def unusable_nodes(client: Client) -> set[str]:
@@ -63,9 +73,11 @@ def provide(client: Client, database: Database, running: Sequence[str] = ()) -> 
             if usable >= (database.members or 1):
                 break
             backups = f', and the volume "{database.backup_volume}"' * bool(database.backup_volume)
+            is_new = usable > 0 and database.state == "creating"
+            advice = f" To use those nodes, rerun with -members {usable}." * is_new
             raise CliError(
                 f"{error}\nFound {usable} of {database.members or 1} nodes. Each member needs its own, with "
-                f"Docker, the cluster network (see `nomadpy network status`) and the built-in Consul API{backups}."
+                f"Docker, the cluster network (see `nomadpy network status`) and the built-in Consul API{backups}.{advice}"
             ) from error
     database.members = database.members or min(usable, 3)
     retired = database.retired_nodes.split()

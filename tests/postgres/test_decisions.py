@@ -9,10 +9,10 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
-from nomadpy._postgres import job, record, volumes
+from nomadpy._postgres import job, members, record, volumes
 from nomadpy._postgres.image.member import backups, configuration, monitor, rebuild, seed
 from nomadpy._postgres.image.member.local import MemberError
-from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.cli.commands._postgres import options
 from nomadpy.cli.core.flags import Options
 from nomadpy.cli.files import hcl_job
@@ -196,3 +196,19 @@ def test_a_drain_waits_only_for_the_check_that_every_member_can_pass():
         ):
             awaited.append(service["Name"])
     assert awaited == ["db-member"]
+
+
+@pytest.mark.parametrize(
+    ("message", "state"),
+    [("no such file or directory", "starting"), ("No path to node n", "unreachable")],
+)
+def test_a_member_on_a_lost_host_is_not_shown_as_starting(monkeypatch, message, state):
+    def not_found(*_, doing):
+        raise ApiError(404, message, doing)
+
+    monkeypatch.setattr(
+        members, "Client", lambda *_, **__: SimpleNamespace(get=not_found, close=list)
+    )
+    alloc = {"ID": "a", "NodeID": "n", "NodeName": "db1", "ClientStatus": "running"}
+    alloc["TaskStates"] = {job.TASK: {"State": "running"}}
+    assert members._member(SimpleNamespace(settings=None), alloc).state == state

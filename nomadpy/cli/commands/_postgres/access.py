@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from nomadpy._postgres.record import find, put_variable
+from nomadpy._postgres.record import find, put_variable, remove_urls
 from nomadpy.api_client.errors import CliError
 from nomadpy.cli.commands._postgres import control
 from nomadpy.cli.commands.alloc.exec import _TERMINAL_FLAGS
@@ -92,11 +92,8 @@ def detach(call: Call) -> int:
     allowed = set(database.allow_from.split())
     database.allow_from = " ".join(sorted(allowed - {f"{database.namespace}/{j}" for j in paths}))
     control.deploy(call, database)
-    urls = database.url(), database.url(replica=True)
-    for job, path in paths.items():
-        if variable := find(call.client, path):
-            items = {key: value for key, value in variable["Items"].items() if value not in urls}
-            put_variable(call.client, path, items, variable["ModifyIndex"])
+    for job in paths:
+        remove_urls(call.client, database, job)
         was_attached = f"{database.namespace}/{job}" in allowed
         say(f'Detached job "{job}".' if was_attached else f'Job "{job}" was not attached.')
     return 0

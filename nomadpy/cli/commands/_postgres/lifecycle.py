@@ -7,7 +7,7 @@ import re
 from msgspec.structs import replace
 
 from nomadpy._postgres import job, members, record, volumes
-from nomadpy._postgres.record import Database, find
+from nomadpy._postgres.record import Database, find, remove_urls
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.kv import transact
 from nomadpy.cli.commands._postgres import control, options
@@ -145,7 +145,7 @@ def _undo(call: Call, database: Database) -> None:
     "Stop a database and remove its job. Its data and passwords are kept, and `postgres create` starts it again. "
     "Backups are never deleted.",
     flags=(
-        Flag("data", "Also delete its volumes and passwords. Requires host-volume-delete."),
+        Flag("data", "Also delete its volumes, passwords and URLs. Requires host-volume-delete."),
         Flag("force", "With -data, also deregister the volumes of unreachable nodes."),
         Flag("yes", "Do not ask for confirmation."),
     ),
@@ -157,6 +157,7 @@ def delete(call: Call) -> int:
     client, database = call.client, control.require(call, deployed=False)
     name = database.name
     if call.options.on("data"):
+        volumes.require_delete_permission(client)
         _confirm(call, f'Permanently delete the data of database "{name}"?', [])
     if database.state == "creating" and members.primary_of(members.read(client, name)):
         database.state = "ready"
@@ -184,6 +185,13 @@ def delete(call: Call) -> int:
         transact(client, [{"Verb": "delete-tree", "Key": prefix}], doing="deleting keys")
     except CliError as error:
         warn(f"Patroni's unused KV keys remain under {prefix}: {error}")
+    for attached in database.allow_from.split():
+        namespace, _, job_id = attached.partition("/")
+        if namespace == database.namespace:
+            try:
+                remove_urls(client, database, job_id)
+            except CliError as error:
+                warn(f'Job "{job_id}" may still have the database\'s URL: {error}')
     record.put_variable(client, record.route(name), {}, database.index)
     say(f'Deleted database "{name}" and its data.')
     if database.backup:

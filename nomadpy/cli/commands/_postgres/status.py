@@ -73,7 +73,11 @@ def show(call: Call, database: Database) -> None:
     if database.backup:
         summary["Last backup"] = age(backup_ns) if backup_ns else "unknown"
     if database.members > 1:
-        summary["Spare node"] = ", ".join(map(short, sorted(spare))) or "none"
+        nodes = find(call.client, "/v1/nodes", optional=True) if spare else None
+        names = {node["ID"]: node["Name"] for node in nodes or ()}
+        summary["Spare node"] = (
+            ", ".join(sorted(names.get(node, short(node)) for node in spare)) or "none"
+        )
     say(pairs((key, value) for key, value in summary.items() if value))
     for row in rows:
         row["Alloc"] = short(row["Alloc"])
