@@ -41,19 +41,6 @@ def team(_site):
         yield team
 
 
-def drop_table(team, name):
-    """Return a time at which the table had the rows 1 to 1000."""
-    team.sql(f"CREATE TABLE {name} AS SELECT generate_series(1, 1000) AS n")
-    timestamp = team.sql("SELECT now()")
-    team.sql(f"INSERT INTO {name} VALUES (0)")
-    team.sql(f"DROP TABLE {name}")
-    return timestamp
-
-
-def rows(team, table, database):
-    return list(map(int, team.sql(f"TABLE {table} ORDER BY n", database).split()))
-
-
 def test_a_switchover_and_a_drain_move_the_primary(team):
     first = team.primary()
     team.outage_s("Switchover", lambda: team.run("postgres switchover db"))
@@ -140,19 +127,21 @@ def test_job_health_reports_lag_and_failing_archiving(team):
 
 
 def test_an_interrupted_restore_is_finished_and_a_failed_one_is_undone(team):
-    restore = f"postgres restore -members 1 -to '{drop_table(team, 'orders')}' db"
+    restore = f"postgres restore -members 1 -to '{team.drop_table('orders')}' db"
     assert "never overwrites" in team.run(f"{restore} db", fails=True)
     too_early = "postgres restore -members 1 -to 2020-01-01T00:00:00Z db copy"
     assert "was not created" in team.run(too_early, fails=True)
     interrupt = "until grep -q deploying ../log || ! kill -0 $!; do sleep 0.2; done; kill -9 $!"
     team.run(f"{restore} copy > ../log & {interrupt}")
     team.run(f"{restore} copy")
-    assert rows(team, "orders", "copy") == list(range(1, 1001))
-    team.run("postgres delete copy")
+    assert team.rows("orders", "copy") == list(range(1, 1001))
     assert "host-volume-delete" in team.run("postgres delete -data -yes copy", fails=True)
+    team.run("postgres attach copy reports")  # Requires that it still runs.
+    team.run("postgres delete copy")
     team.run("postgres create copy")
-    assert rows(team, "orders", "copy") == list(range(1, 1001))
+    assert team.rows("orders", "copy") == list(range(1, 1001))
     team.site.nomadpy("postgres delete -namespace shop -data -yes copy")
+    assert "reports" not in team.run("var list")
     assert [row["Name"] for row in json.loads(team.run("postgres status -json"))] == ["db"]
 
 
@@ -180,7 +169,7 @@ def test_a_backup_location_that_does_not_work_is_not_kept(team):
 
 
 def test_a_new_cluster_restores_the_rows_from_before_a_dropped_table(team, site):
-    timestamp = drop_table(team, "invoices")
+    timestamp = team.drop_table("invoices")
     team.run("postgres backup db")
     team.visits.stop()
     for host in team.site.hosts:
@@ -193,4 +182,4 @@ def test_a_new_cluster_restores_the_rows_from_before_a_dropped_table(team, site)
             s3.put("backups", key, data)
         successor = Team(hosts, s3.environment | PASSPHRASE)
         successor.run(f"postgres restore {BACKUP} -to '{timestamp}' db db")
-        assert rows(successor, "invoices", "db") == list(range(1, 1001))
+        assert successor.rows("invoices", "db") == list(range(1, 1001))

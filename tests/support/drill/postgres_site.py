@@ -40,6 +40,17 @@ class Team:
         command = f"nomadpy postgres psql {database} -qAtc {shlex.quote(statement)}"
         return self.site.console.run(self.script(command)).removeprefix(_NOTICE).strip()
 
+    def drop_table(self, name, database="db"):
+        """Create and drop a table, and return a time at which it had the rows 1 to 1000."""
+        self.sql(f"CREATE TABLE {name} AS SELECT generate_series(1, 1000) AS n", database)
+        timestamp = self.sql("SELECT now()", database)
+        self.sql(f"INSERT INTO {name} VALUES (0)", database)
+        self.sql(f"DROP TABLE {name}", database)
+        return timestamp
+
+    def rows(self, table, database):
+        return list(map(int, self.sql(f"TABLE {table} ORDER BY n", database).split()))
+
     def member(self, role):
         """Return the status row of a member of `db`."""
 
@@ -80,14 +91,14 @@ class Team:
         if done.returncode:
             raise ApiError(done.stderr)
 
-    def outage_s(self, name, action):
+    def outage_s(self, name, action, database="db"):
         """Return the longest gap between writes around an action, and check that none was lost."""
         self.visits.wait_until_steady()
         started = time.time() - 1
         action()
         self.visits.wait_until_steady()
         acknowledged = [visit for visit in self.visits.requests if not visit.error]
-        stored = list(map(int, self.sql("SELECT substr(path, 2) FROM visits").split()))
+        stored = list(map(int, self.sql("SELECT substr(path, 2) FROM visits", database).split()))
         assert not ledger_errors([visit.number for visit in acknowledged], stored)
         gap_s = max(
             b.ended - a.ended for a, b in itertools.pairwise(acknowledged) if b.ended > started
