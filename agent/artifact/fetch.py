@@ -25,7 +25,6 @@ from nomadpy.agent.artifact import (
     git,
     http_download,
     s3,
-    s3_prefix,
     source,
     unpack,
 )
@@ -106,6 +105,8 @@ class Fetcher:
             except ArtifactError as error:
                 if error.answer_status != 404 or mode == "file" or is_archive:
                     raise
+        from nomadpy.agent.artifact import s3_prefix
+
         download = functools.partial(self._from_s3, artifact)
         if not await s3_prefix.fetch(origin, tree, self._settings, download):
             raise ArtifactError("the bucket has no object with this key or prefix")

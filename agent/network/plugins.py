@@ -6,11 +6,13 @@ environment variables and JSON configuration from stdin, and prints its result a
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
 import re
 import subprocess
 from collections.abc import Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import msgspec
@@ -20,6 +22,7 @@ from nomadpy.runtime.errors import DefiniteError
 TIMEOUT_S = 30.0
 SPEC_VERSION = "0.4.0"
 _VERSION_TIMEOUT_S = 15.0
+_CONCURRENT_QUERIES = 4
 _RELEASE = re.compile(r"plugin v?(\d+\.\d+\.\d+\S*)")
 _SYSTEM_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
@@ -70,25 +73,29 @@ class Plugins:
 
     def versions(self) -> dict[str, str]:
         """Return each plugin's version by name, or else the newest CNI specification version that it supports."""
-        versions: dict[str, str] = {}
+        files: list[tuple[str, float]] = []
         for directory in reversed(self._directories):
-            try:
-                names = sorted(os.listdir(directory))
-            except OSError:
-                continue
-            for name in names:
-                path = os.path.join(directory, name)
-                if not os.path.isfile(path) or not os.access(path, os.X_OK):
-                    continue
-                key = (path, os.stat(path).st_mtime)
-                if key not in self._versions:
-                    try:
-                        self._versions[key] = self._version(path)
-                    except subprocess.TimeoutExpired:
-                        # Not cached, so the next fingerprint retries.
-                        continue
-                if self._versions[key]:
-                    versions[name] = self._versions[key]
+            with contextlib.suppress(OSError):
+                for name in os.listdir(directory):
+                    path = os.path.join(directory, name)
+                    if os.path.isfile(path) and os.access(path, os.X_OK):
+                        files.append((path, os.stat(path).st_mtime))
+        # The node does not register until this returns.
+        with ThreadPoolExecutor(_CONCURRENT_QUERIES) as pool:
+            queries = {
+                key: pool.submit(self._version, key[0])
+                for key in files
+                if key not in self._versions
+            }
+        for key, query in queries.items():
+            # A timeout is not cached, so the next fingerprint retries.
+            with contextlib.suppress(subprocess.TimeoutExpired):
+                self._versions[key] = query.result()
+        versions = {
+            os.path.basename(key[0]): version
+            for key in files
+            if (version := self._versions.get(key))
+        }
         return dict(sorted(versions.items()))
 
     def call(

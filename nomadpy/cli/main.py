@@ -5,6 +5,8 @@ To keep startup fast, commands do not import aiohttp or any other part of the da
 
 from __future__ import annotations
 
+import atexit
+import gc
 import os
 import sys
 from collections.abc import Sequence
@@ -20,6 +22,10 @@ from nomadpy.cli.registry import ALIASES, COMMANDS, find
 def main(argv: Sequence[str] | None = None) -> int:
     """Run one command and return its exit code. Raises only for a signal, and never prints a traceback."""
     line = list(sys.argv[1:] if argv is None else argv)
+    if argv is None:
+        # Scanning the imported modules for cycles, at startup and at exit, takes a sixth of a short command's time.
+        gc.set_threshold(50_000)
+        atexit.register(gc.freeze)
     try:
         status = _dispatch(line)
         sys.stdout.flush()

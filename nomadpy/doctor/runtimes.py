@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import contextlib
+import http.client
+import json
 import os
 import shutil
+import socket
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
@@ -62,9 +65,6 @@ def check_oci_runtime(path: str) -> Finding:
 
 def check_docker(settings: Mapping[str, Any]) -> Finding:
     """Query the Docker daemon. settings: the `config` block of the docker plugin."""
-    import docker
-    import requests
-
     endpoint = (
         settings.get("endpoint") or os.environ.get("DOCKER_HOST") or "unix:///var/run/docker.sock"
     )
@@ -80,7 +80,32 @@ def check_docker(settings: Mapping[str, Any]) -> Finding:
             fix = "Run this as root, or as a member of the docker group."
             return Finding("docker", "skip", f"No permission to use {socket_path}", fix)
     try:
-        tls = settings.get("tls")
+        is_local = socket_path != endpoint
+        info = _local_info(socket_path) if is_local else _remote_info(endpoint, settings.get("tls"))
+    except (OSError, ValueError, http.client.HTTPException) as error:
+        message = f"Docker at {endpoint} does not respond, {unavailable}: {error}"
+        return Finding("docker", "warn", message, "Check `journalctl -u docker`.")
+    driver = info.get("CgroupDriver", "unknown")
+    return Finding("docker", "ok", f"Docker {info.get('ServerVersion')}, {driver} cgroup driver")
+
+
+def _local_info(socket_path: str) -> Any:
+    """Avoids Docker's SDK, whose import would add a tenth of a second to `cluster init`."""
+    with contextlib.closing(http.client.HTTPConnection("docker")) as connection:
+        connection.sock = socket.socket(socket.AF_UNIX)
+        connection.sock.settimeout(DOCKER_TIMEOUT_S)
+        connection.sock.connect(socket_path)
+        connection.request("GET", "/info")
+        response = connection.getresponse()
+        if response.status != 200:
+            raise ConnectionError(f"{response.status} {response.reason}")
+        return json.load(response)
+
+
+def _remote_info(endpoint: str, tls: Any) -> Any:
+    import docker
+
+    try:
         if isinstance(tls, dict) and tls.get("cert"):
             certificate = (tls["cert"], tls.get("key", ""))
             tls = docker.TLSConfig(client_cert=certificate, ca_cert=tls.get("ca"), verify=True)
@@ -88,12 +113,9 @@ def check_docker(settings: Mapping[str, Any]) -> Finding:
             tls = False
         client = docker.APIClient(endpoint, timeout=DOCKER_TIMEOUT_S, tls=tls)
         with contextlib.closing(client):
-            info = client.info()
-    except (docker.errors.DockerException, requests.RequestException) as error:
-        message = f"Docker at {endpoint} does not respond, {unavailable}: {error}"
-        return Finding("docker", "warn", message, "Check `journalctl -u docker`.")
-    driver = info.get("CgroupDriver", "unknown")
-    return Finding("docker", "ok", f"Docker {info.get('ServerVersion')}, {driver} cgroup driver")
+            return client.info()
+    except docker.errors.DockerException as error:
+        raise ConnectionError(str(error)) from error
 
 
 def check_cni(config: Config, path: str) -> Finding:

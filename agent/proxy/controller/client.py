@@ -11,7 +11,7 @@ import sys
 import msgspec
 
 from nomadpy.agent.drivers.isolation import cgroups
-from nomadpy.agent.proxy import control, process
+from nomadpy.agent.proxy import control
 from nomadpy.agent.proxy.messages import SOCKET, Request, Status, code_version
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import DefiniteError
@@ -22,7 +22,7 @@ ANSWER_S = 10.0
 START_S = 20.0
 LOG = "proxy.log"
 """The tail of a crashed process's output."""
-_SCRIPT = os.path.abspath(process.__file__)
+_SCRIPT = os.path.join(os.path.dirname(os.path.abspath(control.__file__)), "process.py")
 
 
 class ProxyError(DefiniteError):

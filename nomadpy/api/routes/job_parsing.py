@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from functools import cache
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from nomadpy.api import bodies
 from nomadpy.api.context import Api
@@ -12,13 +12,12 @@ from nomadpy.api.messages import Reply, Request
 from nomadpy.api.request import body_of, require
 from nomadpy.api.response import json_response
 from nomadpy.hcl.diagnostics import HclError, NamedText
-from nomadpy.hcl.functions.library import library
-from nomadpy.hcl.functions.signature import Function
-from nomadpy.jobspec.hcl.canonical import canonical
-from nomadpy.jobspec.hcl.job import parse_job
 from nomadpy.models.envelope import DEFAULT_NAMESPACE
 from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.errors import InvalidRequestError
+
+if TYPE_CHECKING:
+    from nomadpy.hcl.functions.signature import Function
 
 _FILE = "input.hcl"
 """The file name in errors about the job file or its variables."""
@@ -36,6 +35,10 @@ async def parse(api: Api, request: Request) -> Reply:
 
 def parsed(body: bodies.JobsParseRequest) -> dict[str, Any]:
     """Return the job of the request. Raises InvalidRequestError."""
+    # Most agents never parse a job, because the CLI does.
+    from nomadpy.jobspec.hcl.canonical import canonical
+    from nomadpy.jobspec.hcl.job import parse_job
+
     variables = [NamedText(_FILE, body.variables)] if body.variables else []
     try:
         job = parse_job(NamedText(_FILE, body.job_hcl), _functions(), files=variables, strict=False)
@@ -46,5 +49,7 @@ def parsed(body: bodies.JobsParseRequest) -> dict[str, Any]:
 
 @cache
 def _functions() -> dict[str, Function]:
+    from nomadpy.hcl.functions.library import library
+
     entropy = SystemEntropy()
     return library(entropy.uuid, entropy.token_bytes)

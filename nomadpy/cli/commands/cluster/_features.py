@@ -9,7 +9,7 @@ from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
 from nomadpy.cli.core.output import say, warn
 
-_POLL_S = 0.2
+_POLL_S = 0.05
 _STILL_JOINING = "the node has not joined yet"
 
 

@@ -22,7 +22,7 @@ from nomadpy.models.cluster.joining import REJECTED
 from nomadpy.runtime.errors import NomadError
 
 START_S = 60.0
-PAUSE_S = 0.1
+PAUSE_S = 0.05
 _RERUN = "Fix the problem and rerun this command. It resumes where it stopped."
 
 
