@@ -41,6 +41,8 @@ STARTING_S = 5.0
 """A new service may not be listening yet, so failures are reported only once a check is this old."""
 EARLY_S = 5.0
 """Until a check first passes, it gets extra runs between its regular ones, at least this far apart."""
+_EARLY_NETWORK_S = 0.05
+"""The same for a network check, which is cheap, and which a request to a service scaled to zero may be waiting for."""
 EARLY_SHARE = 0.25
 """The gap between extra runs grows to this fraction of the check's age, so a check that never passes gets few."""
 JITTER = 0.05
@@ -132,6 +134,10 @@ class Check:
         )
 
 
+def _is_network_check(check: Check) -> bool:
+    return check.read is None and check.spec.definition.type != "script"
+
+
 class Checks:
     """All checks on the node."""
 
@@ -192,7 +198,10 @@ class Checks:
         now = self._clock.monotonic()
         for check in checks:
             window_s = check.spec.interval_s if spread else min(SOON_S, check.spec.interval_s)
-            self._schedule(check, now + self._entropy.uniform(0.0, window_s))
+            check.regular_run_s = now + self._entropy.uniform(0.0, window_s)
+            self._schedule(
+                check, now if _is_network_check(check) and not spread else check.regular_run_s
+            )
         self._wake.set()
 
     async def run(self) -> None:
@@ -258,8 +267,9 @@ class Checks:
     def _next_run_s(self, check: Check) -> float:
         """The first run often comes before the service listens, and a long interval would outlast its deployment."""
         now = self._clock.monotonic()
-        early = now + max(EARLY_S, (now - check.began_s) * EARLY_SHARE)
-        if not check.has_passed and early + EARLY_S < check.regular_run_s:
+        gap_s = _EARLY_NETWORK_S if _is_network_check(check) else EARLY_S
+        early = now + max(gap_s, (now - check.began_s) * EARLY_SHARE)
+        if not check.has_passed and early + gap_s < check.regular_run_s:
             return early
         return max(check.regular_run_s, now)
 

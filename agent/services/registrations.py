@@ -32,6 +32,8 @@ log = logs.get(__name__)
 
 GATHER_S = 0.1
 """How long changes are batched before they are reported."""
+_FIRST_GATHER_S = 0.02
+"""The same after a quiet period. It usually covers a new instance's first check."""
 _CALL_TIMEOUT_S = 10.0
 _NO_DETAILS = ServiceDetails()
 _EMPTY_MARK = "0.0"
@@ -180,13 +182,15 @@ class ServiceReports:
         await self._registered.wait()
         self._note_settled()
         backoff = Backoff(self._entropy)
+        loop = asyncio.get_running_loop()
         self._runs = True
         try:
             while True:
                 upcoming = self._changes.upcoming
+                idle_since_s = loop.time()
                 if not self._unreported and not self._report_all:
                     await upcoming.wait()
-                await asyncio.sleep(GATHER_S)
+                await asyncio.sleep(max(idle_since_s + GATHER_S - loop.time(), _FIRST_GATHER_S))
                 if await self._report():
                     backoff.reset()
                 else:

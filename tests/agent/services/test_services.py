@@ -358,6 +358,19 @@ async def test_a_check_with_a_long_interval_passes_soon_after_a_slow_start(
         assert len(check_results.times) == 1
 
 
+@pytest.mark.parametrize("startup_s", [0.6, 3.0])
+async def test_a_check_passes_within_a_fraction_of_the_startup_time(check_results, startup_s):
+    world = World()
+    check_results.statuses["alive"] = "failure"
+    alloc = placed(task(services=[service(checks=[check(interval=10 * SECOND)])]))
+    async with world.running() as agent:
+        world.servers.want(alloc)
+        await asyncio.sleep(startup_s)
+        check_results.statuses.clear()
+        await asyncio.sleep(startup_s / 3)
+        assert await statuses(agent, alloc) == {"alive": "success"}
+
+
 async def test_a_check_that_never_passes_returns_to_its_interval(
     check_results: CheckResults,
 ) -> None:
@@ -366,7 +379,7 @@ async def test_a_check_that_never_passes_returns_to_its_interval(
     async with world.running():
         world.servers.want(placed(task(services=[service(checks=[check(interval=60 * SECOND)])])))
         await asyncio.sleep(300.0)
-        assert len(check_results.times) < 25
+        assert len(check_results.times) < 45
         check_results.times.clear()
         await asyncio.sleep(600.0)
         assert len(check_results.times) <= 11
