@@ -118,7 +118,7 @@ def test_the_cli_lists_and_registers_services(consul):
     assert "upgrade" in consul("maint")
     consul("services", "deregister", "-id=billing")
     assert "billing" not in consul("catalog", "services")
-    assert "nomadpy acl" in consul("acl", "token", "list", code=1)
+    assert "401 (ACL support disabled)" in consul("acl", "token", "list", code=1)
 
 
 @pytest.mark.parametrize("holders", [1, 2])

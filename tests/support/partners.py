@@ -42,11 +42,12 @@ def python_partner(name, *requirements):
 
 def debian_program(package, name):
     """Return the path of a program from PATH, or unpack its Debian package. Installing it would start a service."""
-    unpacked = HOME / package / "usr/bin" / name
+    root = HOME / f"debian-{package}"
+    unpacked = root / "usr/bin" / name
     if path := shutil.which(name) or shutil.which(unpacked):
         return Path(path)
     HOME.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory() as directory:
         install("apt-get", "download", "-qq", package, cwd=directory)
-        subprocess.run(["dpkg", "-x", *Path(directory).glob("*.deb"), HOME / package], check=True)
+        subprocess.run(["dpkg", "-x", *Path(directory).glob("*.deb"), root], check=True)
     return unpacked

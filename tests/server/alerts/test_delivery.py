@@ -178,7 +178,18 @@ async def test_a_real_alertmanager_forwards_the_start_and_the_end(receiver, tmp_
         "--cluster.listen-address=",
         f"--web.listen-address={address}",
     ]
-    process = await asyncio.create_subprocess_exec(program, *flags, cwd=tmp_path, env={})
+    # Debian's build reads its templates from /usr/share, wherever it is unpacked.
+    script = 'mount --bind "$0" /usr/share && exec "$@"'
+    command = [
+        "unshare",
+        "-rm",
+        "sh",
+        "-c",
+        script,
+        program.resolve().parents[1] / "share",
+        program,
+    ]
+    process = await asyncio.create_subprocess_exec(*command, *flags, cwd=tmp_path, env={})
     try:
         async with sending() as send, asyncio.timeout(90):
             while await send("heartbeat", f"http://{address}/-/ready"):
