@@ -110,7 +110,8 @@ def template(parser: Parser, opening: Token) -> ast.Node:
         closing = parser.expect(
             SEQUENCE_END,
             "Extra characters after interpolation expression",
-            "Expected a closing brace to end the interpolation expression.",
+            "Expected a closing brace to end the interpolation expression. "
+            "If this is shell syntax, such as ${HOME:-x}, escape it by writing $${ instead of ${.",
         )
         parser.over_lines(False)
         trims = parser.word(closing).startswith("~")

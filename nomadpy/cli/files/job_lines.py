@@ -78,7 +78,9 @@ class JobLines:
             kind = (step[1] or step[3]).lower().removeprefix("task ")
             steps.append((kind, _unquoted(step[2] or step[4] or "")))
             message = message[step.end() :]
-        quoted = _QUOTED.search(message)
+        # A message that starts with an attribute and its value is about that attribute.
+        is_assignment = bool(re.match(r"\w+ = \d", message))
+        quoted = None if is_assignment else _QUOTED.search(message)
         word = quoted[1] if quoted else message.partition(" ")[0].rstrip(":").rpartition(".")[2]
         section = self._root
         for kind, label in steps:
@@ -86,7 +88,7 @@ class JobLines:
         if (template_line := _TEMPLATE_LINE.match(message)) and section.text_line:
             return min(section.text_line + int(template_line[1]) * section.is_inline, section.last)
         if section is self._root:
-            return self._search(section, word) if quoted else 0
+            return self._search(section, word) if quoted or is_assignment else 0
         # A value may come from a variable or a local, and a vault block from the group or the job.
         fallback = self._search(self._root, word) if quoted or word == "vault" else 0
         return self._search(section, word) or fallback or section.first

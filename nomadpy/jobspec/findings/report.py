@@ -4,11 +4,15 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Iterator, Sequence
+from typing import TYPE_CHECKING
 
-from nomadpy.jobspec.findings import _ignored, consul, nodes, variables
+from nomadpy.jobspec.findings import _ignored, _values, consul, nodes, variables
 from nomadpy.jobspec.findings.blocks import Block, Fields, blocks_of, maps
 from nomadpy.jobspec.findings.cluster import BlockCheck, Cluster
 from nomadpy.jobspec.findings.vault import VaultFindings
+
+if TYPE_CHECKING:
+    from nomadpy.jobspec.findings._ports import GroupPorts
 
 MAX_FINDINGS = 100
 
@@ -22,8 +26,9 @@ def findings(job: Fields, cluster: Cluster, more: Sequence[BlockCheck] = ()) -> 
     """Return what will not work in a decoded job. more: checks that need code of a higher layer, such as drivers."""
     blocks = blocks_of(job)
     vault = VaultFindings(blocks, cluster)
+    ports = _PortsByGroup(blocks)
     all_findings = itertools.chain(
-        (finding for block in blocks for finding in _check_block(block, cluster, more)),
+        (finding for block in blocks for finding in _check_block(block, cluster, more, ports)),
         (finding for block in blocks for finding in vault.in_block(block)),
         variables.in_templates(
             [block for block in blocks if block.text("EmbeddedTmpl")], cluster, vault.in_template
@@ -43,18 +48,42 @@ def has_templates(job: Fields) -> bool:
     return any(task.get("Templates") for group in groups for task in maps(group.get("Tasks")))
 
 
+class _PortsByGroup:
+    """Collects a group's ports only if the group refers to one."""
+
+    def __init__(self, blocks: list[Block]) -> None:
+        self._groups = {block.group: block.fields for block in blocks if block.kind == "group"}
+        self._ports: dict[str, GroupPorts] = {}
+
+    def of(self, block: Block) -> GroupPorts:
+        from nomadpy.jobspec.findings._ports import GroupPorts
+
+        if block.group not in self._ports:
+            self._ports[block.group] = GroupPorts(self._groups[block.group])
+        return self._ports[block.group]
+
+
 def _check_block(
-    block: Block, cluster: Cluster, extra_checks: Sequence[BlockCheck]
+    block: Block, cluster: Cluster, extra_checks: Sequence[BlockCheck], ports: _PortsByGroup
 ) -> Iterator[str]:
     yield from map(block.finding, _check_fields(block, cluster))
     for check in extra_checks:
         yield from map(block.finding, check(block))
+    if block.kind == "task" and (config := block.fields.get("Config")):
+        if "command" in config:
+            yield from map(block.finding, _values.command(block, config))
+        if "ports" in config:
+            yield from map(block.finding, ports.of(block).in_config(block))
     reported: set[str] = set()
     has_references = False
     for line, text in block.lines():
         has_references = has_references or "${" in text
         for message in itertools.chain(
-            consul.in_text(text, cluster), nodes.in_text(text, cluster, is_template=line > 0)
+            consul.in_text(text, cluster),
+            nodes.in_text(text, cluster, is_template=line > 0),
+            ports.of(block).in_text(text, is_template=line > 0)
+            if "NOMAD_" in text and block.group
+            else (),
         ):
             if message not in reported:
                 reported.add(message)
@@ -79,6 +108,7 @@ def _check_fields(block: Block, cluster: Cluster) -> Iterator[str]:
             yield from variables.in_secret(block, cluster)
     yield from consul.in_consul_block(block)
     yield from _ignored.in_block(block)
+    yield from _values.durations(block.fields)
     for name, message in _UNSUPPORTED.items():
         if block.fields.get(name) is not None:
             yield message

@@ -84,7 +84,7 @@ def unreadable(
         move = "" if path.startswith(VARIABLE_PREFIX) else "move it to nomad/jobs/JOB, or "
         return (
             f"the task is not permitted to read variable {subject}; {move}"
-            "grant access with `nomadpy acl policy apply -namespace NAMESPACE -job JOB`"
+            "grant access with `nomadpy acl policy apply -namespace NAMESPACE -job JOB NEW_POLICY FILE`"
         )
     if required and cluster.variable_exists(namespace, path) is False:
         return f"variable {subject} does not exist, and the task needs it; create it with `nomadpy var set`"

@@ -80,7 +80,7 @@ class VaultFindings:
         if policies and is_builtin:
             yield (
                 "vault policies has no effect: ACL policies decide which built-in secrets a job can read; "
-                "grant access with `nomadpy acl policy apply -namespace NAMESPACE -job JOB`"
+                "grant access with `nomadpy acl policy apply -namespace NAMESPACE -job JOB NEW_POLICY FILE`"
             )
         elif policies:
             role = quoted(vault["Role"]) if vault.get("Role") else "NAME"

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+import re
 from decimal import Decimal
 from typing import Any
 
@@ -21,6 +23,14 @@ _BOUNDS = {
     "uint64": (0, (1 << 64) - 1),
 }
 _INT = (-(1 << 63), (1 << 63) - 1)
+_UNITS = {"cpu": "MHz"} | dict.fromkeys(
+    ("memory", "memory_max", "disk", "size", "max_file_size", "secrets"), "MiB"
+)
+_FACTORS = {
+    "MHz": {"mhz": 1, "ghz": 1000},
+    "MiB": dict.fromkeys(("m", "mb", "mi", "mib"), 1)
+    | dict.fromkeys(("g", "gb", "gi", "gib"), 1024),
+}
 
 
 def unsuitable(node: ast.Node, what: str) -> DiagnosticError:
@@ -61,6 +71,19 @@ def scalar(kind: str, value: Any, node: ast.Node) -> Any:
             node, f"value must be a whole number, between {minimum} and {maximum} inclusive"
         )
     return int(number)
+
+
+def reject_unit(name: str, value: str, node: ast.Node) -> None:
+    """Raise DiagnosticError if an attribute with a fixed unit has a value such as "512MB"."""
+    unit = _UNITS.get(name)
+    if unit and (amount := re.fullmatch(r"(\d{1,9}(?:\.\d{1,9})?) ?([a-z]{1,5})", value.lower())):
+        factor = _FACTORS[unit].get(amount[2])
+        # Echo only literals from the file, because other values may be secret.
+        if factor and isinstance(node, ast.Literal):
+            fix = f"Write {name} = {math.ceil(Decimal(amount[1]) * factor)}"
+        else:
+            fix = f"For example, {name} = 500"
+        raise unsuitable(node, f"a number is required, in {unit} and without a unit. {fix}")
 
 
 def _null(kind: str) -> Any:

@@ -21,6 +21,7 @@ from nomadpy.jobspec.hcl.attribute_values import (
     duration,
     free_value,
     map_attribute,
+    reject_unit,
     scalar,
     text_map,
     unsuitable,
@@ -264,6 +265,8 @@ class BlockReader:
             return [scalar(field.type, item, node) for item in value]
         if field.shape == "map":
             return text_map(value, node)
+        if isinstance(value, str) and "int" in field.type:
+            reject_unit(field.name, value, node)
         return scalar(field.type, value, node)
 
     def _map_block(self, field: Field, block: ast.Block, evaluator: Evaluator) -> dict[str, Any]:
