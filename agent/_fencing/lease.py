@@ -20,7 +20,7 @@ from nomadpy.runtime.event_loop.notifier import ChangeNotifier
 
 log = logs.get(__name__)
 
-_EXPIRED = "Client is disconnected from servers"
+_EXPIRED = "The allocation's lease expired: the client could not reach the servers within stop_on_client_after"
 _REVOKED = "Servers revoked the allocation's lease"
 _NOT_ENFORCED = (
     "The lease watchdog cannot find this allocation's processes, so only a working agent can stop "
@@ -80,6 +80,8 @@ class AllocLease:
             if reason := await self._attempt(duration_s):
                 log.warning("lease ended; stopping allocation", alloc_id=self._id, reason=reason)
                 self._granted = False
+                # A task that the watchdog has already killed gets no Killing event.
+                self._announce(reason)
                 self._runner.fence(reason)
                 return
 

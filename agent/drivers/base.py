@@ -12,7 +12,7 @@ from typing import Any, Protocol, runtime_checkable
 import msgspec
 
 from nomadpy.models.jobs.resources import AllocatedTaskResources, PortMapping
-from nomadpy.models.nodes.stats import ResourceUsage
+from nomadpy.models.nodes.stats import ResourceUsage, TaskResourceUsage
 from nomadpy.runtime.errors import DefiniteError, NotFoundError
 
 
@@ -353,6 +353,15 @@ class UsesCgroups(Protocol):
 
     def cgroups_of(self, task_id: str) -> list[str]:
         """Return the cgroup directories of the task's current start, or [] if there are none."""
+        ...
+
+
+@runtime_checkable
+class MeasuresProcesses(Protocol):
+    """A driver that can report stats for each process in a task."""
+
+    async def usage(self, task_id: str) -> TaskResourceUsage:
+        """As `stats`, with every process."""
         ...
 
 

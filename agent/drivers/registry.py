@@ -22,6 +22,7 @@ from nomadpy.agent.drivers.mock import MockDriver
 from nomadpy.agent.drivers.raw_exec import RawExecDriver, RawExecPolicy
 from nomadpy.agent.drivers.supervisor.fork_client import ForkServer
 from nomadpy.runtime import logs
+from nomadpy.runtime._error_text import without_errno
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.errors import ConfigError
 
@@ -165,7 +166,7 @@ async def _fingerprint(driver: Driver, timeout_s: float) -> DriverFingerprint:
         return DriverFingerprint(detected=False, healthy=False, description=PROBE_TIMED_OUT)
     except Exception as error:  # noqa: BLE001
         # Contain the driver's error; the agent starts without it.
-        reason = str(error) or type(error).__name__
+        reason = without_errno(error) or type(error).__name__
         log.warning("failed to fingerprint driver", driver=driver.name, error=reason)
         return DriverFingerprint(detected=False, healthy=False, description=reason)
 

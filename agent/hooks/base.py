@@ -167,6 +167,10 @@ class HookedTask(Protocol):
         """What the allocation's hooks and the task's earlier hooks have prepared."""
         ...
 
+    async def process_ids(self) -> list[int]:
+        """Return the host PIDs of the running task, or [] if its driver cannot list them."""
+        ...
+
     async def environment(self) -> TaskEnvironment:
         """Return the task's environment, including `prepared`."""
         ...

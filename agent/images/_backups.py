@@ -18,6 +18,7 @@ from nomadpy.agent.volumes.backups.restic import BackupError, Repository
 from nomadpy.models.calls.images import ImageBackupRequest, SyncResult
 from nomadpy.models.images import BACKUP_RENEWAL_NS, CHUNK_BYTES, Image, ImageKey
 from nomadpy.runtime import logs
+from nomadpy.runtime._error_text import without_errno
 from nomadpy.runtime.errors import NomadError
 
 log = logs.get(__name__)
@@ -66,7 +67,7 @@ class ImageBackups:
                 await asyncio.to_thread(staging.mkdir, 0o700)
                 await work(staging)
             except (NomadError, OSError) as error:
-                return SyncResult(problem=f"the image's {kind} failed: {error}")
+                return SyncResult(problem=f"the image's {kind} failed: {without_errno(error)}")
             finally:
                 await asyncio.to_thread(shutil.rmtree, staging, ignore_errors=True)
         return SyncResult()

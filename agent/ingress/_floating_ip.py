@@ -24,6 +24,7 @@ from nomadpy.agent.proxy.table import ANYWHERE
 from nomadpy.config.interfaces import FLOATING_LABEL
 from nomadpy.models.network.ingress import FloatingPeer
 from nomadpy.runtime import logs
+from nomadpy.runtime._error_text import without_errno
 
 log = logs.get(__name__)
 
@@ -78,7 +79,7 @@ class FloatingIp:
                 interface, source = self._interface()
                 await self._reconcile(interface, source)
         except (host.OverlayError, OSError, ValueError) as error:
-            problem = f"cannot serve floating IP {self._address}: {error}"
+            problem = f"cannot serve floating IP {self._address}: {without_errno(error)}"
         state = "standby" if self._keepalived.is_running() else "stopped"
         state = "active" if self._is_held() else state
         return f"{self._address} {state} via {source}" if source else "", problem

@@ -29,6 +29,7 @@ from nomadpy.models.network.ingress import (
 from nomadpy.models.nodes.proxy import ProxiedService
 from nomadpy.pki.pem import plain_pem
 from nomadpy.runtime import logs
+from nomadpy.runtime._error_text import without_errno
 
 if TYPE_CHECKING:
     from nomadpy.agent.ingress._floating_ip import FloatingIp
@@ -187,7 +188,7 @@ class IngressController:
             try:
                 await self._reconcile(problems)
             except (HaproxyError, OSError) as error:
-                problems.append(str(error))
+                problems.append(without_errno(error))
             self._report(problems)
             busy = self._program is not None and (problems or self.haproxy.is_configured)
             with contextlib.suppress(TimeoutError):
@@ -287,7 +288,7 @@ class IngressController:
                     )
                 )
             except OSError as error:
-                problems.append(f"failed to read proxy.web_certificate: {error}")
+                problems.append(f"failed to read proxy.web_certificate: {without_errno(error)}")
         bundles, unusable = self._certificates.usable(operator_bundles)
         problems += unusable
         public = desired.routes or any(service.publish for service in desired.named)

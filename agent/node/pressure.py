@@ -13,6 +13,7 @@ import msgspec
 
 from nomadpy.models.nodes.stats import HostStats
 from nomadpy.runtime import logs
+from nomadpy.runtime._error_text import without_errno
 
 log = logs.get(__name__)
 
@@ -93,7 +94,7 @@ class Pressure:
             async with asyncio.timeout(MEASURE_S):
                 used = used_percent(await self._measure())
         except (OSError, TimeoutError) as error:
-            reason = str(error) or f"timed out after {MEASURE_S:g} s"
+            reason = without_errno(error) or f"timed out after {MEASURE_S:g} s"
             log.warning("failed to measure disk and memory usage", error=reason)
             return
         full = under_pressure(self._full, used, self._limits)

@@ -24,6 +24,7 @@ from nomadpy.models.network.overlay import BACKEND_ATTRIBUTE, PROBLEM_ATTRIBUTE,
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.methods import overlay
 from nomadpy.runtime import logs
+from nomadpy.runtime._error_text import without_errno
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.errors import ConflictError, NomadError
@@ -222,7 +223,10 @@ class Overlay:
             member, problem = await asyncio.to_thread(self._converge)
         except (NomadError, OSError) as error:
             # Allocations that joined earlier may still be connected.
-            member, problem = self._membership.member, getattr(error, "message", str(error))
+            member, problem = (
+                self._membership.member,
+                getattr(error, "message", without_errno(error)),
+            )
             self._configured = ()
         self._unapplied = []
         enabled = self._table.config.enabled

@@ -11,6 +11,8 @@ from collections.abc import Mapping
 from nomadpy.agent.drivers.base import ExitResult
 from nomadpy.jobspec.parsing.durations import format_duration
 from nomadpy.models.allocations.allocation import TaskEvent
+from nomadpy.runtime._error_text import without_errno
+from nomadpy.runtime.units import SECOND
 
 MAX_EVENTS = 10
 
@@ -124,7 +126,8 @@ def killed(now_ns: int, error: str = "") -> TaskEvent:
 
 def restarting(now_ns: int, delay_ns: int, reason: str) -> TaskEvent:
     """The task will be started again after delay_ns."""
-    text = f"Task restarting in {format_duration(delay_ns)}"
+    rounded_ns = round(delay_ns, -9 if delay_ns >= SECOND else -6)
+    text = f"Task restarting in {format_duration(rounded_ns)}"
     if reason and reason != WITHIN_POLICY:
         text = f"{reason} - {text}"
     return _event(
@@ -231,7 +234,7 @@ def _event(
     return TaskEvent(
         type=kind,
         time=now_ns,
-        display_message=display,
+        display_message=without_errno(display),
         details=details or {},
         message=message,
         fails_task=fails_task,

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine, Mapping
 from functools import partial
-from typing import Any, Protocol, runtime_checkable
+from typing import Any
 
 from nomadpy.agent import task_env
 from nomadpy.agent._fencing.base import StartGate
@@ -23,6 +23,7 @@ from nomadpy.agent.drivers.base import (
     ExitResult,
     GivesNotice,
     MakesReady,
+    MeasuresProcesses,
     TaskConfig,
     TaskHandle,
     TaskNotFoundError,
@@ -53,15 +54,6 @@ log = logs.get(__name__)
 _FORCE_TIMEOUT_S = 1.0
 _RECOVER_AGAIN = 5
 _END_WAIT_S = 10.0
-
-
-@runtime_checkable
-class MeasuresProcesses(Protocol):
-    """A driver that can report stats for each process in a task."""
-
-    async def usage(self, task_id: str) -> TaskResourceUsage:
-        """As `stats`, with every process."""
-        ...
 
 
 class TaskNotRunningError(DefiniteError):

@@ -6,6 +6,7 @@ Also implements HookedTask, the view of the task that hooks get.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections.abc import AsyncIterator, Callable, Mapping
 
 import msgspec
@@ -23,9 +24,11 @@ from nomadpy.agent.drivers.base import (
     HasOwnFiles,
     JoinsNetworks,
     MapsPorts,
+    MeasuresProcesses,
     ReportsHealth,
     TaskConfig,
     TaskPaths,
+    UsesCgroups,
 )
 from nomadpy.agent.hooks.base import HookedAlloc, HookNetwork, Prepared, SetupError, combined
 from nomadpy.agent.hooks.executor import HookWalk
@@ -41,7 +44,7 @@ from nomadpy.models.envelope import Answer, QueryOptions
 from nomadpy.models.jobs.task import Task
 from nomadpy.rpc.method import Method
 from nomadpy.rpc.methods import variables
-from nomadpy.runtime.errors import PermissionDeniedError
+from nomadpy.runtime.errors import NomadError, PermissionDeniedError
 from nomadpy.runtime.event_loop.notifier import ChangeNotifier
 
 
@@ -97,6 +100,20 @@ class TaskSetup:
         if not isinstance(driver, ReportsHealth):
             return None
         return driver.built_in_health(f"{self.alloc.id}/{self.task.name}")
+
+    async def process_ids(self) -> list[int]:
+        """See HookedTask."""
+        from nomadpy.agent.drivers.supervisor.process import cgroup_pids
+
+        driver, task_id = self.driver(), f"{self.alloc.id}/{self.task.name}"
+        if not isinstance(driver, UsesCgroups):
+            return []
+        if cgroups := driver.cgroups_of(task_id):
+            return await asyncio.to_thread(cgroup_pids, cgroups)
+        if isinstance(driver, MeasuresProcesses):
+            with contextlib.suppress(NomadError):  # The task may have just exited.
+                return sorted(map(int, (await driver.usage(task_id)).pids or ()))
+        return []
 
     @property
     def alloc_network(self) -> HookNetwork | None:

@@ -7,6 +7,7 @@ traffic drains before the tasks exit.
 
 from __future__ import annotations
 
+import asyncio
 import functools
 from collections.abc import Callable, Iterator
 
@@ -327,6 +328,7 @@ class AllocServices:
                 has_target=functools.partial(self._has_target, spec.task),
                 started_s=functools.partial(self._started_s, spec.task),
                 read=functools.partial(self._image_outcome, spec) if spec.from_image else None,
+                diagnose=self._describe_listeners,
             )
             for identity, (spec, location, _) in desired.items()
             if identity not in self._checks
@@ -338,8 +340,31 @@ class AllocServices:
         """Handle a status change or a persistent failure, which is reported once because it can stall a deployment."""
         for identity, check in self._checks.items():
             if check.failure_lasts and not check.spec.from_image and self._subject is not None:
-                self._log_once(self._subject, f"Check {check.described()} is failing", identity)
+                is_starting = not (check.has_passed or self._subject.resumed)
+                state = "has not passed yet" if is_starting else "is failing"
+                key = f"{identity} {state} {check.diagnosis if is_starting else ''}"
+                self._log_once(self._subject, f"Check {check.described()} {state}", key)
         self._report()
+
+    async def _describe_listeners(self, check: Check) -> str:
+        """Return "" unless the sockets of every task that may serve the check are known."""
+        from nomadpy.agent.services._listeners import describe_listeners, listeners_of
+
+        # Any task in the group's network may serve it, including a sidecar.
+        named = None if check.place.inside else self._tasks.get(check.spec.task)
+        tasks = [running.task for running in ([named] if named else self._tasks.values())]
+        listeners, place = [], check.place
+        for task in tasks:
+            if not (pids := await task.process_ids()):
+                return ""
+            has_own_network = bool(task.network and task.network.ip)
+            sockets = await asyncio.to_thread(listeners_of, pids, has_own_network=has_own_network)
+            if sockets is None:
+                return ""
+            listeners += sockets
+        if len(tasks) > 1 and not place.inside:
+            return describe_listeners(listeners, None, check.spec.port)
+        return describe_listeners(listeners, place, check.spec.port) if tasks else ""
 
     def _report(self) -> None:
         reported = []

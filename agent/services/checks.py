@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import heapq
 import itertools
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 
 import msgspec
 
@@ -55,7 +55,7 @@ class Check:
 
     changed: called when the status changes. restart: restarts the check's target. has_target: whether the target is
     running; failures count toward a restart only then. started_s: when the target last started, if that is not
-    `began_s`. read: returns the result of a check that the driver runs.
+    `began_s`. read: returns the result of a check that the driver runs. diagnose: describes what the target listens on.
     """
 
     def __init__(
@@ -71,6 +71,7 @@ class Check:
         has_target: Callable[[], bool] = lambda: True,
         started_s: Callable[[], float] | None = None,
         read: Callable[[], Outcome] | None = None,
+        diagnose: Callable[[Check], Awaitable[str]] | None = None,
     ) -> None:
         self.spec = spec
         self.place = place
@@ -82,6 +83,9 @@ class Check:
         self.has_target = has_target
         self.started_s = started_s or (lambda: self.began_s)
         self.read = read
+        self.diagnose = diagnose
+        self.diagnosis = ""
+        self.diagnosed_s = began_s
         self.exhausted = ""
         """Describes the failure that fails a deployment. It outlasts the record, which check_restart resets."""
         self.wanted = True
@@ -99,13 +103,16 @@ class Check:
         """Its task has started: the grace period begins again, and earlier failures no longer count toward a restart."""
         self.began_s = now_s
         self.has_passed = False
-        self.exhausted = ""
+        self.exhausted = self.diagnosis = ""
         self.record = msgspec.structs.replace(self.record, bad=0)
 
     def described(self) -> str:
         """Describe the check and its latest result for display."""
         spec, outcome = self.spec, self.record.outcome
         detail = f"status {outcome.code}" if outcome.code else outcome.output.strip()[:MAX_REPORTED]
+        detail = detail.removeprefix("nomad: ")
+        if self.diagnosis:
+            detail += f"; {self.diagnosis}"
         target = (
             f"{url_of(spec).partition('?')[0]}: "
             if spec.definition.type == "http" and not spec.problem
@@ -243,8 +250,10 @@ class Checks:
             self._schedule(check, first_run_s)
             self._wake.set()
             return
+        earlier_diagnosis = check.diagnosis
         try:
             outcome = await self._outcome(check)
+            await self._diagnose(check, outcome)
         except Exception as bug:
             log.exception("unexpected error in health check", check=check.spec.definition.name)
             outcome = Outcome(status="failure", output=f"nomad: internal error: {bug!r}")
@@ -261,8 +270,23 @@ class Checks:
                 self._record_outcome(check, outcome)
             pause = check.spec.interval_s * self._entropy.uniform(1 - JITTER, 1 + JITTER)
             check.regular_run_s = started_s + pause
+        if check.diagnosis not in ("", earlier_diagnosis) and check.record.status == "failure":
+            check.failure_lasts = True
+            check.changed()
         self._schedule(check, self._next_run_s(check))
         self._wake.set()
+
+    async def _diagnose(self, check: Check, outcome: Outcome) -> None:
+        """Find out why a new task's check gets no response. That reads /proc, so the time between attempts doubles."""
+        spec = check.spec
+        connects = spec.definition.type in ("http", "tcp", "grpc") and not spec.problem
+        if outcome.status != "failure" or outcome.code or not connects or check.diagnose is None:
+            check.diagnosis = ""
+            return
+        now_s = self._clock.monotonic()
+        if now_s - check.began_s >= max(STARTING_S, 2 * (check.diagnosed_s - check.began_s)):
+            check.diagnosed_s = now_s
+            check.diagnosis = await check.diagnose(check)
 
     def _next_run_s(self, check: Check) -> float:
         """The first run often comes before the service listens, and a long interval would outlast its deployment."""

@@ -24,6 +24,7 @@ from nomadpy.agent.proxy.namespace_sockets import socket_in
 from nomadpy.agent.services.check_rules import CheckSpec, Outcome, Status
 from nomadpy.agent.urls import request_url
 from nomadpy.pki.pem import verifying_context
+from nomadpy.runtime._error_text import without_errno
 from nomadpy.runtime.errors import NomadError
 
 MAX_OUTPUT = 1024
@@ -66,7 +67,7 @@ class Probes:
                 # Nomad's wording, which people search for.
                 output = f"dial tcp {_host_port(spec)}: connect: connection refused"
                 return Outcome(status="failure", output=output)
-            return _failure(str(error) or type(error).__name__)
+            return _failure(without_errno(error) or type(error).__name__)
 
     async def close(self) -> None:
         """Close the HTTP client."""

@@ -23,6 +23,7 @@ from nomadpy.agent.task_logs.sources import Source, Stream, streams_of
 from nomadpy.agent.task_logs.store import FileEnds, LogStore
 from nomadpy.models.calls.job_logs import LogPosition
 from nomadpy.runtime import logs
+from nomadpy.runtime._error_text import without_errno
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.entropy import Entropy
 
@@ -210,7 +211,7 @@ class Shipper:
             except OSError as error:
                 pieces = None
                 if not tail.failed:
-                    tail.cursor.lost_files, tail.cursor.problem = 1, str(error)
+                    tail.cursor.lost_files, tail.cursor.problem = 1, without_errno(error)
                 tail.failed = True
             if pieces is None:
                 tail.drained = tail.complete

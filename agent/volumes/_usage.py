@@ -15,6 +15,7 @@ from typing import NamedTuple
 
 from nomadpy.agent.state.local_state import VolumeRecord
 from nomadpy.runtime import logs
+from nomadpy.runtime._error_text import without_errno
 
 log = logs.get(__name__)
 
@@ -148,7 +149,7 @@ class VolumeMeter:
                 used = await _used_bytes(record.path)
         except OSError as error:
             if record.id not in self._failed_s:
-                reason = str(error) or "timed out"
+                reason = without_errno(error) or "timed out"
                 log.warning("failed to measure host volume", id=record.id, error=reason)
             self._failed_s[record.id] = now()
             self._scans.pop(record.id, None)

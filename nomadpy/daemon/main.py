@@ -20,6 +20,7 @@ from nomadpy.daemon.announcer import Announcer
 from nomadpy.daemon.diagnostics.log_file import open_log_file
 from nomadpy.daemon.process import Node, describe, discard_temporary, import_roles, serve
 from nomadpy.runtime import logs
+from nomadpy.runtime._error_text import without_errno
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.errors import DefiniteError
 from nomadpy.runtime.event_loop.fair_selector import new_loop
@@ -82,7 +83,7 @@ async def _run(
         network = host_network(config)
         node = build(config)
     except OSError as cause:
-        message = f"cannot access a file or directory that the agent needs: {cause}"
+        message = f"cannot access a file or directory that the agent needs: {without_errno(cause)}"
         if config.client.enabled and "no space left" in message.lower():
             message += (
                 "\nIf a task keeps filling the disk, `nomadpy node cleanup -force` stops all of this"

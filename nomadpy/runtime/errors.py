@@ -23,6 +23,10 @@ class NomadError(Exception):
     status: int = 500
 
     def __init__(self, message: str, *, status: int | None = None, **details: Any) -> None:
+        if "[Errno " in message:
+            from nomadpy.runtime._error_text import without_errno
+
+            message = without_errno(message)
         super().__init__(message)
         self.message = message
         self.details: dict[str, Any] = details

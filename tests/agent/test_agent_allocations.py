@@ -270,6 +270,10 @@ async def test_a_disconnected_agent_follows_the_disconnect_policy() -> None:
         await world.servers.until(lambda: world.driver.live() == ["free"])
         world.servers.stop(up=True)
         await world.servers.until(lambda: world.servers.status(fenced.id) == "complete")
+        events = world.servers.reported[fenced.id].task_states["alone"].events
+        assert any(
+            event.display_message.startswith("The allocation's lease expired") for event in events
+        )
 
 
 async def test_an_allocation_becomes_healthy_after_min_healthy_time() -> None:

@@ -70,7 +70,7 @@ class DynamicUsers:
                 return uid
         raise DriverError(
             f"all dynamic users from {self.ids.start} to {self.ids.stop - 1} are in use: run"
-            " `nomadpy system gc`, or raise dynamic_user_max in client { users }",
+            " `nomadpy system gc` (which also deletes stopped jobs), or raise dynamic_user_max in client { users }",
             recoverable=True,
         )
 

@@ -18,6 +18,7 @@ from nomadpy.agent.drivers.isolation.container_spec import (
     bundle_config,
     chroot_binds,
 )
+from nomadpy.runtime._error_text import without_errno
 
 RUNTIMES = ("runc", "crun")
 PROBE_TIMEOUT_S = 25.0
@@ -82,7 +83,7 @@ async def _try_runtime(path: str, cgroup_parent: str, *, no_pivot: bool) -> str:
     except TimeoutError:
         raise
     except OSError as error:
-        return str(error)
+        return without_errno(error)
     finally:
         await asyncio.to_thread(shutil.rmtree, bundle_dir, ignore_errors=True)
 

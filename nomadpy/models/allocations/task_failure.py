@@ -22,9 +22,11 @@ _MISSING_INPUT = re.compile(r"Templates are waiting for |Missing: ")
 _CHECK_RESTART = re.compile(r'healthcheck: check "(?P<name>.*)" unhealthy', re.DOTALL)
 _CHECK = re.compile(
     r'(?:Check|Health check of task) "(?P<name>.*?)"(?: \((?P<result>.*)\))?'
-    rf"(?: of a service)? (?:is failing|{OUT_OF_RETRIES}|not passing by .*)",
+    rf"(?: of a service)? (?:is failing|has not passed yet|{OUT_OF_RETRIES}|not passing by .*)",
     re.DOTALL,
 )
+_MEMORY_LIMIT = re.compile(r"memory (?:limit of|\(limit:) ([\d.]+ ?\w+)")
+"""As the exec and container drivers report it."""
 _SIGNALS = {
     1: "SIGHUP",
     2: "SIGINT",
@@ -104,6 +106,9 @@ def _cause(events: Sequence[TaskEvent]) -> Failure | None:
             return None
         if event.type in _START_ERRORS and exited is None:
             error = event.display_message.removeprefix("failed to start task: ")
+            error = error.rpartition("unable to start container process: ")[2].removesuffix(
+                ": unknown"
+            )
             return Failure(f"failed to start: {error}", event.time, ran=False)
         if event.type == "Killing" and (reason := (event.details or {}).get("kill_reason")):
             return Failure(f"was killed: {reason}", event.time, ran=True)
@@ -118,7 +123,12 @@ def _cause(events: Sequence[TaskEvent]) -> Failure | None:
 
 def _exit_text(event: TaskEvent) -> str:
     if (event.details or {}).get("oom_killed") == "true":
-        return "ran out of memory (OOM killed)"
+        text = "ran out of memory (OOM killed)"
+        if limit := _MEMORY_LIMIT.search(event.message):
+            text += (
+                f" at its limit of {limit[1]}; raise memory or memory_max in its resources block"
+            )
+        return text
     detail = f": {event.message}" if event.message else ""
     if event.signal:
         name = f" ({_SIGNALS[event.signal]})" if event.signal in _SIGNALS else ""

@@ -158,14 +158,14 @@ class Inspector:
                 cause = _unhealthy(alloc, group, decided_ns, cause)
                 return Condition("broken", running=True, cause=cause)
         if self._awaits_verdict(alloc):
-            return Condition("starting", running=True, cause=cause)
+            return _awaiting_check(cause)
         if passing:
             return _WORKING
         began_ns = started_ns(alloc)
         if cause is None or not (
             _healthy_after(alloc, began_ns) or self._has_passed(alloc, began_ns, CHECK_GRACE_NS)
         ):
-            return Condition("starting", running=True, cause=cause)
+            return _awaiting_check(cause)
         return Condition("broken", running=True, cause=cause)
 
     def _passes_strict(self, alloc: Allocation, group: TaskGroup, task: str) -> bool:
@@ -270,6 +270,13 @@ def _events(alloc: Allocation) -> list[tuple[str, TaskEvent]]:
         for event in state.events or ()
     ]
     return sorted(events, key=lambda pair: -pair[1].time)
+
+
+def _awaiting_check(cause: Cause | None) -> Condition:
+    """It is normal for a check to fail while its task is starting."""
+    if cause is not None:
+        cause = cause._replace(text=cause.text.replace('" is failing', '" is not passing yet', 1))
+    return Condition("starting", running=True, cause=cause)
 
 
 def _failing_image(alloc: Allocation, group: TaskGroup) -> Cause | None:

@@ -16,6 +16,7 @@ from nomadpy.models.base import ZERO_TIME
 from nomadpy.models.cluster.cluster_status import BackupStatus
 from nomadpy.models.gotime import from_ns, to_ns
 from nomadpy.runtime import logs
+from nomadpy.runtime._error_text import without_errno
 from nomadpy.runtime.errors import NomadError
 from nomadpy.server.core import Core
 from nomadpy.server.leader.duty import Duty
@@ -95,7 +96,7 @@ class SnapshotAgent(Duty):
                 await asyncio.sleep(await self._due_in_s(destination))
                 await self._save(destination)
             except Exception as error:  # noqa: BLE001 - a failed backup must not stop the server
-                self._note_failure(destination, str(error) or type(error).__name__)
+                self._note_failure(destination, without_errno(error) or type(error).__name__)
                 await asyncio.sleep(min(RETRY_S, self._settings.interval_s))
 
     async def _due_in_s(self, destination: Destination) -> float:

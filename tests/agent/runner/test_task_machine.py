@@ -284,6 +284,7 @@ def test_only_the_newest_ten_events_are_kept() -> None:
         (events.killing(1, 0), "Sent interrupt"),
         (events.killing(1, 5, "because"), "Killing task: because"),
         (events.restarting(1, 15 * SECOND, "Restart within policy"), "Task restarting in 15s"),
+        (events.restarting(1, 1_006_234_326, ""), "Task restarting in 1s"),
         (events.restarting(1, 90 * SECOND, "why"), "why - Task restarting in 1m30s"),
         (
             events.terminated(1, ExitResult(exit_code=137, signal=9, oom_killed=True)),

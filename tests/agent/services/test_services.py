@@ -317,6 +317,8 @@ async def test_a_check_that_never_passes_fails_the_deployment_by_name(
         )
     events = (world.servers.reported[alloc.id].task_states or {})["task"].events or []
     assert 'Check "alive"' in str(events)
+    assert "has not passed yet" in str(events)
+    assert "is failing" not in str(events)
 
 
 async def test_check_restart_restarts_within_the_policy_and_then_fails(
