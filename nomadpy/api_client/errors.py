@@ -37,6 +37,8 @@ class ApiError(CliError):
                 "If you have lost all of them, write the reset index to "
                 "DATA_DIR/server/acl-bootstrap-reset on the leader and try again."
             )
+        elif "client token missing policies or roles" in body:
+            hint = "\nChoose at least one policy or role. To list policies, run: nomadpy acl policy list"
         elif body == "No cluster leader":
             hint = (
                 "\nAn election is in progress, or a majority of the servers are down. "

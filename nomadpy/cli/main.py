@@ -16,7 +16,7 @@ from nomadpy.api_client.errors import CliError
 from nomadpy.cli.core.command_list import overview
 from nomadpy.cli.core.output import say, warn
 from nomadpy.cli.core.unsupported import REASONS, reason
-from nomadpy.cli.registry import ALIASES, COMMANDS, find
+from nomadpy.cli.registry import COMMANDS, find
 
 
 def main(argv: Sequence[str] | None = None) -> int:
@@ -89,12 +89,12 @@ def _dispatch(line: list[str]) -> int:
         length = 3 if " ".join(words[:3]) in REASONS else 2
         raise CliError(f"`nomadpy {' '.join(words[:length])}` is not supported. {explanation}")
     group = " ".join(_longest_group(words))
-    text = overview(group)
     if len(words) == len(group.split()):
-        say(text)
+        say(overview(group))
         return 0 if line else 127
-    unknown = words[len(group.split())]
-    raise CliError(f"Unknown command `{unknown}`{_guess(unknown, group)}.\n\n{text}", status=127)
+    from nomadpy.cli.core._unknown_command import unknown_command
+
+    raise CliError(unknown_command(group, words[len(group.split())]), status=127)
 
 
 def _command_first(line: list[str]) -> list[str]:
@@ -117,18 +117,6 @@ def _longest_group(words: list[str]) -> list[str]:
         if any(name.startswith(" ".join(words[:length]) + " ") for name in COMMANDS):
             return words[:length]
     return []
-
-
-def _guess(word: str, group: str) -> str:
-    import difflib
-
-    position = len(group.split())
-    names = [*COMMANDS, *ALIASES]
-    known = {
-        n.split()[position] for n in names if n.startswith(group) and len(n.split()) > position
-    }
-    close = difflib.get_close_matches(word, known, n=1)
-    return f" (did you mean `{' '.join(filter(None, (group, close[0])))}`?)" if close else ""
 
 
 keep_former_attributes(__name__)

@@ -30,6 +30,7 @@ from nomadpy.doctor.findings import Finding
 from nomadpy.doctor.firewall_commands import PortRange
 from nomadpy.doctor.network import listening_services
 from nomadpy.models.network.overlay import VXLAN_PORT, WIREGUARD_PORT
+from nomadpy.runtime._error_text import without_errno
 from nomadpy.runtime.data_dir_lock import is_locked
 from nomadpy.runtime.errors import ConfigError
 
@@ -86,7 +87,11 @@ def firewall_findings(host: HostNetwork) -> list[Finding]:
         return [Finding("firewall", "skip", str(error), "Correct the configuration.")]
     except (OverlayError, OSError) as error:
         fix = "Open the ports listed in docs/how-to/operations.md."
-        return [Finding("firewall", "skip", f"Cannot read the firewall rules: {error}", fix)]
+        return [
+            Finding(
+                "firewall", "skip", f"Cannot read the firewall rules: {without_errno(error)}", fix
+            )
+        ]
 
 
 def _check_incoming(

@@ -1,14 +1,19 @@
-"""List where a stack can be reached from outside the cluster."""
+"""List where a stack or a job can be reached from outside the cluster."""
 
 from __future__ import annotations
 
+import json
+import re
 from collections.abc import Iterator
-from typing import Any
+from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
-from nomadpy.api_client.client import Client, escaped
+from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError
-from nomadpy.importers.jobs.stack import JobText, Stack
+from nomadpy.stacks.requests import readable
+
+if TYPE_CHECKING:
+    from nomadpy.importers.jobs.stack import JobText, Stack
 
 Row = dict[str, Any]
 _SCHEMES = {"443": "https", "8443": "https"} | dict.fromkeys(
@@ -24,22 +29,65 @@ def addresses_of(client: Client, stack: Stack) -> list[tuple[str, str]]:
     return list(dict.fromkeys(urls))
 
 
+def job_urls(client: Client, job: Row, namespace: str) -> list[str]:
+    """Return a job's routes and proxy ports or, if it has none, the ports of its running allocations."""
+    services = list(_services(job))
+    is_published = any((service.get("Proxy") or {}).get("Publish") for service in services)
+    node = _node_address(client) if is_published else ""
+    urls = [url for service in services for url in _service_urls(service, node)]
+    urls += _tag_urls(client, job["ID"], namespace, services)
+    return list(dict.fromkeys(urls or sorted(map(_port_url, _ports(client, job["ID"], namespace)))))
+
+
 def _urls(client: Client, job: JobText, node: str) -> Iterator[str]:
-    for group in job.job["TaskGroups"]:
+    for service in _services(job.job):
+        yield from _service_urls(service, node)
+    for port in _ports(client, job.id, job.namespace):
+        # An import's dynamic ports are only for the proxy.
+        if job.submission is not None or port["Value"] in _static_ports(job):
+            yield _port_url(port)
+
+
+def _services(job: Row) -> Iterator[Row]:
+    for group in job["TaskGroups"]:
         for holder in (group, *(group.get("Tasks") or ())):
-            for service in holder.get("Services") or ():
-                yield from _service_urls(service, node)
-    path, scope = f"/v1/job/{escaped(job.id)}/allocations", {"namespace": job.namespace}
-    imported = job.submission is None
-    for alloc in client.get(path, {**scope, "resources": True}, doing="listing allocations") or ():
-        if (alloc["DesiredStatus"], alloc["ClientStatus"]) != ("run", "running"):
-            continue
-        for port in ((alloc.get("AllocatedResources") or {}).get("Shared") or {}).get(
-            "Ports"
-        ) or ():
-            # An import's dynamic ports are only for the proxy.
-            if not imported or port["Value"] in _static_ports(job):
-                yield _url(port["HostIP"], port["Value"], str(port.get("To") or port["Value"]))
+            yield from holder.get("Services") or ()
+
+
+def _tag_urls(client: Client, job_id: str, namespace: str, services: list[Row]) -> Iterator[str]:
+    """Yield the routes that the servers built from Traefik and Fabio tags."""
+    tags = [tag for service in services for tag in service.get("Tags") or ()]
+    if not any(tag.startswith(("traefik.", "urlprefix-")) for tag in tags):
+        return
+    has_tls = any(re.match(r"traefik\.http\.routers\.[^.]+\.tls(?!=false)", tag) for tag in tags)
+    for route in readable(client, "/v1/ingress/routes", namespace=namespace or None) or ():
+        if (
+            job_id in route["Jobs"]
+            and route["Source"] != "ingress"
+            and route["Status"] != "blocked"
+        ):
+            for prefix in route["Prefixes"]:
+                if not prefix.startswith("/"):
+                    yield f"{'https' if has_tls else 'http'}://{prefix.removesuffix('/?')}"
+
+
+def _ports(client: Client, job_id: str, namespace: str) -> Iterator[Row]:
+    # As in Nomad, a job's own list of allocations never includes their resources.
+    selected = f'JobID == {json.dumps(job_id, ensure_ascii=False)} and ClientStatus == "running"'
+    query = {
+        "namespace": namespace or None,
+        "resources": True,
+        "task_states": False,
+        "filter": selected,
+    }
+    for alloc in readable(client, "/v1/allocations", **query) or ():
+        if alloc["DesiredStatus"] == "run":
+            shared = (alloc.get("AllocatedResources") or {}).get("Shared") or {}
+            yield from shared.get("Ports") or ()
+
+
+def _port_url(port: Row) -> str:
+    return _url(port["HostIP"], port["Value"], str(port.get("To") or port["Value"]))
 
 
 def _static_ports(job: JobText) -> set[int]:
@@ -52,7 +100,7 @@ def _static_ports(job: JobText) -> set[int]:
 def _service_urls(service: Row, node: str) -> Iterator[str]:
     if ingress := service.get("Ingress"):
         scheme = "http" if ingress.get("Redirect") is False else "https"
-        for host in ingress["HostNames"]:
+        for host in ingress.get("HostNames") or ():
             yield from (
                 f"{scheme}://{host}{path}"
                 for path in ingress.get("Paths") or ingress.get("ExactPaths") or ["/"]

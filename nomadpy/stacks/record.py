@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Callable
 
 import msgspec
@@ -103,5 +104,5 @@ def _decode(variable: Row) -> Record:
     except msgspec.DecodeError as error:
         raise CliError(
             f'The variable "{variable["Path"]}" is not a valid stack record: {error}. Delete it with '
-            "`nomadpy var purge`; the stack loses its history, and running services keep their mounts."
+            f"`nomadpy var purge {shlex.quote(variable['Path'])}`; the stack loses its history, and running services keep their mounts."
         ) from error

@@ -69,7 +69,8 @@ def test_no_arguments_lists_the_commands(capsys: pytest.CaptureFixture[str]) -> 
 
 
 @pytest.mark.parametrize(
-    ("line", "hint"), [(["jb"], "`job`"), (["job", "stauts"], "`job status`"), (["zzz"], "zzz")]
+    ("line", "hint"),
+    [(["jb"], "`nomadpy job`"), (["job", "stauts"], "`nomadpy job status`"), (["zzz"], "zzz")],
 )
 def test_an_unknown_command_suggests_the_closest_match(
     line: list[str], hint: str, capsys: pytest.CaptureFixture[str]

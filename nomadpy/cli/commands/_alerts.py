@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import contextlib
+import shlex
 from typing import Any
 from urllib.parse import quote
 
@@ -9,8 +11,10 @@ from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.connection import settings_from
 from nomadpy.cli.core.flags import Flag, UsageError, text
-from nomadpy.cli.core.output import age, each_line, parse_duration, say, stamp, table
+from nomadpy.cli.core.hints import target_flags
+from nomadpy.cli.core.output import age, each_line, parse_duration, say, stamp, table, warn
 from nomadpy.cli.files.text_input import read_file
+from nomadpy.runtime.printable import one_line
 
 Json = dict[str, Any]
 
@@ -82,10 +86,10 @@ def add_channel(call: Call) -> int:
     channel = _write(call, "PUT", path, body, "adding the channel")
     namespace = channel["Namespace"]
     say(f'Saved {channel["Type"]} channel "{name}" for {_scope_name(namespace)}')
-    flag = (
-        f"-namespace {namespace.replace('*', repr('*'))} " if call.options.text("namespace") else ""
-    )
-    say(f"Test it with: nomadpy alerts channel test {flag}{name}")
+    words = target_flags(call.options)
+    if call.options.text("namespace") == "*":
+        words += ["-namespace", "*"]
+    say(f"Test it with: nomadpy alerts channel test {shlex.join([*words, name])}")
     return 0
 
 
@@ -172,7 +176,42 @@ def add_silence(call: Call) -> int:
     say(
         f"Silence {silence['ID']} covers {silence['Subject']} in {_scope_name(silence['Namespace'])} until {stamp(silence['EndTime'])}"
     )
+    _warn_if_unmatched(call, silence["Subject"], options.text("kind"))
     return 0
+
+
+def _warn_if_unmatched(call: Call, pattern: str, kind: str) -> None:
+    """A silence often precedes its alert, so an existing job, host or volume also counts as a match."""
+    from nomadpy.hcl.suggest import did_you_mean
+
+    def read(path: str, **query: str) -> list[Json]:
+        with contextlib.suppress(CliError):  # The silence exists either way.
+            return call.client.get(path, _scope(call) | query) or []
+        return []
+
+    def matches(subject: str) -> bool:
+        return subject.startswith(pattern[:-1]) if pattern.endswith("*") else subject == pattern
+
+    alerts = read("/v1/alerts")
+    if kinds := sorted({alert["Kind"] for alert in alerts if matches(alert["Subject"])}):
+        if kind and kind not in kinds:
+            warn(
+                f"Warning: -kind {kind} matches none of the subject's current alerts: {', '.join(kinds)}"
+            )
+        return
+    subjects = ["servers", "snapshots", *(alert["Subject"] for alert in alerts)]
+    match pattern.partition("/")[0]:
+        case "job":
+            subjects += [f"job/{job['ID']}" for job in read("/v1/jobs")]
+        case "host":
+            subjects += [f"host/{node['Name']}" for node in read("/v1/nodes")]
+        case "volume":
+            subjects += [f"volume/{volume['Name']}" for volume in read("/v1/volumes", type="host")]
+    if not any(map(matches, subjects)):
+        hint = did_you_mean(pattern, subjects) or "Check its spelling and namespace."
+        warn(
+            one_line(f'Warning: "{pattern}" matches no current alert, job, node or volume. {hint}')
+        )
 
 
 @command("alerts silence list [options]", "List the silences in effect.", flags=(JSON,))

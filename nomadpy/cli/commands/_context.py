@@ -139,7 +139,7 @@ def from_settings(name: str, settings: Settings) -> Context:
     )
 
 
-def verify_and_save(call: Call, context: Context) -> None:
+def verify_and_save(call: Call, context: Context, *, rename: str = "for this one") -> None:
     """Save a context if the cluster accepts it, following -use, -replace and the SSH flags."""
     options = tuple(f"-o{option}" for option in call.options.many("ssh-option"))
     context = context._replace(
@@ -151,7 +151,8 @@ def verify_and_save(call: Call, context: Context) -> None:
     saved = {other.name: other for other in contexts.list_contexts()}
     if saved.get(context.name, context) != context and not call.options.on("replace"):
         raise CliError(
-            f'A different context named "{context.name}" exists. Choose another name, or add -replace.'
+            f'A different context named "{context.name}" exists. Choose another name {rename}, '
+            "or add -replace to discard the saved one and its token."
         )
     client = Client(context.settings(), answer_s=30.0)
     try:

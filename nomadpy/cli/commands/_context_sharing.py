@@ -86,7 +86,7 @@ def share(call: Call) -> int:
     revoke = proposed(client.settings, "acl token delete", [token["AccessorID"]], namespace="")
     warn(
         f"Gave {call.operand()} the {role} role in {scope}{expiry}. To revoke it, run: {revoke}\n"
-        "Send the output privately. The recipient runs: nomadpy context import -use FILE"
+        "Send the output privately. The recipient runs: nomadpy context import -name NAME -use FILE"
     )
     if context.ssh:
         warn(
@@ -125,7 +125,9 @@ def import_(call: Call) -> int:
     settings = shared.settings()._replace(
         client_cert=options.text("client-cert"), client_key=options.text("client-key")
     )
-    verify_and_save(call, from_settings(options.text("name", shared.name), settings))
+    verify_and_save(
+        call, from_settings(options.text("name", shared.name), settings), rename="with -name"
+    )
     return 0
 
 

@@ -6,9 +6,10 @@ from nomadpy.api_client.errors import CliError
 from nomadpy.cli.commands.job.status import allocs_table, evaluations_table
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, number, text
+from nomadpy.cli.core.hints import proposed
 from nomadpy.cli.core.id_lookup import find_eval, say_none
 from nomadpy.cli.core.open_ui import UI, open_page
-from nomadpy.cli.core.output import each_line, pairs, say, section, short, stamp
+from nomadpy.cli.core.output import each_line, pairs, say, section, short, stamp, warn
 from nomadpy.cli.files.text_input import agreed
 from nomadpy.cli.progress.follow import Follower
 from nomadpy.cli.progress.placement import failures
@@ -121,10 +122,12 @@ def delete(call: Call) -> int:
     if bool(expression) == bool(call.operands):
         raise UsageError("Specify either an evaluation ID or -filter")
     response = client.get("/v1/operator/scheduler/configuration", doing="querying the scheduler")
+    configure = proposed(client.settings, "operator scheduler set-config", namespace="")
     if not response["SchedulerConfig"]["PauseEvalBroker"]:
         raise CliError(
             "The eval broker must be paused before you can delete evaluations.\n"
-            "To pause it, run: nomadpy operator scheduler set-config -pause-eval-broker=true"
+            f"To pause it, run: {configure} -pause-eval-broker=true\n"
+            "That stops all scheduling until you set it back to false."
         )
     count = 1
     if call.operands:
@@ -143,6 +146,7 @@ def delete(call: Call) -> int:
     say(f"Deleted {_evaluations(done['Count'])}")
     if remaining := count - done["Count"]:
         say(f"Kept {_evaluations(remaining)} that active jobs still need")
+    warn(f"Scheduling is still paused. To resume it, run: {configure} -pause-eval-broker=false")
     return 0
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, number, text
+from nomadpy.cli.core.hints import proposed
 from nomadpy.cli.core.output import say, section, short, table
 
 
@@ -62,5 +63,8 @@ def rebalance(call: Call) -> int:
         f"{result['Goal']} score: {result['ScoreBefore']:.3f} -> {result['ScoreAfter']:.3f}"
     )
     if not options.on("run"):
-        say("To apply these moves, run: nomadpy rebalance -run")
+        names = ("goal", "max-moves", "max-per-job", "job")
+        flags = [f"-{name}={options.text(name)}" for name in names if name in options.given]
+        hint = proposed(call.client.settings, "rebalance", ["-run", *flags])
+        say(f"To apply these moves, run: {hint}")
     return 0

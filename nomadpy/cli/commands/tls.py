@@ -106,7 +106,8 @@ def cert_create(call: Call) -> int:
         )
     except (NomadError, OSError) as error:
         raise CliError(
-            f"Error creating the certificate: {error}\nTo create a CA, run: nomadpy tls ca create"
+            f"Error creating the certificate: {error}\nAn existing cluster needs its own CA, which -ca and -key select. "
+            "For a new cluster, run: nomadpy tls ca create"
         ) from error
     say(
         f"==> {chosen[0].capitalize() if chosen[0] != 'cli' else 'CLI'} certificate saved to {certificate}\n"

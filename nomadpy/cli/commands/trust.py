@@ -11,6 +11,7 @@ from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, text
+from nomadpy.cli.core.hints import proposed
 from nomadpy.cli.core.output import pairs, say, section, short, stamp_text, table, warn
 
 Row = dict[str, Any]
@@ -114,7 +115,7 @@ def rotate_ca(call: Call) -> int:
             raise UsageError("-status cannot be combined with -detach or -force")
         status = client.get(ROTATION, doing="querying the CA rotation")
         if not call.formatted(status):
-            _show_status(status)
+            _show_status(client, status)
         return 0
     query = {"force": True} if options.on("force") else None
     status = client.put(ROTATION, query=query, doing="rotating the CA")
@@ -124,14 +125,16 @@ def rotate_ca(call: Call) -> int:
         return 0
     if status["Phase"]:
         say(
-            "The CA rotation is in progress. To check on it, run: nomadpy cluster rotate-ca -status"
+            "The CA rotation is in progress. To check on it, run: "
+            + proposed(client.settings, "cluster rotate-ca", ["-status"], namespace="")
         )
         return 0
     say(f"The CA rotation is complete. New CA: SHA-256 {status['Fingerprint']}")
     say(
-        "Earlier join tokens no longer work. To update a copy of the CA file, run: nomadpy cluster ca -update"
+        "Earlier join tokens no longer work. To update a copy of the CA file, run: "
+        + proposed(client.settings, "cluster ca", ["-update"], namespace="")
     )
-    _show_leftovers(status)
+    _show_leftovers(client, status)
     return 0
 
 
@@ -172,7 +175,7 @@ def _progress(status: Row) -> str:
     return "\n".join(lines)
 
 
-def _show_status(status: Row) -> None:
+def _show_status(client: Client, status: Row) -> None:
     phase = status["Phase"]
     has_rotated = bool(phase or status["Retired"])
     rows = [
@@ -186,10 +189,10 @@ def _show_status(status: Row) -> None:
     say(pairs(rows))
     if status["Waiting"]:
         section("Waiting For", _agents(status["Waiting"]))
-    _show_leftovers(status)
+    _show_leftovers(client, status)
 
 
-def _show_leftovers(status: Row) -> None:
+def _show_leftovers(client: Client, status: Row) -> None:
     if status["LeftBehind"]:
         section("Left Behind", _agents(status["LeftBehind"]))
         say(
@@ -197,7 +200,8 @@ def _show_leftovers(status: Row) -> None:
         )
     if status["Exposed"] and not status["Phase"]:
         warn(
-            "Warning: A revoked server holds the key of the current CA. Run: nomadpy cluster rotate-ca"
+            "Warning: A revoked server holds the key of the current CA. Run: "
+            + proposed(client.settings, "cluster rotate-ca", namespace="")
         )
 
 

@@ -171,6 +171,10 @@ class Command(NamedTuple):
         except CliError as error:
             if error.status == 1:
                 error.status = self.error_status
+            if self.general and "nomadpy " in str(error):
+                from nomadpy.cli.core.hints import target_reminder
+
+                error.args = (f"{error}{target_reminder(str(error), options)}",)
             raise
 
     @property

@@ -1,63 +1,132 @@
-"""Resolves user input to a single object, by ID prefix or by job name."""
+"""Resolves user input to a single object, by ID prefix or by name."""
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any
 
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.cli.core.hints import proposed
-from nomadpy.cli.core.id_suggestions import known_ids
+from nomadpy.cli.core.id_suggestions import known_ids, similar_name
 from nomadpy.cli.core.output import say, short, table
 
 Row = dict[str, Any]
 UUID_LENGTH = 36
+_SHORT_ID_LENGTH = 8
 
 
 def find_by_prefix(
-    client: Client, path: str, prefix: str, what: str, columns: str, keys: tuple[str, ...]
+    client: Client,
+    path: str,
+    prefix: str,
+    what: str,
+    columns: str,
+    keys: tuple[str, ...],
+    named: Callable[[], list[Row]] | None = None,
 ) -> Row:
     """Return the object whose ID (the first of `keys`) starts with `prefix`. Raises CliError unless exactly one matches.
 
-    List routes match only whole bytes of a UUID, so a trailing odd digit is compared here.
+    `named` returns the objects that have `prefix` as their name. An ID of the length that lists show takes precedence.
     """
-    typed = prefix.lower()
-    if len(typed) < 2:
-        raise CliError(
-            f"{what} ID must contain at least two characters.\n{known_ids(client, path, prefix)}"
-        )
-    if set(typed) - set("0123456789abcdef-"):
-        raise CliError(
-            f'Invalid {what.lower()} ID "{prefix}": IDs contain only 0-9, a-f, and hyphens.\n'
-            f"{known_ids(client, path, prefix)}"
-        )
-    hexadecimal = typed.replace("-", "")
-    sent = typed if len(hexadecimal) % 2 == 0 else typed.rstrip("-")[:-1]
-    # Allocation and evaluation IDs are unique across namespaces.
-    rows: list[Row] = client.get(
-        path,
-        {"prefix": sent, "namespace": client.settings.namespace or "*"},
-        doing=f"querying {what.lower()}",
+    typed, kind = prefix.lower(), what.lower()
+    is_hexadecimal = not set(typed) - set("0123456789abcdef-")
+    by_id = (
+        _with_prefix(client, path, typed, kind, keys[0])
+        if is_hexadecimal and len(typed) > 1
+        else []
     )
-    matches = [row for row in rows if row[keys[0]].startswith(typed)]
-    exact = [row for row in matches if row[keys[0]] == typed]
-    if exact:
-        return exact[0]
-    if not matches:
-        raise CliError(
-            f'No {what.lower()}(s) with prefix or ID "{prefix}" found.\n{known_ids(client, path, prefix)}'
-        )
-    if len(matches) > 1:
-        length = max(8, len(typed) + 4)
-        lines = table(
-            columns, [[short(str(row.get(k, "")), length) for k in keys] for row in matches]
-        )
-        raise CliError(f"Prefix matched multiple {what.lower()}s. Use a longer prefix.\n\n{lines}")
-    return matches[0]
+    by_name = named() if named and prefix and not (by_id and len(typed) >= _SHORT_ID_LENGTH) else []
+    matches = list({row[keys[0]]: row for row in (*by_name, *by_id)}.values())
+    if len(matches) == 1:
+        return matches[0]
+    if matches:
+        length = max(_SHORT_ID_LENGTH, len(typed) + 4 if by_id else 0)
+        rows = [
+            [
+                short(row.get(k), length) if k.endswith("ID") and k != "JobID" else row.get(k)
+                for k in keys
+            ]
+            for row in matches
+        ]
+        problem = f"Prefix matched multiple {kind}s. Use a longer prefix."
+        if by_name:
+            reason = "is both a name and an ID prefix" if by_id else f"matches multiple {kind}s"
+            problem = f'"{prefix}" {reason}. Use one of these IDs.'
+        raise CliError(f"{problem}\n\n{table(columns, rows)}")
+    if len(typed) < 2:
+        problem = f"{what} ID must contain at least two characters."
+    elif is_hexadecimal:
+        problem = f'No {kind}(s) with prefix or ID "{prefix}" found.'
+    elif named:
+        problem = f'No {kind} matches the name "{prefix}".'
+    else:
+        problem = f'Invalid {kind} ID "{prefix}": IDs contain only 0-9, a-f, and hyphens.'
+    raise CliError(
+        f"{problem}{similar_name(client, path, prefix)}\n{known_ids(client, path, prefix)}"
+    )
 
 
-def find_alloc(client: Client, prefix: str) -> Row:
-    """Return the full allocation for an ID prefix."""
+def _with_prefix(client: Client, path: str, typed: str, kind: str, key: str) -> list[Row]:
+    """List routes match only whole bytes of a UUID, so a trailing odd digit is compared here."""
+    sent = typed if len(typed.replace("-", "")) % 2 == 0 else typed.rstrip("-")[:-1]
+    # Allocation and evaluation IDs are unique across namespaces.
+    query = {"prefix": sent, "namespace": client.settings.namespace or "*"}
+    rows = client.get(path, query, doing=f"querying {kind}")
+    matches = [row for row in rows if row[key].startswith(typed)]
+    return [row for row in matches if row[key] == typed] or matches
+
+
+def rows_named(client: Client, path: str, name: str) -> list[Row]:
+    """Return the objects in a list that have this name."""
+    return [row for row in client.get(path, doing=f'looking up "{name}"') if row["Name"] == name]
+
+
+def exact_id(client: Client, path: str, typed: str, key: str = "ID") -> str:
+    """Return the ID of the object with this name, or else the input. Raises CliError if several have the name."""
+    try:
+        rows = [] if len(typed) in (0, UUID_LENGTH) else rows_named(client, path, typed)
+    except ApiError:
+        return typed  # The request that uses the ID reports the error.
+    if len(rows) > 1:
+        ids = ", ".join(row[key] for row in rows)
+        raise CliError(f'The name "{typed}" is not unique. Use one of these IDs: {ids}')
+    return str(rows[0][key]) if rows else typed
+
+
+def _of_job(client: Client, job_id: str, part: str) -> Any:
+    """Return a part of a job in the selected namespace, or None if there is no such job."""
+    try:
+        return client.get(f"/v1/job/{escaped(job_id)}/{part}", doing="querying job")
+    except ApiError as error:
+        # An ID prefix works across namespaces, even with a token that cannot read this one.
+        may_be_id = not set(job_id.lower()) - set("0123456789abcdef-")
+        if error.code == 404 or may_be_id:
+            return None
+        raise
+
+
+def current_allocs(rows: list[Row]) -> list[Row]:
+    """Return the allocations that have not finished or, if there are none, the newest one."""
+    live = [row for row in rows if row["ClientStatus"] in ("pending", "running", "unknown")]
+    return live or sorted(rows, key=lambda row: row["CreateIndex"])[-1:]
+
+
+def find_alloc(
+    client: Client, prefix: str, choose: Callable[[list[Row]], list[Row]] = current_allocs
+) -> Row:
+    """Return the full allocation for an ID prefix, a job name, or a name such as `web.app[0]`.
+
+    `choose` narrows down the allocations that have the name.
+    """
+
+    def named() -> list[Row]:
+        rows = _of_job(client, prefix, "allocations")
+        if not rows and prefix.endswith("]") and "." in prefix:
+            siblings = _of_job(client, prefix.rpartition(".")[0], "allocations") or ()
+            rows = [row for row in siblings if row["Name"] == prefix]
+        return choose(rows) if rows else []
+
     stub = find_by_prefix(
         client,
         "/v1/allocations",
@@ -65,6 +134,7 @@ def find_alloc(client: Client, prefix: str) -> Row:
         "Allocation",
         "ID|Node ID|Task Group|Desired|Status",
         ("ID", "NodeID", "TaskGroup", "DesiredStatus", "ClientStatus"),
+        named,
     )
     alloc: Row = client.get(f"/v1/allocation/{stub['ID']}", doing="querying allocation")
     return alloc
@@ -72,11 +142,6 @@ def find_alloc(client: Client, prefix: str) -> Row:
 
 def find_node(client: Client, prefix: str) -> Row:
     """Return a node's stub by ID prefix or full name. The caller handles `self`."""
-    if set(prefix.lower()) - set("0123456789abcdef-"):
-        rows = client.get("/v1/nodes", doing="querying node")
-        by_name: list[Row] = [row for row in rows if row["Name"] == prefix]
-        if len(by_name) == 1:
-            return by_name[0]
     return find_by_prefix(
         client,
         "/v1/nodes",
@@ -84,6 +149,7 @@ def find_node(client: Client, prefix: str) -> Row:
         "Node",
         "ID|DC|Name|Class|Eligibility|Status",
         ("ID", "Datacenter", "Name", "NodeClass", "SchedulingEligibility", "Status"),
+        lambda: rows_named(client, "/v1/nodes", prefix),
     )
 
 
@@ -107,7 +173,7 @@ def find_eval(client: Client, prefix: str) -> Row:
 
 
 def find_deployment(client: Client, prefix: str) -> Row:
-    """Return the full deployment for an ID prefix."""
+    """Return the full deployment for an ID prefix, or the latest one for a job name."""
     return find_by_prefix(
         client,
         "/v1/deployments",
@@ -115,6 +181,7 @@ def find_deployment(client: Client, prefix: str) -> Row:
         "Deployment",
         "ID|Job ID|Job Version|Status",
         ("ID", "JobID", "JobVersion", "Status"),
+        lambda: [latest] if (latest := _of_job(client, prefix, "deployment")) else [],
     )
 
 
@@ -151,7 +218,8 @@ def find_job(client: Client, prefix: str) -> Row:
     if not matches:
         check_namespace(client)
         raise CliError(
-            f'No job(s) with prefix or ID "{prefix}" found{_namespace_note(client)}.\n'
+            f'No job(s) with prefix or ID "{prefix}" found{_namespace_note(client)}.'
+            f"{similar_name(client, '/v1/jobs', prefix)}\n"
             f"To list jobs, run: {proposed(client.settings, 'job status')}"
         )
     if len(matches) > 1:

@@ -1,4 +1,4 @@
-"""Suggests existing IDs when the one the user typed matches nothing."""
+"""Suggests existing IDs and names when the one the user typed matches nothing."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from nomadpy.cli.core.output import short
 from nomadpy.runtime.printable import one_line
 
 _NAMED = 5
+_MAX_COMPARED = 1000
 _RUNNING = 'ClientStatus == "running"'
 
 
@@ -48,6 +49,32 @@ def known_ids(client: Client, path: str, typed: str) -> str:
             return f'Running allocations of job "{typed}": {_format_ids(rows, source)}'
     rows = _recent_rows(client, path, source)
     return f"{source.kind}: {_format_ids(rows, source)}. {hint}" if rows else hint
+
+
+def similar_name(client: Client, path: str, typed: str) -> str:
+    """Return a sentence, with a leading space, about the node or job that the user may have meant, or ""."""
+    from nomadpy.hcl.suggest import did_you_mean
+
+    is_node = path == "/v1/nodes"
+    if not is_node and path not in ("/v1/jobs", "/v1/allocations", "/v1/deployments"):
+        return ""
+    try:
+        query = {"namespace": "*", "per_page": _MAX_COMPARED}
+        rows = client.get(path if is_node else "/v1/jobs", query) or []
+    except CliError:
+        return ""  # do not mask the original error
+    if is_node:
+        return one_line(f" {did_you_mean(typed, (row['Name'] for row in rows))}".rstrip())
+    selected = client.settings.namespace or "default"
+    names = [row["ID"] for row in rows if row["Namespace"] == selected]
+    if typed in names:
+        explain = proposed(client.settings, "job status", [typed])
+        return f" The job has none. For the reason, run: {explain}"
+    if others := [row["Namespace"] for row in rows if row["ID"] == typed]:
+        return one_line(
+            f" To use the job in another namespace, add -namespace {' or '.join(others)}"
+        )
+    return one_line(f" {did_you_mean(typed, names)}".rstrip())
 
 
 def _recent_rows(client: Client, path: str, source: _Source) -> list[dict[str, Any]]:

@@ -25,7 +25,9 @@ class JobFile(NamedTuple):
     def annotate(self, text: str) -> str:
         """Add the file name and line number to each item in a list of warnings or errors."""
         from nomadpy.cli.files.job_lines import JobLines
+        from nomadpy.runtime._error_text import flatten_errors
 
+        text = flatten_errors(text, keep_bullets=True)
         name = "standard input" if self.path == "-" else self.path
         return JobLines(name, self.submission["Source"], self.submission["Format"]).annotate(text)
 
@@ -80,8 +82,8 @@ def _checked(job: dict[str, Any], submission: dict[str, Any], path: str) -> JobF
 
         errors, notes = check_job(job)
         file.show_warnings(format_warnings([note for note in notes if note not in problems]))
-        listed = file.annotate(format_errors([*problems, *errors])).rstrip()
-        raise CliError(f"Error getting job struct: {listed}")
+        listed = format_errors([*problems, *errors])
+        raise CliError(file.annotate(f"Error getting job struct: {listed}"))
     return file
 
 

@@ -27,6 +27,7 @@ NOT_PLACED = 2
 INTERRUPTED = 130
 _WAIT = "2s"  # what a deployment is waiting for can change while its index does not
 _WAIT_LIVE = "1s"
+_NODE_TIMEOUT_S = 2.0
 ROLLED_BACK = " - rolling back to job version "
 _ROLLBACK_TRIES = 10  # rounds of _WAIT for the scheduler to process the rollback version
 _ATTEMPTS = 3  # the read may reach a server that does not have the evaluation yet
@@ -51,6 +52,8 @@ class Follower:
         self._job = ""
         self._namespace = ""
         self._printed: set[str] = set()
+        self._stop_early_after: int | None = None
+        self._judged: set[str] = set()
         self._tailed: set[tuple[str, str]] = set()
 
     @property
@@ -68,13 +71,14 @@ class Follower:
             color=wants_color(call.options, sys.stdout),
         )
 
-    def evaluation(self, identity: str) -> int:
+    def evaluation(self, identity: str, *, stop_early: bool = False) -> int:
         """Monitor an evaluation and its deployment. Returns 0 on success, 1 on failure, or 2 if placement was incomplete.
 
+        With `stop_early`, returns 1 as soon as the deployment cannot succeed, unless it will be reverted.
         Raises CliError if the user interrupts, which stops only the monitoring.
         """
         with self._watched():
-            return self._evaluation(identity)
+            return self._evaluation(identity, stop_early)
 
     def deployment(self, identity: str) -> int:
         """Monitor a deployment. Returns 0 on success and 1 otherwise. Raises CliError if the user interrupts."""
@@ -110,9 +114,10 @@ class Follower:
             lines.append(f"To resume monitoring the deployment, run: {resume_command}")
         return "\n".join(lines)
 
-    def _evaluation(self, identity: str) -> int:
+    def _evaluation(self, identity: str, stop_early: bool) -> int:
         self._headline(f'Monitoring evaluation "{self._short(identity)}"')
         last = self._wait_for_evaluation(identity)
+        self._stop_early_after = last.get("CreateIndex") if stop_early else None
         failed_groups = last.get("FailedTGAllocs")
         self._headline(
             f'Evaluation "{self._short(identity)}" finished with status "{last["Status"]}"'
@@ -163,9 +168,61 @@ class Follower:
             if text != last_printed:
                 self._event(text)
                 last_printed = text
-            self._report_task_failures(identity, deployment)
+            allocs = self._report_task_failures(identity, deployment)
             if deployment["Status"] in DEPLOYED:
                 return self._deployed(deployment)
+            if self._report_permanent_errors(deployment, allocs):
+                return 1
+
+    def _report_permanent_errors(
+        self, deployment: dict[str, Any], allocs: list[dict[str, Any]]
+    ) -> bool:
+        """Report errors that waiting will not fix. Returns whether to stop monitoring."""
+        failed = [
+            a for a in allocs if a.get("ClientStatus") == "failed" and a["ID"] not in self._judged
+        ]
+        if not failed:
+            return False
+        from nomadpy.cli.progress._permanent_errors import (
+            cannot_succeed,
+            permanent_error,
+            suggested_fix,
+        )
+
+        self._judged.update(alloc["ID"] for alloc in failed)
+        groups = deployment["TaskGroups"]
+        reverts = any(group.get("AutoRevert") for group in groups.values())
+        fail = proposed(
+            self._client.settings,
+            "deployment fail",
+            [self._short(deployment["ID"])],
+            namespace=self._namespace,
+        )
+        for alloc in failed:
+            if alloc.get("NextAllocation") or not (error := permanent_error(alloc)):
+                continue
+            task, cause = error
+            self._report_once(
+                f'Restarting task "{task}" will not help. {suggested_fix(cause)}, and deploy again.'
+            )
+            # The cause of a failure from before this command may have been fixed since.
+            is_new = (
+                self._stop_early_after is not None and alloc["CreateIndex"] > self._stop_early_after
+            )
+            siblings = [row for row in allocs if row["TaskGroup"] == alloc["TaskGroup"]]
+            if is_new and not reverts and cannot_succeed(self._client, siblings):
+                self._close()
+                self._event(
+                    f"Stopped monitoring, because the deployment cannot succeed. To end its retries, run: {fail}",
+                    keep=True,
+                )
+                self._suggest_rollback(self._job, self._namespace)
+                return True
+            self._report_once(
+                "The deployment retries until its progress deadline, and you can stop monitoring with Ctrl-C. "
+                f"To {'revert' if reverts else 'end'} it now, run: {fail}"
+            )
+        return False
 
     def _deployed(self, deployment: dict[str, Any]) -> int:
         """Report a deployment's result."""
@@ -247,8 +304,10 @@ class Follower:
             if self._status in EVAL_TERMINAL or (self._status == "blocked"):
                 return evaluation  # type: ignore[no-any-return]
 
-    def _report_task_failures(self, identity: str, deployment: dict[str, Any]) -> None:
-        """Report each task's failure reason once. The deployment itself has only counts."""
+    def _report_task_failures(
+        self, identity: str, deployment: dict[str, Any]
+    ) -> list[dict[str, Any]]:
+        """Report each task's failure reason once, and return the allocations. The deployment itself has only counts."""
         # Keep monitoring the deployment even if this query fails.
         rows: list[dict[str, Any]] = []
         with contextlib.suppress(CliError):
@@ -264,8 +323,26 @@ class Follower:
                 self._tailed.add((failure.task, failure.text))
                 for line in stderr_tail(self._client, failure.alloc_id, failure.task):
                     self._event(line, keep=True)
-        for line in health_notes(unrecovered):
-            self._report_once(line)
+        for row in unrecovered:
+            notes = [line for line in health_notes([row]) if line not in self._printed]
+            if notes and self._is_still_unhealthy(row, deployment):
+                for line in notes:
+                    self._report_once(line)
+            self._printed.update(notes)
+        return rows
+
+    def _is_still_unhealthy(self, alloc: dict[str, Any], deployment: dict[str, Any]) -> bool:
+        """Events outlive the failures that they report, so query the node."""
+        if (alloc.get("DeploymentStatus") or {}).get("Healthy") is False:
+            return True
+        try:
+            with contextlib.closing(
+                Client(self._client.settings, answer_s=_NODE_TIMEOUT_S)
+            ) as client:
+                checks = client.get(f"/v1/client/allocation/{alloc['ID']}/checks") or {}
+        except CliError:
+            return bool(alloc.get("CreateIndex", 0) >= deployment.get("CreateIndex", 0))
+        return any(check["Status"] == "failure" for check in checks.values())
 
     def _report_once(self, line: str) -> None:
         if line not in self._printed:

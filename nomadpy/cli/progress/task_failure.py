@@ -93,4 +93,4 @@ def health_notes(allocs: Iterable[Row]) -> Iterator[str]:
             if newest["Type"] == "Alloc Unhealthy":
                 yield f"{name} is unhealthy: {text}"
             elif newest["Type"] == "Task hook message" and text.startswith("Check "):
-                yield f"{name} is not healthy yet: {text}"
+                yield f"{name} is not healthy yet: {text.removesuffix(' has not passed yet')}"

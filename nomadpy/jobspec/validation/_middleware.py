@@ -36,8 +36,9 @@ MAX_GROUPS = 7
 
 _TOKEN = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,99}")
 _FRAMING = frozenset(("connection", "content-length", "te", "transfer-encoding", "upgrade"))
+_USER_NAME = r"[\w.@+~-]{1,100}"
 _USER = re.compile(
-    r"[\w.@+~-]{1,100}:(\$2[aby]\$(0[4-9]|10)\$[./A-Za-z0-9]{53}"
+    _USER_NAME + r":(\$2[aby]\$(0[4-9]|10)\$[./A-Za-z0-9]{53}"
     r"|\$(apr1|1)\$[./A-Za-z0-9]{1,8}\$[./A-Za-z0-9]{22}|\{SHA\}[+/A-Za-z0-9]{27}=)",
     re.ASCII,
 )
@@ -98,17 +99,26 @@ def _address_errors(entries: Iterable[str]) -> Iterator[str]:
             yield f"{entry[:60]!r} in allow must be an IP address or a CIDR block"
 
 
+def user_errors(users: list[str], variable: str = "") -> Iterator[str]:
+    """Check `NAME:HASH` entries. Only a valid name is quoted, because anything else may be a password."""
+    source = f' in variable "{variable}"' if variable else ""
+    for number, user in enumerate(users, 1):
+        if not _USER.fullmatch(user):
+            name = re.match(rf"({_USER_NAME}):", user, re.ASCII)
+            subject = f'"{name[1]}"{source} needs' if name else f"{number}{source} needs a name and"
+            yield (
+                f"basic_auth user {subject} an htpasswd hash: bcrypt with a cost of up to 10, "
+                "MD5 or SHA-1. Create one with `htpasswd -nB NAME`"
+                + (", and store the part after the colon" if variable else "")
+            )
+
+
 def _basic_auth_errors(auth: BasicAuth) -> Iterator[str]:
     if (auth.variable or not auth.users) and not re.fullmatch(
         rf"{VARIABLES}[\w~/-]{{1,114}}", auth.variable, re.ASCII
     ):
         yield f'basic_auth needs a variable under {VARIABLES}, such as "{VARIABLES}staff"'
-    for number, user in enumerate(auth.users or (), 1):
-        if not _USER.fullmatch(user):
-            yield (
-                f"basic_auth user {number} needs a name and an htpasswd hash: bcrypt with a cost of up to 10, "
-                "MD5 or SHA-1. Create one with `htpasswd -nB NAME`"
-            )
+    yield from user_errors(auth.users or [])
     if not re.fullmatch(r"[ !#-\[\]-~]{0,100}", auth.realm):
         yield "basic_auth realm must be up to 100 ASCII characters, without quotes or backslashes"
     yield from _name_errors("user_header", [auth.user_header] if auth.user_header else [])

@@ -59,7 +59,7 @@ def lost_servers(facts: Facts) -> Results:
             "critical",
             "The server is not responding"
             + ("" if server.is_peer else ", and no longer counts toward the quorum"),
-            f"{_CHECK_HOST} If it is gone permanently, replace it and run `nomadpy server force-leave` with the leader's address.",
+            f"{_CHECK_HOST} If it is gone permanently, replace it and run `nomadpy server force-leave -address LEADER_URL {server.name}`.",
             wait_s=MAINTENANCE_S if planned else LOST_S,
             group=condition.subject,
         )

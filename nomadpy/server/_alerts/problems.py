@@ -12,6 +12,7 @@ from nomadpy.models.cluster._alerts import KINDS, Alert, HostReport, Severity
 from nomadpy.models.cluster.cluster_status import BackupStatus
 from nomadpy.models.gotime import from_ns
 from nomadpy.models.images import ImageKey
+from nomadpy.runtime._error_text import without_errno
 from nomadpy.runtime.printable import one_line
 from nomadpy.runtime.units import SECOND
 from nomadpy.state.engine.snapshot import Snapshot
@@ -87,7 +88,7 @@ class Condition(NamedTuple):
             severity=severity,
             namespace=self.namespace,
             subject=_text(self.subject),
-            cause=_text(cause),
+            cause=_text(without_errno(cause)),
             next_step=_text(next_step),
             incident=digest(group) if group else self.id,
         )

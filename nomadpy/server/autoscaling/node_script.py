@@ -10,6 +10,7 @@ import tempfile
 from collections.abc import Mapping, Sequence
 
 from nomadpy.runtime import logs
+from nomadpy.runtime._error_text import without_errno
 
 log = logs.get(__name__)
 
@@ -43,7 +44,7 @@ async def run_script(command: Sequence[str], variables: Mapping[str, str], timeo
             "endings also cause this)"
         )
     except (OSError, ValueError) as error:
-        return f"cannot run the script: {error}"
+        return f"cannot run the script: {without_errno(error)}"
 
 
 async def _outcome(process: asyncio.subprocess.Process, timeout_s: float) -> str:

@@ -171,7 +171,7 @@ class Images:
         image = _find(snapshot, request.options.namespace, PREFIX + request.id)
         if job_id := decide.running_job(snapshot, image):
             raise ConflictError(
-                f'image {image.reference} is used by job "{job_id}"; purge the job first'
+                f'image {image.reference} is used by job "{job_id}"; purge the job first if you no longer need it or its history'
             )
         command = ImageDelete(key=image.key, modify_index=image.modify_index)
         return await commit(self._core, command, request.options)

@@ -45,11 +45,11 @@ class Resolved(NamedTuple):
     names: list[str]
 
 
-def missing_variable(path: str) -> str:
+def missing_variable(path: str, namespace: str) -> str:
     """Return the error for a variable that a route needs."""
     if path.startswith(DEFINITIONS):
         return f'middleware "{path.removeprefix(DEFINITIONS)}" is not defined; add it with `nomadpy ingress middleware apply`'
-    return f'variable "{path}" does not exist; add it with `nomadpy var put {path} USER=HASH`'
+    return f'variable "{path}" does not exist; add it with `nomadpy var set -namespace {namespace} {path} USER=HASH`'
 
 
 def definition_error(path: str, items: Items) -> str:
@@ -117,6 +117,7 @@ class Resolver:
             if auth and auth.variable:
                 items = sorted(self._items(namespace, auth.variable).items())
                 users = [f"{user}:{hash_.strip()}" for user, hash_ in items]
+                _check_users(auth.variable, users)
                 auth = replace(auth, variable="", users=[*users, *(auth.users or ())])
             if (inline := replace(block, use=None, basic_auth=auth)) != Middleware():
                 yield inline
@@ -127,7 +128,7 @@ class Resolver:
         variable = self._reads.variable(namespace, path)
         root = self._reads.root_key(variable.sealed.key_id) if variable else None
         if variable is None or root is None:
-            raise _UnusableError(missing_variable(path))
+            raise _UnusableError(missing_variable(path, namespace))
         try:
             items.update(
                 self._keyring.decrypt(self._keyring.open(root), namespace, path, variable.sealed)
@@ -168,4 +169,11 @@ def _check(blocks: list[Middleware]) -> None:
     from nomadpy.jobspec.validation._middleware import middleware_errors
 
     if error := next(middleware_errors(blocks), ""):
+        raise _UnusableError(error)
+
+
+def _check_users(path: str, users: list[str]) -> None:
+    from nomadpy.jobspec.validation._middleware import user_errors
+
+    if error := next(user_errors(users, path), ""):
         raise _UnusableError(error)

@@ -94,7 +94,7 @@ def middleware_warnings(reads: Reads, job: Job, dialects: Sequence[str]) -> list
             paths = [DEFINITIONS + plain_name(name) for name in block.use or ()]
             paths += [block.basic_auth.variable] if block.basic_auth else []
             warnings += [
-                f'service "{route.service}" returns 503: {missing_variable(path)}'
+                f'service "{route.service}" returns 503: {missing_variable(path, job.namespace)}'
                 for path in paths
                 if path and reads.variable(job.namespace, path) is None
             ]

@@ -21,7 +21,7 @@ def upsert(tx: Transaction, framework: Framework) -> None:
     if not _may_take(framework, tx.framework_role(framework.role)):
         raise PermissionDeniedError(
             f'role "{framework.role}" does not exist or is not open to namespace "{framework.namespace}": leave Role '
-            f"out, or ask an operator for `nomadpy framework role apply -allow {framework.namespace} {framework.role}`"
+            f"out, or ask an operator for `nomadpy framework role apply -allow {framework.namespace} {framework.role}`, with an -allow for each namespace that already uses it"
         )
     key = (framework.namespace, framework.id)
     before = tx.framework(*key)

@@ -82,7 +82,7 @@ def delete(tx: Transaction, key: ImageKey, modify_index: int) -> None:
         return
     if jobs := jobs_by_reference(tx, image.namespace).get(image.reference):
         raise ConflictError(
-            f'image {image.reference} is used by a version of job "{jobs[0]}"; purge the job first'
+            f'image {image.reference} is used by a version of job "{jobs[0]}"; purge the job first if you no longer need it or its history'
         )
     if image.modify_index != modify_index:
         raise ConflictError(f"image {image.reference} was changed at the same time; try again")

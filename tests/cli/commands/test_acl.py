@@ -78,7 +78,8 @@ def test_token_create_sends_its_options_and_reports_missing_policies(
         status, out, err = run(capsys, *line, "-policy=typo", "-role-name=r", "-role-id=i")
         assert (status, fields(out)["Secret ID"]) == (0, SECRET)
         assert (
-            err == "Policy typo does not exist yet. To create it, run: nomadpy acl policy apply\n"
+            err
+            == "Policy typo does not exist yet. To create it, run: nomadpy acl policy apply typo FILE\n"
         )
         assert agent.requests_to("PUT /v1/acl/token")[0][1] == {
             "Name": "reader",

@@ -71,7 +71,7 @@ def test_events_with_equal_timestamps_are_shown_newest_first(
     ("prefix", "words"),
     [
         ("a", "at least two characters"),
-        ("zz", "IDs contain only 0-9"),
+        ("zz", 'matches the name "zz"'),
         ("ffff", 'No allocation(s) with prefix or ID "ffff" found'),
     ],
 )

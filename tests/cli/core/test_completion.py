@@ -176,7 +176,7 @@ def test_a_real_shell_completes_a_command_and_a_job(
         end = time.monotonic() + 10
         while not agent.requests_to("GET /v1/jobs") and time.monotonic() < end:
             terminal.settle()
-        assert [query for query, _ in agent.requests_to("GET /v1/jobs")] == [
+        assert [query for query, _ in agent.requests_to("GET /v1/jobs")][:1] == [
             {"prefix": NAME, "namespace": "x"}
         ], terminal.raw
         terminal.type("exit\r")

@@ -79,7 +79,7 @@ async def test_a_route_is_closed_until_its_namespace_defines_everything_it_uses(
         assert (route.middleware[0].basic_auth.users, len(route.instances)) == ([f"ada:{hash_}"], 1)
 
         for users, reason in (
-            ({"ada": "hunter2"}, "htpasswd hash"),
+            ({"ada": "hunter2"}, '"ada" in variable "nomad/ingress/staff" needs an htpasswd hash'),
             ({f"u{n}": hash_ for n in range(17)}, "too many bcrypt"),
         ):
             await put(world, "staff", users)

@@ -114,7 +114,8 @@ def delete(call: Call) -> int:
     if roles:
         warn(
             f"These roles still reference the deleted policy: {', '.join(roles)}.\n"
-            "Update them with `nomadpy acl role update -no-merge`, or recreate the policy."
+            "Recreate the policy, or run `nomadpy acl role update -no-merge -name NAME -policy POLICY ROLE` "
+            "with a -policy for each one that the role should keep."
         )
     return 0
 

@@ -8,6 +8,7 @@ from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import ApiError
 from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, many, text
+from nomadpy.cli.core.id_lookup import exact_id
 from nomadpy.cli.core.output import pairs, say, table
 
 _NAME = text("name", "The role name. Can contain letters, digits, and dashes.", "name")
@@ -68,9 +69,8 @@ def update(call: Call) -> int:
 )
 def info(call: Call) -> int:
     """Show a role."""
-    path = _path(call)
-    if call.options.on("by-name"):
-        path = f"/v1/acl/role/name/{escaped(call.operand())}"
+    by_name = call.options.on("by-name")
+    path = f"/v1/acl/role/name/{escaped(call.operand())}" if by_name else _path(call)
     role = call.client.get(path, doing="reading ACL role")
     if not call.formatted(role):
         _show(role, _missing(call.client, [role]))
@@ -105,7 +105,8 @@ def delete(call: Call) -> int:
 
 
 def _path(call: Call) -> str:
-    return f"/v1/acl/role/{escaped(call.operand())}"
+    role_id = exact_id(call.client, "/v1/acl/roles", call.operand())
+    return f"/v1/acl/role/{escaped(role_id)}"
 
 
 def _links(call: Call) -> list[dict[str, str]]:

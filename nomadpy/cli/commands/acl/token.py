@@ -8,7 +8,7 @@ from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import ApiError
 from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.flags import Flag, Options, UsageError, many, text
-from nomadpy.cli.core.id_lookup import find_by_prefix
+from nomadpy.cli.core.id_lookup import exact_id, find_by_prefix, rows_named
 from nomadpy.cli.core.output import pairs, parse_duration, say, stamp, stamp_text, table, warn
 from nomadpy.cli.files.text_input import read_file
 
@@ -155,7 +155,10 @@ def list_(call: Call) -> int:
 )
 def delete(call: Call) -> int:
     """Delete a token."""
-    call.client.delete(_path(call.operand()), doing="deleting token")
+    call.client.delete(
+        _path(exact_id(call.client, "/v1/acl/tokens", call.operand(), "AccessorID")),
+        doing="deleting token",
+    )
     say(f"Token {call.operand()} successfully deleted")
     return 0
 
@@ -193,7 +196,7 @@ def _path(accessor: str) -> str:
 
 
 def _read(call: Call) -> dict[str, Any]:
-    """Return the token whose accessor ID matches or starts with the operand."""
+    """Return the token that has the operand as its name, accessor ID, or accessor ID prefix."""
     accessor = call.operand()
     if len(accessor) < _FULL_ID_LENGTH:
         accessor = find_by_prefix(
@@ -203,6 +206,7 @@ def _read(call: Call) -> dict[str, Any]:
             "Token",
             "Accessor ID|Name|Type",
             ("AccessorID", "Name", "Type"),
+            lambda: rows_named(call.client, "/v1/acl/tokens", call.operand()),
         )["AccessorID"]
     token: dict[str, Any] = call.client.get(_path(accessor), doing="reading token")
     return token
@@ -230,5 +234,5 @@ def _warn_of_missing(client: Client, policies: list[str]) -> None:
         except ApiError as error:
             if error.code == 404:
                 warn(
-                    f"Policy {name} does not exist yet. To create it, run: nomadpy acl policy apply"
+                    f"Policy {name} does not exist yet. To create it, run: nomadpy acl policy apply {name} FILE"
                 )

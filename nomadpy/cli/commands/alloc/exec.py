@@ -36,7 +36,7 @@ _SESSION = (
         "session. Use none to disable it.",
         "escape",
     ),
-    text("group", "With -job, choose an allocation from this task group.", "group-name"),
+    text("group", "With a job, choose an allocation from this task group.", "group-name"),
     Flag("i", "Forward stdin to the command. Defaults to true."),
     Flag("t", "Allocate a pseudo-terminal. Defaults to true if stdin and stdout are terminals."),
     TASK,
@@ -46,7 +46,7 @@ _TERMINAL_FLAGS = tuple(flag for flag in _SESSION if flag.name in ("i", "t"))
 
 @command(
     "alloc exec [options] <allocation> <command> [<args>...]",
-    "Run a command in a task and exit with that command's exit code.\n\n"
+    "Run a command in a task and exit with that command's exit code. A job name selects the job's newest running allocation.\n\n"
     "Put flags before the allocation ID. Everything after it is passed to the task as the command.",
     flags=(
         text(
@@ -58,7 +58,7 @@ _TERMINAL_FLAGS = tuple(flag for flag in _SESSION if flag.name in ("i", "t"))
     ),
     operands=(1, None),
     flags_end_after=1,
-    examples=("nomadpy alloc exec 5f3a9c1e /bin/sh", "nomadpy alloc exec -task app -job web env"),
+    examples=("nomadpy alloc exec 5f3a9c1e /bin/sh", "nomadpy alloc exec -task app web env"),
 )
 def exec_(call: Call) -> int:
     """Run a command in a task."""

@@ -13,9 +13,10 @@ from nomadpy.cli.commands.alloc.commands import TASK, one_task
 from nomadpy.cli.core import task_output
 from nomadpy.cli.core.command import VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, number, text
-from nomadpy.cli.core.id_lookup import find_alloc, find_job, in_namespace
-from nomadpy.cli.core.output import say, size, stamp_text, table, warn
+from nomadpy.cli.core.id_lookup import current_allocs, find_alloc, find_job, in_namespace
+from nomadpy.cli.core.output import say, short, size, stamp_text, table, warn
 from nomadpy.cli.progress.task_failure import reason
+from nomadpy.runtime.printable import one_line
 
 _BYTES_PER_LINE = 120  # estimated line length, used to seek back for -n
 _FOLLOW = (
@@ -27,12 +28,13 @@ _FOLLOW = (
 _JOB = text(
     "job", "Choose an allocation from this job instead of specifying an allocation ID.", "job-id"
 )
-_GROUP = text("group", "With -job, choose an allocation from this task group.", "group-name")
+_GROUP = text("group", "With a job, choose an allocation from this task group.", "group-name")
 
 
 @command(
     "alloc logs [options] <allocation> [<task>]",
-    "Show a task's stdout or stderr log.",
+    "Show a task's stdout or stderr log. A job name selects the job's newest running allocation. "
+    "For all of its allocations, use `nomadpy job logs`.",
     flags=(
         *_FOLLOW,
         _JOB,
@@ -43,7 +45,7 @@ _GROUP = text("group", "With -job, choose an allocation from this task group.", 
         VERBOSE,
     ),
     operands=(0, 2),
-    examples=("nomadpy alloc logs 5f3a9c1e", "nomadpy alloc logs -f -stderr -job web"),
+    examples=("nomadpy alloc logs 5f3a9c1e", "nomadpy alloc logs -f -stderr web"),
 )
 def logs(call: Call) -> int:
     """Show a task's logs."""
@@ -110,8 +112,11 @@ def chosen_alloc(call: Call) -> tuple[dict[str, Any], list[str]]:
     name = call.options.text("job")
     if not name:
         if not call.operands:
-            raise UsageError("Specify an allocation ID, or a job with -job")
-        return find_alloc(call.client, call.operand()), call.operands[1:]
+            raise UsageError("Specify an allocation ID or a job name")
+        alloc = find_alloc(call.client, call.operand(), lambda rows: _one_per_group(call, rows))
+        if call.operand() == alloc.get("JobID"):
+            warn(one_line(f"Using allocation {short(alloc['ID'])} ({alloc['Name']})"))
+        return alloc, call.operands[1:]
     stub = find_job(call.client, name)
     rows = call.client.get(
         f"/v1/job/{escaped(stub['ID'])}/allocations",
@@ -124,9 +129,25 @@ def chosen_alloc(call: Call) -> tuple[dict[str, Any], list[str]]:
         raise CliError(
             f'Job "{stub["ID"]}" has no allocations' + (f' in group "{group}"' if group else "")
         )
-    best = max(fit, key=lambda r: (r["ClientStatus"] == "running", r["CreateIndex"]))
+    best = max(fit, key=_preference)
     alloc = call.client.get(f"/v1/allocation/{best['ID']}", doing="querying allocation")
     return alloc, call.operands
+
+
+def _one_per_group(call: Call, rows: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    """A group's allocations are interchangeable, but the user has to choose between groups."""
+    group, task = call.options.text("group"), call.options.text("task")
+    if group and group not in (groups := sorted({row["TaskGroup"] for row in rows})):
+        raise CliError(f'Group "{group}" has no allocations. Specify one of: {", ".join(groups)}')
+    rows = [row for row in rows if group in ("", row["TaskGroup"])]
+    rows = [row for row in rows if task in (row.get("TaskStates") or ())] or rows
+    return list(
+        {row["TaskGroup"]: row for row in sorted(current_allocs(rows), key=_preference)}.values()
+    )
+
+
+def _preference(alloc: dict[str, Any]) -> tuple[bool, int]:
+    return alloc["ClientStatus"] == "running", alloc["CreateIndex"]
 
 
 def frames(chunks: Iterable[bytes]) -> Iterator[bytes]:

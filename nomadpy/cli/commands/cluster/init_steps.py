@@ -239,7 +239,10 @@ def _print_rebuild_steps(node: Member, backup: Backup, secret: str) -> None:
             f"    nomadpy cluster join {flags}{token['Token']}"
         )
     if backup.has_volumes:
-        say("\nThen restore the host volumes:\n\n    nomadpy volume recover -all -force")
+        say(
+            "\nOnce the old hosts are powered off, restore the host volumes. Writes since their last backups are lost:"
+            "\n\n    nomadpy volume recover -all -force"
+        )
 
 
 def _resume(node: Member, *, requested: Machine, as_service: bool) -> None:

@@ -8,6 +8,7 @@ from typing import Any
 
 from nomadpy.api_client.client import escaped
 from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.cli.commands.job._urls import show_urls
 from nomadpy.cli.commands.job.csi_plugins import plugin_warnings
 from nomadpy.cli.commands.job.health import wait_for
 from nomadpy.cli.commands.job.parent import next_launch
@@ -37,7 +38,7 @@ _YES = Flag("yes", "Skip the confirmation prompt.")
     "job run [options] <path>",
     "Run a new job or update an existing one from an HCL, JSON, or YAML file. "
     "Use - to read from stdin.\n\n"
-    "The exit code is 0 if the job was placed and deployed, 1 on error or if the deployment failed, and "
+    "The exit code is 0 if the job was placed and deployed, 1 on error or if the deployment failed or cannot succeed, and "
     "2 if some allocations could not be placed. A batch job has no deployment, so use -wait to get its result.",
     flags=(
         number(
@@ -118,7 +119,9 @@ def run(call: Call) -> int:
         say(f"Job registration successful\nEvaluation ID: {response['EvalID']}")
         return 0
     follower = Follower.of(call)
-    status = follower.evaluation(response["EvalID"])
+    status = follower.evaluation(response["EvalID"], stop_early=True)
+    if status == 0:
+        show_urls(call.client, file.job, job_namespace)
     if status == 0 and options.on("wait"):
         batch = file.job.get("Type") in ("batch", "sysbatch")
         return wait_for(call.client, file.job["ID"], job_namespace, batch=batch)

@@ -11,7 +11,7 @@ job "example" {
     count = 2
 
     task "count" {
-      driver = "raw_exec"
+      driver = "exec"
 
       config {
         command = "/bin/sh"
@@ -55,10 +55,10 @@ job "example" {
     # The number of instances to run.
     count = 2
 
-    # Allocate a dynamic port, exposed as NOMAD_PORT_http. For a fixed port, set `static = 8080`.
-    network {
-      port "http" {}
-    }
+    # A server needs a port, which it gets as NOMAD_PORT_http. For a fixed port, set `static = 8080`.
+    # network {
+    #   port "http" {}
+    # }
 
     # If a task exits, restart it on the same node, up to 3 times in 10 minutes.
     restart {
@@ -69,12 +69,13 @@ job "example" {
     }
 
     task "count" {
-      # raw_exec runs a command on the host. To run a container, use docker: config { image = "busybox:1" }
-      driver = "raw_exec"
+      # exec runs a host program in a sandbox, and raw_exec runs it without one.
+      # To run a container, use docker: config { image = "busybox:1" }
+      driver = "exec"
 
       config {
         command = "/bin/sh"
-        args    = ["-c", "echo $GREETING, port $NOMAD_PORT_http; while sleep 1; do echo tick; done"]
+        args    = ["-c", "echo $GREETING; while sleep 1; do echo tick; done"]
       }
 
       # References that start with NOMAD_, node, attr, meta, or env are resolved on the client.

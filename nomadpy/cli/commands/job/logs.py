@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from collections import deque
 from collections.abc import Iterable, Iterator
 from typing import Any
 
@@ -11,7 +12,7 @@ import msgspec
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.cli.core import task_output
 from nomadpy.cli.core.command import VERBOSE, Call, command
-from nomadpy.cli.core.flags import Flag, UsageError, text
+from nomadpy.cli.core.flags import Flag, UsageError, number, text
 from nomadpy.cli.core.id_lookup import find_job
 from nomadpy.cli.core.output import warn
 from nomadpy.runtime.printable import one_line
@@ -19,6 +20,7 @@ from nomadpy.runtime.printable import one_line
 INCOMPLETE = 2
 _FILTERS = ("task", "alloc", "node", "grep", "since", "until")
 _MAX_NAMED_NODES = 10
+_TAIL_LINES = 10
 _LOG_LINE = b'{"Time":'
 
 
@@ -51,6 +53,12 @@ _decode_line = msgspec.json.Decoder(_Line).decode
         ),
         text("until", "Show lines up to this time, in the same formats as -since.", "time"),
         text("grep", "Show lines that match this regular expression (RE2 syntax).", "pattern"),
+        number(
+            "n", "Start with the job's last matching lines. Add -since to search less.", "lines"
+        ),
+        Flag("tail", "The same as -n 10, unless -n is set."),
+        Flag("stderr", "Show only stderr."),
+        Flag("stdout", "Show only stdout."),
         text("task", "Show only this task.", "name"),
         text("alloc", "Show only the allocation with this ID or ID prefix.", "id"),
         text("node", "Query only the node with this name or ID prefix.", "node"),
@@ -60,6 +68,7 @@ _decode_line = msgspec.json.Decoder(_Line).decode
     operands=(1, 1),
     examples=(
         "nomadpy job logs -f -since 5m web",
+        "nomadpy job logs -n 20 -stderr web",
         "nomadpy job logs -since 12h -grep '(?i)error' backup",
     ),
 )
@@ -93,6 +102,12 @@ class _Reading:
         self._task_width = task_width
         self._summary: dict[str, Any] | None = None
         self._reported = 0
+        self._streams = [name for name in ("stdout", "stderr") if call.options.on(name)]
+        count = call.options.given.get("n", _TAIL_LINES if call.options.on("tail") else None)
+        if count is not None and count < 0:
+            raise UsageError(f"-n must be 0 or more, not {count}")
+        # Holds the existing lines until the summary marks their end.
+        self._tail: deque[bytes] | None = None if count is None else deque(maxlen=count)
         self.unreachable: list[dict[str, str]] = []
 
     @property
@@ -131,24 +146,29 @@ class _Reading:
             yield from self._output(chunks)
 
     def _output(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
-        as_json = self._call.options.on("json")
         unfinished = b""
         for chunk in chunks:
             *records, unfinished = (unfinished + chunk).split(b"\n")
             lines: list[bytes] = []
             for record in records:
                 if record.startswith(_LOG_LINE):
-                    self._lines += 1
-                    lines.append(record + b"\n" if as_json else self._format(record))
+                    if not self._streams or _decode_line(record).stream in self._streams:
+                        self._lines += 1
+                        (lines if self._tail is None else self._tail).append(record)
                     continue
-                yield b"".join(lines)
+                notice = msgspec.json.decode(record)
+                if self._tail is not None and "Summary" in notice:
+                    lines, self._tail = list(self._tail), None
+                yield b"".join(map(self._format, lines))
                 lines = []
-                self._notice(msgspec.json.decode(record))
+                self._notice(notice)
                 if self.is_unknown:
                     return
-            yield b"".join(lines)
+            yield b"".join(map(self._format, lines))
 
     def _format(self, record: bytes) -> bytes:
+        if self._call.options.on("json"):
+            return record + b"\n"
         line = _decode_line(record)
         task = one_line(line.task)
         self._task_width = max(self._task_width, len(task))
@@ -188,7 +208,7 @@ class _Reading:
             )
         if self._follow:
             warn(f'Waiting for output from job "{self._job_id}".')
-        elif any(map(options.text, _FILTERS)) and summary["Allocations"]:
+        elif (self._streams or any(map(options.text, _FILTERS))) and summary["Allocations"]:
             warn(f'No log lines of job "{self._job_id}" match.')
         else:
             warn(f'Job "{self._job_id}" has no logs.')

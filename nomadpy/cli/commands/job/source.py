@@ -2,24 +2,31 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
+import os
+import shlex
+import shutil
 from pathlib import Path
 from urllib.parse import quote
 
+from nomadpy.api_client.client import Client, Settings
 from nomadpy.api_client.errors import CliError
 from nomadpy.cli.core.command import Call, command
 from nomadpy.cli.core.flags import Flag, text
+from nomadpy.cli.core.hints import proposed, target_flags
 from nomadpy.cli.core.output import say, warn
 from nomadpy.cli.files.text_input import read_file, write_new
 
 _TEMPLATES = "nomad/job-templates/"
+_QUERY_TIMEOUT_S = 3.0
 _SUFFIXES = (".hcl", ".nomad")
 
 
 @command(
     "job init [options] [<filename>]",
     "Create an example job file. The file name defaults to example.nomad.hcl. "
-    "The example does not need an image registry.",
+    "The example does not need an image registry. It uses the exec driver, or raw_exec if only that is available.",
     flags=(
         Flag(
             "list-templates",
@@ -41,13 +48,41 @@ def init(call: Call) -> int:
 
     if call.options.on("list-templates"):
         return _list_templates(call)
-    content = SHORT if call.options.on("short") else LONG
     if name := call.options.text("template"):
         content = _template(call, name)
+    else:
+        example = SHORT if call.options.on("short") else LONG
+        content = example.replace('driver = "exec"', f'driver = "{_example_driver(call)}"')
     path = call.operand() or "example.nomad.hcl"
     write_new(path, content)
-    say(f"Example job file written to {path}\nTo run it: nomadpy job run {path}")
+    say(f"Example job file written to {path}\nTo run it: {_run_command(call, path)}")
     return 0
+
+
+def _run_command(call: Call, path: str) -> str:
+    return shlex.join(["nomadpy", "job", "run", *target_flags(call.options), path])
+
+
+def _example_driver(call: Call) -> str:
+    """Prefer exec, because only dev agents enable raw_exec by default. exec needs root and an OCI runtime."""
+    try:
+        settings = call.client.settings
+        if not settings.context and settings.address == Settings().address:
+            # No cluster is selected, so the job will run on this host.
+            has_runtime = shutil.which("runc") or shutil.which("crun")
+            return "exec" if has_runtime and os.geteuid() == 0 else "raw_exec"
+        with contextlib.closing(Client(settings, answer_s=_QUERY_TIMEOUT_S)) as client:
+            nodes = client.get("/v1/nodes", doing="listing nodes")
+    except CliError:
+        return "exec"
+    drivers = [node.get("Drivers") or {} for node in nodes if node["Status"] == "ready"]
+    for name in ("exec", "raw_exec"):
+        if any(reported.get(name, {}).get("Healthy") for reported in drivers):
+            return name
+    warn(
+        "Warning: No node has the exec driver that the example uses. Run `nomadpy doctor` on a client."
+    )
+    return "exec"
 
 
 def _list_templates(call: Call) -> int:
@@ -55,7 +90,9 @@ def _list_templates(call: Call) -> int:
     if not rows:
         say(
             "No job templates found. To create one, run: "
-            f"nomadpy var set {_TEMPLATES}NAME template=@job.nomad.hcl"
+            + proposed(
+                call.client.settings, "var set", [f"{_TEMPLATES}NAME", "template=@job.nomad.hcl"]
+            )
         )
     for row in rows:
         say(row["Path"].removeprefix(_TEMPLATES))
@@ -155,8 +192,6 @@ def _formatted(text: str, path: str) -> str:
 
 def _write(path: str, text: str) -> None:
     """Write to a temporary file and rename it, so that a full disk cannot corrupt the original."""
-    import shutil
-
     target = Path(path).resolve()
     temporary = target.with_name(f".{target.name}.fmt")
     try:

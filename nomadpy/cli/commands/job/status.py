@@ -6,6 +6,7 @@ from typing import Any
 
 from nomadpy.api_client.client import escaped
 from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.cli.commands.job._urls import show_urls
 from nomadpy.cli.commands.job.health import health_pairs, show_last_run, show_stderr
 from nomadpy.cli.commands.job.parent import (
     is_parent,
@@ -85,6 +86,8 @@ def show_job(call: Call, stub: Row) -> None:
     say(_overview(job, stub))
     if call.options.on("short"):
         return
+    if not is_parent(job):
+        show_urls(client, job, job["Namespace"])
     show_last_run(stub.get("Health"))
     show_stderr(client, stub.get("Health"))
     summary = client.get(f"{path}/summary", query, doing="querying job summary")

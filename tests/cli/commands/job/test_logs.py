@@ -104,3 +104,16 @@ def test_a_reader_that_closes_the_pipe_is_not_reported_as_an_error(monkeypatch):
         command = [sys.executable, "-m", "nomadpy", "job", "logs", "web"]
         done = subprocess.run(command, stdout=closed, stderr=subprocess.PIPE, check=False)
     assert done.stderr == b""
+
+
+def test_the_last_lines_are_counted_after_filtering(logs):
+    def messages(*flags):
+        return [text.split()[-1] for text in logs(records, *flags)[1].splitlines()]
+
+    records = [line("a", Stream="stderr"), line("b", Stream="stderr"), {}, line("c"), SUMMARY]
+    assert messages("-n", "2") == ["b", "c"]
+    assert messages("-n", "1", "-stderr") == ["b"]
+    assert messages("-stdout") == ["c"]
+    assert "0 or more" in logs(records, "-n", "-1")[2]
+    records.append(line("new"))
+    assert messages("-f", "-n", "0") == ["new"]

@@ -28,6 +28,7 @@ from nomadpy.cli.commands.cluster._remote.servers import server_health, step_dow
 from nomadpy.cli.commands.operator import snapshot
 from nomadpy.cli.core.command import Call
 from nomadpy.cli.core.flags import UsageError
+from nomadpy.cli.core.hints import proposed
 from nomadpy.cli.core.output import parse_duration, say, short, warn
 
 _RESUME = "Fix the problem and rerun this command to resume."
@@ -252,7 +253,8 @@ def _report_next_step(client: Client, handled: set[str]) -> None:
             f"Warning: these hosts are down or were not selected, and run another version: {', '.join(names)}"
         )
     if inventory.cluster_status(client)["Upgrade"]["State"] == "pending":
+        finalize = proposed(client.settings, "cluster finalize", namespace="")
         say(
             "The log format is unchanged, so you can still go back with -to VERSION. To enable the new features, run\n"
-            "`nomadpy cluster finalize`. `nomadpy cluster status` shows when the cluster will do that on its own."
+            f"`{finalize}`, which cannot be undone. `nomadpy cluster status` shows when the cluster will do that on its own."
         )
