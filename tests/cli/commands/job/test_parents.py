@@ -42,7 +42,7 @@ def test_a_periodic_job_shows_its_next_launch_and_the_launched_jobs(
     assert "Next Periodic Launch = 2025-12-19T02:00:00Z (14h from now)\n" in out
     (child,) = recorded("dispatch", "periodic-children")
     launched = out.partition("Previously Launched Jobs\n")[2].splitlines()
-    assert launched[1].split()[:2] == [child["ID"], "running"]
+    assert launched[1].split()[:2] == [child["ID"], child["Status"]]
     assert "No allocations placed" not in out
 
 
