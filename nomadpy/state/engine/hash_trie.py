@@ -8,13 +8,14 @@ twenty times slower. Here the leaves are ordinary dicts, so lookups, copies and 
 from __future__ import annotations
 
 import itertools
+from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from typing import Any, Generic, TypeVar
 
 K = TypeVar("K")
 V = TypeVar("V")
 
-_BITS = 4
+_BITS = 5
 _MASK = (1 << _BITS) - 1
 _HASH_BITS = 64
 _MAX_LEAF_SIZE = 128
@@ -22,6 +23,7 @@ _MAX_LEAF_SIZE = 128
 
 _Node = Any
 """A leaf (a dict), or a list of child nodes indexed by the next `_BITS` bits of the key's hash."""
+_EMPTY_BRANCH: _Node = [{}] * (_MASK + 1)
 
 
 class _Lookups(Generic[K, V]):
@@ -59,10 +61,11 @@ class Map(_Lookups[K, V]):
     __slots__ = ()
 
     def __init__(self, items: Mapping[K, V] | None = None) -> None:
-        leaf = dict(items or {})
-        self._root, self._size = _split(leaf, 0), len(leaf)
+        self._root, self._size = _merged({}, items or {}, 0)
 
     def __iter__(self) -> Iterator[K]:
+        if type(self._root) is dict:
+            return iter(self._root)
         return itertools.chain.from_iterable(_leaves(self._root))
 
     def keys(self) -> Iterator[K]:
@@ -83,9 +86,10 @@ class Map(_Lookups[K, V]):
 
     def update(self, items: Mapping[K, V]) -> Map[K, V]:
         """Return a new map with `items` added."""
-        mutation = self.mutate()
-        mutation.update(items)
-        return mutation.finish()
+        root, added = _merged(self._root, items, 0)
+        result: Map[K, V] = Map.__new__(Map)
+        result._root, result._size = root, self._size + added
+        return result
 
 
 class MapMutation(_Lookups[K, V]):
@@ -99,25 +103,23 @@ class MapMutation(_Lookups[K, V]):
         self._copies: dict[int, _Node] = {}
 
     def __setitem__(self, key: K, value: V) -> None:
-        parent, slot, shift = self._writable_path(key)
-        leaf = self._root if parent is None else parent[slot]
-        self._size += key not in leaf
-        leaf[key] = value
-        if len(leaf) > _MAX_LEAF_SIZE:
-            if parent is None:
-                self._root = _split(leaf, shift)
-            else:
-                parent[slot] = _split(leaf, shift)
+        leaf = self._writable_leaf(key)
+        if key in leaf:
+            leaf[key] = value
+        elif len(leaf) < _MAX_LEAF_SIZE:
+            leaf[key] = value
+            self._size += 1
+        else:
+            self.update({key: value})
 
     def __delitem__(self, key: K) -> None:
-        parent, slot, _ = self._writable_path(key)
-        del (self._root if parent is None else parent[slot])[key]
+        del self._writable_leaf(key)[key]
         self._size -= 1
 
     def update(self, items: Mapping[K, V]) -> None:
         """Set every entry of `items`."""
-        for key, value in items.items():
-            self[key] = value
+        self._root, added = _merged(self._root, items, 0)
+        self._size += added
 
     def finish(self) -> Map[K, V]:
         """Return the changed map. Later writes to this mutation do not affect it."""
@@ -126,31 +128,37 @@ class MapMutation(_Lookups[K, V]):
         result._root, result._size = self._root if self._size else {}, self._size
         return result
 
-    def _writable_path(self, key: K) -> tuple[list[_Node] | None, int, int]:
-        """Copy the shared nodes above `key`. Return its leaf's parent, its slot there, and the hash bits consumed."""
-        copies, node = self._copies, self._root
+    def _writable_leaf(self, key: K) -> dict[K, V]:
+        """Copy the shared nodes on the path to `key`, and return its leaf."""
+        copies, node, bits = self._copies, self._root, hash(key)
         if id(node) not in copies:
             node = self._root = node.copy()
             copies[id(node)] = node
-        parent, slot, shift, bits = None, 0, 0, hash(key)
         while type(node) is list:
-            parent, slot = node, (bits >> shift) & _MASK
-            node = parent[slot]
+            parent, node = node, node[bits & _MASK]
             if id(node) not in copies:
-                node = parent[slot] = node.copy()
+                node = parent[bits & _MASK] = node.copy()
                 copies[id(node)] = node
-            shift += _BITS
-        return parent, slot, shift
-
-
-def _split(leaf: dict[Any, Any], shift: int) -> _Node:
-    """Turn an oversized leaf into a subtree. Keys whose hashes are equal stay in one leaf."""
-    if len(leaf) <= _MAX_LEAF_SIZE or shift >= _HASH_BITS:
+            bits >>= _BITS
+        leaf: dict[K, V] = node
         return leaf
-    children: list[dict[Any, Any]] = [{} for _ in range(_MASK + 1)]
-    for key, value in leaf.items():
-        children[(hash(key) >> shift) & _MASK][key] = value
-    return [_split(child, shift + _BITS) for child in children]
+
+
+def _merged(node: _Node, items: Mapping[Any, Any], shift: int) -> tuple[_Node, int]:
+    """Return a copy of a subtree with `items` set, and the number of new keys. Each leaf takes its share in one step."""
+    if type(node) is dict:
+        leaf = {**node, **items}
+        # Keys whose hashes are equal stay in one leaf.
+        fits = len(leaf) <= _MAX_LEAF_SIZE or shift >= _HASH_BITS
+        return leaf if fits else _merged(_EMPTY_BRANCH, leaf, shift)[0], len(leaf) - len(node)
+    shares: dict[int, dict[Any, Any]] = defaultdict(dict)
+    for key, value in items.items():
+        shares[(hash(key) >> shift) & _MASK][key] = value
+    children, added = node.copy(), 0
+    for slot, share in shares.items():
+        children[slot], count = _merged(node[slot], share, shift + _BITS)
+        added += count
+    return children, added
 
 
 def _leaves(node: _Node) -> Iterator[dict[Any, Any]]:

@@ -27,6 +27,10 @@ def test_every_version_keeps_its_own_entries(make_key):
                 del mutation[key], model[key]
             else:
                 mutation[key] = model[key] = step
+            if rng.random() < 0.005:
+                batch = {make_key(rng.randrange(key_count)): step for _ in range(200)}
+                mutation.update(batch)
+                model.update(batch)
             if rng.random() < 0.002:
                 versions.append((mutation.finish(), dict(model)))
         assert len(mutation) == len(model)
