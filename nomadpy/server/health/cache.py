@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from nomadpy.fsm.commands import JobHealthUpdate
 from nomadpy.models.jobs.health import DEGRADED, JobHealth
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.network._middleware import VARIABLES as INGRESS_VARIABLES
@@ -11,7 +12,7 @@ from nomadpy.runtime import logs
 from nomadpy.server.core import Core
 from nomadpy.server.health.assess import Assessment, assess, record_of, size_of
 from nomadpy.state import schema
-from nomadpy.state.engine.changes import ChangeSet
+from nomadpy.state.engine.changes import Change, ChangeSet
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import JobKey
 from nomadpy.state.tables._suspicion import has_flipped
@@ -131,6 +132,17 @@ class HealthCache:
         if changes.restored:
             self._known.clear()
             self._version += 1
+        elif changes.command == JobHealthUpdate.__name__:
+            news = [change for change in changes.changes if not self._stores_cached(change)]
+            changes = ChangeSet(changes.index, news)
         for key in affected_jobs(changes, self._core.snapshot()):
             self._known.pop(key, None)
             self._version += 1
+
+    def _stores_cached(self, change: Change) -> bool:
+        """Whether a change only records the cached assessment, which then stays valid. A child's record affects its parent."""
+        record = change.after
+        if change.table != schema.JOB_HEALTH.name or record is None or record.parent_id:
+            return False
+        cached = self._known.get(change.key)
+        return cached is not None and cached.health == record.health

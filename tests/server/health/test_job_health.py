@@ -8,10 +8,13 @@ from __future__ import annotations
 import asyncio
 
 import pytest
+from msgspec.structs import replace
 
+from nomadpy.fsm.commands import JobHealthUpdate
 from nomadpy.models import gotime
 from nomadpy.models.allocations.allocation import TaskEvent, TaskState
 from nomadpy.models.calls import JobDeregister, JobDispatch
+from nomadpy.models.jobs.health import HealthChange
 from nomadpy.rpc.methods import jobs
 from nomadpy.server.health import cache
 from nomadpy.state import schema
@@ -216,3 +219,30 @@ async def test_reads_of_a_large_job_use_the_leaders_record(monkeypatch: pytest.M
         monkeypatch.delattr(cache, "assess")
         response = await world.get(jobs.HEALTH, "web", at=world.followers[0])
         assert (response["State"], response["Running"], response["Desired"]) == ("degraded", 2, 3)
+
+
+async def test_storing_a_health_record_does_not_assess_the_job_again(monkeypatch):
+    async with running() as world:
+        node = await started(world, job())
+        await asyncio.sleep(30)
+        assessed, assess = [], cache.assess
+        monkeypatch.setattr(cache, "assess", lambda *args: assessed.append(args) or assess(*args))
+        await node.report(node.wanted()[0], status="running", tasks=crashed(world, "pending"))
+        await asyncio.sleep(3)
+        assert EXITED in world.state.rows(schema.JOB_HEALTH).get(("default", "web")).health.reason
+        assert len(assessed) == 1
+
+
+async def test_an_outdated_record_that_commits_late_is_corrected():
+    async with running() as world:
+        await started(world, job())
+        await asyncio.sleep(30)
+        stored = world.state.rows(schema.JOB_HEALTH).get(("default", "web"))
+        outdated = replace(stored, health=replace(stored.health, state="failing"))
+        change = HealthChange(record=outdated, replaces=stored.modify_index)
+        await world.leader.server.core.propose(
+            JobHealthUpdate(changes=[change], region="global", max_backlog=0)
+        )
+        await asyncio.sleep(3)
+        record = world.state.rows(schema.JOB_HEALTH).get(("default", "web"))
+        assert (record.previous_state, record.health.state) == ("failing", stored.health.state)
