@@ -97,18 +97,15 @@ def _port_number(text: str) -> int:
 
 def static_ports(job: Job) -> list[int]:
     """Return the distinct static ports of a job's groups and tasks."""
-    networks = [
-        network
-        for group in job.task_groups or ()
-        for declared in (
-            group.networks,
-            *(task.resources.networks for task in group.tasks or () if task.resources),
-        )
-        for network in declared or ()
-    ]
-    return list(
-        dict.fromkeys(port.value for network in networks for port in network.reserved_ports or ())
-    )
+    ports: dict[int, None] = {}
+    for group in job.task_groups or ():
+        networks = list(group.networks or ())
+        for task in group.tasks or ():
+            if task.resources:
+                networks += task.resources.networks or ()
+        for network in networks:
+            ports |= {port.value: None for port in network.reserved_ports or ()}
+    return list(ports)
 
 
 def proxy_ports(job: Job) -> list[tuple[str, int]]:

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import itertools
 import sys
+from collections import defaultdict
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Generic, NamedTuple, Protocol, TypeVar
 
@@ -139,8 +140,7 @@ def values(rows: Rows[K, V]) -> Span[V]:
 
 def select(rows: Rows[K, V], index: str, index_key: IndexKey) -> list[V]:
     """The rows under one index key, in key order."""
-    get = rows.get
-    return [get(key) for key in rows.members(index, index_key)]  # type: ignore[misc]
+    return list(map(rows.get, rows.members(index, index_key)))  # type: ignore[arg-type]
 
 
 def selected(rows: Rows[K, V], index: str, index_key: IndexKey) -> Span[V]:
@@ -337,12 +337,12 @@ class TableWriter(Generic[K, V]):
         # Keep a row of each kind alive, because a kind can contain the id() of one of its objects.
         self._amounts: dict[Hashable, tuple[V | None, Hashable, Amounts]] = {}
         # The sets that this transaction changed, by index and index key.
-        self._members: dict[str, dict[Any, _Members]] = {name: {} for name in indexes}
+        self._members: dict[str, dict[Any, _Members]] = defaultdict(dict)
         # The sets being mutated. A plan adds thousands of keys to one set, which is cheaper in place.
-        self._open: dict[str, dict[Any, MapMutation[Any, None]]] = {name: {} for name in indexes}
+        self._open: dict[str, dict[Any, MapMutation[Any, None]]] = defaultdict(dict)
         self._key_changes: dict[K, bool] = {}
         # The same for the sort keys of secondary orders.
-        self._moved: dict[str, dict[Any, bool]] = {name: {} for name in self.spec.orders}
+        self._moved: dict[str, dict[Any, bool]] = defaultdict(dict)
         self._sorted: tuple[int, Table[K, V]] | None = None
 
     def get(self, key: K) -> V | None:
@@ -450,12 +450,12 @@ class TableWriter(Generic[K, V]):
         """Return the next version. The writer stays usable, and later writes do not affect the result."""
         rows = self._rows.finish()
         self._rows = rows.mutate()
+        for name, opened in self._open.items():
+            for index_key, mutating in opened.items():
+                self._members[name][index_key] = mutating.finish()
+        self._open.clear()
         indexes = dict(self._indexes)
         for name, changed in self._members.items():
-            if opened := self._open[name]:
-                for index_key, mutating in opened.items():
-                    changed[index_key] = mutating.finish()
-                opened.clear()
             if not changed:
                 continue
             mutation = self._indexes[name].mutate()

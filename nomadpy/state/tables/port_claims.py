@@ -55,6 +55,8 @@ def conflicts(reads: Reads, job: Job, may_read: MayRead = no_other_namespace) ->
 
     may_read: the other namespaces whose jobs the messages may name.
     """
+    if not static_ports(job) and not proxied_services_of(job):
+        return []
     new = _new_claims(reads, job)
     problems = proxies.problems(reads, job, may_read) + ingress.conflicts(reads, job, may_read)
     if new.static or new.proxied or new.ingress:
