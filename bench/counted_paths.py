@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import functools
 import json
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
@@ -51,10 +52,12 @@ async def _kv_write(cluster: VirtualCluster, _total: int) -> list[Operation]:
     return [lambda number: connection.request("PUT", "/v1/kv/key", b"%100d" % number)]
 
 
-async def _job_registration(cluster: VirtualCluster, total: int) -> list[Operation]:
+async def _job_registration(
+    cluster: VirtualCluster, total: int, *, distinct: bool = False
+) -> list[Operation]:
     paused = b'{"SchedulerAlgorithm": "binpack", "PauseEvalBroker": true}'
     await cluster.api.connect().request("PUT", "/v1/operator/scheduler/configuration", paused)
-    return [_registrar(cluster, _job_bodies(total))]
+    return [_registrar(cluster, _job_bodies(total, distinct=distinct))]
 
 
 async def _small_job(cluster: VirtualCluster, total: int) -> list[Operation]:
@@ -112,9 +115,11 @@ async def _add_nodes(cluster: VirtualCluster) -> list[FakeNode]:
     return [await cluster.world.node(f"n{number}") for number in range(NODES)]
 
 
-def _job_bodies(total: int) -> list[bytes]:
+def _job_bodies(total: int, *, distinct: bool = False) -> list[bytes]:
     bodies = [job(f"job-{n}", ALLOCATIONS_PER_JOB, "batch", "mock_driver") for n in range(total)]
-    for body in bodies:
+    for number, body in enumerate(bodies):
+        if distinct:
+            body["Job"]["TaskGroups"][0]["Name"] = f"group-{number}"
         body["Job"]["TaskGroups"][0]["Tasks"][0]["Config"] = {}
     return [json.dumps(body).encode() for body in bodies]
 
@@ -144,6 +149,10 @@ PATHS = {
     "variable_write_64": CountedPath("PUT /v1/var, 64 clients", _variable_writes),
     "kv_write": CountedPath("PUT /v1/kv on the Consul API, 1 client", _kv_write),
     "job_registration": CountedPath("PUT /v1/jobs with scheduling paused", _job_registration),
+    "distinct_job": CountedPath(
+        "The same, with jobs that differ in more than their names",
+        functools.partial(_job_registration, distinct=True),
+    ),
     "small_job": CountedPath("A job of 10 allocations registered and placed", _small_job),
     "small_job_16": CountedPath("The same, 16 clients", _small_jobs),
     "status_update": CountedPath("One allocation reported running over RPC", _status_update),

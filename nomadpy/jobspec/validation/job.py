@@ -27,14 +27,17 @@ MAX_ID_IN_URL = 7168
 """The maximum URL-escaped job ID length. Many proxies limit the request line, including path and query, to 8190 bytes."""
 
 
-def validate(job: Job, *, max_priority: int = 100, max_count: int = 0) -> list[str]:
+def validate(
+    job: Job, *, max_priority: int = 100, max_count: int = 0, check_groups: bool = True
+) -> list[str]:
     """Return the job's top-level validation errors, or an empty list if it is valid.
 
-    max_priority: the server's job_max_priority. max_count: its job_max_count, or 0 for no limit.
+    max_priority: the server's job_max_priority. max_count: its job_max_count, or 0 for no limit. check_groups: False if
+    a job that differs only in its ID and name was valid.
     """
     problems = _identity(job)
     problems += _placement(job)
-    problems += _groups(job)
+    problems += _groups(job) if check_groups else ()
     problems += proxied_job_errors(job)
     problems += network_policy_errors(job)
     problems += dependency_errors(job)

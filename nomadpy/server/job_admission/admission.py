@@ -53,6 +53,7 @@ from nomadpy.server.job_admission._newer_settings import (
     without_newer_settings,
 )
 from nomadpy.server.job_admission._parents import with_verified_parent
+from nomadpy.server.job_admission._similar_jobs import SimilarJobs
 from nomadpy.server.job_admission._task_networks import isolation_warnings, network_escapes
 from nomadpy.server.job_admission.connect import check_datacenters
 from nomadpy.server.job_admission.default_provider import with_consul_provider
@@ -87,12 +88,13 @@ def admit(
     namespace: str = "",
     new_id: Callable[[], str] | None = None,
     rights: Rights = NOTHING,
+    similar: SimilarJobs | None = None,
 ) -> Admitted:
     """Return the job with defaults applied. Raises InvalidRequestError (400) or ValidationError
     (500) listing every error.
 
     A non-empty `namespace` overrides the job's own. Errors mention jobs in other namespaces
-    only if the caller's `rights` allow reading them.
+    only if the caller's `rights` allow reading them. `similar` only saves time, and is not thread-safe.
     """
     if not raw.get("ID"):
         raise InvalidRequestError("Job ID hasn't been provided")
@@ -104,14 +106,21 @@ def admit(
     if settings.external_consul:
         raw = with_consul_provider(raw)
     previous = snapshot.job(target_namespace, str(raw["ID"]))
-    job = canonicalize(
+    shape = similar.shape_of(raw, namespace) if similar and previous is None else None
+    known = shape.renamed(raw) if shape else None
+    job = canonical = known or canonicalize(
         raw, region=settings.region, namespace=namespace, previous=previous, new_policy_id=new_id
     )
     job, parent_warnings = with_verified_parent(snapshot, job, rights)
     job = with_exposed_defaults(job, settings.identities)
     problems = validate(
-        job, max_priority=settings.job_max_priority, max_count=settings.job_max_count
+        job,
+        max_priority=settings.job_max_priority,
+        max_count=settings.job_max_count,
+        check_groups=job is not known,
     )
+    if shape and not known and not problems and job is canonical:
+        shape.learn(job)
     datacenter_errors, datacenter_warnings = check_datacenters(
         job, lambda: {settings.datacenter, *(node.datacenter for node in snapshot.nodes())}
     )

@@ -17,6 +17,7 @@ from nomadpy.models.nodes.node import Node
 from nomadpy.scheduler.placement.feasibility import has_driver, has_network
 from nomadpy.server.endpoint_base import Services
 from nomadpy.server.identity.workloads import bound_policies
+from nomadpy.server.job_admission._similar_jobs import JobShape
 from nomadpy.server.settings import ServerSettings
 from nomadpy.state.catalog.claims import older_rival
 from nomadpy.state.engine.snapshot import Snapshot
@@ -39,7 +40,11 @@ _ON_NODE: dict[str, Callable[[Node, str], bool]] = {
 
 
 def job_findings(
-    services: Services, request: JobWrite, snapshot: Snapshot, rights: Rights
+    services: Services,
+    request: JobWrite,
+    snapshot: Snapshot,
+    rights: Rights,
+    shape: JobShape | None = None,
 ) -> list[str]:
     """Return the warnings for a job as it was submitted. rights: the caller's."""
     raw = request.job
@@ -47,7 +52,8 @@ def job_findings(
     cluster = _CurrentCluster(
         snapshot, rights, namespace, str(raw.get("ID") or ""), services.core.settings
     )
-    return findings(raw, cluster, services.job_checks)
+    check = shape.findings if shape else findings
+    return check(raw, cluster, services.job_checks)
 
 
 class _CurrentCluster(Cluster):

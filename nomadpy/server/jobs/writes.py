@@ -30,6 +30,7 @@ from nomadpy.runtime import logs
 from nomadpy.runtime.errors import InvalidRequestError, NomadError, NotFoundError, ValidationError
 from nomadpy.server.endpoint_base import Services, evaluation_of, written
 from nomadpy.server.job_admission._parents import stored_parent
+from nomadpy.server.job_admission._similar_jobs import SimilarJobs
 from nomadpy.server.job_admission.admission import Admitted, admit, check_registration_enabled
 from nomadpy.server.job_admission.findings import NODES_NOT_CHECKED, job_findings
 from nomadpy.server.job_admission.namespace_rules import rule_errors
@@ -56,6 +57,7 @@ class JobWrites:
         self._services = services
         self._core = services.core
         self._enforcement = services.enforcement
+        self._similar = SimilarJobs()
         register = services.router.register
         register(jobs.REGISTER, self.register)
         register(jobs.VALIDATE, self.validate)
@@ -111,16 +113,21 @@ class JobWrites:
             new_id=new_id,
             rights=context.principal.rights,
         )
-        admitted: Admitted = await self._run_blocking(work) if is_large(request.job) else work()
-        return admitted
+        if is_large(request.job):
+            admitted: Admitted = await self._run_blocking(work)
+            return admitted
+        # A dry run generates no scaling policy IDs, so its canonical form must not be reused.
+        return work(similar=self._similar if new_id else None)
 
     async def _findings(
         self, context: CallContext, request: calls.JobWrite, snapshot: Snapshot
     ) -> list[str]:
+        large = is_large(request.job)
+        shape = None if large else self._similar.shape_of(request.job, request.options.namespace)
         work = functools.partial(
-            job_findings, self._services, request, snapshot, context.principal.rights
+            job_findings, self._services, request, snapshot, context.principal.rights, shape
         )
-        is_slow = is_large(request.job) or has_templates(request.job)
+        is_slow = large or has_templates(request.job)
         findings: list[str] = await self._run_blocking(work) if is_slow else work()
         return findings
 
