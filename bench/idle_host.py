@@ -16,38 +16,23 @@ from pathlib import Path
 
 import psutil
 
+from bench import isolated_host
+
 _DATA = Path("/run/data")
 _IDLE_S = 3.0
-_BOOT = """
-mount -t tmpfs tmpfs /run
-ip link add eth0 type veth peer name peer0
-ip address add 192.168.77.2/24 dev eth0
-for link in lo eth0 peer0; do ip link set $link up; done
-ip route add default dev eth0
-"$0" -m bench.idle_host
-"""
 
 
 def measure() -> dict[str, list[str]]:
     """Return what each budget counts: module names or command lines. Raises RuntimeError."""
-    unshare = ["unshare", "--net", "--mount", "--pid", "--kill-child", "--mount-proc"]
-    env = {"PATH": os.environ["PATH"], "HOME": "/run", "AWS_EC2_METADATA_DISABLED": "true"}
-    return json.loads(_run([*unshare, "sh", "-ec", _BOOT, sys.executable], env).stdout)
-
-
-def _run(command: list[str], env: dict[str, str]) -> subprocess.CompletedProcess[str]:
-    root = Path(__file__).parents[1]
-    done = subprocess.run(command, env=env, cwd=root, capture_output=True, text=True, check=False)
-    if done.returncode:
-        errors = re.sub(r"(?m)^(#|import) .*\n", "", done.stderr)
-        raise RuntimeError(f"the idle host failed:\n{errors[-3000:]}")
-    return done
+    return json.loads(isolated_host.run_module("bench.idle_host"))
 
 
 def _nomadpy(arguments: str) -> subprocess.CompletedProcess[str]:
     login = _DATA / "config/admin.env"
     script = f'[ ! -f {login} ] || . {login}; exec "$0" -m nomadpy {arguments}'
-    return _run(["sh", "-c", script, sys.executable], os.environ | {"PYTHONVERBOSE": "1"})
+    return isolated_host.run(
+        ["sh", "-c", script, sys.executable], os.environ | {"PYTHONVERBOSE": "1"}
+    )
 
 
 def _imports(verbose_output: str) -> list[str]:
@@ -81,6 +66,6 @@ def _measure_inside() -> dict[str, list[str]]:
 
 
 if __name__ == "__main__":
-    if 1 not in (os.getpid(), os.getppid()):
+    if not isolated_host.is_inside():
         raise SystemExit("Run `./run bench counts --budgets` instead.")
     print(json.dumps(_measure_inside()))

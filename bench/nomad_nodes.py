@@ -1,6 +1,6 @@
 """Simulated nodes for a real Nomad server: the counterpart of `nomadpy simulate nodes -shape big -mode static`.
 
-    python -m bench.nomad_nodes HOST:RPC_PORT COUNT
+    python -m bench.nomad_nodes HOST:RPC_PORT COUNT [--ca FILE --cert FILE --key FILE]
 
 The nodes register over Nomad's msgpack RPC and send heartbeats until the process is stopped.
 """
@@ -10,6 +10,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 import ipaddress
+import ssl
 import time
 import uuid
 from typing import Any
@@ -20,6 +21,7 @@ CONNECTIONS = 16
 CPU_MHZ, CORES, MEMORY_MB, DISK_MB = 64_000, 32, 262_144, 1_024_000
 _DRIVERS = ("raw_exec", "docker", "exec", "mock_driver")
 _RPC_PROTOCOL = b"\x01"
+_TLS_PROTOCOL = b"\x04"
 _ARRAY_OF_TWO = b"\x92"
 
 Node = dict[str, Any]
@@ -118,8 +120,12 @@ def _resources(address: str) -> dict[str, Any]:
     }
 
 
-async def _keep_alive(host: str, port: int, nodes: list[Node]) -> None:
-    connection = Connection(*await asyncio.open_connection(host, port))
+async def _keep_alive(host: str, port: int, nodes: list[Node], tls: ssl.SSLContext | None) -> None:
+    reader, writer = await asyncio.open_connection(host, port)
+    if tls:
+        writer.write(_TLS_PROTOCOL)
+        await writer.start_tls(tls, server_hostname="server.global.nomad")
+    connection = Connection(reader, writer)
     due: dict[int, float] = {}
     for number, node in enumerate(nodes):
         await connection.call("Node.Register", Node=node, CreateNodePool=True)
@@ -130,20 +136,26 @@ async def _keep_alive(host: str, port: int, nodes: list[Node]) -> None:
         due[number] = time.monotonic() + max(2.0, await connection.heartbeat(nodes[number]) / 2)
 
 
-async def simulate(address: str, count: int) -> None:
+async def simulate(address: str, count: int, tls: ssl.SSLContext | None = None) -> None:
     host, _, port = address.rpartition(":")
     nodes = [make_node(number) for number in range(count)]
     async with asyncio.TaskGroup() as tasks:
         for first in range(min(CONNECTIONS, count)):
-            tasks.create_task(_keep_alive(host, int(port), nodes[first::CONNECTIONS]))
+            tasks.create_task(_keep_alive(host, int(port), nodes[first::CONNECTIONS], tls))
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("address")
     parser.add_argument("count", type=int)
+    for name in ("--ca", "--cert", "--key"):
+        parser.add_argument(name, metavar="FILE")
     options = parser.parse_args()
-    asyncio.run(simulate(options.address, options.count))
+    tls = None
+    if options.ca:
+        tls = ssl.create_default_context(cafile=options.ca)
+        tls.load_cert_chain(options.cert, options.key)
+    asyncio.run(simulate(options.address, options.count, tls))
 
 
 if __name__ == "__main__":

@@ -18,6 +18,7 @@ from pathlib import Path
 import psutil
 
 from bench import process_usage, subreaper
+from bench.credentials import Credentials, temporary_credentials
 from nomadpy.demo.client import ApiClient, until
 from nomadpy.demo.cluster import HOST, free_ports
 
@@ -43,6 +44,7 @@ ports {{
 limits {{
   http_max_conns_per_client = 0
   rpc_max_conns_per_client  = 0
+  https_handshake_timeout   = "60s"
 }}
 client {{
   options = {{
@@ -97,9 +99,13 @@ class Agent:
         config: str,
         flags: Sequence[str],
         docker_host: str,
+        credentials: Credentials | None = None,
     ) -> None:
         http, rpc, serf = free_ports(3)
-        self.api = ApiClient(f"{HOST}:{http}")
+        self.credentials = credentials
+        self.tls = credentials.https_context() if credentials else None
+        self.api = ApiClient(f"{HOST}:{http}", self.tls)
+        self.url = f"{'https' if credentials else 'http'}://{self.api.address}"
         self.rpc_address = f"{HOST}:{rpc}"
         # Nomad's servers join each other through gossip, and nomadpy's through RPC.
         self.join_address = f"{HOST}:{serf}" if product.is_nomad else self.rpc_address
@@ -114,6 +120,8 @@ class Agent:
             *flags,
         ]
         files = {"common": common, "role": config, "nomad": _NOMAD_CONFIG * product.is_nomad}
+        if credentials:
+            files["security"] = credentials.server_config()
         for name, text in files.items():
             if text:
                 (directory / f"{name}.hcl").write_text(text)
@@ -185,14 +193,19 @@ def _environment(docker_host: str) -> dict[str, str]:
 
 @contextlib.contextmanager
 def agent(
-    product: Product, config: str = "", *, flags: Sequence[str] = (), docker_host: str = ""
+    product: Product,
+    config: str = "",
+    *,
+    flags: Sequence[str] = (),
+    docker_host: str = "",
+    credentials: Credentials | None = None,
 ) -> Iterator[Agent]:
     """Run an agent in a temporary directory."""
     with tempfile.TemporaryDirectory(prefix="nomadpy-bench-") as name:
         directory = Path(name)
         # Tasks of the exec driver run as another user.
         directory.chmod(0o755)
-        started = Agent(product, directory, config, flags, docker_host)
+        started = Agent(product, directory, config, flags, docker_host, credentials)
         try:
             yield started
         finally:
@@ -214,21 +227,28 @@ def client(product: Product, server: Agent) -> contextlib.AbstractContextManager
 
 
 @contextlib.contextmanager
-def servers(product: Product, count: int) -> Iterator[list[Agent]]:
-    """Run servers with durable logs, and yield them with the leader first."""
+def servers(product: Product, count: int, *, secure: bool = False) -> Iterator[list[Agent]]:
+    """Run servers with durable logs, and yield them with the leader first. secure: with TLS and ACLs."""
     with contextlib.ExitStack() as stack:
+        credentials = stack.enter_context(temporary_credentials()) if secure else None
         started: list[Agent] = []
         for _ in range(count):
             join = ""
             if started:
                 join = f'server_join {{\n retry_join = ["{started[0].join_address}"]\n}}'
             config = _SERVER_CONFIG.format(count=count, join=join)
-            server = stack.enter_context(agent(product, config))
-            server.wait_for("the API", functools.partial(server.api.get, "/v1/agent/members"))
+            server = stack.enter_context(agent(product, config, credentials=credentials))
+            server.wait_for(
+                "the API", functools.partial(server.api.send, "GET", "/v1/status/peers?stale")
+            )
             started.append(server)
         api = started[0].api
         started[0].wait_for("a leader", lambda: api.get("/v1/status/leader"))
         leader = api.get("/v1/status/leader")
+        if credentials:
+            api.put("/v1/acl/bootstrap", {"BootstrapSecret": credentials.token})
+            for server in started:
+                server.api.token = credentials.token
         yield sorted(started, key=lambda server: server.rpc_address != leader)
 
 
@@ -240,6 +260,8 @@ def simulated_nodes(product: Product, server: Agent, count: int) -> Iterator[Non
     else:
         command = [product.executable, "simulate", "nodes", f"-count={count}", "-shape=big"]
         command += ["-mode=static", f"-address={server.rpc_address}"]
+    if server.credentials:
+        command += [f"--{name}={file}" for name, file in server.credentials.files("client").items()]
     with subprocess.Popen(command, stdout=subprocess.DEVNULL) as process:
         try:
             server.wait_for_nodes(count)

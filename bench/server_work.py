@@ -1,28 +1,34 @@
-"""The work that `side_by_side` gives to servers: variable writes, job placement and reads."""
+"""The work that `side_by_side` gives to servers: variable writes, registrations, job placement and reads."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import json
+import signal
+import subprocess
 import time
-from collections.abc import AsyncIterator, Collection
+from collections.abc import AsyncIterator, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
 
 import aiohttp
+import psutil
 
 from bench import placement, process_usage, products
 from bench.comparison import Direction, Measurement
 from bench.products import Agent, Product
 
-PARTS = ("writes", "small-jobs", "reads", "large-job")
+_PARTS_WITHOUT_NODES = ("writes", "registrations")
+_PARTS_WITH_NODES = ("small-jobs", "reads", "large-job")
+PARTS = (*_PARTS_WITHOUT_NODES, *_PARTS_WITH_NODES)
+WRK_PARTS = (*_PARTS_WITHOUT_NODES, "reads")
 ALLOCATIONS_PER_JOB = 10
 JOB_CLIENTS = 16
 READ_CLIENTS = 4
 PLACEMENT_TIMEOUT_S = 300.0
 SETTLE_S = 3.0
-_NOMAD_LARGE_JOB_SHARE = 0.3
-"""Nomad places a smaller job, and only once, because it needs half a minute for 10,000 allocations."""
 
 
 @dataclass(frozen=True)
@@ -32,15 +38,23 @@ class Sizes:
     nodes: int = 1000
     jobs: int = 1000
     large_job: int = 10_000
+    secure: bool = True
+
+    @property
+    def peer_large_job(self) -> int:
+        """Peers place a smaller job, and only once, because they need half a minute or more for 10,000 allocations."""
+        return max(1, round(self.large_job * 0.3))
 
 
 class Meter:
-    """Measures elapsed time and the CPU time of the servers and of this process, from its creation."""
+    """Measures elapsed time and the CPU time of the servers and of the load generator, from its creation."""
 
-    def __init__(self, servers: list[Agent]) -> None:
-        self._processes = [process for server in servers for process in server.processes()]
+    def __init__(self, processes: Sequence[psutil.Process], *generators: psutil.Process) -> None:
+        """generators: child processes that send requests, besides this process."""
+        self._generators = [psutil.Process(), *generators]
+        self._processes = processes
         self._server_cpu_s = process_usage.cpu_s(self._processes)
-        self._own_cpu_s = time.process_time()
+        self._own_cpu_s = process_usage.cpu_s(self._generators)
         self._started_at = time.perf_counter()
 
     def elapsed_s(self) -> float:
@@ -52,7 +66,7 @@ class Meter:
     def rates(self, work: str, noun: str, count: int) -> list[Measurement]:
         """Return the rate and the cost of `count` operations."""
         elapsed_s = self.elapsed_s()
-        own_percent = (time.process_time() - self._own_cpu_s) / elapsed_s * 100
+        own_percent = (process_usage.cpu_s(self._generators) - self._own_cpu_s) / elapsed_s * 100
         return [
             Measurement(work, f"{noun}s/s", count / elapsed_s, Direction.HIGHER),
             Measurement(work, f"server CPU µs per {noun}", self.server_cpu_s() / count * 1e6),
@@ -60,42 +74,81 @@ class Meter:
         ]
 
 
+def _processes(servers: list[Agent]) -> list[psutil.Process]:
+    return [process for server in servers for process in server.processes()]
+
+
 def measure(product: Product, parts: Collection[str], sizes: Sizes) -> list[Measurement]:
-    """Run the parts on one cluster. Reads and the large job always follow the small jobs, which fill it."""
+    """Placement gets its own cluster, so that it does not depend on how much the timed parts wrote."""
     results: list[Measurement] = []
-    with products.servers(product, sizes.servers) as servers:
-        time.sleep(SETTLE_S)
-        if "writes" in parts:
-            for clients in (1, 64):
-                results += asyncio.run(_variable_writes(servers, clients, sizes.seconds))
-        if set(parts) == {"writes"}:
-            return results
-        with products.simulated_nodes(product, servers[0], sizes.nodes):
-            results += asyncio.run(_small_jobs(servers, sizes.jobs))
-            memory_mb = process_usage.pss_mb(p for server in servers for p in server.processes())
-            results.append(Measurement("After the small jobs", "server PSS, MiB", memory_mb))
-            if "reads" in parts:
-                results += asyncio.run(_reads(servers, sizes.seconds * 0.75))
-            if "large-job" in parts:
-                share, runs = (_NOMAD_LARGE_JOB_SHARE, 1) if product.is_nomad else (1, 3)
-                count = max(1, round(sizes.large_job * share))
-                attempts = [asyncio.run(_large_job(servers, run, count)) for run in range(runs)]
-                results += sorted(attempts, key=lambda rows: rows[0].value)[runs // 2]
+    if any(part in parts for part in _PARTS_WITHOUT_NODES):
+        with _cluster(product, sizes) as servers:
+            if "writes" in parts:
+                for clients in (1, 64):
+                    results += _variable_writes(servers, clients, sizes.seconds)
+            if "registrations" in parts:
+                results += _paused_registrations(servers, sizes.seconds)
+    if any(part in parts for part in _PARTS_WITH_NODES):
+        results += _measure_with_nodes(product, parts, sizes)
     return results
 
 
-async def _variable_writes(servers: list[Agent], clients: int, seconds: float) -> list[Measurement]:
-    paths = [f"/v1/var/k{client}" for client in range(clients)]
-    meter = Meter(servers)
-    count = await _repeat(servers[0], "PUT", paths, seconds, {"Items": {"v": "x" * 100}})
+@contextlib.contextmanager
+def _cluster(product: Product, sizes: Sizes) -> Iterator[list[Agent]]:
+    with products.servers(product, sizes.servers, secure=sizes.secure) as servers:
+        # A new leader first generates its keys.
+        probe = {"Items": {"v": "x"}}
+        servers[0].wait_for("the keyring", lambda: servers[0].api.put("/v1/var/ready", probe))
+        time.sleep(SETTLE_S)
+        yield servers
+
+
+def _measure_with_nodes(
+    product: Product, parts: Collection[str], sizes: Sizes
+) -> Iterator[Measurement]:
+    """Reads and the large job always follow the small jobs, which fill the cluster."""
+    with (
+        _cluster(product, sizes) as servers,
+        products.simulated_nodes(product, servers[0], sizes.nodes),
+    ):
+        yield from asyncio.run(_small_jobs(servers, sizes.jobs))
+        memory_mb = process_usage.pss_mb(_processes(servers))
+        yield Measurement("After the small jobs", "server PSS, MiB", memory_mb)
+        if "reads" in parts:
+            yield from _reads(servers, sizes.seconds * 0.75)
+        if "large-job" in parts:
+            count, runs = (sizes.peer_large_job, 1) if product.is_nomad else (sizes.large_job, 3)
+            attempts = [asyncio.run(_large_job(servers, run, count)) for run in range(runs)]
+            yield from sorted(attempts, key=lambda rows: rows[0].value)[runs // 2]
+
+
+def _variable_writes(servers: list[Agent], clients: int, seconds: float) -> list[Measurement]:
+    # Each value differs from the stored one, so that no product can skip the write.
+    body = {"Items": {"v": "<n>" + "x" * 100}}
+    meter, count = _repeat(servers, "PUT", "/v1/var/k<client>", clients, seconds, body)
     work = f"Variable writes, {clients} client{'s' * (clients > 1)}"
     return meter.rates(work, "write", count)
 
 
-async def _reads(servers: list[Agent], seconds: float) -> list[Measurement]:
-    async with _api(servers[0]) as api:
-        (job,) = await api.request("GET", "/v1/jobs?per_page=1")
-        (allocation,) = await api.request("GET", "/v1/allocations?per_page=1")
+def _paused_registrations(servers: list[Agent], seconds: float) -> list[Measurement]:
+    paused = {"SchedulerAlgorithm": "binpack", "PauseEvalBroker": True}
+    servers[0].api.put("/v1/operator/scheduler/configuration", paused)
+    results = []
+    # nomadpy reuses admission work between jobs that differ only in their names.
+    for kind, group in (("distinct", "g<n>"), ("similar", "g")):
+        body = _job(f"{kind}-<n>", ALLOCATIONS_PER_JOB)
+        body["Job"]["TaskGroups"][0]["Name"] = group
+        meter, count = _repeat(servers, "PUT", "/v1/jobs", JOB_CLIENTS, seconds, body)
+        work = f"Scheduling paused, {kind} jobs, {JOB_CLIENTS} clients"
+        results += meter.rates(work, "registration", count)
+    if servers[0].api.get("/v1/evaluations?status=complete&per_page=1"):
+        raise RuntimeError("the server scheduled jobs although its evaluation broker was paused")
+    return results
+
+
+def _reads(servers: list[Agent], seconds: float) -> list[Measurement]:
+    (job,) = servers[0].api.get("/v1/jobs?per_page=1")
+    (allocation,) = servers[0].api.get("/v1/allocations?per_page=1")
     paths = {
         "a job": f"/v1/job/{job['ID']}",
         "an allocation": f"/v1/allocation/{allocation['ID']}",
@@ -104,45 +157,61 @@ async def _reads(servers: list[Agent], seconds: float) -> list[Measurement]:
     }
     results = []
     for name, path in paths.items():
-        meter = Meter(servers)
-        count = await _repeat(servers[0], "GET", [path] * READ_CLIENTS, seconds)
+        meter, count = _repeat(servers, "GET", path, READ_CLIENTS, seconds)
         rate = count / meter.server_cpu_s()
         results.append(Measurement(f"Read {name}", "reads per CPU second", rate, Direction.HIGHER))
     return results
 
 
-async def _repeat(
-    server: Agent, method: str, paths: list[str], seconds: float, body: object = None
-) -> int:
-    """Send requests for a while with one client per path, and return how many were sent."""
-    count, end = 0, time.monotonic() + seconds
+def _repeat(
+    servers: list[Agent], method: str, path: str, clients: int, seconds: float, body: object = None
+) -> tuple[Meter, int]:
+    """Send requests with wrk (see requests.lua). Raises RuntimeError if any fails.
 
-    async def client(session: aiohttp.ClientSession, path: str) -> None:
-        nonlocal count
-        while True:
-            async with session.request(method, path, json=body) as response:
-                await response.read()
-                response.raise_for_status()
-            count += 1
-            if time.monotonic() >= end:
-                return
+    The returned meter and request count start after a warm-up, which covers the TLS handshakes.
+    """
+    leader, processes, limit_s = servers[0], _processes(servers), round(seconds) + 120
+    command = ["wrk", "-t1", f"-c{clients}", f"-d{limit_s}", "--timeout=30"]
+    command += ["-s", str(Path(__file__).with_name("requests.lua"))]
+    if leader.api.token:
+        command += ["-H", f"X-Nomad-Token: {leader.api.token}"]
+    command += [leader.url, method, path, json.dumps(body) if body else "", str(clients)]
+    with psutil.Popen(command, stdout=subprocess.PIPE, text=True) as wrk:
+        try:
+            (warmup,) = _reported(wrk.stdout, "warm")
+            meter = Meter(processes, wrk)
+            time.sleep(seconds)
+        finally:
+            wrk.send_signal(signal.SIGINT)
+        total, rejected, failed = _reported(wrk.stdout, "done")
+    if rejected or failed or total <= warmup:
+        raise RuntimeError(
+            f"{method} {path} had {total - warmup} responses, {rejected} HTTP errors and {failed} socket errors"
+        )
+    return meter, total - warmup
 
-    base, headers = f"http://{server.api.address}", {"Accept-Encoding": "identity"}
-    async with aiohttp.ClientSession(base, headers=headers) as session:
-        await asyncio.gather(*(client(session, path) for path in paths))
-    return count
+
+def _reported(output: Iterable[str], word: str) -> list[int]:
+    for line in output:
+        if line.startswith(word):
+            return [int(number) for number in line.split()[1:]]
+    raise RuntimeError(f"wrk exited before it was {word}")
+
+
+def small_jobs_title(jobs: int) -> str:
+    return f"{jobs:,} jobs of {ALLOCATIONS_PER_JOB}, {JOB_CLIENTS} clients"
 
 
 async def _small_jobs(servers: list[Agent], jobs: int) -> list[Measurement]:
     numbers = iter(range(jobs))
-    work = f"{jobs:,} jobs of {ALLOCATIONS_PER_JOB}, {JOB_CLIENTS} clients"
+    work = small_jobs_title(jobs)
 
     async def client(api: placement.Api) -> None:
         for number in numbers:
             await api.request("PUT", "/v1/jobs", _job(f"many-{number:05}", ALLOCATIONS_PER_JOB))
 
     async with _api(servers[0]) as api:
-        meter = Meter(servers)
+        meter = Meter(_processes(servers))
         await asyncio.gather(*(client(api) for _ in range(JOB_CLIENTS)))
         # This CPU time includes the placements that were made in the meantime.
         registrations = meter.rates(f"{work}, until registered", "registration", jobs)
@@ -160,7 +229,7 @@ async def _small_jobs(servers: list[Agent], jobs: int) -> list[Measurement]:
 async def _large_job(servers: list[Agent], run: int, count: int) -> list[Measurement]:
     job_id = f"one-{run}"
     async with _api(servers[0]) as api:
-        meter = Meter(servers)
+        meter = Meter(_processes(servers))
         await api.request("PUT", "/v1/jobs", _job(job_id, count))
         while (placed := await api.placed(job_id)) < count:
             _check_timeout(meter, placed)
@@ -191,6 +260,6 @@ def _job(job_id: str, count: int) -> dict[str, Any]:
 
 @contextlib.asynccontextmanager
 async def _api(server: Agent) -> AsyncIterator[placement.Api]:
-    base = f"http://{server.api.address}"
+    target = placement.Target(server.url, server.url, [], server.tls, token=server.api.token)
     async with aiohttp.ClientSession() as session:
-        yield placement.Api(session, placement.Target(base, base, [], None))
+        yield placement.Api(session, target)

@@ -30,6 +30,10 @@ class Sizes:
     tasks: int = 50
     idle_s: float = 10.0
 
+    @property
+    def containers(self) -> int:
+        return max(2, self.tasks // 5)
+
 
 def measure_tasks(product: Product, sizes: Sizes) -> Iterator[Measurement]:
     """Start one task and then many with each driver, on a dev agent."""
@@ -42,7 +46,7 @@ def measure_tasks(product: Product, sizes: Sizes) -> Iterator[Measurement]:
         yield from _startup("Dev agent, until its node is ready", agent)
         yield from _idle("Idle dev agent", agent, sizes)
         for driver in sizes.drivers:
-            burst_size = sizes.tasks if driver == "raw_exec" else max(2, sizes.tasks // 5)
+            burst_size = sizes.tasks if driver == "raw_exec" else sizes.containers
             yield from _start_tasks(f"Start 1 {driver} task", agent, agent, driver, 1)
             _stop_tasks(agent, driver, 1)
             _settle(sizes)

@@ -11,7 +11,7 @@ from bench.products import Product
 from bench.side_by_side import compare
 from bench.start import nomadpy
 
-TINY = ["--seconds=0.2", "--nodes=3", "--jobs=2", "--large-job=20"]
+TINY = ["--seconds=1", "--nodes=3", "--jobs=2", "--large-job=20"]
 TINY += ["--tasks=2", "--idle-seconds=0.1", "--drivers=raw_exec"]
 
 
@@ -48,9 +48,10 @@ def ratios(*arguments):
 @pytest.mark.long
 @pytest.mark.real_time
 def test_three_servers_are_compared_with_nomad():
-    results = ratios("writes", "reads", "large-job", "--servers=3")
+    results = ratios("writes", "registrations", "reads", "large-job", "--servers=3")
     assert float(results["Variable writes, 64 clients", "writes/s"]) >= 0
     assert float(results["2 jobs of 10, 16 clients, until placed", "placements/s"]) >= 0
+    assert float(results["Scheduling paused, distinct jobs, 16 clients", "registrations/s"]) > 0
     assert float(results["Read all jobs", "reads per CPU second"]) >= 0
     assert float(results["One large job", "server CPU µs per placement"]) >= 0
 
@@ -61,3 +62,11 @@ def test_clients_are_compared_with_another_nomadpy():
     results = ratios("tasks", "idle", f"--baseline={nomadpy()}")
     assert float(results["Start 2 raw_exec tasks", "CPU ms per task"]) >= 0
     assert float(results["Client with 2 raw_exec tasks", "PSS, MiB"]) > 0
+
+
+@pytest.mark.long
+@pytest.mark.real_time
+def test_one_host_is_compared_with_swarm():
+    results = ratios("swarm")
+    assert float(results["Replace 2 containers, 2 at a time", "s"]) > 0
+    assert float(results["Restart a killed container", "s"]) > 0

@@ -1,0 +1,43 @@
+"""Run a module on a host of its own: new network, mount and PID namespaces. Needs root.
+
+The host has no route out, and its empty /run hides this machine's Docker. Its processes end with the module.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+_BOOT = """
+mount -t tmpfs tmpfs /run
+ip link add eth0 type veth peer name peer0
+ip address add 192.168.77.2/24 dev eth0
+for link in lo eth0 peer0; do ip link set $link up; done
+ip route add default dev eth0
+"$0" -m "$@"
+"""
+
+
+def run_module(module: str, *arguments: str) -> str:
+    """Return the module's output. Raises RuntimeError."""
+    unshare = ["unshare", "--net", "--mount", "--pid", "--kill-child", "--mount-proc"]
+    env = {"PATH": os.environ["PATH"], "HOME": "/run", "AWS_EC2_METADATA_DISABLED": "true"}
+    return run([*unshare, "sh", "-ec", _BOOT, sys.executable, module, *arguments], env).stdout
+
+
+def is_inside() -> bool:
+    """Whether this process is the first of its PID namespace, or a child of the first."""
+    return 1 in (os.getpid(), os.getppid())
+
+
+def run(command: list[str], env: dict[str, str] | None = None) -> subprocess.CompletedProcess[str]:
+    """Run a command in the repository. Raises RuntimeError with its errors, without PYTHONVERBOSE's lines."""
+    root = Path(__file__).parents[1]
+    done = subprocess.run(command, env=env, cwd=root, capture_output=True, text=True, check=False)
+    if done.returncode:
+        errors = re.sub(r"(?m)^(#|import) .*\n", "", done.stderr)
+        raise RuntimeError(f"{command[0]} failed on the isolated host:\n{errors[-3000:]}")
+    return done
