@@ -6,6 +6,7 @@ Bodies are JSON in the HTTP API's format. Requests are authorized before they re
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from typing import Any, ParamSpec, Protocol, TypeVar
 
@@ -383,9 +384,24 @@ class Endpoints:
 
     async def files_cat(self, _context: object, request: FileRead, stream: Stream) -> None:
         """FS.Cat: the raw bytes of a file."""
-        async for data in self._files(request.alloc_id).read(request.path):
-            await stream.send(data)
+        if not await self._is_unwritten_log(request):
+            async for data in self._files(request.alloc_id).read(request.path):
+                await stream.send(data)
         await stream.finish()
+
+    async def _is_unwritten_log(self, request: FileRead) -> bool:
+        """Whether the path is the first file of a task's log that has no files yet.
+
+        Clients such as Airflow's operator read it while the task is pending, and fail on a 404.
+        """
+        log = re.fullmatch(r"/?alloc/logs/((.+)\.std(?:out|err))\.0", request.path)
+        if log is None or log[2] not in self._sync.runner(request.alloc_id).tasks:
+            return False
+        try:
+            files = await self._files(request.alloc_id).entries("alloc/logs")
+        except NotFoundError:
+            return True
+        return all(file.name.rpartition(".")[0] != log[1] for file in files)
 
     async def files_disk(self, _context: object, request: NodeRead, stream: Stream) -> None:
         """FS.Disk: stream a terminal allocation's ephemeral disk to its replacement's node."""

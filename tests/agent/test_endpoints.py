@@ -9,6 +9,7 @@ import msgspec
 import pytest
 
 from nomadpy.agent.agent import Agent
+from nomadpy.agent.alloc_dir.task_dir import MemoryDirectories
 from nomadpy.daemon.setup.held_allocations import HeldAllocations
 from nomadpy.models import calls
 from nomadpy.rpc.dispatch import CallContext, Dispatcher
@@ -178,6 +179,29 @@ async def test_logs_are_framed_or_plain_and_unknown_tasks_are_reported() -> None
         early = calls.LogsRead(alloc_id=other.id, task="later", type="stdout")
         status, text = await node.rejection(client.LOGS, early)
         assert (status, text) == (404, 'task "later" not started yet. No logs available')
+
+
+@pytest.mark.real_time
+async def test_a_log_file_reads_as_empty_until_the_task_writes_it(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr(MemoryDirectories, "root", lambda *_: str(tmp_path / "root"))
+    world, logs = World(), tmp_path / "root/alloc/logs"
+    world.driver.script("task", Script(start_s=1000.0))
+
+    def cat(name):
+        return client.CAT_FILE, calls.FileRead(alloc_id=ALLOC.id, path=f"alloc/logs/{name}")
+
+    async with world.running() as agent:
+        node = Node(agent)
+        world.servers.want(ALLOC)
+        await world.servers.until(lambda: ALLOC.id in world.servers.reported)
+        assert await node.stream(*cat("task.stdout.0")) == []
+        logs.mkdir(parents=True)
+        (logs / "task.stdout.0").write_text("hello")
+        assert await node.stream(*cat("task.stdout.0")) == [b"hello"]
+        assert await node.stream(*cat("task.stderr.0")) == []
+        (logs / "task.stdout.0").rename(logs / "task.stdout.1")
+        for missing in ("task.stdout.0", "task.stderr.1", "other.stdout.0"):
+            assert (await node.rejection(*cat(missing)))[0] == 404
 
 
 async def test_the_operator_can_disable_exec() -> None:
