@@ -116,7 +116,9 @@ class ApiError(OSError):
         self.status, self.body = status, body
 
 
-def until(condition: Callable[[], Any], what: str, seconds: float = WAIT_S) -> Any:
+def until(
+    condition: Callable[[], Any], what: str, seconds: float = WAIT_S, every_s: float = 0.4
+) -> Any:
     """Return the first true result of `condition`. Failed requests are retried. Raises TimeoutError."""
     deadline, last = time.monotonic() + seconds, None
     while time.monotonic() < deadline:
@@ -125,7 +127,7 @@ def until(condition: Callable[[], Any], what: str, seconds: float = WAIT_S) -> A
                 return last
         except OSError as error:
             last = error
-        time.sleep(0.4)
+        time.sleep(every_s)
     raise TimeoutError(f"timed out waiting for {what}; last result: {last!r}")
 
 

@@ -30,12 +30,12 @@ def partner(name, package="", *, from_path=True):
     return installed
 
 
-def python_partner(name, *requirements):
+def python_partner(name, *requirements, venv_flags=("-p", "/usr/bin/python3")):
     """Return the path of a program from PyPI, installed in an environment of its own that every user can run."""
     installed = HOME / name / "bin" / name
     if not installed.exists():
         uv = shutil.which("uv", path=f"{Path(sys.executable).parent}:{os.environ['PATH']}")
-        install(uv, "venv", "-q", "--clear", "-p", "/usr/bin/python3", HOME / name)
+        install(uv, "venv", "-q", "--clear", *venv_flags, HOME / name)
         install(uv, "pip", "install", "-q", "-p", HOME / name, *requirements)
     return installed
 

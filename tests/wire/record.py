@@ -35,6 +35,16 @@ def scenario(function: Callable[[Recorder], None]) -> Callable[[Recorder], None]
     return function
 
 
+def response_row(response: requests.Response) -> dict[str, Any]:
+    """Return a response as recordings store it."""
+    try:
+        body = response.json()
+    except ValueError:
+        body = response.text
+    headers = {name: response.headers[name] for name in HEADERS_KEPT if name in response.headers}
+    return {"status": response.status_code, "headers": headers, "body": body}
+
+
 class Recorder:
     """One scenario's calls against one server, kept in order."""
 
@@ -91,10 +101,7 @@ class Recorder:
                 }
             )
             return None
-        try:
-            reply = response.json()
-        except ValueError:
-            reply = response.text
+        row = response_row(response)
         self.exchanges.append(
             {
                 "name": name,
@@ -104,16 +111,10 @@ class Recorder:
                     "query": query,
                     "body": body if data is None else data.decode("utf-8", "replace"),
                 },
-                "response": {
-                    "status": response.status_code,
-                    "headers": {
-                        h: response.headers[h] for h in HEADERS_KEPT if h in response.headers
-                    },
-                    "body": reply,
-                },
+                "response": row,
             }
         )
-        return reply
+        return row["body"]
 
     def until(
         self,

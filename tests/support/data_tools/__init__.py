@@ -1,0 +1,1 @@
+"""Run the Nomad integrations of Airflow, Prefect, Dagster and JupyterHub, and replay their requests."""

@@ -1,0 +1,9 @@
+"""A Prefect flow."""
+
+from prefect import flow
+from work import work
+
+
+@flow
+def report(case: str):
+    work(case)
