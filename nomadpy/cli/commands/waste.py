@@ -55,9 +55,12 @@ def waste(call: Call) -> int:
 
 def _cells(row: dict[str, Any]) -> list[str]:
     cells = []
-    for resource, unit in ((row["CPU"], "GHz-h"), (row["Memory"], "GiB-h")):
+    for resource, unit, ratio in ((row["CPU"], "Hz-h", 1000), (row["Memory"], "iB-h", 1024)):
         reserved, used = resource["Reserved"], resource["Used"]
-        cells += [f"{_amount(reserved)} {unit}", f"{used / reserved:.0%}" if reserved else "-"]
+        amount = (
+            f"{_amount(reserved * ratio)} M" if 0 < reserved < 0.1 else f"{_amount(reserved)} G"
+        )
+        cells += [amount + unit, f"{used / reserved:.0%}" if reserved else "-"]
     if row["Cost"] is not None:
         cells += [_amount(row["Cost"]), _amount(row["IdleCost"])]
     return cells

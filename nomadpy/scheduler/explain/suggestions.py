@@ -61,6 +61,9 @@ def summary(facts: Facts, count: int, placed: int, missing: int, fitting: int) -
     if not missing:
         if facts.job.type == "batch" and placed < count:
             return f"{placed} of {count} running, none waiting for placement; {_capacity_text(fitting, total)}"
+        if placed > count:
+            extra = f"{placed - count} more than the desired {count}"
+            return f"{placed} placed, {extra} (canaries, or about to stop); {_capacity_text(fitting, total)}"
         return f"{placed} of {count} placed; {_capacity_text(fitting, total)}"
     if not total:
         return "the cluster has no nodes"

@@ -69,7 +69,7 @@ def test_waste_shows_costs_only_with_a_price(capsys, monkeypatch):
         period = {"Since": START, "Until": START + 60, "Unreachable": []}
         return {"Jobs": [row], "Namespaces": [row], "Total": row, **period}
 
-    amounts = "web default 1,200.00 GHz-h 10% 0.0012 GiB-h 50%"
+    amounts = "web default 1,200.00 GHz-h 10% 1.23 MiB-h 50%"
     with fake_agent({"GET /v1/usage/waste": report}, monkeypatch):
         assert amounts in rows_of(run(capsys, "waste")[1])
         assert f"{amounts} 12.00 10.80" in rows_of(run(capsys, "waste", "-cpu-price=0.01")[1])

@@ -254,6 +254,14 @@ def test_empty_cluster_explains_how_to_start_an_agent() -> None:
     assert "start one" in explanation.suggestions[0]
 
 
+def test_surplus_allocations_are_not_counted_as_part_of_the_total() -> None:
+    world = make_cluster()
+    world.deploy(make_job("web", make_group(count=4)))
+    smaller = make_job("web", make_group(count=3))
+    world.register(smaller)
+    assert explain_group(world, smaller).summary.startswith("4 placed, 1 more than the desired 3")
+
+
 def test_placements_are_reported_with_scores() -> None:
     world = make_cluster()
     job = make_job("web", make_group(count=2))
