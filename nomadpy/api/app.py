@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from aiohttp import web
 
 from nomadpy.api import ui
+from nomadpy.api._web_operations import WebOperations
 from nomadpy.api.context import AnyRoute, Api, ApiConfig, Around
 from nomadpy.api.cross_site import CORS_HEADERS, pages_may_use
 from nomadpy.api.dispatch import ENTRY_KEY, Entry
@@ -122,7 +123,11 @@ def create_app(
     api = Api(caller=caller, local=local, config=config, audit=audit, guard=guard, admit=admit)
     app = web.Application(client_max_size=config.max_body_bytes)
     rows = [route for module in _MODULES for route in module.ROUTES]
-    entry = Entry(api, [*rows, *(ui.ROUTES if more_routes is None else more_routes)])
+    if more_routes is None:
+        operations = WebOperations(api, rows)
+        app.on_cleanup.append(operations.close)
+        more_routes = [*ui.ROUTES, operations.route]
+    entry = Entry(api, [*rows, *more_routes])
     app[ENTRY_KEY] = entry
     app.router.add_route("*", ANY_PATH, entry.from_aiohttp)
 

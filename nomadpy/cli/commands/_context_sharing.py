@@ -169,6 +169,6 @@ def _ensure_policy(client: Client, role: str, namespace: str) -> str:
     except ApiError as error:
         if error.code != 404:
             raise
-        policy = {"Name": name, "Description": "Created by context share", "Rules": rules}
+        policy = {"Name": name, "Description": f"The ready-made {role} role", "Rules": rules}
         client.put(path, policy, doing="creating the role's policy")
     return name

@@ -40,20 +40,7 @@ class _DryRunFinished(Exception):  # noqa: N818
 def history(call: Call) -> int:
     """List a stack's releases."""
     state, known = _read(call)
-    listed = [
-        {
-            "Release": release.number,
-            "Status": known.status(release),
-            "SubmitTime": release.time_ns,
-            "Description": release.description,
-            "JobVersions": {
-                job_id: [job["Version"] for job in known.versions_in(release, job_id)]
-                for job_id in release.jobs
-            },
-        }
-        for release in reversed(known.releases)
-    ]
-    if not call.formatted(listed):
+    if not call.formatted(_release_rows(known)):
         rows = [
             (release.number, known.status(release), age(release.time_ns), release.description)
             for release in reversed(known.releases)
@@ -132,6 +119,22 @@ def rollback(call: Call) -> int:
             f'\nStack "{state.name}" {verb} back to release {target.number}. Your local files are unchanged.'
         )
     return status
+
+
+def _release_rows(known: History) -> list[Row]:
+    return [
+        {
+            "Release": release.number,
+            "Status": known.status(release),
+            "SubmitTime": release.time_ns,
+            "Description": release.description,
+            "JobVersions": {
+                job_id: [job["Version"] for job in known.versions_in(release, job_id)]
+                for job_id in release.jobs
+            },
+        }
+        for release in reversed(known.releases)
+    ]
 
 
 def _read(call: Call) -> tuple[StackState, History]:

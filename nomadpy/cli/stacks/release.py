@@ -199,7 +199,11 @@ def read_history(client: Client, state: StackState) -> History:
 
 def services_table(client: Client, state: StackState, history: History) -> str:
     """Format each job's health, and the releases that its instances run."""
-    rows = []
+    return table("Job|Release|Health|Running|Reason", _service_rows(client, state, history))
+
+
+def _service_rows(client: Client, state: StackState, history: History) -> list[tuple[str, ...]]:
+    rows: list[tuple[str, ...]] = []
     for stub in listed_jobs(client, state.namespace):
         job_id, health = stub["ID"], stub.get("Health") or {}
         if stack_name(stub) != state.name or job_id not in history.versions:
@@ -217,7 +221,7 @@ def services_table(client: Client, state: StackState, history: History) -> str:
             (health["State"], running_of(health)) if health else (stub["Status"], "-")
         )
         rows.append((job_id, release, *state_and_counts, health.get("Reason") or "-"))
-    return table("Job|Release|Health|Running|Reason", rows)
+    return rows
 
 
 def _release_label(history: History, job_id: str, version: int) -> str:

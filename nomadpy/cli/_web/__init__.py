@@ -1,0 +1,1 @@
+"""The operations that the web UI shares with commands. Agents run them in a worker process."""
