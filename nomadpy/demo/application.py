@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import sys
 from importlib import resources
@@ -9,15 +10,19 @@ from typing import Any, NamedTuple
 
 from nomadpy.api.bodies import JobsParseRequest
 from nomadpy.api.routes.job_parsing import parsed
+from nomadpy.api_client.client import Client, Settings
+from nomadpy.api_client.errors import CliError
 from nomadpy.config.cluster_defaults import quoted
-from nomadpy.demo.client import ApiClient, until
+from nomadpy.demo.client import ApiClient, ApiError, until
 from nomadpy.demo.cluster import HOST
+from nomadpy.runtime.entropy import SystemEntropy
 
 SERVICE_JOBS = ("web", "cache", "api", "worker", "loadgen")
 PERIODIC_JOB = "sales-report"
 PARAMETERIZED_JOB = "send-invoice"
 JOBS = (*SERVICE_JOBS, PERIODIC_JOB, PARAMETERIZED_JOB)
 TIMEOUT_S = 120
+_STACK = "shop"
 
 
 class Ports(NamedTuple):
@@ -53,11 +58,15 @@ def start_storefront(api: ApiClient, ports: Ports) -> None:
 
 def start_other_jobs(api: ApiClient, ports: Ports) -> None:
     """Submit the other jobs, and launch each batch job once. Their tasks wait for the services they need."""
+    secret = {"carrier_api_key": SystemEntropy().token_bytes(16).hex()}
+    _put(api, "/v1/var/nomad/jobs/worker", {"Items": secret})
+    until(lambda: _ensure_volume(api), seconds=30, what="the volume", every_s=0.5)
     for name in JOBS:
         if name != "web":
             _put(api, "/v1/jobs", registration(name, ports))
     _put(api, f"/v1/job/{PERIODIC_JOB}/periodic/force")
     _put(api, f"/v1/job/{PARAMETERIZED_JOB}/dispatch", {"Meta": {"email": "ada@example.com"}})
+    until(lambda: _record_release(api), seconds=30, what="the first release", every_s=0.5)
 
 
 def wait_for_all_jobs(api: ApiClient) -> None:
@@ -70,6 +79,30 @@ def wait_for_all_jobs(api: ApiClient) -> None:
 def _put(api: ApiClient, path: str, body: Any = None) -> None:
     """Retry, because the demo invites its user to kill the leader. A repeated run is harmless."""
     until(lambda: api.put(path, body), seconds=30, what=f"PUT {path}", every_s=0.5)
+
+
+def _ensure_volume(api: ApiClient) -> Any:
+    """A retry must not create a second volume with the same name."""
+    capability = {"AccessMode": "single-node-multi-writer", "AttachmentMode": "file-system"}
+    volume = {"Name": "shipments", "PluginID": "mkdir", "RequestedCapabilities": [capability]}
+    return api.get("/v1/volumes", type="host") or api.put(
+        "/v1/volume/host/create", {"Volume": volume}
+    )
+
+
+def _record_release(api: ApiClient) -> object:
+    """Record the jobs as `nomadpy up` does, so that changes to them can be rolled back together."""
+    # These load the importers, which would delay the demo's start.
+    from nomadpy.stacks.history import add_release
+    from nomadpy.stacks.record import update_record
+
+    jobs = [api.get(f"/v1/job/{name}") for name in JOBS]
+    add = functools.partial(add_release, jobs=jobs, now_ns=jobs[-1]["SubmitTime"])
+    with contextlib.closing(Client(Settings(api.address, token=api.token))) as client:
+        try:
+            return update_record(client, "default", _STACK, add)
+        except CliError as error:
+            raise ApiError(str(error)) from error
 
 
 def _is_deployed(api: ApiClient, name: str) -> bool:

@@ -23,8 +23,10 @@ USUAL_HTTP = 4646
 INSTANCES = 3
 """The count in shop/jobs/web.hcl."""
 _ACCESS_CONTROL = "acl {\n  enabled = true\n}\n"
-# Tasks listen on loopback, so the demo is not exposed to other machines.
-_LOOPBACK_CONFIG = 'client {\n  network_interface = "lo"\n}\n'
+# Tasks listen on loopback and HAProxy is off, so the demo is not exposed to other machines.
+_LOOPBACK_CONFIG = (
+    'client {\n  network_interface = "lo"\n  options {\n    "ingress.haproxy" = "off"\n  }\n}\n'
+)
 
 
 class Demo(NamedTuple):
@@ -110,6 +112,11 @@ def _start_cluster(cluster: LocalCluster) -> Daemon:
     api = cluster.api(cluster.servers[0])
     token = until(lambda: api.put("/v1/acl/bootstrap"), seconds=20, what="the bootstrap token")
     cluster.token = token["SecretID"]
+    # With its CA, the cluster issues the ingress route's certificate.
+    files = {"Certificate": "nomad-agent-ca.pem", "Key": "nomad-agent-ca-key.pem"}
+    ca = {field: (cluster.certificates / name).read_text("ascii") for field, name in files.items()}
+    api.token = cluster.token
+    until(lambda: api.put("/v1/cluster/authority", ca) or True, seconds=20, what="the stored CA")
     cluster.wait_nodes(len(cluster.clients), seconds=application.TIMEOUT_S)
     return leader
 

@@ -173,6 +173,12 @@ def test_a_script_gets_a_running_shop_whose_services_call_each_other() -> None:
         assert api.get("/v1/acl/token/self")["Type"] == "management"
         for name in application.JOBS:
             assert f'job "{name}"' in api.get(f"/v1/job/{name}/submission", version="0")["Source"]
+        stack = api.get("/ui/api/stack/shop")
+        assert (len(stack["Services"]), stack["Current"]) == (len(application.JOBS), [1])
+        (user,) = api.get("/ui/api/variable-users/nomad%2Fjobs%2Fworker")["Jobs"]
+        (volume,) = api.get("/v1/volumes", type="host")
+        (route,) = api.get("/v1/ingress/routes")
+        assert (user["ID"], volume["State"], route["Service"]) == ("worker", "ready", "api")
         storefront = ApiClient(f"127.0.0.1:{shop.ports.web}")
         assert storefront.get("/products/ceramic-mug")["price"] == 12
         assert storefront.send("GET", "/missing").status == 404

@@ -16,8 +16,18 @@ variable "cache_port" {
 }
 
 job "api" {
+  meta {
+    nomadpy_stack    = "shop"
+    nomadpy_job_file = "true"
+  }
+
   group "api" {
     count = 2
+
+    scaling {
+      min = 1
+      max = 10
+    }
 
     network {
       port "http" {}
@@ -29,6 +39,11 @@ job "api" {
 
       proxy {
         port = var.api_port
+      }
+
+      # The demo's nodes do not serve this route, because the ingress listens on public addresses.
+      ingress {
+        host_names = ["api.shop.example"]
       }
 
       check {

@@ -11,6 +11,11 @@ variable "cache_port" {
 }
 
 job "cache" {
+  meta {
+    nomadpy_stack    = "shop"
+    nomadpy_job_file = "true"
+  }
+
   group "cache" {
     count = 1
 

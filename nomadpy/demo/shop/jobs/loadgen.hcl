@@ -11,6 +11,11 @@ variable "web_port" {
 }
 
 job "loadgen" {
+  meta {
+    nomadpy_stack    = "shop"
+    nomadpy_job_file = "true"
+  }
+
   group "loadgen" {
     count = 1
 

@@ -18,6 +18,11 @@ job "sales-report" {
     prohibit_overlap = true
   }
 
+  meta {
+    nomadpy_stack    = "shop"
+    nomadpy_job_file = "true"
+  }
+
   group "report" {
     restart {
       attempts = 0

@@ -20,7 +20,9 @@ job "send-invoice" {
   }
 
   meta {
-    sku = "espresso-beans"
+    nomadpy_stack    = "shop"
+    nomadpy_job_file = "true"
+    sku              = "espresso-beans"
   }
 
   group "invoice" {

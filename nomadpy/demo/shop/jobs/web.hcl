@@ -16,6 +16,11 @@ variable "api_port" {
 }
 
 job "web" {
+  meta {
+    nomadpy_stack    = "shop"
+    nomadpy_job_file = "true"
+  }
+
   group "web" {
     count = 3
 

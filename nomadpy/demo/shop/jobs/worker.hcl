@@ -11,8 +11,20 @@ variable "cache_port" {
 }
 
 job "worker" {
+  meta {
+    nomadpy_stack    = "shop"
+    nomadpy_job_file = "true"
+  }
+
   group "worker" {
     count = 1
+
+    # This keeps the worker on the volume's node. A container would also mount it.
+    volume "shipments" {
+      type        = "host"
+      source      = "shipments"
+      access_mode = "single-node-multi-writer"
+    }
 
     update {
       max_parallel     = 1
@@ -29,8 +41,14 @@ job "worker" {
         args    = ["-m", "nomadpy.demo.shop.worker"]
       }
 
+      secret "shipping" {
+        provider = "nomad"
+        path     = "nomad/jobs/worker"
+      }
+
       env {
-        CACHE_PORT = var.cache_port
+        CACHE_PORT      = var.cache_port
+        CARRIER_API_KEY = "${secret.shipping.carrier_api_key}"
       }
 
       resources {
