@@ -9,6 +9,7 @@ from playwright.sync_api import expect, sync_playwright
 
 from nomadpy.demo.client import ApiClient, until
 from nomadpy.demo.show import running_demo
+from tests.support.ui.chromium import launch
 
 SCREENSHOT_DIR = Path(__file__).parents[2] / "docs/pictures"
 PAGES = {
@@ -40,7 +41,7 @@ def main(history_s):
     with running_demo() as demo, sync_playwright() as driver:
         time.sleep(history_s)
         deploy_broken_canary(ApiClient(demo.address.removeprefix("http://"), token=demo.token))
-        browser = driver.chromium.launch(executable_path="/usr/bin/chromium", args=["--no-sandbox"])
+        browser = launch(driver)
         page = browser.new_page(viewport={"width": 1440, "height": 900})
         page.add_init_script(f"sessionStorage.setItem('nomadpy.token', {json.dumps(demo.token)})")
         for name, (path, scheme) in PAGES.items():

@@ -8,8 +8,9 @@ import re
 import pytest
 from playwright.sync_api import Page, expect
 
+from nomadpy.demo.client import ApiClient, until
 from tests.support.real_cluster import group, job, shell
-from tests.support.ui.ui_stage import SECRET, Stage
+from tests.support.ui.ui_stage import SECRET, Stage, deploy_stack
 from tests.support.webhook_receiver import receiving
 
 pytestmark = pytest.mark.real_time
@@ -21,7 +22,7 @@ def _confirm(page: Page, button: str) -> None:
 
 def test_node_eligibility_is_toggled(stage: Stage, page: Page) -> None:
     page.goto(stage.at("/clients"))
-    page.get_by_role("main").get_by_role("link", name=re.compile("^[^T]")).first.click()
+    page.get_by_role("main").get_by_role("link", name="stage").click()
     page.get_by_text("Allocated", exact=True).wait_for()
     page.get_by_role("button", name="Make ineligible").click()
     _confirm(page, "Make ineligible")
@@ -123,6 +124,9 @@ def test_token_shows_its_secret_once_and_its_missing_permissions(
     page.get_by_role("link", name="Tokens").click()
     page.get_by_role("button", name="New token").click()
     page.get_by_label("Name", exact=True).fill("ann")
+    page.get_by_label("Permissions").select_option("client")
+    _confirm(page, "Create token")
+    expect(page.get_by_role("alert")).to_contain_text("Choose at least one policy or role")
     page.get_by_label("looks").check()
     page.get_by_label("Name", exact=True).press("Enter")
     secret = page.get_by_label("Secret ID").inner_text().strip()
@@ -159,6 +163,14 @@ def test_the_search_finds_and_opens_by_keyboard(stage: Stage, page: Page) -> Non
     page.keyboard.press("Enter")
     page.get_by_role("heading", name="front").wait_for()
     page.keyboard.press("Control+k")
+    for word, first in (
+        ("secret", "Variables"),
+        ("token", "Access"),
+        ("backup", "Back up"),
+        ("drain", "Drain a node"),
+    ):
+        page.get_by_role("combobox", name="Search for").fill(word)
+        expect(page.get_by_role("listbox").get_by_role("option").first).to_contain_text(first)
     page.get_by_role("combobox", name="Search for").fill("topo")
     expect(page.get_by_role("listbox").get_by_role("option")).to_have_count(1)
     page.keyboard.press("Enter")
@@ -217,3 +229,43 @@ def test_alert_channels_and_silences_are_managed(stage: Stage, page: Page) -> No
     page.get_by_role("button", name="End the silence of host/db1").click()
     _confirm(page, "End")
     page.get_by_text("Nothing is silenced").wait_for()
+
+
+def test_a_policy_cannot_be_edited_before_its_rules_arrive(stage, page):
+    rules, held = 'node { policy = "read" }', []
+    stage.api.put("/v1/acl/policy/slow", {"Name": "slow", "Rules": rules})
+    page.goto(stage.at("/administration/policies"))
+    page.route("**/v1/acl/policy/slow", lambda route: held.append(route))
+    page.get_by_role("button", name="Edit slow").click()
+    save = page.get_by_role("button", name="Save")
+    until(lambda: save.is_disabled() and held, seconds=30, what="the request")
+    assert page.get_by_label("Rules").count() == 0
+    held[0].continue_()
+    expect(page.get_by_label("Rules")).to_have_value(rules)
+
+
+def test_operations_have_only_the_callers_permissions(stage, tmp_path):
+    def holder(role, namespace):
+        policy = stage.api.put(f"/ui/api/role-policy/{role}", namespace=namespace)["Policy"]
+        token = stage.api.put("/v1/acl/token", {"Type": "client", "Policies": [policy]})
+        return ApiClient(stage.api.address, token=token["SecretID"])
+
+    for color in ("blue", "green"):
+        deploy_stack(stage, tmp_path, color, "-detach")
+    rollback = "/ui/api/stack-rollback/paint?release=1"
+    for stranger in (ApiClient(stage.api.address), holder("deployer", "team")):
+        assert stranger.send("GET", "/ui/api/stack/paint").status == 403
+        assert stranger.send("PUT", rollback).status == 403
+    viewer, deployer = holder("viewer", "default"), holder("deployer", "default")
+    assert viewer.get("/ui/api/stack/paint")["Releases"] is None
+    assert "This token cannot read" in viewer.send("PUT", rollback).body
+    assert deployer.send("PUT", "/ui/api/role-policy/viewer").status == 403
+    assert deployer.send("PUT", "/ui/api/stack/paint").status == 404
+    assert "must be a number" in deployer.send("PUT", "/ui/api/stack-rollback/paint").body
+    assert viewer.get("/ui/api/job-urls/web")["URLs"][0].startswith("http://127.0.0.1:")
+    assert "dry run" in deployer.get(rollback)["Output"]
+    assert stage.api.get("/v1/job/paint")["Meta"]["color"] == "green"
+    deployer.put(rollback)
+    assert "already on release 1" in deployer.put(rollback)["Output"]
+    assert stage.api.get("/v1/job/paint")["Meta"]["color"] == "blue"
+    stage.api.delete("/v1/job/paint", purge="true")

@@ -10,7 +10,7 @@ from playwright.sync_api import Page, expect
 from nomadpy.demo.client import until
 from tests.support.oidc_provider import CLIENT, SECRET, Provider
 from tests.support.real_cluster import SECOND, group, job, shell
-from tests.support.ui.accessibility import serious_problems
+from tests.support.ui.accessibility import check_appearance, serious_problems
 from tests.support.ui.ui_pages import PAGES
 from tests.support.ui.ui_stage import HARMLESS, Stage
 
@@ -45,11 +45,7 @@ def test_a_page_opens_by_its_address_is_accessible_and_fits_on_a_phone(
 ) -> None:
     reader.goto(stage.at(path))
     reader.locator("h1").wait_for()
-    expect(reader.locator(".loading")).to_have_count(0)
-    assert reader.locator(".problem").all_inner_texts() == []
-    assert serious_problems(reader) == []
-    reader.set_viewport_size({"width": 360, "height": 700})
-    assert reader.evaluate("document.documentElement.scrollWidth - innerWidth") <= 0
+    check_appearance(reader, re.sub(r"\W+", "-", f"page{path}"))
 
 
 def test_a_new_job_shows_without_a_reload(stage: Stage, page: Page) -> None:
@@ -147,7 +143,13 @@ def test_a_job_is_planned_run_scaled_changed_and_reverted(stage: Stage, page: Pa
     expect(page.locator("[data-kind=added]")).to_contain_text(['args    = ["2000"]'])
     page.get_by_role("button", name="Run job").click()
     expect(page).to_have_url(stage.at("/jobs/typed@default"))
-    page.get_by_role("link", name="Versions").click()
+    page.get_by_role("link", name="Releases").click()
+    folded = page.get_by_text("Scaled, stopped or redeployed 1 time")
+    folded.wait_for()
+    versions = page.get_by_role("heading", name="Version")
+    expect(versions).to_have_text(["Version 2 (current release)", "Version 0"])
+    folded.click()
+    expect(versions.last).to_have_text("Version 1")
     page.get_by_role("button", name="Revert to version 0").click()
     page.get_by_role("dialog").get_by_role("button", name="Revert").click()
     page.get_by_role("heading", name="Version 3").wait_for()
@@ -206,8 +208,8 @@ def test_sign_in_with_an_identity_provider(stage: Stage, anonymous_page: Page) -
 
 
 def test_a_failed_deployment_is_diagnosed_and_rolled_back(stage, page):
-    def submit(script):
-        update = {"Canary": 1, "MinHealthyTime": SECOND // 10, "HealthCheck": "task_states"}
+    def submit(script, min_healthy_ns=SECOND // 10):
+        update = {"Canary": 1, "MinHealthyTime": min_healthy_ns, "HealthCheck": "task_states"}
         no_restart = {"Attempts": 0, "Mode": "fail"}
         crash_once = group(
             shell(script),
@@ -220,7 +222,8 @@ def test_a_failed_deployment_is_diagnosed_and_rolled_back(stage, page):
     submit("sleep 1000")
     until(lambda: stage.api.get("/v1/job/shop")["Stable"], seconds=60, what="a stable version")
     page.goto(stage.at("/"))
-    submit(f"echo 'no database {HARMLESS}' >&2; exit 7")
+    # A canary that is slow to crash must not count as healthy first.
+    submit(f"echo 'no database {HARMLESS}' >&2; exit 7", 120 * SECOND)
     problem = page.get_by_role("listitem").filter(has_text="exited with code 7")
     problem.get_by_role("link", name="shop", exact=True).click()
 
@@ -317,7 +320,8 @@ def test_sidebar_links_have_no_route_patterns_and_control_characters_are_escaped
 @pytest.mark.parametrize("path", ["/", "/jobs", "/jobs/{job}"])
 def test_the_first_load_is_under_100_kb(stage, page, path):
     page.goto(stage.at(path))
-    page.locator(".status").first.wait_for()
+    page.locator(".status, .problem").first.wait_for()
+    assert page.locator(".problem").all_inner_texts() == []
     sizes = page.evaluate(
         "performance.getEntries().filter(one => one.name.includes('/ui/')).map(one => one.encodedBodySize)"
     )
@@ -365,3 +369,36 @@ def test_an_edit_survives_a_new_version_of_the_job(stage, page):
         stage.api.put("/v1/jobs", {"Job": idle | {"Priority": 60}})
     assert editor.inner_text() == "# my draft"
     page.get_by_text("The job changed from version 0 to 1").wait_for()
+
+
+def test_a_read_that_the_network_dropped_is_retried(stage, page):
+    page.route("**/v1/usage/waste*", lambda route: route.abort(), times=1)
+    with page.expect_event("requestfailed", lambda request: "/waste?" in request.url):
+        page.goto(stage.at("/waste"))
+    page.get_by_role("heading", name="By job").wait_for()
+
+
+def test_scaling_to_zero_is_confirmed_and_a_count_can_be_typed(stage, page):
+    stage.api.put("/v1/jobs", {"Job": job("single", group(shell("sleep 1000")))})
+    page.goto(stage.at("/jobs/single@default"))
+    page.get_by_role("button", name="Scale down group").click()
+    page.get_by_role("dialog", name="Scale group to 0?").wait_for()
+    assert stage.api.get("/v1/job/single")["Version"] == 0
+    page.get_by_role("button", name="Stop all").click()
+    page.get_by_role("heading", name="Stopped", exact=True).wait_for()
+    page.get_by_role("button", name="Set count").click()
+    count = page.get_by_role("spinbutton", name="Count")
+    count.fill("1.5")
+    count.press("Enter")
+    expect(page.get_by_role("alert")).to_contain_text("whole number")
+    count.fill("2")
+    count.press("Enter")
+    page.get_by_text("Scaled group to 2").wait_for()
+    assert stage.api.get("/v1/job/single")["TaskGroups"][0]["Count"] == 2
+    stage.api.delete("/v1/job/single")
+
+
+def test_links_from_nomads_sidebar_open_the_matching_page(stage, reader):
+    for path, title in (("/storage", "Host volumes"), ("/administration/namespaces", "Namespaces")):
+        reader.goto(stage.at(path))
+        expect(reader.locator("h1")).to_have_text(title)

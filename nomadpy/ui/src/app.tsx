@@ -8,10 +8,11 @@ import { Head } from "./components/page.tsx";
 import { Problem } from "./components/states.tsx";
 import { Mark } from "./components/status.tsx";
 import { matchPath } from "./match.ts";
-import { movedTo } from "./old-links.ts";
+import { movedTo, renamedTo } from "./old-links.ts";
 import { type Page, pages } from "./pages.ts";
 import { BASE, currentPath, currentQuery, go, type PageProps, SIGN_IN } from "./router.ts";
 import { Navigation } from "./shell/navigation.tsx";
+import { PageTabs } from "./shell/page-tabs.tsx";
 import { TopBar } from "./shell/top-bar.tsx";
 
 const SHORTEST_LOAD_MS = 150;
@@ -24,7 +25,7 @@ export function App() {
     open.value = false;
   }, [path]);
   const page = found.value?.page;
-  const moved = page ? undefined : movedTo(path, currentQuery.value);
+  const moved = renamedTo(path) ?? (page ? undefined : movedTo(path, currentQuery.value));
   useEffect(() => {
     if (moved) go(BASE + moved, { replace: true });
   }, [moved]);
@@ -37,7 +38,8 @@ export function App() {
       <Navigation current={page} />
       <main id="main" tabIndex={-1}>
         {found.value?.page.path !== SIGN_IN && <AccessNotice />}
-        {found.value ? (
+        {page && <PageTabs current={page} />}
+        {found.value && !moved ? (
           <Boundary key={found.value.page.path}>
             <Shown page={found.value.page} params={found.value.params} />
           </Boundary>

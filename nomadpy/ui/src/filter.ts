@@ -3,6 +3,9 @@
 /** The parent ID prefix of a framework's tasks. That parent is not a job, so no page lists them. */
 export const FRAMEWORK = "framework/";
 
+/** The job metadata that holds the name of its stack. */
+export const STACK_KEY = "nomadpy_stack";
+
 /** Top-level jobs. A periodic job can have thousands of children, which are listed on its own page. */
 export const NO_RUNS = `ParentID == "" or ParentID matches "^${FRAMEWORK}"`;
 

@@ -21,6 +21,14 @@ export function megahertz(count: number): string {
   return Math.abs(count) < 1000 ? `${short(count)} MHz` : `${short(count / 1000)} GHz`;
 }
 
+/** Format part of a total in GHz-hours or GiB-hours, in a unit that suits the total: "3.4 of 4.6 MHz-minutes". */
+export function resourceTime(part: number, total: number, unit: "GHz" | "GiB"): string {
+  const [small, ratio] = unit === "GHz" ? ["MHz", 1000] : ["MiB", 1024];
+  const [factor, name] = total >= 1 || !total ? [1, `${unit}-hours`] : total * ratio >= 1 ? [ratio, `${small}-hours`] : [ratio * 60, `${small}-minutes`];
+  const show = (value: number) => (value > 0 && value * factor < 0.05 ? "<0.1" : Number(short(value * factor)).toLocaleString("en"));
+  return `${show(part)} of ${show(total)} ${name}`;
+}
+
 /** Format a fraction as "42%". A nonzero value is never shown as "0%". */
 export function percent(part: number): string {
   if (!Number.isFinite(part)) return "–";
@@ -54,7 +62,7 @@ export function duration(seconds: number): string {
 /** Format a Unix time in nanoseconds relative to the current time in milliseconds: "5m ago", "in 3s". */
 export function ago(timeNs: number, nowMs: number): string {
   const seconds = (nowMs - timeNs / 1e6) / 1000;
-  if (Math.abs(seconds) < 1) return "now";
+  if (Math.abs(seconds) < 1) return "just now";
   const largest = duration(Math.abs(seconds)).split(" ")[0];
   return seconds < 0 ? `in ${largest}` : `${largest} ago`;
 }

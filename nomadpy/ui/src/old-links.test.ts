@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { movedTo } from "./old-links.ts";
+import { movedTo, renamedTo } from "./old-links.ts";
 
 test("links to Nomad's interface lead to the same thing", () => {
   const moved = (path: string, query = "") => movedTo(path, new URLSearchParams(query));
@@ -11,5 +11,16 @@ test("links to Nomad's interface lead to the same thing", () => {
   assert.equal(moved("/allocations/a1/fs/alloc/logs"), "/allocations/a1/fs?path=/alloc%2Flogs");
   assert.equal(moved("/exec/web/front/server", "allocation=a1"), "/allocations/a1/exec?task=server");
   assert.equal(moved("/exec/web/front"), "/jobs/web");
-  assert.equal(moved("/optimize/all/of/it"), undefined);
+  assert.equal(moved("/unknown/all/of/it"), undefined);
+});
+
+test("Nomad's other names for pages are redirected, and ours are not", () => {
+  assert.equal(renamedTo("/storage/"), "/storage/volumes");
+  assert.equal(renamedTo("/storage/volumes/dynamic/a1@team"), "/storage/volumes/a1@team");
+  assert.equal(renamedTo("/csi/volumes/db@team"), "/storage/volumes/csi/db@team");
+  assert.equal(renamedTo("/administration/namespaces"), "/namespaces");
+  assert.equal(renamedTo("/variables/var/app/db@team/edit"), "/variables/var/app%2Fdb@team");
+  for (const own of ["/variables/var/app%2Fdb@team", "/storage/volumes/csi/db@team", "/administration/tokens", "/servers/monitor"]) {
+    assert.equal(renamedTo(own), undefined);
+  }
 });

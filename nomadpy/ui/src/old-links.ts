@@ -1,6 +1,34 @@
 /** Redirect links from Nomad's UI whose paths differ here. Pure. */
 
-/** Return the equivalent path under /ui, or undefined. Path segments stay encoded. */
+const RENAMED: [RegExp, string][] = [
+  [/^\/(?:storage|csi)$/, "/storage/volumes"],
+  [/^\/(?:(?:storage|csi)\/plugins(?:\/.*)?|csi\/volumes|storage\/volumes\/csi)$/, "/storage/csi"],
+  [/^\/csi\/volumes\/([^/]+)$/, "/storage/volumes/csi/$1"],
+  [/^\/storage\/volumes\/dynamic\/([^/]+)$/, "/storage/volumes/$1"],
+  [/^\/optimize(?:\/.*)?$/, "/waste"],
+  [/^\/allocations$/, "/jobs"],
+  [/^\/jobs\/([^/]+)\/(?:deployments|evaluations)$/, "/jobs/$1/history"],
+  [/^\/servers\/[^/]+\/monitor$/, "/servers/monitor"],
+  [/^\/settings(?:\/user-settings)?$/, "/settings/tokens"],
+  [/^\/access-control(\/.*)?$/, "/administration$1"],
+  [/^\/policies(?:\/.*)?$/, "/administration/policies"],
+  [/^\/administration\/namespaces(?:\/.*)?$/, "/namespaces"],
+  [/^\/administration\/sentinel-policies(?:\/.*)?$/, "/admission"],
+  [/^\/administration\/(tokens|policies|roles)\/.+$/, "/administration/$1"],
+  [/^\/variables\/path\/(.+)$/, "/variables?path=$1"],
+];
+
+/** Return our path for one of Nomad's, even if it also fits the pattern of another page. */
+export function renamedTo(path: string): string | undefined {
+  const trimmed = path.replace(/\/$/, "");
+  // Nomad does not encode the slashes in a variable's path.
+  const variable = /^\/variables\/var\/(.+\/.+)$/.exec(trimmed)?.[1];
+  if (variable) return `/variables/var/${variable.replace(/(@[^/]+)\/edit$/, "$1").replaceAll("/", "%2F")}`;
+  const rule = RENAMED.find(([pattern]) => pattern.test(trimmed));
+  return rule && trimmed.replace(...rule);
+}
+
+/** For a path that has no page, return the closest one under /ui, or undefined. Path segments stay encoded. */
 export function movedTo(path: string, query: URLSearchParams): string | undefined {
   const [kind, id, ...rest] = path.split("/").filter(Boolean);
   if (!id) return undefined;

@@ -19,6 +19,9 @@ export const session = {
   theme: signal((localStorage.getItem(THEME) as Theme | null) ?? "auto"),
 };
 
+/** The given namespace, or else the selected one, or else the default. */
+export const namespaceOr = (given: string): string => given || (session.namespace.value === EVERY ? "default" : session.namespace.value);
+
 export function setToken(secret: string): void {
   if (secret) sessionStorage.setItem(TOKEN, secret);
   else sessionStorage.removeItem(TOKEN);

@@ -1,5 +1,5 @@
 /** Debounce: pass on the last value once no other has arrived for `ms`. */
-export function settled<T>(ms: number, run: (value: T) => void): { take: (value: T) => void; flush: () => void } {
+export function settled<T>(ms: number, run: (value: T) => void): { take: (value: T) => void; flush: () => void; cancel: () => void } {
   let timer: ReturnType<typeof setTimeout> | undefined;
   let last: { value: T } | undefined;
   const flush = () => {
@@ -13,5 +13,5 @@ export function settled<T>(ms: number, run: (value: T) => void): { take: (value:
     clearTimeout(timer);
     timer = setTimeout(flush, ms);
   };
-  return { take, flush };
+  return { take, flush, cancel: () => void (last = undefined) };
 }

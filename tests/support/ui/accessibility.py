@@ -1,6 +1,9 @@
-"""Check a page's accessibility with axe."""
+"""Check a page's accessibility with axe, and its layout on a phone."""
 
+import os
 from pathlib import Path
+
+from playwright.sync_api import expect
 
 AXE = Path(__file__).parents[3] / "nomadpy/ui/node_modules/axe-core/axe.min.js"
 
@@ -21,3 +24,18 @@ def serious_problems(page):
             for node in violation["nodes"]
         ]
     return problems
+
+
+def check_appearance(page, name):
+    """Check a page in its current state. If NOMADPY_SCREENSHOTS names a directory, also save it there in both themes and widths."""
+    expect(page.locator(".loading")).to_have_count(0)
+    desktop = page.viewport_size
+    for device, size in (("phone", {"width": 360, "height": 700}), ("desktop", desktop)):
+        page.set_viewport_size(size)
+        if directory := os.environ.get("NOMADPY_SCREENSHOTS"):
+            for theme in ("dark", "light"):
+                page.emulate_media(color_scheme=theme)
+                page.screenshot(path=f"{directory}/{name}-{device}-{theme}.png", full_page=True)
+        assert page.evaluate("document.documentElement.scrollWidth - innerWidth") <= 0
+    assert page.locator(".problem").all_inner_texts() == []
+    assert serious_problems(page) == []

@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import dataclasses
+import os
+import subprocess
+import sys
 from typing import Any
 
 from nomadpy.demo.client import ApiClient, until
@@ -10,6 +13,7 @@ from tests.support.real_cluster import SECOND, group, job, shell
 
 SECRET = "s3cret of the stage"
 HARMLESS = "<img src=x onerror=alert(1)>"
+WEB_SERVER = f"exec {sys.executable} -m http.server -b $NOMAD_IP_http $NOMAD_PORT_http"
 BROKEN = {
     "Description": HARMLESS,
     "Links": [
@@ -29,6 +33,45 @@ class Stage:
 
     def at(self, path: str) -> str:
         return f"{self.address}/ui{path.format(**self.names)}"
+
+    def cli(self, *words, cwd=None):
+        """Run a command with the management token."""
+        env = os.environ | {"NOMAD_ADDR": self.address, "NOMAD_TOKEN": self.api.token}
+        done = subprocess.run(
+            [sys.executable, "-m", "nomadpy", *words],
+            env=env,
+            cwd=cwd,
+            capture_output=True,
+            text=True,
+            timeout=180,
+            check=False,
+        )
+        assert done.returncode == 0, done.stdout + done.stderr
+
+
+def deploy_stack(stage, parent, color, *flags):
+    """Deploy a release of the stack "paint", whose job serves `color` over HTTP."""
+    directory = parent / "paint"
+    directory.mkdir(exist_ok=True)
+    (directory / "paint.nomad.hcl").write_text(f"""
+        job "paint" {{
+          meta {{ color = "{color}" }}
+          update {{ min_healthy_time = "100ms" }}
+          group "web" {{
+            network {{
+              port "http" {{}}
+            }}
+            task "main" {{
+              driver = "raw_exec"
+              config {{
+                command = "/bin/sh"
+                args    = ["-c", "echo {color} > index.html; {WEB_SERVER}"]
+              }}
+            }}
+          }}
+        }}
+    """)
+    stage.cli("up", *flags, cwd=directory)
 
 
 def fill(api: ApiClient) -> dict[str, str]:

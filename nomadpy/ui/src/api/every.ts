@@ -1,6 +1,6 @@
 /** Poll a route that has no events, while the page is visible. */
 import { useEffect, useRef } from "preact/hooks";
-import type { Live } from "./live.ts";
+import { type Live, useLive } from "./live.ts";
 
 export function useEvery(live: Live<unknown>, ms: number): void {
   const current = useRef(live);
@@ -11,4 +11,10 @@ export function useEvery(live: Live<unknown>, ms: number): void {
     }, ms);
     return () => clearInterval(timer);
   }, [ms]);
+}
+
+export function usePolled<T>(url: string, ms = 5000): Live<T> {
+  const live = useLive<T>(url, []);
+  useEvery(live, ms);
+  return live;
 }

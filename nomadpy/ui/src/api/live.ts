@@ -89,6 +89,8 @@ class Resource {
     this.reading = undefined;
     this.listeners.forEach((tell) => tell());
     if (this.again) this.refresh();
+    // No event announces that the network is back, such as after a switch to a VPN.
+    else if (this.error?.status === 0 && this.listeners.size) this.timer ??= setTimeout(() => void this.read(), RETRY_MS);
   }
 
   get isReading(): boolean {

@@ -25,6 +25,7 @@ export interface JobStub {
   StatusDescription: string;
   SubmitTime: number;
   JobSummary: JobSummary | null;
+  Meta?: Record<string, string> | null;
   /** Absent if the servers run an older version. */
   Health?: JobHealth | null;
 }
@@ -48,6 +49,8 @@ export interface JobSummary {
 export interface Task {
   Name: string;
   Driver: string;
+  Config: Record<string, unknown> | null;
+  Services: unknown[] | null;
   Lifecycle: { Hook: string; Sidecar: boolean } | null;
   Resources: { CPU: number; Cores: number; MemoryMB: number; MemoryMaxMB: number } | null;
 }
@@ -56,6 +59,8 @@ export interface TaskGroup {
   Name: string;
   Count: number;
   Tasks: Task[] | null;
+  Networks: unknown[] | null;
+  Services: unknown[] | null;
   Scaling: { Min: number | null; Max: number | null; Enabled: boolean } | null;
 }
 

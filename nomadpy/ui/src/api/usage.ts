@@ -17,6 +17,7 @@ export interface Unreachable {
 export interface UsageSeries {
   Namespace?: string;
   JobID?: string;
+  Service?: string;
   AllocID?: string;
   NodeID?: string;
   Metrics: Record<string, Values>;

@@ -2,7 +2,7 @@
 import { useSignal } from "@preact/signals";
 import type { ComponentChildren } from "preact";
 import { useEffect, useId, useRef } from "preact/hooks";
-import { ApiError } from "../api/client.ts";
+import { ApiError, remove } from "../api/client.ts";
 import { announce } from "./announce.tsx";
 
 interface DialogProps {
@@ -30,7 +30,7 @@ export function Dialog({ title, children, close }: DialogProps) {
   );
 }
 
-interface ActionProps {
+export interface ActionProps {
   label: string;
   /** The accessible name, for when the label alone is ambiguous. */
   name?: string;
@@ -41,6 +41,8 @@ interface ActionProps {
   run: (signal: AbortSignal) => Promise<string | void>;
   /** A confirmation question to ask first. */
   ask?: string;
+  /** Fetch what the dialog shows each time it opens. Until that succeeds, nothing can be typed or confirmed. */
+  load?: (signal: AbortSignal) => Promise<unknown>;
   /** The confirm button's label, if it differs. */
   confirm?: string;
   children?: ComponentChildren;
@@ -50,14 +52,23 @@ interface ActionProps {
 }
 
 /** A button that changes the cluster. It is disabled while the request is in progress. */
-export function Action({ label, name, run, ask, confirm = label, children, danger, primary, disabled }: ActionProps) {
+export function Action({ label, name, run, ask, load, confirm = label, children, danger, primary, disabled }: ActionProps) {
   const open = useSignal(false);
+  const ready = useSignal(false);
   const busy = useSignal(false);
   const failure = useSignal("");
   const control = useRef(new AbortController());
   const close = () => {
     open.value = false;
     control.current.abort();
+  };
+  const show = () => {
+    const { signal } = (control.current = new AbortController());
+    [open.value, ready.value] = [true, !load];
+    load?.(signal).then(
+      () => signal.aborted || (ready.value = true),
+      (cause: Error) => signal.aborted || (failure.value = cause.message),
+    );
   };
   const act = async () => {
     const { signal } = (control.current = new AbortController());
@@ -86,7 +97,7 @@ export function Action({ label, name, run, ask, confirm = label, children, dange
         disabled={disabled || (busy.value && !ask)}
         onClick={() => {
           failure.value = "";
-          if (ask) open.value = true;
+          if (ask) show();
           else void act();
         }}
       >
@@ -100,7 +111,7 @@ export function Action({ label, name, run, ask, confirm = label, children, dange
               void act();
             }}
           >
-            {children}
+            {ready.value ? children : !failure.value && <p class="quiet loading">Loading…</p>}
             {failure.value && (
               <p class="failure" role="alert">
                 {failure.value}
@@ -110,7 +121,7 @@ export function Action({ label, name, run, ask, confirm = label, children, dange
               <button type="button" onClick={close}>
                 Cancel
               </button>
-              <button type="submit" class={danger ? "danger" : "primary"} disabled={busy.value}>
+              <button type="submit" class={danger ? "danger" : "primary"} disabled={busy.value || !ready.value}>
                 {busy.value ? "Working…" : confirm}
               </button>
             </div>
@@ -118,5 +129,19 @@ export function Action({ label, name, run, ask, confirm = label, children, dange
         </Dialog>
       )}
     </>
+  );
+}
+
+/** A confirmed DELETE request. The children state its consequences. */
+export function DeleteAction({ what, url, done, children }: { what: string; url: string; done: () => void; children: ComponentChildren }) {
+  const run = async () => {
+    await remove(url);
+    done();
+    return `Deleted ${what}`;
+  };
+  return (
+    <Action label="Delete" name={`Delete ${what}`} danger ask={`Delete ${what}?`} run={run}>
+      <p>{children}</p>
+    </Action>
   );
 }

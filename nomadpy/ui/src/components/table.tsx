@@ -24,7 +24,7 @@ export interface Column<T> {
   silent?: boolean;
 }
 
-interface TableProps<T> {
+export interface TableProps<T> {
   /** The singular noun for a row, such as "job". */
   what: string;
   rows: readonly T[];

@@ -53,9 +53,9 @@ function resultOf(kind: string, name: string, scope: string[]): Result | undefin
 }
 
 /** The entries that contain all of the words, with prefix matches first. */
-export function fitting<T extends { label: string }>(all: readonly T[], words: string): T[] {
+export function fitting<T extends { label: string; keywords?: string }>(all: readonly T[], words: string): T[] {
   const wanted = words.toLowerCase().split(/\s+/).filter(Boolean);
-  const fits = all.filter((one) => wanted.every((word) => one.label.toLowerCase().includes(word)));
+  const fits = all.filter((one) => wanted.every((word) => one.label.toLowerCase().includes(word) || ` ${one.keywords ?? ""}`.includes(` ${word}`)));
   const late = (one: T) => Number(!one.label.toLowerCase().startsWith(wanted[0] ?? ""));
   return [...fits].sort((a, b) => late(a) - late(b));
 }

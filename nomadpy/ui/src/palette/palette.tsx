@@ -16,18 +16,30 @@ const WAIT_MS = 120;
 interface Row {
   label: string;
   about: string;
+  keywords?: string;
   run: () => void;
 }
+
+/** The label, the page on which the task starts, and other words for it. */
+const TASKS = [
+  ["New job", "/jobs/run", "create run deploy submit"],
+  ["New variable", "/variables/new", "create add secrets passwords"],
+  ["Create or revoke a token", "/administration/tokens", "new tokens invite users"],
+  ["Back up, restore or recover a volume", "/storage/volumes", "backups recovery"],
+  ["Save a snapshot", "/servers/snapshots", "backups back up restore cluster state"],
+  ["Drain a node", "/clients", "maintenance cordon ineligible"],
+  ["Roll back an application", "/applications", "rollback revert undo"],
+  ["Scale, restart or stop a job", "/jobs", "count replicas"],
+  ["Read a job's logs", "/jobs", "output stderr"],
+] as const;
 
 const to = (address: string) => () => go(BASE + address);
 
 function known(): Row[] {
   const dark = document.documentElement.style.colorScheme === "dark";
   return [
-    ...pages.filter((page) => page.section).map((page) => ({ label: page.title, about: "page", run: to(pathOf(page)) })),
-    { label: "New job", about: "action", run: to("/jobs/run") },
-    { label: "New variable", about: "action", run: to("/variables/new") },
-    { label: "Save a snapshot", about: "page", run: to("/servers/snapshots") },
+    ...pages.filter((page) => page.section || page.tab).map((page) => ({ label: page.title, about: "page", keywords: page.keywords, run: to(pathOf(page)) })),
+    ...TASKS.map(([label, address, keywords]) => ({ label, about: "action", keywords, run: to(address) })),
     { label: dark ? "Light theme" : "Dark theme", about: "action", run: () => chooseTheme(dark ? "light" : "dark") },
     session.token.value
       ? {
@@ -88,9 +100,10 @@ export function Palette({ close }: { close: () => void }) {
     };
   }, [text]);
 
+  // Pages come first, so that a late response does not change what Enter opens.
   const rows: Row[] = [
-    ...found.value.map((one) => ({ label: one.label, about: one.about, run: () => go(addressOf(one.target)) })),
     ...fitting(known(), text),
+    ...found.value.map((one) => ({ label: one.label, about: one.about, run: () => go(addressOf(one.target)) })),
   ];
   const at = Math.min(chosen.value, rows.length - 1);
   useEffect(() => list.current?.children[at]?.scrollIntoView({ block: "nearest" }), [at]);

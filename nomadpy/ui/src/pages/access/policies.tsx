@@ -1,6 +1,5 @@
 /** ACL policies. */
-import { type Signal, useSignal } from "@preact/signals";
-import { useEffect } from "preact/hooks";
+import { useSignal } from "@preact/signals";
 import { get, path, put, remove } from "../../api/client.ts";
 import { useLive } from "../../api/live.ts";
 import { Action } from "../../components/dialog.tsx";
@@ -87,9 +86,9 @@ function Edit({ policy, done }: { policy?: Row; done: () => void }) {
       primary={!policy}
       ask={policy ? `Edit ${policy.Name}` : "New policy"}
       confirm="Save"
+      load={policy && (async (signal) => (rules.value = (await get<{ Rules: string }>(path`/v1/acl/policy/${policy.Name}`, { signal })).Rules))}
       run={run}
     >
-      {policy && <Rules name={policy.Name} rules={rules} />}
       <div class="form">
         {!policy && <Field label="Name" value={name} required />}
         <Field label="Description" value={description} />
@@ -97,20 +96,4 @@ function Edit({ policy, done }: { policy?: Row; done: () => void }) {
       </div>
     </Action>
   );
-}
-
-/** Fetch the rules when the dialog opens, because the list omits them. */
-function Rules({ name, rules }: { name: string; rules: Signal<string> }) {
-  const failure = useSignal("");
-  useEffect(() => {
-    get<{ Rules: string }>(path`/v1/acl/policy/${name}`).then(
-      (found) => (rules.value = found.Rules),
-      (cause: unknown) => (failure.value = cause instanceof Error ? cause.message : String(cause)),
-    );
-  }, [name]);
-  return failure.value ? (
-    <p class="failure" role="alert">
-      {failure.value}
-    </p>
-  ) : null;
 }

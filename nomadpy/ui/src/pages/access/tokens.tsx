@@ -2,13 +2,16 @@
 import { useSignal } from "@preact/signals";
 import { path, put, remove } from "../../api/client.ts";
 import { useLive } from "../../api/live.ts";
+import { operation, type Printed } from "../../api/operations.ts";
 import type { Token } from "../../api/types.ts";
+import { announce } from "../../components/announce.tsx";
 import { Code } from "../../components/code.tsx";
 import { Action, Dialog } from "../../components/dialog.tsx";
 import { Choice, Field, Several } from "../../components/field.tsx";
 import { Time } from "../../components/figures.tsx";
 import { Loaded } from "../../components/states.tsx";
 import { Table } from "../../components/table.tsx";
+import { namespaceOr } from "../../session.ts";
 
 type Row = Omit<Token, "SecretID"> & { CreateTime: string };
 const ns = (time: string | null) => (time ? Date.parse(time) * 1e6 : 0);
@@ -103,16 +106,22 @@ function NewToken({ done }: { done: (token: Token) => void }) {
   const policies = useLive<{ Name: string }[]>("/v1/acl/policies", []);
   const roles = useLive<{ Name: string }[]>("/v1/acl/roles", []);
   const name = useSignal("");
-  const type = useSignal("client");
+  const namespaces = useLive<{ Name: string }[]>("/v1/namespaces", []);
+  const namespace = useSignal(namespaceOr(""));
+  const type = useSignal("viewer");
+  const isReadyMade = type.value === "viewer" || type.value === "deployer";
   const ends = useSignal("8h");
   const chosen = useSignal<string[]>([]);
   const played = useSignal<string[]>([]);
   const run = async () => {
     const isClient = type.value === "client";
+    if (isClient && !chosen.value.length && !played.value.length) throw new Error("Choose at least one policy or role, or use the viewer or deployer permissions.");
+    const role = isReadyMade ? await put<Printed & { Policy: string }>(operation("role-policy", type.value, namespace.value)) : undefined;
+    if (role?.Warnings) announce(role.Warnings, "bad");
     const token = {
       Name: name.value,
-      Type: type.value,
-      Policies: isClient ? chosen.value : null,
+      Type: role ? "client" : type.value,
+      Policies: role ? [role.Policy] : isClient ? chosen.value : null,
       Roles: isClient ? played.value.map((Name) => ({ Name })) : null,
       ExpirationTTL: ends.value || undefined,
     };
@@ -127,12 +136,16 @@ function NewToken({ done }: { done: (token: Token) => void }) {
           label="Permissions"
           value={type}
           options={[
-            ["client", "limited by its policies"],
-            ["management", "management (full access)"],
+            ["viewer", "Viewer: read jobs and logs"],
+            ["deployer", "Deployer: also deploy, exec, use volumes and secrets"],
+            ["management", "Admin: full access to the cluster"],
+            ["client", "Custom: choose policies and roles"],
           ]}
         />
+        {isReadyMade && <Choice label="In namespace" value={namespace} options={(namespaces.data ?? [{ Name: namespace.value }]).map(({ Name }) => [Name, Name])} />}
         {type.value === "client" && (
           <>
+            {policies.data?.length === 0 && <p class="hint">There are no policies yet. Create one on the Policies tab.</p>}
             <Several label="Policies" value={chosen} options={(policies.data ?? []).map((one) => one.Name)} />
             <Several label="Roles" value={played} options={(roles.data ?? []).map((one) => one.Name)} />
           </>

@@ -9,7 +9,7 @@ const ABOUT: Record<string, string[]> = {
   Evaluation: ["JobID", "TriggeredBy", "Status"],
   Allocation: ["Name", "NodeName", "DesiredStatus", "ClientStatus"],
   Deployment: ["JobID", "Status", "StatusDescription"],
-  Node: ["Name", "Status", "SchedulingEligibility"],
+  Node: ["Status", "SchedulingEligibility"],
   Service: ["JobID", "Status"],
   HostVolume: ["Name", "State"],
   ACLToken: ["Name", "Type"],
@@ -23,7 +23,7 @@ const objectOf = (event: ClusterEvent): Record<string, unknown> => {
 
 /** The object's display name. */
 export function nameOf(event: ClusterEvent): string {
-  const name = event.Topic === "Service" ? objectOf(event)["ServiceName"] : undefined;
+  const name = objectOf(event)[{ Service: "ServiceName", Node: "Name" }[event.Topic] ?? ""];
   if (typeof name === "string") return name;
   return /^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$/.test(event.Key) ? event.Key.slice(0, 8) : event.Key;
 }

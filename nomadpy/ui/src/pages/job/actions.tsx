@@ -72,7 +72,7 @@ export function JobActions({ job }: { job: Job }) {
   );
 }
 
-function Restart({ job }: { job: Job }) {
+export function Restart({ job, label = "Restart" }: { job: Pick<Job, "ID" | "Name" | "Namespace">; label?: string }) {
   const progress = useSignal("");
   const run = async (signal: AbortSignal) => {
     const filter = where({ JobID: job.ID, ClientStatus: "running", DesiredStatus: "run" });
@@ -86,7 +86,7 @@ function Restart({ job }: { job: Job }) {
     return allocs.length ? `Restarted ${job.Name}` : `${job.Name} has no running allocations`;
   };
   return (
-    <Action label="Restart" ask={`Restart ${job.Name}?`} run={run}>
+    <Action label={label} confirm="Restart" ask={`Restart ${job.Name}?`} run={run}>
       <p>
         Its tasks will restart in place, one allocation at a time. Keep this page open until it finishes. Canceling skips the remaining allocations.
       </p>

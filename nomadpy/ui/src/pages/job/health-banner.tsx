@@ -4,12 +4,15 @@ import { CircleCheck, CircleStop, CircleX, LoaderCircle, type LucideIcon, Triang
 import { useEffect } from "preact/hooks";
 import { fetchRaw, path, put, withQuery } from "../../api/client.ts";
 import { useLive } from "../../api/live.ts";
+import { operation } from "../../api/operations.ts";
 import { topicOf } from "../../api/topics.ts";
 import type { Deployment, Job, JobHealth } from "../../api/types.ts";
 import { Action } from "../../components/dialog.tsx";
 import { Time } from "../../components/figures.tsx";
+import { PlannedAction } from "../../components/planned-action.tsx";
+import { STACK_KEY } from "../../filter.ts";
 import { sentence, shortId } from "../../format.ts";
-import { isUnhealthy } from "../../health.ts";
+import { headlineOf, isUnhealthy } from "../../health.ts";
 import { withoutEscapes } from "../../log-lines.ts";
 import { allocationLink, jobLink } from "../../router.ts";
 import { type Tone, toneOf } from "../../status.ts";
@@ -36,16 +39,13 @@ export function HealthBanner({ job, health, deployment }: { job: Job; health: Jo
       <header>
         <Icon />
         <div>
-          <h2>
-            {health.State.replace(/^./, (letter) => letter.toUpperCase())}
-            {(health.Desired > 0 || health.Running > 0) && `: ${health.Running} of ${health.Desired} running`}
-          </h2>
+          <h2>{headlineOf(health)}</h2>
           <p>
             {sentence(health.Reason)}
             {health.Since > 0 && (
               <span class="hint">
                 {health.Reason && " · "}
-                since <Time ns={health.Since} />
+                changed <Time ns={health.Since} />
               </span>
             )}
           </p>
@@ -85,7 +85,10 @@ function RollBack({ job }: { job: Job }) {
     await put(url, { EnforcePriorVersion: plan.CurrentVersion });
     return `Rolling back ${job.Name} to version ${plan.TargetVersion}`;
   };
-  return <Action primary label={`Roll back to version ${plan.TargetVersion}`} run={run} />;
+  const label = `Roll back to version ${plan.TargetVersion}`;
+  if (!job.Meta?.[STACK_KEY]) return <Action primary label={label} run={run} />;
+  // A stack's job can also revert uploaded files or detach a volume, which the dry run checks.
+  return <PlannedAction key={plan.CurrentVersion} primary label={label} ask={`${label}?`} confirm="Roll back" planUrl={operation("job-rollback", job.ID, job.Namespace)} run={run} />;
 }
 
 function ErrorOutput({ health }: { health: JobHealth }) {

@@ -28,7 +28,7 @@ const PARTS: [string, string, ComponentType<JobPartProps>][] = [
   ["logs", "Logs", Logs],
   ["allocations", "Allocations", Allocations],
   ["placement", "Placement", Placement],
-  ["versions", "Versions", Versions],
+  ["versions", "Releases", Versions],
   ["history", "History", History],
   ["definition", "Definition", Definition],
 ];

@@ -18,6 +18,7 @@ import { Groups } from "./groups.tsx";
 import { HealthBanner } from "./health-banner.tsx";
 import type { JobPartProps } from "./props.ts";
 import { Services } from "./services.tsx";
+import { Summary } from "./summary.tsx";
 import "./job.css";
 
 const MAX_ALLOCATIONS = 500;
@@ -38,6 +39,7 @@ export function Overview({ job, summary, health }: JobPartProps) {
   const isParent = job.Periodic !== null || (job.ParameterizedJob !== null && !job.Dispatched);
   return (
     <>
+      <Summary job={job} />
       {health.data && <HealthBanner job={job} health={health.data} deployment={deployment} />}
       {health.error && <p class="stale">The job's health is unavailable: {health.error.message}</p>}
       {deployment && allocs.data && (isActive(deployment) || deployment.Status === "failed") && <DeploymentBox deployment={deployment} allocs={current} />}

@@ -1,6 +1,7 @@
-/** A job's version history, with diffs and a revert button. */
+/** A job's releases, with diffs and revert buttons. Versions that only scale, stop or redeploy a release are folded into it. */
 import { path, put, withQuery } from "../../api/client.ts";
 import { useLive } from "../../api/live.ts";
+import { operation } from "../../api/operations.ts";
 import { topicOf } from "../../api/topics.ts";
 import type { Deployment, Job } from "../../api/types.ts";
 import { Action } from "../../components/dialog.tsx";
@@ -9,6 +10,7 @@ import { Diff } from "../../components/job-diff.tsx";
 import { Box } from "../../components/page.tsx";
 import { Loaded } from "../../components/states.tsx";
 import { Status } from "../../components/status.tsx";
+import { plural } from "../../format.ts";
 import type { JobDiff } from "../../job-diff.ts";
 import type { JobPartProps } from "./props.ts";
 
@@ -29,35 +31,63 @@ export function Versions({ job }: JobPartProps) {
     await put(withQuery(path`/v1/job/${id}/revert`, { namespace }), body);
     return `Reverting ${job.Name} to version ${version}`;
   };
+  const grouping = useLive<{ Releases: number[][] }>(operation("job-releases", id, namespace), [topicOf("Job", id)]);
+  if (!grouping.data && !grouping.error) return <p class="quiet loading">Loading…</p>;
+  /** The first version of a version's release. */
+  const releaseOf = ({ Version: version }: Job) => grouping.data?.Releases.find((release) => release.includes(version))?.at(-1) ?? version;
   return (
     <Loaded live={live}>
-      {({ Versions: versions, Diffs: diffs }) => (
-        <>
-          {versions.map((one, at) => (
-            <Box
-              key={one.Version}
-              title={`Version ${one.Version}${one.VersionTag ? `: ${one.VersionTag.Name}` : ""}`}
-              tools={
-                at > 0 && (
-                  <Action label="Revert" name={`Revert to version ${one.Version}`} ask={`Revert to version ${one.Version}?`} run={revert(one.Version, versions[0]!.Version)}>
-                    <p>This deploys a copy of it as a new version.</p>
-                  </Action>
-                )
-              }
-            >
-              <p class="facts">
+      {({ Versions: versions, Diffs: diffs }) => {
+        const newest = versions[0]!.Version;
+        const revertButton = ({ Version: version }: Job) =>
+          version !== newest && (
+            <Action label="Revert" name={`Revert to version ${version}`} ask={`Revert to version ${version}?`} run={revert(version, newest)}>
+              <p>This deploys a copy of it as a new version, including its counts.</p>
+            </Action>
+          );
+        const changes = (version: Job) => {
+          const diff = diffs?.[versions.indexOf(version)];
+          return (
+            <>
+              <p class="facts after-text">
                 <span>
-                  submitted <Time ns={one.SubmitTime} />
+                  submitted <Time ns={version.SubmitTime} />
                 </span>
-                {one.Stable && <Status status="stable" tone="good" />}
-                {failed.has(one.Version) && <Status status="deployment failed" tone="bad" />}
-                {one.VersionTag?.Description && <span>{one.VersionTag.Description}</span>}
+                {version.Stable && <Status status="stable" tone="good" />}
+                {failed.has(version.Version) && <Status status="deployment failed" tone="bad" />}
+                {version.VersionTag?.Description && <span>{version.VersionTag.Description}</span>}
               </p>
-              {diffs?.[at] ? <Diff diff={diffs[at]} same="No changes from the previous version" /> : <p class="quiet">This is the oldest retained version</p>}
-            </Box>
-          ))}
-        </>
-      )}
+              {diff ? <Diff diff={diff} same="No changes from the previous version" /> : <p class="quiet">This is the oldest retained version</p>}
+            </>
+          );
+        };
+        return (
+          <>
+            {grouping.error && <p class="stale">Versions could not be grouped into releases: {grouping.error.message}</p>}
+            {[...new Set(versions.map(releaseOf))].map((release, at) => {
+              const later = versions.filter((version) => releaseOf(version) === release);
+              const first = later.pop()!;
+              return (
+                <Box key={release} title={titleOf(first) + (at ? "" : " (current release)")} tools={revertButton(first)}>
+                  {changes(first)}
+                  {later.length > 0 && (
+                    <details class="folded">
+                      <summary>Scaled, stopped or redeployed {plural(later.length, "time")}</summary>
+                      {later.map((version) => (
+                        <Box key={version.Version} title={titleOf(version)} tools={revertButton(version)}>
+                          {changes(version)}
+                        </Box>
+                      ))}
+                    </details>
+                  )}
+                </Box>
+              );
+            })}
+          </>
+        );
+      }}
     </Loaded>
   );
 }
+
+const titleOf = (job: Job): string => `Version ${job.Version}${job.VersionTag ? `: ${job.VersionTag.Name}` : ""}`;

@@ -122,7 +122,7 @@ function Running({ job: { Health: health } }: { job: JobStub }) {
   return (
     <span class="trend">
       <span>
-        {health.Running}/{health.Desired}
+        {health.Desired ? `${health.Running}/${health.Desired}` : health.Running}
       </span>
       <span class="extra" data-tone={health.State === "deploying" ? "progress" : isUnhealthy(health.State) ? "warning" : "good"}>
         <Bar part={health.Running / Math.max(1, health.Desired)} />

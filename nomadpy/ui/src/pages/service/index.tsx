@@ -2,13 +2,14 @@
 import { path, withQuery } from "../../api/client.ts";
 import { useLive } from "../../api/live.ts";
 import { topicOf } from "../../api/topics.ts";
+import { NodeLink } from "../../components/links.tsx";
 import { Box, Facts, Head } from "../../components/page.tsx";
 import { Empty, Loaded } from "../../components/states.tsx";
 import { Status } from "../../components/status.tsx";
 import { Table } from "../../components/table.tsx";
 import { duration, shortId } from "../../format.ts";
 import { splitNamespace } from "../../match.ts";
-import { allocationLink, BASE, jobLink, nodeLink, serviceLink, type PageProps } from "../../router.ts";
+import { allocationLink, BASE, jobLink, serviceLink, type PageProps } from "../../router.ts";
 import { EVERY, session } from "../../session.ts";
 import { toneOf } from "../../status.ts";
 import { allowed, allState, blocksOf, dnsName, instanceState } from "../services/state.ts";
@@ -76,11 +77,7 @@ function Instances({ instances }: { instances: Registration[] }) {
         },
         {
           title: "Node",
-          cell: (one) => (
-            <a href={nodeLink(one.NodeID)}>
-              <code>{shortId(one.NodeID)}</code>
-            </a>
-          ),
+          cell: (one) => <NodeLink id={one.NodeID} />,
           minor: true,
         },
         { title: "Tags", cell: (one) => <span class="wrap">{(one.Tags ?? []).join(", ")}</span>, minor: true },

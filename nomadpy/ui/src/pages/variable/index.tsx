@@ -13,6 +13,7 @@ import { EVERY, session } from "../../session.ts";
 import { Trail } from "../variables/trail.tsx";
 import { Editor, type Variable } from "./editor.tsx";
 import { itemsOf } from "./items.ts";
+import { UsedBy } from "./users.tsx";
 
 export default function VariablePage({ params }: PageProps) {
   const said = splitNamespace(params["path"] ?? "");
@@ -69,6 +70,7 @@ export default function VariablePage({ params }: PageProps) {
       ) : (
         <Loaded live={live}>{(variable) => <Items items={variable.Items ?? {}} />}</Loaded>
       )}
+      {found && <UsedBy key={found.ModifyIndex} variable={said.name} namespace={namespace} />}
     </>
   );
 }

@@ -1,27 +1,26 @@
 /** A host volume and the allocations that use it. */
 import { path, remove, withQuery } from "../../api/client.ts";
+import { useEvery } from "../../api/every.ts";
 import { useLive } from "../../api/live.ts";
 import { topicOf } from "../../api/topics.ts";
 import type { AllocationStub } from "../../api/types.ts";
 import { AllocationTable } from "../../components/allocation-table.tsx";
 import { Action } from "../../components/dialog.tsx";
 import { Time } from "../../components/figures.tsx";
+import { NodeLink } from "../../components/links.tsx";
 import { Box, Facts, Head } from "../../components/page.tsx";
 import { Loaded } from "../../components/states.tsx";
 import { Status } from "../../components/status.tsx";
 import { bytes, shortId } from "../../format.ts";
 import { splitNamespace } from "../../match.ts";
-import { BASE, go, nodeLink, type PageProps } from "../../router.ts";
+import { BASE, go, type PageProps } from "../../router.ts";
+import { type BackedUpVolume, Backups } from "./backups.tsx";
 
-interface Volume {
-  ID: string;
-  Name: string;
-  Namespace: string;
+interface Volume extends BackedUpVolume {
   PluginID: string;
   NodePool: string;
   NodeID: string;
   HostPath: string;
-  State: string;
   CapacityBytes: number;
   CreateTime: number;
   RequestedCapabilities: { AttachmentMode: string; AccessMode: string }[] | null;
@@ -32,6 +31,8 @@ export default function VolumePage({ params }: PageProps) {
   const { name: id, namespace } = splitNamespace(params["id"] ?? "");
   const url = withQuery(path`/v1/volume/host/${id}`, { namespace });
   const live = useLive<Volume>(url, [topicOf("HostVolume", id), "Allocation"]);
+  // Its state also depends on its node.
+  useEvery(live, 5000);
   const volume = live.data;
   const delete_ = async () => {
     await remove(withQuery(path`/v1/volume/host/${id}/delete`, { namespace }));
@@ -55,13 +56,14 @@ export default function VolumePage({ params }: PageProps) {
       </Head>
       <Loaded live={live}>
         {(found) => (
-          <>
+          <div class="roomy">
+            <Backups key={found.ID} volume={found} />
             <Box title="Volume">
               <Facts
                 facts={[
                   ["ID", <code>{found.ID}</code>],
                   ["Namespace", found.Namespace],
-                  ["Node", <a href={nodeLink(found.NodeID)}>{shortId(found.NodeID)}</a>],
+                  ["Node", <NodeLink id={found.NodeID} />],
                   ["Node pool", found.NodePool],
                   ["Directory", <code>{found.HostPath}</code>],
                   ["Size", found.CapacityBytes ? bytes(found.CapacityBytes) : ""],
@@ -74,7 +76,7 @@ export default function VolumePage({ params }: PageProps) {
             <Box title="Used by">
               <AllocationTable allocs={found.Allocations ?? []} withJob />
             </Box>
-          </>
+          </div>
         )}
       </Loaded>
     </>

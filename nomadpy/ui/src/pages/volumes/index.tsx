@@ -3,13 +3,15 @@ import { HardDrive } from "lucide-preact";
 import { withQuery } from "../../api/client.ts";
 import { useLive } from "../../api/live.ts";
 import { Time } from "../../components/figures.tsx";
+import { NodeLink } from "../../components/links.tsx";
 import { Head } from "../../components/page.tsx";
 import { Empty, Loaded } from "../../components/states.tsx";
 import { Status } from "../../components/status.tsx";
 import { type Column, Table } from "../../components/table.tsx";
-import { bytes, shortId } from "../../format.ts";
-import { nodeLink, to } from "../../router.ts";
+import { bytes } from "../../format.ts";
+import { to } from "../../router.ts";
 import { EVERY, session } from "../../session.ts";
+import { Copies } from "./copies.tsx";
 
 interface Row {
   ID: string;
@@ -36,11 +38,7 @@ const COLUMNS: Column<Row>[] = [
   { title: "Size", cell: (row) => (row.CapacityBytes ? bytes(row.CapacityBytes) : "–"), sort: (row) => row.CapacityBytes, right: true },
   {
     title: "Node",
-    cell: (row) => (
-      <a href={nodeLink(row.NodeID)}>
-        <code>{shortId(row.NodeID)}</code>
-      </a>
-    ),
+    cell: (row) => <NodeLink id={row.NodeID} />,
     minor: true,
   },
   { title: "Created by", cell: (row) => row.PluginID || "registered", sort: (row) => row.PluginID, minor: true },
@@ -53,7 +51,7 @@ export default function Volumes() {
   const live = useLive<Row[]>(withQuery("/v1/volumes", { type: "host", namespace }), ["HostVolume"]);
   return (
     <>
-      <Head title="Volumes" />
+      <Head title="Host volumes" />
       <Loaded live={live}>
         {(rows) => (
           <Table
@@ -71,6 +69,7 @@ export default function Volumes() {
           />
         )}
       </Loaded>
+      <Copies />
     </>
   );
 }

@@ -8,7 +8,7 @@ import { MissingNodes } from "../../components/missing-nodes.tsx";
 import { Box, Head, Segments, Tile } from "../../components/page.tsx";
 import { Empty, Loaded } from "../../components/states.tsx";
 import { type Column, Table } from "../../components/table.tsx";
-import { percent } from "../../format.ts";
+import { percent, resourceTime } from "../../format.ts";
 import { currentQuery, jobLink, setQuery } from "../../router.ts";
 import { session } from "../../session.ts";
 import { Recommendations } from "./recommendations.tsx";
@@ -39,14 +39,14 @@ interface Report {
 const PERIODS = ["1h", "24h", "7d"].map((period) => [period, period] as const);
 const amount = (value: number): string => value.toLocaleString("en", value < 10 ? { maximumSignificantDigits: 2 } : { maximumFractionDigits: 0 });
 
-const resource = (title: "CPU" | "Memory", unit: string): Column<Waste> => ({
+const resource = (title: "CPU" | "Memory", unit: "GHz" | "GiB"): Column<Waste> => ({
   title: `${title} used`,
   sort: (row) => row[title].Idle,
   cell: ({ [title]: { Used: used, Reserved: reserved } }) => (
     <>
       {percent(used / reserved)}{" "}
       <span class="hint minor">
-        {amount(used)} of {amount(reserved)} {unit}
+        {resourceTime(used, reserved, unit)}
       </span>
       <Bar part={used / reserved} />
     </>
@@ -96,17 +96,17 @@ export default function WastePage() {
 
 function Summary({ report }: { report: Report }) {
   const { Total: total } = report;
-  const columns = [resource("CPU", "GHz-hours"), resource("Memory", "GiB-hours"), ...(total.Cost === null ? [] : [COST])];
+  const columns = [resource("CPU", "GHz"), resource("Memory", "GiB"), ...(total.Cost === null ? [] : [COST])];
   return (
     <>
       <MissingNodes nodes={report.Unreachable} />
       {report.Jobs.length > 0 && (
         <div class="tiles">
           <Tile label="Idle CPU" icon={Cpu} value={percent(total.CPU.Idle / total.CPU.Reserved)}>
-            {amount(total.CPU.Idle)} of {amount(total.CPU.Reserved)} GHz-hours reserved
+            {resourceTime(total.CPU.Idle, total.CPU.Reserved, "GHz")} reserved
           </Tile>
           <Tile label="Idle memory" icon={MemoryStick} value={percent(total.Memory.Idle / total.Memory.Reserved)}>
-            {amount(total.Memory.Idle)} of {amount(total.Memory.Reserved)} GiB-hours reserved
+            {resourceTime(total.Memory.Idle, total.Memory.Reserved, "GiB")} reserved
           </Tile>
           <Tile label="Idle cost" icon={Coins} value={total.IdleCost === null ? "–" : amount(total.IdleCost)}>
             {total.Cost === null ? "Enter a price to calculate it" : `of ${amount(total.Cost)} in total`}

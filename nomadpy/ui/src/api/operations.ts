@@ -1,0 +1,11 @@
+/** The agent's routes that run the CLI's code for the UI. nomadpy/cli/_web/operations.py lists them. */
+import { path, withQuery } from "./client.ts";
+
+/** Every response includes what the operation printed. */
+export interface Printed {
+  Output: string;
+  Warnings: string;
+}
+
+export const operation = (name: string, subject: string, namespace: string, query: Record<string, number> = {}): string =>
+  withQuery(path`/ui/api/${name}/${subject}`, { namespace, ...query });

@@ -1,0 +1,124 @@
+/** A stack's services, URLs and releases, with rollback. */
+import { useEffect } from "preact/hooks";
+import { put } from "../../api/client.ts";
+import { usePolled } from "../../api/every.ts";
+import { operation, type Printed } from "../../api/operations.ts";
+import type { JobStub } from "../../api/types.ts";
+import { announce } from "../../components/announce.tsx";
+import { Time } from "../../components/figures.tsx";
+import { HEALTH, useMarkedJobs } from "../../components/job-columns.tsx";
+import { Urls } from "../../components/links.tsx";
+import { Box, Head } from "../../components/page.tsx";
+import { PlannedAction } from "../../components/planned-action.tsx";
+import { actions, ResourceList } from "../../components/resource-list.tsx";
+import { Loaded } from "../../components/states.tsx";
+import { Status } from "../../components/status.tsx";
+import { Table } from "../../components/table.tsx";
+import { STACK_KEY } from "../../filter.ts";
+import { sentence } from "../../format.ts";
+import { stateOf } from "../../health.ts";
+import { splitNamespace } from "../../match.ts";
+import { BASE, jobLink, type PageProps } from "../../router.ts";
+import { namespaceOr } from "../../session.ts";
+
+interface Release {
+  Release: number;
+  Status: string;
+  SubmitTime: number;
+  Description: string;
+}
+
+interface Stack {
+  Services: { Job: string; Release: string; URLs: string[] }[];
+  /** Null if the token cannot read the stack's record. */
+  Releases: Release[] | null;
+  /** The releases that match what is deployed, oldest first. */
+  Current: number[];
+  RollbackTarget: number | null;
+}
+
+export default function Application({ params }: PageProps) {
+  const { name, namespace: given } = splitNamespace(params["name"] ?? "");
+  const namespace = namespaceOr(given);
+  const all = useMarkedJobs(STACK_KEY, namespace);
+  const jobs = all.data?.filter((job) => job.Meta?.[STACK_KEY] === name);
+  const live = usePolled<Stack>(operation("stack", name, namespace), 15_000);
+  useEffect(live.reload, [jobs?.map((job) => `${job.SubmitTime} ${stateOf(job)}`).join()]);
+  const target = live.data?.RollbackTarget;
+  const serviceOf = (job: JobStub) => live.data?.Services.find((service) => service.Job === job.ID);
+  const rollBack = (release: number, primary = false) => {
+    const url = operation("stack-rollback", name, namespace, { release });
+    const run = async () => {
+      const { Warnings: warnings } = await put<Printed>(url, undefined, { waitMs: 150_000 });
+      live.reload();
+      if (warnings) announce(warnings, "bad");
+      return `Rolling back ${name} to release ${release}`;
+    };
+    return (
+      <PlannedAction
+        key={release}
+        primary={primary}
+        label={primary ? `Roll back to release ${release}` : "Restore"}
+        name={primary ? undefined : `Restore release ${release}`}
+        ask={`Roll back ${name} to release ${release}?`}
+        confirm="Roll back"
+        planUrl={url}
+        run={run}
+      >
+        <p>This also reverts the files and secrets that were uploaded with the release. Counts and the data in volumes do not change.</p>
+      </PlannedAction>
+    );
+  };
+  return (
+    <>
+      <Head title={name} above={[`${BASE}/applications`, "Applications"]} actions={target && !live.data?.Current.includes(target) && rollBack(target, true)}>
+        <span>namespace {namespace}</span>
+      </Head>
+      <Loaded live={live}>
+        {(stack) => (
+          <>
+            <Box title="Services">
+              <ResourceList<JobStub>
+                what="service"
+                live={{ ...all, data: jobs }}
+                rowKey={(job) => job.ID}
+                columns={[
+                  {
+                    title: "Service",
+                    cell: (job) => (
+                      <>
+                        <a class="strong wrap" href={jobLink(job.ID, namespace)}>{job.ID}</a>
+                        <Urls urls={serviceOf(job)?.URLs ?? []} />
+                      </>
+                    ),
+                  },
+                  HEALTH,
+                  { title: "Release", cell: (job) => serviceOf(job)?.Release, minor: true, right: true },
+                ]}
+              />
+            </Box>
+            <Box title="Releases">
+              <Table<Release>
+                what="release"
+                rows={stack.Releases ?? []}
+                rowKey={(release) => String(release.Release)}
+                columns={[
+                  { title: "Release", cell: (release) => <b>{release.Release}</b> },
+                  { title: "Status", cell: (release) => <Status status={release.Status} /> },
+                  { title: "Changes", cell: (release) => <span class="wrap">{sentence(release.Description)}</span>, minor: true },
+                  { title: "Submitted", cell: (release) => <Time ns={release.SubmitTime} />, minor: true },
+                  actions(({ Release: number }) => (number === stack.Current.at(-1) ? <span class="tag">current</span> : !stack.Current.includes(number) && rollBack(number))),
+                ]}
+                empty={
+                  <p class="quiet">
+                    {stack.Releases ? "No releases are recorded. The next deployment starts the history." : `To see releases, your token must be able to read the variable nomad/jobs/~stack-${name}.`}
+                  </p>
+                }
+              />
+            </Box>
+          </>
+        )}
+      </Loaded>
+    </>
+  );
+}

@@ -1,0 +1,135 @@
+/** A host volume's backups: create and restore them, and recover the volume of a lost node. */
+import { useSignal } from "@preact/signals";
+import { useEffect } from "preact/hooks";
+import { get, path, put, withQuery } from "../../api/client.ts";
+import { useLive } from "../../api/live.ts";
+import { Action, DeleteAction } from "../../components/dialog.tsx";
+import { Time } from "../../components/figures.tsx";
+import { Box } from "../../components/page.tsx";
+import { actions, ResourceList } from "../../components/resource-list.tsx";
+import { Mark } from "../../components/status.tsx";
+import { sentence, shortId } from "../../format.ts";
+
+export interface BackedUpVolume {
+  ID: string;
+  Name: string;
+  Namespace: string;
+  State: string;
+  Backup?: { Schedule: string; TimeZone: string; Keep: number };
+  RestoreIncomplete?: boolean;
+  /** It has finished when Step is empty. */
+  Operation?: { ID: string; Kind: string; Step: string; Waiting: string; Error: string; EndTime: number };
+}
+
+interface Backup {
+  ID: string;
+  Time: number;
+  Reason: string;
+}
+
+interface RecoveryPlan {
+  NodeID: string;
+  NodeName: string;
+  Jobs: string[] | null;
+  Warnings: string[] | null;
+  Backup: Backup;
+  WriterRisk: string;
+}
+
+const urlOf = (volume: BackedUpVolume, action: string, query: Record<string, string | boolean> = {}) =>
+  withQuery(path`/v1/volume/host/${volume.ID}/${action}`, { namespace: volume.Namespace, ...query });
+
+export function Backups({ volume }: { volume: BackedUpVolume }) {
+  const live = useLive<Backup[] | null>(urlOf(volume, "backups"), []);
+  // Listing runs restic on a node, so repeat it only when an operation ends or the node comes or goes.
+  useEffect(live.reload, [volume.Operation?.EndTime, volume.State]);
+  const busy = Boolean(volume.Operation?.Step);
+  const unavailable = volume.State === "unavailable";
+  const start = (action: string, query = {}) => async () => void (await put(urlOf(volume, action, query)));
+  const policy = volume.Backup;
+  const tools = busy ? (
+    <Action key="cancel" label="Cancel" ask="Cancel the operation?" confirm="Cancel it" danger run={start("cancel")}>
+      <p>A canceled restore can leave the volume unavailable until another restore succeeds.</p>
+    </Action>
+  ) : unavailable ? (
+    <Recover volume={volume} />
+  ) : (
+    <Action key="backup" label="Back up now" run={start("backup")} />
+  );
+  return (
+    <Box title="Backups" tools={tools}>
+      <p class="facts">{policy ? `Scheduled at ${policy.Schedule} (${policy.TimeZone}), keeping ${policy.Keep}` : "No schedule. To set one, add a backup block to the volume's specification."}</p>
+      {volume.Operation && <Progress operation={volume.Operation} />}
+      {volume.RestoreIncomplete && !busy && <p class="failure">A restore did not finish. The volume is unavailable until another one succeeds.</p>}
+      {live.error ? (
+        <p class="notice">
+          <Mark tone="warning" />
+          <span>Cannot list backups: {sentence(live.error.message)}</span>
+        </p>
+      ) : (
+        <ResourceList<Backup>
+          what="backup"
+          live={live}
+          rowKey={(backup) => backup.ID}
+          order="-Created"
+          pageRows={10}
+          columns={[
+            { title: "ID", cell: (backup) => <code>{shortId(backup.ID)}</code>, minor: true },
+            { title: "Created", cell: (backup) => <Time ns={backup.Time} />, sort: (backup) => backup.Time },
+            { title: "Reason", cell: (backup) => backup.Reason, minor: true },
+            actions((backup) => (
+              <>
+                <Action label="Restore" name={`Restore backup ${shortId(backup.ID)}`} danger disabled={busy || (unavailable && !volume.RestoreIncomplete)} ask={`Restore ${volume.Name}?`} run={start("restore", { backup: backup.ID })}>
+                  <p>
+                    This replaces all of its files with the backup from <Time ns={backup.Time} />. Later writes are lost. Stop the jobs that use it first.
+                  </p>
+                </Action>
+                <DeleteAction what={`backup ${shortId(backup.ID)}`} url={urlOf(volume, "backups", { backup: backup.ID })} done={live.reload}>This cannot be undone.</DeleteAction>
+              </>
+            )),
+          ]}
+          empty={<p class="quiet">This volume has no backups.</p>}
+        />
+      )}
+    </Box>
+  );
+}
+
+function Progress({ operation: { Kind, Step, Waiting, Error, EndTime } }: { operation: NonNullable<BackedUpVolume["Operation"]> }) {
+  const [tone, outcome] = Step ? (["progress", "is in progress"] as const) : Error ? (["bad", "failed"] as const) : (["good", "succeeded"] as const);
+  return (
+    <p class="notice" role="status">
+      <Mark tone={tone} />
+      <span>
+        The {Kind === "recover" ? "recovery" : Kind} {outcome} {Step ? `(step: ${Step})` : <Time ns={EndTime} />}. {sentence(Error || Waiting)}
+      </span>
+    </p>
+  );
+}
+
+function Recover({ volume }: { volume: BackedUpVolume }) {
+  const planned = useSignal<RecoveryPlan | undefined>(undefined);
+  const plan = planned.value;
+  const load = async (signal: AbortSignal) => (planned.value = await get<RecoveryPlan>(urlOf(volume, "recover"), { signal, waitMs: 120_000 }));
+  // Recover exactly what the user reviewed. The form requires the checkbox whenever `force` is needed.
+  const run = async () => void (await put(urlOf(volume, "recover", { backup: plan!.Backup.ID, node_id: plan!.NodeID, force: Boolean(plan!.WriterRisk) })));
+  return (
+    <Action label="Recover on another node" danger ask={`Recover ${volume.Name}?`} confirm="Recover" load={load} run={run}>
+      {plan && (
+        <div class="form">
+          <p>
+            This restores the backup from <Time ns={plan.Backup.Time} /> on {plan.NodeName}. <b>Writes made after that backup are lost.</b> If the host can be
+            repaired soon, wait for it instead.
+          </p>
+          {Boolean(plan.Jobs?.length) && <p>Jobs that use it: {plan.Jobs?.join(", ")}</p>}
+          {[...(plan.Warnings ?? []), plan.WriterRisk].filter(Boolean).map((warning) => <p key={warning} class="bad">{sentence(warning)}</p>)}
+          {plan.WriterRisk && (
+            <label>
+              <input type="checkbox" required /> I have checked that the old host is powered off
+            </label>
+          )}
+        </div>
+      )}
+    </Action>
+  );
+}
