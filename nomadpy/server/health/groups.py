@@ -76,7 +76,13 @@ def assess_group(
     # A system job's blocked evaluation can outlive the node that it was waiting for.
     complete = job.type in _EVERY_NODE and conditions and not placement.queued
     unplaced = None if complete else _unplaced(job, group, allocs, placement)
-    if cause := _newest(broken + (dead if placed < desired else [])):
+    if dead and placed >= desired:
+        dead = [
+            condition
+            for alloc, condition in conditions
+            if condition.kind == "dead" and _awaits_promotion(job, alloc)
+        ]
+    if cause := _newest(broken + dead):
         return result(states.DEGRADED if up else states.FAILING, cause)
     if suspect:
         # Not failing, because only the agent may have stopped.
@@ -129,6 +135,12 @@ def _conditions(
         if not finished or job.status == "dead" or same_version(alloc.job, job):
             conditions.append((alloc, condition))
     return conditions
+
+
+def _awaits_promotion(job: Job, alloc: Allocation) -> bool:
+    """A canary that has been healthy no longer fails its deployment, and the old version fills its slot."""
+    status = alloc.deployment_status
+    return bool(status and status.canary and status.healthy) and same_version(alloc.job, job)
 
 
 def _newest(conditions: Sequence[Condition]) -> Cause | None:

@@ -144,6 +144,20 @@ async def test_a_failed_canary_degrades_a_job_whose_old_version_still_serves() -
         assert await health(world) == ("degraded", f"deployment of version 1 failed: {EXITED}")
 
 
+async def test_a_canary_that_crashes_after_it_was_healthy_degrades_the_job() -> None:
+    async with running() as world:
+        update = rolling(Canary=1)
+        node = await started(world, job(Update=update, group=NO_RETRY))
+        await world.until(lambda: world.state.job("default", "web").stable)
+        await world.register(job(Update=update, group=NO_RETRY, config={"run_for": "1h"}))
+        await world.settled()
+        (canary,) = [a for a in node.wanted() if a.client_status == "pending"]
+        await node.report(canary, status="running", healthy=True)
+        await node.report(canary, status="failed", healthy=True, tasks=crashed(world, "dead"))
+        await world.settled()
+        assert await health(world) == ("degraded", EXITED)
+
+
 async def test_a_batch_job_that_works_on_its_second_attempt_has_succeeded() -> None:
     async with running() as world:
         node = await world.node()
