@@ -23,7 +23,19 @@ from nomadpy.rpc.authorization import NO_SUCH_ID, NoObjects, rule_for
 from nomadpy.rpc.caller import Stream
 from nomadpy.rpc.dispatch import CallContext, Dispatcher, Handler
 from nomadpy.rpc.method import ANYONE, AnyMethod
-from nomadpy.rpc.methods import METHODS, allocs, client, jobs, nodes, quotas, status, variables
+from nomadpy.rpc.methods import (
+    METHODS,
+    allocs,
+    client,
+    images,
+    jobs,
+    nodes,
+    proxies,
+    quotas,
+    status,
+    variables,
+    web_certificates,
+)
 from nomadpy.runtime.errors import NotFoundError, PermissionDeniedError
 from tests.support.memory_stream import CLIENT, SERVER
 
@@ -95,6 +107,12 @@ def denied(method: AnyMethod[Any], rules: str, request: Any) -> bool:
 
 def read_in(namespace: str, object_id: str = "") -> calls.Read:
     return calls.Read(id=object_id, options=QueryOptions(namespace=namespace))
+
+
+@pytest.mark.parametrize("method", [proxies.ROUTES, web_certificates.LIST, images.LIST])
+def test_a_team_can_ask_for_all_namespaces_as_the_ui_does(method) -> None:
+    assert not denied(method, READER, read_in("*"))
+    assert denied(method, READER, read_in("other"))
 
 
 def test_allocation_namespace_overrides_the_request_namespace() -> None:

@@ -6,9 +6,10 @@ from nomadpy.models import calls
 from nomadpy.models.calls import images
 from nomadpy.models.envelope import Answer
 from nomadpy.models.images import BlobProgress
+from nomadpy.rpc.authorization import in_listed_namespaces
 from nomadpy.rpc.method import AGENTS, SERVERS, Method, StreamMethod, read, write
 
-LIST = read("Image.List", "namespace:read-job")
+LIST = read("Image.List", "namespace:read-job", authorize=in_listed_namespaces)
 PUSH = write("Image.Push", images.ImagePushRequest, "namespace:submit-job", slow=True)
 UPLOAD = Method(
     name="Image.Upload",

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from nomadpy.models import calls
+from nomadpy.rpc.authorization import in_listed_namespaces
 from nomadpy.rpc.method import AGENTS, Method, read
 
-ROUTES = read("Ingress.ListRoutes", "namespace:read-job")
+ROUTES = read("Ingress.ListRoutes", "namespace:read-job", authorize=in_listed_namespaces)
 TABLE = Method(
     name="Proxy.Table",
     request=calls.ProxyTableRequest,

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from nomadpy.models import calls
 from nomadpy.models.network.certificates import Bundles, BundlesRequest, CertificateWrite
+from nomadpy.rpc.authorization import in_listed_namespaces
 from nomadpy.rpc.method import AGENTS, Method, read, write
 
-LIST = read("Ingress.ListCertificates", "namespace:read-job")
+LIST = read("Ingress.ListCertificates", "namespace:read-job", authorize=in_listed_namespaces)
 UPLOAD = write("Ingress.UploadCertificate", CertificateWrite, "namespace:submit-job")
 DELETE = write("Ingress.DeleteCertificate", calls.Write, "namespace:submit-job")
 RETRY = write("Ingress.RetryCertificate", calls.Write, "namespace:submit-job")
