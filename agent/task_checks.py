@@ -64,6 +64,8 @@ def config_problems(driver: str, config: Mapping[str, Any]) -> Iterator[str]:
     for key in [key for key in config if key not in known and "${" not in key][:_MAX_KEYS]:
         close = likely_key(key[:64], known)
         fix = f'did you mean "{close}"?' if close else "remove it"
+        if key == "image" and driver in ("exec", "raw_exec"):
+            fix = 'to run a container image, set driver = "docker"'
         yield f"config: unknown key {key[:64]!r} for driver {driver}; {fix}"
     for problem in problems({key: value for key, value in config.items() if key in known}, schema):
         value = config.get(problem.partition(":")[0])

@@ -188,6 +188,8 @@ class _Walk:
             if suggestion
             else f"Valid keys: {', '.join(sorted(known))}."
         )
+        if (owner, entry.key) == ("the job", "services"):
+            hint = "Services belong in a group. To deploy a Compose file, use `nomadpy up`."
         self._problem(entry.place, f'{owner} has no key "{entry.key}". {hint}')
 
     def _report_wrong_type(self, node: Node, expected: Any, key: str) -> None:

@@ -266,7 +266,7 @@ def taken(other: HostVolume) -> ConflictError:
 def in_use(volume: HostVolume, users: Sequence[str]) -> ConflictError:
     """Return the error for a volume that allocations are using."""
     return ConflictError(
-        f"volume {volume.id} is in use by allocations: {', '.join(sorted(users))}. Stop their job first",
+        f"volume {volume.id} is in use by allocations: {', '.join(sorted(users))}. To remove it, which can delete its data, stop their job first",
         status=400,
     )
 

@@ -16,7 +16,7 @@ const EFFECTS: Record<string, string> = {
   restart: "Restarts automatically after a change.",
   signal: "Gets a signal after a change.",
   script: "Runs its change script.",
-  noop: "Running tasks keep the old value until they restart.",
+  noop: "After a change, running tasks keep the old value until they restart.",
 };
 
 export function UsedBy({ variable, namespace }: { variable: string; namespace: string }) {
