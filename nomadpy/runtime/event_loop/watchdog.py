@@ -5,7 +5,7 @@ loop's stack, then logs both with the duration once the loop responds. Pings wou
 agent's CPU usage, so an idle loop times its own iterations instead. Its first stall may then have no
 stack if it is shorter than a second.
 
-`cpu_ms` is the process's CPU time during the stall and the preceding 50 ms, or idle second.
+`cpu_ms` is the process's CPU time during the stall and the preceding 50 ms (up to 1 s when idle).
 A value far below `stalled_ms` means that the process was waiting for a CPU or in a blocking call.
 """
 

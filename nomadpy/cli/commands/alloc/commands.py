@@ -7,6 +7,7 @@ from typing import Any
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
 from nomadpy.cli.commands import devices
+from nomadpy.cli.commands.alloc._task_name import task_name
 from nomadpy.cli.core.command import DETACH, JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, text
 from nomadpy.cli.core.id_lookup import find_alloc
@@ -108,7 +109,7 @@ def restart(call: Call) -> int:
     """Restart an allocation's tasks."""
     alloc = find_alloc(call.client, call.operand())
     body = {
-        "TaskName": call.options.text("task") or call.operand(1),
+        "TaskName": task_name(call, call.operand(1)),
         "AllTasks": call.options.on("all-tasks"),
     }
     call.client.put(
@@ -129,7 +130,7 @@ def signal(call: Call) -> int:
     alloc = find_alloc(call.client, call.operand())
     body = {
         "Signal": call.options.text("s") or "SIGKILL",
-        "Task": call.options.text("task") or call.operand(1),
+        "Task": task_name(call, call.operand(1)),
     }
     call.client.put(
         f"/v1/client/allocation/{alloc['ID']}/signal", body, doing="signalling allocation"
@@ -152,7 +153,7 @@ def pause(call: Call) -> int:
     """Override a task's schedule."""
     alloc = find_alloc(call.client, call.operand())
     path = f"/v1/client/allocation/{alloc['ID']}/pause"
-    task = call.options.text("task") or call.operand(1)
+    task = task_name(call, call.operand(1))
     if call.options.on("status"):
         schedule = call.client.get(path, {"task": task}, doing="querying the schedule")
         say(schedule["ScheduleState"])

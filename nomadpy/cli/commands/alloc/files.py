@@ -9,6 +9,7 @@ from typing import Any
 
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.cli.commands.alloc._task_name import task_name
 from nomadpy.cli.commands.alloc.commands import TASK, one_task
 from nomadpy.cli.core import task_output
 from nomadpy.cli.core.command import VERBOSE, Call, command
@@ -52,7 +53,7 @@ def logs(call: Call) -> int:
     alloc, rest = chosen_alloc(call)
     if len(rest) > 1:
         raise UsageError("This command takes an allocation and an optional task")
-    task = one_task(alloc, call.options.text("task") or (rest[0] if rest else ""))
+    task = one_task(alloc, task_name(call, rest[0] if rest else ""))
     kind = "stderr" if call.options.on("stderr") else "stdout"
     query: dict[str, Any] = {"task": task, "type": kind}
     try:
