@@ -144,7 +144,18 @@ class DeploymentWatcher(Duty):
                     await self._wake.wait()
             except TimeoutError:
                 return
+            if len(self._dirty) == 1 and self._has_all_reports(*self._dirty):
+                return
         await asyncio.sleep(GATHER_S)
+
+    def _has_all_reports(self, deployment_id: str) -> bool:
+        """Return whether the last placed allocation has just become healthy, which leaves no reports to coalesce."""
+        if (seen := self._seen.get(deployment_id)) is None:
+            return False
+        deployment = self._core.snapshot().deployment(deployment_id)
+        states = (deployment.task_groups or {}).values() if deployment else ()
+        healthy = sum(state.healthy_allocs for state in states)
+        return seen[0] < healthy == sum(state.placed_allocs for state in states)
 
     async def _allow_replacements(
         self, snapshot: Snapshot, deployment: Deployment, failed: list[Allocation]

@@ -79,6 +79,16 @@ def versions(node: FakeNode) -> list[int]:
     return sorted(a.job.version for a in node.wanted() if a.job is not None)
 
 
+async def test_the_last_health_report_finishes_a_deployment_without_a_batching_delay():
+    async with running() as world:
+        node = await world.node()
+        await world.register(job(count=1, Update=rolling()))
+        await asyncio.sleep(1)
+        await node.obey()
+        await asyncio.sleep(0.1)
+        assert latest(world).status == "successful"
+
+
 async def test_a_new_version_rolls_out_step_by_step_and_becomes_stable() -> None:
     async with running() as world:
         node = await world.node()
