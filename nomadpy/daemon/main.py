@@ -26,7 +26,7 @@ from nomadpy.runtime.errors import DefiniteError
 from nomadpy.runtime.event_loop.fair_selector import new_loop
 from nomadpy.runtime.event_loop.timeouts import repair_timeouts
 from nomadpy.runtime.event_loop.tls_buffers import use_growing_buffers
-from nomadpy.runtime.gc_tuning import collect_what_is_new
+from nomadpy.runtime.gc_tuning import collect_what_is_new, without_collections
 
 log = logs.get(__name__)
 
@@ -52,6 +52,11 @@ def main(flags: Mapping[str, Any], build: Callable[[Config], Node] = Node) -> in
         for setting in unused_settings(config):
             log.warning("this setting has no effect", setting=setting)
         _warn_of_missing_safeguards(config)
+        if config.client.enabled:
+            with without_collections():
+                from nomadpy.daemon.setup._network_probe import start_probe
+
+            start_probe(config)
         import_roles(server=config.server.enabled, client=config.client.enabled)
         use_growing_buffers()
         repair_timeouts()

@@ -11,8 +11,6 @@ from collections.abc import Iterable, Iterator
 from functools import lru_cache, partial
 from typing import Any
 
-import re2
-
 _MAX_MEMORY = 1 << 20
 """The size limit of one compiled pattern, in bytes."""
 MAX_TOTAL_SIZE = 100_000
@@ -47,6 +45,8 @@ class Pattern:
 
     def __init__(self, text: str) -> None:
         """Compile `text`. Raises ValueError with Go's message."""
+        import re2  # Many clusters use no patterns.
+
         options = re2.Options()
         options.log_errors = False  # RE2 would print the pattern to standard error.
         options.never_capture = True
@@ -113,6 +113,8 @@ def total_error(texts: Iterable[str]) -> str:
 
 def with_groups(text: str) -> Any:
     """Compile an RE2 pattern with capture groups. Raises ValueError."""
+    import re2
+
     options = re2.Options()
     options.log_errors = False
     try:
@@ -146,7 +148,7 @@ def _group(match: Any, reference: re.Match[str]) -> str:
         return ""
 
 
-def _go_message(cause: re2.error, pattern: str) -> str:
+def _go_message(cause: Exception, pattern: str) -> str:
     raw = cause.args[0]
     text = raw.decode(errors="replace") if isinstance(raw, bytes) else str(raw)
     for re2_message, go_message in _GO_MESSAGES.items():

@@ -8,15 +8,13 @@ from nomadpy.agent.fingerprint.run import FINGERPRINTERS, Fingerprinter
 from nomadpy.agent.hooks.consul_api import ConsulApiHook, ConsulListeners
 from nomadpy.agent.hooks.network import NetworkHook
 from nomadpy.agent.network.alloc_networks import AllocNetworks
-from nomadpy.agent.network.fingerprint import NetworkFingerprint
-from nomadpy.agent.network.firewall import Firewall
-from nomadpy.agent.network.plugins import Plugins
 from nomadpy.agent.overlay.kernel import Kernel
 from nomadpy.agent.overlay.membership import Membership
 from nomadpy.agent.policy.enforcer import PolicyEnforcer
 from nomadpy.agent.proxy.controller.local_allocations import Residents
 from nomadpy.config.integrations.consul import consul_of
 from nomadpy.config.model import Config
+from nomadpy.daemon.setup._network_probe import take_probe
 from nomadpy.daemon.setup.client_settings import network_settings
 from nomadpy.models.nodes.node import Node
 from nomadpy.runtime.clock import Clock
@@ -34,16 +32,15 @@ class NodeNetworks:
         self.membership = Membership()
         self._firewall_reloads = ChangeNotifier()
         self._consul = consul_of(config)
-        self._plugins = Plugins(self._settings.plugin_dirs)
-        self._firewall = Firewall(self._settings.run_dir)
+        self._probe = take_probe(self._settings)
+        self._plugins, self._firewall = self._probe.plugins, self._probe.firewall
         self._networks = AllocNetworks(self._settings.run_dir, self._plugins, self._firewall, clock)
 
     def fingerprinters(self) -> dict[str, Fingerprinter]:
         """Return all of the node's fingerprinters, including the one that probes allocation
         networking.
         """
-        fingerprinter = NetworkFingerprint(self._settings, self._plugins, self._firewall)
-        return {"alloc-networks": fingerprinter, **FINGERPRINTERS}
+        return {"alloc-networks": self._probe.fingerprint, **FINGERPRINTERS}
 
     def hook(
         self, node: Callable[[], Node], residents: Residents, policy: PolicyEnforcer | None = None

@@ -129,18 +129,20 @@ def init(call: Call) -> int:
 
 def _init_this_host(call: Call) -> int:
     from nomadpy.cli.commands.cluster.init_steps import _enable_acme, found
-    from nomadpy.cli.commands.cluster.restoring import Backup
-    from nomadpy.cli.commands.operator.snapshot_source import SnapshotSource
 
     server, client = call.options.on("server"), call.options.on("client")
     region, snapshot = call.options.text("region"), call.options.text("restore")
     with _explained("restoring the cluster" if snapshot else "creating the cluster"):
-        source = SnapshotSource(snapshot, key_file=call.options.text("backup-key"))
         hosts_lost = call.options.on("all-hosts-lost")
         if hosts_lost and not snapshot:
             raise UsageError("-all-hosts-lost requires -restore")
-        backup = Backup(source, hosts_lost=hosts_lost) if snapshot else None
-        if backup is not None:
+        backup = None
+        if snapshot:
+            from nomadpy.cli.commands.cluster.restoring import Backup
+            from nomadpy.cli.commands.operator.snapshot_source import SnapshotSource
+
+            source = SnapshotSource(snapshot, key_file=call.options.text("backup-key"))
+            backup = Backup(source, hosts_lost=hosts_lost)
             region = region or backup.region
             if not backup.is_of_region(region):
                 raise UsageError(

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import shlex
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.cli.commands.cluster._features import enable_acme, report_network
@@ -22,7 +23,6 @@ from nomadpy.cli.commands.cluster.membership import (
 )
 from nomadpy.cli.commands.cluster.plan import Plan, warn_of_ignored_flags
 from nomadpy.cli.commands.cluster.preflight import preflight
-from nomadpy.cli.commands.cluster.restoring import Backup
 from nomadpy.cli.commands.cluster.service import running
 from nomadpy.cli.core.output import now_ns, say, warn
 from nomadpy.config.addresses import split_host_port
@@ -33,6 +33,9 @@ from nomadpy.pki.issuing import certify
 from nomadpy.pki.requests import public_key_of
 from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.errors import ConfigError
+
+if TYPE_CHECKING:
+    from nomadpy.cli.commands.cluster.restoring import Backup
 
 AUTHORITY_DAYS = 20 * 365
 CERTIFICATE_DAYS = 90

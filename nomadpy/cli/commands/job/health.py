@@ -9,7 +9,6 @@ from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.cli.commands.job.rows import running_of
 from nomadpy.cli.core.hints import proposed
 from nomadpy.cli.core.output import age, each_line, pairs, say, section, stamp
-from nomadpy.cli.progress.follow import INTERRUPTED
 from nomadpy.cli.progress.retrying_reads import SteadyReader
 from nomadpy.cli.progress.stderr_tail import stderr_tail
 from nomadpy.runtime.printable import one_line
@@ -71,6 +70,8 @@ def wait_for(client: Client, job_id: str, namespace: str, *, batch: bool) -> int
                 say(one_line(f'Job "{job_id}" is {state}: {reason}'))
                 last_printed = reason
     except KeyboardInterrupt as cause:
+        from nomadpy.cli.progress.follow import INTERRUPTED
+
         hint = proposed(client.settings, "job status", [job_id], namespace=namespace)
         raise CliError(
             f"Stopped waiting. The job is still running. To check on it, run: {hint}",
