@@ -22,6 +22,7 @@ from nomadpy.config.interfaces import (
 )
 from nomadpy.config.model import Config
 from nomadpy.runtime import logs
+from nomadpy.runtime._interface_scan import InterfaceScan
 from nomadpy.runtime.errors import ConfigError
 
 log = logs.get(__name__)
@@ -64,12 +65,11 @@ def find_change(in_use: Mapping[str, str], interfaces: Interfaces) -> AddressCha
 async def wait_for_change(network: HostNetwork) -> AddressChange:
     """Return once an address that was in use at startup has been replaced, and a restart would follow it."""
     in_use = addresses_in_use(network)
+    interfaces = InterfaceScan(network_interfaces)
     previous = reported = None
     while True:
         await asyncio.sleep(POLL_S)
-        change = (
-            find_change(in_use, await asyncio.to_thread(network_interfaces)) if in_use else None
-        )
+        change = find_change(in_use, await interfaces.current()) if in_use else None
         # Two polls must agree, so that whoever changes the address can also finish adding routes.
         if change is not None and change == previous:
             if not (problem := await asyncio.to_thread(_obstacle, network.config, change)):

@@ -21,6 +21,7 @@ from nomadpy.pki.tls import load_material, rpc_client_context
 from nomadpy.runtime import logs
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.errors import ConfigError
+from nomadpy.runtime.event_loop._ticks import next_tick
 
 if TYPE_CHECKING:
     from nomadpy.daemon.setup.server_process import ServerProcess
@@ -46,7 +47,7 @@ class Announcer:
     async def run(self) -> None:
         """Contact each disconnected client, with exponential backoff."""
         while True:
-            await asyncio.sleep(ROUND_S)
+            await next_tick(ROUND_S)
             if due := self._due():
                 try:
                     await self._announce(due)

@@ -38,6 +38,7 @@ from nomadpy.pki.workload import job_identity
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.methods import proxies
 from nomadpy.runtime import logs
+from nomadpy.runtime._interface_scan import InterfaceScan
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.event_loop.notifier import ChangeNotifier
 
@@ -93,7 +94,7 @@ class NodeProxy:
         self._registered = registered
         self._settled = settled
         self._in_cluster_network = in_cluster_network
-        self._addresses = addresses
+        self._addresses = InterfaceScan(addresses)
         self._residents = residents
         self._name_feed = names
         self._region = region
@@ -202,7 +203,7 @@ class NodeProxy:
         if self._local is not None:
             services = self._local.removed_from(services)
         table = local_table(services, residents, self._region, settings)
-        table = msgspec.structs.replace(table, addresses=await asyncio.to_thread(self._addresses))
+        table = msgspec.structs.replace(table, addresses=await self._addresses.current())
         table = await self._name_feed.add_to(table)
         location = (self._proof().node_id, self._in_cluster_network())
         table = await self._with_published_ports(reachable_from(table, *location), residents)

@@ -20,7 +20,9 @@ from nomadpy.api.listener.server import ApiServer
 from nomadpy.config.addresses import is_any, is_loopback, join_host_port
 from nomadpy.config.interfaces import network_interfaces
 from nomadpy.runtime import logs
+from nomadpy.runtime._interface_scan import InterfaceScan
 from nomadpy.runtime.errors import ConfigError
+from nomadpy.runtime.event_loop._ticks import next_tick
 
 log = logs.get(__name__)
 
@@ -47,7 +49,7 @@ class NodeListener:
         self._port = api.settings.http_port
         self._public = public
         self._node_addresses = node_addresses
-        self._task_bridge = task_bridge
+        self._interfaces = InterfaceScan(lambda: local_interfaces(task_bridge))
         self._fixed: list[asyncio.Server] = []
         self._filtered: dict[str, tuple[socket.socket, asyncio.Server]] = {}
         self._failed: set[str] = set()
@@ -82,7 +84,7 @@ class NodeListener:
         """Follow the host's bridges and addresses until canceled."""
         while True:
             await self._refresh()
-            await asyncio.sleep(REFRESH_S)
+            await next_tick(REFRESH_S)
 
     async def stop(self) -> None:
         """Close the ports and their connections; may be called twice."""
@@ -93,7 +95,7 @@ class NodeListener:
         await self._server.stop()
 
     async def _refresh(self) -> None:
-        gateways, indexes = await asyncio.to_thread(local_interfaces, self._task_bridge)
+        gateways, indexes = await self._interfaces.current()
         desired = [
             host
             for host in dict.fromkeys((*self._node_addresses(), *gateways))

@@ -23,7 +23,9 @@ from nomadpy.config.addresses import is_any, join_host_port
 from nomadpy.config.integrations.consul import consul_of, is_builtin_required
 from nomadpy.config.model import Config
 from nomadpy.runtime import logs
+from nomadpy.runtime._interface_scan import InterfaceScan
 from nomadpy.runtime.errors import ConfigError
+from nomadpy.runtime.event_loop._ticks import next_tick
 
 log = logs.get(__name__)
 
@@ -43,7 +45,9 @@ class ConsulDnsPort:
         """unattributed: see Table."""
         self._block = consul_of(config)
         self._is_required = is_builtin_required(config)
-        self._task_bridge = config.client.bridge_network_name
+        self._interfaces = InterfaceScan(
+            lambda: local_interfaces(config.client.bridge_network_name)
+        )
         self._feed = feed
         self._unattributed = unattributed
         self._node_address = node_address
@@ -128,7 +132,7 @@ class ConsulDnsPort:
 
     async def _follow_addresses(self) -> None:
         while sys.platform == "linux":
-            gateways, indexes = await asyncio.to_thread(local_interfaces, self._task_bridge)
+            gateways, indexes = await self._interfaces.current()
             known = dict.fromkeys(filter(None, (self._node_address(), *gateways)))
             desired = [ip for ip in known if ip not in self._fixed and not self._is_covered(ip)]
             for host in [ip for ip in self._sockets if ip not in (*self._fixed, *desired)]:
@@ -140,7 +144,7 @@ class ConsulDnsPort:
                     if host not in self._failed and cause.errno != errno.EADDRNOTAVAIL:
                         log.warning("cannot serve consul dns", address=host, error=str(cause))
                     self._failed.add(host)
-            await asyncio.sleep(REFRESH_S if self._node_address() else _PAUSE_S)
+            await next_tick(REFRESH_S if self._node_address() else _PAUSE_S)
 
     def _open(self, host: str, only_from: Sequence[int] = ()) -> None:
         """only_from: the indexes of the interfaces to accept packets from, or empty for all. Raises OSError."""

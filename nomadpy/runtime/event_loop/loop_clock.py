@@ -10,11 +10,11 @@ clocks.
 
 from __future__ import annotations
 
-import asyncio
 import math
 from collections.abc import Callable
 
 from nomadpy.runtime.clock import Clock
+from nomadpy.runtime.event_loop._ticks import next_tick
 
 TICK_S = 0.1
 _TICK_WITHOUT_PEERS_S = 0.5
@@ -46,7 +46,7 @@ class LoopClock:
             while True:
                 tick_s = TICK_S if has_peers() else _TICK_WITHOUT_PEERS_S
                 self._expected_s = self._clock.monotonic() + tick_s + TOLERATED_S
-                await asyncio.sleep(tick_s)
+                await next_tick(tick_s)
                 self._stalled_s += max(0.0, self._clock.monotonic() - self._expected_s)
         finally:
             self._stalled_s += max(0.0, self._clock.monotonic() - self._expected_s)

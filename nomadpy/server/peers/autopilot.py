@@ -8,7 +8,6 @@ quorum.
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Awaitable
 
 from nomadpy.hcl.durations import parse_duration
@@ -16,6 +15,7 @@ from nomadpy.models.cluster.operator import AutopilotConfiguration
 from nomadpy.raft.config import PeerSpec
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError
+from nomadpy.runtime.event_loop._ticks import next_tick
 from nomadpy.server.core import Core
 from nomadpy.server.leader.duty import Duty
 from nomadpy.server.leader.duty_activity import counted
@@ -51,7 +51,7 @@ class Autopilot(Duty):
         self._healthy_since.clear()
         self._dead_since.clear()
         while True:
-            await asyncio.sleep(STEP_S)
+            await next_tick(STEP_S)
             if self._core.raft.is_leader:
                 await self.step()
 

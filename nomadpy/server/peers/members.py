@@ -26,6 +26,7 @@ from nomadpy.rpc.methods import servers
 from nomadpy.runtime import logs
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.errors import AddressError, NomadError
+from nomadpy.runtime.event_loop._ticks import next_tick
 from nomadpy.runtime.event_loop.task_owner import OneForEach
 from nomadpy.server.core import Core
 from nomadpy.server.peers.address_claims import AddressClaims
@@ -199,7 +200,7 @@ class Members:
             while True:
                 if self._core.raft.initialized:
                     greetings.start(self._targets())
-                    await asyncio.sleep(HELLO_INTERVAL_S)
+                    await next_tick(HELLO_INTERVAL_S)
                 else:
                     # Hear from every server first, so that an existing cluster is not overlooked.
                     await self.greet_all()

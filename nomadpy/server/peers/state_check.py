@@ -26,6 +26,7 @@ from nomadpy.fsm.formats import format_of
 from nomadpy.models.calls import StateSums
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError
+from nomadpy.runtime.event_loop._ticks import next_tick
 from nomadpy.server.core import Core
 from nomadpy.server.peers.members import Members
 from nomadpy.server.scheduling.worker import RunBlocking
@@ -119,7 +120,7 @@ class StateCheck:
         core = self._core
         interval_s = core.settings.state_check_interval_s
         while True:
-            await asyncio.sleep(LOOK_S)
+            await next_tick(LOOK_S)
             self.compare()
             due = interval_s and core.clock.monotonic() - self._checkpoint_at >= interval_s
             if due and core.raft.is_leader and core.log_format() >= format_of(Checkpoint):

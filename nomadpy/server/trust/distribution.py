@@ -28,6 +28,7 @@ from nomadpy.rpc.methods import trust as methods
 from nomadpy.rpc.revocation_gate import PeerGate
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import InvalidRequestError, NoLeaderError, NomadError, NotFoundError
+from nomadpy.runtime.event_loop._ticks import next_tick
 from nomadpy.server.endpoint_base import Services, done
 from nomadpy.server.nodes.endpoints import known_node
 from nomadpy.state import schema
@@ -109,7 +110,7 @@ class TrustDistribution:
 
     async def _watch_leader(self) -> None:
         while True:
-            await asyncio.sleep(CHECK_S)
+            await next_tick(CHECK_S)
             if self._core.raft.leader is not None or self._gate.bundle.server_keys is None:
                 continue
             # The leader may have joined while this server was offline, and is then rejected for its unknown key.

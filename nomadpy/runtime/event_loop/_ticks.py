@@ -1,0 +1,17 @@
+"""Coalesce the timers of periodic checks, because waking an idle process costs more than most of the checks do."""
+
+from __future__ import annotations
+
+import asyncio
+
+from nomadpy.runtime.event_loop.fair_selector import FairLoop
+
+
+async def next_tick(interval_s: float) -> None:
+    """Sleep until the next multiple of the interval. That can be immediately, so do not use this for a timeout or backoff.
+
+    Other loops sleep for the whole interval, so that the simulator's servers, which share one, do not run in lockstep.
+    """
+    loop = asyncio.get_running_loop()
+    elapsed_s = loop.time() % interval_s if isinstance(loop, FairLoop) else 0
+    await asyncio.sleep(interval_s - elapsed_s)

@@ -1,0 +1,51 @@
+"""An interface scan is repeated only after the kernel has reported a change."""
+
+import asyncio
+import socket
+import subprocess
+
+import pytest
+
+from nomadpy.config.interfaces import network_interfaces
+from nomadpy.runtime._interface_scan import InterfaceScan
+from tests.support.network_namespaces import ip, own_network
+
+pytestmark = pytest.mark.real_time
+
+
+@pytest.fixture(autouse=True)
+def network():
+    with own_network():
+        ip("link", "add", "test0", "type", "bridge")
+        yield
+
+
+def read(scan):
+    return asyncio.run(scan.current())
+
+
+def test_the_result_is_reused_until_an_address_or_interface_changes():
+    scan = InterfaceScan(network_interfaces)
+    assert read(scan) is read(scan)
+    ip("address", "add", "192.0.2.1/24", "dev", "test0")
+    assert read(scan)["test0"] == ["192.0.2.1"]
+    ip("address", "add", "2001:db8::1/64", "dev", "test0", "nodad")
+    assert read(scan)["test0"] == ["192.0.2.1", "2001:db8::1"]
+    ip("link", "add", "test1", "type", "bridge")
+    assert "test1" in read(scan)
+
+
+def test_changes_are_still_noticed_after_the_event_queue_overflows():
+    scan = InterfaceScan(network_interfaces)
+    read(scan)
+    commands = "".join(f"address add 10.0.{n // 250}.{n % 250}/32 dev test0\n" for n in range(1000))
+    subprocess.run(["ip", "-batch", "-"], input=commands, text=True, check=True)
+    assert len(read(scan)["test0"]) == 1000
+    ip("link", "delete", "test0")
+    assert "test0" not in read(scan)
+
+
+def test_without_netlink_every_call_scans(monkeypatch):
+    monkeypatch.delattr(socket, "AF_NETLINK")
+    scan = InterfaceScan(network_interfaces)
+    assert read(scan) is not read(scan)
