@@ -1,8 +1,8 @@
 """Record a release's data directory and API responses: record_release.py SOURCE NAME.
 
 SOURCE is a directory with the release's packages (`git archive COMMIT nomadpy agent | tar -x -C SOURCE`). The result,
-recorded/NAME.tar.xz, contains the data directory, a saved snapshot, CSI storage and told.json. All of it, including the
-keys, is generated for the recording.
+recorded/NAME.tar.xz, contains the data directory, a saved snapshot, CSI storage and told.json, and in full/ a later state
+of the server with a row in every table. All of it, including the keys, is generated for the recording.
 """
 
 from __future__ import annotations
@@ -10,10 +10,12 @@ from __future__ import annotations
 import hashlib
 import io
 import json
+import os
 import subprocess
 import sys
 import tarfile
 import tempfile
+import time
 import urllib.request
 from pathlib import Path
 from typing import Any
@@ -28,7 +30,9 @@ from nomadpy.pki.web import issue_from_ca
 from nomadpy.runtime.clock import SystemClock
 from tests.support.csi_cluster import WRITER, with_volume
 from tests.support.network_namespaces import own_host
+from tests.support.private_host import private_host
 from tests.support.real_cluster import job, shell
+from tests.support.upgrade import transient_rows
 from tests.support.upgrade.one_node import TOKEN, api_state, run_csi_plugin, running
 
 RECORDED = Path(__file__).parent / "recorded"
@@ -124,6 +128,7 @@ def write(api: ApiClient) -> None:
     extend(api)
     store_keys(api)
     configure_network(api)
+    store_settings(api)
     by_clock = _job("yearly", "true", "batch")
     by_clock["Periodic"] = {"Enabled": True, "SpecType": "cron", "Spec": "0 0 1 1 *"}
     register(by_clock)
@@ -239,6 +244,17 @@ def configure_network(api: ApiClient) -> None:
     api.put("/v1/ingress/certificate/site", upload)
 
 
+def store_settings(api: ApiClient) -> None:
+    """Cluster settings, one of them encrypted. Nothing listens at the directory's address."""
+    settings = {
+        "acme.accept_terms": "true",
+        "acme.directory": "https://127.0.0.1:9099/dir",
+        "acme.eab_key_id": "recorded",
+        "acme.eab_hmac_key": "cmVjb3JkZWQ",
+    }
+    api.put("/v1/cluster/settings", {"Set": settings})
+
+
 def attach_volume(api: ApiClient, directory: Path) -> None:
     """Store a CSI volume with a secret. It stays attached, because its plugin stops before its job."""
     run_csi_plugin(api, directory)
@@ -293,6 +309,31 @@ def store_join_state(api: ApiClient) -> None:
     api.put("/v1/cluster/revoke", {"Serial": "5d41402abc4b"})
 
 
+def settled_state(api: ApiClient) -> dict[str, Any]:
+    """Return the API's responses once the jobs have stopped changing."""
+    previous = None
+    while (jobs := api.get("/v1/jobs")) != previous:
+        previous = jobs
+        time.sleep(3)
+    return api_state(api)
+
+
+def record_every_table(data: Path, source: Path) -> None:
+    """Restart the node, and write full/ next to its data directory."""
+    options = {"dump": "record", "settings": transient_rows.CONFIGURATION}
+    try:
+        with own_host(), running(data, source=source, token=TOKEN, **options) as api:
+            transient_rows.fill(api)
+            until(data.with_name("full").joinpath("rows.json").exists, seconds=50, what="rows")
+    except Exception:
+        print(data.with_name("agent.log").read_text()[-3000:], file=sys.stderr)
+        raise
+    finally:
+        cleanup = ["node", "cleanup", "-force", "-config", data.with_name("agent.hcl")]
+        env = os.environ | {"DOCKER_HOST": f"unix://{data}/no-docker.sock"}
+        subprocess.run([sys.executable, "-m", "nomadpy", *cleanup], cwd=source, env=env, check=True)
+
+
 def main() -> None:
     source, name = Path(sys.argv[1]).resolve(), sys.argv[2]
     RECORDED.mkdir(exist_ok=True)
@@ -304,7 +345,7 @@ def main() -> None:
             push_image(api, data.parent, source)
             write(api)
             (data.parent / "told.json").write_text(
-                json.dumps(api_state(api), indent=1, sort_keys=True)
+                json.dumps(settled_state(api), indent=1, sort_keys=True)
             )
             request = urllib.request.Request(
                 f"http://{api.address}/v1/operator/snapshot", headers={"X-Nomad-Token": TOKEN}
@@ -317,9 +358,12 @@ def main() -> None:
         with tarfile.open(RECORDED / f"{name}.tar.xz", "w:xz") as archive:
             for part in ("data", "storage", "saved.snap", "told.json"):
                 archive.add(data.parent / part, part)
+            record_every_table(data, source)
+            archive.add(data.parent / "full", "full")
     finally:
         remove_folder(data.parent)
 
 
 if __name__ == "__main__":
-    main()
+    with private_host():
+        main()

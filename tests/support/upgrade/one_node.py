@@ -30,7 +30,7 @@ server {{
   batch_eval_gc_threshold = "876000h"
 }}
 client {{
-  enabled = true
+  enabled = {client}
 }}
 plugin "raw_exec" {{
   config {{
@@ -61,21 +61,35 @@ def run_csi_plugin(api: ApiClient, directory: Path) -> None:
 
 @contextlib.contextmanager
 def running(
-    data: Path, *, source: Path | None = None, threshold: int = 8192, token: str = ""
+    data: Path,
+    *,
+    source: Path | None = None,
+    threshold: int = 8192,
+    token: str = "",
+    dump: str = "",
+    settings: str = "",
+    client: bool = True,
 ) -> Iterator[ApiClient]:
     """Run a ready node on the data directory `data`, from this checkout or `source`, and stop it gracefully.
 
-    token: enables ACLs, and bootstraps them with this secret if needed.
+    token: enables ACLs, and bootstraps them with this secret if needed. dump: a mode of dumping_agent.py.
+    settings: more configuration.
     """
     configuration = data.with_name("agent.hcl")
-    text = CONFIGURATION.format(host=HOST, data=data, threshold=threshold)
+    text = (
+        CONFIGURATION.format(host=HOST, data=data, threshold=threshold, client=str(client).lower())
+        + settings
+    )
     configuration.write_text(text + ("acl {\n  enabled = true\n}\n" if token else ""))
     environment = os.environ | ({"PYTHONPATH": str(source)} if source else {})
     environment["DOCKER_HOST"] = f"unix://{data}/no-docker.sock"
     log = data.with_name("agent.log")
+    program = ["-m", "nomadpy", "agent", "-config"]
+    if dump:
+        program = [str(Path(__file__).with_name("dumping_agent.py")), dump]
     with log.open("ab") as output:
         process = subprocess.Popen(
-            [sys.executable, "-m", "nomadpy", "agent", "-config", str(configuration)],
+            [sys.executable, *program, str(configuration)],
             cwd=source or Path.cwd(),
             env=environment,
             stdout=output,
@@ -159,6 +173,8 @@ def api_state(api: ApiClient, *, logs: bool = True) -> dict[str, Any]:
             fetch(f"/v1/volume/csi/{volume['ID']}")
         fetch("/v1/images")
         fetch("/v1/network/status")
+    with contextlib.suppress(ApiError):
+        fetch("/v1/cluster/settings").pop("PendingNodes")
     for policy in fetch("/v1/sentinel/policies"):
         fetch(f"/v1/sentinel/policy/{policy['Name']}")
     for framework in fetch("/v1/frameworks"):

@@ -1,0 +1,86 @@
+"""An agent that dumps every row of its state: dumping_agent.py {record|INDEX} CONFIGURATION.
+
+With `record`, it waits until every table has a row, and saves that moment in `full/` next to the configuration, as a
+power loss would leave it. With an index, it writes `replayed.json` when it has replayed its log up to there.
+"""
+
+import asyncio
+import shutil
+import sys
+from pathlib import Path
+
+import msgspec
+
+from nomadpy.daemon.main import main
+from nomadpy.daemon.process import Node
+from nomadpy.fsm import commands
+from nomadpy.models.access.namespace import Namespace
+from nomadpy.models.autoscaling.pool_scaling import PoolScaling
+from nomadpy.models.autoscaling.recommendation import Usage
+from nomadpy.models.cluster.regions import RegionServer, SharedRows
+from nomadpy.models.cluster.trust import AgentCertificate
+from nomadpy.state.persistence import persist
+
+_ID = "5b0c1d2e-3f40-4a51-8b62-7c83d94ea5f6"
+_LATER_NS = 4_000_000_000 * 10**9
+
+
+def dump_rows(snapshot):
+    """Return JSON with each table's rows by key."""
+    tables = {
+        name: {str(key): table.get(key) for key in table.keys()}  # noqa: SIM118
+        for name, table in snapshot.tables.items()
+    }
+    return msgspec.json.encode({"index": snapshot.index, "tables": tables}, order="deterministic")
+
+
+def _leader_commands():
+    """What a leader would propose if it had another region, a cloud, a joined host and hours of samples."""
+    server = RegionServer(id=_ID, name="west1", datacenter="dc1", rpc="127.0.0.78:1", version="1")
+    usage = Usage(target=("default", "live", "app", "main", "CPU"), lowest=3, weights=(0.5, 2.0))
+    certificate = AgentCertificate(id=_ID, role="client", key="ab", keys={"ab": _LATER_NS})
+    return [
+        commands.RegionServersSet(region="west", servers=[server]),
+        commands.Replicate(source=_ID, rows=SharedRows(namespaces=[Namespace(name="copied")])),
+        commands.PoolScalingSet(scaling=PoolScaling(pool="batch", add_after=_LATER_NS)),
+        commands.UsageRecord(usages=[usage]),
+        commands.AgentCertificatesUpsert(seen=[certificate]),
+    ]
+
+
+async def _record(server, directory):
+    while server.store.snapshot().job("default", "last") is None:
+        await asyncio.sleep(0.5)
+    for command in _leader_commands():
+        await server.server.core.propose(command)
+    while empty := [name for name, rows in server.store.snapshot().tables.items() if not len(rows)]:
+        print("Empty tables:", *empty, flush=True)
+        await asyncio.sleep(1)
+    snapshot, full = server.store.snapshot(), directory / "full"
+    shutil.copytree(directory / "data/server", full / "data/server")
+    (full / "state.bin").write_bytes(b"".join(persist.write(snapshot)))
+    (full / "rows.json").write_bytes(dump_rows(snapshot))
+
+
+def _run(mode, configuration):
+    directory, tasks = Path(configuration).parent, []
+
+    def build(config):
+        node = Node(config)
+        store = node.server.store
+
+        def on_change(changes):
+            if str(changes.index) == mode:
+                (directory / "replayed.json").write_bytes(dump_rows(store.snapshot()))
+
+        if mode == "record":
+            tasks.append(asyncio.ensure_future(_record(node.server, directory)))
+        else:
+            store.subscribe(on_change)
+        return node
+
+    return main({"config": [configuration]}, build)
+
+
+if __name__ == "__main__":
+    sys.exit(_run(*sys.argv[1:]))
