@@ -77,8 +77,7 @@ def test_the_map_is_short_and_every_name_in_it_exists() -> None:
 
 
 def test_every_error_of_the_troubleshooting_table_is_one_we_print() -> None:
-    text = (ROOT / "docs/how-to/troubleshooting.md").read_text(encoding="utf-8")
-    table = text.partition("## Error messages")[2].partition("\n## ")[0]
+    table = (ROOT / "docs/reference/errors.md").read_text(encoding="utf-8")
     rows = re.findall(r"^\| `([^`]+)` \|", table, re.MULTILINE)
     assert len(rows) > 15
     # A log line is a message and its fields.

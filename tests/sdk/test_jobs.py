@@ -135,7 +135,9 @@ def test_both_clients_have_the_methods_that_the_manual_describes():
         return {name: inspect.signature(method) for name, method in members if name[0] != "_"}
 
     assert methods(sdk.AsyncClient) == methods(sdk.Client)
-    page = (ROOT / "docs/how-to/python-sdk.md").read_text()
+    page = "".join(
+        (ROOT / "docs" / name).read_text() for name in ("how-to/python-sdk.md", "reference/sdk.md")
+    )
     missing = [
         name for name in methods(sdk.Client) if f"`{name}" not in page and f".{name}(" not in page
     ]
