@@ -89,9 +89,9 @@ def remember(ids: Iterable[str], destination: str, options: Sequence[str]) -> No
         replace_file(_file(member_id), content, 0o600)
 
 
-def saved_login(member: Member) -> Login | None:
+def saved_login(member_id: str) -> Login | None:
     """Return how this user last reached a member. Raises CliError if the saved file is invalid."""
-    file = _file(member.id)
+    file = _file(member_id)
     try:
         return msgspec.convert(json.loads(file.read_bytes()), Login) if file.exists() else None
     except (ValueError, msgspec.ValidationError) as error:

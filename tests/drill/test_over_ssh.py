@@ -97,6 +97,22 @@ class Site:
             interrupt()
             return command.result()
 
+    def kill_cli(self):
+        self.laptop.run("kill -KILL $(cat cli.pid)")
+
+    def cut_power(self, arguments, host, line, systemctl=""):
+        """Kill the CLI and reboot a host, once the command has printed a line and the host calls systemctl like this."""
+
+        def cut():
+            wait(lambda: not systemctl or host.path("/run/paused").exists(), systemctl)
+            host.power_off()
+            self.kill_cli()
+
+        host.write("/run/pause-at", systemctl)
+        self.interrupted(arguments, line, cut, fails=True)
+        host.boot()
+        host.start_sshd(self.laptop)
+
     @contextlib.contextmanager
     def under_load(self):
         """Send requests through every ingress. None may fail, and no task may restart."""
@@ -260,12 +276,9 @@ def test_a_host_rolls_back_on_its_own_and_the_upgrade_stops(site):
 
 
 def test_an_interrupted_upgrade_resumes_with_the_leader_last_and_no_failed_request(site):
-    def kill_cli():
-        site.laptop.run("kill -KILL $(cat cli.pid)")
-
     leader = site.in_upgrade_order()[-1]
     with site.under_load():
-        site.interrupted("cluster upgrade", "Restarting", kill_cli, fails=True)
+        site.interrupted("cluster upgrade", "Restarting", site.kill_cli, fails=True)
         output = site.nomadpy("cluster upgrade")
     (restarted,) = re.findall(r"@([\d.]+)\S* Restarting", output)
     assert restarted == leader.address
@@ -300,3 +313,37 @@ def test_a_removed_host_hands_over_its_volume_and_can_be_added_again(site):
     site.nomadpy(f"cluster add -server deploy@{alpha.address}")
     assert site.versions()["alpha"] == NEXT
     assert alpha.run("ps -o user= -p $(cat /run/service.pid)").strip() == "nomadpy"
+
+
+def test_a_removal_is_finished_after_power_cuts(site):
+    alpha = site.hosts[0]
+    remove = "cluster remove -yes alpha"
+    site.cut_power(remove, alpha, "Left the cluster", "disable --now nomadpy")
+    site.cut_power(remove, alpha, "Plan", "daemon-reload")
+    assert "Finish it first" in site.nomadpy(f"cluster add root@{alpha.address}", fails=True)
+    assert "Removed alpha" in site.nomadpy(remove)
+    assert "already removed" in site.nomadpy(remove)
+    assert sorted(site.versions()) == ["beta", "gamma"]
+    assert alpha.run("test ! -e /opt/nomadpy && cat /var/lib/nomadpy/mine") == "kept\n"
+
+
+def test_an_addition_is_finished_after_power_cuts(site):
+    alpha = site.hosts[0]
+    add = f"cluster add -server -client root@{alpha.address}"
+    site.cut_power(add, alpha, "Installing nomadpy and")
+    site.cut_power(add, alpha, "starting the agent", "enable --now nomadpy")
+    site.nomadpy(add)
+    assert [server["Voter"] for server in site.get("cluster/status")["Servers"]] == [True] * 3
+    assert [node["Status"] for node in site.get("nodes")] == ["ready"] * 3
+
+
+def test_a_power_cut_during_a_switch_boots_the_version_that_worked(site):
+    gamma = site.hosts[2]
+    site.nomadpy(f"cluster upgrade -to {site.first_version} gamma")
+    gamma.run("touch /etc/incompatible")
+    site.cut_power("cluster upgrade", gamma, "Restarting", "start nomadpy")
+    wait(lambda: site.versions().get("gamma") == site.first_version, "gamma to return")
+    gamma.run("rm /etc/incompatible")
+    site.nomadpy("cluster upgrade")
+    assert list(site.versions().values()) == [NEXT] * 3
+    assert NEXT in gamma.run("nomadpy version")

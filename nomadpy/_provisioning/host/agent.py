@@ -10,11 +10,13 @@ import time
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from nomadpy._provisioning.host import packages, versions
+from nomadpy._provisioning.host import files, packages, versions
 from nomadpy._provisioning.host.process import HostError, Report, run, stream
 
 UNIT = Path("/etc/systemd/system/nomadpy.service")
 EXEC_START = re.compile(r"^ExecStart=(\S.*?) agent\b((?:.*\\\n)*.*)$", re.MULTILINE)
+_REMOVAL = Path("/var/lib/nomadpy-removal.json")
+"""Describes the agent while it is being uninstalled, when its own files no longer can."""
 
 # Arguments arrive on stdin, because they can include a token. So can stdout, which is discarded.
 _CLI = """import json, os, sys
@@ -51,21 +53,23 @@ def service() -> Service:
 
 def inspect(_report: Report, script: str) -> dict[str, Any]:
     """Return facts about the host, without changing it. script: the source of the `describe` module."""
-    agent = None
+    agent = leaving = json.loads(_REMOVAL.read_text()) if _REMOVAL.exists() else None
     if UNIT.exists():
         unit = service()
         working = versions.FALLBACK if versions.FALLBACK.exists() else unit.environment
         command = (str(working / "bin/python"), "-I", "-", *unit.config_paths)
         agent = json.loads(run(*command, stdin=script, doing="reading the agent's configuration"))
         agent["environment"] = str(unit.environment)
+        agent["config_dir"] = unit.config_paths[0]
     return {
         "hostname": socket.gethostname(),
         "has_systemd": Path("/run/systemd/system").is_dir(),
         "has_apt": packages.is_supported(),
-        "missing_for_install": [] if packages.pip_wheel() else [packages.PIP],
+        "missing_for_install": packages.missing_for_install(),
         "missing_for_client": packages.missing_for_client(),
         "versions": versions.installed(),
         "is_unconfirmed": versions.FALLBACK.exists(),
+        "is_partly_removed": leaving is not None and agent == leaving,
         "agent": agent,
     }
 
@@ -83,7 +87,7 @@ def enroll(report: Report, environment: str, arguments: list[str]) -> None:
     finally:
         # A local rerun regenerates the unit, but this one has promised to keep the operator's changes.
         if unit_text is not None and UNIT.read_text() != unit_text:
-            UNIT.write_text(unit_text)
+            files.write(UNIT, unit_text)
             run("systemctl", "daemon-reload", doing="reloading systemd")
 
 
@@ -101,15 +105,18 @@ def credentials(_report: Report, ca_file: str) -> dict[str, str]:
 
 def uninstall(report: Report, agent: dict[str, Any]) -> None:
     """Stop the agent and remove the software. No configuration or data is deleted."""
-    unit = service()
-    run("systemctl", "disable", "--now", "nomadpy", doing="stopping the agent")
-    flags = [f"-config={path}" for path in unit.config_paths]
-    cleanup = (str(unit.environment / "bin/nomadpy"), "node", "cleanup", "-force", *flags)
-    stream(*cleanup, doing="cleaning up", report=report)
-    UNIT.unlink()
-    _retire_identity(report, agent, Path(unit.config_paths[0]))
+    files.write(_REMOVAL, json.dumps(agent))
+    if UNIT.exists():
+        unit = service()
+        run("systemctl", "disable", "--now", "nomadpy", doing="stopping the agent")
+        flags = [f"-config={path}" for path in unit.config_paths]
+        cleanup = (str(unit.environment / "bin/nomadpy"), "node", "cleanup", "-force", *flags)
+        stream(*cleanup, doing="cleaning up", report=report)
+        files.remove(UNIT)
+    _retire_identity(report, agent, Path(agent["config_dir"]))
     versions.uninstall(report)
     run("systemctl", "daemon-reload", doing="reloading systemd")
+    files.remove(_REMOVAL)
 
 
 def _retire_identity(report: Report, agent: dict[str, Any], config_dir: Path) -> None:
@@ -120,7 +127,7 @@ def _retire_identity(report: Report, agent: dict[str, Any], config_dir: Path) ->
     paths += [Path(agent["data_dir"], "trust.json"), *(config_dir / name for name in generated)]
     for path in filter(Path.exists, paths):
         try:
-            path.rename(f"{path}{suffix}")
+            files.rename(path, Path(f"{path}{suffix}"))
         except OSError as error:
             report(f"Warning: move {path} aside before you add this host again ({error.strerror})")
     report(f"Renamed the revoked identity's files to *{suffix}")

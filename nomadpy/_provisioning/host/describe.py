@@ -50,6 +50,8 @@ def _node_id(file: Path) -> str:
     if not file.exists():
         return ""
     with contextlib.closing(sqlite3.connect(f"{file.as_uri()}?mode=ro", uri=True)) as database:
+        if not database.execute("PRAGMA user_version").fetchone()[0]:
+            return ""  # The agent's first start has not created the tables.
         row = database.execute("SELECT value FROM facts WHERE name = 'node'").fetchone()
     return str(msgspec.msgpack.decode(opened(row[0], "fact", "node"))["id"]) if row else ""
 

@@ -9,6 +9,7 @@ import sysconfig
 import time
 from pathlib import Path
 
+from nomadpy._provisioning.host import files
 from nomadpy._provisioning.host.process import HostError, Report, attempt, is_installed, stream
 
 PIP = "python3-pip-whl"
@@ -29,6 +30,8 @@ _CLIENT = {
 }
 """Each package, and the programs that make it unnecessary, wherever they came from."""
 _RUN_BY_AGENT = ("haproxy", "keepalived")
+_UNFINISHED = Path("/var/lib/nomadpy-packages.unfinished")
+"""Lists the packages that are being installed. Their programs exist long before they are configured."""
 _LOCK_WAIT_S = 300
 _LOCK_POLL_S = 5
 _INSTALL = (
@@ -61,6 +64,11 @@ def pip_wheel() -> Path | None:
     return None
 
 
+def missing_for_install() -> list[str]:
+    """Return the Debian names of the packages that are needed to install nomadpy."""
+    return [] if pip_wheel() and PIP not in _unfinished() else [PIP]
+
+
 def missing_for_client() -> list[str]:
     """Return the Debian names of the packages that a client lacks."""
     names = [name for name, programs in _CLIENT.items() if not any(map(is_installed, programs))]
@@ -68,7 +76,7 @@ def missing_for_client() -> list[str]:
     has_apparmor = Path("/sys/kernel/security/apparmor").exists()
     if "docker.io" in names and has_apparmor and not is_installed("apparmor_parser"):
         names.append("apparmor")
-    return names
+    return names + [name for name in _unfinished() if name not in (*names, PIP)]
 
 
 def plan(names: list[str], *, supported: bool) -> str:
@@ -87,29 +95,39 @@ def install(report: Report, names: list[str]) -> list[str]:
     if not is_supported():
         return [plan(names, supported=False)]
     _update_lists(report)
+    if unfinished := _unfinished():
+        report("Finishing an interrupted installation")
+        # apt does not run until dpkg has. If dpkg fails for a dependency that was not unpacked, apt adds it.
+        with contextlib.suppress(HostError):
+            _run_unattended(report, "dpkg", "--force-confold", "--configure", "--pending")
+        _run_unattended(report, *_INSTALL, "--fix-broken")
     # Debian 13 packages the CLI separately. In Debian 12 and Ubuntu, docker.io includes it.
     if "docker.io" in names and "docker-cli" in attempt("apt-cache", "depends", "docker.io").stdout:
         names = [*names, "docker-cli"]
     accepted, warnings = _without_side_effects(names)
     if accepted:
         report(f"Installing {', '.join(accepted)}")
-        services = [name for name in _RUN_BY_AGENT if name in accepted and not is_installed(name)]
+        new = [name for name in accepted if name in unfinished or not is_installed(name)]
+        files.write(_UNFINISHED, " ".join(new))
         try:
-            stream(
-                *_INSTALL,
-                *accepted,
-                doing="installing packages",
-                report=report,
-                shown=("Fetched", "Setting up", "Waiting for"),
-                variables=_UNATTENDED,
-            )
+            _run_unattended(report, *_INSTALL, *accepted)
         finally:
             warnings += [
                 f"The agent runs its own {name}. Disable the package's service: systemctl disable --now {name}"
-                for name in services
-                if attempt("systemctl", "disable", "--now", name).returncode
+                for name in _RUN_BY_AGENT
+                if name in new and attempt("systemctl", "disable", "--now", name).returncode
             ]
+    files.remove(_UNFINISHED)
     return warnings
+
+
+def _unfinished() -> list[str]:
+    return _UNFINISHED.read_text().split() if _UNFINISHED.exists() else []
+
+
+def _run_unattended(report: Report, *command: str) -> None:
+    shown = ("Fetched", "Setting up", "Waiting for")
+    stream(*command, doing="installing packages", report=report, shown=shown, variables=_UNATTENDED)
 
 
 def _update_lists(report: Report) -> None:

@@ -1,24 +1,25 @@
 """Switch the agent to another installed version, and back if it does not become healthy.
 
-The host rolls back on its own, so a lost connection cannot leave it without a working agent.
+The host rolls back on its own, so a lost connection cannot leave it without a working agent. Neither can a power failure,
+because the host boots the old version until the new one has been healthy.
 """
 
 from __future__ import annotations
 
 import contextlib
 import http.client
-import os
-import shutil
 import ssl
 import time
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
-from nomadpy._provisioning.host import versions
+from nomadpy._provisioning.host import files, versions
 from nomadpy._provisioning.host.agent import EXEC_START, Service, service
 from nomadpy._provisioning.host.process import HostError, Report, attempt, run
 
+_TRIAL = Path("/run/systemd/system/nomadpy.service.d/zz-upgrade.conf")
 _STABLE_S = 3.0
 _POLL_S = 0.25
 # Importing the daemon finds a broken installation before the agent stops, and warms the page cache for the restart.
@@ -51,7 +52,9 @@ def activate(report: Report, environment: str, agent: dict[str, Any], timeout_s:
     versions.select(unit.environment)
     _start_through_link(unit)
     try:
-        _restart(report, Path(environment), agent, timeout_s)
+        with _on_trial(unit, environment):
+            _restart(report, Path(environment), agent, timeout_s)
+            versions.select(Path(environment))
     except HostError as error:
         journal = attempt("journalctl", "-u", "nomadpy", "-n", "15", "-o", "cat", "-q").stdout
         report("The new version did not become healthy. Rolling back")
@@ -62,7 +65,7 @@ def activate(report: Report, environment: str, agent: dict[str, Any], timeout_s:
 def confirm(report: Report) -> None:
     """Accept the running version, and delete those that are no longer needed."""
     if versions.FALLBACK.exists():
-        versions.FALLBACK.replace(versions.PREVIOUS)
+        files.rename(versions.FALLBACK, versions.PREVIOUS)
     versions.prune(report)
 
 
@@ -71,11 +74,12 @@ def roll_back(report: Report, agent: dict[str, Any], timeout_s: float) -> str:
     if not versions.FALLBACK.exists():
         return "There is no other version to roll back to."
     environment = versions.FALLBACK.resolve()
+    versions.select(environment)
     try:
         _restart(report, environment, agent, timeout_s)
     except HostError as error:
         return f"The previous version is not healthy either: {error}\nSee `journalctl -u nomadpy` on the host."
-    versions.FALLBACK.unlink()
+    files.remove(versions.FALLBACK)
     return f"Rolled back to {versions.installed().get(str(environment), environment)}."
 
 
@@ -92,18 +96,24 @@ def _start_through_link(unit: Service) -> None:
     before = unit.file.read_text()
     after = EXEC_START.sub(rf"ExecStart={versions.PROGRAM} agent\2", before)
     if after != before:
-        temporary = unit.file.with_name(f".{unit.file.name}.new")
-        with temporary.open("w") as file:
-            shutil.copymode(unit.file, temporary)
-            file.write(after)
-            file.flush()
-            os.fsync(file.fileno())
-        temporary.replace(unit.file)
-    run("systemctl", "daemon-reload", doing="reloading systemd")
+        files.write(unit.file, after)
+
+
+@contextlib.contextmanager
+def _on_trial(unit: Service, environment: str) -> Iterator[None]:
+    """Override the unit's program with a drop-in that does not survive a reboot."""
+    _, arguments = EXEC_START.findall(unit.file.read_text())[-1]
+    command = f"{environment}/bin/nomadpy agent{arguments}"
+    files.write(_TRIAL, f"[Service]\nExecStart=\nExecStart={command}\n")
+    try:
+        run("systemctl", "daemon-reload", doing="reloading systemd")
+        yield
+    finally:
+        _TRIAL.unlink()
+        run("systemctl", "daemon-reload", doing="reloading systemd")
 
 
 def _restart(report: Report, environment: Path, agent: dict[str, Any], timeout_s: float) -> None:
-    versions.select(environment)
     if not _pid(agent, environment):
         report(f"Restarting the agent from {environment}")
         attempt("systemctl", "reset-failed", "nomadpy")

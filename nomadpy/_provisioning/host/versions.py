@@ -16,6 +16,7 @@ from collections.abc import Iterator
 from importlib import metadata
 from pathlib import Path
 
+from nomadpy._provisioning.host import files
 from nomadpy._provisioning.host.packages import PIP, pip_wheel
 from nomadpy._provisioning.host.process import HostError, Report, run, stream
 
@@ -57,19 +58,19 @@ def upload(_report: Report, name: str, file: str, content: str) -> None:
         raise HostError(
             f"{ROOT} has {free_mb} MB free, but installing needs {_MIN_FREE_MB} MB. Free up space and rerun this command."
         )
-    (_UPLOADS / name / file).write_bytes(base64.b64decode(content))
+    files.write(_UPLOADS / name / file, base64.b64decode(content))
 
 
 def install(report: Report, name: str, wheel: str, offline: bool) -> str:
     """Create a version's environment from the uploaded files, and return its path. Nothing that runs is affected."""
-    environment, files = (VERSIONS / name).resolve(), _UPLOADS / name
+    environment, uploads = (VERSIONS / name).resolve(), _UPLOADS / name
     if not (environment / _COMPLETE).exists():
         try:
-            _build(report, environment, files / wheel, offline=offline)
+            _build(report, environment, uploads / wheel, offline=offline)
         except (HostError, OSError):
             shutil.rmtree(environment, ignore_errors=True)
             raise
-    shutil.rmtree(files, ignore_errors=True)
+    shutil.rmtree(uploads, ignore_errors=True)
     with contextlib.suppress(OSError):
         _UPLOADS.rmdir()
     return str(environment)
@@ -95,7 +96,7 @@ def _build(report: Report, environment: Path, wheel: Path, *, offline: bool) -> 
         )
     stream(*command, "--no-index", pip, wheel, doing="installing nomadpy", report=report, shown=())
     run("sync", "-f", environment, doing="flushing the installation to disk")
-    (environment / _COMPLETE).touch()
+    files.write(environment / _COMPLETE, "")
 
 
 def select(environment: Path) -> None:
@@ -111,12 +112,7 @@ def point(link: Path, target: Path) -> None:
     temporary = link.with_name(f".{link.name}.new")
     temporary.unlink(missing_ok=True)
     temporary.symlink_to(target)
-    temporary.replace(link)
-    descriptor = os.open(link.parent, os.O_RDONLY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
+    files.rename(temporary, link)
 
 
 def prune(report: Report) -> None:
@@ -126,7 +122,7 @@ def prune(report: Report) -> None:
         if _is_in_use(f"{environment}/"):
             report(f"Keeping {environment.name}, which is still in use")
         else:
-            (environment / _COMPLETE).unlink(missing_ok=True)
+            files.remove(environment / _COMPLETE)
             shutil.rmtree(environment, ignore_errors=True)
 
 
@@ -155,9 +151,9 @@ def _is_in_use(prefix: str) -> bool:
 
 def _references() -> Iterator[bytes]:
     # The unit that stops tasks at shutdown has no process until then.
-    files = list(Path("/run/systemd/transient").glob("*.service"))
+    paths = list(Path("/run/systemd/transient").glob("*.service"))
     for pid in filter(str.isdecimal, os.listdir("/proc")):
-        files += [Path("/proc", pid, "cmdline"), Path("/proc", pid, "maps")]
-    for file in files:
+        paths += [Path("/proc", pid, "cmdline"), Path("/proc", pid, "maps")]
+    for file in paths:
         with contextlib.suppress(OSError):
             yield file.read_bytes()

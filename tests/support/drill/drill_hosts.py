@@ -44,7 +44,7 @@ mount -t tmpfs -o mode=755 tmpfs /run
 mkdir -p /run/systemd/system /etc/systemd/system /etc/nomadpy /var/lib/nomadpy "$DEPENDENCIES"
 mount --bind "$DISK/data" /var/lib/nomadpy
 mount --bind -o ro "$DISK/dependencies" "$DEPENDENCIES"
-ln -sfn /opt/nomadpy/bin/nomadpy /usr/local/bin/nomadpy
+[ -e /opt/nomadpy/current ] || ln -sfn /opt/nomadpy/bin/nomadpy /usr/local/bin/nomadpy
 ln -sfn "$DISK/systemctl" /usr/local/bin/systemctl
 hostname "$NAME"
 rm -f /etc/hosts /etc/resolv.conf

@@ -59,7 +59,7 @@ class DockerHost(Host):
         }
         self.write("/etc/docker/daemon.json", json.dumps(settings))
         self.start_docker()
-        self.run("[ ! -e /etc/nomadpy/nomadpy.hcl ] || systemctl start nomadpy")
+        self.run("[ ! -e /etc/systemd/system/nomadpy.service ] || systemctl start nomadpy")
 
     def boot(self):
         """Start a host that lost power. Only its disk is left: its interfaces and firewall rules are gone."""

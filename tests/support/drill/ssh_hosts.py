@@ -19,16 +19,17 @@ _SSHD = """
 for directory in /usr/bin /usr/sbin /usr/lib /usr/libexec; do
     mount -t overlay -o "lowerdir=$directory:$packages$directory" sshd $directory
 done
-rm -f /etc/os-release /usr/local/bin/nomadpy
+[ -e /opt/nomadpy/current ] || rm -f /usr/local/bin/nomadpy
+rm -f /etc/os-release
 echo ID=drill >/etc/os-release
 printf '[global]\\nno-index = true\\nfind-links = %s\\n' "$downloads" >/etc/pip.conf
 cp "$packages/etc/pam.d/sudo" /etc/pam.d/
 id sshd || useradd --system sshd
-for user in deploy careful; do useradd --no-create-home --home-dir / $user; done
+for user in deploy careful; do id $user || useradd --no-create-home --home-dir / $user; done
 for user in root deploy careful; do echo "$user:$password"; done | chpasswd
 printf 'Defaults umask=0077\\ndeploy ALL=NOPASSWD: ALL\\ncareful ALL=ALL\\n' >/etc/sudoers
 echo "$key" >/etc/ssh/drill_keys
-ssh-keygen -q -t ed25519 -N '' -f /etc/ssh/drill_host
+[ -e /etc/ssh/drill_host ] || ssh-keygen -q -t ed25519 -N '' -f /etc/ssh/drill_host
 mkdir /run/sshd
 /usr/sbin/sshd -f /dev/null -h /etc/ssh/drill_host -o AuthorizedKeysFile=/etc/ssh/drill_keys \\
     -o PasswordAuthentication=no -o 'SetEnv=AWS_EC2_METADATA_DISABLED=true' -E /var/log/sshd.log

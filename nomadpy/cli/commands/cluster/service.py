@@ -17,6 +17,7 @@ from nomadpy.api_client.errors import CliError
 from nomadpy.cli.commands.cluster.machine import Machine
 from nomadpy.cli.commands.cluster.units import USER, unit
 from nomadpy.config.load import load
+from nomadpy.runtime.atomic_file import replace_file, sync_path
 from nomadpy.runtime.data_dir_lock import LOCK_FILE, is_locked
 
 UNIT = Path("/etc/systemd/system/nomadpy.service")
@@ -84,12 +85,17 @@ def install(machine: Machine) -> None:
             share_private_files(machine.config_dir, owner.pw_uid, owner.pw_gid)
     text = unit(machine, start=program(), user=user)
     if not UNIT.exists() or UNIT.read_text() != text:
-        UNIT.write_text(text)
+        # systemd treats an empty unit, which a power failure could leave, as masked.
+        replace_file(
+            UNIT, text.encode(), stat.S_IMODE(UNIT.stat().st_mode) if UNIT.exists() else 0o644
+        )
     _run("systemctl", "daemon-reload")
     try:
         _run("systemctl", "enable", "--now", UNIT.name)
     except CliError as error:
         raise CliError(f"{_journal()}{error}") from error
+    for link in UNIT.parent.glob(f"*.wants/{UNIT.name}"):
+        sync_path(link.parent)
 
 
 def share_private_files(config_dir: Path, uid: int, gid: int) -> None:

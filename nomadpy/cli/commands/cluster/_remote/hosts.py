@@ -96,7 +96,7 @@ class Connections(ExitStack):
 
     def login(self, member: Member) -> Login:
         """Return a member's saved login, or else one for its advertised address."""
-        return inventory.saved_login(member) or Login(f"{self._user}@{member.address}")
+        return inventory.saved_login(member.id) or Login(f"{self._user}@{member.address}")
 
     def open_member(self, member: Member) -> Host:
         """Connect to a member's host. Raises CliError if another host responds."""

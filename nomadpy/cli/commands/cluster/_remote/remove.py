@@ -5,13 +5,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from nomadpy._provisioning import inventory
-from nomadpy._provisioning.inventory import Member
+from nomadpy._provisioning.inventory import Login, Member
 from nomadpy.api_client import contexts
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
 from nomadpy.cli.commands.cluster._remote.hosts import (
     Connections,
     Host,
+    Json,
     api,
     confirm,
     lasting_problem,
@@ -34,9 +35,20 @@ def remove_host(call: Call) -> None:
     members = inventory.members(client)
     revocations = client.get("/v1/cluster/revocations", doing="listing revocations")
     with Connections(call) as connections:
-        host = _connect(connections, call.operand(), members)
+        former = _former_login(call.operand(), members, revocations)
+        host = (
+            connections.open(former) if former else _connect(connections, call.operand(), members)
+        )
+        if former and not host.agent:
+            say(f"{call.operand()} was already removed.")
+            return
         roles = [member for member in members if member.id in host.ids]
-        if not roles and not any(revocation["ID"] in host.ids for revocation in revocations):
+        if former and roles and any(row["Name"] == call.operand() for row in revocations):
+            raise CliError(
+                f"{call.operand()} was already removed, and {host.destination} is now {host.agent['name']}. Nothing was changed."
+            )
+        is_revoked = any(revocation["ID"] in host.ids for revocation in revocations)
+        if not (roles or is_revoked or host.facts["is_partly_removed"]):
             raise CliError(
                 f"{host.destination} does not run an agent of this cluster as nomadpy.service. Nothing was changed."
             )
@@ -45,7 +57,7 @@ def remove_host(call: Call) -> None:
         leave_volumes = call.options.on("leave-volumes")
         plan = _node_plan(client, node_id, leave_volumes=leave_volumes) if node_id else []
         plan += server_steps
-        successor = _successor(client, connections, host, members)
+        successor = _successor(client, connections, host, members) if roles else None
         if successor:
             plan.insert(
                 0, f'Point the context "{client.settings.context}" at {successor.destination}'
@@ -57,6 +69,7 @@ def remove_host(call: Call) -> None:
         title = f"{host.destination} ({host.agent['name']})"
         if not confirm(call, [title, *(f"  {step}" for step in plan)], required=True):
             return
+        host.remember()  # Once it is revoked, the cluster no longer has its address.
         if successor:
             _move_context(client.settings.context, successor)
             client = api(Call(call.options, []))
@@ -71,6 +84,25 @@ def remove_host(call: Call) -> None:
                 f"{error}\nThe host has left the cluster. To finish, run: nomadpy cluster remove {host.destination}"
             ) from error
     say(f"Removed {host.agent['name']}. Its data is still in {host.agent['data_dir']}.")
+
+
+def _former_login(
+    name: str, members: Sequence[Member], revocations: Sequence[Json]
+) -> Login | None:
+    """If a name, address or destination refers to a revoked host and to no member, return its saved login."""
+
+    def matches(host_name: str, login: Login | None) -> bool:
+        destination = login.destination.removeprefix("ssh://") if login else host_name
+        return name in (host_name, destination, destination.rpartition("@")[2])
+
+    if any(name == m.address or matches(m.name, inventory.saved_login(m.id)) for m in members):
+        return None
+    for revocation in sorted(revocations, key=lambda row: -row["CreateIndex"]):
+        if (login := inventory.saved_login(revocation["ID"])) and matches(
+            revocation["Name"], login
+        ):
+            return login
+    return None
 
 
 def _connect(connections: Connections, name: str, members: Sequence[Member]) -> Host:

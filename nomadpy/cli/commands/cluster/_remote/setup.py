@@ -153,6 +153,10 @@ def _plan(call: Call, host: Host, bundle: Bundle, last_step: str) -> list[str]:
             f"{host.destination} does not run systemd. Install nomadpy there by hand, and pass -no-service to "
             "`cluster init` or `cluster join`."
         )
+    if host.facts["is_partly_removed"]:
+        raise CliError(
+            f"The removal of {host.destination} was interrupted. Finish it first: nomadpy cluster remove {host.destination}"
+        )
     steps = []
     if missing := _missing(call, host):
         steps.append(packages.plan(missing, supported=host.facts["has_apt"]))
