@@ -24,6 +24,7 @@ import msgspec
 from nomadpy.agent.alloc_dir.safe_directories import remove_tree
 from nomadpy.agent.state.local_state import VolumeRecord
 from nomadpy.runtime import logs
+from nomadpy.runtime.atomic_file import sync_path
 from nomadpy.runtime.errors import DefiniteError, InvalidRequestError
 
 log = logs.get(__name__)
@@ -356,6 +357,9 @@ def _create_directory(path: Path, parameters: MkdirParameters) -> None:
             -1 if parameters.gid is None else parameters.gid,
         )
         os.fchmod(dir_fd, parameters.mode)
+        # The node records the volume next, and never recreates a directory that is missing.
+        os.fsync(dir_fd)
+        sync_path(path.parent)
     except OSError:
         if new:
             path.rmdir()

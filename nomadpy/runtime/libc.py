@@ -54,6 +54,11 @@ def mount(source: str, target: str, kind: str = "", flags: int = 0, options: str
     _call("mount", *paths, kind.encode(), ctypes.c_ulong(flags), options.encode(), subject=target)
 
 
+def syncfs(descriptor: int) -> None:
+    """Call syncfs(2)."""
+    _call("syncfs", descriptor)
+
+
 def umount(path: str, flags: int) -> None:
     """Call umount2(2)."""
     _call("umount2", os.fsencode(path), flags, subject=path)

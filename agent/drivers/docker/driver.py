@@ -153,7 +153,7 @@ class DockerDriver:
         self._engine = engine or DockerEngine(self._policy.endpoint, self._policy.tls)
         self._tasks: dict[str, _Task] = {}
         self._images = Images(self._engine, self._policy, clock, state_dir)
-        self._seeder = Seeder(self._engine)
+        self._seeder = Seeder(self._engine, state_dir)
         self._dangling = DanglingContainers(
             self._engine,
             self._policy.gc.dangling_containers,

@@ -2,19 +2,26 @@
 
 Docker does the copying, so owners, modes and links come out as they would in a Docker volume, and the agent never
 unpacks an image. It copies while it creates a container, so the helper container is never started.
+A marker in the agent's state exists until the copy is on disk, so that a partial one is not mistaken for data.
 """
 
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import os
 import posixpath
+import shutil
+import tempfile
+from pathlib import Path
 from typing import Any
 
 from nomadpy.agent.drivers.base import DriverError, TaskConfig
 from nomadpy.agent.drivers.docker.container_config.labels import container_labels
 from nomadpy.agent.drivers.docker.container_config.mounts import volume_target
 from nomadpy.agent.drivers.docker.engine import DockerEngine
+from nomadpy.runtime import libc
+from nomadpy.runtime.atomic_file import replace_file, sync_path
 
 __all__ = ["Seeder"]
 
@@ -24,7 +31,9 @@ _COPY_TIMEOUT_S = 3600.0
 class Seeder:
     """Seeds one volume at a time per path, so that no task starts with another's unfinished copy."""
 
-    def __init__(self, engine: DockerEngine) -> None:
+    def __init__(self, engine: DockerEngine, state_dir: str = "") -> None:
+        """state_dir: "" keeps no markers."""
+        self._state_dir = state_dir
         self._engine = engine
         self._busy: dict[str, asyncio.Event] = {}
 
@@ -41,23 +50,55 @@ class Seeder:
                 await busy.wait()
             self._busy[volume.path] = asyncio.Event()
             try:
-                await self._copy(task, body["Image"], _source_of(target, body), target)
+                await self._copy(task, body["Image"], _source_of(target, body), target, volume.path)
+            except (OSError, RecursionError) as cause:
+                raise DriverError(f"cannot seed the volume at {target}: {cause}") from cause
             finally:
                 self._busy.pop(volume.path).set()
 
-    async def _copy(self, task: TaskConfig, image: str, source: str, target: str) -> None:
-        try:
-            if not await asyncio.to_thread(_is_empty, source):
+    async def _copy(
+        self, task: TaskConfig, image: str, source: str, target: str, volume: str
+    ) -> None:
+        name = f"seeding-{hashlib.sha256(os.fsencode(volume)).hexdigest()[:32]}"
+        marker = Path(self._state_dir, name) if self._state_dir else None
+        if not await asyncio.to_thread(_is_empty, source):
+            if not (marker and await asyncio.to_thread(marker.exists)):
                 return
-        except OSError as cause:
-            raise DriverError(f"cannot seed the volume at {target}: {cause}") from cause
+            if not await self._discard_partial_copy(task, image, source, target):
+                raise DriverError(
+                    f"seeding the volume at {target} was interrupted, and it now has files that are not from this "
+                    f"image. To start over, empty {volume} on the node. To use it as it is, delete {marker}",
+                    recoverable=True,
+                )
+        if marker:
+            await asyncio.to_thread(marker.parent.mkdir, parents=True, exist_ok=True)
+            await asyncio.to_thread(replace_file, marker, os.fsencode(volume), 0o600)
         await copy_from_image(self._engine, task, image, target, source)
+        if marker:
+            await asyncio.to_thread(marker.unlink)
+            await asyncio.to_thread(sync_path, marker.parent)
+
+    async def _discard_partial_copy(
+        self, task: TaskConfig, image: str, source: str, target: str
+    ) -> bool:
+        """Empty the volume, provided that the image has everything in it."""
+        from nomadpy.agent.drivers.docker._partial_copy import discard_if_partial
+
+        scratch = await asyncio.to_thread(tempfile.mkdtemp, prefix="seed-", dir=self._state_dir)
+        try:
+            # Docker gives this directory the image's permissions, so its parent keeps it private.
+            original = Path(scratch, "files")
+            await asyncio.to_thread(original.mkdir)
+            await copy_from_image(self._engine, task, image, target, str(original))
+            return await asyncio.to_thread(discard_if_partial, Path(source), original)
+        finally:
+            await asyncio.to_thread(shutil.rmtree, scratch, ignore_errors=True)
 
 
 async def copy_from_image(
     engine: DockerEngine, task: TaskConfig, image: str, path: str, directory: str
 ) -> None:
-    """Copy the image's files at `path` into an empty host directory. Raises DriverError."""
+    """Copy the image's files at `path` into an empty host directory, durably. Raises DriverError and OSError."""
     bind = {"Name": "local", "Options": {"type": "none", "o": "bind", "device": directory}}
     mount = {"Type": "volume", "Target": path, "VolumeOptions": {"DriverConfig": bind}}
     request = {
@@ -66,7 +107,14 @@ async def copy_from_image(
         "Labels": container_labels(task, []),
         "HostConfig": {"NetworkMode": "none", "Mounts": [mount]},
     }
-    await engine.remove(await engine.create("", request, timeout_s=_COPY_TIMEOUT_S))
+    # Opened first, because the copy can change the directory's owner.
+    descriptor = await asyncio.to_thread(os.open, directory, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        await engine.remove(await engine.create("", request, timeout_s=_COPY_TIMEOUT_S))
+        flush = os.fsync if await asyncio.to_thread(_is_empty, descriptor) else libc.syncfs
+        await asyncio.to_thread(flush, descriptor)
+    finally:
+        os.close(descriptor)
 
 
 def _source_of(target: str, body: dict[str, Any]) -> str:
@@ -76,6 +124,6 @@ def _source_of(target: str, body: dict[str, Any]) -> str:
     return str(sources[target])
 
 
-def _is_empty(path: str) -> bool:
+def _is_empty(path: str | int) -> bool:
     with os.scandir(path) as entries:
         return next(entries, None) is None

@@ -11,6 +11,8 @@ import shutil
 import stat
 from pathlib import Path
 
+from nomadpy.runtime.atomic_file import sync_path
+
 _STAGING, _MARKER = ".nomadpy-restore", ".nomadpy-restore-incomplete"
 
 
@@ -47,6 +49,7 @@ def replace_files(volume: Path) -> None:
     volume.chmod(stat.S_IMODE(root.st_mode))
     os.sync()
     _remove(marker)
+    sync_path(volume)
 
 
 def _remove(path: Path) -> None:

@@ -42,6 +42,7 @@ def write_file(path: Path, text: str) -> None:
 
 def publish_staging() -> None:
     """Turn the staging directory into the data directory, which must be missing or empty."""
+    run("sync", "--file-system", str(STAGING))
     STAGING.rename(DATA)
     REWINDING.unlink(missing_ok=True)
     run("sync", str(VOLUME))

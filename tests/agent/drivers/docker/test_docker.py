@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import subprocess
 import sys
 import urllib.request
@@ -21,10 +22,13 @@ from nomadpy.agent.drivers.base import (
     TaskVolume,
 )
 from nomadpy.agent.drivers.docker.container_config.labels import container_name
+from nomadpy.agent.drivers.docker.driver import DockerDriver
 from nomadpy.agent.drivers.docker.engine import EngineError
 from nomadpy.agent.drivers.docker.join import helper_name
+from nomadpy.agent.drivers.docker.policy import DockerPolicy
 from nomadpy.agent.network import namespaces
 from nomadpy.models.jobs.resources import PortMapping
+from nomadpy.runtime.clock import SystemClock
 from tests.support.agent.container_tasks import log_text, make_driver, make_task, until
 from tests.support.docker_daemon import IMAGE, PrivateDocker
 
@@ -471,6 +475,36 @@ async def test_an_empty_volume_gets_the_images_files_and_a_used_one_keeps_its_ow
         assert (volume / "passwd").read_text().splitlines()[0] == first_line
         (volume / "passwd").write_text("root:x:0:0:changed:/:\n")
     await driver.close()
+
+
+async def test_an_interrupted_seeding_is_repeated_unless_that_would_delete_data(
+    docker_host: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    volume = tmp_path / "volume"
+    volume.mkdir()
+    policy = DockerPolicy(endpoint=docker_host)
+    driver = DockerDriver(SystemClock(), policy, state_dir=str(tmp_path / "state"))
+    task = make_task(
+        tmp_path, "true", volumes=[TaskVolume(name="v", path=str(volume), target="/etc")]
+    )
+    task = msgspec.structs.replace(task, config={**task.config, "seed_volumes": ["/etc"]})
+    with monkeypatch.context() as patch:
+        patch.setattr("nomadpy.runtime.libc.syncfs", lambda _: os.close(-1))
+        with pytest.raises(DriverError, match="cannot seed"):
+            await driver.start(task)
+    for name in ("passwd", "mine"):
+        (volume / name).write_text("data")
+        with pytest.raises(DriverError, match="was interrupted"):
+            await driver.start(task)
+        assert (volume / name).read_text() == "data"
+        (volume / name).unlink()
+    (volume / "passwd").write_text("root:\0\0")
+    await driver.start(task)
+    await driver.wait(task.id)
+    await driver.destroy(task.id)
+    await driver.close()
+    assert (volume / "passwd").read_text().startswith("root:x:0:0::/:/bin/sh")
+    assert not list(tmp_path.glob("state/seed*"))
 
 
 async def test_any_user_can_bind_port_80_in_a_groups_network(
