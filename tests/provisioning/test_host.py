@@ -1,5 +1,11 @@
 """The host's operations, in a temporary directory. tests/drill/test_over_ssh.py runs them on real hosts."""
 
+import contextlib
+import hashlib
+import itertools
+import json
+import os
+import shutil
 import subprocess
 from pathlib import Path
 
@@ -11,7 +17,7 @@ from nomadpy._provisioning.host.process import HostError
 
 @pytest.fixture
 def root(tmp_path, monkeypatch):
-    for module in (agent, versions):
+    for module in (agent, packages, switch, versions):
         for name, value in list(vars(module).items()):
             if isinstance(value, Path):
                 monkeypatch.setattr(module, name, tmp_path / value.relative_to("/"))
@@ -80,6 +86,94 @@ def test_uninstalling_keeps_the_operators_files(root):
     assert not versions.COMMAND.is_symlink()
 
 
+class PowerCut(BaseException):
+    pass
+
+
+def test_uninstalling_finishes_wherever_it_was_cut(root, tmp_path, monkeypatch):
+    data = tmp_path / "data"
+    facts = {"identity_paths": [str(data / "raft")], "data_dir": str(data)}
+    monkeypatch.setattr(agent, "run", lambda *_, **__: json.dumps(facts))
+    monkeypatch.setattr(versions, "_references", list)
+    monkeypatch.setattr(agent, "stream", lambda *_, **__: None)
+
+    def cut_after(count, patch):
+        calls = itertools.count()
+        for name in ("replace", "unlink", "rmdir", "fsync"):
+
+            def call(*arguments, real=getattr(os, name), **options):  # noqa: B008
+                if next(calls) == count:
+                    raise PowerCut
+                real(*arguments, **options)
+
+            patch.setattr(os, name, call)
+
+    def uninstall():
+        if described := agent.inspect(print, "")["agent"]:
+            agent.uninstall(print, described)
+
+    for count in itertools.count():
+        (data / "raft").mkdir(parents=True)
+        (data / "nomadpy.hcl").touch()
+        versions.select(environment(root / "versions/1"))
+        agent.UNIT.write_text(f"ExecStart={versions.PROGRAM} agent -config {data}\n")
+        with monkeypatch.context() as patch, contextlib.suppress(PowerCut):
+            cut_after(count, patch)
+            uninstall()
+            break
+        uninstall()
+        assert len(list(data.glob("*.removed-*"))) == 2
+        assert not root.exists()
+        assert not agent.inspect(print, "")["is_partly_removed"]
+        shutil.rmtree(data)
+    assert count > 15
+
+
+def private_apt(directory, monkeypatch, available, installed=""):
+    """Point the real apt-get and dpkg at a repository, package database and root of their own."""
+    for name in (
+        "etc/apt/apt.conf.d",
+        "etc/apt/preferences.d",
+        "var/lib/apt/lists/partial",
+        "var/cache/apt/archives/partial",
+        "var/lib/dpkg",
+        "var/log/apt",
+    ):
+        (directory / name).mkdir(parents=True)
+    for file, text in {
+        "var/lib/dpkg/status": installed,
+        "Packages": available,
+        "etc/apt/sources.list": f"deb [trusted=yes] file:{directory} ./\n",
+        "apt.conf": f'Dir "{directory}";\nDir::State::status "{directory}/var/lib/dpkg/status";\n',
+        ".dpkg.cfg": f"root={directory}\nlog={directory}/log\nforce-script-chrootless\nforce-not-root\n",
+    }.items():
+        (directory / file).write_text(text)
+    monkeypatch.setenv("APT_CONFIG", str(directory / "apt.conf"))
+    monkeypatch.setenv("DPKG_ADMINDIR", str(directory / "var/lib/dpkg"))
+    monkeypatch.setenv("HOME", str(directory))
+    subprocess.run(["apt-get", "update"], check=True)
+
+
+@pytest.mark.parametrize("script", ["preinst", "postinst"])
+def test_packages_are_configured_after_dpkg_was_killed(root, tmp_path, monkeypatch, script):
+    control = "Package: sample\nVersion: 1\nArchitecture: all\nMaintainer: a\nDescription: a\n"
+    source, deb = tmp_path / "source/DEBIAN", tmp_path / "sample.deb"
+    source.mkdir(parents=True)
+    (source / "control").write_text(control)
+    (source / script).write_text(f"#!/bin/sh\n! mkdir {tmp_path}/cut || kill -KILL $PPID\n")
+    (source / script).chmod(0o755)
+    subprocess.run(["dpkg-deb", "--build", source.parent, deb], check=True)
+    digest = hashlib.sha256(deb.read_bytes()).hexdigest()
+    location = f"Filename: ./{deb.name}\nSize: {deb.stat().st_size}\nSHA256: {digest}\n"
+    private_apt(tmp_path, monkeypatch, control + location)
+    monkeypatch.setattr(packages, "_CLIENT", {"sample": ("sh",)})
+    with pytest.raises(HostError):
+        packages.install(print, ["sample"])
+    assert packages.install(print, packages.missing_for_client()) == []
+    assert "install ok installed" in (tmp_path / "var/lib/dpkg/status").read_text()
+    assert packages.missing_for_client() == []
+
+
 def test_a_package_that_would_remove_or_upgrade_another_is_omitted(tmp_path, monkeypatch):
     """The real apt-get simulates installations on a private package database."""
 
@@ -92,22 +186,10 @@ def test_a_package_that_would_remove_or_upgrade_another_is_omitted(tmp_path, mon
         "needy": "Depends: proxy (>= 2)\n",
         "proxy": "",
     }
-    for directory in (
-        "etc/apt/apt.conf.d",
-        "etc/apt/preferences.d",
-        "var/lib/apt/lists/partial",
-        "var/cache/apt/archives/partial",
-    ):
-        (tmp_path / directory).mkdir(parents=True)
-    for file, text in {
-        "status": stanza("proxy", 1, "Status: install ok installed\n"),
-        "Packages": "".join(stanza(name, 2, extra) for name, extra in available.items()),
-        "etc/apt/sources.list": f"deb [trusted=yes] file:{tmp_path} ./\n",
-        "apt.conf": f'Dir "{tmp_path}";\nDir::State::status "{tmp_path}/status";\n',
-    }.items():
-        (tmp_path / file).write_text(text)
-    monkeypatch.setenv("APT_CONFIG", str(tmp_path / "apt.conf"))
-    subprocess.run(["apt-get", "update"], check=True)
+    stanzas = "".join(stanza(name, 2, extra) for name, extra in available.items())
+    private_apt(
+        tmp_path, monkeypatch, stanzas, stanza("proxy", 1, "Status: install ok installed\n")
+    )
     accepted, (rival, dependent, unknown) = packages._without_side_effects(
         ["rival", "needy", "plain", "unknown"]
     )

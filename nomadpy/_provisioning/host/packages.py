@@ -96,11 +96,7 @@ def install(report: Report, names: list[str]) -> list[str]:
         return [plan(names, supported=False)]
     _update_lists(report)
     if unfinished := _unfinished():
-        report("Finishing an interrupted installation")
-        # apt does not run until dpkg has. If dpkg fails for a dependency that was not unpacked, apt adds it.
-        with contextlib.suppress(HostError):
-            _run_unattended(report, "dpkg", "--force-confold", "--configure", "--pending")
-        _run_unattended(report, *_INSTALL, "--fix-broken")
+        _repair(report)
     # Debian 13 packages the CLI separately. In Debian 12 and Ubuntu, docker.io includes it.
     if "docker.io" in names and "docker-cli" in attempt("apt-cache", "depends", "docker.io").stdout:
         names = [*names, "docker-cli"]
@@ -123,6 +119,16 @@ def install(report: Report, names: list[str]) -> list[str]:
 
 def _unfinished() -> list[str]:
     return _UNFINISHED.read_text().split() if _UNFINISHED.exists() else []
+
+
+def _repair(report: Report) -> None:
+    report("Finishing an interrupted installation")
+    # apt does not run until dpkg has. If dpkg fails for a dependency that was not unpacked, apt adds it.
+    with contextlib.suppress(HostError):
+        _run_unattended(report, "dpkg", "--force-confold", "--configure", "--pending")
+    listed = attempt("dpkg-query", "-Wf", "${db:Status-Eflag} ${binary:Package}\n").stdout
+    half_unpacked = re.findall(r"^reinstreq (\S+)", listed, re.MULTILINE)
+    _run_unattended(report, *_INSTALL, "--fix-broken", "--upgrade", "--reinstall", *half_unpacked)
 
 
 def _run_unattended(report: Report, *command: str) -> None:
