@@ -134,6 +134,9 @@ class VolumeOperations(Duty):
     async def _step(self, volume: HostVolume, operation: VolumeOperation) -> HostVolumeOperationSet:
         node_id = progress.step_node_id(volume, operation)
         node = self._core.snapshot().node(node_id)
+        if node is None and operation.step == "cleanup":
+            # Waiting for a node that was removed would also hold up the volume's backups.
+            raise InvalidRequestError("that node has left the cluster")
         if node is None or node.status != "ready":
             state = f"{node.name} is {node.status}" if node else f"{node_id} is not registered"
             raise _WaitingError(f"node {state}; cancel the operation if it will not return")

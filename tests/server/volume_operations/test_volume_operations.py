@@ -6,7 +6,7 @@ import contextlib
 import pytest
 
 from nomadpy.models.nodes.volume_backup import BackupPolicy
-from nomadpy.rpc.methods import host_volumes
+from nomadpy.rpc.methods import host_volumes, nodes
 from nomadpy.runtime.errors import NomadError
 from nomadpy.server.volume_operations.runner import VolumeOperations
 from tests.support.server.server_world import body, job
@@ -79,3 +79,15 @@ async def test_a_schedule_runs_once_per_period_across_a_leader_change():
         await s.until(lambda: True, crash_at=0)
         await asyncio.sleep(later - asyncio.get_running_loop().time())
         assert len(s.repository) == 3
+
+
+async def test_a_move_ends_if_its_source_is_removed_before_the_cleanup():
+    async with storage() as s:
+        await s.create()
+        (source,) = (node for node in s.nodes if node.offered)
+        await s.start(host_volumes.MOVE)
+        await s.until(lambda: s.volume.operation.step == "cleanup")
+        s.failures["lost"], source.is_silent = 1, True
+        await s.world.write(nodes.PURGE, source.node.id)
+        await s.until(lambda: not s.volume.is_busy)
+        assert "the volume moved, but a copy" in s.volume.operation.error
