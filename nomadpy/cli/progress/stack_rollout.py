@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Iterator
 from typing import Any
 
-from nomadpy.api_client.client import escaped
+from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import CliError
 from nomadpy.cli.core.command import Call
 from nomadpy.cli.core.hints import proposed
@@ -21,6 +22,10 @@ Row = dict[str, Any]
 STOP_TIMEOUT_S = 60
 SETTLE_S = 3
 """How long a new task without a deployment is watched, so that one that crashes on startup is reported."""
+_MAX_QUERIED = 5
+_MAX_RESTARTS = 5
+_REPORT_TIMEOUT_S = 30
+"""How long the servers get to hear of an exit that the task's node already knows about."""
 
 
 def follow_stack(call: Call, registered: list[tuple[JobText, Row]]) -> int:
@@ -98,7 +103,7 @@ def _deciding_evaluation(call: Call, job: JobText, response: Row) -> str:
 def _started(call: Call, job: JobText, response: Row, *, to_end: bool) -> int:
     """Wait for a job without a new deployment to start or, with `to_end`, to finish."""
     unfinished = ("pending", "running") if to_end else ("pending",)
-    settled_ns = 0
+    settled_ns, restart_counts = 0, set[int]()
     for rows in _watch(call, job.namespace, job.id, "allocations"):
         current = [
             alloc
@@ -107,17 +112,57 @@ def _started(call: Call, job: JobText, response: Row, *, to_end: bool) -> int:
         ]
         newest = max((alloc["JobVersion"] for alloc in current), default=0)
         current = [alloc for alloc in current if alloc["JobVersion"] == newest]
-        if any(alloc["ClientStatus"] == "failed" or _is_unhealthy(alloc) for alloc in current):
+        restarts = max(
+            (task["Restarts"] for a in current for task in _tasks(a).values()), default=0
+        )
+        if restarts not in restart_counts:
+            restart_counts.add(restarts)
+            settled_ns = 0
+        is_crash_looping = not to_end and len(restart_counts) > _MAX_RESTARTS
+        if is_crash_looping or any(_has_failed(alloc) or _is_unhealthy(alloc) for alloc in current):
             hint = proposed(call.client.settings, "job status", [job.id], namespace=job.namespace)
             warn(one_line(f'Job "{job.id}" has failed or is unhealthy. For details, run: {hint}'))
             return 1
         if any(alloc["ClientStatus"] in unfinished for alloc in current):
+            settled_ns = 0
             continue
         settled_ns = settled_ns or now_ns() + SETTLE_S * 10**9
-        new = [alloc for alloc in current if alloc["CreateIndex"] >= response["EvalCreateIndex"]]
-        if now_ns() >= settled_ns or all(alloc["ClientStatus"] != "running" for alloc in new):
+        new = [a for a in current if a["ClientStatus"] == "running" and _is_new(a, response)]
+        if not new or now_ns() >= settled_ns + _REPORT_TIMEOUT_S * 10**9:
+            break
+        if now_ns() >= settled_ns and not any(_is_outdated(call, a) for a in new[:_MAX_QUERIED]):
             break
     return 0
+
+
+def _is_new(alloc: Row, response: Row) -> bool:
+    """Whether this command started the allocation, or perhaps an interrupted one just before it."""
+    is_recent = alloc["ModifyTime"] > now_ns() - _REPORT_TIMEOUT_S * 10**9
+    is_healthy = (alloc.get("DeploymentStatus") or {}).get("Healthy")
+    return bool(
+        alloc["CreateIndex"] >= response["EvalCreateIndex"] or (is_recent and not is_healthy)
+    )
+
+
+def _is_outdated(call: Call, alloc: Row) -> bool:
+    """Whether a task that the servers list as running has exited. A busy node reports that seconds later."""
+    try:
+        with contextlib.closing(Client(call.client.settings, answer_s=_REPORT_TIMEOUT_S)) as client:
+            path = f"/v1/client/allocation/{alloc['ID']}/stats"
+            running = client.get(path, {"namespace": alloc["Namespace"]})["Tasks"] or {}
+    except CliError:
+        return False
+    states = _tasks(alloc).items()
+    return any(state["State"] == "running" and name not in running for name, state in states)
+
+
+def _tasks(alloc: Row) -> Row:
+    return alloc.get("TaskStates") or {}
+
+
+def _has_failed(alloc: Row) -> bool:
+    states = _tasks(alloc).values()
+    return alloc["ClientStatus"] == "failed" or any(state["Failed"] for state in states)
 
 
 def _is_unhealthy(alloc: Row) -> bool:

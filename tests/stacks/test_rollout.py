@@ -1,0 +1,44 @@
+"""How `up` judges a task that has no deployment, when the servers hear from its node late."""
+
+import time
+
+import pytest
+
+from nomadpy.cli.core.command import Call
+from nomadpy.cli.core.flags import Options
+from nomadpy.cli.progress import stack_rollout
+from nomadpy.importers.jobs.stack import JobText
+from tests.support.cli.faking import fake_agent, sequence
+
+
+def listed(status="running", **task):
+    state = {"State": "running", "Failed": False, "Restarts": 0} | task
+    alloc = {"ID": "a", "Namespace": "default", "DesiredStatus": "run", "JobVersion": 0}
+    return alloc | {"ClientStatus": status, "CreateIndex": 5, "TaskStates": {"t": state}}
+
+
+@pytest.mark.parametrize("evaluation_index", [4, 6], ids=["first run", "rerun"])
+@pytest.mark.parametrize(
+    ("reports", "on_node", "status"),
+    [
+        ([listed()], {"t": {}}, 0),
+        ([listed(), listed(), listed("complete", State="dead")], {}, 0),
+        ([listed(), listed(), listed("failed", State="dead")], {}, 1),
+        ([listed(State="dead", Failed=True)], {}, 1),
+        ([listed(Restarts=count) for count in range(9)], {}, 1),
+    ],
+)
+def test_a_task_is_up_only_if_its_node_agrees(
+    monkeypatch, evaluation_index, reports, on_node, status
+):
+    monkeypatch.setattr(stack_rollout, "SETTLE_S", 0)
+    lists = ([alloc | {"ModifyTime": time.time_ns()}] for alloc in reports)
+    routes = {
+        "GET /v1/job/j/allocations": sequence(*lists),
+        "GET /v1/client/allocation/a/stats": {"Tasks": on_node},
+    }
+    with fake_agent(routes, monkeypatch):
+        call, job = Call(Options({}), []), JobText("j", "default", "", {})
+        response = {"EvalCreateIndex": evaluation_index}
+        assert stack_rollout._started(call, job, response, to_end=False) == status
+        call.client.close()
