@@ -95,6 +95,17 @@ def primary(call: Call, name: str, *, other_than: str = "") -> Member:
     raise CliError(f'Database "{name}" has no primary. See: {hint(call, "status", name)}')
 
 
+def wait_for_synchronous_replica(call: Call, name: str) -> None:
+    """Wait until commits no longer wait for a replica to follow a new primary. Raises CliError."""
+    for _ in poll(STALL_S):
+        leader = members.primary_of(members.read(call.client, name))
+        if leader and any(replica.sync for replica in leader.replicas.values()):
+            return
+    raise StalledError(
+        f'Database "{name}" has no synchronous replica, so commits may be waiting. See: {hint(call, "status", name)}'
+    )
+
+
 def execute(call: Call, member: Member, *command: str) -> int:
     """Run a command in a member with the terminal attached, and return its exit code."""
     query = {"task": job.TASK, "command": json.dumps(command)}

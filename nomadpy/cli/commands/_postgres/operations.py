@@ -36,6 +36,8 @@ def _switch_over(call: Call, database: Database) -> None:
     control.perform(call, old, "switchover")
     new = control.primary(call, database.name, other_than=old.alloc_id)
     say(one_line(f"The primary moved from {old.node} to {new.node}."))
+    if database.replication == "sync":
+        control.wait_for_synchronous_replica(call, database.name)
 
 
 @command(
