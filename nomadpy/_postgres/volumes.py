@@ -5,13 +5,14 @@ There is never a second spare. Every commit is on two volumes, so any placement 
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Collection, Sequence
 
 from nomadpy._postgres.job import NODE_ID
 from nomadpy._postgres.record import Database, Row, find
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError, CliError
-from nomadpy.api_client.volumes import wait_until_offered
+from nomadpy.api_client.volumes import finish_creation, wait_until_offered
 
 _UID = "5432"
 _NO_VOLUME = "00000000-0000-0000-0000-000000000000"
@@ -56,8 +57,14 @@ def retire(
 
 def provide(client: Client, database: Database, running: Sequence[str] = ()) -> None:
     """Create the missing volumes, and set `retired_nodes`. If `members` is 0, set it to what fits, up to three."""
+    unusable = unusable_nodes(client)
+    for volume in named(client, database.id) + named(client, database.backup_volume):
+        if volume["NodeID"] not in unusable:
+            # If this fails, it stays pending, and another node gets a volume instead.
+            with contextlib.suppress(ApiError):
+                finish_creation(client, volume)
     existing = named(client, database.id)
-    unusable = unusable_nodes(client) | {v["NodeID"] for v in existing if v["State"] != "ready"}
+    unusable |= {v["NodeID"] for v in existing if v["State"] != "ready"}
     unusable -= set(running)
     nodes = [volume["NodeID"] for volume in existing]
     constraints = list(_REQUIREMENTS)

@@ -13,6 +13,15 @@ _WAIT = "10s"
 """The first response returns immediately."""
 
 
+def finish_creation(client: Client, stub: dict[str, Any]) -> None:
+    """Repeat the creation of a listed volume if it is pending, as it stays when its node or the leader fails midway."""
+    if stub["State"] == "pending" and stub["PluginID"]:
+        scope, doing = {"namespace": stub["Namespace"]}, f'creating volume "{stub["Name"]}"'
+        volume = client.get(f"/v1/volume/host/{stub['ID']}", scope, doing=doing)
+        client.put("/v1/volume/host/create", {"Volume": volume}, scope, doing=doing)
+        wait_until_offered(client, volume)
+
+
 def wait_until_offered(client: Client, volume: dict[str, Any]) -> bool:
     """Wait up to a minute for the node to report the volume as available.
 

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import ApiError, CliError
-from nomadpy.api_client.volumes import wait_until_offered
+from nomadpy.api_client.volumes import finish_creation, wait_until_offered
 from nomadpy.importers.jobs.csi_volumes import MAX_MEMBERS, NeededVolume
 from nomadpy.importers.jobs.stack import JOB_FILE_KEY, STACK_KEY, JobText, Stack
 from nomadpy.importers.jobs.tasks import Variables
@@ -112,9 +112,12 @@ def remove(client: Client, jobs: list[Row], report: Report) -> None:
         path, scope = f"/v1/job/{escaped(stub['ID'])}", {"namespace": stub["Namespace"]}
         imported = not stub.get("ParentID") and JOB_FILE_KEY not in (stub.get("Meta") or {})
         variables = _imported_variables(client, stub) if imported else []
-        client.delete(path, {**scope, "purge": True}, doing="removing job")
+        if variables and not stub.get("Stop"):
+            client.delete(path, scope, doing="stopping job")
         for variable in variables:
             client.delete(f"/v1/var/{variable}", scope, doing="removing secrets")
+        # Last, because a rerun finds the secrets through the job.
+        client.delete(path, {**scope, "purge": True}, doing="removing job")
         report(f'Removed job "{one_line(stub["ID"])}"')
 
 
@@ -254,6 +257,9 @@ def _create_volumes(client: Client, volume_set: VolumeSet, report: Report) -> No
         ]
     else:
         nodes = [present[0][1] if present else ""]
+    for volume in listed:
+        if volume["Name"] in volume_set.names and volume["NodeID"] in nodes:
+            finish_creation(client, volume)
     for node in nodes:
         # A second volume with the same name would let a task start without its data.
         existing = {

@@ -6,7 +6,7 @@ import hashlib
 import json
 from typing import Any
 
-from nomadpy.stacks.record import JobRelease, Record, Release
+from nomadpy.stacks.record import Intent, JobRelease, Record, Release
 from nomadpy.stacks.requests import Row
 
 __all__: list[str] = []
@@ -22,7 +22,13 @@ _NOT_SPECIFICATION = frozenset(
 class History:
     """releases: oldest first. versions: each current job's retained versions, newest first."""
 
-    def __init__(self, releases: list[Release], versions: dict[str, list[Row]]) -> None:
+    def __init__(
+        self,
+        releases: list[Release],
+        versions: dict[str, list[Row]],
+        unfinished: Intent | None = None,
+    ) -> None:
+        self.unfinished = unfinished or Intent()
         self.releases = releases
         self.versions = versions
         self._digests = {
@@ -75,7 +81,13 @@ class History:
         return DEPLOYED if is_stable else SUBMITTED
 
     def rollback_target(self) -> Release | None:
-        """Return the last good release, or the one before it if the stack has not changed since."""
+        """Return the last good release, or the one before it if the stack has not changed since.
+
+        An interrupted rollback keeps its target.
+        """
+        if (number := self.unfinished.rollback_to) and self.releases:
+            # Recording the rollback as the newest release can have dropped the target.
+            return next((r for r in self.releases if r.number == number), self.releases[-1])
         good = [release for release in self.releases if self.status(release) == DEPLOYED]
         if good and good[-1] is self.releases[-1] and self.is_current(good[-1]):
             good = [release for release in good if not same_jobs(release.jobs, good[-1].jobs)]
@@ -120,6 +132,15 @@ def add_release(record: Record, jobs: list[Row], now_ns: int, description: str =
     if len(record.releases) > MAX_RELEASES:
         good = [release for release in record.releases if release.status == DEPLOYED]
         del record.releases[1 if good == record.releases[:1] else 0]
+
+
+def abandon_after(record: Record, number: int) -> None:
+    """Mark the releases that a rollback to this one leaves behind."""
+    for target in (release for release in record.releases if release.number == number):
+        for release in record.releases:
+            is_later = release.number > number and not same_jobs(release.jobs, target.jobs)
+            if is_later and release.status != FAILED:
+                release.status = ROLLED_BACK
 
 
 def _changed(old: dict[str, JobRelease], new: dict[str, JobRelease]) -> list[str]:

@@ -36,6 +36,13 @@ class Release(msgspec.Struct, omit_defaults=True):
     jobs: dict[str, JobRelease]
 
 
+class Intent(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A first deployment, or a rollback of these jobs. Their half-finished state would mislead a rerun."""
+
+    rollback_to: int = 0
+    jobs: tuple[str, ...] = ()
+
+
 class Record(msgspec.Struct, omit_defaults=True):
     """Stored as JSON, so new fields need defaults. For `paths`, `attached` and `origins`, see `Deployed`."""
 
@@ -51,6 +58,7 @@ class Record(msgspec.Struct, omit_defaults=True):
     """For each job with stored data, the digests of the mounts in the files that it was last deployed from."""
     protected_tasks: set[str] = set()
     """The tasks that are known to have a volume at each of their image's VOLUME paths."""
+    unfinished: Intent | None = None
 
 
 def record_path(stack: str) -> str:

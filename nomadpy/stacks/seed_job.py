@@ -30,9 +30,18 @@ def fill_volume(client: Client, volume: Row, image: str) -> None:
             if health["State"] in ("failed", "stopped") or blocked == _BLOCKED_POLLS:
                 raise CliError(f"Error {operation}: {health['Reason'] or 'its job was stopped'}")
     finally:
-        # Garbage collection removes a finished job that could not be purged.
-        with contextlib.suppress(CliError):
-            client.delete(path, {**query, "purge": True}, doing=operation)
+        purge_job(client, volume)
+
+
+def purge_job(client: Client, volume: Row) -> None:
+    """Remove the job that fills a volume. If that fails, garbage collection does it once the job has finished."""
+    query = {"namespace": volume["Namespace"], "purge": True}
+    with contextlib.suppress(CliError):
+        client.delete(f"/v1/job/{_job_id(volume)}", query)
+
+
+def _job_id(volume: Row) -> str:
+    return f"seed-volume-{volume['ID'][:8]}"
 
 
 def _job(volume: Row, image: str) -> Row:
@@ -61,7 +70,7 @@ def _job(volume: Row, image: str) -> Row:
         "Tasks": [task],
     }
     return {
-        "ID": f"seed-volume-{volume['ID'][:8]}",
+        "ID": _job_id(volume),
         "Namespace": volume["Namespace"],
         "Type": "batch",
         "Constraints": [

@@ -1,7 +1,5 @@
 """Upgrades of `nomadpy postgres`, backups in a shared directory, and Patroni's own service registration."""
 
-import os
-
 import pytest
 from jepsen_style.fixtures.postgres import base_image_archive
 
@@ -34,15 +32,7 @@ def switch_over(team, database):
 def test_a_shared_directory_restores_a_time_before_a_switchover_and_a_restored_database(team):
     site = team.site
     assert "is missing" in team.run("postgres update -backup volume:shared db", fails=True)
-    directory = site.console.disk.parent / "shared"
-    directory.mkdir()
-    os.chown(directory, 5432, 5432)
-    for node in site.get("/v1/nodes"):
-        (site.project / "shared.hcl").write_text(
-            f'type = "host"\nname = "shared"\nnamespace = "shop"\nnode_id = "{node["ID"]}"\nhost_path = "{directory}"\n'
-            'capability {\naccess_mode = "single-node-writer"\nattachment_mode = "file-system"\n}'
-        )
-        site.nomadpy("volume register shared.hcl")
+    team.register_shared_volume()
     team.outage_s("Enable backups", lambda: team.run("postgres update -backup volume:shared db"))
     timestamp = team.drop_table("orders")
     switch_over(team, "db")

@@ -18,8 +18,8 @@ from nomadpy.cli.stacks.release import StackRelease, read_history, services_tabl
 from nomadpy.importers.jobs.stack import JobText, Stack
 from nomadpy.importers.model import slug
 from nomadpy.stacks.deployed import StackState, read_stack
-from nomadpy.stacks.history import FAILED, ROLLED_BACK, History, same_jobs
-from nomadpy.stacks.record import Record, Release, record_path
+from nomadpy.stacks.history import History
+from nomadpy.stacks.record import Release, record_path
 from nomadpy.stacks.release_files import edited_variables, imported_paths
 from nomadpy.stacks.requests import Row, find
 from nomadpy.stacks.selection import dependencies, job_of_service
@@ -80,7 +80,8 @@ def rollback(call: Call) -> int:
         warn(
             f"Release {target.number} does not have {', '.join(added)}. To remove them, add -prune."
         )
-    if not jobs and not (added and call.options.on("prune")):
+    is_resumed = bool(known.unfinished.rollback_to) and target is known.rollback_target()
+    if not (jobs or known.unfinished.rollback_to or (added and call.options.on("prune"))):
         say(
             f'Stack "{state.name}" is already on release {target.number}. To choose an earlier one, '
             f"run: {_history_hint(call, state)}"
@@ -94,21 +95,16 @@ def rollback(call: Call) -> int:
         if call.options.on("dry-run"):
             raise _DryRunFinished
 
-    def mark_abandoned(record: Record) -> None:
-        for entry in record.releases:
-            is_between = target.number < entry.number < release.number
-            if is_between and entry.status != FAILED and not same_jobs(entry.jobs, target.jobs):
-                entry.status = ROLLED_BACK
-
+    if is_resumed:
+        say("Resuming an interrupted rollback.")
     say(f'Rolling back stack "{state.name}" to release {target.number}.')
     keep = state.jobs.keys() - set(added)
     release = StackRelease(call, state, Stack(state.name, jobs, [], []), keep)
     try:
-        applied = release.apply(review, f"rollback to {target.number}")
+        applied = release.apply(review, target.number)
     except _DryRunFinished:
         say("This was a dry run, so no changes were made.")
         return 0
-    release.save(mark_abandoned)
     status = 0 if call.options.on("detach") else follow_stack(call, applied.registered)
     release.conclude(status)
     if status:
@@ -183,7 +179,8 @@ def _jobs_to_restore(
     for job_id in sorted(target.jobs.keys() - _skipped(call, state, target)):
         if not (versions := known.versions_in(target, job_id)):
             problems.append(f"{job_id}: that version has been purged")
-        elif not known.has_current(target, job_id):
+        # Registering a job again changes nothing, but lets a rerun follow its deployment.
+        elif job_id in known.unfinished.jobs or not known.has_current(target, job_id):
             jobs[job_id] = versions[0]
             problems += [
                 f"{job_id}: {obstacle}" for obstacle in _obstacles(call, state, versions[0])

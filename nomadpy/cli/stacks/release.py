@@ -17,8 +17,8 @@ from nomadpy.importers.stack_storage import base_name
 from nomadpy.stacks.apply import Applied, apply_stack, listed_jobs, stack_name
 from nomadpy.stacks.data_changes import detached
 from nomadpy.stacks.deployed import StackState, attached_volumes, read_stack, volume_sources
-from nomadpy.stacks.history import DEPLOYED, FAILED, SUBMITTED, History, add_release
-from nomadpy.stacks.record import Record, record_path, update_record
+from nomadpy.stacks.history import DEPLOYED, FAILED, SUBMITTED, History, abandon_after, add_release
+from nomadpy.stacks.record import Intent, Record, record_path, update_record
 from nomadpy.stacks.release_files import delete_unused_variables
 from nomadpy.stacks.requests import Row, job_versions, live_allocations, tasks_of
 
@@ -42,7 +42,7 @@ class StackRelease:
         self.number = 0
         """0 until the release is recorded."""
 
-    def apply(self, review: Callable[[Plan], None], description: str = "") -> Applied:
+    def apply(self, review: Callable[[Plan], None], rollback_to: int = 0) -> Applied:
         """Register the jobs. review: prints and checks the plan, before the first change."""
         seeding = Seeding(self._client, self._state.namespace, self._stack)
 
@@ -50,9 +50,17 @@ class StackRelease:
             review(Plan(self._call, self._state, self._stack, plans, self._removed))
             seeding.upload()
 
+        def begin(record: Record) -> None:
+            self._record_storage(record)
+            abandon_after(record, rollback_to)
+            if rollback_to:
+                record.unfinished = Intent(rollback_to, tuple(job.id for job in self._stack.jobs))
+            else:
+                record.unfinished = None if record.releases else Intent()
+
         def before_register() -> None:
             seeding.fill()
-            self.save(self._record_storage)
+            self.save(begin)
 
         applied = apply_stack(
             self._client,
@@ -64,13 +72,14 @@ class StackRelease:
             keep=self._keep,
             namespace=self._state.namespace,
         )
-        self._record_release(applied, description)
+        self._record_release(applied, f"rollback to {rollback_to}" if rollback_to else "")
         return applied
 
     def conclude(self, status: int) -> None:
         """Record the result of following the rollout. After a failure, print which release each job runs."""
 
         def record_result(record: Record) -> None:
+            record.unfinished = None
             for release in record.releases:
                 # A release that once worked stays a rollback target.
                 if release.number == self.number and release.status != DEPLOYED:
@@ -94,7 +103,7 @@ class StackRelease:
         return Record()
 
     def _record_storage(self, record: Record) -> None:
-        if not record.releases and self._state.jobs:
+        if not record.releases and self._state.jobs and record.unfinished is None:
             jobs = list(self._state.jobs.values())
             add_release(record, jobs, max(job["SubmitTime"] for job in jobs), "already deployed")
         if storage := self._stack.storage:
@@ -194,6 +203,7 @@ def read_history(client: Client, state: StackState) -> History:
     return History(
         state.record.releases,
         {job_id: retained for job_id, retained in versions.items() if retained},
+        state.record.unfinished,
     )
 
 

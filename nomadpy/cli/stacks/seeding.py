@@ -21,8 +21,8 @@ from nomadpy.importers.stack_storage import INCOMPLETE, Seed
 from nomadpy.models.nodes.host_volume import index_of
 from nomadpy.runtime.printable import one_line
 from nomadpy.stacks.record import update_record
-from nomadpy.stacks.requests import delete_volume, host_volumes
-from nomadpy.stacks.seed_job import fill_volume
+from nomadpy.stacks.requests import Row, delete_volume, host_volumes
+from nomadpy.stacks.seed_job import fill_volume, purge_job
 
 __all__: list[str] = []
 
@@ -35,6 +35,8 @@ class Seeding:
         needed = {name.partition("[")[0] for group in stack.volumes for name in group.names}
         seeds = stack.storage.seeds if stack.storage else {}
         self._seeds = {name: seed for name, seed in seeds.items() if name in needed}
+        origins = stack.storage.deployed.origins if stack.storage else {}
+        self._abandoned = {name for name, origin in origins.items() if origin == INCOMPLETE}
         self._images: dict[str, list[str]] = {}
 
     def upload(self) -> None:
@@ -53,7 +55,13 @@ class Seeding:
 
     def fill(self) -> None:
         """Copy the data into the volumes."""
-        listed = host_volumes(self._client, self._namespace) if self._seeds else []
+        listed = (
+            host_volumes(self._client, self._namespace) if self._seeds or self._abandoned else []
+        )
+        for volume in listed:
+            if volume["Name"].partition("[")[0] in self._abandoned:
+                purge_job(self._client, volume)
+                self._warn_incomplete(volume)
         pending = {
             name: [volume for volume in listed if volume["Name"].partition("[")[0] == name]
             for name in self._seeds
@@ -72,15 +80,14 @@ class Seeding:
                     delete_volume(self._client, volume)
                     say(f'Deleted the incomplete volume "{volume["Name"]}"')
                 except CliError:
-                    delete = proposed(
-                        self._client.settings,
-                        "volume delete",
-                        ["-type=host", volume["ID"]],
-                        namespace=self._namespace,
-                    )
-                    warn(
-                        f'The volume "{volume["Name"]}" is incomplete and will not be used. To delete it, run: {delete}'
-                    )
+                    self._warn_incomplete(volume)
+
+    def _warn_incomplete(self, volume: Row) -> None:
+        words = ["-type=host", volume["ID"]]
+        delete = proposed(self._client.settings, "volume delete", words, namespace=self._namespace)
+        warn(
+            f'The volume "{volume["Name"]}" is incomplete and will not be used. To delete it, run: {delete}'
+        )
 
     def _set_origins(self, origins: dict[str, str]) -> None:
         update_record(

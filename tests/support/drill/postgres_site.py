@@ -2,6 +2,7 @@
 
 import itertools
 import json
+import os
 import shlex
 import subprocess
 import time
@@ -39,6 +40,19 @@ class Team:
     def sql(self, statement, database="db"):
         command = f"nomadpy postgres psql {database} -qAtc {shlex.quote(statement)}"
         return self.site.console.run(self.script(command)).removeprefix(_NOTICE).strip()
+
+    def register_shared_volume(self):
+        """Register one directory as the volume `shared` on every node."""
+        site = self.site
+        directory = site.console.disk.parent / "shared"
+        directory.mkdir()
+        os.chown(directory, 5432, 5432)
+        for node in site.get("/v1/nodes"):
+            (site.project / "shared.hcl").write_text(
+                f'type = "host"\nname = "shared"\nnamespace = "shop"\nnode_id = "{node["ID"]}"\nhost_path = "{directory}"\n'
+                'capability {\naccess_mode = "single-node-writer"\nattachment_mode = "file-system"\n}'
+            )
+            site.nomadpy("volume register shared.hcl")
 
     def drop_table(self, name, database="db"):
         """Create and drop a table, and return a time at which it had the rows 1 to 1000."""
