@@ -62,7 +62,7 @@ class Seeder:
         name = f"seeding-{hashlib.sha256(os.fsencode(volume)).hexdigest()[:32]}"
         marker = Path(self._state_dir, name) if self._state_dir else None
         if not await asyncio.to_thread(_is_empty, source):
-            if not (marker and await asyncio.to_thread(marker.exists)):
+            if marker is None or not await asyncio.to_thread(marker.exists):
                 return
             if not await self._discard_partial_copy(task, image, source, target):
                 raise DriverError(
