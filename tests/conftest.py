@@ -99,8 +99,11 @@ os.environ.pop("NOMADPY_CONTEXT", None)
 
 
 @pytest.hookimpl(tryfirst=True)
-def pytest_runtest_setup() -> None:
-    """Start each test without contexts."""
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    """Check the test's prerequisites, and start it without contexts."""
+    for marker in item.iter_markers("failif"):
+        if marker.args[0]:
+            pytest.fail(marker.kwargs["reason"], pytrace=False)
     os.environ["NOMADPY_CONFIG_DIR"] = os.path.join(_CONTEXTS, uuid.uuid4().hex[:12])
 
 

@@ -32,7 +32,7 @@ def go_build(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str, str], P
 
     def build(module: str, package: str) -> Path:
         if go is None:
-            pytest.skip("Go is missing: `./run test` and `./run e2e` install it")
+            pytest.fail("Go is missing: `./run test` and `./run e2e` install it")
         target = tmp_path_factory.mktemp("go") / "program"
         built = subprocess.run(
             [go, "build", "-buildvcs=false", "-o", str(target), package],

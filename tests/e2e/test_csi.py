@@ -27,7 +27,7 @@ from tests.support.real_cluster import SECOND, isolated, job, processes_in, real
 pytestmark = [
     pytest.mark.real_time,
     pytest.mark.slow,
-    pytest.mark.skipif(os.geteuid() != 0, reason="the plugin needs root to mount"),
+    pytest.mark.failif(os.geteuid() != 0, reason="the plugin needs root to mount"),
 ]
 
 SANITY = "github.com/kubernetes-csi/csi-test/v5/cmd/csi-sanity@v5.6.0"

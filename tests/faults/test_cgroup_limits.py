@@ -16,7 +16,7 @@ from jepsen_style.fixtures.cgroups import Groups
 
 from nomadpy.faults.cgroup_limits import Group, NewGroup, OldGroup, Trees, machine_trees
 
-needs_groups = pytest.mark.skipif(Groups.missing() != "", reason=Groups.missing())
+needs_groups = pytest.mark.failif(Groups.missing() != "", reason=Groups.missing())
 
 OLD = """\
 tmpfs /sys/fs/cgroup tmpfs rw 0 0
@@ -184,7 +184,9 @@ def test_process_over_its_memory_limit_is_killed(group: Group) -> None:
 
 @needs_groups
 @pytest.mark.real_time
-@pytest.mark.skipif(not machine_trees().is_old, reason="the new form delays, and does not stop")
+@pytest.mark.skipif(
+    not machine_trees().is_old, reason="cgroup v2 throttles a process instead of stopping it"
+)
 def test_process_waiting_for_memory_resumes_when_it_is_available(group: Group) -> None:
     with run(group, GROW.replace("    input()\n", "")) as process:
         assert process.stdout is not None

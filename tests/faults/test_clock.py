@@ -24,7 +24,7 @@ for line in sys.stdin:
 
 pytestmark = [
     pytest.mark.real_time,
-    pytest.mark.skipif(not compiler(), reason="needs a C compiler"),
+    pytest.mark.failif(not compiler(), reason="needs a C compiler"),
 ]
 
 

@@ -23,7 +23,7 @@ from nomadpy.faults.disk.unsynced import SECTOR, Unsynced
 from nomadpy.runtime.entropy import SeededEntropy
 
 MISSING = Disks.missing()
-needs_fuse = pytest.mark.skipif(bool(MISSING), reason=MISSING)
+needs_fuse = pytest.mark.failif(bool(MISSING), reason=MISSING)
 
 
 # -- disk model: each node has a current and a durable state ---------------------------------------

@@ -23,7 +23,7 @@ MISSING = Disks.missing()
 pytestmark = [
     pytest.mark.real_time,
     pytest.mark.slow,
-    pytest.mark.skipif(bool(MISSING), reason=MISSING),
+    pytest.mark.failif(bool(MISSING), reason=MISSING),
 ]
 LIMIT_S = 60.0
 

@@ -18,7 +18,7 @@ from nomadpy.demo.leftovers import is_alive
 pytestmark = [
     pytest.mark.real_time,
     pytest.mark.slow,
-    pytest.mark.skipif(PrivateDaemon.missing() != "", reason=PrivateDaemon.missing()),
+    pytest.mark.failif(PrivateDaemon.missing() != "", reason=PrivateDaemon.missing()),
 ]
 
 

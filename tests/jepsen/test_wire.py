@@ -24,7 +24,7 @@ from nomadpy.faults.packets.corruption import checksum, with_bit_flipped, with_p
 from nomadpy.faults.packets.links import QUEUE_S, Counters, Line, Link, both, laid_over
 from nomadpy.runtime.entropy import SeededEntropy
 
-needs_wire = pytest.mark.skipif(Wire.missing() != "", reason=Wire.missing())
+needs_wire = pytest.mark.failif(Wire.missing() != "", reason=Wire.missing())
 
 shares = st.floats(0, 1)
 links = st.builds(

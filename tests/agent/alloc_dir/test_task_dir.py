@@ -46,7 +46,7 @@ async def test_the_layout_and_modes_are_nomads(tmp_path: Path) -> None:
     assert not root.exists()
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root mounts")
+@pytest.mark.failif(os.geteuid() != 0, reason="mounting needs root")
 async def test_secrets_are_in_memory_where_the_agent_may_mount(tmp_path: Path) -> None:
     directories = HostDirectories(tmp_path)
     paths = await directories.build(ALLOC, "web", "")

@@ -17,7 +17,7 @@ from tests.support.network_namespaces import Neighbor, ip, own_network
 
 pytestmark = [
     pytest.mark.real_time,
-    pytest.mark.skipif(os.geteuid() != 0, reason="creates network namespaces"),
+    pytest.mark.failif(os.geteuid() != 0, reason="network namespaces need root"),
 ]
 
 CONFIG = ClusterNetwork(enabled=True, allow_unencrypted=True)

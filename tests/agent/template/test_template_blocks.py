@@ -64,7 +64,7 @@ def test_the_file_owner_defaults_to_the_task_user() -> None:
 
 
 @pytest.mark.real_time
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root gives files away")
+@pytest.mark.failif(os.geteuid() != 0, reason="chown needs root")
 async def test_file_ownership_is_applied(tmp_path: Path) -> None:
     directories = HostDirectories(tmp_path, mount_secrets=False)
     await directories.build("a", "web", "")

@@ -151,7 +151,7 @@ def test_a_real_shell_completes_a_command_and_a_job(
 ) -> None:
     """The request to the agent shows what the shell completed."""
     if shutil.which(shell) is None:
-        pytest.skip(f"no {shell} here; ./run test installs it")
+        pytest.fail(f"no {shell} here; ./run test installs it")
     (home / ".config/fish").mkdir(parents=True)
     for name in (".bashrc", ".zshrc"):
         (home / name).write_text("PS1='ready> '\n")

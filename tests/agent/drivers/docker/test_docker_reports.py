@@ -80,7 +80,7 @@ async def test_a_temporarily_busy_port_is_retried(
     private_docker: PrivateDocker, tmp_path: Path
 ) -> None:
     if not private_docker.has_bridge:
-        pytest.skip("this host lets no container have a network of its own")
+        pytest.fail("Docker has no bridge network on this host")
     driver = make_driver(private_docker.endpoint)
     with socket.create_server(("127.0.0.1", 0)) as blocker:
         port = blocker.getsockname()[1]
