@@ -51,7 +51,9 @@ def wait(
             health, is_done = next(polls)
         except NotFoundError:
             raise JobFailedError(f'Job "{change.job_id}" was purged.') from None
-        status = f"{change.job_id}: {health.state}, {health.running} of {health.desired} running"
+        status = f"{change.job_id}: {health.state}"
+        if health.running or health.desired:
+            status += f", {health.running} of {health.desired} running"
         status = one_line(f"{status}: {health.reason}" if health.reason else status)
         if progress is not None and status != reported:
             progress(reported := status)
