@@ -6,7 +6,6 @@ Tokens are stored on disk before they are used, so that a restarted agent reuses
 from __future__ import annotations
 
 import asyncio
-import os
 import weakref
 from collections.abc import Awaitable, Callable
 from pathlib import Path
@@ -16,6 +15,7 @@ import msgspec
 
 from nomadpy.agent.consul.client import ConsulClient, ConsulFailedError
 from nomadpy.runtime import logs
+from nomadpy.runtime.atomic_file import replace_file
 from nomadpy.runtime.errors import PermissionDeniedError
 
 log = logs.get(__name__)
@@ -125,18 +125,11 @@ class ConsulTokens:
                 if any(tokens.values())
             }
             try:
-                await asyncio.to_thread(_replace, self._path, msgspec.json.encode(logged_in))
+                await asyncio.to_thread(
+                    replace_file, self._path, msgspec.json.encode(logged_in), 0o600
+                )
             except OSError as error:
                 log.error(
                     "failed to store Consul tokens; they will not be logged out if the agent restarts",
                     error=str(error),
                 )
-
-
-def _replace(path: Path, data: bytes) -> None:
-    temporary = path.with_suffix(".tmp")
-    with open(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
-        file.write(data)
-        file.flush()
-        os.fsync(file.fileno())
-    temporary.replace(path)

@@ -7,6 +7,8 @@ from pathlib import Path
 
 import msgspec
 
+from nomadpy.runtime.atomic_file import replace_file
+
 __all__: list[str] = []
 
 MANAGE = "firewall.manage"
@@ -49,6 +51,4 @@ def load(state_dir: Path) -> Access | None:
 
 def save(state_dir: Path, access: Access) -> None:
     """Replace the saved access atomically. Raises OSError."""
-    temporary = state_dir / f"{STATE_FILE}.new"
-    temporary.write_bytes(msgspec.json.encode(access))
-    temporary.replace(state_dir / STATE_FILE)
+    replace_file(state_dir / STATE_FILE, msgspec.json.encode(access), 0o644, fsync=False)

@@ -7,6 +7,7 @@ from pathlib import Path
 
 from nomadpy.agent.servers.server_list import ServerList
 from nomadpy.runtime import logs
+from nomadpy.runtime.atomic_file import replace_file
 
 log = logs.get(__name__)
 
@@ -37,9 +38,7 @@ def _read(file: Path) -> list[str]:
 
 
 def _write(file: Path, addresses: list[str]) -> None:
-    temp_path = file.with_suffix(".new")
     try:
-        temp_path.write_text(json.dumps(addresses[:MOST]))
-        temp_path.replace(file)
+        replace_file(file, json.dumps(addresses[:MOST]).encode(), 0o600)
     except OSError as error:
         log.warning("failed to save server list", error=str(error))

@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from nomadpy.models.access.root_key import RootKey
-from nomadpy.raft.storage.file_operations import RealFiles
 from nomadpy.runtime import logs
+from nomadpy.runtime.atomic_file import replace_file
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.schema import NODE_AUTHORITY
 
@@ -49,11 +49,7 @@ def keep_authority(process: ServerProcess, folder: Path) -> None:
 def _write(file: Path, ca: RootKey | None) -> None:
     if ca is None:
         return
-    temp_path = file.with_suffix(".new")
     try:
-        temp_path.touch(mode=0o600)
-        temp_path.write_bytes(msgspec.msgpack.encode(ca))
-        temp_path.replace(file)
-        RealFiles().sync_directory(str(file.parent))
+        replace_file(file, msgspec.msgpack.encode(ca), 0o600)
     except OSError as error:
         log.warning("cannot write the local copy of the CA", error=str(error))

@@ -29,6 +29,7 @@ from nomadpy.raft.storage.file_operations import RealFiles
 from nomadpy.rpc.revocation_gate import PeerGate
 from nomadpy.rpc.tls_network import TLSNetwork
 from nomadpy.runtime import logs
+from nomadpy.runtime.atomic_file import replace_file
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.errors import ConfigError
@@ -101,11 +102,5 @@ def _persistent_id(path: Path, make: Callable[[], str]) -> str:
             "keep a copy and restart to join as a new server"
         )
     identity = make()
-    temp_path = path.with_suffix(".new")
-    with temp_path.open("w", encoding="ascii") as file:
-        file.write(identity + "\n")
-        file.flush()
-        os.fsync(file.fileno())
-    temp_path.rename(path)
-    RealFiles().sync_directory(str(path.parent))
+    replace_file(path, f"{identity}\n".encode("ascii"), 0o600)
     return identity

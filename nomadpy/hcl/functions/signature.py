@@ -10,7 +10,6 @@ from nomadpy.hcl.values import ANY, BOOL, NUMBER, STRING, ConversionError, Type,
 ANY_LIST = Type("list", ANY)
 TEXT_LIST = Type("list", STRING)
 ANY_SET = Type("set", ANY)
-_TYPE_NAMES = {"list": "list", "set": "set", "map": "map"}
 
 
 class FunctionError(ValueError):

@@ -28,6 +28,7 @@ from nomadpy.agent.drivers.docker.image.pulls import Pulls
 from nomadpy.agent.drivers.docker.policy import DockerPolicy, DockerTaskConfig
 from nomadpy.models.images import PREFIX, parse_reference
 from nomadpy.runtime import logs
+from nomadpy.runtime.atomic_file import replace_file
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.errors import NomadError, NotFoundError
 from nomadpy.runtime.units import SECOND
@@ -312,11 +313,8 @@ class Images:
         self._changed.set()
         if self._path is None:
             return
-        temp_path = self._path.with_suffix(".new")
         try:
-            temp_path.touch(mode=0o600)
-            temp_path.write_bytes(msgspec.json.encode(self._pulled))
-            temp_path.replace(self._path)
+            replace_file(self._path, msgspec.json.encode(self._pulled), 0o600, fsync=False)
         except OSError as error:
             log.warning(
                 "failed to save the list of pulled images", path=self._path, error=str(error)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 from pathlib import Path
 
@@ -11,6 +12,7 @@ from nomadpy.config.interfaces import host_network
 from nomadpy.config.load import load
 from nomadpy.config.validation import check_tls
 from nomadpy.pki.requests import Names, new_key
+from nomadpy.runtime.atomic_file import sync_path
 from nomadpy.runtime.errors import NomadError
 
 
@@ -49,14 +51,8 @@ def write(path: Path, content: bytes | str, mode: int = 0o644) -> None:
 
 def _sync_parent(path: Path) -> None:
     """Make a new directory entry survive a power failure, unless this user cannot open its directory."""
-    try:
-        descriptor = os.open(path.parent, os.O_RDONLY)
-    except PermissionError:
-        return
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
+    with contextlib.suppress(PermissionError):
+        sync_path(path.parent)
 
 
 def key_of(machine: Machine) -> bytes:
