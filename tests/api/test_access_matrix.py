@@ -19,15 +19,20 @@ from nomadpy.api import ui
 from nomadpy.api.app import _MODULES
 from nomadpy.api.routes import jobs as job_routes
 from nomadpy.api.routing import Router
+from nomadpy.cli._web.operations import OPERATIONS
 from nomadpy.config.load import load_text
 from nomadpy.daemon.process import Node
+from nomadpy.models.jobs._stack_meta import STACK_KEY
 from nomadpy.rpc.acl_guard import LOOK_AGAIN_S
+from nomadpy.stacks.history import add_release
+from nomadpy.stacks.record import _ITEM, Record, _encode, record_path
 from tests.support.api.access_table import (
     ANY,
     OPEN,
     READ_CAPABILITIES,
     ROWS,
     UNTESTED_ROUTES,
+    WEB_ROWS,
     WRITE_CAPABILITIES,
     Row,
 )
@@ -252,8 +257,10 @@ async def cluster(directory: Path) -> AsyncIterator[Cluster]:
                 lambda rows: all(row["ClientStatus"] == "complete" for row in rows),
                 root,
             )
-            await send_request(session, "PUT", f"{apis[2]}/v1/client/gc", root)
-            await until("/v1/agent/self", lambda _: not list(directory.glob("2/alloc/*/t")), root)
+            async with asyncio.timeout(60):
+                while list(directory.glob("2/alloc/*/t")):
+                    await send_request(session, "PUT", f"{apis[2]}/v1/client/gc", root)
+                    await asyncio.sleep(0.1)
 
 
 # -- the matrix -----------------------------------------------------------------------------------------------
@@ -385,12 +392,44 @@ async def seconds_until_closed(cluster: Cluster, node: str, path: str) -> float:
         return loop.time() - revoked_s
 
 
+async def check_web_operations(cluster: Cluster) -> None:
+    """Use only the client, because each agent starts its own workers."""
+
+    async def call(method: str, path: str, body: Any = None) -> Any:
+        url, root = f"{cluster.nodes['leader']}{path}?namespace=red", cluster.tokens["management"]
+        response = await send_request(cluster.session, method, url, root, body)
+        assert response.status == 200, response
+        return json.loads(response.body)
+
+    record = Record()
+    group = {"Name": "g", "Count": 0, "Tasks": [{"Name": "t", "Driver": "mock_driver"}]}
+    for release in "12":
+        job = {"ID": "shop", "Meta": {STACK_KEY: "shop", "release": release}, "TaskGroups": [group]}
+        await call("PUT", "/v1/jobs", {"Job": job})
+        add_release(record, [await call("GET", "/v1/job/shop")], 1)
+    await call("PUT", f"/v1/var/{record_path('shop')}", {"Items": {_ITEM: _encode(record)}})
+    # Denied callers go first, while there is still something to change.
+    for allowed, release in ((False, "2"), (True, "1")):
+        mismatches = [
+            await find_mismatch(
+                cluster, Cell(row, row.methods, "client", caller, True), asyncio.Semaphore()
+            )
+            for row in WEB_ROWS
+            for caller in CALLERS
+            if is_allowed(caller, row.needs) == allowed
+        ]
+        assert not any(mismatches), "\n".join(filter(None, mismatches))
+        assert (await call("GET", "/v1/job/shop"))["Meta"]["release"] == release
+    assert not any([await differs(cluster, row, "client") for row in WEB_ROWS if row.missing])
+
+
 @pytest.mark.real_time
 async def test_every_route_matches_the_access_table(tmp_path: Path) -> None:
     async with cluster(tmp_path) as running:
         limit = asyncio.Semaphore(CONCURRENCY)
         results = await asyncio.gather(*(find_mismatch(running, cell, limit) for cell in cells()))
         assert [text for text in results if text] == []
+        await check_web_operations(running)
         object_rows = [row for row in ROWS if row.missing is not None and "{pool}" not in row.path]
         hidden = [
             await differs(running, row, node)
@@ -436,3 +475,7 @@ def test_every_view_of_a_job_has_a_row() -> None:
     paths = {row.path for row in ROWS}
     views = [f"/{name}" for name in job_routes._READS] + list(job_routes._WRITES)
     assert [view for view in views if not any(path.endswith(view) for path in paths)] == []
+
+
+def test_every_web_operation_has_a_row() -> None:
+    assert {(row.methods, row.path.split("/")[3]) for row in WEB_ROWS} == OPERATIONS.keys()

@@ -23,7 +23,9 @@ class _Call(Call):
     """A command's invocation that keeps what -json would print."""
 
     def __init__(self, client: Client, *operands: str, flags: Row | None = None) -> None:
-        super().__init__(Options(flags or {}), list(operands))
+        # Commands read their target from the flags as well as from the client.
+        target = {"namespace": client.settings.namespace, "region": client.settings.region}
+        super().__init__(Options({**(flags or {}), **target}), list(operands))
         self.client = client
         self.data: Any = None
 

@@ -46,6 +46,8 @@ def answer(request: OperationRequest) -> OperationResult:
     except ApiError as error:
         return OperationResult(error.code, error.body, error.advice)
     except CliError as error:
+        if isinstance(cause := error.__cause__, ApiError) and cause.code == 403:
+            return OperationResult(403, cause.body, str(error))
         return OperationResult(400, f"{output.getvalue()}{warnings.getvalue()}{error}")
     except MemoryError:
         raise

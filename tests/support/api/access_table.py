@@ -654,6 +654,19 @@ ROWS = [
     Row("DELETE", "/v1/acl/binding-rule/none", "management", 404),
 ]
 
+WEB_ROWS = [
+    Row("GET", "/ui/api/stack/shop", "namespace:read-job"),
+    Row("GET", "/ui/api/stack-rollback/shop", _SUBMIT, query="release=1"),
+    Row("PUT", "/ui/api/stack-rollback/shop", _SUBMIT, query="release=1"),
+    Row("GET", "/ui/api/job-rollback/{job}", "namespace:read-job", 400),
+    Row("GET", "/ui/api/job-releases/{job}", "namespace:read-job", missing=404),
+    Row("GET", "/ui/api/job-urls/{job}", "namespace:read-job", missing=404),
+    Row("GET", "/ui/api/database/db", "namespace:read-job&variables:read", 404),
+    Row("GET", "/ui/api/variable-users/app", "namespace:read-job&namespace:list-jobs"),
+    Row("PUT", "/ui/api/role-policy/viewer", "management"),
+]
+"""The web UI's private operations, which are not part of the API."""
+
 UNTESTED_ROUTES = {
     "/v1/acl/token/onetime": "it makes a token for whoever has one; test_acl_callers.py",
     "/v1/acl/login": "a failed login waits for its limit; test_logins.py",
