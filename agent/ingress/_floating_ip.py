@@ -76,7 +76,12 @@ class FloatingIp:
                 await self._keepalived.stop()
             if self._address:
                 self._check_host()
-                interface, source = self._interface()
+                try:
+                    interface, source = self._interface()
+                except ValueError:
+                    # keepalived keeps the floating IP on a host that lost its own address, and so its route.
+                    await self._keepalived.release()
+                    raise
                 await self._reconcile(interface, source)
         except (host.OverlayError, OSError, ValueError) as error:
             problem = f"cannot serve floating IP {self._address}: {without_errno(error)}"

@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import re
 import signal
+import socket
 import subprocess
 from collections.abc import Collection
 from ipaddress import IPv4Address
@@ -84,6 +86,7 @@ class Keepalived:
         self._log = directory / "keepalived.log"
         self._pid_file = directory / "keepalived.pid"
         self._worker_pid_file = directory / "keepalived-vrrp.pid"
+        self._interface_file = directory / "keepalived.ifindex"
         self._child: subprocess.Popen[bytes] | None = None
 
     def installed(self) -> str:
@@ -96,6 +99,11 @@ class Keepalived:
 
     async def apply(self, text: str) -> None:
         """Run with this configuration. A reload keeps the address."""
+        index = str(socket.if_nametoindex(re.findall(r"\n  interface (\S+)", text)[0]))
+        if not self._interface_file.exists() or self._interface_file.read_text() != index:
+            # After its interface is re-created, as a VLAN or bond can be, keepalived stays a standby forever.
+            await self.release()
+            await asyncio.to_thread(replace_file, self._interface_file, index.encode(), 0o600)
         process = self._process()
         if text != self.installed():
             await asyncio.to_thread(replace_file, self._config, text.encode(), 0o600)
@@ -107,7 +115,12 @@ class Keepalived:
             os.truncate(self._log, 0)
 
     async def stop(self) -> None:
-        """Release the address, which makes a standby take over immediately."""
+        """Release the address, and remove the configuration."""
+        await self.release()
+        self._config.unlink(missing_ok=True)
+
+    async def release(self) -> None:
+        """Stop the process, which makes a standby take over immediately."""
         if (process := self._process()) is not None:
             os.kill(process.pid, signal.SIGTERM)
             deadline_s = asyncio.get_running_loop().time() + _WAIT_S
@@ -116,7 +129,6 @@ class Keepalived:
                     raise host.OverlayError(f"keepalived (PID {process.pid}) did not stop; kill it")
                 await asyncio.sleep(0.02)
         await self._remove_address()
-        self._config.unlink(missing_ok=True)
 
     async def _remove_address(self) -> None:
         """A keepalived that was killed leaves it behind."""

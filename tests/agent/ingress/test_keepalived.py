@@ -26,27 +26,51 @@ async def main(directory, source):
 with socket.create_server(("0.0.0.0", 80)):
     asyncio.run(main(*sys.argv[1:]))
 """
+SUPERVISED_NODE = f"""
+import asyncio, pathlib, socket, sys
+from types import SimpleNamespace
+from nomadpy.agent.ingress._floating_ip import FloatingIp, IngressSettings
+
+async def main(directory, source):
+    haproxy = SimpleNamespace(directory=pathlib.Path(directory), bound=lambda: [("0.0.0.0", 80)])
+    floating = FloatingIp(haproxy, IngressSettings(floating_ip="{ADDRESS}"), lambda: source, lambda: None)
+    floating.peers = [
+        SimpleNamespace(address=peer, floating_ip="{ADDRESS}", available=True) for peer in ("192.0.2.1", "192.0.2.2")
+    ]
+    async with asyncio.TaskGroup() as tasks:
+        task = tasks.create_task(floating.run(end_with_agent=True))
+        await asyncio.to_thread(sys.stdin.read)
+        task.cancel()
+
+with socket.create_server(("0.0.0.0", 80)):
+    asyncio.run(main(*sys.argv[1:]))
+"""
 
 
 def ip(arguments):
     return subprocess.check_output(["ip", *arguments.split()], text=True)
 
 
+def connect(*names):
+    ip(f"-n {names[0]} link add eth0 type veth peer name eth0 netns {names[1]}")
+    for number, name in enumerate(names, 1):
+        ip(f"-n {name} address add 192.0.2.{number}/24 dev eth0")
+        for link in ("lo", "eth0"):
+            ip(f"-n {name} link set {link} up")
+
+
 @pytest.fixture
-def nodes(tmp_path):
+def nodes(tmp_path, script):
     """Map each namespace to the process that controls its keepalived."""
     names = [f"vrrp-{uuid.uuid4().hex[:8]}" for _ in range(2)]
     processes = {}
     try:
         for name in names:
             ip(f"netns add {name}")
-        ip(f"-n {names[0]} link add eth0 type veth peer name eth0 netns {names[1]}")
+        connect(*names)
         for number, name in enumerate(names, 1):
-            ip(f"-n {name} address add 192.0.2.{number}/24 dev eth0")
-            for link in ("lo", "eth0"):
-                ip(f"-n {name} link set {link} up")
             (tmp_path / name).mkdir()
-            program = [sys.executable, "-c", NODE, tmp_path / name, f"192.0.2.{number}"]
+            program = [sys.executable, "-c", script, tmp_path / name, f"192.0.2.{number}"]
             processes[name] = subprocess.Popen(
                 ["ip", "netns", "exec", name, *program],
                 stdin=subprocess.PIPE,
@@ -78,6 +102,7 @@ def stable_holder(nodes):
     return samples[-1][0]
 
 
+@pytest.mark.parametrize("script", [NODE], ids=["unsupervised"])
 def test_one_holder_after_an_early_reload_and_after_the_address_is_removed(nodes):
     # https://github.com/acassen/keepalived/issues/2387: the peers change right after startup.
     apply(nodes, "", "192.0.2.1 192.0.2.2")
@@ -86,3 +111,16 @@ def test_one_holder_after_an_early_reload_and_after_the_address_is_removed(nodes
     # https://github.com/acassen/keepalived/issues/1385: systemd-networkd removes foreign addresses.
     ip(f"-n {holder} address delete {ADDRESS}/32 dev eth0")
     assert stable_holder(nodes) in nodes
+
+
+@pytest.mark.slow
+@pytest.mark.long
+@pytest.mark.parametrize("script", [SUPERVISED_NODE], ids=["supervised"])
+def test_the_address_survives_a_recreated_interface_and_leaves_a_host_without_its_own(nodes):
+    # https://github.com/acassen/keepalived/issues/1847
+    ip(f"-n {stable_holder(nodes)} link delete eth0")
+    connect(*nodes)
+    holder = stable_holder(nodes)
+
+    ip(f"-n {holder} address delete 192.0.2.{list(nodes).index(holder) + 1}/24 dev eth0")
+    assert any(stable_holder(nodes) != holder for _ in range(3))
