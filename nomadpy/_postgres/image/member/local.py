@@ -18,6 +18,10 @@ STAGING = VOLUME / "staging"
 REWINDING = VOLUME / "rewinding"
 """See ../marked_rewind."""
 PATRONI = "127.0.0.1:8008"
+_SESSION_OPTIONS = (
+    "-c statement_timeout=0 -c idle_session_timeout=0 -c default_transaction_read_only=off"
+)
+"""Parameters that the user sets for applications must not break backups and restores."""
 
 Json = dict[str, Any]
 Settings = dict[str, str]
@@ -56,7 +60,7 @@ def run(
         done = subprocess.run(
             command,
             input=stdin,
-            env=os.environ | (env or {}),
+            env=os.environ | {"PGOPTIONS": _SESSION_OPTIONS} | (env or {}),
             capture_output=True,
             errors="replace",
             timeout=timeout_s,

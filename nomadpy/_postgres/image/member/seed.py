@@ -52,6 +52,9 @@ def create(settings: Settings) -> None:
                 roles = "CREATE USER replicator REPLICATION; CREATE USER app;"
                 sql(f"{roles} CREATE DATABASE app OWNER app", 300)
             for role in ("postgres", "replicator", "app"):
+                if not sql(f"SELECT to_regrole('{role}')", 300):
+                    log(f"the backup has no role named {role}, so it gets no new password")
+                    continue
                 password = settings[f"{role}_password"].replace("'", "''")
                 sql(f"ALTER ROLE {role} PASSWORD '{password}'", 300)
         overrides = STAGING / "postgresql.auto.conf"
