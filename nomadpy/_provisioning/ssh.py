@@ -18,19 +18,28 @@ import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
+from urllib.parse import quote, unquote
 
 from nomadpy._provisioning import host
 from nomadpy.api_client.errors import CliError
 from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.python_versions import SUPPORTED
 
-_OPTIONS = ("-T", "-oConnectTimeout=30", "-oServerAliveInterval=10", "-oServerAliveCountMax=6")
+_OPTIONS = (
+    "-T",
+    "-oConnectTimeout=30",
+    "-oServerAliveInterval=10",
+    "-oServerAliveCountMax=6",
+    # As with scp, settings for the user's interactive logins do not apply.
+    "-oRemoteCommand=none",
+    "-oClearAllForwardings=yes",
+)
 _SSH_FAILED = 255
 _RECONNECT_DELAYS_S = (1, 5, 15)
 _MAX_LINE_BYTES = 1 << 20
 _READY, _PASSWORD = "nomadpy-is-ready", "nomadpy-needs-password"
 _DESTINATION = re.compile(
-    r"(?:ssh://)?(?P<user>\w[\w.@+-]{0,127}@)?"
+    r"(?:ssh://)?(?:(?P<user>\w[\w.@+\\-]{0,127})@)?"
     r"(?:(?P<host>\w[\w.-]{0,252}|\[[\da-fA-F:.]{2,45}\])(?P<port>:\d{1,5})?|(?P<ipv6>(?=.*:.*:)[\da-fA-F:.]{2,45}))",
     re.ASCII,
 )
@@ -56,12 +65,15 @@ package.serve.main()
 
 def parse_destination(text: str) -> str:
     """Convert [USER@]HOST[:PORT] to the form that `ssh` accepts. Raises CliError."""
-    if not (parts := _DESTINATION.fullmatch(text)):
+    if not (parts := _DESTINATION.fullmatch(unquote(text) if text.startswith("ssh://") else text)):
         raise CliError(
             f"Invalid SSH destination {text[:100]!r}. Use USER@HOST, USER@HOST:PORT, or a name from ~/.ssh/config."
         )
     user, name = parts["user"] or "", parts["host"] or parts["ipv6"]
-    return f"ssh://{user}{name}{parts['port']}" if parts["port"] else user + name.strip("[]")
+    if parts["port"]:
+        # In a URL, ssh ends the username at the first @, and reads + as a space.
+        return f"ssh://{user and quote(user) + '@'}{name}{parts['port']}"
+    return (user and f"{user}@") + name.strip("[]")
 
 
 def host_source(module: str) -> str:

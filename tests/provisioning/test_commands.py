@@ -11,11 +11,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nomadpy._provisioning.ssh import Session, parse_destination
+from nomadpy._provisioning.ssh import _OPTIONS, Session, parse_destination
 from nomadpy.api_client.client import Client, Settings
 from nomadpy.api_client.errors import CliError
 from nomadpy.cli.commands.cluster._remote import remove
 from tests.support.cli.faking import fake_agent, run
+from tests.support.partners import debian_program
 
 
 @pytest.fixture(autouse=True)
@@ -51,6 +52,29 @@ def test_the_host_code_runs_without_nomadpy_and_replays_a_repeated_request():
 )
 def test_destinations_are_converted_for_ssh(text, expected):
     assert parse_destination(text) == parse_destination(expected) == expected
+
+
+@pytest.mark.parametrize("port", ["", ":22"])
+@pytest.mark.parametrize("user", ["me@corp.example", "CORP\\me", "me+ci"])
+def test_openssh_gets_the_username_and_no_interactive_settings(tmp_path, monkeypatch, user, port):
+    monkeypatch.setenv("PATH", os.defpath)
+    config = tmp_path / "config"
+    config.write_text("RemoteCommand tmux\nRemoteForward 9999 127.0.0.1:9999\n")
+    destination = parse_destination(parse_destination(f"{user}@web{port}"))
+    # -G only prints the settings.
+    command = [
+        debian_program("openssh-client", "ssh"),
+        "-G",
+        "-F",
+        config,
+        *_OPTIONS,
+        "--",
+        destination,
+        "true",
+    ]
+    settings = subprocess.check_output(command, text=True)
+    assert {f"user {user}", "hostname web"} <= set(settings.splitlines())
+    assert "9999" not in settings
 
 
 @given(st.text("a1-@:[]. ;$\n", max_size=12))
