@@ -17,6 +17,13 @@ from nomadpy import sdk
 
 log = logging.getLogger("dask_cluster")
 
+# What Dask's nanny process would set. Workers must agree on hashes, use one core, and release freed memory.
+ENVIRONMENT = {
+    "PYTHONHASHSEED": "1",
+    "MALLOC_TRIM_THRESHOLD_": "65536",
+    **{f"{library}_NUM_THREADS": "1" for library in ("OMP", "MKL", "OPENBLAS")},
+}
+
 
 @contextlib.contextmanager
 def dask_cluster(
@@ -45,6 +52,7 @@ def dask_cluster(
             role,
             command,
             driver=driver,
+            env=ENVIRONMENT,
             files=files,
             cpu_mhz=cpu_mhz,
             memory_mb=memory_mb,

@@ -67,6 +67,7 @@ with dask_cluster(sdk.Client(), python="{PYTHON}", max_workers=count, **timeouts
     while len(dask.nthreads()) < count:
         assert not counts[0].done(), counts[0].result()
         time.sleep(1)
+    assert len(set(dask.run(lambda: hash("key")).values())) == 1, "workers disagree on hashes"
     while not all(dask.has_what().values()):
         permits.put(1)
         time.sleep(1)
