@@ -142,7 +142,7 @@ def _notify(delivery: Delivery) -> str:
         url += f"{'&' if '?' in url else '?'}action=map&dedup={delivery.incident}"
     service = apprise.Apprise.instantiate(url, asset=asset)
     if service is None:
-        return "Apprise does not accept this URL; check its scheme and format in Apprise's documentation"
+        return "Apprise does not accept this URL; check its scheme and format in Apprise's documentation, and percent-encode its username and password"
     if delivery.action == "validate":
         return ""
     if service.overflow_mode == apprise.OverflowMode.UPSTREAM:

@@ -16,11 +16,16 @@ MAX_URL = 4096
 TYPES = ("apprise", "webhook", "alertmanager", "heartbeat")
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,63}")
 _URL = re.compile(r"([a-z][a-z0-9]{1,31})://\S*")
-_APPRISE_HOSTS = ("hooks.slack.com", "discord.com", "discordapp.com", "chat.googleapis.com")
+_APPRISE_HOST = re.compile(
+    r"hooks\.slack\.com|discord(app)?\.com|chat\.googleapis\.com"
+    r"|[\w.-]+\.(logic\.azure|api\.powerplatform)\.com"
+)
 """Apprise understands the webhook URLs that these services hand out."""
+_SPLIT_PASSWORD = re.compile(r"^\w+://[^/?:]*:[^/?@]*@[^/?@]*@|[?&]pass=[^&;]*[&;][^&;=]+([&;]|$)")
+"""Apprise would drop the rest of such a password, or connect to it as a host."""
 # Other services and options can read files, run programs or use sockets on the server.
 _TEAM_SCHEMES = "discord gchat gotify gotifys http https json jsons mailto mailtos mmost mmosts ntfy ntfys opsgenie pagerduty pover slack tgram workflows".split()
-_TEAM_OPTIONS = "auth bcc cc channel format from key mode name pass priority region smtp tags thread to token topic user verify".split()
+_TEAM_OPTIONS = "api-version auth bcc cc channel format from key mode name pass priority region sig smtp sp sv tags thread to token topic user verify".split()
 _ALL_NETWORKS = ("0.0.0.0/0", "::/0")
 
 
@@ -46,8 +51,12 @@ def classify(spec: AlertChannelSpec, *, restricted: bool) -> tuple[str, str]:
     is_web = scheme in ("http", "https")
     if (is_web or spec.type not in ("", "apprise")) and not is_web_url(spec.url):
         raise InvalidRequestError("this type of channel needs a valid http:// or https:// URL")
-    is_generic = is_web and urlsplit(spec.url).hostname not in _APPRISE_HOSTS
+    is_generic = is_web and not _APPRISE_HOST.fullmatch(urlsplit(spec.url).hostname or "")
     channel_type = spec.type or ("webhook" if is_generic else "apprise")
+    if channel_type == "apprise" and _SPLIT_PASSWORD.search(spec.url):
+        raise InvalidRequestError(
+            "percent-encode the URL's password: write @ as %40, & as %26 and ; as %3B"
+        )
     if restricted and channel_type == "apprise":
         if is_generic or scheme not in _TEAM_SCHEMES:
             raise InvalidRequestError(

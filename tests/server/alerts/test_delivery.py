@@ -9,7 +9,9 @@ import json
 import subprocess
 import time
 from pathlib import Path
+from urllib.parse import quote
 
+import apprise
 import pytest
 from aiosmtpd.controller import Controller
 from hypothesis import given
@@ -130,6 +132,26 @@ def test_other_services_and_options_need_a_management_token(url, receiver):
     assert classify(spec, restricted=False)[0] == "apprise"
     with pytest.raises(InvalidRequestError, match="management token"):
         classify(spec, restricted=True)
+
+
+@pytest.mark.parametrize(
+    "host", ["p.uksouth.logic.azure.com", "a.environment.api.powerplatform.com"]
+)
+def test_a_teams_url_is_not_treated_as_a_generic_webhook(host):
+    url = f"https://{host}:443/workflows/1/triggers/manual/paths/invoke?api-version=1&sp=%2Fa&sv=1.0&sig=a"
+    assert classify(AlertChannelSpec(name="ops", url=url), restricted=True)[0] == "apprise"
+    assert type(apprise.Apprise.instantiate(url)).__name__ == "NotifyWorkflows"
+
+
+@pytest.mark.parametrize(
+    ("url", "password"),
+    [("ntfy://me:{}@localhost/a", "p@ss"), ("json://localhost?pass={}&user=me", "12;34")],
+)
+def test_a_password_that_apprise_would_truncate_is_rejected(url, password):
+    assert apprise.Apprise.instantiate(url.format(password)).password != password
+    with pytest.raises(InvalidRequestError, match="percent-encode"):
+        classify(AlertChannelSpec(name="ops", url=url.format(password)), restricted=False)
+    assert classify(AlertChannelSpec(name="ops", url=url.format(quote(password))), restricted=True)
 
 
 @given(
