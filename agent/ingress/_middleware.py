@@ -6,6 +6,7 @@ that a block changes only the responses that pass back through it. txn.uri is th
 
 from __future__ import annotations
 
+import bisect
 import ipaddress
 import math
 import re
@@ -72,6 +73,9 @@ class MiddlewareRules:
                 )
                 if route.is_restricted:
                     owners.add(route_backend(route))
+        self._sorted_prefixes = {
+            host: sorted(prefixes) for host, prefixes in self._prefixes.items()
+        }
 
     def sections(self) -> Iterator[str]:
         """Yield what the rules so far depend on."""
@@ -141,15 +145,11 @@ class MiddlewareRules:
     def _disguised_paths(self, route: Route) -> Iterator[str]:
         """Reject paths such as //admin and /%61dmin if /admin belongs to another route that restricts access."""
         own = {route_backend(route)}
-        verdicts = {
-            prefix: "deny" if owners - own else "pass"
-            for host in route.hosts
-            for prefix, owners in self._prefixes[host].items()
-        }
-        starts = tuple(prefix.lower() for prefix in route.prefixes)
-        verdicts = {
-            prefix: verdict for prefix, verdict in verdicts.items() if prefix.startswith(starts)
-        }
+        verdicts = {}
+        for start in route.prefixes:
+            host = start.partition("/")[0]
+            for prefix in _starting_with(self._sorted_prefixes[host], start.lower()):
+                verdicts[prefix] = "pass" if self._prefixes[host][prefix] <= own else "deny"
         if "deny" in verdicts.values():
             ordered = sorted(verdicts, key=lambda prefix: (-len(prefix), prefix))
             file = self._file(f"{prefix} {verdicts[prefix]}" for prefix in ordered)
@@ -249,6 +249,11 @@ class MiddlewareRules:
             ["# addresses", *(str(ipaddress.ip_network(entry, strict=False)) for entry in networks)]
         )
         return f"{{ var(txn.client) -m ip -f {file} }}"
+
+
+def _starting_with(ordered: list[str], start: str) -> list[str]:
+    end = bisect.bisect_right(ordered, start, key=lambda text: text[: len(start)])
+    return ordered[bisect.bisect_left(ordered, start) : end]
 
 
 def _identity_headers(route: Route) -> set[str]:

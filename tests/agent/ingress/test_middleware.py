@@ -6,10 +6,12 @@ import hashlib
 import random
 import ssl
 import subprocess
+import time
 
 import bcrypt
 import pytest
 
+from nomadpy.agent.ingress._middleware import MiddlewareRules
 from nomadpy.agent.ingress.configuration import Site, configuration
 from nomadpy.agent.ingress.haproxy import Haproxy, find_program
 from nomadpy.agent.ingress.settings import IngressSettings
@@ -322,3 +324,17 @@ def test_long_timeouts_of_tags_and_host_names_do_not_apply_to_other_clients():
     assert "timeout client 60000" in sections["frontend web"]
     assert "timeout client 24d" in sections["frontend named"]
     assert "use_backend stage:named" in sections["frontend tls-port"]
+
+
+def test_many_protected_paths_on_one_host_are_not_compared_pairwise():
+    """That would take minutes."""
+    app = instance_at("app", 1)
+    routes = [
+        protected(app, prefixes=tuple(f"{HOST}/{number}/{page}/" for page in range(50)))
+        for number in range(2000)
+    ]
+    rules = MiddlewareRules(routes, "".join, (), "")
+    started_s = time.thread_time()
+    for entry in routes:
+        assert not list(rules._disguised_paths(entry))
+        assert time.thread_time() - started_s < 20
