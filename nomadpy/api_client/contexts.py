@@ -128,7 +128,7 @@ def validate(context: Context) -> None:
         problem = "the address must look like https://HOST:4646, without a username"
     elif not (context.token.isascii() and context.token.isprintable()):
         problem = "the token contains invalid characters"
-    elif context.ssh and not re.fullmatch(r"[\w\[:][\w.@:/%+\[\]-]*", context.ssh, re.ASCII):
+    elif context.ssh and not re.fullmatch(r"[\w\[:][\w.@:/%+\\\[\]-]*", context.ssh, re.ASCII):
         problem = "the SSH destination must look like USER@HOST or ssh://USER@HOST:PORT"
     if problem:
         raise CliError(f'Context "{context.name}" is invalid: {problem}.')
@@ -158,6 +158,7 @@ def _read() -> dict[str, Any]:
     # A process that dropped privileges may still have another user's HOME, which it cannot search.
     if not directory or not os.path.exists(path):
         return empty
+    location = ""
     try:
         with open(path, "rb") as file:
             if os.fstat(file.fileno()).st_mode & 0o077:
@@ -167,11 +168,13 @@ def _read() -> dict[str, Any]:
             document = json.loads(file.read(MAX_FILE_BYTES))
     except OSError as error:
         raise CliError(f"Cannot read {path}: {error.strerror}.") from error
+    except json.JSONDecodeError as error:
+        document, location = None, f": syntax error on line {error.lineno}"
     except (ValueError, RecursionError):
         document = None
     if not isinstance(document, dict) or not isinstance(document.get("contexts"), dict):
         raise CliError(
-            f"{path} is not a valid contexts file (JSON, up to {MAX_FILE_BYTES >> 20} MiB). "
+            f"{path} is not a valid contexts file (JSON, up to {MAX_FILE_BYTES >> 20} MiB){location}. "
             "Fix it, or use -address to work without it."
         )
     return empty | document

@@ -1,36 +1,50 @@
 """Seeded fuzzing of parsers that have no fuzz test of their own, and the inputs that once broke them."""
 
+import base64
 import contextlib
+import json
 import random
 import re
 
 import pytest
 
+from nomadpy._provisioning.ssh import parse_destination
 from nomadpy.agent.artifact import s3_prefix
 from nomadpy.agent.drivers.podman import translation
 from nomadpy.agent.drivers.qemu import command_line
 from nomadpy.agent.drivers.qemu.config import QemuPolicy, QemuTaskConfig
+from nomadpy.agent.host_firewall import iptables
 from nomadpy.agent.ingress.meter import parse_stats
 from nomadpy.agent.ingress.runtime_api import HaproxyError
+from nomadpy.agent.ingress.settings import ingress_settings
 from nomadpy.agent.proxy import exposed
 from nomadpy.agent.template.messages import RenderRequest, Source
 from nomadpy.agent.template.rendering import render
+from nomadpy.api_client import contexts
 from nomadpy.api_client.errors import CliError
 from nomadpy.backups import s3
+from nomadpy.cli.commands import _context_sharing
+from nomadpy.cli.commands._postgres.options import restore_time
+from nomadpy.cli.commands.ingress._definitions import read_definitions
+from nomadpy.cli.core.flags import UsageError
 from nomadpy.cli.files.job_lines import JobLines
 from nomadpy.cli.files.spec_values import size_in_bytes
 from nomadpy.cli.files.volume_spec import read_spec
+from nomadpy.config.integrations._cluster_settings import SETTINGS, value_errors
 from nomadpy.jobspec.config_expressions import evaluated
+from nomadpy.jobspec.parsing.document import read_yaml
 from nomadpy.jobspec.template.check import check_template
 from nomadpy.jobspec.template.functions import yaml_text
 from nomadpy.jobspec.template.functions.scratch import in_parentheses
 from nomadpy.jobspec.template.inputs import TemplateError
+from nomadpy.jobspec.vault_paths import builtin_path
 from nomadpy.models.images import parse_reference
 from nomadpy.models.nodes.host_ports import port_range
 from nomadpy.pki.certificate_ids import parse_serial
 from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.server.job_logs.filters import moment_ns
 from nomadpy.server.usage.parameters import history_window
+from nomadpy.stacks import record
 
 NOW_S = 1_800_000_000
 HUGE = "9" * 4400
@@ -67,8 +81,64 @@ def qemu_errors(text):
     return command_line.config_errors(config, QemuPolicy(args_allowlist=["-netdev"]))
 
 
+def shared_context(text):
+    return _context_sharing._decode(
+        _context_sharing._PREFIX + base64.b64encode(text.encode()).decode()
+    )
+
+
+def saved_contexts(_path):
+    return contexts.current_name(), contexts.list_contexts()
+
+
+CONTEXT = json.dumps(contexts.Context("a", "https://[::1]:4646", "token", ssh="me@web")._asdict())
+FILES = {
+    "contexts.json": (saved_contexts, f'{{"current": "a", "contexts": {{"a": {CONTEXT}}}}}'),
+    "middleware.hcl": (
+        read_definitions,
+        'middleware "a" {\nallow = ["::1/64"]\nrequest_headers = { a = "\\u00e9" }\nrate_limit {\nrequests = 5\nperiod = "1m"\n}\n}',
+    ),
+    "middleware.toml": (
+        read_definitions,
+        '[http.middlewares.a.rateLimit]\naverage = 0x5\nperiod = "1m"',
+    ),
+    "middleware.yml": (
+        read_definitions,
+        'http: {middlewares: {a: &a {headers: {frameDeny: !!bool true, stsSeconds: !!int 5, referrerPolicy: "\\u00e9"}}, b: *a}}',
+    ),
+}
 # Each parser, a valid input, and its documented errors.
 PARSERS = {
+    "cluster setting": (
+        lambda text: list(value_errors(dict.fromkeys([*SETTINGS, text], text))),
+        "rest:https://a:b@c/d",
+        (),
+    ),
+    "floating IP": (
+        lambda text: ingress_settings({"ingress.floating_ip": text}),
+        "192.0.2.1",
+        ValueError,
+    ),
+    "Vault API path": (
+        lambda text: builtin_path(text, {"kv": 1}),
+        "secret/data/a.b/c",
+        InvalidRequestError,
+    ),
+    "iptables rules": (
+        lambda text: iptables.parse("iptables", text),
+        '-P INPUT DROP\n-N a\n-A INPUT -m comment --comment "b c" -j a',
+        (),
+    ),
+    "restore time": (restore_time, "2020-03-01T14:05:00.5+01:00", UsageError),
+    "shared context": (shared_context, CONTEXT, CliError),
+    "SSH destination": (parse_destination, "ssh://me%40corp@[::1]:22", CliError),
+    "stack record": (
+        lambda text: record._decode({"Path": "a", "Items": {record._ITEM: text}}),
+        record._encode(
+            record.Record([record.Release(1, 2, "a", "b", {"c": record.JobRelease(3, "d")})])
+        ),
+        CliError,
+    ),
     "config expression": (
         lambda text: evaluated([text], {"A": "2"}),
         'max(A, 3) > 2 ? upper(1) : substr("abc", 1, -1)',
@@ -122,6 +192,23 @@ def test_a_parser_raises_only_its_documented_error(name):
     for text in mutations(sample):
         with contextlib.suppress(errors):
             parse(text)
+
+
+@pytest.mark.parametrize("name", FILES)
+def test_a_file_is_read_or_rejected(tmp_path, monkeypatch, name):
+    monkeypatch.setenv("NOMADPY_CONFIG_DIR", str(tmp_path))
+    (read, sample), file = FILES[name], tmp_path / name
+    file.touch(0o600)
+    file.write_text(sample)
+    assert read(str(file))
+    for text in (
+        *mutations(sample),
+        sample.replace("u00e9", "ud800"),
+        sample.replace("5", "f" * 4400),
+    ):
+        file.write_text(text)
+        with contextlib.suppress(CliError):
+            read(str(file))
 
 
 def test_statistics_that_a_killed_haproxy_cut_short_are_parsed_or_rejected():
@@ -181,3 +268,11 @@ def test_unterminated_comments_and_strings_in_a_template_are_scanned_once(unit):
     """Scanning from each start would take tens of minutes."""
     text = "scratch. {{ " + unit * 250_000
     assert in_parentheses(text, "{{", "}}") == text
+
+
+@pytest.mark.parametrize("text", ["!!bool maybe", "!!int ''", "!!float ''", "!!timestamp soon"])
+def test_a_yaml_value_that_does_not_match_its_tag_is_rejected(text):
+    with pytest.raises(InvalidRequestError, match="job:1,1: the value does not match"):
+        read_yaml(text, "job")
+    with pytest.raises(TemplateError):
+        yaml_text.load(text)

@@ -125,6 +125,8 @@ def test_s3_settings_reach_pgbackrest(environment):
         ({}, {"AWS_SECRET_ACCESS_KEY": "hidden\ncmd=x"}, "one line"),
         ({}, {"AWS_SESSION_TOKEN": "hidden"}, "does not expire"),
         ({}, {"AWS_ENDPOINT_URL": "http://s3.example"}, "requires TLS"),
+        ({}, {"AWS_CA_BUNDLE": "/dev/null"}, "no PEM certificate"),
+        ({}, {"AWS_CA_BUNDLE": "/dev/zero"}, "larger than 1 MiB"),
         ({"members": 0}, {}, "from 1 to 7"),
         ({"replication": "fast"}, {}, "sync or async"),
     ],

@@ -143,3 +143,9 @@ async def test_settings_wait_for_the_upgrade_to_be_finalized():
     async with running(log_formats=(1, 10)) as world:
         with pytest.raises(InvalidRequestError, match="cluster finalize"):
             await change(world, set=ACME)
+
+
+async def test_a_request_that_unsets_too_many_names_is_rejected():
+    async with running() as world:
+        with pytest.raises(InvalidRequestError, match="up to 100"):
+            await change(world, unset=["acme"] * 101)

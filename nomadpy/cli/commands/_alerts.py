@@ -76,7 +76,7 @@ def add_channel(call: Call) -> int:
     name, url = call.operands
     path = _channel_path(name)
     if url == "-" or url.startswith("@"):
-        url = read_file(url.removeprefix("@")).strip()
+        url = read_file(url.removeprefix("@"), max_mb=1).strip()
     body = {
         "Name": name,
         "URL": url,

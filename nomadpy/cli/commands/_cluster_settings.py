@@ -104,10 +104,10 @@ def _value(name: str, value: str) -> str:
         return value
     try:
         # restic trims a password file in the same way, so the same file opens the same repository.
-        return read_file(value.removeprefix("@")).strip()
+        return read_file(value.removeprefix("@"), max_mb=1).strip()
     except CliError:
         raise CliError(
-            f"Cannot read the file for {name}. Check its path and encoding. For a value that starts with @, use {name}=-"
+            f"Cannot read the file for {name}. Check its path, size and encoding. For a value that starts with @, use {name}=-"
         ) from None
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 
 from nomadpy.api_client import contexts
@@ -129,7 +130,9 @@ def from_settings(name: str, settings: Settings) -> Context:
         from nomadpy.pki.pem import plain_pem
 
         # The file may also hold a private key, which must not be copied.
-        certificates = _CERTIFICATE.findall(plain_pem(read_file(settings.ca_cert).encode()))
+        certificates = _CERTIFICATE.findall(
+            plain_pem(read_file(settings.ca_cert, max_mb=1).encode())
+        )
         if not certificates:
             raise CliError(f"{settings.ca_cert} contains no PEM certificate. Check -ca-cert.")
         context = context._replace(ca_pem=b"".join(certificates).decode())
@@ -142,9 +145,12 @@ def from_settings(name: str, settings: Settings) -> Context:
 def verify_and_save(call: Call, context: Context, *, rename: str = "for this one") -> None:
     """Save a context if the cluster accepts it, following -use, -replace and the SSH flags."""
     options = tuple(f"-o{option}" for option in call.options.many("ssh-option"))
-    context = context._replace(
-        ssh=call.options.text("ssh", context.ssh), ssh_options=options or context.ssh_options
-    )
+    if destination := call.options.text("ssh", context.ssh):
+        from nomadpy._provisioning.ssh import parse_destination
+
+        with contextlib.suppress(CliError):  # `validate` allows more, such as an IPv6 zone.
+            destination = parse_destination(destination)
+    context = context._replace(ssh=destination, ssh_options=options or context.ssh_options)
     if options and not context.ssh:
         raise UsageError("-ssh-option requires -ssh")
     contexts.validate(context)

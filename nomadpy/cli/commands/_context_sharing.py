@@ -121,7 +121,7 @@ def import_(call: Call) -> int:
     """Save a shared context."""
     if _PREFIX in call.operand():
         raise UsageError("Pass the context in a file or on stdin, because it is a secret")
-    shared, options = _decode(read_file(call.operand())), call.options
+    shared, options = _decode(read_file(call.operand(), max_mb=1)), call.options
     settings = shared.settings()._replace(
         client_cert=options.text("client-cert"), client_key=options.text("client-key")
     )

@@ -9,20 +9,22 @@ from nomadpy.api_client.errors import CliError
 from nomadpy.runtime.printable import one_line
 
 
-def read_file(path: str) -> str:
+def read_file(path: str, *, max_mb: int = 0) -> str:
     """Return the text of a file, or of stdin for `-`, detecting its encoding.
 
-    Raises CliError with the file name and the cause.
+    max_mb: the size limit, if any. Raises CliError with the file name and the cause.
     """
     from nomadpy.hcl.text_files import read_text
 
     name = "standard input" if path == "-" else path
     try:
-        data = read_bytes(path)
+        data = read_bytes(path, (max_mb << 20) + 1 if max_mb else -1)
     except FileNotFoundError as cause:
         raise CliError(f"Cannot read {path}: no such file.") from cause
     except OSError as cause:
         raise CliError(f"Cannot read {path}: {cause.strerror}.") from cause
+    if max_mb and len(data) > max_mb << 20:
+        raise CliError(f"{name} is larger than {max_mb} MiB. Check that it is the right file.")
     try:
         return read_text(data)
     except ValueError as problem:
@@ -97,14 +99,14 @@ def agreed(question: str) -> bool:
     return reply.strip() in ("y", "Y", "yes")
 
 
-def read_bytes(path: str) -> bytes:
-    """The bytes of a file, or of standard input for `-`. Raises OSError."""
+def read_bytes(path: str, size: int = -1) -> bytes:
+    """Return up to `size` bytes of a file, or of standard input for `-`. Raises OSError."""
     if path == "-":
         # A caller of main() may have replaced stdin with a text stream.
         raw = getattr(sys.stdin, "buffer", None)
-        return raw.read() if raw is not None else sys.stdin.read().encode()
+        return raw.read(size) if raw is not None else sys.stdin.read(size).encode()
     with open(path, "rb") as file:
-        return file.read()
+        return file.read(size)
 
 
 def read_job_text(path: str) -> str:

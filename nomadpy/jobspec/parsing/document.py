@@ -267,7 +267,13 @@ class _Yaml:
             return Items(tuple(self.node(item, depth - 1) for item in raw.value), location)
         if isinstance(raw, yaml.MappingNode) and raw.tag == f"{_TAG}map":
             return Fields(self._entries(raw, depth), location)
-        value = self._loader.construct_object(raw, deep=True)
+        try:
+            value = self._loader.construct_object(raw, deep=True)
+        except (LookupError, AttributeError):
+            # PyYAML does not check a value with an explicit tag, such as `!!bool maybe`.
+            raise InvalidRequestError(
+                f"{self._name}:{location.line},{location.column}: the value does not match its tag"
+            ) from None
         if isinstance(raw, yaml.ScalarNode) and isinstance(value, str | int | float | None):
             return Scalar(raw.value, value, location)
         raise InvalidRequestError(

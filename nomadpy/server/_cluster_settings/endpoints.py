@@ -35,6 +35,7 @@ from nomadpy.state.engine.table import values
 from nomadpy.state.schema import CLUSTER_SETTINGS, NODES
 from nomadpy.state.tables._cluster_settings import settings_index
 
+_MAX_UNSET = 100
 _WATCH = ("table", CLUSTER_SETTINGS.name)
 
 
@@ -66,6 +67,8 @@ class SettingsEndpoints:
             raise InvalidRequestError(
                 needs_finalization("a cluster-wide setting", SETTINGS_FORMAT, snapshot.log_format())
             )
+        if len(change.unset) > _MAX_UNSET:
+            raise InvalidRequestError(f"a request can unset up to {_MAX_UNSET} settings")
         stored = sorted(row.name for row in values(snapshot.rows(CLUSTER_SETTINGS)))
         deleted = [name for name in stored if any(_is_under(name, key) for key in change.unset)]
         kept = [name for name in stored if name not in deleted]

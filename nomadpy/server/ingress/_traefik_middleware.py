@@ -131,6 +131,8 @@ def _block(settings: Mapping[str, str], auth_service: Callable[[str, str], str])
         block = _TRANSLATORS[kind](options)
     else:
         raise TagError(f'the type "{kind[:40]}" has no equivalent')
+    if "" in options.unread:
+        raise TagError(f'"{kind}" needs options, each with a name and a value')
     if options.unread:
         raise TagError(f'the option "{kind}.{min(options.unread)[:60]}" has no equivalent')
     return block
@@ -203,7 +205,7 @@ def _compress(options: _Options) -> Middleware:
     options.skip("minresponsebodybytes", "encodings")
     if options.unread.get("excludedcontenttypes") == "text/event-stream":
         options.skip("excludedcontenttypes")
-    return Middleware(compress=options.text("").lower() != "false")
+    return Middleware(compress=options.text("").lower() not in ("false", "no", "off"))
 
 
 def _buffering(options: _Options) -> Middleware:

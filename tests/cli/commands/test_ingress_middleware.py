@@ -45,7 +45,13 @@ def test_each_format_defines_the_same_middleware(tmp_path, suffix, text):
         ("yml", "http: [hunter2", "middleware.yml:1"),
         ("yml", "tcp: {}", "no http.middlewares"),
         ("yml", "http: {middlewares: {a: {}}}", "no equivalent"),
-        ("yml", "http: {middlewares: {a: &a {b: *a}}}", "plain value"),
+        ("yml", "http: {middlewares: {a: &a {b: *a}}}", "nested too deeply"),
+        ("yml", "http: {middlewares: {a: {b: [[]]}}}", "plain value"),
+        ("yml", "http: {middlewares: {a: {}, a: {}}}", 'duplicate key "a"'),
+        ("yml", "http: {middlewares: {a: {}, A: {}}}", "differ only in case"),
+        ("yml", "http: {}\n---\nhttp: {}", "several YAML documents"),
+        ("toml", "[http.middlewares.a.rateLimit]", "needs options"),
+        pytest.param("yml", f"a: &a [{'1,' * 400}]\nb: [{'*a,' * 400}]", "too large", id="aliases"),
         ("yml", "http: {middlewares: {a: {basicAuth: {users: ['me:hunter2']}}}}", "htpasswd hash"),
     ],
 )
@@ -53,3 +59,9 @@ def test_an_invalid_file_is_rejected(tmp_path, suffix, text, reason):
     with pytest.raises(CliError, match=reason) as caught:
         read(tmp_path, suffix, text)
     assert "hunter2" not in str(caught.value)
+
+
+def test_yaml_header_values_stay_as_written(tmp_path):
+    text = "http: {middlewares: {m: {headers: {customResponseHeaders: {a: off, b: 1.10, c: 010}}}}}"
+    (block,) = read(tmp_path, "yml", text)["m"]
+    assert block.response_headers == {"a": "off", "b": "1.10", "c": "010"}

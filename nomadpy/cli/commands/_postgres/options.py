@@ -12,7 +12,7 @@ from nomadpy.api_client.errors import CliError
 from nomadpy.cli.core.command import Call
 from nomadpy.cli.core.flags import Options, UsageError, number, text
 from nomadpy.cli.core.output import now_ns
-from nomadpy.cli.files.text_input import read_job_text
+from nomadpy.cli.files.text_input import read_file
 from nomadpy.cli.local_images import LocalImages
 from nomadpy.importers.target import ImageSource
 from nomadpy.models.images import PREFIX
@@ -86,7 +86,9 @@ def _set_backup(database: Database, location: str) -> None:
     database.s3_endpoint = _variable("AWS_ENDPOINT_URL_S3") or _variable("AWS_ENDPOINT_URL")
     if not re.fullmatch(r"(https://[\w.-]+(:\d+)?/?)?", database.s3_endpoint):
         raise CliError("AWS_ENDPOINT_URL must be https://HOST[:PORT]; pgBackRest requires TLS.")
-    database.s3_ca = read_job_text(file) if (file := _variable("AWS_CA_BUNDLE")) else ""
+    database.s3_ca = read_file(file, max_mb=1) if (file := _variable("AWS_CA_BUNDLE")) else ""
+    if file and "CERTIFICATE-----" not in database.s3_ca:
+        raise CliError(f"{file} contains no PEM certificate. Check AWS_CA_BUNDLE.")
     if len(database.s3_ca) > 32 << 10:
         raise CliError("AWS_CA_BUNDLE exceeds 32 KiB. Unset it, or name only the endpoint's CA.")
 

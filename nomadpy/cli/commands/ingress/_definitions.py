@@ -8,7 +8,6 @@ from collections.abc import Iterator
 from typing import Any
 
 import msgspec
-import yaml
 
 from nomadpy.api_client.errors import CliError
 from nomadpy.cli.files.file_functions import file_functions
@@ -19,9 +18,11 @@ from nomadpy.hcl.evaluate import Evaluator
 from nomadpy.hcl.functions.library import library
 from nomadpy.jobspec.hcl.block_errors import label_errors, unsupported_argument, unsupported_block
 from nomadpy.jobspec.hcl.blocks import BlockReader
-from nomadpy.jobspec.validation._middleware import middleware_errors
+from nomadpy.jobspec.parsing.document import Fields, Items, Node, read_yaml_documents
+from nomadpy.jobspec.validation._middleware import MAX_BYTES, middleware_errors
 from nomadpy.models.network._middleware import NAME, Middleware
 from nomadpy.runtime.entropy import SystemEntropy
+from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.server.ingress._traefik_middleware import translate
 from nomadpy.server.ingress.traefik_rules import TagError
 
@@ -33,8 +34,8 @@ def read_definitions(path: str) -> Definitions:
     """Return a file's middleware by name. Raises CliError unless all of it is valid."""
     parse = _from_traefik if path.endswith((".yml", ".yaml", ".toml")) else _from_hcl
     try:
-        definitions = parse(path, read_file(path))
-    except (TagError, msgspec.ValidationError, RecursionError) as error:
+        definitions = parse(path, read_file(path, max_mb=1))
+    except (TagError, msgspec.ValidationError, ValueError, RecursionError) as error:
         raise CliError(f"{path}: {error}") from error
     if not definitions:
         raise CliError(f"{path} defines no middleware.")
@@ -80,18 +81,34 @@ def _from_hcl(path: str, text: str) -> Definitions:
 
 def _from_traefik(path: str, text: str) -> Definitions:
     try:
-        document = tomllib.loads(text) if path.endswith(".toml") else yaml.safe_load(text)
+        document = tomllib.loads(text) if path.endswith(".toml") else _yaml(path, text)
         middlewares = document["http"]["middlewares"].items()
-    except yaml.MarkedYAMLError as error:
-        # The full message quotes the line, which may have a credential.
-        line = error.problem_mark.line + 1 if error.problem_mark else 1
-        raise CliError(f"{path}:{line}: {error.problem}") from None
-    except (yaml.YAMLError, ValueError) as error:
+    except InvalidRequestError as error:
+        raise CliError(error.message) from None
+    except ValueError as error:
         raise CliError(f"{path}: {error}") from None
     except (KeyError, TypeError, AttributeError):
         raise CliError(f"{path} has no http.middlewares section.") from None
     defined = {str(name).lower(): dict(_flattened(value, ())) for name, value in middlewares}
+    if len(defined) < len(middlewares):
+        raise CliError(f"{path} has middleware names that differ only in case. Rename one.")
     return {name: translate([name], {name: settings}) for name, settings in defined.items()}
+
+
+def _yaml(path: str, text: str) -> Any:
+    documents = read_yaml_documents(text, path)
+    if len(documents) > 1:
+        raise CliError(f"{path} has several YAML documents. Apply each from its own file.")
+    return _as_written(documents[0]) if documents else None
+
+
+def _as_written(node: Node) -> object:
+    """Keep scalars as text, because YAML would turn the header values `off` and `1.10` into `false` and `1.1`."""
+    if isinstance(node, Fields):
+        return {entry.key: _as_written(entry.node) for entry in node.entries}
+    if isinstance(node, Items):
+        return [_as_written(item) for item in node.items]
+    return None if node.value is None else node.text
 
 
 def _flattened(value: object, keys: tuple[str, ...]) -> Iterator[tuple[str, str]]:
@@ -103,6 +120,8 @@ def _flattened(value: object, keys: tuple[str, ...]) -> Iterator[tuple[str, str]
             yield from _flattened(inner, (*keys, str(key).lower()))
         return
     items = value if isinstance(value, list) else [] if value is None else [value]
+    if sum(len(item) for item in items if isinstance(item, str)) > MAX_BYTES:
+        raise TagError(f'the option "{".".join(keys)}" is larger than {MAX_BYTES} bytes')
     if any(isinstance(item, dict | list) or "{{" in str(item) for item in items):
         raise TagError(
             f'the option "{".".join(keys)}" must be a plain value or a list, without a Go template'

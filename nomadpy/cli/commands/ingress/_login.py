@@ -124,7 +124,7 @@ def _variable(call: Call, path: str) -> dict[str, Any]:
 def _store_secrets(call: Call, name: str, stored: dict[str, Any]) -> None:
     items = {"cookie_secret": SystemEntropy().token_bytes(16).hex(), **(stored.get("Items") or {})}
     if file := call.options.text("client-secret-file"):
-        items["client_secret"] = read_file(file).strip()
+        items["client_secret"] = read_file(file, max_mb=1).strip()
     if not items.get("client_secret"):
         raise UsageError("-client-secret-file must name a file with the client secret")
     if items != stored.get("Items"):

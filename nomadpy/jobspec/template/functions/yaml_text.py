@@ -77,7 +77,7 @@ def load(text: str) -> Any:
             if isinstance(event, yaml.DocumentEndEvent):
                 break
         return next(yaml.load_all(text, Loader=_Loader), None)
-    except (yaml.YAMLError, ValueError, RecursionError) as cause:
+    except (yaml.YAMLError, ValueError, LookupError, AttributeError, RecursionError) as cause:
         mark = getattr(cause, "problem_mark", None)
         location = f" at line {mark.line + 1}, column {mark.column + 1}" if mark else ""
         raise TemplateError(f"parseYAML: invalid YAML{location}") from cause
