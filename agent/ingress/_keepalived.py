@@ -101,7 +101,7 @@ class Keepalived:
         """Run with this configuration. A reload keeps the address."""
         index = str(socket.if_nametoindex(re.findall(r"\n  interface (\S+)", text)[0]))
         if not self._interface_file.exists() or self._interface_file.read_text() != index:
-            # After its interface is re-created, as a VLAN or bond can be, keepalived stays a standby forever.
+            # After its interface is re-created, keepalived stays a standby, even with `dynamic_interfaces`.
             await self.release()
             await asyncio.to_thread(replace_file, self._interface_file, index.encode(), 0o600)
         process = self._process()
