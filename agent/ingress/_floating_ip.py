@@ -80,7 +80,9 @@ class FloatingIp:
                     interface, source = self._interface()
                 except ValueError:
                     # keepalived keeps the floating IP on a host that lost its own address, and so its route.
-                    await self._keepalived.release()
+                    # An agent that has just started may not know its address yet.
+                    if self._node_address():
+                        await self._keepalived.release()
                     raise
                 await self._reconcile(interface, source)
         except (host.OverlayError, OSError, ValueError) as error:
