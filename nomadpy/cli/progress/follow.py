@@ -118,6 +118,11 @@ class Follower:
         self._headline(f'Monitoring evaluation "{self._short(identity)}"')
         last = self._wait_for_evaluation(identity)
         self._stop_early_after = last.get("CreateIndex") if stop_early else None
+        if last.get("FailedTGAllocs"):
+            from nomadpy.cli.progress._volume_wait import await_volumes
+
+            if later := await_volumes(self._reader, last, self._report_once):
+                identity, last = later, self._wait_for_evaluation(later)
         failed_groups = last.get("FailedTGAllocs")
         self._headline(
             f'Evaluation "{self._short(identity)}" finished with status "{last["Status"]}"'

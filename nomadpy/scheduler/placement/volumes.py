@@ -248,6 +248,8 @@ def lacks(
     if volume.node_id != node.id:
         return f'it has only a copy of volume "{source}", which is on another node'
     if volume.state != READY:
+        if volume.operation is not None and volume.operation.needs_volume_unused:
+            return f'its volume "{source}" is {volume.state} until its {volume.operation.kind} operation finishes'
         return f'its volume "{source}" is {volume.state}'
     access, attachment = access_of(request), attachment_of(request)
     if not _offers(volume, access, attachment):
