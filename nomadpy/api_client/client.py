@@ -25,6 +25,7 @@ ANSWER_S = 330.0  # the longest blocking query plus jitter
 _SSH_LOGIN_S = 120.0  # The user may have to answer a prompt.
 _READ_ONLY_PUTS = ("/v1/search", "/v1/validate/", "/v1/jobs/parse", "/v1/jobs/statuses")
 _MAX_SOCKET_PATH_BYTES = 107
+_TLS_CLOSED = ("SSLEOFError", "SSLZeroReturnError")
 _IN_TARGETS = "%/?&=:@!$'()*+,;~[]"
 
 Query = dict[str, Any]
@@ -84,6 +85,7 @@ class Client:
                 f"Check -address or NOMAD_ADDR. For example: NOMAD_ADDR={DEFAULT_ADDRESS}"
             )
         self._connection: http.client.HTTPConnection | None = None
+        self._has_responded = False
 
     def get(
         self, path: str, query: Query | None = None, *, doing: str = "querying the agent"
@@ -152,6 +154,7 @@ class Client:
         fresh = self._connection is None
         try:
             response = self._send(method, path, data, query, headers)
+            self._has_responded = True
             return Answered(response.status, _lower(response), response.read())
         except (http.client.RemoteDisconnected, BrokenPipeError, ConnectionResetError) as error:
             self._connection = None
@@ -337,6 +340,14 @@ class Client:
                 "If the certificate does not include this address, also set NOMAD_TLS_SERVER_NAME (for "
                 "example, server.global.nomad)."
             )
+        is_cut_off = isinstance(error, ConnectionError) or name in _TLS_CLOSED
+        if is_cut_off and self._has_responded:
+            # An earlier response rules out wrong TLS settings.
+            return CliError(
+                f"{address} closed the connection without responding.\n"
+                "The agent may be restarting. Check whether the command took effect, and try again.",
+                away=True,
+            )
         if name.startswith("SSL"):
             return CliError(
                 f"TLS connection to {address} failed: {error}.\n"
@@ -357,7 +368,7 @@ class Client:
                 "After `nomadpy cluster init`, this sets both: . /etc/nomadpy/admin.env"
             )
             if address.startswith("https:"):
-                advice = "The agent may require a client certificate. Set NOMAD_CLIENT_CERT and NOMAD_CLIENT_KEY."
+                advice = "The agent may be restarting, or it may require a client certificate. Set NOMAD_CLIENT_CERT and NOMAD_CLIENT_KEY."
                 if self.settings.client_cert:
                     advice = "Check that the client certificate was issued by the cluster's CA and has not expired."
             text = f"{address} closed the connection without responding.\n{advice}"

@@ -14,8 +14,9 @@ import msgspec
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.cli.core.command import Call
-from nomadpy.cli.core.output import size
+from nomadpy.cli.core.output import size, warn
 from nomadpy.cli.files.image_archive import ImageArchive, read_archive
+from nomadpy.cli.progress.retrying_reads import SteadyReader
 from nomadpy.models.images import (
     CHUNK_BYTES,
     MAX_NAME_LENGTH,
@@ -165,7 +166,9 @@ class _Upload:
                 "index": str(index),
                 "wait": "5s",
             }
-            listed, index = self._client.get_indexed("/v1/images", query, doing="replicating image")
+            listed, index = SteadyReader(self._client, warn).get_indexed(
+                "/v1/images", query, doing="replicating image"
+            )
             copies = sum(
                 len(image["Nodes"]) for image in listed if image["Reference"] == status.reference
             )

@@ -17,6 +17,7 @@ from nomadpy.cli.core.command import Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, many, text
 from nomadpy.cli.core.hints import proposed
 from nomadpy.cli.core.output import now_ns, warn
+from nomadpy.cli.progress.retrying_reads import SteadyReader
 from nomadpy.cli.progress.task_failure import troubles
 from nomadpy.models.allocations._attach import ATTACH_COMMAND
 from nomadpy.runtime.entropy import SystemEntropy
@@ -159,7 +160,9 @@ def _watch(client: Client, job: Row) -> Iterator[tuple[list[Row], int]]:
     while True:
         query = {"namespace": job["Namespace"], "index": index or None, "wait": "1s"}
         path = f"/v1/job/{escaped(job['ID'])}/allocations"
-        allocs, index = client.get_indexed(path, query, doing="waiting for the container")
+        allocs, index = SteadyReader(client, warn).get_indexed(
+            path, query, doing="waiting for the container"
+        )
         yield allocs or [], now_ns() - start_ns
 
 

@@ -8,7 +8,8 @@ from nomadpy.cli.commands.volume import find_volume
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, text
 from nomadpy.cli.core.id_lookup import Row, full_node_id, in_namespace
-from nomadpy.cli.core.output import say, short, stamp, table
+from nomadpy.cli.core.output import say, short, stamp, table, warn
+from nomadpy.cli.progress.retrying_reads import SteadyReader
 
 _DETACH = Flag("detach", "Exit once the operation has started. `volume status` shows its progress.")
 _STEPS = {
@@ -138,7 +139,7 @@ def follow_operation(client: Client, volume: Row, started: Row) -> Row:
     namespace, source_id = in_namespace(volume), volume["NodeID"]
     index, last_printed = 0, ""
     while True:
-        volume, index = client.get_indexed(
+        volume, index = SteadyReader(client, warn).get_indexed(
             f"/v1/volume/host/{volume['ID']}",
             {**namespace, "index": index or None, "wait": "30s"},
             doing=f"following the {kind}",

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import itertools
 import threading
 from collections.abc import Callable
-from typing import Any
+from typing import Any, TypeVar
 
 from nomadpy.api_client.client import Client, Query
 from nomadpy.api_client.errors import ApiError, CliError
@@ -14,10 +15,11 @@ AWAY_S = 60.0
 """How long to keep retrying an unresponsive agent."""
 _PAUSE_S = 1.0
 _PASSING = (502, 503, 504)
+_T = TypeVar("_T")
 
 
 class SteadyReader:
-    """Blocking reads that survive restarts and elections. `tell` is called once per outage and once on recovery."""
+    """Blocking reads that survive restarts and elections. `report` is called once per outage and once on recovery."""
 
     def __init__(self, client: Client, report: Callable[[str], None]) -> None:
         self._client = client
@@ -26,10 +28,16 @@ class SteadyReader:
 
     def get_indexed(self, path: str, query: Query | None = None, *, doing: str) -> tuple[Any, int]:
         """Like Client.get_indexed. Raises CliError if the error is permanent or lasts too long."""
+        # After an outage, the index is meaningless if the agent has lost its state.
+        queries = itertools.chain([query], itertools.repeat({**(query or {}), "index": None}))
+        return self.retry(lambda: self._client.get_indexed(path, next(queries), doing=doing))
+
+    def retry(self, read: Callable[[], _T]) -> _T:
+        """Call a function that changes nothing, until the agent responds. Raises like `get_indexed`."""
         since_s: float | None = None
         while True:
             try:
-                result = self._client.get_indexed(path, query, doing=doing)
+                result = read()
             except CliError as error:
                 if not passes(error):
                     raise
@@ -39,8 +47,6 @@ class SteadyReader:
                     self._report(f"{str(error).splitlines()[0]} Retrying for up to {AWAY_S:.0f}s")
                 if now_s - since_s >= AWAY_S:
                     raise
-                # The index is meaningless if the agent has lost its state.
-                query = {**(query or {}), "index": None}
                 threading.Event().wait(_PAUSE_S)
                 continue
             if since_s is not None:

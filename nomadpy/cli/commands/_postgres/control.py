@@ -16,6 +16,7 @@ from nomadpy.cli.core.command import Call
 from nomadpy.cli.core.flags import Options
 from nomadpy.cli.core.hints import proposed
 from nomadpy.cli.core.output import now_ns, say, warn
+from nomadpy.cli.progress.retrying_reads import SteadyReader
 from nomadpy.runtime.printable import one_line
 
 STALL_S = 300
@@ -124,8 +125,10 @@ def perform(call: Call, member: Member, action: str) -> None:
 def wait_until_ready(call: Call, database: Database, *, backups: bool = False) -> list[Member]:
     """Print progress until the job is deployed and fully replicated, and optionally backed up. Raises CliError."""
     name, seen, progress_ns = database.name, set(), now_ns()
+    reader = SteadyReader(call.client, warn)
     for _ in poll(float("inf")):
-        current = [m for m in members.read(call.client, name) if m.state != "disconnected"]
+        listed = reader.retry(lambda: members.read(call.client, name))
+        current = [m for m in listed if m.state != "disconnected"]
         leader = members.primary_of(current)
         if leader is not None and database.state == "creating":
             database.state = "ready"
@@ -133,7 +136,8 @@ def wait_until_ready(call: Call, database: Database, *, backups: bool = False) -
         for member in current:
             if member.state == "failed" and database.state == "creating":
                 raise SeedError(one_line(member.problems["member"]))
-        reason = _deployment_wait(call, name) or _replication_wait(database, current)
+        reason = reader.retry(lambda: _deployment_wait(call, name))
+        reason = reason or _replication_wait(database, current)
         if not reason and backups and database.backup and leader is not None:
             reason = _backup_wait(database, leader)
         if not reason:

@@ -15,6 +15,7 @@ from nomadpy.cli.core.hints import proposed
 from nomadpy.cli.core.id_lookup import find_job, in_namespace
 from nomadpy.cli.core.output import duration, parse_duration, say, short, stamp, warn
 from nomadpy.cli.files.text_input import agreed
+from nomadpy.cli.progress.retrying_reads import SteadyReader
 from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.runtime.printable import one_line
 
@@ -196,7 +197,9 @@ def _restart(call: Call, row: Row) -> Callable[[], None]:
         index = 0
         while True:
             query = {"index": index, "wait": _WAIT} if index else None
-            now, index = client.get_indexed(path, query, doing="querying allocation")
+            now, index = SteadyReader(client, warn).get_indexed(
+                path, query, doing="querying allocation"
+            )
             states = now["TaskStates"] or {}
             if all(_has_restarted(before[name], states[name]) for name in selected):
                 return
@@ -230,7 +233,9 @@ def _replace(call: Call, stub: Row, row: Row) -> Callable[[], None]:
         index, evaluated = 0, stub["Type"] != "system"
         while True:
             query = {**scope, "index": index, "wait": _WAIT} if index else scope
-            rows, index = client.get_indexed(path, query, doing="querying job allocations")
+            rows, index = SteadyReader(client, warn).get_indexed(
+                path, query, doing="querying job allocations"
+            )
             new = _successor(rows, row, by_node=stub["Type"] == "system")
             if new is not None and new["ClientStatus"] == "running":
                 return
@@ -266,7 +271,9 @@ def _successor(rows: list[Row], old: Row, *, by_node: bool) -> Row | None:
 
 
 def _check_placed(client: Client, stub: Row, row: Row, evaluation: str) -> None:
-    result = client.get(f"/v1/evaluation/{evaluation}", doing="reading evaluation")
+    result = SteadyReader(client, warn).get(
+        f"/v1/evaluation/{evaluation}", doing="reading evaluation"
+    )
     if result.get("FailedTGAllocs"):
         raise _not_replaced(client, stub, row, "no node can run the replacement right now")
 
