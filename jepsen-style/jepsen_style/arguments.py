@@ -11,6 +11,8 @@ from typing import NoReturn
 
 from jepsen_style.fixtures.registry import all_missing
 from jepsen_style.mutations import MUTATIONS
+from jepsen_style.nemesis._pairs import FIRST_PAIRS, PAIRS
+from jepsen_style.nemesis._procedures import PROCEDURES
 from jepsen_style.nemesis.combined import COMBINED
 from jepsen_style.nemesis.registry import NEMESES
 from jepsen_style.workload.registry import WORKLOADS
@@ -138,7 +140,10 @@ def available() -> Iterator[str]:
     yield "nemeses"
     yield f"  {COMBINED:22} overlap the other requested faults, or all compatible faults if used alone"
     for name, kind in NEMESES.items():
-        yield f"  {name:22} {kind.about}{_unavailable_note(kind.needs)}"
+        if name not in PAIRS:
+            yield f"  {name:22} {kind.about}{_unavailable_note(kind.needs)}"
+    pair = NEMESES[FIRST_PAIRS[0]]
+    yield f"  {'pair-A-during-B':22} {pair.about}: {', '.join(PROCEDURES)}{_unavailable_note(pair.needs)}"
     yield "mutations"
     for name, description in MUTATIONS.items():
         yield f"  {name:22} {description}"

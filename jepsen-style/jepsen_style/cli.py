@@ -254,6 +254,7 @@ def run_one(chosen: argparse.Namespace, workload: str, nemesis: str) -> Done:
         _say(f"unavailable ({reason}): {', '.join(n for n in off if off[n] == reason)}")
     nemeses = [n for n in expanded if n not in off]
     managed = [n for n in nemeses if ManagedCa.need in NEMESES[n].needs]
+    managed += [workload] if ManagedCa.need in WORKLOADS[workload].needs else []
     if chosen.mutation and managed:
         raise ValueError(
             f"--mutation requires the kit's own CA, so it cannot be combined with {managed[0]}"

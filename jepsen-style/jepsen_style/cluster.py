@@ -16,6 +16,7 @@ from jepsen_style.host import HostDaemon
 from jepsen_style.mutations import KIT_CA
 from nomadpy.demo.client import until
 from nomadpy.demo.cluster import HOST, Daemon, LocalCluster
+from nomadpy.faults.workloads.base import Workload
 from nomadpy.faults.workloads.client import (
     NodeClient,
     NotDoneError,
@@ -146,6 +147,8 @@ class OwnCluster(LocalCluster):
         self.spared = spared
         self.preferred_targets: list[str] = []
         """The client nodes that faults should target, such as a database's primary. Empty for any."""
+        self.workload: Workload | None = None
+        """The running workload, for operations that act on its jobs."""
         self._mutation = mutation
         self._node_ids: dict[str, str] = {}
         self.hosts: dict[str, HostDaemon] = {}

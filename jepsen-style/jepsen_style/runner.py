@@ -16,6 +16,7 @@ from jepsen_style import generator
 from jepsen_style.cluster import Cluster, OwnCluster
 from jepsen_style.fixtures.managed_cluster import ManagedCa, ManagedCluster
 from jepsen_style.fixtures.registry import AGENTS, fixtures_for, missing
+from jepsen_style.nemesis._pairs import FIRST_PAIRS, PAIRS
 from jepsen_style.nemesis.base import Nemesis
 from jepsen_style.nemesis.combined import Strikes
 from jepsen_style.nemesis.registry import NEMESES, family_of
@@ -112,6 +113,8 @@ def steps_of(options: Options) -> list[Step]:
     scale = WORKLOADS[options.workload].fault_scale
     seed, limit_s = options.seed, options.time_limit_s / scale
     requests = [{n for n in options.nemeses if meets(r, n)} for r in options.requested or []]
+    requests = [request for request in requests if request.isdisjoint(FIRST_PAIRS)]
+    requests += [{name} for name in FIRST_PAIRS if name in options.nemeses]
     if options.combined:
         families = {name: family_of(name) for name in options.nemeses}
         steps = generator.overlapping(seed, families, limit_s, requests)
@@ -192,6 +195,7 @@ class Runner:
             self.workload.hurry()
         if isinstance(cluster, OwnCluster) and isinstance(self.workload, OnAgents):
             self.workload.attach(cluster)
+            cluster.workload = self.workload
         self._time = _Time()
         self._recorder = Recorder(folder / "history.jsonl")
         pace = Pace(
@@ -307,8 +311,15 @@ class Runner:
         def make(name: str) -> Nemesis:
             return NEMESES[name].make(cluster, self._note)
 
+        # Pairs outlast their slots in the schedule, so those that were not requested by name stop at the time limit.
+        required_s = enough_s(options) if PAIRS.keys() & options.nemeses else math.inf
+
+        def wait(moment_s: float) -> bool:
+            is_due = moment_s <= required_s or self._time.seconds() < options.time_limit_s
+            return is_due and self._wait_until(moment_s)
+
         strikes = Strikes(options.seed, make, self._time.ns, record_step)
-        strikes.run(steps_of(options), self._wait_until)
+        strikes.run(steps_of(options), wait)
 
     def _heal(self) -> None:
         if not isinstance(self.cluster, OwnCluster):

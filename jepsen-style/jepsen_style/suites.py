@@ -83,11 +83,13 @@ SUITES: dict[str, tuple[Plan, ...]] = {
     ),
     "quorum": tuple(Plan("register", name, clients=12) for name in _QUORUM),
     "soak": (Plan("soak", _SOAK, 3600.0, liveness_s=25.0),),
+    "pairs": (Plan("stack", "pair", 3600.0, clients=3),),
     # A kit that always says "valid" proves nothing: each of these must be found invalid.
     "proofs": (
         Plan("register", "none", 10.0, reads="stale", found_by="register"),
         Plan("register", "lying-disks", 30.0, found_by="register"),
         Plan("postgres-async", "host-isolate", 180.0, found_by="ledger"),
+        Plan("stack", "stale-restore", 10.0, found_by="ledger"),
         *(
             Plan(workload, nemeses, seconds, mutation=mutation, found_by=checker)
             for workload, nemeses, seconds, mutation, checker in (
@@ -169,6 +171,7 @@ SUITES: dict[str, tuple[Plan, ...]] = {
         Plan("addresses", "kill-leader,partition-leader,partition-agents,kill-agent", 120.0),
         Plan("ledger", "host-loss,partition-agents,pause-agent,drain-agent,kill-all", 330.0),
         Plan("postgres", "host,partition-agents,pause-agent,drain-agent,kill-all", 1800.0),
+        Plan("stack", "pair", 600.0, clients=3),
         Plan("csi", "kill-leader,partition-leader,partition-agents,kill-agent", 120.0),
         Plan("leaks", "kill-agent,docker-kill-container", 120.0),
         Plan("soak", _SOAK, 300.0, liveness_s=25.0),

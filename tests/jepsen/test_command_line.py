@@ -166,5 +166,6 @@ def test_an_interrupted_suite_ends_with_its_table(
 def test_the_list_names_everything(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--list"]) == 0
     out = capsys.readouterr().out
-    for name in (*NEMESES, "register", "counter", "append", "jobs-set", *mutations.MUTATIONS):
+    nemeses = {"pair-A-during-B" if name.startswith("pair-") else name for name in NEMESES}
+    for name in (*nemeses, "register", "counter", "append", "jobs-set", *mutations.MUTATIONS):
         assert f"  {name} " in out

@@ -237,6 +237,14 @@ def test_lifecycle_operations_keep_histories_linearizable_and_tasks_running(kit,
 
 
 @pytest.mark.long
+def test_a_deploy_during_a_drain_loses_no_write_and_leaks_nothing(kit):
+    faults = ("--workload", "stack", "--nemesis", "pair-deploy-during-drain", "--time-limit", "5")
+    done = kit.run(*faults, "--concurrency", "3", timeout_s=900)
+    assert done.returncode == 0, done.stdout
+    assert kit.leftovers() == []
+
+
+@pytest.mark.long
 def test_certificates_from_joining_and_rotation_survive_a_power_failure(kit):
     faults = ("--nemesis", "power-all,rotate-ca", "--time-limit", "22")
     done = kit.run(*faults, "--rate", "40", "--liveness", "4", timeout_s=900)

@@ -24,6 +24,10 @@ class VerificationError(Exception):
     """An operation failed or did not have its documented effect. This makes the run invalid."""
 
 
+class RecoverableError(VerificationError):
+    """Raised by `end` after a failed operation that later faults do not depend on, so the run continues."""
+
+
 class Nemesis(ABC):
     """One fault. `end` reverts it, and must also work after `begin` failed partway."""
 

@@ -5,7 +5,12 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Callable, Iterator, Sequence
 
-from jepsen_style.nemesis.base import Nemesis, NothingToStrikeError, VerificationError
+from jepsen_style.nemesis.base import (
+    Nemesis,
+    NothingToStrikeError,
+    RecoverableError,
+    VerificationError,
+)
 from nomadpy.faults.checkers.cluster.fault_effects import UNVERIFIED
 from nomadpy.faults.schedule import Step, chance
 
@@ -71,7 +76,10 @@ class Strikes:
         if step.seed not in self._active:
             return
         _, nemesis = self._active.pop(step.seed)
-        nemesis.end()
+        try:
+            nemesis.end()
+        except RecoverableError as error:
+            self._record(UNVERIFIED, step, str(error), self._now_ns())
         self._record("stop", step, "", self._now_ns())
 
     def _end_all(self) -> None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 import contextlib
 from abc import abstractmethod
 from collections.abc import Callable, Iterator
-from typing import Any, Literal
+from typing import Any, ClassVar, Literal
 
 from jepsen_style.cluster import OwnCluster
 from jepsen_style.fixtures import release
@@ -61,7 +61,7 @@ class Operation(Nemesis):
 
     def wait(self, condition: Callable[[], Any], what: str) -> Any:
         """Poll until `condition` returns a truthy value, and return it. Raises TimeoutError."""
-        return until(condition, seconds=TIMEOUT_S, what=what, every_s=0.25)
+        return until(condition, seconds=TIMEOUT_S, what=what, every_s=0.5)
 
     def get(self, host: HostDaemon, path: str) -> Any:
         """Return the body of one node's 200 response, or None. The connection verifies the node's certificate."""
@@ -142,15 +142,16 @@ class ChangeAddress(Operation):
 class UpgradeDowngrade(Operation):
     """Upgrades from the previous release one node at a time without finalizing, then downgrades the same way."""
 
+    _build: ClassVar[type[release.PreviousRelease]] = release.PreviousRelease
+
     def __init__(self, cluster: OwnCluster, note: Note) -> None:
         super().__init__(cluster, note)
-        previous = cluster.fixtures[release.PreviousRelease.need]
+        previous = cluster.fixtures[self._build.need]
         assert isinstance(previous, release.PreviousRelease)
         self._upgraded = previous.upgraded
 
     def _perform(self, source: Entropy) -> str:  # noqa: ARG002
-        cluster, leader = self.cluster, self.cluster.leader()
-        order = [*sorted(cluster.names, key=lambda name: name == leader), *cluster.agent_names]
+        cluster, order = self.cluster, self._order()
         for name in order:
             killable(cluster, [name])
             self._await_version(name)
@@ -169,15 +170,22 @@ class UpgradeDowngrade(Operation):
                 self._upgraded.remove(name)
                 self._restart(name, "downgraded")
 
+    def _order(self) -> list[str]:
+        cluster, leader = self.cluster, self.cluster.leader()
+        return [*sorted(cluster.names, key=lambda name: name == leader), *cluster.agent_names]
+
     def _restart(self, name: str, event: str) -> None:
         self.cluster.stop_node(name)
         self.start(name)
         self._await_version(name)
+        self._await_healthy(f"after {name} was {event}")
+        self.note(event, name)
+
+    def _await_healthy(self, when: str) -> None:
         self.wait(
             lambda: self.cluster.request("GET", "/v1/operator/autopilot/health")["Healthy"],
-            f"healthy servers after {name} was {event}",
+            f"healthy servers {when}",
         )
-        self.note(event, name)
 
     def _await_version(self, name: str) -> None:
         host, is_new = self.cluster.hosts[name], name in self._upgraded
@@ -190,7 +198,9 @@ class UpgradeDowngrade(Operation):
             reported = [agent["config"]["Version"]["VersionMetadata"].removeprefix("nomadpy-")]
             if host.role == "client":
                 reported.append(self.node(name)["Attributes"]["nomadpy.version"])
-            matches = all((version != release.VERSION) == is_new for version in reported)
+            matches = all((version != self._build.version) == is_new for version in reported)
             return matches and self.is_connected(host)
 
-        self.wait(runs_it, f"{name} to run {'the current version' if is_new else release.COMMIT}")
+        self.wait(
+            runs_it, f"{name} to run {'the current version' if is_new else self._build.about}"
+        )

@@ -9,6 +9,8 @@ from typing import Literal
 import msgspec
 
 from jepsen_style.cluster import OwnCluster
+from jepsen_style.nemesis._pairs import PAIRS, Pair
+from jepsen_style.nemesis._procedures import StaleRestore
 from jepsen_style.nemesis.agents import (
     DrainAgent,
     FreezeHost,
@@ -250,6 +252,23 @@ NEMESES: dict[str, Kind] = {
         "rolling upgrade from the previous release, then a rolling downgrade",
         MANAGED | RELEASE,
         alone=True,
+    ),
+    **{
+        name: Kind(
+            partial(Pair, names=names),
+            "overlap two operations on the stack workload",
+            MANAGED | {"rebuild"} if "upgrade" in names else MANAGED,
+            alone=True,
+            excludes=RELEASE,
+        )
+        for name, names in PAIRS.items()
+    },
+    "stale-restore": Kind(
+        StaleRestore,
+        "restore an old backup of the stack workload's volume; the run must be invalid",
+        MANAGED,
+        alone=True,
+        refuted=True,
     ),
     "kill-agent": Kind(
         KillAgent, "SIGKILL a client node, then restart it later", AGENTS, family="agents"

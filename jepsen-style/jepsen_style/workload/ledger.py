@@ -32,7 +32,7 @@ if [ ! -d data ]; then
     echo 'host all all all md5' >>data/pg_hba.conf
 fi
 rm -f data/postmaster.pid
-exec $unprivileged "$PROGRAMS/postgres" -D data -h '*' -k '' -c dynamic_shared_memory_type=sysv
+exec $unprivileged "$PROGRAMS/postgres" -D data -h '*' -k '' -c dynamic_shared_memory_type=sysv "$@"
 """
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from jepsen_style.workload._stack import StackLedger
 from jepsen_style.workload.addresses import Addresses
 from jepsen_style.workload.capacity import Capacity
 from jepsen_style.workload.csi import CSI
@@ -32,6 +33,7 @@ WORKLOADS: dict[str, type[Workload]] = {
             FencedLedger,
             ReplicatedLedger,
             AsynchronousLedger,
+            StackLedger,
             Soak,
         )
     },

@@ -23,6 +23,7 @@ class Remains(msgspec.Struct, frozen=True, kw_only=True):
     namespaces: list[str] = []
     interfaces: list[str] = []
     rules: list[str] = []
+    volumes: list[str] = []
     allocations: list[str] = []
     files: dict[str, int] = {}
     seconds: float = 0.0
@@ -38,6 +39,7 @@ class Remains(msgspec.Struct, frozen=True, kw_only=True):
             "network namespaces": self.namespaces,
             "interfaces": self.interfaces,
             "firewall rules": self.rules,
+            "volume directories": self.volumes,
             "allocations": self.allocations,
         }
 
@@ -47,11 +49,14 @@ class Remains(msgspec.Struct, frozen=True, kw_only=True):
         return not any(self.kinds.values())
 
 
-def check_leaks(history: History) -> Result:
-    """`measure` at the start, `drain` at the end (values: Remains), `run` of jobs in between."""
+def check_leaks(history: History, deployed: int = 0) -> Result:
+    """`measure` at the start, `drain` at the end (values: Remains), `run` of jobs in between.
+
+    deployed: the number of jobs that were started outside the history.
+    """
     started = [c for c in history.calls("measure") if c.done.type == "ok"]
     drained = history.calls("drain")
-    jobs = sum(c.done.type == "ok" for c in history.calls("run"))
+    jobs = deployed + sum(c.done.type == "ok" for c in history.calls("run"))
     facts: dict[str, object] = {"jobs": jobs}
     if not (started and drained and jobs):
         return Result(
