@@ -36,14 +36,6 @@ def sql(host, statement):
     return host.run(f"{PSQL} '{statement}'").split()
 
 
-def configure_backups(host, s3):
-    s3.client.create_bucket(Bucket="backups")
-    settings = [f"repository=s3:{s3.endpoint}/backups", "password=example-password"]
-    credentials = ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY")
-    settings += [f"environment.{name}={s3.environment[name]}" for name in credentials]
-    nomadpy(host, "cluster set " + " ".join(f"volume_backups.{pair}" for pair in settings))
-
-
 def deploy_database(host):
     import_base_image(host)
     shutil.copytree(ROOT / "tests/drill/application", host.home, dirs_exist_ok=True)
@@ -70,7 +62,7 @@ def test_a_database_survives_a_drain_a_lost_host_and_the_loss_of_all_hosts(site,
     first, second = new_host("first"), new_host("second")
     join = printed_join_command(nomadpy(first, "cluster init"))
     type_in(first, LOG_IN)
-    configure_backups(first, s3)
+    nomadpy(first, s3.volume_backups_command())
     deploy_database(first)
     type_in(second, join)
     sql(first, "create table drill as select 1 as n")

@@ -8,8 +8,10 @@ from jepsen_style.fixtures.postgres import base_image_archive
 
 from nomadpy.demo.client import until
 from tests.support.compose_site import service
+from tests.support.drill.drill_hosts import GATEWAY
 from tests.support.drill.drill_manual import wait
 from tests.support.drill.postgres_site import Team
+from tests.support.s3_servers import s3_server
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 
@@ -27,6 +29,12 @@ def team(_site):
     # Downloads must precede the private network.
     base_image_archive()
     return Team(_site.build_empty(), {})
+
+
+@pytest.fixture
+def s3(team):
+    with s3_server(host=GATEWAY) as server:
+        yield server
 
 
 def cut_power(site, arguments, find_host):
@@ -69,7 +77,7 @@ def leave_volume_pending(site):
     assert [volume["State"] for volume in site.get("/v1/volumes", type="host")] == ["pending"]
 
 
-def test_up_a_rollback_and_a_volume_recovery(team):
+def test_up_a_rollback_and_a_volume_recovery(team, s3):
     site = team.site
 
     def define(version):
@@ -100,11 +108,7 @@ def test_up_a_rollback_and_a_volume_recovery(team):
     site.nomadpy("stack rollback ledger")
     assert sh(read) == ["good", "kept", str(FILES)]
 
-    repository = site.console.disk.parent / "restic"
-    repository.mkdir()
-    site.nomadpy(
-        f"cluster set volume_backups.repository={repository} volume_backups.password=example-password"
-    )
+    site.nomadpy(s3.volume_backups_command())
     (volume,) = site.get("/v1/volumes", type="host")
     node = volume["NodeID"]
     wait(lambda: "restic" in str(site.get(f"/v1/node/{node}")["Attributes"]), "the settings")

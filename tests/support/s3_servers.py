@@ -40,6 +40,16 @@ class S3Server:
         self.client.create_bucket(Bucket=name, **options)
         return name
 
+    def volume_backups_command(self):
+        """Create a bucket, and return the CLI arguments that send a cluster's volume backups there."""
+        settings = [
+            f"repository=s3:{self.endpoint}/{self.new_bucket()}",
+            "password=example-password",
+        ]
+        credentials = ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY")
+        settings += [f"environment.{name}={self.environment[name]}" for name in credentials]
+        return "cluster set " + " ".join(f"volume_backups.{pair}" for pair in settings)
+
     def keys(self, bucket):
         pages = self.client.get_paginator("list_objects_v2").paginate(Bucket=bucket)
         return sorted(entry["Key"] for page in pages for entry in page.get("Contents", []))
