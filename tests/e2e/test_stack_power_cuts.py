@@ -1,4 +1,4 @@
-"""`up` and `stack rollback` are killed before each of their writes in turn, and running them again finishes the job."""
+"""`up` and `stack rollback` are killed before each of their writes in turn, or overlap with another operation."""
 
 import itertools
 import json
@@ -6,7 +6,10 @@ import sys
 
 import pytest
 
+from nomadpy.demo.client import until
+from nomadpy.stacks import apply
 from tests.support.cli import power_cut
+from tests.support.cli.faking import run
 from tests.support.compose_site import App, compose_site, service
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
@@ -85,3 +88,40 @@ def test_a_pruned_service_leaves_no_secret_wherever_it_was_cut(site, tmp_path):
         assert not site.api.get("/v1/jobs", prefix="prune-b")
         assert not site.api.get("/v1/vars", prefix="nomad/jobs/prune-b")
     assert write > 3
+
+
+def test_an_up_that_another_one_overtakes_does_not_report_success(
+    site, tmp_path, monkeypatch, capsys
+):
+    app, register = App(site, tmp_path / "race"), apply._register
+    app.define({name: service(environment=["V"], scale=0) for name in "ab"})
+    app.cli("up", V="old")
+
+    def register_late(client, job, report):
+        if job.id == "race-b":
+            app.cli("up", V="theirs")
+        return register(client, job, report)
+
+    monkeypatch.setattr(apply, "_register", register_late)
+    monkeypatch.chdir(app.directory)
+    for name, value in {**site.environment, "V": "ours"}.items():
+        monkeypatch.setenv(name, value)
+    status, _, err = run(capsys, "up")
+    assert (status, "Another command changed race-a during" in err) == (1, True)
+    assert statuses(app) == ["failed", "deployed", "deployed"]
+    app.cli("up")
+    assert statuses(app) == ["deployed"] * 3
+
+
+def test_a_release_that_waits_for_a_node_is_deployed_once_it_runs(site, tmp_path):
+    app = App(site, tmp_path / "late")
+    app.define({"a": service(scale=0)})
+    app.cli("up")
+    app.define({"a": service(environment=["V=new"])})
+    app.cli("node", "eligibility", "-disable", "-self")
+    try:
+        app.cli("up", status=2)
+        assert statuses(app)[0] == "submitted"
+    finally:
+        app.cli("node", "eligibility", "-enable", "-self")
+    until(lambda: statuses(app)[0] == "deployed", seconds=120, what="the release", every_s=2)

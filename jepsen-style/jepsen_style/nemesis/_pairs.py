@@ -27,7 +27,8 @@ FIRST_PAIRS = (
 _REJECTIONS = (
     (("backup", "move", "drain"), r"of the volume is in progress"),
     (("failover", "upgrade"), r"connection refused|may be restarting|An election is in progress"),
-    (("reboot",), r"the volume's node is down"),
+    (("reboot",), r"the volume's node is down|no usable volume"),
+    (("deploy", "rollback"), r"Another command"),
     (("rollback",), r"has no earlier good release"),
 )
 """The errors that state their cause, with the other procedures that justify them."""
@@ -35,9 +36,9 @@ _REJECTIONS = (
 
 def is_clear_rejection(error: str, other: str) -> bool:
     """Return whether an error is an expected consequence of the procedure `other`."""
-    # Earlier lines can report an outage that the command survived.
-    ending = "\n".join(line for line in error.splitlines()[-3:] if "Retrying for" not in line)
-    return any(other in causes and re.search(pattern, ending) for causes, pattern in _REJECTIONS)
+    # Ignore the outages that the command survived.
+    text = "\n".join(line for line in error.splitlines() if "Retrying for" not in line)
+    return any(other in causes and re.search(pattern, text) for causes, pattern in _REJECTIONS)
 
 
 class Pair(Procedure):

@@ -275,7 +275,7 @@ def apply(call: Call, stack: Stack) -> int:
     }
     status = 1 if 1 in statuses else max(statuses, default=0)
     if release is not None:
-        release.conclude(status)
+        status = release.conclude(status)
     for namespace in namespaces:
         hint = proposed(call.client.settings, "stack ps", [stack.name], namespace=namespace)
         say(f"To list the stack's allocations, run: {hint}")

@@ -106,7 +106,7 @@ def rollback(call: Call) -> int:
         say("This was a dry run, so no changes were made.")
         return 0
     status = 0 if call.options.on("detach") else follow_stack(call, applied.registered)
-    release.conclude(status)
+    status = release.conclude(status)
     if status:
         warn(f'\nThe rollback of stack "{state.name}" failed.')
     else:

@@ -125,7 +125,7 @@ def _deploy(call: Call, stack: Stack, defined: set[str]) -> int:
     applied = release.apply(review)
     warn_about(applied)
     status = 0 if call.options.on("detach") else follow_stack(call, applied.registered)
-    release.conclude(status)
+    status = release.conclude(status)
     hint = proposed(call.client.settings, "stack ps", [stack.name], namespace=namespace)
     if status:
         release_label = f" release {release.number}" if release.number else ""

@@ -25,7 +25,7 @@ SETTLE_S = 3
 _MAX_QUERIED = 5
 _MAX_RESTARTS = 5
 _REPORT_TIMEOUT_S = 30
-"""How long the servers get to hear of an exit that the task's node already knows about."""
+"""How long the servers get to learn about an exit that the task's node already knows about."""
 
 
 def follow_stack(call: Call, registered: list[tuple[JobText, Row]]) -> int:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
+from functools import partial
 
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import CliError
@@ -10,6 +11,8 @@ from nomadpy.cli.commands.job.rows import running_of
 from nomadpy.cli.core.command import Call
 from nomadpy.cli.core.hints import proposed
 from nomadpy.cli.core.output import now_ns, say, table, warn
+from nomadpy.cli.progress.follow import NOT_PLACED
+from nomadpy.cli.progress.retrying_reads import SteadyReader
 from nomadpy.cli.stacks.plan import Plan
 from nomadpy.cli.stacks.seeding import Seeding
 from nomadpy.importers.jobs.stack import JobText, Stack
@@ -17,7 +20,16 @@ from nomadpy.importers.stack_storage import base_name
 from nomadpy.stacks.apply import Applied, apply_stack, listed_jobs, stack_name
 from nomadpy.stacks.data_changes import detached
 from nomadpy.stacks.deployed import StackState, attached_volumes, read_stack, volume_sources
-from nomadpy.stacks.history import DEPLOYED, FAILED, SUBMITTED, History, abandon_after, add_release
+from nomadpy.stacks.history import (
+    DEPLOYED,
+    FAILED,
+    SUBMITTED,
+    History,
+    abandon_after,
+    add_release,
+    digest,
+    same_jobs,
+)
 from nomadpy.stacks.record import Intent, Record, record_path, update_record
 from nomadpy.stacks.release_files import delete_unused_variables
 from nomadpy.stacks.requests import Row, job_versions, live_allocations, tasks_of
@@ -39,6 +51,7 @@ class StackRelease:
         obsolete = state.jobs.keys() - {job.id for job in stack.jobs} - set(keep)
         self._removed = sorted(obsolete) if call.options.on("prune") else []
         self._can_record = state.can_record
+        self._registered: list[Row] = []
         self.number = 0
         """0 until the release is recorded."""
 
@@ -75,8 +88,19 @@ class StackRelease:
         self._record_release(applied, f"rollback to {rollback_to}" if rollback_to else "")
         return applied
 
-    def conclude(self, status: int) -> None:
-        """Record the result of following the rollout. After a failure, print which release each job runs."""
+    def conclude(self, status: int) -> int:
+        """Record the result of following the rollout, and return the exit code.
+
+        After a failure, print which release each job runs.
+        """
+        is_detached = self._call.options.on("detach")
+        if not (status or is_detached) and (replaced := self._replaced_jobs()):
+            warn(f"Another command changed {', '.join(replaced)} during this deployment.")
+            status = 1
+        # The scheduler keeps trying, and services show by becoming stable that it has succeeded.
+        is_waiting = status == NOT_PLACED and all(
+            (job.job.get("Type") or "service") == "service" for job in self._stack.jobs
+        )
 
         def record_result(record: Record) -> None:
             record.unfinished = None
@@ -84,13 +108,26 @@ class StackRelease:
                 # A release that once worked stays a rollback target.
                 if release.number == self.number and release.status != DEPLOYED:
                     followed = FAILED if status else DEPLOYED
-                    release.status = SUBMITTED if self._call.options.on("detach") else followed
+                    release.status = SUBMITTED if is_detached or is_waiting else followed
             if not status:
                 self._record_definitions(record)
 
         self.save(record_result)
         if status:
             self._report_failure()
+        return status
+
+    def _replaced_jobs(self) -> list[str]:
+        """Return the jobs whose specification is no longer the one that this command registered."""
+        reader, replaced = SteadyReader(self._client, warn), []
+        for job in self._registered:
+            read = partial(job_versions, self._client, job["Namespace"], job["ID"])
+            versions = reader.retry(read)
+            # An upgrade can add fields to stored jobs, so compare versions from the same response.
+            submitted = next((row for row in versions if row["Version"] == job["Version"]), job)
+            if versions and digest(versions[0]) != digest(submitted):
+                replaced.append(job["ID"])
+        return replaced
 
     def save(self, change: Callable[[Record], object]) -> Record:
         """Update the record. A failure is a warning, because the deployment itself can continue."""
@@ -132,6 +169,7 @@ class StackRelease:
             for version in reversed(job_versions(self._client, job.namespace, job.id)):
                 if version["JobModifyIndex"] <= response["JobModifyIndex"]:
                     jobs[job.id] = version
+        self._registered = [jobs[job.id] for job, _ in applied.registered if job.id in jobs]
 
         def change(record: Record) -> None:
             add_release(record, list(jobs.values()), now_ns(), description)
@@ -167,10 +205,14 @@ class StackRelease:
         state = read_stack(self._client, self._state.namespace, self._state.name)
         history = read_history(self._client, state)
         say("\n" + services_table(self._client, state, history))
+        if self.number and history.releases and history.releases[-1].number > self.number:
+            # A rollback would undo the other command's work.
+            warn(f"Another command has since submitted release {history.releases[-1].number}.")
+            return
         target = history.rollback_target()
         if (
             target is None
-            or target.number == self.number
+            or (self.number and same_jobs(target.jobs, history.releases[-1].jobs))
             or history.status(history.releases[-1]) == DEPLOYED
         ):
             return
