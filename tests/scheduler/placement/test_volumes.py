@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 from nomadpy.models.jobs.job import EphemeralDisk, Job, VolumeRequest
 from nomadpy.models.nodes.host_volume import HostVolume, HostVolumeCapability
 from nomadpy.models.nodes.node import HostVolumeInfo, Node
+from nomadpy.models.nodes.volume_backup import VolumeOperation
 from nomadpy.models.scheduling.explanation import GroupExplanation
 from nomadpy.models.scheduling.what_if import RebalanceRequest
 from nomadpy.scheduler.explain.obstacles import explain_job
@@ -118,6 +119,14 @@ def test_missing_volume_suggests_similar_names() -> None:
     [
         ({"state": "pending"}, {}, 'its volume "data" is pending'),
         ({"state": "unavailable"}, {}, 'its volume "data" is unavailable'),
+        (
+            {
+                "state": "unavailable",
+                "operation": VolumeOperation(id="o", kind="move", step="stop"),
+            },
+            {},
+            "is unavailable until its move operation finishes",
+        ),
         (
             {"modes": ("single-node-single-writer",)},
             {},
