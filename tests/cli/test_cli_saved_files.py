@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from nomadpy.cli.commands.cluster import files
 from tests.support.cli.faking import fake_agent, run
 
 Capture = pytest.CaptureFixture[str]
@@ -56,3 +57,17 @@ def test_json_with_a_trailing_comma_is_not_taken_for_configuration(
     err = run(capsys, "config", "validate", str(file))[2]
     assert "is not a valid quota" in err
     assert "is not valid JSON" in err
+
+
+def test_two_commands_can_replace_a_file_at_the_same_time(tmp_path, monkeypatch):
+    path, fsync = tmp_path / "ca.pem", os.fsync
+
+    def overtake(_descriptor):
+        monkeypatch.setattr(os, "fsync", fsync)
+        with monkeypatch.context() as other_process:
+            other_process.setattr(os, "getpid", lambda: 0)
+            files.write(path, "theirs")
+
+    monkeypatch.setattr(os, "fsync", overtake)
+    files.write(path, "ours")
+    assert (path.read_text(), list(tmp_path.glob(".ca.pem*"))) == ("ours", [])

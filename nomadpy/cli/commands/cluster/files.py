@@ -34,7 +34,7 @@ def make_folders(machine: Machine) -> None:
 def write(path: Path, content: bytes | str, mode: int = 0o644) -> None:
     """Replace a file atomically. It has its final permissions from the start. Raises CliError."""
     data = content.encode() if isinstance(content, str) else content
-    temporary = path.with_name(f".{path.name}.new")
+    temporary = path.with_name(f".{path.name}.{os.getpid()}.new")
     try:
         temporary.unlink(missing_ok=True)
         descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
@@ -46,6 +46,8 @@ def write(path: Path, content: bytes | str, mode: int = 0o644) -> None:
         temporary.replace(path)
         _sync_parent(path)
     except OSError as cause:
+        with contextlib.suppress(OSError):
+            temporary.unlink()
         raise CliError(f"Cannot write {path}: {cause.strerror}.") from cause
 
 

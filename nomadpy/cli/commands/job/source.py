@@ -193,7 +193,7 @@ def _formatted(text: str, path: str) -> str:
 def _write(path: str, text: str) -> None:
     """Write to a temporary file and rename it, so that a full disk cannot corrupt the original."""
     target = Path(path).resolve()
-    temporary = target.with_name(f".{target.name}.fmt")
+    temporary = target.with_name(f".{target.name}.{os.getpid()}.fmt")
     try:
         temporary.write_text(text, encoding="utf-8")
         shutil.copymode(target, temporary)

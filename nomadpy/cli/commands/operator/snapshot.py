@@ -50,7 +50,7 @@ def save(call: Call) -> int:
     digest = base64.b64encode(hashlib.sha256(response.body).digest()).decode()
     if response.headers.get("digest") != f"sha-256={digest}":
         raise CliError("The downloaded snapshot does not match its checksum. Try again.")
-    temporary = path.with_name(path.name + ".unverified")
+    temporary = path.with_name(f"{path.name}.{os.getpid()}.unverified")
     try:
         with open(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
             file.write(response.body)
@@ -177,7 +177,7 @@ def _redact(path: Path) -> None:
     """Atomically replace a file with a copy that has no keys or tokens."""
     contents = _open(path)
     meta, snapshot = contents.meta, archive.without_secrets(archive.state_of(contents))
-    temporary = path.with_name(path.name + ".redacting")
+    temporary = path.with_name(f"{path.name}.{os.getpid()}.redacting")
     try:
         with open(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
             archive.write(file, meta, persist.write(snapshot))
