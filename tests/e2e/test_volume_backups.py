@@ -13,6 +13,7 @@ from nomadpy.agent.volumes.backups import confine
 from nomadpy.agent.volumes.backups.restic import Repository
 from nomadpy.config.integrations.restic import VolumeBackupsBlock
 from nomadpy.demo.client import ApiError, until
+from tests.support.debian_sid import sid_programs
 from tests.support.real_cluster import group, job, real_cluster, shell
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
@@ -67,7 +68,7 @@ def create(cluster, directory, name, node, more="", namespace="default"):
 
 
 def describe(root):
-    """Every entry's type, mode, owner, link count and contents, and each file's time."""
+    """Every entry's type, mode, owner, link count, extended attributes and contents, and each file's time."""
     entries = {}
     for path in (root, *root.rglob("*")):
         facts = path.lstat()
@@ -80,6 +81,7 @@ def describe(root):
             facts.st_gid,
             content,
             target,
+            {} if target else {name: os.getxattr(path, name) for name in os.listxattr(path)},
         )
     return entries
 
@@ -93,6 +95,7 @@ def fill(root):
     (root / "etc").symlink_to("/etc")
     os.chown(root / "dir", 70, 71)
     os.chown(root, 72, 73)
+    os.setxattr(root, "user.origin", b"source")
 
 
 def test_a_backup_is_restored_byte_for_byte_on_another_node_but_not_in_another_namespace(
@@ -196,13 +199,32 @@ def test_the_backup_process_cannot_follow_a_symlink_out_of_the_volume(tmp_path):
     assert "Too many levels of symbolic links" in done.stderr
 
 
+async def new_repository(directory):
+    """Return a repository and an empty volume."""
+    (directory / "password").write_text("password")
+    (volume := directory / "volume").mkdir()
+    block = VolumeBackupsBlock(repository=str(directory), password_file=f"{directory}/password")
+    repository = Repository(block, directory / "cache", "default", "data")
+    await repository.ensure()
+    return repository, volume
+
+
+@pytest.mark.long
+async def test_the_current_restic_restores_a_sparse_file_with_its_holes(tmp_path, monkeypatch):
+    """https://github.com/restic/restic/issues/79"""
+    programs = sid_programs("sid-restic", ["restic"], ["restic"])
+    monkeypatch.setenv("PATH", str(programs), prepend=os.pathsep)
+    repository, volume = await new_repository(tmp_path)
+    (volume / "disk").write_text("header")
+    os.truncate(volume / "disk", 32 << 20)
+    await repository.restore(await repository.back_up(str(volume), "v", "manual"), tmp_path / "to")
+    assert describe(tmp_path / "to/volume") == describe(volume)
+    assert (tmp_path / "to/volume/disk").stat().st_blocks * 512 < 16 << 20
+
+
 async def test_files_that_vanish_during_a_backup_do_not_fail_it(tmp_path):
     """https://github.com/restic/restic/issues/3098"""
-    (tmp_path / "password").write_text("password")
-    (volume := tmp_path / "volume").mkdir()
-    block = VolumeBackupsBlock(repository=str(tmp_path), password_file=f"{tmp_path}/password")
-    repository = Repository(block, tmp_path / "cache", "default", "busy")
-    await repository.ensure()
+    repository, volume = await new_repository(tmp_path)
     churn = "while :; do seq 300 | xargs touch; seq 300 | xargs rm; done"
     process = await asyncio.create_subprocess_exec("sh", "-c", churn, cwd=volume)
     try:

@@ -43,10 +43,11 @@ def replace_files(volume: Path) -> None:
     for entry in list(restored.iterdir()):
         if entry.name not in (_STAGING, _MARKER):
             entry.rename(volume / entry.name)
-    clear_staging(volume)
     if os.geteuid() == 0:
         os.chown(volume, root.st_uid, root.st_gid)
-    volume.chmod(stat.S_IMODE(root.st_mode))
+    # This includes extended attributes, and so ACLs.
+    shutil.copystat(restored, volume)
+    clear_staging(volume)
     os.sync()
     _remove(marker)
     sync_path(volume)

@@ -120,7 +120,9 @@ class Repository:
 
     async def restore(self, backup_id: str, target: Path) -> None:
         """Restore a backup as the only entry of a new directory, and verify its contents."""
-        await self._restic("restore", "--verify", "--target", str(target), backup_id)
+        # Without this option, which restic 0.14 lacks, sparse files grow to their full size.
+        sparse = ["--sparse"] if b"--sparse" in await self._restic("restore", "--help") else []
+        await self._restic("restore", *sparse, "--verify", "--target", str(target), backup_id)
 
     async def delete(self, backup_ids: list[str], *, wait_s: float = LOCK_WAIT_S) -> None:
         """Delete backups, and the data that only they use."""
