@@ -120,8 +120,10 @@ class HostFirewall:
                 tasks.create_task(self._watch(), name="host-firewall-events")
                 while True:
                     await asyncio.sleep(SETTLE_S)
+                    was_changed = self._stale.is_set()
                     self._stale.clear()
-                    if await self._reconcile():
+                    # A flush also deletes port mappings, even on a host that needs no exceptions.
+                    if await self._reconcile() or was_changed:
                         self._on_reload()
                     with contextlib.suppress(TimeoutError):
                         async with asyncio.timeout(

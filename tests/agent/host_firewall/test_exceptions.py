@@ -173,6 +173,11 @@ def test_a_restarted_agent_repairs_reloads_without_servers_until_the_operator_op
             sh(reload)
             await asyncio.wait_for(repairs.get(), 60)
             assert connects(net.task, GATEWAY, PROXY, 10)
+        # https://github.com/moby/moby/issues/12294: nothing is denied, but the NAT rules are gone.
+        sh("nft flush ruleset")
+        await asyncio.wait_for(repairs.get(), 20)
+        sh(reload)
+        await asyncio.wait_for(repairs.get(), 60)
         running.cancel()
         await agent(manage=False).run()
         assert "nomadpy" not in listing()
