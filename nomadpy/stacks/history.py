@@ -6,13 +6,22 @@ import hashlib
 import json
 from typing import Any
 
-from nomadpy.stacks.record import Intent, JobRelease, Record, Release
+from nomadpy.stacks.record import (
+    DEPLOYED,
+    FAILED,
+    ROLLED_BACK,
+    SUBMITTED,
+    Intent,
+    JobRelease,
+    Record,
+    Release,
+    drop_oldest_release,
+)
 from nomadpy.stacks.requests import Row
 
 __all__: list[str] = []
 
 MAX_RELEASES = 10
-SUBMITTED, DEPLOYED, FAILED, ROLLED_BACK = "submitted", "deployed", "failed", "rolled back"
 _NOT_SPECIFICATION = frozenset(
     "Stop Status StatusDescription Stable Version VersionTag SubmitTime CreateIndex ModifyIndex "
     "JobModifyIndex NomadTokenID".split()
@@ -130,8 +139,7 @@ def add_release(record: Record, jobs: list[Row], now_ns: int, description: str =
         Release(last.number + 1, now_ns, SUBMITTED, description or summary, entries)
     )
     if len(record.releases) > MAX_RELEASES:
-        good = [release for release in record.releases if release.status == DEPLOYED]
-        del record.releases[1 if good == record.releases[:1] else 0]
+        drop_oldest_release(record)
 
 
 def abandon_after(record: Record, number: int) -> None:

@@ -15,6 +15,7 @@ from nomadpy.stacks.requests import Row, find
 
 __all__: list[str] = []
 
+SUBMITTED, DEPLOYED, FAILED, ROLLED_BACK = "submitted", "deployed", "failed", "rolled back"
 _ITEM = "record"
 _ATTEMPTS = 5
 
@@ -97,13 +98,19 @@ def update_record(
     raise CliError(f'Another command keeps changing stack "{stack}". Try again when it finishes.')
 
 
+def drop_oldest_release(record: Record) -> None:
+    """Keep the last good release, which a rollback needs, unless the newest would have to go instead."""
+    good = [release for release in record.releases if release.status == DEPLOYED]
+    del record.releases[1 if len(record.releases) > 2 and good == record.releases[:1] else 0]
+
+
 def _encode(record: Record) -> str:
     """Drop the oldest releases if a large stack's record would not fit."""
     while True:
         encoded = msgspec.json.encode(record, order="deterministic")
         if len(encoded) + len(_ITEM) <= MAX_VARIABLE_BYTES or not record.releases:
             return encoded.decode()
-        del record.releases[0]
+        drop_oldest_release(record)
 
 
 def _decode(variable: Row) -> Record:

@@ -1,9 +1,11 @@
 """Releases follow job specifications, and a rollback chooses one that worked."""
 
+import pytest
+
 from nomadpy.acl.compiled import compile_rights
 from nomadpy.acl.workload import Workload, WorkloadRights
-from nomadpy.stacks.history import DEPLOYED, FAILED, SUBMITTED, History, add_release
-from nomadpy.stacks.record import Record
+from nomadpy.stacks.history import History, add_release
+from nomadpy.stacks.record import DEPLOYED, FAILED, SUBMITTED, Record, _encode
 
 
 class Stack:
@@ -86,3 +88,16 @@ def test_a_deployment_for_a_changed_secret_stays_in_its_release():
     stack.versions[0]["TaskGroups"][0]["InputsVersion"] = 2
     add_release(stack.record, stack.versions[:1], 0)
     assert (len(stack.record.releases), stack.history.rollback_target().number) == (2, 1)
+
+
+@pytest.mark.parametrize(("job_count", "kept"), [(1, 10), (300, 3)])
+def test_the_last_good_release_outlasts_failed_ones_in_a_full_history(job_count, kept):
+    stack = Stack()
+    for number in range(12):
+        stack.register(number)
+        jobs = [stack.versions[0] | {"ID": f"{index:040}"} for index in range(job_count)]
+        add_release(stack.record, jobs, 0)
+        stack.record.releases[-1].status = FAILED if number else DEPLOYED
+        assert len(_encode(stack.record)) < 64 << 10
+    numbers = [release.number for release in stack.record.releases]
+    assert (numbers[0], numbers[-1], len(numbers)) == (1, 12, kept)

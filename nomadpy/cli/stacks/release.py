@@ -20,17 +20,16 @@ from nomadpy.importers.stack_storage import base_name
 from nomadpy.stacks.apply import Applied, apply_stack, listed_jobs, stack_name
 from nomadpy.stacks.data_changes import detached
 from nomadpy.stacks.deployed import StackState, attached_volumes, read_stack, volume_sources
-from nomadpy.stacks.history import (
+from nomadpy.stacks.history import History, abandon_after, add_release, digest, same_jobs
+from nomadpy.stacks.record import (
     DEPLOYED,
     FAILED,
     SUBMITTED,
-    History,
-    abandon_after,
-    add_release,
-    digest,
-    same_jobs,
+    Intent,
+    Record,
+    record_path,
+    update_record,
 )
-from nomadpy.stacks.record import Intent, Record, record_path, update_record
 from nomadpy.stacks.release_files import delete_unused_variables
 from nomadpy.stacks.requests import Row, job_versions, live_allocations, tasks_of
 
