@@ -1,11 +1,17 @@
 """Two real keepalived instances, each in its own network namespace, elect one holder."""
 
+import asyncio
+import socket
 import subprocess
 import sys
 import time
 import uuid
+from types import SimpleNamespace
 
 import pytest
+
+from nomadpy.agent.ingress._floating_ip import FloatingIp, IngressSettings
+from tests.support.network_namespaces import own_network
 
 pytestmark = pytest.mark.real_time
 
@@ -124,3 +130,31 @@ def test_the_address_survives_a_recreated_interface_and_leaves_a_host_without_it
 
     ip(f"-n {holder} address delete 192.0.2.{list(nodes).index(holder) + 1}/24 dev eth0")
     assert any(stable_holder(nodes) != holder for _ in range(3))
+
+
+def test_a_routed_address_is_kept_while_a_restarted_agent_does_not_know_its_own(tmp_path):
+    source = "198.51.100.1"
+    haproxy = SimpleNamespace(directory=tmp_path, bound=lambda: [("0.0.0.0", 80)])
+    settings = IngressSettings(floating_ip=ADDRESS, floating_ip_hook="/bin/true")
+
+    async def restart():
+        first = FloatingIp(haproxy, settings, lambda: source, lambda: None)
+        first.peers = [SimpleNamespace(address=source, floating_ip=ADDRESS, available=True)]
+        try:
+            async with asyncio.timeout(60):
+                while " active " not in (await first._check())[0]:
+                    await asyncio.sleep(0.1)
+            await FloatingIp(haproxy, settings, lambda: "", lambda: None)._check()
+            assert ADDRESS in ip("address")
+
+            ip(f"address delete {source}/24 dev eth0")
+            await first._check()
+            assert ADDRESS not in ip("address")
+        finally:
+            await first._keepalived.stop()
+
+    with own_network(), socket.create_server(("0.0.0.0", 80)):
+        ip("link add eth0 up type veth peer name eth1")
+        ip("link set eth1 up")
+        ip(f"address add {source}/24 dev eth0")
+        asyncio.run(restart())
