@@ -28,6 +28,13 @@ _GENERIC_VALUES = {"tcp", "udp", "ipv4", "ipv6", "host"}
 
 def read(iptables_families: Collection[str]) -> list[FilterTable]:
     """Return the tables that filter input or forwarding, without the chains that iptables manages in these families."""
+    try:
+        return _read_tables(iptables_families)
+    except (LookupError, TypeError, AttributeError) as error:
+        raise OverlayError(f"`nft --json` returned an unexpected structure: {error!r}") from error
+
+
+def _read_tables(iptables_families: Collection[str]) -> list[FilterTable]:
     base_chains: dict[str, list[BaseChain]] = {}
     for chain in _objects(run("nft", "--json", "list", "chains"), "chain"):
         if (

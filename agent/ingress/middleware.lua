@@ -3,6 +3,7 @@
 
 local AUTH_TIMEOUT_S = 35
 local MAX_HEAD_BYTES, MAX_BODY_BYTES = 65536, 15000
+local MAX_INTERIM_RESPONSES = 5
 local CACHE_ENTRIES = 10000
 local VERIFY_SHARE, VERIFY_BURST_S = 0.2, 0.5 -- The time that a namespace can spend on password hashes.
 
@@ -179,6 +180,10 @@ local function exchange(request)
   local socket, response = core.tcp(), nil
   socket:settimeout(AUTH_TIMEOUT_S)
   if socket:connect("unix@auth.sock") and socket:send(request) then response = read_head(socket) end
+  -- Skip interim responses, such as 103 Early Hints.
+  for _ = 1, MAX_INTERIM_RESPONSES do
+    if response and response.status < 200 then response = read_head(socket) end
+  end
   if response then response.body = read_body(socket, response) end
   socket:close()
   return response

@@ -74,8 +74,8 @@ def wireguard_obstacle() -> str:
 
 def routes() -> Iterator[tuple[str, IPv4Network]]:
     """Yield the interface and destination of each IPv4 route in the main table."""
-    for line in Path("/proc/thread-self/net/route").read_text().splitlines()[1:]:
-        fields = line.split()
+    for line in Path("/proc/thread-self/net/route").read_bytes().splitlines()[1:]:
+        fields = [field.decode(errors="replace") for field in line.split()]
         address, mask = (int(fields[n], 16).to_bytes(4, sys.byteorder) for n in (1, 7))
         yield fields[0], IPv4Network((address, int.from_bytes(mask).bit_count()), strict=False)
 

@@ -157,7 +157,7 @@ def _task_bridges(host: HostNetwork) -> list[_Bridge]:
 def _default_gateway(pid: int) -> str:
     for line in Path(f"/proc/{pid}/net/route").read_text(errors="replace").split("\n"):
         match line.split("\t"):
-            case [_, "00000000", gateway, *_]:
+            case [_, "00000000", gateway, _, _, _, _, mask, *_] if mask == "00000000":
                 return socket.inet_ntoa(int(gateway, 16).to_bytes(4, sys.byteorder))
     return ""
 

@@ -3,8 +3,6 @@
 import base64
 import contextlib
 import json
-import random
-import re
 
 import pytest
 
@@ -45,10 +43,9 @@ from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.server.job_logs.filters import moment_ns
 from nomadpy.server.usage.parameters import history_window
 from nomadpy.stacks import record
+from tests.support.mutations import HUGE, mutations
 
 NOW_S = 1_800_000_000
-HUGE = "9" * 4400
-TOKENS = [HUGE, "\0", "\n", "", *'1e99999 -1 0 ² nan null [ ( { } " ${ {{ = : %'.split()]
 JOB = 'job "a" {\n group "g" {\n task "t" {\n driver = "x"\n}\n}\n}'
 MESSAGE = '* group "g": task "t": unknown driver "x"'
 LISTING = '<?xml version="1.0" encoding="UTF-8"?><L><Contents><Key>a</Key></Contents></L>'
@@ -174,15 +171,6 @@ PARSERS = {
     ),
     "YAML": (yaml_text.load, "a: [1, 0x1f, 1e3, ~]\nb:\n  - c: d", TemplateError),
 }
-
-
-def mutations(sample):
-    rng, words = random.Random(1), re.findall(r"\w+|\W", sample)
-    for _ in range(150):
-        changed = list(words)
-        for _ in range(rng.randint(1, 2)):
-            changed[rng.randrange(len(words))] = rng.choice(TOKENS + words)
-        yield "".join(changed)
 
 
 @pytest.mark.parametrize("name", PARSERS)

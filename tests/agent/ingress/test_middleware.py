@@ -1,5 +1,6 @@
 """Middleware in a real HAProxy."""
 
+import asyncio
 import base64
 import contextlib
 import hashlib
@@ -32,6 +33,7 @@ from nomadpy.models.network._middleware import (
 from nomadpy.models.nodes.proxy import ProxiedService
 from nomadpy.server.ingress.tags import traefik_routes
 from tests.support.agent.ingress_world import HOST, ingress_node, instance_at, route, until
+from tests.support.mutations import mutations
 
 pytestmark = pytest.mark.real_time
 
@@ -338,3 +340,39 @@ def test_many_protected_paths_on_one_host_are_not_compared_pairwise():
     for entry in routes:
         assert not list(rules._disguised_paths(entry))
         assert time.thread_time() - started_s < 20
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        pytest.param("Content-Length: 2\r\n\r\nno", marks=[pytest.mark.slow, pytest.mark.long]),
+        "Transfer-Encoding: chunked\r\n\r\n1\r\nn\r\n1;a\r\no\r\n0\r\n\r\n",
+        pytest.param("\r\nno", marks=[pytest.mark.slow, pytest.mark.long]),
+    ],
+    ids=["length", "chunked", "until-close"],
+)
+async def test_a_malformed_denial_from_the_auth_service_never_grants_access(tmp_path, body):
+    denial = f"HTTP/1.1 401 No\r\nConnection: close\r\nSet-Cookie: a=1\r\n{body}"
+    responses = [
+        denial,
+        f"HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\n{denial}",
+        *mutations(denial),
+        *(denial[:end] for end in range(0, len(denial), 3)),
+        "HTTP/1.1 204 Yes\r\n\r\n",
+    ]
+
+    async def respond(reader, writer):
+        with contextlib.closing(writer), contextlib.suppress(OSError, EOFError):
+            number = (await reader.readuntil(b"\r\n\r\n")).partition(b"/?")[2].split()[0]
+            writer.write(responses[int(number)].encode())
+
+    async with (
+        ingress_node(tmp_path) as node,
+        await asyncio.start_server(respond, "127.0.0.1", 0) as server,
+    ):
+        auth = instance_at("auth", server.sockets[0].getsockname()[1])
+        await node.serve(protected(await node.instance("app"), auth))
+        assert (await node.get(f"{URL}/?0")).text == "no"
+        statuses = await node.statuses(f"{URL}/?[0-{len(responses) - 1}]")
+    assert (*statuses[:2], statuses[-1]) == (401, 401, 200)
+    assert set(statuses[:-1]) == {401, 503}

@@ -221,6 +221,11 @@ class IngressNode:
     async def responds(self, url, *options):
         return (await self.get(url, *options)).status
 
+    async def statuses(self, pattern):
+        """Return the status code for each URL in a curl pattern."""
+        text, _ = await output("curl", *self._curl, "-o/dev/null", "-w%{http_code} ", pattern)
+        return [int(status) for status in text.split()]
+
     async def names(self, url, count, *options):
         """Count the instances that answer `count` requests on one connection."""
         text, _ = await output("curl", *self._curl, "-w", "\n", *options, f"{url}?[1-{count}]")
