@@ -18,12 +18,16 @@ from pathlib import Path
 from nomadpy.api_client.errors import CliError
 from nomadpy.version import ROOT, build_version
 
+_MAX_WHEELS = 500
+_MAX_WHEEL_MB = 100
+"""A wheel is uploaded in one message, which both ends hold in memory."""
+
 
 class Bundle:
     """name: the version's directory on hosts. It includes a digest, because modified checkouts can share a version."""
 
     def __init__(self, wheels: str = "", root: Path = ROOT) -> None:
-        """wheels: a directory of dependencies for hosts without a package index. Raises CliError if it has none."""
+        """wheels: a directory of dependencies for hosts without a package index. Raises CliError if it is unusable."""
         self.version = build_version(root)
         self.wheel = f"nomadpy-{self.version}-py3-none-any.whl"
         self._dependencies = _dependencies(Path(wheels)) if wheels else []
@@ -54,6 +58,14 @@ def _dependencies(directory: Path) -> list[Path]:
             f"{directory} has no wheels of dependencies. On a machine like the hosts, create them with: "
             f"pip wheel --use-pep517 -w {directory} -r {ROOT}/nomadpy/requirements.txt"
         )
+    advice = "Use a directory that has only nomadpy's dependencies."
+    if len(wheels) > _MAX_WHEELS:
+        raise CliError(f"{directory} has more than {_MAX_WHEELS} wheels. {advice}")
+    for path in wheels:
+        if not (path.is_file() and os.access(path, os.R_OK)):
+            raise CliError(f"{path} is not a readable file. Replace or remove it.")
+        if path.stat().st_size > _MAX_WHEEL_MB << 20:
+            raise CliError(f"{path} is larger than {_MAX_WHEEL_MB} MiB. {advice}")
     return sorted(wheels)
 
 

@@ -14,7 +14,7 @@ from urllib.parse import quote
 import msgspec
 
 from nomadpy.api_client.client import Client
-from nomadpy.api_client.contexts import config_directory
+from nomadpy.api_client.contexts import MAX_FILE_BYTES, config_directory
 from nomadpy.api_client.errors import CliError
 from nomadpy.config.addresses import split_host_port
 from nomadpy.runtime.atomic_file import replace_file
@@ -93,8 +93,12 @@ def saved_login(member_id: str) -> Login | None:
     """Return how this user last reached a member. Raises CliError if the saved file is invalid."""
     file = _file(member_id)
     try:
-        return msgspec.convert(json.loads(file.read_bytes()), Login) if file.exists() else None
-    except (ValueError, msgspec.ValidationError) as error:
+        if file.stat().st_size > MAX_FILE_BYTES:
+            raise ValueError(f"it is larger than {MAX_FILE_BYTES >> 20} MiB")
+        return msgspec.convert(json.loads(file.read_bytes()), Login)
+    except FileNotFoundError:
+        return None
+    except (ValueError, RecursionError, msgspec.ValidationError) as error:
         raise CliError(f"{file} is invalid: {error}. Fix or rename it.") from error
 
 

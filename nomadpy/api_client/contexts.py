@@ -128,6 +128,8 @@ def validate(context: Context) -> None:
         problem = "the address must look like https://HOST:4646, without a username"
     elif not (context.token.isascii() and context.token.isprintable()):
         problem = "the token contains invalid characters"
+    elif len(context.ssh) > 1024:
+        problem = "the SSH destination is longer than 1,024 characters"
     elif context.ssh and not re.fullmatch(r"[\w\[:][\w.@:/%+\\\[\]-]*", context.ssh, re.ASCII):
         problem = "the SSH destination must look like USER@HOST or ssh://USER@HOST:PORT"
     if problem:
@@ -165,7 +167,8 @@ def _read() -> dict[str, Any]:
                 raise CliError(
                     f"Other users can access the tokens in {path}. Run: chmod 600 {path}"
                 )
-            document = json.loads(file.read(MAX_FILE_BYTES))
+            content = file.read(MAX_FILE_BYTES + 1)
+            document = json.loads(content) if len(content) <= MAX_FILE_BYTES else None
     except OSError as error:
         raise CliError(f"Cannot read {path}: {error.strerror}.") from error
     except json.JSONDecodeError as error:

@@ -289,8 +289,8 @@ def _server(config: Config) -> list[str]:
     for name in ("heartbeat_grace", "min_heartbeat_ttl", "failover_heartbeat_ttl"):
         if getattr(server, name) <= 0:
             reject(name, "must be greater than zero")
-    if server.suspect_after_probes and server.suspect_after_probes < 3:
-        reject("suspect_after_probes", "must be at least 3, or 0 to disable suspicion")
+    if server.suspect_after_probes and not 3 <= server.suspect_after_probes <= 1000:
+        reject("suspect_after_probes", "must be between 3 and 1000, or 0 to disable suspicion")
     if server.task_certificate_ttl < 10_000_000_000:
         reject("task_certificate_ttl", "must be at least 10s so that it can be renewed in time")
     if server.node_certificate_ttl < 10_000_000_000:

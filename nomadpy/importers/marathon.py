@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from nomadpy.importers import mesos
+from nomadpy.importers._check_delay import capped_delay_s
 from nomadpy.importers.docker import SHELL, grace_period, privileged
 from nomadpy.importers.inputs import Inputs
 from nomadpy.importers.model import (
@@ -288,7 +289,7 @@ def _health(spec: Field, group: Group, labels: list[str]) -> Check:
         failures=failures,
         restarts=failures > 0,
     )
-    check.start_period_s = check.grace_s
+    check.start_period_s = capped_delay_s(check.grace_s, spec)
     if protocol == "script":
         check.command = [*SHELL, spec["command"]["value"].required()]
         if group.network == "bridge" and re.search(r"\$\{?HOST\b", check.command[-1]):

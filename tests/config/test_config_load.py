@@ -130,6 +130,7 @@ def test_omitted_settings_have_nomads_defaults() -> None:
         (SERVER + "datacenter = dc2", ["unknown name 'dc2'", '"dc2"']),
         (SERVER + 'server { heartbeat_grace = "10" }', ['time: missing unit in duration "10"']),
         (SERVER + "server { heartbeat_grace = 10 }", ["missing unit"]),
+        (SERVER + "server { suspect_after_probes = 1001 }", ["between 3 and 1000"]),
         (SERVER + 'server { task_certificate_ttl = "1s" }', ["must be at least 10s"]),
         (SERVER + "acl = true", ["'acl' is a block, not a setting"]),
         (SERVER + "region { }", ["region is a setting, not a block"]),

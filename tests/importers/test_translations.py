@@ -309,3 +309,21 @@ def test_second_ecs_port_mapping_never_silently_drops_a_host_port(
     result = imported("ecs", ecs_task({"name": "a", "portMappings": mappings}))
     assert result.group().networks[0].reserved_ports[0].value == static
     assert ("replaces port 53" in str(result.report)) is reported
+
+
+def test_a_startup_delay_beyond_a_year_is_shortened_and_reported() -> None:
+    year_s = 365 * 86400
+    ecs = {"command": ["CMD", "x"], "startPeriod": year_s + 1}
+    probe = {"exec": {"command": ["x"]}, "initialDelaySeconds": year_s + 1}
+    container = {"name": "a", "image": "i", "readinessProbe": probe, "livenessProbe": probe}
+    pod = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "a"}}
+    marathon = {"protocol": "COMMAND", "command": {"value": "x"}, "gracePeriodSeconds": year_s + 1}
+    for result in (
+        imported("compose", "services: {a: {image: i, healthcheck: {test: x, interval: 9999h}}}"),
+        imported("ecs", ecs_task({"name": "a", "healthCheck": ecs})),
+        imported("kubernetes", json.dumps(pod | {"spec": {"containers": [container]}})),
+        imported("marathon", json.dumps({"id": "a", "cmd": "x", "healthChecks": [marathon]})),
+    ):
+        checks = result.group().services[0].checks
+        assert {check.start_period or check.initial_delay for check in checks} == {year_s * 10**9}
+        assert "maximum of one year" in str(result.report)

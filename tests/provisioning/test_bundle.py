@@ -64,3 +64,17 @@ def test_offline_hosts_get_pinned_dependencies_and_no_other_nomadpy(source):
     pins = [Requirement(line) for line in files["requirements.txt"].decode().splitlines()[1:]]
     assert {str(pin.specifier)[:2] for pin in pins} == {"=="}
     assert {pin.name for pin in pins} & {"aiohttp", "nomadpy"} == {"aiohttp"}
+
+
+def test_unusable_wheels_are_rejected_before_anything_is_uploaded(source):
+    (source / "a.whl").symlink_to("target")
+    with pytest.raises(CliError, match=r"a\.whl is not a readable file"):
+        Bundle(str(source), source)
+    with (source / "target").open("w") as file:
+        file.truncate((100 << 20) + 1)
+    with pytest.raises(CliError, match=r"a\.whl is larger than 100 MiB"):
+        Bundle(str(source), source)
+    for number in range(500):
+        (source / f"{number}.whl").touch()
+    with pytest.raises(CliError, match="more than 500 wheels"):
+        Bundle(str(source), source)

@@ -9,6 +9,7 @@ from nomadpy.api_client import contexts
 from nomadpy.api_client.client import Client, Settings
 from nomadpy.api_client.contexts import Context
 from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.cli.core._ssh_options import ssh_arguments
 from nomadpy.cli.core.command import GENERAL, JSON, Call, command
 from nomadpy.cli.core.connection import settings_from
 from nomadpy.cli.core.flags import Flag, UsageError, many, text
@@ -144,7 +145,7 @@ def from_settings(name: str, settings: Settings) -> Context:
 
 def verify_and_save(call: Call, context: Context, *, rename: str = "for this one") -> None:
     """Save a context if the cluster accepts it, following -use, -replace and the SSH flags."""
-    options = tuple(f"-o{option}" for option in call.options.many("ssh-option"))
+    options = ssh_arguments(call.options)
     if destination := call.options.text("ssh", context.ssh):
         from nomadpy._provisioning.ssh import parse_destination
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from pathlib import Path
-from typing import Any, NoReturn
+from typing import Any, BinaryIO, NoReturn
 from urllib.parse import quote
 
 from nomadpy.api_client.client import Answered, Client
@@ -19,6 +19,9 @@ from nomadpy.cli.files.text_input import read_file, write_new
 from nomadpy.cli.files.variable_spec import EXAMPLE, as_hcl, as_json, as_table, form_of, read_spec
 from nomadpy.hcl.text_files import read_text
 from nomadpy.runtime.printable import one_line, printable
+
+_MAX_ITEM_READ_BYTES = 1 << 20
+"""Far more than a variable can hold. The servers check the exact limit."""
 
 _CHECK_INDEX = number(
     "check-index",
@@ -299,11 +302,13 @@ class _Stdin:
     def __init__(self) -> None:
         self._consumed = False
 
-    def read(self) -> str:
+    def read(self, *, is_item: bool = False) -> str:
         if self._consumed:
             raise UsageError("stdin (-) can be used only once")
         self._consumed = True
-        return sys.stdin.buffer.read().decode("utf-8", "surrogateescape")
+        stream = sys.stdin.buffer
+        data = _read_item(stream, "standard input") if is_item else stream.read()
+        return data.decode("utf-8", "surrogateescape")
 
     def specification(self) -> str:
         """Read a specification, detecting its encoding."""
@@ -325,16 +330,24 @@ def _spec(call: Call, word: str, stdin: _Stdin) -> dict[str, Any]:
 
 def _value(value: str, stdin: _Stdin) -> str:
     if value == "-":
-        return stdin.read()
+        return stdin.read(is_item=True)
     if value.startswith("@"):
         return _file(value.removeprefix("@"))
     return value[1:] if value.startswith(("\\@", "\\-")) else value
 
 
+def _read_item(stream: BinaryIO, name: str) -> bytes:
+    data = stream.read(_MAX_ITEM_READ_BYTES + 1)
+    if len(data) > _MAX_ITEM_READ_BYTES:
+        raise CliError(f"{name} is too large: variables are limited to 64KiB in total size.")
+    return data
+
+
 def _file(path: str) -> str:
     """Read a file as an item value, preserving every character, including line endings."""
     try:
-        return Path(path).read_bytes().decode("utf-8")
+        with Path(path).open("rb") as file:
+            return _read_item(file, path).decode("utf-8")
     except OSError as cause:
         raise CliError(f"Cannot read {path}: {cause.strerror}") from cause
     except UnicodeDecodeError as cause:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 
 from nomadpy.importers import mesos
+from nomadpy.importers._check_delay import capped_delay_s
 from nomadpy.importers.aurora.processes import MAX_BYTES, main_process, read_processes
 from nomadpy.importers.aurora.syntax import names_of
 from nomadpy.importers.aurora.templates import Filler
@@ -175,6 +176,7 @@ def _health(config: Field, group: Group) -> None:
     check.timeout_s = config["timeout_secs"].number(1)
     check.successes = config["min_consecutive_successes"].integer(1)
     check.fails_update = True
-    check.grace_s = check.start_period_s = config["initial_interval_secs"].number(15)
+    check.grace_s = config["initial_interval_secs"].number(15)
+    check.start_period_s = capped_delay_s(check.grace_s, config)
     check.failures = config["max_consecutive_failures"].integer() + 1
     main_process(group.containers).checks.append(check)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from typing import Any
 
+from nomadpy.importers._check_delay import capped_delay_s
 from nomadpy.importers.compose import _preview, semantics
 from nomadpy.importers.compose.deploy import add_deployment
 from nomadpy.importers.compose.images import image_of
@@ -255,7 +256,7 @@ def _health(health: Field, container: Container, *, restarts: bool) -> None:
             fails_update=True,
         )
         health["start_interval"].approximate("the start period has no interval of its own")
-        check.start_period_s = check.grace_s
+        check.start_period_s = capped_delay_s(check.grace_s, health)
         if restarts:
             health.differs(
                 "a failing check restarts the task, as in Swarm; with `nomadpy up` it does not"

@@ -6,6 +6,7 @@ import re
 from graphlib import CycleError, TopologicalSorter
 from typing import Any
 
+from nomadpy.importers._check_delay import capped_delay_s
 from nomadpy.importers.docker import (
     NEEDS_VOLUMES,
     grace_period,
@@ -107,7 +108,7 @@ def _container(spec: Field, task: Field) -> Container:
             grace_s=health_grace_s(health["startPeriod"].integer(), interval_s),
             failures=health["retries"].integer(3),
         )
-        check.start_period_s = check.grace_s
+        check.start_period_s = capped_delay_s(check.grace_s, health)
         container.checks.append(check)
     used = _PROVIDED.findall(" ".join((*container.entrypoint, *container.args, *command)))
     if unset := sorted(set(used) - set(container.env)):

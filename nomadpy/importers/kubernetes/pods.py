@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 
+from nomadpy.importers._check_delay import capped_delay_s
 from nomadpy.importers.docker import grace_period, privileged
 from nomadpy.importers.kubernetes.objects import quantity
 from nomadpy.importers.kubernetes.placement import add_placement
@@ -153,14 +154,15 @@ def _resources(spec: Field, container: Container) -> None:
 def _probes(pod: Pod, spec: Field, container: Container) -> None:
     if spec["readinessProbe"]:
         readiness = _check(pod, spec, spec["readinessProbe"], restarts=False)
-        readiness.delay_s = readiness.grace_s
+        readiness.delay_s = capped_delay_s(readiness.grace_s, spec["readinessProbe"])
         container.checks.append(readiness)
     if spec["livenessProbe"]:
         liveness = _check(pod, spec, spec["livenessProbe"], restarts=True)
         container.checks.append(liveness)
         # Without a readiness probe, only this one can keep traffic away from a broken release.
         if spec["readinessProbe"]:
-            liveness.starts_passing, liveness.delay_s = True, liveness.grace_s
+            liveness.starts_passing = True
+            liveness.delay_s = capped_delay_s(liveness.grace_s, spec["livenessProbe"])
         if startup := spec["startupProbe"]:
             first = _check(pod, spec, startup, restarts=False)
             liveness.grace_s += first.grace_s + first.failures * first.interval_s

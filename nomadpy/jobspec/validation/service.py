@@ -22,6 +22,7 @@ ON_UPDATE = ("require_healthy", "ignore_warnings", "ignore")
 _ABSOLUTE_URL = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*://")
 MIN_CHECK_INTERVAL = SECOND
 MIN_CHECK_TIMEOUT = SECOND
+MAX_CHECK_DELAY_S = 8760 * 3600
 
 
 def group_service_errors(group: TaskGroup) -> list[str]:
@@ -167,7 +168,11 @@ def _check_errors(check: ServiceCheck, service: Service, labels: set[str]) -> li
         check.port_label, labels, f"port label {go_quote(check.port_label)} does not exist"
     )
     periods = {"start_period": check.start_period, "initial_delay": check.initial_delay}
-    problems += [f"{name} cannot be negative" for name, ns in periods.items() if (ns or 0) < 0]
+    problems += [
+        f"{name} cannot be negative or longer than 8760h, but is {format_duration(ns)}"
+        for name, ns in periods.items()
+        if ns and not 0 < ns <= MAX_CHECK_DELAY_S * SECOND
+    ]
     if check.fail_deployment and check.on_update == "ignore":
         problems.append('fail_deployment cannot be combined with on_update = "ignore"')
     if check.check_restart is not None:

@@ -23,7 +23,7 @@ from nomadpy.models.network.ingress import (
 from nomadpy.models.nodes.host_ports import host_names
 from nomadpy.server.ingress._traefik_middleware import service_at
 from nomadpy.server.ingress.tags import TraefikContext, fabio_routes, traefik_routes
-from nomadpy.server.ingress.traefik_rules import TagError
+from nomadpy.server.ingress.traefik_rules import MAX_LENGTH, TagError
 from nomadpy.state.tables._service_blocks import BlockKey
 
 MAX_VALUE = 253
@@ -61,7 +61,8 @@ def with_tags_version(job: Job, dialects: Sequence[str], default_rule: str) -> J
     """Return a submitted job, marked for the full Traefik translation if that changes its routes."""
     chosen = replace(job, traefik_tags_version=None, traefik_default_rule=None)
     if "traefik" in dialects and is_tagged_for_routing(job):
-        for rule in dict.fromkeys((None, default_rule or None)):
+        # A job stores only enough of an oversized rule for its routes to stay blocked.
+        for rule in dict.fromkeys((None, default_rule[: MAX_LENGTH + 1] or None)):
             marked = replace(job, traefik_tags_version=_TAGS_VERSION, traefik_default_rule=rule)
             if job_routes(marked, dialects) != job_routes(chosen, dialects):
                 chosen = marked
@@ -186,7 +187,9 @@ def _from_traefik(job: Job, group: TaskGroup, service: Service) -> list[Route]:
         )
         return service.name if is_own else service_at(host, port)
 
-    rule = _SERVICE_NAME.sub(lambda _: service.name, job.traefik_default_rule or "")
+    rule = job.traefik_default_rule or ""
+    if len(rule) <= MAX_LENGTH:
+        rule = _SERVICE_NAME.sub(lambda _: service.name, rule)
     routes = traefik_routes(
         service.tags or [], TraefikContext(rule, tuple(ports), auth_service, service.name)
     )

@@ -65,3 +65,18 @@ def test_yaml_header_values_stay_as_written(tmp_path):
     text = "http: {middlewares: {m: {headers: {customResponseHeaders: {a: off, b: 1.10, c: 010}}}}}"
     (block,) = read(tmp_path, "yml", text)["m"]
     assert block.response_headers == {"a": "off", "b": "1.10", "c": "010"}
+
+
+@pytest.mark.parametrize("part", ["a", ' "=" ', "'#'", r'"\","'])
+@pytest.mark.parametrize("line", ["KEY = 1", "[KEY]", 'x = {y = """a"""", KEY = 1}'])
+def test_a_toml_key_with_too_many_parts_is_rejected(tmp_path, line, part):
+    for count, message in ((32, "no http.middlewares"), (33, "more than 32 parts")):
+        with pytest.raises(CliError, match=message):
+            read(tmp_path, "toml", line.replace("KEY", ".".join([part] * count)))
+
+
+@pytest.mark.parametrize("quote", ['"', "'", '"""\n', "'''\n"])
+def test_dots_in_toml_strings_and_comments_are_not_key_parts(tmp_path, quote):
+    dots = "a." * 50
+    text = f"# {dots}\n[http.middlewares.a.headers.customRequestHeaders]\nx = {quote}{dots}{quote.strip()}"
+    assert list(read(tmp_path, "toml", text)["a"][0].request_headers.values()) == [dots]

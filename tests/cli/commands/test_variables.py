@@ -533,3 +533,13 @@ def test_put_force_names_the_items_that_it_deletes(capsys, monkeypatch):
     with fake_agent({"GET /v1/var/app/config": VARIABLE, ROUTE: VARIABLE}, monkeypatch):
         status, _, err = run(capsys, "var", "put", "-out=none", "-force", "app/config", "user=bob")
     assert (status, err) == (0, "Deleted the variable's other items: password\n")
+
+
+@pytest.mark.parametrize("value", ["@large", "-"])
+def test_an_oversized_item_is_rejected_without_being_sent(capsys, monkeypatch, tmp_path, value):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "large").write_bytes(bytes(2 << 20))
+    with fake_agent({}, monkeypatch) as agent, (tmp_path / "large").open() as stdin:
+        monkeypatch.setattr("sys.stdin", stdin)
+        assert "limited to 64KiB" in run(capsys, "var", "set", "app", f"key={value}")[2]
+        assert not agent.requests

@@ -84,6 +84,9 @@ async def test_invalid_check_settings_are_rejected():
             await world.register(
                 checked_job(StartPeriod=-1, FailDeployment=True, OnUpdate="ignore")
             )
+        for field in ("StartPeriod", "InitialDelay"):
+            with pytest.raises(ValidationError, match="longer than 8760h, but is 8761h"):
+                await world.register(checked_job(**{field: 8761 * 3600 * SECOND}))
 
 
 @pytest.mark.parametrize(

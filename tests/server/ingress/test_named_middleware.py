@@ -195,6 +195,13 @@ async def test_the_default_rule_applies_from_the_next_submission():
         assert (await table(world, node)).routes[0].hosts == ["web.example.org"]
 
 
+async def test_an_oversized_default_rule_gets_a_warning_and_is_not_copied_in_full():
+    async with running(ingress_tags=TRAEFIK) as world:
+        await set_namespace(world, "default", traefik_default_rule="{{ .Name }}" * 10_000)
+        assert "longer than 8192" in (await world.register(tagged_job("web", TAGS[0])))["Warnings"]
+        assert len(world.state.job("default", "web").traefik_default_rule) < 10_000
+
+
 async def test_newly_supported_tags_with_a_taken_host_name_get_a_warning():
     async with running(ingress_tags=TRAEFIK) as world:
         await set_namespace(world, "other")

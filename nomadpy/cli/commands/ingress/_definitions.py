@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import tomllib
 from collections.abc import Iterator
 from typing import Any
@@ -28,6 +29,12 @@ from nomadpy.server.ingress.traefik_rules import TagError
 
 Definitions = dict[str, list[Middleware]]
 _MAX_DEPTH = 4
+_MAX_KEY_PARTS = 32
+# Closing quotes are optional, so that an unterminated string is scanned only once.
+_TOML_STRING_OR_COMMENT = re.compile(
+    r'"""(?:[^"\\]|\\[\s\S]|"(?!""))*+"{0,5}|"(?:[^"\\\n]|\\.)*+"?'
+    r"|'''(?:[^']|'(?!''))*+'{0,5}|'[^'\n]*+'?|#.*"
+)
 
 
 def read_definitions(path: str) -> Definitions:
@@ -81,7 +88,7 @@ def _from_hcl(path: str, text: str) -> Definitions:
 
 def _from_traefik(path: str, text: str) -> Definitions:
     try:
-        document = tomllib.loads(text) if path.endswith(".toml") else _yaml(path, text)
+        document = _toml(text) if path.endswith(".toml") else _yaml(path, text)
         middlewares = document["http"]["middlewares"].items()
     except InvalidRequestError as error:
         raise CliError(error.message) from None
@@ -93,6 +100,16 @@ def _from_traefik(path: str, text: str) -> Definitions:
     if len(defined) < len(middlewares):
         raise CliError(f"{path} has middleware names that differ only in case. Rename one.")
     return {name: translate([name], {name: settings}) for name, settings in defined.items()}
+
+
+def _toml(text: str) -> Any:
+    """tomllib's time and memory grow with the square of the number of parts in a dotted key."""
+    keys_and_values = re.split(r"[=,\n]", _TOML_STRING_OR_COMMENT.sub("", text))
+    if any(token.count(".") >= _MAX_KEY_PARTS for token in keys_and_values):
+        raise ValueError(
+            f"a dotted key has more than {_MAX_KEY_PARTS} parts; quote names that contain dots"
+        )
+    return tomllib.loads(text)
 
 
 def _yaml(path: str, text: str) -> Any:

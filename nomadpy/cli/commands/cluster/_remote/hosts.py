@@ -18,8 +18,8 @@ from nomadpy._provisioning.inventory import Login, Member
 from nomadpy._provisioning.ssh import Session, host_source, parse_destination
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.cli.core._ssh_options import ssh_arguments
 from nomadpy.cli.core.command import Call
-from nomadpy.cli.core.flags import UsageError
 from nomadpy.cli.core.output import say, warn
 from nomadpy.cli.files.text_input import agreed
 
@@ -83,9 +83,7 @@ class Connections(ExitStack):
     def __init__(self, call: Call) -> None:
         super().__init__()
         self._user = call.options.text("ssh-user") or "root"
-        self._options = tuple(f"-o{option}" for option in call.options.many("ssh-option"))
-        if "-o" in self._options:
-            raise UsageError("-ssh-option requires KEY=VALUE")
+        self._options = ssh_arguments(call.options)
 
     def open(self, login: Login) -> Host:
         """Connect to a host and inspect it. Raises CliError."""

@@ -37,8 +37,8 @@ _RESUME = "Fix the problem and rerun this command to resume."
 def upgrade_hosts(call: Call) -> None:
     """Upgrade to this CLI's version, or go back to the one that -to names."""
     timeout_s = (parse_duration(call.options.text("timeout") or "3m") or 0) / 1e9
-    if timeout_s <= 0:
-        raise UsageError("-timeout must be a duration such as 90s or 10m")
+    if not 0 < timeout_s <= 86400:
+        raise UsageError("-timeout must be a duration such as 90s or 10m (at most 24h)")
     if "to" in call.options.given and (not call.options.text("to") or call.options.text("wheels")):
         raise UsageError("-to requires a version, and cannot be combined with -wheels")
     client = api(call)
