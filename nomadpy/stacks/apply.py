@@ -114,10 +114,18 @@ def remove(client: Client, jobs: list[Row], report: Report) -> None:
         variables = _imported_variables(client, stub) if imported else []
         if variables and not stub.get("Stop"):
             client.delete(path, scope, doing="stopping job")
-        for variable in variables:
-            client.delete(f"/v1/var/{variable}", scope, doing="removing secrets")
+        denial = None
+        try:
+            for variable in variables:
+                client.delete(f"/v1/var/{variable}", scope, doing="removing secrets")
+        except ApiError as error:
+            if error.code != 403:
+                raise
+            denial = error
         # Last, because a rerun finds the secrets through the job.
         client.delete(path, {**scope, "purge": True}, doing="removing job")
+        if denial:
+            raise denial
         report(f'Removed job "{one_line(stub["ID"])}"')
 
 
