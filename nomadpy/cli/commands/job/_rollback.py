@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from nomadpy.api_client.client import escaped
 from nomadpy.api_client.errors import CliError
+from nomadpy.cli.commands.job._stack_hints import warn_of_split_stack
 from nomadpy.cli.commands.job.commands import _follow, _show_warnings
 from nomadpy.cli.commands.job.diff import diff_lines
 from nomadpy.cli.core.command import DETACH, VERBOSE, Call, command
@@ -40,6 +41,7 @@ def rollback(call: Call) -> int:
             f" `nomadpy job revert`, run: {history}"
         )
     _check_stack_job(call, job["Namespace"], job["ID"], plan["TargetVersion"])
+    warn_of_split_stack(call.client, job)
     versions = f"from version {plan['CurrentVersion']} to version {plan['TargetVersion']}"
     if call.options.on("dry-run"):
         say(f"Would roll back {versions}:\n{each_line(diff_lines(plan['Diff']))}")

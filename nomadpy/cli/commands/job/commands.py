@@ -163,7 +163,16 @@ def stop(call: Call) -> int:
 
 def _stop_one(call: Call, name: str) -> int:
     """Deregister one job and monitor the evaluation."""
-    stub = find_job(call.client, name)
+    from nomadpy.cli.commands.job._stack_hints import warn_if_stack
+
+    try:
+        stub = find_job(call.client, name)
+    except CliError as error:
+        if type(error) is CliError:  # The lookup worked, but matched no single job.
+            warn_if_stack(call.client, name)
+        raise
+    if stub["ID"] != name:
+        warn_if_stack(call.client, name)
     confirmed = stub["ID"] == name or call.options.on("yes")
     if not confirmed and not agreed(f'Are you sure you want to stop job "{stub["ID"]}"?'):
         say("Cancelling job stop")
@@ -259,6 +268,8 @@ def _add_instance_volumes(call: Call, stub: dict[str, Any], group: str, count: i
 )
 def revert(call: Call) -> int:
     """Revert a job to an earlier version."""
+    from nomadpy.cli.commands.job._stack_hints import warn_of_split_stack
+
     stub = find_job(call.client, call.operand())
     version = call.operand(1)
     body: dict[str, Any] = {"JobID": stub["ID"], "JobVersion": 0}
@@ -291,6 +302,7 @@ def revert(call: Call) -> int:
     else:
         body["TaggedVersion"] = version
     path = f"/v1/job/{escaped(stub['ID'])}/revert"
+    warn_of_split_stack(call.client, stub)
     try:
         response = call.client.put(path, body, in_namespace(stub), doing="reverting job")
     except ApiError as error:

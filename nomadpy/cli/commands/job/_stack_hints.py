@@ -1,0 +1,42 @@
+"""Point to the stack commands when a job command affects only part of a stack."""
+
+from __future__ import annotations
+
+from nomadpy.api_client.client import Client
+from nomadpy.cli.core.hints import proposed
+from nomadpy.cli.core.output import warn
+from nomadpy.models.jobs._stack_meta import STACK_KEY
+from nomadpy.runtime.printable import one_line
+from nomadpy.stacks.requests import Row, readable
+
+
+def warn_if_stack(client: Client, name: str) -> None:
+    """Explain how to stop a stack, if there is one with this name."""
+    if name in _stacks_by_job(client).values():
+        remove = proposed(client.settings, "stack rm", [name])
+        warn(
+            f'"{one_line(name)}" is a stack, not a job. To remove all of its jobs and keep its volumes, '
+            f"run `nomadpy down` in its directory, or: {remove}"
+        )
+
+
+def warn_of_split_stack(client: Client, job: Row) -> None:
+    """Warn that reverting a job leaves the rest of its stack on the current release."""
+    stacks = _stacks_by_job(client, namespace=job["Namespace"])
+    stack = stacks.pop(job["ID"], "")
+    if stack in stacks.values():
+        rollback = proposed(client.settings, "stack rollback", [stack], namespace=job["Namespace"])
+        warn(
+            one_line(
+                f'The other jobs of the stack "{stack}" stay on their current release. '
+                f"To put all of them on one release, run: {rollback} RELEASE"
+            )
+        )
+
+
+def _stacks_by_job(client: Client, **query: str) -> dict[str, str]:
+    return {
+        job["ID"]: stack
+        for job in readable(client, "/v1/jobs", meta=True, **query) or ()
+        if (stack := (job.get("Meta") or {}).get(STACK_KEY)) and not job.get("ParentID")
+    }
