@@ -22,6 +22,7 @@ from nomadpy.models.scheduling.deployment import Deployment
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.scheduling.plan import AllocStop
 from nomadpy.models.statuses import DEPLOYMENT_ACTIVE
+from nomadpy.scheduler.reconcile.descriptions import UNKNOWN
 from nomadpy.scheduler.reconcile.reschedule import next_attempt, next_reschedule
 from nomadpy.scheduler.reconcile.updates import same_version
 from nomadpy.scheduler.snapshot import Snapshot
@@ -211,10 +212,15 @@ def _sort_terminal(
     when_ns = next_attempt(alloc, policy, evaluation.id, now_ns)
     if when_ns == 0:
         sets.failed_now.append(alloc)
-    elif when_ns is None or alloc.followup_eval_id:
+    elif when_ns is None or _has_reschedule_eval(alloc):
         sets.kept.append(alloc)
     else:
         sets.failed_later.append((alloc, when_ns))
+
+
+def _has_reschedule_eval(alloc: Allocation) -> bool:
+    """After a reconnection, the follow-up evaluation is still the one for `lost_after`."""
+    return bool(alloc.followup_eval_id) and alloc.desired_description != UNKNOWN
 
 
 def _sort_live(

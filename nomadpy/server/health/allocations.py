@@ -67,11 +67,13 @@ class Inspector:
 
     def with_tagged_services(self, state: str, cause: Cause) -> tuple[str, Cause]:
         """Return the job's state after considering the services with a `nomadpy.health` tag."""
-        if not self._tagged or state not in (HEALTHY, DEPLOYING, DEGRADED):
+        if not self._tagged or state not in (HEALTHY, DEPLOYING, DEGRADED, FAILING):
             return state, cause
         has_started = any(map(self._is_established, self._tagged))
         if has_started and (text := _service_roles.outage(self._snapshot, self._tagged)):
-            return FAILING, Cause(f"{text}; {cause.text}" if state == DEGRADED else text)
+            if state in (DEGRADED, FAILING):
+                return FAILING, cause._replace(text=f"{text}; {cause.text}")
+            return FAILING, Cause(text)
         if state == HEALTHY and (text := _service_roles.warning(self._snapshot, self._tagged)):
             return DEGRADED, Cause(text)
         return state, cause

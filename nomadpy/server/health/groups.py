@@ -110,12 +110,15 @@ def _conditions(
         conditions = [
             (alloc, inspector.condition(alloc, group))
             for alloc in allocs
-            if not (server_terminal(alloc) or alloc.next_allocation)
+            if not (server_terminal(alloc) or _is_replaced(alloc))
         ]
         conditions = [pair for pair in conditions if pair[1].kind != "finished"]
         if job.type == "system":
             return list({pair[0].node_id: pair for pair in conditions}.values())
-        return conditions
+        # After scaling down, a disconnected allocation stays until it expires, but it fills no slot.
+        connected = [pair for pair in conditions if pair[0].client_status != "unknown"]
+        working = sum(condition.kind == "working" for _, condition in connected)
+        return connected if working >= group.count else conditions
     if job.type == "sysbatch":
         newest = {alloc.node_id: alloc for alloc in allocs}
     else:
@@ -135,6 +138,11 @@ def _conditions(
         if not finished or job.status == "dead" or same_version(alloc.job, job):
             conditions.append((alloc, condition))
     return conditions
+
+
+def _is_replaced(alloc: Allocation) -> bool:
+    """An allocation that reconnects and is kept still refers to its stopped replacement."""
+    return bool(alloc.next_allocation) and alloc.client_status not in ("pending", "running")
 
 
 def _awaits_promotion(job: Job, alloc: Allocation) -> bool:

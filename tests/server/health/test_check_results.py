@@ -199,3 +199,25 @@ async def test_a_tag_sets_what_zero_one_and_all_failing_instances_mean(mode, exp
             health = await world.get(jobs.HEALTH, "web")
             assert health["State"] == expected[failing]
             assert (f'the check "{check}"' in health["Reason"]) == (health["State"] != "healthy")
+
+
+async def test_an_outage_leads_the_reason_of_a_job_that_also_fails_other_checks():
+    async with running() as world:
+        node = await world.node()
+        await world.register(job(Update=rolling()))
+        await world.sync_until([node], lambda: world.state.job("default", "web").stable)
+        (alloc,) = node.wanted()
+        owner = {"namespace": "default", "alloc_id": alloc.id, "status": "failure"}
+        rows = [
+            ReportedService(
+                id=f"_nomad-task-{alloc.id}-{name}", service_name=name, tags=tags, **owner
+            )
+            for name, tags in (("db", ["nomadpy.health=any"]), ("member", []))
+        ]
+        report = ServiceReport(
+            node_id=node.id, secret_id=node.node.secret_id, services={alloc.id: rows}
+        )
+        await world.call(service_registrations.REPORT, report)
+        outage, other = (await world.get(jobs.HEALTH, "web"))["Reason"].split("; ")
+        assert outage.startswith('no instance of service "db"')
+        assert '"member"' in other

@@ -260,3 +260,58 @@ async def test_an_outdated_record_that_commits_late_is_corrected():
         await asyncio.sleep(3)
         record = world.state.rows(schema.JOB_HEALTH).get(("default", "web"))
         assert (record.previous_state, record.health.state) == ("failing", stored.health.state)
+
+
+async def disconnect(world: World, node: FakeNode) -> None:
+    world.leader.server.duties.heartbeats._set(node.id, 0.0)
+    await world.until(lambda: node.wanted()[0].client_status == "unknown")
+    await world.settled()
+
+
+async def test_an_allocation_that_is_kept_after_a_partition_is_healthy() -> None:
+    rules = {"LostAfter": 3600 * SECOND, "Reconcile": "keep_original"}
+    async with running() as world:
+        node = await started(world, job(group={"Disconnect": rules}))
+        spare = await world.node("n1")
+        await disconnect(world, node)
+        await spare.obey()
+        assert spare.wanted()
+        await node.heartbeat()
+        await node.report(*node.wanted(), status="running")
+        await world.settled()
+        await spare.obey()
+        assert not spare.wanted()
+        assert await health(world) == ("healthy", "")
+
+
+async def test_an_allocation_that_fails_after_a_partition_is_rescheduled_on_time() -> None:
+    group = {"Disconnect": {"LostAfter": 3600 * SECOND}, "ReschedulePolicy": RETRY}
+    async with running() as world:
+        node = await started(world, job(group=group))
+        await disconnect(world, node)
+        await node.heartbeat()
+        await node.report(*node.wanted(), status="running")
+        await asyncio.sleep(60)
+        await node.report(*node.wanted(), status="failed", tasks=crashed(world, "dead"))
+        await asyncio.sleep(30)
+        await node.obey()
+        await asyncio.sleep(70)
+        assert await health(world) == ("healthy", "")
+
+
+async def test_scaling_down_to_the_connected_allocations_restores_health() -> None:
+    group = {
+        "Disconnect": {"LostAfter": 3600 * SECOND, "Replace": True},
+        "Constraints": [{"Operand": "distinct_hosts"}],
+    }
+    async with running() as world:
+        lost = await world.node("n1")
+        node = await started(world, job(group=group | {"Count": 2}))
+        await lost.obey()
+        await disconnect(world, lost)
+        assert (await health(world))[0] == "degraded"
+        await world.register(job(group=group | {"Count": 1}))
+        await world.settled()
+        await node.obey()
+        await asyncio.sleep(30)
+        assert await health(world) == ("healthy", "")
