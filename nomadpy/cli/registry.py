@@ -378,6 +378,9 @@ COMMANDS: dict[str, Entry] = {
     "volume backup delete": Entry("volume_backup", "delete", "Delete a host volume's backup"),
     "volume backup list": Entry("volume_backup", "list_backups", "List a host volume's backups"),
     "volume backup restore": Entry("volume_backup", "restore", "Restore a host volume's backup"),
+    "volume backup schedule": Entry(
+        "volume_backup", "schedule", "Schedule a host volume's backups"
+    ),
     "volume cancel": Entry("volume_backup", "cancel", "Cancel a backup, restore or move"),
     "volume claim delete": Entry("volume", "claim_delete", "Delete a task group's volume claim"),
     "volume claim list": Entry("volume", "claim_list", "List task group volume claims"),

@@ -11,7 +11,7 @@ from nomadpy.cli.commands.job.status import allocs_table
 from nomadpy.cli.core.command import Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, many
 from nomadpy.cli.core.hints import proposed
-from nomadpy.cli.core.id_lookup import Row, full_node_id, in_namespace, say_none
+from nomadpy.cli.core.id_lookup import Row, _namespace_note, full_node_id, in_namespace, say_none
 from nomadpy.cli.core.output import pairs, say, section, short, size, table, warn
 
 SECRET = many("secret", "A secret for the plugin. Can be repeated.", "key=value")
@@ -107,6 +107,7 @@ def delete(call: Call, volume: Row) -> int:
     path = f"{_path(volume['ID'])}/delete"
     request_with_secrets(call, "DELETE", path, in_namespace(volume), "deleting volume")
     say(f'Successfully deleted volume "{volume["ID"]}"!')
+    warn("Its data was deleted from the storage provider.")
     return 0
 
 
@@ -137,7 +138,7 @@ def find_volume(client: Client, wanted: str) -> Row:
     if matches:
         raise CliError(f"{wanted!r} matches multiple volumes.\n\n{volumes_table(matches)}")
     raise CliError(
-        f'No CSI volume matches the ID or prefix "{wanted}". To list volumes, run: '
+        f'No CSI volume matches the ID or prefix "{wanted}"{_namespace_note(client)}. To list volumes, run: '
         f"{proposed(client.settings, 'volume status')}"
     )
 

@@ -14,8 +14,15 @@ from nomadpy.cli.commands.job.status import allocs_table
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, number, text
 from nomadpy.cli.core.hints import proposed
-from nomadpy.cli.core.id_lookup import UUID_LENGTH, Row, full_node_id, in_namespace, say_none
-from nomadpy.cli.core.output import pairs, say, section, short, size, stamp, table
+from nomadpy.cli.core.id_lookup import (
+    UUID_LENGTH,
+    Row,
+    _namespace_note,
+    full_node_id,
+    in_namespace,
+    say_none,
+)
+from nomadpy.cli.core.output import pairs, say, section, short, size, stamp, table, warn
 from nomadpy.cli.files import csi_spec
 from nomadpy.cli.files.text_input import read_file, write_new
 from nomadpy.cli.files.volume_spec import EXAMPLE_HCL, EXAMPLE_JSON, read_spec
@@ -157,6 +164,11 @@ def delete(call: Call) -> int:
     query = {**in_namespace(volume), "force": "true" if call.options.on("force") else None}
     call.client.delete(f"/v1/volume/host/{volume['ID']}/delete", query, doing="deleting volume")
     say(f'Successfully deleted volume "{volume["ID"]}"!')
+    if volume["PluginID"]:
+        exception = ", unless its node was unreachable" if query["force"] else ""
+        warn(f"Its data was permanently deleted{exception}. Any backups were kept.")
+    else:
+        warn("Only its registration was removed. Its directory was kept.")
     return 0
 
 
@@ -255,7 +267,7 @@ def find_volume(client: Client, wanted: str, query: Query | None = None) -> Row:
                 f"{wanted!r} matches multiple volumes. Specify the volume ID.\n\n{lines}"
             )
     raise CliError(
-        f'No volume matches the ID, prefix, or name "{wanted}". To list volumes, run: '
+        f'No volume matches the ID, prefix, or name "{wanted}"{_namespace_note(client, query)}. To list volumes, run: '
         f"{proposed(client.settings, 'volume status')}"
     )
 

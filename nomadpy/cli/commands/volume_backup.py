@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
-from nomadpy.cli.commands.volume import find_volume
+from nomadpy.cli.commands.volume import find_volume, read_volume
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
-from nomadpy.cli.core.flags import Flag, text
+from nomadpy.cli.core.flags import Flag, number, text
 from nomadpy.cli.core.id_lookup import Row, full_node_id, in_namespace
 from nomadpy.cli.core.output import say, short, stamp, table, warn
 from nomadpy.cli.progress.retrying_reads import SteadyReader
@@ -33,6 +33,44 @@ _STEPS = {
 def create(call: Call) -> int:
     """Back up a host volume."""
     return _operate(call, "backup", {}, "Created backup {backup}")
+
+
+@command(
+    "volume backup schedule [options] <volume> <cron>",
+    'Set the backup schedule of an existing host volume, even while it is in use. "off" removes the schedule, '
+    "and keeps the backups.",
+    flags=(
+        number("keep", "How many scheduled backups to keep. A new schedule defaults to 7."),
+        text("time-zone", "The schedule's time zone. A new schedule defaults to UTC.", "zone"),
+    ),
+    operands=(2, 2),
+    examples=("nomadpy volume backup schedule -keep 14 shop-db '0 3 * * *'",),
+)
+def schedule(call: Call) -> int:
+    """Change only a host volume's backup policy."""
+    volume = read_volume(call.client, find_volume(call.client, call.operand()))
+    policy = (volume.pop("Backup", None) or {}) | {"Schedule": call.operand(1)}
+    if "keep" in call.options.given:
+        policy["Keep"] = call.options.number("keep")
+    if zone := call.options.text("time-zone"):
+        policy["TimeZone"] = zone
+    volume |= {"Allocations": None, "Backup": None if call.operand(1) == "off" else policy}
+    verb = "register"
+    if volume["PluginID"]:
+        verb, volume["HostPath"] = "create", ""
+    response = call.client.put(
+        f"/v1/volume/host/{verb}",
+        {"Volume": volume},
+        in_namespace(volume),
+        doing="scheduling backups",
+    )
+    if saved := response["Volume"].get("Backup"):
+        say(
+            f'Scheduled backups for "{saved["Schedule"]}" ({saved["TimeZone"]}), keeping {saved["Keep"]}'
+        )
+    else:
+        say("Removed the backup schedule")
+    return 0
 
 
 @command(

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from nomadpy.api_client.client import Client, escaped
+from nomadpy.api_client.client import Client, Query, escaped
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.cli.core.hints import proposed
 from nomadpy.cli.core.id_suggestions import known_ids, similar_name
@@ -236,6 +236,6 @@ def in_namespace(row: Row) -> dict[str, str]:
     return {"namespace": row.get("Namespace", "default")}
 
 
-def _namespace_note(client: Client) -> str:
-    name = client.settings.namespace or "default"
+def _namespace_note(client: Client, query: Query | None = None) -> str:
+    name = (query or {}).get("namespace") or client.settings.namespace or "default"
     return "" if name == "*" else f" in namespace {name}"

@@ -32,7 +32,13 @@ from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import client, host_volumes
 from nomadpy.runtime import logs
-from nomadpy.runtime.errors import IndefiniteError, InvalidRequestError, NomadError, NotFoundError
+from nomadpy.runtime.errors import (
+    ConflictError,
+    IndefiniteError,
+    InvalidRequestError,
+    NomadError,
+    NotFoundError,
+)
 from nomadpy.server.endpoint_base import Services, written
 from nomadpy.server.forward import Router
 from nomadpy.server.host_volumes.rules import (
@@ -245,6 +251,7 @@ class HostVolumes:
         check(volume, registering=registering)
         before = self._known(volume)
         check_backup_policy(self._core.snapshot(), volume, before)
+        warning = "" if before or registering else _duplicate_warning(self._core.snapshot(), volume)
         if before is None:
             if not registering:
                 # The node reports the actual capacity.
@@ -263,7 +270,7 @@ class HostVolumes:
             provisioned = await call_node(volume)
         except NomadError as error:
             raise await self._roll_back(volume, error, new=before is None, tried=tried) from error
-        return await self._complete(provisioned)
+        return await self._complete(provisioned, warning)
 
     async def _register_on_node(self, volume: HostVolume) -> HostVolume:
         await self._router.call(
@@ -350,7 +357,7 @@ class HostVolumes:
             text += f". It is still registered ({left.message}); delete volume {volume.id}"
         return _reword_error(error, text)
 
-    async def _complete(self, volume: HostVolume) -> Answer:
+    async def _complete(self, volume: HostVolume, warning: str) -> Answer:
         try:
             applied = await self._core.propose(
                 commands.HostVolumeUpsert(
@@ -367,14 +374,14 @@ class HostVolumes:
             ) from error
         await self._core.raft.wait_applied(applied.index, timeout_s=5)
         stored = self._core.snapshot().host_volume(volume.namespace, volume.id)
-        return self._response(stored or volume, applied.index)
+        return self._response(stored or volume, applied.index, warning)
 
     async def _write(self, volume: HostVolume) -> None:
         applied = await self._core.propose(commands.HostVolumeUpsert(volumes=[volume]))
         await self._core.raft.wait_applied(applied.index, timeout_s=5)
 
-    def _response(self, volume: HostVolume, index: int) -> Answer:
-        return written(HostVolumeWritten(volume=volume, index=index), index)
+    def _response(self, volume: HostVolume, index: int, warning: str = "") -> Answer:
+        return written(HostVolumeWritten(volume=volume, warnings=warning, index=index), index)
 
 
 async def create_on_node(router: Router, volume: HostVolume, arrival_time: int = 0) -> HostVolume:
@@ -467,13 +474,31 @@ def _changed(before: HostVolume, requested: HostVolume, *, registering: bool) ->
 
 
 def _check_unused(snapshot: Snapshot, before: HostVolume, changed: HostVolume) -> None:
-    """Raise ConflictError when anything but the capacity of a volume changes while allocations use it."""
-    fields = ("requested_capabilities", "constraints", "parameters", "host_path")
-    differs = any(
-        (getattr(before, name) or None) != (getattr(changed, name) or None) for name in fields
-    )
-    if differs and (users := users_of(snapshot, before)):
-        raise in_use(before, users)
+    """Raise ConflictError if anything but the capacity or backup policy of a volume in use changes."""
+    fields = [
+        name.removeprefix("requested_")
+        for name in ("requested_capabilities", "constraints", "parameters", "host_path")
+        if (getattr(before, name) or None) != (getattr(changed, name) or None)
+    ]
+    if fields and (users := users_of(snapshot, before)):
+        raise ConflictError(
+            f"volume {before.id} is in use by allocations: {', '.join(sorted(users))}. "
+            f"To change its {' and '.join(fields)}, stop their job first. To keep them, copy them "
+            "from `nomadpy volume status` into the specification",
+            status=400,
+        )
+
+
+def _duplicate_warning(snapshot: Snapshot, volume: HostVolume) -> str:
+    """A job accepts any volume with the name, so its next allocation could start without its data."""
+    for other in snapshot.host_volumes(volume.namespace):
+        if other.name == volume.name and users_of(snapshot, other):
+            return (
+                f'a job already uses another volume named "{volume.name}", and can move to this '
+                "one, which lacks its data. If you meant to update that volume, delete this one "
+                f"and specify the ID {other.id}"
+            )
+    return ""
 
 
 def _check_growth(

@@ -247,7 +247,7 @@ def test_status_lists_volumes_and_shows_one(
         status, _, err = run(capsys, "volume", "status", "80b4")
         assert (status, "matches multiple volumes" in err) == (1, True)
         status, _, err = run(capsys, "volume", "status", "zz")
-        assert (status, 'No volume matches the ID, prefix, or name "zz"' in err) == (1, True)
+        assert (status, 'or name "zz" in namespace default' in err) == (1, True)
         assert run(capsys, "volume", "status", "-type=nfs")[0] == 1
     with fake_agent({LIST: []}, monkeypatch):
         assert run(capsys, "volume", "status")[1] == "No dynamic host volumes\n"
@@ -354,3 +354,33 @@ def test_status_shows_usage_and_whether_the_size_is_enforced(
         out = run(capsys, "volume", "status", "data")[1]
     assert f"Max Size  = 1.0 MiB\nEnforced  = {expected}" in out
     assert "Used      = 2.0 MiB (over the limit)" in out
+
+
+@pytest.mark.parametrize(
+    ("plugin", "flags", "expected"),
+    [
+        ("mkdir", [], "permanently deleted"),
+        ("mkdir", ["-force"], "unless its node was unreachable"),
+        ("", [], "directory was kept"),
+    ],
+)
+def test_delete_reports_what_happened_to_the_data(plugin, flags, expected, capsys, monkeypatch):
+    routes = {LIST: hosts(STUB | {"PluginID": plugin}), f"DELETE /v1/volume/host/{ID}/delete": {}}
+    with fake_agent(routes, monkeypatch):
+        assert expected in run(capsys, "volume", "delete", *flags, "data")[2]
+
+
+@pytest.mark.parametrize(("plugin", "verb"), [("mkdir", "create"), ("", "register")])
+def test_scheduling_backups_keeps_the_rest_of_the_volume(plugin, verb, capsys, monkeypatch):
+    policy = {"Schedule": "@daily", "TimeZone": "Europe/Berlin", "Keep": 14}
+    volume = VOLUME | {"PluginID": plugin, "Parameters": {"mode": "0777"}, "Backup": policy}
+    route = f"PUT /v1/volume/host/{verb}"
+    routes = {LIST: hosts(STUB), f"GET /v1/volume/host/{ID}": volume, route: lambda _, body: body}
+    with fake_agent(routes, monkeypatch) as agent:
+        for words in ("-keep 3 data @hourly", "data off"):
+            assert run(capsys, "volume", "backup", "schedule", *words.split())[0] == 0
+    hourly, off = (body["Volume"] for _, body in agent.requests_to(route))
+    assert hourly["Backup"] == policy | {"Schedule": "@hourly", "Keep": 3}
+    assert hourly["Parameters"] == volume["Parameters"]
+    assert hourly["HostPath"] == ("" if plugin else volume["HostPath"])
+    assert off["Backup"] is None

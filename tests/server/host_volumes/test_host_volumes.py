@@ -469,11 +469,24 @@ async def test_only_the_capacity_of_a_volume_in_use_can_change() -> None:
         first = same.requested_capabilities[0]
         reader = msgspec.structs.replace(first, access_mode="single-node-reader-only")
         for change in ({"requested_capabilities": [reader]}, {"parameters": {"mode": "0700"}}):
-            with pytest.raises(NomadError, match=f"in use by allocations: {alloc.id}"):
+            with pytest.raises(NomadError, match=f"{alloc.id}. To change its (capab|param)\\w+,"):
                 await create(world, msgspec.structs.replace(same, **change))
         assert len(node.calls) == 1
         updated = msgspec.structs.replace(same, requested_capacity_max_bytes=4096)
         assert (await create(world, updated)).capacity_bytes == 4096
+
+
+@pytest.mark.parametrize("name", ["data", "other"])
+async def test_an_empty_duplicate_of_a_volume_in_use_gets_a_warning(name: str) -> None:
+    async with running() as world, volume_node(world) as node:
+        first = await create(world, volume_request())
+        await node.report_volumes(first)
+        await world.register(job_with_volume())
+        await world.settled()
+        async with volume_node(world, name="n1"):
+            request = calls.HostVolumeWrite(volume=volume_request(name))
+            response = body(await world.call(host_volumes.CREATE, request))
+        assert (first.id in response["Warnings"]) == (name == "data")
 
 
 # -- effects on jobs and reads ---------------------------------------------------------------------
