@@ -86,6 +86,11 @@ def add_channel(call: Call) -> int:
     channel = _write(call, "PUT", path, body, "adding the channel")
     namespace = channel["Namespace"]
     say(f'Saved {channel["Type"]} channel "{name}" for {_scope_name(namespace)}')
+    if channel.get("Restricted"):
+        warn(
+            "Warning: this channel delivers only to public addresses outside the cluster. "
+            "For a private address, ask an operator to add it with a management token."
+        )
     words = target_flags(call.options)
     if call.options.text("namespace") == "*":
         words += ["-namespace", "*"]

@@ -56,12 +56,8 @@ def volumes(facts: Facts) -> Results:
         used = used_bytes(facts.state.node(volume.node_id), volume.id)
         yield from _backups(volume, facts.now_ns)
         yield from _space(facts, volume, used)
-        if volume.backup is None:
-            condition = _condition("volume-not-backed-up", volume)
-            cause = "The volume holds data but has no backup schedule"
-            next_step = "Add a backup schedule, or silence this alert if the data is disposable."
-            if used:
-                yield condition.found("warning", cause, next_step, wait_s=600, group=condition.kind)
+        if used and volume.backup is None:
+            yield from _unscheduled(facts, volume)
 
 
 def images(facts: Facts) -> Results:
@@ -83,6 +79,19 @@ def images(facts: Facts) -> Results:
 
 def _condition(kind: str, volume: HostVolume) -> Condition:
     return Condition(kind, f"volume/{volume.name}", volume.namespace, volume.id)
+
+
+def _unscheduled(facts: Facts, volume: HostVolume) -> Results:
+    cause = "The volume holds data but has no backup schedule"
+    fix = command("volume backup schedule", volume.namespace, volume.id[:8], "@daily")
+    if database := facts.database_of(facts.state, volume):
+        if database.has_backups:
+            return
+        cause = f'The database "{database.name}" has no backups'
+        fix = command("postgres update -backup LOCATION", volume.namespace, database.name)
+    condition = _condition("volume-not-backed-up", volume)
+    next_step = f"Run {fix}, or silence this alert if the data is disposable."
+    yield condition.found("warning", cause, next_step, wait_s=600, group=condition.kind)
 
 
 def _backups(volume: HostVolume, now_ns: int) -> Results:

@@ -33,10 +33,15 @@ def lost_nodes(facts: Facts) -> Results:
         if node.status == "initializing":
             yield condition.unknown()
             continue
+        next_step = f"{_CHECK_HOST} `nomadpy node status {node.id[:8]}` shows what ran there."
+        if any(volume.last_backup_time for volume in facts.state.host_volumes_by_node(node.id)):
+            next_step += (
+                " If it will not return, restore its volumes with `nomadpy volume recover`."
+            )
         problem = condition.found(
             "critical",
             f"The node is {'not responding' if node.status == 'ready' else node.status}",
-            f"{_CHECK_HOST} `nomadpy node status {node.id[:8]}` shows what ran there.",
+            next_step,
             wait_s=LOST_S,
             group=condition.subject,
         )

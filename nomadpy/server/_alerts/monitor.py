@@ -15,6 +15,7 @@ from nomadpy.models.nodes._volume_usage import used_bytes
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError
 from nomadpy.server._alerts import data_checks, host_checks, job_checks
+from nomadpy.server._alerts.databases import database_of
 from nomadpy.server._alerts.growth import Growth
 from nomadpy.server._alerts.host_poller import HostPoller
 from nomadpy.server._alerts.notices import notice_changes
@@ -69,6 +70,7 @@ class AlertMonitor(Duty):
     ) -> None:
         self.polls_hosts = False
         self._core = services.core
+        self._keyring = services.keyring
         self._members = services.members
         self._traffic = services.duties.traffic
         self._image_errors = image_errors
@@ -193,6 +195,7 @@ class AlertMonitor(Duty):
             snapshot_interval_s=snapshots.interval_s if snapshots else 0,
             failing_traffic=self._traffic.with_errors(now_s=now_s),
             image_errors=dict(self._image_errors),
+            database_of=functools.partial(database_of, self._keyring),
         )
 
     def _usage(self) -> dict[tuple[str, str], int]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import shlex
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from nomadpy.models.calls.services import ServiceTraffic
@@ -12,9 +12,11 @@ from nomadpy.models.cluster._alerts import KINDS, Alert, HostReport, Severity
 from nomadpy.models.cluster.cluster_status import BackupStatus
 from nomadpy.models.gotime import from_ns
 from nomadpy.models.images import ImageKey
+from nomadpy.models.nodes.host_volume import HostVolume
 from nomadpy.runtime._error_text import without_errno
 from nomadpy.runtime.printable import one_line
 from nomadpy.runtime.units import SECOND
+from nomadpy.server._alerts.databases import Database
 from nomadpy.state.engine.snapshot import Snapshot
 
 MINUTE = 60 * SECOND
@@ -55,6 +57,7 @@ class Facts(NamedTuple):
     snapshot_interval_s: float
     failing_traffic: Sequence[ServiceTraffic]
     image_errors: Mapping[ImageKey, str]
+    database_of: Callable[[Snapshot, HostVolume], Database | None]
 
 
 class Problem(NamedTuple):

@@ -55,3 +55,13 @@ def test_a_url_can_come_from_a_windows_file_and_never_enters_a_path(tmp_path, mo
 
 def test_a_group_lists_its_subcommands(capsys):
     assert "alerts channel test" in run(capsys, "alerts", "channel")[1]
+
+
+@pytest.mark.parametrize("restricted", [True, False])
+def test_a_team_is_told_that_its_channel_cannot_reach_private_addresses(
+    restricted, monkeypatch, capsys
+):
+    channel = {"Namespace": "shop", "Type": "webhook", "Restricted": restricted}
+    with fake_agent({"PUT /v1/alerts/channel/chat": channel}, monkeypatch) as agent:
+        status, _, error = run(capsys, "alerts", "channel", "add", "chat", agent.address)
+    assert (status, "only to public addresses" in error) == (0, restricted)

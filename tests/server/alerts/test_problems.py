@@ -11,6 +11,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from nomadpy._postgres import record
 from nomadpy.cli.main import main
 from nomadpy.cli.registry import find
 from nomadpy.config.load import load_text
@@ -25,7 +26,7 @@ from nomadpy.models.network.overlay import PROBLEM_ATTRIBUTE, ClusterNetwork
 from nomadpy.models.nodes._volume_usage import USED_MB_ATTRIBUTE
 from nomadpy.models.nodes.volume_backup import BackupPolicy
 from nomadpy.rpc.methods import _alerts as methods
-from nomadpy.rpc.methods import host_volumes, images, overlay, scaling
+from nomadpy.rpc.methods import host_volumes, images, overlay, scaling, variables
 from nomadpy.runtime.metrics import Registry
 from nomadpy.server._alerts import growth
 from nomadpy.server._alerts.problems import SECOND
@@ -213,6 +214,23 @@ async def volume_without_backups(start, _):
     await store.create(id=store.volume.id, backup=DAILY)
 
 
+async def database_without_backups(start, _):
+    store, database = await start(storage()), record.new("my-db", "default")
+
+    async def save(backup):
+        path = record.route(database.name).removeprefix("/v1/var/")
+        items = {"id": database.id, "backup": backup}
+        await store.world.call(
+            variables.APPLY, calls.VariableApply(op="set", path=path, items=items)
+        )
+
+    await save("")
+    await store.create(name=database.id)
+    await use(store, 5)
+    yield store.world
+    await save("volume:backups")
+
+
 async def full_volume(start, _):
     store = await start(storage())
     await store.create(requested_capacity_max_bytes=100 << 20)
@@ -304,6 +322,7 @@ CASES = [
     (unwritable_snapshots, "snapshot-failed", "critical snapshots", "Not a directory"),
     (failed_volume_backup, "volume-backup-failed", "critical volume/data", "disk full"),
     (overdue_volume_backup, "volume-backup-failed", "critical volume/data", "overdue"),
+    (database_without_backups, "volume-not-backed-up", "warning volume/my-db-", "The database"),
     (volume_without_backups, "volume-not-backed-up", "warning volume/data", "no backup"),
     (full_volume, "volume-full", "critical volume/data", "96 of 100 MiB"),
     (growing_volume, "volume-full", "warning volume/data", "full within 3h"),
