@@ -176,6 +176,8 @@ class LocalNode:
         if self._server is not None:
             known = self._server.raft.leader is not None
             server = AgentHealth(ok=known, message="ok" if known else "no cluster leader")
+            if self._server.raft.is_replaying:
+                server = AgentHealth(ok=False, message="replaying the Raft log")
         if self._agent is not None:
             known = bool(self._server is not None or self.servers())
             client = AgentHealth(ok=known, message="ok" if known else "no known servers")

@@ -83,6 +83,7 @@ class RoundLoop:
             segment_bytes=config.segment_bytes,
             fsync=config.fsync,
         )
+        self._last_index_at_start = self.journal.last_index
         self._check_fit(damaged)
         override = recovered(config, files, self.journal, self.snapshots)
         self.transport = RaftTransport(

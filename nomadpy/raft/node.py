@@ -68,6 +68,11 @@ class RaftNode(RoundLoop):
         return self.core.commit_index()
 
     @property
+    def is_replaying(self) -> bool:
+        """Whether committed entries that were on disk at startup have yet to be applied."""
+        return self.applied_index < min(self.commit_index, self._last_index_at_start)
+
+    @property
     def last_index(self) -> int:
         """The last index of this server's log."""
         return self.journal.last_index

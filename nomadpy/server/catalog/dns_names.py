@@ -50,6 +50,7 @@ class ConsulDnsNames:
 
     async def names(self, _: CallContext, request: calls.ProxyTableRequest) -> calls.NameTable:
         """Block until the names differ from those that the node has."""
+        await self._queries.caught_up()
         known_node(self._core.snapshot(), request.node_id, request.secret_id)
 
         def read(snapshot: Snapshot) -> Found:

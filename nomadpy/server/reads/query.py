@@ -50,6 +50,7 @@ MAX_WAIT_S = 300.0
 CONSISTENT_TIMEOUT_S = 5.0
 ASK_TIMEOUT_S = 2.0
 RETRY_S = 0.1
+_REPLAY_TIMEOUT_S = 60.0
 
 T = TypeVar("T")
 Watched = list[Key] | Callable[[Snapshot], list[Key]]
@@ -128,6 +129,7 @@ class Queries:
         self._core = core
         self.pace = Pace(core.clock, long_work.do)
         self._leader = leader
+        self._has_caught_up = False
         self._turns = Turns()
         self._bodies = SharedBodies()
         self.rows = EncodedRows()
@@ -300,6 +302,9 @@ class Queries:
         """Like `answer`, without encoding the result."""
         if not options.allow_stale:
             await self.consistent()
+        elif self._core.raft.is_replaying:
+            raft = self._core.raft
+            await raft.wait_applied(raft.commit_index, timeout_s=_REPLAY_TIMEOUT_S)
         if options.min_index <= 0:
             return await self._finish(read(self._core.snapshot()))
         self._core.metrics.count("nomad.nomad.rpc.query")
@@ -363,7 +368,17 @@ class Queries:
                 # The request has no side effects, so it is safe to retry whatever happened to it.
                 await asyncio.sleep(RETRY_S)
             else:
+                self._has_caught_up = True
                 return
+
+    async def caught_up(self) -> None:
+        """Wait until the state has been current once since startup. Raises NoLeaderError.
+
+        A server starts from its last snapshot, which can be weeks old. A node that took its routes, names or
+        certificates from that would replace the newer ones that it is serving.
+        """
+        if not self._has_caught_up:
+            await self.consistent()
 
     def _wait_s(self, options: QueryOptions) -> float:
         wait = options.wait_ns / 1e9

@@ -60,6 +60,7 @@ class Proxies:
 
     async def table(self, _: CallContext, request: calls.ProxyTableRequest) -> calls.ProxyTable:
         """Answer when the table differs from the one that the node has."""
+        await self._queries.caught_up()
         snapshot = self._core.snapshot()
         known_node(snapshot, request.node_id, request.secret_id)
 

@@ -35,6 +35,7 @@ class ServiceNames:
 
     async def names(self, _: CallContext, request: calls.ProxyTableRequest) -> calls.NameTable:
         """Block until there are newer names than the node has."""
+        await self._queries.caught_up()
         known_node(self._core.snapshot(), request.node_id, request.secret_id)
 
         def read(snapshot: Snapshot) -> Found:

@@ -147,6 +147,7 @@ class WebCertificates:
 
     async def bundles(self, _: CallContext, request: BundlesRequest) -> Bundles:
         """Respond when the certificates differ from the client's."""
+        await self._queries.caught_up()
         known_node(self._core.snapshot(), request.node_id, request.secret_id)
 
         def read(snapshot: Snapshot) -> Found:
