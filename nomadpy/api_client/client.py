@@ -311,9 +311,10 @@ class Client:
             )
         if not settings.context:
             return general
-        advice = "Check that the agent is running, or choose another from `nomadpy context list`."
+        save = f"nomadpy context save -replace -context {settings.context}"
+        advice = f"Check that the agent is running. To use another of the cluster's hosts, run: {save} -address URL {settings.context}"
         if untrusted:
-            advice = f"If the CA was rotated, run: nomadpy context save -replace -context {settings.context} -ca-cert FILE {settings.context}"
+            advice = f"If the CA was rotated, run: {save} -ca-cert FILE {settings.context}"
         cause = str(general).partition("\n")[0]
         return CliError(
             f'{cause}\nThe context is "{settings.context}". {advice}', away=general.away

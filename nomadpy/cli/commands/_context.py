@@ -12,7 +12,7 @@ from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.cli.core._ssh_options import ssh_arguments
 from nomadpy.cli.core.command import GENERAL, JSON, Call, command
 from nomadpy.cli.core.connection import settings_from
-from nomadpy.cli.core.flags import Flag, UsageError, many, text
+from nomadpy.cli.core.flags import Flag, Options, UsageError, many, text
 from nomadpy.cli.core.output import say, table, warn
 from nomadpy.cli.files.text_input import read_file
 
@@ -40,11 +40,20 @@ _SAVED_FLAGS = tuple(flag for flag in GENERAL if flag.kind == "text" and flag.na
     examples=(
         "nomadpy context save -use prod",
         "nomadpy context save -context prod -namespace staging staging",
+        "nomadpy context save -replace -context prod -address https://10.0.0.12:4646 prod",
     ),
 )
 def save(call: Call) -> int:
     """Save a context."""
-    context = from_settings(call.operand(), Client(settings_from(call.options)).settings)
+    given = dict(call.options.given)
+    address = given.pop("address", "") if given.get("context") else ""
+    settings = settings_from(Options(given))
+    if address:
+        # Only the context's CA keeps its token from reaching another cluster.
+        if settings.address.startswith("https://") and not address.startswith("https://"):
+            raise UsageError("The context uses TLS, so -address must start with https://")
+        settings = settings._replace(address=address.rstrip("/"))
+    context = from_settings(call.operand(), Client(settings).settings)
     verify_and_save(call, context)
     return 0
 

@@ -142,3 +142,17 @@ def test_an_unset_ci_variable_does_not_select_production(capsys, monkeypatch, li
 
 def test_a_malformed_address_is_reported(capsys):
     assert run(capsys, "context", "save", "-address=[", "a")[2].startswith("Invalid address [")
+
+
+def test_a_context_can_move_to_another_server_but_not_off_tls(capsys, monkeypatch):
+    with fake_agent(ROUTES, monkeypatch) as lost:
+        save_context(Context("team", lost.address, "secret", namespace="shop"))
+    advice = run(capsys, "job", "status", "-context=team")[2].partition("run: nomadpy ")[2]
+    with fake_agent(ROUTES, monkeypatch) as agent:
+        command = advice.replace("URL", agent.address).split()
+        assert run(capsys, *command)[0] == 0
+        moved = contexts.get_context("team")
+        assert moved == Context("team", agent.address, "secret", namespace="shop")
+        save_context(moved._replace(address=agent.address.replace("http", "https")))
+        assert "must start with https://" in run(capsys, *command)[2]
+    assert agent.tokens == ["secret"]
