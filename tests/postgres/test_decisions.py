@@ -13,7 +13,8 @@ from nomadpy._postgres import job, members, record, volumes
 from nomadpy._postgres.image.member import backups, configuration, monitor, rebuild, seed
 from nomadpy._postgres.image.member.local import MemberError
 from nomadpy.api_client.errors import ApiError, CliError
-from nomadpy.cli.commands._postgres import options
+from nomadpy.cli.commands._postgres import options, status
+from nomadpy.cli.core.command import Call
 from nomadpy.cli.core.flags import Options
 from nomadpy.cli.files import hcl_job
 from nomadpy.models.allocations.allocation import Allocation
@@ -214,3 +215,18 @@ def test_a_member_on_a_lost_host_is_not_shown_as_starting(monkeypatch, message, 
     alloc = {"ID": "a", "NodeID": "n", "NodeName": "db1", "ClientStatus": "running"}
     alloc["TaskStates"] = {job.TASK: {"State": "running"}}
     assert members._member(SimpleNamespace(settings=None), alloc).state == state
+
+
+@pytest.mark.parametrize(
+    ("states", "is_stuck"),
+    [
+        (["disconnected", "not streaming"], True),
+        (["disconnected", "disconnected"], False),
+        (["disconnected", "not streaming", "running"], False),
+        (["not streaming", "not streaming"], False),
+    ],
+)
+def test_status_suggests_a_failover_only_if_the_other_members_are_lost(states, is_stuck):
+    current = [members.Member(alloc_id=state, node_id="", node="", state=state) for state in states]
+    advice = status._failover_advice(Call(Options({}), []), current)
+    assert any("patronictl failover" in line for line in advice) == is_stuck

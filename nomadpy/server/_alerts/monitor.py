@@ -15,13 +15,13 @@ from nomadpy.models.nodes._volume_usage import used_bytes
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError
 from nomadpy.server._alerts import data_checks, host_checks, job_checks
-from nomadpy.server._alerts.databases import database_of
 from nomadpy.server._alerts.growth import Growth
 from nomadpy.server._alerts.host_poller import HostPoller
 from nomadpy.server._alerts.notices import notice_changes
 from nomadpy.server._alerts.problems import Facts, Problem, Results, ServerState, Unknown
 from nomadpy.server._alerts.tracker import Tracker
 from nomadpy.server.endpoint_base import Services
+from nomadpy.server.host_volumes._databases import database_of
 from nomadpy.server.leader.duty import Duty
 from nomadpy.server.leader.duty_activity import counted
 from nomadpy.server.operator_api.cluster_status import merge_backups

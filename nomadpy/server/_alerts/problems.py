@@ -16,7 +16,7 @@ from nomadpy.models.nodes.host_volume import HostVolume
 from nomadpy.runtime._error_text import without_errno
 from nomadpy.runtime.printable import one_line
 from nomadpy.runtime.units import SECOND
-from nomadpy.server._alerts.databases import Database
+from nomadpy.server.host_volumes._databases import Database
 from nomadpy.state.engine.snapshot import Snapshot
 
 MINUTE = 60 * SECOND

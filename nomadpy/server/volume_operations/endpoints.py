@@ -15,6 +15,7 @@ from nomadpy.runtime import logs
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError, NomadError, NotFoundError
 from nomadpy.scheduler.placement.feasibility import failed_constraint
 from nomadpy.server.endpoint_base import Services, written
+from nomadpy.server.host_volumes._databases import database_of
 from nomadpy.server.host_volumes.endpoints import NODE_TIMEOUT_S
 from nomadpy.server.host_volumes.rules import backup_problem, check_idle
 from nomadpy.server.jobs.reads import truth
@@ -32,6 +33,7 @@ class VolumeOperationEndpoints:
 
     def __init__(self, services: Services) -> None:
         self._core = services.core
+        self._keyring = services.keyring
         self._router = services.router
         register = services.router.register
         register(host_volumes.LIST_BACKUPS, self.list_backups)
@@ -161,6 +163,12 @@ class VolumeOperationEndpoints:
     ) -> VolumePlan:
         volume = self._find(request)
         _recovery.check_recoverable(self._core.snapshot(), volume)
+        database = database_of(self._keyring, self._core.snapshot(), volume)
+        if database and database.has_backups and not (volume.backup or volume.last_backup_time):
+            raise NotFoundError(
+                f'the database "{database.name}" has its own backups. If all of its members are lost, '
+                f"run `nomadpy postgres restore -namespace {volume.namespace} {database.name} NEW`"
+            )
         plan = self._recovery_target(volume, request)
         backups = await self._visible_backups(context, replace(volume, node_id=plan.node_id))
         # The node may have returned while the repository was read.

@@ -2,14 +2,16 @@
 
 import pytest
 
+from nomadpy.models.calls import VariableApply
 from nomadpy.models.jobs.constraint import Constraint
 from nomadpy.models.nodes.host_volume import HostVolume
 from nomadpy.models.nodes.volume_backup import VolumeBackup
-from nomadpy.rpc.methods import host_volumes
+from nomadpy.rpc.methods import host_volumes, variables
 from nomadpy.runtime.errors import IndefiniteError, NomadError
 from nomadpy.server.volume_operations._recovery import choose_backup
 from nomadpy.server.volume_operations._targets import choose_target
 from nomadpy.state.tables import host_volumes as table
+from tests.support.server.alert_world import alerts
 from tests.support.server.server_world import job
 from tests.support.server.volume_storage import ATTRIBUTES, storage
 
@@ -144,3 +146,21 @@ async def test_a_force_deleted_volume_is_set_aside_and_frees_its_name(monkeypatc
         await s.until(lambda: not holder.reported)
         await s.create(node_id=holder.node.id)
         assert (len(holder.copies), s.volume.state) == (1, "ready")
+
+
+async def test_recovering_a_databases_volume_points_to_its_own_backups():
+    async with storage(heartbeat_min_ttl_s=5.0) as s:
+        items = {"id": "db-1a2b3c4d", "backup": "volume:backups"}
+        request = VariableApply(op="set", path="nomad/jobs/db/postgres", items=items)
+        await s.world.call(variables.APPLY, request)
+        await s.create(name=items["id"])
+        await s.world.until(lambda: s.world.state.node(s.volume.node_id).status == "down")
+        with pytest.raises(NomadError, match="postgres restore -namespace default db NEW"):
+            await s.start(host_volumes.RECOVER, force="true")
+
+
+async def test_the_alert_for_a_lost_node_with_backups_names_the_recovery_command():
+    async with storage(heartbeat_min_ttl_s=5.0) as s:
+        await fail_writer_node(s)
+        await s.until(lambda: alerts(s.world, "node-lost"))
+        assert "volume recover" in alerts(s.world, "node-lost")[0].next_step

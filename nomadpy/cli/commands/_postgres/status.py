@@ -11,6 +11,7 @@ from nomadpy._postgres.record import Database, Row, find
 from nomadpy.api_client.client import Client
 from nomadpy.cli.commands._postgres import control
 from nomadpy.cli.core.command import JSON, Call, command
+from nomadpy.cli.core.hints import proposed
 from nomadpy.cli.core.output import age, each_line, pairs, say, section, short, size, table
 
 
@@ -64,6 +65,7 @@ def show(call: Call, database: Database) -> None:
         _row(member, leader.replicas.get(member.name) if leader else None) for member in current
     ]
     problems = [f"{m.node}: {problem}" for m in current for problem in m.problems.values()]
+    problems += _failover_advice(call, current)
     backup_ns = leader.last_backup_s * 10**9 if leader else 0
     spare = volumes.active_nodes(call.client, database) - volumes.unusable_nodes(call.client)
     spare = spare - {member.node_id for member in current} if current else set()
@@ -86,6 +88,19 @@ def show(call: Call, database: Database) -> None:
         section("Members", table("|".join(rows[0]), [list(row.values()) for row in rows]))
     if problems:
         section("Problems", each_line(problems))
+
+
+def _failover_advice(call: Call, current: list[Member]) -> list[str]:
+    if {member.state for member in current} != {"not streaming", "disconnected"}:
+        return []
+    replica = next(member for member in current if member.state == "not streaming")
+    patronictl = proposed(
+        call.client.settings, "alloc exec", [short(replica.alloc_id), "patronictl"]
+    )
+    return [
+        "There is no primary. A replica that may lack commits does not take over on its own.",
+        f"If the other hosts are permanently off, promote the one with the least lag: {patronictl} failover",
+    ]
 
 
 def _summary(client: Client, database: Database) -> Row:
