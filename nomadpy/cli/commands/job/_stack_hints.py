@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from nomadpy.api_client.client import Client
+from nomadpy.api_client.errors import CliError
 from nomadpy.cli.core.hints import proposed
+from nomadpy.cli.core.id_lookup import Row
 from nomadpy.cli.core.output import warn
 from nomadpy.models.jobs._stack_meta import STACK_KEY
 from nomadpy.runtime.printable import one_line
-from nomadpy.stacks.requests import Row, readable
 
 
 def warn_if_stack(client: Client, name: str) -> None:
@@ -35,8 +36,12 @@ def warn_of_split_stack(client: Client, job: Row) -> None:
 
 
 def _stacks_by_job(client: Client, **query: str) -> dict[str, str]:
+    try:
+        jobs = client.get("/v1/jobs", {"meta": True, **query}, doing="listing jobs")
+    except CliError:
+        return {}  # A hint must not block the command or replace its error.
     return {
         job["ID"]: stack
-        for job in readable(client, "/v1/jobs", meta=True, **query) or ()
+        for job in jobs
         if (stack := (job.get("Meta") or {}).get(STACK_KEY)) and not job.get("ParentID")
     }
