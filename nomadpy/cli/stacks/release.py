@@ -11,7 +11,7 @@ from nomadpy.cli.commands.job.rows import running_of
 from nomadpy.cli.core.command import Call
 from nomadpy.cli.core.hints import proposed
 from nomadpy.cli.core.output import now_ns, say, table, warn
-from nomadpy.cli.progress.follow import NOT_PLACED
+from nomadpy.cli.progress.follow import NOT_PLACED, ROLLED_BACK
 from nomadpy.cli.progress.retrying_reads import SteadyReader
 from nomadpy.cli.stacks.plan import Plan
 from nomadpy.cli.stacks.seeding import Seeding
@@ -31,7 +31,7 @@ from nomadpy.stacks.record import (
     update_record,
 )
 from nomadpy.stacks.release_files import delete_unused_variables
-from nomadpy.stacks.requests import Row, job_versions, live_allocations, tasks_of
+from nomadpy.stacks.requests import Row, find, job_versions, live_allocations, tasks_of
 
 __all__: list[str] = []
 
@@ -93,8 +93,12 @@ class StackRelease:
         After a failure, print which release each job runs.
         """
         is_detached = self._call.options.on("detach")
-        if not (status or is_detached) and (replaced := self._replaced_jobs()):
-            warn(f"Another command changed {', '.join(replaced)} during this deployment.")
+        replaced = [] if is_detached else self._replaced_jobs()
+        if status:
+            replaced = [job for job in replaced if not self._was_reverted(job)]
+        if replaced:
+            names = ", ".join(job["ID"] for job in replaced)
+            warn(f"Another command changed {names} during this deployment.")
             status = 1
         # The scheduler keeps trying, and services show by becoming stable that it has succeeded.
         is_waiting = status == NOT_PLACED and all(
@@ -113,10 +117,10 @@ class StackRelease:
 
         self.save(record_result)
         if status:
-            self._report_failure()
+            self._report_failure(is_overtaken=bool(replaced))
         return status
 
-    def _replaced_jobs(self) -> list[str]:
+    def _replaced_jobs(self) -> list[Row]:
         """Return the jobs whose specification is no longer the one that this command registered."""
         reader, replaced = SteadyReader(self._client, warn), []
         for job in self._registered:
@@ -125,8 +129,15 @@ class StackRelease:
             # An upgrade can add fields to stored jobs, so compare versions from the same response.
             submitted = next((row for row in versions if row["Version"] == job["Version"]), job)
             if versions and digest(versions[0]) != digest(submitted):
-                replaced.append(job["ID"])
+                replaced.append(job)
         return replaced
+
+    def _was_reverted(self, job: Row) -> bool:
+        path = f"/v1/job/{escaped(job['ID'])}/deployments"
+        return any(
+            row["JobVersion"] >= job["Version"] and ROLLED_BACK in row["StatusDescription"]
+            for row in find(self._client, path, job["Namespace"]) or ()
+        )
 
     def save(self, change: Callable[[Record], object]) -> Record:
         """Update the record. A failure is a warning, because the deployment itself can continue."""
@@ -200,13 +211,12 @@ class StackRelease:
                 inspected = {task for task in tasks if storage.image_volumes(task) is not None}
                 record.protected_tasks |= inspected - {task for task, _ in storage.unprotected}
 
-    def _report_failure(self) -> None:
+    def _report_failure(self, *, is_overtaken: bool) -> None:
         state = read_stack(self._client, self._state.namespace, self._state.name)
         history = read_history(self._client, state)
         say("\n" + services_table(self._client, state, history))
-        if self.number and history.releases and history.releases[-1].number > self.number:
+        if is_overtaken:
             # A rollback would undo the other command's work.
-            warn(f"Another command has since submitted release {history.releases[-1].number}.")
             return
         target = history.rollback_target()
         if (
