@@ -80,6 +80,9 @@ class Pair(Procedure):
                     procedure.prepare()
                     procedure.run(source)
                     self.stack.await_settled()
+                    # An interrupted rollback may already have submitted its jobs.
+                    if name != "rollback":
+                        procedure.verify()
         if len(set((tags := self.stack.submitted_tags()).values())) > 1:
             raise RuntimeError(f"the stack runs a mix of releases: {tags}")
         return ""

@@ -106,7 +106,6 @@ class _VolumeProcedure(Procedure):
 class Move(_VolumeProcedure):
     """Moves the database's volume."""
 
-    lead_s = 15.0
     changes = "node"
 
     def prepare(self) -> None:
@@ -189,7 +188,6 @@ class Reboot(Procedure):
 class Upgrade(Procedure, UpgradeDowngrade):
     """Restarts one node at a time on the build that it is not running."""
 
-    lead_s = 15.0
     _build = Rebuild
 
     def _perform(self, source: Entropy) -> str:  # noqa: ARG002
@@ -208,6 +206,16 @@ class Rotation(Procedure, RotateCa):
 
     def has_started(self) -> bool:
         return bool(self.cluster.request("GET", "/v1/cluster/ca-rotation")["Phase"])
+
+    def prepare(self) -> None:
+        self._old = self._authority()
+
+    def _perform(self, source: Entropy) -> str:
+        self._run_commands(server := source.choice(self.cluster.names))
+        return f"through {server}"
+
+    def verify(self) -> None:
+        self._await_rotation(self._old)
 
 
 class StaleRestore(Backup):

@@ -29,14 +29,19 @@ class RotateCa(Operation):
 
     def rotate(self, server: str, without: str = "") -> str:
         """Rotate through `server`, verify every node except `without`, and return the CA's short fingerprint."""
-        cluster = self.cluster
         old = self._authority()
-        cluster.cli(server, "cluster", "rotate-ca")
-        cluster.cli(server, "cluster", "ca", "-update")
+        self._run_commands(server)
+        return self._await_rotation(old, without)
+
+    def _run_commands(self, server: str) -> None:
+        self.cluster.cli(server, "cluster", "rotate-ca")
+        self.cluster.cli(server, "cluster", "ca", "-update")
+
+    def _await_rotation(self, old: bytes, without: str = "") -> str:
         new = self._authority()
         if new == old:
             raise RuntimeError("`cluster rotate-ca` succeeded, but the CA did not change")
-        for name, host in cluster.hosts.items():
+        for name, host in self.cluster.hosts.items():
             if name != without:
                 self._await_ca(host, old, new)
         return fingerprint(new).hex()[:16]
