@@ -7,7 +7,7 @@ exception with the details.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from itertools import combinations
 
 from nomadpy.models.allocations.allocation import Allocation
@@ -69,6 +69,7 @@ class Watch:
         self.frameworks: FrameworkWorkload | None = None
         self.claims = False
         self._newest = 0
+        self._exited: set[str] = set()
         self.entries = 0
         self.violations: list[str] = []
 
@@ -114,9 +115,9 @@ class Watch:
                 self.violations.append(f"at entry {changes.index} {problem}")
             if self.updates and (problem := update_problem(snapshot, changes.changes)):
                 self.violations.append(f"at entry {changes.index} {problem}")
-        for node_id in {
-            c.after.node_id: None for c in changes.changes if c.table == "allocs" and c.after
-        }:
+        allocs = [c.after for c in changes.changes if c.table == "allocs" and c.after]
+        self._exited.update(a.id for a in allocs if a.client_status in ("complete", "failed"))
+        for node_id in dict.fromkeys(alloc.node_id for alloc in allocs):
             self._capacity(snapshot, node_id, changes.index)
 
     def _differs(self, server: SimServer, verdict: Verdict) -> None:
@@ -142,7 +143,7 @@ class Watch:
             self.violations.append(
                 f"node {node.name} is over its capacity at entry {index}: {fit.dimension}"
             )
-        twice = written_twice(snapshot, node_id) or held_twice(snapshot, node_id)
+        twice = written_twice(snapshot, node_id) or held_twice(snapshot, node_id, self._exited)
         if twice:
             self.violations.append(f"at entry {index} {twice}")
 
@@ -158,13 +159,16 @@ def is_live(alloc: Allocation) -> bool:
     return alloc.desired_status == "run" and alloc.client_status not in CLIENT_TERMINAL
 
 
-def held_twice(snapshot: Snapshot, node_id: str) -> str:
+def held_twice(snapshot: Snapshot, node_id: str, exited: Container[str] = ()) -> str:
     """Describe two allocations that hold the same port, core, device or volume and have not exited, or return "".
 
     A successor can already be assigned its predecessor's resources while it waits to start.
+    exited: allocations that have reported their exit, which a restored snapshot can still show as running.
     """
     present = [
-        a for a in snapshot.allocs_by_node(node_id) if a.client_status not in CLIENT_TERMINAL
+        a
+        for a in snapshot.allocs_by_node(node_id)
+        if a.client_status not in CLIENT_TERMINAL and (is_live(a) or a.id not in exited)
     ]
     for first, second in combinations(present, 2):
         conflict = clash(first, second)

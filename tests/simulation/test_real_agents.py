@@ -23,7 +23,7 @@ from nomadpy.simulator.cluster import SimServer
 from nomadpy.simulator.scenario import run_seed
 from tests.support import selection
 
-FAILED: tuple[int, ...] = (4, 5, 8, 17, 48, 72, 86, 177, 560)
+FAILED: tuple[int, ...] = (4, 5, 8, 17, 48, 72, 86, 177, 560, 466807)
 SEEDS = selection.seeds(200 if selection.LONG else 1, failed=FAILED)
 run_real = functools.partial(run_seed, real_agents=True)
 
