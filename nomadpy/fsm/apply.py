@@ -54,7 +54,7 @@ from nomadpy.state.schema import (
     REGION_SERVERS,
     RESTORED,
 )
-from nomadpy.state.tables import _leases, _unchecked_plugins, node_subnets, trust
+from nomadpy.state.tables import _leases, _restored_locks, _unchecked_plugins, node_subnets, trust
 from nomadpy.state.tables.csi import restored_tables as restored_attachments
 
 log = logs.get(__name__)
@@ -222,9 +222,8 @@ class StateMachine:
         indexes |= held_indexes(before)
         if before.log_format() < 2:
             indexes[RESTORED] = before.table_index(RESTORED)
-        self.store.replace(
-            Snapshot(index, _restored_tables(before, snapshot), indexes), type(command).__name__
-        )
+        restored = Snapshot(index, _restored_tables(before, snapshot), indexes)
+        self.store.replace(_restored_locks.keep_holders(before, restored), type(command).__name__)
         return Applied(index=index)
 
     def _checkpoint(self, index: int, _: commands.Checkpoint) -> Applied:

@@ -142,6 +142,9 @@ def test_a_replica_takes_over_from_a_killed_primary_and_keeps_its_rows(cluster):
     wait_for("the lock", lambda: key("leader") == first)
     assert consul.get("/v1/kv/service/shop/leader", headers=token).json[0]["Session"] == session
 
+    snapshot = cluster.folder / "first-primary.snap"
+    cluster.command(cluster.wait_leader(), "operator", "snapshot", "save", str(snapshot))
+
     for pid in processes_in({allocs[first]["ID"]}):
         os.kill(pid, signal.SIGKILL)
     second = wait_for("a new primary", lambda: {key("leader")} & (allocs.keys() - {first})).pop()
@@ -150,3 +153,17 @@ def test_a_replica_takes_over_from_a_killed_primary_and_keeps_its_rows(cluster):
     for member in allocs:
         wait_for(f"both rows on {member}", lambda m=member: sql(m, "table orders") == "1\n2")
     assert sql(first, "select pg_is_in_recovery()") == "t"
+
+    # The snapshot names the first primary, which is now a replica.
+    wait_for("a primary with two replicas", is_replicated)
+    timeline = "select timeline_id, pg_postmaster_start_time() from pg_control_checkpoint()"
+    sql(second, "checkpoint")
+    before = sql(second, timeline)
+    cluster.command(cluster.wait_leader(), "operator", "snapshot", "restore", str(snapshot))
+    assert key("leader") == second
+    wait_for("Patroni to repair its record", lambda: json.loads(key("sync"))["leader"] == second)
+    wait_for("a primary with two replicas", is_replicated)
+    sql(second, "insert into orders values (3); checkpoint")
+    for member in allocs:
+        wait_for(f"all rows on {member}", lambda m=member: sql(m, "table orders") == "1\n2\n3")
+    assert sql(second, timeline) == before

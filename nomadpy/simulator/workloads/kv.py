@@ -27,6 +27,7 @@ from nomadpy.simulator.workloads.jobs import CALL_TIMEOUT_S
 from nomadpy.state import schema
 from nomadpy.state.engine.changes import Change, ChangeSet
 from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.tables import _restored_locks
 
 ACCOUNTS = ("bank/a", "bank/b", "bank/c")
 BALANCE = 100
@@ -49,6 +50,7 @@ class KVWorkload:
         self._acknowledged = 0
         self._leases: dict[str, float] = {}
         self._free_at = 0.0
+        self._holder = ""
 
     async def run(self, stop: asyncio.Event) -> None:
         """Run every client until `stop` is set."""
@@ -156,9 +158,17 @@ class KVWorkload:
         if changes.index <= self._newest:
             return
         self._newest = changes.index
+        holder = _holder(snapshot.rows(schema.KV).get(("default", LOCK)))
         if changes.restored:
-            # An operator's restore discards later writes and lock delays on purpose.
-            self._restored_at, self._free_at = changes.index, 0.0
+            # An operator's restore discards later writes on purpose.
+            self._restored_at = changes.index
+            if snapshot.log_format() < _restored_locks.SINCE_FORMAT:
+                self._free_at = 0.0
+            elif changes.command == "Restore" and holder != self._holder:
+                self._violations.append(
+                    f"entry {changes.index}: a restore moved the lock from {self._holder!r} to {holder!r}"
+                )
+        self._holder = holder
         for change in changes.changes:
             problem = ""
             if change.table == schema.SESSIONS.name and change.after is None:

@@ -57,6 +57,11 @@ def invalidate(tx: Transaction, name: schema.SessionKey) -> None:
             tx.put(schema.LOCK_DELAYS, key, LockDelay(*key, session.lock_delay_ns, tx.index))
 
 
+def is_valid(reads: Reads, session: Session) -> bool:
+    """Whether the session's node and checks exist and are not failing."""
+    return not _problem(reads, session, functools.partial(check_status, reads))
+
+
 def held_by(reads: Reads, name: schema.SessionKey) -> list[StoredEntry]:
     """Return the entries that a session has locked."""
     return select(reads.rows(schema.KV), "session", name)

@@ -300,9 +300,11 @@ class World:
 
 
 @asynccontextmanager
-async def running(servers: int = 1, *, form: bool = True, **changes: Any) -> AsyncIterator[World]:
+async def running(
+    servers: int = 1, *, form: bool = True, seed: int = 1, **changes: Any
+) -> AsyncIterator[World]:
     """Run a cluster with these server settings. Fake nodes never expire unless heartbeat_min_ttl_s is set."""
-    cluster = SimCluster(1, servers=servers, clients=0)
+    cluster = SimCluster(seed, servers=servers, clients=0)
     settings = {
         "heartbeat_min_ttl_s": FOREVER_S,
         "heartbeat_failover_ttl_s": FOREVER_S,
