@@ -1,0 +1,93 @@
+"""New, seeded and restored volumes survive a power loss that drops every unsynced write."""
+
+import fcntl
+import os
+import struct
+import subprocess
+
+import msgspec
+import pytest
+
+from nomadpy.agent.drivers.base import TaskVolume
+from nomadpy.agent.volumes import host_volume_plugins
+from nomadpy.agent.volumes.backups import replace_files
+from tests.support.agent.container_tasks import make_driver, make_task
+from tests.support.docker_daemon import docker_host, private_docker
+
+__all__ = ["docker_host", "private_docker"]
+
+pytestmark = pytest.mark.real_time
+
+EXT4_IOC_SHUTDOWN, EXT4_GOING_FLAGS_NOLOGFLUSH = 0x8004587D, 2
+
+
+class Disk:
+    """An ext4 file system that commits its journal only when it is asked to."""
+
+    def __init__(self, directory):
+        self.path, self._image = directory / "disk", directory / "disk.img"
+        self.path.mkdir()
+        subprocess.run(["mkfs.ext4", "-q", self._image, "32M"], check=True, capture_output=True)
+        self._mount()
+
+    def _mount(self):
+        subprocess.run(["mount", "-o", "loop,commit=3600", self._image, self.path], check=True)
+
+    def unmount(self):
+        subprocess.run(["umount", "--lazy", self.path], check=True)
+
+    def cut_power(self):
+        """Stop all writes, and mount a copy of the device, because Docker may still hold the original."""
+        descriptor = os.open(self.path, os.O_RDONLY)
+        try:
+            fcntl.ioctl(
+                descriptor, EXT4_IOC_SHUTDOWN, struct.pack("I", EXT4_GOING_FLAGS_NOLOGFLUSH)
+            )
+        finally:
+            os.close(descriptor)
+        device = self._image.read_bytes()
+        self.unmount()
+        self._image = self._image.with_name("after.img")
+        self._image.write_bytes(device)
+        self._mount()
+
+
+@pytest.fixture
+def disk(tmp_path):
+    mounted = Disk(tmp_path)
+    yield mounted
+    mounted.unmount()
+
+
+def test_a_new_volume_keeps_its_owner_and_mode(disk):
+    parameters = host_volume_plugins.MkdirParameters(mode=0o750, uid=5432, gid=5433)
+    host_volume_plugins._create_directory(disk.path / "volume", parameters)
+    disk.cut_power()
+    status = (disk.path / "volume").stat()
+    assert (status.st_mode & 0o777, status.st_uid, status.st_gid) == (0o750, 5432, 5433)
+
+
+def test_a_restored_volume_is_complete(disk):
+    volume = disk.path / "volume"
+    restored = replace_files.clear_staging(volume) / "backup"
+    restored.mkdir(parents=True)
+    (volume / "rows").write_text("damaged")
+    (restored / "rows").write_text("from the backup")
+    replace_files.replace_files(volume)
+    disk.cut_power()
+    assert {file.name: file.read_text() for file in volume.iterdir()} == {"rows": "from the backup"}
+
+
+async def test_a_seeded_volume_has_the_images_files(disk, docker_host, tmp_path):
+    volume = disk.path / "volume"
+    volume.mkdir()
+    driver = make_driver(docker_host)
+    mount = TaskVolume(name="v", path=str(volume), target="/etc")
+    task = make_task(tmp_path, "true", volumes=[mount])
+    task = msgspec.structs.replace(task, config={**task.config, "seed_volumes": ["/etc"]})
+    await driver.start(task)
+    await driver.wait(task.id)
+    await driver.destroy(task.id)
+    await driver.close()
+    disk.cut_power()
+    assert (volume / "passwd").read_text().startswith("root:x:0:0::/:/bin/sh")
