@@ -17,9 +17,12 @@ from nomadpy.demo.leftovers import remove_folder
 from nomadpy.fsm.formats import HIGHEST
 from nomadpy.pki.keyring import Keyring
 from nomadpy.simulator.scratch_restore import verify
+from nomadpy.state.persistence import persist
 from tests.support.csi_cluster import with_volume
 from tests.support.network_namespaces import own_host
 from tests.support.real_cluster import job, shell
+from tests.support.upgrade import transient_rows
+from tests.support.upgrade.dumping_agent import dump_rows
 from tests.support.upgrade.one_node import TOKEN, api_state, run_csi_plugin, running
 
 RECORDED = sorted((Path(__file__).parent / "recorded").glob("*.tar.xz"))
@@ -30,7 +33,9 @@ REWRITTEN_FIELDS = {"ModifyIndex", "ModifyTime"}
 # Blocked evaluations are retried on this machine's nodes, and deployments report the result.
 REEVALUATED_FIELDS = {"SnapshotIndex", "ClassEligibility", "FailedTGAllocs", "WaitsFor"}
 
-LATEST = Path(__file__).parent / "recorded/d3f5f84.tar.xz"
+LATEST = Path(__file__).parent / "recorded/2f6839c.tar.xz"
+# These have `full/`, with a row in every table.
+WITH_EVERY_TABLE = [LATEST]
 
 pytestmark = pytest.mark.real_time
 
@@ -64,6 +69,12 @@ def missing(before: Any, now: Any, at: str = "") -> list[str]:
         if at.startswith("/v1/network/status.Nodes"):
             # These depend on the kernel of this machine.
             kept -= {"Backend", "Problem"}
+        if before.get("JobID", before.get("ID")) == "yearly":
+            # The periodic job runs again if a year has begun since the recording.
+            kept -= {"Children", "Health"}
+        if at.startswith("/v1/framework-roles"):
+            # These count that run too.
+            kept -= {"Used", "Share"}
         if at.endswith(".Health"):
             # These follow the nodes and evaluations of this start. The state and the last run must not change.
             kept -= {"Since", "Reason"}
@@ -183,3 +194,30 @@ def test_saved_snapshot_restores_without_loss(stored: Path) -> None:
         with urllib.request.urlopen(request) as response:
             assert response.status == 200
         check(kept, api_state(api, logs=False))
+
+
+def changed_fields(before, now, at=""):
+    """Like `missing`, without its exceptions: only new fields are allowed."""
+    if isinstance(before, dict) and isinstance(now, dict):
+        return [
+            line
+            for key in before
+            for line in changed_fields(before[key], now.get(key), f"{at}.{key}")
+        ]
+    if isinstance(before, list) and isinstance(now, list) and len(before) == len(now):
+        return changed_fields(dict(enumerate(before)), dict(enumerate(now)), at)
+    return [] if before == now else [f"{at}: was {before!r}, is {now!r}"]
+
+
+@pytest.mark.parametrize("stored", WITH_EVERY_TABLE, indirect=True, ids=lambda file: file.name[:7])
+def test_every_tables_rows_load_from_a_snapshot_and_from_the_log(stored):
+    full = stored / "full"
+    recorded = json.loads((full / "rows.json").read_text())
+    assert all(recorded["tables"].values())
+    snapshot = persist.read([(full / "state.bin").read_bytes()]).snapshot
+    assert not changed_fields(recorded, json.loads(dump_rows(snapshot)))
+
+    options = {"dump": str(recorded["index"]), "settings": transient_rows.CONFIGURATION}
+    with running(full / "data", token=TOKEN, client=False, **options):
+        until((full / "replayed.json").exists, seconds=60, what="the log to be replayed")
+    assert not changed_fields(recorded, json.loads((full / "replayed.json").read_text()))
