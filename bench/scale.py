@@ -209,7 +209,7 @@ async def million(bench: Bench, options: argparse.Namespace) -> None:
         await bench.until("/v1/allocations?per_page=1", lambda rows: not rows)
 
 
-async def measure_spikes(bench: Bench, options: argparse.Namespace) -> None:
+async def storms(bench: Bench, options: argparse.Namespace) -> None:
     """Measure three kinds of load spike."""
     half = options.nodes // 2
     # These get all the work, and those that come later take it over.
@@ -272,7 +272,7 @@ def _options() -> argparse.Namespace:
         (nodes, "live", {"servers": 1, "nodes": 10_000, "jobs": 1000, "count": 200, "seconds": 60}),
         (million, "static", {"servers": 3, "nodes": 5000, "jobs": 1000, "count": 1000}),
         (
-            measure_spikes,
+            storms,
             "live",
             {"servers": 3, "nodes": 2000, "jobs": 200, "count": 100, **bursts},
         ),
@@ -294,7 +294,7 @@ def main() -> None:
     options = _options()
     max_files = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (max_files, max_files))
-    extra_config = SHORT_HEARTBEAT_CONFIG if options.scenario is measure_spikes else ""
+    extra_config = SHORT_HEARTBEAT_CONFIG if options.scenario is storms else ""
     with (
         tempfile.TemporaryDirectory(prefix="nomadpy-scale-") as directory,
         holds(Path(directory)) as held,
