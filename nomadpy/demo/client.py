@@ -105,7 +105,10 @@ def until(look: Callable[[], Any], *, seconds: float, what: str, every_s: float 
     """Poll `look` until it returns a truthy value, and return that value. Raises a descriptive TimeoutError."""
     deadline = time.monotonic() + seconds
     last: object = None
-    while time.monotonic() < deadline:
+    is_last_attempt = False
+    while not is_last_attempt:
+        # One slow attempt can use up the time, so the last one starts after the deadline.
+        is_last_attempt = time.monotonic() >= deadline
         try:
             result = look()
             if result:

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import os
 import shutil
+import signal
 import subprocess
+import time
 from pathlib import Path
 
 from nomadpy.agent.drivers.isolation.cgroups import DEFAULT_PARENT, detect, task_folders
 from nomadpy.agent.drivers.supervisor.process import make_cgroups, remove_cgroups
+from nomadpy.demo import leftovers
 from nomadpy.demo.client import until
 from nomadpy.demo.leftovers import control_groups, processes_of, remove_folder
 from nomadpy.runtime.entropy import SystemEntropy
@@ -77,3 +80,17 @@ def test_containers_of_another_directory_with_the_same_name_are_left_alone(tmp_p
         for process in running:
             process.kill()
             process.wait()
+
+
+def test_a_scan_that_outlasts_the_timeout_does_not_fail_the_cleanup(tmp_path, monkeypatch):
+    process = subprocess.Popen(["sleep", "60"], cwd=tmp_path)
+
+    def slow_scan(folder):
+        if process.poll() is None:
+            time.sleep(0.3)
+        return processes_of(folder)
+
+    monkeypatch.setattr(leftovers, "END_S", 0.2)
+    monkeypatch.setattr(leftovers, "processes_of", slow_scan)
+    leftovers.end_processes_of(tmp_path)
+    assert process.wait(10) == -signal.SIGKILL
