@@ -114,7 +114,11 @@ class _Task:
         while self.log is not None and self.follower is not None and not self.follower.done():
             before = self.log.batches
             await asyncio.wait([self.follower], timeout=LOG_IDLE_S)
-            if self.log.batches == before:
+            if self.log.batches == before and not self.follower.done():
+                log.warning(
+                    "docker stopped sending the logs of an exited container; they may be incomplete",
+                    task=self.config.id,
+                )
                 return
 
 

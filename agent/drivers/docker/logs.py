@@ -224,14 +224,14 @@ class LogFollower:
     async def _follow_to_end(self, streams: dict[str, _Stream]) -> bool:
         """Return whether the container has exited and all its output is written.
 
-        Docker may end the stream early when it rotates its own files, so an exited container's log is reread until
-        there are no new messages.
+        Docker may end the stream early when it rotates its own files, or before any output that a container writes as
+        it exits. So an exited container's log is reread until there are no new messages.
         """
         await self._follow(streams, OVERLAP_NS)
         while not await self._is_running():
             before = [stream.newest for stream in streams.values()]
-            if not any(stamp for stamp, _ in before):
-                # No messages, or none with a timestamp that could identify a duplicate.
+            if any(count for _, count in before) and not any(stamp for stamp, _ in before):
+                # Without timestamps, a reread would duplicate the messages.
                 return True
             for stream in streams.values():
                 stream.rewind()

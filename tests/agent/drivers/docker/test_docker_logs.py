@@ -81,6 +81,46 @@ def test_messages_that_the_daemon_repeats_are_written_once(
     assert text(tmp_path, "stdout").split() == list("01234")
 
 
+class LateLogSource(FakeLogSource):
+    """Ends the first stream after `on_time` messages, as Docker may when the container exits."""
+
+    def __init__(self, frames, on_time):
+        super().__init__(frames[:on_time], 9, None)
+        self.all_frames = frames
+
+    async def inspect(self, container):
+        self.frames = self.all_frames
+        return await super().inspect(container)
+
+
+@pytest.mark.parametrize(
+    ("stamps", "on_time"),
+    [
+        pytest.param([BASE_NS], 0, id="only-message"),
+        pytest.param([BASE_NS, BASE_NS + 1], 1, id="last-message"),
+        pytest.param([0, 0], 0, id="late-without-timestamps"),
+        pytest.param([0, 0], 2, id="on-time-without-timestamps"),
+        pytest.param([], 0, id="no-output"),
+    ],
+)
+def test_output_is_complete_if_the_stream_ends_early(tmp_path, stamps, on_time):
+    frames = [LogFrame("stdout", stamp, b"%d\n" % number) for number, stamp in enumerate(stamps)]
+    position = str(tmp_path / "state/position")
+    LogFollower.begin(str(tmp_path / "t"), position)
+    follower = LogFollower(
+        LateLogSource(frames, on_time),
+        SystemClock(),
+        container="c",
+        tty=False,
+        prefix=str(tmp_path / "t"),
+        max_files=9,
+        max_bytes=9999,
+        position_path=position,
+    )
+    asyncio.run(follower.run())
+    assert text(tmp_path, "stdout").split() == [str(number) for number in range(len(stamps))]
+
+
 def test_output_that_is_copied_later_keeps_the_time_docker_recorded(tmp_path: Path) -> None:
     node = LogNode(tmp_path)
     logs = node.logs(node.place())

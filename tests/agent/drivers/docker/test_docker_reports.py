@@ -33,6 +33,19 @@ async def test_final_output_without_a_newline_is_logged(docker_host: str, tmp_pa
     await driver.close()
 
 
+async def test_output_is_logged_if_all_of_it_comes_at_exit(docker_host, tmp_path):
+    driver = make_driver(docker_host)
+    # Docker stores an unterminated line only at exit, which races with the end of the log stream.
+    for attempt in range(5):
+        root = tmp_path / str(attempt)
+        task = make_task(root, "sleep 0.1; printf result")
+        await driver.start(task)
+        await driver.wait(task.id)
+        await driver.destroy(task.id)
+        assert log_text(root) == "result"
+    await driver.close()
+
+
 async def test_a_container_killed_by_a_signal_is_not_out_of_memory(
     docker_host: str, tmp_path: Path
 ) -> None:
