@@ -54,6 +54,25 @@ def test_a_switchover_and_a_drain_move_the_primary(team):
     team.wait_for_health()
 
 
+def test_a_snapshot_from_before_a_switchover_keeps_the_new_primary(team):
+    team.site.nomadpy("operator snapshot save ../before-switchover.snap")
+    former = team.primary()
+    team.run("postgres switchover db")
+    team.wait_for_health()
+    team.member("sync replica")
+    current = team.primary()
+
+    def restore():
+        output = team.site.nomadpy("operator snapshot restore ../before-switchover.snap")
+        assert '/leader" in namespace shop' in output
+        # Longer than the lifetime of the primary's lock.
+        time.sleep(25)
+
+    team.outage_s("Snapshot restore", restore)
+    team.wait_for_health()
+    assert former is not current is team.primary()
+
+
 def test_losing_the_primarys_host_loses_no_write(team):
     if team.primary() is team.site.console:
         team.run("postgres switchover db")

@@ -85,9 +85,11 @@ async def snapshot_restore(api: Api, request: Request) -> Reply:
         async for chunk in request.content.iter_chunked(_SENT):
             await stream.send(chunk)
         await stream.finish()
-        while await stream.receive() is not None:
-            pass
-    return Reply(200, {"Vary": "Accept-Encoding"})
+        warnings = []
+        while (message := await stream.receive()) is not None:
+            warnings.append(message.decode())
+    body = msgspec.json.encode({"Warnings": "\n".join(warnings)}) if warnings else b""
+    return await body_response(request, body, {})
 
 
 async def set_autopilot_configuration(api: Api, request: Request) -> Reply:

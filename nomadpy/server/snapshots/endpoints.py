@@ -25,9 +25,10 @@ from nomadpy.rpc.caller import Stream
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import operator, servers
 from nomadpy.runtime import logs
-from nomadpy.runtime.errors import CorruptionError, InvalidRequestError
+from nomadpy.runtime.errors import CorruptionError, InvalidRequestError, NomadError
 from nomadpy.server.endpoint_base import Services, commit
 from nomadpy.server.scheduling.worker import RunBlocking
+from nomadpy.server.snapshots import _kept_locks
 from nomadpy.server.snapshots.files import meta_of
 from nomadpy.state.persistence import archive, persist
 
@@ -91,12 +92,18 @@ class Snapshots:
         log.info("snapshot saved", index=meta.index, bytes=size)
 
     async def restore(self, _: CallContext, _request: calls.Write, stream: Stream) -> None:
-        """Receive an archive and replace the state with it.
+        """Receive an archive and replace the state with it. Send a warning, as text, if locks were kept.
 
         Raises InvalidRequestError, without changing anything, if the archive is invalid.
         """
         async with self._received(stream) as contents:
+            before = self._core.snapshot()
             await self._replicate(contents)
+        # The restore is committed, so losing the leader now must not fail it.
+        with contextlib.suppress(NomadError):
+            await self._queries.consistent()
+        if warning := _kept_locks.warning(before, self._core.snapshot()):
+            await stream.send(warning.encode())
         await stream.finish()
 
     @contextlib.asynccontextmanager

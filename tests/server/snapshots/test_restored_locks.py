@@ -32,8 +32,9 @@ async def test_a_lock_stays_with_its_current_holder_and_other_keys_are_restored(
         current = await acquire(store, "db/leader", b"b", ttl="10s", behavior="delete")
         await store.put("db/config", b"newer")
 
-        await restore(world, snapshot)
+        warning = await restore(world, snapshot, follower=True)
 
+        assert warning.splitlines()[1:] == ['  key "db/leader" in namespace default']
         assert await store.values("db/", "recurse") == {"db/config": b"saved", "db/leader": b"b"}
         assert (await holder(store, "db/leader"), await store.sessions()) == (current, [current])
         await store.renew(current)
@@ -54,7 +55,7 @@ async def test_a_released_lock_stays_released_and_its_delay_continues():
         assert await store.apply("unlock", "free", b"changed", session=free)
         await store.destroy(delayed)
 
-        await restore(world, snapshot)
+        assert await restore(world, snapshot) == ""
 
         assert (await holder(store, "free"), await store.get("free")) == (None, b"kept")
         assert await store.apply("lock", "free", session=waiting)
@@ -91,8 +92,9 @@ async def test_variable_locks_stay_with_their_current_holders():
             await client.do("lock-release", lock_id=lock_id)
         current = await moved.lock(ttl_s=60, items={"who": "b"})
 
-        await restore(world, snapshot)
+        warning = await restore(world, snapshot)
 
+        assert warning.splitlines()[1:] == ['  variable "moved" in namespace default']
         assert (await moved.get())["Items"] == {"who": "b"}
         await moved.conflict("set", items={"who": "a"}, lock_id=former[moved])
         await moved.do("set", items={"who": "b"}, lock_id=current)
@@ -108,8 +110,9 @@ async def test_sessions_end_if_the_snapshot_lacks_their_namespace_or_nothing_wou
         await acquire(store, "without-ttl")
         timed = await acquire(store, "timed", ttl="10s")
 
-        await restore(world, snapshot)
+        warning = await restore(world, snapshot)
 
+        assert warning.splitlines()[1:] == ['  key "timed" in namespace default']
         assert await store.sessions() == [timed]
         assert await holder(store, "without-ttl") is None
         assert not world.state.rows(schema.KV).count("locked", "team")
@@ -121,5 +124,19 @@ async def test_a_snapshot_of_another_cluster_brings_its_locks():
         session = await acquire(KVClient(world), "leader", b"a", ttl="10s")
         snapshot = await save(world)
     async with running(seed=2) as world:
-        await restore(world, snapshot)
+        assert await restore(world, snapshot) == ""
         assert await holder(KVClient(world), "leader") == session
+
+
+async def test_the_warning_lists_20_locks_and_escapes_their_names():
+    async with running() as world:
+        await world.node()
+        store = KVClient(world)
+        snapshot = await save(world)
+        for number in range(23):
+            await acquire(store, f"{number:02}\u202e", ttl="60s")
+
+        lines = (await restore(world, snapshot)).splitlines()
+
+        assert lines[1] == r'  key "00\u202e" in namespace default'
+        assert lines[21:] == ["  and 3 more"]

@@ -34,13 +34,16 @@ async def _chunks(stream: object) -> AsyncIterator[bytes]:
         yield chunk
 
 
-async def restore(world: World, data: bytes, *, follower: bool = False) -> None:
+async def restore(world: World, data: bytes, *, follower: bool = False) -> str:
+    """Restore a snapshot, and return the server's warning."""
     process = world.followers[0] if follower else world.leader
     async with process.server.open(operator.SNAPSHOT_RESTORE, Write()) as stream:
         for start in range(0, len(data), 50_000):
             await stream.send(data[start : start + 50_000])
         await stream.finish()
-        assert await stream.receive() is None
+        warning = await stream.receive()
+        assert warning is None or await stream.receive() is None
+    return (warning or b"").decode()
 
 
 async def test_a_restore_brings_the_saved_state_back_on_every_server() -> None:
@@ -173,7 +176,7 @@ async def test_second_restore_supersedes_the_first() -> None:
         results = await asyncio.gather(
             restore(world, data), restore(world, data), return_exceptions=True
         )
-        assert [r for r in results if r is None]
+        assert [r for r in results if r == ""]
         assert world.state.job("default", "web") is not None
 
 

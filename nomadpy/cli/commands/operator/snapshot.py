@@ -88,6 +88,8 @@ def restore(call: Call) -> int:
     if response.status != 200:
         raise call.client.failed(response, "restoring snapshot")
     say("Snapshot Restored")
+    if response.body:
+        warn(f"Warning: {msgspec.json.decode(response.body)['Warnings']}")
     if warning:
         warn(warning)
     return 0
