@@ -2,7 +2,6 @@
 
 import contextlib
 import os
-import shutil
 import socket
 import subprocess
 import sys
@@ -10,9 +9,11 @@ import tempfile
 import uuid
 from pathlib import Path
 
+import botocore.exceptions
 import botocore.session
 
 from nomadpy.demo.client import until
+from tests.support.partners import partner
 
 ACCESS_KEY = "AKIATESTBACKUPSEXAMP"
 SECRET_KEY = "test-secret-that-must-never-be-shown"
@@ -34,6 +35,16 @@ class S3Server:
             aws_access_key_id=ACCESS_KEY,
             aws_secret_access_key=SECRET_KEY,
         )
+
+    def is_initialized(self):
+        """MinIO accepts connections before it serves requests."""
+        try:
+            self.client.list_buckets()
+        except botocore.exceptions.ClientError as error:
+            if error.response["Error"]["Code"] != "XMinioServerNotInitialized":
+                raise
+            return False
+        return True
 
     def new_bucket(self, **options):
         name = f"test-{uuid.uuid4().hex[:12]}"
@@ -67,16 +78,7 @@ def free_port():
 
 
 def _minio():
-    prefix = Path(sys.prefix) / "minio"
-    path = shutil.which("minio") or shutil.which(prefix / "bin/minio")
-    if path:
-        return path
-    assert shutil.which("micromamba"), "put minio on PATH, or install micromamba to download it"
-    subprocess.run(
-        ["micromamba", "create", "-qy", "-p", prefix, "-c", "conda-forge", "minio-server"],
-        check=True,
-    )
-    return prefix / "bin/minio"
+    return partner("minio", "minio-server")
 
 
 @contextlib.contextmanager
@@ -113,7 +115,7 @@ def s3_server(kind="moto", host="127.0.0.1", *, tls=False):
         try:
             until(is_listening, seconds=120, what=f"{kind} to listen")
             server = S3Server(port, host, ca_file)
-            server.client.list_buckets()
+            until(server.is_initialized, seconds=120, what=f"{kind} to initialize")
             yield server
         finally:
             process.kill()
