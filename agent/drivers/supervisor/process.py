@@ -310,9 +310,9 @@ def kill_family(leader: Identity, mark: str, cgroups: list[str], *, strayed: boo
     """
     hit: set[int] = set()
     for _ in range(_KILL_PASSES):
-        members = members_of(leader, mark, cgroups)
-        if strayed and cgroups:
-            members = sorted({*members, *family(leader, mark)})
+        # The cgroups come last: a runtime may move its container there and exit between the two scans.
+        strays = family(leader, mark) if strayed and cgroups else []
+        members = sorted({*strays, *members_of(leader, mark, cgroups)})
         if not members:
             break
         for cgroup in cgroups:

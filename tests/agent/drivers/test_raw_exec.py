@@ -263,6 +263,21 @@ async def test_orphaned_tasks_are_killed_with_or_without_their_supervisor(
     assert await driver.end_strays("other", str(tmp_path / "other")) == 0
 
 
+def test_a_container_is_killed_if_its_runtime_exits_during_the_scan(tmp_path, monkeypatch):
+    procs = tmp_path / "cgroup.procs"
+    procs.write_text("")
+    with subprocess.Popen(["sleep", "300"], start_new_session=True) as container:
+
+        def scan_after_the_runtime_exits(*_):
+            procs.write_text(f"{container.pid}\n")
+            return []
+
+        monkeypatch.setattr(process, "family", scan_after_the_runtime_exits)
+        killed = process.kill_family(process.Identity(0, 0), "", [str(tmp_path)], strayed=True)
+        container.kill()
+    assert killed == 1
+
+
 async def test_a_reused_pid_is_not_killed(tmp_path: Path) -> None:
     with subprocess.Popen(["sleep", "300"], start_new_session=True) as bystander:
         record = {
