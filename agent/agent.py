@@ -11,6 +11,7 @@ from pathlib import Path
 import msgspec
 
 from nomadpy import __version__
+from nomadpy.agent._after_restore import AfterRestore
 from nomadpy.agent._fencing.base import Watchdogs
 from nomadpy.agent._fencing.host import HostWatchdogs
 from nomadpy.agent._orphans.sweep import OrphanSweep
@@ -25,7 +26,7 @@ from nomadpy.agent.csi.host import PluginHost
 from nomadpy.agent.csi.node import NodeCSI
 from nomadpy.agent.devices.manager import Devices
 from nomadpy.agent.drivers.base import Driver
-from nomadpy.agent.endpoints import Endpoints, Registry, TaskLogs
+from nomadpy.agent.endpoints import RESTORE_WAIT_S, Endpoints, Registry, TaskLogs
 from nomadpy.agent.garbage_collector import GarbageCollector
 from nomadpy.agent.hooks.disk_limit import FULL_PERCENT
 from nomadpy.agent.hooks.order import HookOrder, standard_hooks
@@ -439,9 +440,11 @@ class Agent:
     def register_endpoints(self, registry: Registry) -> None:
         """Register this node's RPC handlers."""
         self._endpoints.register(registry)
-        self.volumes.serve(registry)
         self.images.serve(registry)
-        self._backups.serve(registry)
+        # Until then, every volume looks absent and unused.
+        restored = AfterRestore(registry, self.sync.restored, RESTORE_WAIT_S)
+        self.volumes.serve(restored)
+        self._backups.serve(restored)
         registry.register(csi.CONTROLLER, self.csi.call_controller)
         registry.register(csi.UNMOUNT, self.csi.mounts.release)
         registry.register(csi.EXPAND, self.csi.mounts.expand)

@@ -5,15 +5,15 @@ Bodies are JSON in the HTTP API's format. Requests are authorized before they re
 
 from __future__ import annotations
 
-import asyncio
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
-from typing import Any, ParamSpec, Protocol, TypeVar
+from typing import Any, Protocol
 
 import msgspec
 
 from nomadpy.acl.permissions import EVERYTHING, NOTHING, Rights
 from nomadpy.agent import exec_session, task_env
+from nomadpy.agent._after_restore import AfterRestore
 from nomadpy.agent.access import TokenCheck
 from nomadpy.agent.alloc_dir import disk_migration
 from nomadpy.agent.alloc_dir.files import AllocFiles
@@ -68,8 +68,6 @@ from nomadpy.runtime.errors import (
 RESTORE_WAIT_S = 10.0
 
 _DONE = Answer(body=b'{"Index":0}')
-P = ParamSpec("P")
-T = TypeVar("T")
 
 
 class Registry(Protocol):
@@ -154,47 +152,29 @@ class Endpoints:
         self._tokens = tokens
 
     def register(self, registry: Registry) -> None:
-        """Register all handlers. Allocation requests wait until a restarted agent has restored its allocations."""
-        register, register_stream, known = (
-            registry.register,
-            registry.register_stream,
-            self._after_restore,
-        )
-        register(client.STATS, self.stats)
-        register(client.META, self.meta)
-        register(client.META_APPLY, self.meta_apply)
-        register_stream(client.MONITOR, self.monitor)
-        register(client.IDENTITY, self.identity)
-        register(client.RENEW_IDENTITY, self.renew_identity)
-        register(client.GARBAGE_COLLECT, known(self.collect))
-        register(client.ALLOC_STATS, known(self.alloc_stats))
-        register(client.ALLOC_CHECKS, known(self.alloc_checks))
-        register(client.ALLOC_GARBAGE_COLLECT, known(self.alloc_collect))
-        register(client.ALLOC_SIGNAL, known(self.alloc_signal))
-        register(client.ALLOC_RESTART, known(self.alloc_restart))
-        register_stream(client.ALLOC_EXEC, known(self.alloc_exec))
-        register_stream(client.ALLOC_PORT_FORWARD, known(self._port_forward))
-        register(client.LIST_FILES, known(self.files_list))
-        register(client.STAT_FILE, known(self.files_stat))
-        register_stream(client.CAT_FILE, known(self.files_cat))
-        register_stream(client.READ_FILE_AT, known(self.files_read_at))
-        register_stream(client.STREAM_FILE, known(self.files_stream))
-        register_stream(client.LOGS, known(self.files_logs))
-        register_stream(client.DISK, known(self.files_disk))
-
-    def _after_restore(self, handler: Callable[P, Awaitable[T]]) -> Callable[P, Awaitable[T]]:
-        async def wrapper(*args: P.args, **kwargs: P.kwargs) -> T:
-            try:
-                async with asyncio.timeout(RESTORE_WAIT_S):
-                    await self._sync.restored.wait()
-            except TimeoutError as cause:
-                raise DefiniteError(
-                    "the client just started and has not loaded its allocations yet: try again",
-                    status=503,
-                ) from cause
-            return await handler(*args, **kwargs)
-
-        return wrapper
+        """Register all handlers. Metadata and allocation requests wait until a restarted agent has restored its state."""
+        registry.register(client.STATS, self.stats)
+        registry.register_stream(client.MONITOR, self.monitor)
+        registry.register(client.IDENTITY, self.identity)
+        registry.register(client.RENEW_IDENTITY, self.renew_identity)
+        restored = AfterRestore(registry, self._sync.restored, RESTORE_WAIT_S)
+        restored.register(client.META, self.meta)
+        restored.register(client.META_APPLY, self.meta_apply)
+        restored.register(client.GARBAGE_COLLECT, self.collect)
+        restored.register(client.ALLOC_STATS, self.alloc_stats)
+        restored.register(client.ALLOC_CHECKS, self.alloc_checks)
+        restored.register(client.ALLOC_GARBAGE_COLLECT, self.alloc_collect)
+        restored.register(client.ALLOC_SIGNAL, self.alloc_signal)
+        restored.register(client.ALLOC_RESTART, self.alloc_restart)
+        restored.register_stream(client.ALLOC_EXEC, self.alloc_exec)
+        restored.register_stream(client.ALLOC_PORT_FORWARD, self._port_forward)
+        restored.register(client.LIST_FILES, self.files_list)
+        restored.register(client.STAT_FILE, self.files_stat)
+        restored.register_stream(client.CAT_FILE, self.files_cat)
+        restored.register_stream(client.READ_FILE_AT, self.files_read_at)
+        restored.register_stream(client.STREAM_FILE, self.files_stream)
+        restored.register_stream(client.LOGS, self.files_logs)
+        restored.register_stream(client.DISK, self.files_disk)
 
     # -- the node ---------------------------------------------------------------------------------
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from pathlib import Path
 from typing import Any
 
@@ -16,8 +17,10 @@ from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.jobs.job import VolumeRequest
 from nomadpy.models.jobs.task_blocks import VolumeMount
 from nomadpy.models.nodes.node import HostVolumeInfo
+from nomadpy.rpc.methods import client
 from nomadpy.runtime.clock import SystemClock
-from tests.support.agent.agent_world import World, allocation, task
+from tests.agent.test_endpoints import SERVER_CONTEXT, Node
+from tests.support.agent.agent_world import RunningAgent, World, allocation, task
 
 VOLUME_ID = "11111111-2222-4333-8444-555555555555"
 
@@ -135,6 +138,26 @@ async def test_processes_share_a_volume_over_a_restart_of_the_agent(tmp_path: Pa
         await agent.sync.remove(writer.id)
         await agent.sync.remove(reader.id)
         assert (volume / "db").read_text() == "rows\n"
+
+
+async def call_during_startup(agent, method, request):
+    dispatcher = Node(agent).dispatcher
+    call = asyncio.create_task(dispatcher.dispatch_local(method, request, SERVER_CONTEXT))
+    await asyncio.sleep(0.05)
+    async with RunningAgent(agent):
+        await asyncio.wait([call])
+    return call.result()
+
+
+@pytest.mark.real_time
+async def test_requests_to_a_starting_agent_wait_for_its_volumes(tmp_path):
+    world = World()
+    options = {"host_volumes_dir": str(tmp_path)}
+    await call_during_startup(world.agent(**options), client.CREATE_VOLUME, create())
+    assert (tmp_path / VOLUME_ID).is_dir()
+    await call_during_startup(world.agent(**options), client.DELETE_VOLUME, delete())
+    assert not (tmp_path / VOLUME_ID).exists()
+    assert await world.state.volumes() == []
 
 
 @pytest.mark.real_time

@@ -1,0 +1,48 @@
+"""Hold back RPCs until a starting agent has restored its state. It listens earlier, and servers may still see it as ready."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING, ParamSpec, TypeVar
+
+from nomadpy.rpc.dispatch import Handler, StreamHandler
+from nomadpy.rpc.method import Method, Q, R, StreamMethod
+from nomadpy.runtime.errors import DefiniteError
+
+if TYPE_CHECKING:
+    from nomadpy.agent.endpoints import Registry
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+class AfterRestore:
+    """A Registry whose handlers wait for `restored`, and fail with status 503 after `timeout_s`."""
+
+    def __init__(self, registry: Registry, restored: asyncio.Event, timeout_s: float) -> None:
+        self._registry = registry
+        self._restored = restored
+        self._timeout_s = timeout_s
+
+    def register(self, method: Method[Q, R], handler: Handler[Q, R]) -> None:
+        """See Registry."""
+        self._registry.register(method, self._delayed(handler))
+
+    def register_stream(self, method: StreamMethod[Q], handler: StreamHandler[Q]) -> None:
+        """See Registry."""
+        self._registry.register_stream(method, self._delayed(handler))
+
+    def _delayed(self, handler: Callable[P, Awaitable[T]]) -> Callable[P, Awaitable[T]]:
+        async def wrapper(*args: P.args, **kwargs: P.kwargs) -> T:
+            try:
+                async with asyncio.timeout(self._timeout_s):
+                    await self._restored.wait()
+            except TimeoutError as cause:
+                raise DefiniteError(
+                    "the client just started and has not loaded its allocations yet: try again",
+                    status=503,
+                ) from cause
+            return await handler(*args, **kwargs)
+
+        return wrapper
