@@ -49,6 +49,7 @@ class Leaks(OnAgents):
         self._job_by_worker: dict[int, str] = {}
         self._drained = False
         self._allocs: set[str] = set()
+        self._baseline: Remains | None = None
 
     def rest_s(self, worker: int) -> float:
         # Take the first measurement before the first job starts.
@@ -69,7 +70,9 @@ class Leaks(OnAgents):
 
     def perform(self, client: NodeClient, request: Request) -> Outcome:
         if request.f == "measure":
-            return Outcome(type="ok", value=msgspec.to_builtins(self._remains(client)))
+            remains = self._remains(client)
+            self._baseline = self._baseline or remains
+            return Outcome(type="ok", value=msgspec.to_builtins(remains))
         if request.f == "drain":
             return Outcome(type="ok", value=msgspec.to_builtins(self._drain(client)))
         if request.f == "purge":
@@ -105,7 +108,9 @@ class Leaks(OnAgents):
                 self.clean(client)
                 client.send("PUT", "/v1/system/gc")
                 remains = msgspec.structs.replace(self._remains(client), seconds=waited)
-                if remains.is_clean or waited > limit_s:
+                # Idle template workers keep their pipes open for a minute.
+                has_excess_files = bool(remains.excess_files(self._baseline or remains))
+                if (remains.is_clean and not has_excess_files) or waited > limit_s:
                     return remains
             except OutcomeUnknownError as error:
                 if waited > limit_s:

@@ -48,6 +48,14 @@ class Remains(msgspec.Struct, frozen=True, kw_only=True):
         """Whether no resources remain."""
         return not any(self.kinds.values())
 
+    def excess_files(self, before: Remains) -> list[str]:
+        """Describe each agent whose open files have grown by more than MORE_FILES."""
+        return [
+            f"{agent} has {count} open files, up from {before.files.get(agent, 0)} at the start"
+            for agent, count in self.files.items()
+            if count > before.files.get(agent, 0) + MORE_FILES
+        ]
+
 
 def check_leaks(history: History, deployed: int = 0) -> Result:
     """`measure` at the start, `drain` at the end (values: Remains), `run` of jobs in between.
@@ -80,12 +88,7 @@ def check_leaks(history: History, deployed: int = 0) -> Result:
     after = msgspec.convert(last.done.value, Remains)
     facts |= {"files_before": before.files, "files_after": after.files}
     by_kind = [[f"{kind}: {leak}" for leak in leaks] for kind, leaks in after.kinds.items()]
-    files = [
-        f"{agent} has {count} open files, up from {before.files.get(agent, 0)} at the start"
-        for agent, count in after.files.items()
-        if count > before.files.get(agent, 0) + MORE_FILES
-    ]
-    by_kind.append(files)
+    by_kind.append(after.excess_files(before))
     if leftovers := sum(map(len, by_kind)):
         return Result(
             checker="leaks",
