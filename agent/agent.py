@@ -11,11 +11,11 @@ from pathlib import Path
 import msgspec
 
 from nomadpy import __version__
-from nomadpy.agent._after_restore import AfterRestore
 from nomadpy.agent._fencing.base import Watchdogs
 from nomadpy.agent._fencing.host import HostWatchdogs
 from nomadpy.agent._orphans.sweep import OrphanSweep
 from nomadpy.agent._orphans.volume_guard import wait_for_stale_writers
+from nomadpy.agent._rpc_registry import AfterRestore
 from nomadpy.agent.access import TokenCheck
 from nomadpy.agent.alloc_dir.disk_migration import DiskMigration
 from nomadpy.agent.alloc_dir.task_dir import HostDirectories, TaskDirectories

@@ -13,7 +13,8 @@ import msgspec
 
 from nomadpy.acl.permissions import EVERYTHING, NOTHING, Rights
 from nomadpy.agent import exec_session, task_env
-from nomadpy.agent._after_restore import AfterRestore
+from nomadpy.agent._rpc_registry import AfterRestore
+from nomadpy.agent._rpc_registry import Registry as Registry
 from nomadpy.agent.access import TokenCheck
 from nomadpy.agent.alloc_dir import disk_migration
 from nomadpy.agent.alloc_dir.files import AllocFiles
@@ -54,8 +55,6 @@ from nomadpy.models.nodes.stats import (
 from nomadpy.rpc import log_reader
 from nomadpy.rpc.authorization import granted
 from nomadpy.rpc.caller import Stream
-from nomadpy.rpc.dispatch import Handler, StreamHandler
-from nomadpy.rpc.method import Method, Q, R, StreamMethod
 from nomadpy.rpc.methods import client
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.errors import (
@@ -68,18 +67,6 @@ from nomadpy.runtime.errors import (
 RESTORE_WAIT_S = 10.0
 
 _DONE = Answer(body=b'{"Index":0}')
-
-
-class Registry(Protocol):
-    """The part of the RPC dispatcher that registers handlers."""
-
-    def register(self, method: Method[Q, R], handler: Handler[Q, R]) -> None:
-        """Serve a method of rpc/methods/."""
-        ...
-
-    def register_stream(self, method: StreamMethod[Q], handler: StreamHandler[Q]) -> None:
-        """Serve a streaming method."""
-        ...
 
 
 class NodeMetadata(Protocol):

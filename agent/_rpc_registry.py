@@ -1,24 +1,36 @@
-"""Hold back RPCs until a starting agent has restored its state. It listens earlier, and servers may still see it as ready."""
+"""Register a node's RPC handlers, and hold back the calls that need its restored state."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, ParamSpec, TypeVar
+from typing import ParamSpec, Protocol, TypeVar
 
 from nomadpy.rpc.dispatch import Handler, StreamHandler
 from nomadpy.rpc.method import Method, Q, R, StreamMethod
 from nomadpy.runtime.errors import DefiniteError
 
-if TYPE_CHECKING:
-    from nomadpy.agent.endpoints import Registry
-
 P = ParamSpec("P")
 T = TypeVar("T")
 
 
+class Registry(Protocol):
+    """The part of the RPC dispatcher that registers handlers."""
+
+    def register(self, method: Method[Q, R], handler: Handler[Q, R]) -> None:
+        """Serve a method of rpc/methods/."""
+        ...
+
+    def register_stream(self, method: StreamMethod[Q], handler: StreamHandler[Q]) -> None:
+        """Serve a streaming method."""
+        ...
+
+
 class AfterRestore:
-    """A Registry whose handlers wait for `restored`, and fail with status 503 after `timeout_s`."""
+    """A Registry whose handlers wait for `restored`, and fail with status 503 after `timeout_s`.
+
+    A restarted agent listens before it has loaded its state, while servers may still see it as ready.
+    """
 
     def __init__(self, registry: Registry, restored: asyncio.Event, timeout_s: float) -> None:
         self._registry = registry
