@@ -88,7 +88,7 @@ class TerminalProcess:
             stdout=slave,
             stderr=slave,
             start_new_session=True,
-            env={"TERM": "xterm", "PYTHONUTF8": "1", **os.environ, **(environment or {})},
+            env={"PYTHONUTF8": "1", **os.environ, "TERM": "xterm", **(environment or {})},
             preexec_fn=_take_terminal,
         )
         os.close(slave)
