@@ -7,6 +7,7 @@ import subprocess
 import pytest
 
 from nomadpy.config.interfaces import network_interfaces
+from nomadpy.demo.client import until
 from nomadpy.runtime._interface_scan import InterfaceScan
 from tests.support.network_namespaces import ip, own_network
 
@@ -30,7 +31,9 @@ def test_the_result_is_reused_until_an_address_or_interface_changes():
     ip("address", "add", "192.0.2.1/24", "dev", "test0")
     assert read(scan)["test0"] == ["192.0.2.1"]
     ip("address", "add", "2001:db8::1/64", "dev", "test0", "nodad")
-    assert read(scan)["test0"] == ["192.0.2.1", "2001:db8::1"]
+    # The kernel announces an IPv6 address from a work queue, after `ip` has exited.
+    both = ["192.0.2.1", "2001:db8::1"]
+    until(lambda: read(scan)["test0"] == both, seconds=10, what="the IPv6 address")
     ip("link", "add", "test1", "type", "bridge")
     assert "test1" in read(scan)
 

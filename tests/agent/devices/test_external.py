@@ -182,6 +182,10 @@ for line in sys.stdin:
     assert not Path(f"/proc/{first}").exists()
 
 
+# Too deep for our code, but not for the JSON decoder. From Python 3.12, comprehensions use no stack frames.
+DEEP = 900 if sys.version_info < (3, 12) else 1200
+
+
 @pytest.mark.parametrize(
     ("line", "reason"),
     [
@@ -189,7 +193,7 @@ for line in sys.stdin:
         ("'[1]'", "invalid response"),
         ("""'{"id": 1, "error": "' + chr(0xDCFF) + '"}'""", "invalid response"),
         ("""'{"result": ' + '[' * 100000 + ']' * 100000 + '}'""", "nesting is too deep"),
-        ("""'{"result": ' + '[' * 900 + ']' * 900 + '}'""", "nesting is too deep"),
+        (f"""'{{"result": ' + '[' * {DEEP} + ']' * {DEEP} + '}}'""", "nesting is too deep"),
         (f"'x' * {MAX_LINE + 10}", "output line exceeds"),
     ],
 )
