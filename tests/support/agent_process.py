@@ -40,7 +40,7 @@ class AgentProcess:
                 [sys.executable, "-m", "nomadpy", "agent", *flags, "-config", str(file)],
                 stdout=output,
                 stderr=subprocess.STDOUT,
-                env={**os.environ, "TMPDIR": str(self.temporary)},
+                env={**os.environ, "TMPDIR": str(self.temporary), "PYTHONFAULTHANDLER": "1"},
             )
 
     def __enter__(self) -> AgentProcess:
@@ -86,6 +86,10 @@ class AgentProcess:
                 return result
             assert self.process.poll() is None, f"the agent ended before {what}:\n{self.output}"
             time.sleep(0.05)
+        if not self.output:
+            # It hangs before its first message, so make it print the stacks of its threads.
+            self.process.send_signal(signal.SIGABRT)
+            self.process.wait(TIMEOUT_S)
         raise AssertionError(f"not in {TIMEOUT_S:g} s: {what}\n{self.output}")
 
     def until_ready(self) -> None:
