@@ -441,7 +441,7 @@ class Agent:
         """Register this node's RPC handlers."""
         self._endpoints.register(registry)
         self.images.serve(registry)
-        # Until then, every volume looks absent and unused.
+        # Before the agent has restored its state, every volume looks absent and unused.
         restored = AfterRestore(registry, self.sync.restored, RESTORE_WAIT_S)
         self.volumes.serve(restored)
         self._backups.serve(restored)

@@ -224,7 +224,7 @@ class LogFollower:
     async def _follow_to_end(self, streams: dict[str, _Stream]) -> bool:
         """Return whether the container has exited and all its output is written.
 
-        Docker may end the stream early when it rotates its own files, or before any output that a container writes as
+        Docker may end the stream early when it rotates its own files, or miss output that a container writes as
         it exits. So an exited container's log is reread until there are no new messages.
         """
         await self._follow(streams, OVERLAP_NS)

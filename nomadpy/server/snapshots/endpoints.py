@@ -99,9 +99,11 @@ class Snapshots:
         async with self._received(stream) as contents:
             before = self._core.snapshot()
             await self._replicate(contents)
-        # The restore is committed, so losing the leader now must not fail it.
-        with contextlib.suppress(NomadError):
+        try:
             await self._queries.consistent()
+        except NomadError as error:
+            # The restore is committed, so losing the leader now must not fail it.
+            log.warning("the list of kept locks may be outdated", error=error.message)
         if warning := _kept_locks.warning(before, self._core.snapshot()):
             await stream.send(warning.encode())
         await stream.finish()

@@ -32,7 +32,7 @@ async def test_a_lock_stays_with_its_current_holder_and_other_keys_are_restored(
         current = await acquire(store, "db/leader", b"b", ttl="10s", behavior="delete")
         await store.put("db/config", b"newer")
 
-        warning = await restore(world, snapshot, follower=True)
+        warning = await restore(world, snapshot, warns=True, follower=True)
 
         assert warning.splitlines()[1:] == ['  key "db/leader" in namespace default']
         assert await store.values("db/", "recurse") == {"db/config": b"saved", "db/leader": b"b"}
@@ -75,7 +75,7 @@ async def test_locked_values_stay_readable_if_the_snapshot_lacks_their_root_key(
         await acquire(store, "leader", b"b")
         await variable.lock(ttl_s=60, items={"who": "b"})
 
-        await restore(world, snapshot)
+        await restore(world, snapshot, warns=True)
 
         assert world.state.active_root_key().key_id == saved_key
         await world.until(lambda: not world.state.encrypted_with(newer_key))
@@ -92,7 +92,7 @@ async def test_variable_locks_stay_with_their_current_holders():
             await client.do("lock-release", lock_id=lock_id)
         current = await moved.lock(ttl_s=60, items={"who": "b"})
 
-        warning = await restore(world, snapshot)
+        warning = await restore(world, snapshot, warns=True)
 
         assert warning.splitlines()[1:] == ['  variable "moved" in namespace default']
         assert (await moved.get())["Items"] == {"who": "b"}
@@ -110,7 +110,7 @@ async def test_sessions_end_if_the_snapshot_lacks_their_namespace_or_nothing_wou
         await acquire(store, "without-ttl")
         timed = await acquire(store, "timed", ttl="10s")
 
-        warning = await restore(world, snapshot)
+        warning = await restore(world, snapshot, warns=True)
 
         assert warning.splitlines()[1:] == ['  key "timed" in namespace default']
         assert await store.sessions() == [timed]
@@ -136,7 +136,7 @@ async def test_the_warning_lists_20_locks_and_escapes_their_names():
         for number in range(23):
             await acquire(store, f"{number:02}\u202e", ttl="60s")
 
-        lines = (await restore(world, snapshot)).splitlines()
+        lines = (await restore(world, snapshot, warns=True)).splitlines()
 
         assert lines[1] == r'  key "00\u202e" in namespace default'
         assert lines[21:] == ["  and 3 more"]

@@ -34,7 +34,7 @@ async def _chunks(stream: object) -> AsyncIterator[bytes]:
         yield chunk
 
 
-async def restore(world: World, data: bytes, *, follower: bool = False) -> str:
+async def restore(world: World, data: bytes, *, follower: bool = False, warns: bool = False) -> str:
     """Restore a snapshot, and return the server's warning."""
     process = world.followers[0] if follower else world.leader
     async with process.server.open(operator.SNAPSHOT_RESTORE, Write()) as stream:
@@ -42,6 +42,7 @@ async def restore(world: World, data: bytes, *, follower: bool = False) -> str:
             await stream.send(data[start : start + 50_000])
         await stream.finish()
         warning = await stream.receive()
+        assert (warning is not None) == warns
         assert warning is None or await stream.receive() is None
     return (warning or b"").decode()
 
