@@ -20,9 +20,22 @@ from nomadpy.fsm.commands import Command
 from nomadpy.runtime.errors import LogFormatError
 
 LOWEST = 1
-HIGHEST = 11
+HIGHEST = 12
 
-FIRST_TAGS = {1: 1, 2: 37, 3: 39, 4: 43, 5: 43, 6: 61, 7: 63, 8: 63, 9: 67, 10: 83, 11: 110}
+FIRST_TAGS = {
+    1: 1,
+    2: 37,
+    3: 39,
+    4: 43,
+    5: 43,
+    6: 61,
+    7: 63,
+    8: 63,
+    9: 67,
+    10: 83,
+    11: 110,
+    12: 119,
+}
 """Tags are assigned in order, so a command belongs to the newest format whose first tag is not above its own."""
 
 Formats = tuple[int, int]

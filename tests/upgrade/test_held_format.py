@@ -7,11 +7,11 @@ from nomadpy.models.calls import Read, Write
 from nomadpy.rpc.methods import operator
 from nomadpy.state.persistence import persist
 from nomadpy.state.persistence.checksum import checksum
-from nomadpy.state.persistence.format_9 import _TABLES_OF_FORMAT_10, TABLES_OF_FORMAT_9
+from nomadpy.state.persistence.format_9 import _TABLES_BY_FORMAT
 from tests.support.server.server_world import running
 
 
-@pytest.mark.parametrize(("held", "tables"), [(9, TABLES_OF_FORMAT_9), (10, _TABLES_OF_FORMAT_10)])
+@pytest.mark.parametrize(("held", "tables"), _TABLES_BY_FORMAT.items())
 async def test_a_snapshot_names_no_newer_table_even_after_a_restore(held, tables):
     async with running(log_formats=(1, held)) as world:
         server = world.leader.server

@@ -1,4 +1,4 @@
-"""Keep newer tables out of the state of a cluster that can still be downgraded to log format 9 or 10.
+"""Keep newer tables out of the state of a cluster that can still be downgraded to log format 9, 10 or 11.
 
 An older server keeps every table index that it finds in a snapshot, and includes them in its state checksum. After a
 downgrade, a server that loaded such a snapshot would appear to differ from one that replayed the log. So newer tables stay
@@ -24,6 +24,10 @@ _TABLES_OF_FORMAT_10 = TABLES_OF_FORMAT_9.union(
     health_notifications health_webhook images job_health kv kv_tombstones lock_delays name_claims node_subnets
     revocations service_details sessions shares trust virtual_addresses web_certificates""".split()
 )
+_TABLES_OF_FORMAT_11 = _TABLES_OF_FORMAT_10.union(
+    "alert_channels alert_notices alert_silences alerts alloc_leases cluster_settings".split()
+)
+_TABLES_BY_FORMAT = {9: TABLES_OF_FORMAT_9, 10: _TABLES_OF_FORMAT_10, 11: _TABLES_OF_FORMAT_11}
 
 
 def indexes_to_store(indexes: Mapping[str, int]) -> dict[str, int]:
@@ -37,7 +41,7 @@ def indexes_to_store(indexes: Mapping[str, int]) -> dict[str, int]:
 
 def held_indexes(snapshot: Snapshot) -> dict[str, int]:
     """Return the table indexes that must not change in the snapshot's log format."""
-    if snapshot.log_format() > 10:
+    known = _TABLES_BY_FORMAT.get(max(snapshot.log_format(), 9))
+    if known is None:
         return {}
-    known = _TABLES_OF_FORMAT_10 if snapshot.log_format() == 10 else TABLES_OF_FORMAT_9
     return {name: index for name, index in FIRST_INDEXES.items() if name not in known}
