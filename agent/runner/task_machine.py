@@ -47,6 +47,7 @@ from nomadpy.agent.runner.task_messages import (
     Watch,
 )
 from nomadpy.models import gotime
+from nomadpy.models.allocations import interruptions
 from nomadpy.models.allocations.allocation import TaskEvent, TaskState
 from nomadpy.models.base import ZERO_TIME
 from nomadpy.models.jobs.task_blocks import RestartPolicy
@@ -61,6 +62,7 @@ class TaskSpec(msgspec.Struct, frozen=True, kw_only=True):
     kill_signal: str = "SIGINT"
     kill_timeout_ns: int = 5_000_000_000
     shutdown_delay_ns: int = 0
+    restart_on_interruption: bool = True
 
 
 class TaskRecord(msgspec.Struct, frozen=True, kw_only=True):
@@ -208,13 +210,16 @@ class TaskMachine:
                     return self._on_started(handle, now_ns)
                 return [Watch(), *self._run_or_leave()]
             case Phase.RECOVERING, RecoverFailed(message=message, remains=remains):
-                if self.record.launching:
+                had_started = not self.record.launching
+                if not had_started:
                     # The task never started, so there is nothing to report.
                     self._set(launching=False, remains=remains or self.record.remains)
                 else:
                     self._add(events.driver_message(now_ns, message))
                 if self._kill is not None:
                     return self._finish_kill(now_ns)
+                if had_started and not self.spec.restart_on_interruption:
+                    return self._fail_interrupted(now_ns)
                 self.phase = Phase.WAITING
                 self._set(state=msgspec.structs.replace(self.state, state="pending"))
                 return self._forget()
@@ -267,11 +272,18 @@ class TaskMachine:
         if self._kill is not None:
             return [*timer, *self._finish_kill(now_ns)]
         if result.interrupted and self._restart is None:
+            if not self.spec.restart_on_interruption:
+                return [*timer, *self._fail_interrupted(now_ns)]
             # As after a power cut: the task did not fail, so the restart policy does not apply.
-            self._note_restart(now_ns, 0, "Interrupted by the host")
+            self._note_restart(now_ns, 0, interruptions.RESTART_REASON)
             self.phase = Phase.WAITING
             return [*timer, *self._forget()]
         return [*timer, *self._decide(now_ns, successful=result.successful, recoverable=True)]
+
+    def _fail_interrupted(self, now_ns: int) -> list[Instruction]:
+        reason = f'{interruptions.RESTART_REASON}, and on_interruption is "fail"'
+        self._die(now_ns, events.not_restarting(now_ns, reason), failed=True)
+        return self._forget()
 
     def _decide(self, now_ns: int, *, successful: bool, recoverable: bool) -> list[Instruction]:
         if self._restart is not None and not self._restart.failed:

@@ -40,6 +40,7 @@ from nomadpy.agent.runner.task_machine import LIVE, Phase, TaskMachine, TaskReco
 from nomadpy.agent.runner.task_setup import TaskSetup
 from nomadpy.agent.servers.server_list import Backoff
 from nomadpy.agent.services.certificates import CredentialsError
+from nomadpy.models.allocations import interruptions
 from nomadpy.models.allocations._health_events import repeats_image_result
 from nomadpy.models.allocations.allocation import Allocation, TaskState
 from nomadpy.models.jobs.task import Task
@@ -497,7 +498,7 @@ class TaskRunner:
                     await asyncio.sleep(backoff.next_s())
                     continue
                 self._log.warning("task was lost while the client was down", error=str(cause))
-                self._on_recover_error(f"failed to recover task: {cause}")
+                self._on_recover_error(f"{interruptions.NOT_RECOVERED}: {cause}")
             else:
                 self._needs_server_contact = False
                 self._log.info("task recovered")
@@ -620,6 +621,8 @@ class TaskRunner:
             kill_signal=task.kill_signal,
             kill_timeout_ns=self._context.kill_timeout_ns(task),
             shutdown_delay_ns=task.shutdown_delay,
+            restart_on_interruption=interruptions.policy_of(self._setup.alloc)
+            != interruptions.FAIL,
         )
 
 

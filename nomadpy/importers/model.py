@@ -365,6 +365,7 @@ class Group:
     meta: dict[str, str] = field(default_factory=dict)
     csi: dict[str, CsiVolume] = field(default_factory=dict)
     """The mounted volumes that are not host volumes, by name."""
+    on_interruption: str = ""
 
     def port(self, inside: int, name: str = "") -> str:
         """Return the label of a container port, adding the port if needed."""

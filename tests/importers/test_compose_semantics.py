@@ -38,17 +38,24 @@ def routes(result):
 
 
 @pytest.mark.parametrize(
-    ("fields", "kind", "attempts"),
+    ("fields", "kind", "attempts", "on_interruption"),
     [
-        ("", "batch", 0),
-        ("restart: 'on-failure:2'", "batch", 2),
-        ("ports: [80]", "service", 0),
-        ("restart: unless-stopped", "service", 10),
-        ("deploy: {restart_policy: {delay: 1s}}", "service", 10),
+        ("", "batch", 0, "recover"),
+        ("restart: 'no'", "batch", 0, "fail"),
+        ("restart: 'on-failure:2'", "batch", 2, "recover"),
+        ("ports: [80]", "service", 10, None),
+        ("healthcheck: {test: x}", "service", 10, None),
+        (f"labels: [{ROUTE}], expose: [80]", "service", 10, None),
+        ("ports: [80], restart: 'no'", "service", 0, "fail"),
+        ("restart: unless-stopped", "service", 10, None),
+        ("deploy: {restart_policy: {delay: 1s}}", "service", 10, None),
     ],
 )
-def test_service_restarts_only_if_configured(fields, kind, attempts):
+def test_restart_defaults_depend_on_whether_a_service_serves(
+    fields, kind, attempts, on_interruption
+):
     result = service(fields)
+    assert result.group().on_interruption == on_interruption
     assert (result.job().type, result.group().restart_policy.attempts) == (kind, attempts)
 
 

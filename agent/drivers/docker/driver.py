@@ -50,7 +50,12 @@ from nomadpy.agent.drivers.docker.engine import (
     EngineUnreachableError,
 )
 from nomadpy.agent.drivers.docker.exec import run_command
-from nomadpy.agent.drivers.docker.exit_status import RETRY_MOST_S, end_of, is_stop_signal
+from nomadpy.agent.drivers.docker.exit_status import (
+    RETRY_MOST_S,
+    end_of,
+    is_stop_signal,
+    started_before_crash,
+)
 from nomadpy.agent.drivers.docker.health import Health, health_of
 from nomadpy.agent.drivers.docker.image.images import Images
 from nomadpy.agent.drivers.docker.image_mounts import add_image_binds, unpack_images
@@ -104,6 +109,7 @@ class _Task:
         self.health = health
         self.signalled = False
         self.seen_running = False
+        self.predates_boot = False
         self.cgroups: list[str] = []
         self.attachment: Attachment | None = None
         self.log: LogFollower | None = None
@@ -338,7 +344,12 @@ class DockerDriver:
         if config.attach:
             self._tasks[task.id].attachment = Attachment(self._engine, container, launch_attached)
         log.info("container started", task=task.id, container=container[:12])
-        state = {"container_id": container, "tty": spec.tty, "follows": follows}
+        state = {
+            "container_id": container,
+            "tty": spec.tty,
+            "follows": follows,
+            "boot_id": process.boot_id(),
+        }
         return Started(
             handle=TaskHandle(driver=self.name, task_id=task.id, state=state),
             network=driver_network(config, facts, spec.ports),
@@ -371,6 +382,9 @@ class DockerDriver:
             # The previous agent process exited between creating the container and starting it.
             await self._remove_named(task.alloc_id, task.task)
             raise TaskNotFoundError(f"the container of task {handle.task_id} was never started")
+        if not container and started_before_crash(facts["State"]):
+            await self._remove_named(task.alloc_id, task.task)
+            raise TaskNotFoundError(f"the host crashed while task {handle.task_id} was starting")
         image = str(facts.get("Image", ""))
         self._images.hold(image)
         self._adopt(
@@ -380,6 +394,11 @@ class DockerDriver:
             health_of(facts),
             tty=bool(handle.state.get("tty", facts["Config"].get("Tty", False))),
             follows=self._collects_logs(task),
+        )
+        started_in = handle.state.get("boot_id")
+        self._tasks[task.id].predates_boot = self._engine.is_local() and started_in not in (
+            None,
+            process.boot_id(),
         )
         if task.config.get("attach"):
             self._tasks[task.id].attachment = Attachment(self._engine, str(facts["Id"]), None)

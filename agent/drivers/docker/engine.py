@@ -419,6 +419,14 @@ class DockerEngine:
         except (OSError, TimeoutError) as error:
             raise self._unreachable(error) from error
 
+    async def is_listening(self) -> bool:
+        """Whether the daemon accepts connections. While it shuts down, it serves only those that are already open."""
+        try:
+            (await self._connect()).close()
+        except EngineUnreachableError as error:
+            return not isinstance(error.__cause__, ConnectionRefusedError | FileNotFoundError)
+        return True
+
     def is_absent(self) -> bool:
         """Whether this host has no daemon, as opposed to one that is temporarily down."""
         return self._is_unix() and not os.path.exists(self._path())

@@ -20,6 +20,7 @@ from nomadpy.agent.drivers.docker.engine import (
 from nomadpy.agent.drivers.docker.image.progress import size_text
 from nomadpy.agent.drivers.supervised import notes_of
 from nomadpy.agent.drivers.supervisor import process
+from nomadpy.models.allocations import interruptions
 from nomadpy.runtime import logs
 
 log = logs.get(__name__)
@@ -32,26 +33,31 @@ INTERRUPTED_WITHIN_S = 60
 _EXIT_KILLED = 137
 # What Docker reports for a container that was running when the host crashed.
 _EXIT_UNKNOWN = 255
-INTERRUPTED = (
-    "The container was stopped by Docker or a Docker user, so it may not have finished its work"
-)
+INTERRUPTED = interruptions.STOPPED_BY_DOCKER
 
 
 class Ending(Protocol):
     """A managed container. signalled: whether the driver told it to stop, so an exit is expected.
 
-    seen_running: whether this agent process has seen it running.
+    seen_running: whether this agent process has seen it running. predates_boot: whether the host has booted since it
+    was started.
     """
 
     container: str
     config: TaskConfig
     signalled: bool
     seen_running: bool
+    predates_boot: bool
 
 
 def is_stop_signal(signal: str) -> bool:
     """Whether a signal, given as a name or number in the daemon's format, requests termination."""
     return signal in STOP_SIGNALS or signal.upper().removeprefix("SIG") in _STOP_SIGNAL_NAMES
+
+
+def started_before_crash(state: dict[str, Any]) -> bool:
+    """Whether a container's State is the one that Docker gives it on finding it dead after a crash of the host."""
+    return not state.get("Running") and state.get("ExitCode") == _EXIT_UNKNOWN
 
 
 async def end_of(engine: DockerEngine, task: Ending) -> ExitResult:
@@ -85,7 +91,12 @@ async def end_of(engine: DockerEngine, task: Ending) -> ExitResult:
             log.info("waiting for docker", task=task.config.id, reason=error.message)
         except EngineError as error:
             if error.answer_status == 404:
-                return ExitResult(exit_code=1, error="the container was removed externally")
+                # After a power cut, Docker drops a container whose files it had not synced.
+                return ExitResult(
+                    exit_code=1,
+                    error="the container was removed externally",
+                    interrupted=task.predates_boot,
+                )
             log.warning("waiting for container", task=task.config.id, reason=error.message)
         await asyncio.sleep(delay_s)
         delay_s = min(delay_s * 2, RETRY_MOST_S)
@@ -104,13 +115,18 @@ async def _correct_result(
         return msgspec.structs.replace(result, interrupted=True, error=shutdown.INTERRUPTED)
     if task.signalled or result.oom_killed:
         return result
+    # A power cut can also undo Docker's record that the container was started.
+    if task.predates_boot and (
+        result.exit_code == _EXIT_UNKNOWN or state.get("Status") == "created"
+    ):
+        return msgspec.structs.replace(result, interrupted=True, error=shutdown.INTERRUPTED)
     try:
         ended_ns = parse_timestamp(str(state.get("FinishedAt")))
     except ValueError:
         return result
     if await _ended_with_daemon(engine, task, result, ended_ns, was_unreachable=was_unreachable):
         return msgspec.structs.replace(result, interrupted=True, error=INTERRUPTED)
-    if result.successful and await _was_stopped(engine, task, ended_ns):
+    if not result.error and await _was_stopped(engine, task, ended_ns):
         return msgspec.structs.replace(result, error=INTERRUPTED)
     return result
 
@@ -123,7 +139,11 @@ async def _ended_with_daemon(
         note = notes_of(task.config).read()
         if note is not None and note.boot_id != process.boot_id():
             return True
-    if was_unreachable or (engine.is_local() and await host.daemon_was_stopping(ended_ns)):
+    if (
+        was_unreachable
+        or (task.seen_running and not await engine.is_listening())
+        or (engine.is_local() and await host.daemon_was_stopping(ended_ns))
+    ):
         return not (await engine.info()).get("LiveRestoreEnabled")
     return False
 

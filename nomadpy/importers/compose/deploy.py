@@ -78,6 +78,11 @@ def _restart(service: Field, *, is_job: bool) -> tuple[bool, Restart]:
     return is_job, Restart(attempts or None, policy["delay"].seconds(5))
 
 
+def has_restart_setting(service: Field) -> bool:
+    """Whether the file states when the service restarts."""
+    return bool(service["deploy"]["restart_policy"] or service["restart"])
+
+
 def _always_restarts(service: Field) -> bool:
     """Whether it restarts after exit code 0."""
     policy = service["deploy"]["restart_policy"]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from nomadpy.importers.compose.deploy import has_restart_setting
 from nomadpy.importers.compose.project import Project
 from nomadpy.importers.docker_needs import ALLOW_LISTS, ALLOWED_PATHS, needs_of
 from nomadpy.importers.model import (
@@ -17,6 +18,7 @@ from nomadpy.importers.model import (
 )
 from nomadpy.importers.source import Field
 from nomadpy.importers.target import RESERVED_MB
+from nomadpy.models.allocations import interruptions
 
 DEFAULT_RESERVATION_MB = 300
 """A deployed service that reserves this much keeps doing so, because a change would replace it."""
@@ -51,6 +53,8 @@ def _move(guest: Workload, owner: Workload, workloads: dict[str, Workload]) -> N
     container = source.containers[0]
     container.stage, container.restart = "poststart", source.restart
     container.sidecar = guest.type != "batch" or bool(container.checks)
+    if container.checks and not has_restart_setting(guest.origin):
+        container.restart = Restart()
     group.containers.append(container)
     group.rules += source.rules
     group.waits += source.waits
@@ -70,7 +74,7 @@ def _move(guest: Workload, owner: Workload, workloads: dict[str, Workload]) -> N
 
 
 def set_lifecycle(workloads: dict[str, Workload]) -> None:
-    """Choose each job's type and update strategy, once its ports are known."""
+    """Choose each job's type, restart defaults and update strategy, once its ports are known."""
     waits = {
         (w.job, w.condition) for workload in workloads.values() for w in workload.groups[0].waits
     }
@@ -80,9 +84,11 @@ def set_lifecycle(workloads: dict[str, Workload]) -> None:
         serves = checked or bool(group.endpoints)
         is_job = "job" in deploy["mode"].text() or (workload.id, "complete") in waits
         if workload.type == "batch" and not is_job and (serves or len(group.containers) > 1):
-            # Only service jobs have rolling updates. The restart policy stays that of the file.
+            # Only service jobs have rolling updates.
             workload.type = "service"
             _report_clean_exit(workload.origin, group.restart)
+        if workload.type in ("service", "batch"):
+            _set_recovery(workload, serves=serves, is_job=is_job)
         if workload.type != "service":
             continue
         group.shutdown_delay_s = DRAIN_S if serves else 0
@@ -94,6 +100,20 @@ def set_lifecycle(workloads: dict[str, Workload]) -> None:
                 revert=serves and not any(map(_has_declared_state, group.containers)),
                 fail_fast=True,
             )
+
+
+def _set_recovery(workload: Workload, *, serves: bool, is_job: bool) -> None:
+    """Keep a service running unless the file says otherwise. None of these settings replaces a deployed container."""
+    group, is_explicit = workload.groups[0], has_restart_setting(workload.origin)
+    if is_explicit and group.restart.attempts == 0:
+        group.on_interruption = interruptions.FAIL
+    elif is_job:
+        return
+    elif serves and not is_explicit:
+        group.restart = Restart()
+    elif workload.type == "batch" or not is_explicit:
+        # It may be a worker or a one-off command, so a failure of its own is final.
+        group.on_interruption = interruptions.RECOVER
 
 
 def _report_clean_exit(service: Field, restart: Restart) -> None:

@@ -46,6 +46,7 @@ def group_block(group: Group, workload: Workload, names: Names, variables: Varia
         count=group.count if workload.type in ("service", "batch") else None,
         max_run_duration=duration(group.longest_s) if group.longest_s else None,
         shutdown_delay=duration(group.shutdown_delay_s) if group.shutdown_delay_s else None,
+        on_interruption=group.on_interruption or None,
         meta=group.meta,
     )
     for wait in group.waits:

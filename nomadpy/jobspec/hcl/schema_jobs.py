@@ -95,6 +95,7 @@ BLOCKS = {
         service Services list Service
         shutdown_delay ShutdownDelay duration?
         max_run_duration MaxRunDuration duration?
+        on_interruption OnInterruption string? omitted
         stop_after_client_disconnect StopAfterClientDisconnect duration?
         max_client_disconnect MaxClientDisconnect duration?
         scaling Scaling ScalingPolicy

@@ -9,6 +9,7 @@ from nomadpy.jobspec.validation.network import network_errors
 from nomadpy.jobspec.validation.placement import affinity_errors, constraint_errors, spread_errors
 from nomadpy.jobspec.validation.service import group_service_errors
 from nomadpy.jobspec.validation.task import task_errors
+from nomadpy.models.allocations import interruptions
 from nomadpy.models.allocations._lease import MIN_LEASE_S
 from nomadpy.models.autoscaling.scaling import ScalingPolicy
 from nomadpy.models.jobs.job import (
@@ -236,7 +237,17 @@ def _policies(group: TaskGroup, job_type: str) -> list[str]:
             problems.append(f"Job type {go_quote(job_type)} does not allow migrate block")
     if group.availability is not None:
         problems += availability_errors(group.availability, job_type)
-    return problems
+    return problems + _interruption_errors(group.on_interruption, job_type)
+
+
+def _interruption_errors(policy: str | None, job_type: str) -> list[str]:
+    if policy is None:
+        return []
+    if policy not in interruptions.POLICIES:
+        return [f'on_interruption must be "restart", "recover" or "fail", not {go_quote(policy)}']
+    if job_type not in ("service", "batch"):
+        return ["on_interruption can only be set in service and batch jobs"]
+    return []
 
 
 def restart_errors(policy: RestartPolicy) -> list[str]:

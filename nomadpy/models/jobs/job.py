@@ -130,6 +130,8 @@ class TaskGroup(Wire, frozen=True, kw_only=True, omit_defaults=True):
     inputs_version: int = 0
     depends_on: list[Dependency] | None = None
     availability: Availability | None = None
+    # Since log format 12. See models/allocations/interruptions.py.
+    on_interruption: str | None = None
 
 
 class MultiregionStrategy(Wire, frozen=True, kw_only=True):

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 
 from nomadpy.models import gotime
+from nomadpy.models.allocations import interruptions
 from nomadpy.models.allocations.allocation import Allocation, alloc_index
 from nomadpy.models.allocations.terminal_status import client_terminal, terminal
 from nomadpy.models.jobs.job import Job, TaskGroup
@@ -37,7 +38,12 @@ from nomadpy.scheduler.reconcile.descriptions import (
 from nomadpy.scheduler.reconcile.group_rollout import GroupRollout, is_deployed
 from nomadpy.scheduler.reconcile.reconciled import Placement, Reconciled
 from nomadpy.scheduler.reconcile.reschedule import delay, next_reschedule
-from nomadpy.scheduler.reconcile.slots import after_taken, by_name, places_to_fill
+from nomadpy.scheduler.reconcile.slots import (
+    after_taken,
+    by_name,
+    places_to_fill,
+    without_interrupted,
+)
 from nomadpy.scheduler.reconcile.updates import needs_replacement, same_version
 from nomadpy.scheduler.snapshot import Snapshot
 
@@ -149,6 +155,9 @@ class GroupReconciler:
         if canarying:
             kept = [alloc for alloc in kept if alloc.id not in canaries.ids]
         slots = places_to_fill(job, group, sets, kept, migrating, downgrade=canarying)
+        is_user_triggered = self._evaluation.triggered_by == "job-register"
+        if group.on_interruption == interruptions.FAIL and not is_user_triggered:
+            slots = without_interrupted(slots, job, allocs, sets.lost)
 
         active = self._rollout.current is None or self._rollout.current.status not in (
             "paused",
@@ -388,6 +397,9 @@ class GroupReconciler:
             self._stop(alloc, MIGRATING)
             transition = alloc.desired_transition
             if transition is not None and transition.migrate_disable_placement:
+                continue
+            is_batch = alloc.job is not None and alloc.job.type == "batch"
+            if is_batch and group.on_interruption == interruptions.FAIL:
                 continue
             self._result.placements.append(
                 Placement(name=alloc.name, group=group, previous=alloc, downgrade=downgrade)

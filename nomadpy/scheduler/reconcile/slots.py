@@ -8,8 +8,9 @@ from nomadpy.models.allocations.allocation import Allocation, alloc_index
 from nomadpy.models.allocations.terminal_status import server_terminal
 from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.scheduler.reconcile.alloc_sets import AllocSets, replaced_while_unknown
-from nomadpy.scheduler.reconcile.descriptions import MIGRATING, NOT_NEEDED
+from nomadpy.scheduler.reconcile.descriptions import LOST, MIGRATING, NOT_NEEDED
 from nomadpy.scheduler.reconcile.reconciled import Placement
+from nomadpy.scheduler.reconcile.updates import same_version
 
 
 def places_to_fill(
@@ -90,6 +91,22 @@ def after_taken(
         else placement
         for placement in places
     ]
+
+
+def without_interrupted(
+    places: list[Placement], job: Job, allocs: list[Allocation], lost: list[Allocation]
+) -> list[Placement]:
+    """Drop the slots whose last run was cut short, for a group with `on_interruption = "fail"`."""
+    latest = {alloc.name: alloc for alloc in sorted(allocs, key=by_name)}
+    lost_ids = {alloc.id for alloc in lost}
+    causes = (LOST, MIGRATING) if job.type == "batch" else (LOST,)
+    interrupted = {
+        name
+        for name, alloc in latest.items()
+        if same_version(alloc.job, job)
+        and (alloc.id in lost_ids or alloc.desired_description in causes)
+    }
+    return [placement for placement in places if placement.name not in interrupted]
 
 
 def is_canary(alloc: Allocation) -> bool:

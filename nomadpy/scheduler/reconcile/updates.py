@@ -3,7 +3,7 @@
 | Level | Changed in place | Everything else replaces |
 |---|---|---|
 | job | name, priority, depends_on, all_at_once, datacenters, node pool, constraints (the node must still satisfy them), update, periodic, parameterized, versions and times | meta, affinities, spreads, payload, consul/vault namespace |
-| group | count, constraints, depends_on, availability, update, migrate, reschedule, restart, scaling, shutdown_delay, disconnect settings, max_run_duration, services without Connect | networks, ephemeral disk, volumes, meta, affinities, spreads, Connect, consul, the set of tasks |
+| group | count, constraints, depends_on, availability, update, migrate, reschedule, restart, scaling, shutdown_delay, disconnect settings, max_run_duration, on_interruption, services without Connect | networks, ephemeral disk, volumes, meta, affinities, spreads, Connect, consul, the set of tasks |
 | task | constraints, kill_timeout, restart, shutdown_delay, scaling, actions, log rotation, services without Connect | driver, config, user, env, resources, artifacts, templates, vault, identities, meta, kill_signal, lifecycle, volume mounts, log disabled, and any field not named here |
 
 Meta counts as the task sees it: job, group and task meta merged. A change of restart.render_templates replaces.
@@ -123,6 +123,7 @@ def _group_view(group: TaskGroup) -> TaskGroup:
         prevent_reschedule_on_lost=False,
         depends_on=None,
         availability=None,
+        on_interruption=None,
         affinities=group.affinities or None,
         spreads=group.spreads or None,
         volumes=group.volumes or None,

@@ -2,7 +2,7 @@
 
 Each group migrates a few allocations at a time. Everything left migrates at the deadline, and
 system jobs stop last. As in Nomad, migrate.max_parallel applies per group and batch allocations
-stay until the deadline.
+stay until the deadline, unless they have `on_interruption = "recover"`.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from collections.abc import Sequence
 import msgspec
 
 from nomadpy.hcl.durations import format_duration
+from nomadpy.models.allocations import interruptions
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.base import ZERO_TIME
 from nomadpy.models.csi.plugin import plugin_blocks
@@ -251,6 +252,8 @@ def _waiting(
     assert job is not None
     if job.type == "batch" and forced:
         return Remaining(alloc=alloc, leaves=True, reason="batch", text=_FORCED)
+    if job.type == "batch" and interruptions.policy_of(alloc) == interruptions.RECOVER:
+        return Remaining(alloc=alloc, leaves=True, reason="migrate", text="migrating now")
     if job.type == "batch":
         text = "batch allocation; runs until it completes or the drain deadline (if any) passes"
         return Remaining(alloc=alloc, reason="batch", text=text)

@@ -50,6 +50,7 @@ _SCHEDULER_BLOCKS = (
     "Scaling",
     "DependsOn",
     "Availability",
+    "OnInterruption",
 )
 
 

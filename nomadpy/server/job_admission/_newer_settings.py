@@ -12,6 +12,7 @@ from nomadpy.models.jobs._stack_meta import STACK_KEY
 from nomadpy.models.jobs.job import Job, proxied_services_of
 
 _SINCE_FORMAT = 11
+_ON_INTERRUPTION_FORMAT = 12
 _SETTINGS = {
     "Strict": "strict",
     "StartPeriod": "start_period",
@@ -46,6 +47,18 @@ def without_newer_routes(job: Job, log_format: int) -> tuple[Job, list[str]]:
         service.pop("Ingress", None)
     reason = needs_finalization("one of their settings", _SINCE_FORMAT, log_format)
     return msgspec.convert(raw, Job), [f"the routes are blocked: {reason} and deploy again"]
+
+
+def without_interruption_policy(job: Job, log_format: int) -> tuple[Job, list[str]]:
+    """Drop `on_interruption`, with a warning, if this log format cannot store it."""
+    groups = job.task_groups or []
+    if log_format >= _ON_INTERRUPTION_FORMAT or not any(g.on_interruption for g in groups):
+        return job, []
+    groups = [msgspec.structs.replace(group, on_interruption=None) for group in groups]
+    reason = needs_finalization(
+        "on_interruption is ignored: it", _ON_INTERRUPTION_FORMAT, log_format
+    )
+    return msgspec.structs.replace(job, task_groups=groups), [f"{reason} and deploy the job again"]
 
 
 def _services(job: dict[str, Any]) -> Iterator[dict[str, Any]]:

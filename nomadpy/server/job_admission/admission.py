@@ -49,6 +49,7 @@ from nomadpy.server.ingress.job_routes import routed_host_names
 from nomadpy.server.job_admission._exposed_ports import undeclared_ports
 from nomadpy.server.job_admission._newer_settings import (
     has_newer_routes,
+    without_interruption_policy,
     without_newer_routes,
     without_newer_settings,
 )
@@ -175,8 +176,10 @@ def admit(
         raise ValidationError(format_errors(clashes))
     has_acme = bool(settings.acme or snapshot.rows(CLUSTER_SETTINGS).get("acme.accept_terms"))
     job, dropped = without_newer_settings(job, log_format)
+    job, ignored_policy = without_interruption_policy(job, log_format)
     notes = (
         *dropped,
+        *ignored_policy,
         *blocked,
         *parent_warnings,
         *warnings(job),

@@ -12,6 +12,7 @@ import asyncio
 from nomadpy._compat import keep_former_attributes
 from nomadpy.models.cluster.operator import LeaderLoop
 from nomadpy.pki.keyring import Keyring
+from nomadpy.server.allocations.recovery_loop import InterruptionRecovery
 from nomadpy.server.autoscaling.autoscaler import Autoscaler
 from nomadpy.server.autoscaling.traffic import Traffic
 from nomadpy.server.core import Core
@@ -80,6 +81,7 @@ class LeaderDuties:
             self.applier,
             silent_nodes,
             StrandedAllocations(core),
+            InterruptionRecovery(core),
             DeploymentWatcher(core, self.traffic),
             TemplateDeployments(core),
             Drainer(core),

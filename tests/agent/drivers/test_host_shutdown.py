@@ -168,3 +168,17 @@ async def test_a_dropped_or_slow_docker_request_does_not_rerun_finished_work(
     monkeypatch.setattr(DockerEngine, "wait", failing_once)
     result = await node.recovered_result()
     assert (result.successful, result.interrupted, len(calls)) == (True, False, 2)
+
+
+@pytest.mark.parametrize(
+    ("code", "rebooted", "interrupted"), [(255, True, True), (255, False, False), (0, True, False)]
+)
+async def test_a_power_cut_is_recognized_without_the_unsynced_note(
+    tmp_path, docker_host, code, rebooted, interrupted
+):
+    node = Node("docker", tmp_path, docker_host)
+    await node.start_and_leave(f"echo up; exit {code}")
+    notes_of(node.task).remove()
+    if rebooted:
+        node.handle.state["boot_id"] = "an earlier boot"
+    assert (await node.recovered_result()).interrupted == interrupted

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+import msgspec
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -391,3 +392,10 @@ def test_interrupted_work_runs_again_without_using_up_the_restart_policy(code):
     )
     assert shape(machine)[-2:] == ["Terminated", "Restarting"]
     assert machine.handle(messages.Allowed(), NOW) == [messages.Prepare()]
+
+
+def test_interrupted_work_fails_if_it_must_not_run_again():
+    machine = running(attempts=0, restart_on_success=False)
+    machine.spec = msgspec.structs.replace(machine.spec, restart_on_interruption=False)
+    machine.handle(messages.Exited(result=ExitResult(interrupted=True)), NOW)
+    assert (machine.state.state, machine.state.failed) == ("dead", True)

@@ -153,6 +153,7 @@ async def test_a_task_stopped_by_docker_shutdown_is_not_successful(tmp_path: Pat
         result = await waiting
         assert result.exit_code == 0
         assert "was stopped by Docker" in result.error
+        assert result.interrupted
         assert not result.successful
         await driver.destroy(task.id)
         await driver.close()
