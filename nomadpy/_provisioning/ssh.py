@@ -22,6 +22,7 @@ from urllib.parse import quote, unquote
 
 from nomadpy._provisioning import host
 from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.logins import Login, ssh_configuration
 from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.python_versions import SUPPORTED
 
@@ -116,10 +117,8 @@ class Session:
 
     def hostname(self) -> str:
         """Return the name or address that the destination stands for in the user's SSH configuration."""
-        command = ["ssh", "-G", *self.options, "-T", "--", self.destination]
-        settings = subprocess.run(command, capture_output=True, text=True, check=False).stdout
-        match = re.search(r"^hostname (\S+)$", settings, re.MULTILINE)
-        return match[1] if match else self.destination.rpartition("@")[2]
+        settings = ssh_configuration(Login(self.destination, self.options))
+        return settings.get("hostname") or self.destination.rpartition("@")[2]
 
     def close(self) -> None:
         """Disconnect permanently. The host finishes an operation that is in progress."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import functools
 import http.client
 import json
@@ -10,7 +11,7 @@ import selectors
 import socket
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, NamedTuple
 from urllib.parse import quote, urlencode, urlsplit
 
@@ -19,10 +20,14 @@ from nomadpy.api_client.errors import ApiError, CliError
 if TYPE_CHECKING:
     import ssl
 
+    from nomadpy.api_client._ssh_tunnel import Tunnel
+    from nomadpy.api_client.failover import Failover
+
 DEFAULT_ADDRESS = "http://127.0.0.1:4646"
 CONNECT_S = 10.0
 ANSWER_S = 330.0  # the longest blocking query plus jitter
-_SSH_LOGIN_S = 120.0  # The user may have to answer a prompt.
+_DEAD_HOST_S = 12
+_SMALL_BODY_BYTES = 32 << 10
 _READ_ONLY_PUTS = ("/v1/search", "/v1/validate/", "/v1/jobs/parse", "/v1/jobs/statuses")
 _MAX_SOCKET_PATH_BYTES = 107
 _TLS_CLOSED = ("SSLEOFError", "SSLZeroReturnError")
@@ -65,7 +70,7 @@ class Answered(NamedTuple):
 
 
 class Client:
-    """Sends requests to one agent. On failure, `doing` completes the message "Error ..."."""
+    """Sends requests to one agent, or to any server of a context. On failure, `doing` completes the message "Error ..."."""
 
     def __init__(self, settings: Settings, *, answer_s: float = ANSWER_S) -> None:
         """`answer_s` is the read timeout."""
@@ -86,6 +91,28 @@ class Client:
             )
         self._connection: http.client.HTTPConnection | None = None
         self._has_responded = False
+        self._route = self.settings
+        """The settings of the latest connection."""
+        self._is_pinned = self._is_connecting = False
+
+    @functools.cached_property
+    def failover(self) -> Failover | None:
+        """The context's servers. Set it to None to use only its address. Without TLS, no other server could be verified."""
+        if not self.settings.context or self._parts.scheme != "https":
+            return None
+        from nomadpy.api_client.failover import for_settings
+
+        return for_settings(self.settings)
+
+    def locate(self) -> Settings:
+        """Update a context's servers, and return the settings of one that responds, or else the client's own."""
+        if self.failover is not None:
+            self.close()
+            with suppress(OSError, http.client.HTTPException):
+                connection, route = self.failover.connect(self.settings, self._dial)
+                connection.close()
+                return route
+        return self.settings
 
     def get(
         self, path: str, query: Query | None = None, *, doing: str = "querying the agent"
@@ -149,29 +176,34 @@ class Client:
         """Send a request and return the response, whatever its status. Raises CliError if there is no response."""
         if self.settings.context and _is_write(method, path):
             _announce(self.settings.context)
+        self._pin_if_needed(path, query, data)
         if self._connection is not None and _was_closed(self._connection):
             self.close()
-        fresh = self._connection is None
-        try:
-            response = self._send(method, path, data, query, headers)
-            self._has_responded = True
-            return Answered(response.status, _lower(response), response.read())
-        except (http.client.RemoteDisconnected, BrokenPipeError, ConnectionResetError) as error:
-            self._connection = None
-            # The agent may have closed the idle connection. Retry only read-only requests.
-            if not fresh and method == "GET":
-                return self.raw(method, path, data=data, query=query, headers=headers)
-            raise self._unreachable(error) from error
-        except (OSError, http.client.HTTPException) as error:
-            self._connection = None
-            raise self._unreachable(error) from error
+        # Only reads are retried: the agent may have closed an idle connection, or another server can respond.
+        may_retry = method == "GET" and (self._connection is not None or self._can_fail_over())
+        while True:
+            try:
+                response = self._send(method, path, data, query, headers)
+                self._has_responded = True
+                answer = Answered(response.status, _lower(response), response.read())
+            except (OSError, http.client.HTTPException) as error:
+                was_connected = self._connection is not None
+                self.close()
+                if not (may_retry and was_connected and _is_lost(error)):
+                    raise self._unreachable(error) from error
+                may_retry = False
+                continue
+            if answer.status >= 500 and self._can_fail_over():
+                self.close()  # This server may be cut off from the leader.
+            return answer
 
     @contextmanager
     def stream(
         self, path: str, query: Query | None = None, *, doing: str
     ) -> Iterator[Iterator[bytes]]:
         """Stream the body of a GET over a dedicated connection."""
-        connection = self._connect(timeout_s=None)
+        self._pin_if_needed(path, query, None)
+        connection = self._open(timeout_s=None)
         try:
             connection.request("GET", self._target(path, query), headers=self._headers())
             response = connection.getresponse()
@@ -195,11 +227,8 @@ class Client:
         """Return a connected socket for a WebSocket, with the TLS handshake complete."""
         if self.settings.context:
             _announce(self.settings.context)
-        connection = self._connect(timeout_s=CONNECT_S)
-        try:
-            connection.connect()
-        except (OSError, http.client.HTTPException) as error:
-            raise self._unreachable(error) from error
+        self._is_pinned = False
+        connection = self._open(timeout_s=CONNECT_S)
         assert connection.sock is not None
         return connection.sock
 
@@ -220,8 +249,11 @@ class Client:
         query: Query | None,
         headers: dict[str, str] | None,
     ) -> http.client.HTTPResponse:
-        if self._connection is None:
+        if self._connection is None or self._connection.sock is None:
+            self._connection = None
             self._connection = self._connect(timeout_s=self._read_timeout_s)
+        if self._can_fail_over() and not self.settings.ssh:
+            _detect_dead_host(self._connection.sock, len(data or b""))
         all_headers = {**self._headers(), **(headers or {})}
         self._connection.request(method, self._target(path, query), body=data, headers=all_headers)
         return self._connection.getresponse()
@@ -241,36 +273,71 @@ class Client:
     def _headers(self) -> dict[str, str]:
         return {"X-Nomad-Token": self.settings.token} if self.settings.token else {}
 
-    def _connect(self, *, timeout_s: float | None) -> http.client.HTTPConnection:
-        if self._parts.scheme == "unix":
-            return _UnixConnection(self._parts.path, timeout_s)
+    def _can_fail_over(self) -> bool:
+        return self.failover is not None and self.failover.has_alternatives and not self._is_pinned
+
+    def _pin_if_needed(self, path: str, query: Query | None, data: bytes | None) -> None:
+        """Send a request about the agent itself only to the context's own address."""
+        if self.failover is not None:
+            from nomadpy.api_client.failover import is_about_agent
+
+            self._is_pinned = is_about_agent(self._target(path, query), data)
+            if self._is_pinned and self.failover.has_alternatives:
+                self.close()
+
+    def _open(self, *, timeout_s: float | None) -> http.client.HTTPConnection:
         try:
-            host = self._parts.hostname or "127.0.0.1"
-            port = self._parts.port or (443 if self._parts.scheme == "https" else 80)
+            return self._connect(timeout_s=timeout_s)
+        except (OSError, http.client.HTTPException) as error:
+            raise self._unreachable(error) from error
+
+    def _connect(self, *, timeout_s: float | None) -> http.client.HTTPConnection:
+        """Return an open connection with this read timeout. Raises OSError, HTTPException and CliError."""
+        self._route, self._is_connecting = self.settings, True
+        if self.failover is None:
+            connection = self._dial(self.settings, CONNECT_S)
+        else:
+            connection, self._route = self.failover.connect(
+                self.settings, self._dial, pinned=self._is_pinned
+            )
+        try:
+            if connection.sock is None:
+                connection.connect()
+        except BaseException:
+            connection.close()
+            raise
+        self._is_connecting = False
+        connection.sock.settimeout(timeout_s)
+        return connection
+
+    def _dial(self, route: Settings, timeout_s: float) -> http.client.HTTPConnection:
+        parts = self._parts if route is self.settings else urlsplit(route.address)
+        if parts.scheme == "unix":
+            return _UnixConnection(parts.path)
+        try:
+            host = parts.hostname or "127.0.0.1"
+            port = parts.port or (443 if parts.scheme == "https" else 80)
         except ValueError as cause:
             raise CliError(
-                f"Invalid address {self.settings.address}: {cause}.\nCheck NOMAD_ADDR."
+                f"Invalid address {route.address}: {cause}.\nCheck NOMAD_ADDR."
             ) from cause
-        if self._parts.scheme == "http":
+        if parts.scheme == "http":
             connection = _PlainConnection(host, port, timeout_s)
         else:
             connection = _TLSConnection(
-                host, port, timeout_s, self._tls_context(), self.settings.server_name or host
+                host, port, timeout_s, self._tls_context(route), route.server_name or host
             )
-        if self.settings.ssh:
-            from nomadpy.api_client import _ssh_tunnel
+        if route.ssh:
+            from nomadpy.api_client._ssh_tunnel import Tunnel
 
-            connection.open_tunnel = lambda: _ssh_tunnel.connect(
-                self.settings.ssh, self.settings.ssh_options, host, port
-            )
+            connection.open_tunnel = lambda: Tunnel(route.ssh, route.ssh_options, host, port)
         return connection
 
-    def _tls_context(self) -> ssl.SSLContext:
+    def _tls_context(self, settings: Settings) -> ssl.SSLContext:
         import ssl
 
         from nomadpy.pki.pem import client_context, load_certificate, verifying_context
 
-        settings = self.settings
         try:
             if settings.ca_pem and not (settings.ca_cert or settings.ca_path):
                 context = verifying_context(
@@ -301,12 +368,24 @@ class Client:
         return context
 
     def _unreachable(self, error: Exception) -> CliError:
-        settings, general = self.settings, self._connection_error(error)
+        settings, general, others = self._route, self._connection_error(error), ""
+        if self.failover is not None and self.failover.has_alternatives:
+            if self._is_pinned:
+                others = "\nThis request is about that agent, so it was not sent to another server."
+            elif self._is_connecting:
+                servers = ", ".join(server.address for server in self.failover.known.servers)
+                others = f"\nNone of the cluster's servers could be used: {servers}."
+            else:
+                return CliError(
+                    f"Got no complete response from {settings.ssh or settings.address}: {error}.\n"
+                    "Check whether the command took effect, and try again. Another server is used if this one is down.",
+                    away=True,
+                )
         untrusted = type(error).__name__ == "SSLCertVerificationError"
         if settings.ssh and not untrusted:
             return CliError(
                 f"Cannot reach the agent at {settings.address} through {settings.ssh}.\n"
-                f"Check that `ssh {settings.ssh}` works, that its sshd allows TCP forwarding, and that the agent is running.",
+                f"Check that `ssh {settings.ssh}` works, that its sshd allows TCP forwarding, and that the agent is running.{others}",
                 away=True,
             )
         if not settings.context:
@@ -317,11 +396,12 @@ class Client:
             advice = f"If the CA was rotated, run: {save} -ca-cert FILE {settings.context}"
         cause = str(general).partition("\n")[0]
         return CliError(
-            f'{cause}\nThe context is "{settings.context}". {advice}', away=general.away
+            f'{cause}{others}\nThe context is "{settings.context}". {advice}',
+            away=general.away or (bool(others) and not untrusted),
         )
 
     def _connection_error(self, error: Exception) -> CliError:
-        address = self.settings.address
+        address = self._route.address
         name = type(error).__name__
         if isinstance(error, ConnectionRefusedError | FileNotFoundError):
             return CliError(
@@ -378,19 +458,20 @@ class Client:
 
 
 class _PlainConnection(http.client.HTTPConnection):
-    """An HTTP connection with separate connect (CONNECT_S) and read timeouts."""
+    """An HTTP connection that can go through an SSH tunnel."""
 
-    def __init__(self, host: str, port: int, timeout_s: float | None) -> None:
-        super().__init__(host, port, timeout=CONNECT_S)
-        self._read_timeout_s = timeout_s
-        self.open_tunnel: Callable[[], socket.socket] | None = None
+    def __init__(self, host: str, port: int, timeout_s: float) -> None:
+        super().__init__(host, port, timeout=timeout_s)
+        self._timeout_s = timeout_s
+        self._ssh: Tunnel | None = None
+        self.open_tunnel: Callable[[], Tunnel] | None = None
 
     def connect(self) -> None:
         if self.open_tunnel:
-            self.sock = self.open_tunnel()
+            self._ssh = self.open_tunnel()
+            self.sock = self._ssh.socket
         else:
             super().connect()
-        self.sock.settimeout(self._read_timeout_s)
 
 
 class _TLSConnection(_PlainConnection):
@@ -399,7 +480,7 @@ class _TLSConnection(_PlainConnection):
     default_port = 443
 
     def __init__(
-        self, host: str, port: int, timeout_s: float | None, context: ssl.SSLContext, name: str
+        self, host: str, port: int, timeout_s: float, context: ssl.SSLContext, name: str
     ) -> None:
         super().__init__(host, port, timeout_s)
         self._context = context
@@ -407,18 +488,19 @@ class _TLSConnection(_PlainConnection):
 
     def connect(self) -> None:
         super().connect()
-        self.sock.settimeout(_SSH_LOGIN_S if self.open_tunnel else CONNECT_S)
-        self.sock = self._context.wrap_socket(self.sock, server_hostname=self._name)
-        self.sock.settimeout(self._read_timeout_s)
+        self.sock = self._context.wrap_socket(
+            self.sock, server_hostname=self._name, do_handshake_on_connect=self._ssh is None
+        )
+        if self._ssh is not None:
+            self._ssh.handshake(self.sock, self._timeout_s)
 
 
 class _UnixConnection(http.client.HTTPConnection):
     """An HTTP connection over a Unix socket."""
 
-    def __init__(self, path: str, timeout_s: float | None) -> None:
+    def __init__(self, path: str) -> None:
         super().__init__("localhost", timeout=CONNECT_S)
         self._path = path
-        self._read_timeout_s = timeout_s
 
     def connect(self) -> None:
         self.sock = socket.socket(socket.AF_UNIX)
@@ -432,7 +514,6 @@ class _UnixConnection(http.client.HTTPConnection):
                 os.close(descriptor)
         else:
             self.sock.connect(self._path)
-        self.sock.settimeout(self._read_timeout_s)
 
 
 def escaped(name: str) -> str:
@@ -447,6 +528,29 @@ def _was_closed(connection: http.client.HTTPConnection) -> bool:
     with selectors.DefaultSelector() as selector:
         selector.register(connection.sock, selectors.EVENT_READ)
         return bool(selector.select(0))
+
+
+def _is_lost(error: Exception) -> bool:
+    """Return whether a connection broke. The caller's own read timeout has no errno."""
+    if isinstance(error, ConnectionError) or type(error).__name__ in _TLS_CLOSED:
+        return True
+    return isinstance(error, OSError) and error.errno in (errno.ETIMEDOUT, errno.EHOSTUNREACH)
+
+
+def _detect_dead_host(connection: socket.socket, body_bytes: int) -> None:
+    """Make a request fail soon after its host disappears, although a blocking query is silent for minutes."""
+    connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    options = {
+        "TCP_KEEPIDLE": _DEAD_HOST_S // 4,
+        "TCP_KEEPALIVE": _DEAD_HOST_S // 4,  # The name on macOS.
+        "TCP_KEEPINTVL": _DEAD_HOST_S // 4,
+        "TCP_KEEPCNT": 3,
+        # This would also end an upload that a healthy agent is slow to read.
+        "TCP_USER_TIMEOUT": _DEAD_HOST_S * 1000 if body_bytes <= _SMALL_BODY_BYTES else 0,
+    }
+    for name, value in options.items():
+        if hasattr(socket, name):
+            connection.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
 
 
 def _is_write(method: str, path: str) -> bool:

@@ -94,9 +94,12 @@ def select_context(name: str) -> None:
 
 def delete_context(name: str) -> None:
     """Delete a context. Its token stays valid. Raises CliError."""
+    from nomadpy.api_client.known_servers import forget
+
     with _editing() as document:
         _entry(document, name)
         del document["contexts"][name]
+        forget(name)
         if document["current"] == name:
             document["current"] = ""
 

@@ -20,6 +20,10 @@ class CliError(Exception):
         self.away = away
 
 
+class SSHLoginError(ConnectionError):
+    """`ssh` exited before it had logged in."""
+
+
 class ApiError(CliError):
     """An error response from the agent, with its HTTP status (`code`), text (`body`), and optional `advice`."""
 

@@ -48,9 +48,6 @@ class Connection(Client):
         self._read_timeout_s = timeout_s
         if self._connection is not None and self._connection.sock is not None:
             self._connection.sock.settimeout(timeout_s)
-        else:
-            # Otherwise, http.client would reconnect without calling _connect.
-            self.close()
 
     def interrupt(self) -> None:
         """Wake the thread that is reading."""
@@ -92,10 +89,9 @@ class Connection(Client):
             try:
                 connection = super()._connect(timeout_s=timeout_s or self._read_timeout_s)
                 on_error.callback(connection.close)
-                connection.connect()
             except (CliError, http.client.InvalidURL) as error:
                 raise errors.ValidationError(str(error)) from None
-            except OSError as error:
+            except (OSError, http.client.HTTPException) as error:
                 raise errors.UnreachableError(str(self._unreachable(error))) from None
             self._socket = connection.sock
             current_scope().sleep(0)

@@ -59,7 +59,7 @@ def discover_settings(flags: dict[str, Any]) -> tuple[Settings, str]:
 
 
 class Transport:
-    """A pool of connections to one agent. Every method raises NomadError."""
+    """A pool of connections to one agent, or to the servers of a context. Every method raises NomadError."""
 
     def __init__(self, settings: Settings, token_file: str, retry_for: timedelta) -> None:
         if nanoseconds(retry_for, "retry_for") > MAX_RETRY_MINUTES * 60e9:

@@ -121,7 +121,7 @@ def _url(host: str, port: int, task_port: str, scheme: str = "") -> str:
 
 def _node_address(client: Client) -> str:
     """Prefer the host that the user already reaches, if it is a node."""
-    api_host = urlsplit(client.settings.address).hostname or "127.0.0.1"
+    api_host = urlsplit(client.locate().address).hostname or "127.0.0.1"
     try:
         nodes = client.get("/v1/nodes", doing="listing nodes") or []
     except ApiError as error:

@@ -403,6 +403,7 @@ def test_every_method_that_users_may_call_names_a_capability_unless_it_is_open_t
         "Status.Leader",
         "Status.Peers",
         "Status.Regions",
+        "Status.Servers",
     }
 
 

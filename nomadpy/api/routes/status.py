@@ -44,6 +44,7 @@ async def jwks(api: Api, request: Request) -> Reply:
 ROUTES = [
     Route("GET", "/v1/status/leader", leader),
     Route("GET", "/v1/status/peers", reader(status.PEERS)),
+    Route("GET", "/v1/status/servers", reader(status.SERVERS)),
     Route("GET", "/v1/regions", reader(status.REGIONS)),
     Route("PUT", "/v1/system/gc", writer(operator.GARBAGE_COLLECT, index_header=False)),
     Route(

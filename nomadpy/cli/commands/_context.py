@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import contextlib
 import os
+from typing import Any
 
 from nomadpy.api_client import contexts
 from nomadpy.api_client.client import Client, Settings
 from nomadpy.api_client.contexts import Context
 from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.api_client.failover import Failover
+from nomadpy.api_client.known_servers import KnownServers
 from nomadpy.cli.core._ssh_options import ssh_arguments
 from nomadpy.cli.core.command import GENERAL, JSON, Call, command
 from nomadpy.cli.core.connection import settings_from
@@ -53,8 +56,11 @@ def save(call: Call) -> int:
         if settings.address.startswith("https://") and not address.startswith("https://"):
             raise UsageError("The context uses TLS, so -address must start with https://")
         settings = settings._replace(address=address.rstrip("/"))
-    context = from_settings(call.operand(), Client(settings).settings)
-    verify_and_save(call, context)
+    source = Client(settings)
+    # A new address or SSH host must itself work.
+    inherited = None if call.options.text("ssh") else source.failover
+    context = from_settings(call.operand(), source.settings)
+    verify_and_save(call, context, known=inherited.known if inherited else None)
     return 0
 
 
@@ -68,13 +74,14 @@ def save(call: Call) -> int:
 def list_(call: Call) -> int:
     """List contexts."""
     current = contexts.current_name()
-    rows = [
+    rows: list[dict[str, Any]] = [
         {
             "Name": context.name,
             "Address": context.address,
             "Namespace": context.namespace or "default",
             "SSH": context.ssh,
             "Default": context.name == current,
+            "Servers": _server_addresses(context),
         }
         for context in contexts.list_contexts()
     ]
@@ -86,10 +93,11 @@ def list_(call: Call) -> int:
             row["Address"],
             row["Namespace"],
             row["SSH"],
+            ", ".join(row["Servers"]),
         ]
         for row in rows
     ]
-    say(table("Name|Address|Namespace|SSH", cells) if rows else "No contexts")
+    say(table("Name|Address|Namespace|SSH|Servers", cells) if rows else "No contexts")
     if current:
         _warn_about_overrides(current)
     return 0
@@ -152,7 +160,9 @@ def from_settings(name: str, settings: Settings) -> Context:
     )
 
 
-def verify_and_save(call: Call, context: Context, *, rename: str = "for this one") -> None:
+def verify_and_save(
+    call: Call, context: Context, *, rename: str = "for this one", known: KnownServers | None = None
+) -> None:
     """Save a context if the cluster accepts it, following -use, -replace and the SSH flags."""
     options = ssh_arguments(call.options)
     if destination := call.options.text("ssh", context.ssh):
@@ -171,6 +181,9 @@ def verify_and_save(call: Call, context: Context, *, rename: str = "for this one
             "or add -replace to discard the saved one and its token."
         )
     client = Client(context.settings(), answer_s=30.0)
+    if known is not None or client.failover is None:
+        uses_tls = context.address.startswith("https://")
+        client.failover = Failover(known or KnownServers()) if uses_tls else None
     try:
         path = "/v1/acl/token/self" if context.token else "/v1/status/leader"
         client.get(path, doing="checking the context")
@@ -180,11 +193,18 @@ def verify_and_save(call: Call, context: Context, *, rename: str = "for this one
     finally:
         client.close()
     contexts.save_context(context, select=call.options.on("use"))
+    if client.failover is not None:
+        client.failover.save_as(client.settings)
     if call.options.on("use"):
         say(f'Saved context "{context.name}" as the default')
         _warn_about_overrides(context.name)
     else:
         say(f'Saved context "{context.name}". Select it with: nomadpy context use {context.name}')
+
+
+def _server_addresses(context: Context) -> list[str]:
+    failover = Client(context.settings()).failover
+    return [server.address for server in failover.known.servers] if failover else []
 
 
 def _warn_about_overrides(name: str) -> None:

@@ -6,10 +6,13 @@ import base64
 import json
 from urllib.parse import urlsplit
 
-from nomadpy.api_client import contexts
+from nomadpy.api_client import contexts, known_servers
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.contexts import Context
 from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.api_client.failover import Failover
+from nomadpy.api_client.known_servers import KnownServers
+from nomadpy.api_client.server_routes import with_public_host
 from nomadpy.cli.commands._context import REPLACE, SSH_FLAGS, USE, from_settings, verify_and_save
 from nomadpy.cli.core.command import Call, command
 from nomadpy.cli.core.flags import UsageError, text
@@ -81,6 +84,7 @@ def share(call: Call) -> int:
         namespace = context.namespace or "default"
         request |= {"Type": "client", "Policies": [_ensure_policy(client, role, namespace)]}
         scope = f'namespace "{namespace}"'
+    known = _servers_to_share(client)
     token = client.put("/v1/acl/token", request, doing="creating the token")
     expiry = f" until {stamp_text(token['ExpirationTime'])}" if token.get("ExpirationTime") else ""
     revoke = proposed(client.settings, "acl token delete", [token["AccessorID"]], namespace="")
@@ -98,6 +102,8 @@ def share(call: Call) -> int:
     if context.client_cert:
         warn("Warning: Your client certificate is not shared. The recipient needs their own.")
     fields = {name: getattr(context, name) for name in _SHARED} | {"token": token["SecretID"]}
+    if known.servers:
+        fields["known_servers"] = known.to_json()
     say(_PREFIX + base64.b64encode(json.dumps(fields).encode()).decode())
     return 0
 
@@ -121,17 +127,20 @@ def import_(call: Call) -> int:
     """Save a shared context."""
     if _PREFIX in call.operand():
         raise UsageError("Pass the context in a file or on stdin, because it is a secret")
-    shared, options = _decode(read_file(call.operand(), max_mb=1)), call.options
+    (shared, known), options = _decode(read_file(call.operand(), max_mb=1)), call.options
     settings = shared.settings()._replace(
         client_cert=options.text("client-cert"), client_key=options.text("client-key")
     )
     verify_and_save(
-        call, from_settings(options.text("name", shared.name), settings), rename="with -name"
+        call,
+        from_settings(options.text("name", shared.name), settings),
+        rename="with -name",
+        known=known,
     )
     return 0
 
 
-def _decode(content: str) -> Context:
+def _decode(content: str) -> tuple[Context, KnownServers | None]:
     # Email and chat programs wrap long lines.
     encoded = "".join(content.split()).partition(_PREFIX)[2]
     try:
@@ -141,7 +150,16 @@ def _decode(content: str) -> Context:
         raise CliError(
             f"The input is not a complete context. Use the output of `nomadpy context share`, which starts with {_PREFIX}"
         ) from None
-    return contexts.from_fields(shared["name"], shared)
+    known = known_servers.from_json(fields.get("known_servers"))
+    return contexts.from_fields(shared["name"], shared), known if known.servers else None
+
+
+def _servers_to_share(client: Client) -> KnownServers:
+    if not client.settings.address.startswith("https://"):
+        return KnownServers()
+    client.failover = failover = client.failover or Failover(KnownServers())
+    client.locate()
+    return failover.known._replace(servers=tuple(map(with_public_host, failover.known.servers)))
 
 
 def _recipient_context(call: Call) -> Context:

@@ -46,6 +46,7 @@ class _ServerClient(NodeClient):
 
     def __init__(self, name: str, client: Client, timeout_s: float) -> None:
         super().__init__(name, client.host, None, timeout_s)
+        client.failover = None  # The history records which server responded.
         self._client = client
         if client.settings.token:
             self.headers["X-Nomad-Token"] = client.settings.token

@@ -153,7 +153,8 @@ def _local_agent(settings: Settings, host: HostNetwork, paths: Sequence[str]) ->
 
 def _cluster(settings: Settings, fix: str) -> Iterator[Finding]:
     try:
-        client = Client(settings, answer_s=REQUEST_TIMEOUT_S)
+        # Some checks are about the agent that responds, and any server of a context will do.
+        client = Client(Client(settings).locate(), answer_s=REQUEST_TIMEOUT_S)
         get = functools.partial(client.raw, "GET")
         for finding in check_cluster(get, lambda: now_ns() / 1e9):
             yield finding

@@ -26,7 +26,8 @@ _PAGES = {"allocs": "allocations", "nodes": "clients"}
 )
 def ui(call: Call) -> int:
     """Open the web UI."""
-    address = call.client.settings.address.rstrip("/")
+    settings = call.client.locate()
+    address = settings.address.rstrip("/")
     if not address.startswith(("http://", "https://")):
         raise CliError(
             f"A browser cannot open {address}. Specify the agent's HTTP address with -address."
@@ -36,8 +37,8 @@ def ui(call: Call) -> int:
     if call.options.on("authenticate"):
         ticket = call.client.put("/v1/acl/token/onetime", doing="getting a one-time token")
         secret = "?" + urlencode({"ott": ticket["OneTimeToken"]["OneTimeSecretID"]})
-    if call.client.settings.ssh:
-        say(tunnel_instructions(call.client.settings, url + secret))
+    if settings.ssh:
+        say(tunnel_instructions(settings, url + secret))
         return 0
     if call.options.on("show-url"):
         say(f"URL for web UI: {url}{secret}")

@@ -18,12 +18,13 @@ def open_page(call: Call, page: str) -> None:
     """Open a page under /ui/ if -ui is set. A failure does not stop the command."""
     if not call.options.on("ui"):
         return
-    address = call.client.settings.address.rstrip("/")
+    settings = call.client.locate()
+    address = settings.address.rstrip("/")
     if not address.startswith(("http://", "https://")):
         warn(f"A browser cannot open {address}. Specify the agent's HTTP address with -address.")
         return
-    if call.client.settings.ssh:
-        warn(tunnel_instructions(call.client.settings, f"{address}/ui/{page}"))
+    if settings.ssh:
+        warn(tunnel_instructions(settings, f"{address}/ui/{page}"))
         return
     from nomadpy.cli.commands.acl.login_callback import open_browser
 

@@ -61,6 +61,22 @@ class LeaderLoop(Wire, frozen=True, kw_only=True):
     last_error_time: Time = ZERO_TIME
 
 
+class ServerEndpoint(Wire, frozen=True, kw_only=True):
+    """A server, and the advertised HOST:PORT of its API."""
+
+    id: str = ""
+    address: str = ""
+
+
+class ServerEndpoints(Wire, frozen=True, kw_only=True):
+    """The servers among which a client can fail over. `address` and `has_leader` describe the one that responded."""
+
+    region: str = ""
+    address: str = ""
+    has_leader: bool = False
+    servers: list[ServerEndpoint] | None = None
+
+
 class RaftServer(Wire, frozen=True, kw_only=True):
     id: str = ""
     node: str = ""

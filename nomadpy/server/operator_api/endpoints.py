@@ -15,6 +15,8 @@ from nomadpy.models.cluster.operator import (
     RaftServer,
     SchedulerConfigurationResponse,
     SchedulerSetConfigurationResponse,
+    ServerEndpoint,
+    ServerEndpoints,
 )
 from nomadpy.models.envelope import Answer
 from nomadpy.models.quotas import usage
@@ -45,6 +47,7 @@ class Operators:
         register = services.router.register
         register(status.LEADER, self.leader)
         register(status.PEERS, self.peers)
+        register(status.SERVERS, self.api_servers)
         register(status.MEMBERS, self.member_list)
         register(status.REGIONS, self.regions)
         register(operator.RAFT_CONFIGURATION, self.raft_configuration)
@@ -88,6 +91,28 @@ class Operators:
     async def peers(self, _: CallContext, _request: calls.Read) -> Answer:
         """The RPC addresses of the Raft servers."""
         return written([server.rpc for server in self._members.configuration])
+
+    async def api_servers(self, _: CallContext, _request: calls.Read) -> Answer:
+        """List the API addresses of the Raft servers, including those that are down."""
+        settings = self._core.settings
+        advertised = {member.hello.id: member.hello.http for member in self._members.all()}
+        # A server that has been down since this one started probably has the same API port.
+        port = settings.http_address.rpartition(":")[2]
+        endpoints = [
+            ServerEndpoint(
+                id=server.id,
+                address=advertised.get(server.id) or f"{server.rpc.rpartition(':')[0]}:{port}",
+            )
+            for server in self._members.configuration
+        ]
+        return written(
+            ServerEndpoints(
+                region=settings.region,
+                address=settings.http_address,
+                has_leader=self._core.raft.leader is not None,
+                servers=endpoints,
+            )
+        )
 
     async def regions(self, _: CallContext, _request: calls.Read) -> Answer:
         """List this region and the federated ones."""

@@ -449,6 +449,7 @@ ROWS = [
     ),
     Row("GET", "/v1/status/leader", OPEN),
     Row("GET", "/v1/status/peers", OPEN),
+    Row("GET", "/v1/status/servers", OPEN),
     Row("GET", "/v1/regions", OPEN),
     Row("PUT", "/v1/system/gc", "management"),
     Row("PUT", "/v1/system/reconcile/summaries", "management"),

@@ -179,8 +179,13 @@ def _successor(
     client: Client, connections: Connections, host: Host, members: Sequence[Member]
 ) -> Host | None:
     """If the API address leads to the host that is leaving, return a server to use instead."""
-    if client.get("/v1/agent/self")["config"]["NodeName"] != host.agent["name"]:
-        return None
+    try:
+        if client.get("/v1/agent/self")["config"]["NodeName"] != host.agent["name"]:
+            return None
+    except CliError as error:
+        # A context whose own server is down may be relying on this host.
+        if not (error.away and client.failover):
+            raise
     if not client.settings.context:
         raise CliError(
             f"{client.settings.address} is the host to remove. Set -address or NOMAD_ADDR to another server."
@@ -194,6 +199,7 @@ def _move_context(name: str, successor: Host) -> None:
     context = routed_to(context, successor, tunnel=bool(context.ssh))
     Client(context.settings(), answer_s=60).get("/v1/status/leader")
     contexts.save_context(context)
+    Client(context.settings()).locate()
 
 
 def _evacuate(call: Call, client: Client, node_id: str) -> None:

@@ -105,7 +105,11 @@ def add_hosts(call: Call) -> None:
         hosts = [connections.open(Login(destination, ssh_options)) for destination in destinations]
         _check_names(call, hosts, members)
         step = f"Join the cluster as a {roles}"
-        if not confirm(call, [line for host in hosts for line in _plan(call, host, bundle, step)]):
+        plan = [line for host in hosts for line in _plan(call, host, bundle, step)]
+        new_servers = sum(role == "server" and not host.agent for host in hosts)
+        if new_servers and new_servers + sum(member.is_server for member in members) == 2:
+            plan += _two_server_warning(next(host for host in hosts if not host.agent))
+        if not confirm(call, plan):
             return
         environments = in_parallel(lambda host: _prepare(call, host, bundle), hosts)
         for host, environment in zip(hosts, environments, strict=True):
@@ -113,6 +117,7 @@ def add_hosts(call: Call) -> None:
     ids = [member_id for host in hosts for member_id in host.ids]
     if role == "server":
         _wait_for_voters(client, [host for host in hosts if host.agent["server_id"]])
+        client.locate()  # The context must know the new servers before the first one fails.
     report_network(client, ids, _READY_S)
     say(f"\nIn the cluster: {', '.join(host.agent['name'] for host in hosts)}")
 
@@ -130,6 +135,13 @@ def routed_to(context: Context, host: Host, *, tunnel: bool) -> Context:
         except CliError:
             host.report(f"{address} is unreachable from this machine, so the context uses SSH")
     return context._replace(address=local.geturl(), ssh=host.destination, ssh_options=host.options)
+
+
+def _two_server_warning(host: Host) -> list[str]:
+    return [
+        "Warning: Two servers tolerate no failure. The cluster loses quorum if either one fails, so it is less available than with one.",
+        f"  Add a third server as well, or add this host as a client by leaving out -server: nomadpy cluster add {host.destination}",
+    ]
 
 
 def _runs_jobs(call: Call) -> bool:
