@@ -27,6 +27,7 @@ from nomadpy.importers.model import (
     reference,
     slug,
 )
+from nomadpy.importers.report import CLOSED_PORT
 from nomadpy.importers.source import Field
 
 REASONS = {
@@ -254,15 +255,35 @@ def _port(app: _App, entry: Field, group: Group, index: int, *, fixed: bool) -> 
     dns_name = "-".join(reversed(app.path.strip("/").split("/"))) + ".marathon.mesos"
     hosts = [dns_name] if static or container_port else []
     web_names = group.meta.get(f"HAPROXY_{index}_VHOST", "").replace(",", " ").split()
-    group.endpoints.append(
-        Endpoint(
-            service, label, static or container_port, hosts, udp, published, web_names=web_names
-        )
+    endpoint = Endpoint(
+        service, label, static or container_port, hosts, udp, published, web_names=web_names
     )
+    endpoint.local = bool(published or web_names) and _is_restricted(app.spec["labels"], index)
+    group.endpoints.append(endpoint)
     for key, address in entry["labels"].entries().items():
         if key.startswith("VIP_"):
             _add_address(address, Endpoint(slug(service, key), label, udp=udp), group)
     return label
+
+
+def _is_restricted(labels: Field, index: int) -> bool:
+    """Return whether Marathon-LB may keep some requests from a port, and report the labels that say so."""
+    pattern = rf"HAPROXY_{index}_(\w*(AUTH|ACL|USERLIST)\w*|PATH|BIND_ADDR|BIND_OPTIONS)"
+    restrictions = [
+        label
+        for name, label in labels.entries().items()
+        if re.fullmatch(pattern, name[:100])
+        or (
+            name.startswith(f"HAPROXY_{index}_")
+            and re.search(r"\b(deny|reject|auth) ", label.text())
+        )
+    ]
+    balancers = labels[f"HAPROXY_{index}_GROUP"] or labels["HAPROXY_GROUP"]
+    if balancers.text() == "internal":
+        restrictions.append(balancers)
+    for restriction in restrictions:
+        restriction.skip(CLOSED_PORT)
+    return bool(restrictions)
 
 
 def _add_address(address: Field, endpoint: Endpoint, group: Group) -> None:

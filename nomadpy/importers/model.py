@@ -15,7 +15,7 @@ from typing import Any, Literal, NamedTuple
 
 from nomadpy._compat import former_keywords
 from nomadpy.importers.source import Field
-from nomadpy.models.network._middleware import Middleware
+from nomadpy.models.network._middleware import REFUSE_ALL, Middleware
 
 MARK = "\0"
 """Delimits a reference. Inputs never contain this character."""
@@ -249,6 +249,13 @@ class Ingress(NamedTuple):
     timeout_s: float = 0
     exact_paths: tuple[str, ...] = ()
     middleware: tuple[Middleware, ...] = ()
+    matches_partial_segments: bool = False
+    """Whether /admin also matches /admin.php."""
+
+    @property
+    def is_restricted(self) -> bool:
+        """Whether its middleware may control who has access."""
+        return any(block.may_restrict for block in self.middleware)
 
 
 class NetworkPolicy(NamedTuple):
@@ -288,6 +295,11 @@ class Endpoint:
     tags: list[str] = field(default_factory=list)
     is_forward_auth: bool = False
     """Whether routes refer to it by its service name."""
+
+    @property
+    def is_routed(self) -> bool:
+        """Whether the ingress sends it any requests."""
+        return any(REFUSE_ALL not in route.middleware for route in self.routes)
 
 
 class Rule(NamedTuple):

@@ -13,6 +13,10 @@ from nomadpy.importers.compose.variables import UNSET
 from nomadpy.importers.source import Field
 
 NOT_TAKEN = "not taken"
+CLOSED_PORT = (
+    "this restriction cannot be applied, so only the cluster's nodes and tasks can use the published port; "
+    "remove it to open the port to everyone"
+)
 _MAX_REPEATS = 3
 _MAX_UNSET_NAMES = 10
 

@@ -10,6 +10,7 @@ from urllib.parse import urlsplit
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError
+from nomadpy.models.network._middleware import REFUSE_ALL
 from nomadpy.stacks.requests import readable
 
 if TYPE_CHECKING:
@@ -98,7 +99,8 @@ def _static_ports(job: JobText) -> set[int]:
 
 
 def _service_urls(service: Row, node: str) -> Iterator[str]:
-    if ingress := service.get("Ingress"):
+    ingress = service.get("Ingress") or {}
+    if all(block.get("Allow") != REFUSE_ALL.allow for block in ingress.get("Middleware") or ()):
         scheme = "http" if ingress.get("Redirect") is False else "https"
         for host in ingress.get("HostNames") or ():
             yield from (

@@ -203,7 +203,7 @@ def test_a_claim_that_also_allows_readers_stays_writable():
 
 @pytest.mark.parametrize(
     ("annotations", "spec"),
-    [({"kubernetes.io/ingress.class": "internal"}, {}), ({}, {"ingressClassName": "internal"})],
+    [({"kubernetes.io/ingress.class": "nginx"}, {}), ({}, {"ingressClassName": "nginx"})],
 )
 def test_an_ingress_class_is_reported(annotations, spec):
     path = {"path": "/", "backend": {"service": {"name": "web", "port": {"number": 80}}}}

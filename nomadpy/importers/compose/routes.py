@@ -8,10 +8,12 @@ from __future__ import annotations
 import functools
 import re
 
+from nomadpy.importers.blocked_routes import BlockedRoute, refuse_blocked
 from nomadpy.importers.model import Endpoint, Ingress, Workload, slug
 from nomadpy.importers.report import NOT_TAKEN
 from nomadpy.importers.source import Field
 from nomadpy.models.network.ingress import ANY_HOST, EXACT, TRAEFIK_PREFIX, Route
+from nomadpy.server.ingress.blocked import tagged_prefixes
 from nomadpy.server.ingress.tags import NO_ACME, TraefikContext, is_ignored, traefik_routes
 from nomadpy.server.ingress.traefik_rules import TagError
 
@@ -23,6 +25,7 @@ _HOST_AND_PORT = re.compile(
     r"((?:\*\.)?(?:[a-z0-9-]{1,63}\.)*[a-z][a-z0-9-]{0,62})(?::([1-9][0-9]{0,4}))?"
 )
 _WEB_PORTS = (80, 443)
+_DISCARD_PORT = 9
 
 
 def report_labels(service: Field) -> None:
@@ -38,8 +41,8 @@ def report_labels(service: Field) -> None:
         )
 
 
-def add_routes(workloads: dict[str, Workload]) -> None:
-    """Give the workloads their routes, and remove a Traefik service that the ingress replaces."""
+def add_routes(workloads: dict[str, Workload]) -> list[Field]:
+    """Give the workloads their routes, and remove a Traefik service that the ingress replaces. Returns the converted labels."""
     proxies = {name: workload for name, workload in workloads.items() if _is_traefik(workload)}
     unknown = next(filter(None, map(_unknown_protection, proxies.values())), "")
     # As in Traefik, any service's labels can define middleware for the others.
@@ -55,10 +58,11 @@ def add_routes(workloads: dict[str, Workload]) -> None:
     if any(_has_web_port(workload) for name, workload in workloads.items() if name not in proxies):
         # The project can only be deployed while its routes are blocked.
         context, shared = None, []
-    routed = False
+    routed: list[Field] = []
     for name, workload in workloads.items():
         try:
-            routed |= name not in proxies and _add(workload, unknown, shared, context)
+            if name not in proxies and _add(workload, unknown, shared, context):
+                routed.append(workload.origin["labels"])
         except TagError as problem:
             workload.origin["labels"].remarks.append(
                 (NOT_TAKEN, f"the route is blocked: {problem}")
@@ -76,6 +80,36 @@ def add_routes(workloads: dict[str, Workload]) -> None:
             group.waits = [wait for wait in group.waits if wait.job != proxy.id]
     if routed:
         _check_web_ports(workloads, "the Traefik labels' routes", "the labels")
+    return routed
+
+
+def refuse_unconverted(
+    services: dict[str, Field], workloads: dict[str, Workload], converted: list[Field]
+) -> None:
+    """Refuse the requests of all other Traefik labels, including Swarm's and those of a service in another's network."""
+    by_task = {task.name: job for job in workloads.values() for task in job.groups[0].containers}
+    blocked = []
+    for name, service in services.items():
+        workload = by_task.get(slug(name))
+        for labels in (service["labels"], service["deploy"]["labels"]):
+            tags = [f"{key}={label.value}" for key, label in labels.entries().items()]
+            is_disabled = "traefik.enable=false" in map(str.lower, tags)
+            if workload is not None and labels not in converted and not is_disabled:
+                prefixes = tagged_prefixes("traefik", tags)
+                targets = functools.partial(_placeholder_endpoint, workload)
+                blocked.append(
+                    BlockedRoute(labels, prefixes, workload.groups[0].endpoints, targets)
+                )
+    refuse_blocked(blocked, [end for job in workloads.values() for end in job.groups[0].endpoints])
+
+
+def _placeholder_endpoint(workload: Workload) -> list[Endpoint]:
+    """A route needs a port even if it refuses every request. Adding the application's own could open it on the node."""
+    group = workload.groups[0]
+    ports = [endpoint.port for endpoint in group.endpoints if not endpoint.udp]
+    if not ports and group.network != "bridge":
+        return []
+    return [_endpoint(workload, min(ports, default=_DISCARD_PORT))]
 
 
 def expose_services(services: dict[str, Field], workloads: dict[str, Workload]) -> None:
@@ -210,6 +244,9 @@ def _ingresses(route: Route) -> list[Ingress]:
             timeout_s=0 if route.http2 else route.timeout_s,
             exact_paths=tuple(path.removesuffix(EXACT) for path in paths if path.endswith(EXACT)),
             middleware=route.middleware,
+            # Otherwise a public route would serve /admin.php, which Traefik protects along with /admin.
+            matches_partial_segments=route.is_restricted
+            and any(not path.endswith(("/", EXACT)) for path in paths),
         )
         for paths, hosts in by_paths.items()
     ]

@@ -13,7 +13,12 @@ from nomadpy.importers.compose.merging import PLAIN_NAME
 from nomadpy.importers.compose.networks import join_network
 from nomadpy.importers.compose.ports import connect
 from nomadpy.importers.compose.project import Project
-from nomadpy.importers.compose.routes import add_routes, expose_services, report_labels
+from nomadpy.importers.compose.routes import (
+    add_routes,
+    expose_services,
+    refuse_unconverted,
+    report_labels,
+)
 from nomadpy.importers.compose.storage import add_storage, size_bytes
 from nomadpy.importers.compose.variables import UNSET
 from nomadpy.importers.docker import (
@@ -101,8 +106,9 @@ def read(inputs: Inputs) -> list[Workload]:
 def _as_in_compose(project: Project, workloads: dict[str, Workload]) -> None:
     semantics.share_networks(project, workloads)
     connect(project, workloads)
-    add_routes(workloads)
+    converted = add_routes(workloads)
     expose_services(project.services, workloads)
+    refuse_unconverted(project.services, workloads, converted)
     for workload in workloads.values() if is_preview(project.inputs.name) else ():
         _preview.isolate(project.inputs.name, workload)
     semantics.set_lifecycle(workloads)

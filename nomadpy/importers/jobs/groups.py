@@ -24,6 +24,7 @@ from nomadpy.importers.model import (
     reference,
     slug,
 )
+from nomadpy.models.network.ingress import PARTIAL_SEGMENTS_TAG
 from nomadpy.models.network.policy import FALLBACK_TAG
 from nomadpy.models.nodes.node import (
     CLUSTER_NAMES,
@@ -219,6 +220,8 @@ def _services(group: Group, workload: Workload, names: Names) -> Iterator[Block]
         for index, route in enumerate(endpoint.routes, 1):
             route_name = slug(endpoint.service, f"route{index}", longest=63)
             routed = Block("service", name=route_name, **address)
+            if route.matches_partial_segments:
+                routed.attributes["tags"] = [PARTIAL_SEGMENTS_TAG]
             routed.blocks.append(_ingress(route))
             for number, (task, check) in enumerate(checks, 1):
                 routed.blocks.append(_check(check, task, number, restarts=False))

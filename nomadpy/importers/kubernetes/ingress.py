@@ -5,10 +5,13 @@ from __future__ import annotations
 import math
 import re
 
-from nomadpy.importers.kubernetes.services import Targets
+from nomadpy.importers.blocked_routes import BlockedRoute
+from nomadpy.importers.kubernetes.services import PRIVATE_CLASS, Targets
 from nomadpy.importers.model import Endpoint, Ingress
 from nomadpy.importers.source import Field
-from nomadpy.models.network.ingress import is_valid_host, is_valid_path
+from nomadpy.models.network.ingress import EXACT, is_valid_host, is_valid_path
+from nomadpy.server.ingress.blocked import BlockedPrefix
+from nomadpy.server.ingress.traefik_rules import enclosing_prefix
 
 _NGINX = "nginx.ingress.kubernetes.io/"
 _IGNORED_ANNOTATIONS = re.compile(
@@ -20,20 +23,17 @@ _SIZE = re.compile(r"(\d{1,9})([kmg]?)", re.IGNORECASE)
 _MEGABYTES = {"": 2**-20, "k": 2**-10, "m": 1, "g": 1024}
 
 
-def add_ingress(ingress: Field, targets: Targets) -> None:
-    """Add a route for each path. An unknown annotation blocks all of them, because it may protect the service."""
+def add_ingress(ingress: Field, targets: Targets) -> list[BlockedRoute]:
+    """Add a route for each path, and return the blocked ones. Anything unknown that may protect the service blocks all."""
     spec, annotations = ingress["spec"], ingress["metadata"]["annotations"]
     settings = _settings(annotations)
-    unknown = [
-        name
-        for name, annotation in annotations.entries().items()
-        if not annotation.read and not _IGNORED_ANNOTATIONS.fullmatch(name)
-    ]
-    if unknown:
-        ingress.skip(
-            f'annotation "{unknown[0]}" is not supported and may protect the service, so no route is created'
-        )
-        return
+    if protection := _unknown_protection(spec, annotations):
+        ingress.skip(protection)
+        return [
+            _blocked(ingress, rule, path, targets, may_restrict=True)
+            for rule in spec["rules"]
+            for path in rule["http"]["paths"]
+        ]
     annotations.read = True
     if spec["ingressClassName"].text() or annotations["kubernetes.io/ingress.class"]:
         ingress.differs("there are no ingress classes, so an internal route is public too")
@@ -43,6 +43,7 @@ def add_ingress(ingress: Field, targets: Targets) -> None:
             "the route gets an automatic certificate; to use your own, see `nomadpy ingress certificate upload`"
         )
     (spec["defaultBackend"] or spec["backend"]).skip("a route needs a host name; add a rule")
+    blocked = []
     for rule in spec["rules"]:
         host = rule["host"].text().lower()
         if not is_valid_host(host):
@@ -51,8 +52,42 @@ def add_ingress(ingress: Field, targets: Targets) -> None:
         route = settings._replace(
             host_names=(host,), redirect=settings.redirect and host in secured
         )
-        for path in rule["http"]["paths"]:
-            _add_path(path, route, targets)
+        skipped = [path for path in rule["http"]["paths"] if not _add_path(path, route, targets)]
+        blocked += [_blocked(ingress, rule, path, targets, may_restrict=False) for path in skipped]
+    return blocked
+
+
+def _unknown_protection(spec: Field, annotations: Field) -> str:
+    """Return why an Ingress may not be meant for everyone, or ""."""
+    for name, annotation in annotations.entries().items():
+        if not annotation.read and not _IGNORED_ANNOTATIONS.fullmatch(name):
+            return f'annotation "{name}" is not supported and may protect the service, so no route is created'
+    ingress_class = spec["ingressClassName"] or annotations["kubernetes.io/ingress.class"]
+    if PRIVATE_CLASS.search(ingress_class.text()):
+        return "its class is private and every route is public, so no route is created; remove the class to publish it"
+    entry_points = annotations["traefik.ingress.kubernetes.io/router.entrypoints"].text("web")
+    if not re.search(r"(^|,) *(web|websecure|https?) *(,|$)", entry_points):
+        return "its entry points may be private, so no route is created; add web or websecure to publish it"
+    return ""
+
+
+def _blocked(
+    ingress: Field, rule: Field, path: Field, targets: Targets, *, may_restrict: bool
+) -> BlockedRoute:
+    text, kind = path["path"].text() or "/", path["pathType"].text()
+    prefix = enclosing_prefix(rule["host"].text(), text)
+    if is_valid_path(text) and kind in ("Exact", "Prefix"):
+        prefix = prefix + EXACT if kind == "Exact" else f"{prefix.rstrip('/')}/"
+    endpoints = _endpoints(path["backend"], targets)
+    groups = [pod.group for _, pod in targets]
+    selected = [group for group in groups if any(end in endpoints for end in group.endpoints)]
+    return BlockedRoute(
+        ingress,
+        [BlockedPrefix(prefix, may_restrict, is_estimate=not is_valid_path(text))],
+        application=[endpoint for group in selected for endpoint in group.endpoints],
+        targets=lambda: endpoints,
+        is_redundant_on=() if may_restrict else endpoints,
+    )
 
 
 def _settings(annotations: Field) -> Ingress:
@@ -76,17 +111,21 @@ def _settings(annotations: Field) -> Ingress:
     )
 
 
-def _add_path(path: Field, route: Ingress, targets: Targets) -> None:
-    prefix, backend = path["path"].text() or "/", path["backend"]
+def _endpoints(backend: Field, targets: Targets) -> list[Endpoint]:
     name = (backend["service"]["name"] or backend["serviceName"]).text()
     port = backend["service"]["port"]
     requested = (port["number"] or port["name"] or backend["servicePort"]).text()
-    endpoints = [
+    return [
         endpoint
         for _, pod in targets
         for endpoint in pod.group.endpoints
         if endpoint.original == name and _is_port(endpoint, requested)
     ]
+
+
+def _add_path(path: Field, route: Ingress, targets: Targets) -> bool:
+    """Return whether the path is imported."""
+    prefix, endpoints = path["path"].text() or "/", _endpoints(path["backend"], targets)
     if not endpoints:
         path.skip("its service port is not in the imported files")
     elif not is_valid_path(prefix):
@@ -96,6 +135,8 @@ def _add_path(path: Field, route: Ingress, targets: Targets) -> None:
     else:
         for endpoint in endpoints:
             endpoint.routes.append(route._replace(paths=() if prefix == "/" else (prefix,)))
+        return True
+    return False
 
 
 def _is_port(endpoint: Endpoint, reference: str) -> bool:

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from nomadpy.importers.kubernetes.objects import Objects, name_of, selects
 from nomadpy.importers.kubernetes.pod import Pod
 from nomadpy.importers.kubernetes.services import Targets
-from nomadpy.importers.model import NetworkPolicy, Workload
+from nomadpy.importers.model import Endpoint, NetworkPolicy, Workload
 from nomadpy.importers.source import Field
 
 EVERYONE = "*"
@@ -56,7 +56,6 @@ class _Peers:
 
     def callers(self, rule: Field) -> Iterator[str]:
         """Yield the `allow_from` entries of an ingress rule."""
-        rule["ports"].skip("the allowed callers can connect to every port")
         if not list(rule["from"]):
             rule.read = True
             yield EVERYONE
@@ -114,12 +113,17 @@ def _matches(selector: Field, labels: dict[str, str]) -> bool:
 def _apply(policies: list[Field], workload: Workload, pod: Pod, peers: _Peers) -> None:
     inbound = [policy for policy in policies if _has_type(policy["spec"], "Ingress")]
     outbound = [policy for policy in policies if _has_type(policy["spec"], "Egress")]
-    callers = {
-        name
-        for policy in inbound
-        for rule in policy["spec"]["ingress"]
-        for name in peers.callers(rule)
-    }
+    rules = [rule for policy in inbound for rule in policy["spec"]["ingress"]]
+    callers = _callers(rules, pod, peers)
+    for endpoint in pod.group.endpoints if inbound else ():
+        if endpoint.published and not any(
+            _admits_internet(rule) and _covers(rule, endpoint, pod) for rule in rules
+        ):
+            endpoint.local = True
+            inbound[0].differs(
+                f"only the cluster's nodes and tasks can use published port {endpoint.published}; "
+                "to open it to everyone, add a rule for the ipBlock 0.0.0.0/0"
+            )
     egress = _egress([rule for policy in outbound for rule in policy["spec"]["egress"]])
     is_open = not inbound or EVERYONE in callers
     workload.policy = NetworkPolicy(
@@ -133,13 +137,13 @@ def _apply(policies: list[Field], workload: Workload, pod: Pod, peers: _Peers) -
     public = {
         endpoint.label
         for endpoint in endpoints
-        if endpoint.published or endpoint.routes or endpoint.udp
+        if endpoint.published or endpoint.is_routed or endpoint.udp
     }
     for endpoint in endpoints:
         if endpoint.label not in public:
             endpoint.allow = sorted(peers.jobs(callers) | {f"{workload.namespace}/{workload.id}"})
     if pod.in_cluster_network:
-        is_exposed = any(endpoint.published or endpoint.routes for endpoint in endpoints)
+        is_exposed = any((end.published and not end.local) or end.is_routed for end in endpoints)
         if not is_open and (is_exposed or any(port.static for port in pod.group.ports.values())):
             inbound[0].differs(
                 f'it does not restrict the published ports and routes of job "{workload.id}"'
@@ -151,6 +155,48 @@ def _apply(policies: list[Field], workload: Workload, pod: Pod, peers: _Peers) -
             f'job "{workload.id}" has ports that anyone who reaches its node can use: those that are '
             "published, routed, UDP or in no Service"
         )
+
+
+def _callers(rules: list[Field], pod: Pod, peers: _Peers) -> set[str]:
+    """A job's policy covers all of its ports, so opening one to everyone must not open the others."""
+    allowed = {rule: set(peers.callers(rule)) for rule in rules}
+    open_rules = [rule for rule in rules if EVERYONE in allowed[rule]]
+    private = [
+        pod.group.ports[endpoint.label].inside
+        for endpoint in pod.group.endpoints
+        if not any(_covers(rule, endpoint, pod) for rule in open_rules)
+    ]
+    for rule in rules:
+        if private and rule in open_rules:
+            allowed[rule].remove(EVERYONE)
+            rule.skip(
+                f"it would also open port {private[0]} to every job; list the callers in `from`, or add that port"
+            )
+        else:
+            rule["ports"].skip("the allowed callers can connect to every port")
+    return set().union(*allowed.values())
+
+
+def _admits_internet(rule: Field) -> bool:
+    blocks = [peer["ipBlock"] for peer in rule["from"]]
+    return not blocks or any(
+        block["cidr"].text() == "0.0.0.0/0" and not list(block["except"]) for block in blocks
+    )
+
+
+def _covers(rule: Field, endpoint: Endpoint, pod: Pod) -> bool:
+    """Whether an ingress rule applies to an endpoint's container port."""
+    number = pod.group.ports[endpoint.label].inside
+
+    def matches(entry: Field) -> bool:
+        port = entry["port"]
+        if entry["protocol"].text("TCP") != ("UDP" if endpoint.udp else "TCP"):
+            return False
+        if port.text().isdecimal():
+            return port.port() <= number <= entry["endPort"].port(port.port())
+        return not port or (port.text() in pod.ports and pod.port(port) == endpoint.label)
+
+    return not list(rule["ports"]) or any(map(matches, rule["ports"]))
 
 
 def _has_type(spec: Field, kind: str) -> bool:

@@ -8,11 +8,20 @@ import re
 from nomadpy.importers.kubernetes.objects import name_of, quantity, selects, share
 from nomadpy.importers.kubernetes.pod import Pod
 from nomadpy.importers.model import Endpoint, Scaling, Workload, slug
+from nomadpy.importers.report import CLOSED_PORT
 from nomadpy.importers.source import Field
 
 Targets = list[tuple[Workload, Pod]]
 """The workloads in the namespace of the object."""
 MAX_LINKS = 50
+PRIVATE_CLASS = re.compile("internal|intranet|private|tailscale|vpn", re.IGNORECASE)
+"""Matches the usual names of load balancer and ingress classes that the internet cannot reach."""
+_PRIVATE_ANNOTATION = re.compile(
+    r".*(-internal|internal-load-balancer|disable-public-network|-private)=(?!false).*"
+    r"|.*load-?balancer.*=(internal|intranet|private)"
+    r"|.*load-?balancer-(source-ranges|allow-rules|deny-rules|security-groups|firewall-\w+)=(?!0\.0\.0\.0/0$).+",
+    re.IGNORECASE | re.DOTALL,
+)
 _TYPES = {name: name for name in ("ClusterIP", "NodePort", "LoadBalancer", "ExternalName")}
 
 
@@ -39,6 +48,7 @@ def add_service(service: Field, targets: Targets) -> None:
         family.read = family.value == "IPv4"
     if chosen:
         _check_targets(list(spec["ports"]), [pod for _, pod in chosen])
+    is_private = bool(chosen) and _is_private_balancer(service)
     for workload, pod in chosen:
         domains = ["", *(f".{pod.namespace}{end}" for end in ("", ".svc", ".svc.cluster.local"))]
         hosts = [name + domain for domain in domains]
@@ -46,6 +56,8 @@ def add_service(service: Field, targets: Targets) -> None:
         if list(spec["ports"]) and not served:
             continue
         endpoints = [_endpoint(spec, port, pod) for port in served]
+        for endpoint in endpoints:
+            endpoint.local = is_private
         is_headless = spec["clusterIP"].value == "None"
         # Pods that lack the first port must not register another one under its name.
         has_first = is_headless or served[:1] == list(spec["ports"])[:1]
@@ -77,6 +89,26 @@ def add_service(service: Field, targets: Targets) -> None:
             if governs.value == name:
                 endpoint.members = [f"{workload.id}-{{}}.{governs.text()}{end}" for end in domains]
         pod.group.endpoints += endpoints
+
+
+def _is_private_balancer(service: Field) -> bool:
+    """Return whether a load balancer is meant for only some clients, and report the settings that say so."""
+    spec = service["spec"]
+    if spec["type"].value != "LoadBalancer":
+        return False
+    restrictions = [
+        annotation
+        for name, annotation in service["metadata"]["annotations"].entries().items()
+        if _PRIVATE_ANNOTATION.fullmatch(f"{name[:320]}={str(annotation.value)[:100]}")
+    ]
+    ranges = spec["loadBalancerSourceRanges"]
+    if ranges.texts() and "0.0.0.0/0" not in ranges.texts():
+        restrictions.append(ranges)
+    if PRIVATE_CLASS.search(str(spec["loadBalancerClass"].value)):
+        restrictions.append(spec["loadBalancerClass"])
+    for restriction in restrictions:
+        restriction.skip(CLOSED_PORT)
+    return bool(restrictions)
 
 
 def _check_targets(ports: list[Field], pods: list[Pod]) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from nomadpy.importers.blocked_routes import refuse_blocked
 from nomadpy.importers.inputs import Inputs
 from nomadpy.importers.kubernetes.bookkeeping import (
     account_for_metadata,
@@ -16,6 +17,7 @@ from nomadpy.importers.kubernetes.objects import Objects, name_of, share
 from nomadpy.importers.kubernetes.pod import Pod
 from nomadpy.importers.kubernetes.pods import read_pod
 from nomadpy.importers.kubernetes.services import (
+    Targets,
     add_autoscaler,
     add_budget,
     add_service,
@@ -39,7 +41,6 @@ REASONS = {
 }
 _REFERRING = {
     "Service": add_service,
-    "Ingress": add_ingress,
     "HorizontalPodAutoscaler": add_autoscaler,
     "PodDisruptionBudget": add_budget,
 }
@@ -60,6 +61,7 @@ def read(inputs: Inputs) -> list[Workload]:
                 manifest,
                 [pair for pair in workloads if pair[1].namespace == objects.namespace(manifest)],
             )
+    _add_routes(objects, workloads)
     publish_ports(workloads)
     add_service_links(workloads)
     add_network_policies(objects, workloads, has_network=routed or inputs.cluster.network)
@@ -73,6 +75,19 @@ def read(inputs: Inputs) -> list[Workload]:
         account_for_metadata(document["metadata"])
     objects.report_unused()
     return [workload for workload, _ in workloads]
+
+
+def _add_routes(objects: Objects, workloads: Targets) -> None:
+    manifests = objects.of_kind("Ingress")
+    for namespace in dict.fromkeys(map(objects.namespace, manifests)):
+        targets = [pair for pair in workloads if pair[1].namespace == namespace]
+        blocked = [
+            route
+            for manifest in manifests
+            if objects.namespace(manifest) == namespace
+            for route in add_ingress(manifest, targets)
+        ]
+        refuse_blocked(blocked, [end for _, pod in targets for end in pod.group.endpoints])
 
 
 def _workload(objects: Objects, document: Field, *, routed: bool) -> tuple[Workload, Pod]:

@@ -145,6 +145,12 @@ class Middleware(_Settings, frozen=True, kw_only=True):
         return bool(self.use or self.allow or self.basic_auth or self.forward_auth)
 
 
+REFUSE_ALL = Middleware(
+    allow=["0.0.0.0/32"], maintenance=Maintenance(body="This route is blocked.")
+)
+"""Holds the place of a route that could not be imported. It has only settings that every version with middleware enforces."""
+
+
 def plain_name(reference: str) -> str:
     """Return a middleware's name without Traefik's provider, such as `@file`."""
     return reference.partition("@")[0].lower()

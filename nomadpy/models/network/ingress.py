@@ -24,6 +24,8 @@ DEFAULT_IDLE_TIMEOUT_S = 3600.0
 LONGEST_TIMEOUT_S = 86_400.0
 EXACT = "/?"
 """The suffix that makes a prefix match exactly one path. Paths never contain a question mark."""
+PARTIAL_SEGMENTS_TAG = "nomadpy.ingress.partial-segments"
+"""The service tag that makes /admin in its `ingress` block also match /admin.php, as in Traefik."""
 MAX_PREFIXES = 500
 """The maximum number of host name and path combinations per service."""
 
@@ -77,7 +79,7 @@ class Route(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     prefixes: a host followed by a path, such as `example.org/api/`. The longest one that starts the request's host and path,
     with EXACT appended, wins. source: ingress, traefik or fabio. certificate: None for a route that needs no certificate.
-    problem: why the route is blocked; nodes never receive such a route. is_closed: its middleware is unusable, so nodes
+    problem: why the route is blocked; nodes get a closed route in its place. is_closed: it is unusable, so nodes
     respond with 503. auth_instances: the instances of each forward auth service.
     """
 

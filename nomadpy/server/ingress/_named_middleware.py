@@ -18,6 +18,7 @@ from nomadpy.models.network._middleware import (
     DEFINITIONS,
     MAX_BLOCKS,
     NAME,
+    REFUSE_ALL,
     Middleware,
     plain_name,
 )
@@ -103,6 +104,10 @@ class Resolver:
         self, namespace: str, blocks: Iterable[Middleware], names: list[str]
     ) -> Iterator[Middleware]:
         for block in blocks:
+            if block == REFUSE_ALL:
+                raise _UnusableError(
+                    "it could not be imported, so it refuses every request; deploy the files again to see why"
+                )
             for name in map(plain_name, block.use or ()):
                 names.append(name)
                 if len(names) > MAX_BLOCKS:

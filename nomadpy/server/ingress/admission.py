@@ -76,7 +76,9 @@ def route_warnings(reads: Reads, job: Job, dialects: Sequence[str]) -> list[str]
     """Return the job's blocked routes, and whether some nodes cannot serve the others."""
     routes = [declared.route for declared in job_routes(job, dialects)]
     warnings = [
-        f'the {route.source} tags of service "{route.service}" create no route: {route.problem}'
+        f'the ingress block of service "{route.service}" is blocked: {route.problem}'
+        if route.source == "ingress"
+        else f'the {route.source} tags of service "{route.service}" create no route: {route.problem}'
         for route in routes
         if route.problem
     ]

@@ -16,12 +16,14 @@ from nomadpy.models.network.ingress import (
     ANY_HOST,
     DEFAULT_IDLE_TIMEOUT_S,
     DEFAULT_TIMEOUT_S,
+    PARTIAL_SEGMENTS_TAG,
     Ingress,
     Route,
     has_routing_tags,
 )
 from nomadpy.models.nodes.host_ports import host_names
 from nomadpy.server.ingress._traefik_middleware import service_at
+from nomadpy.server.ingress.blocked import BlockedPrefix, tagged_prefixes
 from nomadpy.server.ingress.tags import TraefikContext, fabio_routes, traefik_routes
 from nomadpy.server.ingress.traefik_rules import MAX_LENGTH, TagError
 from nomadpy.state.tables._service_blocks import BlockKey
@@ -78,15 +80,22 @@ def _group_routes(
     ]
     services += [(task, service) for task in group.tasks or () for service in task.services or ()]
     tagged: list[tuple[BlockKey, Route]] = []
+    blocks: list[tuple[BlockKey, Route]] = []
+    lost: dict[str, list[BlockedPrefix]] = {}
     for task, service in services:
         key = BlockKey(task.name if task else "", service.port_label)
         if service.ingress is not None:
             if only in ("", service.name):
-                yield key, _from_block(service.name, service.ingress)
+                blocks.append((key, _from_block(service, service.ingress)))
         elif dialects and has_routing_tags(service.tags):
             resolved = _interpolated(service, _variables(job, group, task))
-            tagged += [(key, route) for route in _from_tags(job, group, resolved, dialects)]
-    with_host = {key.port for key, route in tagged if set(route.hosts) - {ANY_HOST}}
+            routes = _from_tags(job, group, resolved, dialects)
+            tagged += [(key, route) for route in routes]
+            for dialect in {route.source for route in routes if route.problem}:
+                lost.setdefault(key.port, []).extend(tagged_prefixes(dialect, resolved.tags or []))
+    for key, route in blocks:
+        yield key, _unless_overridden(route, lost.get(key.port, []))
+    with_host = {key.port for key, route in (*blocks, *tagged) if set(route.hosts) - {ANY_HOST}}
     for index, (key, route) in enumerate(tagged):
         if route.is_restricted and ANY_HOST in route.hosts and key.port in with_host:
             problem = (
@@ -101,6 +110,14 @@ def _group_routes(
             yield key, replace(route, problem=problem)
         else:
             yield key, route
+
+
+def _unless_overridden(route: Route, blocked: list[BlockedPrefix]) -> Route:
+    is_overridden = any(entry.overrides(prefix) for entry in blocked for prefix in route.prefixes)
+    if is_overridden and not route.is_restricted:
+        problem = "blocked tags may restrict the same URLs of this port; fix or remove them"
+        return replace(route, problem=problem)
+    return route
 
 
 def declaring_blocks(route: Route, current: Job, running: Job, group: str) -> set[BlockKey]:
@@ -154,10 +171,14 @@ def _working_routes(job: Job, group: str, template: Route) -> list[tuple[BlockKe
     ]
 
 
-def _from_block(service: str, block: Ingress) -> Route:
+def _from_block(service: Service, block: Ingress) -> Route:
+    prefixes = block.prefixes
+    if PARTIAL_SEGMENTS_TAG in (service.tags or ()):
+        partial = {f"{host}{path}/" for host in block.hosts for path in block.paths or ()}
+        prefixes = [prefix[:-1] if prefix in partial else prefix for prefix in prefixes]
     return Route(
-        service=service,
-        prefixes=tuple(block.prefixes),
+        service=service.name,
+        prefixes=tuple(prefixes),
         strip_path=block.strip_path,
         certificate=block.certificate,
         redirect=block.redirect is not False,
@@ -216,7 +237,9 @@ def _from_tags(
                 else fabio_routes(service.tags or [])
             )
         except TagError as error:
-            routes.append(Route(source=dialect, problem=str(error)))
+            blocked = tagged_prefixes(dialect, service.tags or [])
+            prefixes = tuple(dict.fromkeys(entry.prefix for entry in blocked))
+            routes.append(Route(source=dialect, prefixes=prefixes, problem=str(error)))
     exposure = next(exposure_errors(service), "")
     return [
         replace(

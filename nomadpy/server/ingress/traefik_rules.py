@@ -51,6 +51,31 @@ def prefixes_of(rule: str, *, exact_paths: bool = False) -> list[str]:
     return list(dict.fromkeys(prefixes))
 
 
+def enclosing_prefix(host: str, path: str) -> str:
+    """Return a valid prefix that matches at least what a host and a path do. Either can be a pattern or have variables."""
+    if not is_valid_path(path):
+        literal = re.match(r"(?:/[\w~@:=,%-]+)*/?", path[:256], re.ASCII)
+        start = literal[0] if literal and not _has_alternatives(path) else ""
+        # A quantifier makes the character before it optional.
+        path = start[:-1] if re.match(r"[?*]|\{\d", path[len(start) :]) else start
+    return (host.lower() if is_valid_host(host) else ANY_HOST) + (path or "/")
+
+
+def _has_alternatives(pattern: str) -> bool:
+    return "|" in re.sub(r"\([^()]*\)", "", re.sub(r"\\.", "", pattern))
+
+
+def enclosing_prefixes(rule: str) -> list[str]:
+    """Return prefixes that match at least the requests that any rule does, even an invalid one."""
+    parser = _LenientParser(rule if len(rule) <= MAX_LENGTH else "", ())
+    try:
+        matches = parser.alternatives(0)
+        parser.expect("")
+    except TagError:
+        matches = [("", "")]
+    return list(dict.fromkeys(enclosing_prefix(host, path) for host, path in matches))
+
+
 class _Parser:
     def __init__(self, rule: str, matchers: tuple[str, ...]) -> None:
         self._matchers = matchers
@@ -72,8 +97,11 @@ class _Parser:
         while self._accept("&&"):
             right = self._matcher(depth)
             _check_count(len(matches) * len(right))
-            matches = [(_only(a[0], b[0]), _only(a[1], b[1])) for a in matches for b in right]
+            matches = [self._both(a, b) for a in matches for b in right]
         return matches
+
+    def _both(self, left: _Match, right: _Match) -> _Match:
+        return _only(left[0], right[0]), _only(left[1], right[1])
 
     def _matcher(self, depth: int) -> list[_Match]:
         if depth < MAX_DEPTH and self._accept("("):
@@ -85,16 +113,20 @@ class _Parser:
             raise TagError(
                 f"the rule uses {name[:40]!r}; only Host, Path and PathPrefix are supported"
             )
-        self.expect("(")
-        values = [self._string()]
-        while self._accept(","):
-            values.append(self._string())
-        self.expect(")")
+        values = self._arguments()
         if name == "Host":
             return [(value, "") for value in values]
         for value in values:
             checked_prefix("", value)
         return [("", value + EXACT * (name == "Path")) for value in values]
+
+    def _arguments(self) -> list[str]:
+        self.expect("(")
+        values = [self._string()]
+        while self._accept(","):
+            values.append(self._string())
+        self.expect(")")
+        return values
 
     def _string(self) -> str:
         if len(self._tokens[-1]) < 3 or self._tokens[-1][0] not in '`"':
@@ -106,6 +138,31 @@ class _Parser:
         if matches and token:
             self._tokens.pop()
         return bool(matches)
+
+
+class _LenientParser(_Parser):
+    """Treats each condition that routes cannot express as true."""
+
+    def _both(self, left: _Match, right: _Match) -> _Match:
+        return left[0] or right[0], max(left[1], right[1], key=len)
+
+    def _matcher(self, depth: int) -> list[_Match]:
+        if depth < MAX_DEPTH and self._accept("!"):
+            self._matcher(depth + 1)
+            return [("", "")]
+        name = self._tokens[-1]
+        if not name.isalpha():
+            return super()._matcher(depth)
+        self.expect(name)
+        values = self._arguments()
+        if name == "Host":
+            return [(value, "") for value in values]
+        if name in ("Path", "PathPrefix"):
+            return [("", value) for value in values]
+        if name == "PathRegexp":
+            # The empty group keeps a pattern such as /a.b from being read as a plain path.
+            return [("", f"{value[1:]}()" if value[0] == "^" else "") for value in values]
+        return [("", "")]
 
 
 def _only(left: str, right: str) -> str:

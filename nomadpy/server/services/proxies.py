@@ -19,6 +19,7 @@ from nomadpy.server.endpoint_base import Services
 from nomadpy.server.identity.lookup_grants import lookup_grants
 from nomadpy.server.ingress import _node_roles
 from nomadpy.server.ingress._named_middleware import Resolver
+from nomadpy.server.ingress.blocked import refusing_routes
 from nomadpy.server.ingress.route_table import Claimed, claimed_routes, watched_by, with_instances
 from nomadpy.server.network._closed_ports import ISOLATED_ENDPOINTS
 from nomadpy.server.network._proxy_policy import ProxyPolicy
@@ -109,6 +110,10 @@ class Proxies:
                 for claimed in self._routes(snapshot)
                 if not claimed.route.problem
             ]
+            routes += refusing_routes(
+                [claimed.route for claimed in self._routes(snapshot)],
+                [host for row in rows for host in row.host_names],
+            )
             # A waiting query must also return when it has to watch something else.
             self._middleware_inputs = resolver.watched()
             contents += (

@@ -107,7 +107,7 @@ INGRESS_VALUES = {
 )
 def haproxy_configuration(block):
     route = msgspec.structs.replace(
-        _from_block("web", block),
+        _from_block(Service(name="web"), block),
         namespace="default",
         instances=INSTANCES,
         auth_instances=(("auth", INSTANCES),),
