@@ -3,7 +3,7 @@
     python_names.py                       Print every incompatibility, and exit with 1 if there is one.
     PYTHONPATH=SOURCE python_names.py NAME    Record the release in SOURCE as recorded/NAME.names.xz.
 
-A name is public if no part of it starts with an underscore. Types, constants and behavior are not compared.
+A name is public if no part of it starts with an underscore, even if `__all__` omits it. Types, constants and behavior are not compared.
 `xzgrep` reads a recording: each line has a name, its kind and its parameters.
 """
 
@@ -37,10 +37,11 @@ _DEFINITIONS = (ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef)
 
 
 def describe(module: ModuleType, source: str) -> Iterator[str]:
-    """Yield a line for the module, and for each function, class and method that it defines."""
+    """Yield a line for the module, and for each function, class and method that it defines or lists in `__all__`."""
     yield f"{module.__name__} module {UNKNOWN}"
     defined = {node.name for node in ast.parse(source).body if isinstance(node, _DEFINITIONS)}
-    for name in _public(defined):
+    exported = {name for name in getattr(module, "__all__", ()) if callable(getattr(module, name))}
+    for name in _public(defined | exported):
         value = getattr(module, name)
         members = {name: value}
         if inspect.isclass(value):

@@ -18,7 +18,15 @@ def test_every_released_name_still_works():
         'See "Move or rename a module" in CONTRIBUTING.md. New parameters go last, with defaults.'
     )
     assert done.returncode == 0, f"{done.stdout}{done.stderr}{advice}"
-    assert int(done.stdout.split()[0]) > 9000
+    assert int(done.stdout.split()[0]) > 12000
+
+
+def test_a_recording_has_reexported_names_and_those_that_all_omits():
+    source = "from json import loads\n__all__ = ['loads']\ndef omitted(): ..."
+    module = ModuleType("m")
+    exec(source, vars(module))
+    names = [line.split()[0] for line in python_names.describe(module, source)]
+    assert names == ["m", "m:loads", "m:omitted"]
 
 
 @pytest.mark.parametrize(
