@@ -19,6 +19,7 @@ from nomadpy.agent.task_env import TaskEnvironment
 from nomadpy.agent.template.paths import through_alloc_mount
 from nomadpy.models.allocations.reserved_directories import ARTIFACTS_DIR
 from nomadpy.models.jobs.task_blocks import TaskArtifact
+from nomadpy.runtime.atomic_file import replace_file, sync_file_system
 
 
 class ArtifactHook(TaskHook):
@@ -58,7 +59,7 @@ class ArtifactHook(TaskHook):
                 await fetcher.fetch(
                     artifact, work, subject.paths, owner if artifact.chown else None
                 )
-                await asyncio.to_thread(done.touch)
+                await asyncio.to_thread(_mark_done, done)
             except (ArtifactError, OSError) as error:
                 reason = error.message if isinstance(error, ArtifactError) else str(error)
                 subject.say(reason, kind="Failed Artifact Download")
@@ -67,6 +68,12 @@ class ArtifactHook(TaskHook):
                     f"failed to download artifact {reason}", recoverable=recoverable
                 ) from error
         return Prepared()
+
+
+def _mark_done(marker: Path) -> None:
+    """The marker must not outlive the files in a power cut, or the task would restart with empty ones."""
+    sync_file_system(marker.parent)
+    replace_file(marker, b"", 0o644)
 
 
 def interpolated(artifact: TaskArtifact, environment: TaskEnvironment) -> TaskArtifact:

@@ -94,7 +94,7 @@ class Certificates:
     def _current(self) -> Bundles:
         path, fetched = self._directory / SAVED, self._fetched
         if fetched is not None and fetched is not self._saved:
-            replace_file(path, msgspec.json.encode(fetched), 0o600, fsync=False)
+            replace_file(path, msgspec.json.encode(fetched), 0o600)
             self._saved = fetched
         if self._saved is None:
             try:

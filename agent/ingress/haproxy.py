@@ -19,7 +19,7 @@ import psutil
 from nomadpy.agent.drivers.isolation import cgroups
 from nomadpy.agent.ingress.configuration import FILES, Configuration, Host, Place
 from nomadpy.agent.ingress.runtime_api import HaproxyError, RuntimeApi, Worker
-from nomadpy.runtime.atomic_file import replace_file
+from nomadpy.runtime.atomic_file import ensure_file, replace_file, sync_path
 
 OLDEST = (2, 6)
 """The first version that adds servers without a reload."""
@@ -96,12 +96,14 @@ class Haproxy:
         self.create_directories()
         files, candidate = self.directory / FILES, self.directory / f"{CONFIG}.new"
         present = set(os.listdir(files))
-        for name in sorted(config.files.keys() - present):
-            replace_file(files / name, config.files[name].encode(), 0o600, fsync=False)
-        replace_file(candidate, config.text.encode(), 0o600, fsync=False)
+        for name in sorted(config.files):
+            ensure_file(files / name, config.files[name].encode(), 0o600)
+        replace_file(candidate, config.text.encode(), 0o600)
         if check:
             _run([program.path, "-c", "-f", f"../{candidate.name}"], self.directory / SOCKETS)
         candidate.replace(self.directory / CONFIG)
+        # After a reboot, HAProxy starts with this configuration before any server is reachable.
+        sync_path(self.directory)
         for name in sorted(present - config.files.keys()):
             (files / name).unlink()
 

@@ -25,6 +25,7 @@ import psutil
 
 from nomadpy.agent.network import chains, namespaces
 from nomadpy.agent.network.firewall import Diversion, Firewall, belonging
+from nomadpy.agent.network.leases import remove_empty_leases
 from nomadpy.agent.network.namespaces import NamespaceError
 from nomadpy.agent.network.plugins import (
     TIMEOUT_S,
@@ -77,6 +78,7 @@ class AllocNetworks:
         # The expected host state for each container; see `is_whole`.
         self._expected: dict[str, tuple[frozenset[str], int]] = {}
         self._removing: set[str] = set()
+        self._swept_bridges: set[str] = set()
 
     def folder(self, container: str) -> str:
         """Return the directory that holds an allocation's network files."""
@@ -134,6 +136,9 @@ class AllocNetworks:
         """Run one plugin; returns the record with its result. Raises PluginError."""
         if step == 0 and record.bridge:
             self._firewall.open_bridge(record.bridge, record.subnets, routed=record.routed)
+            if record.chain and record.bridge not in self._swept_bridges:
+                remove_empty_leases(record.chain)
+                self._swept_bridges.add(record.bridge)
         result = self._call("ADD", record, step)
         return msgspec.structs.replace(record, result=result or record.result)
 

@@ -28,6 +28,7 @@ from nomadpy.config.addresses import (
     split_host_port,
 )
 from nomadpy.config.model import Config
+from nomadpy.runtime.atomic_file import replace_file
 from nomadpy.runtime.errors import ConfigError
 
 RECORD_FILE = "advertised-interface"
@@ -82,11 +83,9 @@ class HostNetwork(NamedTuple):
 
     def record(self) -> None:
         """Keep the preferred interface for later starts, unless one is recorded. Raises OSError."""
-        with (
-            contextlib.suppress(FileExistsError),
-            Path(self.config.data_dir, RECORD_FILE).open("x", encoding="utf-8") as file,
-        ):
-            file.write(f"{self.preferred}\n")
+        path = Path(self.config.data_dir, RECORD_FILE)
+        if not path.exists() or not path.stat().st_size:
+            replace_file(path, f"{self.preferred}\n".encode(), 0o644)
 
 
 def host_network(config: Config) -> HostNetwork:

@@ -36,6 +36,7 @@ from nomadpy.pki.roles import DOMAIN, common_name
 from nomadpy.pki.workload import create_workload_ca as create_workload_ca
 from nomadpy.pki.workload import sign_task_certificate as sign_task_certificate
 from nomadpy.pki.workload import spiffe_id as spiffe_id
+from nomadpy.runtime.atomic_file import sync_path
 from nomadpy.runtime.errors import ConfigError, ConflictError
 
 CERTIFICATE_DAYS = 365
@@ -215,3 +216,5 @@ def _write_new(path: Path, content: bytes, mode: int) -> None:
     with os.fdopen(descriptor, "wb") as file:
         os.fchmod(descriptor, mode)
         file.write(content)
+    sync_path(path)
+    sync_path(path.parent)

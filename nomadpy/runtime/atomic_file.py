@@ -1,16 +1,19 @@
-"""Replace a file so that readers see its old or new contents, never a mixture."""
+"""Change files so that readers, and a host that has lost power, see the old or the new contents, never a mixture."""
 
 from __future__ import annotations
 
 import os
+import threading
 from pathlib import Path
 
 
 def replace_file(path: Path, content: bytes, mode: int, *, fsync: bool = True) -> None:
     """Replace a file atomically, and with `fsync`, durably. Raises OSError."""
-    temporary = path.with_name(f".{path.name}.{os.getpid()}.new")
+    temporary = path.with_name(f".{path.name}.{threading.get_native_id()}.new")
     try:
-        with open(temporary, "wb", opener=lambda name, flags: os.open(name, flags, mode)) as file:
+        # Exclusive creation never follows a link that the directory's owner has put there.
+        temporary.unlink(missing_ok=True)
+        with open(temporary, "xb", opener=lambda name, flags: os.open(name, flags, mode)) as file:
             os.fchmod(file.fileno(), mode)
             file.write(content)
             if fsync:
@@ -23,6 +26,33 @@ def replace_file(path: Path, content: bytes, mode: int, *, fsync: bool = True) -
         raise
     if fsync:
         sync_path(path.parent)
+
+
+def ensure_file(path: Path, content: bytes, mode: int, *, fsync: bool = True) -> None:
+    """Replace a file unless it has this content. That it exists proves nothing after a power cut. Raises OSError."""
+    if not path.exists() or path.read_bytes() != content:
+        replace_file(path, content, mode, fsync=fsync)
+
+
+def remove_file(path: Path) -> None:
+    """Delete a file durably, if it exists. Raises OSError."""
+    try:
+        path.unlink()
+    except FileNotFoundError:
+        return
+    sync_path(path.parent)
+
+
+def sync_file_system(path: Path) -> None:
+    """Flush the file system of `path`, or of its nearest readable parent, for files that others wrote. Raises OSError."""
+    from nomadpy.runtime import libc
+
+    readable = next((part for part in (path, *path.parents) if os.access(part, os.R_OK)), path)
+    descriptor = os.open(readable, os.O_RDONLY)
+    try:
+        libc.syncfs(descriptor)
+    finally:
+        os.close(descriptor)
 
 
 def sync_path(path: Path) -> None:

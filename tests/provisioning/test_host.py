@@ -197,3 +197,14 @@ def test_a_package_that_would_remove_or_upgrade_another_is_omitted(tmp_path, mon
     assert "need to be removed" in rival
     assert "would replace the installed proxy" in dependent
     assert "apt-get install unknown" in unknown
+
+
+def test_package_lists_are_fetched_again_after_an_interrupted_update(root, tmp_path, monkeypatch):
+    private_apt(tmp_path, monkeypatch, "")
+    torn = tmp_path / "var/lib/apt/lists/mirror_Packages"
+    torn.touch()
+    with packages._durable_lists():
+        assert torn.exists()
+        # A rerun finds the files as they are in the middle of an update.
+        with packages._durable_lists():
+            assert not torn.exists()

@@ -17,6 +17,7 @@ import asyncio
 import os
 import platform
 import struct
+from pathlib import Path
 from typing import Any
 
 from nomadpy.agent.alloc_dir._host_layout import is_noexec
@@ -33,6 +34,7 @@ from nomadpy.agent.drivers.docker.container_config.request import (
 from nomadpy.agent.drivers.docker.engine import DockerEngine, EngineError
 from nomadpy.agent.drivers.docker.policy import DockerTaskConfig
 from nomadpy.models.allocations.reserved_directories import STATE_DIR
+from nomadpy.runtime.atomic_file import ensure_file
 
 ENTER_TIMEOUT_S = 10.0
 SUFFIX = "-network"
@@ -176,15 +178,11 @@ def _body(task: TaskConfig, config: DockerTaskConfig, image: str, path: str) -> 
 
 
 def _write_program(task: TaskConfig) -> str:
-    """Write the helper program to the allocation directory, once per task, and return its path."""
+    """Write the helper program to the allocation directory, and return its path."""
     directory = os.path.join(os.path.dirname(task.paths.alloc.rstrip("/")), STATE_DIR)
     os.makedirs(directory, exist_ok=True)
     path = os.path.join(directory, f"{task.task}.join")
     if is_noexec(directory):
         path = MountStage(task.paths.task, NETWORK_HELPER).new_path()
-    if not os.path.exists(path):
-        with open(f"{path}.new", "wb") as file:
-            file.write(program(platform.machine()))
-        os.chmod(f"{path}.new", 0o500)
-        os.rename(f"{path}.new", path)
+    ensure_file(Path(path), program(platform.machine()), 0o500, fsync=False)
     return path

@@ -17,6 +17,7 @@ from pathlib import Path
 
 from nomadpy.agent.drivers.base import DriverError, TaskPaths
 from nomadpy.models.allocations.reserved_directories import STATE_DIR
+from nomadpy.runtime.atomic_file import replace_file
 
 DEFAULT_IDS = range(80_000, 90_000)
 HOME = "/local"
@@ -131,9 +132,4 @@ def _exists(lookup: Callable[[int], object], number: int) -> bool:
 def _write(file: Path, uid: int) -> None:
     file.parent.parent.mkdir(mode=0o711, exist_ok=True)
     file.parent.mkdir(mode=0o700, exist_ok=True)
-    draft = file.with_name(f"{file.name}.new")
-    with draft.open("w") as written:
-        written.write(str(uid))
-        written.flush()
-        os.fsync(written.fileno())
-    draft.replace(file)
+    replace_file(file, str(uid).encode(), 0o644)

@@ -49,7 +49,9 @@ def describe(paths: list[str]) -> dict[str, Any]:
 def _node_id(file: Path) -> str:
     if not file.exists():
         return ""
-    with contextlib.closing(sqlite3.connect(f"{file.as_uri()}?mode=ro", uri=True)) as database:
+    # SQLite cannot read the file until it has rolled back a journal that a power cut left.
+    mode = "rw" if Path(f"{file}-journal").exists() else "ro"
+    with contextlib.closing(sqlite3.connect(f"{file.as_uri()}?mode={mode}", uri=True)) as database:
         if not database.execute("PRAGMA user_version").fetchone()[0]:
             return ""  # The agent's first start has not created the tables.
         row = database.execute("SELECT value FROM facts WHERE name = 'node'").fetchone()

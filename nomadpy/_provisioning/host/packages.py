@@ -7,10 +7,11 @@ import platform
 import re
 import sysconfig
 import time
+from collections.abc import Iterator
 from pathlib import Path
 
 from nomadpy._provisioning.host import files
-from nomadpy._provisioning.host.process import HostError, Report, attempt, is_installed, stream
+from nomadpy._provisioning.host.process import HostError, Report, attempt, is_installed, run, stream
 
 PIP = "python3-pip-whl"
 """Unlike python3-venv, it does not require the latest build of the installed Python."""
@@ -94,7 +95,8 @@ def install(report: Report, names: list[str]) -> list[str]:
         return []
     if not is_supported():
         return [plan(names, supported=False)]
-    _update_lists(report)
+    with _durable_lists():
+        _update_lists(report)
     if unfinished := _unfinished():
         _repair(report)
     # Debian 13 packages the CLI separately. In Debian 12 and Ubuntu, docker.io includes it.
@@ -113,8 +115,33 @@ def install(report: Report, names: list[str]) -> list[str]:
                 for name in _RUN_BY_AGENT
                 if name in new and attempt("systemctl", "disable", "--now", name).returncode
             ]
+    # dpkg syncs what it unpacks, but not what the packages' scripts and services write.
+    _flush("/etc", "/usr", "/var/lib")
     files.remove(_UNFINISHED)
     return warnings
+
+
+def _flush(*paths: str | Path) -> None:
+    run("sync", "-f", *paths, doing="flushing the packages to disk")
+
+
+@contextlib.contextmanager
+def _durable_lists() -> Iterator[None]:
+    """apt does not sync its package lists, and takes one that a power cut has emptied to be up to date."""
+    marker = _UNFINISHED.with_suffix(".updating")
+    if marker.exists():
+        setting = run(
+            "apt-config", "shell", "LISTS", "Dir::State::lists/d", doing="finding the package lists"
+        )
+        for file in Path(setting.split("'")[1]).glob("*_*"):
+            file.unlink()
+        attempt("apt-get", "clean")
+    files.write(marker, "")
+    try:
+        yield
+    finally:
+        _flush("/var/lib", "/var/cache")
+        files.remove(marker)
 
 
 def _unfinished() -> list[str]:
@@ -123,6 +150,8 @@ def _unfinished() -> list[str]:
 
 def _repair(report: Report) -> None:
     report("Finishing an interrupted installation")
+    # apt reuses a downloaded package if it has the right size.
+    attempt("apt-get", "clean")
     # apt does not run until dpkg has. If dpkg fails for a dependency that was not unpacked, apt adds it.
     with contextlib.suppress(HostError):
         _run_unattended(report, "dpkg", "--force-confold", "--configure", "--pending")

@@ -14,6 +14,7 @@ import contextlib
 import hashlib
 import os
 from collections.abc import AsyncIterator
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -25,6 +26,7 @@ from nomadpy.agent.drivers.config_schema import seconds
 from nomadpy.agent.drivers.docker.engine import DockerEngine, EngineError
 from nomadpy.agent.drivers.docker.image.auth import find_header
 from nomadpy.agent.drivers.docker.image.pulls import Pulls
+from nomadpy.agent.drivers.docker.image.transfers import Transfers
 from nomadpy.agent.drivers.docker.policy import DockerPolicy, DockerTaskConfig
 from nomadpy.models.images import PREFIX, parse_reference
 from nomadpy.runtime import logs
@@ -74,6 +76,9 @@ class Images:
         self._uses: collections.Counter[str] = collections.Counter()
         idle_s = seconds(policy.pull_activity_timeout, "pull_activity_timeout")
         self._pulls = Pulls(self._fetch, idle_s)
+        self._transfers = Transfers(engine, clock, folder)
+        self._is_saved = True
+        self._writer: asyncio.Task[None] | None = None
         # By image name and credentials, the namespaces that wait for a pull with a job's credentials.
         self._private_pulls: list[tuple[str, str, str]] = []
         self._timers: set[asyncio.TimerHandle] = set()
@@ -91,8 +96,9 @@ class Images:
         name = image_name(config.image)
         if name.startswith(PREFIX):
             return Found(await self._from_cluster(name, task, config, preparing))
+        await self._transfers.settle(name)
         if config.load:
-            await self._load(task, config.load)
+            await self._transfers.run(name, partial(self._load, task, config.load))
         warning = ""
         cached = await self._engine.image(name)
         if cached is not None and _is_from_cluster(cached):
@@ -171,6 +177,7 @@ class Images:
             self._collector.cancel()
             await asyncio.wait([self._collector])
             self._collector = None
+        await self._until_saved()
 
     # -- pulling -------------------------------------------------------------------------------
 
@@ -196,15 +203,20 @@ class Images:
         scope = hashlib.sha256(f"{task.namespace}/{reference.digest}".encode()).hexdigest()
         tag = f"{PREFIX}{reference.name}:{scope[:32]}"
         assert self._pulled is not None
+        await self._transfers.settle(tag)
         # Docker's own tags prove nothing, because a task with `load` can set any tag.
         for known in [image for image, pulled in self._pulled.items() if tag in pulled.names]:
             if image := await self.take(known):
                 return image
         preparing.tell("Loading image from the cluster")
         limit = config.image_pull_timeout or self._policy.image_pull_timeout
-        try:
+
+        async def load() -> None:
             async with asyncio.timeout(seconds(limit, "image_pull_timeout") or None):
                 await self._engine.load_archive(await preparing.image_archive(name, tag))
+
+        try:
+            await self._transfers.run(tag, load)
         except TimeoutError as error:
             message = f"Failed to load `{name}` within {limit}; raise image_pull_timeout"
             raise DriverError(message, recoverable=True) from error
@@ -245,8 +257,8 @@ class Images:
         limit = config.image_pull_timeout or self._policy.image_pull_timeout
         header = await find_header(name, config, self._policy.auth, preparing)
         waiting = [(name, header, task.namespace)] if header and config.auth else []
-        self._private_pulls += waiting
-        try:
+
+        async def pull() -> None:
             await self._pulls.pull(
                 name,
                 header,
@@ -255,6 +267,12 @@ class Images:
                 quiet=quiet,
                 own_access=self._policy.private_images,
             )
+            # The record of who may use a private image must be as durable as the image.
+            await self._until_saved()
+
+        self._private_pulls += waiting
+        try:
+            await self._transfers.run(name, pull)
         finally:
             for entry in waiting:
                 self._private_pulls.remove(entry)
@@ -265,7 +283,12 @@ class Images:
         present = {str(image["Id"]) for image in await self._engine.images()}
         async for message in self._engine.pull(name, header):
             yield message
-        details = await self._engine.image(name)
+        try:
+            details = await self._engine.image(name)
+        except EngineError:
+            if not self._transfers.is_suspect(name):
+                raise
+            return  # The pull reused a damaged layer, and is about to be repeated.
         if details is not None:
             owners = {pull[2] for pull in self._private_pulls if pull[:2] == (name, header)}
             self._note_pulled(str(details["Id"]), name, present, sorted(owners))
@@ -309,16 +332,28 @@ class Images:
         self._save()
 
     def _save(self) -> None:
-        """Replace the file atomically. It is a few hundred bytes and is not synced."""
+        """Write the file in the background, because a sync can take seconds while Docker unpacks an image."""
         self._changed.set()
-        if self._path is None:
-            return
-        try:
-            replace_file(self._path, msgspec.json.encode(self._pulled), 0o600, fsync=False)
-        except OSError as error:
-            log.warning(
-                "failed to save the list of pulled images", path=self._path, error=str(error)
+        self._is_saved = False
+        if self._path is not None and (self._writer is None or self._writer.done()):
+            # Callers are synchronous, so no task group can own this task; close() waits for it.
+            self._writer = asyncio.get_running_loop().create_task(
+                self._write(self._path), name="docker-image-list"
             )
+
+    async def _write(self, path: Path) -> None:
+        while not self._is_saved:
+            self._is_saved = True
+            try:
+                await asyncio.to_thread(
+                    replace_file, path, msgspec.json.encode(self._pulled), 0o600
+                )
+            except OSError as error:
+                log.warning("failed to save the list of pulled images", path=path, error=str(error))
+
+    async def _until_saved(self) -> None:
+        if self._writer is not None:
+            await asyncio.wait([self._writer])
 
     # -- removing ------------------------------------------------------------------------------
 

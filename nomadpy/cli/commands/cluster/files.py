@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import os
 from pathlib import Path
 
 from nomadpy.api_client.errors import CliError
@@ -12,7 +11,7 @@ from nomadpy.config.interfaces import host_network
 from nomadpy.config.load import load
 from nomadpy.config.validation import check_tls
 from nomadpy.pki.requests import Names, new_key
-from nomadpy.runtime.atomic_file import sync_path
+from nomadpy.runtime.atomic_file import replace_file, sync_path
 from nomadpy.runtime.errors import NomadError
 
 
@@ -34,20 +33,9 @@ def make_folders(machine: Machine) -> None:
 def write(path: Path, content: bytes | str, mode: int = 0o644) -> None:
     """Replace a file atomically. It has its final permissions from the start. Raises CliError."""
     data = content.encode() if isinstance(content, str) else content
-    temporary = path.with_name(f".{path.name}.{os.getpid()}.new")
     try:
-        temporary.unlink(missing_ok=True)
-        descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
-        with os.fdopen(descriptor, "wb") as file:
-            os.fchmod(descriptor, mode)
-            file.write(data)
-            file.flush()
-            os.fsync(descriptor)
-        temporary.replace(path)
-        _sync_parent(path)
+        replace_file(path, data, mode)
     except OSError as cause:
-        with contextlib.suppress(OSError):
-            temporary.unlink()
         raise CliError(f"Cannot write {path}: {cause.strerror}.") from cause
 
 

@@ -31,6 +31,7 @@ from nomadpy.models.access.root_key import RootKey
 from nomadpy.pki.certificate_authority import create_ca, load_ca
 from nomadpy.pki.issuing import certify
 from nomadpy.pki.requests import public_key_of
+from nomadpy.runtime.atomic_file import remove_file
 from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.errors import ConfigError
 
@@ -82,7 +83,7 @@ def found(machine: Machine, *, as_service: bool, backup: Backup | None = None) -
         backup.upload(node.client(secret))
         if backup.hosts_lost:
             backup.declare_nodes_lost(node.client(secret))
-    machine.first_start.unlink()
+    remove_file(machine.first_start)
     if backup is None:
         report_network(node.client(secret), None, _NETWORK_WAIT_S)
         _print_created(node, secret, as_service=as_service)
@@ -121,7 +122,7 @@ def _check_has_no_other_state(plan: Plan, ca: RootKey | None) -> None:
 
 def _check_single_server(node: Member) -> None:
     if len(peers := node.client().get("/v1/status/peers")) > 1:
-        node.machine.first_start.unlink()
+        remove_file(node.machine.first_start)
         raise CliError(
             f"The old cluster is still running, and this server has joined it ({', '.join(peers)}). The snapshot was not restored.\n"
             "To roll that cluster back, use `nomadpy operator snapshot restore`."
@@ -183,7 +184,7 @@ def _store_ca(node: Member, secret: str) -> None:
     if key.exists():
         ca = {"Certificate": node.ca_file.read_text(), "Key": key.read_text()}
         node.client(secret).put("/v1/cluster/authority", ca, doing="storing the CA")
-        key.unlink()
+        remove_file(key)
 
 
 def _print_created(node: Member, secret: str, *, as_service: bool) -> None:
@@ -208,7 +209,7 @@ def _print_restored(node: Member, backup: Backup, *, as_service: bool) -> None:
         f"{how_it_runs(machine, as_service=as_service)}\n"
     )
     if backup.admin_token is None:
-        machine.admin_file.unlink()
+        remove_file(machine.admin_file)
         warn(
             "Warning: the snapshot has no permanent management token, so admin.env was not written. "
             "Use a token that you have, or run `nomadpy acl bootstrap`."

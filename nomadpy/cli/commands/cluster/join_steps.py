@@ -37,6 +37,7 @@ from nomadpy.models.cluster.joining import INTRO_TOKEN_FILE
 from nomadpy.pki.join_token import JoinText
 from nomadpy.pki.requests import signing_request
 from nomadpy.pki.rotation import succeeds
+from nomadpy.runtime.atomic_file import remove_file
 
 RECONNECT_S = 10.0
 """How long a member gets to reach the cluster on its own before it enrolls again."""
@@ -112,7 +113,7 @@ def _install(plan: Plan, admission: dict[str, Any]) -> None:
     """Write the server's response to disk. The configuration comes last, because it marks the host as a member."""
     write(Path(plan.config.tls.cert_file), admission["Certificate"])
     # It may list only CAs and servers that no longer exist. The agent fetches it again when it starts.
-    Path(plan.config.data_dir, trust_file.FILE).unlink(missing_ok=True)
+    remove_file(Path(plan.config.data_dir, trust_file.FILE))
     if introduction := admission.get("Introduction"):
         state_dir = Path(plan.config.client.state_dir)
         state_dir.mkdir(mode=0o711, parents=True, exist_ok=True)
@@ -126,7 +127,7 @@ def _install(plan: Plan, admission: dict[str, Any]) -> None:
     plan.write_defaults(settings)
     plan.write(admission["Servers"], datacenter=admission["Datacenter"])
     # Left by an interrupted `cluster init`, it would let this server bootstrap alone.
-    plan.machine.first_start.unlink(missing_ok=True)
+    remove_file(plan.machine.first_start)
 
 
 def _trusts(ca_file: Path, token: JoinText) -> bool:
