@@ -163,7 +163,8 @@ def _cgroup(name: str) -> None:
         for file, thawed in (("freezer.state", "THAWED"), ("cgroup.freeze", "0")):
             if (group / file).exists():
                 (group / file).write_text(thawed, encoding="ascii")
-        until(lambda g=group: _ended(g), seconds=10, what=f"{group} to be empty")  # type: ignore[misc]
+    for group in groups:
+        until(lambda g=group: _ended(g), seconds=60, what=f"{group} to be empty")  # type: ignore[misc]
 
 
 def _ended(group: Path) -> bool:

@@ -1,0 +1,82 @@
+"""The cgroup that holds all of one host's processes, on cgroup v1 or v2."""
+
+from __future__ import annotations
+
+import shlex
+from pathlib import Path
+from typing import NamedTuple
+
+from jepsen_style.undo import Undo, UndoList, undo
+from nomadpy.demo.client import until
+
+_ROOT = Path("/sys/fs/cgroup")
+
+
+class Mount(NamedTuple):
+    """A file system that a host mounts before systemd starts."""
+
+    type: str
+    options: str
+    source: str
+    target: str
+
+
+def hierarchies() -> list[Mount]:
+    """Return this machine's cgroup mounts. Hosts use the same options, because those apply to the whole kernel."""
+    mounts = {}
+    for line in Path("/proc/self/mounts").read_text().splitlines():
+        source, target, kind, options, *_ = line.split()
+        if kind in ("cgroup", "cgroup2") and Path(target).is_relative_to(_ROOT):
+            kept = [option for option in options.split(",") if "release_agent" not in option]
+            mounts[target] = Mount(kind, ",".join(kept), source, target)
+    return list(mounts.values())
+
+
+class HostCgroup:
+    """A directory of the same name in every hierarchy. The host sees it as the root."""
+
+    def __init__(self, name: str, journal: UndoList) -> None:
+        # Cleanup runs in reverse order, and the v1 freezer must go first: frozen processes ignore SIGKILL.
+        mounts = sorted(hierarchies(), key=lambda mount: "freezer" in mount.options)
+        self._directories = [Path(mount.target, name) for mount in mounts]
+        for directory in self._directories:
+            journal.note("cgroup", str(directory))
+
+    def create(self) -> None:
+        for directory in self._directories:
+            directory.mkdir()
+            # A v1 cpuset accepts no process until it has CPUs and memory nodes.
+            if (directory / "cpuset.effective_cpus").exists():
+                for file in ("cpuset.cpus", "cpuset.mems"):
+                    (directory / file).write_text((directory.parent / file).read_text())
+
+    def entering(self) -> list[str]:
+        """Return a command prefix that joins the cgroup."""
+        # Once systemd has enabled v2 controllers, only a leaf accepts processes.
+        leaves = (d / "init.scope" if (d / "init.scope").exists() else d for d in self._directories)
+        joins = "".join(f"echo 0 >{shlex.quote(str(leaf))}/cgroup.procs; " for leaf in leaves)
+        return ["sh", "-ec", f'{joins}exec "$@"', "-"]
+
+    def freeze(self) -> None:
+        """Suspend every process, and return once none runs."""
+        if freezer := self._find("freezer.state"):
+            freezer.write_text("FROZEN")
+            state, frozen = freezer, "FROZEN"
+        else:
+            (directory,) = self._directories
+            (directory / "cgroup.freeze").write_text("1")
+            state, frozen = directory / "cgroup.events", "frozen 1"
+        until(lambda: frozen in state.read_text(), seconds=60, what=f"{state.parent} to freeze")
+
+    def thaw(self) -> None:
+        if freezer := self._find("freezer.state"):
+            freezer.write_text("THAWED")
+        elif freezer := self._find("cgroup.freeze"):
+            freezer.write_text("0")
+
+    def remove(self) -> None:
+        """Kill the remaining processes, and delete the cgroup with those below it."""
+        undo([Undo("cgroup", str(directory)) for directory in self._directories])
+
+    def _find(self, name: str) -> Path | None:
+        return next((d / name for d in self._directories if (d / name).exists()), None)

@@ -1,0 +1,61 @@
+"""The lab's network: a bridge in a namespace that has no route to anywhere else."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import subprocess
+from collections.abc import Iterator
+
+from nomadpy.runtime import libc
+
+_CURRENT = "/proc/thread-self/ns/net"
+
+
+def address_of(number: int) -> str:
+    return f"10.88.0.{number}"
+
+
+GATEWAY = address_of(1)
+"""The address of the process that runs the lab."""
+
+
+@contextlib.contextmanager
+def own_network() -> Iterator[None]:
+    """Run this thread and its children in a new network namespace with a loopback interface.
+
+    The namespace is removed when its last process exits.
+    """
+    with open(_CURRENT, "rb") as before:
+        try:
+            libc.unshare(libc.CLONE_NEWNET)
+            subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+            yield
+        finally:
+            libc.setns(before.fileno(), libc.CLONE_NEWNET)
+
+
+class Lan:
+    """namespace: a path to the network namespace of the bridge, which is called `lan`."""
+
+    def __init__(self, namespace: str) -> None:
+        self.namespace = namespace
+        self._ip = ("nsenter", f"--net={namespace}", "ip")
+
+    def ip(self, *words: str) -> None:
+        subprocess.run([*self._ip, *words], check=True)
+
+    def remove_port(self, name: str) -> None:
+        """Delete a host's link, unless the kernel already has along with the host's namespace."""
+        subprocess.run([*self._ip, "link", "delete", name], capture_output=True)
+
+
+@contextlib.contextmanager
+def private_lan() -> Iterator[Lan]:
+    """Move this thread, and the threads and processes that it starts, to GATEWAY on a new LAN."""
+    with own_network(), open(_CURRENT, "rb") as namespace:
+        lan = Lan(f"/proc/{os.getpid()}/fd/{namespace.fileno()}")
+        # By default a bridge takes the lowest MAC address of its ports, which changes as hosts are added.
+        lan.ip("link", "add", "lan", "address", "02:00:00:00:00:01", "up", "type", "bridge")
+        lan.ip("address", "add", f"{GATEWAY}/24", "dev", "lan")
+        yield lan
