@@ -2,11 +2,13 @@
 
 import contextlib
 import dataclasses
+import functools
 import tempfile
 from pathlib import Path
 
 import pytest
 
+from tests.support.drill.default_site import default_site
 from tests.support.drill.drill_cluster import Cluster
 from tests.support.drill.drill_hosts import lan
 from tests.support.drill.drill_releases import PREVIOUS, Release
@@ -24,7 +26,7 @@ _COLUMNS = (
     "PIDs kept of 2",
 )
 _STEP_COLUMNS = ("Step", "Seconds", "Writes sent", "Writes failed", "Writes verified")
-_results, _step_results = [], []
+_results, _step_results, _default_results = [], [], []
 
 
 class Site:
@@ -33,8 +35,11 @@ class Site:
     def __init__(self, directory, temporary):
         self._directory, self._temporary = directory, temporary
         self._hosts = contextlib.ExitStack()
-        self.current = Release(directory / "current")
         self.cluster = None
+
+    @functools.cached_property
+    def current(self):
+        return Release(self._directory / "current")
 
     def previous_release(self):
         return Release(self._directory / "previous", PREVIOUS)
@@ -44,6 +49,13 @@ class Site:
         logs = self._temporary.mktemp("journals")
         print(f"The agents' logs will be saved in {logs}")
         return self._hosts.enter_context(lan(logs))
+
+    def build_default(self):
+        self.close()
+        site = default_site(self._temporary.mktemp("journals"), record=_default_results.append)
+        self.cluster = self._hosts.enter_context(site)
+        self.cluster.deploy()
+        return self.cluster
 
     def build_production(self):
         site = ProductionSite(self._new_lan(), self.current, _step_results.append)
@@ -87,6 +99,11 @@ def cluster(site):
 
 
 @pytest.fixture
+def default(site):
+    return site.cluster or site.build_default()
+
+
+@pytest.fixture
 def production(site):
     return site.cluster or site.build_production()
 
@@ -100,6 +117,8 @@ def empty_site(site):
 def pytest_terminal_summary(terminalreporter):
     _print_table(terminalreporter, "runbook drill", _COLUMNS, _results)
     _print_table(terminalreporter, "production drill", _STEP_COLUMNS, _step_results)
+    columns = (*_STEP_COLUMNS, "Hung connections")
+    _print_table(terminalreporter, "default drill", columns, _default_results)
 
 
 def _print_table(terminalreporter, title, columns, results):

@@ -21,14 +21,18 @@ class Reply(NamedTuple):
     body: str
 
 
+def connect(host, tls):
+    """Return an HTTPS connection to the application through a host's ingress."""
+    connection = http.client.HTTPConnection(HOST_NAME)
+    with socket.create_connection((host.address, 443), _TIMEOUT_S) as plain:
+        connection.sock = tls.wrap_socket(plain, server_hostname=HOST_NAME)
+    return connection
+
+
 def request(host, tls, method="GET", query=""):
     """Send one request, without retries. Raises ApiError unless it succeeds."""
     try:
-        with (
-            socket.create_connection((host.address, 443), _TIMEOUT_S) as plain,
-            contextlib.closing(http.client.HTTPConnection(HOST_NAME)) as connection,
-        ):
-            connection.sock = tls.wrap_socket(plain, server_hostname=HOST_NAME)
+        with contextlib.closing(connect(host, tls)) as connection:
             connection.request(method, f"/cgi-bin/ledger?{query}")
             response = connection.getresponse()
             body = response.read().decode()
@@ -58,6 +62,6 @@ class Client(Stream):
         requests = self.since(timestamp)
         return [self.ledger[r.number] for r in requests if r.started > timestamp and not r.error]
 
-    def stored(self):
-        """Return the numbers in the database."""
-        return list(map(int, request(self._hosts()[0], self._tls, query="all").body.split()))
+    def stored(self, listing="all"):
+        """Return the numbers in the database, or in another of the application's listings."""
+        return list(map(int, request(self._hosts()[0], self._tls, query=listing).body.split()))

@@ -1,4 +1,4 @@
-"""Build the drill's base image from this machine's postgresql and busybox-static packages."""
+"""Build the drills' images from this machine's postgresql, redis-tools and busybox-static packages."""
 
 import io
 import re
@@ -6,6 +6,8 @@ import shutil
 import subprocess
 import tarfile
 from pathlib import Path
+
+from tests.support.docs.doc_blocks import ROOT
 
 _UID = 999
 _FILES = {
@@ -21,6 +23,8 @@ def import_base_image(host):
     home = servers[-1].parents[1]
     programs = [home / "bin" / name for name in ("postgres", "initdb", "psql", "pg_isready")]
     programs += [home / "lib" / name for name in ("plpgsql.so", "dict_snowball.so")]
+    programs += [Path("/usr/bin", name) for name in ("redis-cli", "redis-check-rdb")]
+    assert programs[-1].exists(), "Redis is missing: install the redis-tools package"
     linked = subprocess.check_output(["ldd", *programs], text=True)
     libraries = sorted(set(re.findall(r"(/\S+) \(0x", linked)))
     data = (f"/usr/share/postgresql/{home.name}", "/usr/share/zoneinfo/UTC")
@@ -31,11 +35,20 @@ def import_base_image(host):
         archive.add(shutil.which("busybox"), "bin/busybox")
         for applet in sorted(applets):
             _add(archive, f"bin/{applet}", type=tarfile.SYMTYPE, linkname="busybox")
+        # This link is all that the redis-server package adds, apart from a service.
+        _add(archive, "usr/bin/redis-server", type=tarfile.SYMTYPE, linkname="redis-check-rdb")
         _add(archive, "tmp", type=tarfile.DIRTYPE, mode=0o1777)
         _add(archive, "var/lib/postgresql", type=tarfile.DIRTYPE, mode=0o755, uid=_UID, gid=_UID)
         for name, text in _FILES.items():
             _add(archive, name, text.encode())
-    host.run(f"docker import -c 'ENV PATH=/bin:{home}/bin' base.tar ledger-base:local")
+    host.run(f"docker import -c 'ENV PATH=/bin:/usr/bin:{home}/bin' base.tar ledger-base:local")
+
+
+def build_stock_images(host):
+    """Create postgres:local and redis:local, which declare the ports, volumes and signals of the official images."""
+    import_base_image(host)
+    shutil.copytree(ROOT / "tests/drill/images", host.home / "images")
+    host.run("set -e; cd images; for name in *; do docker build -qt $name:local $name; done")
 
 
 def _add(archive, name, content=b"", **attributes):

@@ -4,6 +4,7 @@ if [ ! -d $PGDATA ]; then
     rm -rf $PGDATA.new
     initdb --auth=scram-sha-256 --pwfile=/run/secrets/db_password $PGDATA.new
     echo 'host all all all scram-sha-256' >>$PGDATA.new/pg_hba.conf
+    sync -f $PGDATA.new
     mv $PGDATA.new $PGDATA
 fi
 exec postgres -c 'listen_addresses=*' -c unix_socket_directories=/tmp -c jit=off

@@ -1,0 +1,7 @@
+FROM ledger-base:local
+COPY start.sh /
+USER postgres
+VOLUME /var/lib/postgresql
+EXPOSE 5432
+STOPSIGNAL SIGINT
+CMD ["sh", "/start.sh"]

@@ -1,0 +1,185 @@
+"""The default drill's site: what the README's three commands create, and the frame that checks each step."""
+
+import contextlib
+import dataclasses
+import json
+import re
+import secrets
+import shutil
+import time
+
+from jepsen_style.lab.lab import running_lab
+from jepsen_style.lab.lan import GATEWAY
+
+from nomadpy.demo.client import ApiError
+from tests.support.docs.doc_blocks import ROOT
+from tests.support.drill.drill_manual import wait
+from tests.support.drill.held_connections import HeldConnections
+from tests.support.drill.laptop import Laptop
+from tests.support.drill.production_checks import ledger_errors
+from tests.support.drill.production_client import HOST_NAME, Client, request
+from tests.support.drill.production_image import build_stock_images
+from tests.support.server.pebble import pebble
+
+SERVICES = ("web", "worker", "db", "cache")
+
+
+@dataclasses.dataclass
+class StepResult:
+    """One row of the drill's table."""
+
+    step: str
+    seconds: int
+    writes_sent: int
+    writes_failed: int
+    writes_verified: int
+    hung_connections: str
+
+
+@contextlib.contextmanager
+def default_site(logs, *, hosts=3, image="provisioned", record=print):
+    """Yield a site whose hosts are rented but not yet set up. `deploy` does the rest."""
+    print(f"The hosts' journals are in {logs}")
+    with running_lab(logs) as lab:
+        laptop = Laptop(lab, "notes")
+        servers = [laptop.rent_server(f"h{number + 1}", image) for number in range(hosts)]
+        with (
+            pebble(80, lifetime_s=86400, address=servers[0].address, bind=GATEWAY) as acme,
+            contextlib.closing(DefaultSite(lab, laptop, servers, acme, record)) as site,
+        ):
+            yield site
+
+
+class DefaultSite:
+    """init_command, add_command, up_command: the README's commands, with the addresses of these hosts."""
+
+    def __init__(self, lab, laptop, hosts, acme, record):
+        self.lab, self.laptop, self.hosts, self.project = lab, laptop, hosts, laptop.project
+        self.tls, self.password, self.release = acme.trusting_context(), secrets.token_hex(), "1"
+        self.client, self.is_reusable = None, False
+        self._acme, self._record = acme, record
+        self.init_command, self.add_command, self.up_command = _readme_commands(hosts)
+        shutil.copytree(ROOT / "tests/drill/notes", self.project, dirs_exist_ok=True)
+        (self.project / ".env").write_text(f"DB_PASSWORD={self.password}\n")
+        build_stock_images(laptop.host)
+
+    def create_cluster(self):
+        self.laptop.type_in(self.init_command)
+        self.adapt_to_lab()
+        if self.hosts[1:]:
+            self.laptop.type_in(self.add_command)
+
+    def adapt_to_lab(self):
+        """Apply the only settings that the README lacks: the CA is pebble, and not every kernel has WireGuard."""
+        shutil.copy(self._acme.ca_file, self.laptop.host.home / "pebble.pem")
+        self.nomadpy(
+            f"cluster set acme.directory={self._acme.directory} acme.ca_pem=@../pebble.pem"
+        )
+        self.nomadpy("network enable -allow-unencrypted")
+
+    def deploy(self):
+        """Create the cluster, deploy the application, and start the client."""
+        self.create_cluster()
+        assert f"https://{HOST_NAME}" in self.laptop.type_in(self.up_command)
+        self.client = Client(self.running_hosts, self.tls)
+        self.wait_until_working()
+        self.is_reusable = True
+
+    def close(self):
+        if self.client:
+            self.client.stop()
+
+    def nomadpy(self, arguments, *, fails=False):
+        return self.laptop.type_in(f"nomadpy {arguments}", fails=fails)
+
+    def get(self, path):
+        """Query the API with the laptop's context. Raises ApiError."""
+        done = self.laptop.attempt(f"nomadpy operator api -X GET '{path}'", "2>../errors")
+        if done.returncode:
+            raise ApiError(done.stdout + (self.laptop.host.home / "errors").read_text())
+        return json.loads(done.stdout)
+
+    def running_hosts(self):
+        return [host for host in self.hosts if host.is_on]
+
+    def hosts_of(self, service):
+        """Return the host of each of a service's containers, according to Docker."""
+        listing = "docker ps --format '{{.Names}}'"
+        return [
+            host
+            for host in self.running_hosts()
+            for name in host.run(listing).split()
+            if re.fullmatch(rf"{service}-[0-9a-f-]{{36}}", name)
+        ]
+
+    def change_code(self):
+        """Change the application's source. The step must end with this release being served."""
+        self.release = str(int(self.release) + 1)
+        (self.project / "release").write_text(self.release)
+
+    @contextlib.contextmanager
+    def step(self, name, *, outage=False):
+        """Run the body while the client writes, wait for the site to recover by itself, and check it.
+
+        outage: whether requests may fail.
+        """
+        self.is_reusable = False
+        print(f"{time.strftime('%X')} Step: {name}", flush=True)
+        with contextlib.closing(HeldConnections(self.running_hosts(), self.tls)) as held:
+            started = time.time()
+            yield
+            self.wait_until_working()
+            seconds = round(time.time() - started)
+            hung = [
+                f"{kind} to {host.name}"
+                for (kind, host), outcome in held.use().items()
+                if outcome == "hangs"
+            ]
+        acknowledged, requests = list(self.client.ledger), self.client.since(started)
+        failed = [sent.error for sent in requests if sent.error]
+        self._record(
+            StepResult(
+                name,
+                seconds,
+                len(requests),
+                len(failed),
+                len(acknowledged),
+                ", ".join(hung) or "none",
+            )
+        )
+        assert not ledger_errors(acknowledged, self.client.stored())
+        assert not ledger_errors(acknowledged, self.client.stored("uploads"))
+        assert outage or not failed, failed
+        self.is_reusable = True
+
+    def wait_until_working(self):
+        """Wait until every service does its work, and the cluster tolerates the next fault."""
+        for host in self.running_hosts():
+            wait(
+                lambda host=host: request(host, self.tls).release == self.release,
+                f"release {self.release} through {host.name}",
+            )
+        wait(self._has_every_host, "every host to be a healthy voter and a ready node")
+        for service in SERVICES:
+            wait(lambda s=service: len(self.hosts_of(s)) == 1, f"one container of {service}")
+        wait(self._processes_jobs, "the worker to process a job")
+        if self.client:
+            self.client.wait_until_steady()
+
+    def _has_every_host(self):
+        servers = self.get("/v1/operator/autopilot/health")["Servers"]
+        voters = sum(server["Voter"] and server["Healthy"] for server in servers)
+        ready = sum(node["Status"] == "ready" for node in self.get("/v1/nodes"))
+        return voters == ready == len(self.running_hosts())
+
+    def _processes_jobs(self):
+        with contextlib.closing(HeldConnections(self.running_hosts(), self.tls)) as held:
+            return set(held.use().values()) == {"works"}
+
+
+def _readme_commands(hosts):
+    block = r"^(nomadpy cluster init .*)\n(nomadpy cluster add .*)\n(nomadpy up.*)$"
+    init, add, up = re.search(block, (ROOT / "README.md").read_text(), re.MULTILINE).groups()
+    first, *others = (f" root@{host.address}" for host in hosts)
+    targets = re.compile(r"( root@\S+)+")
+    return targets.sub(first, init), targets.sub("".join(others), add), up

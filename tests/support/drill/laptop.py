@@ -1,0 +1,89 @@
+"""A laptop whose user is not root, and servers as a provider delivers them: with the laptop's SSH key and no nomadpy."""
+
+import shlex
+import sys
+import time
+from pathlib import Path
+
+from jepsen_style.lab import disks
+
+from tests.support import locked_requirements, partners
+from tests.support.docs.doc_blocks import ROOT
+
+_USER = """
+set -e
+useradd --no-create-home --home-dir "$PWD" --groups docker dev
+mkdir -p .ssh
+ssh-keygen -q -t ed25519 -N '' -f .ssh/id_ed25519
+printf 'StrictHostKeyChecking accept-new\\nLogLevel ERROR\\n' >.ssh/config
+chown -hR dev: .
+"""
+# The checkout is read-only, so its bytecode goes elsewhere.
+_COMMAND = f"""#!/bin/sh
+PYTHONPYCACHEPREFIX=/var/tmp/bytecode exec {Path(sys.executable).with_name("nomadpy")} "$@"
+"""
+
+
+def _package_index():
+    """Return a directory that stands in for PyPI, with the published files of the locked dependencies."""
+
+    def download(directory):
+        (wheel,) = Path("/usr/share/python-wheels").glob("pip-*.whl")
+        pip = (
+            "/usr/bin/python3",
+            wheel / "pip",
+            "download",
+            "--disable-pip-version-check",
+            "-qd",
+            directory,
+        )
+        partners.install(*pip, "--use-pep517", "--no-deps", "-r", locked_requirements.FILE)
+        partners.install(*pip, "setuptools", "wheel")
+
+    return disks.cached("pypi", locked_requirements.FILE.read_bytes(), download)
+
+
+class Laptop:
+    """project: the directory in which the user types."""
+
+    def __init__(self, lab, project, host=None):
+        """host: a host that has the CLI. By default, a new one runs it from this checkout."""
+        self._lab, self.host = lab, host or self._with_checkout(lab)
+        self.project = self.host.home / project
+        self.project.mkdir()
+        self.host.run(_USER)
+
+    @staticmethod
+    def _with_checkout(lab):
+        directories = {str(ROOT), sys.prefix, sys.base_prefix} - {"/usr"}
+        host = lab.add("laptop", number=2, read_only={path: Path(path) for path in directories})
+        host.write("/usr/local/bin/nomadpy", _COMMAND)
+        host.run("chmod +x /usr/local/bin/nomadpy /root")
+        return host
+
+    def rent_server(self, name, image="provisioned"):
+        """Return a new host that accepts this laptop's key for root."""
+        host = self._lab.add(name, image=image, read_only={"/srv/pypi": _package_index()})
+        host.write("/etc/pip.conf", "[global]\nno-index = true\nfind-links = /srv/pypi")
+        host.write(
+            "/root/.ssh/authorized_keys", (self.host.home / ".ssh/id_ed25519.pub").read_text()
+        )
+        return host
+
+    @property
+    def transcript(self):
+        """The output of the latest `type_in` so far."""
+        return (self.host.home / "output").read_text()
+
+    def attempt(self, command, redirection=""):
+        """Run a command as the user, in the project's directory."""
+        as_user = f"setpriv --reuid dev --regid dev --init-groups bash -c {shlex.quote(command)}"
+        return self.host.attempt(f"cd {self.project}; {as_user} {redirection}", timeout_s=1800)
+
+    def type_in(self, command, *, fails=False):
+        """Like `attempt`, but check the exit code, and print and return the output."""
+        print(f"{time.strftime('%X')} $ {command}", flush=True)
+        result = self.attempt(command, ">../output 2>&1")
+        print(self.transcript, end="", flush=True)
+        assert bool(result.returncode) == fails, f"{command}\n{self.transcript}"
+        return self.transcript
