@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Protocol
 
+from nomadpy.models.access.acl_requests import ACLToken, AdminTokenRequest
 from nomadpy.models.cluster.agent import SchedulerWorkerConfig, SchedulerWorkers
 from nomadpy.models.cluster.operator import AgentHealth, AgentHealthResponse, AgentMember
 from nomadpy.runtime.metrics import Registry
@@ -66,6 +67,10 @@ class LocalNode(Protocol):
 
     def accept_announcement(self, address: str, proof: str) -> None:
         """Try a server that announced its own address first. Raises PermissionDeniedError unless the proof is valid."""
+        ...
+
+    async def authorize_admin(self, request: AdminTokenRequest) -> ACLToken:
+        """Record root's request in the audit log, and return the token to create. Raises NomadError unless the proof is valid."""
         ...
 
     async def join(self, addresses: list[str]) -> int:

@@ -38,7 +38,7 @@ class ApiError(CliError):
         elif body.startswith("ACL bootstrap already done"):
             hint = (
                 "\nSet NOMAD_TOKEN to a management token. "
-                "If you have lost all of them, write the reset index to "
+                "If you have lost all of them, run `nomadpy context admin -use NAME` on a server, or write the reset index to "
                 "DATA_DIR/server/acl-bootstrap-reset on the leader and try again."
             )
         elif "client token missing policies or roles" in body:

@@ -76,6 +76,7 @@ COMMANDS: dict[str, Entry] = {
     "config validate": Entry(
         "config_validate", "validate", "Validate configuration and specification files"
     ),
+    "context admin": Entry("context_admin", "admin", "Get admin access as root on a server"),
     "context delete": Entry("_context", "delete", "Delete a context"),
     "context import": Entry(
         "_context_sharing", "import_", "Save a context that was shared with you"

@@ -17,6 +17,7 @@ from nomadpy.config.model import Config
 from nomadpy.daemon.diagnostics.agent_self import shown_config
 from nomadpy.daemon.diagnostics.debug_endpoints import profile
 from nomadpy.daemon.settings import rpc_address, with_port
+from nomadpy.models.access.acl_requests import ACLToken, AdminTokenRequest
 from nomadpy.models.calls import ServerAddress
 from nomadpy.models.cluster.agent import SchedulerWorkerConfig, SchedulerWorkers
 from nomadpy.models.cluster.operator import AgentHealth, AgentHealthResponse, AgentMember
@@ -207,6 +208,12 @@ class LocalNode:
             )
         port = self._config.ports.rpc
         self._servers.update([ServerAddress(name="", rpc=with_port(a, port)) for a in addresses])
+
+    async def authorize_admin(self, request: AdminTokenRequest) -> ACLToken:
+        """Check and record root's request for a management token."""
+        from nomadpy.daemon.admin_access import authorize_admin
+
+        return await asyncio.to_thread(authorize_admin, self._config, request)
 
     def accept_announcement(self, address: str, proof: str) -> None:
         """Try a server that announced its own address first (announcer.py)."""

@@ -98,9 +98,24 @@ def credentials(_report: Report, ca_file: str) -> dict[str, str]:
     if not (token := re.search(r"^export NOMAD_TOKEN=(\S+)$", text, re.MULTILINE)):
         raise HostError(
             f"This host is in a cluster, but {file} has no token. "
-            "Use the cluster's first host, or log in with `nomadpy context save`."
+            "To get access, run: nomadpy context admin -use -ssh USER@SERVER NAME"
         )
     return {"token": token[1], "ca_pem": Path(ca_file).read_text()}
+
+
+def admin_token(_report: Report) -> Any:
+    """Create a management token, and return it with its accessor ID and the CA certificate."""
+    unit, module = service(), "nomadpy._provisioning.admin_token"
+    command = (unit.environment / "bin/python", "-I", "-m", module, *unit.config_paths)
+    try:
+        return json.loads(run(*command, doing="getting admin access"))
+    except HostError as error:
+        if "nomadpy._provisioning" not in str(error):
+            raise
+        raise HostError(
+            "This server runs a version without `context admin`. "
+            "Use admin.env on the cluster's first host, or run `nomadpy acl bootstrap` and follow its instructions."
+        ) from error
 
 
 def uninstall(report: Report, agent: dict[str, Any]) -> None:

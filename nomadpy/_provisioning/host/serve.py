@@ -24,6 +24,7 @@ _LOCK = "/run/nomadpy-setup.lock"
 _READS: dict[str, Callable[..., object]] = {
     "inspect": agent.inspect,
     "credentials": agent.credentials,
+    "admin_token": agent.admin_token,  # Its reply is a secret, so it must not be saved.
 }
 _OPERATIONS: dict[str, Callable[..., object]] = {
     **_READS,

@@ -8,11 +8,13 @@ from nomadpy._compat import keep_former_attributes
 from nomadpy.api.context import Api, Route
 from nomadpy.api.errors import TEXT, text_response
 from nomadpy.api.messages import Reply, Request
-from nomadpy.api.request import go_bool, require
-from nomadpy.api.response import body_response, json_response
+from nomadpy.api.request import body_of, go_bool, require, write_options
+from nomadpy.api.response import body_response, json_response, write_response
 from nomadpy.api.rpc_handlers import reader
+from nomadpy.models.access.acl_requests import AdminTokenRequest, TokenWrite
 from nomadpy.models.cluster.operator import AgentHealth, AgentSelf
 from nomadpy.rpc.methods import status
+from nomadpy.rpc.methods.servers import CREATE_ADMIN_TOKEN
 from nomadpy.runtime.errors import InvalidRequestError, UnreachableError, UnsupportedError
 
 
@@ -100,6 +102,15 @@ async def force_leave(api: Api, request: Request) -> Reply:
     return text_response(200, "")
 
 
+async def admin_token(api: Api, request: Request) -> Reply:
+    """PUT /v1/agent/admin-token: create a management token for root on this server (pki/admin_proof.py)."""
+    if api.other_region:
+        raise InvalidRequestError("a server grants access only to its own region")
+    token = await api.local.authorize_admin(await body_of(api, request, AdminTokenRequest))
+    call = TokenWrite(wanted=token, options=write_options(api, request))
+    return await write_response(request, await api.caller.call(CREATE_ADMIN_TOKEN, call))
+
+
 def _needs_client(api: Api) -> None:
     if not api.local.node_id:
         raise UnsupportedError("Invalid method: this agent is not a client")
@@ -118,6 +129,7 @@ ROUTES = [
     Route("PUT POST", "/v1/agent/servers", set_servers),
     Route("PUT POST", "/v1/agent/join", join),
     Route("PUT POST", "/v1/agent/force-leave", force_leave),
+    Route("PUT", "/v1/agent/admin-token", admin_token),
 ]
 
 

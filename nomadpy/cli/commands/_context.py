@@ -195,11 +195,16 @@ def verify_and_save(
     contexts.save_context(context, select=call.options.on("use"))
     if client.failover is not None:
         client.failover.save_as(client.settings)
-    if call.options.on("use"):
-        say(f'Saved context "{context.name}" as the default')
-        _warn_about_overrides(context.name)
+    report_saved(context.name, is_default=call.options.on("use"))
+
+
+def report_saved(name: str, *, is_default: bool) -> None:
+    """Print that a context was saved, and what keeps commands from using it."""
+    if is_default:
+        say(f'Saved context "{name}" as the default')
+        _warn_about_overrides(name)
     else:
-        say(f'Saved context "{context.name}". Select it with: nomadpy context use {context.name}')
+        say(f'Saved context "{name}". Select it with: nomadpy context use {name}')
 
 
 def _server_addresses(context: Context) -> list[str]:

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 
+from msgspec.structs import replace
+
 from nomadpy.acl.principal import Principal
 from nomadpy.api.audit import AuditLog, Filter
 from nomadpy.config.blocks import AuditSink
@@ -13,6 +15,12 @@ from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.errors import ConfigError
 from nomadpy.runtime.rotating_file import RotatingFile
+
+
+def audit_sink(config: Config) -> AuditSink:
+    """Return the configured or default sink, with its path filled in."""
+    sink = next(iter(config.audit.sink.values()), AuditSink())
+    return replace(sink, path=sink.path or f"{config.data_dir}/audit/audit.log")
 
 
 def audit_log(
@@ -26,8 +34,8 @@ def audit_log(
     """Open the audit log, or return None if it is disabled. who, address: see AuditLog. Raises ConfigError."""
     if not config.audit.enabled:
         return None
-    sink = next(iter(config.audit.sink.values()), AuditSink())
-    path = Path(sink.path or f"{config.data_dir}/audit/audit.log")
+    sink = audit_sink(config)
+    path = Path(sink.path)
     try:
         file = RotatingFile(
             path,

@@ -38,6 +38,17 @@ class ACLToken(Wire, frozen=True, kw_only=True):
         return f"ACLToken(accessor_id={self.accessor_id!r}, type={self.type!r})"
 
 
+class AdminTokenRequest(Wire, frozen=True, kw_only=True):
+    """`proof` is the secret of a file in the server's data directory, and `user` is the account that created it."""
+
+    proof: str = ""
+    user: str = ""
+
+    def __repr__(self) -> str:
+        """Omit the secret from logs."""
+        return "AdminTokenRequest()"
+
+
 class BootstrapRequest(Wire, frozen=True, kw_only=True):
     """A bootstrap request. If `bootstrap_secret` is empty, a secret is generated."""
 

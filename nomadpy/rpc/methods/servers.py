@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from nomadpy.models import calls
+from nomadpy.models.access.acl_requests import TokenWrite
 from nomadpy.models.envelope import Answer
 from nomadpy.models.scheduling import follower_planning
 from nomadpy.rpc.method import SERVERS, Method
@@ -55,4 +56,8 @@ PLAN_BATCH = Method(
     reply=follower_planning.PlannedBatch,
     where="any",
     roles=SERVERS,
+)
+# The calling server has verified that the request comes from root on its host.
+CREATE_ADMIN_TOKEN = Method(
+    name="Server.CreateAdminToken", request=TokenWrite, reply=Answer, where="leader", roles=SERVERS
 )

@@ -27,7 +27,7 @@ from nomadpy.models.access.acl_requests import (
 )
 from nomadpy.models.envelope import Answer
 from nomadpy.rpc.dispatch import CallContext
-from nomadpy.rpc.methods import acl
+from nomadpy.rpc.methods import acl, servers
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import InvalidRequestError, NotFoundError, PermissionDeniedError
 from nomadpy.server.access_control.guards import digest, registration
@@ -74,6 +74,7 @@ class Tokens:
         register(acl.GET_TOKEN, self.get)
         register(acl.SELF, self.self_)
         register(acl.UPSERT_TOKEN, self.upsert)
+        register(servers.CREATE_ADMIN_TOKEN, self.create_admin)
         register(acl.DELETE_TOKEN, self.delete)
         register(acl.UPSERT_ONE_TIME_TOKEN, self.upsert_one_time)
         register(acl.EXCHANGE_ONE_TIME_TOKEN, self.exchange_one_time)
@@ -179,6 +180,14 @@ class Tokens:
             accessor_id, secret_id = core.entropy.uuid(), core.entropy.uuid()
         elif core.snapshot().acl_token(accessor_id) is None:
             _check_uploaded(requested)
+        return await self._store(request, accessor_id, secret_id)
+
+    async def create_admin(self, _: CallContext, request: TokenWrite) -> Answer:
+        """Create a token with the IDs that another server chose when it audited the request."""
+        return await self._store(request, request.wanted.accessor_id, request.wanted.secret_id)
+
+    async def _store(self, request: TokenWrite, accessor_id: str, secret_id: str) -> Answer:
+        core, requested = self._core, request.wanted
         token = stored_token(
             requested,
             core.snapshot(),

@@ -670,6 +670,7 @@ WEB_ROWS = [
 
 UNTESTED_ROUTES = {
     "/v1/acl/token/onetime": "it makes a token for whoever has one; test_acl_callers.py",
+    "/v1/agent/admin-token": "it requires a proof instead of a token; test_lost_first_host.py",
     "/v1/acl/login": "a failed login waits for its limit; test_logins.py",
     "/v1/acl/oidc/auth-url": "the same",
     "/v1/acl/oidc/complete-auth": "the same",
