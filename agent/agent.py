@@ -57,6 +57,7 @@ from nomadpy.agent.vault._api_hook import VaultApiHook, VaultListeners
 from nomadpy.agent.vault.session import SessionParts
 from nomadpy.agent.vault.task_vaults import Connect, TaskVaults
 from nomadpy.agent.volumes.backups._cluster_settings import BackupSettings
+from nomadpy.agent.volumes.backups.repository_lock import RepositoryLock
 from nomadpy.agent.volumes.backups.tasks import BackupTasks
 from nomadpy.agent.volumes.host_volumes import HostVolumes
 from nomadpy.agent.volumes.volume_mounts import uses
@@ -249,6 +250,7 @@ class Agent:
             cache_dir=Path(config.data_dir) / "restic-cache",
             users=lambda name: [self.sync.runners[user] for user in self._users_of_volume(name)],
             publish=publish if config.volume_backups else self._backup_settings.on_attributes,
+            lock=RepositoryLock(self._caller, self.credentials, self._entropy).hold,
         )
         if config.volume_backups:
             self._attributes_by_source["cluster settings"] = {APPLIED_ATTRIBUTE: LOCAL}

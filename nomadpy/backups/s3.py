@@ -89,6 +89,22 @@ class Bucket:
             keys = [entry["Key"] for page in pages for entry in page.get("Contents", [])]
         return sorted(filter(None, map(_parse, keys)))
 
+    def keys(self, prefix: str) -> list[str]:
+        """Return every key that starts with `prefix`. Raises StorageError."""
+        with self._client("list", prefix) as client:
+            pages = client.get_paginator("list_objects_v2").paginate(
+                Bucket=self._settings.s3_bucket, Prefix=prefix
+            )
+            return [entry["Key"] for page in pages for entry in page.get("Contents", [])]
+
+    def move(self, key: str, target: str) -> None:
+        """Copy an object, and delete the original once the copy exists. Raises StorageError."""
+        bucket = self._settings.s3_bucket
+        with self._client("move", key) as client:
+            client.copy_object(Bucket=bucket, Key=target, CopySource={"Bucket": bucket, "Key": key})
+            client.head_object(Bucket=bucket, Key=target)
+            client.delete_object(Bucket=bucket, Key=key)
+
     def upload(self, key: str, source: IO[bytes]) -> None:
         """Upload `source` atomically. The service checks its digest. Raises StorageError, OSError."""
         source.seek(0)

@@ -135,6 +135,7 @@ from nomadpy.server.usage.endpoints import Usage
 from nomadpy.server.variables.endpoints import Variables
 from nomadpy.server.volume_operations._copies import VolumeCopyEndpoints, VolumeReconciler
 from nomadpy.server.volume_operations.endpoints import VolumeOperationEndpoints
+from nomadpy.server.volume_operations.repository_locks import RepositoryLocks
 from nomadpy.server.volume_operations.runner import VolumeOperations
 from nomadpy.server.web_certificates.endpoints import WebCertificates
 from nomadpy.server.web_certificates.manager import CertificateManager
@@ -299,6 +300,7 @@ class Server:
         self.duties.add(self._detector)
         self.duties.add(CaRotation(services))
         self.duties.add(VolumeOperations(self.core, self.router))
+        self.duties.add(RepositoryLocks(services))
         self.duties.add(VolumeReconciler(self.core, self.router))
         self.duties.add(Attacher(services))
         self.duties.add(LeaseKeeper(services))

@@ -1,10 +1,12 @@
 """Host volume backups with the real restic on two clients."""
 
 import asyncio
+import functools
 import os
 import stat
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -47,7 +49,7 @@ def cluster(tmp_path_factory):
 }}
 """
     with real_cluster(servers=1, clients=2, client_extra=extra) as running:
-        api = running.any_api
+        api, running.repository = running.any_api, directory / "repository"
         running.node_ids = [node["ID"] for node in api.get("/v1/nodes")]
         for node_id in running.node_ids:
             path, name = f"/v1/node/{node_id}", "volume_backups.restic.version"
@@ -233,3 +235,15 @@ async def test_files_that_vanish_during_a_backup_do_not_fail_it(tmp_path):
         process.kill()
         await process.wait()
     assert [backup.id for backup in await repository.backups()] == created_ids
+
+
+def test_simultaneous_first_backups_on_two_nodes_create_one_repository(cluster, tmp_path):
+    nomadpy(cluster, "namespace", "apply", "fresh")
+    names = ("database", "uploads", "cache")
+    for number, name in enumerate(names):
+        create(cluster, tmp_path, name, number % 2, namespace="fresh")
+    command = functools.partial(nomadpy, cluster, "volume", "backup", "create", "-namespace=fresh")
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(command, names))
+    assert len(list(cluster.repository.glob("fresh/**/keys/*"))) == 1
+    assert len(list(cluster.repository.glob("fresh/snapshots/*"))) == 3

@@ -19,6 +19,7 @@ _SEEDS = 1_000_000
 
 EXTENDED = {
     "e2e/test_stack_commands.py": "agent/drivers/docker/test_attachment.py",
+    "e2e/test_lost_first_host.py": "api_client/test_failover.py",
     "e2e/test_images.py": "server/images/test_images.py",
     "agent/test_agent_survival.py": "e2e/test_agent_restart.py",
     "agent/consul/test_external_consul.py": "agent/consul/test_definitions.py",

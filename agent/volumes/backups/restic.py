@@ -14,8 +14,10 @@ import re
 import shutil
 import signal
 import sys
+from collections.abc import Callable
 from datetime import datetime
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -23,7 +25,12 @@ from nomadpy.config.integrations.restic import VolumeBackupsBlock
 from nomadpy.models.nodes.volume_backup import VolumeBackup
 from nomadpy.runtime.errors import DefiniteError
 
+if TYPE_CHECKING:
+    from nomadpy.agent.volumes.backups.repair import Repair
+
 LOCK_WAIT_S = 900.0
+UNDECRYPTABLE = "ciphertext verification failed"
+_HAS_KEYS = "repository already contains keys"
 _LOCK_RETRY_S = 5.0
 _EXIT_GRACE_S = 10.0
 _ERROR_BYTES = 4096
@@ -39,6 +46,9 @@ _NO_REPOSITORY = re.compile(
     r"|repository does not exist",
     re.IGNORECASE,
 )
+
+Lock = Callable[[str], contextlib.AbstractAsyncContextManager[object]]
+"""Excludes everyone else from creating or repairing the repository with this name."""
 
 
 class BackupError(DefiniteError):
@@ -67,11 +77,18 @@ class Repository:
     """The backups of the volumes with one name in one namespace. Every method raises BackupError."""
 
     def __init__(
-        self, block: VolumeBackupsBlock, cache_dir: Path, namespace: str, name: str
+        self,
+        block: VolumeBackupsBlock,
+        cache_dir: Path,
+        namespace: str,
+        name: str,
+        lock: Lock = contextlib.nullcontext,
     ) -> None:
         if not block.repository:
             raise BackupError("the node has no backup repository; check `nomadpy cluster settings`")
         self._block = block
+        self._namespace = namespace
+        self._lock = lock
         self._host = ("--host", hashlib.sha256(name.encode()).hexdigest()[:32])
         self._environment = {
             **{name: os.environ[name] for name in _INHERITED if name in os.environ},
@@ -88,9 +105,44 @@ class Repository:
     async def ensure(self) -> list[VolumeBackup]:
         """Create the repository if it does not exist, and return the backups."""
         backups = await self._snapshots()
-        if backups is None:
-            await self._restic("init")
-        return backups or []
+        if backups is not None:
+            return backups
+        async with self._lock(self._namespace):
+            if not await self._exists():
+                await self._create()
+                return []
+        return await self.backups()
+
+    async def _exists(self) -> bool:
+        try:
+            await self._attempt("cat", "config", "--no-lock")
+        except BackupError as error:
+            if _NO_REPOSITORY.search(error.message):
+                return False
+            if UNDECRYPTABLE not in error.message:
+                raise
+        return True
+
+    async def _create(self) -> None:
+        repair = self._repair()
+        has_keys = await repair.check_before_init()
+        try:
+            await self._attempt("init")
+        except BackupError as error:
+            # An older client takes no lock.
+            if await self._exists():
+                return
+            if _HAS_KEYS not in error.message:
+                raise
+            await repair.set_aside_unused_keys()
+            await self._attempt("init")
+        if has_keys:
+            await repair.set_aside_conflicting_keys()
+
+    def _repair(self) -> Repair:
+        from nomadpy.agent.volumes.backups.repair import Repair
+
+        return Repair(self._namespace, self._environment, self._attempt)
 
     async def back_up(self, path: str, volume_id: str, reason: str) -> str:
         """Back up a directory, and return the backup's ID. An unreadable file fails the backup, unless it was deleted during the backup."""
@@ -146,6 +198,22 @@ class Repository:
         return sorted(map(_backup_of, snapshots or ()), key=lambda backup: backup.time)
 
     async def _restic(self, *words: str, confine: str = "", wait_s: float = LOCK_WAIT_S) -> bytes:
+        """Run a command, and repeat it after a repair if the repository has conflicting keys."""
+        try:
+            return await self._attempt(*words, confine=confine, wait_s=wait_s)
+        except BackupError as error:
+            if UNDECRYPTABLE not in error.message:
+                raise
+            try:
+                async with self._lock(self._namespace):
+                    await self._repair().set_aside_conflicting_keys()
+            except BackupError as cause:
+                raise BackupError(
+                    f"cannot repair the repository: {self._redacted(cause.message)} ({error.message})"
+                ) from None
+        return await self._attempt(*words, confine=confine, wait_s=wait_s)
+
+    async def _attempt(self, *words: str, confine: str = "", wait_s: float = LOCK_WAIT_S) -> bytes:
         """Retry while another node has locked the repository."""
         program = shutil.which("restic")
         if program is None:

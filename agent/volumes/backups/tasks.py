@@ -6,6 +6,7 @@ Nothing is stored here. After an agent restart, the leader requests the same tas
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 from collections.abc import Callable
 from pathlib import Path
@@ -18,7 +19,7 @@ from nomadpy.agent.runner.alloc_runner import AllocRunner
 from nomadpy.agent.state.local_state import VolumeRecord
 from nomadpy.agent.volumes.backups import replace_files
 from nomadpy.agent.volumes.backups.quiesce import quiesced
-from nomadpy.agent.volumes.backups.restic import BackupError, Repository, restic_version
+from nomadpy.agent.volumes.backups.restic import BackupError, Lock, Repository, restic_version
 from nomadpy.agent.volumes.host_volumes import HostVolumes, VolumeInUseError
 from nomadpy.config.integrations.restic import VolumeBackupsBlock
 from nomadpy.models.calls.volume_backups import (
@@ -56,12 +57,14 @@ class BackupTasks:
         cache_dir: Path,
         users: Callable[[str], list[AllocRunner]],
         publish: Callable[[dict[str, str]], None],
+        lock: Lock = contextlib.nullcontext,
     ) -> None:
         """users: the allocations that use a volume, by its name. publish: called with the node's attributes."""
         self._block = block
         self._volumes = volumes
         self._cache_dir = cache_dir
         self._users = users
+        self._lock = lock
         self._publish = publish
         self._tasks: dict[str, tuple[str, asyncio.Task[VolumeTaskReply]]] = {}
         self._images: ImageBackups | None = None
@@ -141,7 +144,7 @@ class BackupTasks:
                 blobs,
                 self._group,
                 lambda namespace: Repository(
-                    self._block, self._cache_dir, f"{namespace}.images", ""
+                    self._block, self._cache_dir, f"{namespace}.images", "", self._lock
                 ),
             )
         return self._images
@@ -155,7 +158,7 @@ class BackupTasks:
                 del self._tasks[volume_id]
 
     def _repository(self, record: VolumeRecord) -> Repository:
-        return Repository(self._block, self._cache_dir, record.namespace, record.name)
+        return Repository(self._block, self._cache_dir, record.namespace, record.name, self._lock)
 
     async def _work(self, record: VolumeRecord, request: VolumeTask) -> VolumeTaskReply:
         try:

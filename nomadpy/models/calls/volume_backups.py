@@ -1,4 +1,4 @@
-"""Requests from the servers to a node about its volumes' backups."""
+"""Requests between the servers and a node about its volumes' backups."""
 
 from __future__ import annotations
 
@@ -6,6 +6,24 @@ from typing import Literal
 
 from nomadpy.models.calls.base import Call
 from nomadpy.models.nodes.volume_backup import Reason, VolumeBackup
+
+REPOSITORY_LEASE_S = 30.0
+
+
+class RepositoryLockRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """HostVolume.LockRepository. `holder` is a random ID for one use of the lock."""
+
+    node_id: str
+    secret_id: str
+    repository: str
+    holder: str
+    action: Literal["acquire", "renew", "release"] = "acquire"
+
+
+class RepositoryLockReply(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """Whether the caller holds the lock for the next REPOSITORY_LEASE_S."""
+
+    held: bool = False
 
 
 class VolumeTask(Call, frozen=True, kw_only=True, omit_defaults=True):

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from nomadpy.models import calls
+from nomadpy.models.calls.volume_backups import RepositoryLockReply, RepositoryLockRequest
 from nomadpy.rpc.authorization import in_listed_namespaces, of_volume_claim
-from nomadpy.rpc.method import read, write
+from nomadpy.rpc.method import AGENTS, Method, read, write
 
 LIST = read("HostVolume.List", "namespace:host-volume-read", authorize=in_listed_namespaces)
 GET = read("HostVolume.Get", "namespace:host-volume-read")
@@ -17,6 +18,13 @@ REGISTER = write(
 )
 DELETE = write("HostVolume.Delete", calls.Write, "namespace:host-volume-delete", slow=True)
 
+LOCK_REPOSITORY = Method(
+    name="HostVolume.LockRepository",
+    request=RepositoryLockRequest,
+    reply=RepositoryLockReply,
+    where="leader",
+    roles=AGENTS,
+)
 LIST_BACKUPS = read("HostVolume.Backups", "namespace:host-volume-read")
 BACK_UP = write("HostVolume.Backup", calls.Write, "namespace:host-volume-create")
 # These destroy data or stop allocations.
