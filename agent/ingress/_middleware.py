@@ -108,7 +108,8 @@ class MiddlewareRules:
         yield "http-request set-var(txn.scheme) str(https) if { req.hdr(x-forwarded-proto) -m str https }"
         yield "http-request set-var(txn.client) src"
         if self._trusted:
-            for hop in (1, 2, 3):
+            # A counted upload already lists the nearest of up to three proxies.
+            for hop in (1, 2, 3, 4):
                 yield f"http-request set-var(txn.client) req.hdr_ip(x-forwarded-for,-{hop}) if {self._client_in(self._trusted)}"
         # An IPv6 client usually has a whole /64.
         yield "http-request set-var(txn.network) var(txn.client),ipmask(32,64)"

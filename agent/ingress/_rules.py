@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from nomadpy.agent.ingress.body_limits import COUNTED
+
 DENY_DOT_SEGMENTS = r"http-request deny deny_status 400 if { path -m reg -i '(/|%2f|%5c|\\)(\.|%2e){2}(/|%2f|%5c|\\|;|$)' }"
 """The instance would resolve /public/../admin to a path outside the route."""
 UNAVAILABLE = "http-request deny deny_status 503"
@@ -12,7 +14,8 @@ _BUFFERED_BYTES = 13_000
 
 
 def body_limit(limit_bytes: int) -> Iterator[str]:
-    """HAProxy cannot count a body while it streams, so one that does not fit in its buffer must declare its length."""
+    """A body that does not fit in HAProxy's buffer must declare its length, unless it is being counted."""
+    yield f"acl has_length fe_name -m str {COUNTED}"
     yield "acl has_length req.hdr(content-length) -m found"
     yield f"http-request deny deny_status 413 if {{ req.hdr_val(content-length) gt {limit_bytes} }}"
     yield f"http-request wait-for-body time 30s at-least {_BUFFERED_BYTES} unless has_length"

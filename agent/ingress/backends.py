@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 from nomadpy.models.network.ingress import Route
 
+FILES = "files"
 MAX_WEIGHT = 256
 BUILTIN = "builtin"
 """The server that stands for the built-in proxy."""
@@ -74,9 +75,36 @@ def servers_of(route: Route) -> Servers:
     return servers
 
 
+def ca_file(route: Route) -> str:
+    """Return the name of the file with a route's `backend_ca`."""
+    return digest(route.backend_ca, 32)
+
+
 def protocol_options(route: Route) -> str:
     """Return the server keywords for what a route's instances speak. Certificates rarely name an instance's address."""
+    if route.backend_ca:
+        name = _word(route.backend_name)
+        return f" ssl verify required ca-file ../{FILES}/{ca_file(route)} verifyhost {name} sni str({name}) check-sni {name}"
     return " ssl verify none" if route.https else " proto h2" if route.http2 else ""
+
+
+def unprotected_backends(loaded: list[Route], wanted: list[Route]) -> set[str]:
+    """Return the backends through which a configuration for `loaded` may bypass the access rules of `wanted`."""
+    enforced = {(route.prefixes, route.middleware, route.is_closed) for route in loaded}
+    changed = [
+        route
+        for route in wanted
+        if route.is_restricted
+        and (route.prefixes, route.middleware, route.is_closed) not in enforced
+    ]
+    hosts = {host for route in changed for host in route.hosts}
+    jobs = {(route.namespace, job) for route in changed for job in route.jobs}
+    return {
+        route_backend(route)
+        for route in (*loaded, *wanted)
+        if not hosts.isdisjoint(route.hosts)
+        or any((route.namespace, job) in jobs for job in route.jobs)
+    }
 
 
 def auth_backends(routes: list[Route]) -> dict[str, Servers]:

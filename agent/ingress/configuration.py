@@ -16,12 +16,15 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
+from nomadpy.agent.ingress import body_limits
 from nomadpy.agent.ingress._rules import DENY_DOT_SEGMENTS, UNAVAILABLE, body_limit
 from nomadpy.agent.ingress.backends import (
     BUILTIN,
+    FILES,
     Servers,
     auth_backends,
     backend_name,
+    ca_file,
     digest,
     endpoint,
     protocol_options,
@@ -46,7 +49,6 @@ if TYPE_CHECKING:
     from nomadpy.agent.ingress._middleware import MiddlewareRules
 
 STATS_SOCKET = "stats.sock"
-FILES = "files"
 
 _READINESS_PATH = "/.well-known/nomadpy/ready"
 _HOST = "req.fhdr(host),field(1,:),lower,rtrim(.)"
@@ -106,7 +108,7 @@ def configuration(site: Site, settings: IngressSettings, host: Host) -> Configur
     """Return the configuration that serves `site`."""
     if not host.supports_middleware:
         site = msgspec.structs.replace(site, routes=without_middleware_support(site.routes))
-    writer = _Writer(site, settings)
+    writer = _Writer(site, settings, has_lua=host.supports_middleware)
     backends = [(list(writer.backend(route)), servers_of(route)) for route in site.routes]
     backends += [
         (
@@ -174,7 +176,7 @@ def _defaults() -> Iterator[str]:
 
 
 class _Writer:
-    def __init__(self, site: Site, settings: IngressSettings) -> None:
+    def __init__(self, site: Site, settings: IngressSettings, *, has_lua: bool) -> None:
         self._site = site
         self._settings = settings
         self.files: dict[str, str] = {}
@@ -191,6 +193,9 @@ class _Writer:
         host_port = f"%[{_HOST}]" + ("" if port == 443 else f":{port}")
         self._redirect = f"http-request redirect code 308 location https://{host_port}%[pathq]"
         self.scripts: list[str] = []
+        self._counts_bodies = has_lua and any(map(body_limits.limit_bytes, site.routes))
+        if self._counts_bodies:
+            self.scripts.append(f"lua-load-per-thread {self._file([body_limits.script()])}")
         self._middleware: MiddlewareRules | None = None
         if any(route.middleware or route.is_closed for route in site.routes):
             from nomadpy.agent.ingress import _middleware
@@ -232,6 +237,8 @@ class _Writer:
             yield from self._first_stage()
         if self._middleware is not None:
             yield from self._middleware.sections()
+        if self._counts_bodies:
+            yield from (*body_limits.sections(), *self._find_site(), *self._choose_backend())
 
     def _routing(self) -> Iterator[str]:
         if self._settings.access_log:
@@ -243,6 +250,17 @@ class _Writer:
         yield from self._challenges()
         yield from self._forwarded_headers()
         yield from self._named_rules()
+        if self._counts_bodies:
+            limits = {
+                route_backend(route): str(body_limits.limit_bytes(route))
+                for route in self._site.routes
+            }
+            yield from body_limits.detour(
+                f"{self._prefix_map(self._targets)},map_str({self._map(limits)})"
+            )
+        yield from self._choose_backend()
+
+    def _choose_backend(self) -> Iterator[str]:
         yield f"use_backend %[{self._prefix_map(self._targets)}]"
         yield "default_backend unknown"
 
@@ -263,6 +281,8 @@ class _Writer:
         name = route_backend(route)
         yield f"backend {name}"
         yield "balance roundrobin"
+        if route.backend_ca:
+            self.files[ca_file(route)] = route.backend_ca
         yield f"timeout server {int(route.timeout_s * 1000)}"
         yield f"timeout tunnel {int(route.idle_timeout_s * 1000)}"
         if route.timeout_s >= LONGEST_TIMEOUT_S:
@@ -342,13 +362,36 @@ class _Writer:
         untrusted = f" unless {{ src -f {self._file(trusted)} }}" if trusted else ""
         yield from (f"http-request del-header {part} -m sub{untrusted}" for part in _FORWARDED)
         yield "option forwardfor"
+        # The port that the client used, which differs from the node's behind NAT or a load balancer.
+        yield "http-request set-var(req.port) ssl_fc,iif(443,80)"
+        if trusted:
+            yield f"http-request set-var(req.port) str(443) unless {_NOT_HTTPS}"
+        yield (
+            "http-request set-var(req.port) req.fhdr(host),field(-1,:) "
+            "if { req.fhdr(host) -m sub : } { req.fhdr(host) -m reg ':[0-9]{1,5}$' }"
+        )
         for name, value in (
-            ("Proto", "%[ssl_fc,iif(https,http)]"),
-            ("Host", "%[req.fhdr(host)]"),
-            ("Port", "%[dst_port]"),
+            ("X-Forwarded-Proto", "%[ssl_fc,iif(https,http)]"),
+            ("X-Forwarded-Host", "%[req.fhdr(host)]"),
+            ("X-Forwarded-Port", "%[var(req.port)]"),
         ):
-            missing = f" unless {{ req.hdr(X-Forwarded-{name}) -m found }}" if trusted else ""
-            yield f"http-request add-header X-Forwarded-{name} {value}{missing}"
+            missing = f" unless {{ req.hdr({name}) -m found }}" if trusted else ""
+            yield f"http-request add-header {name} {value}{missing}"
+        yield from self._real_ip()
+
+    def _real_ip(self) -> Iterator[str]:
+        """Many load balancers pass on a client's own X-Real-IP, so their X-Forwarded-For takes precedence."""
+        if not self._settings.trusted_proxies:
+            yield "http-request add-header X-Real-IP %[src]"
+            return
+        trusted = self._file(self._settings.trusted_proxies)
+        yield "http-request set-var(req.client) src"
+        for hop in (1, 2, 3):
+            yield f"http-request set-var(req.client) req.hdr_ip(x-forwarded-for,-{hop}) if {{ var(req.client) -m ip -f {trusted} }}"
+        yield (
+            "http-request set-header X-Real-IP %[var(req.client)] "
+            "if { req.hdr(x-forwarded-for) -m found } || !{ req.hdr(x-real-ip) -m found }"
+        )
 
     def _named_rules(self) -> Iterator[str]:
         site = self._site

@@ -12,6 +12,8 @@ from typing import TYPE_CHECKING, NamedTuple, NoReturn
 
 import msgspec
 
+from nomadpy.agent.ingress.backend_tls import with_usable_cas
+from nomadpy.agent.ingress.backends import BUILTIN, unprotected_backends
 from nomadpy.agent.ingress.certificates import Certificates
 from nomadpy.agent.ingress.configuration import Configuration, Place, Site, configuration
 from nomadpy.agent.ingress.haproxy import SOCKETS, STOP_S, Haproxy, Program, find_program
@@ -80,6 +82,9 @@ class IngressController:
         self._installed = ""
         self._synced: tuple[Worker, str] | None = None
         self._rejected: tuple[str, float, str] = ("", 0.0, "")
+        self._loaded: list[Route] = []
+        self._withheld: set[str] = set()
+        """The backends that get no requests, because HAProxy failed to load their access rules."""
         self._problems: list[str] = []
         self._is_drained = False
         self._floating: FloatingIp | None = None
@@ -241,15 +246,35 @@ class IngressController:
         if worker is not None and self._synced != (worker, config.text):
             # Do this first: it is urgent, and a worker that is about to be replaced still has requests to serve.
             await self._set_servers(worker, config)
-        if worker is None or worker.mark != config.mark or self._synced is None:
-            await self._load(program, config, worker)
+        if worker is None or worker.mark != config.mark or self._synced is None or self._withheld:
+            try:
+                await self._load(program, config, worker)
+            except (HaproxyError, OSError):
+                if worker is not None and worker.mark != config.mark:
+                    await self._withhold(worker, config, site.routes, problems)
+                raise
+            self._withheld = set()
         elif self._installed != config.text:
             await asyncio.to_thread(haproxy.install, program, config, check=False)
-        self._installed = config.text
+        self._installed, self._loaded = config.text, site.routes
+
+    async def _withhold(
+        self, worker: Worker, config: Configuration, routes: list[Route], problems: list[str]
+    ) -> None:
+        """Stop serving the sites whose access rules the running configuration lacks."""
+        self._withheld |= unprotected_backends(self._loaded, routes)
+        if self._withheld:
+            problems.append("sites with changed access rules return 503 until HAProxy reloads")
+            for backend in sorted(self._withheld):
+                await self.haproxy.api.command(f"disable server {backend}/{BUILTIN}")
+            await self._set_servers(worker, config)
 
     async def _set_servers(self, worker: Worker, config: Configuration) -> None:
+        servers = {
+            key: server for key, server in config.servers.items() if key[0] not in self._withheld
+        }
         try:
-            draining = await self.haproxy.api.set_servers(config.servers)
+            draining = await self.haproxy.api.set_servers(servers)
         except HaproxyError as error:
             if worker.mark == config.mark:
                 log.warning("reloading HAProxy to update its servers", error=error.message)
@@ -297,7 +322,7 @@ class IngressController:
         http = [(address, self._settings.http_port) for address in ANYWHERE if desired.routes]
         https = [(address, proxy.web_port) for address in addresses]
         return Site(
-            routes=desired.routes,
+            routes=with_usable_cas(desired.routes, problems),
             named=desired.named,
             bundles=bundles,
             terminates_named=bool(proxy.web_certificate),

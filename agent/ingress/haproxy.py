@@ -17,7 +17,8 @@ from typing import NamedTuple
 import psutil
 
 from nomadpy.agent.drivers.isolation import cgroups
-from nomadpy.agent.ingress.configuration import FILES, Configuration, Host, Place
+from nomadpy.agent.ingress.backends import FILES
+from nomadpy.agent.ingress.configuration import Configuration, Host, Place
 from nomadpy.agent.ingress.runtime_api import HaproxyError, RuntimeApi, Worker
 from nomadpy.runtime.atomic_file import ensure_file, replace_file, sync_path
 

@@ -127,7 +127,6 @@ def test_the_mesh_delivers_to_the_local_service_address_and_port():
         (connect_job({"LocalServiceAddress": "192.0.2.1"}), "unless it is a loopback address"),
         (connect_job({"LocalServicePort": 70000}), "between 1 and 65535"),
         (connect_job({"LocalServicePort": 90}, mode="host"), "have no effect without"),
-        (connect_job({}, Name="${meta.rack}"), "without the mesh"),
         (connect_job(upstream("${meta.rack}")), 'servers cannot resolve "${meta.rack}"'),
         (connect_job(upstream(Datacenter="far")), '"far" is not in this region'),
         (connect_job(upstream(DestinationType="prepared_query")), "destination_type"),

@@ -50,6 +50,7 @@ async def tables(
             secret_id=node.secret_id,
             mark=mark,
             supports_middleware=True,
+            supports_backend_ca=True,
             options=QueryOptions(
                 min_index=1 if mark else 0, wait_ns=int(wait_s * 1e9), allow_stale=True
             ),

@@ -42,6 +42,8 @@ BLOCKS = {
         canary_percent CanaryPercent int?
         canary_max_error_percent CanaryMaxErrorPercent int?
         exact_paths ExactPaths list string omitted
+        backend_ca BackendCA string? omitted
+        backend_name BackendName string? omitted
         middleware Middleware list IngressMiddleware omitted
     """,
     "IngressMiddleware": """

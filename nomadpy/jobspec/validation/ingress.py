@@ -13,6 +13,11 @@ from nomadpy.runtime.units import SECOND
 
 MAX_TIMEOUT = 24 * 3600 * SECOND
 MAX_BODY_MB = 1_000_000
+MAX_CA_BYTES = 16 * 1024
+_PEM_CERTIFICATES = re.compile(
+    r"\s*+(?:^-----BEGIN CERTIFICATE-----\r?\n(?:[A-Za-z0-9+/=]++\r?\n)++-----END CERTIFICATE-----\s*+)++",
+    re.ASCII | re.MULTILINE,
+)
 _CERTIFICATE = re.compile(r"([a-zA-Z0-9][a-zA-Z0-9._-]{0,127})?")
 
 
@@ -22,6 +27,7 @@ def ingress_errors(service: Service) -> list[str]:
     if block is None:
         return []
     problems = [*exposure_errors(service), *_match_errors(block), *_setting_errors(block)]
+    problems += _backend_errors(block)
     if block.middleware:
         from nomadpy.jobspec.validation._middleware import middleware_errors
 
@@ -68,6 +74,23 @@ def _match_errors(block: Ingress) -> Iterator[str]:
                 f'{go_quote(path)} in paths must be a prefix such as "/api": up to 256 letters, '
                 "digits and characters of ._~/@:+=,%-"
             )
+
+
+def _backend_errors(block: Ingress) -> Iterator[str]:
+    if block.backend_ca is None:
+        if block.backend_name is not None:
+            yield "backend_name requires backend_ca"
+        return
+    if block.protocol != "https":
+        yield 'backend_ca requires protocol = "https"'
+    if len(block.backend_ca) > MAX_CA_BYTES or not _PEM_CERTIFICATES.fullmatch(block.backend_ca):
+        yield 'backend_ca must be up to 16 KiB of PEM certificates, without a key or other text, as in file("ca.pem")'
+    elif (
+        "*" in block.verified_name
+        or len(block.verified_name) > 128
+        or not is_valid_host(block.verified_name)
+    ):
+        yield "set backend_name to a host name in the instances' certificate, of up to 128 characters and without a wildcard"
 
 
 def _setting_errors(block: Ingress) -> Iterator[str]:

@@ -72,3 +72,10 @@ class Namespace(Wire, frozen=True, kw_only=True, omit_defaults=True):
     def has_claim_rules(self) -> bool:
         """Whether it uses fields that need log format 10."""
         return self.port_configuration is not None or self.host_name_configuration is not None
+
+    @property
+    def allows_host_mode(self) -> bool:
+        """Whether its tasks may use the host's network."""
+        rules = self.capabilities or NamespaceCapabilities()
+        is_enabled = "host" in (rules.enabled_network_modes or ("host",))
+        return is_enabled and "host" not in (rules.disabled_network_modes or ())

@@ -71,6 +71,7 @@ class ProxyTableRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
     mark: str = ""
     options: QueryOptions = QueryOptions()
     supports_middleware: bool = False
+    supports_backend_ca: bool = False
 
 
 class ProxyTable(Call, frozen=True, kw_only=True, omit_defaults=True):

@@ -11,6 +11,7 @@ from nomadpy.models.network._middleware import Middleware
 from nomadpy.models.nodes.proxy import ProxiedInstance, reachable_instances
 
 INGRESS_FORMAT = 10
+BACKEND_CA_FORMAT = 12
 HAPROXY_ATTRIBUTE = "ingress.haproxy.version"
 """The node attribute that is set if the node can serve routes."""
 FLOATING_ATTRIBUTE = "unique.ingress.floating_ip"
@@ -44,6 +45,8 @@ class Ingress(Wire, frozen=True, kw_only=True, omit_defaults=True):
     - protocol: what the instances speak: https, or http, http2 or grpc without TLS.
     - canary_percent: the canaries' share of requests. None treats them like other instances.
     - canary_max_error_percent: fail the deployment if more of the canaries' requests fail.
+    - backend_ca: the PEM certificates that an https instance's must chain to. backend_name: the name that it must have, by
+      default the first host name.
     """
 
     host_names: list[str] | None = None
@@ -60,6 +63,13 @@ class Ingress(Wire, frozen=True, kw_only=True, omit_defaults=True):
     canary_max_error_percent: int | None = None
     exact_paths: list[str] | None = None
     middleware: list[Middleware] | None = None
+    backend_ca: str | None = msgspec.field(default=None, name="BackendCA")
+    backend_name: str | None = None
+
+    @property
+    def verified_name(self) -> str:
+        """The name that the instances' certificates must have, or "" if they are not verified."""
+        return (self.backend_name or next(iter(self.hosts), "")).lower() if self.backend_ca else ""
 
     @property
     def hosts(self) -> list[str]:
@@ -104,6 +114,8 @@ class Route(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     middleware: tuple[Middleware, ...] = ()
     is_closed: bool = False
     auth_instances: tuple[tuple[str, tuple[ProxiedInstance, ...]], ...] = ()
+    backend_ca: str = ""
+    backend_name: str = ""
 
     @property
     def is_restricted(self) -> bool:
@@ -148,6 +160,11 @@ def reachable_route(route: Route, node_id: str, in_cluster_network: bool) -> Rou
         for service, service_instances in route.auth_instances
     )
     return msgspec.structs.replace(route, instances=tuple(instances), auth_instances=auth)
+
+
+def closed_route(route: Route) -> Route:
+    """Return a route that matches the same requests, and responds with 503."""
+    return msgspec.structs.replace(route, instances=(), backend_ca="", is_closed=True)
 
 
 def without_middleware_support(routes: list[Route]) -> list[Route]:

@@ -85,6 +85,8 @@ def route_warnings(reads: Reads, job: Job, dialects: Sequence[str]) -> list[str]
     warnings += filter(None, (missing_certificate(reads, route) for route in routes))
     if not all(route.problem for route in routes):
         warnings += missing_haproxy(reads)
+    if any(route.http2 and not route.problem for route in routes):
+        warnings += _outdated_for_grpc(reads)
     return [*warnings, *middleware_warnings(reads, job, dialects), *unused_limits(job)]
 
 
@@ -140,6 +142,20 @@ def missing_haproxy(reads: Reads) -> list[str]:
     return [
         f"{count} of {len(ready)} nodes do not serve ingress routes: install HAProxy 2.6 or later "
         "on the nodes that receive web traffic"
+    ]
+
+
+def _outdated_for_grpc(reads: Reads) -> list[str]:
+    versions = [
+        (node.attributes or {}).get(HAPROXY_ATTRIBUTE, "")
+        for node in reads.nodes()
+        if node.status == "ready"
+    ]
+    if not (count := sum(version.startswith(("2.", "3.0.", "3.1.")) for version in versions)):
+        return []
+    return [
+        f"{count} of {len(versions)} nodes have an HAProxy older than 3.2, which can turn the status of a gRPC stream into "
+        "CANCELLED if the server ends it while the client is still sending: upgrade HAProxy if you use such streams"
     ]
 
 

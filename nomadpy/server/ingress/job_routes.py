@@ -189,6 +189,8 @@ def _from_block(service: Service, block: Ingress) -> Route:
         http2=block.protocol in ("http2", "grpc"),
         canary_percent=block.canary_percent,
         https=block.protocol == "https",
+        backend_ca=block.backend_ca or "",
+        backend_name=block.verified_name,
         middleware=tuple(block.middleware or ()),
     )
 

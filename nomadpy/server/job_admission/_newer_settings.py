@@ -31,6 +31,12 @@ def has_newer_routes(job: Job) -> bool:
     )
 
 
+def verifies_backends(job: Job) -> bool:
+    """Whether an `ingress` block has a `backend_ca`."""
+    services = proxied_services_of(msgspec.structs.replace(job, stop=False))
+    return any(service.ingress and service.ingress.backend_ca for service in services)
+
+
 def without_newer_routes(job: Job, log_format: int) -> tuple[Job, list[str]]:
     """Block a Compose service's routes, with a warning, if its labels need a newer log format.
 

@@ -8,7 +8,6 @@ from nomadpy.models.access.namespace import Namespace
 from nomadpy.models.envelope import DEFAULT_NAMESPACE
 from nomadpy.models.jobs.job import Job, TaskGroup, proxied_services_of
 from nomadpy.models.jobs.task import Task
-from nomadpy.server.job_admission.namespace_rules import HOST
 from nomadpy.server.network._closed_ports import private_labels
 from nomadpy.state.reads import Reads
 from nomadpy.state.tables._service_blocks import has_own_network
@@ -20,7 +19,7 @@ def network_escapes(job: Job, namespace: Namespace, *, strict: bool) -> tuple[li
     """Return errors and warnings. strict: the server setting `strict_network_policy`."""
     if job.network_policy is not None:
         rule = "the job's network_policy"
-    elif not _allows_host_mode(namespace):
+    elif not namespace.allows_host_mode:
         rule = f'the network modes that namespace "{namespace.name}" allows'
     else:
         return [], []
@@ -43,7 +42,7 @@ def isolation_warnings(job: Job, reads: Reads, *, strict: bool) -> Iterator[str]
         )
     # Only rules are consulted for other teams, so the warning reveals nothing about their jobs.
     others_allowed = any(
-        _allows_host_mode(namespace)
+        namespace.allows_host_mode
         for namespace in reads.namespaces()
         if namespace.name not in (job.namespace, DEFAULT_NAMESPACE)
     )
@@ -55,14 +54,6 @@ def isolation_warnings(job: Job, reads: Reads, *, strict: bool) -> Iterator[str]
             "network_policy: isolate cannot block tasks that have no group network. To rule them "
             'out, set disabled_network_modes = ["host"] in each namespace that you do not trust'
         )
-
-
-def _allows_host_mode(namespace: Namespace) -> bool:
-    rules = namespace.capabilities
-    return rules is None or (
-        HOST in (rules.enabled_network_modes or (HOST,))
-        and HOST not in (rules.disabled_network_modes or ())
-    )
 
 
 def _escapes(job: Job) -> Iterator[tuple[str, str]]:

@@ -33,7 +33,7 @@ from nomadpy.models.csi.volume import SINCE_FORMAT as CSI_FORMAT
 from nomadpy.models.envelope import DEFAULT_NAMESPACE
 from nomadpy.models.jobs.job import Job, Multiregion, proxied_services_of
 from nomadpy.models.network._middleware import MIDDLEWARE_FORMAT
-from nomadpy.models.network.ingress import INGRESS_FORMAT
+from nomadpy.models.network.ingress import BACKEND_CA_FORMAT, INGRESS_FORMAT
 from nomadpy.models.network.overlay import SINCE_FORMAT as NETWORK_FORMAT
 from nomadpy.runtime.errors import InvalidRequestError, ValidationError
 from nomadpy.server.csi.rules import plugin_errors
@@ -49,6 +49,7 @@ from nomadpy.server.ingress.job_routes import routed_host_names
 from nomadpy.server.job_admission._exposed_ports import undeclared_ports
 from nomadpy.server.job_admission._newer_settings import (
     has_newer_routes,
+    verifies_backends,
     without_interruption_policy,
     without_newer_routes,
     without_newer_settings,
@@ -242,6 +243,7 @@ def _too_new(job: Job, snapshot: Snapshot, *, federated: bool) -> list[str]:
         "the ingress block": (
             INGRESS_FORMAT if any(service.ingress for service in proxied_services_of(job)) else 0
         ),
+        "the ingress setting backend_ca": BACKEND_CA_FORMAT if verifies_backends(job) else 0,
         "the network_policy block": NETWORK_FORMAT if job.network_policy else 0,
         "the csi_plugin block": CSI_FORMAT if next(plugin_blocks(job), None) else 0,
         "the service proxy block": proxies.SINCE_FORMAT if proxied_services_of(job) else 0,

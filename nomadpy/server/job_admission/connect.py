@@ -88,8 +88,6 @@ def _location(group: TaskGroup, service: Service) -> str:
 
 
 def _name_warnings(service: Service) -> Iterator[str]:
-    if "${" in service.name and service.sidecar is not None:
-        yield f"servers cannot resolve the name, so upstreams reach the service without the mesh; {_JOB_VARIABLES}"
     for upstream in service.upstreams:
         for text in (upstream.destination_name, upstream.destination_namespace):
             if "${" in text:

@@ -11,7 +11,7 @@ import msgspec
 
 from nomadpy.acl.permission_cache import SharedRights
 from nomadpy.models import calls
-from nomadpy.models.network.ingress import without_middleware_support
+from nomadpy.models.network.ingress import closed_route, without_middleware_support
 from nomadpy.models.nodes.proxy import LookupGrant
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import proxies
@@ -28,7 +28,7 @@ from nomadpy.server.reads.query import Found
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.watch import Key
 from nomadpy.state.tables._service_blocks import undeclared_host_port
-from nomadpy.state.tables.proxies import declared_services, table_of, upstreams_of
+from nomadpy.state.tables.proxies import declared_services, named_by_nodes, table_of, upstreams_of
 
 MAX_WATCHED = 100
 """The maximum number of services to watch individually. Beyond it, any registration wakes the
@@ -85,6 +85,9 @@ class Proxies:
             keys += [("table", name) for name in _GRANT_TABLES]
         result = await self._queries.find(request.options, keys, read)
         table: calls.ProxyTable = result.value
+        if not request.supports_backend_ca and any(route.backend_ca for route in table.routes):
+            routes = [closed_route(route) if route.backend_ca else route for route in table.routes]
+            table = msgspec.structs.replace(table, routes=routes)
         if request.supports_middleware or not table.routes:
             return table
         return msgspec.structs.replace(table, routes=without_middleware_support(table.routes))
@@ -172,6 +175,6 @@ def watched(snapshot: Snapshot) -> list[Key]:
     if any(service.meshed for _, service in services):
         # Nodes report their proxies' addresses.
         keys.append(("table", "nodes"))
-    if len(names) > MAX_WATCHED:
+    if len(names) > MAX_WATCHED or any(named_by_nodes(jobs)):
         return [*keys, ("table", "services")]
     return [*keys, *(("by", "services", "name", name) for name in names)]

@@ -6,7 +6,9 @@ define the same proxy.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
+
+from msgspec.structs import replace
 
 from nomadpy.jobspec._connect_variables import connect_services
 from nomadpy.models.jobs.job import Job, find_group, proxied_services_of
@@ -96,7 +98,7 @@ def problems(reads: Reads, job: Job, may_read: MayRead = no_other_namespace) -> 
 def table_of(reads: Reads) -> list[ProxiedService]:
     """Every proxied service with its healthy instances, by namespace and name."""
     by_name: dict[tuple[str, str], ProxiedService] = {}
-    for namespace, service in declared_services(reads.proxied_jobs()):
+    for namespace, service in (*declared_services(reads.proxied_jobs()), *_registered_names(reads)):
         if (namespace, service.name) not in by_name:
             by_name[namespace, service.name] = _proxied(reads, namespace, service)
     for key in upstreams_of(reads.proxied_jobs()):
@@ -115,6 +117,23 @@ def declared_services(jobs: list[Job]) -> list[tuple[str, Service]]:
     as_written = [(job.namespace, service) for job in jobs for service in proxied_services_of(job)]
     resolved = [(job.namespace, service) for job in jobs for _, service in connect_services(job)]
     return as_written + resolved
+
+
+def named_by_nodes(jobs: list[Job]) -> Iterator[tuple[Job, Service]]:
+    """Yield the Connect services whose names have variables that only a client can resolve."""
+    for job in jobs:
+        for _, service in connect_services(job):
+            if service.sidecar is not None and "${" in service.name:
+                yield job, service
+
+
+def _registered_names(reads: Reads) -> Iterator[tuple[str, Service]]:
+    """Yield those services under the names that their instances have registered."""
+    for job, service in named_by_nodes(reads.proxied_jobs()):
+        for row in reads.services_by_job(job.namespace, job.id):
+            resolved = replace(service, name=row.service_name)
+            if row.alloc_id and _serves(reads, row, resolved):
+                yield job.namespace, resolved
 
 
 def direct_instances(

@@ -38,7 +38,7 @@ MIDDLEWARE = {
     "limited": ["rateLimit average=1 period=1h burst=3"],
     "headers": [f"{HEADERS} forceSTSHeader=true stsIncludeSubdomains=true"],
     "cors": [
-        f"{CORS}https://b.example.org accessControlAllowCredentials=true accessControlAllowHeaders=X-A accessControlExposeHeaders=X-B"
+        f"{CORS}https://b.example.org accessControlAllowCredentials=true accessControlAllowHeaders=X-A accessControlExposeHeaders=X-B addVaryHeader=true"
     ],
     "cors-any": [f"{CORS}*"],
     "redirect": [
@@ -68,11 +68,18 @@ REQUESTS = [
     ("/", "-HOrigin: https://c.example.org", "--compressed", "-HAccept-Encoding: gzip"),
     ("/", "-XOPTIONS", "-HOrigin: https://b.example.org", "-HAccess-Control-Request-Method: PUT"),
 ]
-# These describe the proxy or the connection, or depend on timing.
-UNCOMPARED = set(
-    """date content-length content-type transfer-encoding connection cache-control vary retry-after x-retry-in
-    accept-encoding x-forwarded-port x-forwarded-server x-real-ip""".split()
-)
+# Timing, the framing of a body that differs, and Traefik's own name for the time in Retry-After.
+UNCOMPARED_IN_RESPONSES = {
+    "date",
+    "content-length",
+    "transfer-encoding",
+    "connection",
+    "x-retry-in",
+}
+# Each proxy words its own pages.
+UNCOMPARED_IN_OWN_PAGES = {"content-type", "cache-control"}
+# The ingress does not tell applications its node's name.
+UNCOMPARED_IN_REQUESTS = {"x-forwarded-server"}
 
 
 def tags_of(name, auth_address):
@@ -93,14 +100,21 @@ def tags_of(name, auth_address):
 def outcome(reply):
     """Return what the client and the instance saw, without the wording of each proxy's own pages."""
     facts = {"status": reply.status}
+    is_relayed = reply.text.startswith("{") or "x-seen" in reply.headers
+    skipped = UNCOMPARED_IN_RESPONSES | (set() if is_relayed else UNCOMPARED_IN_OWN_PAGES)
     if reply.status != 404:
-        facts |= {name: values for name, values in reply.headers.items() if name not in UNCOMPARED}
+        facts |= {name: values for name, values in reply.headers.items() if name not in skipped}
+    if "retry-after" in facts:
+        facts["retry-after"] = round(int(facts["retry-after"][0]) / 60)
+    if "access-control-max-age" in facts:
+        # Only the ingress also sends it with a preflight response.
+        facts.pop("vary", None)
     if reply.text.startswith("{"):
         seen = json.loads(reply.text)
         facts |= {
             f"request {name}": values
             for name, values in seen.pop("headers").items()
-            if name not in UNCOMPARED
+            if name not in UNCOMPARED_IN_REQUESTS
         }
         facts |= seen
     elif "x-seen" in reply.headers:
@@ -162,6 +176,9 @@ async def test_traefik_and_the_ingress_agree(tmp_path):
 
         async def fetch_through(port, name, path, *options):
             node.http = port
+            if "--compressed" not in options:
+                # Without the header, Traefik requests gzip for itself.
+                options += ("-HAccept-Encoding: identity",)
             return outcome(await node.get(f"http://{name}.test{path}", *options))
 
         async def is_ready():

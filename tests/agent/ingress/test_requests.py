@@ -65,12 +65,15 @@ async def test_https_has_http2_forwarded_headers_a_redirect_and_an_access_log(tm
         headers = reply.seen["headers"]
         assert reply.version == "2"
         assert "10.6.6.6" not in reply.text
+        assert headers["x-real-ip"] == ["127.0.0.9"]
         assert [headers[f"x-forwarded-{name}"] for name in ("for", "proto", "host", "port")] == [
             ["127.0.0.9"],
             ["https"],
             [HOST],
-            [str(node.https)],
+            ["443"],
         ]
+        forwarded = await node.get(SECURE, f"-HHost: {HOST}:8443")
+        assert forwarded.seen["headers"]["x-forwarded-port"] == ["8443"]
 
         moved = await node.get(f"{PLAIN}/a?b=c", "-HX-Forwarded-Proto: https")
         assert (moved.status, moved.headers["location"]) == (308, [f"{SECURE}:{node.https}/a?b=c"])
@@ -217,7 +220,8 @@ async def test_no_body_over_the_limit_reaches_an_instance(tmp_path):
             assert await send(limit, declared=True) == 200
             assert await send(limit + 1, declared=True) == 413
             assert await send(9000, declared=False) == 200
-            assert await send(14_000, declared=False) == 411
+            assert await send(limit, declared=False) == 200
+            assert await send(limit + 1, declared=False) == 413
             # Headers that nearly fill HAProxy's buffer leave no space to inspect the body.
             for padding in range(14_700, 15_300, 150):
                 assert await send(2 * limit, declared=False, padding=padding) != 200

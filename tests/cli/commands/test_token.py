@@ -22,7 +22,7 @@ EXTRA_ARGUMENTS = {
     "export": ("compose", "a"),
     "image push": ("-archive", "a", "a"),
     "import": ("-apply", "compose", "compose.yaml"),
-    "ingress login": ("-issuer=https://a", "-client-id=a", "-host=a", "-group=a"),
+    "ingress login": ("-issuer=https://a", "-client-id=a", "-host=a", "-email-domain=a"),
     "job action": ("-job=a",),
     "job init": ("-list-templates",),
     "job tag apply": ("-name=a",),

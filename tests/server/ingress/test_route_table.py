@@ -8,6 +8,7 @@ import pytest
 from nomadpy.models import calls
 from nomadpy.models.access.namespace import ClaimRules, Namespace
 from nomadpy.models.jobs.service import ServiceRegistration
+from nomadpy.models.nodes.proxy import PEER_ATTRIBUTE
 from nomadpy.rpc.methods import deployments, jobs, namespaces, proxies, service_registrations
 from nomadpy.runtime.errors import ValidationError
 from nomadpy.server.ingress.route_table import wanted_certificates
@@ -238,3 +239,41 @@ async def test_a_second_service_block_cannot_point_a_route_at_another_address(na
         await world.call(service_registrations.REPORT, report)
         (route,) = (await table(world, node)).routes
         assert [instance.address for instance in route.instances] == [own]
+
+
+async def test_backends_are_verified_or_get_no_requests():
+    pem = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n"
+    block = {"HostNames": [HOST], "Protocol": "https", "BackendCA": pem}
+    async with running(log_formats=(1, 11)) as world:
+        await rejected(world, routed_job(**block), "backend_ca requires log format 12")
+    async with running() as world:
+        for change, reason in (
+            ({"Protocol": "http"}, "requires protocol"),
+            ({"BackendCA": ""}, "PEM certificates"),
+            ({"BackendCA": pem + pem.replace("CERTIFICATE", "PRIVATE KEY")}, "without a key"),
+            ({"BackendName": "a verify none"}, "set backend_name"),
+            ({"BackendCA": None, "BackendName": HOST}, "requires backend_ca"),
+        ):
+            await rejected(world, routed_job(**block | change), reason)
+        node = await world.node()
+        await world.register(routed_job(**block))
+        await register_instances(world, node)
+        [route] = (await table(world, node)).routes
+        assert (route.backend_ca, route.backend_name, len(route.instances)) == (pem, HOST, 1)
+        [for_older_node] = (await table(world, node, supports_backend_ca=False)).routes
+        assert (for_older_node.is_closed, for_older_node.instances) == (True, ())
+        await world.register(routed_job(**block, BackendName="app.internal"))
+        assert (await table(world, node)).routes[0].backend_name == "app.internal"
+
+
+async def test_a_connect_service_that_its_node_names_joins_the_mesh():
+    service = {"Name": "api-${node.datacenter}", "Connect": {"SidecarService": {}}}
+    async with running() as world:
+        attributes = (await world.node("without-proxy")).node.attributes
+        node = await world.node(attributes=attributes | {PEER_ATTRIBUTE: "10.0.0.1:4649"})
+        await world.register(service_job("api", service | {"Provider": "consul"}))
+        await world.settled()
+        waiting = asyncio.create_task(table(world, node, (await table(world, node)).mark))
+        await register_instances(world, node, "api-dc1")
+        rows = {row.name: row for row in (await asyncio.wait_for(waiting, 5)).services}
+        assert (rows["api-dc1"].meshed, len(rows["api-dc1"].instances)) == (True, 1)

@@ -24,7 +24,7 @@ def tagged_job(name, *tags, namespace="default"):
     return service_job(name, {"Tags": list(tags)}, Namespace=namespace)
 
 
-async def table(world, node, mark="", *, supports_middleware=True):
+async def table(world, node, mark="", *, supports_middleware=True, supports_backend_ca=True):
     options = QueryOptions(min_index=int(bool(mark)), wait_ns=60 * SECOND)
     request = calls.ProxyTableRequest(
         node_id=node.id,
@@ -32,6 +32,7 @@ async def table(world, node, mark="", *, supports_middleware=True):
         mark=mark,
         options=options,
         supports_middleware=supports_middleware,
+        supports_backend_ca=supports_backend_ca,
     )
     return await world.call(proxies.TABLE, request)
 

@@ -7,18 +7,24 @@ from pathlib import Path
 from typing import Any
 
 from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.api_client.namespaces import requires_group_network
+from nomadpy.api_client.oidc_discovery import supported_scopes
 from nomadpy.cli.commands.ingress._middleware import define
 from nomadpy.cli.core.command import Call, command
 from nomadpy.cli.core.flags import Flag, Options, UsageError, many, text
-from nomadpy.cli.core.output import say
+from nomadpy.cli.core.output import say, warn
 from nomadpy.cli.files.text_input import read_file
 from nomadpy.importers.jobs.hcl_text import Block, Verbatim
 from nomadpy.importers.model import reference
 from nomadpy.models.network._middleware import DEFINITIONS, ForwardAuth, Middleware
 from nomadpy.models.network.ingress import is_valid_host
 from nomadpy.runtime.entropy import SystemEntropy
+from nomadpy.runtime.printable import one_line
 
-_IMAGE = "quay.io/oauth2-proxy/oauth2-proxy:v7.15.1"
+_IMAGE = "quay.io/oauth2-proxy/oauth2-proxy:v7.15.6"
+_OUTDATED_IMAGE = "quay.io/oauth2-proxy/oauth2-proxy:v7.15.1"
+"""An unedited job file with this image is replaced without -force."""
+_SCOPES = "openid email profile"
 _IDENTITY_HEADERS = [
     f"X-Auth-Request-{part}" for part in ("User", "Email", "Groups", "Preferred-Username")
 ]
@@ -45,6 +51,11 @@ OAUTH2_PROXY_COOKIE_SECRET={{ .cookie_secret.Value | toJSON }}
         many("email-domain", "Allow email addresses in this domain. Repeatable.", "domain"),
         many("group", "Allow only members of this group. Repeatable.", "name"),
         text(
+            "scope",
+            f'The scopes to request. Default: "{_SCOPES}", and with -group also "groups" if the provider lists it.',
+            "scopes",
+        ),
+        text(
             "certificate",
             "The `certificate` setting of the hosts' ingress blocks, if they have one.",
             "name",
@@ -68,8 +79,11 @@ def login(call: Call) -> int:
     name, options = call.operand(), call.options
     _check(name, options)
     path = Path(f"{name}.nomad.hcl")
-    job = _job(name, call.client.settings.namespace or "default", options).text()
-    if path.exists() and not options.on("force") and read_file(str(path)) != job:
+    namespace = call.client.settings.namespace or "default"
+    mode = "bridge" if requires_group_network(call.client, namespace) else ""
+    job = _job(name, namespace, options, _IMAGE, mode=mode, scope=_scope(options)).text()
+    outdated = _job(name, namespace, options, _OUTDATED_IMAGE).text()
+    if path.exists() and not options.on("force") and read_file(str(path)) not in (job, outdated):
         raise CliError(
             f"{path} already exists with other settings. Edit it, or replace it with -force."
         )
@@ -108,8 +122,27 @@ def _check(name: str, options: Options) -> None:
     allowed = [*options.many("email-domain"), *options.many("group")]
     if not (allowed and all(allowed)):
         raise UsageError("specify who can log in with -email-domain or -group")
+    if "openid" not in (options.text("scope") or _SCOPES).split():
+        raise UsageError(f'-scope must include openid, as in "{_SCOPES}"')
     if options.text("image") and options.text("program"):
         raise UsageError("specify either -image or -program")
+
+
+def _scope(options: Options) -> str:
+    """oauth2-proxy adds the scope "groups" to check groups. Dex and Okta need it, but Entra and Keycloak reject it."""
+    if options.text("scope") or not options.many("group"):
+        return options.text("scope")
+    try:
+        if "groups" in supported_scopes(options.text("issuer")):
+            return f"{_SCOPES} groups"
+    except CliError as error:
+        warn(
+            one_line(
+                f'{error}. If it has a scope for groups, add -force -scope "{_SCOPES} groups".'
+            )
+        )
+    warn('Nobody can log in unless the provider puts a "groups" claim in its ID tokens.')
+    return _SCOPES
 
 
 def _variable(call: Call, path: str) -> dict[str, Any]:
@@ -134,12 +167,14 @@ def _store_secrets(call: Call, name: str, stored: dict[str, Any]) -> None:
         )
 
 
-def _job(name: str, namespace: str, options: Options) -> Block:
+def _job(
+    name: str, namespace: str, options: Options, image: str, *, mode: str = "", scope: str = ""
+) -> Block:
     job = Block("job", name, namespace=namespace)
     group = job.add("group", "login", count=2, shutdown_delay="2s")
     group.add("spread", attribute=reference("node.unique.id"))
     group.add("update", auto_revert=True, min_healthy_time="2s")
-    group.add("network").add("port", "http")
+    group.add("network", mode=mode).add("port", "http")
     service = group.add("service", name=name, port="http", provider="nomad")
     service.add("check", type="http", path="/ping", interval="3s", timeout="2s")
     # Each host has its own callback and cookie, so that other sites in the domain never see a session.
@@ -154,9 +189,9 @@ def _job(name: str, namespace: str, options: Options) -> Block:
     source = (
         {"command": program}
         if program
-        else {"image": options.text("image") or _IMAGE, "ports": ["http"]}
+        else {"image": options.text("image") or image, "ports": ["http"]}
     )
-    task.add("config", **source, args=_arguments(name, options))
+    task.add("config", **source, args=_arguments(name, options, scope))
     secrets = Verbatim(_SECRETS.replace("NAME", name))
     task.add(
         "template", destination="secrets/login.env", env=True, change_mode="deploy", data=secrets
@@ -165,7 +200,7 @@ def _job(name: str, namespace: str, options: Options) -> Block:
     return job
 
 
-def _arguments(name: str, options: Options) -> list[str]:
+def _arguments(name: str, options: Options, scope: str) -> list[str]:
     # oauth2-proxy reads lists as CSV, and a directory's group names often have commas.
     groups = [
         '"{}"'.format(group.replace('"', '""')) if re.search('[,"]', group) else group
@@ -181,6 +216,7 @@ def _arguments(name: str, options: Options) -> list[str]:
             for domain in options.many("email-domain") or ["*"]
         ),
         *(f"--allowed-group={group}" for group in groups),
+        *([f"--scope={scope}"] if scope else []),
         *(f"--whitelist-domain={host}:*" for host in options.many("host")),
         f"--cookie-name=__Host-{name}",
         "--cookie-expire=12h",

@@ -1,0 +1,27 @@
+"""Read an OIDC provider's discovery document."""
+
+from __future__ import annotations
+
+import http.client
+import urllib.request
+
+import msgspec
+
+from nomadpy.api_client.errors import CliError
+
+_TIMEOUT_S = 10
+_MAX_BYTES = 1024 * 1024
+
+
+class _Document(msgspec.Struct):
+    scopes_supported: list[str]
+
+
+def supported_scopes(issuer: str) -> list[str]:
+    """Return the scopes that the provider at an HTTP or HTTPS URL lists. Raises CliError."""
+    url = f"{issuer.rstrip('/')}/.well-known/openid-configuration"
+    try:
+        with urllib.request.urlopen(url, timeout=_TIMEOUT_S) as response:  # noqa: S310
+            return msgspec.json.decode(response.read(_MAX_BYTES), type=_Document).scopes_supported
+    except (OSError, ValueError, http.client.HTTPException, msgspec.DecodeError) as error:
+        raise CliError(f"Cannot read the provider's scopes from {url}: {error}") from error
