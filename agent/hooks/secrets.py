@@ -5,8 +5,11 @@ The values never appear in a job, plan or event. Only the running task gets them
 
 from __future__ import annotations
 
+import asyncio
+
 import msgspec
 
+from nomadpy.acl.workload import RELEASE_SUFFIX
 from nomadpy.agent.hooks.base import HookedTask, HookState, Prepared, SetupError, TaskHook
 from nomadpy.agent.template.task_templates import TemplateParts
 from nomadpy.agent.variable_access import explain_denial
@@ -26,6 +29,8 @@ from nomadpy.runtime.errors import (
     UnreachableError,
 )
 
+_TEMPORARY = (IndefiniteError, NoLeaderError, UnreachableError)
+_RETRY_S = 2.0
 _decoder = msgspec.json.Decoder(Variable)
 
 
@@ -45,23 +50,63 @@ class SecretsHook(TaskHook):
             if secret.provider == "vault":
                 read = self._parts.reads(subject).vault()
                 items = await read_items(subject, secret, read, self._parts.entropy)
+            elif RELEASE_SUFFIX.search(secret.path):
+                items = self._known(subject, secret) or await _wait_and_read(subject, secret)
             else:
                 items = await _read(subject, secret)
             values |= {f"secret.{secret.name}.{key}": value for key, value in items.items()}
             if secret.change_mode == MODE:
                 watched[secret.name] = items
-        if watched:
+        if subject.task.secrets:
+            from nomadpy.agent.hooks import saved_secrets
             from nomadpy.agent.hooks._secret_changes import remember
 
             await remember(self._parts, subject, state, watched)
+            await saved_secrets.save(self._parts, subject, state, values)
+            self._parts.secret_values[subject.alloc.id, subject.task.name] = values
         return Prepared(names=values)
+
+    async def restore(self, subject: HookedTask, state: HookState) -> Prepared:
+        """See Hook."""
+        if not state.saved:
+            return Prepared()
+        from nomadpy.agent.hooks import saved_secrets
+
+        values = await saved_secrets.load(self._parts, subject, state)
+        self._parts.secret_values[subject.alloc.id, subject.task.name] = values
+        return Prepared(names=values)
+
+    def _known(self, subject: HookedTask, secret: Secret) -> dict[str, str]:
+        """A release's variable never changes, so its task can restart without the servers."""
+        values = self._parts.secret_values.get((subject.alloc.id, subject.task.name), {})
+        prefix = f"secret.{secret.name}."
+        return {
+            name.removeprefix(prefix): value
+            for name, value in values.items()
+            if name.startswith(prefix)
+        }
 
     async def run(self, subject: HookedTask, state: HookState) -> None:
         """See Hook."""
-        if state.saved:
+        if state.saved and any(secret.change_mode == MODE for secret in subject.task.secrets or ()):
             from nomadpy.agent.hooks._secret_changes import report_changes
 
             await report_changes(self._parts, subject, state)
+
+
+async def _wait_and_read(subject: HookedTask, secret: Secret) -> dict[str, str]:
+    """Wait for the servers, so that an outage does not use up the task's restart attempts."""
+    is_reported = False
+    while True:
+        try:
+            return await _read(subject, secret)
+        except SetupError as error:
+            if not isinstance(error.__cause__, _TEMPORARY):
+                raise
+            if not is_reported:
+                subject.say(f"Waiting for the servers to read {error.message}")
+            is_reported = True
+        await asyncio.sleep(_RETRY_S)
 
 
 async def _read(subject: HookedTask, secret: Secret) -> dict[str, str]:
@@ -88,6 +133,6 @@ async def _read(subject: HookedTask, secret: Secret) -> dict[str, str]:
     except NomadError as cause:
         raise SetupError(
             f'secret "{secret.name}": {cause.message}',
-            recoverable=isinstance(cause, IndefiniteError | NoLeaderError | UnreachableError),
+            recoverable=isinstance(cause, _TEMPORARY),
         ) from cause
     return _decoder.decode(reply.body).items or {}

@@ -64,13 +64,16 @@ class TemplateParts:
     written: dict[tuple[str, str], Memory] = field(default_factory=dict)
     """By allocation and task, with digests of the files as last written, so that a restart can leave them alone."""
 
+    secret_values: dict[tuple[str, str], dict[str, str]] = field(default_factory=dict, repr=False)
+    """By allocation and task, what its `secret` blocks had when it last started."""
+
     def reads(self, subject: HookedTask) -> TaskReads:
         """Return the reader for a task's inputs."""
         return TaskReads(subject, self.directories, self.settings, self.vault, self.consul)
 
     def forget(self, alloc_id: str) -> None:
         """Drop the cached state of a terminal allocation."""
-        for kept in (self.seen, self.written):
+        for kept in (self.seen, self.written, self.secret_values):
             for key in [key for key in kept if key[0] == alloc_id]:
                 del kept[key]
 

@@ -42,6 +42,8 @@ class Field:
         """The keys that were looked for in it."""
         self.tag = ""
         """Its custom YAML tag, such as `!override`."""
+        self.has_variables = False
+        """Whether its text in the file refers to variables."""
         self.remarks: list[tuple[str, str]] = []
         if isinstance(value, str) and _UNWRITABLE.search(value):
             raise self.error("contains a null character or an unpaired surrogate")

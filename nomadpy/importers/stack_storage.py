@@ -88,6 +88,20 @@ class Deployed:
 
 
 @dataclass
+class PrivateValues:
+    """Where one conversion puts the values from `.env`, `env_file` and the shell. Each set has job IDs."""
+
+    hidden: set[str] = field(default_factory=set)
+    """The jobs whose values become secrets."""
+    hides_checks: bool = True
+
+    jobs: set[str] = field(default_factory=set)
+    """The jobs that turn out to have such values."""
+    in_checks: set[str] = field(default_factory=set)
+    oversized: set[str] = field(default_factory=set)
+
+
+@dataclass
 class StackStorage:
     """The storage inputs and results of one conversion."""
 
@@ -124,6 +138,7 @@ class StackStorage:
     """The tasks and paths that should have an anonymous volume, but do not."""
     definitions: list[str] = field(default_factory=list)
     """A digest of the mounts in each file, before variables are substituted."""
+    private_values: PrivateValues | None = None
 
     def volume(self, name: str, seed: Seed | None = None, *, replace: bool = False) -> str:
         """Return the generation to mount. A new one is filled from `seed`."""

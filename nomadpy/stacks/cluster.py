@@ -21,6 +21,7 @@ from nomadpy.importers.host_paths import why_not_data
 from nomadpy.importers.jobs.stack import Stack
 from nomadpy.importers.target import Cluster
 from nomadpy.models.images import PREFIX
+from nomadpy.models.nodes.node import FEATURES_ATTRIBUTE
 from nomadpy.runtime.printable import one_line
 from nomadpy.stacks.requests import readable
 
@@ -107,6 +108,16 @@ def node_architecture(client: Client) -> str:
     nodes = _docker_nodes(client)
     node = readable(client, f"/v1/node/{nodes[0]['ID']}") if nodes else None
     return str(((node or {}).get("Attributes") or {}).get("cpu.arch", "amd64"))
+
+
+def all_nodes_have(client: Client, feature: str) -> bool:
+    """Return whether no node that runs Docker is known to lack an agent feature."""
+    nodes = (readable(client, f"/v1/node/{stub['ID']}") for stub in _docker_nodes(client) or ())
+    return all(
+        feature in node["Attributes"].get(FEATURES_ATTRIBUTE, "").split(",")
+        for node in nodes
+        if node
+    )
 
 
 def check_nodes(client: Client, stack: Stack, report: Callable[[str], None]) -> None:

@@ -22,6 +22,7 @@ from nomadpy.stacks.requests import Row, find, job_versions, live_allocations, r
 __all__: list[str] = []
 
 _TEMPLATE = re.compile(r"\{\{ with nomadVar `([^`]+)` \}\}\{\{ \(index \. `([^`]+)`\)")
+_VALUE = re.compile(r"\$\{secret\.imported\.((env|entrypoint|command|healthcheck)_\w+)\}")
 _UNUSED_NS = 3600 * 10**9
 """A newer variable may belong to a deployment that has not registered its job yet."""
 
@@ -29,7 +30,7 @@ _UNUSED_NS = 3600 * 10**9
 class FileChange(NamedTuple):
     """A mounted file that differs between two versions of a job. It never holds the contents.
 
-    kind: `file` or `secret`. action: `changed`, `added` or `removed`, or `unknown` if the token cannot read it.
+    kind: `file`, `secret`, or `value of` an environment variable or command. action: `changed`, `added` or `removed`, or `unknown` if the token cannot read it.
     """
 
     kind: str
@@ -68,7 +69,15 @@ def with_release_variables(
 
 def imported_paths(job: Row) -> list[str]:
     """Return the variables that hold a job's uploaded files, but not those that the user supplies."""
-    return list(dict.fromkeys(path for path, _ in _imported_files(job).values()))
+    paths = [path for path, _ in _imported_files(job).values()]
+    paths += filter(None, (values_path(job, group, task) for group, task in tasks_of(job)))
+    return list(dict.fromkeys(paths))
+
+
+def values_path(job: Row, group: Row, task: Row) -> str:
+    """Return the release variable with a task's values from `.env`, or ""."""
+    paths = (secret["Path"] for secret in task.get("Secrets") or ())
+    return next((path for path in paths if path.startswith(f"{_group_path(job, group)}/~")), "")
 
 
 def changed_files(
@@ -94,7 +103,35 @@ def changed_files(
         changes.append(
             FileChange("file" if item.startswith("file_") else "secret", mount[1], action)
         )
-    return changes
+    old_values, new_values = _hidden_values(old, stored), _hidden_values(new, planned)
+    return changes + [
+        FileChange("value of", name, "changed")
+        for task, name in sorted(old_values.keys() & new_values.keys())
+        if old_values[task, name] != new_values[task, name]
+    ]
+
+
+def _hidden_values(
+    job: Row, variables: dict[str, dict[str, str]]
+) -> dict[tuple[str, str], list[str]]:
+    """Return the hidden parts of each task's environment variables and commands, if the token can read them."""
+    values: dict[tuple[str, str], list[str]] = {}
+    for group, task in tasks_of(job):
+        if not (items := variables.get(values_path(job, group, task))):
+            continue
+        checks = [
+            check
+            for service in group.get("Services") or ()
+            for check in service.get("Checks") or ()
+            if check.get("TaskName") == task["Name"]
+        ]
+        for name, text in {
+            **(task.get("Env") or {}),
+            "": json.dumps([task["Config"], checks]),
+        }.items():
+            for item, kind in sorted(set(_VALUE.findall(text))):
+                values.setdefault((task["Name"], name or kind), []).append(items.get(item, ""))
+    return values
 
 
 def edited_variables(client: Client, old: Row, new: Row) -> list[str]:
@@ -156,9 +193,14 @@ def _choose(client: Client, requested: Variables, new_id: Callable[[], str]) -> 
 
 
 def _renamed(job: JobText, old: str, new: str) -> JobText:
-    old, new = (f"{{{{ with nomadVar `{path}` }}}}" for path in (old, new))
-    renamed = json.loads(json.dumps(job.job).replace(old, new))
-    return job._replace(text=job.text.replace(old, new), job=renamed)
+    before, after = (f"{{{{ with nomadVar `{path}` }}}}" for path in (old, new))
+    renamed = json.loads(json.dumps(job.job).replace(before, after))
+    for _, task in tasks_of(renamed):
+        for secret in task.get("Secrets") or ():
+            if secret["Path"] == old:
+                secret["Path"] = new
+    text = re.sub(rf'(?m)^( +path += "){re.escape(old)}"$', rf'\g<1>{new}"', job.text)
+    return job._replace(text=text.replace(before, after), job=renamed)
 
 
 def _group_path(job: Row, group: Row) -> str:

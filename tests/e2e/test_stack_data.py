@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -269,3 +270,60 @@ def test_a_rollback_does_not_revert_a_release_variable_that_was_edited(app):
     app.cli("var", "put", "-force", path, "key=rotated")
     assert path in app.cli(*job_rollback, status=1)
     assert path in app.cli("stack", "rollback", app.name, status=1)
+
+
+def viewer_sees(app, name):
+    job, api = f"/v1/job/{app.name}-{name}", app.site.api
+    allocs = [
+        api.get(f"/v1/allocation/{alloc['ID']}")
+        for alloc in api.get("/v1/allocations")
+        if alloc["JobID"] == f"{app.name}-{name}"
+    ]
+    return json.dumps(
+        [api.get(f"{job}/versions"), api.get(f"{job}/submission", version="0"), allocs]
+    )
+
+
+def test_values_from_outside_the_file_reach_only_the_container(app):
+    awkward = 'hunter1 "${NOMAD_JOB_ID}" $${x} {{y}} \\ é\n$'
+    check = {"test": 'test "$$FROM_SHELL" = ${FROM_SHELL}', "interval": "1s", "retries": 10}
+    a = service(
+        environment=["URL=db://${PASSWORD}", "FROM_SHELL", "PLAIN=visible"],
+        command=["sh", "-c", 'echo "$$0" > /argument; exec sleep 3600', "${PASSWORD}"],
+        healthcheck=check,
+    )
+    app.define({"a": a, "b": service(env_file="b.env")})
+    app.write(".env", f"PASSWORD='{awkward}'")
+    app.write("b.env", "KEY=hunter2")
+    printed = app.cli("up", FROM_SHELL="hunter3")
+    assert app.sh("a", 'echo "$URL"; cat /argument') == f"db://{awkward}\n{awkward}"
+    unchanged = app.allocations("a")
+    app.write("b.env", "KEY=hunter4")
+    printed += app.cli("up", FROM_SHELL="hunter3")
+    assert "value of KEY: changed" in printed
+    assert (app.allocations("a"), app.sh("b", "echo $KEY")) == (unchanged, "hunter4")
+    printed += app.cli("stack", "rollback", app.name)
+    assert "hunter2" in app.cli("stack", "run", app.name, "b", "env")
+    assert "visible" in viewer_sees(app, "a")
+    assert "hunter" not in printed + viewer_sees(app, "a") + viewer_sees(app, "b")
+
+
+@pytest.mark.long
+def test_plain_values_are_reported_cause_no_restart_and_can_be_cleared(app):
+    rules = 'namespace "default" {\npolicy = "write"\nvariables {\npath "*" { capabilities = ["read"] }\n}\n}'
+    app.site.api.put("/v1/acl/policy/reader", {"Name": "reader", "Rules": rules})
+    token = app.site.api.put("/v1/acl/token", {"Type": "client", "Policies": ["reader"]})[
+        "SecretID"
+    ]
+    app.define({"a": service(environment=["KEY"])})
+    app.write(".env", "KEY=hunter1")
+    assert "cannot read and write" in app.cli("up", NOMAD_TOKEN=token)
+    running = app.allocations("a")
+    printed = app.cli("up")
+    assert app.allocations("a") == running
+    assert "hunter1" in viewer_sees(app, "a")
+    app.cli(*re.search(r"`nomadpy (job stop.*?)`", printed)[1].split())
+    wait(lambda: running[0] not in str(app.site.api.get("/v1/allocations")), "the purge")
+    assert "Anyone" not in app.cli("up") + app.cli("up", NOMAD_TOKEN=token)
+    assert app.sh("a", "echo $KEY") == "hunter1"
+    assert "hunter1" not in viewer_sees(app, "a")

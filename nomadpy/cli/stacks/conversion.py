@@ -19,7 +19,7 @@ from nomadpy.importers.jobs.stack import JobText, Stack
 from nomadpy.importers.model import slug
 from nomadpy.importers.registry import convert
 from nomadpy.importers.report import Finding
-from nomadpy.importers.stack_storage import StackStorage, base_name
+from nomadpy.importers.stack_storage import PrivateValues, StackStorage, base_name
 from nomadpy.importers.target import ImageSource
 from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.errors import NomadError
@@ -27,6 +27,7 @@ from nomadpy.runtime.printable import one_line
 from nomadpy.stacks.cluster import may_mount, node_architecture, supports_release_files
 from nomadpy.stacks.data_changes import replaces_allocations
 from nomadpy.stacks.deployed import StackState, read_stack
+from nomadpy.stacks.private_values import ValueHider
 from nomadpy.stacks.record import record_path
 from nomadpy.stacks.release_files import with_release_variables
 from nomadpy.stacks.requests import tasks_of
@@ -81,7 +82,18 @@ class Conversion:
         return stack
 
     def _release(self, provide: Provide, job_ids: Collection[str]) -> Stack:
-        stack = only(self._convert(provide)[0], job_ids)
+        return ValueHider(
+            self._client,
+            self.state.jobs,
+            build=lambda values: self._with_variables(
+                only(self._convert(provide, values)[0], job_ids)
+            ),
+            is_replaced=self._is_replaced,
+            supports_releases=lambda: self._supports_release_files,
+            warn=self._warn,
+        ).stack()
+
+    def _with_variables(self, stack: Stack) -> Stack:
         if not any(variable.imported for variable in stack.variables):
             return stack
         if not self._supports_release_files:
@@ -94,12 +106,14 @@ class Conversion:
             self._client, stack, lambda: SystemEntropy().token_bytes(6).hex(), self._warn
         )
 
-    def _convert(self, provide: Provide) -> tuple[Stack, list[Finding]]:
+    def _convert(
+        self, provide: Provide, values: PrivateValues | None = None
+    ) -> tuple[Stack, list[Finding]]:
         created: list[StackStorage] = []
 
         def new_storage(project: str) -> StackStorage:
             self._project = project
-            created.append(self._new_storage())
+            created.append(dataclasses.replace(self._new_storage(), private_values=values))
             return created[0]
 
         inputs = dataclasses.replace(
@@ -121,7 +135,7 @@ class Conversion:
                 "It needs mount-readwrite in a host_volume rule."
             )
             self._creates_volumes = False
-            return self._convert(provide)
+            return self._convert(provide, values)
         return stack._replace(storage=storage), report
 
     def _new_storage(self) -> StackStorage:

@@ -31,7 +31,7 @@ ALLOW_DATA_LOSS = Flag(
     "allow-data-loss",
     "Proceed even if the plan detaches or deletes data that you did not ask it to.",
 )
-_RELEASE = re.compile(r"/~[0-9a-f]{12}`")
+_RELEASE = re.compile(r"/~[0-9a-f]{12}(`|$)")
 _HIDDEN = ("env[", "args", "command", "entrypoint", "labels", "embeddedtmpl")
 
 
@@ -203,7 +203,11 @@ def _masked(part: Any) -> Any:
 
 def _only_changes_variable(part: Any) -> bool:
     """Every template names the release's variable, so its diff does not show which file changed."""
-    if not isinstance(part, dict) or part.get("Name") != "Template" or part["Type"] != "Edited":
+    if (
+        not isinstance(part, dict)
+        or part.get("Name") not in ("Template", "Secret")
+        or part["Type"] != "Edited"
+    ):
         return False
     fields = [field for field in part.get("Fields") or () if field["Type"] != "None"]
     return bool(fields) and all(

@@ -9,7 +9,7 @@ import os.path
 from collections.abc import Sequence
 
 from nomadpy.importers.compose.merging import TAGS, content_of, drop_reset, merge, normalize
-from nomadpy.importers.compose.variables import read_env, substitute
+from nomadpy.importers.compose.variables import has_variables, read_env, substitute
 from nomadpy.importers.inputs import Inputs
 from nomadpy.importers.model import slug
 from nomadpy.importers.source import Field
@@ -95,6 +95,7 @@ class Project:
             self._mount_definitions.append(_mounts_digest(document))
             for field in document.walk():
                 if isinstance(field.value, str):
+                    field.has_variables = has_variables(field.value)
                     field.value = substitute(field.value, self.variables, field)
             for service in document["services"].entries().values():
                 normalize(service)
@@ -137,7 +138,7 @@ class Project:
             for service in root["services"].entries().values():
                 for name, value in service["environment"].entries().items():
                     if not value and name in included_env:
-                        value.value = self.variables[name]
+                        value.value, value.has_variables = self.variables[name], True
             return root
         finally:
             self.variables = outer

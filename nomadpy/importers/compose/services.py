@@ -12,6 +12,7 @@ from nomadpy.importers.compose.images import image_of
 from nomadpy.importers.compose.merging import PLAIN_NAME
 from nomadpy.importers.compose.networks import join_network
 from nomadpy.importers.compose.ports import connect
+from nomadpy.importers.compose.private_values import hide_values
 from nomadpy.importers.compose.project import Project
 from nomadpy.importers.compose.routes import (
     add_routes,
@@ -99,6 +100,7 @@ def read(inputs: Inputs) -> list[Workload]:
             report_labels(service)
     if project.in_cluster_network:
         join_network(project, workloads)
+    hide_values(project, workloads)
     _omit_unused(project)
     return list(workloads.values())
 

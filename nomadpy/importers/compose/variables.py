@@ -41,6 +41,11 @@ def substitute(text: str, known: Mapping[str, str], where: Field, depth: int = 0
     return result + text[at:]
 
 
+def has_variables(text: str) -> bool:
+    """Return whether `substitute` looks up any variable."""
+    return any(match[0] != "$$" for match in _TOKEN.finditer(text))
+
+
 def _closing(text: str, start: int, where: Field) -> int:
     opened = 1
     for brace in _BRACE.finditer(text, start):

@@ -31,7 +31,9 @@ CLUSTER_NAMES = "cluster-names"
 """`cluster.local` and `tasks.` names, port aliases and NOMAD_ALLOC_IP."""
 SHARED_DNS_PORT = "shared-dns-port"
 """A proxy on port 53 leaves the bridges to cluster DNS."""
-FEATURES = f"{ORDERED_PRESTART},{REDIRECTED_UPSTREAMS},{CONNECT_LISTENERS},{CLUSTER_IMAGES},{SEEDED_VOLUMES},{IMAGE_MOUNTS},{CLUSTER_NAMES},{SHARED_DNS_PORT},{ATTACHED_TASKS},{FENCING}"
+RESTORED_SECRETS = "restored-secrets"
+"""Checks keep the values of `secret` blocks across agent restarts."""
+FEATURES = f"{ORDERED_PRESTART},{REDIRECTED_UPSTREAMS},{CONNECT_LISTENERS},{CLUSTER_IMAGES},{SEEDED_VOLUMES},{IMAGE_MOUNTS},{CLUSTER_NAMES},{SHARED_DNS_PORT},{ATTACHED_TASKS},{FENCING},{RESTORED_SECRETS}"
 
 
 PRESSURE_ATTRIBUTE = "unique.pressure"

@@ -18,6 +18,7 @@ from nomadpy.models.jobs.task_blocks import RestartPolicy, Secret
 from nomadpy.rpc.methods import variables
 from nomadpy.runtime.entropy import SeededEntropy
 from nomadpy.runtime.errors import NoLeaderError, PermissionDeniedError
+from nomadpy.simulator.real_agents.scripted_tasks import Script
 from tests.support.agent.agent_world import LoopClock, World, allocation, task
 
 
@@ -171,3 +172,26 @@ def test_the_policy_for_a_dispatched_job_is_bound_to_its_parent() -> None:
     job = msgspec.structs.replace(alloc.job, parent_id="nightly report")
     child = msgspec.structs.replace(alloc, job=job, job_id="nightly report/dispatch-1")
     assert "-job 'nightly report' NAME FILE" in explain_denial(child, "app/db", "default")
+
+
+async def test_a_releases_values_outlast_the_servers_and_the_agent(monkeypatch) -> None:
+    world = make_world()
+    call, outcomes = world.servers.call, [False] * 5 + [True]
+
+    async def readable_once(method, *extra_args, **options):
+        if method is variables.GET and not (outcomes and outcomes.pop(0)):
+            raise NoLeaderError
+        return await call(method, *extra_args, **options)
+
+    monkeypatch.setattr(world.servers, "call", readable_once)
+    secret = Secret(name="db", provider="nomad", path="nomad/jobs/job/group/~0123456789ab")
+    crashing = task(secrets=[secret], env={"PASSWORD": "${secret.db.password}"}, attempts=1)
+    world.driver.script("task", Script(runs_s=30.0, exit_code=1), Script())
+    alloc = allocation(crashing)
+    async with world.running(credentials=signed(world)):
+        world.servers.want(alloc)
+        await world.servers.until(lambda: world.servers.status(alloc.id) == "running")
+    assert b"hush" not in await world.directories.read(alloc.id, "task", "secrets/.secret_values")
+    async with world.running(credentials=signed(world)):
+        await world.servers.until(lambda: len(world.driver.configs) == 2)
+    assert [config.env["PASSWORD"] for config in world.driver.configs] == ["hush"] * 2

@@ -269,7 +269,7 @@ async def test_backends_are_verified_or_get_no_requests():
 async def test_a_connect_service_that_its_node_names_joins_the_mesh():
     service = {"Name": "api-${node.datacenter}", "Connect": {"SidecarService": {}}}
     async with running() as world:
-        attributes = (await world.node("without-proxy")).node.attributes
+        attributes = (await world.node("n1")).node.attributes
         node = await world.node(attributes=attributes | {PEER_ATTRIBUTE: "10.0.0.1:4649"})
         await world.register(service_job("api", service | {"Provider": "consul"}))
         await world.settled()

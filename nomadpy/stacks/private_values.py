@@ -1,0 +1,102 @@
+"""Decide which jobs keep their values from `.env`, `env_file` and the shell in the release's variable."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from nomadpy.api_client.client import Client
+from nomadpy.api_client.errors import ApiError
+from nomadpy.importers.jobs.stack import JobText, Stack
+from nomadpy.importers.stack_storage import PrivateValues
+from nomadpy.models.nodes.node import RESTORED_SECRETS
+from nomadpy.stacks.cluster import all_nodes_have
+from nomadpy.stacks.release_files import values_path
+from nomadpy.stacks.requests import Row, tasks_of
+
+_ANY_RELEASE = f"/~{'0' * 12}"
+_UNREACHABLE_INDEX = 2**53
+_NO_ACCESS = 'this token cannot read and write the variables below "nomad/jobs/"'
+
+
+@dataclass(frozen=True)
+class ValueHider:
+    """deployed: the stack's jobs by ID. build: converts the files. is_replaced: whether deploying a job replaces its tasks."""
+
+    client: Client
+    deployed: dict[str, Row]
+    build: Callable[[PrivateValues], Stack]
+    is_replaced: Callable[[JobText], bool]
+    supports_releases: Callable[[], bool]
+    warn: Callable[[str], None]
+
+    def stack(self) -> Stack:
+        """Return the stack with as many values hidden as possible, and warn about the others. Raises CliError."""
+        found = PrivateValues()
+        plain = self.build(found)
+        jobs = [job for job in plain.jobs if job.id in found.jobs]
+        obstacles = {job.id: self._obstacle(job, found) for job in jobs}
+        hidden = {job_id for job_id, obstacle in obstacles.items() if not obstacle}
+        checked = sorted(hidden & found.in_checks)
+        hides_checks = not checked or all_nodes_have(self.client, RESTORED_SECRETS)
+        if not hides_checks:
+            self.warn(
+                f"Variables in the health checks of {', '.join(checked)} stay readable until every node is upgraded."
+            )
+        stack = self.build(PrivateValues(hidden, hides_checks)) if hidden else plain
+        # Unchanged values are already stored, so they need no write access.
+        unsaved = hidden & {variable.job for variable in stack.variables if variable.imported}
+        if denied := {
+            job.id for job in jobs if job.id in unsaved and not self._may_use(job, write=True)
+        }:
+            obstacles |= dict.fromkeys(denied, _NO_ACCESS)
+            stack = self.build(PrivateValues(hidden - denied, hides_checks))
+        self._report(jobs, obstacles)
+        return stack
+
+    def _obstacle(self, job: JobText, found: PrivateValues) -> str:
+        """Return why a job's values must stay in it, or ""."""
+        if job.id in found.oversized:
+            return "they do not fit in 64 KiB along with the service's secrets and small files"
+        if not self._may_use(job, write=False):
+            return _NO_ACCESS
+        if not self.supports_releases():
+            return "hiding them requires a finalized upgrade; run `nomadpy cluster finalize`"
+        is_running = self._was_plain(job) and self.deployed[job.id]["Status"] != "dead"
+        if is_running and not self.is_replaced(job):
+            return "hiding them would restart the service; its next update does that"
+        return ""
+
+    def _was_plain(self, job: JobText) -> bool:
+        old = self.deployed.get(job.id)
+        return old is not None and not any(values_path(old, *pair) for pair in tasks_of(old))
+
+    def _may_use(self, job: JobText, *, write: bool) -> bool:
+        """Check the token's access with a request that cannot succeed."""
+        path = f"/v1/var/nomad/jobs/{job.id}/{job.job['TaskGroups'][0]['Name']}{_ANY_RELEASE}"
+        scope = {"namespace": job.namespace}
+        try:
+            if write:
+                self.client.put(
+                    path, {"Items": {"probe": "probe"}}, {**scope, "cas": _UNREACHABLE_INDEX}
+                )
+            else:
+                self.client.get(path, scope)
+        except ApiError as error:
+            return error.code != 403
+        return True
+
+    def _report(self, jobs: list[JobText], obstacles: dict[str, str]) -> None:
+        for obstacle in dict.fromkeys(filter(None, obstacles.values())):
+            names = ", ".join(job.id for job in jobs if obstacles[job.id] == obstacle)
+            self.warn(
+                f"Anyone who can read {names} sees the values from .env, env_file and the shell, because {obstacle}."
+            )
+        if exposed := [job for job in jobs if self._was_plain(job)]:
+            words = shlex.join([f"-namespace={exposed[0].namespace}", *(job.id for job in exposed)])
+            self.warn(
+                "Earlier job versions may show such values, so change any passwords among them. To delete those versions, "
+                f"which restarts the services and keeps their volumes, run `nomadpy job stop -purge {words}`, "
+                "and deploy again once they have stopped."
+            )
