@@ -11,8 +11,10 @@ from typing import Any, Protocol
 
 from jepsen_style.fixtures.base import Fixture
 from jepsen_style.fixtures.docker import PrivateDaemon
+from jepsen_style.fixtures.lab_hosts import LabHosts
 from jepsen_style.fixtures.network import Network
 from jepsen_style.host import HostDaemon
+from jepsen_style.lab.host import Host
 from jepsen_style.mutations import KIT_CA
 from nomadpy.demo.client import until
 from nomadpy.demo.cluster import HOST, Daemon, LocalCluster
@@ -180,6 +182,8 @@ class OwnCluster(LocalCluster):
             if isinstance(docker, PrivateDaemon)
             else f"unix://{self.folder}/no-docker"
         )
+        if self.lab_hosts:
+            self._docker_host = ""
         for host in self.hosts.values():
             host.folder.mkdir(parents=True)
             for fixture in self._fixtures:
@@ -253,6 +257,12 @@ class OwnCluster(LocalCluster):
         fixture = self.fixtures["hosts"]
         assert isinstance(fixture, Network)
         return fixture
+
+    @property
+    def lab_hosts(self) -> Mapping[str, Host]:
+        """Each node's host, or nothing if the nodes are processes of this machine."""
+        fixture = self.fixtures.get(LabHosts.need)
+        return fixture.hosts if isinstance(fixture, LabHosts) else {}
 
     def start(self) -> None:
         for name in self.all_names:

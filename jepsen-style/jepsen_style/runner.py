@@ -14,7 +14,9 @@ import psutil
 
 from jepsen_style import generator
 from jepsen_style.cluster import Cluster, OwnCluster
+from jepsen_style.fixtures.lab_hosts import LabHosts
 from jepsen_style.fixtures.managed_cluster import ManagedCa, ManagedCluster
+from jepsen_style.fixtures.postgres import MMDEBSTRAP, base_image_archive
 from jepsen_style.fixtures.registry import AGENTS, fixtures_for, missing
 from jepsen_style.nemesis._pairs import FIRST_PAIRS, PAIRS
 from jepsen_style.nemesis.base import Nemesis
@@ -88,6 +90,17 @@ def needs(workload: str, nemeses: Iterable[str]) -> set[str]:
     return required
 
 
+def lab_obstacle(workload: str, nemeses: Iterable[str]) -> str:
+    """Return why a run cannot use lab hosts, or "" if it can."""
+    if not getattr(WORKLOADS[workload], "runs_in_lab", True):
+        return f"the {workload} workload needs its nodes on this machine"
+    for name in nemeses:
+        if NEMESES[name].needs - {AGENTS, "hosts"} or family_of(name) in ("membership", "corrupt"):
+            return f"{name} needs its nodes on this machine"
+    reason = missing(LabHosts.need)
+    return reason and f"the lab {reason}"
+
+
 def agents_for(asked: int, workload: str, nemeses: Iterable[str]) -> int:
     """Return the number of client nodes: as requested, or a default if the run needs any."""
     default = getattr(WORKLOADS[workload], "default_agents", AGENTS_WHEN_NEEDED)
@@ -152,6 +165,16 @@ def own_cluster(options: Options, say: Say, logs: Path) -> Iterator[OwnCluster]:
     try:
         workload = WORKLOADS[options.workload]
         needed = needs(options.workload, options.nemeses)
+        if {"host-loss", "host-freeze"}.intersection(options.nemeses):
+            if obstacle := lab_obstacle(options.workload, options.nemeses):
+                say(
+                    f"Warning: host faults only signal processes, and unsynced writes survive, because {obstacle}"
+                )
+            else:
+                needed.add(LabHosts.need)
+        if MMDEBSTRAP in needed:
+            # The lab's LAN has no route to a package mirror.
+            base_image_archive()
         fixtures = [kind(directory / kind.need, undo) for kind in fixtures_for(needed)]
         cluster = (ManagedCluster if ManagedCa.need in needed else OwnCluster)(
             directory / "nodes",

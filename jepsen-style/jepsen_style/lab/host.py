@@ -7,11 +7,13 @@ import fcntl
 import itertools
 import os
 import shlex
+import shutil
 import signal
 import struct
 import subprocess
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
+from typing import IO
 
 import psutil
 
@@ -229,10 +231,27 @@ class Host:
         file, content = shlex.quote(str(path)), shlex.quote(text.rstrip())
         self.run(f'mkdir -p "$(dirname {file})" && printf "%s\\n" {content} >{file} && sync {file}')
 
+    def feed(self, script: str, stdin: IO[bytes]) -> None:
+        """Run a script that reads a file or pipe of this machine, and sync what it wrote."""
+        command = [*self.inside(), "bash", "-ec", f"{script}\nsync -f /"]
+        subprocess.run(
+            command, env=_ENVIRONMENT, stdin=stdin, stdout=subprocess.DEVNULL, check=True
+        )
+
     def install(self, *packages: str) -> None:
         """Install some of the packages that build.sh makes available."""
         install = f"apt-get install -qqy --no-install-recommends {shlex.join(packages)}"
         self.run(f"apt-get update -qq && DEBIAN_FRONTEND=noninteractive {install} && sync -f /")
+
+    @contextlib.contextmanager
+    def full_disk(self, free_mb: int = 0) -> Iterator[None]:
+        """Fill the host's disk until the block ends. The filler takes almost no space on this machine."""
+        size = shutil.disk_usage(self.path("/")).free - (max(free_mb, 16) << 20)
+        self.run(f"fallocate --length {size} /filler")
+        if not free_mb:
+            self.attempt("cat /dev/zero >>/filler")
+        yield
+        self.run("rm /filler")
 
     def path(self, path: str) -> Path:
         """Return where this process finds one of the running host's files. Absolute symlinks lead out of the host."""
@@ -241,6 +260,17 @@ class Host:
     def main_pid(self, unit: str) -> int:
         """Return the host's PID of a unit's main process, or 0 if it is not running."""
         return int(self.run(f"systemctl show --value --property=MainPID {unit}"))
+
+    def kill(self, unit: str) -> None:
+        """Send SIGKILL to a unit's main process, and wait until systemd has restarted it."""
+        pid = self.main_pid(unit)
+        self.run(f"systemctl kill --kill-whom=main --signal=KILL {unit}")
+
+        def has_restarted() -> bool:
+            is_new = self.main_pid(unit) not in (0, pid)
+            return is_new and not self.attempt(f"systemctl is-active {unit}").returncode
+
+        until(has_restarted, seconds=_TIMEOUT_S, what=f"{unit} to restart", every_s=0.5)
 
     def processes(self) -> list[psutil.Process]:
         """Return the descendants of the host's systemd, parents first."""

@@ -107,9 +107,17 @@ def _containers(cluster: OwnCluster, name: str) -> list[str]:
 
 
 class PowerOffAgent(_OneAgent):
-    """Kills the agent, its helpers, its host-network tasks and its containers."""
+    """Cuts a lab host's power. Elsewhere, it kills the agent, its helpers, its host-network tasks and its containers."""
+
+    def begin(self, source: Entropy) -> str:
+        effect = "lost" if self.cluster.lab_hosts else "kept"
+        return f"{super().begin(source)}; unsynced writes are {effect}"
 
     def _inject(self, name: str) -> None:
+        if host := self.cluster.lab_hosts.get(name):
+            host.power_off()
+            self.cluster.kill(name)
+            return
         self.cluster.kill(name)
         # Freeze them first, so that none reacts to another's death.
         until(
@@ -124,10 +132,16 @@ class FreezeHost(PauseAgent):
 
     def _inject(self, name: str) -> None:
         super()._inject(name)
-        _signal_host(self.cluster, name, signal.SIGSTOP)
+        if host := self.cluster.lab_hosts.get(name):
+            host.freeze()
+        else:
+            _signal_host(self.cluster, name, signal.SIGSTOP)
 
     def _restore(self, name: str) -> None:
-        _signal_host(self.cluster, name, signal.SIGCONT)
+        if host := self.cluster.lab_hosts.get(name):
+            host.thaw()
+        else:
+            _signal_host(self.cluster, name, signal.SIGCONT)
         super()._restore(name)
 
 

@@ -281,13 +281,13 @@ NEMESES: dict[str, Kind] = {
     ),
     "host-loss": Kind(
         PowerOffAgent,
-        "kill a client node with its tasks, then restart it later",
+        "cut the power of a client node, then restart it later",
         AGENTS | {"hosts"},
         alone=True,
         excludes=frozenset({"docker"}),
     ),
     "host-freeze": Kind(
-        FreezeHost, "SIGSTOP a client node with its tasks", AGENTS | {"hosts"}, alone=True
+        FreezeHost, "suspend a client node with its tasks", AGENTS | {"hosts"}, alone=True
     ),
     "host-isolate": Kind(
         IsolateHost, "isolate a client node from all other nodes", AGENTS | {"hosts"}, alone=True

@@ -8,7 +8,7 @@ import subprocess
 from abc import abstractmethod
 from typing import ClassVar
 
-from jepsen_style.fixtures.postgres import POSTGRES, postgres_programs
+from jepsen_style.fixtures.postgres import POSTGRES, copy_postgres, postgres_programs
 from jepsen_style.workload.on_agents import QUICK_NODES, RESTART_SOON, OnAgents
 from nomadpy.demo.client import until
 from nomadpy.faults.checkers._ledger import check_ledger
@@ -144,8 +144,11 @@ class FencedLedger(PostgresLedger):
 
     name: ClassVar[str] = "ledger"
     about: ClassVar[str] = "write to a fenced PostgreSQL server: one writer, and no lost write"
+    runs_in_lab: ClassVar[bool] = True
 
     def deploy(self, client: NodeClient) -> None:
+        for name in self.cluster.lab_hosts.keys() & self.cluster.agent_names:
+            copy_postgres(self.cluster.lab_hosts[name])
         storage = self.cluster.folder / "shared-storage"
         storage.mkdir()
         job = self.job(

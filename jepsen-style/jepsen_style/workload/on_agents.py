@@ -32,6 +32,8 @@ class OnAgents(Workload):
     """A workload that runs tasks. Job IDs start with `prefix`, which distinguishes them from other processes."""
 
     needs: ClassVar[frozenset[str]] = frozenset({"agents"})
+    runs_in_lab: ClassVar[bool] = False
+    """Whether it works, and its checks can fail, when the nodes have their own file systems and Docker daemons."""
 
     def __init__(self, prefix: str, reads: Reads = "default") -> None:
         super().__init__(prefix.replace("/", "-"), reads)

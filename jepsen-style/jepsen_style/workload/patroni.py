@@ -29,6 +29,7 @@ class ReplicatedLedger(PostgresLedger):
         "server": _NETWORK,
         "client": "consul {\n  builtin = true\n}\n",
     }
+    runs_in_lab: ClassVar[bool] = True
     user: ClassVar[str] = "app"
     default_agents: ClassVar[int] = 4
     fault_scale: ClassVar[float] = 6.0
@@ -64,16 +65,24 @@ class ReplicatedLedger(PostgresLedger):
 
     def _build_image(self) -> None:
         daemon = self.cluster.fixtures[PrivateDaemon.need]
-        assert isinstance(daemon, PrivateDaemon)
-        build = ["build", "--network=none", f"--build-arg=BASE={_BASE}", f"--tag={_IMAGE}"]
-        for arguments in (
-            ["import", str(base_image_archive()), _BASE],
-            [*build, str(job.IMAGE_CONTEXT)],
-        ):
-            command = ["docker", f"--host={daemon.endpoint}", *arguments]
-            done = subprocess.run(command, capture_output=True, text=True, check=False)
-            if done.returncode:
-                raise RuntimeError(f"docker {arguments[0]} failed: {done.stderr[-1000:]}")
+        if isinstance(daemon, PrivateDaemon):
+            _build_with(["docker", f"--host={daemon.endpoint}"])
+            return
+        for name in self.cluster.agent_names:
+            host = self.cluster.lab_hosts[name]
+            _build_with([*host.inside(), "docker", "--host=unix:///run/docker.sock"])
+            host.run("sync -f /")
+
+
+def _build_with(docker: list[str]) -> None:
+    build = ["build", "--network=none", f"--build-arg=BASE={_BASE}", f"--tag={_IMAGE}"]
+    for arguments in (
+        ["import", str(base_image_archive()), _BASE],
+        [*build, str(job.IMAGE_CONTEXT)],
+    ):
+        done = subprocess.run([*docker, *arguments], capture_output=True, text=True, check=False)
+        if done.returncode:
+            raise RuntimeError(f"docker {arguments[0]} failed: {done.stderr[-1000:]}")
 
 
 class AsynchronousLedger(ReplicatedLedger):
