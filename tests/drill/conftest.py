@@ -7,10 +7,10 @@ import tempfile
 from pathlib import Path
 
 import pytest
+from jepsen_style.lab.lab import running_lab
 
 from tests.support.drill.default_site import default_site
 from tests.support.drill.drill_cluster import Cluster
-from tests.support.drill.drill_hosts import lan
 from tests.support.drill.drill_releases import PREVIOUS, Release
 from tests.support.drill.production_site import ProductionSite
 
@@ -44,11 +44,11 @@ class Site:
     def previous_release(self):
         return Release(self._directory / "previous", PREVIOUS)
 
-    def _new_lan(self):
+    def new_lab(self):
         self.close()
         logs = self._temporary.mktemp("journals")
-        print(f"The agents' logs will be saved in {logs}")
-        return self._hosts.enter_context(lan(logs))
+        print(f"The hosts' journals are in {logs}")
+        return self._hosts.enter_context(running_lab(logs))
 
     def build_default(self):
         self.close()
@@ -58,17 +58,17 @@ class Site:
         return self.cluster
 
     def build_production(self):
-        site = ProductionSite(self._new_lan(), self.current, _step_results.append)
+        site = ProductionSite(self.new_lab(), self.current, _step_results.append)
         self.cluster = self._hosts.enter_context(site.deployed())
         return self.cluster
 
     def build_empty(self):
-        site = ProductionSite(self._new_lan(), self.current, _step_results.append)
+        site = ProductionSite(self.new_lab(), self.current, _step_results.append)
         site.create_cluster()
         return site
 
     def build(self, release):
-        self.cluster = Cluster(self._new_lan(), release, _results.append)
+        self.cluster = Cluster(self.new_lab(), release, _results.append)
         return self.cluster
 
     def close(self):

@@ -95,5 +95,5 @@ def test_every_kind_of_problem_raises_its_alert_until_it_is_repaired(empty_site)
         assert gauge(site, "snapshot_agent.age_seconds") < 120
         site.guarded.power_off()
         wait_for_exactly(site, LOST_HOST)
-        site.guarded.boot()
+        site.guarded.power_on()
         wait_for_exactly(site, {})

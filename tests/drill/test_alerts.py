@@ -108,7 +108,7 @@ def test_losing_the_host_of_the_leader_and_the_database_sends_one_message_within
         assert notified_s < 60
         time.sleep(75)  # Long enough for every consequence to raise its alert.
         deployed.nomadpy("alerts")
-        host.boot()
+        host.power_on()
         inbox.listen_on(host)
     inbox.expect_one_incident("CRITICAL: node lost: host/storage")
 

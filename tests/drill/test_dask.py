@@ -11,10 +11,10 @@ from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 
 import pytest
+from jepsen_style.lab.lab import running_lab
 
 from nomadpy import sdk
 from tests.support.docs.doc_blocks import ROOT
-from tests.support.drill.drill_hosts import lan
 from tests.support.drill.drill_manual import printed_join_command, wait
 from tests.support.drill.drill_releases import Release
 
@@ -88,13 +88,12 @@ def site(tmp_path_factory):
     directory = tmp_path_factory.mktemp("dask")
     print(f"The agents' logs will be saved in {directory}")
     release = Release(directory / "release")
-    with ThreadPoolExecutor() as pool, lan(directory) as add_host:
+    with ThreadPoolExecutor() as pool, running_lab(directory) as lab:
         first, *others, laptop = (
-            add_host(name, release) for name in ("host-1", "host-2", "host-3", "laptop")
+            release.add_host(lab, name) for name in ("host-1", "host-2", "host-3", "laptop")
         )
         for host in (first, *others):
             host.write("/etc/nomadpy/own.hcl", SETTINGS)
-            host.run("mount -o remount,size=2g /var/lib/nomadpy")
         first.run("nomadpy cluster init")
         admin = ". /etc/nomadpy/admin.env; nomadpy"
         join = printed_join_command(
@@ -109,8 +108,10 @@ def site(tmp_path_factory):
         laptop.write("script.py", SCRIPT)
         client = sdk.Client(
             f"https://{first.address}:4646",
-            token=re.search(r"NOMAD_TOKEN=(\S+)", (first.config / "admin.env").read_text())[1],
-            ca_cert=str(first.config / "nomad-agent-ca.pem"),
+            token=re.search(r"NOMAD_TOKEN=(\S+)", first.path("/etc/nomadpy/admin.env").read_text())[
+                1
+            ],
+            ca_cert=shutil.copy(first.path("/etc/nomadpy/nomad-agent-ca.pem"), str(directory)),
             namespace="data",
         )
         wait(

@@ -7,14 +7,13 @@ import shutil
 import time
 
 import pytest
+from jepsen_style.lab.lan import GATEWAY
 
 from tests.support.docs.doc_blocks import ROOT
 from tests.support.docs.doc_steps import Step
 from tests.support.drill.drill_cluster import LOG_IN
-from tests.support.drill.drill_hosts import GATEWAY
 from tests.support.drill.drill_manual import Section, printed_join_command, type_in, wait
 from tests.support.drill.production_checks import writers
-from tests.support.drill.production_hosts import DockerHost
 from tests.support.drill.production_image import import_base_image
 from tests.support.s3_servers import s3_server
 
@@ -49,15 +48,13 @@ def deploy_database(host):
 
 
 def test_a_database_survives_a_drain_a_lost_host_and_the_loss_of_all_hosts(site, request):
-    add_host = site._new_lan()
+    lab = site.new_lab()
     stack = contextlib.ExitStack()
     request.addfinalizer(stack.close)
     s3 = stack.enter_context(s3_server(host=GATEWAY))
 
     def new_host(name):
-        host = add_host(name, site.current, DockerHost)
-        host.start_services()
-        return host
+        return site.current.add_host(lab, name)
 
     first, second = new_host("first"), new_host("second")
     join = printed_join_command(nomadpy(first, "cluster init"))
@@ -87,7 +84,7 @@ def test_a_database_survives_a_drain_a_lost_host_and_the_loss_of_all_hosts(site,
     assert sql(first, "select n from drill") == ["1", "2"]
     assert "Nothing was changed" in nomadpy(first, "volume recover ledger-data")
 
-    second.boot()
+    second.power_on()
     (copy,) = wait(lambda: query(first, "volume copy list"), "the old copy to be set aside")
     nomadpy(first, "volume copy list")
     assert second.path(f"{copy['HostPath']}/data/PG_VERSION").exists()

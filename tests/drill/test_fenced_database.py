@@ -1,6 +1,7 @@
 """A fenced database is recovered from a backup while its old host, cut off from the cluster, still reaches the users."""
 
 import re
+import shutil
 import subprocess
 import time
 
@@ -58,7 +59,7 @@ def watchdogs(host):
 
 
 def deploy(site):
-    repository = site.console.disk.parent / "repository"
+    repository = site.lab.shared / "repository"
     repository.mkdir()
     for host in (site.console, site.storage):
         host.write("/etc/nomadpy/restic-password", site.password)
@@ -70,7 +71,8 @@ def deploy(site):
     (site.project / "volume.hcl").write_text(VOLUME % node["ID"])
     site.nomadpy("volume create volume.hcl")
     assert not watchdogs(site.storage)
-    site.nomadpy(f"job run {ROOT}/tests/drill/application/fenced.hcl")
+    shutil.copy(ROOT / "tests/drill/application/fenced.hcl", site.project)
+    site.nomadpy("job run fenced.hcl")
     table = "CREATE TABLE IF NOT EXISTS entries (number bigint); SELECT 1"
     wait(lambda: sql(site.storage, table), "the database")
     return node["ID"]
@@ -114,7 +116,7 @@ def test_a_partitioned_host_acknowledges_no_write_after_its_replacement_starts(e
 
     # With the agent and Docker frozen, only the watchdog can stop the tasks.
     partition(site, "add")
-    old.run("kill -STOP $(cat /run/service.pid) $(cat /run/docker.pid)")
+    old.run("systemctl kill --kill-whom=main -s STOP nomadpy docker")
     partitioned = time.time()
     wait(lambda: site.get(f"/v1/node/{node_id}")["Status"] == "down", "the node to be down")
     recover = ". /etc/nomadpy/admin.env; nomadpy volume recover -yes fenced"
@@ -126,7 +128,7 @@ def test_a_partitioned_host_acknowledges_no_write_after_its_replacement_starts(e
     wait_for_writes(new)
 
     partition(site, "delete")
-    old.run("kill -CONT $(cat /run/service.pid) $(cat /run/docker.pid)")
+    old.run("systemctl kill --kill-whom=main -s CONT nomadpy docker")
     site.wait_for_cluster()
     wait(lambda: not watchdogs(old), "the old host to finish the allocation")
     wait_for_writes(new)

@@ -6,9 +6,9 @@ import subprocess
 import tarfile
 
 import pytest
+from jepsen_style.lab.lan import GATEWAY
 from playwright.sync_api import expect, sync_playwright
 
-from tests.support.drill.drill_hosts import GATEWAY
 from tests.support.drill.drill_manual import wait
 from tests.support.partners import partner, python_partner
 

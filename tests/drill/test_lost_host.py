@@ -148,7 +148,7 @@ def test_requests_fail_for_at_most_10_seconds_after_any_host_loses_power(floatin
             assert sum(started > lost + 10 for started, _ in calls) > 10
             assert max(by_name_s, by_ip_s) <= 10
             assert down_s < 40
-            host.boot()
+            host.power_on()
             wait_for_standbys(floating)
 
 
@@ -170,5 +170,5 @@ def test_the_floating_ip_moves_within_3_seconds_while_no_agent_responds(floating
         assert status_of(FLOATING_IP, "/") == 200
         for agent in agents:
             agent.send_signal(signal.SIGCONT)
-        holder.boot()
+        holder.power_on()
         wait_for_standbys(floating)

@@ -7,22 +7,38 @@ import shutil
 import tempfile
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from types import SimpleNamespace
 
 import psutil
 import pytest
+from jepsen_style.lab.lab import running_lab
+from jepsen_style.lab.lan import GATEWAY
 
-from tests.support.drill.drill_hosts import GATEWAY, lan
 from tests.support.drill.drill_load import Stream
 from tests.support.drill.drill_manual import wait
 from tests.support.drill.drill_releases import Release
+from tests.support.drill.laptop import Laptop
 from tests.support.drill.production_client import HOST_NAME, request
-from tests.support.drill.ssh_hosts import PASSWORD, Laptop, Server
 from tests.support.server.pebble import pebble
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 
 NEXT = "99.0.0"
+PASSWORD = "correct horse"
+# `deploy` and `careful` accept the same key as root. Only the second needs a password for sudo.
+USERS = f"""
+set -e
+for user in deploy careful; do
+    useradd --create-home $user
+    install -D -m 644 /root/.ssh/authorized_keys /home/$user/.ssh/authorized_keys
+    echo "$user:{PASSWORD}" | chpasswd
+done
+printf 'Defaults umask=0077\\ndeploy ALL=NOPASSWD: ALL\\ncareful ALL=ALL\\n' >/etc/sudoers.d/drill
+"""
+# This holds one call until the test cuts the power.
+PAUSING_SYSTEMCTL = """#!/bin/bash
+if grep -sqxF -- "${*%.service}" /run/pause-at; then touch /run/paused; sleep infinity; fi
+exec /bin/systemctl "$@"
+"""
 DOCKERFILE = """FROM scratch
 COPY box /
 RUN mkdir -p /www/cgi-bin && printf '#!/bin/sh\\necho; echo hello' >/www/cgi-bin/ledger && chmod +x /www/cgi-bin/ledger
@@ -58,6 +74,14 @@ if "agent" in sys.argv and os.path.exists("/etc/mislabeled"):
 """
 
 
+def drop_connections(host):
+    """Kill the processes that serve SSH sessions, but not the listener."""
+    sessions = [p for p in host.processes() if p.name().startswith("sshd") and p.ppid() != host.pid]
+    assert sessions
+    for process in sessions:
+        process.kill()
+
+
 class Site:
     def __init__(self, laptop, hosts, acme, version):
         self.laptop, self.hosts, self.acme, self.first_version = laptop, hosts, acme, version
@@ -68,7 +92,7 @@ class Site:
 
     def get(self, path):
         return json.loads(
-            self.laptop.run(f"runuser -u dev -- nomadpy operator api -X GET '/v1/{path}'")
+            self.laptop.host.run(f"runuser -u dev -- nomadpy operator api -X GET '/v1/{path}'")
         )
 
     def versions(self):
@@ -81,7 +105,7 @@ class Site:
         return sorted(self.hosts, key=lambda host: (host.name == leader, host.name))
 
     def agent_pids(self):
-        return [host.run("cat /run/service.pid") for host in self.hosts]
+        return [host.main_pid("nomadpy") for host in self.hosts]
 
     def task_pids(self):
         script = "docker ps -q | xargs -r docker inspect -f '{{.State.Pid}}'"
@@ -89,7 +113,7 @@ class Site:
 
     def interrupted(self, arguments, line, interrupt, **options):
         """Run a command, and call `interrupt` when it prints a line."""
-        (self.laptop.home / "output").write_text("")
+        (self.laptop.host.home / "output").write_text("")
         with ThreadPoolExecutor() as pool:
             command = pool.submit(self.nomadpy, arguments, **options)
             wait(lambda: command.done() or line in self.laptop.transcript, line)
@@ -98,7 +122,7 @@ class Site:
             return command.result()
 
     def kill_cli(self):
-        self.laptop.run("kill -KILL $(cat cli.pid)")
+        self.laptop.host.run("kill -KILL $(cat cli.pid)")
 
     def cut_power(self, arguments, host, line, systemctl=""):
         """Kill the CLI and reboot a host, once the command has printed a line and the host calls systemctl like this."""
@@ -110,8 +134,7 @@ class Site:
 
         host.write("/run/pause-at", systemctl)
         self.interrupted(arguments, line, cut, fails=True)
-        host.boot()
-        host.start_sshd(self.laptop)
+        host.power_on()
 
     @contextlib.contextmanager
     def under_load(self):
@@ -138,7 +161,7 @@ class Site:
                 with contextlib.suppress(psutil.Error):
                     seen.add(" ".join(process.cmdline()))
 
-        watcher = Stream(record, lambda: [self.laptop, *self.hosts], 0.1)
+        watcher = Stream(record, lambda: [self.laptop.host, *self.hosts], 0.1)
         try:
             yield
         finally:
@@ -152,22 +175,20 @@ class Site:
 def site(tmp_path_factory):
     with (
         tempfile.TemporaryDirectory(prefix="nomadpy-releases-") as directory,
-        lan(tmp_path_factory.mktemp("journals")) as add,
+        running_lab(tmp_path_factory.mktemp("journals")) as lab,
     ):
-        release, no_release = (
-            Release(Path(directory)),
-            SimpleNamespace(opt=Path(directory, "empty")),
+        release = Release(Path(directory))
+        laptop = Laptop(lab, "app", release.add_host(lab, "laptop"))
+        laptop.host.run(
+            "install -D /bin/busybox app/box/bin/busybox; chroot app/box /bin/busybox --install -s /bin"
         )
-        no_release.opt.mkdir()
-        Path(directory, "backups").mkdir()
-        hosts = [add(name, no_release, Server) for name in ("alpha", "beta", "gamma")]
-        laptop = add("laptop", release, Laptop)
-        laptop.create_user()
-        laptop.start_services()
+        (lab.shared / "backups").mkdir()
+        hosts = [laptop.rent_server(name, "fresh") for name in ("alpha", "beta", "gamma")]
         for host in hosts:
-            host.start_sshd(laptop)
-            host.start_services()
-            backups = f'repository = "{directory}/backups"\npassword_file = "/etc/backup-password"'
+            host.run(USERS)
+            host.write("/usr/local/bin/systemctl", PAUSING_SYSTEMCTL)
+            host.run("chmod +x /usr/local/bin/systemctl")
+            backups = f'repository = "{lab.shared}/backups"\npassword_file = "/etc/backup-password"'
             host.write(
                 "/etc/nomadpy/backups.hcl", f"client {{\nvolume_backups {{\n{backups}\n}}\n}}"
             )
@@ -198,18 +219,20 @@ def test_three_commands_lead_to_https_despite_a_dropped_connection(site):
     assert ("cluster network did not start" in output) == (not node["Backend"])
     assert "only voter" in site.nomadpy("cluster remove -yes alpha", fails=True)
     # These two commands are for the drill only: its CA is pebble, and not every kernel has WireGuard.
-    shutil.copy(site.acme.ca_file, site.laptop.home / "pebble.pem")
+    shutil.copy(site.acme.ca_file, site.laptop.host.home / "pebble.pem")
     site.nomadpy(f"cluster set acme.directory={site.acme.directory} acme.ca_pem=@../pebble.pem")
     site.nomadpy("network enable -allow-unencrypted")
 
     add = f"cluster add -server -client root@{beta.address} deploy@{gamma.address}:22"
     with site.no_secrets_in_command_lines():
-        output = site.interrupted(add, f"{beta.address}] Installing nomadpy", beta.drop_connections)
+        output = site.interrupted(
+            add, f"{beta.address}] Installing nomadpy", lambda: drop_connections(beta)
+        )
     assert "Reconnecting" in output
     assert [server["Voter"] for server in site.get("cluster/status")["Servers"]] == [True] * 3
 
-    site.laptop.write("app/Dockerfile", DOCKERFILE)
-    site.laptop.write("app/compose.yaml", COMPOSE)
+    site.laptop.host.write("app/Dockerfile", DOCKERFILE)
+    site.laptop.host.write("app/compose.yaml", COMPOSE)
     assert f"https://{HOST_NAME}" in site.nomadpy("up")
     for host in site.hosts:
         reply = wait(lambda host=host: request(host, site.tls), "a certificate from pebble")
@@ -228,7 +251,7 @@ def test_reruns_restart_nothing(site):
 
 
 def test_an_invalid_configuration_stops_the_upgrade_before_any_restart(site):
-    (packages,) = site.laptop.path("/opt/nomadpy/lib").glob("*/site-packages")
+    (packages,) = site.laptop.host.path("/opt/nomadpy/lib").glob("*/site-packages")
     (metadata,) = packages.glob("nomadpy-*.dist-info/METADATA")
     metadata.write_text(metadata.read_text().replace(site.first_version, NEXT))
     with (packages / "nomadpy/__init__.py").open("a") as source:
@@ -263,7 +286,7 @@ def test_a_host_rolls_back_on_its_own_and_the_upgrade_stops(site):
 
     def drop_during_the_restart():
         wait(lambda: site.laptop.transcript.count("Restarting") > 1, "the second restart")
-        second.drop_connections()
+        drop_connections(second)
 
     with site.under_load():
         output = site.interrupted("cluster upgrade", "Healthy", drop_during_the_restart, fails=True)
@@ -289,7 +312,7 @@ def test_an_interrupted_upgrade_resumes_with_the_leader_last_and_no_failed_reque
 def test_a_removed_host_hands_over_its_volume_and_can_be_added_again(site):
     alpha = site.hosts[0]
     nodes = {node["Name"]: node["ID"] for node in site.get("nodes")}
-    site.laptop.write("volume.hcl", VOLUME % nodes["alpha"])
+    site.laptop.host.write("volume.hcl", VOLUME % nodes["alpha"])
     site.nomadpy("volume create ../volume.hcl")
     alpha.run("cd /var/lib/nomadpy; echo kept >mine; cd host_volumes/*-*/ && echo precious >note")
     assert "pass -yes" in site.nomadpy("cluster remove alpha", fails=True)
@@ -312,7 +335,7 @@ def test_a_removed_host_hands_over_its_volume_and_can_be_added_again(site):
     # As a server without a client, it runs as an unprivileged user.
     site.nomadpy(f"cluster add -server deploy@{alpha.address}")
     assert site.versions()["alpha"] == NEXT
-    assert alpha.run("ps -o user= -p $(cat /run/service.pid)").strip() == "nomadpy"
+    assert alpha.run(f"ps -o user= -p {alpha.main_pid('nomadpy')}").strip() == "nomadpy"
 
 
 def test_a_removal_is_finished_after_power_cuts(site):
@@ -340,7 +363,7 @@ def test_an_addition_is_finished_after_power_cuts(site):
 def test_a_power_cut_during_a_switch_boots_the_version_that_worked(site):
     gamma = site.hosts[2]
     site.nomadpy(f"cluster upgrade -to {site.first_version} gamma")
-    gamma.run("touch /etc/incompatible")
+    gamma.write("/etc/incompatible", "")
     site.cut_power("cluster upgrade", gamma, "Restarting", "start nomadpy")
     wait(lambda: site.versions().get("gamma") == site.first_version, "gamma to return")
     gamma.run("rm /etc/incompatible")

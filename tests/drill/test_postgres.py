@@ -9,8 +9,8 @@ import time
 
 import pytest
 from jepsen_style.fixtures.postgres import base_image_archive
+from jepsen_style.lab.lan import GATEWAY
 
-from tests.support.drill.drill_hosts import GATEWAY
 from tests.support.drill.drill_manual import wait
 from tests.support.drill.postgres_site import Team
 from tests.support.s3_servers import _minio, s3_server
@@ -81,7 +81,7 @@ def test_losing_the_primarys_host_loses_no_write(team):
     team.outage_s("Host loss", lost.power_off)
     team.wait_for_health("degraded", lost.name)
     team.run("postgres status db")
-    lost.boot()
+    lost.power_on()
     team.site.wait_for_cluster()
     team.wait_for_health()
 

@@ -1,5 +1,7 @@
 """Upgrades of `nomadpy postgres`, backups in a shared directory, and Patroni's own service registration."""
 
+import shutil
+
 import pytest
 from jepsen_style.fixtures.postgres import base_image_archive
 
@@ -84,7 +86,8 @@ def test_a_major_upgrade_keeps_every_row(team):
         "Dockerfile",
         f"FROM debian:trixie-slim\nCOPY . {prefix}\nRUN ln -s {prefix} /usr/lib/postgresql/18",
     )
-    team.site.console.run(f"docker build -t debian:newer -f Dockerfile {prefix}")
+    shutil.copytree(prefix, team.site.console.home / "newer", symlinks=True)
+    team.site.console.run("docker build -t debian:newer -f Dockerfile newer")
     team.run("postgres create -memory 2048 -base-image debian:newer next")
     old, new = (int(team.sql("SHOW server_version_num", name)) // 10_000 for name in ("db", "next"))
     assert new > old

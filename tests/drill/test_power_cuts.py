@@ -5,10 +5,10 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from jepsen_style.fixtures.postgres import base_image_archive
+from jepsen_style.lab.lan import GATEWAY
 
 from nomadpy.demo.client import until
 from tests.support.compose_site import service
-from tests.support.drill.drill_hosts import GATEWAY
 from tests.support.drill.drill_manual import wait
 from tests.support.drill.postgres_site import Team
 from tests.support.s3_servers import s3_server
@@ -21,7 +21,7 @@ COPY busybox /bin/
 RUN ["/bin/busybox", "--install", "-s", "/bin"]
 RUN mkdir /data && for n in $(seq {FILES}); do echo $n >/data/$n; done
 """
-VOLUMES = "lib/*/host_volumes/*"
+VOLUMES = "/var/lib/nomadpy/host_volumes"
 
 
 @pytest.fixture(scope="module")
@@ -50,13 +50,13 @@ def cut_power(site, arguments, find_host):
         if host is not site.console:
             site.console.run("kill -KILL $(cat /run/cli.pid)")
         command.result()
-    host.boot()
+    host.power_on()
     wait(lambda: site.get("/v1/status/leader"), "a leader")
 
 
 def host_with(site, pattern):
     hosts = site.running_hosts()
-    return next((host for host in hosts if any(host.disk.glob(f"{VOLUMES}/{pattern}"))), None)
+    return next((host for host in hosts if any(host.path(VOLUMES).glob(f"*/{pattern}"))), None)
 
 
 def leave_volume_pending(site):
@@ -67,7 +67,7 @@ def leave_volume_pending(site):
         'capability {\naccess_mode = "single-node-writer"\nattachment_mode = "file-system"\n}'
     )
     site.make_leader(site.console)
-    site.storage.run("kill -STOP $(cat /run/service.pid)")
+    site.storage.run("systemctl kill --kill-whom=main -s STOP nomadpy")
     cut_power(
         site,
         "volume create volume.hcl",
@@ -97,7 +97,9 @@ def test_up_a_rollback_and_a_volume_recovery(team, s3):
     cut_power(site, "up", lambda: host_with(site, "1"))
     site.wait_for_cluster()
     site.nomadpy("up")
-    assert sh("cat /data/* | wc -l; echo kept >/data/row") == [str(FILES)]
+    assert sh("cat /data/* | wc -l; echo kept | dd of=/data/row conv=fsync 2>/dev/null") == [
+        str(FILES)
+    ]
 
     for version in ("good", "bad"):
         define(version)
@@ -120,7 +122,7 @@ def test_up_a_rollback_and_a_volume_recovery(team, s3):
     cut_power(site, recover, lambda: host_with(site, ".nomadpy-restore/*/1"))
     site.nomadpy(recover)
     assert sh(f"{read}; ls -A /data | grep nomadpy; true") == ["good", "kept", str(FILES)]
-    home.boot()
+    home.power_on()
     site.wait_for_cluster()
 
 

@@ -9,11 +9,11 @@ import shutil
 import time
 
 import pytest
+from jepsen_style.lab.lan import GATEWAY
 
 from nomadpy.demo.client import ApiError
 from tests.support.docs.doc_steps import Step
 from tests.support.drill.drill_cluster import LOG_IN
-from tests.support.drill.drill_hosts import GATEWAY
 from tests.support.drill.drill_manual import Section, printed_join_command, type_in, wait
 from tests.support.s3_servers import s3_server
 
@@ -102,9 +102,7 @@ def test_drain_a_node(cluster):
         type_in(cluster.console, drain, examples={"127.0.1.4": client.address})
         assert not client.pids("http.server")
         with load.avoiding(client):
-            client.power_off()
-            client.power_on()
-            client.run("systemctl start nomadpy")
+            client.reboot()
             cluster.wait_healthy()
         type_in(cluster.console, enable, examples={"127.0.1.4": client.address})
 
@@ -220,7 +218,9 @@ def test_lost_quorum(cluster):
         path = section.inline("/var/lib/nomadpy/server/raft/peers.json").command
         survivor.write(path, json.dumps([peer]))
         type_in(survivor, section.inline("systemctl start nomadpy"))
-        assert "configuration recovered from peers.json" in survivor.journal()
+        wait(
+            lambda: "configuration recovered from peers.json" in survivor.journal(), "the log line"
+        )
         type_in(survivor, section.inline("nomadpy operator raft list-peers"))
         replace_servers(cluster)
 
@@ -231,7 +231,7 @@ def last_index(cluster, server):
 
 def recover(cluster, saved, file, examples=None, prepare=()):
     """Lose every server, and follow "All servers lost" on a host with a new address. saved: when the backup began."""
-    defaults = cluster.console.config / "00-cluster-defaults.hcl"
+    defaults = cluster.console.path("/etc/nomadpy/00-cluster-defaults.hcl")
     cluster.lose(*cluster.servers)
     cluster.rolled_back = (saved, time.time())
     host = cluster.new_host("server")
@@ -305,10 +305,9 @@ def test_address_changes(cluster):
 def test_full_disks(cluster):
     with cluster.runbook("Full disk (leader)", writes_may_fail=True) as load:
         leader = cluster.leader()
-        leader.fill_disk()
-        load.wait_until_steady()
-        assert "exited with code 73" not in leader.journal()
-        leader.free_disk()
+        with leader.full_disk():
+            load.wait_until_steady()
+            assert "status=73" not in leader.journal()
     client = cluster.clients[0]
 
     def has_pressure():
@@ -316,10 +315,9 @@ def test_full_disks(cluster):
         return node["Attributes"].get("unique.pressure")
 
     with cluster.runbook("Full disk (client)") as load:
-        client.fill_disk()
-        wait(has_pressure, "the node to report disk pressure")
-        load.wait_until_steady()
-        client.free_disk()
+        with client.full_disk():
+            wait(has_pressure, "the node to report disk pressure")
+            load.wait_until_steady()
         wait(lambda: not has_pressure(), "the disk pressure to end")
 
 
@@ -334,7 +332,7 @@ def test_damaged_files(cluster):
         server = cluster.followers()[0]
         cluster.log_in(cluster.leader())
         server.run("systemctl stop nomadpy")
-        for file in (server.data / "server/raft").rglob("*"):
+        for file in server.path("/var/lib/nomadpy/server/raft").rglob("*"):
             if file.is_file() and file.stat().st_size > 1024:
                 overwrite(file, 256)
         assert server.attempt("systemctl start nomadpy").returncode != 0
@@ -346,7 +344,7 @@ def test_damaged_files(cluster):
     with cluster.runbook("Damaged files (client)", replaced_tasks=1) as load, load.avoiding(client):
         task = client.pids("http.server")
         client.run("systemctl stop nomadpy")
-        (database,) = client.data.rglob("client.db")
+        (database,) = client.path("/var/lib/nomadpy").rglob("client.db")
         overwrite(database, 0)
         client.run("systemctl start nomadpy")
         assert database.with_name("client.db.damaged").exists()
@@ -374,6 +372,7 @@ def test_expired_node(cluster):
         cluster.runbook("Expired node", http_may_fail=True, replaced_tasks=1) as load,
         load.avoiding(client),
     ):
+        client.run("systemctl disable nomadpy && sync -f /")
         client.power_off()
         client.power_on()
         wait(lambda: "will expire" in client.attempt(has_expired).stdout, "expiry")

@@ -5,10 +5,10 @@ import re
 from types import SimpleNamespace
 
 import pytest
+from jepsen_style.lab.lab import running_lab
+from jepsen_style.lab.lan import GATEWAY
 
-from tests.support.drill.drill_hosts import GATEWAY, lan
 from tests.support.drill.drill_manual import wait
-from tests.support.drill.production_hosts import DockerHost
 from tests.support.s3_servers import ACCESS_KEY, SECRET_KEY, s3_server
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
@@ -67,12 +67,8 @@ def type_in(host, command, *, fails=False):
 
 @pytest.fixture(scope="module")
 def team(_site, tmp_path_factory):
-    with lan(tmp_path_factory.mktemp("journals")) as add_host:
-        server, laptop = (
-            add_host(name, _site.current, DockerHost) for name in ("server", "laptop")
-        )
-        server.start_services()
-        laptop.start_services()
+    with running_lab(tmp_path_factory.mktemp("journals")) as lab:
+        server, laptop = (_site.current.add_host(lab, name) for name in ("server", "laptop"))
         type_in(server, "nomadpy cluster init")
         operator = ". /etc/nomadpy/admin.env; nomadpy"
         type_in(server, f"{operator} network enable -allow-unencrypted")
@@ -170,11 +166,11 @@ def test_volume_backups_follow_cluster_settings_and_survive_a_restart(team):
         backup = re.search(
             r"Created backup (\w+)", team.nomadpy("volume backup create shop-pages")
         )[1]
-        team.server.kill_agent()
+        team.server.kill("nomadpy")
         listing = "nomadpy volume backup list shop-pages"
         wait(lambda: backup in team.laptop.attempt(listing).stdout, "the restarted client")
     assert password not in team.nomadpy("cluster settings -context admin")
-    search = f"grep -rl {password} /var/lib/nomadpy/{{server,client}} /var/log"
+    search = f"grep -rl {password} /var/lib/nomadpy/{{server,client}} /var/log /dev/lab.log"
     assert team.server.attempt(search).stdout == ""
     team.nomadpy("cluster unset -context admin volume_backups", fails=True)
     team.nomadpy("cluster unset -context admin -force volume_backups")

@@ -2,13 +2,12 @@
 
 import contextlib
 import json
-import shutil
-import subprocess
 import tempfile
 from pathlib import Path
 
+from jepsen_style.lab.lan import GATEWAY
+
 from nomadpy.faults.clock import skew
-from tests.support.drill.drill_hosts import GATEWAY
 from tests.support.drill.drill_manual import wait
 from tests.support.s3_servers import ACCESS_KEY, SECRET_KEY, s3_server
 
@@ -103,7 +102,7 @@ def prepare(site):
             "/etc/nomadpy/snapshots.hcl",
             f'snapshot_agent {{\ninterval = "1m"\nlocal_storage {{ path = "{_SNAPSHOTS}" }}\n}}',
         )
-        host.run(f"mkdir -p {_SNAPSHOTS}; systemctl restart nomadpy")
+        host.run(f"mkdir -p {_SNAPSHOTS}; systemctl daemon-reload; systemctl restart nomadpy")
         site.wait_for_cluster()
     site.make_leader(site.console)
 
@@ -214,14 +213,8 @@ def blocked_tunnel(site):
 
 @contextlib.contextmanager
 def nearly_full_disk(site):
-    host = site.guarded
-
-    def resize(size):
-        subprocess.run(["mount", "-o", f"remount,size={size}", host.disk], check=True)
-
-    resize(shutil.disk_usage(host.disk).used + (1 << 30))
-    yield
-    resize(host.disk_size)
+    with site.guarded.full_disk(free_mb=1024):
+        yield
 
 
 @contextlib.contextmanager

@@ -56,8 +56,8 @@ class Cluster:
     server_files: the operator's own files in /etc/nomadpy, by name, which every new server gets before it joins.
     """
 
-    def __init__(self, add_host, release, record):
-        self._add_host, self.release, self.record = add_host, release, record
+    def __init__(self, lab, release, record):
+        self._lab, self.release, self.record = lab, release, record
         self._hosts_added = collections.Counter()
         self._runbooks = 0
         self.servers, self.clients = [], []
@@ -79,7 +79,7 @@ class Cluster:
 
     def new_host(self, role):
         self._hosts_added[role] += 1
-        host = self._add_host(f"{role}-{self._hosts_added[role]}", self.release)
+        host = self.release.add_host(self._lab, f"{role}-{self._hosts_added[role]}")
         if role == "client":
             host.write("/etc/nomadpy/own.hcl", CLIENT_SETTINGS)
         else:
@@ -94,11 +94,15 @@ class Cluster:
     def adopt(self, first):
         """Start over with a host that ran `cluster init` as the only server."""
         self.servers, self.console = [first], first
-        self.token = re.search(r"NOMAD_TOKEN=(\S+)", (first.config / "admin.env").read_text())[1]
+        self.token = re.search(
+            r"NOMAD_TOKEN=(\S+)", first.path("/etc/nomadpy/admin.env").read_text()
+        )[1]
         self.trust_console_ca()
 
     def trust_console_ca(self):
-        self._tls = ssl.create_default_context(cafile=self.console.config / "nomad-agent-ca.pem")
+        self._tls = ssl.create_default_context(
+            cafile=self.console.path("/etc/nomadpy/nomad-agent-ca.pem")
+        )
 
     def join(self, role, printed):
         """Run the printed `cluster join` command on a new host."""

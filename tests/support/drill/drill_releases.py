@@ -22,6 +22,13 @@ DEPENDENCIES = "/opt/dependencies"
 """Where hosts mount SITE_PACKAGES, whose parent directories the service's user may not be able to read."""
 
 _SCRIPT = "#!/opt/nomadpy/bin/python\nfrom nomadpy.cli.main import main\nraise SystemExit(main())\n"
+_INSTALL = """
+set -e
+cp -a /srv/release/nomadpy /opt
+ln -s /opt/nomadpy/bin/nomadpy /usr/local/bin/nomadpy
+printf '[global]\\ndisable-pip-version-check = true\\ncompile = false\\n' >/etc/pip.conf
+sync -f /
+"""
 _IMPORTS = """
 import nomadpy.daemon.setup.client_setup, nomadpy.daemon.process, nomadpy.daemon.setup.server_setup
 import botocore.session, pip._internal.commands.install
@@ -29,12 +36,12 @@ import botocore.session, pip._internal.commands.install
 
 
 class Release:
-    """A commit, or the working tree. `opt` is the content of a host's /opt."""
+    """A commit, or the working tree."""
 
     def __init__(self, directory, commit=None):
         self.version = "0.1.0" if commit else __version__
-        self.opt, self.wheels = directory / "opt", directory / "wheels"
-        environment = self.opt / "nomadpy"
+        self._opt, self.wheels = directory / "opt", directory / "wheels"
+        environment = self._opt / "nomadpy"
         venv.create(environment, symlinks=True)
         (site,) = environment.glob("lib/python*/site-packages")
         source = release(commit, directory / "source") if commit else CHECKOUT
@@ -47,6 +54,15 @@ class Release:
         _link_dependencies(site)
         (environment / "bin/nomadpy").write_text(_SCRIPT)
         (environment / "bin/nomadpy").chmod(0o755)
+
+    def add_host(self, lab, name):
+        """Return a new host on which this release is installed by hand, and no agent runs yet."""
+        mounts = {"/srv/release": self._opt, DEPENDENCIES: SITE_PACKAGES}
+        if sys.base_prefix != "/usr":
+            mounts[sys.base_prefix] = Path(sys.base_prefix)
+        host = lab.add(name, read_only=mounts)
+        host.run(_INSTALL)
+        return host
 
     def _build_wheel(self, site):
         info = site / f"nomadpy-{self.version}.dist-info"

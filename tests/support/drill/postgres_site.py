@@ -4,6 +4,7 @@ import itertools
 import json
 import os
 import shlex
+import shutil
 import subprocess
 import time
 
@@ -24,8 +25,9 @@ class Team:
     def __init__(self, site, environment):
         self.site = site
         self._environment = shlex.join(f"{key}={value}" for key, value in environment.items())
-        site.console.run(f"docker import {base_image_archive()} debian:trixie-slim")
-        site.console.run(f"cp -r {ROOT}/docs/examples/visits .")
+        with base_image_archive().open("rb") as archive:
+            site.console.feed("docker import - debian:trixie-slim", archive)
+        shutil.copytree(ROOT / "docs/examples/visits", site.console.home / "visits")
         site.nomadpy("namespace apply shop")
         site.nomadpy("context share -namespace shop -role deployer team > ../team.context")
         site.console.run("nomadpy context import -name team - < team.context")
@@ -44,7 +46,7 @@ class Team:
     def register_shared_volume(self):
         """Register one directory as the volume `shared` on every node."""
         site = self.site
-        directory = site.console.disk.parent / "shared"
+        directory = site.lab.shared / "shared"
         directory.mkdir()
         os.chown(directory, 5432, 5432)
         for node in site.get("/v1/nodes"):
@@ -99,7 +101,7 @@ class Team:
     def _visit(self, host, number):
         name = "visits.example.org"
         command = ["curl", "-fsS", "--max-time", "3", "--noproxy", "*"]
-        command += ["--cacert", host.config / "nomad-agent-ca.pem"]
+        command += ["--cacert", self.site.ca_file]
         command += ["--resolve", f"{name}:443:{host.address}", f"https://{name}/{number}"]
         done = subprocess.run(command, capture_output=True, text=True)
         if done.returncode:

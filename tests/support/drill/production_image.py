@@ -42,6 +42,7 @@ def import_base_image(host):
         for name, text in _FILES.items():
             _add(archive, name, text.encode())
     host.run(f"docker import -c 'ENV PATH=/bin:/usr/bin:{home}/bin' base.tar ledger-base:local")
+    host.run("sync -f /")
 
 
 def build_stock_images(host):

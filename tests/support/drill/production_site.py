@@ -15,7 +15,6 @@ from tests.support.drill import production_checks as checks
 from tests.support.drill.drill_load import Stream
 from tests.support.drill.drill_manual import TIMEOUT_S, printed_join_command, wait
 from tests.support.drill.production_client import Client, request
-from tests.support.drill.production_hosts import BIND_MOUNT, DockerHost, firewall_script
 from tests.support.drill.production_image import import_base_image
 
 SERVICES = {"ledger-db": 1, "ledger-web": 3, "journal": 1}
@@ -48,16 +47,15 @@ class ProductionSite:
     guarded: has a default-deny firewall. project: the Compose project. release: what the web instances should serve.
     """
 
-    def __init__(self, add_host, package, record):
-        self.hosts = [
-            add_host(name, package, DockerHost, at_boot=script)
-            for name, script in (
-                ("console", ""),
-                ("storage", BIND_MOUNT),
-                ("guarded", firewall_script()),
-            )
-        ]
+    def __init__(self, lab, package, record):
+        self.lab = lab
+        self.hosts = [package.add_host(lab, name) for name in ("console", "storage", "guarded")]
         self.console, self.storage, self.guarded = self.hosts
+        self.storage.write("/etc/fstab", "/var/lib/disk /var/lib/nomadpy none bind")
+        self.storage.run("mkdir /var/lib/{disk,nomadpy} && systemctl daemon-reload && mount -a")
+        self.guarded.install("ufw")
+        self.guarded.run("ufw default deny routed && ufw --force enable && sync -f /")
+        self.ca_file = lab.shared / "ca.pem"
         self.project = self.console.home / "ledger"
         self.release, self.password = "1", secrets.token_hex()
         self.known_allocations = set()
@@ -82,12 +80,12 @@ class ProductionSite:
 
     def create_cluster(self):
         with ThreadPoolExecutor() as pool:
-            list(pool.map(DockerHost.start_services, self.hosts))
             image = pool.submit(import_base_image, self.console)
             self.type_in(self.console, "nomadpy cluster init")
-            config = self.console.config
+            config = self.console.path("/etc/nomadpy")
+            shutil.copy(config / "nomad-agent-ca.pem", self.ca_file)
             self._token = re.search(r"NOMAD_TOKEN=(\S+)", (config / "admin.env").read_text())[1]
-            self._tls = ssl.create_default_context(cafile=config / "nomad-agent-ca.pem")
+            self._tls = ssl.create_default_context(cafile=self.ca_file)
             # Not every kernel has WireGuard. Those that do still use it.
             self.nomadpy("network enable -allow-unencrypted")
             printed = self.nomadpy("cluster token create -server")

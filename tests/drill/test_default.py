@@ -1,0 +1,70 @@
+"""The default drill: the README's commands and an ordinary Compose file. CI runs the steps that are marked `core`."""
+
+import pytest
+from jepsen_style.lab.host import Host
+from jepsen_style.lab.lab import on_each
+
+from tests.support.drill.drill_manual import wait
+
+pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
+
+NAMES = ["h1", "h2", "h3"]
+
+
+def cut_until_down(site, host):
+    """Keep a host off until the laptop reports it as down, so that its work is rescheduled."""
+    host.power_off()
+
+    def is_down():
+        return (host.name, "down") in {(n["Name"], n["Status"]) for n in site.get("/v1/nodes")}
+
+    wait(is_down, f"the laptop to report {host.name} as down")
+    host.power_on()
+
+
+@pytest.mark.core
+def test_the_application_returns_after_all_hosts_lose_power(default):
+    with default.step("Power cut of all hosts", outage=True):
+        on_each(default.hosts, Host.power_off)
+        on_each(default.hosts, Host.power_on)
+
+
+@pytest.mark.core
+def test_the_application_returns_after_all_hosts_reboot(default):
+    with default.step("Reboot of all hosts", outage=True):
+        on_each(default.hosts, Host.reboot)
+
+
+@pytest.mark.parametrize("index", [pytest.param(0, marks=pytest.mark.core), 1, 2], ids=NAMES)
+def test_the_application_and_the_laptop_survive_a_power_cut_of_one_host(default, index):
+    host = default.hosts[index]
+    with default.step(f"Power cut of {host.name}", outage=True):
+        cut_until_down(default, host)
+
+
+@pytest.mark.parametrize("index", range(3), ids=NAMES)
+def test_the_application_returns_after_one_host_reboots(default, index):
+    host = default.hosts[index]
+    with default.step(f"Reboot of {host.name}", outage=True):
+        host.reboot()
+
+
+def test_the_application_returns_after_docker_restarts(default):
+    with default.step("Docker restart", outage=True):
+        on_each(default.hosts, lambda host: host.run("systemctl restart docker"))
+
+
+def test_a_drain_moves_the_worker(default):
+    (host,) = default.hosts_of("worker")
+    (node,) = (node["ID"] for node in default.get("/v1/nodes") if node["Name"] == host.name)
+    with default.step("Drain of the worker's host", outage=True):
+        default.nomadpy(f"node drain -enable -yes -detach {node}")
+        wait(lambda: set(default.hosts_of("worker")) - {host}, "the worker to move")
+        default.nomadpy(f"node drain -disable -yes {node}")
+
+
+@pytest.mark.core
+def test_an_update_loses_no_write(default):
+    with default.step("Update", outage=True):
+        default.change_code()
+        default.nomadpy("up")
