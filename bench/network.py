@@ -20,8 +20,9 @@ from pathlib import Path
 from nomadpy.agent.overlay.host import wireguard_obstacle
 from nomadpy.agent.overlay.keys import generate
 from nomadpy.runtime.entropy import SystemEntropy
-from tests.support.lan_hosts import Host, lan, wait
+from tests.support.lan_hosts import Host, lan
 from tests.support.real_cluster import group, job, on_node, shell
+from tests.support.waiting import wait
 
 Endpoint = tuple[str, str]
 """A container's network namespace and its address."""

@@ -11,7 +11,7 @@ import pytest
 
 from nomadpy.models.cluster._alerts import KINDS
 from tests.support.drill import alert_problems as problems
-from tests.support.drill.production_site import wait_for_none
+from tests.support.waiting import wait_for_none
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 

@@ -7,17 +7,13 @@ import time
 import pytest
 
 from nomadpy.agent.proxy.namespace_sockets import socket_in
-from nomadpy.demo.client import until
 from tests.support.drill import alert_problems as problems
+from tests.support.waiting import wait
 from tests.support.webhook_receiver import receiving
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 
 PORT = 9099
-
-
-def wait(condition, what):
-    return until(condition, seconds=300, what=what, every_s=0.5)
 
 
 class Inbox:

@@ -15,8 +15,9 @@ from jepsen_style.lab.lab import running_lab
 
 from nomadpy import sdk
 from tests.support.docs.doc_blocks import ROOT
-from tests.support.drill.drill_manual import printed_join_command, wait
+from tests.support.drill.drill_manual import printed_join_command
 from tests.support.drill.drill_releases import Release
+from tests.support.waiting import wait
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 

@@ -12,10 +12,11 @@ from jepsen_style.lab.lan import GATEWAY
 from tests.support.docs.doc_blocks import ROOT
 from tests.support.docs.doc_steps import Step
 from tests.support.drill.drill_cluster import LOG_IN
-from tests.support.drill.drill_manual import Section, printed_join_command, type_in, wait
+from tests.support.drill.drill_manual import Section, printed_join_command, type_in
 from tests.support.drill.production_checks import writers
 from tests.support.drill.production_image import import_base_image
 from tests.support.s3_servers import s3_server
+from tests.support.waiting import wait
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 

@@ -4,7 +4,7 @@ import pytest
 from jepsen_style.lab.host import Host
 from jepsen_style.lab.lab import on_each
 
-from tests.support.drill.drill_manual import wait
+from tests.support.waiting import wait
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 

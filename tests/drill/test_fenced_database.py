@@ -12,8 +12,8 @@ from nomadpy.demo.client import ApiError
 from nomadpy.models.gotime import to_ns
 from tests.support.docs.doc_blocks import ROOT
 from tests.support.drill.drill_load import Stream
-from tests.support.drill.drill_manual import wait
 from tests.support.drill.production_checks import ledger_errors
+from tests.support.waiting import wait
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 

@@ -9,8 +9,8 @@ import pytest
 from jepsen_style.lab.lan import GATEWAY
 from playwright.sync_api import expect, sync_playwright
 
-from tests.support.drill.drill_manual import wait
 from tests.support.partners import partner, python_partner
+from tests.support.waiting import wait
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 

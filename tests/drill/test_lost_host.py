@@ -11,7 +11,7 @@ import pytest
 
 from nomadpy.demo.client import ApiError
 from tests.support.drill.drill_load import Stream
-from tests.support.drill.drill_manual import wait
+from tests.support.waiting import wait
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 

@@ -14,11 +14,11 @@ from jepsen_style.lab.lab import running_lab
 from jepsen_style.lab.lan import GATEWAY
 
 from tests.support.drill.drill_load import Stream
-from tests.support.drill.drill_manual import wait
 from tests.support.drill.drill_releases import Release
 from tests.support.drill.laptop import Laptop
 from tests.support.drill.production_client import HOST_NAME, request
 from tests.support.server.pebble import pebble
+from tests.support.waiting import wait
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 

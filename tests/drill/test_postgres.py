@@ -11,9 +11,9 @@ import pytest
 from jepsen_style.fixtures.postgres import base_image_archive
 from jepsen_style.lab.lan import GATEWAY
 
-from tests.support.drill.drill_manual import wait
 from tests.support.drill.postgres_site import Team
 from tests.support.s3_servers import _minio, s3_server
+from tests.support.waiting import wait
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 

@@ -5,9 +5,9 @@ import shutil
 import pytest
 from jepsen_style.fixtures.postgres import base_image_archive
 
-from tests.support.drill.drill_manual import wait
 from tests.support.drill.postgres_site import Team
 from tests.support.partners import partner
+from tests.support.waiting import wait
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 

@@ -9,9 +9,9 @@ from jepsen_style.lab.lan import GATEWAY
 
 from nomadpy.demo.client import until
 from tests.support.compose_site import service
-from tests.support.drill.drill_manual import wait
 from tests.support.drill.postgres_site import Team
 from tests.support.s3_servers import s3_server
+from tests.support.waiting import wait
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 

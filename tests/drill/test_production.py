@@ -5,9 +5,8 @@ import signal
 
 import pytest
 
-from tests.support.drill.drill_manual import wait
 from tests.support.drill.production_checks import leaks, writers
-from tests.support.drill.production_site import wait_for_none
+from tests.support.waiting import wait, wait_for_none
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 

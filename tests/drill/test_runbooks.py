@@ -14,8 +14,9 @@ from jepsen_style.lab.lan import GATEWAY
 from nomadpy.demo.client import ApiError
 from tests.support.docs.doc_steps import Step
 from tests.support.drill.drill_cluster import LOG_IN
-from tests.support.drill.drill_manual import Section, printed_join_command, type_in, wait
+from tests.support.drill.drill_manual import Section, printed_join_command, type_in
 from tests.support.s3_servers import s3_server
+from tests.support.waiting import wait
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 

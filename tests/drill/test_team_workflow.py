@@ -8,8 +8,8 @@ import pytest
 from jepsen_style.lab.lab import running_lab
 from jepsen_style.lab.lan import GATEWAY
 
-from tests.support.drill.drill_manual import wait
 from tests.support.s3_servers import ACCESS_KEY, SECRET_KEY, s3_server
+from tests.support.waiting import wait
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 

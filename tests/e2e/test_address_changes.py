@@ -8,8 +8,9 @@ from cryptography import x509
 
 from nomadpy.demo.client import ApiClient
 from nomadpy.demo.leftovers import is_alive
-from tests.support.lan_hosts import lan, wait
+from tests.support.lan_hosts import lan
 from tests.support.real_cluster import SECOND, group, job, on_node, shell
+from tests.support.waiting import wait
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 

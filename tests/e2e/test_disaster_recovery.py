@@ -7,7 +7,8 @@ from types import SimpleNamespace
 import pytest
 
 from nomadpy.demo.leftovers import is_alive
-from tests.support.lan_hosts import lan, wait
+from tests.support.lan_hosts import lan
+from tests.support.waiting import wait
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 

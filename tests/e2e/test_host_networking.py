@@ -4,9 +4,9 @@ import sys
 
 import pytest
 
-from tests.support.lan_hosts import wait
 from tests.support.private_hosts import OUTSIDE, OUTSIDE_NAME, WebTask, private_lan
 from tests.support.socket_filter import without_sockets
+from tests.support.waiting import wait
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 

@@ -11,7 +11,8 @@ import pytest
 import yaml
 
 from tests.support.docker_daemon import IMAGE, PrivateDocker, import_image
-from tests.support.lan_hosts import lan, wait
+from tests.support.lan_hosts import lan
+from tests.support.waiting import wait
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 

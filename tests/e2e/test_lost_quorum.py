@@ -5,7 +5,8 @@ import signal
 
 import pytest
 
-from tests.support.lan_hosts import lan, wait
+from tests.support.lan_hosts import lan
+from tests.support.waiting import wait
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 

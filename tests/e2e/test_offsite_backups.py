@@ -5,7 +5,8 @@ import json
 import pytest
 
 from tests.support.s3_servers import ACCESS_KEY, SECRET_KEY, s3_server
-from tests.support.upgrade.joined_cluster import hosts, wait
+from tests.support.upgrade.joined_cluster import hosts
+from tests.support.waiting import wait
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 

@@ -10,8 +10,9 @@ from cryptography import x509
 
 from nomadpy.demo.leftovers import is_alive
 from nomadpy.runtime.clock import SystemClock
-from tests.support.lan_hosts import lan, wait
+from tests.support.lan_hosts import lan
 from tests.support.network_namespaces import ip
+from tests.support.waiting import wait
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 

@@ -10,7 +10,7 @@ import sys
 import pytest
 
 from tests.support.compose_site import App, compose_site, service
-from tests.support.lan_hosts import wait
+from tests.support.waiting import wait
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 SERVE = "echo $0 started; mkdir -p /www; echo $0 > /www/index.html; exec httpd -f -p 80 -h /www"

@@ -12,7 +12,7 @@ import pytest
 from tests.support.agent.image_registry import registry
 from tests.support.compose_site import App, compose_site, service
 from tests.support.docker_daemon import IMAGE
-from tests.support.lan_hosts import wait
+from tests.support.waiting import wait
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 LARGE = "x" * 100_000

@@ -7,8 +7,8 @@ import pytest
 
 from tests.support.compose_site import App, compose_site, service
 from tests.support.docker_daemon import IMAGE
-from tests.support.lan_hosts import wait
 from tests.support.upgrade.joined_cluster import release
+from tests.support.waiting import wait
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 RELEASE = "d3f5f849"

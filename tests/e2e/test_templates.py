@@ -7,14 +7,13 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import jwt
 import pytest
 
-from nomadpy.demo.client import until
 from nomadpy.demo.dockerd import Docker
 from nomadpy.demo.leftovers import is_alive
 from tests.support.real_cluster import (
@@ -28,6 +27,7 @@ from tests.support.real_cluster import (
     real_cluster,
     shell,
 )
+from tests.support.waiting import wait
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 
@@ -78,10 +78,6 @@ def pids(cluster: RealCluster, alloc: Json) -> list[int]:
     """Return the PID from each start of the task."""
     lines = cluster.logs(alloc).splitlines()
     return [int(line.split()[1]) for line in lines if line.startswith("pid ")]
-
-
-def wait(condition: Callable[[], object], what: str) -> None:
-    until(condition, seconds=40, what=what)
 
 
 def events(cluster: RealCluster, alloc: Json) -> list[str]:

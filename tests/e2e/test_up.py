@@ -18,8 +18,9 @@ from types import SimpleNamespace
 import pytest
 
 from tests.support.docker_daemon import PrivateDocker, import_image
-from tests.support.lan_hosts import lan, wait
+from tests.support.lan_hosts import lan
 from tests.support.partners import partner
+from tests.support.waiting import wait
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 

@@ -9,7 +9,8 @@ from nomadpy import __version__
 from nomadpy.demo.client import ApiError
 from nomadpy.fsm.formats import HIGHEST
 from tests.support.real_cluster import contained, group, job, shell
-from tests.support.upgrade.joined_cluster import CHECKOUT, hosts, release, wait
+from tests.support.upgrade.joined_cluster import CHECKOUT, hosts, release
+from tests.support.waiting import wait
 
 RELEASE, RELEASE_FORMAT = "0b19932c", 9
 SERVER = """

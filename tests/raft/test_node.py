@@ -23,7 +23,8 @@ from nomadpy.runtime.errors import (
     UnreachableError,
 )
 from nomadpy.simulator.loop import SimClock
-from tests.support.raft_members import Values, cluster, inline, until
+from tests.support.raft_members import Values, cluster, inline
+from tests.support.waiting import until
 
 
 async def test_a_single_server_leads_within_half_a_second_and_again_after_a_restart() -> None:

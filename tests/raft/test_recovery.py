@@ -18,7 +18,8 @@ from nomadpy.raft.membership_history import (
 )
 from nomadpy.raft.storage.file_operations import write_atomically
 from nomadpy.runtime.errors import ConfigError, InvalidRequestError, NomadError
-from tests.support.raft_members import Cluster, Member, cluster, until
+from tests.support.raft_members import Cluster, Member, cluster
+from tests.support.waiting import until
 
 PATH = "/raft/peers.json"
 

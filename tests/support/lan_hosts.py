@@ -10,17 +10,12 @@ import sys
 import tempfile
 from pathlib import Path
 
-from nomadpy.demo.client import ApiClient, until
+from nomadpy.demo.client import ApiClient
 from nomadpy.demo.leftovers import end_processes_of, remove_folder
 from nomadpy.runtime.data_dir_lock import is_locked
 from tests.support.network_namespaces import ip, own_network
 from tests.support.real_cluster import group, job, on_node, shell
-
-TIMEOUT_S = 180
-
-
-def wait(condition, what):
-    return until(condition, seconds=TIMEOUT_S, what=what, every_s=0.25)
+from tests.support.waiting import wait
 
 
 class Host:

@@ -3,33 +3,16 @@
 from __future__ import annotations
 
 import contextlib
-import os
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
-from nomadpy.runtime import libc
+from nomadpy.faults.network_isolation import own_network
 
 
 def ip(*words: str) -> str:
     """Run `ip` and return its output."""
     return subprocess.run(["ip", *words], check=True, capture_output=True, text=True).stdout
-
-
-@contextlib.contextmanager
-def own_network() -> Iterator[None]:
-    """Run this thread and its children in a new network namespace with a loopback interface.
-
-    The namespace is removed when its last process exits.
-    """
-    before = os.open("/proc/thread-self/ns/net", os.O_RDONLY)
-    try:
-        libc.unshare(libc.CLONE_NEWNET)
-        ip("link", "set", "lo", "up")
-        yield
-    finally:
-        libc.setns(before, libc.CLONE_NEWNET)
-        os.close(before)
 
 
 @contextlib.contextmanager

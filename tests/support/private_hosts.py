@@ -22,8 +22,9 @@ import dns.rrset
 
 from nomadpy.agent.proxy.namespace_sockets import socket_in
 from tests.support import docker_daemon, partners
-from tests.support.lan_hosts import Host, lan, wait
+from tests.support.lan_hosts import Host, lan
 from tests.support.real_cluster import contained, group, isolated, job, on_node, shell
+from tests.support.waiting import wait
 
 OUTSIDE, OUTSIDE_NAME = "10.88.0.1", "outside.example.com"
 PACKAGES = "ufw firewalld python3-firewall python3-nftables systemd-resolved libsystemd-shared"

@@ -141,9 +141,3 @@ async def cluster() -> AsyncIterator[Cluster]:
         for member in new_cluster.members:
             await member.stop()
         await asyncio.sleep(30)  # wait for cut connections to time out
-
-
-async def until(condition: Callable[[], bool]) -> None:
-    async with asyncio.timeout(30):
-        while not condition():
-            await asyncio.sleep(0.01)

@@ -155,10 +155,3 @@ class LogSearchRun:
 
     def messages(self, **options):
         return [line["Message"] for line in self.lines(**options)]
-
-
-async def eventually(condition, seconds=60):
-    """Wait for a condition to hold."""
-    async with asyncio.timeout(seconds):
-        while not condition():
-            await asyncio.sleep(0.01)

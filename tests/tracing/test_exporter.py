@@ -15,6 +15,7 @@ from nomadpy.runtime.errors import ConfigError
 from nomadpy.tracing.exporter import MAX_QUEUED, SpanExporter, otlp_sender
 from nomadpy.tracing.spans import JobTrace
 from tests.support.otlp_traces import collector
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.real_time
 
@@ -33,12 +34,6 @@ def counts(exporter):
     totals = Totals()
     exporter.collect(totals)
     return totals
-
-
-async def until(condition):
-    async with asyncio.timeout(60):
-        while not condition():
-            await asyncio.sleep(0.01)
 
 
 @contextlib.asynccontextmanager

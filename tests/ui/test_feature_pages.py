@@ -16,13 +16,14 @@ from playwright.sync_api import expect
 
 from nomadpy.api_client.client import Client, Settings
 from nomadpy.cli.images import push_archive
-from nomadpy.demo.client import ApiClient, until
+from nomadpy.demo.client import ApiClient
 from nomadpy.demo.cluster import LocalCluster, free_ports
 from nomadpy.demo.leftovers import end_processes_of, remove_folder
 from nomadpy.demo.temporary import stop_jobs
 from tests.support.real_cluster import contained, group, job, on_node, shell
 from tests.support.ui.accessibility import check_appearance
 from tests.support.ui.ui_stage import WEB_SERVER, Stage, deploy_stack
+from tests.support.waiting import wait
 
 pytestmark = [pytest.mark.real_time, pytest.mark.long]
 
@@ -74,10 +75,6 @@ def stage(cluster):
     api = cluster.api(cluster.clients[0])
     nodes = {node["Name"]: node["ID"] for node in api.get("/v1/nodes")}
     return Stage(f"http://{api.address}", api, nodes)
-
-
-def wait(condition):
-    return until(condition, seconds=LIMIT_S, what="the cluster", every_s=0.5)
 
 
 def run(stage, spec):

@@ -7,9 +7,7 @@ import os
 import subprocess
 from collections.abc import Iterator
 
-from nomadpy.runtime import libc
-
-_CURRENT = "/proc/thread-self/ns/net"
+from nomadpy.faults.network_isolation import CURRENT_NETWORK, own_network
 
 
 def address_of(number: int) -> str:
@@ -18,21 +16,6 @@ def address_of(number: int) -> str:
 
 GATEWAY = address_of(1)
 """The address of the process that runs the lab."""
-
-
-@contextlib.contextmanager
-def own_network() -> Iterator[None]:
-    """Run this thread and its children in a new network namespace with a loopback interface.
-
-    The namespace is removed when its last process exits.
-    """
-    with open(_CURRENT, "rb") as before:
-        try:
-            libc.unshare(libc.CLONE_NEWNET)
-            subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
-            yield
-        finally:
-            libc.setns(before.fileno(), libc.CLONE_NEWNET)
 
 
 class Lan:
@@ -53,7 +36,7 @@ class Lan:
 @contextlib.contextmanager
 def private_lan() -> Iterator[Lan]:
     """Move this thread, and the threads and processes that it starts, to GATEWAY on a new LAN."""
-    with own_network(), open(_CURRENT, "rb") as namespace:
+    with own_network(), open(CURRENT_NETWORK, "rb") as namespace:
         lan = Lan(f"/proc/{os.getpid()}/fd/{namespace.fileno()}")
         # By default a bridge takes the lowest MAC address of its ports, which changes as hosts are added.
         lan.ip("link", "add", "lan", "address", "02:00:00:00:00:01", "up", "type", "bridge")

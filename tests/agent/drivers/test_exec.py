@@ -19,9 +19,9 @@ from nomadpy.models.jobs.resources import (
     AllocatedMemoryResources,
     AllocatedTaskResources,
 )
-from tests.support.agent import plain_tasks
 from tests.support.agent.exec_tasks import make_driver, make_task, open_to_all, run
-from tests.support.agent.plain_tasks import ALLOC, log_text, until
+from tests.support.agent.plain_tasks import ALLOC, log_text
+from tests.support.waiting import until
 
 MIB = 1 << 20
 
@@ -223,7 +223,7 @@ async def test_a_program_that_waits_for_a_blocked_signal_gets_it(tmp_path: Path)
     driver = make_driver()
     task = make_task(open_to_all(tmp_path), f"exec /usr/bin/python3 -Suc '{program}'")
     await driver.start(task)
-    await plain_tasks.until(lambda: log_text(tmp_path), "its start")
+    await until(lambda: log_text(tmp_path), "its start")
     await driver.stop(task.id, signal="SIGTERM", timeout_s=30)
     result = await driver.wait(task.id)
     await driver.destroy(task.id)

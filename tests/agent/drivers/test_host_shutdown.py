@@ -17,7 +17,7 @@ from nomadpy.agent.drivers.exec import ExecDriver, ExecPolicy
 from nomadpy.agent.drivers.supervised import notes_of
 from nomadpy.runtime.clock import SystemClock
 from tests.support.agent import container_tasks, plain_tasks
-from tests.support.agent.plain_tasks import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.real_time
 

@@ -27,7 +27,8 @@ from nomadpy.agent.drivers.isolation import cgroups
 from nomadpy.agent.drivers.raw_exec import RawExecDriver, RawExecPolicy
 from nomadpy.agent.drivers.supervisor import process
 from nomadpy.runtime.clock import SystemClock
-from tests.support.agent.plain_tasks import ALLOC, log_text, make_driver, make_task, until
+from tests.support.agent.plain_tasks import ALLOC, log_text, make_driver, make_task
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.real_time
 

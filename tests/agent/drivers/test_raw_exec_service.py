@@ -21,7 +21,8 @@ from nomadpy.agent.drivers.base import TaskHandle
 from nomadpy.agent.drivers.isolation import cgroups
 from nomadpy.agent.drivers.supervisor import process
 from nomadpy.runtime.entropy import SystemEntropy
-from tests.support.agent.plain_tasks import log_text, make_driver, make_task, until
+from tests.support.agent.plain_tasks import log_text, make_driver, make_task
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.real_time
 

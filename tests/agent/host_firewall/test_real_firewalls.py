@@ -10,8 +10,8 @@ from types import SimpleNamespace
 import pytest
 
 from nomadpy.doctor.packets import HOST, connect
-from tests.support.lan_hosts import wait
 from tests.support.private_hosts import OUTSIDE_NAME, WebTask, private_lan
+from tests.support.waiting import wait
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 

@@ -11,8 +11,9 @@ from msgspec.structs import replace
 
 from nomadpy.demo.cluster import free_ports
 from nomadpy.server.ingress.tags import TraefikContext, traefik_routes
-from tests.support.agent.ingress_world import ingress_node, until
+from tests.support.agent.ingress_world import ingress_node
 from tests.support.partners import partner
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.real_time, pytest.mark.long]
 

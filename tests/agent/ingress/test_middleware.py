@@ -32,8 +32,9 @@ from nomadpy.models.network._middleware import (
 )
 from nomadpy.models.nodes.proxy import ProxiedService
 from nomadpy.server.ingress.tags import traefik_routes
-from tests.support.agent.ingress_world import HOST, ingress_node, instance_at, route, until
+from tests.support.agent.ingress_world import HOST, ingress_node, instance_at, route
 from tests.support.mutations import mutations
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.real_time
 

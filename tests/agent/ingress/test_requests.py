@@ -9,7 +9,8 @@ import h2.events
 import pytest
 
 from nomadpy.models.network.certificates import Bundle
-from tests.support.agent.ingress_world import HOST, ingress_node, instance_at, output, route, until
+from tests.support.agent.ingress_world import HOST, ingress_node, instance_at, output, route
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 

@@ -10,7 +10,8 @@ import psutil
 import pytest
 
 from nomadpy.models.nodes.proxy import ProxiedService
-from tests.support.agent.ingress_world import HOST, ingress_node, route, until
+from tests.support.agent.ingress_world import HOST, ingress_node, route
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 

@@ -13,8 +13,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.support.lan_hosts import lan, wait
+from tests.support.lan_hosts import lan
 from tests.support.real_cluster import SECOND, group, job, on_node, shell
+from tests.support.waiting import wait
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 

@@ -20,9 +20,10 @@ from nomadpy.runtime import libc
 from tests.support import two_teams
 from tests.support.compose_site import App, Site
 from tests.support.docker_daemon import IMAGE, PrivateDocker, import_image
-from tests.support.lan_hosts import lan, wait
+from tests.support.lan_hosts import lan
 from tests.support.podman_service import private_podman
 from tests.support.real_cluster import SECOND, contained, group, job, on_node, shell
+from tests.support.waiting import wait
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 

@@ -23,14 +23,9 @@ from nomadpy.agent.proxy.relay import reset
 from nomadpy.agent.proxy.table import Table
 from nomadpy.models.nodes.proxy import ProxiedInstance, ProxiedService
 from tests.support.agent.proxy_world import TIMEOUT_S, Backend, World
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.real_time
-
-
-async def until(condition: Any) -> None:
-    async with asyncio.timeout(TIMEOUT_S):
-        while not await condition():
-            await asyncio.sleep(0.02)
 
 
 async def test_round_robin_skips_instances_that_refuse_connections(

@@ -10,7 +10,8 @@ from nomadpy.config.task_logs import Otlp, Retention, Syslog
 from nomadpy.pki.issuing import write_ca, write_certificate
 from nomadpy.runtime.clock import SystemClock
 from tests.support.log_receivers import otlp_collector, syslog_collector
-from tests.support.task_logs import NODE, NOON, SECOND, LogNode, eventually
+from tests.support.task_logs import NODE, NOON, SECOND, LogNode
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.real_time
 
@@ -47,7 +48,7 @@ async def test_the_official_protobuf_definitions_decode_exported_logs(tmp_path, 
         async with node.running():
             source = node.place("backup/periodic-7", parent_id="backup", namespace="ops")
             node.write(source, b"caf\xc3\xa9 \xff\n" + b"x" * 300 + b"\n", 1.5, "main.stderr")
-            await eventually(lambda: node.metric("shipping.sent_lines") == 2)
+            await until(lambda: node.metric("shipping.sent_lines") == 2)
     assert collector.bodies == [r"café \xff", "x" * 300]
     assert collector.records[0][1].time_unix_nano == NOON + 1_500_000_000
     assert collector.headers[0]["X-Scope-OrgID"] == "shop"
@@ -77,13 +78,13 @@ async def test_shipping_resumes_after_a_restart_without_gaps_or_duplicates(tmp_p
             node.write(source, b"one\ntw")
             node.write(finished, b"done")
             await node.collect(finished)
-            await eventually(lambda: node.metric("shipping.sent_lines") == 2)
+            await until(lambda: node.metric("shipping.sent_lines") == 2)
         node.write(source, b"o\n" + numbered(range(5000)), 1, max_bytes=10_000)
         node.clock.ns += 100 * SECOND
         async with node.running():
-            await eventually(lambda: node.metric("shipping.sent_lines") >= 5001)
+            await until(lambda: node.metric("shipping.sent_lines") >= 5001)
             node.write(source, b"end\n", 2)
-            await eventually(lambda: "end" in collector.bodies)
+            await until(lambda: "end" in collector.bodies)
             assert node.metric("shipping.dropped_files") == 0
     assert sorted(collector.bodies[:2]) == ["done", "one"]
     assert collector.bodies[2:] == ["two", *(f"line {n}" for n in range(5000)), "end"]
@@ -98,12 +99,12 @@ async def test_logs_collected_during_an_outage_are_shipped_from_the_archive(tmp_
                 source = node.place()
                 node.write(source, b"%02d\n" % number)
                 await node.collect(source)
-            await eventually(lambda: node.metric("shipping.failures") >= 2)
+            await until(lambda: node.metric("shipping.failures") >= 2)
         collector.status = 200
         async with node.running():
-            await eventually(lambda: node.metric("shipping.sent_lines") >= number + 1)
+            await until(lambda: node.metric("shipping.sent_lines") >= number + 1)
             checkpoint = tmp_path / "client" / "task-logs" / "otlp.checkpoint"
-            await eventually(lambda: '"positions":{}' in checkpoint.read_text())
+            await until(lambda: '"positions":{}' in checkpoint.read_text())
             node.clock.ns += 8 * 86_400 * SECOND
             await node.store.prune()
             assert node.metric("shipping.dropped_files") == 0
@@ -120,7 +121,7 @@ async def test_lines_from_before_shipping_was_configured_are_not_shipped(tmp_pat
         node.clock.ns += 10 * SECOND
         async with node.running():
             node.write(running, b"new\n", 11)
-            await eventually(lambda: node.metric("shipping.sent_lines"))
+            await until(lambda: node.metric("shipping.sent_lines"))
     assert collector.bodies == ["new"]
 
 
@@ -133,14 +134,14 @@ async def test_a_stalled_receiver_holds_up_neither_writing_nor_collection_and_lo
         async with node.running():
             source, short = node.place(), node.place()
             node.write(source, b"first\n")
-            await eventually(lambda: collector.headers)
+            await until(lambda: collector.headers)
             node.write(short, b"never shipped\n")
             await node.collect(short)
             assert node.metric("shipping.dropped_files") == 1
             for number in range(10):
                 node.write(source, b"%09d\n" % number, 1, max_bytes=10, max_files=2)
             collector.responding.set()
-            await eventually(lambda: node.metric("shipping.sent_lines") == 3)
+            await until(lambda: node.metric("shipping.sent_lines") == 3)
             # Eight whole files, and the one that it had not seen the end of.
             assert node.metric("shipping.dropped_files") == 1 + 9
     assert collector.bodies == ["first", "000000008", "000000009"]
@@ -153,7 +154,7 @@ async def test_a_status_that_otlp_does_not_retry_drops_the_batch_and_is_counted(
         node = LogNode(tmp_path, otlp=Otlp(endpoint=collector.endpoint))
         async with node.running():
             node.write(node.place(), b"one\ntwo\n")
-            await eventually(lambda: node.metric("shipping.dropped_lines") == 2)
+            await until(lambda: node.metric("shipping.dropped_lines") == 2)
     assert len(collector.headers) == 1
 
 
@@ -164,7 +165,7 @@ async def test_lines_that_a_partial_success_rejects_are_counted(tmp_path):
         node = LogNode(tmp_path, otlp=Otlp(endpoint=collector.endpoint))
         async with node.running():
             node.write(node.place(), numbered(range(300)))
-            await eventually(lambda: node.metric("shipping.dropped_lines") == 200)
+            await until(lambda: node.metric("shipping.dropped_lines") == 200)
             assert node.metric("shipping.sent_lines") == 100
 
 
@@ -178,7 +179,7 @@ async def test_syslog_messages_follow_rfc_5424_and_names_cannot_break_out(
         async with node.running():
             source = node.place('../a "b"] \\é\n')
             node.write(source, f"failed\n{'€' * 5000}\n".encode(), 0.25, "main.stderr")
-            await eventually(lambda: len(collector.messages) == 3)
+            await until(lambda: len(collector.messages) == 3)
     assert collector.messages[0] == (
         "<131>1 2026-01-01T12:00:00.250000Z node-1 _._a__b______ 00000001 stderr "
         r'[nomad@32473 namespace="default" job="../a \"b\"\] \\é " group="group" task="main" '
@@ -194,12 +195,12 @@ async def test_no_line_is_lost_when_the_syslog_receiver_closes_an_idle_connectio
         async with node.running():
             source = node.place()
             node.write(source, b"one\n")
-            await eventually(lambda: collector.messages)
+            await until(lambda: collector.messages)
             collector.writers[0].close()
             await collector.writers[0].wait_closed()
             await asyncio.sleep(0)
             node.write(source, b"two\n")
-            await eventually(lambda: len(collector.messages) == 2)
+            await until(lambda: len(collector.messages) == 2)
     assert collector.texts == ["one", "two"]
 
 
@@ -212,5 +213,5 @@ async def test_a_syslog_receiver_that_rejects_the_client_certificate_is_a_failur
         node = LogNode(tmp_path, syslog=Syslog(address=collector.address, ca_file=files["ca_file"]))
         async with node.running():
             node.write(node.place(), b"one\n")
-            await eventually(lambda: node.metric("shipping.failures") >= 2)
+            await until(lambda: node.metric("shipping.failures") >= 2)
             assert node.metric("shipping.sent_lines") == 0

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from pathlib import Path
 from typing import Any
 
@@ -60,9 +59,3 @@ def make_task(root: Path, script: str, **changes: Any) -> TaskConfig:
 def log_text(root: Path, stream: str = "stdout") -> str:
     files = sorted((root / "alloc/logs").glob(f"web.{stream}.*"), key=lambda p: int(p.suffix[1:]))
     return "".join(f.read_text() for f in files)
-
-
-async def until(condition: Any, timeout_s: float = 20) -> None:
-    async with asyncio.timeout(timeout_s):
-        while not condition():
-            await asyncio.sleep(0.02)

@@ -28,6 +28,7 @@ from nomadpy.pki.issuing import create_ca
 from nomadpy.pki.web import issue_from_ca
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.entropy import SeededEntropy
+from tests.support.waiting import until
 
 HOST = "a.example.org"
 
@@ -55,14 +56,6 @@ def route(service, *instances, prefixes=(f"{HOST}/",), **fields):
 
 def instance_at(name, port, **fields):
     return ProxiedInstance(id=name, alloc_id=name, address="127.0.0.1", port=port, **fields)
-
-
-async def until(condition, seconds=30):
-    """Return the first true result of the coroutine function `condition`."""
-    async with asyncio.timeout(seconds):
-        while not (result := await condition()):
-            await asyncio.sleep(0.03)
-    return result
 
 
 async def output(*command, stdin=b""):

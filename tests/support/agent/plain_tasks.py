@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 from pathlib import Path
 
@@ -48,12 +47,6 @@ def log_text(root: Path, stream: str = "stdout") -> str:
         (root / f"{ALLOC}/alloc/logs").glob(f"web.{stream}.*"), key=lambda p: int(p.suffix[1:])
     )
     return "".join(f.read_text() for f in files)
-
-
-async def until(condition: object, what: str, timeout_s: float = 15) -> None:
-    async with asyncio.timeout(timeout_s):
-        while not condition():  # type: ignore[operator]
-            await asyncio.sleep(0.02)
 
 
 def is_alive(pid: int) -> bool:

@@ -8,8 +8,8 @@ from pathlib import Path
 from jepsen_style.lab.lan import GATEWAY
 
 from nomadpy.faults.clock import skew
-from tests.support.drill.drill_manual import wait
 from tests.support.s3_servers import ACCESS_KEY, SECRET_KEY, s3_server
+from tests.support.waiting import wait
 
 MANUAL_CLUSTER = "http://127.0.0.1:5646"
 """A separate server on the console host, with certificates that do not renew."""

@@ -13,13 +13,13 @@ from jepsen_style.lab.lan import GATEWAY
 
 from nomadpy.demo.client import ApiError
 from tests.support.docs.doc_blocks import ROOT
-from tests.support.drill.drill_manual import wait
 from tests.support.drill.held_connections import HeldConnections
 from tests.support.drill.laptop import Laptop
 from tests.support.drill.production_checks import ledger_errors
 from tests.support.drill.production_client import HOST_NAME, Client, request
 from tests.support.drill.production_image import build_stock_images
 from tests.support.server.pebble import pebble
+from tests.support.waiting import wait
 
 SERVICES = ("web", "worker", "db", "cache")
 

@@ -10,8 +10,9 @@ import time
 from nomadpy.demo.client import ApiClient
 from tests.support.docs.doc_steps import Step
 from tests.support.drill.drill_load import PROXY_PORT, Load, fetch_page
-from tests.support.drill.drill_manual import Section, printed_join_command, type_in, wait
+from tests.support.drill.drill_manual import Section, printed_join_command, type_in
 from tests.support.real_cluster import SECOND, group, job, shell
+from tests.support.waiting import wait
 
 CLIENT_SETTINGS = 'plugin "raw_exec" {\n  config {\n    enabled = true\n  }\n}'
 LOG_IN = Step("recovery.md", ". /etc/nomadpy/admin.env")

@@ -11,7 +11,7 @@ import threading
 import time
 
 from nomadpy.demo.client import ApiError
-from tests.support.drill.drill_manual import wait
+from tests.support.waiting import wait
 
 PROXY_PORT = 8080
 TIMEOUT_S = 30

@@ -4,17 +4,12 @@ import dataclasses
 import re
 import time
 
-from nomadpy.demo.client import until
 from tests.support.docs.doc_blocks import ROOT, blocks_of
 from tests.support.docs.doc_output import match
 from tests.support.docs.doc_steps import Step, steps_of_block
+from tests.support.waiting import TIMEOUT_S
 
-TIMEOUT_S = 240
 _READ_ONLY = re.compile(r"nomadpy [a-z ]*\b(status|health|list-peers|members|verify)\b")
-
-
-def wait(condition, what):
-    return until(condition, seconds=TIMEOUT_S, what=what, every_s=0.5)
 
 
 class Section:

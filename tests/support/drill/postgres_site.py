@@ -13,8 +13,8 @@ from jepsen_style.fixtures.postgres import base_image_archive
 from nomadpy.demo.client import ApiError
 from tests.support.docs.doc_blocks import ROOT
 from tests.support.drill.drill_load import Stream
-from tests.support.drill.drill_manual import wait
 from tests.support.drill.production_checks import ledger_errors
+from tests.support.waiting import wait
 
 _NOTICE = 'Using context "team"'
 

@@ -13,9 +13,10 @@ from nomadpy.demo.client import ApiClient, ApiError
 from tests.support.docs.doc_blocks import ROOT
 from tests.support.drill import production_checks as checks
 from tests.support.drill.drill_load import Stream
-from tests.support.drill.drill_manual import TIMEOUT_S, printed_join_command, wait
+from tests.support.drill.drill_manual import printed_join_command
 from tests.support.drill.production_client import Client, request
 from tests.support.drill.production_image import import_base_image
+from tests.support.waiting import wait, wait_for_none
 
 SERVICES = {"ledger-db": 1, "ledger-web": 3, "journal": 1}
 """The long-running jobs and their counts."""
@@ -30,14 +31,6 @@ class StepResult:
     writes_sent: int
     writes_failed: int
     writes_verified: int
-
-
-def wait_for_none(find_errors, seconds=TIMEOUT_S):
-    """Wait until `find_errors` returns nothing, or fail with what it returned last."""
-    deadline = time.monotonic() + seconds
-    while errors := find_errors():
-        assert time.monotonic() < deadline, "\n".join(errors[:20])
-        time.sleep(1)
 
 
 class ProductionSite:

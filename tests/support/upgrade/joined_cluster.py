@@ -11,15 +11,12 @@ import sys
 import tempfile
 from pathlib import Path
 
-from nomadpy.demo.client import ApiClient, until
+from nomadpy.demo.client import ApiClient
 from nomadpy.demo.leftovers import end_processes_of, remove_folder
 from nomadpy.runtime.data_dir_lock import is_locked
+from tests.support.waiting import wait
 
 CHECKOUT = Path(__file__).parents[3]
-
-
-def wait(condition, what):
-    return until(condition, seconds=180, what=what, every_s=0.2)
 
 
 def release(commit: str, directory: Path) -> Path:

@@ -29,8 +29,9 @@ from nomadpy.agent.drivers.docker.policy import DockerPolicy
 from nomadpy.agent.network import namespaces
 from nomadpy.models.jobs.resources import PortMapping
 from nomadpy.runtime.clock import SystemClock
-from tests.support.agent.container_tasks import log_text, make_driver, make_task, until
+from tests.support.agent.container_tasks import log_text, make_driver, make_task
 from tests.support.docker_daemon import IMAGE, PrivateDocker
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.real_time
 

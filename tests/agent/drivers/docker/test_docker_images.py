@@ -18,9 +18,10 @@ from nomadpy.agent.drivers.docker.image.images import image_name, is_latest
 from nomadpy.agent.drivers.docker.policy import DockerPolicy, GCPolicy
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.errors import NotFoundError
-from tests.support.agent.container_tasks import log_text, make_driver, make_task, until
+from tests.support.agent.container_tasks import log_text, make_driver, make_task
 from tests.support.agent.image_registry import Registry, registry
 from tests.support.docker_daemon import IMAGE, PrivateDocker
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.real_time
 

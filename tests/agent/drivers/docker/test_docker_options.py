@@ -12,8 +12,9 @@ import pytest
 
 from nomadpy.agent.drivers.base import DriverError, TaskConfig, TaskHandle
 from nomadpy.models.jobs.resources import AllocatedMemoryResources, AllocatedTaskResources
-from tests.support.agent.container_tasks import log_text, make_driver, make_task, until
+from tests.support.agent.container_tasks import log_text, make_driver, make_task
 from tests.support.agent.image_registry import registry
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.real_time
 

@@ -16,8 +16,9 @@ from nomadpy.agent.drivers.docker.container_config.labels import container_name
 from nomadpy.agent.drivers.docker.engine import EngineError
 from nomadpy.agent.drivers.docker.join import helper_name
 from nomadpy.models.jobs.resources import PortMapping
-from tests.support.agent.container_tasks import log_text, make_driver, make_task, until
+from tests.support.agent.container_tasks import log_text, make_driver, make_task
 from tests.support.docker_daemon import IMAGE, PrivateDocker, import_image
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.real_time
 

@@ -16,7 +16,8 @@ from nomadpy.agent.drivers.isolation.dynamic_users import DynamicUsers
 from nomadpy.config.load import load
 from nomadpy.daemon.setup.private_paths import private_paths
 from tests.support.agent.exec_tasks import make_driver, make_task, open_to_all, run
-from tests.support.agent.plain_tasks import ALLOC, log_text, until
+from tests.support.agent.plain_tasks import ALLOC, log_text
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.real_time
 READ_ALL = "find -L /host -type f -exec cat {} + 2>/dev/null; true"

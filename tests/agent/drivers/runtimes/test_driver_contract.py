@@ -23,10 +23,10 @@ from nomadpy.models.jobs.resources import (
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.entropy import SystemEntropy
 from tests.support.agent import guests
-from tests.support.agent.container_tasks import until
 from tests.support.agent.exec_tasks import open_to_all
 from tests.support.docker_daemon import IMAGE
 from tests.support.podman_service import podman, rootless_podman
+from tests.support.waiting import until
 
 __all__ = ["podman", "rootless_podman"]
 pytestmark = pytest.mark.real_time
@@ -102,7 +102,7 @@ class Subject:
 
     async def start(self, driver, task):
         started = await driver.start(task)
-        await until(lambda: "up\n" in self.log(), 60)
+        await until(lambda: "up\n" in self.log())
         return started
 
     async def aclose(self):

@@ -19,9 +19,10 @@ from nomadpy.agent.drivers.registry import build
 from nomadpy.demo import client
 from nomadpy.models.jobs.resources import PortMapping
 from nomadpy.runtime.clock import SystemClock
-from tests.support.agent.container_tasks import log_text, make_task, until
+from tests.support.agent.container_tasks import log_text, make_task
 from tests.support.docker_daemon import IMAGE
 from tests.support.podman_service import ROOTLESS_USER, podman, rootless_podman
+from tests.support.waiting import until
 
 __all__ = ["podman", "rootless_podman"]
 pytestmark = [pytest.mark.real_time, pytest.mark.long]

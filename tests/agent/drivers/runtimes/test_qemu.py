@@ -19,7 +19,8 @@ from nomadpy.agent.task_checks import config_problems
 from nomadpy.models.jobs.resources import PortMapping
 from nomadpy.runtime.clock import SystemClock
 from tests.support.agent.guests import vm_task, write_disk
-from tests.support.agent.plain_tasks import log_text, until
+from tests.support.agent.plain_tasks import log_text
+from tests.support.waiting import until
 
 COMMON = "-name disk.img -m 200M -drive file=/images/disk.img,if={},id=image0 -nographic"
 # Logged by Nomad 1.11.3, with the task directory as the task sees it here.
