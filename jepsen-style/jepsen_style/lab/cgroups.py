@@ -10,6 +10,7 @@ from jepsen_style.undo import Undo, UndoList, undo
 from nomadpy.demo.client import until
 
 _ROOT = Path("/sys/fs/cgroup")
+_CONTROLLERS = frozenset({"cpu", "cpuset", "io", "memory", "pids"})
 
 
 class Mount(NamedTuple):
@@ -49,6 +50,10 @@ class HostCgroup:
             if (directory / "cpuset.effective_cpus").exists():
                 for file in ("cpuset.cpus", "cpuset.mems"):
                     (directory / file).write_text((directory.parent / file).read_text())
+            # A v2 cgroup has only the controllers that its parent passes on. Container runtimes enable them too.
+            if (available := directory.parent / "cgroup.controllers").exists():
+                for controller in _CONTROLLERS.intersection(available.read_text().split()):
+                    (directory.parent / "cgroup.subtree_control").write_text(f"+{controller}")
 
     def entering(self) -> list[str]:
         """Return a command prefix that joins the cgroup."""
