@@ -12,7 +12,8 @@ from nomadpy.api_client import contexts
 from nomadpy.demo.client import ApiError
 from nomadpy.pki.admin_proof import proof_path
 from tests.support.network_namespaces import own_host
-from tests.support.upgrade.joined_cluster import hosts, wait
+from tests.support.upgrade.joined_cluster import hosts
+from tests.support.waiting import wait
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 

@@ -11,7 +11,8 @@ from msgspec.structs import replace
 from nomadpy.models.network._middleware import ForwardAuth, Middleware
 from nomadpy.pki.issuing import create_ca
 from nomadpy.runtime.clock import SystemClock
-from tests.support.agent.ingress_world import HOST, ingress_node, route, until
+from tests.support.agent.ingress_world import HOST, ingress_node, route
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 
