@@ -20,6 +20,7 @@ from nomadpy.cli.commands.cluster.membership import (
     say_already_member,
     start,
     wait_for_leader,
+    wait_until,
 )
 from nomadpy.cli.commands.cluster.plan import Plan, warn_of_ignored_flags
 from nomadpy.cli.commands.cluster.preflight import preflight
@@ -88,8 +89,24 @@ def found(machine: Machine, *, as_service: bool, backup: Backup | None = None) -
         report_network(node.client(secret), None, _NETWORK_WAIT_S)
         _print_created(node, secret, as_service=as_service)
     else:
+        if backup.hosts_lost and backup.has_volumes and backup.admin_token and machine.client:
+            _wait_for_own_node(node, secret)
         _print_restored(node, backup, as_service=as_service)
         warn(backup.revocation_warning)
+
+
+def _wait_for_own_node(node: Member, secret: str) -> None:
+    """The restore has removed this host's node, and volumes cannot be recovered to it until it registers again."""
+    client = node.client(secret)
+
+    def is_ready() -> bool:
+        node_id = client.get("/v1/agent/self")["stats"]["client"]["node_id"]
+        return bool(client.get(f"/v1/node/{node_id}")["Status"] == "ready")
+
+    try:
+        wait_until(is_ready, "This host's node is not ready yet. Check `nomadpy node status`.")
+    except CliError as error:
+        warn(f"Warning: {str(error).splitlines()[0]}")
 
 
 def _enable_acme(machine: Machine, email: str) -> None:
