@@ -11,9 +11,12 @@ import json
 import os
 import re
 import socket
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 from nomadpy.api_client._config_directory import config_directory
+
+if TYPE_CHECKING:
+    import ssl
 
 MAX_SERVERS = 32
 _MAX_BYTES = 64 << 10
@@ -110,7 +113,8 @@ def query(connection: http.client.HTTPConnection) -> tuple[KnownServers, bool]:
 
     Raises OSError and HTTPException.
     """
-    names = (connection.sock.getpeercert() or {}).get("subjectAltName", ())
+    certificate: dict[str, Any] = cast("ssl.SSLSocket", connection.sock).getpeercert() or {}
+    names = certificate.get("subjectAltName", ())
     matches = (re.fullmatch(rf"(server|client)\.({_REGION})\.nomad", name) for _, name in names)
     role, region = next((match.groups() for match in matches if match), ("", ""))
     status, body = _get(connection, "/v1/status/servers")

@@ -106,7 +106,7 @@ def credentials(_report: Report, ca_file: str) -> dict[str, str]:
 def admin_token(_report: Report) -> Any:
     """Create a management token, and return it with its accessor ID and the CA certificate."""
     unit, module = service(), "nomadpy._provisioning.admin_token"
-    command = (unit.environment / "bin/python", "-I", "-m", module, *unit.config_paths)
+    command = (f"{unit.environment}/bin/python", "-I", "-m", module, *unit.config_paths)
     try:
         return json.loads(run(*command, doing="getting admin access"))
     except HostError as error:
