@@ -33,10 +33,10 @@ REWRITTEN_FIELDS = {"ModifyIndex", "ModifyTime"}
 # Blocked evaluations are retried on this machine's nodes, and deployments report the result.
 REEVALUATED_FIELDS = {"SnapshotIndex", "ClassEligibility", "FailedTGAllocs", "WaitsFor"}
 
-LATEST = Path(__file__).parent / "recorded/2f6839c.tar.xz"
-LAST_RELEASE = Path(__file__).parent / "recorded/d3f5f84.tar.xz"
+LATEST = Path(__file__).parent / "recorded/2b10440.tar.xz"
+THIRD_RELEASE = Path(__file__).parent / "recorded/d3f5f84.tar.xz"
 # These have `full/`, with a row in every table.
-WITH_EVERY_TABLE = [LATEST]
+WITH_EVERY_TABLE = [LATEST, Path(__file__).parent / "recorded/2f6839c.tar.xz"]
 
 pytestmark = pytest.mark.real_time
 
@@ -141,9 +141,7 @@ def test_data_directory_loads_without_loss(stored: Path) -> None:
         check_soon(recorded, api)
 
 
-@pytest.mark.parametrize(
-    "stored", [LAST_RELEASE, LATEST], indirect=True, ids=["released", "latest"]
-)
+@pytest.mark.parametrize("stored", [THIRD_RELEASE, LATEST], indirect=True, ids=["third", "latest"])
 def test_a_recorded_subnet_image_and_csi_volume_are_still_usable(stored: Path) -> None:
     with running(stored / "data", token=TOKEN) as api:
         (node,) = api.get("/v1/network/status")["Nodes"]
