@@ -1,4 +1,4 @@
-"""Repair a repository whose creation ran twice at once, or was interrupted. Nothing is deleted.
+"""Repair a repository whose creation ran twice concurrently, or was interrupted. Nothing is deleted.
 
 `restic init` writes a new key, and then a config that is encrypted with it. Two runs leave two keys with the same password, of
 which only one decrypts the config, and restic tries only the first that it finds. An interrupted run leaves a key without a

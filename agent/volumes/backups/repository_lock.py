@@ -59,7 +59,7 @@ class RepositoryLock:
                     "lost contact with the servers while preparing the repository; try again"
                 ) from None
             finally:
-                with contextlib.suppress(NomadError):  # The lease also expires by itself.
+                with contextlib.suppress(NomadError):  # The lease also expires automatically.
                     await self._lease(replace(request, action="release"))
 
     async def _acquire(self, request: RepositoryLockRequest) -> float | None:
