@@ -1,4 +1,4 @@
-"""A cluster created by the previous release's `cluster init` is upgraded, downgraded, upgraded again, and finalized."""
+"""A cluster created by an earlier release's `cluster init` is upgraded, downgraded, upgraded again, and finalized."""
 
 import json
 from pathlib import Path
@@ -12,7 +12,7 @@ from tests.support.real_cluster import contained, group, job, shell
 from tests.support.upgrade.joined_cluster import CHECKOUT, hosts, release
 from tests.support.waiting import wait
 
-RELEASE, RELEASE_FORMAT = "0b19932c", 9
+RELEASES = [("0b19932c", 9, "0.1.0"), ("2b104404", 11, "0.1.0+g2b104404")]
 SERVER = """
 server {
   raft_snapshot_threshold = 10
@@ -27,7 +27,7 @@ plugin "docker" {{
   }}
 }}
 """
-NEEDS_FINALIZATION = {"Name": "team", "PortConfiguration": {"Allowed": ["8080"]}}
+NEEDS_FORMAT_10 = {"Name": "team", "PortConfiguration": {"Allowed": ["8080"]}}
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 
@@ -136,8 +136,11 @@ class Cluster:
         assert self.api.get("/v1/var/write/1")["Items"] == {"number": "1"}
 
 
-def test_tasks_keep_their_pids_through_upgrade_downgrade_and_finalization(docker, image, tmp_path):
-    old = release(RELEASE, tmp_path / "release")
+@pytest.mark.parametrize(("commit", "held_format", "version"), RELEASES)
+def test_tasks_keep_their_pids_through_upgrade_downgrade_and_finalization(
+    docker, image, tmp_path, commit, held_format, version
+):
+    old = release(commit, tmp_path / "release")
     with hosts("127.0.36") as add:
         cluster = Cluster(add, old, docker, image)
         first, *others = cluster.servers
@@ -154,7 +157,7 @@ def test_tasks_keep_their_pids_through_upgrade_downgrade_and_finalization(docker
         status = json.loads(cluster.client.cli("cluster", "status", "-json"))
         assert status["Upgrade"]["State"] == "pending"
         for agent in (*status["Servers"], *status["Clients"]):
-            assert agent["Version"] == __version__ != "0.1.0"
+            assert agent["Version"] == __version__ != version
             assert (
                 status["Upgrade"]["AutoFinalizeAt"]
                 < agent["Expiry"]["Certificate"]
@@ -167,16 +170,17 @@ def test_tasks_keep_their_pids_through_upgrade_downgrade_and_finalization(docker
             "SecretID"
         ]
         assert "requires a token with node:read" in first.cli("cluster", "status", "-token", token)
-        with pytest.raises(ApiError, match="nomadpy cluster finalize"):
-            cluster.api.put("/v1/namespace/team", NEEDS_FINALIZATION)
+        if held_format < 10:
+            with pytest.raises(ApiError, match="nomadpy cluster finalize"):
+                cluster.api.put("/v1/namespace/team", NEEDS_FORMAT_10)
         snapshot = tmp_path / "held.snap"
         first.cli("operator", "snapshot", "save", snapshot)
-        cluster.check_servers(RELEASE_FORMAT)
+        cluster.check_servers(held_format)
 
-        cluster.restart_client(old, "0.1.0")
+        cluster.restart_client(old, version)
         for server in cluster.servers:
             cluster.restart_server(server, old)
-        cluster.check_servers(RELEASE_FORMAT)
+        cluster.check_servers(held_format)
         cluster.check_tasks()
         cluster.stop_jobs("short-lived")
         first.run("operator", "snapshot", "inspect", snapshot)
@@ -184,8 +188,8 @@ def test_tasks_keep_their_pids_through_upgrade_downgrade_and_finalization(docker
         for server in cluster.servers:
             cluster.restart_server(server, CHECKOUT)
         cluster.restart_client(CHECKOUT, __version__)
-        assert f"from {RELEASE_FORMAT} to {HIGHEST}" in cluster.client.cli("cluster", "finalize")
-        cluster.api.put("/v1/namespace/team", NEEDS_FINALIZATION)
+        assert f"from {held_format} to {HIGHEST}" in cluster.client.cli("cluster", "finalize")
+        cluster.api.put("/v1/namespace/team", NEEDS_FORMAT_10)
         cluster.check_servers(HIGHEST)
         cluster.check_tasks()
         for alloc in cluster.api.get("/v1/allocations"):
