@@ -240,6 +240,7 @@ class Agent:
             static=config.host_volumes,
             changed=self._changed,
             users=self._users_of_volume,
+            namespace_of=lambda alloc_id: self.sync.runners[alloc_id].alloc.namespace,
             enforce_sizes=self._enforce_sizes,
         )
         publish = functools.partial(self.say, "volume backups")

@@ -213,7 +213,10 @@ class DiskLimitHook(AllocHook):
         return [
             volume
             for volume in self._usages()
-            if volume.limit_bytes and volume.excess_bytes and writes_to(subject.alloc, volume.name)
+            if volume.limit_bytes
+            and volume.excess_bytes
+            and volume.namespace == subject.alloc.namespace
+            and writes_to(subject.alloc, volume.name)
         ]
 
     async def _fills_disk(self, volume: VolumeUsage, alloc_id: str) -> bool:
@@ -237,7 +240,7 @@ class DiskLimitHook(AllocHook):
             name: (volume, seen_s)
             for name, (volume, seen_s) in self._recent_volumes.items()
             if now_s - seen_s < EVICT_EVERY_S
-        } | {volume.name: (volume, now_s) for volume in self._usages()}
+        } | {f"{volume.namespace}/{volume.name}": (volume, now_s) for volume in self._usages()}
         volumes = [
             usage for usage, _ in self._recent_volumes.values() if usage.disk.device == device
         ]

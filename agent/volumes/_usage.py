@@ -48,6 +48,7 @@ class VolumeUsage(NamedTuple):
     used_bytes: int
     limit_bytes: int
     disk: Disk
+    namespace: str = "default"
 
     @property
     def excess_bytes(self) -> int:
@@ -88,7 +89,13 @@ class VolumeMeter:
     def usages(self) -> list[VolumeUsage]:
         """Return the latest measurements, with the current sizes."""
         return [
-            VolumeUsage(record.name, scan.used_bytes, declared_size(record), self._disks[record.id])
+            VolumeUsage(
+                record.name,
+                scan.used_bytes,
+                declared_size(record),
+                self._disks[record.id],
+                record.namespace,
+            )
             for record in self._volumes()
             if (scan := self._scans.get(record.id))
         ]

@@ -44,6 +44,7 @@ from nomadpy.models.calls.volume_backups import VolumeCopyRequest
 from nomadpy.models.nodes import _volume_usage
 from nomadpy.models.nodes.node import HostVolumeInfo
 from nomadpy.models.nodes.volume_backup import UNAVAILABLE_ATTRIBUTE
+from nomadpy.models.nodes.volume_names import can_share_name, volume_keys
 from nomadpy.rpc.methods import client
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import DefiniteError, InvalidRequestError, NomadError, NotFoundError
@@ -91,12 +92,13 @@ class HostVolumes:
         changed: Callable[[], None],
         users: Callable[[str], list[str]],
         enforce_sizes: bool = False,
+        namespace_of: Callable[[str], str] | None = None,
     ) -> None:
         """volumes_dir: "" disables volume creation. static: the configured volumes, by name.
 
         changed: called whenever `offered` or `attributes` may have changed. users: returns the IDs of the allocations
         that use a named volume. enforce_sizes: whether new volumes get project quotas, and disk pressure stops the
-        writers of oversized ones.
+        writers of oversized ones. namespace_of: returns the namespace of one of those allocations.
         """
         self._state = state
         self._volumes_dir = Path(volumes_dir) if volumes_dir else None
@@ -106,6 +108,7 @@ class HostVolumes:
         self._static = static
         self._changed = changed
         self._users = users
+        self._namespace_of = namespace_of
         self._records: dict[str, VolumeRecord] = {}
         self._copies = VolumeCopies(state)
         self._ready: set[str] = set()
@@ -122,9 +125,12 @@ class HostVolumes:
     # -- status ------------------------------------------------------------------------------------
 
     def offered(self) -> dict[str, HostVolumeInfo]:
-        """Return the volumes currently available to jobs, by name."""
-        ready = self._ready_records()
-        return {r.name: HostVolumeInfo(name=r.name, path=r.path, id=r.id) for r in ready}
+        """Return the volumes currently available to jobs, by the keys that `find_volume` looks up."""
+        keys = volume_keys([(record.namespace, record.name) for record in self._records.values()])
+        return {
+            keys[r.namespace, r.name]: HostVolumeInfo(name=r.name, path=r.path, id=r.id)
+            for r in self._ready_records()
+        }
 
     def available(self, volume_id: str) -> VolumeRecord:
         """Return a volume that is ready. Raises VolumeUnavailableError."""
@@ -260,7 +266,9 @@ class HostVolumes:
         plugin = self._plugin(request.plugin_id)
         async with self._lock_name(request.name):
             await self._protect_earlier_data(request)
-            known = self._existing_record(request.id, request.name)
+            known = self._existing_record(
+                request, request.plugin_id, may_share=request.may_share_name
+            )
             record = VolumeRecord(
                 id=request.id,
                 name=request.name,
@@ -297,7 +305,7 @@ class HostVolumes:
         if not os.path.isabs(request.host_path):
             raise InvalidRequestError(f"host_path {request.host_path!r} is not absolute")
         async with self._lock_name(request.name):
-            known = self._existing_record(request.id, request.name)
+            known = self._existing_record(request, "", may_share=request.may_share_name)
             if known is not None and known.plugin_id:
                 raise InvalidRequestError(
                     f"volume {request.id} was created by plugin {known.plugin_id!r}"
@@ -330,7 +338,7 @@ class HostVolumes:
             if record is None:
                 await self._delete_unknown(request)
             elif record.arrival_time >= request.arrival_time:
-                users = self._users(record.name)
+                users = self._users_of(record)
                 if users:
                     raise VolumeInUseError(
                         f"volume {record.name!r} is in use by allocation {users[0]}"
@@ -393,7 +401,7 @@ class HostVolumes:
                 if request.action == "delete":
                     await self._delete_copy(request.id, record)
                 elif request.action == "reinstate":
-                    await self._reinstate(request.id, record)
+                    await self._reinstate(request.id, record, may_share=request.may_share_name)
                 elif record.arrival_time < request.time:
                     await self._set_aside(record, request.reason, request.time)
             except OSError as cause:
@@ -404,7 +412,7 @@ class HostVolumes:
         return Empty()
 
     async def _set_aside(self, record: VolumeRecord, reason: str, time_ns: int) -> None:
-        if users := self._users(record.name):
+        if users := self._users_of(record):
             raise VolumeInUseError(f"volume {record.name!r} is in use by allocation {users[0]}")
         self._ready.discard(record.id)
         self._changed()
@@ -430,8 +438,11 @@ class HostVolumes:
                 f"this node has set aside a copy of volume {request.name!r}; see `nomadpy volume copy list`"
             )
 
-    async def _reinstate(self, copy_id: str, record: VolumeRecord) -> None:
-        if record.id != copy_id and self._existing_record(record.id, record.name) is None:
+    async def _reinstate(self, copy_id: str, record: VolumeRecord, *, may_share: bool) -> None:
+        if (
+            record.id != copy_id
+            and self._existing_record(record, record.plugin_id, may_share=may_share) is None
+        ):
             await self._store_record(msgspec.structs.replace(record, copy=None))
             del self._copies.records[copy_id]
             log.info("host volume reinstated", name=record.name, id=record.id)
@@ -476,15 +487,34 @@ class HostVolumes:
             raise NotFoundError(f"no such host volume plugin on this node: {plugin_id!r}")
         return plugin
 
-    def _existing_record(self, volume_id: str, name: str) -> VolumeRecord | None:
+    def _users_of(self, record: VolumeRecord) -> list[str]:
+        return [
+            user
+            for user in self._users(record.name)
+            if self._namespace_of is None or self._namespace_of(user) == record.namespace
+        ]
+
+    def _existing_record(
+        self,
+        volume: VolumeRecord | ClientHostVolumeCreateRequest | ClientHostVolumeRegisterRequest,
+        plugin_id: str,
+        *,
+        may_share: bool,
+    ) -> VolumeRecord | None:
         """Return the volume with this ID, if any. Raises VolumeNameTakenError, InvalidRequestError."""
+        volume_id, name = volume.id, volume.name
         known = self._records.get(volume_id)
         if known is not None and known.name != name:
             raise InvalidRequestError(
                 f"volume {volume_id} is already named {known.name!r} on its node"
             )
         for other in self._records.values():
-            if other.name == name and other.id != volume_id:
+            is_separate = (
+                may_share
+                and other.namespace != volume.namespace
+                and can_share_name(plugin_id, other.plugin_id)
+            )
+            if other.name == name and other.id != volume_id and not is_separate:
                 raise VolumeNameTakenError(
                     f"volume name already exists on this node: {name!r} is volume {other.id}"
                 )

@@ -13,6 +13,7 @@ from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.jobs.job import VolumeRequest
 from nomadpy.models.jobs.task import Task
 from nomadpy.models.nodes.node import HostVolumeInfo
+from nomadpy.models.nodes.volume_names import find_volume
 
 PROPAGATIONS = ("private", "host-to-task", "bidirectional")
 
@@ -45,7 +46,7 @@ def task_volumes(
             raise SetupError(f"volume {name!r} is not declared in the group")
         source = source_of(request, alloc.name)
         if request.type == "host":
-            info = on_node.get(source)
+            info = find_volume(on_node, alloc.namespace, source)
             enclosing = _enclosing(info.path, on_node) if info else ""
         else:
             path, enclosing = (csi or {}).get(name, ("", ""))

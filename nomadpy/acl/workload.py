@@ -47,6 +47,7 @@ class WorkloadRights:
     def __init__(self, workload: Workload, policies: Rights) -> None:
         """policies: the permissions of the policies that are bound to the task."""
         self.namespace = workload.namespace
+        self.job_id = workload.job_id
         self._policies = policies
         self._keys = policies.keys if isinstance(policies, CompiledRights) else KeyRules()
         # The path that all jobs share, then the job, group and task paths.
@@ -80,6 +81,10 @@ class WorkloadRights:
     def allows_key(self, namespace: str, key: str, capability: str) -> bool:
         """See Rights."""
         return self._keys.allows(namespace, key, capability, default=namespace == self.namespace)
+
+    def is_granted_key(self, namespace: str, key: str, capability: str) -> bool:
+        """Like `allows_key`, but only attached policies count."""
+        return self._keys.allows(namespace, key, capability)
 
     def allows_some_key(self, namespace: str, capability: str) -> bool:
         """See Rights."""

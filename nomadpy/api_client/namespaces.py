@@ -1,4 +1,4 @@
-"""What a namespace requires of the jobs that commands generate for it."""
+"""What a namespace requires of its jobs, and what it cannot enforce."""
 
 from __future__ import annotations
 
@@ -18,3 +18,28 @@ def requires_group_network(client: Client, name: str) -> bool:
             raise
         return False
     return not msgspec.convert(row, Namespace).allows_host_mode
+
+
+def separation_gaps(client: Client, name: str) -> list[str]:
+    """Return what a team's namespace cannot enforce in this cluster, each with its remedy. Needs a management token."""
+    gaps = []
+    if client.raw("GET", "/v1/acl/policies").status != 200:
+        gaps.append(
+            "ACLs are disabled, so everyone can use every namespace. Set acl { enabled = true }."
+        )
+    network = client.get("/v1/network/status", doing="reading the cluster network's status")
+    joined = [bool(node["Backend"]) for node in network["Nodes"] or ()]
+    if not (network["Config"]["Enabled"] and network["Config"]["IsolateNamespaces"]):
+        gaps.append(
+            "Tasks can connect to other namespaces. Run `nomadpy network enable -isolate-namespaces`."
+        )
+    elif not all(joined):
+        gaps.append(
+            "Tasks on nodes outside the cluster network can connect to other namespaces. See `nomadpy network status`."
+        )
+    jobs = client.get("/v1/jobs", {"namespace": name}, doing="listing jobs") or ()
+    if any(job["Status"] != "dead" for job in jobs):
+        gaps.append(
+            "Changed rules apply to the namespace's existing jobs only when they are submitted again."
+        )
+    return gaps

@@ -39,7 +39,7 @@ def wait_until_offered(client: Client, volume: dict[str, Any]) -> bool:
             if error.code == HTTPStatus.FORBIDDEN:
                 return True
             raise
-        reported = (node.get("HostVolumes") or {}).get(volume["Name"]) or {}
-        if reported.get("ID") == volume["ID"]:
+        reported = (node.get("HostVolumes") or {}).values()
+        if any(offered.get("ID") == volume["ID"] for offered in reported):
             return True
     return False

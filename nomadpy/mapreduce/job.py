@@ -36,13 +36,13 @@ class Workers(NamedTuple):
         return [self.python, "-I", "-S", "-c", _START, *arguments]
 
 
-def job_of(workers: Workers) -> dict[str, Any]:
+def job_of(workers: Workers, *, bridge: bool = False) -> dict[str, Any]:
     """Return the job in API form. It contains none of the user's commands, files or variables."""
     group = {
         "Name": "workers",
         "Count": workers.number,
         "Spreads": [{"Attribute": "${node.unique.id}", "Weight": 100}],
-        "Networks": [{"DynamicPorts": [{"Label": "shuffle"}]}],
+        "Networks": [{"Mode": "bridge" if bridge else "", "DynamicPorts": [{"Label": "shuffle"}]}],
         "EphemeralDisk": {"SizeMB": workers.disk_mb},
         "RestartPolicy": {"Attempts": 0, "Mode": "fail"},
         "ReschedulePolicy": {
@@ -52,7 +52,7 @@ def job_of(workers: Workers) -> dict[str, Any]:
             "DelayFunction": "constant",
             "Unlimited": False,
         },
-        "Tasks": [_task(workers)],
+        "Tasks": [_task(workers, bridge=bridge)],
     }
     return {
         "ID": workers.job_id,
@@ -63,16 +63,19 @@ def job_of(workers: Workers) -> dict[str, Any]:
     }
 
 
-def _task(workers: Workers) -> dict[str, Any]:
+def _task(workers: Workers, *, bridge: bool) -> dict[str, Any]:
     program, *arguments = workers.command("serve", str(LEASE_S))
     config: dict[str, Any] = {"command": program}
     if workers.image:
-        config = {"image": workers.image, "entrypoint": [program], "network_mode": "host"}
+        config = {"image": workers.image, "entrypoint": [program]}
+        config |= {} if bridge else {"network_mode": "host"}
     modules = resources.files("nomadpy.mapreduce.worker").iterdir()
     return {
         "Name": TASK,
         "Driver": workers.driver,
         "Config": {**config, "args": arguments},
+        # The node's address does not exist in a group's own network.
+        "Env": {"NOMADPY_SHUFFLE_BIND": "0.0.0.0"} if bridge else None,  # noqa: S104
         "KillSignal": "SIGTERM",
         "Resources": {"CPU": workers.cpu_mhz, "MemoryMB": workers.memory_mb},
         "LogConfig": {"MaxFiles": 2, "MaxFileSizeMB": 1},

@@ -59,8 +59,13 @@ def describe(client: Client, namespace: str, report: Callable[[str], None]) -> C
     paths = frozenset(
         path for row in drivers for path in row.get(ALLOWED_PATHS, "").split(",") if path
     )
-    # Quotas do not count borrowed memory.
-    if namespace_row is None or namespace_row.get("Quota") or not sizes:
+    # Quotas do not count borrowed memory, and teams cannot borrow.
+    if (
+        namespace_row is None
+        or namespace_row.get("Quota")
+        or namespace_row.get("Team")
+        or not sizes
+    ):
         return Cluster(bool(network), allowed_paths=paths)
     # A power of two, so that small differences between nodes do not change the jobs.
     return Cluster(

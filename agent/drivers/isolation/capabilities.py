@@ -6,9 +6,9 @@ from collections.abc import Sequence
 
 import msgspec
 
-DEFAULT_CAPS = (
-    "audit_write chown dac_override fowner fsetid kill mknod net_bind_service setfcap setgid setpcap setuid sys_chroot"
-).split()
+from nomadpy.models.jobs import capabilities
+
+DEFAULT_CAPS = capabilities.DEFAULT_CAPS
 
 # Ordered by capability number.
 _ALL = (

@@ -111,7 +111,7 @@ class BackupTasks:
         while record.id in self._tasks and self._tasks[record.id][0] != request.id:
             await self._cancel(record.id)
         if record.id not in self._tasks:
-            if request.unused and (users := self._users(record.name)):
+            if request.unused and (users := self._users_of(record)):
                 raise VolumeInUseError(f"allocation {users[0].alloc.id} is still stopping")
             work = self._group.create_task(self._work(record, request), name=f"volume {record.id}")
             self._tasks[record.id] = (request.id, work)
@@ -157,6 +157,11 @@ class BackupTasks:
             if self._tasks.get(volume_id) is entry:
                 del self._tasks[volume_id]
 
+    def _users_of(self, record: VolumeRecord) -> list[AllocRunner]:
+        return [
+            user for user in self._users(record.name) if user.alloc.namespace == record.namespace
+        ]
+
     def _repository(self, record: VolumeRecord) -> Repository:
         return Repository(self._block, self._cache_dir, record.namespace, record.name, self._lock)
 
@@ -185,7 +190,7 @@ class BackupTasks:
         ]
         if request.reason == "manual" and len(earlier) >= MAX_MANUAL:
             raise BackupError(f"the volume has {MAX_MANUAL} manual backups; delete one first")
-        tasks = [task for alloc in self._users(record.name) for task in alloc.tasks.values()]
+        tasks = [task for alloc in self._users_of(record) for task in alloc.tasks.values()]
         async with quiesced(tasks):
             backup_id = await repository.back_up(str(path), record.id, request.reason)
         if request.keep:

@@ -14,7 +14,7 @@ from nomadpy.api_client.kv import RolledBackError, transact
 from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, number, text
 from nomadpy.cli.core.hints import proposed
-from nomadpy.cli.core.id_lookup import say_none
+from nomadpy.cli.core.id_lookup import note_hidden, say_none
 from nomadpy.cli.core.output import say
 from nomadpy.cli.files.text_input import read_bytes, read_file
 from nomadpy.runtime.printable import one_line, printable
@@ -131,6 +131,7 @@ def list_(call: Call) -> int:
         say("\n".join(map(one_line, keys)))
     else:
         say_none(call.client, "No keys found")
+        note_hidden(call.client, "keys outside its kv rules")
     return 0
 
 

@@ -7,10 +7,11 @@ from typing import Any
 
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.cli.commands import namespace_team
 from nomadpy.cli.core.command import JSON, TEMPLATE, Call, command
 from nomadpy.cli.core.flags import Flag, text
 from nomadpy.cli.core.output import pairs, say, say_json, section, table, warn
-from nomadpy.cli.files.spec_file import Field, Part, Schema, read_spec, texts
+from nomadpy.cli.files.spec_file import Field, Part, Schema, number, read_spec, texts, truth
 from nomadpy.cli.files.spec_file import pairs as map_of_texts
 from nomadpy.cli.files.spec_file import text as text_field
 
@@ -47,6 +48,10 @@ SCHEMA: Schema = {
             "disabled_network_modes": Field("DisabledNetworkModes", texts),
         },
     ),
+    "team": Part(
+        "Team",
+        {"enabled": Field("Enabled", truth), "max_processes": Field("MaxProcesses", number)},
+    ),
     "node_pool_config": Part("NodePoolConfiguration", _PLACES),
     "port_config": Part(
         "PortConfiguration",
@@ -65,8 +70,9 @@ SCHEMA: Schema = {
     "namespace apply [options] <input>",
     "Create or update a namespace.\n\n"
     "The input is an HCL or JSON specification file, - for stdin, or a namespace name. "
-    "With a name, the flags set the description, quota, and sharing, and all other settings are unchanged.",
+    "With a name, settings without a flag are unchanged.",
     flags=(
+        *namespace_team.FLAGS,
         text("quota", 'The quota to attach to the namespace. Use "" to detach it.', "quota"),
         text("description", "A description of the namespace.", "text"),
         text(
@@ -82,7 +88,10 @@ SCHEMA: Schema = {
         Flag("json", "Parse the file as JSON. The format is detected automatically by default."),
     ),
     operands=(1, 1),
-    examples=('nomadpy namespace apply -description "Staging environment" staging',),
+    examples=(
+        'nomadpy namespace apply -description "Staging environment" staging',
+        "nomadpy namespace apply -team shop",
+    ),
 )
 def apply(call: Call) -> int:
     """Create or update a namespace."""
@@ -108,8 +117,13 @@ def apply(call: Call) -> int:
             namespace["SharedWith"] = [name for name in names if name]
     if call.options.on("adopt-history"):
         namespace["HistoryStart"] = 0
+    namespace_team.apply_flags(call.options, namespace)
     call.client.put("/v1/namespace", namespace, doing="applying namespace")
+    is_team = namespace.get("Team") is not None and namespace["Team"].get("Enabled", True)
+    team = namespace_team.stored_team(call.client, namespace["Name"]) if is_team else None
     say(f'Successfully applied namespace "{namespace.get("Name")}"!')
+    if team:
+        namespace_team.report(call.client, team)
     return 0
 
 
@@ -167,6 +181,8 @@ def status(call: Call) -> int:
     ]
     if namespace.get("SharedWith"):
         basics.append(("Shared With", ", ".join(namespace["SharedWith"])))
+    if team := namespace.get("Team"):
+        basics.append(("Team", f"yes, with up to {team['MaxProcesses']} processes per task"))
     say(pairs(basics))
     if namespace["Meta"]:
         section("Metadata", pairs(sorted(namespace["Meta"].items())))

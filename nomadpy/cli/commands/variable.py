@@ -12,7 +12,7 @@ from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.cli.core.command import Call, by_template, command
 from nomadpy.cli.core.flags import Flag, UsageError, number, text
 from nomadpy.cli.core.hints import proposed
-from nomadpy.cli.core.id_lookup import say_none
+from nomadpy.cli.core.id_lookup import say_no_variables
 from nomadpy.cli.core.open_ui import UI, open_page
 from nomadpy.cli.core.output import say, stamp, table, warn
 from nomadpy.cli.files.text_input import read_file, write_new
@@ -192,7 +192,7 @@ def list_(call: Call) -> int:
         for row in rows:
             say(row["Path"])
     elif not rows:
-        say_none(call.client, "No variables found")
+        say_no_variables(call.client, call.operand(), "No variables found")
     else:
         cells = [[r["Namespace"], r["Path"], stamp(r["ModifyTime"])] for r in rows]
         say(table("Namespace|Path|Last Updated", cells))

@@ -9,7 +9,7 @@ from nomadpy.api_client.client import Client, Query, escaped
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.cli.core.hints import proposed
 from nomadpy.cli.core.id_suggestions import known_ids, similar_name
-from nomadpy.cli.core.output import say, short, table
+from nomadpy.cli.core.output import say, short, table, warn
 
 Row = dict[str, Any]
 UUID_LENGTH = 36
@@ -208,6 +208,23 @@ def say_none(client: Client, text: str) -> None:
     """Report an empty list, or raise CliError if the namespace does not exist."""
     check_namespace(client)
     say(text)
+    if client.settings.namespace == "*":
+        note_hidden(client, "namespaces that it cannot read")
+
+
+def note_hidden(client: Client, what: str) -> None:
+    """Explain a list that the servers filter instead of denying, unless the token sees everything."""
+    if client.raw("GET", "/v1/acl/tokens", query={"per_page": 1}).status == 403:
+        warn(f"This token does not see {what}. To list its policies, run: nomadpy acl policy self")
+
+
+def say_no_variables(client: Client, prefix: str, text: str) -> None:
+    """Like `say_none`, for a list of variables, which is also empty if the token may not list them."""
+    path = f"/v1/var/{escaped(prefix)}~"
+    if client.settings.namespace != "*" and client.raw("GET", path).status == 403:
+        say(f'Nothing is visible to this token, which cannot read the variables at "{prefix}*"')
+    else:
+        say_none(client, text)
 
 
 def find_job(client: Client, prefix: str) -> Row:

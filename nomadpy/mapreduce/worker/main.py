@@ -39,7 +39,7 @@ def main() -> None:
 def _serve(home: Path, *, lease_s: float) -> None:
     """Serve map output until no coordinator has been connected for `lease_s`."""
     host, port = os.environ["NOMAD_IP_shuffle"], int(os.environ["NOMAD_PORT_shuffle"])  # noqa: SIM112
-    server = shuffle.Server(host, port, home / "maps")
+    server = shuffle.Server(os.environ.get("NOMADPY_SHUFFLE_BIND", host), port, home / "maps")
     threading.Thread(target=server.serve_forever, daemon=True).start()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit())
     lease = home / "lease"

@@ -8,6 +8,8 @@ EVERYONE = "*"
 """In `Namespace.shared_with`: every namespace, including those created later."""
 
 SHARING_FORMAT = 10
+TEAM_FORMAT = 12
+DEFAULT_MAX_PROCESSES = 4096
 
 
 class NamespaceCapabilities(Wire, frozen=True, kw_only=True):
@@ -41,6 +43,16 @@ class ClaimRules(Wire, frozen=True, kw_only=True):
     denied: list[str] | None = None
 
 
+class Team(Wire, frozen=True, kw_only=True):
+    """Separates a namespace's jobs from the hosts and from other teams. This is an extension to Nomad.
+
+    An update that omits it keeps it, and `enabled = false` removes it. `max_processes` is per task, and includes threads.
+    """
+
+    enabled: bool = True
+    max_processes: int = DEFAULT_MAX_PROCESSES
+
+
 class Namespace(Wire, frozen=True, kw_only=True, omit_defaults=True):
     """A namespace. `hash` is a base64 digest of the operator's input, and `quota` is a quota name or "".
 
@@ -67,6 +79,7 @@ class Namespace(Wire, frozen=True, kw_only=True, omit_defaults=True):
     host_name_configuration: ClaimRules | None = None
     shared_with: list[str] | None = None
     history_start: int | None = None
+    team: Team | None = None
 
     @property
     def has_claim_rules(self) -> bool:
@@ -78,4 +91,6 @@ class Namespace(Wire, frozen=True, kw_only=True, omit_defaults=True):
         """Whether its tasks may use the host's network."""
         rules = self.capabilities or NamespaceCapabilities()
         is_enabled = "host" in (rules.enabled_network_modes or ("host",))
-        return is_enabled and "host" not in (rules.disabled_network_modes or ())
+        return (
+            self.team is None and is_enabled and "host" not in (rules.disabled_network_modes or ())
+        )

@@ -115,6 +115,8 @@ class ClientHostVolumeCreateRequest(Call, frozen=True, kw_only=True, omit_defaul
     requested_capacity_max_bytes: int = 0
     parameters: dict[str, str] = {}
     arrival_time: int = 0
+    may_share_name: bool = False
+    """Whether the servers can handle another namespace's volume with this name on the node."""
 
 
 class ClientHostVolumeCreateReply(Call, frozen=True, kw_only=True, omit_defaults=True):
@@ -136,6 +138,7 @@ class ClientHostVolumeRegisterRequest(Call, frozen=True, kw_only=True, omit_defa
     namespace: str = "default"
     capacity_bytes: int = 0
     parameters: dict[str, str] = {}
+    may_share_name: bool = False
 
 
 class ClientHostVolumeDeleteRequest(Call, frozen=True, kw_only=True, omit_defaults=True):

@@ -81,3 +81,4 @@ class VolumeCopyRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
     action: Literal["set-aside", "reinstate", "delete"]
     reason: str = ""
     time: int = 0
+    may_share_name: bool = False

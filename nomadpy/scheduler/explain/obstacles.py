@@ -18,6 +18,7 @@ from nomadpy.models.allocations.terminal_status import stopping, terminal
 from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.models.nodes.host_volume import index_of
 from nomadpy.models.nodes.node import DEFAULT_POOL, Node
+from nomadpy.models.nodes.volume_names import find_volume
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.scheduling.explanation import (
     GroupExplanation,
@@ -501,7 +502,7 @@ def _needs(node: Node, wanted: Requirements) -> list[Obstacle]:
             )
     obstacles += _devices(node, wanted)
     for source, read_only in wanted.host_volumes:
-        volume = (node.host_volumes or {}).get(source)
+        volume = find_volume(node.host_volumes, wanted.namespace, source)
         if volume is None:
             obstacles.append(
                 Obstacle(kind=_VOLUME, asked=source, text=f'it has no host volume "{source}"')

@@ -251,7 +251,9 @@ def _targets(nodes: Sequence[Node]) -> set[str]:
 def _volumes(facts: Facts) -> list[str]:
     available: dict[str, list[str]] = {}
     for node in facts.nodes:
-        for name in node.host_volumes or ():
+        for name in dict.fromkeys(
+            volume.name or key for key, volume in (node.host_volumes or {}).items()
+        ):
             available.setdefault(name, []).append(node.name)
     listing = _listed(f"{name} ({_listed(sorted(available[name]))})" for name in sorted(available))
     suggestions = [

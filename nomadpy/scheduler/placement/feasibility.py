@@ -18,6 +18,7 @@ from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.models.nodes.host_volume import host_requests, source_of
 from nomadpy.models.nodes.node import ALL_POOL, DEFAULT_POOL, Node, pressure_of
 from nomadpy.models.nodes.proxy import PEER_ATTRIBUTE
+from nomadpy.models.nodes.volume_names import find_volume
 from nomadpy.scheduler.capacity import devices
 from nomadpy.scheduler.capacity.devices import DeviceRequest
 from nomadpy.scheduler.capacity.readiness import ready_for_placements
@@ -56,6 +57,8 @@ class Requirements(msgspec.Struct, frozen=True):
     escaped: bool
     devices: tuple[DeviceRequest, ...] = ()
     proxied: bool = False
+    namespace: str = ""
+    """Where `host_volumes` are looked up."""
 
 
 def ready_nodes(snapshot: Snapshot, job: Job) -> ReadyNodes:
@@ -113,6 +116,7 @@ def requirements(job: Job, group: TaskGroup, index: int = 0) -> Requirements:
         host_volumes=tuple(
             (source_of(volume, index), volume.read_only) for volume in host_requests(group)
         ),
+        namespace=job.namespace if group.volumes else "",
         escaped=any(
             "unique." in constraint.l_target or "unique." in constraint.r_target
             for constraint in constraints
@@ -173,7 +177,7 @@ class Feasibility:
             if not has_driver(node, driver):
                 return "missing drivers"
         for source, read_only in self._requirements.host_volumes:
-            volume = (node.host_volumes or {}).get(source)
+            volume = find_volume(node.host_volumes, self._requirements.namespace, source)
             if volume is None or (volume.read_only and not read_only):
                 return "missing compatible host volumes"
         for mode in self._requirements.network_modes:

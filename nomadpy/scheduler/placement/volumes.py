@@ -33,6 +33,7 @@ from nomadpy.models.nodes.host_volume import (
     source_of,
 )
 from nomadpy.models.nodes.node import Node
+from nomadpy.models.nodes.volume_names import find_volume
 from nomadpy.models.scheduling.plan import Plan
 from nomadpy.scheduler.capacity.plan_fit import NodePlan
 from nomadpy.scheduler.placement.cluster import NodeState
@@ -118,7 +119,11 @@ class GroupClaims:
         """Record the claims of a placed allocation."""
         self._placed[alloc.id] = alloc
         for request in host_requests(group):
-            volume = (node.host_volumes or {}).get(request.source) if request.sticky else None
+            volume = (
+                find_volume(node.host_volumes, alloc.namespace, request.source)
+                if request.sticky
+                else None
+            )
             if volume is not None and volume.id:
                 self._name[volume.id] = request.source
                 if self._is_free(self._holder.get(volume.id, "")) or (
@@ -212,7 +217,7 @@ class VolumeRules:
         return ""
 
     def _claim_mismatch(self, node: Node, source: str, request: VolumeRequest) -> str:
-        node_volume = (node.host_volumes or {}).get(source)
+        node_volume = find_volume(node.host_volumes, self._job.namespace, source)
         if not request.sticky or node_volume is None or not node_volume.id:
             return ""
         allowed = self.aim.allowed.get(source)
@@ -235,7 +240,7 @@ def lacks(
     others: Callable[[], Iterable[Allocation]],
 ) -> str:
     """Return a sentence on why a node cannot provide a volume, or "". others: its other allocations that have not exited."""
-    node_volume = (node.host_volumes or {}).get(source)
+    node_volume = find_volume(node.host_volumes, job.namespace, source)
     if node_volume is None:
         return f'it has no host volume "{source}"'
     if node_volume.read_only and not request.read_only:

@@ -28,6 +28,7 @@ from nomadpy.models.nodes.host_volume import (
     TaskGroupHostVolumeClaim,
     size_of,
 )
+from nomadpy.models.nodes.volume_names import SHARED_NAMES_FORMAT
 from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import client, host_volumes
@@ -175,7 +176,9 @@ class HostVolumes:
         it.
         """
         return await self._provision(
-            request, partial(create_on_node, self._router), registering=False
+            request,
+            partial(create_on_node, self._router, log_format=self._core.log_format()),
+            registering=False,
         )
 
     async def register(self, _: CallContext, request: calls.HostVolumeWrite) -> Answer:
@@ -278,6 +281,7 @@ class HostVolumes:
             calls.ClientHostVolumeRegisterRequest(
                 id=volume.id,
                 name=volume.name,
+                may_share_name=self._core.log_format() >= SHARED_NAMES_FORMAT,
                 node_id=volume.node_id,
                 host_path=volume.host_path,
                 namespace=volume.namespace,
@@ -384,13 +388,16 @@ class HostVolumes:
         return written(HostVolumeWritten(volume=volume, warnings=warning, index=index), index)
 
 
-async def create_on_node(router: Router, volume: HostVolume, arrival_time: int = 0) -> HostVolume:
+async def create_on_node(
+    router: Router, volume: HostVolume, arrival_time: int = 0, *, log_format: int = 0
+) -> HostVolume:
     """Create or update a volume on its node, and return it with its path and size."""
     reply: calls.ClientHostVolumeCreateReply = await router.call(
         client.CREATE_VOLUME,
         calls.ClientHostVolumeCreateRequest(
             id=volume.id,
             name=volume.name,
+            may_share_name=log_format >= SHARED_NAMES_FORMAT,
             node_id=volume.node_id,
             plugin_id=volume.plugin_id,
             namespace=volume.namespace,

@@ -13,8 +13,9 @@ from nomadpy.models.nodes.host_volume import (
     PLUGIN_ATTRIBUTE,
     HostVolume,
 )
-from nomadpy.models.nodes.node import ALL_POOL, Node
+from nomadpy.models.nodes.node import ALL_POOL, FEATURES_ATTRIBUTE, SHARED_VOLUME_NAMES, Node
 from nomadpy.models.nodes.volume_backup import BACKUP_FORMAT, MAX_KEEP, RESTIC_ATTRIBUTE
+from nomadpy.models.nodes.volume_names import SHARED_NAMES_FORMAT, can_share_name, find_volume
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError
 from nomadpy.scheduler.capacity.readiness import not_ready
 from nomadpy.scheduler.operators import DISTINCT_HOSTS, DISTINCT_PROPERTY
@@ -231,12 +232,19 @@ def why_not(
     problem = failed_constraint(tuple(volume.constraints or ()), node)
     if problem:
         return f"constraint {problem} is not satisfied"
-    existing = (node.host_volumes or {}).get(volume.name)
-    if existing is not None and existing.id != volume.id:
+    others = snapshot.host_volumes_by_node(node.id)
+    namesakes = [
+        other
+        for other in others
+        if other.name == volume.name and other.namespace != volume.namespace
+    ]
+    if namesakes and (problem := _sharing_problem(snapshot, volume, node, namesakes)):
+        return f'it already has a host volume "{volume.name}" in another namespace, and {problem}'
+    existing = find_volume(node.host_volumes, volume.namespace, volume.name)
+    if existing is not None and existing.id not in (volume.id, *(other.id for other in namesakes)):
         return f'it already has a host volume "{volume.name}"' + (
             "" if existing.id else " in its configuration"
         )
-    others = snapshot.host_volumes_by_node(node.id)
     for other in others:
         if (
             other.name == volume.name
@@ -247,6 +255,18 @@ def why_not(
     requested = volume.requested_capacity_min_bytes
     if requested and requested > _free_bytes(node, others):
         return f"it has less than {requested} bytes of free disk space"
+    return ""
+
+
+def _sharing_problem(
+    snapshot: Snapshot, volume: HostVolume, node: Node, namesakes: list[HostVolume]
+) -> str:
+    if snapshot.log_format() < SHARED_NAMES_FORMAT:
+        return needs_finalization("sharing a name", SHARED_NAMES_FORMAT, snapshot.log_format())
+    if SHARED_VOLUME_NAMES not in (node.attributes or {}).get(FEATURES_ATTRIBUTE, "").split(","):
+        return "must be upgraded to keep them apart"
+    if not all(can_share_name(volume.plugin_id, other.plugin_id) for other in namesakes):
+        return "an external plugin could give both the same storage"
     return ""
 
 

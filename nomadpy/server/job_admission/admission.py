@@ -61,6 +61,7 @@ from nomadpy.server.job_admission.connect import check_datacenters
 from nomadpy.server.job_admission.default_provider import with_consul_provider
 from nomadpy.server.job_admission.namespace_rules import rule_errors, with_default_pool
 from nomadpy.server.job_admission.scaling_policies import policy_notes
+from nomadpy.server.job_admission.teams import with_team_defaults
 from nomadpy.server.job_admission.unsupported import refused, without_effect
 from nomadpy.server.settings import ServerSettings
 from nomadpy.state.engine.snapshot import Snapshot
@@ -115,6 +116,7 @@ def admit(
     )
     job, parent_warnings = with_verified_parent(snapshot, job, rights)
     job = with_exposed_defaults(job, settings.identities)
+    job, team_warnings = with_team_defaults(job, snapshot.namespace(job.namespace))
     problems = validate(
         job,
         max_priority=settings.job_max_priority,
@@ -155,7 +157,7 @@ def admit(
     port_errors, port_warnings = undeclared_ports(job, settings, snapshot)
     strict = settings.strict_network_policy
     network_errors, network_warnings = network_escapes(job, namespace_row, strict=strict)
-    broken += port_errors + network_errors
+    broken += port_errors + [error for error in network_errors if error not in broken]
     broken += cycle_error(job, snapshot.job)
     broken += plugin_errors(snapshot, job)
     broken += image_errors(snapshot, job)
@@ -183,6 +185,7 @@ def admit(
         *ignored_policy,
         *blocked,
         *parent_warnings,
+        *team_warnings,
         *warnings(job),
         *without_effect(job, federated=federated),
         *undefined_claims(job, namespace_row),

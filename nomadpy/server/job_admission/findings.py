@@ -34,7 +34,9 @@ _ON_NODE: dict[str, Callable[[Node, str], bool]] = {
     "network": has_network,
     "attr": lambda node, name: name in (node.attributes or {}),
     "meta": lambda node, name: name in (node.meta or {}),
-    "volume": lambda node, name: name in (node.host_volumes or {}),
+    "volume": lambda node, name: any(
+        name in (key, volume.name) for key, volume in (node.host_volumes or {}).items()
+    ),
     "host_network": lambda node, name: name in (node.host_networks or {}),
 }
 

@@ -18,6 +18,7 @@ from nomadpy.models.envelope import DEFAULT_NAMESPACE
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.nodes.host_ports import host_names, port_range, proxy_ports, static_ports
 from nomadpy.models.nodes.node import DEFAULT_POOL
+from nomadpy.server.job_admission.teams import team_errors
 
 T = TypeVar("T")
 
@@ -39,7 +40,7 @@ def rule_errors(job: Job, namespace: Namespace, *, restrict_privileged: bool = F
 
     restrict_privileged: the server setting `restrict_privileged_ports`.
     """
-    errors: list[str] = []
+    errors = team_errors(job, namespace)
     capabilities = namespace.capabilities
     groups = job.task_groups or []
     if capabilities is not None:
@@ -73,9 +74,9 @@ def rule_errors(job: Job, namespace: Namespace, *, restrict_privileged: bool = F
 def _claim_errors(job: Job, namespace: Namespace, *, restrict_privileged: bool) -> Iterator[str]:
     rejected = f'is not allowed in namespace "{namespace.name}"'
     rules = namespace.port_configuration or ClaimRules()
-    restricted = (
-        restrict_privileged and namespace.name != DEFAULT_NAMESPACE and rules.allowed is None
-    )
+    by_servers = restrict_privileged and namespace.name != DEFAULT_NAMESPACE
+    restricted = (by_servers or namespace.team) and rules.allowed is None
+    cause = "the servers set restrict_privileged_ports" if by_servers else "it belongs to a team"
     ports = [("static", port) for port in static_ports(job)]
     ports += dict.fromkeys(("proxy", port) for _, port in proxy_ports(job))
     for kind, port in ports:
@@ -83,7 +84,7 @@ def _claim_errors(job: Job, namespace: Namespace, *, restrict_privileged: bool) 
             yield f"{kind} port {port} {rejected}: {reason}"
         elif restricted and port < FIRST_UNPRIVILEGED_PORT:
             yield (
-                f"{kind} port {port} {rejected}: the servers set restrict_privileged_ports. Use a port of "
+                f"{kind} port {port} {rejected}: {cause}. Use a port of "
                 f"{FIRST_UNPRIVILEGED_PORT} or above, or ask an operator to list it in the namespace's port_config"
             )
     yield from filter(None, (host_rule_error(namespace, name) for name in host_names(job)))

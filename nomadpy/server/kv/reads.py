@@ -17,6 +17,7 @@ from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import kv
 from nomadpy.runtime._response_budget import LARGE_BYTES
 from nomadpy.server.endpoint_base import Services
+from nomadpy.server.kv.database_keys import database_at
 from nomadpy.server.kv.validation import check_key
 from nomadpy.server.kv.values import Values
 from nomadpy.server.reads.list_pacing import Steps
@@ -55,7 +56,8 @@ class KVReads:
             return permissions.allows_key(namespace, name, capability)
 
         def namespaces(snapshot: Snapshot) -> list[str]:
-            if "local" in flags:
+            # A namespace that is shared with this one must not add keys to its databases.
+            if "local" in flags or database_at(snapshot, namespace, key):
                 return [namespace]
             return sharing.visible_namespaces(snapshot, namespace)
 

@@ -16,6 +16,7 @@ from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import kv
 from nomadpy.runtime.errors import NotFoundError
 from nomadpy.server.endpoint_base import Services, written
+from nomadpy.server.kv.database_keys import check_writer
 from nomadpy.server.kv.validation import check_session_id, session_of
 from nomadpy.server.reads.query import Found
 from nomadpy.state import schema
@@ -73,13 +74,15 @@ class KVSessions:
         )
         return written({"ID": applied.value}, applied.index)
 
-    async def renew(self, _: CallContext, request: calls.Write) -> Answer:
+    async def renew(self, context: CallContext, request: calls.Write) -> Answer:
         """Restart a session's TTL. Raises NotFoundError if the session has ended."""
         check_session_id(request.id)
         # Any later leader is elected after this request arrived, so the full TTL that it grants
         # ends after this one.
         await self._core.raft.read_index()
         name = (namespace_of(request), request.id)
+        # Renewing a failed primary's session would prevent the failover.
+        self._protect_databases(context, name)
         session = self._core.snapshot().rows(schema.SESSIONS).get(name)
         if session is None or not self._timers.renew(session):
             raise NotFoundError(f"Session id '{request.id}' not found")
@@ -90,8 +93,11 @@ class KVSessions:
         check_session_id(request.id)
         name = (namespace_of(request), request.id)
         permissions = context.principal.rights
-        if not permissions.allows_key_tree(name[0], "", "write"):
+        if context.principal.kind == "workload" or not permissions.allows_key_tree(
+            name[0], "", "write"
+        ):
             await self._queries.consistent()
+            self._protect_databases(context, name)
             for entry in sessions.held_by(self._core.snapshot(), name):
                 if not permissions.allows_key(entry.namespace, entry.key, "write"):
                     raise key_refusal("write", entry.namespace, "held by the session")
@@ -99,6 +105,11 @@ class KVSessions:
             commands.SessionInvalidate(sessions=[name]), request_id=request.options.request_id
         )
         return written(True, applied.index)
+
+    def _protect_databases(self, context: CallContext, session: tuple[str, str]) -> None:
+        snapshot = self._core.snapshot()
+        held = (entry.key for entry in sessions.held_by(snapshot, session))
+        check_writer(snapshot, context.principal.rights, session[0], held)
 
     def _on_node(self, session: Session, request: calls.SessionCreate) -> Session:
         """Bind a session to the client or server with the requested name, or else to an external node."""

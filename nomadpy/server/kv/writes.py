@@ -32,6 +32,7 @@ from nomadpy.runtime.errors import (
     UnsupportedError,
 )
 from nomadpy.server.endpoint_base import Services, appears
+from nomadpy.server.kv.database_keys import check_writer, written_keys
 from nomadpy.server.kv.validation import check_operation, check_transaction_size
 from nomadpy.server.kv.values import NO_KEY, Values
 from nomadpy.state import schema
@@ -60,11 +61,12 @@ class KVWrites:
         services.router.register(kv.APPLY, self.apply)
         services.router.register(kv.TRANSACTION, self.transaction)
 
-    async def apply(self, _: CallContext, request: calls.KVWrite) -> Answer:
+    async def apply(self, context: CallContext, request: calls.KVWrite) -> Answer:
         """See `kv.APPLY`."""
         if request.operation.verb not in WRITING_VERBS:
             raise InvalidRequestError(f'"{request.operation.verb}" is only valid in a transaction')
         check_operation(request.operation)
+        self._protect_databases(context, namespace_of(request), [request.operation])
         try:
             applied = await self._propose(request, [request.operation])
         except ConditionFailedError:
@@ -77,6 +79,7 @@ class KVWrites:
         """Run a transaction. One that only reads does not go through the log."""
         operations = request.operations
         check_transaction_size(operations)
+        self._protect_databases(context, namespace_of(request), operations)
         writes = any(operation.verb in WRITING_VERBS for operation in operations)
         extra = {} if writes else _READ_FIELDS
         try:
@@ -90,6 +93,17 @@ class KVWrites:
             {"Results": self._results(stored, context.principal.rights), "Errors": None, **extra}
         )
         return calls.KVTransactionReply(body=body, index=index)
+
+    def _protect_databases(
+        self, context: CallContext, namespace: str, operations: Sequence[KVOperation]
+    ) -> None:
+        snapshot = self._core.snapshot()
+        check_writer(
+            snapshot,
+            context.principal.rights,
+            namespace,
+            written_keys(snapshot, namespace, operations),
+        )
 
     def _results(self, stored: list[StoredEntry], permissions: Rights) -> list[dict[str, Any]]:
         values = Values(self._keyring, self._core.snapshot())

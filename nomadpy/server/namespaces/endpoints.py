@@ -13,7 +13,14 @@ from nomadpy.fsm.formats import needs_finalization
 from nomadpy.jobspec.parsing.durations import go_quote
 from nomadpy.jobspec.validation.error_list import format_errors
 from nomadpy.models import calls
-from nomadpy.models.access.namespace import EVERYONE, SHARING_FORMAT, ClaimRules, Namespace
+from nomadpy.models.access.namespace import (
+    EVERYONE,
+    SHARING_FORMAT,
+    TEAM_FORMAT,
+    ClaimRules,
+    Namespace,
+    Team,
+)
 from nomadpy.models.envelope import Answer
 from nomadpy.models.nodes.host_ports import CLAIMS_FORMAT, port_range
 from nomadpy.rpc.dispatch import CallContext
@@ -28,6 +35,7 @@ from nomadpy.state.engine.snapshot import Snapshot
 MAX_DESCRIPTION = 256
 MAX_CLAIM_RULES = 1000
 MAX_SHARED_WITH = 1000
+_MIN_PROCESSES, _MAX_PROCESSES = 16, 2**22
 _HISTORY_FORMAT = 11
 _HOST_PATTERN = re.compile(r"[a-zA-Z0-9*._-]{0,252}[a-zA-Z0-9*]")
 _NAME = re.compile(r"^[a-zA-Z0-9-]{1,128}$")
@@ -86,6 +94,7 @@ class Namespaces:
             raise ValidationError(
                 needs_finalization("shared_with", SHARING_FORMAT, self._core.log_format())
             )
+        namespace = msgspec.structs.replace(namespace, team=await self._team(namespace))
         namespace = msgspec.structs.replace(namespace, history_start=self._history_start(namespace))
         return await commit(
             self._core,
@@ -95,13 +104,29 @@ class Namespaces:
             request.options,
         )
 
+    async def _team(self, namespace: Namespace) -> Team | None:
+        """Tools that do not know the setting, such as Nomad's CLI, must not remove it by accident."""
+        if namespace.team is None:
+            await self._queries.consistent()
+            stored = self._core.snapshot().namespace(namespace.name)
+            return stored.team if stored else None
+        if namespace.team.enabled and self._core.log_format() < TEAM_FORMAT:
+            raise ValidationError(
+                needs_finalization("a team namespace", TEAM_FORMAT, self._core.log_format())
+            )
+        return namespace.team if namespace.team.enabled else None
+
     def _history_start(self, namespace: Namespace) -> int | None:
         core = self._core
         if namespace.history_start == 0 or core.log_format() < _HISTORY_FORMAT:
             return None
         if (stored := core.snapshot().namespace(namespace.name)) is not None:
             return stored.history_start
-        return core.clock.now_ns() if core.settings.isolate_namespace_history else None
+        return (
+            core.clock.now_ns()
+            if core.settings.isolate_namespace_history or namespace.team
+            else None
+        )
 
     async def delete(self, _: CallContext, request: calls.Write) -> Answer:
         """Delete an empty namespace."""
@@ -119,6 +144,8 @@ def errors_of(namespace: Namespace) -> list[str]:
         problems.append(f'invalid name "{namespace.name}". Must match regex {_NAME.pattern}')
     if len(namespace.description) > MAX_DESCRIPTION:
         problems.append(f"description longer than {MAX_DESCRIPTION}")
+    if namespace.team and not _MIN_PROCESSES <= namespace.team.max_processes <= _MAX_PROCESSES:
+        problems.append(f"max_processes must be between {_MIN_PROCESSES} and {_MAX_PROCESSES}")
     pools = namespace.node_pool_configuration
     if pools is not None and pools.allowed is not None and pools.denied is not None:
         problems.append("set either allowed or denied node pools, not both")

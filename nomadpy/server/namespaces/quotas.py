@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import hashlib
 import re
+from collections.abc import Callable
 from functools import partial
 
 import msgspec
@@ -25,6 +26,7 @@ from nomadpy.models.quotas.quota import (
     QuotaUsage,
 )
 from nomadpy.models.quotas.usage import HOST_NAMES
+from nomadpy.rpc.authorization import granted, require
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import quotas
 from nomadpy.runtime.errors import ValidationError
@@ -73,26 +75,34 @@ class Quotas:
 
         def read(snapshot: Snapshot) -> Listing[QuotaSpec]:
             return Listing(
-                _chosen(snapshot, request), request.options, token=lambda q: q.name, row=encode
+                _chosen(context, snapshot, request),
+                request.options,
+                token=lambda q: q.name,
+                row=encode,
             )
 
-        return await self._queries.page(context, quotas.LIST, request, ("quotas",), read)
+        _readable(context, self._core.snapshot())
+        is_filtered = not context.principal.rights.allows("quota:read")
+        tables = ("quotas", "namespaces") if is_filtered else ("quotas",)
+        return await self._queries.page(context, quotas.LIST, request, tables, read)
 
     async def usages(self, context: CallContext, request: calls.Read) -> Answer:
         """Return the usage of every quota."""
 
         def read(snapshot: Snapshot) -> Listing[QuotaSpec]:
             return Listing(
-                _chosen(snapshot, request),
+                _chosen(context, snapshot, request),
                 request.options,
                 token=lambda q: q.name,
                 row=lambda q: encode(self._usage(snapshot, q)),
             )
 
+        _readable(context, self._core.snapshot())
         return await self._queries.page(context, quotas.LIST_USAGES, request, _USED, read)
 
-    async def get(self, _: CallContext, request: calls.Read) -> Answer:
+    async def get(self, context: CallContext, request: calls.Read) -> Answer:
         """One quota."""
+        self._check_access(context, request.id)
         return await self._queries.row(
             request.options,
             "quotas",
@@ -100,8 +110,9 @@ class Quotas:
             missing="Quota not found",
         )
 
-    async def usage(self, _: CallContext, request: calls.Read) -> Answer:
+    async def usage(self, context: CallContext, request: calls.Read) -> Answer:
         """Return the usage of one quota."""
+        self._check_access(context, request.id)
 
         def read(snapshot: Snapshot) -> Found:
             quota, index = snapshot.quota(request.id), snapshot.table_index(*_USED)
@@ -112,6 +123,10 @@ class Quotas:
         return await self._queries.answer(
             request.options, [("table", name) for name in _USED], read
         )
+
+    def _check_access(self, context: CallContext, name: str) -> None:
+        if not _readable(context, self._core.snapshot())(name):
+            require(("quota:read",), context.principal.rights)
 
     def _usage(self, snapshot: Snapshot, quota: QuotaSpec) -> QuotaUsage:
         names_of = partial(routed_host_names, self._core.settings.ingress_tags)
@@ -210,9 +225,30 @@ def completed(quota: QuotaSpec) -> QuotaSpec:
     return msgspec.structs.replace(plain_quota, hash=_digest(plain_quota))
 
 
-def _chosen(snapshot: Snapshot, request: calls.Read) -> Span[QuotaSpec]:
-    prefix = request.options.prefix
-    return snapshot.quotas().where(lambda quota: quota.name.startswith(prefix))
+def _readable(context: CallContext, snapshot: Snapshot) -> Callable[[str], bool]:
+    """Return a test for the quotas that the caller can read. Raises PermissionDeniedError if there is none.
+
+    Without a `quota` rule, those are the quotas of the namespaces that it deploys to.
+    """
+    rights = context.principal.rights
+    if not rights.allows("quota:read") and not rights.allows("quota:deny"):
+        own = {
+            namespace.quota
+            for namespace in snapshot.namespaces()
+            if namespace.quota
+            and granted(("namespace:submit-job", "namespace:register-job"), rights, namespace.name)
+        }
+        if own:
+            return lambda name: name in own
+    require(("quota:read",), rights)
+    return lambda _: True
+
+
+def _chosen(context: CallContext, snapshot: Snapshot, request: calls.Read) -> Span[QuotaSpec]:
+    prefix, is_readable = request.options.prefix, _readable(context, snapshot)
+    return snapshot.quotas().where(
+        lambda quota: quota.name.startswith(prefix) and is_readable(quota.name)
+    )
 
 
 def _digest(written: msgspec.Struct) -> str:

@@ -12,6 +12,7 @@ from typing import Any
 import msgspec
 
 from nomadpy.fsm.commands import Replicate
+from nomadpy.models.access.namespace import TEAM_FORMAT, NamespaceCapabilities
 from nomadpy.models.cluster.regions import RowKey, Shared, SharedRows
 from nomadpy.models.nodes.host_ports import CLAIMS_FORMAT
 from nomadpy.models.quotas._formats import for_log_format
@@ -63,6 +64,10 @@ def compare(snapshot: Snapshot, shared: Shared, region: str, now_ns: int) -> Dif
             row = msgspec.structs.replace(
                 row, port_configuration=None, host_name_configuration=None
             )
+        if key[0] == "namespaces" and row.team and snapshot.log_format() < TEAM_FORMAT:
+            # This region cannot enforce a team's rules yet, so the namespace accepts no jobs here.
+            closed = NamespaceCapabilities(enabled_task_drivers=["none-until-upgraded"])
+            row = msgspec.structs.replace(row, team=None, capabilities=closed)
         present = row_at(snapshot, key)
         if present is None and key[0] == "acl_tokens" and 0 < row.expires_ns <= now_ns:
             # This region may have collected it before the authoritative one does.

@@ -10,6 +10,7 @@ from nomadpy.models.calls.volume_backups import VolumeCopyRequest
 from nomadpy.models.envelope import Answer
 from nomadpy.models.nodes.node import Node
 from nomadpy.models.nodes.volume_backup import copies_on, held_volume_ids
+from nomadpy.models.nodes.volume_names import SHARED_NAMES_FORMAT
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import client, host_volumes
 from nomadpy.runtime import logs
@@ -46,7 +47,12 @@ def corrections(snapshot: Snapshot, node: Node, now_ns: int) -> Iterator[VolumeC
     for copy in copies_on(node):
         # A restored snapshot has brought the record back. A replaced copy is outdated regardless.
         if copy.reason == "unregistered" and copy.volume_id in assigned:
-            yield VolumeCopyRequest(node_id=node.id, id=copy.id, action="reinstate")
+            yield VolumeCopyRequest(
+                node_id=node.id,
+                id=copy.id,
+                action="reinstate",
+                may_share_name=snapshot.log_format() >= SHARED_NAMES_FORMAT,
+            )
 
 
 class VolumeReconciler(Duty):

@@ -49,9 +49,10 @@ def choose_target(snapshot: Snapshot, volume: HostVolume, node_id: str = "") -> 
 
     def rank(node: Node) -> tuple[bool, int, int, int, str]:
         names = names_by_node.get(node.id, set())
+        static = {name for name, info in (node.host_volumes or {}).items() if not info.id}
         return (
             volume.name in names,
-            -len(companions & (names | set(node.host_volumes or ()))),
+            -len(companions & (names | static)),
             len(obstacles.on(node)),
             len(snapshot.host_volumes_by_node(node.id)),
             node.id,

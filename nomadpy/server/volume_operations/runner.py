@@ -155,7 +155,9 @@ class VolumeOperations(Duty):
         return progress.succeeded(volume)
 
     async def _create_target(self, target: HostVolume, operation: VolumeOperation) -> None:
-        await create_on_node(self._router, target, operation.start_time)
+        await create_on_node(
+            self._router, target, operation.start_time, log_format=self._core.log_format()
+        )
         request = VolumeBackupsRequest(node_id=target.node_id, volume_id=target.id)
         reply = await self._router.call(client.VOLUME_BACKUPS, request, timeout_s=NODE_TIMEOUT_S)
         if all(backup.id != operation.backup_id for backup in reply.backups):
@@ -219,7 +221,7 @@ class VolumeOperations(Duty):
         if not command.node_id:
             return command
         # The volume exists, so this only returns its path and size.
-        target = await create_on_node(self._router, on_node)
+        target = await create_on_node(self._router, on_node, log_format=self._core.log_format())
         if operation.kind == "recover":
             command = replace(command, evaluations=self._evaluations(volume))
         return replace(

@@ -28,6 +28,7 @@ from nomadpy.models.nodes.host_volume import (
 )
 from nomadpy.models.nodes.node import Node
 from nomadpy.models.nodes.volume_backup import VolumeOperation
+from nomadpy.models.nodes.volume_names import find_volume
 from nomadpy.models.quotas.limits import limits
 from nomadpy.models.quotas.usage import HOST_VOLUMES
 from nomadpy.models.statuses import CLIENT_TERMINAL
@@ -137,7 +138,7 @@ def is_reachable(node: Node | None, volume: HostVolume) -> bool:
     """Whether the node is connected and reports the volume."""
     if node is None or node.status in _UNREACHABLE_STATUSES:
         return False
-    reported = (node.host_volumes or {}).get(volume.name)
+    reported = find_volume(node.host_volumes, volume.namespace, volume.name)
     return reported is not None and reported.id == volume.id
 
 
@@ -209,7 +210,11 @@ def follow(tx: Transaction, node_id: str) -> None:
             volume = msgspec.structs.replace(volume, operation=canceled, modify_index=tx.index)
             tx.put(schema.HOST_VOLUMES, (volume.namespace, volume.id), volume)
         state, path = volume.state, volume.host_path
-        reported = (node.host_volumes or {}).get(volume.name) if node is not None else None
+        reported = (
+            find_volume(node.host_volumes, volume.namespace, volume.name)
+            if node is not None
+            else None
+        )
         is_reported = reported is not None and reported.id == volume.id
         if node is None or node.status in _UNREACHABLE_STATUSES or not is_reported:
             state = UNAVAILABLE if state == READY else state
@@ -331,7 +336,9 @@ def _claim(tx: Transaction, alloc: Allocation) -> None:
 
 
 def _volume_at(node: Node, request: VolumeRequest, alloc: Allocation) -> str:
-    volume = (node.host_volumes or {}).get(source_of(request, index_of(alloc.name)))
+    volume = find_volume(
+        node.host_volumes, alloc.namespace, source_of(request, index_of(alloc.name))
+    )
     return "" if volume is None else volume.id
 
 

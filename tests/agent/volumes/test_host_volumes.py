@@ -22,6 +22,7 @@ from nomadpy.models.calls.volume_backups import VolumeCopyRequest
 from nomadpy.models.nodes.node import HostVolumeInfo
 from nomadpy.models.nodes.node import Node as ReportedNode
 from nomadpy.models.nodes.volume_backup import copies_on
+from nomadpy.models.nodes.volume_names import find_volume
 from nomadpy.runtime.errors import InvalidRequestError, NomadError, NotFoundError
 
 pytestmark = pytest.mark.real_time
@@ -68,6 +69,7 @@ class Node:
             static=self.static,
             changed=self._changed,
             users=lambda name: self.users.get(name, []),
+            namespace_of=lambda alloc_id: alloc_id.partition("@")[2] or "default",
         )
         await volumes.load()
         async with asyncio.TaskGroup() as group:
@@ -527,3 +529,23 @@ async def test_a_plugin_that_stores_volumes_by_name_cannot_reuse_a_copy(tmp_path
         await change_copy(volumes, "set-aside", reason="unregistered")
         with pytest.raises(VolumeNameTakenError, match="volume copy list"):
             await volumes.create(None, create(OTHER_VOLUME_ID, plugin_id="plug"))
+
+
+async def test_namespaces_with_the_same_volume_name_keep_their_own(tmp_path: Path) -> None:
+    node = Node(tmp_path)
+    async with node.agent() as volumes:
+        await volumes.create(None, create("1", namespace="a", plugin_id="plug"))
+        for unsafe in ({}, {"may_share_name": True, "plugin_id": "plug"}):
+            with pytest.raises(VolumeNameTakenError):
+                await volumes.create(None, create("2", namespace="b", **unsafe))
+        await volumes.create(None, create("2", namespace="b", may_share_name=True))
+        await volumes.create(None, create("3", "a/data", namespace="c"))
+    async with node.agent() as volumes:
+        names = [("a", "data"), ("b", "data"), ("c", "a/data"), ("c", "data"), ("b", "b/data")]
+        found = [find_volume(volumes.offered(), *name) for name in names]
+        assert [volume and volume.id for volume in found] == ["1", "2", "3", None, None]
+        node.users["data"] = ["alloc@a"]
+        await volumes.delete(None, delete("2"))
+        assert find_volume(volumes.offered(), "a", "data").id == "1"
+        with pytest.raises(VolumeInUseError):
+            await volumes.delete(None, delete("1"))

@@ -18,7 +18,13 @@ from nomadpy.models.nodes.host_volume import (
     HostVolumeCapability,
     TaskGroupHostVolumeClaim,
 )
-from nomadpy.models.nodes.node import DrainSpec, HostVolumeInfo, NodePool
+from nomadpy.models.nodes.node import (
+    FEATURES,
+    FEATURES_ATTRIBUTE,
+    DrainSpec,
+    HostVolumeInfo,
+    NodePool,
+)
 from nomadpy.rpc.dispatch import CallContext, Dispatcher
 from nomadpy.rpc.method import Method
 from nomadpy.rpc.methods import client, host_volumes, jobs, node_pools, search
@@ -30,6 +36,7 @@ from nomadpy.runtime.errors import (
     NomadError,
     NotFoundError,
 )
+from tests.support.server.kv_client import KVClient
 from tests.support.server.server_world import SECOND, FakeNode, World, body, job, running
 
 MKDIR = {"plugins.host_volume.mkdir.version": "0.0.1"}
@@ -642,3 +649,18 @@ async def test_group_can_move_after_its_claim_is_deleted() -> None:
         (alloc,) = await world.until(other.node.wanted, "the job to be placed")
         (row,) = await world.get(host_volumes.LIST_CLAIMS)
         assert (row["VolumeID"], row["AllocID"]) == (second.id, alloc.id)
+
+
+@pytest.mark.parametrize(
+    ("log_format", "features", "reason"),
+    [(11, FEATURES, "requires log format 12"), (12, "", "must be upgraded")],
+)
+async def test_namespaces_share_a_name_only_after_an_upgrade(log_format, features, reason) -> None:
+    attributes = MKDIR | {FEATURES_ATTRIBUTE: features}
+    async with (
+        running(log_formats=(1, log_format)) as world,
+        volume_node(world, attributes=attributes),
+    ):
+        await KVClient(world).namespace("b")
+        await create(world, volume_request(namespace="b"), namespace="b")
+        assert reason in await rejection(world, volume_request())

@@ -8,7 +8,9 @@ import pytest
 from nomadpy.acl.compiled import compile_rights
 from nomadpy.acl.policy import parse_rules
 from nomadpy.acl.workload import Workload, WorkloadRights
+from nomadpy.models import calls
 from nomadpy.models.access.acl import JobACL
+from nomadpy.rpc.methods import variables
 from nomadpy.runtime.errors import InvalidRequestError, PermissionDeniedError
 from tests.server.access_control.test_access_control import ROOT, controlled, put
 from tests.server.identity.test_workload_access import identity_of
@@ -119,3 +121,34 @@ def test_a_recursive_delete_is_never_allowed_over_a_key_that_cannot_be_written()
 def test_an_unknown_capability_is_rejected_by_name():
     with pytest.raises(InvalidRequestError, match="Invalid key capability 'destroy'"):
         parse_rules(rules({"a": "destroy"}))
+
+
+async def test_only_members_and_explicit_rules_can_change_a_databases_keys():
+    async with controlled(1) as (world, _):
+        node, root, scope = await world.node(), KVClient(world, token=ROOT), "service/db-0123abcd/"
+        record = {"path": "nomad/jobs/db/postgres", "items": {"id": "db-0123abcd"}}
+        await root.call(variables.APPLY, calls.VariableApply, op="set", **record)
+        for name in ("db", "web"):
+            await put(world, ROOT, name)
+        member, web = [
+            KVClient(world, token=await identity_of(world, node, name)) for name in ("db", "web")
+        ]
+        session = await member.session()
+        assert await member.apply("lock", f"{scope}leader", session=session)
+        await member.renew(session)
+        await assert_denied(
+            web.put(f"{scope}config"),
+            web.transact(("set", "own"), ("delete", f"{scope}leader")),
+            web.apply("unlock", f"{scope}leader", session=session),
+            *(web.apply("delete-tree", scope[:length]) for length in range(len(scope) + 1)),
+            web.renew(session),
+            web.destroy(session),
+        )
+        await web.put("service/other-0123abcd/config")
+        await web.apply("delete-tree", "service/other")
+        await (await root.namespace("infra", shared_with=["default"])).put(f"{scope}failover")
+        assert await member.keys(scope) == [f"{scope}leader"]
+        await (await client_with(world, {"*": "write"})).put(f"{scope}config")
+        bound = JobACL(namespace="default", job_id="web")
+        await Operator(world, ROOT).policy("web", rules({"service/db-*": "write"}), job_acl=bound)
+        await web.put(f"{scope}config")

@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-import contextlib
-import re
-
-from nomadpy._postgres import job, members, record, volumes
+from nomadpy._postgres import job, members, volumes
+from nomadpy._postgres.listing import list_databases
 from nomadpy._postgres.members import Member, Replica
 from nomadpy._postgres.record import Database, Row, find
 from nomadpy.api_client.client import Client
 from nomadpy.cli.commands._postgres import control
 from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.hints import proposed
+from nomadpy.cli.core.id_lookup import say_none
 from nomadpy.cli.core.output import age, each_line, pairs, say, section, short, size, table
 
 
@@ -27,20 +26,15 @@ def status(call: Call) -> int:
     if call.operands:
         show(call, control.require(call, deployed=False))
         return 0
-    rows = []
-    for variable in find(call.client, "/v1/vars", prefix="nomad/jobs/") or ():
-        if match := re.fullmatch(r"nomad/jobs/([^/]+)/postgres", variable["Path"]):
-            settings = call.client.settings._replace(namespace=variable["Namespace"])
-            with (
-                contextlib.closing(Client(settings)) as client,
-                contextlib.suppress(record.NotDatabaseError),
-            ):
-                if database := record.load(client, match[1]):
-                    rows.append(_summary(client, database))
-    if not call.formatted(rows):
-        columns = ("Name", "Namespace", "Health", "Replication", "Backups")
-        cells = [[row[column] for column in columns] for row in rows]
-        say(table("|".join(columns), cells) if rows else "No databases found")
+    rows = list_databases(call.client, _summary)
+    if call.formatted(rows):
+        return 0
+    columns = ("Name", "Namespace", "Health", "Replication", "Backups")
+    if rows:
+        cells = [[row.get(column, "(not allowed)") for column in columns] for row in rows]
+        say(table("|".join(columns), cells))
+    else:
+        say_none(call.client, "No databases found")
     return 0
 
 

@@ -8,6 +8,7 @@ from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.flags import text
+from nomadpy.cli.core.id_lookup import note_hidden
 from nomadpy.cli.core.output import pairs, say, section, table, warn
 from nomadpy.cli.files.text_input import read_file
 
@@ -76,6 +77,7 @@ def list_(call: Call) -> int:
         return 0
     if not policies:
         say("No policies found")
+        note_hidden(call.client, "policies other than its own")
     else:
         say(table("Name|Description", [[p["Name"], p["Description"]] for p in policies]))
     return 0

@@ -8,7 +8,7 @@ from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import ApiError
 from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, many, text
-from nomadpy.cli.core.id_lookup import exact_id
+from nomadpy.cli.core.id_lookup import exact_id, note_hidden
 from nomadpy.cli.core.output import pairs, say, table
 
 _NAME = text("name", "The role name. Can contain letters, digits, and dashes.", "name")
@@ -85,6 +85,7 @@ def list_(call: Call) -> int:
         return 0
     if not roles:
         say("No ACL roles found")
+        note_hidden(call.client, "roles other than its own")
     else:
         missing = _missing(call.client, roles)
         rows = [[r["ID"], r["Name"], r["Description"], _policies(r, missing)] for r in roles]

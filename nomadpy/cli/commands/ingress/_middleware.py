@@ -8,6 +8,7 @@ from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import CliError
 from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.flags import Flag
+from nomadpy.cli.core.id_lookup import say_no_variables
 from nomadpy.cli.core.output import say, stamp, table
 from nomadpy.models.network._middleware import DEFINITION_ITEM, DEFINITIONS, Middleware, plain_name
 
@@ -53,7 +54,10 @@ def list_(call: Call) -> int:
             [row["Name"], row["Namespace"], ", ".join(row["Services"]), stamp(row["ModifyTime"])]
             for row in entries
         ]
-        say(table("Name|Namespace|Services|Updated", rows) if rows else "No middleware found")
+        if rows:
+            say(table("Name|Namespace|Services|Updated", rows))
+        else:
+            say_no_variables(call.client, DEFINITIONS, "No middleware found")
     return 0
 
 

@@ -15,6 +15,7 @@ from nomadpy.api_client.errors import CliError
 from nomadpy.cli.core.command import Call, command
 from nomadpy.cli.core.flags import Flag, text
 from nomadpy.cli.core.hints import proposed, target_flags
+from nomadpy.cli.core.id_lookup import say_no_variables
 from nomadpy.cli.core.output import say, warn
 from nomadpy.cli.files.text_input import read_file, write_new
 
@@ -88,11 +89,13 @@ def _example_driver(call: Call) -> str:
 def _list_templates(call: Call) -> int:
     rows = call.client.get("/v1/vars", {"prefix": _TEMPLATES}, doing="listing job templates")
     if not rows:
-        say(
+        say_no_variables(
+            call.client,
+            _TEMPLATES,
             "No job templates found. To create one, run: "
             + proposed(
                 call.client.settings, "var set", [f"{_TEMPLATES}NAME", "template=@job.nomad.hcl"]
-            )
+            ),
         )
     for row in rows:
         say(row["Path"].removeprefix(_TEMPLATES))

@@ -11,6 +11,7 @@ from pathlib import Path
 
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.namespaces import requires_group_network
 from nomadpy.cli.commands.mapreduce.options import FLAGS, bounded, run_of
 from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.flags import UsageError
@@ -78,7 +79,8 @@ def _execute(client: Client, run: Run, schedule: Schedule, output: Path) -> None
 
 @contextlib.contextmanager
 def _running(client: Client, workers: Workers) -> Iterator[None]:
-    client.put("/v1/jobs", {"Job": job_of(workers)}, doing="registering the workers")
+    bridge = requires_group_network(client, client.settings.namespace or "default")
+    client.put("/v1/jobs", {"Job": job_of(workers, bridge=bridge)}, doing="registering the workers")
     before = signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
         warn(f"Job {workers.job_id}")

@@ -11,6 +11,7 @@ from nomadpy.cli.commands.job.rows import jobs_table
 from nomadpy.cli.commands.node.status import nodes_table
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, number, text
+from nomadpy.cli.core.id_lookup import note_hidden
 from nomadpy.cli.core.output import duration, pairs, say, section, stamp, table
 from nomadpy.cli.files.spec_file import Field, Part, Schema, read_spec, truth
 from nomadpy.cli.files.spec_file import pairs as map_of_texts
@@ -208,6 +209,8 @@ def list_(call: Call) -> int:
     rows = call.client.get("/v1/node/pools", _page(call), doing="querying node pools")
     if not call.formatted(rows):
         say(_table(rows))
+    if not rows:
+        note_hidden(call.client, "node pools without a node_pool rule")
     return 0
 
 
