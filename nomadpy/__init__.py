@@ -2,10 +2,10 @@
 
 import sys
 
+from nomadpy._compat import FormerNames
+
 # mypy knows the name; importing typing itself would cost half a megabyte in every task supervisor.
 TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from importlib.machinery import ModuleSpec
 
 NOMAD_COMPATIBLE = "2.0.0"
 """The Nomad version whose API is served. Nomad's tools and job constraints read it wherever they expect a version."""
@@ -23,16 +23,4 @@ else:
         return globals().setdefault(name, running_version())
 
 
-class _FormerNames:
-    """The import finder of last resort, so it costs nothing until a module is missing."""
-
-    @staticmethod
-    def find_spec(name: str, _path: object, _target: object = None) -> "ModuleSpec | None":
-        if not name.startswith("nomadpy.") or name.startswith("nomadpy._"):
-            return None
-        from nomadpy._compat.modules import find_former_module
-
-        return find_former_module(name)
-
-
-sys.meta_path.append(_FormerNames)
+sys.meta_path.insert(0, FormerNames)

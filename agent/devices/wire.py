@@ -18,7 +18,6 @@ from typing import Annotated, Any
 
 import msgspec
 
-from nomadpy._compat import keep_former_attributes
 from nomadpy.agent.devices.base import WHOLE, Reservation
 from nomadpy.agent.drivers.base import TaskDevice, TaskMount
 from nomadpy.models.jobs.resources import AllocatedDeviceResource, Attribute
@@ -260,6 +259,3 @@ def _stat_value(measurement: Figure) -> StatValue:
         unit=measurement.unit,
         desc=measurement.desc,
     )
-
-
-keep_former_attributes(__name__)

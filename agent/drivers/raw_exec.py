@@ -14,7 +14,6 @@ from typing import Any
 
 import msgspec
 
-from nomadpy._compat import keep_former_attributes
 from nomadpy.agent.drivers.base import (
     DriverError,
     DriverFingerprint,
@@ -161,6 +160,3 @@ def _lookup(command: str, task: TaskConfig, env: Mapping[str, str]) -> str:
     if on_path is None:
         raise DriverError(f"failed to launch command: executable file {command!r} not found")
     return on_path
-
-
-keep_former_attributes(__name__)

@@ -66,9 +66,6 @@ def load(
     """
     drivers: dict[str, Driver] = {}
     for entry in metadata.entry_points(group=GROUP) if offered is None else offered:
-        from nomadpy._compat.agent_package import accept_former_name
-
-        accept_former_name()
         if entry.name in taken or entry.name in drivers:
             log.warning("duplicate driver name", driver=entry.name, value=entry.value)
             continue

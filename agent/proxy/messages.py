@@ -12,7 +12,6 @@ import os
 
 import msgspec
 
-from nomadpy._compat import keep_former_attributes
 from nomadpy.agent.dns import settings
 from nomadpy.agent.proxy.stats import ServiceFigures
 from nomadpy.agent.proxy.table import Listener, Table
@@ -79,6 +78,3 @@ def code_version() -> str:
         with open(path, "rb") as file:
             digest.update(file.read())
     return digest.hexdigest()
-
-
-keep_former_attributes(__name__)

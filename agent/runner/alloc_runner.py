@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 
-from nomadpy._compat import keep_former_attributes
 from nomadpy.agent import task_env
 from nomadpy.agent._fencing.lease import AllocLease, Renew
 from nomadpy.agent.hooks.base import HookedAlloc, HookState, SetupError
@@ -518,6 +517,3 @@ class AllocRunner:
     @staticmethod
     def _all_tasks_dead(states: dict[str, TaskState]) -> bool:
         return all(state.state == lifecycle.DEAD for state in states.values())
-
-
-keep_former_attributes(__name__)

@@ -6,7 +6,6 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 
-from nomadpy._compat import keep_former_attributes
 from nomadpy.agent._fencing.base import Watchdogs
 from nomadpy.agent.alloc_dir.task_dir import TaskDirectories
 from nomadpy.agent.drivers.base import Driver
@@ -54,6 +53,3 @@ class RunnerContext:
     def kill_timeout_ns(self, task: Task) -> int:
         """How long the task has to exit after its kill signal."""
         return min(task.kill_timeout, int(self.max_kill_timeout_s * 1_000_000_000))
-
-
-keep_former_attributes(__name__)

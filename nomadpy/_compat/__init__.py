@@ -1,56 +1,191 @@
-"""Keep the Python names of earlier releases working.
+"""Keep the Python names of earlier releases working, through one import hook that `nomadpy` installs.
 
-Current modules import only the two hooks below. The rest of this package loads when a program uses a former name.
+No other module refers to this package. Every process loads this file, so it imports nothing until it is needed, and the rest of
+the package loads only when a program uses a former name.
 """
 
-from __future__ import annotations
-
-import functools
 import sys
-from importlib import import_module
-from importlib.machinery import PathFinder
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable
-    from typing import Any, TypeVar
+    from collections.abc import Sequence
+    from importlib.machinery import ModuleSpec
+    from types import ModuleType
+    from typing import Any
 
-    Function = TypeVar("Function", bound=Callable[..., Any])
+FORMER = {
+    "agent.devices.wire": {"agent.devices.wire": "fault=problem"},
+    "agent.drivers.docker": {"agent.drivers.docker.driver": "DockerDriver"},
+    "agent.drivers.raw_exec": {"agent.drivers.supervised": "signal_number"},
+    "agent.proxy.messages": {"agent.proxy.messages": "Fault=ListenerError"},
+    "agent.runner.alloc_runner": {"runtime.event_loop.notifier": "Pulse=ChangeNotifier"},
+    "agent.runner.context": {"agent.hooks.base": "SetupError"},
+    "cli.alloc": {"cli.commands.alloc.commands": "status stop restart signal stats one_task"},
+    "cli.files.driver_fields": {
+        "agent.task_checks": "schema_of",
+        "cli.files.driver_fields": "config_faults=config_errors",
+    },
+    "cli.files.volume_spec": {"cli.files.spec_values": "size_in_bytes"},
+    "cli.job": {"cli.commands.job.commands": "run stop scale revert evaluate"},
+    "cli.main": {"cli.registry": "Entry"},
+    "cli.node": {"cli.commands.node.commands": "eligibility drain"},
+    "cli.operator": {
+        "cli.commands.operator.commands": "raft_peers autopilot health scheduler set_scheduler metrics api"
+    },
+    "config.audit": {"config.audit": "audit_faults=audit_errors"},
+    "config.autoscaler": {"config.autoscaler": "autoscaler_faults=autoscaler_errors"},
+    "config.devices": {"config.devices": "device_faults=device_errors plugin_faults=plugin_errors"},
+    "config.keyring": {"config.keyring": "keyring_faults=keyring_errors"},
+    "config.read": {"config.read": "Said=ParsedSettings read_document=read_settings"},
+    "daemon.free_memory": {"runtime.libc": "trim=malloc_trim"},
+    "daemon.gauges": {
+        "daemon.gauges.fsm_timing": "MeasuredStateMachine",
+        "daemon.gauges.collect": "HostFigures RuntimeGauges ServerGauges ClientGauges",
+    },
+    "daemon.settings": {
+        "daemon.setup.client_settings": "agent_config fingerprint_config network_settings template_settings"
+    },
+    "fsm.commands": {"fsm.codec": "encode_entry EntryCodec unknown_tag decode_entry"},
+    "jobspec.availability": {"jobspec.availability": "availability_faults=availability_errors"},
+    "jobspec.dependencies": {
+        "jobspec.dependencies": "dependency_faults=dependency_errors cycle_fault=cycle_error"
+    },
+    "jobspec.multiregion": {"jobspec.multiregion": "multiregion_faults=multiregion_errors"},
+    "raft.node": {"raft.main_loop": "exit_process"},
+    "rpc.methods": {"rpc.method": "Method"},
+    "scheduler.dependencies": {"scheduler.dependencies": "Standing=DependencyStatus"},
+    "scheduler.explain": {"scheduler.explain.obstacles": "drivers_of explain_job"},
+    "scheduler.placement": {"scheduler.placement.group_placer": "Choice GroupPlacer"},
+    "server.leader.duties": {"server.liveness.missed_heartbeats": "status_when_silent"},
+    "server.login.binding": {"server.login.binding": "selector_fault=selector_error"},
+    "server.login.method_rules": {
+        "server.login.method_rules": "method_faults=method_errors rule_faults=rule_errors"
+    },
+}
+"""For each module, the modules that have its former attributes now, each as NAME or OLD=NEW. Relative to `nomadpy`."""
+
+KEYWORDS = {
+    "agent.host_volume_plugins": {
+        "MkdirPlugin.create": {"anew": "is_new"},
+        "ExternalPlugin.create": {"anew": "is_new"},
+    },
+    "chaos.keeping": {"GuardianClient.__init__": {"tell": "on_event"}},
+    "chaos.pictures": {"Axis.bar": {"told": "tooltip"}},
+    "hcl.faults": {
+        "NamedText.brief": {"fault": "problem"},
+        "NamedText.shown": {"fault": "problem"},
+    },
+    "importers.model": {"Port.map_from": {"said": "source_field"}},
+    "jobspec.faults": {"format_errors": {"faults": "problems"}, "nested": {"faults": "problems"}},
+    "pki.join_token": {"encode": {"said": "contents"}},
+    "scheduler.scaling.policy": {"read_duration": {"faults": "problems"}},
+}
+"""For each current or former module, its functions' renamed parameters."""
+
+MEMBERS = {
+    "chaos.history": {"Call.told": "describe"},
+    "hcl.faults": {"DiagnosticError.fault": "problem", "HclError.faults": "problems"},
+}
+"""For each current or former module, the current names of its classes' methods and attributes."""
+
+
+class FormerNames:
+    """An import finder that serves former modules, and adds former names to the modules that had them."""
+
+    @classmethod
+    def find_spec(
+        cls, name: str, path: "Sequence[str] | None", _target: object = None
+    ) -> "ModuleSpec | None":
+        package, _, key = name.partition(".")
+        spec: ModuleSpec | None
+        if package == "agent" and "nomadpy.agent.drivers.third_party" in sys.modules:
+            spec = _load("agent_package").AgentAlias().find_spec(name, path)
+        elif package != "nomadpy" or not key:
+            spec = None
+        elif (spec := cls.find_current(name, path)) is None:
+            spec = _load("modules").find_former_module(name)
+        elif key in FORMER or key in KEYWORDS or key in MEMBERS or key.startswith("api.routes."):
+            # Only these get a `__getattr__`, which slows down every attribute lookup on a module.
+            _extend_after_loading(spec.loader)
+        return spec
+
+    @classmethod
+    def find_current(cls, name: str, path: "Sequence[str] | None") -> "ModuleSpec | None":
+        """Return what the other finders have under this name."""
+        parent = name.rpartition(".")[0]
+        if getattr(sys.modules.get(parent), "__name__", parent) != parent:
+            return None  # The package is an alias, and its modules must not be loaded twice.
+        for finder in sys.meta_path:
+            if (
+                finder is not cls
+                and hasattr(finder, "find_spec")
+                and (spec := finder.find_spec(name, path))
+            ):
+                return spec
+        return None
+
+
+def _load(module: str) -> "Any":
+    return __import__(module, globals(), level=1)
+
+
+def _extend_after_loading(loader: "Any") -> None:
+    execute = loader.exec_module
+
+    def exec_module(module: "ModuleType") -> None:
+        vars(loader).pop("exec_module", None)
+        execute(module)
+        keep_former_attributes(module.__name__)
+        adapt(module.__name__, module)
+
+    loader.exec_module = exec_module
 
 
 def keep_former_attributes(module: str) -> None:
-    """Let a module resolve the names that attributes.py or route_handlers.tsv list for it."""
+    """Let a module resolve the names that FORMER or route_handlers.tsv list for it."""
     namespace = vars(sys.modules[module])
 
     def resolve(name: str) -> object:
         # `from package import submodule` probes for the attribute before it imports.
-        if name.startswith("_") or PathFinder.find_spec(name, namespace.get("__path__", [])):
+        if name.startswith("_") or FormerNames.find_current(
+            f"{module}.{name}", namespace.get("__path__", [])
+        ):
             raise AttributeError(f"module {module!r} has no attribute {name!r}")
-        return import_module("nomadpy._compat.attributes").resolve(module, name)
+        return _load("attributes").resolve(module, name)
 
-    # A plain `def __getattr__` in the module would make type checkers accept every name.
     namespace["__getattr__"] = resolve
 
 
-def former_keywords(**renamed: str) -> Callable[[Function], Function]:
-    """Let a function accept its former parameter names, given as OLD="NEW"."""
+def adapt(former_name: str, module: "ModuleType") -> None:
+    """Apply KEYWORDS and MEMBERS to `module`. Its current names keep working."""
+    key = former_name.removeprefix("nomadpy.")
+    for path, renamed in KEYWORDS.get(key, {}).items():
+        owner, name = _locate(module, path)
+        setattr(owner, name, _with_keywords(getattr(owner, name), renamed))
+    for path, current in MEMBERS.get(key, {}).items():
+        from operator import attrgetter
 
-    def translate(keywords: dict[str, Any]) -> dict[str, Any]:
+        owner, name = _locate(module, path)
+        setattr(owner, name, getattr(owner, current, None) or property(attrgetter(current)))
+
+
+def _locate(module: "ModuleType", path: str) -> tuple[object, str]:
+    owner, _, name = path.rpartition(".")
+    return getattr(module, owner) if owner else module, name
+
+
+def _with_keywords(function: "Any", renamed: dict[str, str]) -> object:
+    import functools
+
+    def call(*args: object, **keywords: object) -> "Any":
         translated = {renamed.get(name, name): value for name, value in keywords.items()}
         if len(translated) < len(keywords):
             raise TypeError("an argument was passed under both its former and its current name")
-        return translated
+        return function(*args, **translated)
 
-    def decorate(function: Any) -> Any:
-        def call(*args: Any, **keywords: Any) -> Any:
-            return function(*args, **translate(keywords))
+    async def call_async(*args: object, **keywords: object) -> object:
+        return await call(*args, **keywords)
 
-        async def call_async(*args: Any, **keywords: Any) -> Any:
-            return await function(*args, **translate(keywords))
-
-        is_async = (
-            function.__code__.co_flags & 0x80
-        )  # inspect.CO_COROUTINE; inspect is slow to import
-        return functools.wraps(function)(call_async if is_async else call)
-
-    return decorate
+    # This is inspect.CO_COROUTINE, but inspect is slow to import.
+    is_async = function.__code__.co_flags & 0x80
+    return functools.wraps(function)(call_async if is_async else call)

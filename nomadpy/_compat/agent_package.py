@@ -16,7 +16,7 @@ _FORMER = "agent"
 _PACKAGE_FILE = Path(nomadpy.agent.__file__).resolve()
 
 
-class _FormerName(MetaPathFinder):
+class AgentAlias(MetaPathFinder):
     """An import finder for `agent` and its submodules, unless another package has that name."""
 
     def find_spec(
@@ -38,5 +38,5 @@ class _FormerName(MetaPathFinder):
 
 def accept_former_name() -> None:
     """Install the alias in this process. Idempotent."""
-    if not any(isinstance(finder, _FormerName) for finder in sys.meta_path):
-        sys.meta_path.insert(0, _FormerName())
+    if not any(isinstance(finder, AgentAlias) for finder in sys.meta_path):
+        sys.meta_path.insert(0, AgentAlias())

@@ -14,7 +14,7 @@ from pathlib import Path
 from pkgutil import resolve_name
 from types import CodeType, ModuleType
 
-from nomadpy._compat.adapters import adapt
+from nomadpy._compat import adapt
 from nomadpy._compat.attributes import FormerAttributes
 
 
@@ -68,4 +68,11 @@ def find_former_module(name: str) -> ModuleSpec | None:
     if any(old.startswith(f"{name}.") for old in moved):
         # An empty package, so that its modules are aliased too instead of being loaded twice.
         return ModuleSpec(name, None, is_package=True)
+    parent, _, last = name.rpartition(".")
+    package = getattr(sys.modules.get(parent), "__name__", parent)
+    # Release 2b104404 marked its new modules and packages with an underscore.
+    target = f"{package}.{last.removeprefix('_')}"
+    if target != name and find_spec(target):
+        warnings.warn(f"{name} has moved to {target}", DeprecationWarning, stacklevel=3)
+        return alias_spec(name, target)
     return None

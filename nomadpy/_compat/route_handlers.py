@@ -8,8 +8,7 @@ from __future__ import annotations
 import functools
 import sys
 from pathlib import Path
-
-from nomadpy.api.context import AnyRoute
+from typing import Any
 
 
 @functools.cache
@@ -22,10 +21,10 @@ def former_handlers() -> dict[tuple[str, str], tuple[str, str]]:
     }
 
 
-def find_former_route(module: str, name: str) -> AnyRoute | None:
+def find_former_route(module: str, name: str) -> Any:
     """Return the route that the handler `name` of an imported module served, or None if it never had one."""
     if (module, name) not in former_handlers():
         return None
     method, path = former_handlers()[module, name]
-    routes: list[AnyRoute] = sys.modules[module].ROUTES
+    routes = sys.modules[module].ROUTES
     return next(route for route in routes if route.path == path and method in route.methods.split())

@@ -11,7 +11,6 @@ import os
 import sys
 from collections.abc import Sequence
 
-from nomadpy._compat import keep_former_attributes
 from nomadpy.api_client.errors import CliError
 from nomadpy.cli.core.command_list import overview
 from nomadpy.cli.core.output import say, warn
@@ -117,6 +116,3 @@ def _longest_group(words: list[str]) -> list[str]:
         if any(name.startswith(" ".join(words[:length]) + " ") for name in COMMANDS):
             return words[:length]
     return []
-
-
-keep_former_attributes(__name__)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from nomadpy._compat import keep_former_attributes
 from nomadpy.config.blocks import AuditFilter, AuditSink
 
 if TYPE_CHECKING:
@@ -67,6 +66,3 @@ def _filter(config: Config, name: str, audit_filter: AuditFilter) -> list[str]:
         # An event must match all three lists, so an empty list would filter nothing.
         problems.append(f"{config.origin(path)}{path} requires endpoints, stages and operations")
     return problems
-
-
-keep_former_attributes(__name__)

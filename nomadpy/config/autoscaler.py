@@ -12,7 +12,6 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from nomadpy._compat import keep_former_attributes
 from nomadpy.hcl.suggest import did_you_mean
 from nomadpy.models.base import Duration
 from nomadpy.runtime.units import SECOND
@@ -180,6 +179,3 @@ def _is_address(url: str) -> bool:
         )
     except ValueError:
         return False
-
-
-keep_former_attributes(__name__)

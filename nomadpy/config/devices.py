@@ -6,7 +6,6 @@ from typing import Any
 
 import msgspec
 
-from nomadpy._compat import keep_former_attributes
 from nomadpy.models.base import Duration
 from nomadpy.runtime.units import SECOND
 
@@ -113,6 +112,3 @@ def node_paths(text: str) -> tuple[str, str]:
     """The path of a device node on the host, and the one in containers."""
     host, _, task = text.partition(":")
     return host, task or host
-
-
-keep_former_attributes(__name__)

@@ -8,7 +8,6 @@ import os
 
 import msgspec
 
-from nomadpy._compat import keep_former_attributes
 from nomadpy.config.integrations.free_blocks import decode_block
 from nomadpy.config.integrations.vault import (
     VaultCluster,
@@ -160,6 +159,3 @@ def keyring_errors(config: Config) -> list[str]:
     if len(active) > 1:
         problems.append(f"only one keyring block can be active, not both {' and '.join(active)}")
     return problems
-
-
-keep_former_attributes(__name__)

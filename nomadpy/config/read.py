@@ -16,7 +16,6 @@ from typing import Any, Union, get_args, get_origin
 
 import msgspec
 
-from nomadpy._compat import keep_former_attributes
 from nomadpy.config.blocks import Plugin
 from nomadpy.config.model import Settings
 from nomadpy.hcl import expressions as ast
@@ -387,6 +386,3 @@ def _pairs(value: Any, flag: str) -> dict[str, str]:
             raise ConfigError(f"-{flag} must be key=value, not {item!r}")
         out[key] = text
     return out
-
-
-keep_former_attributes(__name__)

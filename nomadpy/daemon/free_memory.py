@@ -13,7 +13,6 @@ from __future__ import annotations
 import asyncio
 import sys
 
-from nomadpy._compat import keep_former_attributes
 from nomadpy.runtime import libc
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.engine.incremental_free import release
@@ -89,6 +88,3 @@ class FreeMemory:
             self._aged.set()
         self._recent = [past for past in self._recent if past.in_use]
         self._recent.append(_Version(self._store.snapshot(), self._changes))
-
-
-keep_former_attributes(__name__)

@@ -26,16 +26,6 @@ from nomadpy.server.settings import (
 )
 
 SERVER_ID_FILE = "server-id"
-_CLIENT_SETTINGS = ("agent_config", "fingerprint_config", "network_settings", "template_settings")
-
-
-def __getattr__(name: str) -> object:
-    """Keep the client's settings importable from here, without making servers load the client's code."""
-    if name not in _CLIENT_SETTINGS:
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    from nomadpy.daemon.setup import client_settings
-
-    return getattr(client_settings, name)
 
 
 def with_port(address: str, port: int) -> str:

@@ -13,7 +13,6 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Literal, NamedTuple
 
-from nomadpy._compat import former_keywords
 from nomadpy.importers.source import Field
 from nomadpy.models.network._middleware import REFUSE_ALL, Middleware
 
@@ -225,7 +224,6 @@ class Port:
     is_public: bool = False
     """Whether the files ask for a dynamic host port."""
 
-    @former_keywords(said="source_field")
     def map_from(self, static: int, source_field: Field) -> None:
         """Set the static host port, and report at `source_field` if it replaces another. 0 is ignored."""
         if static and self.static not in (0, static):

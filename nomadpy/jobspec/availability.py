@@ -5,7 +5,6 @@ scheduler/availability.py decides which allocations can move.
 
 from __future__ import annotations
 
-from nomadpy._compat import keep_former_attributes
 from nomadpy.jobspec.parsing.durations import go_quote
 from nomadpy.models.jobs.job import Availability, Job, TaskGroup
 
@@ -55,6 +54,3 @@ def availability_warnings(group: TaskGroup) -> list[str]:
         f"{group.count} allocations from migrating, so drains will wait "
         "until their deadline. Raise the count or lower min_up"
     ]
-
-
-keep_former_attributes(__name__)

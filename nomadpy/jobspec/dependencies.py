@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 
-from nomadpy._compat import keep_former_attributes
 from nomadpy.jobspec.parsing.durations import go_quote
 from nomadpy.models.jobs.job import Dependency, Job, TaskGroup, find_group
 
@@ -180,6 +179,3 @@ def cycle_error(job: Job, find: FindJob) -> list[str]:
         return []
     cycle = find_cycle(job, find)
     return [f"depends_on runs in a circle: {cycle}; take one of these out"] if cycle else []
-
-
-keep_former_attributes(__name__)

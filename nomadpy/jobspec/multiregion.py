@@ -7,7 +7,6 @@ from typing import Any
 
 import msgspec
 
-from nomadpy._compat import keep_former_attributes
 from nomadpy.jobspec.parsing.durations import go_quote
 from nomadpy.models.jobs.job import Job, Multiregion, RegionRollout, TakenOver, TaskGroup
 
@@ -149,6 +148,3 @@ def _allowed(group: TaskGroup, share: int) -> int:
         # The autoscaler follows the load, and would undo the change.
         return 0
     return share if scaling.max is None else max(0, min(share, scaling.max - group.count))
-
-
-keep_former_attributes(__name__)

@@ -11,7 +11,6 @@ import hashlib
 
 import msgspec
 
-from nomadpy._compat import former_keywords
 from nomadpy.models.cluster.joining import JoinRole
 from nomadpy.runtime.errors import InvalidRequestError
 
@@ -40,7 +39,6 @@ class JoinText(msgspec.Struct, frozen=True, array_like=True):
         return f"JoinText(id={self.id!r}, role={self.role!r}, servers={self.servers!r})"
 
 
-@former_keywords(said="contents")
 def encode(contents: JoinText) -> str:
     """Encode a token as the string that users paste."""
     data = msgspec.msgpack.encode(contents)

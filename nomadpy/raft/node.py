@@ -9,7 +9,6 @@ import asyncio
 import heapq
 from collections.abc import Callable
 
-from nomadpy._compat import keep_former_attributes
 from nomadpy.raft import membership_history as conf
 from nomadpy.raft.config import PeerSpec
 from nomadpy.raft.main_loop import RoundLoop
@@ -409,6 +408,3 @@ class _FutureWaiter(Waiter):
 def _finish(future: asyncio.Future[None]) -> None:
     if not future.done():
         future.set_result(None)
-
-
-keep_former_attributes(__name__)

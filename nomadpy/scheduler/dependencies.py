@@ -13,7 +13,6 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Literal, NamedTuple
 
-from nomadpy._compat import keep_former_attributes
 from nomadpy.jobspec.dependencies import BATCH_TYPES, COMPLETE, HEALTHY, target_of
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.terminal_status import server_terminal
@@ -299,6 +298,3 @@ def _given_up(alloc: Allocation, job: Job) -> bool:
         None,
     )
     return group is not None and not next_reschedule(alloc, policy_of(job, group)).eligible
-
-
-keep_former_attributes(__name__)

@@ -8,7 +8,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from nomadpy._compat.attributes import FORMER
+from nomadpy._compat import FORMER
 from nomadpy._compat.modules import moved_modules
 from nomadpy._compat.route_handlers import former_handlers
 from nomadpy.agent.drivers import config_schema

@@ -77,7 +77,7 @@ def test_current_names_load_no_compatibility_code():
 import sys
 finders = list(sys.meta_path)
 import nomadpy
-assert sys.meta_path[:-1] == finders
+assert sys.meta_path[1:] == finders
 import nomadpy.daemon.main, nomadpy.daemon.process, nomadpy.cli.main
 print([name for name in sys.modules if name.startswith("nomadpy._compat.")])
 """

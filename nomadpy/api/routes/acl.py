@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from nomadpy._compat import keep_former_attributes
 from nomadpy.api.context import Api, Route
 from nomadpy.api.messages import Reply, Request
 from nomadpy.api.request import body_of, write_options
@@ -97,6 +96,3 @@ ROUTES = [
         "DELETE", "/v1/acl/role/{name:.*}", writer(acl.DELETE_ROLE, missing="missing ACL role ID")
     ),
 ]
-
-
-keep_former_attributes(__name__)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import msgspec
 
-from nomadpy._compat import keep_former_attributes
 from nomadpy.api.context import Api, Route
 from nomadpy.api.errors import TEXT, text_response
 from nomadpy.api.messages import Reply, Request
@@ -131,6 +130,3 @@ ROUTES = [
     Route("PUT POST", "/v1/agent/force-leave", force_leave),
     Route("PUT", "/v1/agent/admin-token", admin_token),
 ]
-
-
-keep_former_attributes(__name__)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from nomadpy._compat import keep_former_attributes
 from nomadpy.api import bodies
 from nomadpy.api.context import Api, Route
 from nomadpy.api.messages import Reply, Request
@@ -47,6 +46,3 @@ ROUTES = [
     Route("GET", "/v1/client/allocation/{id}/pause", schedule_state),
     Route("PUT POST", "/v1/client/allocation/{id}/pause", set_schedule_state),
 ]
-
-
-keep_former_attributes(__name__)

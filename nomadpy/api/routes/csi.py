@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Any
 
-from nomadpy._compat import keep_former_attributes
 from nomadpy.api.context import Api, Route
 from nomadpy.api.errors import text_response
 from nomadpy.api.messages import Reply, Request
@@ -127,6 +126,3 @@ ROUTES = [
     Route("DELETE", "/v1/volume/csi/{id}/delete", delete_volume),
     Route("DELETE", "/v1/volume/csi/{id}/detach", detach_volume),
 ]
-
-
-keep_former_attributes(__name__)

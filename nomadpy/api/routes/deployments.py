@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from nomadpy._compat import keep_former_attributes
 from nomadpy.api import bodies
 from nomadpy.api.context import Api, Route
 from nomadpy.api.messages import Reply, Request
@@ -97,6 +96,3 @@ ROUTES = [
     Route("PUT POST", "/v1/deployment/allocation-health/{id}", set_allocation_health),
     Route("PUT POST", "/v1/deployment/unblock/{id}", unblock),
 ]
-
-
-keep_former_attributes(__name__)

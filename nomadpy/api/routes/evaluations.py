@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import msgspec
 
-from nomadpy._compat import keep_former_attributes
 from nomadpy.api import bodies
 from nomadpy.api.context import Api, Route
 from nomadpy.api.messages import Reply, Request
@@ -53,6 +52,3 @@ ROUTES = [
     Route("GET", "/v1/evaluation/{id}/allocations", reader(evals.ALLOCATIONS)),
     Route("GET", "/v1/evaluation/{id}/explain", explain),
 ]
-
-
-keep_former_attributes(__name__)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from nomadpy._compat import keep_former_attributes
 from nomadpy.api.context import Route
 from nomadpy.api.rpc_handlers import reader, upserter, writer
 from nomadpy.models import calls
@@ -23,6 +22,3 @@ ROUTES = [
     Route("PUT POST", "/v1/sentinel/policy/{name}", _upsert),
     Route("DELETE", "/v1/sentinel/policy/{name}", writer(job_policies.DELETE)),
 ]
-
-
-keep_former_attributes(__name__)

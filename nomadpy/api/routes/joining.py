@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from nomadpy._compat import keep_former_attributes
 from nomadpy.api.context import Api, Route
 from nomadpy.api.messages import Reply, Request
 from nomadpy.api.request import body_of, write_options
@@ -46,6 +45,3 @@ ROUTES = [
     Route("DELETE", "/v1/cluster/join-token/{id}", writer(joining.DELETE_TOKEN)),
     Route("PUT POST", "/v1/cluster/join", join),
 ]
-
-
-keep_former_attributes(__name__)

@@ -7,7 +7,6 @@ import asyncio
 import msgspec
 from aiohttp import web
 
-from nomadpy._compat import keep_former_attributes
 from nomadpy.api.context import Api, Route
 from nomadpy.api.messages import Reply, Request
 from nomadpy.api.request import body_of, flags, query_options, write_options
@@ -121,6 +120,3 @@ ROUTES = [
     Route("PUT POST", "/v1/acl/oidc/auth-url", begin_oidc),
     Route("PUT POST", "/v1/acl/oidc/complete-auth", complete_oidc),
 ]
-
-
-keep_former_attributes(__name__)

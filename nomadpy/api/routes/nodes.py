@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from nomadpy._compat import keep_former_attributes
 from nomadpy.api import bodies
 from nomadpy.api.context import Api, Route
 from nomadpy.api.messages import Reply, Request
@@ -84,6 +83,3 @@ ROUTES = [
     Route("PUT POST", "/v1/node/{id}/lost", writer(nodes.DECLARE_LOST)),
     Route("PUT POST", "/v1/node/{id}/purge", writer(nodes.PURGE)),
 ]
-
-
-keep_former_attributes(__name__)

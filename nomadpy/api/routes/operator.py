@@ -5,7 +5,6 @@ from __future__ import annotations
 import msgspec
 from aiohttp import web
 
-from nomadpy._compat import keep_former_attributes
 from nomadpy.api.context import Api, Route, StreamRoute
 from nomadpy.api.errors import text_response
 from nomadpy.api.messages import Reply, Request
@@ -231,6 +230,3 @@ ROUTES = [
     Route("PUT POST", "/v1/operator/license", enterprise_only),
     Route("POST", "/v1/operator/utilization", enterprise_only),
 ]
-
-
-keep_former_attributes(__name__)

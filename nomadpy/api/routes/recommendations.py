@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from nomadpy._compat import keep_former_attributes
 from nomadpy.api.context import Api, Route
 from nomadpy.api.messages import Reply, Request
 from nomadpy.api.request import body_of, write_options
@@ -43,6 +42,3 @@ ROUTES = [
     Route("PUT POST", "/v1/recommendation", write_recommendation),
     Route("GET", "/v1/recommendation/{id}", reader(recommendations.GET)),
 ]
-
-
-keep_former_attributes(__name__)

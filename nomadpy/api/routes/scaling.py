@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from nomadpy._compat import keep_former_attributes
 from nomadpy.api.context import Api, Route
 from nomadpy.api.messages import Reply, Request
 from nomadpy.api.rpc_handlers import read, reader
@@ -18,6 +17,3 @@ ROUTES = [
     Route("GET", "/v1/scaling/policies", list_policies),
     Route("GET", "/v1/scaling/policy/{id}", reader(scaling.GET_POLICY)),
 ]
-
-
-keep_former_attributes(__name__)

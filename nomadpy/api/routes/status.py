@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from nomadpy._compat import keep_former_attributes
 from nomadpy.api.context import Api, Route
 from nomadpy.api.errors import text_response
 from nomadpy.api.messages import Reply, Request
@@ -56,6 +55,3 @@ ROUTES = [
     Route("GET", "/.well-known/jwks.json", jwks),
     Route("GET", "/.well-known/openid-configuration", reader(keyring.DISCOVERY)),
 ]
-
-
-keep_former_attributes(__name__)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from nomadpy._compat import keep_former_attributes
 from nomadpy.api import bodies
 from nomadpy.api.context import Api, Handler, Route
 from nomadpy.api.errors import text_response
@@ -118,6 +117,3 @@ ROUTES = [
     Route("PUT POST", "/v1/volume/host/{id}/cancel", _operation(host_volumes.CANCEL)),
     Route("DELETE", "/v1/volume/host/{id}/delete", delete_volume),
 ]
-
-
-keep_former_attributes(__name__)

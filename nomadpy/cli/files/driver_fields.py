@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Any
 
-from nomadpy._compat import keep_former_attributes
 from nomadpy.agent.task_checks import config_problems
 from nomadpy.jobspec.findings.blocks import blocks_of
 
@@ -20,6 +19,3 @@ def config_errors(job: dict[str, Any]) -> list[str]:
         if (config := block.fields.get("Config")) and "${" not in str(config)
         for problem in config_problems(block.text("Driver"), config)
     ]
-
-
-keep_former_attributes(__name__)

@@ -6,7 +6,6 @@ import re
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
-from nomadpy._compat import keep_former_attributes
 from nomadpy.api_client.errors import CliError
 from nomadpy.cli.files.csi_spec import csi_volume
 from nomadpy.cli.files.spec_values import Spec, as_blocks, as_bytes, as_map, as_text, named
@@ -189,6 +188,3 @@ def _value(document: Document, node: Node, name: str) -> Any:
         return None
     is_number = isinstance(node.value, int | float) and not isinstance(node.value, bool)
     return Number(document.typed(node)) if is_number else node.value
-
-
-keep_former_attributes(__name__)

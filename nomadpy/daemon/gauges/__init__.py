@@ -1,5 +1,1 @@
 """Gauges for a running agent."""
-
-from nomadpy._compat import keep_former_attributes
-
-keep_former_attributes(__name__)

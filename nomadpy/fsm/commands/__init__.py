@@ -14,7 +14,6 @@ from typing import Any
 
 import msgspec
 
-from nomadpy._compat import keep_former_attributes
 from nomadpy.fsm.commands._alerts import *
 from nomadpy.fsm.commands.access import *
 from nomadpy.fsm.commands.catalog import *
@@ -170,6 +169,3 @@ class Applied(msgspec.Struct, frozen=True, kw_only=True):
 
     index: int
     value: Any = None
-
-
-keep_former_attributes(__name__)

@@ -6,7 +6,6 @@ import pkgutil
 from importlib import import_module
 from typing import Any
 
-from nomadpy._compat import keep_former_attributes
 from nomadpy.rpc.method import AnyMethod
 
 METHODS: dict[str, AnyMethod[Any]] = {
@@ -15,6 +14,3 @@ METHODS: dict[str, AnyMethod[Any]] = {
     for method in vars(import_module(subject.name)).values()
     if isinstance(method, AnyMethod)
 }
-
-
-keep_former_attributes(__name__)

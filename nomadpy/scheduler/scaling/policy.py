@@ -13,7 +13,6 @@ from typing import Any
 
 import msgspec
 
-from nomadpy._compat import former_keywords
 from nomadpy.hcl.durations import parse_duration
 from nomadpy.hcl.suggest import did_you_mean
 from nomadpy.scheduler.scaling.strategies import SETTINGS, Strategy, read_strategy
@@ -210,7 +209,6 @@ def _on_error(body: Mapping[str, Any], name: str, problems: list[str]) -> str:
     return value
 
 
-@former_keywords(faults="problems")
 def read_duration(
     body: Mapping[str, Any], name: str, default: int, problems: list[str], *, low: int = 0
 ) -> int:

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 
-from nomadpy._compat import keep_former_attributes
 from nomadpy.models.cluster.operator import LeaderLoop
 from nomadpy.pki.keyring import Keyring
 from nomadpy.server.allocations.recovery_loop import InterruptionRecovery
@@ -140,6 +139,3 @@ class LeaderDuties:
     def _on_change(self, changes: ChangeSet) -> None:
         if self.active:
             self._listeners.notify(changes)
-
-
-keep_former_attributes(__name__)

@@ -7,7 +7,6 @@ from collections.abc import Mapping
 
 import msgspec
 
-from nomadpy._compat import keep_former_attributes
 from nomadpy.models.access.auth_method import AuthMethod, BindingRule
 from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.server.login.claims import Claims
@@ -135,6 +134,3 @@ def interpolate(text: str, values: Mapping[str, str]) -> str:
         return values[name]
 
     return _VARIABLE.sub(value, text)
-
-
-keep_former_attributes(__name__)

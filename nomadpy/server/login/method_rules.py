@@ -7,7 +7,6 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from nomadpy._compat import keep_former_attributes
 from nomadpy.hcl.durations import format_duration
 from nomadpy.models.access.auth_method import (
     JWT,
@@ -226,6 +225,3 @@ def _texts(value: object) -> list[str]:
     if isinstance(value, dict):
         return [text for pair in value.items() for item in pair for text in _texts(item)]
     return [text for item in value for text in _texts(item)] if isinstance(value, list) else []
-
-
-keep_former_attributes(__name__)
